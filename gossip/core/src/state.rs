@@ -36,6 +36,8 @@ pub struct State {
     /// Services with a copy on each node, with as many as there are.
     global: BTreeMap<JobId, JobSpec>,
     index: Index,
+    /// Those that are quotas.
+    quotas: BTreeSet<JobId>,
     /// Services that are wanted.
     services: BTreeSet<JobId>,
     /// Jobs whose copies share the network of another's.
@@ -146,11 +148,17 @@ impl State {
             self.apart.remove(job);
         }
         self.count_nodes_for(job);
+        let is_live = self.jobs.get(job).is_some_and(JobIntent::is_live);
         let spec = self.spec_of(job).map(|(_, spec)| spec);
-        let spec = spec.filter(|_| self.jobs.get(job).is_some_and(JobIntent::is_live));
-        let is_service = spec.is_some_and(|it| it.kind == JobKind::Service && it.quota.is_none());
-        let joins = spec.is_some_and(|it| it.groups.iter().any(|group| group.joins().is_some()));
-        for (all, is_one) in [(&mut self.services, is_service), (&mut self.joining, joins)] {
+        let is_quota = spec.is_some_and(|it| it.quota.is_some());
+        let is_service = is_live && !is_quota && spec.is_some_and(|it| it.kind == JobKind::Service);
+        let joins = |it: &JobSpec| it.groups.iter().any(|group| group.joins().is_some());
+        let joins = is_live && spec.is_some_and(joins);
+        for (all, is_one) in [
+            (&mut self.quotas, is_quota),
+            (&mut self.services, is_service),
+            (&mut self.joining, joins),
+        ] {
             if is_one {
                 all.insert(*job)
             } else {
@@ -204,6 +212,7 @@ impl State {
             let intent = self.jobs.remove(job).unwrap_or_default();
             self.apart.remove(job);
             self.global.remove(job);
+            self.quotas.remove(job);
             self.services.remove(job);
             self.joining.remove(job);
             self.index.runs(*job, intent.generation().map(|last| last.spec), None);
@@ -333,6 +342,10 @@ impl State {
 
     /// How much a namespace may have, where somebody said so.
     pub fn quota(&self, namespace: &str) -> Option<&Quota> {
+        if self.quotas.is_empty() {
+            // As a rule there is none, and this is asked of every call for bids.
+            return None;
+        }
         let quota = self.spec_of(&JobId::of_quota(namespace))?.1.quota.as_ref();
         // One that was taken back bounds nothing.
         quota.filter(|quota| **quota != Quota::default())
@@ -340,9 +353,8 @@ impl State {
 
     /// All quotas, by their namespaces.
     pub fn quotas(&self) -> impl Iterator<Item = (&str, &Quota)> {
-        let specs = self.jobs.keys().filter_map(|job| Some(self.spec_of(job)?.1));
-        let quotas = specs.filter(|spec| spec.quota.is_some());
-        quotas.filter_map(|spec| Some((spec.namespace.as_str(), self.quota(&spec.namespace)?)))
+        let specs = self.quotas.iter().filter_map(|job| Some(self.spec_of(job)?.1));
+        specs.filter_map(|spec| Some((spec.namespace.as_str(), self.quota(&spec.namespace)?)))
     }
 
     /// The services that are wanted, with their specs.
@@ -362,7 +374,7 @@ impl State {
 
     /// Whether what is written as a job is a quota.
     pub fn is_quota(&self, job: &JobId) -> bool {
-        self.spec_of(job).is_some_and(|(_, spec)| spec.quota.is_some())
+        self.quotas.contains(job)
     }
 
     /// Claimed slots that not all who changed a job apart want: their copies go on until somebody

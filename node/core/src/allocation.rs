@@ -16,7 +16,7 @@ use std::time::Duration;
 use gossip_core::fact::{Claim, ClaimState, TaskEnd};
 use gossip_core::moment::Moment;
 use gossip_core::slot::{ClaimRank, Generation};
-use gossip_core::spec::{JobKind, TaskSpec};
+use gossip_core::spec::{JobKind, STOP_GRACE_MS, TaskSpec};
 
 use crate::effect::Ticket;
 use crate::lease::Lease;
@@ -120,6 +120,11 @@ impl Allocation {
     /// Whether a task of it may exist on this machine.
     pub fn has_task(&self) -> bool {
         matches!(self.phase, Phase::Starting | Phase::Running(_))
+    }
+
+    /// How long its task may take to end once it was told to, in milliseconds.
+    pub fn grace_ms(&self) -> u64 {
+        self.task.as_ref().map_or(STOP_GRACE_MS, |task| task.stop_grace_ms)
     }
 
     /// Whether its task, which runs, was told to make way for one that matters more.

@@ -120,16 +120,6 @@ impl Follower {
         tasks.retain(|task| self.part.as_ref().is_none_or(|part| part.has(&task.slot)));
         // What ran before comes before.
         tasks.sort_by(|a, b| (&a.slot, a.epoch).cmp(&(&b.slot, b.epoch)));
-        if self.tail.is_some() && self.wish == Wish::Past {
-            // Its last lines are those of the last copy that ran.
-            let has_run = |task: &&TaskView| match task.ended {
-                true => task.state != "given back",
-                false => spot::is_alive(&task.state) || task.state == "restarting",
-            };
-            let last: BTreeMap<_, _> =
-                tasks.iter().filter(has_run).map(|task| (task.slot.clone(), task.epoch)).collect();
-            tasks.retain(|task| last.get(&task.slot).is_none_or(|last| task.epoch >= *last));
-        }
         Some(tasks)
     }
 
@@ -144,7 +134,18 @@ impl Follower {
 
     /// Everything there is, without waiting for more.
     async fn once(&mut self) -> Result<(), Left> {
-        for task in self.tasks().await.unwrap_or_default() {
+        let mut tasks = self.tasks().await.unwrap_or_default();
+        if self.tail.is_some() {
+            // The last lines of a task are those of the last copy that ran.
+            let has_run = |task: &&TaskView| match task.ended {
+                true => task.state != "given back",
+                false => spot::is_alive(&task.state) || task.state == "restarting",
+            };
+            let last: BTreeMap<_, _> =
+                tasks.iter().filter(has_run).map(|task| (task.slot.clone(), task.epoch)).collect();
+            tasks.retain(|task| last.get(&task.slot).is_none_or(|last| task.epoch >= *last));
+        }
+        for task in tasks {
             let Some((_, _, node)) = place(&task) else { continue };
             let source = self.source(&task);
             if node == self.doors.facts.node {

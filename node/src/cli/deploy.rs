@@ -139,8 +139,7 @@ pub(crate) async fn run(args: DeployArgs, client: &mut Client, out: Output) -> R
             left = interrupts.next() => return Err(Failed::silently(left)),
         };
         match made {
-            Err(failed) if failed.code() == Some("unreachable") => return Err(failed),
-            Err(failed) => exit = first(exit, failed.report(out.format.failures())),
+            Err(failed) => exit = first(exit, failed.report_one(out.format.failures())?),
             Ok(job) => ready.push(job),
         }
     }
@@ -153,11 +152,7 @@ pub(crate) async fn run(args: DeployArgs, client: &mut Client, out: Output) -> R
             done = deploy(job, client, out) => done,
             left = interrupts.next() => return Err(Failed::silently(left)),
         };
-        match done {
-            Err(failed) if failed.code() == Some("unreachable") => return Err(failed),
-            Err(failed) => exit = first(exit, failed.report(out.format.failures())),
-            Ok(code) => exit = first(exit, code),
-        }
+        exit = first(exit, done.or_else(|failed| failed.report_one(out.format.failures()))?);
     }
     Ok(exit)
 }

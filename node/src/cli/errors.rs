@@ -79,6 +79,12 @@ impl Failed {
         self.exit
     }
 
+    /// The same as [`report`](Self::report) for one of several that are asked for. Where no agent is
+    /// reached it is given back: the others would fail of that, too.
+    pub(crate) fn report_one(self, json: Json) -> Result<u8, Self> {
+        if self.code() == Some("unreachable") { Err(self) } else { Ok(self.report(json)) }
+    }
+
     /// Tells the user, on stderr, and answers the exit code.
     pub(crate) fn report(&self, json: Json) -> u8 {
         if let Some(complaint) = &self.complaint {

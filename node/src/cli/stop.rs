@@ -64,8 +64,7 @@ pub(crate) async fn rm(args: RmArgs, client: &mut Client, out: Output) -> Result
 fn tell(answer: Result<Answer, Failed>, out: Output) -> Result<u8, Failed> {
     let answer = match answer {
         Ok(answer) => answer,
-        Err(failed) if failed.code() == Some("unreachable") => return Err(failed),
-        Err(failed) => return Ok(failed.report(out.format.failures())),
+        Err(failed) => return failed.report_one(out.format.failures()),
     };
     let accepted: Accepted = answer.parse()?;
     match out.format {

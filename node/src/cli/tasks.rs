@@ -102,8 +102,7 @@ async fn each(
         let told = match client.post_empty(&path(task, verb)).await {
             Ok(answer) if out.format == Format::Json => out.json(answer.bytes()).map(|()| 0)?,
             Ok(_answer) => out.line(task).map(|()| 0)?,
-            Err(failed) if failed.code() == Some("unreachable") => return Err(failed),
-            Err(failed) => failed.report(out.format.failures()),
+            Err(failed) => failed.report_one(out.format.failures())?,
         };
         exit = first(exit, told);
     }

@@ -267,7 +267,7 @@ impl World {
         if self.air.now > HEAL_AT && self.air.now < STOP_AT {
             let room = self.room();
             self.air.bench.compare(self.air.now, &room);
-            self.air.bench.compare_priorities(self.air.now, &self.hosts);
+            self.air.bench.compare_priorities(self.air.now, &self.hosts, &room);
             self.air.bench.compare_joined(self.air.now, &room);
         }
     }

@@ -204,14 +204,18 @@ impl Core {
         if intent.generation() != Some(over) {
             return Err(Reply::ChangedBefore { job });
         }
-        let spec = self.witnessed(&job, spec)?;
-        spec.check().map_err(|e| bad(e.to_string()))?;
-        if let Some(flaw) = self.outgrows(&job, &spec) {
-            return Err(bad(flaw));
-        }
+        let spec = self.vetted(&job, spec)?;
         let (spec, blob) = spec.to_blob().map_err(|e| bad(e.to_string()))?;
         let generation = Generation { counter: over.counter.saturating_add(1), spec };
         Ok(self.go_to(now, job, generation, blob))
+    }
+
+    /// What a job may become, as it is written.
+    pub(crate) fn vetted(&self, job: &JobId, spec: &JobSpec) -> Result<JobSpec, Reply> {
+        let bad = |reason: String| Reply::BadSpec { reason };
+        let spec = self.witnessed(job, spec)?;
+        spec.check().map_err(|e| bad(e.to_string()))?;
+        self.outgrows(job, &spec).map_or(Ok(spec), |flaw| Err(bad(flaw)))
     }
 
     /// This node drives what it took.

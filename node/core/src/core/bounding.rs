@@ -170,7 +170,7 @@ impl Core {
 
     /// Why a service must not become so: its copies would ask for more than before, and for more
     /// than its namespace may have.
-    pub(crate) fn outgrows(&self, job: &JobId, spec: &JobSpec) -> Option<String> {
+    pub(super) fn outgrows(&self, job: &JobId, spec: &JobSpec) -> Option<String> {
         let quota = self.state.quota(&spec.namespace)?;
         let (_, before) = self.state.spec_of(job)?;
         let taken = self.taken(|it| it.namespace == spec.namespace).into_iter();

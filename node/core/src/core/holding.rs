@@ -12,7 +12,7 @@ use gossip_core::health::{Health, HealthSpec, HealthState};
 use gossip_core::id::{ContentHash, NodeId};
 use gossip_core::market::{Answer, Call, Decline, Message};
 use gossip_core::slot::{ClaimRank, Epoch, Generation, SlotId};
-use gossip_core::spec::{JobKind, JobSpec, STOP_GRACE_MS, TaskSpec};
+use gossip_core::spec::{JobKind, JobSpec, TaskSpec};
 
 use super::joining::Joins;
 use super::leasing::lease_for;
@@ -266,8 +266,8 @@ impl Core {
         let joins = match self.joins(id) {
             Joins::Nobody => None,
             Joins::Start(other, start) => Some((other, start)),
-            Joins::Later => return self.wait_for_network(now, id, true, out),
-            Joins::Parted => return self.wait_for_network(now, id, false, out),
+            Joins::Later => return self.wait_for_network(now, id),
+            Joins::Parted => return self.follow_network(now, id, out),
         };
         let Some(it) = self.allocations.get_mut(id) else { return };
         let spec = self.state.spec(&it.generation.spec);
@@ -313,7 +313,7 @@ impl Core {
         self.part(id, Some(start), out);
         let Some(it) = self.allocations.get_mut(id) else { return };
         self.given_back.forgive(&id.slot, &it.generation);
-        let grace_ms = it.task.as_ref().map_or(STOP_GRACE_MS, |task| task.stop_grace_ms);
+        let grace_ms = it.grace_ms();
         if it.stop.is_some() {
             // No claim is written any more: this node may have claimed the slot anew meanwhile.
             return out.push(Effect::Stop { id: id.clone(), grace_ms });
@@ -364,7 +364,7 @@ impl Core {
             (it.trial, it.claim.on_trial) = (None, false);
         }
         let claim = it.claim.clone();
-        let grace_ms = it.task.as_ref().map_or(STOP_GRACE_MS, |task| task.stop_grace_ms);
+        let grace_ms = it.grace_ms();
         let is_service = self.is_service(&claim.generation);
         out.push(Effect::Tell(What::of_claim(self.me, &claim)));
         self.append(vec![Entry::Fact(Record::Claim(claim))], out);

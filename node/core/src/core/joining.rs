@@ -17,7 +17,7 @@ use gossip_core::fact::TaskEnd;
 use gossip_core::id::{JobId, NodeId};
 use gossip_core::market::{Call, Decline};
 use gossip_core::slot::{Generation, GroupName, SlotId};
-use gossip_core::spec::{GroupSpec, JobSpec, OnLoss, STOP_GRACE_MS, reference};
+use gossip_core::spec::{GroupSpec, JobSpec, OnLoss, reference};
 
 use super::Core;
 use crate::allocation::{Allocation, Cause, Phase};
@@ -57,13 +57,15 @@ impl Core {
     }
 
     /// What keeps copies of a job from sharing the network of another's here.
-    fn lack(&self, spec: &JobSpec, name: &str) -> String {
+    fn lack(&self, spec: &JobSpec, name: &str) -> Decline {
         let is_there = self.last_named(&spec.namespace, name).is_some();
-        if is_there && self.joined_to(spec, name).is_none() {
-            return format!("{name}, whose network it is to share, has none of its own");
-        }
+        let lacks = if is_there && self.joined_to(spec, name).is_none() {
+            "has none of its own"
+        } else {
+            "does not run here"
+        };
         let name = reference(&spec.namespace, name);
-        format!("{name}, whose network it is to share, does not run here")
+        Decline::NotBidding { reason: format!("{name}, whose network it is to share, {lacks}") }
     }
 
     /// Whether a copy would have nobody here whose network it is to share.
@@ -72,25 +74,19 @@ impl Core {
         joins.is_some_and(|name| self.partner(spec, name, index).is_none())
     }
 
-    /// Why none of these copies of a group can run here, if it is for want of the other ones.
-    pub(crate) fn apart(
-        &self,
-        spec: &JobSpec,
-        group: &GroupSpec,
-        mut indices: impl Iterator<Item = u32>,
-    ) -> Option<Decline> {
+    /// Why no copy of a group can run here, if it is for want of the other ones.
+    pub(crate) fn apart(&self, spec: &JobSpec, group: &GroupSpec) -> Option<Decline> {
         let name = group.joins()?;
-        let is_none = indices.all(|index| self.is_apart(spec, &group.name, index));
-        is_none.then(|| Decline::NotBidding { reason: self.lack(spec, name) })
+        let is_none = (1..=group.count).all(|index| self.partner(spec, name, index).is_none());
+        is_none.then(|| self.lack(spec, name))
     }
 
     /// Leaves those slots of a call that can share the network they ask for here; says why that is
     /// none.
     pub(crate) fn keep_joined(&self, call: &mut Call, spec: &JobSpec) -> Option<Decline> {
-        let group = spec.group(&call.group)?;
-        let apart = self.apart(spec, group, call.indices.iter().copied());
-        call.indices.retain(|index| !self.is_apart(spec, &call.group, *index));
-        apart
+        let name = spec.group(&call.group)?.joins()?;
+        call.indices.retain(|index| self.partner(spec, name, *index).is_some());
+        call.indices.is_empty().then(|| self.lack(spec, name))
     }
 
     /// The node that has the copy whose network a slot is to share: nobody else can run it. `None`
@@ -150,7 +146,7 @@ impl Core {
         for id in sharing.collect::<Vec<_>>() {
             let Some(it) = self.allocations.get_mut(&id) else { continue };
             it.parted = true;
-            let grace_ms = it.task.as_ref().map_or(STOP_GRACE_MS, |task| task.stop_grace_ms);
+            let grace_ms = it.grace_ms();
             out.push(Effect::Stop { id, grace_ms });
         }
     }
@@ -196,21 +192,18 @@ impl Core {
         })
     }
 
-    /// A task that cannot start for want of the other one waits, or is left to whichever node has
-    /// that now.
-    pub(super) fn wait_for_network(
-        &mut self,
-        now: Now,
-        id: &AllocationId,
-        is_here: bool,
-        out: &mut Vec<Effect>,
-    ) {
-        let Some(it) = self.allocations.get_mut(id) else { return };
-        if is_here {
+    /// A task waits for the other one, which is here and does not run.
+    pub(super) fn wait_for_network(&mut self, now: Now, id: &AllocationId) {
+        if let Some(it) = self.allocations.get_mut(id) {
             it.phase = Phase::Waiting(now.moment + LOOK_EVERY);
-            return;
         }
-        it.stop = Some(Cause::Parted);
+    }
+
+    /// A task is left to whichever node has the other one by now.
+    pub(super) fn follow_network(&mut self, now: Now, id: &AllocationId, out: &mut Vec<Effect>) {
+        if let Some(it) = self.allocations.get_mut(id) {
+            it.stop = Some(Cause::Parted);
+        }
         self.finish(now, id, TaskEnd::Stopped, out);
     }
 }

@@ -62,7 +62,7 @@ impl Core {
     }
 
     /// The spec as it is written: with its witnesses, where it needs some. They never change.
-    pub(crate) fn witnessed(&self, job: &JobId, spec: &JobSpec) -> Result<JobSpec, Reply> {
+    pub(super) fn witnessed(&self, job: &JobId, spec: &JobSpec) -> Result<JobSpec, Reply> {
         let bad = |reason: String| Reply::BadSpec { reason };
         let mut spec = JobSpec { witnesses: Vec::new(), ..spec.clone() };
         let is_leased = spec.on_loss == OnLoss::NeverTwice;

@@ -247,15 +247,13 @@ impl Core {
         let last = self.drives.get(job).and_then(|drive| drive.called.clone());
         let after = last.and_then(|last| groups.range((Excluded(last), Unbounded)).next());
         let Some(called) = after.or(groups.first()).cloned() else { return };
-        let lot = open.into_iter().filter(|it| of(it) == called).map(|(slot, _)| slot);
-        let mut lot: Vec<_> = lot.take(CALL_SLOTS_MAX).collect();
+        let lot = open.iter().filter(|it| of(it) == called).map(|(slot, _)| slot.index);
+        let lot = lot.take(CALL_SLOTS_MAX).collect();
         let (group, generation) = called.clone();
-        if let Some(spec) = self.state.spec(&generation.spec) {
-            let these = lot.iter().map(|slot| slot.index).collect();
-            let left: BTreeSet<_> =
-                self.within_quota(job, spec, &group, these).into_iter().collect();
-            lot.retain(|slot| left.contains(&slot.index));
-        }
+        let Some(spec) = self.state.spec(&generation.spec) else { return };
+        let indices = self.within_quota(job, spec, &group, lot);
+        let slot = |index: &u32| SlotId { job: *job, group: group.clone(), index: *index };
+        let lot: Vec<_> = indices.iter().map(slot).collect();
         if lot.is_empty() {
             // Not even one is called for: a bidder may not know yet of what others have.
             self.drives.entry(*job).or_default().called = Some(called);
@@ -275,26 +273,22 @@ impl Core {
         } else {
             BTreeMap::new()
         };
-        let group_spec = self.state.spec(&generation.spec).and_then(|spec| spec.group(&group));
-        let sharing = group_spec.map(|group| self.sharing(job, group)).unwrap_or_default();
+        let sharing = spec.group(&group).map(|group| self.sharing(job, group)).unwrap_or_default();
         let seen = lot.iter().map(|slot| self.state.epoch_counter(slot)).max().unwrap_or(0);
         // Tenders that came to nothing left no claim, but bidders remember them.
         let counter = seen.max(self.drives.get(job).map_or(0, |drive| drive.floor));
         let epoch = Epoch { counter: counter.saturating_add(1), tender: dice.roll() };
-        let Some(blob) = self.state.spec(&generation.spec).and_then(|spec| spec.to_blob().ok())
-        else {
-            return;
-        };
+        let Ok((_, blob)) = spec.to_blob() else { return };
         let lot = Lot {
             job: *job,
             generation,
-            spec: blob.1,
+            spec: blob,
+            all_or_none: spec.gang,
             group,
-            indices: lot.into_iter().map(|slot| slot.index).collect(),
+            indices,
             homes,
             doubted,
             sharing,
-            all_or_none: self.state.spec(&generation.spec).is_some_and(|spec| spec.gang),
         };
         let mut steps = Vec::new();
         let tender = Tender::open(now.moment, epoch, lot, self.alive(), &mut steps);

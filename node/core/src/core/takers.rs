@@ -20,8 +20,7 @@ impl Core {
     /// Whether a node would take a copy of a group beside what it has.
     pub(super) fn would_take(&self, node: &NodeId, group: &GroupSpec) -> bool {
         let is_bidding = *node == self.me || self.adverts.get(node).is_some_and(|it| it.bidding);
-        let free = self.free(node).unwrap_or_default();
-        is_bidding && free.fits(&group.ask()) && self.could_run(node, group)
+        is_bidding && self.free(node).fits(&group.ask()) && self.could_run(node, group)
     }
 
     /// Whether it could run one if nothing else ran there.
@@ -58,14 +57,12 @@ impl Core {
     ) -> bool {
         let group = |it: &Generation| self.state.spec(&it.spec)?.group(&slot.group);
         let (Some(old), Some(next)) = (group(old), group(new)) else { return true };
-        let is_urgent = self.state.spec(&new.spec).is_some_and(|spec| spec.priority > PRIORITY);
-        let left = self.free(holder).unwrap_or_default().saturating_add(&old.ask());
+        let left = self.free(holder).saturating_add(&old.ask());
         let is_there = left.fits(&next.ask()) && self.could_run(holder, next);
-        let has_room = || {
-            let others = self.alive().into_iter().filter(|node| node != holder);
-            is_urgent || others.into_iter().any(|node| self.would_take(&node, next))
-        };
-        is_there || (self.is_runnable(slot, new) && has_room())
+        let is_urgent = self.state.spec(&new.spec).is_some_and(|spec| spec.priority > PRIORITY);
+        is_there
+            || self.alive().iter().any(|node| node != holder && self.would_take(node, next))
+            || (is_urgent && self.is_runnable(slot, new))
     }
 
     /// What an open slot of a service is to run: the last version before this one that some node
@@ -85,10 +82,10 @@ impl Core {
     }
 
     /// What is free on a node, as it last said.
-    fn free(&self, node: &NodeId) -> Option<Resources> {
+    fn free(&self, node: &NodeId) -> Resources {
         if *node == self.me {
-            return Some(self.bidder.ledger.free());
+            return self.bidder.ledger.free();
         }
-        self.adverts.get(node).map(|advert| advert.free)
+        self.adverts.get(node).map(|advert| advert.free).unwrap_or_default()
     }
 }

@@ -10,7 +10,6 @@ use gossip_core::fact::TaskEnd;
 use gossip_core::id::{JobId, NodeId};
 use gossip_core::market::Message;
 use gossip_core::slot::{ClaimRank, SlotId};
-use gossip_core::spec::STOP_GRACE_MS;
 
 use super::Core;
 use crate::allocation::{Allocation, Cause, Phase};
@@ -168,7 +167,7 @@ impl Core {
         it.probe = None;
         // A start may take as long as its image takes to come: it is called off.
         if it.has_task() {
-            let grace_ms = it.task.as_ref().map_or(STOP_GRACE_MS, |task| task.stop_grace_ms);
+            let grace_ms = it.grace_ms();
             out.push(Effect::Stop { id: id.clone(), grace_ms });
         }
     }

@@ -55,10 +55,7 @@ impl Question {
 impl Core {
     /// Why a job cannot be submitted, or become so, whoever has room for it.
     pub fn objection(&self, job: &JobId, spec: &JobSpec) -> Option<Reply> {
-        let flaw = |spec: JobSpec| spec.check().err().map(|bad| bad.to_string());
-        let bad = |reason: String| Reply::BadSpec { reason };
-        let witnessed = self.witnessed(job, spec);
-        witnessed.map_or_else(Some, |it| flaw(it).or_else(|| self.outgrows(job, spec)).map(bad))
+        self.vetted(job, spec).err()
     }
 
     /// What this node would bid.

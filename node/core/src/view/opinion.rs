@@ -37,7 +37,7 @@ impl Core {
                 if let Some(has_all) = self.bidder().has_its_copies(spec, job, group) {
                     return Some(has_all);
                 }
-                if let Some(apart) = self.apart(spec, group, 1..=group.count) {
+                if let Some(apart) = self.apart(spec, group) {
                     return Some(apart);
                 }
                 let over = self.over_quota(job, spec, &group.name);

@@ -78,8 +78,7 @@ pub(super) async fn run(args: ImportArgs, client: &mut Client, out: Output) -> R
                 }
                 told.jobs.push(submitted);
             }
-            Err(failed) if failed.code() == Some("unreachable") => return Err(failed),
-            Err(failed) => exit = first(exit, failed.report(out.format.failures())),
+            Err(failed) => exit = first(exit, failed.report_one(out.format.failures())?),
         }
     }
     if out.format == Format::Json {

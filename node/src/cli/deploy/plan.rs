@@ -25,10 +25,8 @@ pub(crate) struct PlanArgs {
 pub(crate) async fn plan(args: PlanArgs, client: &mut Client, out: Output) -> Result<u8, Failed> {
     let mut exit = 0;
     for job in read_jobs(&args.file, client, out)? {
-        match one(job, client, out).await {
-            Err(failed) if failed.code() == Some("unreachable") => return Err(failed),
-            Err(failed) => exit = first(exit, failed.report(out.format.failures())),
-            Ok(()) => {}
+        if let Err(failed) = one(job, client, out).await {
+            exit = first(exit, failed.report_one(out.format.failures())?);
         }
     }
     Ok(exit)
@@ -40,35 +38,31 @@ async fn one(job: Job, client: &mut Client, out: Output) -> Result<(), Failed> {
     let known = look(&spec, client).await?;
     let spec = super::as_it_stands(spec, known.as_ref());
     let done = outcome(&name, &spec, known.as_ref(), true)?;
-    let before = known.as_ref().filter(|_| done == Done::Updated);
-    let mut foretold = None;
-    if matches!(done, Done::Started | Done::Updated) {
-        let proposal = Proposal { spec: spec.clone(), job: before.map(|known| known.view.id) };
-        foretold = Some(client.post("/v1/plan", &proposal, Patience::Ordinary).await?.parse()?);
-    }
-    let old = before.and_then(|known| known.spec.as_ref());
-    let changes =
-        old.map(|old| between(&bare(old, old.version, true), &bare(&spec, old.version, true)));
+    let id = known.as_ref().map(|known| known.view.id);
+    let forecast: Option<Forecast> = if matches!(done, Done::Started | Done::Updated) {
+        let proposal = Proposal { spec: spec.clone(), job: id.filter(|_| done == Done::Updated) };
+        Some(client.post("/v1/plan", &proposal, Patience::Ordinary).await?.parse()?)
+    } else {
+        None
+    };
+    let old = known.and_then(|known| known.spec).filter(|_| done == Done::Updated);
+    let plain = |spec: &JobSpec, old: &JobSpec| bare(spec, old.version, true);
+    let changes = old.map(|old| between(&plain(&old, &old), &plain(&spec, &old)));
     let changes = changes.unwrap_or_default();
-    let foretold: Option<Forecast> = foretold;
     match out.format {
         Format::Quiet => out.line(&name),
         Format::Json => {
-            let id = known.as_ref().map(|known| known.view.id);
             let document = serde_json::json!({
                 "name": name, "job": id, "done": done.word(), "dry_run": true,
-                "changes": changes, "forecast": foretold,
+                "changes": changes, "forecast": forecast,
             });
             out.json(document.to_string().as_bytes())
         }
         Format::Human => {
             out.line(&done.foretell(&name))?;
-            changes
-                .iter()
-                .map(Difference::say)
-                .try_for_each(|line| out.line(&format!("  {line}")))?;
-            let told = foretold.iter().flat_map(|foretold| foretold.say(&spec));
-            told.into_iter().try_for_each(|line| out.line(&format!("  {line}")))
+            let lines = changes.iter().map(Difference::say);
+            let mut lines = lines.chain(forecast.iter().flat_map(|forecast| forecast.say(&spec)));
+            lines.try_for_each(|line| out.line(&format!("  {line}")))
         }
     }
 }

@@ -57,8 +57,7 @@ pub(super) async fn rm(args: RmArgs, client: &mut Client, out: Output) -> Result
         let path = format!("/v1/images?name={name}&force={force}&all_versions={all}");
         let code = match client.delete_slowly(&path).await {
             Ok(answer) => tell(&answer, out)?,
-            Err(failed) if failed.code() == Some("unreachable") => return Err(failed),
-            Err(failed) => failed.report(out.format.failures()),
+            Err(failed) => failed.report_one(out.format.failures())?,
         };
         exit = first(exit, code);
     }

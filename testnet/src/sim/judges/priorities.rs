@@ -20,16 +20,14 @@ pub(crate) struct Priorities {
 }
 
 impl Bench {
-    /// Looks who waits, and who has the room.
-    pub(crate) fn compare_priorities(&mut self, at: u64, hosts: &[Host]) {
+    /// Looks who waits, and who has the room. `room` is what is left on each host.
+    pub(crate) fn compare_priorities(&mut self, at: u64, hosts: &[Host], room: &[Resources]) {
         let wanted = self.sight.slots();
         if wanted.iter().all(|it| it.priority == PRIORITY) {
             return;
         }
         let before = std::mem::take(&mut self.priorities.waits_since);
-        let room: Vec<_> =
-            hosts.iter().map(|it| it.card().capacity.saturating_sub(&it.tasks.used())).collect();
-        let kept_below = self.kept_for_gangs(&wanted, &room);
+        let kept_below = self.kept_for_gangs(&wanted, room);
         for it in wanted.iter().filter(|it| !it.settled) {
             let has_room = |host: &Host| self.free_for(it.priority, host).fits(&it.ask);
             // Of a gang there may be room for one, and not for all.
