@@ -29,7 +29,7 @@ pub(crate) use pi::slice as pi_slice;
 /// Copies of the service.
 const COPIES: u32 = 3;
 
-/// Tasks of the array, each about a second of CPU.
+/// Tasks of the array, each up to a second of CPU.
 const SLICES: u32 = 30;
 
 /// A heal that takes longer than this has failed (the figure is 10 s).
@@ -137,7 +137,7 @@ async fn submit_pi(stage: &mut Stage, each: Resources, began: Instant) -> Result
     let argv = stage.pi_command();
     let ask = Resources::new(each.cpu_milli / 5, 16 << 20);
     stage.submit(0, "pi", stage::Kind::Array(SLICES), ask, argv).await?;
-    say(began, &format!("array pi: {SLICES} tasks of about a second of CPU each"));
+    say(began, &format!("array pi: {SLICES} tasks of up to a second of CPU each"));
     Ok("pi".to_owned())
 }
 

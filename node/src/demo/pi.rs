@@ -5,7 +5,7 @@
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, PoisonError};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use rustix::time::{ClockId, clock_gettime};
 use tokio_util::task::AbortOnDropHandle;
@@ -16,6 +16,10 @@ use crate::cli::door::Door;
 
 /// How much CPU time a slice spends.
 const SLICE_CPU: Duration = Duration::from_millis(1000);
+
+/// It ends after so long with what it has by then. The slices of a dead host wait for the room of
+/// others, and how soon they run again must not depend on how busy the machine is.
+const SLICE_MAX: Duration = Duration::from_secs(3);
 
 /// Points between two looks at the clock.
 const POINTS_AT_ONCE: u64 = 1 << 20;
@@ -33,8 +37,8 @@ pub(crate) fn slice() {
         let seconds = u64::try_from(time.tv_sec).unwrap_or(0);
         Duration::new(seconds, u32::try_from(time.tv_nsec).unwrap_or(0))
     };
-    let began = spent();
-    while spent().saturating_sub(began) < SLICE_CPU {
+    let (began, until) = (spent(), Instant::now() + SLICE_MAX);
+    while spent().saturating_sub(began) < SLICE_CPU && Instant::now() < until {
         for _ in 0..POINTS_AT_ONCE {
             let (x, y) = (coordinate(&mut state), coordinate(&mut state));
             inside += u64::from(x * x + y * y < 1 << 62);

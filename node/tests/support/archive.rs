@@ -107,5 +107,8 @@ fn noise(seed: &str, bytes: usize) -> Vec<u8> {
         state ^= state << 17;
         state.to_le_bytes()
     };
-    (0..bytes.div_ceil(8)).flat_map(|_| word()).take(bytes).collect()
+    // Word by word: unoptimised, an iterator of bytes takes ten seconds for a large layer.
+    let mut noise = (0..bytes.div_ceil(8)).map(|_| word()).collect::<Vec<_>>().into_flattened();
+    noise.truncate(bytes);
+    noise
 }
