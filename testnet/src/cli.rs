@@ -143,6 +143,7 @@ pub(crate) enum Command {
         testnet bench runtime --install-peers          against crun, runc, bubblewrap\n  \
         testnet bench images --install-peers           against podman, docker, tar\n  \
         testnet bench gossip --install-peers           50 agents, against serf\n  \
+        testnet bench market --install-peers           against Slurm, Ray, HyperQueue, Swarm\n  \
         testnet bench state                            what the cluster's state costs\n\n\
         Exits with 1 when a must is missed, with 3 when a peer could not be measured.")]
     Bench(Bench),
@@ -439,7 +440,7 @@ pub(crate) struct Bench {
     /// The agent's binary [default: built with cargo; `runtime` takes its own keeper]
     #[arg(long, value_name = "PATH")]
     pub(crate) starling: Option<PathBuf>,
-    /// runtime: no-op processes in all
+    /// runtime, market: no-op processes in all
     #[arg(long, value_name = "N", default_value_t = 10_000)]
     pub(crate) tasks: u32,
     /// runtime: containers that sleep at once
@@ -448,7 +449,7 @@ pub(crate) struct Bench {
     /// gossip: agents on this machine
     #[arg(long, value_name = "N", default_value_t = 50, value_parser = clap::value_parser!(u32).range(3..=1000))]
     pub(crate) members: u32,
-    /// gossip, runtime, images: install the peers from the distribution first
+    /// Install the peers first: from the distribution, Ray and HyperQueue with pip
     #[arg(long)]
     pub(crate) install_peers: bool,
 }
@@ -459,6 +460,8 @@ pub(crate) enum Benchmark {
     Gossip,
     /// Loading, pulling and running an image, against podman, Docker and the machine
     Images,
+    /// From a submission to its result, against Slurm, Ray, HyperQueue and Docker Swarm
+    Market,
     /// A container's and a process's start, against crun, runc, bubblewrap and the machine
     Runtime,
     /// `run --exec -- true` on another peer, from the CLI's start to its exit

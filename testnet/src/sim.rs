@@ -17,6 +17,7 @@ mod jobs;
 pub(crate) mod journal;
 mod judges;
 mod link;
+pub mod load;
 mod mutant;
 pub mod ring;
 mod rumours;

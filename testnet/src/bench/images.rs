@@ -16,11 +16,13 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
 
-use self::peers::{Docker, Podman, Registry};
-use self::sample::{NAME, Sample, run as run_it};
+pub(super) use self::peers::Docker;
+use self::peers::{Podman, Registry};
+use self::sample::{NAME, Sample};
 use super::cluster::{Cluster, HOSTS};
 use super::figures::{self, Figure, Must};
 use super::place::Place;
+use super::run_to_end;
 use super::{Measured, ROUNDS_MIN, percentile};
 
 /// Runs from an image that is there, in a round.
@@ -115,7 +117,7 @@ impl Stage {
         settle()?;
         samples.load.push(self.ours(&["image", "load", &archive])?);
         if let Some(podman) = &self.podman {
-            run_it(&mut podman.command(&["rmi", "--all", "--force"]))?;
+            run_to_end(&mut podman.command(&["rmi", "--all", "--force"]))?;
             settle()?;
             samples.podman_load.push(timed(&mut podman.fetching(&["load", "-q", "-i", &archive]))?);
         }
@@ -129,7 +131,7 @@ impl Stage {
         settle()?;
         samples.pull.push(self.ours(&["image", "pull", &name])?);
         if let Some(podman) = &self.podman {
-            run_it(&mut podman.command(&["rmi", "--all", "--force"]))?;
+            run_to_end(&mut podman.command(&["rmi", "--all", "--force"]))?;
             settle()?;
             let words = ["pull", "-q", "--tls-verify=false", &name];
             samples.podman_pull.push(timed(&mut podman.fetching(&words))?);
@@ -144,7 +146,7 @@ impl Stage {
         self.cluster.run(HOST, &["image", "load", &archive])?;
         let docker = self.docker.as_ref().filter(|docker| docker.broken.is_none());
         if let Some(docker) = docker {
-            run_it(&mut docker.command(&["load", "-q", "-i", &archive]))?;
+            run_to_end(&mut docker.command(&["load", "-q", "-i", &archive]))?;
         }
         let ours = || {
             let words = ["-q", "run", "--network", "none", NAME, "true"];
@@ -178,9 +180,9 @@ impl Stage {
         for (at, layer) in self.sample.layers.iter().enumerate() {
             let tree = into.join(at.to_string());
             fs::create_dir(&tree)?;
-            run_it(Command::new("tar").arg("-xf").arg(layer).arg("-C").arg(tree))?;
+            run_to_end(Command::new("tar").arg("-xf").arg(layer).arg("-C").arg(tree))?;
         }
-        run_it(Command::new("sha256sum").arg(&self.sample.archive))?;
+        run_to_end(Command::new("sha256sum").arg(&self.sample.archive))?;
         settle()?;
         let took = began.elapsed();
         fs::remove_dir_all(&into)?;
@@ -234,7 +236,7 @@ impl Stage {
 
 /// What others left to be written is written before anybody's time begins.
 fn settle() -> io::Result<()> {
-    run_it(&mut Command::new("sync"))
+    run_to_end(&mut Command::new("sync"))
 }
 
 /// The whole of a command, from its start to its exit; what waited for the disk before it

@@ -200,14 +200,20 @@ fn bubblewrap(slot: &str) -> Vec<String> {
     ])
 }
 
-/// `root`, the files of all containers, and a bundle per slot.
-fn prepare(dir: &Path) -> io::Result<()> {
+/// `root`, the files of all containers: `noop` and `sleeper`.
+pub(crate) fn make_root(dir: &Path) -> io::Result<PathBuf> {
     let root = dir.join("root");
     for name in MOUNT_POINTS {
         fs::create_dir_all(root.join(name))?;
     }
     fs::copy(testnet::program::build("true")?, root.join("noop"))?;
     Tiny::Sleeper.write(&root.join("sleeper"))?;
+    Ok(root)
+}
+
+/// That, and a bundle per slot.
+fn prepare(dir: &Path) -> io::Result<()> {
+    let root = make_root(dir)?;
     for slot in 0..SLOTS {
         let bundle = dir.join(format!("slot{slot}"));
         for name in ["u", "w", "m"] {

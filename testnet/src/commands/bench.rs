@@ -30,6 +30,13 @@ pub(crate) fn run(args: &Bench) -> Result<Report, Complaint> {
             starling: starling(args)?,
             kept: bench::images::kept(&results()),
         }),
+        Benchmark::Market => bench::market::run(&bench::market::Options {
+            rounds: args.rounds,
+            tasks: args.tasks,
+            install_peers: args.install_peers,
+            starling: starling(args)?,
+            python: results().join("python"),
+        }),
         Benchmark::State => bench::state::run(&bench::state::Options {
             rounds: args.rounds,
             starling: starling(args)?,

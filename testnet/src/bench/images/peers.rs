@@ -11,8 +11,8 @@ use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
 
-use super::sample::run;
 use crate::bench::peers::is_installed;
+use crate::bench::run_to_end;
 
 /// Their packages.
 pub(crate) const PACKAGES: [&str; 4] = ["podman", "docker-registry", "docker.io", "crun"];
@@ -47,7 +47,7 @@ impl Podman {
         fs::write(dir.join("policy.json"), policy)?;
         let podman = Self { dir };
         // It makes its directories at the first call.
-        run(&mut podman.command(&["images", "-q"]))?;
+        run_to_end(&mut podman.command(&["images", "-q"]))?;
         runtime::move_apart(fs::File::open(podman.dir.join("root/overlay"))?.as_fd());
         Ok(Some(podman))
     }
@@ -74,7 +74,7 @@ impl Podman {
 impl Drop for Podman {
     fn drop(&mut self) {
         // It knows how to unmount what it mounted; what stays is below our directory.
-        let _ = run(&mut self.command(&["system", "reset", "--force"]));
+        let _ = run_to_end(&mut self.command(&["system", "reset", "--force"]));
     }
 }
 
@@ -146,9 +146,14 @@ impl Docker {
         command.args(["--bridge=none", "--iptables=false", "--ip6tables=false"]);
         let child = command.stdout(log.try_clone()?).stderr(log).spawn()?;
         let mut docker = Self { child, socket, broken: None };
-        let up = wait("dockerd", || run(&mut docker.command(&["version"])).is_ok());
+        let up = wait("dockerd", || run_to_end(&mut docker.command(&["version"])).is_ok());
         docker.broken = up.err().map(|error| error.to_string());
         Ok(Some(docker))
+    }
+
+    /// Where its API listens.
+    pub(crate) fn socket(&self) -> &Path {
+        Path::new(self.socket.trim_start_matches("unix://"))
     }
 
     /// `docker WORDS…`.
@@ -162,7 +167,7 @@ impl Docker {
 impl Drop for Docker {
     fn drop(&mut self) {
         // SIGTERM lets it unmount; `unshare` became the shell, and that became dockerd.
-        let _ = run(Command::new("kill").arg(self.child.id().to_string()));
+        let _ = run_to_end(Command::new("kill").arg(self.child.id().to_string()));
         let _ = self.child.wait();
     }
 }

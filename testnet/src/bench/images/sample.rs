@@ -13,6 +13,8 @@ use std::process::Command;
 use gossip_core::id::ContentHash;
 use serde_json::json;
 
+use crate::bench::run_to_end;
+
 /// What people call the image of several layers.
 pub(crate) const NAME: &str = "starling-bench:1";
 
@@ -131,19 +133,21 @@ fn unpack(package: &str, kept: &Path, tree: &Path) -> io::Result<()> {
     let file = match find()? {
         Some(file) => file,
         None => {
-            run(Command::new("apt-get").args(["-qq", "download", package]).current_dir(kept))?;
+            run_to_end(
+                Command::new("apt-get").args(["-qq", "download", package]).current_dir(kept),
+            )?;
             find()?.ok_or_else(|| io::Error::other(format!("apt-get brought no {package}")))?
         }
     };
     fs::create_dir_all(tree)?;
-    run(Command::new("dpkg-deb").arg("-x").arg(file).arg(tree))
+    run_to_end(Command::new("dpkg-deb").arg("-x").arg(file).arg(tree))
 }
 
 /// Always the same bytes for the same files.
 fn tar<S: AsRef<OsStr>>(dir: &Path, to: &Path, names: &[S]) -> io::Result<()> {
     let mut command = Command::new("tar");
     command.args(["--sort=name", "--numeric-owner", "--mtime=@0", "-cf"]).arg(to);
-    run(command.arg("-C").arg(dir).args(names))
+    run_to_end(command.arg("-C").arg(dir).args(names))
 }
 
 /// Writes the config and the manifest.
@@ -163,15 +167,4 @@ fn describe(stage: &Path, name: &str, layers: &[PathBuf]) -> io::Result<()> {
     fs::write(stage.join("config.json"), config.to_string())?;
     let manifest = json!([{ "Config": "config.json", "RepoTags": [name], "Layers": names }]);
     fs::write(stage.join("manifest.json"), manifest.to_string())
-}
-
-/// Runs a command to its end; what it complained of is the error.
-pub(crate) fn run(command: &mut Command) -> io::Result<()> {
-    let done = command.output()?;
-    if done.status.success() {
-        return Ok(());
-    }
-    let told = String::from_utf8_lossy(&done.stderr);
-    let program = command.get_program().to_string_lossy().into_owned();
-    Err(io::Error::other(format!("`{program}` failed: {}", told.trim())))
 }

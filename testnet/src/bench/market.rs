@@ -1,0 +1,226 @@
+//! What it takes to place work: three agents against the schedulers that people use, and the
+//! cores alone where a cluster is too large for this machine.
+//!
+//! In every round each contestant runs the same static `true` in turn; a figure is the median of
+//! all rounds. A peer that is not installed, or does not run here, is said to be so, never guessed.
+
+mod http;
+mod island;
+mod model;
+mod ours;
+mod python;
+mod slurm;
+mod swarm;
+
+use std::collections::BTreeMap;
+use std::io;
+use std::path::{Path, PathBuf};
+use std::process::Command;
+use std::time::{Duration, Instant};
+
+use self::island::Island;
+use self::ours::Ours;
+use self::python::Python;
+use self::slurm::Slurm;
+use self::swarm::Swarm;
+use super::figures::{self, Figure, Must};
+use super::place::Place;
+use super::{Measured, ROUNDS_MIN, at, peers, run_to_end};
+
+/// Single tasks of each contestant in a round; of Swarm, whose take a hundred times as long.
+const EACH: u32 = 40;
+const EACH_OF_SWARM: u32 = 2;
+
+/// The copies of a service that is scaled, and of a host that is killed.
+const COPIES: u32 = 50;
+
+/// Slurm gets this part of an array: the whole would take minutes a round, at the same rate.
+const PART_OF_SLURM: u32 = 10;
+
+/// What was asked.
+#[derive(Clone, Debug)]
+pub(crate) struct Options {
+    pub(crate) rounds: u32,
+    /// The tasks of an array.
+    pub(crate) tasks: u32,
+    pub(crate) install_peers: bool,
+    pub(crate) starling: PathBuf,
+    /// The environment of Python that has Ray and HyperQueue, or is to have them.
+    pub(crate) python: PathBuf,
+}
+
+/// What is timed.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+enum Trial {
+    /// One task from its submission to its result, milliseconds.
+    One,
+    /// Tasks of an array a second.
+    Array,
+    /// A service from nothing to [`COPIES`] that run, milliseconds.
+    Scale,
+}
+
+/// All samples, by trial and contestant.
+#[derive(Debug, Default)]
+struct Samples(BTreeMap<(Trial, &'static str), Vec<f64>>);
+
+/// Those that could be started.
+struct Peers {
+    slurm: Option<Slurm>,
+    ray: Option<Python>,
+    hyperqueue: Option<Python>,
+    swarm: Option<Swarm>,
+}
+
+/// Measures.
+pub(crate) fn run(options: &Options) -> io::Result<Measured> {
+    if options.install_peers {
+        peers::install(&[&slurm::PACKAGES[..], &swarm::PACKAGES, &python::PACKAGES].concat())?;
+        python::install(&options.python)?;
+    }
+    let place = Place::make("market")?;
+    let root = peers::make_root(place.path())?;
+    let rounds = options.rounds.max(ROUNDS_MIN);
+    let mut figures = Island::make()?.within(|| measure(options, rounds, place.path(), &root))?;
+    eprintln!("the cores alone");
+    figures.extend(model::figures());
+    let setting = "three agents on loopback, of which the asked one takes no work";
+    let text = format!("bench market: {setting} ({rounds} rounds)\n{}", figures::table(&figures));
+    let holds = figures.iter().all(|figure| figure.holds() != Some(false));
+    let json = figures::json("market", setting, rounds, &figures);
+    Ok(Measured { name: "market", text, json, holds })
+}
+
+fn measure(options: &Options, rounds: u32, dir: &Path, root: &Path) -> io::Result<Vec<Figure>> {
+    let noop = root.join("noop");
+    let mut ours = Ours::start(&options.starling, root)?;
+    let mut peers = Peers {
+        slurm: or_without("Slurm", Slurm::start(dir, &noop)),
+        ray: or_without("Ray", Python::start(&options.python, "ray", dir, &noop)),
+        hyperqueue: or_without("HyperQueue", Python::start(&options.python, "hq", dir, &noop)),
+        swarm: or_without("Swarm", Swarm::start(dir, root)),
+    };
+    let (mut samples, tasks) = (Samples::default(), options.tasks);
+    for round in 1..=rounds {
+        eprintln!("round {round} of {rounds}");
+        samples.each("API", EACH, || ours.process())?;
+        samples.each("CLI", EACH, || ours.command())?;
+        samples.each("container", EACH, || ours.container())?;
+        samples.time(Trial::Scale, "ours", ours.scale(COPIES)?);
+        samples.rate("ours", tasks, ours.array(tasks)?);
+        let line = format!("seq {tasks} | xargs -P8 -n1 {}", noop.display());
+        let took = timed(|| run_to_end(Command::new("sh").args(["-c", &line])))?;
+        samples.rate("xargs -P8", tasks, took);
+        peers.round(&mut samples, tasks)?;
+    }
+    drop(peers);
+    let mut figures = samples.figures(tasks);
+    eprintln!("counting starts, and killing a host");
+    let miscounted = ours.miscounted(dir, tasks)? as f64;
+    let (healed, doubled) = ours.lose_host(COPIES)?;
+    let killed = format!("a host with {COPIES} tasks is killed: all run again");
+    figures.extend([
+        Figure::new("tasks of an array not started exactly once", "tasks", Some(miscounted))
+            .must(Must::AtMost(0.0)),
+        Figure::new(killed, "s", Some(healed.as_secs_f64())).must(Must::Below(8.0)),
+        Figure::new("it is back: copies too many or too few", "tasks", Some(doubled as f64))
+            .must(Must::AtMost(0.0)),
+    ]);
+    Ok(figures)
+}
+
+fn or_without<T>(name: &str, peer: io::Result<T>) -> Option<T> {
+    peer.inspect_err(|why| eprintln!("without {name}: {why}")).ok()
+}
+
+fn timed(work: impl FnOnce() -> io::Result<()>) -> io::Result<Duration> {
+    let began = Instant::now();
+    work().map(|()| began.elapsed())
+}
+
+/// Looks so often until something holds; nothing here takes two minutes unless it is broken.
+fn until(
+    what: &str,
+    every: Duration,
+    mut holds: impl FnMut() -> io::Result<bool>,
+) -> io::Result<()> {
+    let end = Instant::now() + Duration::from_secs(120);
+    while !holds()? {
+        if Instant::now() > end {
+            return Err(io::Error::other(format!("never: {what}")));
+        }
+        std::thread::sleep(every);
+    }
+    Ok(())
+}
+
+impl Peers {
+    fn round(&mut self, samples: &mut Samples, tasks: u32) -> io::Result<()> {
+        if let Some(slurm) = &self.slurm {
+            samples.each("srun", EACH, || slurm.one())?;
+            let part = tasks.div_ceil(PART_OF_SLURM);
+            samples.rate("Slurm", part, slurm.array(part)?);
+        }
+        if let Some(ray) = &mut self.ray {
+            samples.each("Ray", EACH, || ray.run(1))?;
+            samples.rate("Ray", tasks, ray.run(tasks)?);
+        }
+        if let Some(hyperqueue) = &mut self.hyperqueue {
+            samples.rate("HyperQueue", tasks, hyperqueue.run(tasks)?);
+        }
+        if let Some(swarm) = &mut self.swarm {
+            samples.each("Swarm", EACH_OF_SWARM, || swarm.serve(1))?;
+            samples.time(Trial::Scale, "Swarm", swarm.serve(COPIES)?);
+        }
+        Ok(())
+    }
+}
+
+impl Samples {
+    /// One after the other, behind one that warms up.
+    fn each(
+        &mut self,
+        who: &'static str,
+        times: u32,
+        mut one: impl FnMut() -> io::Result<Duration>,
+    ) -> io::Result<()> {
+        one()?;
+        (0..times).try_for_each(|_| one().map(|took| self.time(Trial::One, who, took)))
+    }
+
+    fn time(&mut self, trial: Trial, who: &'static str, took: Duration) {
+        self.0.entry((trial, who)).or_default().push(took.as_secs_f64() * 1000.0);
+    }
+
+    fn rate(&mut self, who: &'static str, tasks: u32, took: Duration) {
+        self.0.entry((Trial::Array, who)).or_default().push(f64::from(tasks) / took.as_secs_f64());
+    }
+
+    fn figures(&self, tasks: u32) -> Vec<Figure> {
+        use Must::{RatioAtLeast, RatioAtMost};
+        let of = |trial, who, percent| at(self.0.get(&(trial, who))?.clone(), percent);
+        let array = format!("an array of {tasks} processes");
+        let scale = format!("a service from 0 to {COPIES} containers");
+        let (process, container) = ("one process, by the API", "one container, by the API");
+        let rows = [
+            (process, Trial::One, "API", "srun", RatioAtMost(0.10)),
+            (process, Trial::One, "API", "Ray", RatioAtMost(1.0)),
+            ("one process, by the CLI", Trial::One, "CLI", "srun", RatioAtMost(0.35)),
+            (container, Trial::One, "container", "srun", RatioAtMost(0.20)),
+            (container, Trial::One, "container", "Swarm", RatioAtMost(0.015)),
+            (&array, Trial::Array, "ours", "xargs -P8", RatioAtLeast(0.6)),
+            (&array, Trial::Array, "ours", "Ray", RatioAtLeast(1.3)),
+            (&array, Trial::Array, "ours", "HyperQueue", RatioAtLeast(2.5)),
+            (&array, Trial::Array, "ours", "Slurm", RatioAtLeast(12.0)),
+            (&scale, Trial::Scale, "ours", "Swarm", RatioAtMost(0.05)),
+        ];
+        let held = rows.into_iter().map(|(what, trial, ours, peer, must)| {
+            let unit = if trial == Trial::Array { "per s" } else { "ms" };
+            let figure = Figure::new(what, unit, of(trial, ours, 50));
+            figure.with_p90(of(trial, ours, 90)).against(peer, of(trial, peer, 50)).must(must)
+        });
+        let slowest = Figure::new(format!("{process}, p99"), "ms", of(Trial::One, "API", 99));
+        let slowest = slowest.against("its median", of(Trial::One, "API", 50));
+        held.chain([slowest.must(RatioAtMost(3.0))]).collect()
+    }
+}
