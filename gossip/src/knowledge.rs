@@ -46,6 +46,7 @@ pub(crate) struct News {
 
 /// A record that holds, and what it says.
 #[derive(Debug)]
+#[allow(clippy::large_enum_variant, reason = "nearly all are updates, and none is kept")]
 pub(crate) enum Meaning {
     Update(Update),
     /// A change of a job's document, in the name of that log; only the document can tell

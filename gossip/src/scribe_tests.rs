@@ -111,6 +111,7 @@ fn claim(index: u32) -> Claim {
         paused: false,
         health: None,
         on_trial: false,
+        items: Default::default(),
         gpus: Vec::new(),
     }
 }

@@ -239,6 +239,7 @@ async fn start_behind(
         trusts_jobs: options.trust_jobs,
         // The core goes on with those that it had.
         labels: Labels::new(),
+        pools: Default::default(),
         cordoned: false,
         emptied: None,
     };

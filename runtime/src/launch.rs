@@ -209,11 +209,23 @@ pub struct Launch {
     pub log: LogLimits,
     /// When its supervisor kills it, agent or no agent: nanoseconds of `CLOCK_BOOTTIME`.
     pub deadline_boot_ns: Option<u64>,
+    /// How long it may run, agent or no agent.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub time_limit: Option<TimeLimit>,
     /// When its program begins.
     #[serde(default, skip_serializing_if = "Start::is_at_once")]
     pub start: Start,
     /// Where it runs.
     pub place: Place,
+}
+
+/// When a supervisor stops a task by itself; time that the host sleeps does not count.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct TimeLimit {
+    /// From its start to its stop signal, milliseconds.
+    pub after_ms: u64,
+    /// From there to SIGKILL.
+    pub grace_ms: u64,
 }
 
 impl Launch {
@@ -248,6 +260,7 @@ impl Launch {
             streams: Streams::Logged,
             log: LogLimits::default(),
             deadline_boot_ns: None,
+            time_limit: None,
             start: Start::AtOnce,
             place: Place::Process(Process::default()),
         }
@@ -387,6 +400,8 @@ pub enum End {
     OutOfMemory,
     /// Its deadline passed, and it was killed.
     Expired,
+    /// It was stopped at its time limit, whatever it said of itself then.
+    TimedOut,
     /// It never ran.
     NotStarted {
         /// The kind of failure.
@@ -410,7 +425,7 @@ impl End {
             Self::Exited { code } => *code,
             Self::Signalled { signal } => 128 + signal,
             Self::OutOfMemory => 128 + libc::SIGKILL,
-            Self::Expired => 124,
+            Self::Expired | Self::TimedOut => 124,
             Self::NotStarted { fault: StartFault::NotFound, .. } => 127,
             Self::NotStarted {
                 fault: StartFault::NotExecutable | StartFault::UnknownFormat,

@@ -5,7 +5,7 @@
 //!                keeper ──forks a few that wait──▶ supervisor ──clone──▶ task
 //!              (one, small,                        ▲ (one per task)        │
 //!               no threads)                        │   ◀── pipes, exit ────┘
-//! agent ──launch, over keeper-3.sock───────────────┘
+//! agent ──launch, over keeper-4.sock───────────────┘
 //!   ▲ ◀──started, ended───────────────────────────┘│
 //!   └── when it was away: files of the task directory
 //! ```
@@ -88,7 +88,7 @@ pub use inside::{COPIED_IN_PART, ExecError, pack, pack_plain};
 pub use keeper::{keeper_main, keeper_main_looking_every};
 pub use launch::{
     BadTaskId, End, Event, Found, FoundState, Hold, Launch, LaunchFlaw, Place, Process, Rlimit,
-    Start, StartFault, Streams, TaskId, User,
+    Start, StartFault, Streams, TaskId, TimeLimit, User,
 };
 pub use log::{LogError, LogLimits, LogReader, LogRecord, LogRequest, LogStream};
 pub use names::Names;

@@ -156,6 +156,18 @@ impl Runtime {
         inside::open(self, id, Deed::CopyIn(path.to_owned())).await
     }
 
+    /// Whether a task takes connections at a port of its own `localhost` and, with a path, answers
+    /// an HTTP `GET` of it with 200 to 399: exit code 0, or the reason on standard error. It waits
+    /// until the session is dropped.
+    pub async fn probe(
+        &self,
+        id: &TaskId,
+        port: u16,
+        path: Option<String>,
+    ) -> Result<Session, ExecError> {
+        inside::open(self, id, Deed::Probe { port, path }).await
+    }
+
     /// The processes of a running task, its first one first.
     pub async fn processes(&self, id: &TaskId) -> Result<Vec<ProcessRow>, ControlError> {
         self.look(id, inside::processes).await

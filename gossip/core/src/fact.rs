@@ -14,6 +14,7 @@ use crate::invite::Invitation;
 use crate::labels::Labels;
 use crate::log::Coverage;
 use crate::moment::WallTime;
+use crate::pool::{Items, Pools};
 use crate::removal::Removal;
 use crate::resources::Resources;
 use crate::slot::{ClaimRank, Epoch, Generation, SlotId};
@@ -39,6 +40,9 @@ pub struct NodeCard {
     /// What people say of it; jobs ask for it by that.
     #[serde(default, skip_serializing_if = "Labels::is_empty")]
     pub labels: Labels,
+    /// What it is said to have beside that.
+    #[serde(default, skip_serializing_if = "Pools::is_empty")]
+    pub pools: Pools,
     /// Whether it was told to take no new work.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub cordoned: bool,
@@ -59,6 +63,7 @@ impl NodeCard {
             enforces_limits: false,
             trusts_jobs: false,
             labels: Labels::new(),
+            pools: Pools::new(),
             cordoned: false,
             emptied: None,
         }
@@ -103,6 +108,9 @@ pub struct Claim {
     /// The GPUs of its node that are the task's alone, as long as it is claimed.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub gpus: Vec<String>,
+    /// The same of its node's ranges and sets.
+    #[serde(default, skip_serializing_if = "Items::is_empty")]
+    pub items: Items,
 }
 
 /// How far a claimed slot is.
@@ -140,6 +148,8 @@ pub enum TaskEnd {
     OutOfMemory,
     /// Its deadline passed, and it was killed.
     Expired,
+    /// It ran for as long as its job allows, and was stopped.
+    TimedOut,
     /// It could not be started.
     NotStarted {
         /// 127 not found, 126 not executable, 125 otherwise; as shells and Docker.
@@ -170,7 +180,7 @@ impl TaskEnd {
             TaskEnd::Exited { code } | TaskEnd::NotStarted { code, .. } => *code,
             TaskEnd::Signalled { signal } => 128 + signal,
             TaskEnd::OutOfMemory => 137,
-            TaskEnd::Expired => 124,
+            TaskEnd::Expired | TaskEnd::TimedOut => 124,
             TaskEnd::Stopped | TaskEnd::Superseded => 143,
             TaskEnd::Lost { .. } | TaskEnd::GivenBack { .. } => 125,
         }
@@ -197,6 +207,7 @@ impl TaskEnd {
                 | TaskEnd::Signalled { .. }
                 | TaskEnd::OutOfMemory
                 | TaskEnd::Expired
+                | TaskEnd::TimedOut
                 | TaskEnd::NotStarted { .. }
         )
     }
@@ -209,6 +220,7 @@ impl std::fmt::Display for TaskEnd {
             TaskEnd::Signalled { signal } => write!(f, "killed by signal {signal}"),
             TaskEnd::OutOfMemory => f.write_str("killed: out of memory; more comes with --memory"),
             TaskEnd::Expired => f.write_str("killed: its deadline passed"),
+            TaskEnd::TimedOut => f.write_str("stopped at its --time-limit"),
             TaskEnd::NotStarted { reason, .. } => write!(f, "could not be started: {reason}"),
             TaskEnd::Stopped => f.write_str("stopped"),
             TaskEnd::Superseded => f.write_str("given up to a better claim"),
@@ -519,9 +531,11 @@ mod tests {
             paused: true,
             health: None,
             on_trial: true,
+            items: Default::default(),
             gpus: Vec::new(),
         };
         let card = NodeCard {
+            pools: Pools::new(),
             name: "n".repeat(256),
             addresses: vec!["a".repeat(256); 32],
             capacity: Resources::default(),

@@ -46,6 +46,9 @@ pub struct HealthSpec {
     /// How many failures in a row mean that it is not well.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub retries: Option<u32>,
+    /// Whether a service's task that is not well goes on: then it is merely not ready.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub spares: bool,
 }
 
 /// What a check runs, inside the task and with its rights. Exit code 0 means well.
@@ -58,13 +61,29 @@ pub enum HealthTest {
     Command(Vec<String>),
     /// A line for the task's own `/bin/sh`.
     Shell(String),
+    /// No program: a connection to a port of its own `localhost`.
+    Port {
+        /// Which.
+        port: u16,
+        /// What is asked for there by HTTP; without one it is enough that somebody listens.
+        path: Option<String>,
+    },
+}
+
+/// How a task is asked.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Probe {
+    /// By a program with its arguments.
+    Program(Vec<String>),
+    /// At a port, and by HTTP for a path.
+    Port(u16, Option<String>),
 }
 
 /// A check with everything said.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Check {
-    /// The program and its arguments.
-    pub argv: Vec<String>,
+    /// How.
+    pub probe: Probe,
     /// Between the end of one and the next, milliseconds.
     pub interval_ms: u64,
     /// How long one may take, milliseconds.
@@ -124,16 +143,19 @@ impl HealthSpec {
     /// What runs here where the image says `image`; none where neither says a test.
     pub fn over(&self, image: Option<&HealthSpec>) -> Option<Check> {
         let said = self.test.as_ref().or_else(|| image?.test.as_ref());
-        let argv = match said? {
+        let probe = match said? {
             HealthTest::None => return None,
-            HealthTest::Command(argv) => argv.clone(),
-            HealthTest::Shell(line) => ["/bin/sh", "-c", line].map(str::to_owned).to_vec(),
+            HealthTest::Command(argv) => Probe::Program(argv.clone()),
+            HealthTest::Shell(line) => {
+                Probe::Program(["/bin/sh", "-c", line].map(str::to_owned).to_vec())
+            }
+            HealthTest::Port { port, path } => Probe::Port(*port, path.clone()),
         };
         let or = |own: Option<u64>, theirs: fn(&HealthSpec) -> Option<u64>, usual: u64| {
             own.or_else(|| image.and_then(theirs)).unwrap_or(usual)
         };
         Some(Check {
-            argv,
+            probe,
             interval_ms: or(self.interval_ms, |it| it.interval_ms, INTERVAL_MS),
             timeout_ms: or(self.timeout_ms, |it| it.timeout_ms, TIMEOUT_MS),
             start_period_ms: or(self.start_period_ms, |it| it.start_period_ms, 0),
@@ -143,7 +165,7 @@ impl HealthSpec {
 
     /// Whether the job's own words make a check, whatever an image says.
     pub fn has_test(&self) -> bool {
-        matches!(self.test, Some(HealthTest::Command(_) | HealthTest::Shell(_)))
+        self.test.as_ref().is_some_and(|test| *test != HealthTest::None)
     }
 
     /// Checks everything that must hold before it is run.
@@ -161,6 +183,12 @@ impl HealthSpec {
             }
             Some(HealthTest::Shell(line)) if line.contains('\0') => {
                 return bad("it holds a NUL byte".to_owned());
+            }
+            Some(HealthTest::Port { port: 0, .. }) => return bad("0 is no port".to_owned()),
+            Some(HealthTest::Port { path: Some(path), .. })
+                if !path.starts_with('/') || !path.bytes().all(|it| it.is_ascii_graphic()) =>
+            {
+                return bad("a path begins with /, and has no blanks".to_owned());
             }
             _ => {}
         }
@@ -190,8 +218,9 @@ mod tests {
 
     #[test]
     fn what_a_job_leaves_out_is_its_images_or_dockers() {
+        let by = |argv: &[&str]| Probe::Program(argv.iter().map(|it| (*it).into()).collect());
         let check = shell("true").over(None).expect("a check");
-        assert_eq!(check.argv, ["/bin/sh", "-c", "true"]);
+        assert_eq!(check.probe, by(&["/bin/sh", "-c", "true"]));
         assert_eq!(
             (check.interval_ms, check.timeout_ms, check.start_period_ms, check.retries),
             (30_000, 30_000, 0, 3)
@@ -204,12 +233,12 @@ mod tests {
         };
         let job = HealthSpec { retries: Some(1), ..HealthSpec::default() };
         let check = job.over(Some(&image)).expect("the image's");
-        assert_eq!((check.argv, check.interval_ms, check.retries), (vec!["probe".into()], 5000, 1));
+        assert_eq!((check.probe, check.interval_ms, check.retries), (by(&["probe"]), 5000, 1));
         assert_eq!(job.over(None), None, "there is nothing to run");
         let none = HealthSpec { test: Some(HealthTest::None), ..HealthSpec::default() };
         assert_eq!(none.over(Some(&image)), None, "switched off");
         let both = shell("mine").over(Some(&image)).expect("a check");
-        assert_eq!((both.argv[2].as_str(), both.interval_ms), ("mine", 5000));
+        assert_eq!((both.probe, both.interval_ms), (by(&["/bin/sh", "-c", "mine"]), 5000));
     }
 
     #[test]

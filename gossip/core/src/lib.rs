@@ -30,6 +30,7 @@ pub mod log;
 pub mod market;
 pub mod moment;
 pub mod names;
+pub mod pool;
 pub mod quota;
 pub mod removal;
 pub mod rendezvous;

@@ -31,7 +31,7 @@ impl Restart {
         let Self::OnFailure { most } = self;
         let failed = match end {
             TaskEnd::Exited { code } => *code != 0,
-            TaskEnd::Signalled { .. } | TaskEnd::OutOfMemory => true,
+            TaskEnd::Signalled { .. } | TaskEnd::OutOfMemory | TaskEnd::TimedOut => true,
             // What could not begin, cannot the next time; the others are no end of its own.
             TaskEnd::NotStarted { .. }
             | TaskEnd::Expired

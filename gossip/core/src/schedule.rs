@@ -129,6 +129,14 @@ impl Schedule {
     }
 }
 
+impl JobSpec {
+    /// What other jobs call it: a run has the name of the job with the schedule.
+    pub fn known_as(&self) -> &str {
+        let stamp = if self.run_of.is_some() { STAMP_LENGTH } else { 0 };
+        self.name.get(..self.name.len().saturating_sub(stamp)).unwrap_or(&self.name)
+    }
+}
+
 fn zoned(at: WallTime, zone: TimeZone) -> Option<ZonedDateTime> {
     let at = Timestamp::from_millisecond(i64::try_from(at.0).ok()?).ok()?;
     Some(ZonedDateTime::new(at, zone))

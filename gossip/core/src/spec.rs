@@ -5,32 +5,27 @@
 //! that an older node relays a newer node's jobs unharmed.
 
 mod bad;
+mod group;
 mod program;
 mod task;
 mod update;
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::num::NonZeroU32;
 
 use serde::{Deserialize, Serialize};
 
 use crate::codec;
-use crate::constraint::{CONSTRAINTS_MAX, Constraint};
-use crate::container::MountSpec;
-use crate::gpus::GpuSpec;
 use crate::id::{ContentHash, JobId, NodeId};
 use crate::labels::{is_label, shown};
 use crate::lease::WITNESSES_MAX;
-use crate::limits::LimitKind;
 use crate::market::CALL_SLOTS_MAX;
 use crate::quota::Quota;
-use crate::resources::Resources;
 use crate::schedule::{RunOf, Schedule};
 use crate::slot::{GroupName, SlotId, check_job_name, check_name};
-use crate::spread::{SPREADS_MAX, Spread};
 
 pub use crate::signal::signal_number;
 pub use bad::BadSpec;
+pub use group::{GroupSpec, NEIGHBOURS_MAX};
 pub use program::Program;
 pub use task::{STOP_GRACE_MS, STOP_GRACE_MS_MAX, Streams, TaskSpec};
 pub use update::UpdateSpec;
@@ -38,7 +33,7 @@ pub use update::UpdateSpec;
 /// The newest version of the spec format that this code reads and writes. A job is written in
 /// the oldest that has all it asks for, so that older nodes run what they can, and decline
 /// what they would run without half of it.
-pub const SPEC_VERSION: u32 = JOIN_VERSION;
+pub const SPEC_VERSION: u32 = LIFE_VERSION;
 
 /// The first version, which every node reads.
 const FIRST_VERSION: u32 = 1;
@@ -79,6 +74,10 @@ const QUOTA_VERSION: u32 = 12;
 
 /// The version that came with copies in the network of another job's.
 const JOIN_VERSION: u32 = 13;
+
+/// The version that came with time limits, checks at ports, pools, neighbours, and updates that
+/// start first or go back by themselves.
+const LIFE_VERSION: u32 = 14;
 
 /// The namespace of jobs of which nobody said one.
 pub const DEFAULT_NAMESPACE: &str = "default";
@@ -206,29 +205,6 @@ impl OnLoss {
     }
 }
 
-/// Tasks placed together on one node.
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub struct GroupSpec {
-    /// Unique within the job.
-    pub name: GroupName,
-    /// Wanted copies at submission; later scales are intent, not spec.
-    pub count: u32,
-    /// What runs in each copy. This version runs exactly one task a group.
-    pub tasks: Vec<TaskSpec>,
-    /// What its nodes must all be.
-    #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub constraints: Vec<Constraint>,
-    /// Over what its copies are spread, the largest places first.
-    #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub spread: Vec<Spread>,
-    /// The most copies that one node may have, where there is such a bound.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub max_per_node: Option<NonZeroU32>,
-    /// What a newer version wrote.
-    #[serde(flatten)]
-    pub unknown: Unknown,
-}
-
 fn first_version() -> u32 {
     FIRST_VERSION
 }
@@ -266,6 +242,9 @@ impl JobSpec {
             constraints: Vec::new(),
             spread: Vec::new(),
             max_per_node: None,
+            near: Vec::new(),
+            avoid: Vec::new(),
+            packs: false,
             unknown: Unknown::new(),
         };
         Self {
@@ -320,7 +299,7 @@ impl JobSpec {
             if !names.insert(&group.name) {
                 return Err(BadSpec::GroupTwice(group.name.clone()));
             }
-            group.check()?;
+            group.check(&self.name)?;
             if let Some(name) = group.joins() {
                 check_job_name(name)?;
                 if *name == self.name {
@@ -350,6 +329,9 @@ impl JobSpec {
             return Err(BadSpec::Witnesses(self.witnesses.len()));
         }
         self.update.check()?;
+        if self.update.starts_first && !self.may_run_twice() {
+            return Err(BadSpec::StartsFirst);
+        }
         if !PRIORITIES.contains(&self.priority) {
             return Err(BadSpec::Priority(self.priority));
         }
@@ -378,6 +360,7 @@ impl JobSpec {
             (self.schedule.as_ref().is_some_and(|it| it.is_never()), NEVER_VERSION),
             (self.gang, GANG_VERSION),
             (self.quota.is_some(), QUOTA_VERSION),
+            (self.update.starts_first || self.update.rolls_back, LIFE_VERSION),
         ];
         let said = words.into_iter().filter(|(is_said, _)| *is_said).map(|(_, version)| version);
         let needed = self.groups.iter().map(GroupSpec::version).chain(said);
@@ -419,6 +402,17 @@ impl JobSpec {
         self.kind == JobKind::Batch && self.groups.len() == 1
     }
 
+    /// Whether their tasks are the same, however many there are and wherever.
+    pub fn runs_like(&self, other: &Self) -> bool {
+        self.groups.iter().map(|it| &it.tasks).eq(other.groups.iter().map(|it| &it.tasks))
+    }
+
+    /// Whether a copy may run on a second node beside the first, and does the same there.
+    pub fn may_run_twice(&self) -> bool {
+        let is_bound = |group: &GroupSpec| group.keeps_files() || group.joins().is_some();
+        self.on_loss == OnLoss::Replace && !self.global && !self.groups.iter().any(is_bound)
+    }
+
     /// How many copies of one of its groups a node may have; `None` where there is no bound.
     pub fn most_per_node(&self, group: &GroupSpec) -> Option<usize> {
         let most = if self.global { 1 } else { group.max_per_node?.get() };
@@ -452,77 +446,6 @@ impl JobSpec {
     /// The group of that name.
     pub fn group(&self, name: &GroupName) -> Option<&GroupSpec> {
         self.groups.iter().find(|group| group.name == *name)
-    }
-}
-
-impl GroupSpec {
-    /// The oldest format that has all it asks for.
-    fn version(&self) -> u32 {
-        match self {
-            _ if self.joins().is_some() => JOIN_VERSION,
-            _ if self.max_per_node.is_some() => LEASE_VERSION,
-            _ if !self.constraints.is_empty() => CONSTRAINT_VERSION,
-            _ if self.ask().gpus > 0 => GPU_VERSION,
-            _ => FIRST_VERSION,
-        }
-    }
-
-    fn check(&self) -> Result<(), BadSpec> {
-        if self.constraints.len() > CONSTRAINTS_MAX {
-            return Err(BadSpec::Constraints(self.constraints.len()));
-        }
-        if self.spread.len() > SPREADS_MAX {
-            return Err(BadSpec::Spreads(self.spread.len()));
-        }
-        if self.count > COUNT_MAX {
-            return Err(BadSpec::Count { group: self.name.clone(), count: self.count });
-        }
-        let [task] = self.tasks.as_slice() else {
-            return Err(BadSpec::Tasks { group: self.name.clone(), tasks: self.tasks.len() });
-        };
-        task.check()
-    }
-
-    /// The job whose copies' network its own share, each that of the one with its index.
-    pub fn joins(&self) -> Option<&str> {
-        self.tasks.first()?.run.joins()
-    }
-
-    /// Why only a node that trusts its jobs with itself runs this; `None` if any does.
-    pub fn needs_trust(&self) -> Option<String> {
-        self.tasks.iter().find_map(|task| match &task.run {
-            _ if task.oom_score_adj.is_some_and(|score| score < 0) => {
-                Some("it asks to be spared when the node runs out of memory".to_owned())
-            }
-            Program::Container(container) => container.needs_trust(),
-            Program::Process { user, .. } => {
-                user.as_ref().map(|user| format!("it asks to run as the node's user {user}"))
-            }
-        })
-    }
-
-    /// Whether a copy leaves files on its node for the next one.
-    pub fn keeps_files(&self) -> bool {
-        self.tasks.iter().any(|task| match &task.run {
-            Program::Container(container) => container.mounts.iter().any(MountSpec::is_kept),
-            Program::Process { .. } => false,
-        })
-    }
-
-    /// The limits it asks for that not every node has the means for.
-    pub fn limit_kinds(&self) -> BTreeSet<LimitKind> {
-        self.tasks.iter().flat_map(|task| task.limits.kinds()).collect()
-    }
-
-    /// What one copy of the group takes.
-    pub fn ask(&self) -> Resources {
-        let each = self.tasks.iter().map(|task| &task.resources);
-        each.fold(Resources::default(), |sum, task| sum.saturating_add(task))
-    }
-
-    /// Which GPUs one copy of the group takes: this version runs one task a group.
-    pub fn gpus(&self) -> GpuSpec {
-        self.tasks.first().map(|task| task.gpus.clone()).unwrap_or_default()
     }
 }
 

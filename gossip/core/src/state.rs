@@ -42,6 +42,8 @@ pub struct State {
     services: BTreeSet<JobId>,
     /// Jobs whose copies share the network of another's.
     joining: BTreeSet<JobId>,
+    /// Jobs of which some version shares no node with another job.
+    avoiding: BTreeSet<JobId>,
     /// Jobs that were removed a while ago.
     buried: BTreeSet<JobId>,
     removals: Removals,
@@ -154,7 +156,9 @@ impl State {
         let is_service = is_live && !is_quota && spec.is_some_and(|it| it.kind == JobKind::Service);
         let joins = |it: &JobSpec| it.groups.iter().any(|group| group.joins().is_some());
         let joins = is_live && spec.is_some_and(joins);
+        let avoids = is_live && self.avoided_by(job).next().is_some();
         for (all, is_one) in [
+            (&mut self.avoiding, avoids),
             (&mut self.quotas, is_quota),
             (&mut self.services, is_service),
             (&mut self.joining, joins),
@@ -215,6 +219,7 @@ impl State {
             self.quotas.remove(job);
             self.services.remove(job);
             self.joining.remove(job);
+            self.avoiding.remove(job);
             self.index.runs(*job, intent.generation().map(|last| last.spec), None);
             specs.extend(intent.generations.iter().map(|generation| generation.spec));
         }
@@ -370,6 +375,17 @@ impl State {
         let all = self.joining.iter().filter_map(|job| Some((job, self.spec_of(job)?.1)));
         let is_one = |it: &JobSpec| it.groups.iter().any(|it| it.joins() == Some(&to.name));
         all.filter(move |(_, it)| it.namespace == to.namespace && is_one(it))
+    }
+
+    /// Whether some job shares no node with one of that name.
+    pub fn is_avoided(&self, name: &str) -> bool {
+        self.avoiding.iter().any(|job| self.avoided_by(job).any(|it| it == name))
+    }
+
+    fn avoided_by(&self, job: &JobId) -> impl Iterator<Item = &String> {
+        let versions = self.jobs.get(job).into_iter().flat_map(|intent| &intent.generations);
+        let specs = versions.filter_map(|it| self.specs.get(&it.spec));
+        specs.flat_map(|spec| &spec.groups).flat_map(|group| &group.avoid)
     }
 
     /// Whether what is written as a job is a quota.

@@ -40,6 +40,7 @@ fn claim(index: u32, counter: u64) -> Claim {
         paused: false,
         health: None,
         on_trial: false,
+        items: Default::default(),
         gpus: Vec::new(),
     }
 }

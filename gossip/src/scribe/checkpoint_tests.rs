@@ -207,6 +207,7 @@ fn claim(job: JobId, index: u32, counter: u64) -> Claim {
         paused: false,
         health: None,
         on_trial: false,
+        items: Default::default(),
         gpus: Vec::new(),
     }
 }

@@ -14,7 +14,7 @@
 use std::time::Duration;
 
 use gossip_core::fact::{Claim, ClaimState, TaskEnd};
-use gossip_core::moment::Moment;
+use gossip_core::moment::{Moment, WallTime};
 use gossip_core::slot::{ClaimRank, Generation};
 use gossip_core::spec::{JobKind, STOP_GRACE_MS, TaskSpec};
 
@@ -114,6 +114,10 @@ pub struct Allocation {
     pub joined: Option<(AllocationId, u32)>,
     /// Its task was told to end, for that network is none any more.
     pub parted: bool,
+    /// It is known that none of its earlier starts was ready, and that none failed.
+    pub unproven: bool,
+    /// Which better claim runs beside its task, and since when by this node's clock.
+    pub doubled: Option<(ClaimRank, WallTime)>,
 }
 
 impl Allocation {
@@ -177,7 +181,7 @@ impl Allocation {
     }
 
     /// The claim's state for the others.
-    pub fn say(&mut self, state: ClaimState, wall: gossip_core::moment::WallTime) -> Claim {
+    pub fn say(&mut self, state: ClaimState, wall: WallTime) -> Claim {
         self.claim.state = state;
         self.claim.since = wall;
         self.claim.restarts = self.restarts;

@@ -15,6 +15,7 @@ use gossip_core::moment::Moment;
 use gossip_core::slot::{COUNTER_MAX, ClaimRank, Epoch, GroupName};
 use gossip_core::spec::{GroupSpec, JobSpec};
 
+use crate::footprint::{Bound, Footprint};
 use crate::ledger::{Hold, Ledger};
 use crate::stock::Stock;
 
@@ -86,10 +87,10 @@ impl Bidder {
         if let Err(answered) = self.may_answer(call) {
             return decline(Decline::Outdated { answered: answered.counter }, held);
         }
-        if let Some(has_all) = self.has_its_copies(spec, &call.job, group) {
-            return decline(has_all, held);
-        }
-        let most = self.room_for(spec, &call.job, group).unwrap_or(usize::MAX);
+        let most = match self.bound(spec, &call.job, group) {
+            Some((0, why)) => return decline(why, held),
+            bound => bound.and_then(|(most, _)| most.try_into().ok()).unwrap_or(usize::MAX),
+        };
         let (each, which) = (group.ask(), group.gpus());
         let open = call
             .indices
@@ -104,6 +105,7 @@ impl Bidder {
             group: call.group.clone(),
             each,
             which: which.clone(),
+            footprint: Footprint::of(spec, group).into(),
             count: u32::try_from(open).unwrap_or(u32::MAX),
             until: now + Duration::from_millis(call.hold_ms.into()).min(HOLD_MAX),
         };
@@ -127,7 +129,10 @@ impl Bidder {
                     each => fullness(used_before.gpus, each, capacity.gpus),
                 };
                 let once = if taken == 1 { fetching } else { 0 };
-                cpu.max(memory).max(gpus) + SPREAD_PRICE * (copies + taken - 1) + once
+                match cpu.max(memory).max(gpus) {
+                    full if group.packs => 1000_u64.saturating_sub(full) + once,
+                    full => full + SPREAD_PRICE * (copies + taken - 1) + once,
+                }
             })
             .collect();
         let short = u64::from(count) < open as u64;
@@ -151,29 +156,19 @@ impl Bidder {
         other.answer(now, driver, call, spec, Vec::new())
     }
 
-    /// Whether this node has all it may of a group.
-    pub fn has_its_copies(
-        &self,
-        spec: &JobSpec,
-        job: &JobId,
-        group: &GroupSpec,
-    ) -> Option<Decline> {
-        let has_all = self.room_for(spec, job, group) == Some(0);
-        has_all.then(|| Decline::NotBidding {
-            reason: match group.max_per_node {
-                Some(most) if !spec.global => {
-                    format!("it has as many copies as one node may have: {most}")
-                }
-                _ => "it has its copy: there is one on each node".to_owned(),
-            },
-        })
-    }
-
-    /// How many more copies of a group this node may have; `None` where there is no bound.
-    pub fn room_for(&self, spec: &JobSpec, job: &JobId, group: &GroupSpec) -> Option<usize> {
-        let promised = self.ledger.promised(job, &group.name);
-        let promised = usize::try_from(promised).unwrap_or(usize::MAX);
-        Some(spec.most_per_node(group)?.saturating_sub(promised))
+    /// How many more copies of a group this node may have, whatever processors, memory and GPUs are
+    /// free, and why no more; `None` where there is no such bound.
+    pub fn bound(&self, spec: &JobSpec, job: &JobId, group: &GroupSpec) -> Option<Bound> {
+        let of_copies = spec.most_per_node(group).map(|most| {
+            let reason = match spec.global {
+                true => "it has its copy: there is one on each node".to_owned(),
+                false => format!("it has as many copies as one node may have: {most}"),
+            };
+            let left = (most as u64).saturating_sub(self.ledger.promised(job, &group.name));
+            (left, Decline::NotBidding { reason })
+        });
+        let of_others = self.ledger.ground().bound(&Footprint::of(spec, group));
+        of_copies.into_iter().chain(of_others).min_by_key(|(most, _)| *most)
     }
 
     /// Why this node never runs a group that others might.

@@ -14,6 +14,7 @@ mod asking;
 mod bounding;
 mod clearing;
 mod describing;
+mod doubling;
 mod following;
 mod gathering;
 mod giving;
@@ -22,12 +23,14 @@ mod homing;
 mod joining;
 mod judging;
 pub(crate) mod leading;
+mod learning;
 mod leasing;
 mod looking;
 mod parting;
 mod placing;
 mod preempting;
 mod returning;
+mod reverting;
 mod rolling;
 mod seating;
 mod seeking;
@@ -52,7 +55,7 @@ use gossip_core::resources::Resources;
 use gossip_core::room::Room;
 use gossip_core::slot::{Epoch, Generation};
 use gossip_core::spec::JobSpec;
-use gossip_core::state::{State, Touched};
+use gossip_core::state::State;
 use gossip_core::twin::Twin;
 
 use crate::allocation::Allocation;
@@ -145,6 +148,7 @@ pub struct Core {
     drivers_waiting: BTreeMap<Epoch, NodeId>,
     given_back: giving::GivenBack,
     ways: preempting::Ways,
+    doubles: doubling::Doubles,
     published: Option<(Moment, Resources, u32)>,
     /// How far other nodes' clocks are ahead of this one, in milliseconds.
     clocks: BTreeMap<NodeId, i64>,
@@ -198,6 +202,7 @@ impl Core {
             drivers_waiting: BTreeMap::new(),
             given_back: giving::GivenBack::default(),
             ways: preempting::Ways::default(),
+            doubles: doubling::Doubles::default(),
             published: None,
             clocks: BTreeMap::new(),
             heard_since: None,
@@ -277,7 +282,7 @@ impl Core {
             Input::Asked { request, ask, ack } => self.asked(now, (request, ack), ask, out),
             Input::Started(id) => self.started(now, &id, out),
             Input::Held { id, paused } => self.held(&id, paused, out),
-            Input::Checked { id, health } => self.checked(&id, health, out),
+            Input::Checked { id, health } => self.checked(now, &id, health, out),
             Input::Ended { id, end } => self.ended(now, &id, end, out),
             Input::NotHere { id, end } => self.not_here(now, &id, end, out),
             Input::Stock(stock) => self.bidder.stock = stock,
@@ -476,88 +481,6 @@ impl Core {
         self.heard_since.get_or_insert(now.moment);
         if let Some(verdict) = self.liveness.hear(node, now.moment) {
             self.opinion(now, verdict, out);
-        }
-    }
-
-    fn learn(&mut self, now: Now, log: LogId, update: Update, out: &mut Vec<Effect>) {
-        let known = self.state.node(&log.node).is_some();
-        // It may be now what some job asks for.
-        let is_other = !known || matches!(update, Update::Card(_));
-        let was_out = self.state.is_out(&log.node);
-        let starts_anew = matches!(update, Update::Opened { .. })
-            && self.state.log_of(&log.node).is_some_and(|before| before < log);
-        if log.node != self.me {
-            self.tell_update(log.node, &update, out);
-        }
-        if let Update::Intent { job, intent } = &update
-            && !intent.is_live()
-            && self.state.job(job).is_some_and(gossip_core::intent::JobIntent::is_live)
-        {
-            out.push(Effect::Tell(What::JobStopped { job: *job }));
-        }
-        // Its room is free before that is written, and adverts say so later.
-        if matches!(update, Update::Outcome(_)) {
-            self.lines.poke(now.moment);
-        }
-        let touched = self.state.apply(log, update);
-        if matches!(touched, Touched::Node(..) | Touched::Members { .. }) {
-            let jobs: Vec<_> = self.state.global_jobs().copied().collect();
-            self.mark(now, jobs);
-        }
-        match touched {
-            Touched::Node(node, jobs) => {
-                let is_out = self.state.is_out(&node);
-                if node != self.me && !is_out {
-                    self.liveness.watch(node, now.moment);
-                }
-                if known && is_out != was_out {
-                    // It shows another grant than before.
-                    let (it, nobody) = (BTreeSet::from([node]), BTreeSet::new());
-                    let changed = if is_out { (&it, &nobody) } else { (&nobody, &it) };
-                    self.parted(now, changed, out);
-                }
-                if starts_anew {
-                    self.leaves_off(now, &node);
-                }
-                if !known {
-                    let name = self.state.node(&node).map(|card| card.name.clone());
-                    out.push(Effect::Tell(What::NodeJoined {
-                        node,
-                        name: name.unwrap_or_default(),
-                    }));
-                }
-                if is_other {
-                    self.poke(now);
-                }
-                self.mark(now, jobs);
-            }
-            Touched::Job(job) => self.mark(now, [job]),
-            Touched::Buried(jobs) => self.mark(now, jobs),
-            Touched::Members { gone, back } => self.parted(now, (&gone, &back), out),
-            Touched::Spec(hash) => {
-                self.adopt_spec(&hash);
-                let waiting: Vec<_> = self.state.jobs_of_spec(&hash).copied().collect();
-                self.mark(now, waiting);
-            }
-            Touched::Nothing => {}
-        }
-    }
-
-    fn tell_update(&self, node: NodeId, update: &Update, out: &mut Vec<Effect>) {
-        match update {
-            Update::Claim(claim) => out.push(Effect::Tell(What::of_claim(node, claim))),
-            Update::Outcome(outcome) => {
-                let (slot, end) = (outcome.slot.clone(), outcome.end.clone());
-                out.push(Effect::Tell(What::Ended { slot, node, end }));
-            }
-            Update::Intent { job, intent } if intent.is_live() && self.state.job(job).is_none() => {
-                let spec = intent.generation().and_then(|it| self.state.spec(&it.spec));
-                if spec.is_none_or(|spec| spec.quota.is_none()) {
-                    let name = spec.map(|spec| spec.name.clone()).unwrap_or_default();
-                    out.push(Effect::Tell(What::JobSubmitted { job: *job, name }));
-                }
-            }
-            _ => {}
         }
     }
 

@@ -15,6 +15,7 @@ use gossip_core::id::{JobId, NodeId};
 use gossip_core::log::LogId;
 use gossip_core::market::Message;
 use gossip_core::moment::{Moment, WallTime};
+use gossip_core::pool::{Pool, PoolName};
 use gossip_core::resources::Resources;
 use gossip_core::room::Room;
 use gossip_core::slot::Generation;
@@ -190,6 +191,9 @@ pub struct Description {
     /// Labels by name; without a value it is said no more.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub labels: BTreeMap<String, Option<String>>,
+    /// The same of its pools.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub pools: BTreeMap<PoolName, Option<Pool>>,
     /// Whether it takes no new work.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub cordoned: Option<bool>,

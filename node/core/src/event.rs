@@ -137,6 +137,22 @@ pub enum What {
         /// Who will stop.
         lesser: NodeId,
     },
+    /// Two copies of one slot ran at once, and one has ended.
+    RanTwice {
+        /// Which slot.
+        slot: SlotId,
+        /// Where.
+        nodes: [NodeId; 2],
+        /// For how long, milliseconds.
+        for_ms: u64,
+    },
+    /// A copy that came with an update failed here, and its job goes back.
+    RolledBack {
+        /// Which.
+        slot: SlotId,
+        /// How it failed.
+        reason: String,
+    },
     /// A node joined or became known.
     NodeJoined {
         /// Who.
@@ -204,6 +220,8 @@ impl What {
             | What::Checked { slot, .. }
             | What::Restarting { slot, .. }
             | What::Ended { slot, .. }
+            | What::RanTwice { slot, .. }
+            | What::RolledBack { slot, .. }
             | What::ClaimedTwice { slot, .. } => Some(slot.job),
             What::NodeJoined { .. }
             | What::NodeLost { .. }

@@ -101,7 +101,13 @@ mod tests {
 
     fn check(start_period_ms: u64, retries: u32) -> Check {
         let argv = vec!["probe".to_owned()];
-        Check { argv, interval_ms: 1000, timeout_ms: 500, start_period_ms, retries }
+        Check {
+            probe: gossip_core::health::Probe::Program(argv),
+            interval_ms: 1000,
+            timeout_ms: 500,
+            start_period_ms,
+            retries,
+        }
     }
 
     /// Each letter is a check a second after the last: `w`ell, `b`adly, `p`aused.

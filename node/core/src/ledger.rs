@@ -10,14 +10,17 @@
 //! GPUs are whole and have names: each backs one hold or one claim at a time.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 
 use gossip_core::gpus::{GpuSpec, Which};
 use gossip_core::id::{JobId, NodeId};
 use gossip_core::market::Decline;
 use gossip_core::moment::Moment;
+use gossip_core::pool::{Items, Pools};
 use gossip_core::resources::Resources;
 use gossip_core::slot::{Epoch, GroupName, SlotId};
 
+use crate::footprint::{Footprint, Ground, Tenant};
 use crate::gpus::{self, Gpu};
 
 /// The most tenders whose holds are kept at once; more calls are declined.
@@ -52,6 +55,8 @@ pub struct Hold {
     pub each: Resources,
     /// Which GPUs.
     pub which: GpuSpec,
+    /// What else each slot takes. Whoever holds has seen that the [`Ground`] bears it.
+    pub footprint: Arc<Footprint>,
     /// For how many slots.
     pub count: u32,
     /// When it lapses.
@@ -66,6 +71,9 @@ pub struct Ledger {
     gpus: Vec<Gpu>,
     holds: BTreeMap<Epoch, Backed<Hold>>,
     claims: BTreeMap<AllocationId, Backed<Resources>>,
+    pools: Pools,
+    /// One for each claim.
+    tenants: BTreeMap<AllocationId, Tenant>,
 }
 
 /// Something, and the GPUs that back it.
@@ -81,7 +89,37 @@ impl Ledger {
         let count = u64::try_from(gpus.len()).unwrap_or(u64::MAX);
         let capacity = Resources { gpus: count, ..capacity };
         let (holds, claims) = (BTreeMap::new(), BTreeMap::new());
-        Self { capacity, free: capacity, gpus, holds, claims }
+        Self {
+            capacity,
+            free: capacity,
+            gpus,
+            holds,
+            claims,
+            pools: Pools::new(),
+            tenants: BTreeMap::new(),
+        }
+    }
+
+    /// Has these pools from now on. Claims keep what they have; holds of other ones are void.
+    pub fn set_pools(&mut self, pools: &Pools) {
+        if self.pools != *pools {
+            self.pools.clone_from(pools);
+            self.release_all();
+        }
+    }
+
+    /// Who is here, and who may come.
+    pub fn ground(&self) -> Ground<'_> {
+        Ground {
+            pools: &self.pools,
+            claimed: self.tenants.values().map(|it| &*it.footprint).collect(),
+            held: self.holds.values().map(|hold| (&*hold.it.footprint, hold.it.count)).collect(),
+        }
+    }
+
+    /// What an allocation has of ranges and sets.
+    pub fn items(&self, id: &AllocationId) -> Items {
+        self.tenants.get(id).map(|it| it.items.clone()).unwrap_or_default()
     }
 
     /// Everything this node offers.
@@ -216,6 +254,9 @@ impl Ledger {
         let each = hold.it.each;
         let kept = hold.gpus.len().saturating_sub(usize::try_from(each.gpus).unwrap_or(usize::MAX));
         let gpus = hold.gpus.split_off(kept);
+        let footprint = Arc::clone(&hold.it.footprint);
+        let items = footprint.pick(&self.pools, self.tenants.values().map(|it| &it.items));
+        self.tenants.insert(id.clone(), Tenant { footprint, items });
         if hold.it.count == 0 {
             self.holds.remove(&id.epoch);
         }
@@ -225,7 +266,8 @@ impl Ledger {
     }
 
     /// Enters a claim that was made before a restart, with its GPUs, whether or not it fits.
-    pub fn adopt(&mut self, id: AllocationId, ask: Resources, gpus: Vec<String>) {
+    pub fn adopt(&mut self, id: AllocationId, ask: Resources, gpus: Vec<String>, tenant: Tenant) {
+        self.tenants.insert(id.clone(), tenant);
         let ask = Resources { gpus: u64::try_from(gpus.len()).unwrap_or(u64::MAX), ..ask };
         self.claims.insert(id, Backed { it: ask, gpus });
         self.settle();
@@ -259,6 +301,7 @@ impl Ledger {
     /// Frees what an allocation had; its task is gone.
     pub fn free_claim(&mut self, id: &AllocationId) {
         self.claims.remove(id);
+        self.tenants.remove(id);
         self.settle();
     }
 
@@ -318,6 +361,7 @@ mod tests {
 
     fn hold(count: u32, until: u64) -> Hold {
         Hold {
+            footprint: Arc::default(),
             driver: NodeId::new([0; 32]),
             job: JobId::new([0; 16]),
             group: GroupName::main(),
@@ -360,8 +404,8 @@ mod tests {
     #[test]
     fn adopted_claims_may_exceed_a_smaller_capacity() {
         let mut ledger = Ledger::new(HALF, Vec::new());
-        ledger.adopt(id(1, 1), HALF, Vec::new());
-        ledger.adopt(id(1, 2), HALF, Vec::new());
+        ledger.adopt(id(1, 1), HALF, Vec::new(), Tenant::default());
+        ledger.adopt(id(1, 2), HALF, Vec::new(), Tenant::default());
         assert_eq!(ledger.free(), Resources::default());
         ledger.free_claim(&id(1, 1));
         assert_eq!(ledger.free(), Resources::default());
@@ -446,12 +490,17 @@ mod tests {
     fn claims_from_before_a_restart_keep_their_gpus_unless_those_are_gone() {
         let mut ledger = with_gpus();
         let any = GpuSpec::default();
-        ledger.adopt(id(1, 1), HALF, vec!["/dev/gpu0".to_owned()]);
-        ledger.adopt(id(1, 2), HALF, vec!["/dev/gpu9".to_owned()]);
+        ledger.adopt(id(1, 1), HALF, vec!["/dev/gpu0".to_owned()], Tenant::default());
+        ledger.adopt(id(1, 2), HALF, vec!["/dev/gpu9".to_owned()], Tenant::default());
         assert_eq!(ledger.free().gpus, 1);
         assert_eq!(ledger.renew_gpus(&id(1, 1), &any), None);
         assert_eq!(ledger.renew_gpus(&id(1, 2), &any), Some(vec!["/dev/gpu1".to_owned()]));
-        ledger.adopt(id(1, 3), HALF, vec!["/dev/gpu8".to_owned(), "/dev/gpu2".to_owned()]);
+        ledger.adopt(
+            id(1, 3),
+            HALF,
+            vec!["/dev/gpu8".to_owned(), "/dev/gpu2".to_owned()],
+            Tenant::default(),
+        );
         assert_eq!(ledger.renew_gpus(&id(1, 3), &any), None, "there is one, and it had two");
         assert_eq!(ledger.free().gpus, 0);
         ledger.free_claim(&id(1, 1));

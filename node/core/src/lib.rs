@@ -15,6 +15,7 @@ pub mod driver;
 pub mod effect;
 pub mod event;
 pub mod fetch;
+pub mod footprint;
 pub mod gpus;
 pub mod health;
 pub mod lease;

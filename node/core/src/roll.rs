@@ -124,7 +124,7 @@ pub fn does_the_same(
     let of = |generation: &Generation| {
         let spec = state.spec(&generation.spec)?;
         let group = spec.group(group)?;
-        Some((spec.update.anew, &group.tasks, &group.constraints))
+        Some((spec.update.anew, &group.tasks, &group.constraints, &group.near, &group.avoid))
     };
     one == other || of(one).is_some_and(|it| Some(it) == of(other))
 }
@@ -138,12 +138,18 @@ fn stage(
     let living = || state.claims(slot).filter(|(node, _)| !is_lost(node)).map(|(_, claim)| claim);
     let ready = living().filter(|claim| claim.is_ready()).map(|claim| claim.generation).max();
     if ready == Some(*newest) {
-        return Stage::Settled(*newest);
+        // Where it started first, the one before it takes room until it is gone.
+        let starts_first = state.spec(&newest.spec).is_some_and(|it| it.update.starts_first);
+        let is_double = starts_first && living().any(|claim| claim.generation < *newest);
+        return if is_double { Stage::Between(*newest) } else { Stage::Settled(*newest) };
     }
     let claimed = state.claims(slot).map(|(node, claim)| claim.rank(*node));
     let ranks: Vec<_> = claimed.chain(state.outcomes(slot).map(|(rank, _)| *rank)).collect();
     let is_older = |it: &Generation| it < newest && !does_the_same(state, &slot.group, it, newest);
-    let Some(last) = ranks.iter().max().copied() else { return Stage::Fresh };
+    // A successor that was to start first may have come and gone beside the copy that is there.
+    let there =
+        state.claims(slot).filter(|(node, _)| !is_lost(node)).map(|(node, it)| it.rank(*node));
+    let Some(last) = there.max().or(ranks.iter().max().copied()) else { return Stage::Fresh };
     let is_told = living().next().is_none()
         && state.outcomes(slot).any(|(rank, it)| {
             // A service's copy ends so only where it was told to: its turn has come already.

@@ -309,9 +309,14 @@ impl Tender {
         }
         let mut offers: BinaryHeap<_> =
             answers.keys().filter_map(|node| next_of(*node, &awards)).collect();
+        // Who has an older copy of a slot cannot have its successor beside it.
+        let has =
+            answers.iter().flat_map(|(node, it)| it.held.iter().map(|(index, _)| (*index, *node)));
+        let older: BTreeSet<_> = has.filter(|(index, _)| !held.contains_key(index)).collect();
         for index in others {
-            let next = if sharing.is_asked_for() {
-                let all = answers.keys().filter_map(|node| next_of(*node, &awards));
+            let next = if sharing.is_asked_for() || !older.is_empty() {
+                let able = answers.keys().filter(|node| !older.contains(&(index, **node)));
+                let all = able.filter_map(|node| next_of(*node, &awards));
                 all.min_by_key(|Reverse(offer)| (sharing.around(&offer.1), *offer))
             } else {
                 offers.pop()

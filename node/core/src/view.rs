@@ -14,6 +14,7 @@ use gossip_core::health::{Health, HealthState};
 use gossip_core::id::{JobId, NodeId};
 use gossip_core::labels::Labels;
 use gossip_core::moment::{Moment, WallTime};
+use gossip_core::pool::{Items, Pools};
 use gossip_core::removal::Standing;
 use gossip_core::resources::Resources;
 use gossip_core::schedule::Schedule;
@@ -198,6 +199,9 @@ pub struct TaskView {
     /// The GPUs of its node that are its own.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub gpus: Vec<String>,
+    /// The same of its node's ranges and sets.
+    #[serde(default, skip_serializing_if = "Items::is_empty")]
+    pub items: Items,
 }
 
 /// One node.
@@ -221,6 +225,9 @@ pub struct NodeView {
     /// What people say of it.
     #[serde(default, skip_serializing_if = "Labels::is_empty")]
     pub labels: Labels,
+    /// What it is said to have beside its capacity.
+    #[serde(default, skip_serializing_if = "Pools::is_empty")]
+    pub pools: Pools,
     /// Everything it offers.
     pub capacity: Resources,
     /// What it last said is free; `None` before its first advert.
@@ -306,6 +313,7 @@ impl Core {
             declines,
             cordoned: card.cordoned,
             labels: card.labels.clone(),
+            pools: card.pools.clone(),
             capacity: card.capacity,
             free: if me { Some(self.ledger().free()) } else { free },
             tasks: u32::try_from(self.state().holdings(id).len()).unwrap_or(u32::MAX),
@@ -482,6 +490,7 @@ impl Core {
         view.tender = claim.epoch.tender;
         view.health.clone_from(&claim.health);
         view.gpus.clone_from(&claim.gpus);
+        view.items.clone_from(&claim.items);
         let (state, detail) = match &claim.state {
             ClaimState::Starting => {
                 ("starting", self.lacks_witnesses(&slot.job).unwrap_or_default())
@@ -533,6 +542,7 @@ impl Core {
             fetching: None,
             older: false,
             gpus: Vec::new(),
+            items: Items::new(),
         }
     }
 }
@@ -568,6 +578,7 @@ fn end_word(end: &TaskEnd) -> &'static str {
         | TaskEnd::Signalled { .. }
         | TaskEnd::OutOfMemory
         | TaskEnd::Expired
+        | TaskEnd::TimedOut
         | TaskEnd::NotStarted { .. } => "failed",
         TaskEnd::Stopped => "stopped",
         TaskEnd::Superseded => "superseded",

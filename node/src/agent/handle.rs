@@ -222,6 +222,8 @@ fn kind(what: &What) -> &'static str {
         What::Restarting { .. } => "restarting",
         What::Ended { .. } => "ended",
         What::ClaimedTwice { .. } => "claimed-twice",
+        What::RanTwice { .. } => "ran-twice",
+        What::RolledBack { .. } => "rolled-back",
         What::NodeJoined { .. } => "node-joined",
         What::NodeLost { .. } => "node-lost",
         What::NodeBack { .. } => "node-back",

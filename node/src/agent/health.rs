@@ -11,7 +11,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use gossip_core::health::{Check, HealthSpec, HealthTest, OUTPUT_BYTES_MAX};
+use gossip_core::health::{Check, HealthSpec, HealthTest, OUTPUT_BYTES_MAX, Probe};
 use gossip_core::spec::{Program, TaskSpec};
 use runtime::image::{Digest, HealthCheck};
 use runtime::{End, Exec, Piece, Runtime, Streams, TaskId};
@@ -72,6 +72,7 @@ fn of_image(said: &HealthCheck) -> HealthSpec {
         timeout_ms: ms(said.timeout_ns),
         start_period_ms: ms(said.start_period_ns),
         retries: (said.retries > 0).then_some(said.retries),
+        spares: false,
     };
     // An image is data: what it says that cannot be is as if it said nothing.
     if said.check().is_ok() {
@@ -106,14 +107,18 @@ async fn run(
     check: &Check,
     said: &mut Said,
 ) -> Result<i32, String> {
-    let exec = Exec {
-        argv: check.argv.clone(),
+    let exec = |argv| Exec {
+        argv,
         env: BTreeMap::new(),
         directory: None,
         user: None,
         streams: Streams::Logged,
     };
-    let session = runtime.exec(task, exec).await.map_err(|error| words::refusal(&error))?;
+    let session = match check.probe.clone() {
+        Probe::Program(argv) => runtime.exec(task, exec(argv)).await,
+        Probe::Port(port, path) => runtime.probe(task, port, path).await,
+    };
+    let session = session.map_err(|error| words::refusal(&error))?;
     let mut output = session.output;
     // Nobody types, and a check that reads finds the end at once.
     let _input = session.input;

@@ -142,6 +142,8 @@ fn draft(launch: &Launch, node: &str, id: TaskId, image: &ImageConfig) -> runtim
     request.limits = limits(task);
     request.rlimits = rlimits(task);
     request.oom_score_adj = task.oom_score_adj;
+    let limit = |after_ms| runtime::TimeLimit { after_ms, grace_ms: task.stop_grace_ms };
+    request.time_limit = task.time_limit_ms.map(limit);
     request.streams = match task.streams {
         Streams::Closed => runtime::Streams::Logged,
         Streams::Input => runtime::Streams::Input,

@@ -84,6 +84,7 @@ mod tests {
             paused: false,
             health: None,
             on_trial: false,
+            items: Default::default(),
             gpus: Vec::new(),
         }))]
     }

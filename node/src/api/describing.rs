@@ -70,13 +70,14 @@ async fn own(doors: &Doors, said: Description) -> Result<Described, Refused> {
     let node = doors.facts.node;
     let described = move |core: &Core, _| {
         let card = core.state().node(&node);
-        let (labels, cordoned) =
-            card.map(|card| (card.labels.clone(), card.cordoned)).unwrap_or_default();
+        let (labels, pools, cordoned) = card
+            .map(|card| (card.labels.clone(), card.pools.clone(), card.cordoned))
+            .unwrap_or_default();
         let notices = match drain {
             Some(drain) => staying(core, drain.leaves_files),
             None => Vec::new(),
         };
-        Described { node, name: core.node_name(&node), labels, cordoned, notices }
+        Described { node, name: core.node_name(&node), labels, pools, cordoned, notices }
     };
     Ok(doors.agent.look(described).await?)
 }

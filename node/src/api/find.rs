@@ -153,9 +153,9 @@ fn search(core: &Core, text: &str) -> Found {
     let jobs = || state.jobs().filter(|(job, intent)| !intent.removed && !state.is_quota(job));
     let mut newest: Option<(WallTime, JobId)> = None;
     let (mut alive, mut others) = (Vec::new(), Vec::new());
-    for (job, intent) in jobs() {
-        let Some((_, spec)) = state.spec_of(job) else { continue };
-        if spec.name != name {
+    for job in state.jobs_named(name) {
+        let Some((intent, (_, spec))) = state.job(job).zip(state.spec_of(job)) else { continue };
+        if intent.removed || state.is_quota(job) {
             continue;
         }
         if spec.namespace != namespace {

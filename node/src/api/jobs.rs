@@ -10,12 +10,10 @@ use axum::{Extension, Json};
 use gossip_core::id::JobId;
 use gossip_core::moment::WallTime;
 use gossip_core::resources::Resources;
-use gossip_core::slot::Generation;
 use gossip_core::spec::{JobKind, JobSpec};
 use serde::Deserialize;
 use starling_core::Core;
 use starling_core::effect::{Ack, Ask, Kept, Reply};
-use starling_core::roll::does_the_same;
 use starling_core::view::{Ended, JobState, JobView, Listing, Opinion, TaskView};
 
 use super::answer::{Path, Query, Refused, refusal};
@@ -145,6 +143,12 @@ pub(super) async fn update(
     let notices = images::pin(&doors, &mut spec).await?;
     spec.owner.clone_from(&old.owner);
     keep_pulls(&mut spec, &old);
+    // A way back stays one until it runs something else.
+    if spec.runs_like(&old) {
+        spec.update.went_back = old.update.went_back;
+    } else if spec.update.went_back == old.update.went_back {
+        spec.update.went_back = None;
+    }
     let name = spec.reference();
     // The format follows from what is asked for. Where the job was changed apart, the same once more
     // settles it.
@@ -303,49 +307,11 @@ pub(super) async fn show(
         let view = core.job_view(&job)?;
         let known = core.state().spec_of(&job);
         let (generation, spec) = known.map(|(it, spec)| (it, spec.clone())).unzip();
-        let before = spec.as_ref().and_then(|spec| before(core, &job, spec));
+        let before = core.before(&job);
         Some(JobDetail { view, spec, generation, before })
     };
     let detail = doors.agent.look(detail).await?;
     detail.map(Json).ok_or_else(|| Refused::no_such_job(&text))
-}
-
-/// What a job can go back to: what most of its other copies run, while an update is under way or
-/// held; else the last version whose tasks do something else.
-fn before(core: &Core, job: &JobId, now: &JobSpec) -> Option<JobSpec> {
-    let (newest, _) = core.state().spec_of(job)?;
-    let mut older: BTreeMap<Generation, usize> = BTreeMap::new();
-    for (node, claim) in core.state().all_claims().filter(|(_, it)| it.slot.job == *job) {
-        let (group, runs) = (&claim.slot.group, &claim.generation);
-        if !core.is_lost(node) && !does_the_same(core.state(), group, runs, &newest) {
-            *older.entry(*runs).or_default() += 1;
-        }
-    }
-    let most = older.into_iter().max_by_key(|(generation, copies)| (*copies, *generation));
-    // The last version of which that is true: none is replaced for what is said beside its tasks.
-    let most = most.and_then(|(runs, _)| {
-        let is_same = |other: &&Generation| {
-            let mut groups = now.groups.iter();
-            groups.all(|group| does_the_same(core.state(), &group.name, other, &runs))
-        };
-        let last = core.state().job(job)?.generations.iter().rev().find(is_same)?;
-        core.state().spec(&last.spec)
-    });
-    let does_else = |spec: &&JobSpec| {
-        let tasks = spec.groups.iter().map(|group| &group.tasks);
-        tasks.ne(now.groups.iter().map(|group| &group.tasks))
-    };
-    let generations = core.state().job(job)?.generations.iter().rev();
-    let mut specs = generations.filter_map(|generation| core.state().spec(&generation.spec));
-    let mut before = most.or_else(|| specs.find(does_else))?.clone();
-    for group in &mut before.groups {
-        group.count = now.group(&group.name).map_or(group.count, |group| group.count);
-    }
-    // Copies were replaced for nothing as often as that.
-    before.update.anew = now.update.anew;
-    // That is about the job, and not about what it runs.
-    before.priority = now.priority;
-    Some(before)
 }
 
 /// `GET /v1/jobs`.

@@ -8,6 +8,7 @@ use gossip_core::grant::Role;
 use gossip_core::id::NodeId;
 use gossip_core::labels::Labels;
 use gossip_core::moment::WallTime;
+use gossip_core::pool::Pools;
 use serde::{Deserialize, Serialize};
 use starling_core::view::NodeView;
 
@@ -43,6 +44,9 @@ pub(crate) struct Described {
     pub(crate) name: String,
     /// All that is said of it now.
     pub(crate) labels: Labels,
+    /// What it is said to have.
+    #[serde(default)]
+    pub(crate) pools: Pools,
     /// Whether it takes no new work.
     pub(crate) cordoned: bool,
     /// What whoever asked should know, each in a sentence.

@@ -39,6 +39,13 @@ pub(super) async fn metrics(State(doors): State<Doors>) -> Result<Response, Refu
             page.sample(gpus, "kind=\"free\"", free.gpus);
             let held = core.allocations().len() as u64;
             page.gauge("starling_node_allocations", "Slots claimed here.", "", held);
+            let twice = "starling_double_run_seconds_total";
+            page.head(
+                twice,
+                "Time that tasks ran here beside a later copy of their slot.",
+                "counter",
+            );
+            page.sample(twice, "", core.ran_twice().as_secs_f64());
             let jobs = core.job_views();
             page.head("starling_jobs", "Jobs, by state.", "gauge");
             for state in [
@@ -93,7 +100,7 @@ impl Page {
         let _ = writeln!(self.0, "# HELP {name} {help}\n# TYPE {name} {kind}");
     }
 
-    fn sample(&mut self, name: &str, labels: &str, value: u64) {
+    fn sample(&mut self, name: &str, labels: &str, value: impl std::fmt::Display) {
         let _ = match labels {
             "" => writeln!(self.0, "{name} {value}"),
             labels => writeln!(self.0, "{name}{{{labels}}} {value}"),

@@ -33,7 +33,11 @@ impl Pulse {
 
     /// Waits for the next look's turn. What changes from now on is a reason for another.
     pub(super) async fn turn(&mut self) {
-        tokio::time::sleep(self.wait(Instant::now())).await;
+        let wait = self.wait(Instant::now());
+        // A sleep of no time lasts until the timer's next millisecond.
+        if !wait.is_zero() {
+            tokio::time::sleep(wait).await;
+        }
         self.changes.mark_unchanged();
     }
 

@@ -16,6 +16,8 @@ enum Cause {
     Unenforced,
     TooLarge,
     Full,
+    NoPool,
+    PortTaken,
 }
 
 impl Cause {
@@ -29,6 +31,8 @@ impl Cause {
         match () {
             () if reason.contains("the job asks for node.") => Some(Self::Elsewhere),
             () if reason.contains("starling node uncordon") => Some(Self::Cordoned),
+            () if reason.contains("it has no resource") => Some(Self::NoPool),
+            () if reason.contains(" is taken by ") => Some(Self::PortTaken),
             () if reason.starts_with("too large for this node") => Some(Self::TooLarge),
             () if reason.starts_with("no room now") => Some(Self::Full),
             () => None,
@@ -41,6 +45,8 @@ impl Cause {
                 "ask for a node that is there, or say so of one: starling node label NODE NAME=VALUE"
             }
             Self::Cordoned => "have a node take work again: starling node uncordon NODE",
+            Self::NoPool => "say which node has it: starling node resource NODE NAME=AMOUNT",
+            Self::PortTaken => "publish another port, or stop what has this one: starling ps",
             Self::Distrust => {
                 "leave out what needs trust, or, on a node that jobs may take over: starling \
                  down && starling up --trust-jobs"

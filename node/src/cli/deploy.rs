@@ -308,6 +308,7 @@ fn are_alike(said: &JobSpec, known: &JobSpec, dry_run: bool) -> bool {
 fn bare(spec: &JobSpec, version: u32, dry_run: bool) -> JobSpec {
     let mut spec = JobSpec { owner: String::new(), version, ..spec.clone() };
     spec.count_no_nodes();
+    spec.update.went_back = None;
     spec.schedule.iter_mut().for_each(|schedule| schedule.since = WallTime::default());
     for task in spec.groups.iter_mut().flat_map(|group| &mut group.tasks) {
         let is_shipped = matches!(task.run, Program::Process { .. });

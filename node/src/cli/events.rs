@@ -151,6 +151,14 @@ impl Names {
                 let (better, lesser) = (self.node(better), self.node(lesser));
                 format!("{} claimed twice: {better} stays, {lesser} will stop", self.slot(slot))
             }
+            What::RanTwice { slot, nodes, for_ms } => {
+                let ([one, other], seconds) =
+                    (nodes.map(|it| self.node(&it)), *for_ms as f64 / 1000.0);
+                format!("{} ran twice for {seconds:.1}s, on {one} and {other}", self.slot(slot))
+            }
+            What::RolledBack { slot, reason } => {
+                format!("the update is rolled back for {}: {reason}", self.slot(slot))
+            }
             What::NodeJoined { node, name } => format!("node {name} is known ({})", node.short()),
             What::NodeLost { node } => format!("node {} is silent", self.node(node)),
             What::NodeBack { node } => format!("node {} is back", self.node(node)),

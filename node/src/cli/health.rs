@@ -1,6 +1,6 @@
 //! `--health-cmd` and its kin: Docker's words for how a task is asked whether it is well.
 //!
-//! Without --health-cmd the others change what the image says. Pure.
+//! Without --health-cmd, --health-http or --health-tcp the others change what the image says. Pure.
 
 use std::time::Duration;
 
@@ -16,6 +16,16 @@ pub(crate) struct HealthArgs {
     /// Ask whether it is well with this line for its /bin/sh: 0 means it is
     #[arg(long, value_name = "LINE")]
     health_cmd: Option<String>,
+    /// Ask by HTTP at a port of its own, like 8080/healthz: 200 to 399 mean that it is well
+    #[arg(long, value_name = "PORT[/PATH]", value_parser = http, conflicts_with = "health_cmd")]
+    health_http: Option<HealthTest>,
+    /// Ask whether it takes connections at a port of its own
+    #[arg(long, value_name = "PORT", conflicts_with_all = ["health_cmd", "health_http"])]
+    health_tcp: Option<u16>,
+    /// What becomes of a service's task that is not well; with none it goes on, and is not ready
+    /// [default: restart]
+    #[arg(long, value_name = "ACTION", value_parser = ["restart", "none"])]
+    health_on_failure: Option<String>,
     /// Time between two checks, like 10s or 1m30s [default: 30s]
     #[arg(long, value_name = "TIME", value_parser = times::parse)]
     health_interval: Option<Duration>,
@@ -30,7 +40,7 @@ pub(crate) struct HealthArgs {
     health_start_period: Option<Duration>,
     /// Do not ask, whatever its image says
     #[arg(long, conflicts_with_all = ["health_cmd", "health_interval", "health_timeout",
-        "health_retries", "health_start_period"])]
+        "health_retries", "health_start_period", "health_http", "health_tcp", "health_on_failure"])]
     no_healthcheck: bool,
 }
 
@@ -38,9 +48,10 @@ impl HealthArgs {
     /// What the job says; nothing if nobody said anything.
     pub(crate) fn spec(self) -> Option<HealthSpec> {
         let ms = |time: Duration| u64::try_from(time.as_millis()).unwrap_or(u64::MAX);
+        let tcp = self.health_tcp.map(|port| HealthTest::Port { port, path: None });
         let test = match (self.health_cmd, self.no_healthcheck) {
             (_, true) => Some(HealthTest::None),
-            (line, false) => line.map(HealthTest::Shell),
+            (line, false) => line.map(HealthTest::Shell).or(self.health_http).or(tcp),
         };
         let spec = HealthSpec {
             test,
@@ -48,12 +59,16 @@ impl HealthArgs {
             timeout_ms: self.health_timeout.map(ms),
             start_period_ms: self.health_start_period.map(ms),
             retries: self.health_retries,
+            spares: self.health_on_failure.is_some_and(|action| action == "none"),
         };
         (spec != HealthSpec::default()).then_some(spec)
     }
 
     /// What was said comes over what a job says already.
     pub(crate) fn change(self, health: &mut Option<HealthSpec>) {
+        if let Some(old) = health.as_mut().filter(|_| self.health_on_failure.is_some()) {
+            old.spares = false;
+        }
         let Some(new) = self.spec() else { return };
         let old = health.take().filter(|_| new.test != Some(HealthTest::None));
         let old = old.unwrap_or_default();
@@ -63,6 +78,14 @@ impl HealthArgs {
             timeout_ms: new.timeout_ms.or(old.timeout_ms),
             start_period_ms: new.start_period_ms.or(old.start_period_ms),
             retries: new.retries.or(old.retries),
+            spares: new.spares || old.spares,
         });
     }
+}
+
+fn http(text: &str) -> Result<HealthTest, &'static str> {
+    let (port, path) = text.split_once('/').unwrap_or((text, ""));
+    let port =
+        port.trim_start_matches(':').parse().or(Err("write it like 8080 or 8080/healthz"))?;
+    Ok(HealthTest::Port { port, path: Some(format!("/{path}")) })
 }

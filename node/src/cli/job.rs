@@ -10,12 +10,15 @@
 //! named alone (`-e HOME`) and what files say are handed in. Everything that can be known to be
 //! wrong is refused here, before an agent is asked; the agent checks again.
 
+mod placement;
+
 use std::collections::BTreeMap;
 use std::io;
 use std::num::NonZeroU32;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+pub(crate) use self::placement::PlacementArgs;
 use crate::agent::vet;
 use crate::agent::words::{Fault, Reader};
 use crate::api::types::Complaint;
@@ -94,6 +97,8 @@ pub(crate) struct JobArgs {
     /// Have no more copies than this on one node
     #[arg(long, value_name = "N")]
     replicas_max_per_node: Option<NonZeroU32>,
+    #[command(flatten)]
+    placement: PlacementArgs,
     /// The namespace that it belongs to, which may have a quota [default: default]
     #[arg(long, value_name = "NAME", value_parser = namespace)]
     namespace: Option<String>,
@@ -250,6 +255,7 @@ impl JobArgs {
             group.constraints.clone_from(&self.constraint);
             group.spread.clone_from(&self.placement_pref);
             group.max_per_node = self.replicas_max_per_node;
+            self.placement.change(group);
         }
         spec.labels = labels;
         self.roll.change(&mut spec.update);

@@ -30,6 +30,9 @@ pub(crate) enum NodeCommand {
     /// Say something of a node, by which jobs ask for it
     #[command(after_help = describe::LABEL_EXAMPLES)]
     Label(describe::LabelArgs),
+    /// Say what else a node has for tasks to share out: licences, disk, ports, devices
+    #[command(after_help = describe::RESOURCE_EXAMPLES)]
+    Resource(describe::ResourceArgs),
     /// Have nodes take no new work; what runs there goes on
     #[command(after_help = "Examples:\n  starling node cordon h2\n  starling node uncordon h2")]
     Cordon(describe::NodesNamed),
@@ -63,6 +66,7 @@ pub(crate) async fn run(
         Some(NodeCommand::Ls(args)) => ls(&args, client, out).await,
         Some(NodeCommand::Inspect { node }) => inspect::run(&node, client, out).await,
         Some(NodeCommand::Label(args)) => describe::label(args, client, out).await,
+        Some(NodeCommand::Resource(args)) => describe::resource(args, client, out).await,
         Some(NodeCommand::Cordon(args)) => describe::cordon(args, true, client, out).await,
         Some(NodeCommand::Uncordon(args)) => describe::cordon(args, false, client, out).await,
         Some(NodeCommand::Drain(args)) => describe::drain(args, client, out).await,

@@ -126,6 +126,7 @@ fn spec_of(detail: &JobDetail) -> Result<(JobSpec, Generation), Complaint> {
 fn back(detail: &JobDetail) -> Result<JobSpec, Complaint> {
     let mut spec = detail.before.clone().ok_or_else(|| nothing_before(&detail.view.reference()))?;
     spec.update.canaries = None;
+    spec.update.went_back = spec.update.rolls_back.then_some(0);
     Ok(spec)
 }
 

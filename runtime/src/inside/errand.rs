@@ -9,9 +9,9 @@ use std::path::Path;
 use rustix::io::Errno;
 use rustix::process::{Pid, pidfd_send_signal};
 
-use super::copy;
 use super::groups::Groups;
 use super::wire::{Deed, Errand, Word};
+use super::{copy, probe};
 use crate::capability::{Capability, CapabilitySet};
 use crate::cgroup::Joining;
 use crate::launch::{End, Launch, Place, StartFault, Streams, TaskId};
@@ -67,10 +67,13 @@ pub(crate) fn begin(
     let (pid, ours) = match deed {
         Deed::Exec(exec) => site.exec(exec)?,
         Deed::CopyOut { path, name } => {
-            site.copy(Streams::Logged, &|root| copy::out(root, &path, name.as_deref()))?
+            site.work(Streams::Logged, &|root| copy::out(root, &path, name.as_deref()))?
         }
-        Deed::Look(path) => site.copy(Streams::Logged, &|root| Ok(copy::look(root, &path)?))?,
-        Deed::CopyIn(path) => site.copy(Streams::Input, &|root| Ok(copy::into(root, &path)?))?,
+        Deed::Look(path) => site.work(Streams::Logged, &|root| Ok(copy::look(root, &path)?))?,
+        Deed::CopyIn(path) => site.work(Streams::Input, &|root| Ok(copy::into(root, &path)?))?,
+        Deed::Probe { port, path } => {
+            site.work(Streams::Logged, &|_root| Ok(probe::ask(port, path.as_deref())?))?
+        }
     };
     Ok(Began { pid, ours, task: site.task })
 }
@@ -186,7 +189,8 @@ impl Site<'_> {
         Ok(launch)
     }
 
-    fn copy(
+    /// Has code of ours run there, with a handle to its root.
+    fn work(
         &self,
         streams: Streams,
         work: &dyn Fn(BorrowedFd<'_>) -> Result<(), copy::Failed>,
@@ -202,13 +206,13 @@ impl Site<'_> {
                 };
                 sandbox::work_inside(&self.groups, self.host(), ends, COPYING, work)
             }
-            Place::Process(_) => self.copy_of_process(ends, work),
+            Place::Process(_) => self.work_beside_process(ends, work),
         };
         Ok((pid.map_err(not_started)?, ours))
     }
 
     /// Only the scratch directory is the task's own, so that is its root here.
-    fn copy_of_process(
+    fn work_beside_process(
         &self,
         ends: Ends,
         work: &dyn Fn(BorrowedFd<'_>) -> Result<(), copy::Failed>,

@@ -12,7 +12,7 @@
 //! groups, user, powers and filters, so it can do what the task can, and no more.
 //!
 //! Files: `wire` is what is said; `call` the agent's end; `errand`, `passage` and `rest`
-//! the supervisor's; `groups`, `copy` and `archive` the visitor's; `rows` only looks.
+//! the supervisor's; `groups`, `copy`, `archive` and `probe` the visitor's; `rows` only looks.
 //!
 //! A supervisor that is told of a visitor kills what is in its task's groups at the
 //! task's end, and leaves: no other task ever has groups that somebody may still enter.
@@ -26,6 +26,7 @@ mod copy;
 mod errand;
 mod groups;
 mod passage;
+mod probe;
 mod rest;
 mod rows;
 mod wire;

@@ -34,6 +34,8 @@ pub(crate) enum Deed {
     Look(PathBuf),
     /// Unpack the tar archive on standard input into this directory.
     CopyIn(PathBuf),
+    /// Connect to this port of its loopback, and ask for this path by HTTP where there is one.
+    Probe { port: u16, path: Option<String> },
 }
 
 /// What a supervisor says of a session.

@@ -18,7 +18,7 @@ use super::input::Input;
 use super::kin;
 use super::pump::Pump;
 use super::signals::Signals;
-use crate::launch::{End, Hold};
+use crate::launch::{End, Hold, TimeLimit};
 use crate::order::{self, Command, Done, Recipient, Report, shorten};
 use crate::proc::ProcessMark;
 use crate::sandbox::{Held, NotStarted};
@@ -107,6 +107,10 @@ pub(super) struct Fate {
     kill_at: Option<Instant>,
     /// Rings when its time is over, whatever the host slept.
     alarm: Option<OwnedFd>,
+    /// When its time limit is reached, and its grace then; none once it was told to stop.
+    stop_at: Option<(Instant, Duration)>,
+    /// It was told so for that.
+    is_timed_out: bool,
     /// We killed it.
     was_killed: bool,
     /// That, because its time was over.
@@ -141,9 +145,13 @@ enum Source {
 }
 
 impl Fate {
-    pub(super) fn new(deadline_boot_ns: Option<u64>) -> Self {
+    pub(super) fn new(deadline_boot_ns: Option<u64>, limit: Option<TimeLimit>) -> Self {
         let alarm = deadline_boot_ns.and_then(alarm);
-        Self { alarm, ..Self::default() }
+        let stop_at = limit.and_then(|limit| {
+            let at = Instant::now().checked_add(Duration::from_millis(limit.after_ms))?;
+            Some((at, Duration::from_millis(limit.grace_ms)))
+        });
+        Self { alarm, stop_at, ..Self::default() }
     }
 }
 
@@ -167,6 +175,10 @@ impl Running<'_> {
                 break status;
             }
             self.news.tell();
+            if let Some((_, grace)) = self.fate.stop_at.filter(|(at, _)| *at <= Instant::now()) {
+                self.fate.is_timed_out = true;
+                self.stop(grace);
+            }
             if self.fate.kill_at.is_some_and(|at| at <= Instant::now()) {
                 self.fate.kill_at = None;
                 self.kill();
@@ -185,6 +197,7 @@ impl Running<'_> {
         }
         let killed = status.terminating_signal() == Some(Signal::KILL.as_raw());
         match (status.exit_status(), status.terminating_signal()) {
+            _ if self.fate.is_timed_out => End::TimedOut,
             _ if killed && self.fate.is_expired => End::Expired,
             _ if killed && !self.fate.was_killed && self.group.ran_out_of_memory() => {
                 End::OutOfMemory
@@ -238,7 +251,8 @@ impl Running<'_> {
     }
 
     fn wait(&self) -> Vec<Source> {
-        let timeout = self.fate.kill_at.map(|at| at.saturating_duration_since(Instant::now()));
+        let due = self.fate.kill_at.or(self.fate.stop_at.map(|(at, _)| at));
+        let timeout = due.map(|at| at.saturating_duration_since(Instant::now()));
         let settles = (!self.fate.is_settled).then_some(SETTLED_AFTER);
         let timeout = timeout.into_iter().chain(settles).chain(self.news.wait()).min();
         let timeout = timeout.and_then(|timeout| Timespec::try_from(timeout).ok());
@@ -363,6 +377,7 @@ impl Running<'_> {
 
     /// Obeys an order to stop. A second one can only shorten the grace.
     fn stop(&mut self, grace: Duration) {
+        self.fate.stop_at = None;
         if self.held.is_some() {
             // There is no program yet that could end by itself.
             return self.kill();

@@ -298,7 +298,7 @@ impl Supervisor {
             pump,
             input: ours.input,
             desk: Desk::default(),
-            fate: Fate::new(launch.deadline_boot_ns),
+            fate: Fate::new(launch.deadline_boot_ns, launch.time_limit),
             held,
         };
         // What is not needed any more is not held for the task's life.

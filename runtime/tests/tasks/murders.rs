@@ -169,7 +169,7 @@ async fn judge(
             End::Exited { code } => *code == 3,
             End::Signalled { signal } => [9, 15].contains(signal),
             End::Lost { .. } => true,
-            End::NotStarted { .. } | End::OutOfMemory | End::Expired => false,
+            End::NotStarted { .. } | End::OutOfMemory | End::Expired | End::TimedOut => false,
         };
         assert!(sound, "seed {seed}: {id} ended with {end:?}");
     }

@@ -71,6 +71,7 @@ pub(super) fn records() -> Vec<Record> {
         paused: false,
         health: None,
         on_trial: false,
+        items: Default::default(),
         gpus: vec!["one".to_owned()],
     };
     let end = TaskEnd::Lost { reason: "it is gone".to_owned() };

@@ -89,14 +89,23 @@ fn rich() -> Option<JobSpec> {
         _ => None,
     });
     let mut spec = spec?;
-    spec.update = UpdateSpec { parallelism: 2, monitor_ms: 100, anew: 1, canaries: Some(2) };
+    spec.update = UpdateSpec {
+        parallelism: 2,
+        monitor_ms: 100,
+        anew: 1,
+        canaries: Some(2),
+        rolls_back: true,
+        ..spec.update
+    };
     spec.on_loss = OnLoss::Wait;
     let task = spec.groups.first_mut()?.tasks.first_mut()?;
     task.restart = Some(Restart::OnFailure { most: Some(2) });
     let (some_ms, retries) = (Some(1000), Some(3));
     let (interval_ms, timeout_ms, start_period_ms) = (some_ms, some_ms, some_ms);
     let test = None;
-    task.health = Some(HealthSpec { test, interval_ms, timeout_ms, start_period_ms, retries });
+    task.health =
+        Some(HealthSpec { test, interval_ms, timeout_ms, start_period_ms, retries, spares: true });
+    task.time_limit_ms = Some(5000);
     Some(spec)
 }
 

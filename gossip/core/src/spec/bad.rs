@@ -126,6 +126,21 @@ pub enum BadSpec {
     /// Its own copies' network.
     #[error("network: a copy shares that of another job's, and not its own")]
     JoinsItself,
+    /// Near to itself, or to what it avoids.
+    #[error("near, avoid: they name other jobs, none in both, and at most {most}", most = super::NEIGHBOURS_MAX)]
+    Neighbours,
+    /// Two copies at once of what has one place, or must be single.
+    #[error(
+        "update: with start-first a copy's successor runs beside it, on another node; that cannot be \
+         where it keeps files, shares a network, is on each node, or must never run twice"
+    )]
+    StartsFirst,
+    /// No time at all.
+    #[error("time limit: it must be more than 0")]
+    TimeLimit,
+    /// None of something, or too many things.
+    #[error("resources: a task asks for at least 1 of each, of at most {most}", most = crate::pool::ASKED_MAX)]
+    Amounts,
     /// More bytes than a record carries.
     #[error("the job takes {0} bytes, and at most {SPEC_BYTES_MAX} are possible")]
     Large(usize),

@@ -7,8 +7,9 @@ use serde::{Deserialize, Serialize};
 use super::{BadSpec, Program, Unknown};
 use crate::container::ImageSpec;
 use crate::gpus::GpuSpec;
-use crate::health::HealthSpec;
+use crate::health::{HealthSpec, HealthTest};
 use crate::limits::{OOM_SCORES, TaskLimits};
+use crate::pool::{ASKED_MAX, Amounts};
 use crate::resources::{DEFAULT_ASK, Resources};
 use crate::restart::Restart;
 use crate::signal::{SIGTERM, signal_number};
@@ -38,6 +39,12 @@ pub struct TaskSpec {
     /// Which GPUs, where not any `resources.gpus` of them.
     #[serde(default, skip_serializing_if = "GpuSpec::is_any")]
     pub gpus: GpuSpec,
+    /// What is set aside for it of its node's pools.
+    #[serde(default, skip_serializing_if = "Amounts::is_empty")]
+    pub amounts: Amounts,
+    /// How long each start of it may run before it is stopped, and has failed, in milliseconds.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub time_limit_ms: Option<u64>,
     /// What it may use at most, where that is not what is set aside.
     #[serde(default)]
     pub limits: TaskLimits,
@@ -99,6 +106,8 @@ impl TaskSpec {
             env: BTreeMap::new(),
             resources: DEFAULT_ASK,
             gpus: GpuSpec::default(),
+            amounts: Amounts::new(),
+            time_limit_ms: None,
             limits: TaskLimits::default(),
             ulimits: BTreeMap::new(),
             streams: Streams::Closed,
@@ -123,6 +132,18 @@ impl TaskSpec {
             Some((name.as_str(), rlimit(soft)?, rlimit(hard)?))
                 .filter(|(_, soft, hard)| soft <= hard)
         })
+    }
+
+    /// Whether it goes on when its checks fail.
+    pub fn is_spared(&self) -> bool {
+        self.health.as_ref().is_some_and(|health| health.spares)
+    }
+
+    /// Whether it asks for what came with [`LIFE_VERSION`](super::LIFE_VERSION).
+    pub(super) fn has_words_of_life(&self) -> bool {
+        let is_new =
+            |it: &HealthSpec| it.spares || matches!(it.test, Some(HealthTest::Port { .. }));
+        self.time_limit_ms.is_some() || !self.amounts.is_empty() || self.health.iter().any(is_new)
     }
 
     pub(super) fn check(&self) -> Result<(), BadSpec> {
@@ -153,6 +174,12 @@ impl TaskSpec {
             self.rlimits().zip(&self.ulimits).find(|(limit, _)| limit.is_none())
         {
             return Err(BadSpec::Ulimit(format!("{name}={text}")));
+        }
+        if self.time_limit_ms == Some(0) {
+            return Err(BadSpec::TimeLimit);
+        }
+        if self.amounts.len() > ASKED_MAX || self.amounts.values().any(|amount| *amount == 0) {
+            return Err(BadSpec::Amounts);
         }
         self.limits.check()?;
         self.gpus.check(self.resources.gpus)?;

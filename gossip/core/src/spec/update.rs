@@ -32,6 +32,16 @@ pub struct UpdateSpec {
     /// later one says nothing of it; 0 holds an update where it is.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub canaries: Option<u32>,
+    /// Whether a copy that is ready goes on until its successor is, on another node.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub starts_first: bool,
+    /// Whether the service goes back to what it ran before when a new copy fails before it is ready.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub rolls_back: bool,
+    /// Where it runs what it went back to, and so goes back no further: the counter of the generation
+    /// that failed, or 0 where somebody asked for it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub went_back: Option<u64>,
 }
 
 fn parallelism() -> u32 {
@@ -44,7 +54,15 @@ fn monitor_ms() -> u64 {
 
 impl Default for UpdateSpec {
     fn default() -> Self {
-        Self { parallelism: PARALLELISM, monitor_ms: MONITOR_MS, anew: 0, canaries: None }
+        Self {
+            parallelism: PARALLELISM,
+            monitor_ms: MONITOR_MS,
+            anew: 0,
+            canaries: None,
+            starts_first: false,
+            rolls_back: false,
+            went_back: None,
+        }
     }
 }
 

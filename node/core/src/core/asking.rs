@@ -189,7 +189,7 @@ impl Core {
     }
 
     /// A live job goes on with another spec, or with the same anew.
-    fn update(
+    pub(super) fn update(
         &mut self,
         now: Now,
         job: JobId,

@@ -10,12 +10,14 @@
 //!          └─ batches end by themselves, or at the deadline and run anew elsewhere
 //! ```
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use gossip_core::fact::{Emptied, Entry, NodeCard, Record};
 use gossip_core::id::NodeId;
 use gossip_core::labels;
 use gossip_core::moment::{Moment, WallTime};
+use gossip_core::pool::POOLS_MAX;
 use gossip_core::slot::{Generation, SlotId};
 use gossip_core::spec::GroupSpec;
 
@@ -47,6 +49,7 @@ impl Core {
         if let Some(before) = self.state.node(&self.me) {
             (self.card.labels, self.card.cordoned) = (before.labels.clone(), before.cordoned);
             self.card.emptied = before.emptied;
+            self.card.pools.clone_from(&before.pools);
         }
         self.heed_card(now);
     }
@@ -55,6 +58,7 @@ impl Core {
     fn heed_card(&mut self, now: Now) {
         self.emptying = self.card.emptied.map(|said| Emptying::new(now, said));
         self.bidder.place.labels.clone_from(&self.card.labels);
+        self.bidder.ledger.set_pools(&self.card.pools);
     }
 
     /// The card follows where this node listens.
@@ -72,12 +76,10 @@ impl Core {
         said: Description,
         out: &mut Vec<Effect>,
     ) -> Result<Vec<Entry>, String> {
-        let mut labels = self.card.labels.clone();
-        for (name, value) in said.labels {
-            match value {
-                Some(value) => labels.insert(name, value),
-                None => labels.remove(&name),
-            };
+        let labels = changed(&self.card.labels, said.labels);
+        let pools = changed(&self.card.pools, said.pools);
+        if pools.len() > POOLS_MAX {
+            return Err(format!("a node has at most {POOLS_MAX} named resources"));
         }
         if let Some(flaw) = labels::flaw(&labels) {
             return Err(flaw);
@@ -88,7 +90,7 @@ impl Core {
             leaves_files: drain.leaves_files,
         });
         let emptied = emptied.or(self.card.emptied).filter(|_| cordoned);
-        let card = NodeCard { labels, cordoned, emptied, ..self.card.clone() };
+        let card = NodeCard { labels, pools, cordoned, emptied, ..self.card.clone() };
         let is_news = card != self.card;
         self.card = card;
         self.heed_card(now);
@@ -149,7 +151,7 @@ impl Core {
         // What shares a network runs where that is, and nowhere else.
         let may_go = |group: &&GroupSpec| group.joins().is_none() && !self.keeps(slot, generation);
         let Some(group) = newest.filter(may_go) else { return false };
-        self.alive().iter().any(|node| node != by && self.would_take(node, group))
+        self.alive().iter().any(|node| node != by && self.would_take(node, slot, group))
     }
 
     /// When batches are stopped for it to be emptied.
@@ -160,4 +162,19 @@ impl Core {
         };
         self.allocations.values().any(waits).then_some(emptying.until)
     }
+}
+
+/// With what is said now; a name without a value is said no more.
+fn changed<K: Ord + Clone, V: Clone>(
+    before: &BTreeMap<K, V>,
+    said: BTreeMap<K, Option<V>>,
+) -> BTreeMap<K, V> {
+    let mut all = before.clone();
+    for (name, value) in said {
+        match value {
+            Some(value) => all.insert(name, value),
+            None => all.remove(&name),
+        };
+    }
+    all
 }

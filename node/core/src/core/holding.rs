@@ -184,6 +184,7 @@ impl Core {
                 health: None,
                 on_trial: false,
                 gpus,
+                items: self.bidder.ledger.items(&id),
             };
             claims.push((id, claim, task.clone()));
         }
@@ -229,6 +230,8 @@ impl Core {
                 gathers: spec.gang,
                 joined: None,
                 parted: false,
+                unproven: true,
+                doubled: None,
             };
             self.allocations.insert(id, allocation);
         }
@@ -273,7 +276,7 @@ impl Core {
         let spec = self.state.spec(&it.generation.spec);
         let group = spec.and_then(|spec| spec.group(&id.slot.group));
         let task = it.task.clone().or_else(|| group.and_then(|group| group.tasks.first()).cloned());
-        let Some(task) = task else {
+        let Some(mut task) = task else {
             // Its spec will come with some log; until then the slot is still held.
             it.phase = Phase::Stranded;
             return;
@@ -286,6 +289,10 @@ impl Core {
         }
         it.phase = Phase::Starting;
         it.task = Some(task.clone());
+        for (name, amount) in &task.amounts {
+            let items = it.claim.items.get(name).map(|items| items.join(","));
+            task.env.insert(name.variable(), items.unwrap_or(amount.to_string()));
+        }
         it.joined.clone_from(&joins);
         let launch = Launch {
             id: id.clone(),
@@ -350,8 +357,15 @@ impl Core {
     }
 
     /// The checks of a task that runs came to something else. A service's that is not well
-    /// is started again, as if it had ended by itself; of a batch's it is only told.
-    pub(super) fn checked(&mut self, id: &AllocationId, health: Health, out: &mut Vec<Effect>) {
+    /// is started again, as if it had ended by itself, unless its job spares it; of a batch's it
+    /// is only told.
+    pub(super) fn checked(
+        &mut self,
+        now: Now,
+        id: &AllocationId,
+        health: Health,
+        out: &mut Vec<Effect>,
+    ) {
         let runs =
             |it: &&mut Allocation| it.stop.is_none() && matches!(it.phase, Phase::Running(_));
         let Some(it) = self.allocations.get_mut(id).filter(runs) else { return };
@@ -359,17 +373,20 @@ impl Core {
         if it.claim.health.as_ref().is_some_and(|before| before.state == state) {
             return;
         }
+        it.unproven &= state == HealthState::Starting || !it.claim.is_ready();
         it.claim.health = Some(health);
         if state == HealthState::Healthy {
             (it.trial, it.claim.on_trial) = (None, false);
         }
         let claim = it.claim.clone();
         let grace_ms = it.grace_ms();
+        let spares = it.task.as_ref().is_some_and(TaskSpec::is_spared);
         let is_service = self.is_service(&claim.generation);
         out.push(Effect::Tell(What::of_claim(self.me, &claim)));
         self.append(vec![Entry::Fact(Record::Claim(claim))], out);
         if state == HealthState::Unhealthy && is_service {
-            out.push(Effect::Stop { id: id.clone(), grace_ms });
+            self.fails(now, id, "its check failed", out);
+            out.extend((!spares).then(|| Effect::Stop { id: id.clone(), grace_ms }));
         }
     }
 
@@ -381,6 +398,8 @@ impl Core {
         out: &mut Vec<Effect>,
     ) {
         let Some(it) = self.allocations.get_mut(id).filter(|it| it.has_task()) else { return };
+        it.unproven &= !it.claim.is_ready();
+        self.doubles.close(it, self.me, now.wall, out);
         let kind = self.state.spec(&it.generation.spec).map_or(JobKind::Batch, |spec| spec.kind);
         let unheard = it.lease.as_mut().and_then(|lease| lease.ended(&end));
         let parted =
@@ -401,9 +420,12 @@ impl Core {
         it.phase = Phase::Waiting(now.moment + pause);
         it.streak = it.streak.saturating_add(is_to_blame.into());
         it.restarts = it.restarts.saturating_add(1);
-        let claim = it.say(ClaimState::Waiting { last: end }, now.wall);
+        let claim = it.say(ClaimState::Waiting { last: end.clone() }, now.wall);
         out.push(Effect::Tell(What::of_claim(self.me, &claim)));
         self.append(vec![Entry::Fact(Record::Claim(claim))], out);
+        if end.is_final() {
+            self.fails(now, id, &end.to_string(), out);
+        }
     }
 
     /// The allocation is over: its room is free, its outcome goes into the log.

@@ -3,7 +3,8 @@
 //! Need is computed from state, never from messages, so every message may be
 //! lost. A slot is open when it is wanted, no living node claims it at the
 //! wanted generation, and no award for it is still unanswered. One that serves
-//! an older generation in an update is open once its holder made way.
+//! an older generation in an update is open once its holder made way, or at its
+//! turn where the successor is to start first.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
@@ -19,6 +20,7 @@ use gossip_core::spec::{GroupSpec, JobKind, OnLoss, PRIORITY};
 use super::{Core, following, joining};
 use crate::driver::ANNOUNCE_EVERY;
 use crate::effect::{Dice, Effect, Now};
+use crate::footprint::Footprint;
 use crate::lines::{Told, Turn};
 use crate::liveness::LOST_AFTER;
 use crate::sharing::Sharing;
@@ -116,7 +118,9 @@ impl Core {
         };
         let (turn, alone) = (turn(spec.priority), format!("{job} at {}", spec.priority));
         let [group] = spec.groups.as_slice() else { return (turn, alone) };
-        let may_go_anywhere = !group.keeps_files() && group.max_per_node.is_none();
+        let may_go_anywhere = !group.keeps_files()
+            && group.max_per_node.is_none()
+            && !self.state.is_avoided(spec.known_as());
         // Room is made for one job, and not for its line.
         let seeks = self.drives.get(job).is_some_and(|drive| drive.seek.is_under_way());
         let is_plain = spec.kind == JobKind::Batch
@@ -129,8 +133,12 @@ impl Core {
             return (turn, alone);
         }
         let asks = (group.ask(), group.gpus(), group.limit_kinds(), group.needs_trust());
+        let beside = Footprint::of(spec, group).asks();
         let bounded = self.state.quota(&spec.namespace).map(|_| &spec.namespace);
-        (turn, format!("{asks:?} {:?} at {} {bounded:?}", group.constraints, spec.priority))
+        (
+            turn,
+            format!("{asks:?} {beside} {:?} at {} {bounded:?}", group.constraints, spec.priority),
+        )
     }
 
     pub(super) fn look_again(&mut self, job: JobId, at: gossip_core::moment::Moment) {
@@ -168,9 +176,14 @@ impl Core {
             true => !self.has_lost_leases(node),
             false => waits || !self.is_lost(node),
         };
+        let runs = |slot: &SlotId| self.best_runnable(job, slot, roll.generation(slot));
+        let starts_first = self.state.spec_of(job).is_some_and(|(_, it)| it.update.starts_first)
+            && !waits
+            && !is_leased;
         let is_open = |slot: &SlotId| {
             pending.is_none_or(|pending| !pending.contains_key(slot))
-                && !self.is_claimed(slot, only, counts)
+                && (!self.is_claimed(slot, only, counts)
+                    || (starts_first && self.awaits_successor(slot, &runs(slot))))
         };
         // There are very many slots in some arrays, and few of them can run at once.
         let most = self.at_once(job);
@@ -178,7 +191,6 @@ impl Core {
         let mut wanted = self.state.wanted_after(job, done).peekable();
         let done = wanted.peek().map_or(done, |slot| slot.index - 1);
         let open = wanted.filter(is_open).take(most.unwrap_or(usize::MAX));
-        let runs = |slot: &SlotId| self.best_runnable(job, slot, roll.generation(slot));
         let mut open: Vec<_> = open.map(|slot| (slot.clone(), runs(&slot))).collect();
         let all = open.len();
         open.retain(|(slot, generation)| self.partner_home(slot, generation) != Some(None));
@@ -273,7 +285,8 @@ impl Core {
         } else {
             BTreeMap::new()
         };
-        let sharing = spec.group(&group).map(|group| self.sharing(job, group)).unwrap_or_default();
+        let sharing =
+            spec.group(&group).map(|group| self.sharing(job, group, &indices)).unwrap_or_default();
         let seen = lot.iter().map(|slot| self.state.epoch_counter(slot)).max().unwrap_or(0);
         // Tenders that came to nothing left no claim, but bidders remember them.
         let counter = seen.max(self.drives.get(job).map_or(0, |drive| drive.floor));
@@ -299,14 +312,19 @@ impl Core {
         self.follow(now, job, steps, out);
     }
 
-    /// Where the copies of a group are by now, if they are to be spread.
-    pub(crate) fn sharing(&self, job: &JobId, group: &GroupSpec) -> Sharing {
+    /// Where the copies of a group are by now that are not called for, if they are to be spread.
+    pub(crate) fn sharing(&self, job: &JobId, group: &GroupSpec, called: &[u32]) -> Sharing {
         if group.spread.is_empty() {
             return Sharing::default();
         }
         let nodes = self.state.nodes().map(|(node, card)| (node, &card.labels));
         let mut sharing = Sharing::over(&group.spread, nodes);
-        for slot in self.state.wanted(job).iter().filter(|slot| slot.group == group.name) {
+        for slot in self
+            .state
+            .wanted(job)
+            .iter()
+            .filter(|slot| slot.group == group.name && !called.contains(&slot.index))
+        {
             let mut claims = self.state.claims(slot).filter(|(node, _)| !self.is_lost(node));
             claims.next().into_iter().for_each(|(node, _)| sharing.take(node));
         }

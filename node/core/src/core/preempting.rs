@@ -16,11 +16,12 @@ use gossip_core::market::Call;
 use gossip_core::moment::Moment;
 use gossip_core::resources::Resources;
 use gossip_core::slot::GroupName;
-use gossip_core::spec::{JobKind, JobSpec, OnLoss};
+use gossip_core::spec::{GroupSpec, JobKind, JobSpec, OnLoss};
 
 use super::Core;
 use crate::allocation::{Allocation, Cause};
 use crate::effect::{Effect, Now, Ticket};
+use crate::footprint::Footprint;
 use crate::ledger::{AllocationId, Ledger};
 use crate::preemption::{Crowd, GOES_WITHIN, Lesser};
 
@@ -99,10 +100,13 @@ impl Ways {
 }
 
 impl Core {
-    /// How much a copy matters, where it makes way for what matters so much.
-    pub(super) fn gives_way(&self, claim: &Claim, to: u8) -> Option<u8> {
+    /// How much a copy matters, where it makes way for a group that matters so much.
+    pub(super) fn gives_way(&self, claim: &Claim, to: u8, comes: &GroupSpec) -> Option<u8> {
         let job = &claim.slot.job;
         let (_, spec) = self.state.spec_of(job).filter(|(_, it)| it.priority < to)?;
+        if comes.near.iter().any(|name| name == spec.known_as()) {
+            return None;
+        }
         let group = self.state.spec(&claim.generation.spec)?.group(&claim.slot.group)?;
         let goes_anywhere =
             spec.on_loss == OnLoss::Replace && !self.waits_for_lost(job) && !group.keeps_files();
@@ -134,15 +138,15 @@ impl Core {
         let which = group.gpus();
         let each = ledger.whole(&group.ask(), &which);
         let lesser = self.allocations.values().filter(|it| !goes(it)).filter_map(|it| {
-            let priority = self.gives_way(&it.claim, priority)?;
+            let priority = self.gives_way(&it.claim, priority, group)?;
             let takes = ledger.claimed_for(&it.id, &which);
             Some(Lesser { it: it.id.clone(), priority, since: it.claim.since, takes })
         });
         let free = self.spare(&ledger, now.moment, call, priority);
         let gpus = free.gpus.min(ledger.free_for(&which).gpus);
         let mut crowd = Crowd::new(Resources { gpus, ..free }, lesser.collect());
-        let most = self.bidder.room_for(&spec, &call.job, group).unwrap_or(usize::MAX);
-        let ways = call.indices.iter().take(most).map_while(|_| crowd.make_way(&each));
+        let most = self.bidder.bound(&spec, &call.job, group).map_or(u64::MAX, |(most, _)| most);
+        let ways = call.indices.iter().zip(0..most).map_while(|_| crowd.make_way(&each));
         let ways: Vec<_> = ways.collect();
         let count = u32::try_from(ways.len()).unwrap_or(u32::MAX);
         if count == 0 {
@@ -235,11 +239,30 @@ impl Core {
         spec: &JobSpec,
     ) -> Option<usize> {
         let priority = self.priority(&call.job, spec);
-        let kept = self.kept_from(now, call, priority)?;
-        let ask = spec.group(&call.group)?.ask();
+        let group = spec.group(&call.group)?;
         // Whatever is free now, though more may be in a moment: who just made way is back soon.
-        let left = self.bidder.ledger.free().saturating_sub(&kept);
-        Some(usize::try_from(left.holds(&ask)).unwrap_or(usize::MAX))
+        let left = |kept| self.bidder.ledger.free().saturating_sub(&kept).holds(&group.ask());
+        let bounds = [
+            self.kept_from(now, call, priority).map(left),
+            self.beside_successors(now, call, spec),
+        ];
+        bounds.into_iter().flatten().min().map(|most| usize::try_from(most).unwrap_or(usize::MAX))
+    }
+
+    /// The same of the ports and pools of copies that just made way for their successors, whoever
+    /// asks: nothing could take those back.
+    fn beside_successors(&self, now: Moment, call: &Call, spec: &JobSpec) -> Option<u64> {
+        let awaited = self.ways.kept.iter().filter(|(job, kept)| {
+            let is_called = |only| **job == call.job && call.indices.contains(&only);
+            kept.counts(now) && kept.only.is_some_and(|only| !is_called(only))
+        });
+        let specs = awaited.filter_map(|(job, _)| Some(self.state.spec_of(job)?.1));
+        let next: Vec<_> =
+            specs.filter_map(|it| Some(Footprint::of(it, it.groups.first()?))).collect();
+        next.first()?;
+        let mut ground = self.bidder.ledger.ground();
+        ground.held.extend(next.iter().map(|it| (it, 1)));
+        ground.bound(&Footprint::of(spec, spec.group(&call.group)?)).map(|(most, _)| most)
     }
 
     /// What will be free for a job once all that was told to stop is gone, and others have what is

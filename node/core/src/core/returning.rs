@@ -10,14 +10,15 @@ use gossip_core::health::{Health, HealthState};
 use gossip_core::id::ContentHash;
 use gossip_core::moment::Moment;
 use gossip_core::resources::DEFAULT_ASK;
-use gossip_core::spec::STOP_GRACE_MS;
+use gossip_core::spec::{JobSpec, STOP_GRACE_MS};
 use gossip_core::twin::Twin;
 
 use super::leasing::lease_left;
 use super::{Core, Finds, Found};
 use crate::allocation::{Allocation, Cause, Phase};
 use crate::effect::{Effect, Now};
-use crate::ledger::AllocationId;
+use crate::footprint::{Footprint, Tenant};
+use crate::ledger::{AllocationId, Ledger};
 
 /// How long a restarted node listens, once it heard a peer, before it starts again what it held.
 const HEARD_FOR: Duration = Duration::from_secs(1);
@@ -29,7 +30,6 @@ impl Core {
             let id = AllocationId { slot: claim.slot.clone(), epoch: claim.epoch };
             let spec = self.state.spec(&claim.generation.spec);
             let group = spec.and_then(|spec| spec.group(&claim.slot.group));
-            let ask = group.map_or(DEFAULT_ASK, |group| group.ask());
             let has_run = match &claim.state {
                 ClaimState::Running => true,
                 ClaimState::Waiting { last } => !matches!(last, TaskEnd::NotStarted { .. }),
@@ -82,8 +82,10 @@ impl Core {
                 gathers: !has_run && spec.is_some_and(|spec| spec.gang),
                 joined: None,
                 parted: false,
+                unproven: false,
+                doubled: None,
             };
-            self.bidder.ledger.adopt(id.clone(), ask, allocation.claim.gpus.clone());
+            adopt(&mut self.bidder.ledger, &allocation, spec);
             self.allocations.insert(id, allocation);
         }
         self.renew_gpus();
@@ -181,7 +183,17 @@ impl Core {
             };
             it.task = group.tasks.first().cloned();
             it.lease = lease_left(spec, &it.phase);
-            self.bidder.ledger.adopt(it.id.clone(), group.ask(), it.claim.gpus.clone());
+            adopt(&mut self.bidder.ledger, it, Some(spec));
         }
     }
+}
+
+/// Enters what a claim from before this start has, as far as its spec is known.
+fn adopt(ledger: &mut Ledger, it: &Allocation, spec: Option<&JobSpec>) {
+    let group = spec.and_then(|spec| spec.group(&it.id.slot.group));
+    let footprint = spec.zip(group).map(|(spec, group)| Footprint::of(spec, group));
+    let tenant =
+        Tenant { footprint: footprint.unwrap_or_default().into(), items: it.claim.items.clone() };
+    let ask = group.map_or(DEFAULT_ASK, |group| group.ask());
+    ledger.adopt(it.id.clone(), ask, it.claim.gpus.clone(), tenant);
 }

@@ -10,9 +10,12 @@
 //! somebody serves. Whoever cannot fetch it gives way all the same, and leaves the slot to
 //! those that have it. Whoever cannot take work keeps the older copy until it
 //! can again; one that was only told to take none leaves the slot to the others.
+//!
+//! Where the successor is to start first nobody makes way: it is placed on another node, and the
+//! older copy yields as to any better claim, once that one says that it is ready.
 
 use gossip_core::container::ImageSpec;
-use gossip_core::fact::{Entry, Record};
+use gossip_core::fact::{Claim, Entry, Record};
 use gossip_core::id::JobId;
 use gossip_core::market::Call;
 use gossip_core::slot::{Generation, SlotId};
@@ -48,7 +51,8 @@ impl Core {
         roll: &Roll,
         out: &mut Vec<Effect>,
     ) {
-        let Some(it) = self.allocations.get(id) else { return };
+        let it = self.allocations.get(id).filter(|it| !self.serves_on(&it.claim));
+        let Some(it) = it else { return };
         let is_told = self.card.cordoned;
         let leaves_it = is_told && self.is_left(&self.me, &id.slot, &it.generation);
         if self.hindrance().is_some() || is_told != leaves_it {
@@ -63,6 +67,28 @@ impl Core {
         if is_prepared && self.allocations.get(id).is_some_and(|it| it.generation < turn) {
             self.stop(now, id, Cause::Unwanted, out);
         }
+    }
+
+    /// Whether a copy goes on until its successor is ready. One that is not ready has nothing to
+    /// lose, and others in its network could not follow.
+    pub(crate) fn serves_on(&self, claim: &Claim) -> bool {
+        let asks =
+            |spec: &JobSpec| spec.update.starts_first && self.state.joining(spec).next().is_none();
+        self.state.spec_of(&claim.slot.job).is_some_and(|(_, spec)| asks(spec))
+            && self.state.spec(&claim.generation.spec).is_some_and(JobSpec::may_run_twice)
+            && !self.waits_for_lost(&claim.slot.job)
+            && claim.is_ready()
+    }
+
+    /// Whether all copies of a slot do so, for a successor of that generation.
+    pub(super) fn awaits_successor(&self, slot: &SlotId, next: &Generation) -> bool {
+        let living = self.state.claims(slot).filter(|(node, _)| !self.is_lost(node));
+        living.map(|(_, claim)| claim).chain(self.of_slot(slot).map(|it| &it.claim)).all(|claim| {
+            let runs = &claim.generation;
+            runs < next
+                && !does_the_same(&self.state, &slot.group, runs, next)
+                && self.serves_on(claim)
+        })
     }
 
     /// A copy whose generation is about to be forgotten goes on as one of the newest, if that does

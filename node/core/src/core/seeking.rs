@@ -101,7 +101,7 @@ impl Core {
     ) -> Vec<Offer> {
         let claims = || self.state.all_claims().filter(|(node, _)| full.contains(node));
         // Mostly there is none, and many claims.
-        if !claims().any(|(_, claim)| self.gives_way(claim, spec.priority).is_some()) {
+        if !claims().any(|(_, claim)| self.gives_way(claim, spec.priority, group).is_some()) {
             return Vec::new();
         }
         let mut nodes: BTreeMap<NodeId, There> =
@@ -114,7 +114,7 @@ impl Core {
             let there = nodes.entry(*node).or_default();
             there.used = there.used.saturating_add(&takes);
             there.copies += usize::from(claim.slot.job == *job);
-            if let Some(priority) = self.gives_way(claim, spec.priority) {
+            if let Some(priority) = self.gives_way(claim, spec.priority, group) {
                 there.lesser.push(Lesser { it: (), priority, since: claim.since, takes });
             }
         }
@@ -124,7 +124,8 @@ impl Core {
             let Some(card) = self.state.node(&node) else { continue };
             let mut crowd = Crowd::new(card.capacity.saturating_sub(&there.used), there.lesser);
             let left = bound.map_or(most, |bound| bound.saturating_sub(there.copies).min(most));
-            for nth in 0..left {
+            let borne = self.bound_on(&node, (spec, group), None).unwrap_or(u64::MAX);
+            for (nth, _) in (0..left).zip(0..borne) {
                 let Some(going) = crowd.make_way(&ask) else { break };
                 let dearest = going.iter().map(|it| it.priority).max();
                 offers.push(Offer { dearest, going: going.len(), nth, node });

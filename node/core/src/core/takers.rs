@@ -9,18 +9,51 @@ use gossip_core::constraint::Place;
 use gossip_core::id::{JobId, NodeId};
 use gossip_core::resources::Resources;
 use gossip_core::slot::{Generation, SlotId};
-use gossip_core::spec::{GroupSpec, JobKind, PRIORITY};
+use gossip_core::spec::{GroupSpec, JobKind, JobSpec, PRIORITY};
 
 use super::Core;
+use crate::footprint::{Footprint, Ground};
 
 /// How often it is looked whether there is somebody by now.
 pub(super) const LOOK_EVERY: Duration = Duration::from_secs(5);
 
 impl Core {
     /// Whether a node would take a copy of a group beside what it has.
-    pub(super) fn would_take(&self, node: &NodeId, group: &GroupSpec) -> bool {
+    pub(super) fn would_take(&self, node: &NodeId, slot: &SlotId, group: &GroupSpec) -> bool {
         let is_bidding = *node == self.me || self.adverts.get(node).is_some_and(|it| it.bidding);
-        is_bidding && self.free(node).fits(&group.ask()) && self.could_run(node, group)
+        is_bidding
+            && self.free(node).fits(&group.ask())
+            && self.could_run(node, group)
+            && self.bears(node, slot, group)
+    }
+
+    /// Whether ports, pools and the copies of other slots on a node leave it a place there.
+    fn bears(&self, node: &NodeId, slot: &SlotId, group: &GroupSpec) -> bool {
+        let spec = self.state.spec_of(&slot.job);
+        spec.is_some_and(|(_, spec)| self.bound_on(node, (spec, group), Some(slot)) != Some(0))
+    }
+
+    /// How many more copies they leave a place for, once a slot's is gone; `None` for any number.
+    pub(super) fn bound_on(
+        &self,
+        node: &NodeId,
+        (spec, group): (&JobSpec, &GroupSpec),
+        without: Option<&SlotId>,
+    ) -> Option<u64> {
+        let (it, card) = (Footprint::of(spec, group), self.state.node(node)?);
+        if it.is_plain() && !self.state.is_avoided(spec.known_as()) {
+            return None;
+        }
+        let others =
+            self.state.all_claims().filter(|(at, it)| *at == node && Some(&it.slot) != without);
+        let others = others.filter_map(|(_, claim)| {
+            let spec = self.state.spec(&claim.generation.spec)?;
+            Some(Footprint::of(spec, spec.group(&claim.slot.group)?))
+        });
+        let others: Vec<_> = others.collect();
+        let ground =
+            Ground { pools: &card.pools, claimed: others.iter().collect(), held: Vec::new() };
+        ground.bound(&it).map(|(most, _)| most)
     }
 
     /// Whether it could run one if nothing else ran there.
@@ -29,6 +62,11 @@ impl Core {
         else {
             return false;
         };
+        let has =
+            |(name, amount): (_, &u64)| card.pools.get(name).is_some_and(|it| it.size() >= *amount);
+        if !group.tasks.iter().flat_map(|task| &task.amounts).all(has) {
+            return false;
+        }
         if *node == self.me {
             return self.declines_all().is_none() && self.bidder.unfit(group).is_none();
         }
@@ -58,11 +96,15 @@ impl Core {
         let group = |it: &Generation| self.state.spec(&it.spec)?.group(&slot.group);
         let (Some(old), Some(next)) = (group(old), group(new)) else { return true };
         let left = self.free(holder).saturating_add(&old.ask());
-        let is_there = left.fits(&next.ask()) && self.could_run(holder, next);
+        let is_there = left.fits(&next.ask())
+            && self.could_run(holder, next)
+            && self.bears(holder, slot, next);
         let is_urgent = self.state.spec(&new.spec).is_some_and(|spec| spec.priority > PRIORITY);
         is_there
-            || self.alive().iter().any(|node| node != holder && self.would_take(node, next))
-            || (is_urgent && self.is_runnable(slot, new))
+            || self.alive().iter().any(|node| node != holder && self.would_take(node, slot, next))
+            || (is_urgent
+                && self.is_runnable(slot, new)
+                && self.alive().iter().any(|node| self.bears(node, slot, next)))
     }
 
     /// What an open slot of a service is to run: the last version before this one that some node

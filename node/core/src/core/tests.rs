@@ -13,11 +13,13 @@ mod giving;
 mod joining;
 mod keeping;
 mod leasing;
+mod neighbours;
 mod parting;
 mod preempting;
 mod rolling;
 mod room;
 mod seating;
+mod succeeding;
 mod timing;
 mod twins;
 mod wires;
@@ -91,6 +93,7 @@ pub(crate) fn allocation() -> Allocation {
         paused: false,
         health: None,
         on_trial: false,
+        items: Default::default(),
         gpus: Vec::new(),
     };
     Allocation {
@@ -111,6 +114,8 @@ pub(crate) fn allocation() -> Allocation {
         gathers: false,
         joined: None,
         parted: false,
+        unproven: false,
+        doubled: None,
     }
 }
 

@@ -98,6 +98,11 @@ impl Core {
         let me = self.me;
         let runs = self.of_slot(&slot).any(|it| {
             let is_good = matches!(it.phase, Phase::Running(_)) && it.trial.is_none();
+            // An older version that serves is given up for nothing less.
+            let is_awaited = self.state.claims(&slot).any(|(node, older)| {
+                *node == from && older.generation < it.generation && self.serves_on(older)
+            });
+            let is_good = is_good && (it.claim.is_ready() || !is_awaited);
             it.claim.rank(me) == rank && it.stop.is_none() && is_good
         });
         if runs {

@@ -108,7 +108,7 @@ impl Core {
             indices: call.indices,
             homes: BTreeMap::new(),
             doubted: BTreeMap::new(),
-            sharing: self.sharing(&question.job, group),
+            sharing: self.sharing(&question.job, group, &[]),
             all_or_none: question.spec.gang,
         };
         let (mut steps, asked) = (Vec::new(), answers.keys().copied().collect());

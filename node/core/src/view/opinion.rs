@@ -34,8 +34,8 @@ impl Core {
                 if let Some(unfit) = self.bidder().unfit(group).or_else(away) {
                     return Some(unfit);
                 }
-                if let Some(has_all) = self.bidder().has_its_copies(spec, job, group) {
-                    return Some(has_all);
+                if let Some((0, why)) = self.bidder().bound(spec, job, group) {
+                    return Some(why);
                 }
                 if let Some(apart) = self.apart(spec, group) {
                     return Some(apart);

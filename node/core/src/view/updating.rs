@@ -4,7 +4,7 @@ use gossip_core::fact::{Claim, ClaimState};
 use gossip_core::health::HealthState;
 use gossip_core::id::{JobId, NodeId};
 use gossip_core::slot::{Generation, SlotId};
-use gossip_core::spec::JobKind;
+use gossip_core::spec::{JobKind, TaskSpec};
 use serde::{Deserialize, Serialize};
 
 use crate::Core;
@@ -57,7 +57,7 @@ impl Core {
                 let (waits_for, stuck) = self.what_keeps(&slot, best, &newest);
                 if !told.stuck && (stuck || told.waits_for.is_empty()) {
                     (told.waits_for, told.stuck) = (waits_for, stuck);
-                    told.unplaced = best.is_none();
+                    told.unplaced = best.is_none_or(|(_, claim)| self.serves_on(claim));
                 }
             }
         }
@@ -77,6 +77,10 @@ impl Core {
         };
         let copy = format!("copy {index} on {}", self.node_name(node));
         if !does_the_same(self.state(), &slot.group, &claim.generation, newest) {
+            if self.serves_on(claim) {
+                let waits = "which goes on until another node has its successor (start-first)";
+                return (format!("{copy}, {waits}"), false);
+            }
             let is_told = self.state().node(node).is_some_and(|card| card.cordoned);
             let gives_way = is_told && self.is_left(node, slot, &claim.generation);
             let declines = self.declines(node) && !gives_way;
@@ -88,8 +92,11 @@ impl Core {
             };
             return (format!("{copy}, {waits}"), declines || is_in_vain);
         }
-        let stuck = claim.restarts >= STUCK_AFTER;
         let health = claim.health.as_ref().map(|health| health.state);
+        let group = self.state().spec(&newest.spec).and_then(|spec| spec.group(&slot.group));
+        let spares = group.iter().flat_map(|group| &group.tasks).any(TaskSpec::is_spared);
+        let stuck =
+            claim.restarts >= STUCK_AFTER || (spares && health == Some(HealthState::Unhealthy));
         let what = match (&claim.state, health) {
             (ClaimState::Waiting { last }, _) => last.to_string(),
             (_, Some(HealthState::Unhealthy)) => "its check failed".to_owned(),

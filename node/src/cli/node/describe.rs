@@ -1,9 +1,11 @@
-//! `node label`, `cordon`, `uncordon` and `drain`: what is said of a node.
+//! `node label`, `resource`, `cordon`, `uncordon` and `drain`: what is said of a node.
 
 use std::collections::BTreeMap;
+use std::fmt::Display;
 use std::time::Duration;
 
 use clap::Args;
+use gossip_core::pool::{BadPool, Pool, PoolName};
 use starling_core::effect::{Description, Drain};
 
 use crate::api::member_types::{Described, NodeDetail};
@@ -18,6 +20,12 @@ pub(super) const LABEL_EXAMPLES: &str = "Jobs ask for nodes by their labels. Wha
     stays.\n\nExamples:\n  starling node label h2 zone=attic usb\n  \
     starling node label h2 --rm usb\n  \
     starling run -d --constraint node.labels.zone==attic sensor";
+
+pub(super) const RESOURCE_EXAMPLES: &str = "Tasks ask for an amount, and find in \
+    STARLING_RESOURCE_NAME what is theirs.\n\nExamples:\n  \
+    starling node resource h2 licence=4 disk=500g\n  \
+    starling node resource h2 port=31000-31999 tty=ttyUSB0,ttyUSB1\n  \
+    starling run --generic-resource tty=1 --exec -- printenv STARLING_RESOURCE_TTY";
 
 pub(super) const DRAIN_EXAMPLES: &str = "Copies of services stop, and run elsewhere. Tasks of \
     batches may end by themselves until the\ndeadline. What keeps files on the node stays \
@@ -35,6 +43,24 @@ pub(crate) struct LabelArgs {
     /// Say this no more
     #[arg(long, value_name = "NAME")]
     rm: Vec<String>,
+}
+
+/// The flags of `node resource`.
+#[derive(Args, Clone, Debug)]
+pub(crate) struct ResourceArgs {
+    /// A name, an id, or the beginning of an id
+    node: String,
+    /// An amount, a range or a set; without any, what it has is shown
+    #[arg(value_name = "NAME=WHAT", value_parser = pool)]
+    pools: Vec<(PoolName, Pool)>,
+    /// It has this no more; what runs keeps its part
+    #[arg(long, value_name = "NAME")]
+    rm: Vec<PoolName>,
+}
+
+fn pool(text: &str) -> Result<(PoolName, Pool), BadPool> {
+    let (name, pool) = text.split_once('=').unwrap_or((text, ""));
+    Ok((name.parse()?, pool.parse()?))
 }
 
 /// Nodes.
@@ -81,9 +107,27 @@ pub(super) async fn label(args: LabelArgs, client: &mut Client, out: Output) -> 
     Ok(0)
 }
 
-pub(super) fn lines(labels: &BTreeMap<String, String>) -> Vec<String> {
-    let line = |(name, value): (&String, &String)| match value.as_str() {
-        "" => name.clone(),
+/// `starling node resource`.
+pub(super) async fn resource(
+    args: ResourceArgs,
+    client: &mut Client,
+    out: Output,
+) -> Result<u8, Failed> {
+    let gone = args.rm.into_iter().map(|name| (name, None));
+    let said = args.pools.into_iter().map(|(name, pool)| (name, Some(pool)));
+    let said = Description { pools: gone.chain(said).collect(), ..Description::default() };
+    let described = tell(&args.node, &said, client, out).await?;
+    if out.format == Format::Human {
+        let pools = lines(&described.pools).join("  ");
+        let pools = if pools.is_empty() { "no named resources" } else { &pools };
+        out.line(&format!("{}: {pools}", described.name))?;
+    }
+    Ok(0)
+}
+
+pub(super) fn lines<K: Display, V: Display>(labels: &BTreeMap<K, V>) -> Vec<String> {
+    let line = |(name, value): (&K, &V)| match value.to_string().as_str() {
+        "" => name.to_string(),
         value => format!("{name}={value}"),
     };
     labels.iter().map(line).collect()

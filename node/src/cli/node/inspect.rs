@@ -65,6 +65,9 @@ fn text(detail: &NodeDetail) -> String {
     if !view.labels.is_empty() {
         line("labels", super::describe::lines(&view.labels).join("  "));
     }
+    if !view.pools.is_empty() {
+        line("has", super::describe::lines(&view.pools).join("  "));
+    }
     line("tasks", view.tasks.to_string());
     line("listens", view.addresses.join(" "));
     if let (Some(over), Some(at)) = (&view.over, &detail.connected_at) {

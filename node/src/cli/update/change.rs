@@ -21,7 +21,7 @@ use super::words::RollArgs;
 use crate::api::types::Complaint;
 use crate::cli::container::ContainerArgs;
 use crate::cli::health::HealthArgs;
-use crate::cli::job::{Outside, directory, priorities, ulimit, variable, variables};
+use crate::cli::job::{Outside, PlacementArgs, directory, priorities, ulimit, variable, variables};
 use crate::cli::listed::{self, Pair};
 use crate::cli::resources::ResourceArgs;
 use crate::cli::times;
@@ -52,6 +52,14 @@ pub(crate) struct ChangeArgs {
     /// Have no more copies than this on one node; 0 is no bound
     #[arg(long, value_name = "N")]
     replicas_max_per_node: Option<u32>,
+    #[command(flatten)]
+    placement: PlacementArgs,
+    /// Need not be near this job any more
+    #[arg(long, value_name = "JOB")]
+    near_rm: Vec<String>,
+    /// Avoid this job no more
+    #[arg(long, value_name = "JOB")]
+    avoid_rm: Vec<String>,
     /// How much it matters, 1 to 100; no copy is replaced for that
     #[arg(long, value_name = "N", value_parser = priorities())]
     priority: Option<u8>,
@@ -112,6 +120,9 @@ impl ChangeArgs {
         let [group] = spec.groups.as_mut_slice() else {
             return Err(refused("it has several groups, and these words are for one"));
         };
+        group.near.retain(|job| !self.near_rm.contains(job));
+        group.avoid.retain(|job| !self.avoid_rm.contains(job));
+        self.placement.change(group);
         let [task] = group.tasks.as_mut_slice() else {
             return Err(refused("its group has several tasks, and these words are for one"));
         };

@@ -43,10 +43,15 @@ impl Rollout {
     pub(super) async fn follow(mut self, client: &mut Client) -> Result<(), Failed> {
         loop {
             let answer = client.get(&self.path).await?;
-            let JobDetail { view, .. } = answer.parse()?;
+            let JobDetail { view, spec, generation, .. } = answer.parse()?;
             if view.state == JobState::Stopped {
                 let stopped = format!("{} was stopped while it was updated", self.name);
                 return Err(Complaint::new("stopped", stopped).into());
+            }
+            let failed = spec.and_then(|spec| spec.update.went_back).zip(generation);
+            if failed.is_some_and(|(failed, now)| failed.saturating_add(1) == now.counter) {
+                self.gauge.clear();
+                return Err(self.went_back().into());
             }
             let is_over = view.updating.as_ref().is_none_or(|updating| updating.held);
             let Some(updating) = view.updating.as_ref().filter(|_| !is_over) else {
@@ -66,6 +71,12 @@ impl Rollout {
             self.show(updating, client).await?;
             tokio::time::sleep(LOOK_EVERY).await;
         }
+    }
+
+    fn went_back(&self) -> Complaint {
+        Complaint::new("rolled_back", format!("the update of {} is rolled back", self.name))
+            .because("a new copy failed before it was ready; all go back to what they ran before")
+            .hint(format!("starling logs {}, starling events   how it failed", self.name))
     }
 
     fn tell_end(&self, held: Option<&Updating>, of: u32) -> Result<(), Failed> {

@@ -18,6 +18,13 @@ pub(crate) struct RollArgs {
     /// sooner [default: 5s]
     #[arg(long, value_name = "TIME", value_parser = times::parse)]
     update_monitor: Option<Duration>,
+    /// With start-first a copy goes on until its successor is ready, on another node
+    /// [default: stop-first]
+    #[arg(long, value_name = "ORDER", value_parser = ["stop-first", "start-first"])]
+    update_order: Option<String>,
+    /// What becomes of an update when a new copy fails before it is ready [default: pause]
+    #[arg(long, value_name = "ACTION", value_parser = ["pause", "rollback"])]
+    update_failure_action: Option<String>,
 }
 
 impl RollArgs {
@@ -25,6 +32,12 @@ impl RollArgs {
     pub(crate) fn change(&self, spec: &mut UpdateSpec) {
         if let Some(parallelism) = self.update_parallelism {
             spec.parallelism = parallelism;
+        }
+        if let Some(order) = &self.update_order {
+            spec.starts_first = order == "start-first";
+        }
+        if let Some(action) = &self.update_failure_action {
+            spec.rolls_back = action == "rollback";
         }
         if let Some(monitor) = self.update_monitor {
             spec.monitor_ms = u64::try_from(monitor.as_millis()).unwrap_or(u64::MAX);

@@ -155,6 +155,7 @@ async fn year(data: &Path) -> io::Result<Year> {
         paused: false,
         health: None,
         on_trial: false,
+        items: Default::default(),
         gpus: Vec::new(),
     };
     let (mut disk, mut memory) = (Vec::new(), Vec::new());

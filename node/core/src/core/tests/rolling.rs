@@ -18,7 +18,7 @@ use crate::effect::{Ack, Ask, Input, Reply};
 use crate::view::Ended;
 
 /// The next version of the usual service, of which a copy is good after that many milliseconds.
-fn version(number: u32, monitor_ms: u64) -> JobSpec {
+pub(super) fn version(number: u32, monitor_ms: u64) -> JobSpec {
     let mut spec = spec(100);
     spec.groups[0].tasks[0].env.insert("VERSION".into(), number.to_string());
     spec.update.monitor_ms = monitor_ms;
@@ -34,7 +34,7 @@ fn of_image(number: u32) -> JobSpec {
     spec
 }
 
-fn update(cluster: &mut Cluster, at: usize, spec: JobSpec) {
+pub(super) fn update(cluster: &mut Cluster, at: usize, spec: JobSpec) {
     let over = cluster.cores[at].state().job(&job()).and_then(|it| it.generation());
     let over = over.expect("submitted");
     cluster.mail.push_back((
@@ -49,7 +49,7 @@ fn update(cluster: &mut Cluster, at: usize, spec: JobSpec) {
 }
 
 /// Which version each copy is, by index; 0 for the first, `None` where none runs.
-fn versions(cluster: &Cluster) -> Vec<Option<u64>> {
+pub(super) fn versions(cluster: &Cluster) -> Vec<Option<u64>> {
     let core = (0..cluster.cores.len()).find(|at| !cluster.dead.contains(at)).expect("one lives");
     let core = &cluster.cores[core];
     let of = |index: u32| {

@@ -1,0 +1,122 @@
+//! Doubling: for how long two copies of one slot ran, which a cut in the network may bring about.
+//!
+//! Whoever has the lesser claim counts, so a sum over all nodes has each such time once. It begins
+//! when the better claim's log says that it runs, by a clock that adverts let this node compare
+//! with its own. It is for people: nothing is decided by it.
+
+use std::time::Duration;
+
+use gossip_core::fact::{Claim, ClaimState, Update};
+use gossip_core::id::NodeId;
+use gossip_core::moment::WallTime;
+use gossip_core::slot::{ClaimRank, SlotId};
+
+use super::Core;
+use crate::allocation::{Allocation, Phase};
+use crate::effect::{Effect, Now};
+use crate::event::What;
+use crate::ledger::AllocationId;
+
+/// What was counted in this start, milliseconds.
+#[derive(Debug, Default)]
+pub(super) struct Doubles(u64);
+
+impl Doubles {
+    /// One of the two has ended.
+    pub(super) fn close(
+        &mut self,
+        it: &mut Allocation,
+        me: NodeId,
+        until: WallTime,
+        out: &mut Vec<Effect>,
+    ) {
+        if let Some((better, since)) = it.doubled.take() {
+            self.count(&it.id.slot, [me, better.node], (since, until), out);
+        }
+    }
+
+    fn count(
+        &mut self,
+        slot: &SlotId,
+        nodes: [NodeId; 2],
+        (since, until): (WallTime, WallTime),
+        out: &mut Vec<Effect>,
+    ) {
+        if since < until {
+            let for_ms = until.0 - since.0;
+            self.0 = self.0.saturating_add(for_ms);
+            out.push(Effect::Tell(What::RanTwice { slot: slot.clone(), nodes, for_ms }));
+        }
+    }
+}
+
+impl Core {
+    /// For how long tasks of this node ran beside a better claim's, since the agent started.
+    pub fn ran_twice(&self) -> Duration {
+        Duration::from_millis(self.doubles.0)
+    }
+
+    /// Another node's record, before it is merged.
+    pub(super) fn note_doubles(
+        &mut self,
+        now: Now,
+        node: NodeId,
+        update: &Update,
+        out: &mut Vec<Effect>,
+    ) {
+        let ahead = self.clocks.get(&node).copied().unwrap_or(0);
+        let here = |at: WallTime| {
+            WallTime(at.0.saturating_add_signed(ahead.saturating_neg())).min(now.wall)
+        };
+        let (slot, rank, until) = match update {
+            Update::Claim(claim) if claim.state == ClaimState::Running => {
+                return self.other_runs(claim.rank(node), claim, here(claim.since), out);
+            }
+            Update::Claim(claim @ Claim { state: ClaimState::Waiting { .. }, .. }) => {
+                (&claim.slot, claim.rank(node), claim.since)
+            }
+            Update::Outcome(outcome) => (&outcome.slot, outcome.rank(node), outcome.at),
+            _ => return,
+        };
+        let own = self.allocations.range_mut(AllocationId::first(slot)..).next();
+        if let Some((id, it)) = own
+            && id.slot == *slot
+            && it.doubled.is_some_and(|(better, _)| better == rank)
+        {
+            self.doubles.close(it, self.me, here(until), out);
+        }
+    }
+
+    fn other_runs(
+        &mut self,
+        rank: ClaimRank,
+        claim: &Claim,
+        since: WallTime,
+        out: &mut Vec<Effect>,
+    ) {
+        let (me, slot) = (self.me, &claim.slot);
+        let is_news = !self
+            .state
+            .claims(slot)
+            .any(|(node, it)| it.rank(*node) == rank && it.state == claim.state);
+        let starts_first =
+            self.state.spec(&rank.generation.spec).is_some_and(|it| it.update.starts_first);
+        // A successor that was to start first is no double.
+        let is_doubled =
+            |own: ClaimRank| own < rank && !(starts_first && own.generation < rank.generation);
+        if let Some((id, it)) = self.allocations.range_mut(AllocationId::first(slot)..).next()
+            && id.slot == *slot
+            && matches!(it.phase, Phase::Running(_))
+            && is_doubled(it.claim.rank(me))
+        {
+            it.doubled.get_or_insert((rank, since.max(it.claim.since)));
+        }
+        // A task of a batch may have come to its end here before the two heard of each other.
+        let is_own =
+            |own: &ClaimRank| own.node == me && own.generation == rank.generation && *own < rank;
+        let ended = self.state.outcomes(slot).find(|(own, it)| is_own(own) && it.end.is_final());
+        if let Some((_, outcome)) = ended.filter(|_| is_news && claim.restarts == 0) {
+            self.doubles.count(slot, [me, rank.node], (since, outcome.at), out);
+        }
+    }
+}

@@ -1,0 +1,133 @@
+//! Updates whose new copies start first, or fail and are taken back; and what ran twice.
+
+use gossip_core::health::{Health, HealthSpec, HealthState, HealthTest};
+
+use super::rolling::{update, version, versions};
+use super::*;
+
+fn next(starts_first: bool, rolls_back: bool) -> JobSpec {
+    let mut spec = version(2, 200);
+    (spec.update.starts_first, spec.update.rolls_back) = (starts_first, rolls_back);
+    spec
+}
+
+fn served() -> Cluster {
+    let mut cluster = Cluster::new(&[1000, 1000, 1000]);
+    cluster.ask(0, submit(100));
+    cluster
+}
+
+/// The copy of the first slot that came last.
+fn newest(cluster: &Cluster) -> (usize, AllocationId) {
+    let first = cluster.tasks.keys().filter(|(_, id)| id.slot.index == 1);
+    first.max_by_key(|(_, id)| id.epoch).cloned().expect("one runs")
+}
+
+fn fall_over(cluster: &mut Cluster) {
+    let (at, id) = newest(cluster);
+    cluster.tasks.remove(&(at, id.clone()));
+    cluster.mail.push_back((at, Input::Ended { id, end: TaskEnd::Exited { code: 1 } }));
+    cluster.run(50);
+}
+
+#[test]
+fn no_slot_is_ever_without_a_ready_copy_where_successors_start_first() {
+    for at_once in [1, 3] {
+        let (mut cluster, mut spec) = (served(), next(true, false));
+        spec.update.parallelism = at_once;
+        update(&mut cluster, 1, spec);
+        for _ in 0..500 {
+            let ready = cluster.cores[0].state().all_claims().filter(|(_, it)| it.is_ready());
+            let ready: Vec<_> = ready.map(|(_, it)| it.slot.index).collect();
+            assert!((1..=3).all(|index| ready.contains(&index)), "{ready:?}");
+            assert!(cluster.tasks.len() <= 3 + at_once as usize, "{:?}", cluster.places());
+            cluster.run(10);
+        }
+        assert_eq!((versions(&cluster), cluster.tasks.len()), (vec![Some(2); 3], 3));
+        assert!(cluster.cores.iter().all(|core| core.ran_twice().is_zero()), "that was asked for");
+    }
+}
+
+#[test]
+fn a_copy_serves_until_the_check_of_its_successor_went_well() {
+    let (mut cluster, mut spec) = (served(), next(true, false));
+    let test = Some(HealthTest::Port { port: 80, path: None });
+    spec.groups[0].tasks[0].health = Some(HealthSpec { test, ..HealthSpec::default() });
+    let old = newest(&cluster);
+    update(&mut cluster, 1, spec);
+    cluster.run(5000);
+    assert!(cluster.tasks.contains_key(&old));
+    let ((at, id), state) = (newest(&cluster), HealthState::Healthy);
+    cluster
+        .mail
+        .push_back((at, Input::Checked { id, health: Health { state, output: String::new() } }));
+    cluster.run(1000);
+    assert!(!cluster.tasks.contains_key(&old));
+}
+
+#[test]
+fn a_failed_update_goes_back_once() {
+    let mut cluster = served();
+    update(&mut cluster, 1, next(false, true));
+    fall_over(&mut cluster);
+    fall_over(&mut cluster);
+    cluster.run(3000);
+    assert_eq!(versions(&cluster), [Some(3), Some(1), Some(1)]);
+    let (_, now) = cluster.cores[2].state().spec_of(&job()).expect("known");
+    assert_eq!((&now.groups, now.update.went_back), (&spec(100).groups, Some(2)));
+}
+
+#[test]
+fn a_failed_successor_that_started_first_costs_no_copy() {
+    let mut cluster = served();
+    let before = cluster.tasks.clone();
+    for _try in 0..2 {
+        update(&mut cluster, 1, next(true, true));
+        fall_over(&mut cluster);
+        cluster.run(10_000);
+        assert_eq!(cluster.tasks, before);
+    }
+    let mut held = version(3, 200);
+    held.update.canaries = Some(0);
+    update(&mut cluster, 1, held);
+    cluster.run(2000);
+    assert_eq!(cluster.tasks, before, "what failed is not what its slot is to run meanwhile");
+}
+
+#[test]
+fn what_fails_after_it_was_ready_or_has_moved_takes_no_update_back() {
+    let mut cluster = served();
+    update(&mut cluster, 1, next(false, true));
+    cluster.run(2000);
+    fall_over(&mut cluster);
+    cluster.run(250);
+    fall_over(&mut cluster);
+    cluster.run(1000);
+    let (at, _) = newest(&cluster);
+    cluster.dead.push(at);
+    while newest(&cluster).0 == at {
+        assert!(cluster.now < 30_000, "it is not replaced");
+        cluster.run(10);
+    }
+    fall_over(&mut cluster);
+    cluster.run(2000);
+    assert_eq!(versions(&cluster), [Some(2); 3]);
+}
+
+#[test]
+fn the_time_that_two_copies_ran_is_counted_once() {
+    let mut cluster = served();
+    let (away, id) = newest(&cluster);
+    cluster.dead.push(away);
+    cluster.run(12_000);
+    cluster.dead.clear();
+    let (other, _) = newest(&cluster);
+    let claim = cluster.cores[other].of_slot(&id.slot).next().expect("claimed").claim.clone();
+    let both = Duration::from_millis(cluster.now - claim.since.0);
+    cluster
+        .mail
+        .push_back((away, Input::Updates(vec![(cluster.logs[other], Update::Claim(claim))])));
+    cluster.run(1000);
+    assert!(both > Duration::from_secs(3));
+    assert_eq!(cluster.cores.iter().map(|core| core.ran_twice()).sum::<Duration>(), both);
+}

@@ -1,0 +1,181 @@
+//! Footprints: what a copy means for others on its node, beside processors, memory and GPUs.
+//!
+//! A published port is one task's, a pool has its size, and some jobs want to be near each other
+//! or apart. A node judges all that by its own ledger, holds included, so two tenders at once never
+//! both get the same. Must never be a reason to stop anything: it counts when a copy is placed.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use gossip_core::container::PortSpec;
+use gossip_core::market::Decline;
+use gossip_core::pool::{Amounts, ITEMS_MAX, Items, Pool, PoolName, Pools, show_amount};
+use gossip_core::spec::{GroupSpec, JobSpec, Program, reference};
+
+/// Of one copy of a group. Jobs are named with their namespace.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Footprint {
+    job: String,
+    near: Vec<String>,
+    avoid: Vec<String>,
+    ports: Vec<PortSpec>,
+    amounts: Amounts,
+}
+
+/// A copy that has its place.
+#[derive(Clone, Debug, Default)]
+pub struct Tenant {
+    /// What it asked for.
+    pub footprint: Arc<Footprint>,
+    /// What it got of ranges and sets.
+    pub items: Items,
+}
+
+/// A node, as far as footprints go.
+#[derive(Debug)]
+pub struct Ground<'a> {
+    /// What it has.
+    pub pools: &'a Pools,
+    /// Who is there.
+    pub claimed: Vec<&'a Footprint>,
+    /// Who may come, and with how many copies.
+    pub held: Vec<(&'a Footprint, u32)>,
+}
+
+/// How many more copies a node may have, and why no more than that.
+pub type Bound = (u64, Decline);
+
+impl Footprint {
+    /// Of a group of that job.
+    pub fn of(spec: &JobSpec, group: &GroupSpec) -> Self {
+        let jobs =
+            |names: &[String]| names.iter().map(|it| reference(&spec.namespace, it)).collect();
+        let ports = group.tasks.iter().flat_map(|task| match &task.run {
+            Program::Container(container) => container.ports.as_slice(),
+            Program::Process { .. } => &[],
+        });
+        Self {
+            job: reference(&spec.namespace, spec.known_as()),
+            near: jobs(&group.near),
+            avoid: jobs(&group.avoid),
+            ports: ports.cloned().collect(),
+            amounts: group.tasks.first().map(|task| task.amounts.clone()).unwrap_or_default(),
+        }
+    }
+
+    /// Whether it asks for nothing.
+    pub fn is_plain(&self) -> bool {
+        self.near.is_empty()
+            && self.avoid.is_empty()
+            && self.ports.is_empty()
+            && self.amounts.is_empty()
+    }
+
+    /// All that it asks, in words that are the same for those who ask the same.
+    pub fn asks(&self) -> String {
+        format!("{:?}", (&self.near, &self.avoid, &self.ports, &self.amounts))
+    }
+
+    /// The first items that none of the others has.
+    pub fn pick<'a>(
+        &self,
+        pools: &Pools,
+        others: impl Iterator<Item = &'a Items> + Clone,
+    ) -> Items {
+        let pick = |(name, amount): (&PoolName, &u64)| {
+            let taken: BTreeSet<_> =
+                others.clone().filter_map(|it| it.get(name)).flatten().collect();
+            let free = pools.get(name)?.items()?.filter(|item| !taken.contains(item));
+            Some((name.clone(), free.take(usize::try_from(*amount).ok()?).collect()))
+        };
+        self.amounts.iter().filter_map(pick).collect()
+    }
+}
+
+impl Ground<'_> {
+    /// The narrowest bound on more copies of `it`; `None` where there is none.
+    pub fn bound(&self, it: &Footprint) -> Option<Bound> {
+        let unfit = self.company(it).or_else(|| self.too_many_items(it));
+        let unfit = unfit.map(|reason| (0, Decline::Unfit { reason }));
+        let pools = it.amounts.iter().map(|(name, amount)| self.pool(name, *amount));
+        let ports = it.ports.iter().map(|port| self.port(port, &it.job));
+        unfit.into_iter().chain(pools).chain(ports).min_by_key(|(most, _)| *most)
+    }
+
+    fn all(&self) -> impl Iterator<Item = (&Footprint, u32)> {
+        self.claimed.iter().map(|it| (*it, 1)).chain(self.held.iter().copied())
+    }
+
+    /// Who is here and must not be, or is not and must be.
+    fn company(&self, it: &Footprint) -> Option<String> {
+        let clash =
+            |other: &Footprint| it.avoid.contains(&other.job) || other.avoid.contains(&it.job);
+        if let Some((other, _)) = self.all().find(|(other, _)| clash(other)) {
+            return Some(format!("{} is here, and the two share no node", other.job));
+        }
+        let missed = it.near.iter().find(|job| !self.claimed.iter().any(|it| it.job == **job))?;
+        Some(format!("it is to be near {missed}, which is not here"))
+    }
+
+    fn too_many_items(&self, it: &Footprint) -> Option<String> {
+        let has_items = |name| self.pools.get(name).and_then(Pool::items).is_some();
+        let asked = it.amounts.iter().filter(|(name, _)| has_items(*name));
+        let asked = asked.map(|(_, amount)| *amount).fold(0, u64::saturating_add);
+        (asked > ITEMS_MAX)
+            .then(|| format!("a task gets at most {ITEMS_MAX} items of ranges and sets"))
+    }
+
+    fn pool(&self, name: &PoolName, each: u64) -> Bound {
+        let lacks = |has| format!("{name} {} < {}", show_amount(has), show_amount(each));
+        let size = match self.pools.get(name).map(Pool::size) {
+            None => return (0, Decline::Unfit { reason: format!("it has no resource {name}") }),
+            Some(size) if size < each => return (0, Decline::TooLarge { lacks: lacks(size) }),
+            Some(size) => size,
+        };
+        let of = |(it, copies): (&Footprint, u32)| {
+            Some(it.amounts.get(name)?.saturating_mul(copies.into()))
+        };
+        let free = self.all().filter_map(of).fold(size, u64::saturating_sub);
+        (free / each.max(1), Decline::Full { lacks: lacks(free % each.max(1)) })
+    }
+
+    fn port(&self, port: &PortSpec, job: &str) -> Bound {
+        let only_at = |it: &PortSpec| it.host_ip.filter(|ip| !ip.is_unspecified());
+        let is_same = |other: &PortSpec| {
+            let is_apart = only_at(port).zip(only_at(other)).is_some_and(|(a, b)| a != b);
+            (other.host, other.udp) == (port.host, port.udp) && !is_apart
+        };
+        let owner = self.all().find(|(it, _)| it.ports.iter().any(is_same));
+        let lacks =
+            format!("port {} is taken by {}", port.host, owner.map_or(job, |(it, _)| &it.job));
+        (owner.is_none().into(), Decline::Full { lacks })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn publishing(ip: &str, udp: bool) -> Footprint {
+        let port = PortSpec { host_ip: ip.parse().ok(), host: 80, container: 8080, udp };
+        Footprint { job: "web".into(), ports: vec![port], ..Footprint::default() }
+    }
+
+    #[test]
+    fn a_port_is_one_tasks_at_each_address_from_the_hold_on() {
+        let (pools, there) = (Pools::new(), publishing("192.0.2.1", false));
+        let ground = Ground { pools: &pools, claimed: vec![], held: vec![(&there, 1)] };
+        for (ip, udp, most) in [
+            ("", false, 0),
+            ("0.0.0.0", false, 0),
+            ("192.0.2.1", false, 0),
+            ("192.0.2.2", false, 1),
+            ("", true, 1),
+        ] {
+            assert_eq!(ground.bound(&publishing(ip, udp)).expect("one").0, most, "{ip} {udp}");
+        }
+        assert_eq!(ground.bound(&Footprint::default()), None);
+        let near = Footprint { near: vec!["web".into()], ..Footprint::default() };
+        assert_eq!(ground.bound(&near).expect("one").0, 0, "who may come is not here");
+    }
+}

@@ -1,0 +1,58 @@
+//! The words of `run` and `update` for what a copy wants of its node beside processors and memory:
+//! neighbours, named resources, time. Pure; what is not said stays as it is.
+
+use std::time::Duration;
+
+use clap::Args;
+use gossip_core::pool::PoolName;
+use gossip_core::resources::parse_bytes;
+use gossip_core::spec::GroupSpec;
+
+use crate::cli::job::job_name;
+use crate::cli::times;
+
+/// Beside whom, with what, and for how long.
+#[derive(Args, Clone, Debug)]
+pub(crate) struct PlacementArgs {
+    /// Run on nodes alone that have a copy of this job
+    #[arg(long, value_name = "JOB", value_parser = job_name)]
+    near: Vec<String>,
+    /// Share no node with this job
+    #[arg(long, value_name = "JOB", value_parser = job_name)]
+    avoid: Vec<String>,
+    /// Prefer the emptiest node, or with binpack the fullest that has room [default: spread]
+    #[arg(long, value_parser = ["spread", "binpack"])]
+    strategy: Option<String>,
+    /// Set aside for each some of what `starling node resource` says a node has: licence=1; 0 for none
+    #[arg(long, value_name = "NAME=AMOUNT", value_parser = amount, help_heading = "Resources")]
+    generic_resource: Vec<(PoolName, u64)>,
+    /// Stop a task that has run this long, like 90m: it has failed, with 124; 0 for no limit
+    #[arg(long, value_name = "TIME", value_parser = times::parse, help_heading = "Resources")]
+    time_limit: Option<Duration>,
+}
+
+impl PlacementArgs {
+    pub(crate) fn change(&self, group: &mut GroupSpec) {
+        for (all, more) in [(&mut group.near, &self.near), (&mut group.avoid, &self.avoid)] {
+            all.extend_from_slice(more);
+            all.sort();
+            all.dedup();
+        }
+        if let Some(strategy) = &self.strategy {
+            group.packs = strategy == "binpack";
+        }
+        for task in &mut group.tasks {
+            task.amounts.extend(self.generic_resource.iter().cloned());
+            task.amounts.retain(|_, amount| *amount > 0);
+            if let Some(limit) = self.time_limit {
+                task.time_limit_ms = u64::try_from(limit.as_millis()).ok().filter(|ms| *ms > 0);
+            }
+        }
+    }
+}
+
+fn amount(text: &str) -> Result<(PoolName, u64), String> {
+    let (name, amount) = text.split_once('=').unwrap_or((text, "1"));
+    let amount = parse_bytes(amount).or(Err("write a whole amount, like licence=1 or disk=20g"))?;
+    Ok((name.parse::<PoolName>().map_err(|bad| bad.to_string())?, amount))
+}
