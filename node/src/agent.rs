@@ -19,6 +19,7 @@ pub(crate) mod images;
 pub(crate) mod inside;
 mod machine;
 mod naming;
+mod reports;
 mod request;
 mod signals;
 pub(crate) mod sources;

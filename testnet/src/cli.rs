@@ -449,6 +449,9 @@ pub(crate) struct Bench {
     /// gossip: agents on this machine
     #[arg(long, value_name = "N", default_value_t = 50, value_parser = clap::value_parser!(u32).range(3..=1000))]
     pub(crate) members: u32,
+    /// market: the real agents alone, or the simulated cores, which need no root
+    #[arg(long, value_name = "PART")]
+    pub(crate) only: Option<crate::bench::market::Part>,
     /// Install the peers first: from the distribution, Ray and HyperQueue with pip
     #[arg(long)]
     pub(crate) install_peers: bool,

@@ -92,12 +92,9 @@ impl Bidder {
             bound => bound.and_then(|(most, _)| most.try_into().ok()).unwrap_or(usize::MAX),
         };
         let (each, which) = (group.ask(), group.gpus());
-        let open = call
-            .indices
-            .iter()
-            .filter(|i| !held.iter().any(|(index, _)| index == *i))
-            .count()
-            .min(most);
+        let is_called = |(index, _): &&(u32, ClaimRank)| call.indices.contains(index);
+        let open =
+            call.indices.len().saturating_sub(held.iter().filter(is_called).count()).min(most);
         let used_before = self.ledger.used();
         let hold = Hold {
             driver,

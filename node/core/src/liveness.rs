@@ -82,15 +82,17 @@ impl Liveness {
     /// Judges everybody; to be called at every step.
     pub fn step(&mut self, now: Moment, out: &mut Vec<Verdict>) {
         let away = self.stepped.map(|before| now.since(before)).filter(|gap| *gap > AWAY_AFTER);
-        self.stepped = Some(now);
+        if self.stepped.replace(now) == Some(now) {
+            return;
+        }
         if let Some(gap) = away {
             for heard in self.heard.values_mut() {
                 *heard = (*heard + gap).min(now);
             }
         }
         for (node, heard) in &self.heard {
-            let excused = self.excused.get(node).is_some_and(|(_, until)| now < *until);
-            if now.since(*heard) > LOST_AFTER && !excused && !self.lost.contains_key(node) {
+            let excused = || self.excused.get(node).is_some_and(|(_, until)| now < *until);
+            if now.since(*heard) > LOST_AFTER && !excused() && !self.lost.contains_key(node) {
                 self.lost.insert(*node, now);
                 out.push(Verdict::Lost(*node));
             }

@@ -5,6 +5,7 @@
 //! append that finds gossip busy, or the disk full, is kept in order and tried
 //! again, because no effect of the core may be lost.
 
+mod appends;
 mod checks;
 mod tasks;
 
@@ -39,6 +40,7 @@ use super::flaws::Flaws;
 use super::handle::{Agent, Doors, Events, Facts, How, QUESTIONS_MAX, Question, wall_now};
 use super::images::{self, Supply};
 use super::machine::UnderWay;
+use super::reports::Reports;
 use super::request::Here;
 use super::signals::Signals;
 use super::unsent::Unsent;
@@ -103,6 +105,7 @@ pub(super) struct Running {
     work: JoinSet<Done>,
     replies: BTreeMap<u64, oneshot::Sender<Reply>>,
     requests: u64,
+    reports: Reports,
     unsent: Unsent,
     starts: BTreeMap<AllocationId, u32>,
     tasks: BTreeMap<TaskId, AllocationId>,
@@ -192,6 +195,7 @@ impl Running {
             work: JoinSet::new(),
             replies: BTreeMap::new(),
             requests: 0,
+            reports: Reports::default(),
             unsent: Unsent::default(),
             starts: BTreeMap::new(),
             tasks: BTreeMap::new(),
@@ -329,13 +333,14 @@ impl Running {
         if !self.unsent.is_empty() && self.core.room() != Room::Nothing {
             wait = wait.min(BUSY_RETRY);
         }
-        tokio::time::Instant::now() + wait
+        let wake = Instant::now() + wait;
+        self.reports.deadline().map_or(wake, |due| due.min(wake)).into()
     }
 
     fn perform(&mut self, effects: Vec<Effect>) {
         for effect in effects {
             match effect {
-                Effect::Append { ticket, entries } => self.unsent.push(ticket, entries),
+                Effect::Append { ticket, entries } => self.append(ticket, entries),
                 Effect::Send { to, message } => {
                     if self.gossip.try_send(to, message).is_err() {
                         tracing::debug!(to = %to.short(), "gossip is busy: a market message is lost");
@@ -379,9 +384,7 @@ impl Running {
                 Effect::Tell(what) => self.doors.events.tell(what),
             }
         }
-        if self.core.room() != Room::Nothing {
-            self.unsent.send(|ticket, entries| self.gossip.try_append(ticket, entries));
-        }
+        self.send_appends();
     }
 
     fn runtime_event(&mut self, event: runtime::Event) -> Vec<Input> {

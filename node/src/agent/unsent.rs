@@ -65,14 +65,14 @@ fn is_outdated(older: &Claim, newer: &Claim) -> bool {
 }
 
 #[cfg(test)]
-mod tests {
+pub(super) mod tests {
     use super::*;
     use gossip_core::fact::TaskEnd;
     use gossip_core::id::{ContentHash, JobId};
     use gossip_core::moment::WallTime;
     use gossip_core::slot::{Epoch, Generation};
 
-    fn claim(index: u32, epoch: u64, state: ClaimState, restarts: u32) -> Vec<Entry> {
+    pub(crate) fn claim(index: u32, epoch: u64, state: ClaimState, restarts: u32) -> Vec<Entry> {
         let group = "g".parse().expect("a name");
         vec![Entry::Fact(Record::Claim(Claim {
             slot: SlotId { job: JobId::new([3; 16]), group, index },

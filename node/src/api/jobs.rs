@@ -381,8 +381,16 @@ pub(super) async fn wait(
     let limit = query.timeout_s.map_or(WAIT_MAX, Duration::from_secs).min(WAIT_MAX);
     let mut pulse = Pulse::new(&doors);
     let over = async {
+        let mut done = 0;
         loop {
             pulse.turn().await;
+            // A view looks at every slot, and of an array most have ended long before the last.
+            let first_wanted = move |core: &Core, _| core.state().wanted_after(&job, done).next();
+            if let Some(slot) = doors.agent.look(first_wanted).await? {
+                done = slot.index - 1;
+                pulse.changed().await?;
+                continue;
+            }
             let view = view(&doors, job).await?;
             let live = view.state.is_live();
             if !live && (view.state != JobState::Stopped || view.running == 0) {

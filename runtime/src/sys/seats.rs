@@ -14,8 +14,8 @@ use std::sync::atomic::{AtomicBool, AtomicI32, Ordering::SeqCst};
 use rustix::process::Pid;
 
 /// Most supervisors that wait. A few dozen pages each; one that ends its task and
-/// finds no seat leaves.
-const SEATS: usize = 16;
+/// finds no seat leaves. With a third of that an array on four cores forked them anew all the time.
+const SEATS: usize = 48;
 
 /// A seat kept for a supervisor that is being forked.
 const RESERVED: i32 = -1;

@@ -43,10 +43,18 @@ pub(crate) struct Options {
     pub(crate) rounds: u32,
     /// The tasks of an array.
     pub(crate) tasks: u32,
+    pub(crate) only: Option<Part>,
     pub(crate) install_peers: bool,
     pub(crate) starling: PathBuf,
     /// The environment of Python that has Ray and HyperQueue, or is to have them.
     pub(crate) python: PathBuf,
+}
+
+/// One half of it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
+pub(crate) enum Part {
+    Agents,
+    Cores,
 }
 
 /// What is timed.
@@ -74,21 +82,28 @@ struct Peers {
 
 /// Measures.
 pub(crate) fn run(options: &Options) -> io::Result<Measured> {
+    let (rounds, mut figures) = (options.rounds.max(ROUNDS_MIN), Vec::new());
+    if options.only != Some(Part::Cores) {
+        figures = of_agents(options, rounds)?;
+    }
+    if options.only != Some(Part::Agents) {
+        figures.extend(model::figures());
+    }
+    let setting = "three agents on loopback, of which the asked one takes no work";
+    let text = format!("bench market: {setting} ({rounds} rounds)\n{}", figures::table(&figures));
+    let holds = figures.iter().all(|figure| figure.holds() != Some(false));
+    let json = figures::json("market", setting, rounds, &figures);
+    Ok(Measured { name: "market", text, json, holds })
+}
+
+fn of_agents(options: &Options, rounds: u32) -> io::Result<Vec<Figure>> {
     if options.install_peers {
         peers::install(&[&slurm::PACKAGES[..], &swarm::PACKAGES, &python::PACKAGES].concat())?;
         python::install(&options.python)?;
     }
     let place = Place::make("market")?;
     let root = peers::make_root(place.path())?;
-    let rounds = options.rounds.max(ROUNDS_MIN);
-    let mut figures = Island::make()?.within(|| measure(options, rounds, place.path(), &root))?;
-    eprintln!("the cores alone");
-    figures.extend(model::figures());
-    let setting = "three agents on loopback, of which the asked one takes no work";
-    let text = format!("bench market: {setting} ({rounds} rounds)\n{}", figures::table(&figures));
-    let holds = figures.iter().all(|figure| figure.holds() != Some(false));
-    let json = figures::json("market", setting, rounds, &figures);
-    Ok(Measured { name: "market", text, json, holds })
+    Island::make()?.within(|| measure(options, rounds, place.path(), &root))
 }
 
 fn measure(options: &Options, rounds: u32, dir: &Path, root: &Path) -> io::Result<Vec<Figure>> {

@@ -35,6 +35,7 @@ pub(crate) fn run(args: &Bench) -> Result<Report, Complaint> {
             tasks: args.tasks,
             install_peers: args.install_peers,
             starling: starling(args)?,
+            only: args.only,
             python: results().join("python"),
         }),
         Benchmark::State => bench::state::run(&bench::state::Options {

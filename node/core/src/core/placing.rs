@@ -49,8 +49,6 @@ impl Core {
             return self.lines.leave(job);
         }
         let open = self.open_slots(now, job);
-        let rank = self.rank(job, &self.me);
-        let led_by = self.better_driver(job, rank);
         if self.state.job(job).and_then(JobIntent::generation).is_none() {
             return;
         }
@@ -76,6 +74,8 @@ impl Core {
             self.announce(now, job, out);
             return;
         }
+        let rank = self.rank(job, &self.me);
+        let led_by = self.better_driver(job, rank);
         if led_by.is_some_and(|node| !self.has_left_off(&node)) {
             // Once it is gone, or starts anew, its jobs are looked at again.
             return self.lines.leave(job);

@@ -25,7 +25,7 @@ const ROOM: u32 = 16;
 
 /// Sizes of clusters under load. Every node hears every record, so the time that it takes to
 /// simulate one grows with its cube.
-const LOADED: [usize; 3] = [1, 10, 50];
+const LOADED: [usize; 3] = [1, 10, 25];
 
 const JOB: JobId = JobId::new([1; 16]);
 
@@ -43,6 +43,7 @@ pub(super) fn figures() -> Vec<Figure> {
             .must(Must::RatioAtMost(2.0)),
     ];
     for nodes in LOADED {
+        eprintln!("{nodes} simulated nodes under load");
         figures.extend(loaded(nodes, 80));
         figures.extend(loaded(nodes, 90).map(|figure| Figure { must: None, ..figure }));
     }
