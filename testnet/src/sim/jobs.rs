@@ -82,6 +82,9 @@ pub(super) fn draw(dice: &mut Seeded, capacities: &[Resources]) -> Vec<Job> {
         } else if dice.chance(200) {
             spec.on_loss = OnLoss::NeverTwice;
         }
+        // Half of the first services, where there are hosts for that.
+        let has_spare = !crowded && capacities.len() > 2 && spec.may_run_twice();
+        spec.update.starts_first = number == 0 && has_spare && id[0] % 2 == 0;
         jobs.push(Job { id: JobId::new(id), spec });
     }
     if !crowded && dice.chance(250) {
@@ -102,6 +105,7 @@ fn beside(spec: &mut JobSpec) -> Option<JobSpec> {
         Program::Container(Box::new(ContainerSpec { network, ..container }))
     };
     spec.groups[0].tasks[0].run = container(NetworkSpec::None);
+    spec.update.starts_first = false;
     let count = spec.groups[0].count;
     let mut other = self::spec(98, JobKind::Service, count, Resources::new(50, 1 << 20), 500);
     other.groups[0].tasks[0].run = container(NetworkSpec::Job(spec.name.clone()));

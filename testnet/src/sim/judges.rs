@@ -27,8 +27,8 @@ use self::priorities::Priorities;
 use self::promises::Promises;
 use self::restarts::Restarts;
 use self::sight::Sight;
-use super::WARM_UP;
 use super::tasks::TaskName;
+use super::{HEAL_AT, HEAL_MS_MAX, WARM_UP};
 
 /// Another copy counts as running this long after it was seen: a probe is
 /// answered within its half second, and its answer is acted on at once.
@@ -171,7 +171,14 @@ impl Bench {
         if needs_leave || joins || self.sight.matters_less(&slot.job) {
             return;
         }
-        if running && self.sight.is_wanted(slot) && !self.sight.ran_lately(at, slot, SEEN_MS) {
+        // In peace all are ready, and so none of these makes way for an update.
+        let serves_on = at > HEAL_AT + HEAL_MS_MAX
+            && self.sight.starts_first(slot)
+            && self.sight.slots().iter().any(|it| it.slot == *slot);
+        if running
+            && (serves_on || self.sight.is_wanted(slot))
+            && !self.sight.ran_lately(at, slot, SEEN_MS)
+        {
             let what = format!("h{} stops the only copy of {slot:?}", host + 1);
             self.complain(Judge::Gaps, at, what);
         }

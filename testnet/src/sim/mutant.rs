@@ -53,10 +53,12 @@ pub enum Mutant {
     Daydream,
     /// Nobody reads in whose network a copy is to be.
     Solitude,
+    /// Nobody reads that successors are to start first.
+    EarlyLeave,
 }
 
 /// All flaws with their names and the judge that catches each.
-pub const MUTANTS: [(&str, Mutant, super::Judge); 17] = [
+pub const MUTANTS: [(&str, Mutant, super::Judge); 18] = [
     ("no-hold", Mutant::NoHold, super::Judge::Capacity),
     ("second-award", Mutant::SecondAward, super::Judge::WarmUp),
     ("never-yield", Mutant::NeverYield, super::Judge::Healed),
@@ -73,6 +75,7 @@ pub const MUTANTS: [(&str, Mutant, super::Judge); 17] = [
     ("selfishness", Mutant::Selfishness, super::Judge::Priorities),
     ("daydream", Mutant::Daydream, super::Judge::Gangs),
     ("solitude", Mutant::Solitude, super::Judge::Joined),
+    ("early-leave", Mutant::EarlyLeave, super::Judge::Gaps),
     ("hasty-update", Mutant::HastyUpdate, super::Judge::Updates),
 ];
 
@@ -122,6 +125,14 @@ impl Mutant {
                 for (_, update) in &mut updates {
                     if let Update::Claim(claim) = update {
                         (claim.state, claim.on_trial) = (ClaimState::Running, false);
+                    }
+                }
+                Some(Input::Updates(updates))
+            }
+            (Mutant::EarlyLeave, Input::Updates(mut updates)) => {
+                for (_, update) in &mut updates {
+                    if let Update::Spec { spec, .. } = update {
+                        spec.update.starts_first = false;
                     }
                 }
                 Some(Input::Updates(updates))

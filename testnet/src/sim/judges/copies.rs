@@ -96,7 +96,7 @@ impl Bench {
         }
         for it in &wanted {
             let copies = self.sight.copies_of(&it.slot);
-            if copies > 1 {
+            if self.sight.is_doubled(&it.slot) {
                 let what = format!("{:?} has {}", it.slot, self.sight.places(&it.slot));
                 wrong.push((Judge::Healed, what));
             }
@@ -165,8 +165,9 @@ impl Bench {
                 self.healing.short_at.iter().filter(|(slot, _)| slot.job == it.slot.job);
             let is_late = short.any(|(_, short)| at - short < CAUGHT_UP_MS);
             let joins = self.sight.joined(&it.slot).is_some();
-            if fits && !is_late && !joins && !self.sight.is_updated(&it.slot) {
-                let what = format!("{:?} does not run its newest generation", it.slot);
+            let is_over = self.sight.is_updated(&it.slot) && self.sight.copies_of(&it.slot) == 1;
+            if fits && !is_late && !joins && !is_over {
+                let what = format!("{:?} does not run its newest generation alone", it.slot);
                 self.complain(Judge::Updates, at, what);
             }
         }

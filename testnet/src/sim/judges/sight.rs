@@ -83,6 +83,21 @@ impl Sight {
         self.live.get(slot).map_or(0, BTreeMap::len)
     }
 
+    /// Whether the copies of a slot go on until their successors are ready.
+    pub(super) fn starts_first(&self, slot: &SlotId) -> bool {
+        self.spec(&slot.job).is_some_and(|spec| spec.update.starts_first)
+    }
+
+    /// Whether a slot has more copies than one, and a successor that was to start first.
+    pub(super) fn is_doubled(&self, slot: &SlotId) -> bool {
+        if self.copies_of(slot) != 2 || !self.starts_first(slot) {
+            return self.copies_of(slot) > 1;
+        }
+        let copies = self.live.get(slot).into_iter().flat_map(BTreeMap::keys);
+        let mut generations = copies.map(|(_, (id, _))| self.claimed.get(id));
+        generations.next() == generations.next()
+    }
+
     /// Whether a slot has a copy of its job's newest spec, whichever generation that came with.
     pub(super) fn is_updated(&self, slot: &SlotId) -> bool {
         let newest = self.wanted_spec(&slot.job).map(|(_, generation, _)| generation.spec);
