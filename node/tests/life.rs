@@ -90,6 +90,7 @@ fn a_bad_version_that_starts_first_is_taken_back_and_the_only_copy_never_notices
     let told = shell(&hosts[0], "update web", "exit 1");
     assert!(told.code != 0 && told.err.contains("rolled back"), "{told:?}");
     until("the bad one is gone", || hosts[0].tasks("web").len() == 1);
+    hosts[0].run(&["rollout", "undo", "web"]).ok();
     assert_eq!(task(&hosts[0], "web"), first);
     shell(&hosts[0], "update web --update-monitor 100ms", "sleep 2000").ok();
     until("the old one is gone", || hosts[0].tasks("web").len() == 1);

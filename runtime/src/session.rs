@@ -157,15 +157,16 @@ impl Runtime {
     }
 
     /// Whether a task takes connections at a port of its own `localhost` and, with a path, answers
-    /// an HTTP `GET` of it with 200 to 399: exit code 0, or the reason on standard error. It waits
-    /// until the session is dropped.
+    /// an HTTP `GET` of it with 200 to 399: exit code 0, or the reason on standard error. It gives up
+    /// after a silence of `patience`.
     pub async fn probe(
         &self,
         id: &TaskId,
         port: u16,
         path: Option<String>,
+        patience: std::time::Duration,
     ) -> Result<Session, ExecError> {
-        inside::open(self, id, Deed::Probe { port, path }).await
+        inside::open(self, id, Deed::Probe { port, path, patience }).await
     }
 
     /// The processes of a running task, its first one first.

@@ -116,7 +116,9 @@ async fn run(
     };
     let session = match check.probe.clone() {
         Probe::Program(argv) => runtime.exec(task, exec(argv)).await,
-        Probe::Port(port, path) => runtime.probe(task, port, path).await,
+        Probe::Port(port, path) => {
+            runtime.probe(task, port, path, Duration::from_millis(check.timeout_ms)).await
+        }
     };
     let session = session.map_err(|error| words::refusal(&error))?;
     let mut output = session.output;

@@ -20,7 +20,8 @@ pub(crate) struct HealthArgs {
     #[arg(long, value_name = "PORT[/PATH]", value_parser = http, conflicts_with = "health_cmd")]
     health_http: Option<HealthTest>,
     /// Ask whether it takes connections at a port of its own
-    #[arg(long, value_name = "PORT", conflicts_with_all = ["health_cmd", "health_http"])]
+    #[arg(long, value_name = "PORT", value_parser = clap::value_parser!(u16).range(1..),
+        conflicts_with_all = ["health_cmd", "health_http"])]
     health_tcp: Option<u16>,
     /// What becomes of a service's task that is not well; with none it goes on, and is not ready
     /// [default: restart]

@@ -161,6 +161,7 @@ pub(crate) struct JobArgs {
     /// the program and its arguments alone
     #[arg(
         value_name = "IMAGE|CMD",
+        help_heading = None,
         trailing_var_arg = true,
         required_unless_present = "entrypoint"
     )]
@@ -323,7 +324,7 @@ fn check_health(health: Option<&HealthSpec>, run: &Program) -> Result<(), Compla
     }
     Err(Complaint::new("bad_spec", "this cannot be a job")
         .because("health: there is no image whose check could be changed")
-        .hint("--health-cmd LINE   says what is run to ask it"))
+        .hint("--health-cmd LINE   says what is run to ask it; or --health-http, --health-tcp"))
 }
 
 /// What can be said of how much a job matters.

@@ -153,7 +153,7 @@ async fn go(
         return Ok(durable);
     }
     tokio::select! {
-        end = Rollout::new(view, out).follow(client) => end.map(|()| durable),
+        end = Rollout::new(view, out).over(over).follow(client) => end.map(|()| durable),
         exit = interrupts.next() => {
             let name = &view.reference();
             out.note(&format!("the update of {name} goes on; starling rollout status {name}"));

@@ -71,8 +71,8 @@ pub(crate) fn begin(
         }
         Deed::Look(path) => site.work(Streams::Logged, &|root| Ok(copy::look(root, &path)?))?,
         Deed::CopyIn(path) => site.work(Streams::Input, &|root| Ok(copy::into(root, &path)?))?,
-        Deed::Probe { port, path } => {
-            site.work(Streams::Logged, &|_root| Ok(probe::ask(port, path.as_deref())?))?
+        Deed::Probe { port, path, patience } => {
+            site.work(Streams::Logged, &|_root| Ok(probe::ask(port, path.as_deref(), patience)?))?
         }
     };
     Ok(Began { pid, ours, task: site.task })

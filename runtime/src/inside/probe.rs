@@ -5,6 +5,7 @@
 
 use std::io::{self, BufRead as _, BufReader, Read as _, Write as _};
 use std::net::{Ipv4Addr, Ipv6Addr, TcpStream};
+use std::time::Duration;
 
 use crate::order::plain;
 
@@ -15,15 +16,18 @@ const LINE_BYTES: u64 = 128;
 const REST_BYTES: u64 = 64 << 10;
 
 /// How long that may keep a good answer waiting.
-const REST_WITHIN: std::time::Duration = std::time::Duration::from_millis(50);
+const REST_WITHIN: Duration = Duration::from_millis(50);
 
 /// Why it is not well, if it is not.
-pub(super) fn ask(port: u16, path: Option<&str>) -> Result<(), String> {
+pub(super) fn ask(port: u16, path: Option<&str>, patience: Duration) -> Result<(), String> {
     let failed = |error: io::Error| format!("port {port}: {}", plain(&error));
-    let stream = TcpStream::connect((Ipv4Addr::LOCALHOST, port))
-        .or_else(|first| TcpStream::connect((Ipv6Addr::LOCALHOST, port)).or(Err(first)))
+    let stream = TcpStream::connect_timeout(&(Ipv4Addr::LOCALHOST, port).into(), patience)
+        .or_else(|first| {
+            TcpStream::connect_timeout(&(Ipv6Addr::LOCALHOST, port).into(), patience).or(Err(first))
+        })
         .map_err(failed)?;
     let Some(path) = path else { return Ok(()) };
+    stream.set_read_timeout(Some(patience)).map_err(failed)?;
     let request =
         format!("GET {path} HTTP/1.1\r\nHost: localhost:{port}\r\nConnection: close\r\n\r\n");
     (&stream).write_all(request.as_bytes()).map_err(failed)?;

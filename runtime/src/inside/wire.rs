@@ -5,6 +5,7 @@
 
 use std::io;
 use std::path::PathBuf;
+use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
@@ -35,7 +36,7 @@ pub(crate) enum Deed {
     /// Unpack the tar archive on standard input into this directory.
     CopyIn(PathBuf),
     /// Connect to this port of its loopback, and ask for this path by HTTP where there is one.
-    Probe { port: u16, path: Option<String> },
+    Probe { port: u16, path: Option<String>, patience: Duration },
 }
 
 /// What a supervisor says of a session.

@@ -41,9 +41,19 @@ impl Core {
             return None;
         }
         let is_new = |it: &Generation| does_the_same(&self.state, &slot.group, it, &newest);
+        // One that the update added replaces none, and comes while others are still as they were.
+        let others = || {
+            let all = self
+                .state
+                .all_claims()
+                .filter(|(node, it)| it.slot.job == slot.job && !self.is_lost(node));
+            all.map(|(_, it)| it.generation).filter(|it| !is_new(it)).max()
+        };
         // One that merely moved here, perhaps weeks later, says nothing of the update.
-        let replaced =
-            self.replaced_by(&it.id).filter(|old| !is_new(old) && is_new(&it.generation))?;
+        let replaced = self
+            .replaced_by(&it.id)
+            .or_else(others)
+            .filter(|old| !is_new(old) && is_new(&it.generation))?;
         // Not what ran before the last change: of a mere restart that is some older version.
         let tasks = |it: &Generation| Some(&self.state.spec(&it.spec)?.group(&slot.group)?.tasks);
         let mut back = self.before(&slot.job).filter(|_| tasks(&replaced) != tasks(&newest))?;
@@ -72,6 +82,10 @@ impl Core {
     /// held; else the last version whose tasks do something else.
     pub fn before(&self, job: &JobId) -> Option<JobSpec> {
         let (newest, now) = self.state.spec_of(job)?;
+        if now.update.went_back.is_some_and(|failed| failed > 0) {
+            // It is back already, and what was before that is what failed.
+            return Some(now.clone());
+        }
         let mut older: BTreeMap<Generation, usize> = BTreeMap::new();
         for (node, claim) in self.state.all_claims().filter(|(_, it)| it.slot.job == *job) {
             let (group, runs) = (&claim.slot.group, &claim.generation);

@@ -67,6 +67,9 @@ impl Core {
         out: &mut Vec<Effect>,
     ) {
         let me = self.me;
+        let is_planned =
+            |it: &Allocation| it.generation < better.generation && self.serves_on(&it.claim);
+        let is_planned = self.allocations.get(id).is_some_and(is_planned);
         let Some(it) = self.allocations.get_mut(id) else { return };
         if better.node == me || !it.has_task() {
             // An older claim of this node, or nothing runs: there is nothing to keep up.
@@ -77,7 +80,7 @@ impl Core {
         if asked {
             return;
         }
-        if it.probe.is_none() {
+        if it.probe.is_none() && !is_planned {
             let (slot, lesser) = (id.slot.clone(), me);
             out.push(Effect::Tell(What::ClaimedTwice { slot, better: better.node, lesser }));
         }

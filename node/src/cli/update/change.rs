@@ -35,8 +35,6 @@ pub(crate) struct ChangeArgs {
     /// Keep this many copies running
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..=i64::from(COUNT_MAX)))]
     replicas: Option<u32>,
-    #[command(flatten)]
-    roll: RollArgs,
     /// Run on nodes alone that are so, too: node.labels.zone==attic, node.hostname!=h3
     #[arg(long, alias = "constraint-add", value_name = "CONSTRAINT")]
     constraint: Vec<Constraint>,
@@ -101,6 +99,8 @@ pub(crate) struct ChangeArgs {
     #[command(flatten)]
     health: HealthArgs,
     #[command(flatten)]
+    roll: RollArgs,
+    #[command(flatten)]
     container: ContainerArgs,
     /// Lead this port of the container nowhere any more, like 80 or 53/udp
     #[arg(long, value_name = "PORT", value_parser = port, help_heading = "Container")]
@@ -110,7 +110,7 @@ pub(crate) struct ChangeArgs {
     mount_rm: Vec<String>,
     /// What runs in place of what ran before: the program and its arguments, or those of its
     /// image's entrypoint
-    #[arg(last = true, value_name = "CMD")]
+    #[arg(last = true, value_name = "CMD", help_heading = None)]
     command: Vec<String>,
 }
 

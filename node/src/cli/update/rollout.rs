@@ -6,6 +6,7 @@
 
 use std::time::Duration;
 
+use gossip_core::slot::Generation;
 use starling_core::view::{JobState, JobView, Listing, TaskView, Updating};
 use tokio::time::Instant;
 
@@ -31,12 +32,19 @@ pub(super) struct Rollout {
     /// How many copies were updated when that was last told.
     told: Option<u32>,
     unplaced_since: Option<Instant>,
+    /// Generations up to this counter came before it.
+    over: u64,
 }
 
 impl Rollout {
     pub(super) fn new(job: &JobView, out: Output) -> Self {
         let (path, name) = (format!("/v1/jobs/{}", job.id), job.reference());
-        Self { path, name, out, gauge: Gauge::new(out), told: None, unplaced_since: None }
+        Self { path, name, out, gauge: Gauge::new(out), told: None, unplaced_since: None, over: 0 }
+    }
+
+    /// Of a change of that generation: what failed before is no news.
+    pub(super) fn over(self, generation: Generation) -> Self {
+        Self { over: generation.counter, ..self }
     }
 
     /// Until every copy is replaced that is to be, or the update stands still.
@@ -48,7 +56,10 @@ impl Rollout {
                 let stopped = format!("{} was stopped while it was updated", self.name);
                 return Err(Complaint::new("stopped", stopped).into());
             }
-            let failed = spec.and_then(|spec| spec.update.went_back).zip(generation);
+            let failed = spec
+                .and_then(|spec| spec.update.went_back)
+                .filter(|it| *it > self.over)
+                .zip(generation);
             if failed.is_some_and(|(failed, now)| failed.saturating_add(1) == now.counter) {
                 self.gauge.clear();
                 return Err(self.went_back().into());

@@ -4,7 +4,8 @@
 //! Must never let any of that be reached from outside, or outlive the benchmark.
 
 use std::io;
-use std::process::Command;
+use std::os::unix::process::CommandExt as _;
+use std::process::{Child, Command, Stdio};
 
 use testnet::fabric::netns;
 
@@ -15,17 +16,24 @@ const MAKE: &str = "ip netns add $0 && ip -n $0 link set lo up \
     && ip -n $0 link add near up type veth peer name far && ip -n $0 link set far up \
     && ip -n $0 address add 192.0.2.1/24 dev near";
 
-const REMOVE: &str = "ip netns pids $0 | xargs -r kill -9; ip netns delete $0";
+/// Waits for the end of its input, which comes however the benchmark ends.
+const REMOVE: &str = "cat; ip netns pids $0 | xargs -r kill -9; ip netns delete $0";
 
 /// A network namespace that leads nowhere.
 #[derive(Debug)]
-pub(super) struct Island(String);
+pub(super) struct Island {
+    name: String,
+    remover: Child,
+}
 
 impl Island {
     pub(super) fn make() -> io::Result<Self> {
         netns::available().map_err(io::Error::other)?;
-        let island = Self(format!("starling-bench-{}", std::process::id()));
-        run_to_end(Command::new("sh").args(["-c", MAKE, &island.0]))?;
+        let name = format!("starling-bench-{}", std::process::id());
+        let mut remover = Command::new("sh");
+        remover.args(["-c", REMOVE, &name]).stdin(Stdio::piped()).process_group(0);
+        let island = Self { name, remover: remover.spawn()? };
+        run_to_end(Command::new("sh").args(["-c", MAKE, &island.name]))?;
         Ok(island)
     }
 
@@ -34,14 +42,14 @@ impl Island {
         self,
         work: impl FnOnce() -> io::Result<T> + Send,
     ) -> io::Result<T> {
-        netns::within(&self.0, work).map_err(io::Error::other)?
+        netns::within(&self.name, work).map_err(io::Error::other)?
     }
 }
 
 impl Drop for Island {
     fn drop(&mut self) {
-        if let Err(error) = run_to_end(Command::new("sh").args(["-c", REMOVE, &self.0])) {
-            eprintln!("the network {} stays: {error}", self.0);
+        if let Err(error) = self.remover.wait() {
+            eprintln!("the network {} stays: {error}", self.name);
         }
     }
 }

@@ -75,6 +75,18 @@ fn a_failed_update_goes_back_once() {
     assert_eq!(versions(&cluster), [Some(3), Some(1), Some(1)]);
     let (_, now) = cluster.cores[2].state().spec_of(&job()).expect("known");
     assert_eq!((&now.groups, now.update.went_back), (&spec(100).groups, Some(2)));
+    assert_eq!(cluster.cores[2].before(&job()).as_ref(), Some(now), "to undo it changes nothing");
+}
+
+#[test]
+fn a_copy_that_an_update_adds_takes_it_back_too() {
+    let (mut cluster, mut more) = (served(), next(false, true));
+    more.groups[0].count = 4;
+    update(&mut cluster, 1, more);
+    let (at, id) = cluster.tasks.keys().find(|(_, id)| id.slot.index == 4).cloned().expect("added");
+    cluster.mail.push_back((at, Input::Ended { id, end: TaskEnd::Exited { code: 1 } }));
+    cluster.run(3000);
+    assert_eq!(versions(&cluster), [Some(3), Some(1), Some(1)]);
 }
 
 #[test]
