@@ -2,9 +2,11 @@
 
 use std::collections::BTreeMap;
 use std::ffi::CString;
+use std::time::Duration;
 
 use rustix::io::Errno;
 use rustix::process::{Signal, set_parent_process_death_signal};
+use rustix::time::{ClockId, clock_gettime};
 
 use crate::launch::Launch;
 use crate::sys::{self, CStrings};
@@ -18,8 +20,8 @@ pub(super) struct Program {
     candidates: Vec<CString>,
     argv: CStrings,
     env: CStrings,
-    /// Whether it must not outlive whoever would end it.
-    is_bound: bool,
+    /// It must neither begin after this, nor outlive whoever would end it.
+    deadline_boot_ns: Option<u64>,
 }
 
 impl Program {
@@ -31,14 +33,13 @@ impl Program {
         let env = env.iter().map(|(name, value)| CString::new(format!("{name}={value}")).ok());
         let argv = CStrings::new(argv.collect::<Option<_>>()?);
         let env = CStrings::new(env.collect::<Option<_>>()?);
-        Some(Self { candidates, argv, env, is_bound: false })
+        Some(Self { candidates, argv, env, deadline_boot_ns: None })
     }
 
     /// The program of a launch. One that has an end is killed when its supervisor dies, which
     /// nobody else would do then.
     pub(super) fn of(launch: &Launch, env: &BTreeMap<String, String>) -> Option<Self> {
-        let is_bound = launch.deadline_boot_ns.is_some();
-        Some(Self { is_bound, ..Self::new(&launch.argv, env)? })
+        Some(Self { deadline_boot_ns: launch.deadline_boot_ns, ..Self::new(&launch.argv, env)? })
     }
 
     /// Tries each candidate as a shell does: one that may not be executed is
@@ -46,11 +47,16 @@ impl Program {
     /// can be executed. No signal is blocked from here on.
     pub(super) fn execute(&self) -> Errno {
         sys::block_only(&[]);
-        // A change of the user forgets it: this is behind that.
-        if self.is_bound
-            && let Err(error) = set_parent_process_death_signal(Some(Signal::KILL))
-        {
-            return error;
+        if let Some(deadline) = self.deadline_boot_ns.map(Duration::from_nanos) {
+            // A change of the user forgets it: this is behind that.
+            if let Err(error) = set_parent_process_death_signal(Some(Signal::KILL)) {
+                return error;
+            }
+            // Its set-up may have waited for the disk. With clocks of its own it cannot tell.
+            if Duration::try_from(clock_gettime(ClockId::Boottime)).is_ok_and(|now| now >= deadline)
+            {
+                return Errno::TIME;
+            }
         }
         let mut failure = Errno::NOENT;
         for path in &self.candidates {

@@ -92,6 +92,7 @@ fn fault(step: &Step, errno: i32) -> StartFault {
             Errno::NOMEM | Errno::TOOBIG | Errno::AGAIN | Errno::MFILE | Errno::NFILE => {
                 StartFault::System
             }
+            Errno::TIME => StartFault::Interrupted,
             Errno::NOEXEC => StartFault::UnknownFormat,
             _ => StartFault::NotExecutable,
         },

@@ -22,6 +22,7 @@
 //! process the kernel cannot kill), and never before the end is on record. It
 //! never waits for the agent.
 
+mod alarm;
 mod desk;
 mod enter;
 mod group;

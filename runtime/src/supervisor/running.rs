@@ -8,10 +8,8 @@ use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use rustix::process::{
     Pid, Signal, WaitOptions, WaitStatus, kill_process, kill_process_group, wait,
 };
-use rustix::time::{
-    Itimerspec, TimerfdClockId, TimerfdFlags, TimerfdTimerFlags, timerfd_create, timerfd_settime,
-};
 
+use super::alarm::Alarm;
 use super::desk::{Desk, Heard};
 use super::group::Group;
 use super::input::Input;
@@ -47,6 +45,8 @@ pub(super) enum Told {
     Started,
     /// It could not be told.
     Failed,
+    /// It is not to hear that it ran at all.
+    Never,
 }
 
 /// The news that a task runs.
@@ -96,6 +96,7 @@ pub(super) struct Running<'a> {
     pub(super) input: Input,
     pub(super) desk: Desk,
     pub(super) fate: Fate,
+    pub(super) alarm: &'a Alarm,
     /// By which it is let go, until it was.
     pub(super) held: Option<Held>,
 }
@@ -105,16 +106,12 @@ pub(super) struct Running<'a> {
 pub(super) struct Fate {
     /// When the grace of a stop is over.
     kill_at: Option<Instant>,
-    /// Rings when its time is over, whatever the host slept.
-    alarm: Option<OwnedFd>,
     /// When its time limit is reached, and its grace then; none once it was told to stop.
     stop_at: Option<(Instant, Duration)>,
     /// It was told so for that.
     is_timed_out: bool,
     /// We killed it.
     was_killed: bool,
-    /// That, because its time was over.
-    is_expired: bool,
     is_paused: bool,
     /// It has lived for a while.
     is_settled: bool,
@@ -145,25 +142,13 @@ enum Source {
 }
 
 impl Fate {
-    pub(super) fn new(deadline_boot_ns: Option<u64>, limit: Option<TimeLimit>) -> Self {
-        let alarm = deadline_boot_ns.and_then(alarm);
+    pub(super) fn new(limit: Option<TimeLimit>) -> Self {
         let stop_at = limit.and_then(|limit| {
             let at = Instant::now().checked_add(Duration::from_millis(limit.after_ms))?;
             Some((at, Duration::from_millis(limit.grace_ms)))
         });
-        Self { alarm, stop_at, ..Self::default() }
+        Self { stop_at, ..Self::default() }
     }
-}
-
-/// A descriptor that is readable from a moment of `CLOCK_BOOTTIME` on.
-fn alarm(boot_ns: u64) -> Option<OwnedFd> {
-    let flags = TimerfdFlags::CLOEXEC | TimerfdFlags::NONBLOCK;
-    let alarm = timerfd_create(TimerfdClockId::Boottime, flags).ok()?;
-    // Zero would disarm it.
-    let at = Timespec::try_from(Duration::from_nanos(boot_ns.max(1))).ok()?;
-    let once = Itimerspec { it_interval: Timespec::default(), it_value: at };
-    timerfd_settime(&alarm, TimerfdTimerFlags::ABSTIME, &once).ok()?;
-    Some(alarm)
 }
 
 impl Running<'_> {
@@ -198,7 +183,7 @@ impl Running<'_> {
         let killed = status.terminating_signal() == Some(Signal::KILL.as_raw());
         match (status.exit_status(), status.terminating_signal()) {
             _ if self.fate.is_timed_out => End::TimedOut,
-            _ if killed && self.fate.is_expired => End::Expired,
+            _ if killed && self.alarm.has_rung() => End::Expired,
             _ if killed && !self.fate.was_killed && self.group.ran_out_of_memory() => {
                 End::OutOfMemory
             }
@@ -259,7 +244,7 @@ impl Running<'_> {
         let (is, takes) = (PollFlags::IN, PollFlags::OUT);
         let outputs = self.pump.outputs().map(|fd| (Source::Output, fd, is));
         let input = self.input.blocked_on().map(|fd| (Source::Input, fd, takes));
-        let alarm = self.fate.alarm.as_ref().map(|fd| (Source::Alarm, fd.as_fd(), is));
+        let alarm = self.alarm.bell().map(|fd| (Source::Alarm, fd, is));
         let door = self.desk.door().map(|fd| (Source::Door, fd, is));
         let clients = self.desk.clients(self.input.has_room());
         let mut watch: Vec<_> = [(Source::Signals, self.signals.fd().as_fd(), is)].into();
@@ -337,10 +322,7 @@ impl Running<'_> {
                     }
                 }
             }
-            Command::Deadline { boot_ns: None } => self.fate.alarm = None,
-            Command::Deadline { boot_ns: Some(at) } => {
-                self.fate.alarm = Some(alarm(at).ok_or("no timer to be had")?);
-            }
+            Command::Deadline { boot_ns } => self.alarm.set(boot_ns).map_err(|e| e.to_string())?,
             Command::Pause => {
                 self.group.freeze(true).map_err(|error| error.to_string())?;
                 self.fate.is_paused = true;
@@ -405,8 +387,7 @@ impl Running<'_> {
     }
 
     fn expire(&mut self) {
-        self.fate.alarm = None;
-        self.fate.is_expired = true;
+        self.alarm.ring();
         self.kill();
     }
 

@@ -11,6 +11,7 @@ use rustix::net::{SendAncillaryBuffer, SendAncillaryMessage, SendFlags};
 use rustix::process::{Pid, Signal};
 
 use super::Supervisor;
+use super::alarm::Alarm;
 use super::desk::Desk;
 use super::kin;
 use super::neighbour;
@@ -276,34 +277,43 @@ impl Supervisor {
     ) -> (End, Report, Pump) {
         let Begun { task, mark, ours, log, ports, held, .. } = begun;
         let mut pump = Pump::new(LogWriter::new(log, launch.log), ours.outputs);
-        let recorded = mark.and_then(|mark| state.add_task(mark));
-        if let Err(error) = recorded {
-            // A task that a restarted agent could not find must not run.
-            self.is_bad |= !kin::kill_children(&mut self.signals, &mut pump, &self.group);
-            let reason = format!("its start could not be recorded: {error}");
-            let end = End::Lost { reason };
-            return (end.clone(), Report::Ended { end }, pump);
-        }
-        let pid = task.as_raw_nonzero().get().unsigned_abs();
-        let running = Running {
-            news: News::new(agent, pid),
-            own: self.own,
-            task,
-            stop_signal: sys::signal(launch.stop_signal).unwrap_or(Signal::TERM),
-            is_container: matches!(launch.place, Place::Container(_)),
-            dir,
-            signals: &mut self.signals,
-            group: &self.group,
-            orders: &mut self.post.listener,
-            pump,
-            input: ours.input,
-            desk: Desk::default(),
-            fate: Fate::new(launch.deadline_boot_ns, launch.time_limit),
-            held,
-        };
-        // What is not needed any more is not held for the task's life.
-        drop(launch);
-        let Ran { end, news, is_gone, pump } = running.run();
+        let (pid, alarm) = (task.as_raw_nonzero().get().unsigned_abs(), Alarm::default());
+        // Only a process that never had a second thread is sure to have none.
+        self.leaves |= launch.deadline_boot_ns.is_some();
+        let Ran { end, news, is_gone, pump } = std::thread::scope(|scope| {
+            let guard =
+                launch.deadline_boot_ns.map(|at| alarm.guard(scope, at, (task, &self.group)));
+            let _guard =
+                match guard.transpose().and_then(|guard| state.add_task(mark?).map(|()| guard)) {
+                    Ok(guard) => guard,
+                    Err(error) => {
+                        // A task that a restarted agent could not find must not run.
+                        let is_gone = kin::kill_children(&mut self.signals, &mut pump, &self.group);
+                        let reason = format!("its start could not be recorded: {error}");
+                        return Ran { end: End::Lost { reason }, news: Told::Never, is_gone, pump };
+                    }
+                };
+            let running = Running {
+                news: News::new(agent, pid),
+                own: self.own,
+                task,
+                stop_signal: sys::signal(launch.stop_signal).unwrap_or(Signal::TERM),
+                is_container: matches!(launch.place, Place::Container(_)),
+                dir,
+                signals: &mut self.signals,
+                group: &self.group,
+                orders: &mut self.post.listener,
+                pump,
+                input: ours.input,
+                desk: Desk::default(),
+                fate: Fate::new(launch.time_limit),
+                alarm: &alarm,
+                held,
+            };
+            // What is not needed any more is not held for the task's life.
+            drop(launch);
+            running.run()
+        });
         // Whoever starts in its place wants them.
         drop(ports);
         // The keeper looks for what stayed.
@@ -312,7 +322,7 @@ impl Supervisor {
         self.leaves |= news == Told::Failed;
         let report = match news {
             Told::Nothing => Report::Ran { pid, end: end.clone() },
-            Told::Started | Told::Failed => Report::Ended { end: end.clone() },
+            Told::Started | Told::Failed | Told::Never => Report::Ended { end: end.clone() },
         };
         (end, report, pump)
     }

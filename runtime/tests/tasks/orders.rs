@@ -2,7 +2,7 @@
 
 use std::time::{Duration, Instant};
 
-use runtime::{ControlError, End, FoundState, Launch, Limits, Recipient};
+use runtime::{ControlError, End, FoundState, Launch, LaunchError, Limits, Recipient, StartFault};
 use rustix::process::Signal;
 use rustix::time::{ClockId, clock_gettime};
 
@@ -35,18 +35,21 @@ async fn has_groups(stage: &mut Stage) -> bool {
 #[tokio::test]
 async fn a_task_is_killed_when_its_deadline_passes() {
     let mut stage = Stage::set().await;
-    let deadline_boot_ns = Some(from_now(Duration::from_millis(150)));
+    let deadline_boot_ns = Some(from_now(Duration::from_secs(2)));
     let before = Instant::now();
     let text = "trap '' TERM; (setsid sleep 600 &); echo $$ ready; while :; do sleep 1; done";
     stage.launch(Launch { deadline_boot_ns, ..script("a", text) }).await.expect("started");
     let end = stage.end("a").await;
     assert_eq!((end.exit_code(), end), (124, End::Expired));
-    assert!(before.elapsed() >= Duration::from_millis(149));
+    assert!(before.elapsed() >= Duration::from_millis(1900));
     // One that has passed before the start.
     let deadline_boot_ns = Some(1);
     let launch = Launch { deadline_boot_ns, ..script("b", "sleep 600") };
-    stage.launch(launch).await.expect("started");
-    assert_eq!(stage.end("b").await, End::Expired);
+    let refused = stage.launch(launch).await.expect_err("never started");
+    assert!(
+        matches!(refused, LaunchError::NotStarted { fault: StartFault::Interrupted, .. }),
+        "{refused:?}"
+    );
 }
 
 #[tokio::test]
