@@ -10,7 +10,6 @@
 use std::ops::Range;
 use std::time::Duration;
 
-use gossip_core::moment::WallTime;
 use gossip_core::slot::SlotId;
 use gossip_core::spec::{GroupSpec, JobKind};
 use runtime::{LogError, LogRecord, LogRequest, LogStream, TaskId};
@@ -19,7 +18,7 @@ use starling_core::Core;
 use super::logs::{Left, Lines, Source};
 use super::spot;
 use super::types::LogItem;
-use crate::agent::{Doors, task_prefix, wall_now};
+use crate::agent::{Doors, task_prefix};
 
 /// How far the number of a start may be from what the claim tells, and from the one before.
 const STARTS_AROUND: u32 = 64;
@@ -192,11 +191,7 @@ impl Starts<'_> {
             opened => opened?,
         };
         let (mut lines, mut ended) = (0, true);
-        let asked_at = wall_now();
         while let Some(record) = reader.next().await? {
-            if is_later(&record, asked_at) {
-                break;
-            }
             if let LogRecord::Output { bytes, .. } = record {
                 lines += bytes.iter().filter(|byte| **byte == b'\n').count();
                 ended = bytes.ends_with(b"\n");
@@ -212,11 +207,7 @@ impl Starts<'_> {
             Err(LogError::Unknown { .. }) => return Ok(()),
             opened => opened?,
         };
-        let asked_at = wall_now();
         while let Some(record) = reader.next().await? {
-            if !request.follow && is_later(&record, asked_at) {
-                break;
-            }
             self.lines.item(&self.item(record)).await?;
         }
         Ok(())
@@ -265,8 +256,4 @@ impl Starts<'_> {
         };
         self.doors.agent.look(look).await.unwrap_or(false)
     }
-}
-/// Whether a task wrote it only after somebody asked: one that never stops writing would be read for ever.
-fn is_later(record: &LogRecord, asked_at: WallTime) -> bool {
-    matches!(record, LogRecord::Output { unix_ns, .. } if unix_ns / 1_000_000 > asked_at.0)
 }

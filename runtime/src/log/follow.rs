@@ -55,7 +55,13 @@ impl LogReader {
     pub(crate) async fn open(dir: OwnedFd, request: LogRequest) -> Result<Self, LogError> {
         // Watched before it is read, so that nothing falls between.
         let wake = if request.follow { Some(Wake::on(&dir)?) } else { None };
-        let opened = spawn_blocking(move || Cursor::open(dir, request.tail));
+        let opened = spawn_blocking(move || {
+            let mut cursor = Cursor::open(dir, request.tail)?;
+            if !request.follow {
+                cursor.end_here()?;
+            }
+            Ok::<_, LogError>(cursor)
+        });
         let cursor = Some(opened.await.map_err(io::Error::other)??);
         Ok(Self { cursor, looking: None, records: VecDeque::new(), ended: false, wake })
     }

@@ -12,8 +12,6 @@ use std::os::unix::fs::FileExt;
 use rustix::fs::{Dir, Mode, OFlags};
 use rustix::io::Errno;
 
-use crate::record::unix_ns;
-
 use super::{
     CHUNK_BYTES, HEAD_BYTES, Head, Kind, LogError, LogRecord, MAGIC, file_name, file_number,
 };
@@ -37,6 +35,8 @@ pub(crate) struct Cursor {
     skip: u64,
     /// Older output is gone, and nobody was told.
     gap: bool,
+    /// The file and the place in it where reading ends, though more may be written.
+    end: Option<(u64, u64)>,
 }
 
 /// What a step found.
@@ -65,6 +65,7 @@ impl Cursor {
             taken: 0,
             skip: 0,
             gap: false,
+            end: None,
         };
         start.next_file()?;
         let Some(tail) = tail else { return Ok(start) };
@@ -72,14 +73,9 @@ impl Cursor {
         // lines. The cursor that counts is a copy, so both keep the same files.
         let mut counter = start.try_clone()?;
         let (mut lines, mut bytes, mut ended) = (0_u64, 0_u64, true);
-        // A task that never stops writing would be counted for ever: what it writes
-        // from now on is not looked back at.
-        let opened_at = unix_ns();
+        counter.end_here()?;
         while let Step::Record(record) = counter.step()? {
-            let LogRecord::Output { unix_ns, bytes: output, .. } = record else { continue };
-            if unix_ns > opened_at {
-                break;
-            }
+            let LogRecord::Output { bytes: output, .. } = record else { continue };
             lines += newlines(&output);
             bytes += output.len() as u64;
             ended = output.ends_with(b"\n");
@@ -87,13 +83,22 @@ impl Cursor {
         lines += u64::from(!ended);
         let surplus = lines.saturating_sub(tail as u64);
         if tail == 0 {
-            return Ok(counter);
+            return Ok(Self { end: None, ..counter });
         }
         if surplus > 0 {
             start.skip = start.bytes_of_lines(surplus, bytes)?;
             start.gap = false;
         }
         Ok(start)
+    }
+
+    /// What is written from now on is not read: a task that never stops would be read for ever.
+    /// Times cannot tell what that is, for clocks are set back.
+    pub(crate) fn end_here(&mut self) -> Result<(), LogError> {
+        let newest = self.numbers()?.into_iter().max().unwrap_or(0);
+        let length = self.open_file(newest)?.map(|file| file.metadata()).transpose()?;
+        self.end = Some((newest, length.map_or(0, |it| it.len())));
+        Ok(())
     }
 
     fn try_clone(&self) -> io::Result<Self> {
@@ -136,6 +141,9 @@ impl Cursor {
                 // What was to be skipped is gone as well.
                 self.skip = 0;
                 return Ok(Step::Record(LogRecord::Missing { bytes: None }));
+            }
+            if self.end.is_some_and(|end| (self.number, self.offset + self.taken as u64) >= end) {
+                return Ok(Step::AtEnd);
             }
             match self.parse() {
                 Parsed::Record(head) => match self.take(head) {
@@ -251,14 +259,16 @@ impl Cursor {
     }
 
     fn oldest(&self, from: u64) -> Result<Option<u64>, LogError> {
-        let mut oldest = None;
+        Ok(self.numbers()?.into_iter().filter(|number| *number >= from).min())
+    }
+
+    fn numbers(&self) -> Result<Vec<u64>, LogError> {
+        let mut numbers = Vec::new();
         for entry in Dir::read_from(self.dir.as_fd()).map_err(io::Error::from)? {
             let entry = entry.map_err(io::Error::from)?;
-            let number = entry.file_name().to_str().ok().and_then(file_number);
-            let number = number.filter(|number| *number >= from);
-            oldest = oldest.into_iter().chain(number).min();
+            numbers.extend(entry.file_name().to_str().ok().and_then(file_number));
         }
-        Ok(oldest)
+        Ok(numbers)
     }
 
     fn open_file(&self, number: u64) -> Result<Option<File>, LogError> {
