@@ -5,6 +5,7 @@
 
 mod forecast;
 mod opinion;
+mod tasks;
 mod updating;
 
 use std::collections::BTreeMap;
@@ -26,7 +27,6 @@ pub use self::forecast::Question;
 pub use self::opinion::Opinion;
 use crate::Core;
 use crate::fetch::Fetching;
-use crate::roll::does_the_same;
 use crate::verdicts::{self, Judged};
 pub use updating::Updating;
 
@@ -419,65 +419,6 @@ impl Core {
             JobState::Failed | JobState::Stopped | JobState::Scheduled => {}
         }
         Some(view)
-    }
-
-    /// The tasks of one job: open slots, live claims and, if `all`, outcomes too.
-    pub fn task_views(&self, job: &JobId, all: Ended) -> Vec<TaskView> {
-        let Some((generation, spec)) = self.state().spec_of(job) else { return Vec::new() };
-        let Some(intent) = self.state().job(job) else { return Vec::new() };
-        if spec.schedule.is_some() {
-            return Vec::new();
-        }
-        let is_service = spec.kind == JobKind::Service;
-        let waits_for_other = self.waits_for_other(job);
-        let mut views = Vec::new();
-        for slot in spec.slots(job).chain(self.state().unsettled(job).cloned()) {
-            let before = views.len();
-            let settled =
-                spec.kind == JobKind::Batch && self.state().settled(&slot, &generation).is_some();
-            for (node, claim) in self.state().claims(&slot) {
-                // What a lost host once claimed is no news of a slot that ended elsewhere.
-                if !settled || !self.is_lost(node) {
-                    let own = self.state().spec(&claim.generation.spec).unwrap_or(spec);
-                    let mut view = self.claim_view(own, &slot, *node, claim);
-                    view.older = is_service
-                        && !does_the_same(
-                            self.state(),
-                            &slot.group,
-                            &claim.generation,
-                            &generation,
-                        );
-                    views.push(view);
-                }
-            }
-            let open = views.len() == before && intent.is_live();
-            if all == Ended::Shown {
-                for (rank, outcome) in self.state().outcomes(&slot) {
-                    let own = self.state().spec(&rank.generation.spec).unwrap_or(spec);
-                    let mut view = self.blank_view(own, &slot);
-                    view.node = Some(rank.node);
-                    view.node_name = self.node_name(&rank.node);
-                    view.state = end_word(&outcome.end).to_owned();
-                    view.detail = outcome.end.to_string();
-                    view.exit_code = Some(outcome.end.exit_code());
-                    view.since = outcome.at;
-                    view.restarts = outcome.restarts;
-                    view.epoch = rank.epoch.counter;
-                    view.tender = rank.epoch.tender;
-                    view.ended = true;
-                    views.push(view);
-                }
-            }
-            if open && !settled {
-                let mut view = self.blank_view(spec, &slot);
-                view.state = "pending".to_owned();
-                let other = waits_for_other.clone().or_else(|| self.alone(&slot, &generation));
-                view.detail = other.or_else(|| self.waits_for(&slot)).unwrap_or_default();
-                view.since = intent.submitted;
-                views.push(view);
-            }
-        }
-        views
     }
 
     fn claim_view(&self, spec: &JobSpec, slot: &SlotId, node: NodeId, claim: &Claim) -> TaskView {

@@ -61,10 +61,7 @@ impl Part {
             spec.groups.iter().map(|group| (group.name.as_str(), group.count)).collect();
         let has =
             |(name, count): &(&str, u32)| self.is_of(name) && (1..=*count).contains(&self.index);
-        let mut others = core.state().unsettled(job);
-        if groups.iter().any(has)
-            || others.any(|it| it.index == self.index && self.is_of(it.group.as_str()))
-        {
+        if groups.iter().any(has) || core.former_slots(job).iter().any(|it| self.has(it)) {
             return None;
         }
         let known: Vec<_> =

@@ -420,7 +420,9 @@ pub(super) async fn why(
         .look(move |core, now| {
             let asks = core.state().spec_of(&job).and_then(|(_, spec)| spec.groups.first());
             let asks = asks.map_or(Resources::default(), gossip_core::spec::GroupSpec::ask);
-            let tasks = core.task_views(&job, Ended::Shown);
+            let (mut tasks, former) =
+                (core.task_views(&job, Ended::Shown), core.former_slots(&job));
+            tasks.retain(|task| !task.ended || !former.contains(&task.slot));
             let own = core.opinion_on(now.moment, &job);
             (core.job_view(&job), asks, tasks, own, core.node_views(now.moment))
         })

@@ -143,3 +143,19 @@ fn the_time_that_two_copies_ran_is_counted_once() {
     assert!(both > Duration::from_secs(3));
     assert_eq!(cluster.cores.iter().map(|core| core.ran_twice()).sum::<Duration>(), both);
 }
+
+#[test]
+fn copies_that_a_service_has_no_more_are_shown_with_those_that_ended() {
+    let (mut cluster, mut fewer) = (served(), spec(100));
+    fewer.groups[0].count = 1;
+    update(&mut cluster, 0, fewer);
+    cluster.run(1000);
+    let job = newest(&cluster).1.slot.job;
+    let shown = |all| {
+        Vec::from_iter(
+            cluster.cores[1].task_views(&job, all).iter().map(|it| (it.slot.index, it.ended)),
+        )
+    };
+    assert_eq!(shown(crate::view::Ended::Hidden), [(1, false)]);
+    assert_eq!(shown(crate::view::Ended::Shown), [(1, false), (2, true), (3, true)]);
+}
