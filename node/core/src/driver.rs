@@ -38,6 +38,8 @@ pub struct Drive {
     pub own: bool,
     /// Which generation that was.
     taken: Option<Generation>,
+    /// It knows of every award: the job is new, or no other driver was heard since it asked all.
+    pub is_sure: bool,
     /// Since when slots are open.
     pub need_since: Option<Moment>,
     /// The other driver heard last.
@@ -66,6 +68,7 @@ impl Drive {
     /// This node took a job, or a change of it.
     pub fn take(&mut self, generation: Generation) {
         (self.own, self.taken) = (true, Some(generation));
+        self.is_sure = generation.counter == 1 && self.generation.is_none();
     }
 
     /// The job goes on with this generation: whoever took it drives, and nobody else as its own.

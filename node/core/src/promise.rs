@@ -17,13 +17,13 @@ use crate::core::leading::SILENT_AFTER;
 use crate::driver::HEIR_DELAY;
 use crate::lease::{LEASE_FOR, MARGIN};
 use crate::liveness::LOST_AFTER;
-use crate::tender::{AWARD_TIMEOUT, CALL_TIMEOUT};
+use crate::tender::{AWARD_TIMEOUT, UNSURE_TIMEOUT};
 
 /// From when a slot is open to its start elsewhere: whoever drove the job may be lost too, and one
 /// of those who are asked may answer nothing.
 const MOVED_WITHIN: Duration = SILENT_AFTER
     .saturating_add(HEIR_DELAY)
-    .saturating_add(CALL_TIMEOUT)
+    .saturating_add(UNSURE_TIMEOUT)
     .saturating_add(AWARD_TIMEOUT);
 
 /// From the end of all faults until each copy that is wanted and fits runs once. The simulator
@@ -96,10 +96,10 @@ mod tests {
             (promise.gap_ms, promise.overlap_ms, promise.say(&spec))
         };
         let (gap, overlap, told) = of(OnLoss::Replace);
-        assert_eq!((gap, overlap), (Some(10_300), Some(25_000)));
-        assert!(told.contains("elsewhere within 11 s") && told.contains("25 s longer"), "{told}");
+        assert_eq!((gap, overlap), (Some(12_200), Some(25_000)));
+        assert!(told.contains("elsewhere within 13 s") && told.contains("25 s longer"), "{told}");
         let (gap, overlap, told) = of(OnLoss::NeverTwice);
-        assert!(gap > Some(10_300) && overlap.is_none(), "{gap:?}");
+        assert!(gap > Some(12_200) && overlap.is_none(), "{gap:?}");
         assert!(told.ends_with("none ever runs twice"), "{told}");
         let (gap, overlap, told) = of(OnLoss::Wait);
         assert_eq!((gap, overlap), (None, None));

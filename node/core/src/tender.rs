@@ -22,10 +22,14 @@ use crate::sharing::Sharing;
 /// How long a driver waits for bids: many round trips of a slow link.
 pub const CALL_TIMEOUT: Duration = Duration::from_millis(600);
 
+/// The same where another driver may have awarded these slots: until whoever stalls with such an
+/// award has answered, or the watch has declared it dead.
+pub const UNSURE_TIMEOUT: Duration = Duration::from_millis(2500);
+
 /// How long a driver waits for a claim, which takes an fsync.
 pub const AWARD_TIMEOUT: Duration = Duration::from_millis(2000);
 
-/// How long bidders are asked to hold: both of the above with room to spare.
+/// How long bidders are asked to hold: the longest call and the way of an award, with room to spare.
 pub const HOLD_FOR: Duration = Duration::from_secs(4);
 
 /// What is called.
@@ -50,6 +54,10 @@ pub struct Lot {
     pub sharing: Sharing,
     /// Nobody gets any unless all are taken.
     pub all_or_none: bool,
+    /// A copy of an older generation keeps its slot until it has made way.
+    pub heeds_older: bool,
+    /// Another driver may have awarded some of them just now.
+    pub is_unsure: bool,
 }
 
 /// What happens to a tender.
@@ -122,7 +130,8 @@ impl Tender {
             slots: u32::try_from(lot.indices.len()).unwrap_or(u32::MAX),
             asked: u32::try_from(candidates.len()).unwrap_or(u32::MAX),
         }));
-        let (until, answers) = (now + CALL_TIMEOUT, BTreeMap::new());
+        let patience = if lot.is_unsure { UNSURE_TIMEOUT } else { CALL_TIMEOUT };
+        let (until, answers) = (now + patience, BTreeMap::new());
         let phase = Phase::Calling { until, waiting: candidates.clone(), answers };
         let tender = Self { epoch, lot, phase };
         let call = tender.call(tender.lot.indices.clone());
@@ -349,7 +358,10 @@ impl Tender {
         for (index, rank) in answers.values().flat_map(|answer| &answer.held) {
             // One of a newer generation is no reason to start an older; nor is any where there must
             // never be two.
-            if rank.generation >= self.lot.generation || self.lot.doubted.contains_key(index) {
+            if rank.generation >= self.lot.generation
+                || self.lot.heeds_older
+                || self.lot.doubted.contains_key(index)
+            {
                 let seen = best.entry(*index).or_insert(*rank);
                 *seen = (*seen).max(*rank);
             }

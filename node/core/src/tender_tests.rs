@@ -22,6 +22,8 @@ fn lot(indices: &[u32]) -> Lot {
         doubted: BTreeMap::new(),
         sharing: Sharing::default(),
         all_or_none: false,
+        heeds_older: false,
+        is_unsure: false,
     }
 }
 
@@ -187,4 +189,18 @@ fn copies_are_spread_over_the_places_that_have_fewest_whatever_they_cost_there()
     });
     // The cellar has none, then both have one.
     assert_eq!(won.collect::<Vec<_>>(), [(A, vec![2]), (c, vec![1]), (d, vec![3])]);
+}
+
+#[test]
+fn who_may_not_be_the_first_to_call_waits_for_a_stalled_holder_and_leaves_it_an_older_copy() {
+    let (mut out, first) = (Vec::new(), lot(&[1]));
+    let older = ClaimRank { generation: first.generation, epoch: epoch(), node: B };
+    let generation = Generation { counter: 2, ..first.generation };
+    let lot = Lot { generation, heeds_older: true, is_unsure: true, ..first };
+    let mut tender = Tender::open(Moment(0), epoch(), lot, BTreeSet::from([A, B]), &mut out);
+    tender.hear(Moment(5), A, bid(&[10]), &mut out);
+    tender.step(Moment(2000), &mut out);
+    let answer = Answer { epoch: epoch(), prices: vec![], decline: None, held: vec![(1, older)] };
+    tender.hear(Moment(2000), B, Heard::Answer(answer), &mut out);
+    assert_eq!(closed(&out), Some(Closed { held: vec![(1, older)], ..Closed::default() }));
 }

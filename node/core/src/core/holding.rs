@@ -39,10 +39,11 @@ impl Core {
         // What ends here may run on for a while.
         let is_single = self.waits_for_lost(&call.job);
         let is_leased = self.is_leased(&call.job);
+        let stops_first = self.stops_first(&call.job);
         for index in &call.indices {
             let slot = SlotId { job: call.job, group: call.group.clone(), index: *index };
             match self.of_slot(&slot).last() {
-                Some(it) if it.stop.is_none() || is_single || is_leased => {
+                Some(it) if it.stop.is_none() || is_single || is_leased || stops_first => {
                     held.push((*index, it.claim.rank(self.me)))
                 }
                 Some(_) => _ = stopping.insert(*index),

@@ -25,6 +25,7 @@ impl Core {
         if from == self.me || self.state.job(&job).is_none() {
             return;
         }
+        self.drives.entry(job).or_default().is_sure = false;
         let drives = self.lines.has(&job);
         if drives && self.rank(&job, &self.me) < self.rank(&job, &from) {
             // It did not hear of this one, and stands down.

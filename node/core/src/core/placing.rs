@@ -153,8 +153,9 @@ impl Core {
             return Vec::new();
         }
         let Some(roll) = self.roll(job) else { return Vec::new() };
+        let stops_first = self.stops_first(job);
         if let Some(drive) = self.drives.get_mut(job) {
-            if drive.goes_on_with(roll.newest()) {
+            if drive.goes_on_with(roll.newest()) && !stops_first {
                 // Nobody claims the new one because the old one was awarded.
                 drive.pending.clear();
             }
@@ -207,6 +208,13 @@ impl Core {
             self.look_again(*job, at);
         }
         open
+    }
+
+    /// Whether it is a service whose copies end before their successors begin.
+    pub(super) fn stops_first(&self, job: &JobId) -> bool {
+        self.state
+            .spec_of(job)
+            .is_some_and(|(_, it)| it.kind == JobKind::Service && !it.update.starts_first)
     }
 
     /// How many tasks of an array could run at once, if nothing else did: no more are called for.
@@ -297,6 +305,8 @@ impl Core {
             generation,
             spec: blob,
             all_or_none: spec.gang,
+            heeds_older: self.stops_first(job),
+            is_unsure: self.drives.get(job).is_none_or(|drive| !drive.is_sure),
             group,
             indices,
             homes,
@@ -307,6 +317,7 @@ impl Core {
         let tender = Tender::open(now.moment, epoch, lot, self.alive(), &mut steps);
         let drive = self.drives.entry(*job).or_default();
         drive.tender = Some(tender);
+        drive.is_sure = true;
         drive.floor = epoch.counter;
         drive.called = Some(called);
         self.follow(now, job, steps, out);
@@ -414,6 +425,7 @@ impl Core {
         if !closed.claimed.is_empty() {
             drive.seek.helped();
         }
+        drive.is_sure &= closed.outdated.is_none();
         let outdated = closed.outdated.filter(|answered| *answered < COUNTER_MAX);
         let told = match outdated.map(|answered| drive.go_beyond(answered)) {
             Some(true) => Told::Nothing,

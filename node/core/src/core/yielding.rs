@@ -106,7 +106,9 @@ impl Core {
                 *node == from && older.generation < it.generation && self.serves_on(older)
             });
             let is_good = is_good && (it.claim.is_ready() || !is_awaited);
-            it.claim.rank(me) == rank && it.stop.is_none() && is_good
+            // One that is outranked may have been told to stop, by an agent that crashed since.
+            let stays = it.stop.is_none() && self.better_claim(it).is_none();
+            it.claim.rank(me) == rank && stays && is_good
         });
         if runs {
             self.send(from, Message::Ready { slot, rank, nonce }, out);

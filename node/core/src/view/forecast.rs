@@ -110,6 +110,8 @@ impl Core {
             doubted: BTreeMap::new(),
             sharing: self.sharing(&question.job, group, &[]),
             all_or_none: question.spec.gang,
+            heeds_older: false,
+            is_unsure: false,
         };
         let (mut steps, asked) = (Vec::new(), answers.keys().copied().collect());
         let mut tender = Tender::open(now, call.epoch, lot, asked, &mut steps);

@@ -85,6 +85,8 @@ fn call(nodes: u32) -> Option<Duration> {
             doubted: Default::default(),
             sharing: Default::default(),
             all_or_none: false,
+            heeds_older: false,
+            is_unsure: false,
         };
         let claimed = settle(Epoch { counter, tender: counter }, lot, &spec, &mut bidders)?;
         (claimed == indices.len()).then_some(())?;

@@ -76,3 +76,20 @@ fn a_job_that_waits_only_since_an_update_may_run_where_others_placed_it_before()
     cluster.run(20_000);
     assert_eq!(cluster.places(), [], "they run behind the cut");
 }
+
+#[test]
+fn what_waited_for_its_placer_is_placed_once_that_is_removed_though_it_ran_none_of_it() {
+    let (placer, mut capacities) = (placer(), [1000; 3]);
+    capacities[placer] = 1;
+    let mut cluster = Cluster::new(&capacities);
+    cluster.ask(placer, single());
+    cluster.dead.push(placer);
+    let (holder, _) = cluster.places()[0];
+    cluster.mail.push_back((holder, Input::Drain));
+    cluster.run(10_000);
+    assert!(cluster.places().len() < 3);
+    let (node, grants) = (cluster.logs[placer].node, gossip_core::fact::Grants::Keep);
+    cluster.ask(holder, Ask::RemoveNode { node, grants });
+    cluster.run(5000);
+    assert_eq!(cluster.places().len(), 3);
+}
