@@ -14,7 +14,7 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use futures::StreamExt as _;
 use gossip_core::id::{ClusterId, NodeId};
-use gossip_core::log::LogId;
+use gossip_core::log::{LogId, Vector};
 use gossip_core::market;
 use gossip_core::sign::Key;
 use gossip_core::twin::Twin;
@@ -96,6 +96,8 @@ pub(crate) enum Command {
     Publish(Say),
     /// Addresses of this node and of some others, for an invitation.
     Addresses(oneshot::Sender<Vec<String>>),
+    /// How far each log is on the disk.
+    Heads(oneshot::Sender<Vector>),
     Stop,
 }
 
@@ -362,6 +364,9 @@ impl Feed {
                     addresses.extend(self.book.addresses(node).map(Multiaddr::to_string));
                 }
                 let _asker_is_gone = answer.send(addresses);
+            }
+            Command::Heads(answer) => {
+                let _asker_is_gone = answer.send(self.sync.heads());
             }
             Command::Stop => {}
         }

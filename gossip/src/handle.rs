@@ -10,6 +10,7 @@ use gossip_core::fact::Record;
 use gossip_core::grant::{CHAIN_LENGTH_MAX, Chain, Role};
 use gossip_core::id::NodeId;
 use gossip_core::invite::{TOKEN_ADDRESSES_MAX, Token};
+use gossip_core::log::Vector;
 use gossip_core::market;
 use gossip_core::moment::WallTime;
 use gossip_core::removal::Standing;
@@ -204,6 +205,13 @@ impl Gossip {
         });
         let copied = copied.await;
         Ok(copied.map_err(|_broke| CopyError::NoSnapshot)??)
+    }
+
+    /// How far each log is on this disk; none once gossip has ended.
+    pub async fn heads(&self) -> Vector {
+        let (answer, answered) = oneshot::channel();
+        let _ended = self.0.commands.send(Command::Heads(answer)).await;
+        answered.await.unwrap_or_default()
     }
 
     /// Who is connected now.

@@ -171,6 +171,11 @@ impl Sync {
         logs.chunks(VECTOR_LOGS_MAX).map(|part| Frame::Vector(part.to_vec())).collect()
     }
 
+    /// How far each log is on the disk.
+    pub(crate) fn heads(&self) -> Vector {
+        self.held.clone()
+    }
+
     /// For each peer what moved here and it may lack; then nothing has moved.
     pub(crate) fn changes(&mut self) -> Vec<(NodeId, Frame)> {
         let moved = std::mem::take(&mut self.moved);

@@ -56,6 +56,7 @@ const BODY_BYTES_MAX: usize = 1024 * 1024;
 fn router(doors: Doors) -> Router {
     let routes = Router::new()
         .route("/v1/status", get(cluster::status))
+        .route("/v1/state", get(cluster::replica))
         .route("/v1/nodes", get(nodes::list))
         .route(
             "/v1/nodes/{node}",

@@ -5,6 +5,8 @@
 //! view. It answers what is wanted, who claims it and how it ended; it never
 //! decides anything, and it knows nothing of who is alive.
 
+mod hash;
+
 use std::collections::{BTreeMap, BTreeSet};
 
 use crate::apart::Apart;

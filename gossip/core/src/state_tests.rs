@@ -204,3 +204,22 @@ fn a_removed_node_has_no_say_in_any_order_and_may_turn_out_to_be_one_still() {
     assert_eq!(state.apply(log, update), Touched::Nothing, "said twice");
     assert_eq!(state.claims(&slot(1)).count(), 1);
 }
+
+#[test]
+fn the_hash_tells_what_was_learned_and_neither_the_order_nor_what_was_forgotten() {
+    let hash = |updates: &[&(u8, Update)]| {
+        let mut state = State::default();
+        for (by, update) in updates {
+            state.apply(log(*by, 1), update.clone());
+        }
+        state.canonical_hash().expect("a hash")
+    };
+    let ended = |code| (2, Update::Outcome(outcome(2, 1, TaskEnd::Exited { code })));
+    let (claimed, job) = ((1, Update::Claim(claim(1, 1))), slot(1).job);
+    assert_eq!(hash(&[&claimed, &ended(0)]), hash(&[&ended(0), &claimed]));
+    assert_ne!(hash(&[&claimed, &ended(0)]), hash(&[&claimed, &ended(1)]));
+    assert_ne!(hash(&[&claimed]), hash(&[]));
+    let removed = (1, Update::Intent { job, intent: JobIntent::REMOVED });
+    assert_eq!(hash(&[&ended(0), &removed]), hash(&[&(1, Update::Buried(vec![job]))]));
+    assert_ne!(hash(&[&removed]), hash(&[]));
+}

@@ -18,7 +18,7 @@ use super::answer::Refused;
 use super::conflicts;
 use super::member_types::RemovedBy;
 use super::nodes::removed_by;
-use super::types::{Complaint, Copied, DownRequest, Status};
+use super::types::{Complaint, Copied, DownRequest, Replica, Status};
 use crate::agent::{Doors, Flaw, How};
 
 /// `GET /v1/status`.
@@ -72,6 +72,15 @@ pub(super) async fn status(State(doors): State<Doors>) -> Result<Json<Status>, R
         })
         .await?;
     Ok(Json(status))
+}
+
+/// `GET /v1/state`.
+pub(super) async fn replica(State(doors): State<Doors>) -> Result<Json<Replica>, Refused> {
+    let heads = doors.gossip.heads().await.into_iter();
+    let heads =
+        heads.map(|(log, next)| (format!("{}/{}/{:x}", log.node, log.start, log.nonce), next));
+    let hash = doors.agent.look(|core, _| core.state().canonical_hash().ok()).await?;
+    Ok(Json(Replica { hash, heads: heads.collect() }))
 }
 
 /// What is to be known of a member whose records do not hold.

@@ -7,7 +7,7 @@
 use std::collections::BTreeMap;
 
 use gossip_core::grant::Role;
-use gossip_core::id::{ClusterId, JobId, NodeId};
+use gossip_core::id::{ClusterId, ContentHash, JobId, NodeId};
 use gossip_core::moment::WallTime;
 use gossip_core::resources::Resources;
 use gossip_core::slot::Generation;
@@ -109,6 +109,15 @@ pub(crate) struct Status {
     /// Whom the watch ring doubts, by name.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub(crate) doubted: BTreeMap<String, Judged>,
+}
+
+/// What a node holds of the cluster's state: the same on all that have exchanged everything.
+#[derive(Clone, Debug, Serialize)]
+pub(crate) struct Replica {
+    /// Of what it all comes to.
+    pub(crate) hash: Option<ContentHash>,
+    /// How many records there are of each log, `NODE/START/NONCE`.
+    pub(crate) heads: BTreeMap<String, u64>,
 }
 
 /// `GET /v1/jobs/{job}`.

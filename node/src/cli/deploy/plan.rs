@@ -54,7 +54,7 @@ async fn one(job: Job, client: &mut Client, out: Output) -> Result<(), Failed> {
         Format::Json => {
             let document = serde_json::json!({
                 "name": name, "job": id, "done": done.word(), "dry_run": true,
-                "changes": changes, "forecast": forecast,
+                "changes": changes, "forecast": forecast, "spec": spec,
             });
             out.json(document.to_string().as_bytes())
         }
