@@ -4,48 +4,32 @@
 #[allow(dead_code, reason = "each test file uses a part of it")]
 mod support;
 
-use std::path::{Path, PathBuf};
-use std::process::Command;
+use std::path::Path;
 
 use support::{Host, until};
+use testnet::fabric::clock::Clock;
 
 /// Ten years.
 const YEARS: i64 = 10 * 365 * 86_400;
 
-/// Shifts what a program takes for the time of day, and leaves its timers alone.
-const SHIM: &str = r"
-#include <sys/syscall.h>
-#include <sys/time.h>
-#include <time.h>
-#include <unistd.h>
-int clock_gettime(clockid_t clock, struct timespec *now) {
-    int failed = syscall(SYS_clock_gettime, clock, now);
-    if (!failed && (clock == CLOCK_REALTIME || clock == CLOCK_REALTIME_COARSE)) now->tv_sec += SHIFT;
-    return failed;
-}
-";
-
-/// A library that shifts the clock by so many seconds.
-fn shim(dir: &Path, shift: i64) -> PathBuf {
-    let (source, library) = (dir.join("clock.c"), dir.join(format!("clock{shift}.so")));
-    std::fs::write(&source, SHIM).expect("written");
-    let mut cc = Command::new("cc");
-    cc.args(["-shared", "-fPIC", &format!("-DSHIFT=({shift}L)"), "-o"]).args([&library, &source]);
-    let built = cc.output().expect("a C compiler, which links Rust's programs too");
-    assert!(built.status.success(), "{built:?}");
-    library
+/// A clock that is off by so many seconds.
+fn clock(dir: &Path, skew: i64) -> Clock {
+    let clock = Clock::at(dir.join(skew.to_string()));
+    clock.make().and_then(|()| clock.skew(skew)).expect("a clock");
+    clock
 }
 
 /// Joins with a clock that is off, and keeps it as long as it is up.
-fn join(host: &Host, token: &str, shim: &Path) {
-    let joined = host.command(&["join", token]).env("LD_PRELOAD", shim).output();
-    support::Told::from(joined.expect("it runs")).ok();
+fn join(host: &Host, token: &str, clock: &Clock) {
+    let mut join = host.command(&["join", token]);
+    clock.give_to(&mut join);
+    support::Told::from(join.output().expect("it runs")).ok();
 }
 
 #[test]
 fn two_hosts_of_five_whose_clocks_are_years_off_work_like_the_others() {
     let dir = tempfile::tempdir().expect("a directory");
-    let [ahead, behind] = [YEARS, -YEARS].map(|shift| shim(dir.path(), shift));
+    let [ahead, behind] = [YEARS, -YEARS].map(|skew| clock(dir.path(), skew));
     let hosts = ["h1", "h2", "h3", "h4", "h5"].map(Host::new);
     hosts[0].up();
     join(&hosts[1], &hosts[0].invite(1), &ahead);
@@ -72,4 +56,17 @@ fn two_hosts_of_five_whose_clocks_are_years_off_work_like_the_others() {
     until("none runs", || hosts.iter().all(|host| host.running("web") == 0));
     assert!(all_ready(), "nobody is thought to be gone");
     assert_eq!((hosts[1].agent(), hosts[3].agent()), (h2, h4), "the same agents");
+}
+
+#[test]
+fn what_was_written_before_a_clock_was_set_back_is_still_shown() {
+    let dir = tempfile::tempdir().expect("a directory");
+    let (host, clock) = (Host::new("h1"), clock(dir.path(), 0));
+    let mut up = host.command(&["up"]);
+    clock.give_to(&mut up);
+    support::Told::from(up.output().expect("it runs")).ok();
+    host.run(&["run", "--name", "count", "--exec", "--", "seq", "3"]).ok();
+    clock.skew(-YEARS).expect("set back");
+    assert_eq!(host.run(&["logs", "count"]).ok(), "1\n2\n3\n");
+    assert_eq!(host.run(&["logs", "-n", "1", "count"]).ok(), "3\n");
 }

@@ -5,23 +5,23 @@
 //! with a figure from another day. Ours is always the shipped release binary
 //! through its command line or API. Must never be called from a unit test.
 
-mod cluster;
+pub(crate) mod cluster;
 mod figures;
 pub(crate) mod gossip;
 pub(crate) mod images;
 pub(crate) mod market;
 mod peers;
-mod place;
+pub(crate) mod place;
 pub(crate) mod run_latency;
 pub(crate) mod runtime;
+pub(crate) mod scale;
 pub(crate) mod state;
 
 use std::fmt::Write as _;
-use std::io;
-use std::process::Command;
 use std::time::Duration;
 
 use serde::Serialize;
+use testnet::program::run_to_end;
 
 /// The fewest rounds that count: medians decide.
 pub(crate) const ROUNDS_MIN: u32 = 5;
@@ -134,17 +134,6 @@ pub(crate) fn percentile(samples: &mut [Duration], percent: usize) -> f64 {
 pub(crate) fn at(mut values: Vec<f64>, percent: usize) -> Option<f64> {
     values.sort_by(f64::total_cmp);
     values.get(values.len().saturating_sub(1) * percent / 100).copied()
-}
-
-/// Runs a command to its end; what it complained of is the error.
-pub(crate) fn run_to_end(command: &mut Command) -> io::Result<()> {
-    let done = command.output()?;
-    if done.status.success() {
-        return Ok(());
-    }
-    let told = String::from_utf8_lossy(&done.stderr);
-    let program = command.get_program().to_string_lossy().into_owned();
-    Err(io::Error::other(format!("`{program}` failed: {}", told.trim())))
 }
 
 #[cfg(test)]

@@ -5,7 +5,10 @@
 //! below shows it to people or to programs.
 
 pub(crate) mod bench;
+pub(crate) mod chaos;
+pub(crate) mod clock;
 pub(crate) mod cut;
+pub(crate) mod disk;
 pub(crate) mod down;
 pub(crate) mod escape;
 pub(crate) mod exec;
@@ -18,20 +21,25 @@ pub(crate) mod ls;
 pub(crate) mod oci_validate;
 pub(crate) mod partition;
 pub(crate) mod pause;
+pub(crate) mod play;
 pub(crate) mod restart;
 pub(crate) mod resume;
+pub(crate) mod scale;
 pub(crate) mod sim;
+pub(crate) mod soak;
 pub(crate) mod switch;
 mod table;
 pub(crate) mod up;
 pub(crate) mod vm;
 
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use serde_json::Value;
 use testnet::complaint::{Complaint, NOTHING_UP, USAGE, chain};
 use testnet::fabric::control::{ControlError, Directions};
 use testnet::fabric::{Fabric, FabricError, Ground, Host};
+
+use crate::cli::Command;
 
 /// What a command has to say, for people and for programs.
 #[derive(Debug)]
@@ -62,6 +70,60 @@ impl Report {
         // Whoever reads may have stopped reading.
         let _ = writeln!(std::io::stdout(), "{}", text.trim_end());
     }
+}
+
+/// Does what a command says, to the fabric in `dir`.
+pub(crate) fn dispatch(dir: &Path, command: &Command) -> Result<Report, Complaint> {
+    match command {
+        Command::Up(args) => up::run(dir, args),
+        Command::Bench(args) => bench::run(args),
+        Command::Down => down::run(dir),
+        Command::Ls => ls::run(dir),
+        Command::Cut(args) => cut::run(dir, args),
+        Command::Fuzz(args) => fuzz::run(args),
+        Command::FuzzHunt(args) => fuzz::hunt(args),
+        Command::Heal(args) => heal::run(dir, args),
+        Command::Isolate(args) => isolate::run(dir, args),
+        Command::Partition(args) => partition::run(dir, args),
+        Command::Link(args) => link::run(dir, args),
+        Command::Pause(args) => pause::run(dir, args),
+        Command::Resume(args) => resume::run(dir, args),
+        Command::Kill(args) => kill::run(dir, args),
+        Command::Restart(args) => restart::run(dir, args),
+        Command::Disk(args) => disk::run(dir, args),
+        Command::Clock(args) => clock::run(dir, args),
+        Command::Play(args) => play::run(dir, args),
+        Command::Chaos(args) => chaos::run(dir, args),
+        Command::Soak(args) => soak::run(dir, args),
+        Command::Scale(args) => scale::run(args),
+        Command::Crowd(args) => Ok(scale::crowd(args)),
+        Command::Escape(args) => escape::run(args),
+        Command::Exec(args) => exec::run(dir, args),
+        Command::OciValidate(args) => oci_validate::run(args),
+        Command::Sim(args) => sim::run(args),
+        Command::Vm(args) => vm::run(args),
+        Command::StateWork(args) => bench::work(args),
+        Command::Switch => switch::run(dir),
+    }
+}
+
+fn workspace() -> PathBuf {
+    let workspace = Path::new(env!("CARGO_MANIFEST_DIR")).join("..");
+    workspace.canonicalize().unwrap_or(workspace)
+}
+
+/// Where results are kept.
+fn results() -> PathBuf {
+    workspace().join("target/testnet")
+}
+
+/// Writes one of them; where it is.
+fn keep(name: &str, text: &str) -> Result<PathBuf, Complaint> {
+    let path = results().join(name);
+    let written = std::fs::create_dir_all(results()).and_then(|()| std::fs::write(&path, text));
+    written
+        .map_err(|error| Complaint::caused("cannot keep the result", &error, "look at the disk"))?;
+    Ok(path)
 }
 
 /// The fabric that is up.

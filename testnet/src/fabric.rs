@@ -3,7 +3,7 @@
 //!     DIR/fabric.json   this record: written first, removed last
 //!     DIR/switch.sock   where the switch takes its orders
 //!     DIR/log/          what was started, and what it said
-//!     DIR/host1/ ...    each agent's own data and socket
+//!     DIR/host1/ ...    each agent's own data and socket; DIR/disk1/host/ on a disk of its own
 //!
 //! Later commands find everything through the record, and whatever was built
 //! can be taken down from it, however far `up` came. The prefix of namespace
@@ -12,10 +12,14 @@
 
 pub mod agent;
 pub mod amount;
+pub mod clock;
 pub mod control;
+pub mod disk;
 pub mod hosts;
+pub mod http;
 pub mod link;
 pub mod mesh;
+mod nat;
 pub mod netns;
 mod procfs;
 pub mod sweep;
@@ -30,6 +34,8 @@ use std::path::{Path, PathBuf};
 
 use serde::{Deserialize, Serialize};
 
+use self::clock::Clock;
+use self::disk::Disk;
 use self::link::Faults;
 
 /// Hosts on one fabric at most: what one subnet of a /24 addresses.
@@ -95,6 +101,33 @@ pub struct Host {
     /// Its network namespace, as `ip netns` names it.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub namespace: Option<String>,
+    /// The namespace of the router that it is behind, which has its address on the fabric.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub router: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub disk: Option<Disk>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub clock: Option<Clock>,
+}
+
+impl Host {
+    /// The address that it knows itself by.
+    pub fn own_address(&self) -> Ipv4Addr {
+        if self.router.is_some() { nat::inside(self) } else { self.address }
+    }
+}
+
+/// What hosts have beside an address and a directory.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+pub struct Outfit {
+    /// A disk of its own for each, which can fail; needs root.
+    pub disks: bool,
+    /// A clock of its own for each, which can be set.
+    pub clocks: bool,
+    /// So many of the last hosts are each behind a router; needs namespaces.
+    pub behind_nat: usize,
+    /// What agents are started with, like `--cpus 2`.
+    pub flags: Vec<String>,
 }
 
 /// What a fabric is to be.
@@ -109,6 +142,7 @@ pub struct Plan {
     pub baseline: Faults,
     /// The agent's binary; `None` for a fabric without agents.
     pub starling: Option<PathBuf>,
+    pub outfit: Outfit,
 }
 
 /// A fabric that is up, or on its way up or down.
@@ -122,6 +156,8 @@ pub struct Fabric {
     pub seed: u64,
     pub baseline: Faults,
     pub starling: Option<PathBuf>,
+    #[serde(default)]
+    pub outfit: Outfit,
     pub hosts: Vec<Host>,
 }
 
@@ -133,7 +169,7 @@ impl Fabric {
         }
         let dir = claim(&plan.dir)?;
         let prefix = prefix_of(&dir);
-        let host = |number| host(&dir, plan.ground, &prefix, number);
+        let host = |number| host(&dir, &plan, &prefix, number);
         let hosts: Vec<Host> = (1..=plan.hosts).map(host).collect();
         if let Some(long) = hosts.last().map(|host| &host.socket)
             && long.as_os_str().len() > SOCKET_PATH_MAX
@@ -149,6 +185,7 @@ impl Fabric {
             seed: plan.seed,
             baseline: plan.baseline,
             starling: plan.starling,
+            outfit: plan.outfit,
             hosts,
             dir,
         };
@@ -243,9 +280,14 @@ pub fn prefix_of(dir: &Path) -> String {
     format!("stn-{:08x}", (hash >> 32) ^ (hash & 0xffff_ffff))
 }
 
-fn host(dir: &Path, ground: Ground, prefix: &str, number: usize) -> Host {
+fn host(dir: &Path, plan: &Plan, prefix: &str, number: usize) -> Host {
     let last = u8::try_from(number).unwrap_or(u8::MAX);
-    let data = dir.join(format!("host{number}"));
+    let (ground, outfit) = (plan.ground, &plan.outfit);
+    let disk = outfit.disks.then(|| Disk::at(dir.join(format!("disk{number}"))));
+    // Not the mount point itself: whoever sees that mounted would be taken for one of this host.
+    let data = disk
+        .as_ref()
+        .map_or_else(|| dir.join(format!("host{number}")), |it| it.point().join("host"));
     let name = format!("h{number}");
     Host {
         address: match ground {
@@ -256,7 +298,14 @@ fn host(dir: &Path, ground: Ground, prefix: &str, number: usize) -> Host {
             Ground::Netns => Some(format!("{prefix}-{name}")),
             Ground::Loopback => None,
         },
-        socket: data.join("api.sock"),
+        router: (number + outfit.behind_nat > plan.hosts)
+            .then(|| format!("{prefix}-{name}-router")),
+        clock: outfit.clocks.then(|| Clock::at(dir.join(format!("clock{number}")))),
+        // A real host's is in memory, whatever befalls its disk.
+        socket: disk
+            .as_ref()
+            .map_or_else(|| data.join("api.sock"), |it| it.point().with_extension("sock")),
+        disk,
         data,
         name,
     }
@@ -309,6 +358,7 @@ mod tests {
             seed: 1,
             baseline: Faults::default(),
             starling: None,
+            outfit: Outfit::default(),
         };
         let fabric = Fabric::create(plan()).expect("an empty directory can be claimed");
         let again = Fabric::create(plan());

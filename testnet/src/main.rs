@@ -5,8 +5,13 @@
 //! those in [`testnet::complaint`], except as the program `exec` became.
 
 mod bench;
+mod chaos;
 mod cli;
 mod commands;
+mod plot;
+mod rig;
+mod script;
+mod soak;
 
 use std::path::Path;
 use std::process::ExitCode;
@@ -14,8 +19,7 @@ use std::process::ExitCode;
 use clap::Parser;
 use testnet::complaint::{Complaint, FAILED};
 
-use self::cli::{Cli, Command};
-use self::commands::Report;
+use self::cli::Cli;
 
 fn main() -> ExitCode {
     // Before anything else: a keeper has one thread and little memory.
@@ -25,6 +29,10 @@ fn main() -> ExitCode {
     {
         return runtime::keeper_main(Path::new(&dir));
     }
+    if std::env::args_os().next().is_some_and(|name| Path::new(&name).ends_with(chaos::pulse::NAME))
+    {
+        return chaos::pulse::main();
+    }
     let cli = match Cli::try_parse() {
         Ok(cli) => cli,
         Err(error) if error.exit_code() == 0 => {
@@ -33,41 +41,12 @@ fn main() -> ExitCode {
         }
         Err(error) => return fail(&cli::complaint(&error)),
     };
-    match dispatch(&cli) {
+    match commands::dispatch(&cli.directory(), &cli.command) {
         Ok(report) => {
             report.print(cli.json);
             if report.has_failed() { ExitCode::from(FAILED) } else { ExitCode::SUCCESS }
         }
         Err(complaint) => fail(&complaint),
-    }
-}
-
-fn dispatch(cli: &Cli) -> Result<Report, Complaint> {
-    use commands as c;
-    let dir = &cli.directory();
-    match &cli.command {
-        Command::Up(args) => c::up::run(dir, args),
-        Command::Bench(args) => c::bench::run(args),
-        Command::Down => c::down::run(dir),
-        Command::Ls => c::ls::run(dir),
-        Command::Cut(args) => c::cut::run(dir, args),
-        Command::Fuzz(args) => c::fuzz::run(args),
-        Command::FuzzHunt(args) => c::fuzz::hunt(args),
-        Command::Heal(args) => c::heal::run(dir, args),
-        Command::Isolate(args) => c::isolate::run(dir, args),
-        Command::Partition(args) => c::partition::run(dir, args),
-        Command::Link(args) => c::link::run(dir, args),
-        Command::Pause(args) => c::pause::run(dir, args),
-        Command::Resume(args) => c::resume::run(dir, args),
-        Command::Kill(args) => c::kill::run(dir, args),
-        Command::Restart(args) => c::restart::run(dir, args),
-        Command::Escape(args) => c::escape::run(args),
-        Command::Exec(args) => c::exec::run(dir, args),
-        Command::OciValidate(args) => c::oci_validate::run(args),
-        Command::Sim(args) => c::sim::run(args),
-        Command::Vm(args) => c::vm::run(args),
-        Command::StateWork(args) => c::bench::work(args),
-        Command::Switch => c::switch::run(dir),
     }
 }
 

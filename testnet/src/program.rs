@@ -109,6 +109,18 @@ pub fn build(name: &str) -> io::Result<PathBuf> {
         .ok_or_else(|| io::Error::other(format!("cargo named no binary called {name}")))
 }
 
+/// Runs a command to its end; what it complained of is the error.
+pub fn run_to_end(command: &mut Command) -> io::Result<()> {
+    let program = command.get_program().to_string_lossy().into_owned();
+    let named = |error: io::Error| io::Error::new(error.kind(), format!("`{program}`: {error}"));
+    let done = command.output().map_err(named)?;
+    if done.status.success() {
+        return Ok(());
+    }
+    let told = String::from_utf8_lossy(&done.stderr);
+    Err(io::Error::other(format!("`{program}` failed: {}", told.trim())))
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -10,7 +10,9 @@
 //! a core or of this model; a seed and a commit repeat it. Must never have a
 //! switch in a core: flaws on purpose live in the shell around it.
 
+mod act;
 mod air;
+pub mod crowd;
 pub(crate) mod dice;
 mod host;
 mod jobs;
@@ -22,17 +24,25 @@ mod mutant;
 pub mod ring;
 mod rumours;
 mod schedule;
+mod shrink;
+mod situation;
 mod tasks;
 mod world;
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Mutex, PoisonError};
 use std::thread;
 
+use gossip_core::spec::JobSpec;
 use starling_core::promise::HEALED_WITHIN;
 
+pub use self::jobs::fit_for_trial;
+pub use self::judges::bounds::Worst;
 pub use self::judges::{Judge, Violation};
 pub use self::mutant::{BadMutant, MUTANTS, Mutant};
+pub use self::shrink::{Shrunk, shrink};
+pub use self::situation::{SITUATIONS, Situation};
 
 /// Nothing fails before then, in milliseconds.
 pub const WARM_UP: u64 = 8_000;
@@ -49,14 +59,33 @@ pub const STOP_AT: u64 = HEAL_AT + 40_000;
 /// Then everything is stopped, and has ended by then.
 pub const END_AT: u64 = STOP_AT + 15_000;
 
+/// How far a long run is, is said after so many seeds.
+const TOLD_EVERY: u64 = 1000;
+
 /// The most nodes of a run.
 pub const NODES_MAX: usize = 16;
 
+/// What kind of run.
+#[derive(Clone, Debug, Default)]
+pub enum Weather {
+    /// Every fault, and jobs of every kind.
+    #[default]
+    Storm,
+    /// Slow disks and stalling agents, and nothing else: no slot may ever run twice.
+    Calm,
+    /// Somebody's own jobs, whose tasks never end: first one host is lost, then comes a storm that
+    /// ends in a split. They are held to what `starling plan` says.
+    Trial(Vec<JobSpec>),
+}
+
 /// What to run.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, Default)]
 pub struct Options {
     /// How many nodes.
     pub nodes: usize,
+    pub weather: Weather,
+    /// Of the faults that a seed has only these, by their numbers.
+    pub only: Option<BTreeSet<usize>>,
     /// A flaw on purpose.
     pub mutant: Option<Mutant>,
     /// Write down everything that happens.
@@ -70,8 +99,10 @@ pub struct Outcome {
     pub packets: u64,
     /// How many asks were acknowledged.
     pub promised: usize,
-    /// Batch tasks that were started again after they failed.
-    pub restarted: usize,
+    /// What it came to.
+    pub reached: BTreeSet<Situation>,
+    /// Of a trial: what befell each job.
+    pub worst: BTreeMap<String, Worst>,
     /// The most copies one slot ever had at once.
     pub worst_copies: usize,
     /// How long after the last fault everything was right for good.
@@ -93,8 +124,10 @@ pub struct Summary {
     pub worst_copies: (usize, u64),
     /// The longest heal, and in which run.
     pub worst_heal_ms: (u64, u64),
-    /// Batch tasks that were started again after they failed.
-    pub restarted: usize,
+    /// How many of them came to what.
+    pub reached: BTreeMap<Situation, u64>,
+    /// Of trials: what befell each job.
+    pub worst: BTreeMap<String, Worst>,
     /// Runs in which something was wrong, in order.
     pub failed: Vec<(u64, Vec<Violation>)>,
 }
@@ -109,7 +142,10 @@ impl Summary {
         self.seeds += 1;
         self.packets += outcome.packets;
         self.promised += outcome.promised;
-        self.restarted += outcome.restarted;
+        outcome.reached.iter().for_each(|it| *self.reached.entry(*it).or_default() += 1);
+        for (job, worst) in outcome.worst {
+            self.worst.entry(job).or_default().add(worst);
+        }
         self.worst_copies = self.worst_copies.max((outcome.worst_copies, seed));
         self.worst_heal_ms = self.worst_heal_ms.max((outcome.heal_ms, seed));
         if !outcome.violations.is_empty() {
@@ -142,6 +178,9 @@ fn each<T: Send>(first: u64, count: u64, run: impl Fn(u64) -> T + Sync) -> Vec<(
             let number = next.fetch_add(1, Ordering::Relaxed);
             if number >= count {
                 return;
+            }
+            if number > 0 && number.is_multiple_of(TOLD_EVERY) {
+                eprintln!("{number} of {count} seeds");
             }
             let seed = first.wrapping_add(number);
             let outcome = run(seed);

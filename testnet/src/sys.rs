@@ -1,4 +1,4 @@
-//! The few system calls that have no safe wrapper: packet sockets and unmounting.
+//! The few system calls that have no safe wrapper: packet sockets, unmounting, halting a disk.
 //!
 //! All of the crate's `unsafe` is here, one call per block, each with its
 //! proof. Must never hold policy: what to open or unmount is decided elsewhere.
@@ -55,6 +55,27 @@ pub fn detach_mount(path: &Path) -> io::Result<()> {
     // SAFETY: `path` is a NUL-terminated string that outlives the call.
     let done = unsafe { libc::umount2(path.as_ptr(), libc::MNT_DETACH | libc::UMOUNT_NOFOLLOW) };
     outcome(done)
+}
+
+/// What a mounted file system can be told.
+#[derive(Clone, Copy, Debug)]
+pub enum DiskOrder {
+    Freeze,
+    Thaw,
+    /// Without writing out its data or its journal.
+    ShutDown,
+}
+
+/// Tells the file system that a directory is on.
+pub fn order_disk(directory: &std::fs::File, order: DiskOrder) -> io::Result<()> {
+    // `FIFREEZE`, `FITHAW` and `EXT4_IOC_SHUTDOWN` with `NOLOGFLUSH`, of `linux/fs.h` and `ext4.h`.
+    let (request, mut how): (_, u32) = match order {
+        DiskOrder::Freeze => (libc::_IOWR::<u32>(b'X'.into(), 119), 0),
+        DiskOrder::Thaw => (libc::_IOWR::<u32>(b'X'.into(), 120), 0),
+        DiskOrder::ShutDown => (libc::_IOR::<u32>(b'X'.into(), 125), 2),
+    };
+    // SAFETY: each of these reads at most the one word that it is pointed to.
+    outcome(unsafe { libc::ioctl(directory.as_raw_fd(), request, &raw mut how) })
 }
 
 fn bind(socket: &OwnedFd, index: i32) -> io::Result<()> {

@@ -17,6 +17,7 @@ mod cpio;
 mod debian;
 mod initramfs;
 mod modules;
+pub mod power;
 mod qemu;
 mod report;
 pub mod suite;
@@ -84,6 +85,8 @@ pub struct Guest {
     pub limit: Duration,
     /// Files and trees to bring along, absolute, at the same path there.
     pub carry: Vec<PathBuf>,
+    /// A file that is its second disk, and outlives it.
+    pub disk: Option<PathBuf>,
     /// What becomes of the initramfs afterwards.
     pub afterwards: Afterwards,
 }
@@ -159,6 +162,8 @@ pub enum Event<'a> {
 pub enum Close {
     /// Every command was run, and the power went off.
     Done,
+    /// Its power was cut, because a command said `CUT THE POWER`.
+    Cut,
     /// Its kernel panicked.
     Panicked { line: String },
     /// It did not come as far as the first command.
@@ -250,7 +255,7 @@ pub fn run(
     })
 }
 
-/// The archive of one run, which goes when the run does.
+/// A file of one run, which goes when the run does.
 struct RunFile {
     path: PathBuf,
     afterwards: Afterwards,
@@ -265,12 +270,12 @@ impl Drop for RunFile {
     }
 }
 
-/// Removes the archives of runs whose process is gone.
+/// Removes the files of runs whose process is gone.
 fn sweep(cache: &Path) {
     let Ok(entries) = cache.read_dir() else { return };
     for path in entries.flatten().map(|entry| entry.path()) {
         let name = path.file_name().unwrap_or_default().to_string_lossy().into_owned();
-        let pid = name.strip_prefix("run-").and_then(|name| name.strip_suffix(".cpio"));
+        let pid = name.strip_prefix("run-").and_then(|name| name.split('.').next());
         if pid.is_some_and(|pid| !Path::new("/proc").join(pid).exists()) {
             let _ = fs::remove_file(&path);
         }

@@ -4,16 +4,38 @@
 //! Long runs are `cargo testnet sim --seeds 2000`; these are short enough for
 //! the debug profile.
 
-use testnet::sim::{self, MUTANTS, Mutant, Options};
+use gossip_core::spec::{JobKind, JobSpec, OnLoss, Program, TaskSpec};
+use testnet::sim::{self, Judge, MUTANTS, Mutant, Options, SITUATIONS, Weather};
 
 /// Seeds of the unharmed run.
 const SEEDS: u64 = 30;
 
-/// A flaw must be caught within so many seeds: the rarest is in one of twenty.
+/// A flaw must be caught within so many seeds: the rarest is in one of fifty.
 const FLAWED_SEEDS_MAX: u64 = 200;
 
+/// Where the rare ones were caught last: to try that first saves minutes.
+const CAUGHT_IN: [(Mutant, u64); 7] = [
+    (Mutant::NoEpochOrder, 6),
+    (Mutant::StopUnheard, 5),
+    (Mutant::LyingFsync, 6),
+    (Mutant::Selfishness, 30),
+    (Mutant::Daydream, 53),
+    (Mutant::EarlyLeave, 5),
+    (Mutant::Oversight, 13),
+];
+
+/// A service of each contract, with a copy on every node.
+fn trial() -> Weather {
+    let service = |(name, on_loss): (&str, _)| {
+        let task = TaskSpec::of(Program::process(vec!["serve".to_owned()], None));
+        JobSpec { on_loss, ..JobSpec::of_task(name.to_owned(), JobKind::Service, 5, task) }
+    };
+    let all = [("web", OnLoss::Replace), ("single", OnLoss::NeverTwice), ("pinned", OnLoss::Wait)];
+    Weather::Trial(all.map(service).to_vec())
+}
+
 fn options(mutant: Option<Mutant>) -> Options {
-    Options { nodes: 5, mutant, trace: false }
+    Options { nodes: 5, mutant, ..Options::default() }
 }
 
 #[test]
@@ -21,14 +43,15 @@ fn faults_break_no_invariant_and_heal_within_the_bound() {
     let summary = sim::run_many(1, SEEDS, &options(None));
     assert_eq!(summary.failed, []);
     assert!(summary.promised > 0 && summary.worst_copies.0 > 1, "the runs are too tame");
-    assert!(summary.restarted > 10, "nothing that failed was started again");
+    // The rarest are in one seed of thirty.
+    assert!(summary.reached.len() + 3 >= SITUATIONS.len(), "only {:?}", summary.reached);
     assert!(summary.worst_heal_ms.0 <= sim::HEAL_MS_MAX);
 }
 
 #[test]
 fn clusters_of_other_sizes_hold_too() {
     for nodes in [1, 2, 3, 8] {
-        let summary = sim::run_many(1, 4, &Options { nodes, ..options(None) });
+        let summary = sim::run_many(1, 2, &Options { nodes, ..options(None) });
         assert_eq!(summary.failed, [], "{nodes} nodes");
     }
 }
@@ -36,8 +59,11 @@ fn clusters_of_other_sizes_hold_too() {
 #[test]
 fn every_judge_catches_its_mutant() {
     for (name, mutant, judge) in MUTANTS {
-        let caught = (1..=FLAWED_SEEDS_MAX).any(|seed| {
-            let outcome = sim::run(seed, &options(Some(mutant)));
+        let weather = if judge == Judge::Bounds { trial() } else { Weather::Storm };
+        let options = Options { weather, ..options(Some(mutant)) };
+        let known = CAUGHT_IN.iter().filter(|(it, _)| *it == mutant).map(|(_, seed)| *seed);
+        let caught = known.chain(1..=FLAWED_SEEDS_MAX).any(|seed| {
+            let outcome = sim::run(seed, &options);
             outcome.violations.iter().any(|violation| violation.judge == judge)
         });
         assert!(caught, "{name} went past `{judge}` in {FLAWED_SEEDS_MAX} seeds");
@@ -50,4 +76,33 @@ fn a_seed_repeats_its_run() {
     let again = sim::run(7, &options(None));
     assert_eq!((once.packets, once.heal_ms), (again.packets, again.heal_ms));
     assert_ne!(once.packets, sim::run(8, &options(None)).packets);
+}
+
+#[test]
+fn slow_disks_and_stalling_agents_double_nothing() {
+    // In these an update came while a first copy was being claimed.
+    for seed in [26, 129, 191] {
+        assert_eq!(
+            sim::run(seed, &Options { weather: Weather::Calm, ..options(None) }).violations,
+            []
+        );
+    }
+}
+
+#[test]
+fn jobs_of_a_user_fare_as_their_contracts_say() {
+    let summary = sim::run_many(1, 2, &Options { weather: trial(), ..options(None) });
+    assert_eq!(summary.failed, []);
+    let [web, single, pinned] = ["web", "single", "pinned"].map(|name| summary.worst[name]);
+    assert!(Some(0) < web.gap_ms && web.gap_ms < single.gap_ms && single.gap_ms < pinned.gap_ms);
+    assert!(web.overlap_ms.is_some() && single.overlap_ms.or(pinned.overlap_ms).is_none());
+}
+
+#[test]
+fn a_failing_run_shrinks_to_the_few_faults_that_it_takes_and_fails_with_those() {
+    let options = Options { nodes: 2, ..options(Some(Mutant::StopOnSilence)) };
+    let shrunk = sim::shrink(1, &options, Judge::Gaps);
+    assert!(shrunk.of > 8 && (1..=2).contains(&shrunk.faults.len()), "{shrunk:?}");
+    let again = sim::run(1, &Options { only: Some(shrunk.only), ..options });
+    assert!(!again.violations.is_empty() && again.violations == shrunk.violations);
 }

@@ -13,7 +13,7 @@ use std::io;
 use std::path::PathBuf;
 use std::time::Duration;
 
-pub(super) use self::crowd::{Crowd, cpu_ms, memory_mib};
+pub(super) use self::crowd::{Crowd, Fault, cpu_ms, memory_mib, on_loopback};
 pub(super) use self::ours::Ours;
 
 use self::crowd::Use;
@@ -54,7 +54,8 @@ pub(crate) fn run(options: &Options) -> io::Result<Measured> {
         peers::install(&[SERF])?;
     }
     eprintln!("{} agents of ours", options.members);
-    let (mut ours, invited) = ours::Ours::start(&options.starling, options.members)?;
+    let (mut ours, invited) =
+        ours::Ours::start(&options.starling, options.members, options.members)?;
     let samples = measure(&mut ours, options.rounds)?;
     drop(ours);
     let theirs = if peers::is_installed(SERF) {

@@ -4,7 +4,6 @@
 //! In every round each contestant runs the same static `true` in turn; a figure is the median of
 //! all rounds. A peer that is not installed, or does not run here, is said to be so, never guessed.
 
-mod http;
 mod island;
 mod model;
 mod ours;
@@ -50,11 +49,13 @@ pub(crate) struct Options {
     pub(crate) python: PathBuf,
 }
 
-/// One half of it.
+/// A part of it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
 pub(crate) enum Part {
     Agents,
     Cores,
+    #[value(skip)]
+    Array,
 }
 
 /// What is timed.
@@ -86,14 +87,15 @@ pub(crate) fn run(options: &Options) -> io::Result<Measured> {
     if options.only != Some(Part::Cores) {
         figures = of_agents(options, rounds)?;
     }
-    if options.only != Some(Part::Agents) {
+    if matches!(options.only, None | Some(Part::Cores)) {
         figures.extend(model::figures());
     }
     let setting = "three agents on loopback, of which the asked one takes no work";
-    let text = format!("bench market: {setting} ({rounds} rounds)\n{}", figures::table(&figures));
+    let name = if options.only == Some(Part::Array) { "array" } else { "market" };
+    let text = format!("bench {name}: {setting} ({rounds} rounds)\n{}", figures::table(&figures));
     let holds = figures.iter().all(|figure| figure.holds() != Some(false));
-    let json = figures::json("market", setting, rounds, &figures);
-    Ok(Measured { name: "market", text, json, holds })
+    let json = figures::json(name, setting, rounds, &figures);
+    Ok(Measured { name, text, json, holds })
 }
 
 fn of_agents(options: &Options, rounds: u32) -> io::Result<Vec<Figure>> {
@@ -108,28 +110,36 @@ fn of_agents(options: &Options, rounds: u32) -> io::Result<Vec<Figure>> {
 
 fn measure(options: &Options, rounds: u32, dir: &Path, root: &Path) -> io::Result<Vec<Figure>> {
     let noop = root.join("noop");
+    let is_whole = options.only != Some(Part::Array);
     let mut ours = Ours::start(&options.starling, root)?;
     let mut peers = Peers {
         slurm: or_without("Slurm", Slurm::start(dir, &noop)),
         ray: or_without("Ray", Python::start(&options.python, "ray", dir, &noop)),
         hyperqueue: or_without("HyperQueue", Python::start(&options.python, "hq", dir, &noop)),
-        swarm: or_without("Swarm", Swarm::start(dir, root)),
+        swarm: is_whole.then(|| or_without("Swarm", Swarm::start(dir, root))).flatten(),
     };
     let (mut samples, tasks) = (Samples::default(), options.tasks);
     for round in 1..=rounds {
         eprintln!("round {round} of {rounds}");
-        samples.each("API", EACH, || ours.process())?;
-        samples.each("CLI", EACH, || ours.command())?;
-        samples.each("container", EACH, || ours.container())?;
-        samples.time(Trial::Scale, "ours", ours.scale(COPIES)?);
+        if is_whole {
+            samples.each("API", EACH, || ours.process())?;
+            samples.each("CLI", EACH, || ours.command())?;
+            samples.each("container", EACH, || ours.container())?;
+            samples.time(Trial::Scale, "ours", ours.scale(COPIES)?);
+            peers.singles(&mut samples)?;
+        }
         samples.rate("ours", tasks, ours.array(tasks)?);
         let line = format!("seq {tasks} | xargs -P8 -n1 {}", noop.display());
         let took = timed(|| run_to_end(Command::new("sh").args(["-c", &line])))?;
         samples.rate("xargs -P8", tasks, took);
-        peers.round(&mut samples, tasks)?;
+        peers.arrays(&mut samples, tasks)?;
     }
     drop(peers);
     let mut figures = samples.figures(tasks);
+    if !is_whole {
+        figures.retain(|figure| figure.value.is_some());
+        return Ok(figures);
+    }
     eprintln!("counting starts, and killing a host");
     let miscounted = ours.miscounted(dir, tasks)? as f64;
     let (healed, doubled) = ours.lose_host(COPIES)?;
@@ -170,18 +180,26 @@ fn until(
 }
 
 impl Peers {
-    fn round(&mut self, samples: &mut Samples, tasks: u32) -> io::Result<()> {
+    fn arrays(&mut self, samples: &mut Samples, tasks: u32) -> io::Result<()> {
         if let Some(slurm) = &self.slurm {
-            samples.each("srun", EACH, || slurm.one())?;
             let part = tasks.div_ceil(PART_OF_SLURM);
             samples.rate("Slurm", part, slurm.array(part)?);
         }
         if let Some(ray) = &mut self.ray {
-            samples.each("Ray", EACH, || ray.run(1))?;
             samples.rate("Ray", tasks, ray.run(tasks)?);
         }
         if let Some(hyperqueue) = &mut self.hyperqueue {
             samples.rate("HyperQueue", tasks, hyperqueue.run(tasks)?);
+        }
+        Ok(())
+    }
+
+    fn singles(&mut self, samples: &mut Samples) -> io::Result<()> {
+        if let Some(slurm) = &self.slurm {
+            samples.each("srun", EACH, || slurm.one())?;
+        }
+        if let Some(ray) = &mut self.ray {
+            samples.each("Ray", EACH, || ray.run(1))?;
         }
         if let Some(swarm) = &mut self.swarm {
             samples.each("Swarm", EACH_OF_SWARM, || swarm.serve(1))?;

@@ -6,7 +6,6 @@
 mod member;
 mod work;
 
-use std::fs;
 use std::io;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
@@ -19,7 +18,7 @@ use testnet::sys::syncs::{Fault, Watch};
 use self::work::{Commits, JOBS, Year};
 use super::cluster::{Cluster, pid_in};
 use super::figures::{self, Figure, Must};
-use super::gossip::{Crowd as _, Ours, cpu_ms, memory_mib};
+use super::gossip::{Crowd as _, Ours, cpu_ms, memory_mib, on_loopback};
 use super::place::Place;
 use super::{Measured, at, percentile};
 
@@ -104,7 +103,7 @@ fn commits(rounds: u32) -> io::Result<Vec<Figure>> {
 
 fn news(starling: &Path) -> io::Result<Figure> {
     eprintln!("{MEMBERS} agents");
-    let (mut ours, _) = Ours::start(starling, MEMBERS)?;
+    let (mut ours, _) = Ours::start(starling, MEMBERS, MEMBERS)?;
     ours.join_at_once()?;
     sleep(SETTLE);
     let news = (0..NEWS).map(|_| ours.announce()).collect::<io::Result<Vec<_>>>()?;
@@ -141,9 +140,9 @@ fn large(options: &Options) -> io::Result<Vec<Figure>> {
     sleep(SETTLE);
     let pids = [pid(&cluster, 0)?, pid(&cluster, 1)?];
     let work = || pids.iter().map(|pid| cpu_ms(*pid)).collect::<io::Result<Vec<_>>>();
-    let (before, bytes) = (work()?, on_loopback()?);
+    let (before, bytes) = (work()?, on_loopback()?.0);
     sleep(IDLE);
-    let (after, bytes) = (work()?, on_loopback()? - bytes);
+    let (after, bytes) = (work()?, on_loopback()?.0 - bytes);
     let seconds = IDLE.as_secs_f64();
     let most = before.iter().zip(&after).map(|(a, b)| (b - a) / seconds).fold(0.0, f64::max);
     Ok(vec![
@@ -186,12 +185,4 @@ fn status(cluster: &Cluster, host: usize) -> io::Result<serde_json::Value> {
 
 fn pid(cluster: &Cluster, host: usize) -> io::Result<i32> {
     pid_in(&status(cluster, host)?)
-}
-
-/// Bytes that this machine ever said to itself.
-fn on_loopback() -> io::Result<u64> {
-    let devices = fs::read_to_string("/proc/net/dev")?;
-    let line = devices.lines().find_map(|line| line.trim_start().strip_prefix("lo:"));
-    let bytes = line.and_then(|line| line.split_whitespace().next()?.parse().ok());
-    bytes.ok_or_else(|| io::Error::other("the loopback device counts nothing"))
 }

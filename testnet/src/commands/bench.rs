@@ -1,47 +1,67 @@
 //! `testnet bench NAME`: measures, prints one table, keeps the same as JSON.
 //!
-//! Exit codes: 1 when a must is missed, 3 when a peer could not be measured.
+//! One that cannot be measured is said to be so, and must never keep the others from it.
 
-use std::path::{Path, PathBuf};
-
+use clap::ValueEnum as _;
+use serde_json::json;
 use testnet::complaint::Complaint;
 
-use super::{Report, up};
+use super::{Report, keep, results, up};
+use crate::bench::market::Part;
 use crate::bench::{self, Measured};
 use crate::cli::{Bench, Benchmark, StateWork};
 
-/// Where results are kept, below the workspace.
-const RESULTS: &str = "target/testnet";
-
 pub(crate) fn run(args: &Bench) -> Result<Report, Complaint> {
-    let measured = match args.name {
+    use Benchmark::{Gossip, Images, Market, RunLatency, Runtime, State};
+    let names = match args.names.as_slice() {
+        [name] => return one(*name, args),
+        [] => &[RunLatency, Runtime, Images, State, Gossip, Market],
+        names => names,
+    };
+    let (mut texts, mut all, mut failed) = (Vec::new(), Vec::new(), false);
+    for name in names {
+        let word = name.to_possible_value().map(|it| it.get_name().to_owned()).unwrap_or_default();
+        eprintln!("bench {word}");
+        let report = one(*name, args).unwrap_or_else(|why| {
+            let json = json!({"name": word, "error": why.to_string()});
+            Report::new(format!("bench {word}\n{why}"), json).failed()
+        });
+        failed |= report.failed;
+        texts.push(report.text);
+        all.push(report.json);
+    }
+    Ok(Report { text: texts.join("\n\n"), json: all.into(), failed })
+}
+
+fn one(name: Benchmark, args: &Bench) -> Result<Report, Complaint> {
+    let starling = || up::starling(args.starling.as_deref());
+    let measured = match name {
         Benchmark::RunLatency => {
-            bench::run_latency::run(&starling(args)?, args.rounds).map(Measured::from)
+            bench::run_latency::run(&starling()?, args.rounds).map(Measured::from)
         }
         Benchmark::Gossip => bench::gossip::run(&bench::gossip::Options {
             rounds: args.rounds,
             members: usize::try_from(args.members).unwrap_or(usize::MAX),
             install_peers: args.install_peers,
-            starling: starling(args)?,
+            starling: starling()?,
         }),
         Benchmark::Images => bench::images::run(&bench::images::Options {
             rounds: args.rounds,
             install_peers: args.install_peers,
-            starling: starling(args)?,
+            starling: starling()?,
             kept: bench::images::kept(&results()),
         }),
-        Benchmark::Market => bench::market::run(&bench::market::Options {
+        Benchmark::Market | Benchmark::Array => bench::market::run(&bench::market::Options {
             rounds: args.rounds,
             tasks: args.tasks,
             install_peers: args.install_peers,
-            starling: starling(args)?,
-            only: args.only,
+            starling: starling()?,
+            only: if matches!(name, Benchmark::Array) { Some(Part::Array) } else { args.only },
             python: results().join("python"),
         }),
-        Benchmark::State => bench::state::run(&bench::state::Options {
-            rounds: args.rounds,
-            starling: starling(args)?,
-        }),
+        Benchmark::State => {
+            bench::state::run(&bench::state::Options { rounds: args.rounds, starling: starling()? })
+        }
         Benchmark::Runtime => bench::runtime::run(&bench::runtime::Options {
             rounds: args.rounds,
             tasks: args.tasks,
@@ -53,7 +73,7 @@ pub(crate) fn run(args: &Bench) -> Result<Report, Complaint> {
     let outcome = measured.map_err(|error| {
         Complaint::caused("nothing was measured", &error, "is the machine otherwise idle?")
     })?;
-    let kept = keep(&outcome)?;
+    let kept = keep(&format!("bench-{}.json", outcome.name), &format!("{:#}", outcome.json))?;
     let text = format!("{}kept in {}", outcome.text, kept.display());
     let report = Report::new(text, outcome.json);
     Ok(if outcome.holds { report } else { report.failed() })
@@ -65,25 +85,4 @@ pub(crate) fn work(args: &StateWork) -> Result<Report, Complaint> {
     done.map(|said| Report::new(said.to_string(), said)).map_err(|error| {
         Complaint::caused("the state was not put through it", &error, "see its directory")
     })
-}
-
-/// The agent's binary: the one that is named, or built now.
-fn starling(args: &Bench) -> Result<PathBuf, Complaint> {
-    args.starling.clone().map_or_else(up::build, Ok)
-}
-
-fn results() -> PathBuf {
-    Path::new(env!("CARGO_MANIFEST_DIR")).join("..").join(RESULTS)
-}
-
-fn keep(outcome: &Measured) -> Result<PathBuf, Complaint> {
-    let dir = results();
-    let path = dir.join(format!("bench-{}.json", outcome.name));
-    let failed = |error: &dyn std::error::Error| {
-        Complaint::caused("cannot keep the result", error, "look at the disk")
-    };
-    let text = serde_json::to_string_pretty(&outcome.json).map_err(|error| failed(&error))?;
-    std::fs::create_dir_all(&dir).map_err(|error| failed(&error))?;
-    std::fs::write(&path, text).map_err(|error| failed(&error))?;
-    Ok(path)
 }

@@ -11,6 +11,7 @@ use serde_json::json;
 use testnet::complaint::Complaint;
 use testnet::fabric::agent::Agent;
 use testnet::fabric::control::{self, Healing};
+use testnet::fabric::disk::Disk;
 use testnet::fabric::hosts::{Census, Marks};
 use testnet::fabric::sweep::{self, SweepError, Swept};
 use testnet::fabric::{Fabric, FabricError, Ground};
@@ -46,6 +47,7 @@ fn ask_agents(fabric: &Fabric) -> Vec<String> {
     {
         let _ = control::heal(fabric, all, Healing::Everything);
     }
+    fabric.hosts.iter().flat_map(|host| &host.disk).for_each(Disk::thaw);
     let census = Census::take();
     for process in census.find(&Marks::of_fabric(fabric)) {
         let _ = process.signal(Signal::CONT);

@@ -6,7 +6,8 @@ use std::time::{Duration, Instant};
 use rustix::process::Signal;
 use serde_json::json;
 use testnet::complaint::Complaint;
-use testnet::fabric::hosts::{self, Marks};
+use testnet::fabric::disk::Disk;
+use testnet::fabric::hosts::{self, Census, Marks};
 use testnet::fabric::{Fabric, Host};
 
 use super::pause::{agent, count, signal};
@@ -23,16 +24,29 @@ pub(crate) fn run(dir: &Path, args: &Kill) -> Result<Report, Complaint> {
         end_agent(&fabric, host, Signal::KILL)?;
         1
     } else {
-        hosts::kill(&[Marks::of(host)]).map_err(|survivors| {
-            Complaint::caused(
-                format!("{} is not dead", host.name),
-                &survivors,
-                "a process in state D waits for a device; look at /proc/PID/stack",
-            )
-        })?
+        cut_power(host)?
     };
     let text = format!("killed {} of {}", count(killed), host.name);
     Ok(Report::new(text, json!({ "host": host.name, "killed": killed })))
+}
+
+/// How many processes that killed.
+fn cut_power(host: &Host) -> Result<usize, Complaint> {
+    let marks = [Marks::of(host)];
+    // All at once: none is to see another one die, or its disk.
+    for process in Census::take().find(&marks) {
+        let _killed_anyway = process.signal(Signal::STOP);
+    }
+    let failed = host.disk.iter().try_for_each(Disk::fail);
+    let killed = hosts::kill(&marks).map_err(|survivors| {
+        Complaint::caused(
+            format!("{} is not dead", host.name),
+            &survivors,
+            "a process in state D waits for a device; look at /proc/PID/stack",
+        )
+    })?;
+    let back = failed.and_then(|()| host.disk.iter().try_for_each(Disk::power_on));
+    back.map(|()| killed).map_err(|error| super::disk::complaint(host, &error))
 }
 
 /// Ends the host's agent and waits until it is gone.

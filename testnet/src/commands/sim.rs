@@ -1,139 +1,138 @@
 //! `testnet sim`: seeds in, one table out, and how to repeat what failed.
 
+mod ring;
+mod trial;
+
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Instant;
 
-use serde_json::json;
+use serde_json::{Value, json};
 use testnet::complaint::{Complaint, USAGE};
-use testnet::sim::{self, Options, Summary, ring};
+use testnet::sim::{self, Options, SITUATIONS, Summary, Violation, Weather};
 
-use super::Report;
+use super::table::{cells, columns, row, seconds};
+use super::{Report, up};
 use crate::cli::Sim;
 
 /// Failing seeds and violations are shown up to this many.
 const SHOWN_MAX: usize = 10;
 
+/// So many of them are shrunk: each takes some hundred runs.
+const SHRUNK_MAX: usize = 3;
+
 pub(crate) fn run(args: &Sim) -> Result<Report, Complaint> {
     if args.ring {
-        return Ok(run_ring(args));
+        return Ok(ring::run(args));
     }
-    if !(1..=sim::NODES_MAX).contains(&args.nodes) {
-        return Err(Complaint::new(
-            format!("cannot simulate {} nodes", args.nodes),
-            format!("a run has 1 to {} nodes", sim::NODES_MAX),
-            "try `testnet sim --nodes 5`",
-        )
-        .with_code(USAGE));
-    }
-    let options = Options { nodes: args.nodes, mutant: args.mutant, trace: args.trace };
-    let began = Instant::now();
-    let count = if args.trace { 1 } else { args.seeds };
+    let options = options(args)?;
+    let (began, count) = (Instant::now(), if args.trace { 1 } else { args.seeds });
     let summary = sim::run_many(args.first, count, &options);
-    let seconds = began.elapsed().as_secs_f64();
-    let text = text(args, &summary, seconds);
-    let failed: Vec<_> = summary
-        .failed
-        .iter()
-        .map(|(seed, violations)| {
-            let violations: Vec<_> = violations
-                .iter()
-                .map(|it| json!({"judge": it.judge.to_string(), "at_ms": it.at, "what": it.what}))
-                .collect();
-            json!({"seed": seed, "replay": replay(args, *seed), "violations": violations})
-        })
-        .collect();
+    let took = began.elapsed().as_secs_f64();
+    let cores = std::thread::available_parallelism().map_or(1, |it| it.get() as u64).min(count);
+    let speed = summary.simulated_ms() as f64 / 1000.0 / took / cores as f64;
+    let reached =
+        SITUATIONS.map(|(it, words)| (words, summary.reached.get(&it).copied().unwrap_or(0)));
+    let mut text = text(args, &summary, took, speed) + "\n";
+    let mut is_clean = summary.failed.is_empty();
+    if let Weather::Trial(specs) = &options.weather {
+        is_clean &= summary.worst.len() == specs.len();
+        text += &trial::table(specs, &summary);
+    } else {
+        let rows = reached.iter().map(|(words, seeds)| row(words, seeds.to_string()));
+        text += &columns(&Vec::from_iter([cells(["REACHED", "SEEDS"])].into_iter().chain(rows)));
+    }
+    let failed =
+        summary.failed.iter().enumerate().map(|(nth, it)| failure(args, &options, nth, it));
+    let (told, failed): (Vec<_>, Vec<_>) = failed.unzip();
+    text.extend(told.into_iter().take(SHOWN_MAX));
     let json = json!({
         "seeds": summary.seeds,
         "nodes": args.nodes,
         "mutant": args.mutant.map(sim::Mutant::name),
-        "seconds": seconds,
+        "seconds": took,
+        "times_real_time": speed,
         "simulated_ms": summary.simulated_ms(),
         "messages": summary.packets,
         "acknowledged": summary.promised,
         "worst_copies": summary.worst_copies.0,
         "worst_heal_ms": summary.worst_heal_ms.0,
+        "reached": BTreeMap::from(reached),
+        "jobs": summary.worst,
         "failed": failed,
     });
     let report = Report::new(text, json);
-    Ok(if summary.failed.is_empty() { report } else { report.failed() })
+    Ok(if is_clean { report } else { report.failed() })
 }
 
-fn run_ring(args: &Sim) -> Report {
-    let began = Instant::now();
-    let count = if args.trace { 1 } else { args.seeds };
-    let options = ring::Options { most: ring::MEMBERS_MAX, flaw: None, trace: args.trace };
-    let shown = ring::run_many(args.first, count, options);
-    let seconds = began.elapsed().as_secs_f64();
-    let (mut known, mut verdicts, mut members) = (Vec::new(), 0, 0);
-    let mut failed = Vec::new();
-    let mut complaints = String::new();
-    for (seed, it) in &shown {
-        known.extend(it.known_ms);
-        verdicts += it.verdicts;
-        members = members.max(it.members);
-        if it.complaints.is_empty() {
-            continue;
-        }
-        let replay = format!("cargo testnet sim --ring --first {seed} --trace");
-        if failed.len() < SHOWN_MAX {
-            complaints.push_str(&format!("\n{replay}\n  {}\n", it.complaints.join("\n  ")));
-        }
-        failed.push(json!({"seed": seed, "replay": replay, "complaints": it.complaints}));
+fn options(args: &Sim) -> Result<Options, Complaint> {
+    if !(1..=sim::NODES_MAX).contains(&args.nodes) {
+        return Err(Complaint::new(
+            format!("cannot simulate {} nodes", args.nodes),
+            format!("a run has 1 to {} nodes", sim::NODES_MAX),
+            "try `testnet sim --nodes 5`, and `testnet scale` for thousands",
+        )
+        .with_code(USAGE));
     }
-    known.sort_unstable();
-    let median = known.get(known.len() / 2).copied().unwrap_or_default();
-    let worst = known.last().copied().unwrap_or_default();
-    let rows = [
-        row("seeds", format!("{} of up to {members} members, in {seconds:.1} s", shown.len())),
-        row("an agent's death", format!("known to all after {median} ms, at worst {worst} ms")),
-        row("verdicts", verdicts.to_string()),
-        row("complaints", format!("in {} seeds", failed.len())),
-    ];
-    let text = super::table::columns(&rows) + &complaints;
-    let json = json!({
-        "seeds": shown.len(), "members": members, "seconds": seconds, "verdicts": verdicts,
-        "known_ms": {"median": median, "worst": worst}, "failed": failed,
-    });
-    let is_clean = failed.is_empty();
-    let report = Report::new(text, json);
-    if is_clean { report } else { report.failed() }
+    let weather = match &args.job {
+        Some(file) => Weather::Trial(trial::read(&up::starling(args.starling.as_deref())?, file)?),
+        None if args.calm => Weather::Calm,
+        None => Weather::Storm,
+    };
+    let only = args.only.clone().map(BTreeSet::from_iter);
+    Ok(Options { nodes: args.nodes, weather, only, mutant: args.mutant, trace: args.trace })
 }
 
-fn replay(args: &Sim, seed: u64) -> String {
+/// A seed that failed, for people and for programs.
+fn failure(
+    args: &Sim,
+    options: &Options,
+    nth: usize,
+    (seed, violations): &(u64, Vec<Violation>),
+) -> (String, Value) {
+    let first = violations.first().filter(|_| nth < SHRUNK_MAX && !args.trace);
+    let shrunk = first.map(|first| sim::shrink(*seed, options, first.judge));
+    let replay = replay(args, *seed, shrunk.as_ref().map(|it| &it.only).or(options.only.as_ref()));
+    let mut text = format!("\n{replay}\n");
+    if let Some(shrunk) = &shrunk {
+        text += &format!("  it takes {} of {} faults\n", shrunk.only.len(), shrunk.of);
+        text.extend(shrunk.faults.iter().map(|fault| format!("    {fault}\n")));
+    }
+    let violations = shrunk.as_ref().map_or(violations, |it| &it.violations).iter();
+    for it in violations.clone().take(SHOWN_MAX) {
+        text += &format!("  {:.3} {}: {}\n", it.at as f64 / 1000.0, it.judge, it.what);
+    }
+    let one =
+        |it: &Violation| json!({"judge": it.judge.to_string(), "at_ms": it.at, "what": it.what});
+    let (violations, faults) = (Vec::from_iter(violations.map(one)), shrunk.map(|it| it.faults));
+    (text, json!({"seed": seed, "replay": replay, "violations": violations, "faults": faults}))
+}
+
+fn replay(args: &Sim, seed: u64, only: Option<&BTreeSet<usize>>) -> String {
     let mut line = format!("cargo testnet sim --first {seed} --nodes {} --trace", args.nodes);
-    if let Some(mutant) = args.mutant {
-        line.push_str(&format!(" --mutant {}", mutant.name()));
-    }
+    line.extend(args.mutant.map(|mutant| format!(" --mutant {}", mutant.name())));
+    line.extend(args.calm.then_some(" --calm"));
+    line.extend(args.job.as_ref().map(|file| format!(" --job {}", file.display())));
+    let only = only.map(|only| Vec::from_iter(only.iter().map(usize::to_string)).join(","));
+    line.extend(only.map(|only| format!(" --only {only}")));
     line
 }
 
-fn text(args: &Sim, summary: &Summary, seconds: f64) -> String {
+fn text(args: &Sim, summary: &Summary, took: f64, speed: f64) -> String {
     let violations: usize = summary.failed.iter().map(|(_, violations)| violations.len()).sum();
     let hours = summary.simulated_ms() as f64 / 3_600_000.0;
-    let (copies, copies_seed) = summary.worst_copies;
-    let (heal_ms, heal_seed) = summary.worst_heal_ms;
+    let ((copies, copies_seed), (heal_ms, heal_seed)) =
+        (summary.worst_copies, summary.worst_heal_ms);
     let mut rows = vec![
-        row("seeds", format!("{} of {} nodes, in {seconds:.1} s", summary.seeds, args.nodes)),
-        row("simulated", format!("{hours:.1} hours")),
+        row("seeds", format!("{} of {} nodes, in {took:.1} s", summary.seeds, args.nodes)),
+        row("simulated", format!("{hours:.1} hours, {speed:.0} times real time on a core")),
         row("messages", summary.packets.to_string()),
         row("acknowledged", format!("{} asks", summary.promised)),
         row("worst copies", format!("{copies} of one slot (seed {copies_seed})")),
-        row("worst heal", format!("{:.1} s (seed {heal_seed})", heal_ms as f64 / 1000.0)),
-        row("violations", format!("{violations} in {} seeds", summary.failed.len())),
     ];
-    if let Some(mutant) = args.mutant {
-        rows.insert(1, row("mutant", mutant.name().to_owned()));
+    if args.job.is_none() {
+        rows.push(row("worst heal", format!("{} (seed {heal_seed})", seconds(heal_ms))));
     }
-    let mut text = super::table::columns(&rows);
-    for (seed, violations) in summary.failed.iter().take(SHOWN_MAX) {
-        text.push_str(&format!("\n{}\n", replay(args, *seed)));
-        for it in violations.iter().take(SHOWN_MAX) {
-            let at = it.at as f64 / 1000.0;
-            text.push_str(&format!("  {at:>8.3} {}: {}\n", it.judge, it.what));
-        }
-    }
-    text
-}
-
-fn row(name: &str, value: String) -> Vec<String> {
-    vec![name.to_owned(), value]
+    rows.extend(args.mutant.map(|mutant| row("mutant", mutant.name().to_owned())));
+    rows.push(row("violations", format!("{violations} in {} seeds", summary.failed.len())));
+    columns(&rows)
 }

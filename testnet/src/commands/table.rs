@@ -41,6 +41,15 @@ pub(super) fn links(rows: &[LinkRow], left_out: usize) -> String {
     text
 }
 
+/// A name and what is said of it.
+pub(super) fn row(name: &str, value: String) -> Vec<String> {
+    vec![name.to_owned(), value]
+}
+
+pub(super) fn seconds(ms: u64) -> String {
+    format!("{:.1} s", ms as f64 / 1000.0)
+}
+
 /// A header's cells.
 pub(super) fn cells<const N: usize>(names: [&str; N]) -> Vec<String> {
     names.map(str::to_owned).to_vec()

@@ -12,10 +12,12 @@ use std::thread;
 use std::time::SystemTime;
 
 use serde_json::{Value, json};
-use testnet::complaint::{Complaint, FAILED};
+use testnet::complaint::{Complaint, FAILED, USAGE};
 use testnet::fabric::agent::{Agent, AgentError};
+use testnet::fabric::clock::Clock;
+use testnet::fabric::disk::Disk;
 use testnet::fabric::link::{Change, Faults};
-use testnet::fabric::{Fabric, Ground, Host, Plan, Segments, netns, switch};
+use testnet::fabric::{Fabric, Ground, Host, Outfit, Plan, Segments, netns, switch};
 
 use super::{Report, down, ls, record_complaint, table};
 use crate::cli::Up;
@@ -24,11 +26,19 @@ use crate::cli::Up;
 const JOINING_MAX: usize = 8;
 
 pub(crate) fn run(dir: &Path, args: &Up) -> Result<Report, Complaint> {
+    start(dir, args).map(|fabric| report(&fabric))
+}
+
+/// The fabric, with a cluster on it.
+pub(crate) fn start(dir: &Path, args: &Up) -> Result<Fabric, Complaint> {
     let ground = ground(args)?;
-    let starling = match &args.starling {
-        Some(path) => path.canonicalize().map_err(|error| no_binary(path, &error))?,
-        None => build()?,
-    };
+    if args.nat > 0 && (args.nat >= args.hosts || ground == Ground::Loopback) {
+        let why = "routers take network namespaces, and all join through h1, which has none";
+        let what = format!("{} of these hosts cannot be behind routers", args.nat);
+        return Err(Complaint::new(what, why, "as root: `testnet up 3 --nat 2`").with_code(USAGE));
+    }
+    let starling = starling(args.starling.as_deref())?;
+    let (disks, clocks, flags) = (args.disks, args.clocks, args.flags.clone());
     let fabric = Fabric::create(Plan {
         dir: dir.to_owned(),
         hosts: args.hosts,
@@ -37,10 +47,11 @@ pub(crate) fn run(dir: &Path, args: &Up) -> Result<Report, Complaint> {
         seed: args.seed.unwrap_or_else(fresh_seed),
         baseline: args.faults.change().applied_to(Faults::default()),
         starling: Some(starling),
+        outfit: Outfit { disks, clocks, behind_nat: args.nat, flags },
     })
     .map_err(record_complaint)?;
     match raise(&fabric) {
-        Ok(()) => Ok(report(&fabric)),
+        Ok(()) => Ok(fabric),
         Err(complaint) if args.keep => Err(complaint),
         Err(complaint) => {
             // The first failure is the one to tell.
@@ -51,6 +62,18 @@ pub(crate) fn run(dir: &Path, args: &Up) -> Result<Report, Complaint> {
 }
 
 fn raise(fabric: &Fabric) -> Result<(), Complaint> {
+    for host in &fabric.hosts {
+        host.disk.iter().try_for_each(Disk::make).map_err(|error| {
+            Complaint::caused(
+                "cannot make a disk",
+                &error,
+                "it takes root, loop devices and e2fsprogs",
+            )
+        })?;
+        host.clock.iter().try_for_each(Clock::make).map_err(|error| {
+            Complaint::caused("cannot make a clock", &error, "it takes a C compiler")
+        })?;
+    }
     if fabric.ground == Ground::Netns {
         netns::build(fabric)
             .map_err(|error| Complaint::caused("cannot build the network", &error, hint(&error)))?;
@@ -116,14 +139,20 @@ fn hint(error: &netns::NetnsError) -> &'static str {
     use netns::NetnsError as E;
     match error {
         E::NoIproute { .. } => "install iproute2 (apt-get install iproute2), or use --loopback",
+        E::Router { .. } => "install nftables (apt-get install nftables)",
         E::LeftOver { .. } => "`testnet down` sweeps them up",
         E::NotRoot { .. } | E::Incapable { .. } => "run as a full root, or use --loopback",
         E::Ip { .. } | E::Enter { .. } => "`testnet up --loopback` needs no namespaces",
     }
 }
 
+/// The agent's binary: the one that is named, or built now.
+pub(crate) fn starling(named: Option<&Path>) -> Result<PathBuf, Complaint> {
+    named.map_or_else(build, |path| path.canonicalize().map_err(|error| no_binary(path, &error)))
+}
+
 /// Builds the agent that ships, and finds it.
-pub(super) fn build() -> Result<PathBuf, Complaint> {
+fn build() -> Result<PathBuf, Complaint> {
     let failed = |why: &dyn ToString| {
         Complaint::new(
             "cannot build starling",
@@ -162,7 +191,7 @@ fn no_binary(path: &Path, error: &std::io::Error) -> Complaint {
 }
 
 /// Different from run to run; printed, so that a run can be repeated.
-fn fresh_seed() -> u64 {
+pub(super) fn fresh_seed() -> u64 {
     let now = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH);
     now.map_or(1, |since| since.subsec_nanos().into())
 }

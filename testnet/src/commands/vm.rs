@@ -16,7 +16,7 @@ use testnet::vm::{
     self, Accelerator, Afterwards, Close, Event, Guest, Job, Outcome, Ran, VmError, Who,
 };
 
-use super::{Report, table};
+use super::{Report, table, workspace};
 use crate::cli::{Users, Vm};
 
 /// Where everything that can be kept is, below the workspace.
@@ -36,6 +36,9 @@ const TICK: Duration = Duration::from_secs(5);
 
 pub(crate) fn run(args: &Vm) -> Result<Report, Complaint> {
     equip()?;
+    if let Some(cuts) = args.power_cuts {
+        return power_cuts(args, cuts);
+    }
     let users: &[Who] = match args.user {
         None => &[Who::Root],
         Some(Users::Delegated) => &[Who::Delegated],
@@ -85,8 +88,8 @@ fn tests(
     Ok((jobs, outcome))
 }
 
-fn in_guest(args: &Vm, jobs: &[Job], carry: Vec<PathBuf>) -> Result<Outcome, Complaint> {
-    let guest = Guest {
+fn guest(args: &Vm, carry: Vec<PathBuf>) -> Guest {
+    Guest {
         cache: workspace().join(CACHE),
         memory_mib: args.memory,
         cpus: args.cpus,
@@ -94,7 +97,31 @@ fn in_guest(args: &Vm, jobs: &[Job], carry: Vec<PathBuf>) -> Result<Outcome, Com
         limit: Duration::from_secs(args.timeout),
         carry,
         afterwards: if args.keep { Afterwards::Keep } else { Afterwards::Remove },
+        disk: None,
+    }
+}
+
+fn power_cuts(args: &Vm, cuts: u32) -> Result<Report, Complaint> {
+    let starling = super::up::starling(args.starling.as_deref())?;
+    let mut show = |event: Event<'_>| match event {
+        Event::Step(what) => eprintln!("vm: {what}"),
+        Event::Console(line) | Event::Output { line, .. } if args.verbose => eprintln!("{line}"),
+        _ => {}
     };
+    let it =
+        vm::power::run(&guest(args, Vec::new()), &starling, cuts, &mut show).map_err(complaint)?;
+    let (jobs, biting, wrong) = (it.acknowledged.len(), it.biting, it.wrong.len());
+    let text = format!(
+        "{jobs} jobs acknowledged; {biting} of {cuts} cuts took a file that was not synced; \
+         {wrong} violations\n{}",
+        it.wrong.join("\n")
+    );
+    let report = Report::new(text, json!(it));
+    Ok(if wrong == 0 { report } else { report.failed() })
+}
+
+fn in_guest(args: &Vm, jobs: &[Job], carry: Vec<PathBuf>) -> Result<Outcome, Complaint> {
+    let guest = guest(args, carry);
     let mut progress = Progress::new(jobs, args.verbose);
     let outcome = vm::run(&guest, jobs, &mut |event| progress.show(&event)).map_err(complaint)?;
     if matches!(outcome.close, Close::Done) {
@@ -102,11 +129,6 @@ fn in_guest(args: &Vm, jobs: &[Job], carry: Vec<PathBuf>) -> Result<Outcome, Com
     } else {
         Err(no_verdict(jobs, &outcome, guest.accelerator))
     }
-}
-
-fn workspace() -> PathBuf {
-    let workspace = Path::new(env!("CARGO_MANIFEST_DIR")).join("..");
-    workspace.canonicalize().unwrap_or(workspace)
 }
 
 fn brought(args: &Vm) -> Result<Vec<PathBuf>, Complaint> {
@@ -241,6 +263,7 @@ fn name(job: &Job) -> String {
 fn no_verdict(jobs: &[Job], outcome: &Outcome, accelerator: Accelerator) -> Complaint {
     let (error, why) = match &outcome.close {
         Close::Done => ("the guest said it is done", String::new()),
+        Close::Cut => ("the guest lost its power", "its command asked for that".to_owned()),
         Close::Panicked { line } => ("the guest's kernel panicked", line.clone()),
         Close::Broken { why } => ("the guest did not boot", why.clone()),
         Close::Hung { phase } => {

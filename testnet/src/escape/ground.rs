@@ -284,7 +284,8 @@ fn groups_of(runtime: &fs::Metadata) -> BTreeSet<PathBuf> {
     groups
 }
 
-fn bring_libraries(program: &Path, root: &Path) -> io::Result<()> {
+/// Copies what a program loads into a root directory.
+pub fn bring_libraries(program: &Path, root: &Path) -> io::Result<()> {
     for library in libraries(program)? {
         let target = root.join(library.strip_prefix("/").unwrap_or(&library));
         fs::create_dir_all(target.parent().unwrap_or(root))?;

@@ -87,6 +87,12 @@ impl<'a> Agent<'a> {
         self.call("down", &arguments, STOPPING).map(drop)
     }
 
+    /// Any other command; what it printed.
+    pub fn run(&self, verb: &'static str, words: &[&str]) -> Result<String, AgentError> {
+        let arguments: Vec<_> = [&verb].into_iter().chain(words).map(OsStr::new).collect();
+        self.call(verb, &arguments, STARTING)
+    }
+
     fn identity(&self, verb: &'static str) -> Vec<&OsStr> {
         let host = self.host;
         vec![
@@ -121,8 +127,9 @@ impl<'a> Agent<'a> {
             .stdout(File::create(&out).map_err(start)?)
             .stderr(File::create(&err).map_err(start)?);
         if matches!(verb, "up" | "join") {
-            let address = format!("{}:{MEMBER_PORT}", self.host.address);
-            command.args(["--listen", &address]);
+            let address = format!("{}:{MEMBER_PORT}", self.host.own_address());
+            command.args(["--listen", &address]).args(&self.fabric.outfit.flags);
+            self.host.clock.iter().for_each(|clock| clock.give_to(&mut command));
         }
         let mut child = match &self.host.namespace {
             Some(name) => netns::within(name, || command.spawn())?,
@@ -133,12 +140,11 @@ impl<'a> Agent<'a> {
             .and_then(|pid| pidfd_open(pid, PidfdFlags::empty()).ok())
             .is_none_or(|fd| hosts::ends_by(&fd.as_fd(), Instant::now() + limit));
         if !ended {
+            // Not waited for: it does not die while its disk stalls.
             let _ = child.kill();
-        }
-        let status = child.wait().map_err(start)?;
-        if !ended {
             return Err(AgentError::TooSlow { verb, host, limit });
         }
+        let status = child.wait().map_err(start)?;
         if !status.success() {
             let said = last_words(&[&err, &out]);
             return Err(AgentError::Failed { verb, host, status, said });

@@ -26,7 +26,7 @@ use std::thread;
 use rustix::thread::{LinkNameSpaceType, move_into_link_name_space};
 
 use super::mesh::Mac;
-use super::{Fabric, Host, Segments};
+use super::{Fabric, Host, Segments, nat};
 
 /// Where iproute2 keeps the names.
 const NAMES: &str = "/run/netns";
@@ -47,6 +47,8 @@ pub enum NetnsError {
     Ip { said: String },
     #[error("cannot enter the network namespace {name}")]
     Enter { name: String, source: io::Error },
+    #[error("a router cannot be set up")]
+    Router { source: io::Error },
     #[error("namespaces called {prefix}-* are left over from an earlier fabric")]
     LeftOver { prefix: String },
 }
@@ -83,8 +85,7 @@ pub fn build(fabric: &Fabric) -> Result<(), NetnsError> {
     let mut cables = String::new();
     let mut lift = "link set lo up\n".to_owned();
     for (number, host) in (1..).zip(&fabric.hosts) {
-        let (Some(namespace), name, mac) = (&host.namespace, &host.name, written(mac(number)))
-        else {
+        let (Some(namespace), name, mac) = (cabled(host), &host.name, written(mac(number))) else {
             continue;
         };
         let _ = writeln!(make, "netns add {namespace}");
@@ -98,9 +99,15 @@ pub fn build(fabric: &Fabric) -> Result<(), NetnsError> {
     ip(None, &cables)?;
     ip(Some(&hub), &lift)?;
     for host in &fabric.hosts {
-        ip(host.namespace.as_deref(), &host_setup(fabric, host))?;
+        ip(cabled(host), &host_setup(fabric, host))?;
+        nat::build(host)?;
     }
     Ok(())
+}
+
+/// The namespace that a host's cable ends in.
+fn cabled(host: &Host) -> Option<&str> {
+    host.router.as_deref().or(host.namespace.as_deref())
 }
 
 /// Removes every namespace and cable of a prefix. Their processes must be gone.
@@ -189,7 +196,7 @@ fn host_setup(fabric: &Fabric, host: &Host) -> String {
 }
 
 /// Runs a batch of `ip` commands, in a namespace if one is given.
-fn ip(namespace: Option<&str>, batch: &str) -> Result<String, NetnsError> {
+pub(super) fn ip(namespace: Option<&str>, batch: &str) -> Result<String, NetnsError> {
     let mut command = Command::new("ip");
     if let Some(name) = namespace {
         command.args(["-n", name]);

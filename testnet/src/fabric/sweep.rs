@@ -10,6 +10,7 @@ use std::io;
 use std::os::unix::ffi::OsStringExt;
 use std::path::{Path, PathBuf};
 
+use super::disk::Disk;
 use super::hosts::{self, Marks, Survivors};
 use super::netns::{self, NetnsError};
 use super::{Fabric, Ground, prefix_of};
@@ -38,6 +39,7 @@ pub struct Swept {
 
 /// Takes a fabric away.
 pub fn fabric(fabric: &Fabric) -> Result<Swept, SweepError> {
+    fabric.hosts.iter().flat_map(|host| &host.disk).for_each(Disk::thaw);
     let mut swept =
         Swept { processes: hosts::kill(&Marks::of_fabric(fabric))?, ..Swept::default() };
     if fabric.ground == Ground::Netns {

@@ -11,6 +11,7 @@ use gossip_core::advert::Advert;
 use gossip_core::fact::TaskEnd;
 use gossip_core::log::{LogId, Vector};
 use gossip_core::market::Message;
+use gossip_core::room::Room;
 use gossip_core::slot::Generation;
 use gossip_core::watch::Verdict;
 use starling_core::ledger::AllocationId;
@@ -44,6 +45,8 @@ pub(super) enum Mail {
     Wake,
     /// Its oldest write ended.
     Written,
+    /// The room on its disk is another.
+    Room(Room),
     /// A mutant's lie about a write.
     Lie(u64),
     /// It is time to compare logs with somebody.
@@ -77,6 +80,8 @@ pub(super) enum Event {
     Act(usize),
     /// A user waited long enough for an answer.
     Impatient { ask: usize, tries: u32 },
+    /// Faults are about to begin.
+    WarmedUp,
     /// The judges look.
     Look,
     /// Opinions of each other change.
@@ -87,7 +92,8 @@ pub(super) enum Event {
 struct Timed {
     at: u64,
     number: u64,
-    event: Event,
+    /// Large, and the queue moves it many times.
+    event: Box<Event>,
 }
 
 impl PartialEq for Timed {
@@ -139,7 +145,11 @@ impl Air {
     /// Lets `event` happen after `delay`.
     pub(super) fn after(&mut self, delay: u64, event: Event) {
         self.number += 1;
-        self.queue.push(Reverse(Timed { at: self.now + delay, number: self.number, event }));
+        self.queue.push(Reverse(Timed {
+            at: self.now + delay,
+            number: self.number,
+            event: Box::new(event),
+        }));
     }
 
     /// The next thing that happens; time moves there.
@@ -150,7 +160,7 @@ impl Air {
         }
         let Reverse(next) = self.queue.pop()?;
         self.now = next.at;
-        Some(next.event)
+        Some(*next.event)
     }
 
     /// Sends a packet over whatever the network is now.

@@ -14,7 +14,9 @@ use std::rc::Rc;
 use gossip_core::fact::{NodeCard, TaskEnd, Update};
 use gossip_core::id::{ClusterId, NodeId};
 use gossip_core::log::LogId;
-use gossip_core::moment::{Moment, WallTime};
+use gossip_core::moment::Moment;
+use gossip_core::resources::Resources;
+use gossip_core::room::Room;
 use gossip_core::spec::STOP_GRACE_MS;
 use starling_core::Core;
 use starling_core::bidder::Lacks;
@@ -27,7 +29,7 @@ use super::air::{Air, Event, Mail};
 use super::journal::Journal;
 use super::mutant::Mutant;
 use super::tasks::Tasks;
-use super::{HEAL_AT, WARM_UP, jobs};
+use super::{HEAL_AT, Situation, WARM_UP, jobs};
 
 /// Logs are compared with a random neighbour this often, in milliseconds.
 const COMPARE_MS: (u64, u64) = (300, 900);
@@ -46,6 +48,12 @@ pub(super) struct Host {
     agent: Option<Agent>,
     frozen: bool,
     clogged: bool,
+    is_full: bool,
+    pub(super) fails_sync: bool,
+    /// It has not joined yet, or is gone for good.
+    pub(super) is_absent: bool,
+    /// How far its time of day is off.
+    pub(super) ahead_ms: i64,
     inbox: VecDeque<Mail>,
     /// Counts starts of the agent.
     starts: u64,
@@ -81,6 +89,10 @@ impl Host {
             agent: None,
             frozen: false,
             clogged: false,
+            is_full: false,
+            fails_sync: false,
+            is_absent: false,
+            ahead_ms: 0,
             inbox: VecDeque::new(),
             starts: 0,
             boot: 0,
@@ -88,7 +100,7 @@ impl Host {
         }
     }
 
-    fn me(&self) -> NodeId {
+    pub(super) fn me(&self) -> NodeId {
         self.peers[self.index]
     }
 
@@ -106,21 +118,26 @@ impl Host {
         self.starts
     }
 
-    pub(super) fn card(&self) -> &NodeCard {
-        &self.card
+    pub(super) fn capacity(&self) -> Resources {
+        if self.is_absent { Resources::default() } else { self.card.capacity }
     }
 
     /// Starts the agent, if it does not run.
     pub(super) fn start(&mut self, air: &mut Air) {
-        if self.agent.is_some() {
+        self.fails_sync = false;
+        if self.agent.is_some() || self.is_absent {
             return;
         }
         self.starts += 1;
         let me = self.me();
-        let past = self.journal.past();
+        let mut past = self.journal.past();
         let known = known(&past, me);
         self.settle_launches(air);
-        let (found, orphans) = self.tasks.find(|id| known.contains_key(id));
+        let (mut found, orphans) = self.tasks.find(|id| known.contains_key(id));
+        air.bench.agent_started(air.now, self.index, &found);
+        if let Some(mutant) = air.mutant {
+            mutant.recall(me, &mut past, &mut found);
+        }
         let log = LogId { node: me, start: self.journal.starts(&me) + 1, nonce: air.dice.roll() };
         air.note(Some(self.index), || {
             format!("starts log {}, finds {found:?}, orphans {orphans:?}", log.start)
@@ -139,7 +156,7 @@ impl Host {
             is_rescued: false,
         };
         let names = found.iter().map(|(id, (start, _))| (id.clone(), *start)).collect();
-        let now = Now { moment: Moment(0), wall: WallTime(air.now) };
+        let now = Now { moment: Moment(0), wall: self.wall(air.now) };
         let mut out = Vec::new();
         let core = Core::start(now, identity, past, &found, &mut out);
         self.agent = Some(Agent {
@@ -162,7 +179,7 @@ impl Host {
             self.send_vector(air, to, true);
         }
         self.later(air, 1, Mail::Compare);
-        self.step(air, Input::Tick);
+        self.step(air, if self.is_full { Input::Room(Room::Reserve) } else { Input::Tick });
     }
 
     /// The agent dies; what it was starting may be given up half done.
@@ -173,7 +190,10 @@ impl Host {
         air.note(Some(self.index), || "the agent dies".to_owned());
         self.frozen = false;
         self.inbox.clear();
-        self.journal.crash(&mut air.dice);
+        air.bench.reboots.disturbed(self.index);
+        if self.journal.crash(&mut air.dice) {
+            air.bench.reach(Situation::Torn);
+        }
         for name in self.tasks.starting() {
             if air.dice.chance(300) {
                 let reason = "the launch was given up half done".to_owned();
@@ -187,6 +207,7 @@ impl Host {
         self.kill_agent(air);
         air.note(Some(self.index), || "the host dies".to_owned());
         self.boot += 1;
+        air.bench.power_failed(self.index, &self.tasks);
         for name in self.tasks.names() {
             let reason = "the host rebooted".to_owned();
             self.set_end(air, &name, TaskEnd::Lost { reason });
@@ -202,6 +223,13 @@ impl Host {
         self.clogged = clogged;
     }
 
+    /// Its disk is full but for the journal's reserve, or has room again.
+    pub(super) fn fill(&mut self, air: &mut Air, is_full: bool) {
+        if std::mem::replace(&mut self.is_full, is_full) != is_full {
+            self.receive(air, None, Mail::Room(if is_full { Room::Reserve } else { Room::Enough }));
+        }
+    }
+
     /// The agent is ended on purpose, and says so first.
     pub(super) fn leave(&mut self, air: &mut Air) {
         if self.answers() {
@@ -213,6 +241,7 @@ impl Host {
     /// A user says something of it, whose answer nobody waits for.
     pub(super) fn describe(&mut self, air: &mut Air, said: Description) {
         if self.answers() {
+            air.bench.reboots.disturbed(self.index);
             match said.drain {
                 Some(_) => air.bench.emptied.insert(self.index),
                 None => air.bench.emptied.remove(&self.index),
@@ -223,6 +252,7 @@ impl Host {
 
     pub(super) fn freeze(&mut self, air: &mut Air) {
         air.note(Some(self.index), || "the agent freezes".to_owned());
+        air.bench.reboots.disturbed(self.index);
         self.frozen = self.agent.is_some();
     }
 
@@ -233,7 +263,7 @@ impl Host {
         air.note(Some(self.index), || "the agent thaws".to_owned());
         let inbox = std::mem::take(&mut self.inbox);
         for mail in inbox {
-            self.handle(air, mail);
+            self.receive(air, None, mail);
         }
         self.step(air, Input::Tick);
     }
@@ -261,6 +291,11 @@ impl Host {
                     self.step(air, Input::Tick);
                 }
             }
+            Mail::Written if self.fails_sync => {
+                air.bench.reach(Situation::SyncFailed);
+                self.kill_agent(air);
+            }
+            Mail::Room(room) => self.step(air, Input::Room(room)),
             Mail::Written => self.written(air),
             Mail::Lie(ticket) => self.step(air, Input::Durable(ticket)),
             Mail::Compare => {

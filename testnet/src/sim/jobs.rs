@@ -4,6 +4,9 @@
 //! now and then while there are faults, and a part of the batch tasks fails.
 //! Most runs leave plenty of room, every fifth wants more than there is.
 
+use std::collections::BTreeSet;
+use std::mem::take;
+
 use gossip_core::container::{ContainerSpec, ImageSpec, NetworkSpec, RootSpec};
 use gossip_core::fact::TaskEnd;
 use gossip_core::id::{ContentHash, JobId};
@@ -92,6 +95,38 @@ pub(super) fn draw(dice: &mut Seeded, capacities: &[Resources]) -> Vec<Job> {
         jobs.extend(beside.map(|spec| Job { id: JobId::new([98; 16]), spec }));
     }
     jobs
+}
+
+/// Takes from a user's job what simulated hosts know nothing of, and says what that was.
+pub fn fit_for_trial(spec: &mut JobSpec) -> BTreeSet<&'static str> {
+    let mut had = vec![
+        ("cron", spec.schedule.take().is_some()),
+        ("after", !take(&mut spec.after).is_empty()),
+    ];
+    for group in &mut spec.groups {
+        had.push(("constraints", !take(&mut group.constraints).is_empty()));
+        for task in &mut group.tasks {
+            had.push(("health checks", task.health.take().is_some()));
+            had.push(("generic resources", !take(&mut task.amounts).is_empty()));
+            had.push(("which GPUs", take(&mut task.gpus) != Default::default()));
+        }
+    }
+    had.into_iter().filter(|(_, had)| *had).map(|(what, _)| what).collect()
+}
+
+/// A user's jobs, and hosts each of which has room for all of them.
+pub(super) fn of_trial(
+    dice: &mut Seeded,
+    specs: &[JobSpec],
+    hosts: usize,
+) -> (Vec<Resources>, Vec<Job>) {
+    let asks = specs.iter().flat_map(|it| &it.groups).map(|it| it.ask().times(it.count));
+    let all = asks.fold(Resources::default(), |sum, ask| sum.saturating_add(&ask));
+    let job = |spec: &JobSpec| Job {
+        id: JobId::new(u128::from(dice.roll()).to_le_bytes()),
+        spec: spec.clone(),
+    };
+    (vec![all; hosts], specs.iter().map(job).collect())
 }
 
 /// A service whose copies share the network of this one's, where those have one to share.

@@ -179,10 +179,11 @@ impl Journal {
         run.items.iter().map(update).map(|update| (run.log, update)).collect()
     }
 
-    /// The writer is gone: some of what it was writing got there.
-    pub(super) fn crash(&mut self, dice: &mut Seeded) {
+    /// The writer is gone: some of what it was writing got there. Answers whether some did not.
+    pub(super) fn crash(&mut self, dice: &mut Seeded) -> bool {
         let writes = std::mem::take(&mut self.writes);
         let mut reached = dice.index(2 * writes.len() + 1).saturating_sub(writes.len());
+        let is_torn = reached < writes.len();
         for write in writes {
             if reached > 0 {
                 reached -= 1;
@@ -191,6 +192,7 @@ impl Journal {
         }
         self.reserved = self.vector();
         (self.busy_until, self.next_until) = (0, 0);
+        is_torn
     }
 
     /// How much of each log is on the disk.

@@ -5,41 +5,48 @@
 //! a core thinks beyond its public views. Each judge has a mutant that it must
 //! catch. Must never influence a run.
 
+pub(super) mod bounds;
 pub(super) mod capacity;
 pub(super) mod copies;
-pub(super) mod finale;
+mod exits;
+mod fair;
 mod gangs;
+mod gaps;
 mod joined;
 pub(super) mod priorities;
 pub(super) mod promises;
+mod reboots;
+mod replicas;
+mod residue;
 pub(super) mod restarts;
 pub(super) mod sight;
+mod single;
+mod views;
 
 use std::collections::BTreeSet;
 use std::fmt;
 
-use gossip_core::spec::{JobSpec, OnLoss};
+use starling_core::core::{Finds, Found};
 
+use self::bounds::Bounds;
 use self::capacity::Capacity;
 use self::copies::Healing;
+use self::exits::Exits;
 use self::joined::Joined;
 use self::priorities::Priorities;
 use self::promises::Promises;
+use self::reboots::Reboots;
 use self::restarts::Restarts;
 use self::sight::Sight;
-use super::tasks::TaskName;
-use super::{HEAL_AT, HEAL_MS_MAX, WARM_UP};
-
-/// Another copy counts as running this long after it was seen: a probe is
-/// answered within its half second, and its answer is acted on at once.
-const SEEN_MS: u64 = 1500;
+use super::tasks::{TaskName, Tasks};
+use super::{Situation, Weather};
 
 /// Who complains.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Judge {
     /// No node ever has more held, claimed or running than it has.
     Capacity,
-    /// While nothing fails, no slot ever has two tasks.
+    /// While nothing fails, each slot that fits is placed soon, and none has two tasks.
     WarmUp,
     /// No slot whose job says so ever has two tasks.
     Single,
@@ -65,13 +72,19 @@ pub enum Judge {
     Residue,
     /// A batch's task is started again only as its job says.
     Restarts,
+    /// How a task ended is written down, whatever befalls its agent.
+    Exits,
+    /// A host that is alone after a reboot starts what it holds.
+    Reboots,
+    /// Gap and overlap are within what `starling plan` says.
+    Bounds,
 }
 
 impl fmt::Display for Judge {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
             Judge::Capacity => "capacity",
-            Judge::WarmUp => "two in fair weather",
+            Judge::WarmUp => "exactly one in fair weather",
             Judge::Single => "never two where that is said",
             Judge::Healed => "exactly one after healing",
             Judge::Priorities => "who matters more first",
@@ -83,6 +96,9 @@ impl fmt::Display for Judge {
             Judge::Replicas => "equal replicas",
             Judge::Views => "true views",
             Judge::Residue => "no residue",
+            Judge::Exits => "no lost exit code",
+            Judge::Reboots => "alone after a reboot",
+            Judge::Bounds => "as planned",
             Judge::Restarts => "no restart without a rule",
         })
     }
@@ -112,6 +128,12 @@ pub(super) struct Bench {
     pub(super) restarts: Restarts,
     pub(super) priorities: Priorities,
     pub(super) joined: Joined,
+    exits: Exits,
+    pub(super) reboots: Reboots,
+    pub(super) bounds: Bounds,
+    pub(super) reached: BTreeSet<Situation>,
+    is_calm: bool,
+    pub(super) is_trial: bool,
     /// Hosts that their users want to be empty, whatever that interrupts.
     pub(super) emptied: BTreeSet<usize>,
     pub(super) violations: Vec<Violation>,
@@ -120,7 +142,23 @@ pub(super) struct Bench {
 }
 
 impl Bench {
+    pub(super) fn new(weather: &Weather) -> Self {
+        let (is_calm, is_trial) =
+            (matches!(weather, Weather::Calm), matches!(weather, Weather::Trial(_)));
+        Self { is_calm, is_trial, ..Self::default() }
+    }
+
+    pub(super) fn reach(&mut self, situation: Situation) {
+        self.reached.insert(situation);
+    }
+
     pub(super) fn complain(&mut self, judge: Judge, at: u64, what: String) {
+        // These take for granted that a copy fits wherever there is room.
+        let knows_jobs =
+            [Judge::WarmUp, Judge::Healed, Judge::Updates, Judge::Priorities, Judge::Views];
+        if self.is_trial && knows_jobs.contains(&judge) {
+            return;
+        }
         let again = self.violations.iter().any(|it| (it.judge, &it.what) == (judge, &what));
         if !again && self.violations.len() < KEPT_MAX {
             self.violations.push(Violation { judge, at, what });
@@ -133,54 +171,37 @@ impl Bench {
 
     pub(super) fn task_started(&mut self, at: u64, host: usize, name: &TaskName) {
         let copies = self.sight.appeared(host, name);
-        if copies > 1 && at < WARM_UP {
-            let what = format!("{copies} copies of {:?}", name.0.slot);
-            self.complain(Judge::WarmUp, at, what);
+        if copies > 1 {
+            self.reach(if copies > 2 { Situation::Tripled } else { Situation::Doubled });
+            self.judge_fair(at, &name.0.slot);
+            self.judge_single(at, &name.0.slot);
         }
-        let is_single = |spec: &JobSpec| spec.on_loss != OnLoss::Replace;
-        if copies > 1 && self.sight.spec(&name.0.slot.job).is_some_and(is_single) {
-            let what = format!("{:?} has {}", name.0.slot, self.sight.places(&name.0.slot));
-            self.complain(Judge::Single, at, what);
-        }
+        self.gap_ends(at, &name.0.slot);
         self.judge_restart(at, host, name);
         self.judge_gang(at, name);
     }
 
     pub(super) fn task_ended(&mut self, at: u64, host: usize, name: &TaskName) {
         self.sight.vanished(at, host, name);
+        self.copy_ends(at, &name.0.slot);
         // Its agent has to write it down first.
         self.wrote(at);
     }
 
-    /// A host's agent ordered its copy of a slot to stop.
-    pub(super) fn stop_ordered(&mut self, at: u64, host: usize, name: &TaskName) {
-        let slot = &name.0.slot;
-        let running = self.sight.ordered(host, name);
-        // It stops where it is not heard: that is what its job asks for.
-        let needs_leave = |spec: &JobSpec| spec.on_loss == OnLoss::NeverTwice;
-        let needs_leave = self.sight.spec(&slot.job).is_some_and(needs_leave);
-        if needs_leave {
-            self.restarts.has_no_leave(host, name);
+    /// An agent starts, and finds this of its tasks.
+    pub(super) fn agent_started(&mut self, at: u64, host: usize, found: &Finds) {
+        for (_, it) in found.values() {
+            self.reach(if *it == Found::Running {
+                Situation::Adopted
+            } else {
+                Situation::EndFound
+            });
         }
-        if self.emptied.contains(&host) {
-            // Another one may have given way to it, and hears of this too late.
-            return self.sight.was_seen(at, slot);
-        }
-        // It goes with another one.
-        let joins = self.sight.joined(slot).is_some();
-        if needs_leave || joins || self.sight.matters_less(&slot.job) {
-            return;
-        }
-        // In peace all are ready, and so none of these makes way for an update.
-        let serves_on = at > HEAL_AT + HEAL_MS_MAX
-            && self.sight.starts_first(slot)
-            && self.sight.slots().iter().any(|it| it.slot == *slot);
-        if running
-            && (serves_on || self.sight.is_wanted(slot))
-            && !self.sight.ran_lately(at, slot, SEEN_MS)
-        {
-            let what = format!("h{} stops the only copy of {slot:?}", host + 1);
-            self.complain(Judge::Gaps, at, what);
-        }
+        self.reboots.started(at, host);
+    }
+
+    pub(super) fn power_failed(&mut self, host: usize, tasks: &Tasks) {
+        self.exits.power_failed(host);
+        self.reboots.power_failed(host, tasks);
     }
 }

@@ -55,6 +55,10 @@ impl Links {
         self.cuts[from * self.hosts + to] > 0
     }
 
+    pub(super) fn is_foul(&self) -> bool {
+        self.foul
+    }
+
     pub(super) fn spoil(&mut self) {
         self.foul = true;
     }

@@ -5,7 +5,7 @@
 //! (Ousterhout and others, SOSP 2013): two reservations for each task at random nodes, each
 //! bound to a task when its turn has come there. Nobody knows how long a task will take.
 
-mod bidding;
+pub(super) mod bidding;
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BinaryHeap, VecDeque};
@@ -16,7 +16,7 @@ use super::dice::Seeded;
 const CORES: usize = 8;
 
 /// One way between two nodes, milliseconds.
-const WIRE_MS: u64 = 1;
+pub(super) const WIRE_MS: u64 = 1;
 
 /// Jobs of a stream: fifty are slower than its 95th percentile.
 const JOBS: usize = 1000;

@@ -14,6 +14,7 @@ use gossip_core::log::LogId;
 use gossip_core::market::Message;
 use gossip_core::slot::ClaimRank;
 use gossip_core::spec::{OnLoss, Program};
+use starling_core::core::{Finds, Found};
 use starling_core::effect::Input;
 
 /// One flaw.
@@ -55,10 +56,16 @@ pub enum Mutant {
     Solitude,
     /// Nobody reads that successors are to start first.
     EarlyLeave,
+    /// A starting agent does not read how tasks ended while it was away.
+    Oversight,
+    /// A host that finds nothing running forgets what it held.
+    Amnesia,
+    /// Whoever dies is taken to have said that it will be back.
+    Denial,
 }
 
 /// All flaws with their names and the judge that catches each.
-pub const MUTANTS: [(&str, Mutant, super::Judge); 18] = [
+pub const MUTANTS: [(&str, Mutant, super::Judge); 21] = [
     ("no-hold", Mutant::NoHold, super::Judge::Capacity),
     ("second-award", Mutant::SecondAward, super::Judge::WarmUp),
     ("never-yield", Mutant::NeverYield, super::Judge::Healed),
@@ -76,6 +83,9 @@ pub const MUTANTS: [(&str, Mutant, super::Judge); 18] = [
     ("daydream", Mutant::Daydream, super::Judge::Gangs),
     ("solitude", Mutant::Solitude, super::Judge::Joined),
     ("early-leave", Mutant::EarlyLeave, super::Judge::Gaps),
+    ("oversight", Mutant::Oversight, super::Judge::Exits),
+    ("amnesia", Mutant::Amnesia, super::Judge::Reboots),
+    ("denial", Mutant::Denial, super::Judge::Bounds),
     ("hasty-update", Mutant::HastyUpdate, super::Judge::Updates),
 ];
 
@@ -105,6 +115,10 @@ impl Mutant {
     pub(super) fn tell(self, me: NodeId, input: Input) -> Option<Input> {
         match (self, input) {
             (Mutant::NeverYield, Input::Market { message: Message::Ready { .. }, .. }) => None,
+            (Mutant::Denial, Input::Judged(verdict)) => Some(Input::Market {
+                from: verdict.node,
+                message: Message::Away { for_ms: 60_000 },
+            }),
             (Mutant::Selfishness, Input::Market { message: Message::MakeWay(_), .. }) => None,
             (Mutant::LostEnd, Input::Ended { id, .. }) if id.epoch.tender.is_multiple_of(4) => None,
             (Mutant::FalseFailure, Input::Ended { id, end: TaskEnd::Exited { code: 0 } }) => {
@@ -171,6 +185,18 @@ impl Mutant {
                 Some(Input::Market { from, message: Message::Lease(word) })
             }
             (_, input) => Some(input),
+        }
+    }
+
+    /// What a starting core is told of the past instead.
+    pub(super) fn recall(self, me: NodeId, past: &mut Vec<(LogId, Update)>, found: &mut Finds) {
+        if self == Mutant::Oversight {
+            let lost = Found::Ended(TaskEnd::Lost { reason: "nobody looked".to_owned() });
+            let ended = found.values_mut().filter(|(_, it)| *it != Found::Running);
+            ended.for_each(|(_, it)| *it = lost.clone());
+        }
+        if self == Mutant::Amnesia && found.values().all(|(_, it)| *it != Found::Running) {
+            past.retain(|(log, update)| log.node != me || !matches!(update, Update::Claim(_)));
         }
     }
 

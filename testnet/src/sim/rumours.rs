@@ -1,7 +1,7 @@
 //! What the watch ring tells each core of the others: soon true, and sometimes false.
 //!
 //! The ring itself has a simulation of its own ([`super::ring`]); here its verdicts
-//! only have to be as good and as bad as they can be. While there are faults some
+//! only have to be as good and as bad as they can be. While the network is foul some
 //! are false for a while, for an opinion must never stop or double any work.
 
 use std::collections::BTreeMap;
@@ -9,10 +9,10 @@ use std::collections::BTreeMap;
 use gossip_core::id::NodeId;
 use gossip_core::watch::{Cause, Opinion, Verdict};
 
+use super::NODES_MAX;
 use super::air::{Air, Event, Mail};
 use super::dice::Seeded;
 use super::host::Host;
-use super::{HEAL_AT, WARM_UP};
 
 /// Opinions change this often.
 const LOOK_MS: u64 = 100;
@@ -38,13 +38,14 @@ pub(super) struct Rumours {
     dice: Seeded,
     /// Since when an agent does not answer.
     away: BTreeMap<usize, u64>,
-    told: BTreeMap<(usize, usize), Told>,
+    /// To whom, and about whom.
+    told: [[Option<Told>; NODES_MAX]; NODES_MAX],
 }
 
 impl Rumours {
     pub(super) fn new(seed: u64) -> Self {
         let dice = Seeded::new(seed ^ 0x7275_6d6f_7572);
-        Self { dice, away: BTreeMap::new(), told: BTreeMap::new() }
+        Self { dice, away: BTreeMap::new(), told: Default::default() }
     }
 
     /// Tells everybody what changed, and comes again.
@@ -58,19 +59,24 @@ impl Rumours {
             }
         }
         for (by, host) in hosts.iter().enumerate() {
-            for about in (0..hosts.len()).filter(|about| *about != by) {
+            for about in (0..hosts.len()).filter(|about| *about != by && hosts[*about].starts() > 0)
+            {
                 let truth = self.truth(air.now, about, &hosts[about]);
                 let fresh = Told { opinion: Opinion::Alive, start: host.starts(), false_until: 0 };
-                let before = self.told.get(&(by, about)).copied();
+                let before = self.told[by][about];
                 let mut told = before.filter(|it| it.start == fresh.start).unwrap_or(fresh);
-                let opinion = self.opinion(air.now, truth, &mut told);
+                let opinion = if air.links.is_foul() {
+                    self.opinion(air.now, truth, &mut told)
+                } else {
+                    truth
+                };
                 if opinion != told.opinion {
                     told.opinion = opinion;
                     let verdict = Verdict { node: nodes[about], opinion, by: Vec::new() };
                     let mail = Mail::Judged(verdict);
                     air.after(0, Event::Agent { host: by, start: Some(fresh.start), mail });
                 }
-                self.told.insert((by, about), told);
+                self.told[by][about] = Some(told);
             }
         }
     }
@@ -88,8 +94,8 @@ impl Rumours {
     }
 
     fn opinion(&mut self, now: u64, truth: Opinion, told: &mut Told) -> Opinion {
-        if (WARM_UP..HEAL_AT).contains(&now) && self.dice.chance(FALSE) {
-            told.false_until = (now + self.dice.range(100, 8_000)).min(HEAL_AT);
+        if self.dice.chance(FALSE) {
+            told.false_until = now + self.dice.range(100, 8_000);
         }
         match truth {
             Opinion::Alive if now < told.false_until => Opinion::Dead(Cause::Ended),

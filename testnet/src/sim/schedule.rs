@@ -3,105 +3,163 @@
 //!     warm-up ──▶ faults ──▶ heal ──▶ judged ──▶ all stopped ──▶ judged
 //!
 //! Drawn whole from the seed before the run begins. Faults overlap freely; each
-//! ends by itself, and at `HEAL_AT` all of them do. Must never look at what the
+//! but the loss of a host for good ends by itself, or at `HEAL_AT`. Must never look at what the
 //! cores did.
 
+use std::collections::BTreeSet;
+use std::ops::Range;
+
+use super::act::{Act, open};
 use super::dice::Seeded;
 use super::link::{Pairs, between};
-use super::{HEAL_AT, HEAL_MS_MAX, STOP_AT, WARM_UP};
+use super::{HEAL_AT, HEAL_MS_MAX, STOP_AT, WARM_UP, Weather};
 use starling_core::effect::{Description, Dice, Drain};
 
-/// One line of the plan.
-#[derive(Clone, Debug)]
-pub(super) enum Act {
-    /// The network turns foul.
-    Spoil,
-    /// Nothing passes any more in these directions.
-    Cut(Pairs),
-    /// One such cut ends.
-    Mend(Pairs),
-    /// The agent dies; its tasks go on.
-    KillAgent(usize),
-    /// Everything on the host dies.
-    KillHost(usize),
-    /// The agent starts again, if it does not run.
-    Start(usize),
-    /// The agent is stopped as by SIGSTOP.
-    Freeze(usize),
-    /// It goes on.
-    Thaw(usize),
-    /// Writes to the host's disk take long.
-    Clog(usize),
-    /// They do not any more.
-    Unclog(usize),
-    /// The agent says that it goes away for a while, and does.
-    Leave(usize),
-    /// A user says something of the host: that it takes no work, or is to be emptied.
-    Describe(usize, Description),
-    /// A user submits this job.
-    Submit(usize),
-    /// A user changes this job's spec.
-    Change(usize),
-    /// A user stops this job.
-    Stop(usize),
-    /// Users settle what was asked for apart.
-    Settle,
-    /// Users change the spec of every service while all is well.
-    Renew,
-    /// Everything is whole and up.
-    Heal,
-    /// Users stop every job.
-    StopAll,
+/// Acts with their times.
+type Acts = Vec<(u64, Act)>;
+
+/// In a trial one host is off for this time, and nothing else is wrong.
+pub(super) const LONE_LOSS: Range<u64> = WARM_UP + 2000..WARM_UP + 42_000;
+
+/// Clocks are set by up to a year.
+const YEAR_MS: u64 = 365 * 86_400_000;
+
+/// What happens in a run.
+#[derive(Debug)]
+pub(super) struct Plan {
+    fixed: Acts,
+    /// What it can do without, each with its end: faults, and second thoughts of users.
+    pub(super) faults: Vec<Acts>,
 }
 
-/// All acts with their times, in no order.
-pub(super) fn draw(dice: &mut Seeded, hosts: usize, jobs: usize) -> Vec<(u64, Act)> {
-    let mut plan = vec![
-        (WARM_UP, Act::Spoil),
-        (HEAL_AT, Act::Heal),
-        (HEAL_AT + HEAL_MS_MAX / 3, Act::Settle),
-        (HEAL_AT + HEAL_MS_MAX + 1, Act::Renew),
-        (STOP_AT, Act::StopAll),
-    ];
-    for job in 0..jobs {
-        let early = dice.chance(400);
-        let (low, high) = if early { (500, WARM_UP - 4000) } else { (WARM_UP, HEAL_AT - 5000) };
-        let at = dice.range(low, high);
-        plan.push((at, Act::Submit(job)));
+impl Plan {
+    pub(super) fn draw(dice: &mut Seeded, weather: &Weather, hosts: usize, jobs: usize) -> Self {
+        let fixed = vec![(HEAL_AT, Act::Heal), (STOP_AT, Act::StopAll)];
+        let mut plan = Self { fixed, faults: Vec::new() };
+        match weather {
+            Weather::Storm => {
+                plan.users(dice, jobs);
+                plan.storm(dice, hosts, WARM_UP);
+                plan.members(dice, hosts);
+            }
+            Weather::Calm => {
+                plan.users(dice, jobs);
+                plan.stalls(dice, hosts);
+            }
+            Weather::Trial(_) => {
+                plan.fixed.extend((0..jobs).map(|job| (500, Act::Submit(job))));
+                let (host, at) = (dice.index(hosts), LONE_LOSS.start + dice.below(1000));
+                plan.faults
+                    .push(vec![(at, Act::KillHost(host)), (LONE_LOSS.end, Act::Start(host))]);
+                plan.storm(dice, hosts, LONE_LOSS.end + HEAL_MS_MAX);
+                plan.faults.push(vec![(HEAL_AT - 20_000, Act::Cut(sides(dice, hosts, 2)))]);
+            }
+        }
+        plan
+    }
+
+    /// All acts in order; of the faults those that are named, if any are.
+    pub(super) fn acts(&self, only: Option<&BTreeSet<usize>>) -> Acts {
+        let faults = self.faults.iter().enumerate();
+        let kept = faults.filter(|(number, _)| only.is_none_or(|only| only.contains(number)));
+        let mut acts: Acts =
+            self.fixed.iter().chain(kept.flat_map(|(_, it)| it)).cloned().collect();
+        acts.sort_by_key(|(at, _)| *at);
+        acts
+    }
+
+    fn users(&mut self, dice: &mut Seeded, jobs: usize) {
+        self.fixed.push((HEAL_AT + HEAL_MS_MAX / 3, Act::Settle));
+        self.fixed.push((HEAL_AT + HEAL_MS_MAX + 1, Act::Renew));
+        for job in 0..jobs {
+            let early = dice.chance(400);
+            let (low, high) = if early { (500, WARM_UP - 4000) } else { (WARM_UP, HEAL_AT - 5000) };
+            let at = dice.range(low, high);
+            self.fixed.push((at, Act::Submit(job)));
+            for (act, chance, of_soon) in [(Act::Stop(job), 250, 300), (Act::Change(job), 300, 500)]
+            {
+                let within = if dice.chance(of_soon) { 3000 } else { 40_000 };
+                let at = at.max(WARM_UP) + dice.range(10, within);
+                if dice.chance(chance) && at < HEAL_AT {
+                    self.faults.push(vec![(at, act)]);
+                }
+            }
+        }
+    }
+
+    fn storm(&mut self, dice: &mut Seeded, hosts: usize, from: u64) {
+        self.faults.push(vec![(from, Act::Spoil)]);
+        for _ in 0..dice.range(8, 26) {
+            let at = dice.range(from, HEAL_AT - 1000);
+            let acts = fault(dice, hosts, at).into_iter();
+            self.faults.push(acts.map(|(at, act)| (at.min(HEAL_AT - 1), act)).collect());
+        }
+    }
+
+    /// Where enough others are there for most witnesses to be.
+    fn members(&mut self, dice: &mut Seeded, hosts: usize) {
+        if hosts < 5 {
+            return;
+        }
         if dice.chance(250) {
-            let soon = if dice.chance(300) { 3000 } else { 40_000 };
-            plan.push((at.max(WARM_UP) + dice.range(10, soon), Act::Stop(job)));
+            self.faults.push(vec![(dice.range(WARM_UP, HEAL_AT), Act::Join(hosts - 1))]);
         }
-        if dice.chance(300) {
-            let soon = if dice.chance(500) { 3000 } else { 40_000 };
-            plan.push((at.max(WARM_UP) + dice.range(10, soon), Act::Change(job)));
+        if dice.chance(250) {
+            // Soon enough for its last packets to arrive before it is judged what is known.
+            let (host, at) = (dice.index(hosts - 1), dice.range(WARM_UP, HEAL_AT - 10_000));
+            let removal = dice.chance(500).then(|| (dice.range(at, HEAL_AT), Act::Remove(host)));
+            self.faults.push([(at, Act::Retire(host))].into_iter().chain(removal).collect());
         }
     }
-    let is_late = |act: &Act| matches!(act, Act::Heal | Act::Settle | Act::Renew | Act::StopAll);
-    plan.retain(|(at, act)| *at < HEAL_AT || is_late(act));
-    for _ in 0..dice.range(6, 22) {
-        fault(dice, hosts, &mut plan);
+
+    /// Slow disks, and agents that stand still for less than it takes to be missed.
+    fn stalls(&mut self, dice: &mut Seeded, hosts: usize) {
+        for host in 0..hosts {
+            let mut at = WARM_UP + dice.below(10_000);
+            while at < HEAL_AT - 20_000 {
+                let (begin, end, lasts) = match dice.chance(300) {
+                    true => (Act::Clog(host), Act::Unclog(host), dice.range(2000, 20_000)),
+                    false => (Act::Freeze(host), Act::Thaw(host), dice.range(100, 2000)),
+                };
+                self.faults.push(vec![(at, begin), (at + lasts, end)]);
+                at += lasts + dice.range(1000, 10_000);
+            }
+        }
     }
-    plan
 }
 
-fn fault(dice: &mut Seeded, hosts: usize, plan: &mut Vec<(u64, Act)>) {
-    let at = dice.range(WARM_UP, HEAL_AT - 1000);
+fn fault(dice: &mut Seeded, hosts: usize, at: u64) -> Acts {
     let host = dice.index(hosts);
-    let (begin, end, low, high) = match dice.below(16) {
+    let (begin, end, low, high) = match dice.below(20) {
         0 | 1 => cut(sides(dice, hosts, 2), 1000, 30_000),
         2 => cut(sides(dice, hosts, 3), 1000, 30_000),
         3 => cut(one_way(dice, hosts), 1000, 20_000),
-        4 => return flap(dice, at, hosts, plan),
+        4 => return flap(dice, at, hosts),
         5 | 6 => (Act::KillAgent(host), Act::Start(host), 500, 20_000),
         7 | 8 => (Act::KillHost(host), Act::Start(host), 1000, 25_000),
         9 | 10 => (Act::Freeze(host), Act::Thaw(host), 300, 12_000),
         11 | 12 => (Act::Clog(host), Act::Unclog(host), 2000, 25_000),
         13 | 14 => (Act::Describe(host, emptied(dice)), Act::Describe(host, open()), 500, 30_000),
+        15 => (Act::Fill(host, true), Act::Fill(host, false), 1000, 25_000),
+        16 => (Act::FailSync(host), Act::Start(host), 5000, 25_000),
+        17 => return vec![(at, Act::SetClock(host, jump(dice)))],
+        18 => return maroon(at, host, hosts),
         _ => (Act::Leave(host), Act::Start(host), 300, 10_000),
     };
-    plan.push((at, begin));
-    plan.push(((at + dice.range(low, high)).min(HEAL_AT - 1), end));
+    vec![(at, begin), (at + dice.range(low, high), end)]
+}
+
+/// By seconds or by months, either way.
+fn jump(dice: &mut Seeded) -> i64 {
+    let most = if dice.chance(500) { 30_000 } else { YEAR_MS };
+    dice.below(2 * most).cast_signed() - most.cast_signed()
+}
+
+/// A host has its power back long before its network.
+fn maroon(at: u64, host: usize, hosts: usize) -> Acts {
+    let pairs = between(&Vec::from_iter((0..hosts).map(|it| usize::from(it == host))));
+    let (cut, mend) = (Act::Cut(pairs.clone()), Act::Mend(pairs));
+    vec![(at, cut), (at, Act::KillHost(host)), (at + 4000, Act::Start(host)), (at + 16_000, mend)]
 }
 
 /// It takes no new work, and perhaps what runs there goes.
@@ -109,11 +167,6 @@ fn emptied(dice: &mut Seeded) -> Description {
     let drain = Drain { deadline_ms: dice.range(0, 20_000), leaves_files: dice.chance(500) };
     let drain = dice.chance(700).then_some(drain);
     Description { cordoned: Some(true), drain, ..Description::default() }
-}
-
-/// It takes work.
-pub(super) fn open() -> Description {
-    Description { cordoned: Some(false), ..Description::default() }
 }
 
 fn cut(pairs: Pairs, low: u64, high: u64) -> (Act, Act, u64, u64) {
@@ -138,16 +191,18 @@ fn one_way(dice: &mut Seeded, hosts: usize) -> Pairs {
 }
 
 /// A cut that comes and goes.
-fn flap(dice: &mut Seeded, mut at: u64, hosts: usize, plan: &mut Vec<(u64, Act)>) {
+fn flap(dice: &mut Seeded, mut at: u64, hosts: usize) -> Acts {
+    let mut plan = Acts::new();
     let until = (at + dice.range(5000, 20_000)).min(HEAL_AT - 1);
     while at < until {
         let count = 2 + dice.index(2);
         let pairs = sides(dice, hosts, count);
         plan.push((at, Act::Cut(pairs.clone())));
         at += dice.range(200, 8000);
-        plan.push((at.min(HEAL_AT - 1), Act::Mend(pairs)));
+        plan.push((at, Act::Mend(pairs)));
         at += dice.range(200, 2000);
     }
+    plan
 }
 
 #[cfg(test)]
@@ -157,7 +212,7 @@ mod tests {
     #[test]
     fn every_fault_ends_before_everything_is_healed() {
         for seed in 0..50 {
-            let plan = draw(&mut Seeded::new(seed), 5, 6);
+            let plan = Plan::draw(&mut Seeded::new(seed), &Weather::Storm, 5, 6).acts(None);
             let count = |is: fn(&Act) -> bool| plan.iter().filter(|(_, act)| is(act)).count();
             assert_eq!(
                 count(|act| matches!(act, Act::Cut(_) | Act::Freeze(_) | Act::Clog(_))),

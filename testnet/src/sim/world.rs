@@ -6,7 +6,7 @@
 use std::rc::Rc;
 use std::sync::OnceLock;
 
-use gossip_core::fact::NodeCard;
+use gossip_core::fact::{Grants, NodeCard};
 use gossip_core::grant::Chain;
 use gossip_core::id::NodeId;
 use gossip_core::resources::Resources;
@@ -14,14 +14,17 @@ use gossip_core::sign::Key;
 use gossip_core::spec::{JobKind, OnLoss};
 use starling_core::effect::Ask;
 
+use super::act::{self, Act};
 use super::air::{Air, Event, Mail};
 use super::dice::Seeded;
 use super::host::Host;
 use super::jobs::{self, Job};
 use super::judges::{Bench, Judge};
 use super::rumours::Rumours;
-use super::schedule::{self, Act};
-use super::{END_AT, HEAL_AT, HEAL_MS_MAX, NODES_MAX, Options, Outcome, STOP_AT};
+use super::schedule::Plan;
+use super::{
+    END_AT, HEAL_AT, HEAL_MS_MAX, NODES_MAX, Options, Outcome, STOP_AT, Situation, WARM_UP, Weather,
+};
 
 /// The judges look this often once everything is healed.
 const LOOK_MS: u64 = 100;
@@ -44,7 +47,8 @@ pub(super) struct World {
     jobs: Vec<Job>,
     /// One that comes last.
     urgent: Option<Job>,
-    plan: Vec<(u64, Act)>,
+    plan: Plan,
+    acts: Vec<(u64, Act)>,
     rumours: Rumours,
     compared: bool,
 }
@@ -53,29 +57,42 @@ impl World {
     pub(super) fn new(seed: u64, options: &Options) -> Self {
         let mut dice = Seeded::new(seed);
         let count = options.nodes.clamp(1, NODES_MAX);
-        let capacities = jobs::capacities(&mut dice, count);
-        let jobs = jobs::draw(&mut dice, &capacities);
-        let mut plan = schedule::draw(&mut dice, count, jobs.len());
-        plan.sort_by_key(|(at, _)| *at);
+        let (capacities, jobs) = if let Weather::Trial(specs) = &options.weather {
+            jobs::of_trial(&mut dice, specs, count)
+        } else {
+            let capacities = jobs::capacities(&mut dice, count);
+            let jobs = jobs::draw(&mut dice, &capacities);
+            (capacities, jobs)
+        };
+        let plan = Plan::draw(&mut dice, &options.weather, count, jobs.len());
+        let acts = plan.acts(options.only.as_ref());
         let urgent = jobs::urgent(&mut dice, &jobs);
         let cards = &cards()[..count];
         let peers: Rc<Vec<NodeId>> = Rc::new(cards.iter().map(|(node, _)| *node).collect());
         let hosts = cards.iter().zip(&capacities).enumerate().map(|(index, ((_, card), has))| {
-            let card = NodeCard { capacity: *has, ..card.clone() };
+            let card = NodeCard { capacity: *has, trusts_jobs: true, ..card.clone() };
             let rate = 1_000_000 - DRIFT + dice.range(0, 2 * DRIFT + 1);
             Host::new(index, Rc::clone(&peers), card, rate)
         });
         let hosts: Vec<_> = hosts.collect();
-        let air = Air::new(dice, count, Bench::default(), options.mutant, options.trace);
+        let air =
+            Air::new(dice, count, Bench::new(&options.weather), options.mutant, options.trace);
         let rumours = Rumours::new(seed);
-        Self { air, hosts, jobs, urgent, plan, rumours, compared: false }
+        Self { air, hosts, jobs, urgent, plan, acts, rumours, compared: false }
+    }
+
+    pub(super) fn into_plan(self) -> Plan {
+        self.plan
     }
 
     pub(super) fn run(mut self) -> Outcome {
-        for host in &mut self.hosts {
+        for (index, host) in self.hosts.iter_mut().enumerate() {
+            host.is_absent =
+                self.acts.iter().any(|(_, it)| matches!(it, Act::Join(it) if *it == index));
             host.start(&mut self.air);
         }
-        for (number, (at, _)) in self.plan.iter().enumerate() {
+        self.air.after(WARM_UP, Event::WarmedUp);
+        for (number, (at, _)) in self.acts.iter().enumerate() {
             self.air.after(*at, Event::Act(number));
         }
         self.air.after(HEAL_AT + LOOK_MS, Event::Look);
@@ -87,6 +104,7 @@ impl World {
         self.air.bench.compare_promises(END_AT, &self.hosts);
         self.air.bench.compare_replicas(END_AT, &self.hosts);
         self.air.bench.compare_orders(END_AT, &self.hosts);
+        self.air.bench.compare_exits(END_AT, &self.hosts);
         self.outcome()
     }
 
@@ -98,7 +116,8 @@ impl World {
         Outcome {
             packets: self.air.packets,
             promised: bench.promises.promised(),
-            restarted: bench.restarts.failed,
+            reached: bench.reached,
+            worst: bench.bounds.worst,
             worst_copies: bench.sight.worst(),
             heal_ms: bench.healing.took(),
             violations: bench.violations,
@@ -125,14 +144,19 @@ impl World {
                 self.look();
             }
             Event::Act(number) => {
-                let act = self.plan[number].1.clone();
+                let act = self.acts[number].1.clone();
                 self.act(act);
             }
             Event::Rumours => {
                 let nodes: Vec<_> = cards().iter().map(|(node, _)| *node).collect();
                 self.rumours.spread(air, &self.hosts, &nodes);
+                air.bench.compare_reboots(air.now, &self.hosts);
             }
             Event::Impatient { ask, tries } => self.ask(ask, tries),
+            Event::WarmedUp => {
+                let room = self.room();
+                self.air.bench.compare_first_placements(WARM_UP, &room);
+            }
             Event::Look => {
                 self.look();
                 self.compare();
@@ -143,7 +167,7 @@ impl World {
 
     fn act(&mut self, act: Act) {
         let air = &mut self.air;
-        air.note(None, || format!("{act:?}"));
+        air.note(None, || act.to_string());
         match act {
             Act::Spoil => air.links.spoil(),
             Act::Cut(pairs) => air.links.cut(&pairs),
@@ -155,6 +179,19 @@ impl World {
             Act::Thaw(host) => self.hosts[host].thaw(air),
             Act::Clog(host) => self.hosts[host].clog(true),
             Act::Unclog(host) => self.hosts[host].clog(false),
+            Act::Fill(host, is_full) => self.hosts[host].fill(air, is_full),
+            Act::FailSync(host) => self.hosts[host].fails_sync = true,
+            Act::SetClock(host, ahead_ms) => self.hosts[host].ahead_ms = ahead_ms,
+            Act::Join(host) => {
+                air.bench.reach(Situation::Joined);
+                self.hosts[host].is_absent = false;
+                self.hosts[host].start(air);
+            }
+            Act::Retire(host) => {
+                self.hosts[host].kill_host(air);
+                self.hosts[host].is_absent = true;
+            }
+            Act::Remove(host) => self.remove(host),
             Act::Leave(host) => self.hosts[host].leave(air),
             Act::Describe(host, said) => self.hosts[host].describe(air, said),
             Act::Submit(job) => self.submit(job),
@@ -187,10 +224,22 @@ impl World {
             host.clog(false);
             host.thaw(&mut self.air);
             host.start(&mut self.air);
-            host.describe(&mut self.air, schedule::open());
+            host.describe(&mut self.air, act::open());
+            host.fill(&mut self.air, false);
         }
-        let items = self.hosts.iter().flat_map(|host| host.journal.items());
+        let items =
+            self.hosts.iter().filter(|host| !host.is_absent).flat_map(|host| host.journal.items());
         self.air.bench.sight.learn_again(items.map(|item| &**item));
+        let Some(gone) = self.hosts.iter().position(|host| host.is_absent) else { return };
+        self.air.bench.reach(Situation::Bereft);
+        // What waits for a host goes on by a user's word alone.
+        if self.jobs.iter().any(|job| job.spec.on_loss == OnLoss::Wait) {
+            self.remove(gone);
+        }
+    }
+
+    fn remove(&mut self, host: usize) {
+        self.add_ask(Ask::RemoveNode { node: self.hosts[host].me(), grants: Grants::Keep });
     }
 
     fn submit(&mut self, job: usize) {
@@ -205,6 +254,7 @@ impl World {
         let apart = |(number, job): (usize, &Job)| Some((number, sight.merged(&job.id)?));
         let apart: Vec<_> = self.jobs.iter().enumerate().filter_map(apart).collect();
         for (job, mut spec) in apart {
+            self.air.bench.reach(Situation::Conflict);
             // A word that changes no copy.
             spec.labels.insert("settled".to_owned(), String::new());
             self.jobs[job].spec = spec;
@@ -256,11 +306,11 @@ impl World {
     fn only_host(&self, ask: &Ask) -> Option<usize> {
         let Ask::Submit { job, spec } = ask else { return None };
         let place = usize::from(job.as_bytes()[0]) % self.hosts.len();
-        (spec.on_loss == OnLoss::Wait).then_some(place)
+        (spec.on_loss == OnLoss::Wait && self.air.now < HEAL_AT).then_some(place)
     }
 
     fn room(&self) -> Vec<Resources> {
-        self.hosts.iter().map(|it| it.card().capacity.saturating_sub(&it.tasks.used())).collect()
+        self.hosts.iter().map(|it| it.capacity().saturating_sub(&it.tasks.used())).collect()
     }
 
     fn look(&mut self) {

@@ -34,6 +34,9 @@ const QUEUE: usize = 1024;
 /// The kernel's command line. `panic=-1` with `-no-reboot` ends QEMU at a panic.
 const APPEND: &str = "console=ttyS0 panic=-1 loglevel=5 net.ifnames=0";
 
+/// At this line of a command QEMU is killed.
+const CUT: &str = "CUT THE POWER";
+
 /// How long each phase of a run may take.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Deadlines {
@@ -94,6 +97,10 @@ pub(super) fn command(base: &Base, guest: &Guest, initramfs: &Path) -> Command {
             // A comma is doubled in an option's value.
             base.disk().display().to_string().replace(',', ",,")
         ));
+    if let Some(disk) = &guest.disk {
+        let file = disk.display().to_string().replace(',', ",,");
+        command.arg("-drive").arg(format!("file={file},if=virtio,format=raw"));
+    }
     command
 }
 
@@ -187,6 +194,7 @@ fn listen(
                     (phase, deadline) = ("running a command", Instant::now() + deadlines.command);
                     watch(Event::Started { number });
                 }
+                Seen::Output(_) if line.trim_end() == CUT => return Some(Close::Cut),
                 Seen::Output(number) => watch(Event::Output { number, line: line.trim_end() }),
                 Seen::Ended(number) => {
                     (phase, deadline) = ("ending", Instant::now() + deadlines.between);

@@ -7,7 +7,7 @@ use std::process::{Command, Output};
 use serde_json::Value;
 use testnet::fabric::{netns, prefix_of};
 
-use crate::ground::{can_build, fresh_dir, testnet, until};
+use crate::ground::{PATIENCE, can_build, fresh_dir, testnet, until};
 
 /// A fabric that is only spoken to through the command.
 struct Life {
@@ -194,4 +194,68 @@ fn what_fails_halfway_is_taken_away() {
     assert_eq!(life.refusal("up 2 --loopback --starling /not/there").0, Some(1));
     assert_eq!(life.refusal("up 0 --loopback --starling /bin/true").0, Some(2));
     assert_eq!(life.refusal("up 2 --loopback --loss 5 --starling /bin/true").0, Some(1));
+}
+
+#[test]
+fn a_disk_fills_up_and_fails_and_keeps_over_a_power_cut_what_was_synced() {
+    if !can_build() || !Path::new("/dev/loop-control").exists() {
+        return eprintln!("SKIPPED: no loop devices for us");
+    }
+    let life = Life::new();
+    life.up("--disks");
+    let file = |name: &str| life.dir.join("disk1").join(name);
+    let write = |name| fs::write(file(name), [7; 1 << 16]).map_err(|error| error.raw_os_error());
+    life.json("disk h1 full");
+    assert_eq!(write("synced"), Err(Some(libc::ENOSPC)));
+    life.json("disk h1 mend");
+    write("synced").expect("there is room");
+    fs::File::open(file("synced")).and_then(|it| it.sync_all()).expect("synced");
+    life.json("disk h1 fail");
+    assert_eq!(write("late"), Err(Some(libc::EIO)));
+    life.json("kill h1");
+    assert_eq!(fs::read(file("synced")).expect("kept"), [7; 1 << 16]);
+    assert_eq!(life.host(2).0, "running");
+    life.json("disk h2 stall");
+    life.json("down");
+    assert!(!life.dir.exists());
+}
+
+#[test]
+fn a_host_behind_a_router_is_seen_as_that_and_cannot_be_called() {
+    if !can_build() || Command::new("nft").arg("-v").output().is_err() {
+        return eprintln!("SKIPPED: no routers without nft");
+    }
+    let life = Life::new();
+    life.up("--nat 1");
+    let socket = |host: &str, port: u16| {
+        let namespace = format!("{}-{host}", prefix_of(&life.dir));
+        let socket = netns::within(&namespace, || std::net::UdpSocket::bind(("0.0.0.0", port)));
+        let socket = socket.expect("entered").expect("bound");
+        socket.set_read_timeout(Some(PATIENCE)).expect("set");
+        socket
+    };
+    let (outside, stranger, inside) = (socket("h1", 9000), socket("h1", 9001), socket("h3", 9000));
+    inside.send_to(b"?", "10.83.0.1:9000").expect("sent");
+    let (_, from) = outside.recv_from(&mut [0]).expect("it arrives");
+    assert_eq!(from.ip().to_string(), "10.83.0.3");
+    stranger.send_to(b"?", from).and_then(|_| outside.send_to(b"!", from)).expect("sent");
+    assert_eq!(inside.recv_from(&mut [0]).expect("an answer").1.port(), 9000);
+}
+
+#[test]
+fn a_script_is_played_and_a_clock_goes_as_it_is_told() {
+    let life = Life::new();
+    life.up("--loopback --clocks");
+    let script = life.dir.join("script");
+    fs::write(&script, "0 clock h1 --skew -86400\n0.1 pause h2\n").expect("written");
+    life.json(&format!("play {}", script.display()));
+    assert_eq!(life.host(2).0, "paused");
+    let mut date = Command::new("date");
+    date.arg("+%s");
+    testnet::fabric::clock::Clock::at(life.dir.join("clock1")).give_to(&mut date);
+    let said = String::from_utf8(date.output().expect("it runs").stdout).expect("text");
+    let then: u64 = said.lines().next().and_then(|it| it.parse().ok()).expect("seconds");
+    let behind = std::time::UNIX_EPOCH.elapsed().expect("a time").as_secs() - then;
+    assert!((86_400..87_000).contains(&behind), "{said}");
+    assert_eq!(life.refusal("disk h1 full").0, Some(1));
 }

@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 
 use testnet::fabric::control::{self, Directions, LinkRow};
 use testnet::fabric::link::{Change, Faults};
-use testnet::fabric::{Fabric, Ground, Host, Plan, Segments, netns, sweep, switch};
+use testnet::fabric::{Fabric, Ground, Host, Outfit, Plan, Segments, netns, sweep, switch};
 
 /// Long enough for a busy machine; nothing waits this long unless it is broken.
 pub(crate) const PATIENCE: Duration = Duration::from_secs(20);
@@ -59,6 +59,7 @@ impl Laid {
             segments,
             seed: 7,
             baseline: Faults::default(),
+            outfit: Outfit::default(),
             starling: None,
         };
         let laid = Self(Fabric::create(plan).expect("a fresh directory"));

@@ -21,9 +21,9 @@ pub(in crate::bench) enum Fault {
 #[derive(Clone, Copy, Debug)]
 pub(in crate::bench) struct Use {
     /// Milliseconds of processor time in each second.
-    pub(super) cpu_ms: f64,
+    pub(in crate::bench) cpu_ms: f64,
     /// Resident.
-    pub(super) memory_mib: f64,
+    pub(in crate::bench) memory_mib: f64,
 }
 
 /// Agents on this machine that know each other.
@@ -74,4 +74,15 @@ pub(in crate::bench) fn memory_mib(pid: i32) -> io::Result<f64> {
     let bytes = resident(pid.unsigned_abs());
     let bytes = bytes.ok_or_else(|| io::Error::other("its memory is not known"))?;
     Ok(bytes as f64 / f64::from(1 << 20))
+}
+
+/// Bytes and packets that this machine ever said to itself.
+pub(in crate::bench) fn on_loopback() -> io::Result<(u64, u64)> {
+    let devices = fs::read_to_string("/proc/net/dev")?;
+    let line = devices.lines().find_map(|line| line.trim_start().strip_prefix("lo:"));
+    let mut counts = line.into_iter().flat_map(str::split_whitespace).flat_map(str::parse);
+    counts
+        .next()
+        .zip(counts.next())
+        .ok_or_else(|| io::Error::other("the loopback device counts nothing"))
 }

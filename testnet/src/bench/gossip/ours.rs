@@ -3,7 +3,7 @@
 use std::io::{self, Write as _};
 use std::os::unix::net::UnixStream;
 use std::path::Path;
-use std::process::Child;
+use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
 
 use rustix::process::Signal;
@@ -29,17 +29,36 @@ pub(in crate::bench) struct Ours {
 }
 
 impl Ours {
-    /// Starts it; also how long all invitations took to be redeemed.
-    pub(in crate::bench) fn start(starling: &Path, members: usize) -> io::Result<(Self, Duration)> {
+    /// Starts it, so many `together`; also how long all invitations took to be redeemed.
+    pub(in crate::bench) fn start(
+        starling: &Path,
+        members: usize,
+        together: usize,
+    ) -> io::Result<(Self, Duration)> {
         let cluster = Cluster::of(starling, members)?;
         cluster.run(0, &["up"])?;
         let token = cluster.run(0, &["-q", "invite", "--uses", &members.to_string()])?;
         let begun = Instant::now();
-        at_once(1..members, |host| cluster.command(host, &["join", token.trim()]).spawn())?;
+        for first in (1..members).step_by(together) {
+            at_once(first..members.min(first + together), |host| {
+                cluster.command(host, &["join", token.trim()])
+            })?;
+        }
         let took = begun.elapsed();
-        let ours = Self { cluster, members, lines: Lines::new(), jobs: 0, next: 1 };
+        let mut ours = Self { cluster, members, lines: Lines::new(), jobs: 0, next: 1 };
         ours.until_together(members)?;
+        ours.listen()?;
         Ok((ours, took))
+    }
+
+    /// From a submission until the asked host, which has no room, hears that its task runs.
+    pub(in crate::bench) fn place(&mut self) -> io::Result<Duration> {
+        self.lines.clear();
+        let begun = Instant::now();
+        self.cluster.run(0, &["run", "--exec", "--", "sleep", "0.5"])?;
+        let (_, runs) =
+            self.lines.until_all(0..1, 1, |line| line.contains(r#""event":"running""#))?;
+        Ok(runs - begun)
     }
 
     /// Waits until each hears all others.
@@ -89,10 +108,8 @@ impl Ours {
 }
 
 /// Starts something on each of these hosts, and waits for all.
-fn at_once(
-    hosts: impl Iterator<Item = usize>,
-    start: impl FnMut(usize) -> io::Result<Child>,
-) -> io::Result<()> {
+fn at_once(hosts: impl Iterator<Item = usize>, start: impl Fn(usize) -> Command) -> io::Result<()> {
+    let start = |host| start(host).stdout(Stdio::null()).stderr(Stdio::piped()).spawn();
     let all: Vec<_> = hosts.map(start).collect::<io::Result<_>>()?;
     for child in all {
         let output = child.wait_with_output()?;
@@ -106,9 +123,9 @@ fn at_once(
 impl Crowd for Ours {
     fn join_at_once(&mut self) -> io::Result<Duration> {
         let (cluster, members) = (&self.cluster, self.members);
-        at_once(1..members, |host| cluster.command(host, &["down"]).spawn())?;
+        at_once(1..members, |host| cluster.command(host, &["down"]))?;
         let begun = Instant::now();
-        at_once(1..members, |host| cluster.command(host, &["up"]).spawn())?;
+        at_once(1..members, |host| cluster.command(host, &["up"]))?;
         self.until_together(members)?;
         let took = begun.elapsed();
         self.listen()?;

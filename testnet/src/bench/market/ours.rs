@@ -13,8 +13,8 @@ use gossip_core::spec::{JobKind, JobSpec, Program, TaskSpec};
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::json;
 use starling_core::core::SETTLE_FOR;
+use testnet::fabric::http::Http;
 
-use super::http::Http;
 use super::{timed, until};
 use crate::bench::cluster::{Cluster, pid_in};
 use crate::bench::runtime::census;

@@ -7,8 +7,8 @@ use std::process::Command;
 use std::time::Duration;
 
 use serde_json::json;
+use testnet::fabric::http::Http;
 
-use super::http::Http;
 use super::{timed, until};
 use crate::bench::images::Docker;
 use crate::bench::run_to_end;

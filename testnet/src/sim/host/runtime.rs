@@ -5,11 +5,12 @@
 
 use gossip_core::fact::TaskEnd;
 use gossip_core::moment::Moment;
+use gossip_core::spec::STOP_GRACE_MS;
 use starling_core::effect::Launch;
 
 use super::super::air::{Air, Event, Mail};
 use super::super::tasks::{State, Task, TaskName};
-use super::{HEAL_AT, Host, WARM_UP, jobs};
+use super::{HEAL_AT, Host, Situation, WARM_UP, jobs};
 
 impl Host {
     pub(super) fn launch(&mut self, air: &mut Air, launch: Launch) {
@@ -18,6 +19,7 @@ impl Host {
             agent.names.insert(launch.id.clone(), launch.restarts);
         }
         air.note(Some(self.index), || format!("launches {name:?}"));
+        air.bench.launched(self.index, &name);
         if !self.tasks.begin(&name, launch.task.resources, launch.gpus) {
             // Whatever has this name was not found, so nobody watches it.
             let reason = "there is such a task already".to_owned();
@@ -28,9 +30,9 @@ impl Host {
         if let Some(until) = launch.until {
             self.prolong(air, &name, until);
         }
-        let slow = air.now > WARM_UP && air.dice.chance(60);
+        let slow = air.now > WARM_UP && !air.bench.is_trial && air.dice.chance(60);
         let takes = if slow { air.dice.range(100, 2000) } else { air.dice.range(3, 40) };
-        let fails = air.now < HEAL_AT && air.dice.chance(15);
+        let fails = air.now < HEAL_AT && !air.bench.is_trial && air.dice.chance(15);
         let service = air.bench.sight.is_service(&launch.id.slot.job);
         let (host, boot) = (self.index, self.boot);
         air.after(takes, Event::Launched { host, boot, name, fails, service });
@@ -60,7 +62,9 @@ impl Host {
         let host = self.index;
         air.note(Some(host), || format!("runs {name:?}"));
         air.bench.task_started(air.now, host, &name);
-        if let Some((after, end)) = jobs::life(&mut air.dice, air.now, service) {
+        if let Some((after, end)) =
+            jobs::life(&mut air.dice, air.now, service).filter(|_| !air.bench.is_trial)
+        {
             air.after(after, Event::Exits { host, boot, name: name.clone(), end });
         }
         air.after(0, Event::Agent { host, start: None, mail: Mail::Started(name) });
@@ -79,6 +83,7 @@ impl Host {
     pub(in super::super) fn due(&mut self, air: &mut Air, boot: u64, name: &TaskName) {
         let is_due = |task: &mut Task| task.exists() && task.until.is_some_and(|at| at <= air.now);
         if boot == self.boot && self.tasks.get_mut(name).is_some_and(is_due) {
+            air.bench.reach(Situation::Expired);
             self.end(air, name, TaskEnd::Expired);
         }
     }
@@ -101,7 +106,7 @@ impl Host {
             task.state = State::Running(true);
         }
         let heeds = air.dice.chance(800);
-        let after = if heeds { air.dice.range(5, 200) } else { grace_ms.min(3000) };
+        let after = if heeds { air.dice.range(5, 200) } else { grace_ms.min(STOP_GRACE_MS) };
         let end = match (heeds, air.dice.chance(100)) {
             (true, true) => TaskEnd::Exited { code: 0 },
             (true, false) => TaskEnd::Signalled { signal: 15 },
@@ -140,6 +145,9 @@ impl Host {
         air.note(Some(self.index), || format!("{name:?} ends: {end}"));
         if let Some(task) = self.tasks.get_mut(name) {
             air.bench.restarts.ended(self.index, name, &end);
+            if task.state == State::Running(false) {
+                air.bench.exited(self.index, name, &end);
+            }
             task.state = State::Ended(end);
             air.bench.task_ended(air.now, self.index, name);
         }

@@ -15,12 +15,19 @@ use starling_core::ledger::AllocationId;
 use super::super::air::{Air, Mail, Packet};
 use super::super::mutant::Mutant;
 use super::super::tasks::TaskName;
-use super::{HEAL_AT, Host};
+use super::{HEAL_AT, Host, Situation};
+
+/// The time of day when a run begins: clocks can be set back from there.
+const BEGINS_AT: u64 = 1_800_000_000_000;
 
 impl Host {
     pub(super) fn clock(&self, at: u64) -> Moment {
         let began = self.agent.as_ref().map_or(0, |agent| agent.began);
         Moment((at - began) * self.rate / 1_000_000)
+    }
+
+    pub(super) fn wall(&self, at: u64) -> WallTime {
+        WallTime((BEGINS_AT + at * self.rate / 1_000_000).saturating_add_signed(self.ahead_ms))
     }
 
     /// When this host's clock shows a moment.
@@ -34,7 +41,7 @@ impl Host {
             Some(mutant) => mutant.tell(self.me(), input),
             None => Some(input),
         };
-        let now = Now { moment: self.clock(air.now), wall: WallTime(air.now) };
+        let now = Now { moment: self.clock(air.now), wall: self.wall(air.now) };
         let (Some(input), Some(agent)) = (input, &mut self.agent) else { return };
         let mut out = Vec::new();
         let core = &mut agent.core;
@@ -57,6 +64,7 @@ impl Host {
 
     pub(super) fn perform(&mut self, air: &mut Air, effects: Vec<Effect>) {
         for effect in effects {
+            air.bench.reached.extend(Situation::of(&effect));
             match effect {
                 Effect::Append { ticket, entries } => self.append(air, ticket, entries),
                 Effect::Send { to, message } => self.say(air, to, message),
@@ -65,7 +73,7 @@ impl Host {
                     agent.advert_number += 1;
                     let (log, number) = (agent.log, agent.advert_number);
                     let next = self.journal.next(&log);
-                    let wall = WallTime(air.now);
+                    let wall = self.wall(air.now);
                     let advert =
                         Advert { log, next, number, free, capacity, running, bidding, wall };
                     for to in self.others() {
@@ -90,7 +98,7 @@ impl Host {
                 }
                 Effect::Reply { request, reply } => {
                     air.note(Some(self.index), || format!("answers ask {request}: {reply:?}"));
-                    air.bench.promises.replied(request, &reply);
+                    air.bench.promises.replied(request, self.me(), &reply);
                 }
                 Effect::Tell(what) => {
                     air.note(Some(self.index), || format!("{what:?}"));

@@ -7,7 +7,10 @@
 use std::rc::Rc;
 
 use gossip_core::advert::Advert;
-use gossip_core::fact::Entry;
+use gossip_core::fact::{Entry, Record};
+use gossip_core::id::Signature;
+use gossip_core::moment::WallTime;
+use gossip_core::removal::Removal;
 use starling_core::effect::Input;
 
 use super::super::air::{Air, Mail, Packet};
@@ -21,6 +24,7 @@ const HEARD_EVERY_MS: u64 = 250;
 impl Host {
     pub(super) fn packet(&mut self, air: &mut Air, from: usize, packet: Packet) {
         let Some(agent) = &mut self.agent else { return };
+        air.bench.reboots.disturbed(self.index);
         let told = &mut agent.told[from];
         if told.is_none_or(|at| at + HEARD_EVERY_MS <= air.now) {
             *told = Some(air.now);
@@ -118,7 +122,8 @@ impl Host {
         if let Some(mutant) = air.mutant {
             entries = mutant.journal(entries);
         }
-        let items: Vec<_> = entries.into_iter().filter_map(Item::of).collect();
+        let items: Vec<_> =
+            entries.into_iter().filter_map(|it| Item::of(self.written_as(it))).collect();
         for item in &items {
             air.bench.sight.learn(item);
         }
@@ -133,6 +138,19 @@ impl Host {
         if let Some(agent) = &mut self.agent {
             agent.unshared.push((self.journal.reserved(&log), ticket));
         }
+    }
+
+    /// Nobody checks signatures here, and so all removals by one host have to say the same.
+    fn written_as(&self, entry: Entry) -> Entry {
+        let Entry::Remove { node: subject, .. } = entry else { return entry };
+        let (chain, signature) = (self.card.chain.clone(), Signature::new([0; 64]));
+        Entry::Fact(Record::Removal(Removal {
+            subject,
+            chain,
+            keeps: Vec::new(),
+            at: WallTime(0),
+            signature,
+        }))
     }
 
     /// How long an fsync takes: mostly little.

@@ -101,7 +101,7 @@ impl Bench {
                 wrong.push((Judge::Healed, what));
             }
             // Of those that go with another one another judge knows.
-            let joins = self.sight.joined(&it.slot).is_some();
+            let joins = self.sight.joins(&it.slot);
             if copies > 0 || it.kind != JobKind::Service || joins {
                 continue;
             }
@@ -164,7 +164,7 @@ impl Bench {
             let mut short =
                 self.healing.short_at.iter().filter(|(slot, _)| slot.job == it.slot.job);
             let is_late = short.any(|(_, short)| at - short < CAUGHT_UP_MS);
-            let joins = self.sight.joined(&it.slot).is_some();
+            let joins = self.sight.joins(&it.slot);
             let is_over = self.sight.is_updated(&it.slot) && self.sight.copies_of(&it.slot) == 1;
             if fits && !is_late && !joins && !is_over {
                 let what = format!("{:?} does not run its newest generation alone", it.slot);

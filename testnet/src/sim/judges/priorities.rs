@@ -33,7 +33,7 @@ impl Bench {
             // Of a gang there may be room for one, and not for all.
             let is_gang = self.sight.gang(&it.slot.job).is_some();
             // Such a one can have no other room than that beside the one that it goes with.
-            let joins = self.sight.joined(&it.slot).is_some();
+            let joins = self.sight.joins(&it.slot);
             let is_behind = it.priority < kept_below;
             let runs = self.sight.copies_of(&it.slot) > 0;
             if is_gang || joins || is_behind || runs || !hosts.iter().any(has_room) {
@@ -57,6 +57,6 @@ impl Bench {
                 || self.sight.priority_along(&id.slot.job) >= Some(priority)
         });
         let used = stays.fold(Resources::default(), |sum, (_, task)| sum.saturating_add(&task.ask));
-        host.card().capacity.saturating_sub(&used)
+        host.capacity().saturating_sub(&used)
     }
 }

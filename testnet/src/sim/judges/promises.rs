@@ -1,14 +1,17 @@
 //! Invariant 5: what a user was told is durable is known everywhere at the end.
 //!
-//! Keeps what users asked and what they were answered. Disks are never lost in
-//! these runs, so `durable here only` is a promise too.
+//! Keeps what users asked and what they were answered. A promise holds while one of
+//! the disks is left that its answer named, be that the only one.
 
 use std::rc::Rc;
 
-use gossip_core::id::JobId;
+use gossip_core::id::{JobId, NodeId};
 use gossip_core::spec::JobSpec;
 use starling_core::Core;
 use starling_core::effect::{Ask, Reply};
+
+use super::super::host::Host;
+use super::{Bench, Judge};
 
 /// What users asked.
 #[derive(Debug, Default)]
@@ -20,13 +23,13 @@ pub(crate) struct Promises {
 struct Asked {
     ask: Rc<Ask>,
     answered: bool,
-    promised: bool,
+    kept_by: Vec<NodeId>,
 }
 
 impl Promises {
     /// A user is about to ask; answers the ask's number.
     pub(crate) fn add(&mut self, ask: Ask) -> usize {
-        self.asks.push(Asked { ask: Rc::new(ask), answered: false, promised: false });
+        self.asks.push(Asked { ask: Rc::new(ask), answered: false, kept_by: Vec::new() });
         self.asks.len() - 1
     }
 
@@ -38,24 +41,36 @@ impl Promises {
         self.asks.get(number).is_none_or(|it| it.answered)
     }
 
-    pub(crate) fn replied(&mut self, number: u64, reply: &Reply) {
+    pub(crate) fn replied(&mut self, number: u64, by: NodeId, reply: &Reply) {
         let number = usize::try_from(number).unwrap_or(usize::MAX);
         let Some(asked) = self.asks.get_mut(number) else { return };
-        let promised = matches!(reply, Reply::Accepted { .. });
-        asked.promised |= promised;
+        if let Reply::Accepted { kept, .. } | Reply::NodeRemoved { kept, .. } = reply {
+            asked.kept_by.extend(kept.by.iter().chain([&by]));
+        }
         // A node that did not hear of a job yet is not the last one asked.
-        asked.answered |= !matches!(reply, Reply::NoSuchJob { .. } | Reply::Busy);
+        asked.answered |=
+            !matches!(reply, Reply::NoSuchJob { .. } | Reply::Busy | Reply::NoRoom { .. });
     }
 
     /// How many asks were acknowledged.
     pub(crate) fn promised(&self) -> usize {
-        self.asks.iter().filter(|it| it.promised).count()
+        self.asks.iter().filter(|it| !it.kept_by.is_empty()).count()
     }
+}
 
-    /// The promises that this core does not know of, in words.
-    pub(crate) fn broken(&self, core: &Core) -> Vec<String> {
-        let promised = self.asks.iter().filter(|it| it.promised);
-        promised.filter_map(|it| broken(core, &it.ask)).collect()
+impl Bench {
+    /// Every promise is known everywhere.
+    pub(crate) fn compare_promises(&mut self, at: u64, hosts: &[Host]) {
+        let is_left = |it: &&Asked| {
+            hosts.iter().any(|host| !host.is_absent && it.kept_by.contains(&host.me()))
+        };
+        let owed: Vec<_> =
+            self.promises.asks.iter().filter(is_left).map(|it| Rc::clone(&it.ask)).collect();
+        for (index, host) in hosts.iter().enumerate() {
+            for what in owed.iter().filter_map(|ask| broken(host.core()?, ask)) {
+                self.complain(Judge::Promises, at, format!("h{}: {what}", index + 1));
+            }
+        }
     }
 }
 
@@ -76,7 +91,13 @@ fn broken(core: &Core, ask: &Ask) -> Option<String> {
             let lost = known(job).is_none_or(gossip_core::intent::JobIntent::is_live);
             lost.then(|| format!("the stop of {job:?} is lost"))
         }
+        Ask::RemoveNode { node, .. } => core
+            .state()
+            .removals()
+            .of(node)
+            .is_none()
+            .then(|| format!("the removal of {node:?} is lost")),
         // No plan of the simulator has one: its users change a job by submitting it again.
-        Ask::Update { .. } | Ask::RemoveNode { .. } | Ask::Describe(_) => None,
+        Ask::Update { .. } | Ask::Describe(_) => None,
     }
 }

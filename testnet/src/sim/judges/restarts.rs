@@ -10,7 +10,7 @@ use gossip_core::restart::Restart;
 use gossip_core::spec::{JobKind, JobSpec};
 
 use super::super::tasks::TaskName;
-use super::{Bench, Judge};
+use super::{Bench, Judge, Situation};
 
 /// How tasks ended, by their host.
 #[derive(Debug, Default)]
@@ -18,8 +18,6 @@ pub(crate) struct Restarts {
     ends: BTreeMap<(usize, TaskName), TaskEnd>,
     /// Those that had no leave to go on, and were told to end.
     leaseless: BTreeSet<(usize, TaskName)>,
-    /// How many were started again after a failure of their own.
-    pub(crate) failed: usize,
 }
 
 impl Restarts {
@@ -49,7 +47,7 @@ impl Bench {
             Some(_) if self.restarts.leaseless.contains(&last) => false,
             Some(TaskEnd::Exited { code: 0 } | TaskEnd::NotStarted { .. }) => true,
             Some(_) => {
-                self.restarts.failed += 1;
+                self.reached.insert(Situation::Restarted);
                 *start > most
             }
         };

@@ -93,9 +93,14 @@ impl Sight {
         if self.copies_of(slot) != 2 || !self.starts_first(slot) {
             return self.copies_of(slot) > 1;
         }
+        self.has_twins(slot)
+    }
+
+    /// Whether it has two copies of one generation.
+    pub(super) fn has_twins(&self, slot: &SlotId) -> bool {
         let copies = self.live.get(slot).into_iter().flat_map(BTreeMap::keys);
-        let mut generations = copies.map(|(_, (id, _))| self.claimed.get(id));
-        generations.next() == generations.next()
+        let generations: BTreeSet<_> = copies.map(|(_, (id, _))| self.claimed.get(id)).collect();
+        generations.len() < self.copies_of(slot)
     }
 
     /// Whether a slot has a copy of its job's newest spec, whichever generation that came with.
@@ -124,6 +129,11 @@ impl Sight {
         let specs = self.intents.keys().filter_map(|job| self.spec(job));
         let joining = specs.filter(|it| it.groups.iter().any(|it| it.joins() == Some(name)));
         joining.map(|it| it.priority).max()
+    }
+
+    /// Whether a slot goes with another job's, be that known or not.
+    pub(super) fn joins(&self, slot: &SlotId) -> bool {
+        self.spec(&slot.job).and_then(|it| it.group(&slot.group)?.joins()).is_some()
     }
 
     /// The slot whose network another one shares.

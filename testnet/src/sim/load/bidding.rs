@@ -23,7 +23,7 @@ use super::{CORES, Load, WIRE_MS};
 use crate::sim::dice::Seeded;
 
 /// A commit, milliseconds.
-const DISK_MS: u64 = 1;
+pub(in crate::sim) const DISK_MS: u64 = 1;
 
 /// A job that has not begun an hour after the last one came never will.
 const GIVEN_UP_MS: u64 = 3_600_000;
@@ -73,21 +73,27 @@ pub(super) fn ends(load: &Load) -> Vec<u64> {
     ends.map(|end| end.copied().unwrap_or(given_up)).collect()
 }
 
-fn submission(number: usize, tasks: usize) -> Input {
+pub(in crate::sim) fn submission(number: usize, tasks: usize) -> Input {
     let task = TaskSpec::of(Program::process(vec!["work".to_owned()], None));
     let spec = JobSpec::of_task(format!("job-{number}"), JobKind::Batch, tasks as u32, task);
     let job = JobId::new((number as u128).to_le_bytes());
     Input::Asked { request: 0, ask: Ask::Submit { job, spec: Box::new(spec) }, ack: Ack::Local }
 }
 
+/// Who a node of that number is.
+pub(in crate::sim) fn member(node: usize) -> (Key, Identity) {
+    let key = Key::from_seed(*ContentHash::of(&node.to_le_bytes()).as_bytes());
+    let (cluster, chain) = Chain::found(&key, 0);
+    let capacity = DEFAULT_ASK.times(CORES as u32);
+    let card = NodeCard { capacity, ..NodeCard::of(format!("h{node}"), chain) };
+    let (lacks, gpus) = (Lacks::new(), Vec::new());
+    let identity = Identity { node: key.id(), cluster, card, lacks, gpus, is_rescued: false };
+    (key, identity)
+}
+
 impl Market<'_> {
     fn start(&mut self, node: usize) -> Core {
-        let key = Key::from_seed(*ContentHash::of(&node.to_le_bytes()).as_bytes());
-        let (cluster, chain) = Chain::found(&key, 0);
-        let capacity = DEFAULT_ASK.times(CORES as u32);
-        let card = NodeCard { capacity, ..NodeCard::of(format!("h{node}"), chain) };
-        let (lacks, gpus) = (Lacks::new(), Vec::new());
-        let identity = Identity { node: key.id(), cluster, card, lacks, gpus, is_rescued: false };
+        let (key, identity) = member(node);
         self.logs.push(LogId { node: key.id(), start: 1, nonce: 0 });
         let mut effects = Vec::new();
         let core = Core::start(self.clock(), identity, Vec::new(), &Finds::new(), &mut effects);
@@ -145,7 +151,7 @@ impl Market<'_> {
 }
 
 /// Each job is written once.
-fn meaning(log: LogId, entry: Entry) -> Option<Update> {
+pub(in crate::sim) fn meaning(log: LogId, entry: Entry) -> Option<Update> {
     Some(match entry {
         Entry::Fact(Record::Open { card, holdings }) => Update::Opened { card, holdings },
         Entry::Fact(Record::Claim(claim)) => Update::Claim(claim),

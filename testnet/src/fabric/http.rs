@@ -5,24 +5,37 @@
 use std::io::{self, BufRead as _, BufReader, Read as _, Write as _};
 use std::os::unix::net::UnixStream;
 use std::path::Path;
+use std::time::Duration;
 
 use serde_json::Value;
 
 /// A warm connection.
 #[derive(Debug)]
-pub(super) struct Http(BufReader<UnixStream>);
+pub struct Http(BufReader<UnixStream>);
 
 impl Http {
-    pub(super) fn connect(socket: &Path) -> io::Result<Self> {
+    pub fn connect(socket: &Path) -> io::Result<Self> {
         Ok(Self(BufReader::new(UnixStream::connect(socket)?)))
     }
 
-    pub(super) fn get(&mut self, path: &str) -> io::Result<Value> {
+    /// One that fails where the other side says nothing for so long.
+    pub fn with_patience(socket: &Path, patience: Duration) -> io::Result<Self> {
+        let http = Self::connect(socket)?;
+        http.0.get_ref().set_read_timeout(Some(patience))?;
+        Ok(http)
+    }
+
+    pub fn get(&mut self, path: &str) -> io::Result<Value> {
         self.ask("GET", path, "")
     }
 
     /// The answer; one that is no success is the error.
-    pub(super) fn ask(&mut self, method: &str, path: &str, body: &str) -> io::Result<Value> {
+    pub fn ask(&mut self, method: &str, path: &str, body: &str) -> io::Result<Value> {
+        Ok(serde_json::from_slice(&self.bytes(method, path, body)?).unwrap_or_default())
+    }
+
+    /// The same, as it came.
+    pub fn bytes(&mut self, method: &str, path: &str, body: &str) -> io::Result<Vec<u8>> {
         let head = format!("{method} {path} HTTP/1.1\r\nhost: x\r\ncontent-type: application/json");
         let request = format!("{head}\r\ncontent-length: {}\r\n\r\n{body}", body.len());
         self.0.get_mut().write_all(request.as_bytes())?;
@@ -32,7 +45,7 @@ impl Http {
             let body = String::from_utf8_lossy(&body);
             return Err(io::Error::other(format!("{method} {path}: {status} {body}")));
         }
-        Ok(serde_json::from_slice(&body).unwrap_or_default())
+        Ok(body)
     }
 
     fn body(&mut self) -> io::Result<Vec<u8>> {

@@ -1,0 +1,81 @@
+//! What a node costs as its cluster grows: of real agents, and of simulated ones beyond.
+//!
+//! Every agent is connected to every other, so the model of each cost is `a + b × nodes`. Times must
+//! never be carried beyond what was measured: on one machine all agents wait for the same processors.
+
+use std::io;
+use std::path::Path;
+use std::process::Command;
+use std::time::{Duration, Instant};
+
+use testnet::sim::crowd::{self, Costs};
+
+use super::gossip::{Crowd as _, Fault, Ours, on_loopback};
+use super::runtime::census::resident;
+use super::{ROUNDS_MIN, percentile};
+
+/// For so long agents are left alone after they met, and then watched.
+const IDLE: Duration = Duration::from_secs(10);
+
+/// So many join at a time. Each shakes hands with all, and two processors do not get through
+/// those of a hundred in the time that an admission has.
+const JOINING: usize = 2;
+
+/// So many agents on loopback.
+pub(crate) fn real(starling: &Path, nodes: usize) -> io::Result<Costs> {
+    let (mut ours, _) = Ours::start(starling, nodes, JOINING)?;
+    std::thread::sleep(IDLE);
+    let (began, before) = (Instant::now(), on_loopback()?);
+    let idle = ours.idle(IDLE)?;
+    let (after, seconds) = (on_loopback()?, began.elapsed().as_secs_f64() * nodes as f64);
+    let mut median = |once: fn(&mut Ours) -> io::Result<Duration>| {
+        let all: io::Result<Vec<_>> = (0..ROUNDS_MIN).map(|_| once(&mut ours)).collect();
+        all.map(|mut all| Some(percentile(&mut all, 50)))
+    };
+    Ok(Costs {
+        nodes,
+        news_ms: median(Ours::announce)?,
+        placement_ms: median(Ours::place)?,
+        death_ms: median(|ours| ours.lose(Fault::Killed))?,
+        messages: (after.1 - before.1) as f64 / seconds,
+        bytes: (after.0 - before.0) as f64 / seconds,
+        cpu_ms: idle.cpu_ms,
+        memory_mib: idle.memory_mib,
+    })
+}
+
+/// So many simulated nodes, in a process of their own, whose memory is all theirs.
+pub(crate) fn simulated(nodes: usize, watches: bool) -> io::Result<Costs> {
+    let mut command = Command::new(std::env::current_exe()?);
+    let done = command
+        .args(["crowd", &nodes.to_string()])
+        .args(watches.then_some("--watches"))
+        .output()?;
+    if !done.status.success() {
+        return Err(io::Error::other(format!("the simulation ended with {}", done.status)));
+    }
+    Ok(serde_json::from_slice(&done.stdout)?)
+}
+
+/// What that process does.
+pub(crate) fn simulate(nodes: usize, watches: bool) -> Costs {
+    crowd::run(nodes, watches, || resident(std::process::id()).unwrap_or(0))
+}
+
+/// `a` and `b` of the line with the least squares; none through fewer than two sizes.
+pub(crate) fn model(points: &[(f64, f64)]) -> Option<(f64, f64)> {
+    let mean =
+        |of: fn(&(f64, f64)) -> f64| points.iter().map(of).sum::<f64>() / points.len() as f64;
+    let (x, y) = (mean(|it| it.0), mean(|it| it.1));
+    let slope = (mean(|it| it.0 * it.1) - x * y) / (mean(|it| it.0 * it.0) - x * x);
+    slope.is_finite().then_some((y - slope * x, slope))
+}
+
+#[cfg(test)]
+mod tests {
+    #[test]
+    fn a_model_takes_two_sizes() {
+        assert_eq!(super::model(&[(10.0, 25.0), (50.0, 105.0)]), Some((5.0, 2.0)));
+        assert_eq!((super::model(&[(10.0, 25.0)]), super::model(&[])), (None, None));
+    }
+}

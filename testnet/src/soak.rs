@@ -1,0 +1,125 @@
+//! Whether anything grows with time: jobs, images and a host come and go, round after round, and
+//! after each the hosts that stay are weighed.
+//!
+//! Caches fill at first, so the last third of a run is held against its middle one.
+
+mod churn;
+
+use std::fs;
+use std::io;
+use std::os::unix::fs::MetadataExt as _;
+use std::path::Path;
+use std::time::{Duration, Instant};
+
+use serde::Serialize;
+use testnet::fabric::Host;
+use testnet::fabric::hosts::{Census, Marks};
+
+use self::churn::Churn;
+use crate::bench::at;
+use crate::bench::cluster::pid_in;
+use crate::bench::runtime::census::resident;
+use crate::rig::{self, Rig};
+
+/// Hosts that stay; one more comes and goes.
+pub(crate) const STAYING: usize = 3;
+
+/// What is weighed, and by how much beyond a twentieth it may differ without having grown.
+pub(crate) const WEIGHTS: [(&str, f64); 7] = [
+    ("memory, MiB", 0.0),
+    ("file descriptors", 2.0),
+    ("threads", 2.0),
+    ("processes", 2.0),
+    ("files", 8.0),
+    ("disk, MiB", 0.0),
+    ("state, MiB", 0.25),
+];
+
+/// No run has fewer, however short.
+const ROUNDS_MIN: usize = 3;
+
+/// The hosts after one round.
+#[derive(Debug, Serialize)]
+pub(crate) struct Sample {
+    pub(crate) minutes: f64,
+    pub(crate) hosts: Vec<[f64; WEIGHTS.len()]>,
+}
+
+/// One weight of one host: its medians in the middle and at the end.
+#[derive(Debug, Serialize)]
+pub(crate) struct Trend {
+    pub(crate) middle: f64,
+    pub(crate) end: f64,
+    pub(crate) is_flat: bool,
+}
+
+impl Trend {
+    pub(crate) fn of(samples: &[Sample], host: usize, weight: usize) -> Self {
+        let all: Vec<_> = samples.iter().map(|it| it.hosts[host][weight]).collect();
+        let third = |nth: usize| all[all.len() * nth / 3..all.len() * (nth + 1) / 3].to_vec();
+        let both = |percent| [1, 2].map(|nth| at(third(nth), percent).unwrap_or(0.0));
+        // What is cleared now and then has grown only if its lows and its highs have.
+        let rose = |[middle, end]: [f64; 2]| end > middle * 1.05 + WEIGHTS[weight].1;
+        let [middle, end] = both(50);
+        Self { middle, end, is_flat: !(rose(both(0)) && rose(both(100))) }
+    }
+}
+
+/// Churns for so long; where it `replaces`, a lost host never comes back, and a new one joins.
+pub(crate) fn run(rig: &Rig, lasts: Duration, replaces: bool) -> io::Result<Vec<Sample>> {
+    let (churn, began, mut samples) =
+        (Churn::new(rig, replaces)?, Instant::now(), Vec::<Sample>::new());
+    while began.elapsed() < lasts || samples.len() < ROUNDS_MIN {
+        churn.round(samples.len())?;
+        let minutes = began.elapsed().as_secs_f64() / 60.0;
+        if samples.last().is_none_or(|last| last.minutes.floor() < minutes.floor()) {
+            eprintln!("minute {minutes:.0}: round {}", samples.len() + 1);
+        }
+        let census = Census::take();
+        let hosts = rig.hosts()[..STAYING].iter().map(|host| weigh(host, &census));
+        samples.push(Sample { minutes, hosts: hosts.collect::<io::Result<_>>()? });
+    }
+    Ok(samples)
+}
+
+fn weigh(host: &Host, census: &Census) -> io::Result<[f64; WEIGHTS.len()]> {
+    let agent = pid_in(&rig::get(host, "/v1/status")?)?;
+    let count = |what| fs::read_dir(format!("/proc/{agent}/{what}")).map(|it| it.count() as f64);
+    let mib = |bytes: u64| bytes as f64 / f64::from(1 << 20);
+    let (files, bytes) = taken(&host.data);
+    Ok([
+        mib(resident(agent.unsigned_abs()).ok_or(io::ErrorKind::NotFound)?),
+        count("fd")?,
+        count("task")?,
+        census.find(&[Marks::of(host)]).len() as f64,
+        files as f64,
+        mib(bytes),
+        mib(taken(&host.data.join("journal.redb")).1),
+    ])
+}
+
+/// Files and bytes on the disk at a path and below.
+fn taken(path: &Path) -> (u64, u64) {
+    let Ok(own) = path.symlink_metadata() else { return (0, 0) };
+    let below =
+        own.is_dir().then(|| fs::read_dir(path).ok()).flatten().into_iter().flatten().flatten();
+    below
+        .map(|it| taken(&it.path()))
+        .fold((1, own.blocks() * 512), |sum, it| (sum.0 + it.0, sum.1 + it.1))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_cache_and_a_saw_are_flat_and_a_leak_is_not() {
+        let is_flat = |weight: fn(f64) -> f64| {
+            let sample =
+                |minutes| Sample { minutes, hosts: vec![[weight(minutes); WEIGHTS.len()]] };
+            Trend::of(&Vec::from_iter((0..90).map(f64::from).map(sample)), 0, 1).is_flat
+        };
+        assert!(is_flat(|round| round.min(30.0)) && is_flat(|round| 20.0 + round % 25.0));
+        assert!(!is_flat(|round| 30.0 + round / 6.0));
+    }
+}

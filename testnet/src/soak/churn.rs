@@ -1,0 +1,97 @@
+//! One round of a soak. All that it makes it takes away again, as a tidy user would.
+
+use std::fs;
+use std::io;
+use std::process::Command;
+
+use testnet::fabric::Host;
+use testnet::fabric::hosts::{self, Marks};
+use testnet::program::{Tiny, run_to_end};
+
+use super::STAYING;
+use crate::bench::place::Place;
+use crate::rig::{self, Rig};
+
+/// Of each image, so that one that stays is seen on the disk.
+const IMAGE_BYTES: usize = 256 << 10;
+
+/// In one of so many rounds the last host is lost; in the others its agent is started again.
+const LOST_EVERY: usize = 5;
+
+pub(super) struct Churn<'a> {
+    rig: &'a Rig,
+    place: Place,
+    /// A lost host is removed, and a new one joins.
+    replaces: bool,
+}
+
+impl<'a> Churn<'a> {
+    pub(super) fn new(rig: &'a Rig, replaces: bool) -> io::Result<Self> {
+        let place = Place::make("soak")?;
+        Tiny::Noop.write(&place.path().join("noop"))?;
+        Tiny::Sleeper.write(&place.path().join("sleeper"))?;
+        Ok(Self { rig, place, replaces })
+    }
+
+    pub(super) fn round(&self, round: usize) -> io::Result<()> {
+        let host = &self.rig.hosts()[round % STAYING];
+        let ask = |verb, words: &str| {
+            let words = words.replace('#', &round.to_string());
+            self.rig.run(host, verb, &words.split(' ').collect::<Vec<_>>())
+        };
+        self.import(host, round)?;
+        ask(
+            "run",
+            "-d --name web-# --replicas 2 --stop-timeout 0 --update-monitor 0 soak:# /sleeper",
+        )?;
+        ask("run", "--name boxes-# --array 4 soak:# /noop")?;
+        ask("run", "--name sum-# --array 16 --exec -- seq 1000")?;
+        ask("update", "web-# -e ROUND=#")?;
+        ask("scale", "web-#=4")?;
+        self.turn_over(host, round)?;
+        ask("rm", "web-# boxes-# sum-#")?;
+        // Until the last host has heard that nothing needs it.
+        rig::until("an image can be removed", || ask("image", "rm soak:#").is_ok())
+    }
+
+    /// An image that no host has seen.
+    fn import(&self, host: &Host, round: usize) -> io::Result<()> {
+        let (dir, archive) = (self.place.path(), self.place.path().join("image.tar"));
+        fs::write(dir.join("load"), format!("{round:7}\n").repeat(IMAGE_BYTES / 8))?;
+        run_to_end(
+            Command::new("tar")
+                .current_dir(dir)
+                .arg("-cf")
+                .arg(&archive)
+                .args(["noop", "sleeper", "load"]),
+        )?;
+        self.rig
+            .run(host, "image", &["import", &archive.to_string_lossy(), &format!("soak:{round}")])
+            .map(drop)
+    }
+
+    fn turn_over(&self, by: &Host, round: usize) -> io::Result<()> {
+        let host = &self.rig.hosts()[STAYING];
+        let (agent, inviter) = (self.rig.agent(host)?, self.rig.agent(by)?);
+        let is_lost = round.is_multiple_of(LOST_EVERY);
+        if is_lost && self.replaces {
+            let status = rig::get(host, "/v1/status")?;
+            agent.down().map_err(io::Error::other)?;
+            self.rig.run(
+                by,
+                "node",
+                &["rm", "--force", status["node"].as_str().unwrap_or_default()],
+            )?;
+            fs::remove_dir_all(&host.data)?;
+            inviter.invite(1).and_then(|token| agent.join(&token)).map_err(io::Error::other)?;
+        } else {
+            if is_lost {
+                hosts::kill(&[Marks::of(host)]).map_err(io::Error::other)?;
+            } else {
+                self.rig.run(host, "down", &[])?;
+            }
+            agent.up().map_err(io::Error::other)?;
+        }
+        self.rig.until_together()
+    }
+}
