@@ -17,6 +17,7 @@ pub(super) use self::crowd::{Crowd, Fault, cpu_ms, memory_mib, on_loopback};
 pub(super) use self::ours::Ours;
 
 use self::crowd::Use;
+use super::cluster::Cluster;
 use super::figures::{self, Figure, Must};
 use super::{Measured, peers, percentile};
 
@@ -55,7 +56,7 @@ pub(crate) fn run(options: &Options) -> io::Result<Measured> {
     }
     eprintln!("{} agents of ours", options.members);
     let (mut ours, invited) =
-        ours::Ours::start(&options.starling, options.members, options.members)?;
+        ours::Ours::start(Cluster::of(&options.starling, options.members)?, options.members)?;
     let samples = measure(&mut ours, options.rounds)?;
     drop(ours);
     let theirs = if peers::is_installed(SERF) {

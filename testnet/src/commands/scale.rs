@@ -53,6 +53,10 @@ pub(crate) fn run(args: &Scale) -> Result<Report, Complaint> {
     let unplaced = kinds.iter().flat_map(|(_, all)| all).filter(|it| it.placement_ms.is_none());
     missed.extend(unplaced.map(|it| format!("{} nodes did not place work, or agree", it.nodes)));
     let mut text = text(&kinds);
+    let slowed = kinds[0].1.iter().filter_map(|it| Some((it.nodes, it.slowed?)));
+    text.extend(slowed.map(|(nodes, times)| {
+        format!("For {nodes} agents to fit here, their clocks ran {times} times slower: rates are by those.\n")
+    }));
     text.extend(missed.iter().map(|what| format!("not measured: {what}\n")));
     let plots: Vec<_> = (0..PARTS.len()).map(|nth| plot(&kinds, nth)).collect();
     let page = keep("scale.html", &plot::page("Starling as it grows", &plots, &text))?;

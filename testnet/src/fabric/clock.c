@@ -6,12 +6,15 @@
 #include <stdarg.h>
 #include <stdatomic.h>
 #include <stdlib.h>
+#include <sys/epoll.h>
 #include <sys/mman.h>
 #include <sys/syscall.h>
 #include <time.h>
 #include <unistd.h>
 
 #define SECOND 1000000000LL
+/* Longer waits would overflow when they are stretched. */
+#define WAIT_MS_MAX 10000000
 
 static const volatile struct { long long skew_s, drift_ppm; } *setting;
 static int (*true_time)(clockid_t, struct timespec *);
@@ -48,6 +51,13 @@ int clock_gettime(clockid_t clock, struct timespec *time) {
     return 0;
 }
 
+/* How long it truly takes until so much has passed by this clock. */
+static long long truly(double span) { return span * 1e6 / (1e6 + setting->drift_ppm) + 0.5; }
+
+int epoll_wait(int set, struct epoll_event *events, int most, int ms) {
+    return epoll_pwait(set, events, most, ms > 0 && ms < WAIT_MS_MAX ? truly(ms) : ms, NULL);
+}
+
 /* Rust's threads wait until a time that they read above, and the kernel has the true one. */
 long syscall(long number, ...) {
     long word[6];
@@ -57,8 +67,10 @@ long syscall(long number, ...) {
     for (int at = 0; at < 6; at++) word[at] = va_arg(words, long);
     va_end(words);
     if (number == SYS_futex && (int)word[1] == FUTEX_WAIT_BITSET_PRIVATE && word[3]) {
-        until = *(struct timespec *)word[3];
-        shift(&until, -gained());
+        const struct timespec *asked = (struct timespec *)word[3];
+        true_time(CLOCK_MONOTONIC, &until);
+        double left = (asked->tv_sec - until.tv_sec) * 1e9 + asked->tv_nsec - until.tv_nsec - gained();
+        shift(&until, truly(left < WAIT_MS_MAX * 1e6 ? left : WAIT_MS_MAX * 1e6));
         word[3] = (long)&until;
     }
     return true_call(number, word[0], word[1], word[2], word[3], word[4], word[5]);

@@ -40,6 +40,8 @@ const GIVEN_UP_MS: u64 = 10_000;
 #[derive(Clone, Copy, Debug, Default, Serialize, Deserialize)]
 pub struct Costs {
     pub nodes: usize,
+    /// Their clocks ran so many times slower, and "a second" is one of theirs.
+    pub slowed: Option<u32>,
     /// From the first that knows of a job to the last.
     pub news_ms: Option<f64>,
     /// From an agent's death until all know.

@@ -2,11 +2,11 @@
 
 use std::io::{self, Write as _};
 use std::os::unix::net::UnixStream;
-use std::path::Path;
 use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
 
 use rustix::process::Signal;
+use testnet::fabric::http::Http;
 
 use super::crowd::{Crowd, Fault, signal};
 use super::lines::Lines;
@@ -31,11 +31,10 @@ pub(in crate::bench) struct Ours {
 impl Ours {
     /// Starts it, so many `together`; also how long all invitations took to be redeemed.
     pub(in crate::bench) fn start(
-        starling: &Path,
-        members: usize,
+        cluster: Cluster,
         together: usize,
     ) -> io::Result<(Self, Duration)> {
-        let cluster = Cluster::of(starling, members)?;
+        let members = cluster.hosts;
         cluster.run(0, &["up"])?;
         let token = cluster.run(0, &["-q", "invite", "--uses", &members.to_string()])?;
         let begun = Instant::now();
@@ -43,6 +42,9 @@ impl Ours {
             at_once(first..members.min(first + together), |host| {
                 cluster.command(host, &["join", token.trim()])
             })?;
+            if first + together < members {
+                until_hears(&cluster, first, first + together)?;
+            }
         }
         let took = begun.elapsed();
         let mut ours = Self { cluster, members, lines: Lines::new(), jobs: 0, next: 1 };
@@ -63,29 +65,11 @@ impl Ours {
 
     /// Waits until each hears all others.
     fn until_together(&self, members: usize) -> io::Result<()> {
-        let until = Instant::now() + TOGETHER_WITHIN;
-        for host in 0..members {
-            while self.heard(host)? < self.members as u64 {
-                if Instant::now() > until {
-                    return Err(io::Error::other(format!("h{host} does not hear all others")));
-                }
-                std::thread::sleep(LOOK_EVERY);
-            }
-        }
-        Ok(())
-    }
-
-    fn heard(&self, host: usize) -> io::Result<u64> {
-        let status = self.status(host)?;
-        Ok(status["view"]["heard"].as_u64().unwrap_or_default())
+        (0..members).try_for_each(|host| until_hears(&self.cluster, host, members))
     }
 
     fn status(&self, host: usize) -> io::Result<serde_json::Value> {
-        let mut text = String::new();
-        let mut stream = self.ask(host, "/v1/status", "close")?;
-        io::Read::read_to_string(&mut stream, &mut text)?;
-        let body = text.split_once("\r\n\r\n").map_or("", |(_, body)| body);
-        Ok(serde_json::from_str(body)?)
+        api(&self.cluster, host)?.get("/v1/status")
     }
 
     fn ask(&self, host: usize, path: &str, connection: &str) -> io::Result<UnixStream> {
@@ -105,6 +89,23 @@ impl Ours {
     fn pid(&self, host: usize) -> io::Result<i32> {
         pid_in(&self.status(host)?)
     }
+}
+
+fn api(cluster: &Cluster, host: usize) -> io::Result<Http> {
+    Http::connect(&cluster.data(host).join("api.sock"))
+}
+
+/// Waits until a host is connected to all others of so many.
+fn until_hears(cluster: &Cluster, host: usize, members: usize) -> io::Result<()> {
+    let (mut api, until) = (api(cluster, host)?, Instant::now() + TOGETHER_WITHIN);
+    let line = format!("\nstarling_peers_connected {}\n", members - 1);
+    while !String::from_utf8_lossy(&api.bytes("GET", "/v1/metrics", "")?).contains(&line) {
+        if Instant::now() > until {
+            return Err(io::Error::other(format!("h{host} does not hear all others")));
+        }
+        std::thread::sleep(LOOK_EVERY);
+    }
+    Ok(())
 }
 
 /// Starts something on each of these hosts, and waits for all.
