@@ -146,9 +146,11 @@ pub(crate) struct Scribe {
     crowd: crowd::Crowd,
     /// Orders that wait behind a round which found no room.
     put_off: VecDeque<Order>,
-    /// Jobs that were removed before the last checkpoint, or before this start: whoever asked
-    /// for that has had its answer.
+    /// Jobs that were removed a while ago, before the last checkpoint, or before this start: whoever
+    /// asked for that has had its answer.
     removed: BTreeSet<JobId>,
+    /// All that were removed by some moment since.
+    ageing: (Instant, BTreeSet<JobId>),
 }
 
 /// One commit in the making.
@@ -206,6 +208,7 @@ impl Scribe {
             crowd,
             put_off,
             removed,
+            ageing: (Instant::now(), BTreeSet::new()),
         }
     }
 

@@ -4,6 +4,8 @@
 //! not from how long it has been there, and on average a record is written
 //! twice at the most. A checkpoint is one commit with what it drops.
 
+use std::time::{Duration, Instant};
+
 use gossip_core::checkpoint::Gathering;
 use gossip_core::log::{Batch, logs_of};
 use gossip_core::room::Room;
@@ -20,7 +22,19 @@ const SLACK_BYTES: u64 = 128 * 1024;
 /// An earlier log counts as so many bytes: every member keeps track of each of them.
 const LOG_BYTES: u64 = SLACK_BYTES / 2;
 
+/// A job that was removed so long ago is left out of a checkpoint. If each one said again all that
+/// was removed since the last, each would be larger and later than that.
+const OLD_AFTER: Duration = Duration::from_secs(10);
+
 impl Scribe {
+    fn age(&mut self, now: Instant) {
+        if now >= self.ageing.0 + OLD_AFTER {
+            let lately = (now, self.knowledge.documents().removed());
+            self.removed.extend(std::mem::replace(&mut self.ageing, lately).1);
+            self.removed.retain(|job| self.ageing.1.contains(job));
+        }
+    }
+
     /// Whether what was written since the last checkpoint outweighs it.
     fn is_heavy(&self) -> bool {
         let Author { log, .. } = &self.author;
@@ -40,6 +54,7 @@ impl Scribe {
 
     /// Writes a checkpoint if one is worth it.
     pub(super) fn lighten(&mut self, round: &mut Round) -> Result<(), JournalError> {
+        self.age(Instant::now());
         if !self.is_heavy() {
             return Ok(());
         }

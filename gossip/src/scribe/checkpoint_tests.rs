@@ -316,3 +316,17 @@ fn run(seed: u64) {
 fn who_forgets_knows_what_everybody_knows() {
     (0..SEEDS).for_each(run);
 }
+
+#[test]
+fn a_job_that_was_removed_a_while_ago_goes_with_the_first_checkpoint() {
+    for (looks, jobs_left) in [(1, 1), (2, 0)] {
+        let key = Key::from_seed([1; 32]);
+        let (cluster, chain) = Chain::found(&key, 0);
+        let mut host = Host::new(key, cluster, chain);
+        host.append(vec![Entry::Edit { job: JobId::new([1; 16]), edit: Edit::Remove }]);
+        let scribe = host.scribe.as_mut().expect("runs");
+        (0..looks).for_each(|_| scribe.age(scribe.ageing.0 + super::OLD_AFTER));
+        scribe.checkpoint(&mut Round::default()).expect("written");
+        assert_eq!(scribe.knowledge.documents().removed().len(), jobs_left);
+    }
+}
