@@ -106,3 +106,8 @@ fn a_failing_run_shrinks_to_the_few_faults_that_it_takes_and_fails_with_those() 
     let again = sim::run(1, &Options { only: Some(shrunk.only), ..options });
     assert!(!again.violations.is_empty() && again.violations == shrunk.violations);
 }
+
+#[test]
+fn a_copy_follows_the_one_that_it_joins_though_their_agent_died_while_that_was_down() {
+    assert_eq!(sim::run(8940, &options(None)).violations, []);
+}

@@ -176,6 +176,7 @@ impl Bench {
             self.judge_fair(at, &name.0.slot);
             self.judge_single(at, &name.0.slot);
         }
+        self.note_update(at, &name.0.slot);
         self.gap_ends(at, &name.0.slot);
         self.judge_restart(at, host, name);
         self.judge_gang(at, name);

@@ -270,7 +270,7 @@ impl Core {
         let joins = match self.joins(id) {
             Joins::Nobody => None,
             Joins::Start(other, start) => Some((other, start)),
-            Joins::Later => return self.wait_for_network(now, id),
+            Joins::Later(_) => return self.wait_for_network(now, id),
             Joins::Parted => return self.follow_network(now, id, out),
         };
         let Some(it) = self.allocations.get_mut(id) else { return };

@@ -34,7 +34,7 @@ pub(super) enum Joins {
     /// In that of this start of an allocation.
     Start(AllocationId, u32),
     /// The other one is here, and does not run now.
-    Later,
+    Later(AllocationId),
     /// The other one is not here any more.
     Parted,
 }
@@ -130,7 +130,7 @@ impl Core {
             Some(other) if matches!(other.phase, Phase::Running(_)) => {
                 Joins::Start(other.id.clone(), other.restarts)
             }
-            Some(_) => Joins::Later,
+            Some(other) => Joins::Later(other.id.clone()),
         }
     }
 
@@ -156,7 +156,9 @@ impl Core {
         let running = self.allocations.values().filter(|it| it.has_task());
         let joins = running.filter_map(|it| match self.joins(&it.id) {
             Joins::Start(other, start) => Some((it.id.clone(), (other, start))),
-            Joins::Nobody | Joins::Later | Joins::Parted => None,
+            // That of a start which is over, and none that is to come.
+            Joins::Later(other) => Some((it.id.clone(), (other, u32::MAX))),
+            Joins::Nobody | Joins::Parted => None,
         });
         for (id, joined) in joins.collect::<Vec<_>>() {
             if let Some(it) = self.allocations.get_mut(&id) {

@@ -32,6 +32,8 @@ pub(crate) struct Healing {
     fits_since: BTreeMap<SlotId, u64>,
     /// When there was no room for each that does not run.
     short_at: BTreeMap<SlotId, u64>,
+    /// When each first ran what the last update brought.
+    updated_at: BTreeMap<SlotId, u64>,
 }
 
 impl Healing {
@@ -155,14 +157,26 @@ impl Bench {
         room
     }
 
-    /// At the end of the healed time: every update came to its end.
+    /// A task starts.
+    pub(super) fn note_update(&mut self, at: u64, slot: &SlotId) {
+        if at > HEAL_AT + HEAL_MS_MAX && self.sight.is_updated(slot) {
+            self.healing.updated_at.entry(slot.clone()).or_insert(at);
+        }
+    }
+
+    /// At the end of the healed time: every update came to its end, or gains a copy every few
+    /// seconds still: a dozen that each use up their grace take longer than a run.
     pub(crate) fn compare_updates(&mut self, at: u64, room: &[Resources]) {
         let room = self.without_pauses(at, room);
         for it in self.sight.slots().iter().filter(|it| it.kind == JobKind::Service) {
             let fits = room.iter().any(|room| room.fits(&it.ask));
             // One that waited for room until just now kept the others waiting.
-            let mut short =
-                self.healing.short_at.iter().filter(|(slot, _)| slot.job == it.slot.job);
+            let mut short = self
+                .healing
+                .short_at
+                .iter()
+                .chain(&self.healing.updated_at)
+                .filter(|(slot, _)| slot.job == it.slot.job);
             let is_late = short.any(|(_, short)| at - short < CAUGHT_UP_MS);
             let joins = self.sight.joins(&it.slot);
             let is_over = self.sight.is_updated(&it.slot) && self.sight.copies_of(&it.slot) == 1;
