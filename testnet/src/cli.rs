@@ -124,8 +124,8 @@ pub(crate) enum Command {
     #[command(after_help = "Examples:\n  \
         testnet clock h1 --skew -86400    yesterday\n  \
         testnet clock h2 --drift 15000    1.5 % fast\n  \
-        testnet clock h2                  neither; what it has gained stays\n\n\
-        Needs `testnet up --clocks`.")]
+        testnet clock h2                  neither\n\n\
+        Needs `testnet up --clocks`. What a clock has gained stays until its agent ends.")]
     Clock(ClockArgs),
     /// Break and mend things as a file says
     #[command(after_help = "Example:\n  testnet play split.txt\n\nwhere split.txt holds\n  \
@@ -232,7 +232,7 @@ pub(crate) fn complaint(error: &clap::Error) -> Complaint {
     let text = error.to_string();
     let told: Vec<&str> = text.lines().map(str::trim).filter(|line| !line.is_empty()).collect();
     let first = told.first().copied().unwrap_or("no command");
-    let missing = told.iter().skip(1).take_while(|line| line.starts_with('<'));
+    let missing = told.iter().skip(1).take_while(|line| line.starts_with(['<', '-']));
     let mut what = first.trim_start_matches("error: ").to_owned();
     missing.for_each(|name| {
         what.push(' ');

@@ -11,6 +11,7 @@ use std::time::{Duration, Instant};
 
 use clap::Parser as _;
 use testnet::complaint::{Complaint, USAGE};
+use testnet::fabric::Fabric;
 
 use crate::cli::{Cli, Command};
 
@@ -59,6 +60,18 @@ pub(crate) fn read(path: &Path) -> Result<Vec<Line>, Complaint> {
     parse(&std::fs::read_to_string(path).map_err(|error| {
         Complaint::caused(format!("cannot read {}", path.display()), &error, "is it there?")
     })?)
+}
+
+/// Refuses one that names a host which a fabric has not.
+pub(crate) fn fits(lines: &[Line], fabric: &Fabric) -> Result<(), Complaint> {
+    for line in lines {
+        let mut hosts = line.words.split([' ', ',']).skip(1).filter(|word| word.starts_with('h'));
+        hosts.try_for_each(|name| fabric.host(name).map(drop)).map_err(|error| {
+            let what = format!("`{}` cannot be played", line.words);
+            Complaint::caused(what, &error, "nothing of the script was begun").with_code(USAGE)
+        })?;
+    }
+    Ok(())
 }
 
 impl Line {

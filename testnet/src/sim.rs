@@ -154,6 +154,11 @@ impl Summary {
     }
 }
 
+/// How many faults a seed has.
+pub fn faults(seed: u64, options: &Options) -> usize {
+    world::World::new(seed, options).into_plan().faults.len()
+}
+
 /// Runs one seed.
 pub fn run(seed: u64, options: &Options) -> Outcome {
     world::World::new(seed, options).run()

@@ -154,9 +154,9 @@ pub(crate) struct DiskArgs {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
 pub(crate) enum DiskFault {
-    /// No block is free
+    /// No block is free; a stall ends
     Full,
-    /// Every write waits
+    /// Every write waits, and its agent can neither end nor start
     Stall,
     /// Everything fails with EIO, until the host is killed
     Fail,

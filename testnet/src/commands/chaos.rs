@@ -47,6 +47,7 @@ pub(crate) fn run(dir: &Path, args: &Chaos) -> Result<Report, Complaint> {
         ..Up::default()
     };
     let rig = Rig::start(dir, &up)?;
+    script::fits(&lines, &rig.fabric)?;
     let failed = |error: io::Error| {
         Complaint::caused(
             "there is no verdict",

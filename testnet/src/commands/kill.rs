@@ -60,6 +60,6 @@ pub(super) fn end_agent(fabric: &Fabric, host: &Host, how: Signal) -> Result<(),
     Err(Complaint::new(
         format!("the agent of {} did not end", host.name),
         format!("process {} is still there after {} s", agent.pid(), DYING.as_secs()),
-        format!("`testnet kill {} --agent-only` does not ask", host.name),
+        format!("does its disk stall? `testnet kill {}` ends it all the same", host.name),
     ))
 }

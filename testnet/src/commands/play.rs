@@ -12,7 +12,7 @@ use crate::script;
 
 pub(crate) fn run(dir: &Path, args: &Play) -> Result<Report, Complaint> {
     let lines = script::read(&args.script)?;
-    open(dir)?;
+    script::fits(&lines, &open(dir)?)?;
     let began = Instant::now();
     for line in &lines {
         line.wait(began);

@@ -25,6 +25,14 @@ pub(crate) fn run(args: &Sim) -> Result<Report, Complaint> {
         return Ok(ring::run(args));
     }
     let options = options(args)?;
+    let faults = sim::faults(args.first, &options);
+    if let Some(number) = options.only.iter().flatten().find(|number| **number >= faults) {
+        let what = format!("seed {} has no fault {number}", args.first);
+        let why = format!("it has {faults}, counted from 0");
+        return Err(
+            Complaint::new(what, why, "copy the whole line that was printed").with_code(USAGE)
+        );
+    }
     let (began, count) = (Instant::now(), if args.trace { 1 } else { args.seeds });
     let summary = sim::run_many(args.first, count, &options);
     let took = began.elapsed().as_secs_f64();

@@ -67,6 +67,7 @@ impl Disk {
 
     /// Whoever writes waits from now on, and cannot even be killed.
     pub fn stall(&self) -> io::Result<()> {
+        self.thaw();
         sys::order_disk(&self.root()?, DiskOrder::Freeze)
     }
 
@@ -78,6 +79,8 @@ impl Disk {
     /// Ends a stall and a lack of room.
     pub fn mend(&self) -> io::Result<()> {
         self.thaw();
+        // One that failed says so.
+        self.root()?.sync_all()?;
         match fs::remove_file(self.0.join(BALLAST)) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
             removed => removed,

@@ -212,6 +212,7 @@ fn a_disk_fills_up_and_fails_and_keeps_over_a_power_cut_what_was_synced() {
     fs::File::open(file("synced")).and_then(|it| it.sync_all()).expect("synced");
     life.json("disk h1 fail");
     assert_eq!(write("late"), Err(Some(libc::EIO)));
+    assert!(life.refusal("disk h1 mend").1.contains("testnet kill h1"));
     life.json("kill h1");
     assert_eq!(fs::read(file("synced")).expect("kept"), [7; 1 << 16]);
     assert_eq!(life.host(2).0, "running");
@@ -257,5 +258,8 @@ fn a_script_is_played_and_a_clock_goes_as_it_is_told() {
     let then: u64 = said.lines().next().and_then(|it| it.parse().ok()).expect("seconds");
     let behind = std::time::UNIX_EPOCH.elapsed().expect("a time").as_secs() - then;
     assert!((86_400..87_000).contains(&behind), "{said}");
+    fs::write(&script, "0 resume h2\n0 partition h1 h2,h9\n").expect("written");
+    life.refusal(&format!("play {}", script.display()));
+    assert_eq!(life.host(2).0, "paused", "nothing of it was begun");
     assert_eq!(life.refusal("disk h1 full").0, Some(1));
 }

@@ -57,14 +57,15 @@ pub(super) fn table(specs: &[JobSpec], summary: &Summary) -> String {
             None => vec![name, "never ran".to_owned()],
             Some(worst) => vec![
                 name,
-                or(worst.gap_ms, "none"),
+                or(worst.gap_ms, "none seen"),
                 or(promise.gap_ms, "until its node is back"),
-                or(worst.overlap_ms, "none"),
+                or(worst.overlap_ms, "none seen"),
                 or(promise.overlap_ms, "none"),
             ],
         });
     }
     columns(&rows)
         + "gap: a host is off for 40 s, all else is well; it takes another that the copy may run on\n\
-           overlap: from the end of a split\n"
+           overlap: from the end of a split\n\
+           these hosts have room for all: whether yours do, `starling plan` says\n"
 }
