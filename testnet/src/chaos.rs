@@ -16,6 +16,7 @@ pub(crate) mod pulse;
 mod users;
 mod weather;
 
+use std::fs::File;
 use std::io;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
@@ -119,6 +120,11 @@ fn play(rig: &Rig, lines: &[Line], began: u64, weather: &mut Weather) -> Vec<Str
             wrong.push(format!("{line}: {}", complaint.to_string().replace('\n', "; ")));
         }
         weather.note(&line.command, from..now() - began);
+        // Left to itself a kernel may take half a minute for that, or ten.
+        for host in rig.hosts().iter().filter(|_| weather.is_calm()) {
+            let synced = File::open(&host.data).and_then(|data| Ok(rustix::fs::syncfs(data)?));
+            wrong.extend(synced.err().map(|error| format!("{} is not synced: {error}", host.name)));
+        }
     }
     wrong
 }

@@ -7,9 +7,6 @@ use std::ops::Range;
 
 use crate::cli::{Command, DiskFault, Heal};
 
-/// Linux writes what is older than 30 s, looks for that every 5, and commits every 5.
-const WRITTEN_BACK_MS: u64 = 45_000;
-
 /// In the order in which they have to be mended.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum Trouble {
@@ -75,8 +72,8 @@ impl Weather {
     fn note_losses(&mut self, command: &Command, host: String, time: Range<u64>) {
         match command {
             Command::Kill(it) if !it.agent_only => {
-                self.losses
-                    .push((host.clone(), time.start.saturating_sub(WRITTEN_BACK_MS)..time.end));
+                let synced = self.spells.iter().nth_back(1).map_or(0, |before| before.time.end);
+                self.losses.push((host.clone(), synced..time.end));
                 self.cuts.push((host, time));
             }
             Command::Disk(it) if it.what == DiskFault::Full => {
@@ -88,6 +85,11 @@ impl Weather {
             }
             _ => {}
         }
+    }
+
+    /// Whether nothing is wrong. Disks are to be synced then: a power cut excuses nothing older.
+    pub(super) fn is_calm(&self) -> bool {
+        self.open.is_empty()
     }
 
     /// Whether something is wrong with a host itself.
