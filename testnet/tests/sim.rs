@@ -14,8 +14,7 @@ const SEEDS: u64 = 30;
 const FLAWED_SEEDS_MAX: u64 = 200;
 
 /// Where the rare ones were caught last: to try that first saves minutes.
-const CAUGHT_IN: [(Mutant, u64); 7] = [
-    (Mutant::NoEpochOrder, 6),
+const CAUGHT_IN: [(Mutant, u64); 6] = [
     (Mutant::StopUnheard, 5),
     (Mutant::LyingFsync, 6),
     (Mutant::Selfishness, 30),

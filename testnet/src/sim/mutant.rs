@@ -69,7 +69,7 @@ pub const MUTANTS: [(&str, Mutant, super::Judge); 21] = [
     ("no-hold", Mutant::NoHold, super::Judge::Capacity),
     ("second-award", Mutant::SecondAward, super::Judge::WarmUp),
     ("never-yield", Mutant::NeverYield, super::Judge::Healed),
-    ("no-epoch-order", Mutant::NoEpochOrder, super::Judge::Gaps),
+    ("no-epoch-order", Mutant::NoEpochOrder, super::Judge::Healed),
     ("stop-unheard", Mutant::StopUnheard, super::Judge::Gaps),
     ("stop-on-silence", Mutant::StopOnSilence, super::Judge::Gaps),
     ("no-claim-journal", Mutant::NoClaimJournal, super::Judge::Views),
