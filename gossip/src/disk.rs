@@ -154,7 +154,7 @@ impl StorageBackend for Disk {
 }
 
 /// Whether an error says that the disk, or this user's part of it, is full.
-fn is_full(error: &io::Error) -> bool {
+pub(crate) fn is_full(error: &io::Error) -> bool {
     matches!(error.kind(), io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded)
 }
 

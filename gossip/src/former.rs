@@ -68,7 +68,7 @@ pub fn set_aside(data: &Path) -> Result<(), SetAsideError> {
     let made = DirBuilder::new().recursive(true).mode(0o700).create(&aside);
     made.map_err(|source| io(&aside, source))?;
     // The key goes last: with a journal and without its key nothing would start.
-    for file in [data.join(rescue::FILE), journal_file, key_file] {
+    for file in [data.join(rescue::FILE), journal_file, data.join(journal::tail::FILE), key_file] {
         let Some(name) = file.file_name().filter(|_| file.exists()) else { continue };
         fs::rename(&file, aside.join(name)).map_err(|source| io(&file, source))?;
     }

@@ -1,4 +1,4 @@
-//! The journal: what survives this process, in one transactional file.
+//! The journal: what survives this process, in a transactional store and its `tail`.
 //!
 //!     format, node, cluster and chain, start counter   │ meta
 //!     (log, first) ─▶ batch as signed                  │ batches
@@ -14,10 +14,12 @@
 //! it was, byte for byte: it is read through an overlay before it is opened. Only
 //! where other members can tell what it said is a damaged one put aside (`rescue`).
 
+mod inspect;
+pub(crate) mod tail;
+
 use std::collections::BTreeMap;
 use std::fs::{self, File, OpenOptions, TryLockError};
 use std::os::unix::fs::OpenOptionsExt as _;
-use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
@@ -27,16 +29,21 @@ use gossip_core::grant::Chain;
 use gossip_core::id::{ClusterId, NodeId};
 use gossip_core::log::{Batch, LogId};
 use gossip_core::room::Room;
-use redb::{Database, Durability, ReadableDatabase as _, ReadableTable as _, TableDefinition};
+use redb::{Database, Durability, ReadableDatabase as _, TableDefinition};
 use serde::{Deserialize, Serialize};
 
+use self::inspect::inspect;
+use self::tail::{Lap, Rows, Tail};
 use crate::disk::{Disk, RESERVE_BYTES, Reserve};
 use crate::journal_error::{Failed, JournalError};
 use crate::rescue::{self, Rescue};
 use crate::stored;
 
 /// The format that this code writes.
-pub(crate) const FORMAT: u32 = 1;
+pub(crate) const FORMAT: u32 = 2;
+
+/// That of a store which needs no tail, as an agent leaves it: earlier versions read that, too.
+const FORMAT_WHOLE: u32 = 1;
 
 /// The file's name within the data directory.
 pub(crate) const FILE: &str = "journal.redb";
@@ -54,6 +61,9 @@ pub(crate) const REJECTED: TableDefinition<'_, &[u8], &str> = TableDefinition::n
 
 /// There while nobody has said what this node wrote before its journal was damaged.
 const RESCUED: &str = "rescued";
+
+/// Which frames of the tail count; not there where none do.
+const LAP: &str = "lap";
 
 /// To which cluster this node belongs.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -91,9 +101,12 @@ pub(crate) struct Writes {
 
 impl Writes {
     pub(crate) fn is_empty(&self) -> bool {
-        let Self { batches, rejected, dropped, start, is_recalled } = self;
-        let has_records = !batches.is_empty() || !rejected.is_empty() || !dropped.is_empty();
-        !has_records && start.is_none() && !is_recalled
+        self.batches.is_empty() && self.are_batches_alone()
+    }
+
+    fn are_batches_alone(&self) -> bool {
+        let Self { batches: _, rejected, dropped, start, is_recalled } = self;
+        rejected.is_empty() && dropped.is_empty() && start.is_none() && !is_recalled
     }
 }
 
@@ -104,6 +117,7 @@ pub(crate) struct Journal {
     store: Option<Database>,
     /// `None` on a test's own store.
     reserve: Option<Arc<Reserve>>,
+    tail: Tail,
     path: PathBuf,
     rescue: Rescue,
     _lock: File,
@@ -124,7 +138,7 @@ impl Journal {
             make(&path, |transaction| begin(transaction, node))?;
         }
         let io = |source| JournalError::Io { path: data.to_owned(), source };
-        let contents = match inspect(&path, node) {
+        let (contents, rows) = match inspect(&path, node) {
             Err(JournalError::Corrupt { path, what }) => {
                 let Some(membership) = rescue::keep_aside(data, &path, &node).map_err(io)? else {
                     return Err(JournalError::Corrupt { path, what });
@@ -141,8 +155,9 @@ impl Journal {
             found => found?,
         };
         let reserve = Some(Arc::new(Reserve::open(data).map_err(io)?));
+        let tail = Tail::open(data, rows).map_err(io)?;
         let rescue = Rescue::new(data, node, contents.membership.clone());
-        let mut journal = Self { store: None, reserve, path, rescue, _lock: lock };
+        let mut journal = Self { store: None, reserve, tail, path, rescue, _lock: lock };
         journal.store()?;
         Ok((journal, contents))
     }
@@ -195,24 +210,32 @@ impl Journal {
         self.reserve.as_ref().is_none_or(|reserve| reserve.fill() > 0)
     }
 
+    /// A commit of the store. It takes the tail along, which goes on with `lap`.
     fn write(
         &mut self,
+        lap: Option<Lap>,
         change: impl FnOnce(&redb::WriteTransaction) -> Result<(), Failed>,
     ) -> Result<(), JournalError> {
-        let store = self.store()?;
+        // Should this fail, it is not known which lap the store names.
+        self.tail.end();
+        let transaction = self.store()?.begin_write();
         let run = || -> Result<(), Failed> {
-            let mut transaction = store.begin_write()?;
+            let mut transaction = transaction?;
             transaction.set_durability(Durability::Immediate)?;
+            insert(&transaction, &self.tail.rows)?;
+            name_lap(&transaction, lap)?;
             change(&transaction)?;
             transaction.commit()?;
             Ok(())
         };
-        run().map_err(|failed| self.judge(failed))
+        run().map_err(|failed| self.judge(failed))?;
+        self.tail.begin(lap);
+        Ok(())
     }
 
     /// Makes this node a member.
     pub(crate) fn set_membership(&mut self, membership: &Membership) -> Result<(), JournalError> {
-        self.write(|transaction| belong(transaction, membership))?;
+        self.write(None, |transaction| belong(transaction, membership))?;
         self.rescue.belong(membership.clone());
         Ok(())
     }
@@ -224,12 +247,16 @@ impl Journal {
 
     /// Puts all of it on the disk, or nothing. Only [`JournalError::Full`] is not for good.
     pub(crate) fn commit(&mut self, writes: &Writes) -> Result<(), JournalError> {
-        self.write(|transaction| {
+        let row =
+            |it: &Batch| stored::encode(it).map(|value| (stored::key(&it.log, it.first), value));
+        let mut rows = writes.batches.iter().map(row).collect::<Result<Rows, _>>()?;
+        let io = |source| JournalError::Io { path: self.path.with_file_name(tail::FILE), source };
+        if writes.are_batches_alone() && self.tail.append(&mut rows).map_err(io)? {
+            return Ok(());
+        }
+        self.write(self.tail.new_lap(), |transaction| {
+            insert(transaction, &rows)?;
             let mut table = transaction.open_table(BATCHES)?;
-            for batch in &writes.batches {
-                let value = stored::encode(batch)?;
-                table.insert(stored::key(&batch.log, batch.first).as_slice(), value.as_slice())?;
-            }
             let mut rejected = transaction.open_table(REJECTED)?;
             for (log, number, reason) in &writes.rejected {
                 let reason: String = reason.chars().take(REASON_CHARS_MAX).collect();
@@ -253,6 +280,7 @@ impl Journal {
 
     /// All that is committed now, for whoever reads it while this writes on.
     pub(crate) fn snapshot(&mut self) -> Result<redb::ReadTransaction, JournalError> {
+        self.write(None, |_| Ok(()))?;
         let read = self.store()?.begin_read();
         read.map_err(|error| self.judge(error.into()))
     }
@@ -264,24 +292,42 @@ impl Journal {
         first: u64,
         budget: usize,
     ) -> Result<Vec<Batch>, JournalError> {
-        let store = self.store()?;
+        let transaction = self.store()?.begin_read();
         let run = || -> Result<Vec<Batch>, Failed> {
-            let transaction = store.begin_read()?;
-            let table = transaction.open_table(BATCHES)?;
+            let table = transaction?.open_table(BATCHES)?;
             let (from, to) = (stored::key(log, first), stored::key(log, u64::MAX));
             let mut batches = Vec::new();
             let mut bytes = 0;
+            let mut takes = |key: &[u8], value: &[u8]| -> Result<bool, Failed> {
+                bytes += value.len();
+                let fits = batches.is_empty() || bytes <= budget;
+                if fits {
+                    batches.push(stored::decode(key, value)?);
+                }
+                Ok(fits)
+            };
             for entry in table.range(from.as_slice()..to.as_slice())? {
                 let (key, value) = entry?;
-                bytes += value.value().len();
-                if !batches.is_empty() && bytes > budget {
+                if !takes(key.value(), value.value())? {
                     break;
                 }
-                batches.push(stored::decode(key.value(), value.value())?);
+            }
+            for (key, value) in self.tail.rows.range(from..to) {
+                takes(key, value)?;
             }
             Ok(batches)
         };
         run().map_err(|failed| self.judge(failed))
+    }
+}
+
+impl Drop for Journal {
+    fn drop(&mut self) {
+        if self.tail.end()
+            && let Err(error) = self.write(None, |_| Ok(()))
+        {
+            tracing::debug!(%error, "the journal's tail is left to the next start");
+        }
     }
 }
 
@@ -293,7 +339,7 @@ impl Journal {
         let lock = lock(data).expect("a lock");
         let nobody = NodeId::new([0; NodeId::LENGTH]);
         let (path, rescue) = (data.join(FILE), Rescue::new(data, nobody, None));
-        Self { store, reserve: None, path, rescue, _lock: lock }
+        Self { store, reserve: None, tail: Tail::default(), path, rescue, _lock: lock }
     }
 }
 
@@ -336,11 +382,28 @@ pub(crate) fn make(
 
 /// What a journal of `node` begins with.
 fn begin(transaction: &redb::WriteTransaction, node: NodeId) -> Result<(), Failed> {
-    let mut meta = transaction.open_table(META)?;
-    meta.insert("format", FORMAT.to_be_bytes().as_slice())?;
-    meta.insert("node", node.as_bytes().as_slice())?;
+    name_lap(transaction, None)?;
+    transaction.open_table(META)?.insert("node", node.as_bytes().as_slice())?;
     transaction.open_table(BATCHES)?;
     transaction.open_table(REJECTED)?;
+    Ok(())
+}
+
+fn name_lap(transaction: &redb::WriteTransaction, lap: Option<Lap>) -> Result<(), Failed> {
+    let mut meta = transaction.open_table(META)?;
+    meta.insert("format", lap.map_or(FORMAT_WHOLE, |_| FORMAT).to_be_bytes().as_slice())?;
+    match lap {
+        Some(lap) => meta.insert(LAP, lap.as_slice())?,
+        None => meta.remove(LAP)?,
+    };
+    Ok(())
+}
+
+fn insert(transaction: &redb::WriteTransaction, rows: &Rows) -> Result<(), Failed> {
+    let mut table = transaction.open_table(BATCHES)?;
+    for (key, value) in rows {
+        table.insert(key.as_slice(), value.as_slice())?;
+    }
     Ok(())
 }
 
@@ -348,60 +411,6 @@ fn belong(transaction: &redb::WriteTransaction, membership: &Membership) -> Resu
     let bytes = codec::to_cbor(membership)?;
     transaction.open_table(META)?.insert("membership", bytes.as_slice())?;
     Ok(())
-}
-
-/// Reads and checks everything without changing a byte.
-fn inspect(path: &Path, node: NodeId) -> Result<Contents, JournalError> {
-    let io = |source| JournalError::Io { path: path.to_owned(), source };
-    let file = File::open(path).map_err(io)?;
-    if file.metadata().map_err(io)?.len() == 0 {
-        return Err(Failed::Corrupt("it is empty".into()).at(path));
-    }
-    let overlay = crate::overlay::Overlay::new(file).map_err(io)?;
-    // The store may panic on a file that it did not write.
-    catch_unwind(AssertUnwindSafe(|| {
-        let store = builder().set_check_integrity_on_open(true).create_with_backend(overlay)?;
-        contents(&store, node)
-    }))
-    .unwrap_or_else(|_panic| Err(Failed::Corrupt("the store cannot make sense of it".into())))
-    .map_err(|failed| failed.at(path))
-}
-
-fn contents(store: &Database, node: NodeId) -> Result<Contents, Failed> {
-    let transaction = store.begin_read()?;
-    let meta = transaction.open_table(META)?;
-    let missing = |what: &str| Failed::Corrupt(format!("its {what} is missing"));
-    let format = meta.get("format")?.ok_or_else(|| missing("format"))?;
-    let format = format.value().try_into().map(u32::from_be_bytes);
-    match format {
-        Ok(FORMAT) => {}
-        Ok(newer) if newer > FORMAT => return Err(Failed::Newer(newer)),
-        _ => return Err(missing("format")),
-    }
-    let owner = meta.get("node")?.ok_or_else(|| missing("node"))?;
-    let owner = owner.value().try_into().map(NodeId::new).map_err(|_length| missing("node"))?;
-    if owner != node {
-        return Err(Failed::OtherNode { theirs: owner, ours: node });
-    }
-    let mut contents = Contents::default();
-    if let Some(start) = meta.get("start")? {
-        let start = start.value().try_into().map_err(|_length| missing("start counter"))?;
-        contents.start = u64::from_be_bytes(start);
-    }
-    contents.is_rescued = meta.get(RESCUED)?.is_some();
-    if let Some(membership) = meta.get("membership")? {
-        contents.membership = Some(codec::from_cbor(membership.value())?);
-    }
-    for entry in transaction.open_table(BATCHES)?.iter()? {
-        let (key, value) = entry?;
-        contents.batches.push(stored::decode(key.value(), value.value())?);
-    }
-    for entry in transaction.open_table(REJECTED)?.iter()? {
-        let (key, reason) = entry?;
-        let name = stored::parse_key(key.value()).ok_or_else(|| missing("key"))?;
-        contents.rejected.insert(name, reason.value().to_owned());
-    }
-    Ok(contents)
 }
 
 #[cfg(test)]

@@ -72,7 +72,7 @@ fn a_newer_journal_is_refused_and_left_alone() {
     {
         let store = Database::open(dir.path().join(FILE)).expect("opens");
         let transaction = store.begin_write().expect("begins");
-        let newer = 2_u32.to_be_bytes();
+        let newer = 3_u32.to_be_bytes();
         let mut meta = transaction.open_table(META).expect("table");
         meta.insert("format", newer.as_slice()).expect("inserts");
         drop(meta);
@@ -80,6 +80,63 @@ fn a_newer_journal_is_refused_and_left_alone() {
     }
     let before = file(dir.path());
     let opened = Journal::open(dir.path(), node(1));
-    assert!(matches!(opened, Err(JournalError::Newer { format: 2, .. })), "{opened:?}");
+    assert!(matches!(opened, Err(JournalError::Newer { format: 3, .. })), "{opened:?}");
     assert!(file(dir.path()) == before);
+}
+
+/// Commits so many batches of one to three pages, one by one.
+fn written(journal: &mut Journal, count: u64) -> Vec<Batch> {
+    let key = Key::from_seed([1; 32]);
+    let log = LogId { node: key.id(), start: 1, nonce: 2 };
+    journal.set_start(1).expect("commits");
+    let commit = |first: u64| {
+        let record = vec![7; 100 + 4096 * usize::try_from(first % 3).expect("small")];
+        let batch = Batch::sign(&key, &ClusterId::new([1; 32]), log, first, vec![record]);
+        journal
+            .commit(&Writes { batches: vec![batch.clone()], ..Writes::default() })
+            .expect("commits");
+        batch
+    };
+    (0..count).map(commit).collect()
+}
+
+/// What a start finds after a power cut that did this to the tail.
+fn after_a_cut(data: &Path, harm: impl FnOnce(&mut Vec<u8>)) -> Result<Vec<Batch>, JournalError> {
+    let copy = tempfile::tempdir().expect("tempdir");
+    let mut bytes = fs::read(data.join(tail::FILE)).expect("a tail");
+    harm(&mut bytes);
+    fs::write(copy.path().join(tail::FILE), bytes).expect("written");
+    fs::write(copy.path().join(FILE), file(data)).expect("written");
+    Journal::open(copy.path(), node(1))?.0.set_start(2)?;
+    Ok(Journal::open(copy.path(), node(1))?.1.batches)
+}
+
+#[test]
+fn store_and_tail_are_read_as_one_in_every_lap() {
+    for count in [1, 64, 65, 66, 150] {
+        let dir = tempfile::tempdir().expect("tempdir");
+        let (mut journal, _) = Journal::open(dir.path(), node(1)).expect("opens");
+        let all = written(&mut journal, count);
+        assert!(after_a_cut(dir.path(), |_| ()).expect("sound") == all, "{count}");
+        assert!(journal.read(&all[0].log, 0, usize::MAX).expect("reads") == all, "{count}");
+        assert!(journal.read(&all[0].log, 0, 1000).expect("reads") == all[..1], "{count}");
+        drop(journal);
+        assert!(after_a_cut(dir.path(), Vec::clear).expect("needs no tail") == all, "{count}");
+    }
+}
+
+#[test]
+fn a_torn_last_page_loses_the_commit_that_it_was_of_and_any_other_is_damage() {
+    let dir = tempfile::tempdir().expect("tempdir");
+    let (mut journal, _) = Journal::open(dir.path(), node(1)).expect("opens");
+    let all = written(&mut journal, 3);
+    for page in 0..7 {
+        let found = after_a_cut(dir.path(), |bytes| bytes[page * 4096..][..512].fill(0xa5));
+        match page {
+            0..3 => assert!(matches!(found, Err(JournalError::Corrupt { .. })), "{page}"),
+            3..6 => assert!(found.expect("sound") == all[..2], "{page}"),
+            _ => assert!(found.expect("sound") == all),
+        }
+    }
+    assert!(matches!(after_a_cut(dir.path(), Vec::clear), Err(JournalError::Corrupt { .. })));
 }

@@ -9,8 +9,8 @@ use gossip_core::id::{ContentHash, NodeId, Signature};
 use gossip_core::log::{Batch, LogId};
 use serde::{Deserialize, Deserializer, Serialize, Serializer, de};
 
-const KEY_BYTES: usize = NodeId::LENGTH + 3 * 8;
-const CHECKSUM_BYTES: usize = 8;
+pub(crate) const KEY_BYTES: usize = NodeId::LENGTH + 3 * 8;
+pub(crate) const CHECKSUM_BYTES: usize = 8;
 
 #[derive(Serialize, Deserialize)]
 struct Value {
@@ -90,7 +90,7 @@ pub(crate) fn decode(key: &[u8], value: &[u8]) -> Result<Batch, CodecError> {
     Ok(Batch { log, first, hashes, signature, records })
 }
 
-fn checksum(body: &[u8]) -> [u8; CHECKSUM_BYTES] {
+pub(crate) fn checksum(body: &[u8]) -> [u8; CHECKSUM_BYTES] {
     let hash = ContentHash::of(body);
     let mut sum = [0; CHECKSUM_BYTES];
     sum.copy_from_slice(&hash.as_bytes()[..CHECKSUM_BYTES]);

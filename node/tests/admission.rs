@@ -211,7 +211,9 @@ fn invitations_are_listed_without_their_secret_and_taken_back_everywhere() {
         let (cmdline, environ) = (of_all("cmdline"), of_all("environ"));
         assert!(!cmdline.is_empty());
         let log = std::fs::read(host.data().join("agent.log")).expect("its log");
-        let journal = std::fs::read(host.data().join("journal.redb")).expect("its journal");
+        let journal = ["journal.redb", "journal.tail"]
+            .map(|file| std::fs::read(host.data().join(file)).expect("its journal"))
+            .concat();
         let list = host.run(&["--json", "invite", "--list", "--all"]).ok().into_bytes();
         for (what, bytes) in [
             ("arguments", cmdline),

@@ -79,7 +79,8 @@ impl Host {
     fn save_or_restore(&mut self, other: &mut Self, dice: &mut StdRng) {
         let [file, copy] = [FILE, "copy"].map(|name| self.dir.path().join(name));
         if !copy.exists() {
-            fs::copy(file, copy).expect("copied");
+            let journal = &mut self.scribe.as_mut().expect("runs").journal;
+            crate::copy::write(&journal.snapshot().expect("read"), &copy).expect("copied");
             return;
         }
         while other.pull(self, dice) {}

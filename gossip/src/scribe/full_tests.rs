@@ -48,8 +48,9 @@ fn node() -> NodeId {
 /// What a journal holds, read from a copy of it.
 fn copied(data: &Path) -> Vec<Batch> {
     let copy = tempfile::tempdir().expect("a directory");
-    let file = crate::journal::FILE;
-    fs::copy(data.join(file), copy.path().join(file)).expect("copied");
+    for file in [crate::journal::FILE, crate::journal::tail::FILE] {
+        fs::copy(data.join(file), copy.path().join(file)).expect("copied");
+    }
     Journal::open(copy.path(), node()).expect("it is sound").1.batches
 }
 
