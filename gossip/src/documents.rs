@@ -132,6 +132,15 @@ impl Documents {
         }
     }
 
+    pub(crate) fn is_buried(&self, job: &JobId) -> bool {
+        self.buried.contains(job)
+    }
+
+    /// Drops these jobs' tombstones.
+    pub(crate) fn forget(&mut self, jobs: &[JobId]) {
+        jobs.iter().for_each(|job| _ = self.buried.remove(job));
+    }
+
     /// All jobs that were removed, but for those that are buried.
     pub(crate) fn removed(&self) -> BTreeSet<JobId> {
         self.intents().filter(|(_, intent)| intent.removed).map(|(job, _)| *job).collect()

@@ -21,7 +21,9 @@ use crate::members::Members;
 use crate::suspects::Suspects;
 
 mod checkpoints;
+mod floor;
 use checkpoints::Checkpoints;
+use floor::{Floors, Origin};
 
 /// The most addresses on a card.
 const CARD_ADDRESSES_MAX: usize = 32;
@@ -51,7 +53,7 @@ pub(crate) enum Meaning {
     Update(Update),
     /// A change of a job's document, in the name of that log; only the document can tell
     /// whether it holds.
-    Change(Chapter, LogId, Vec<u8>),
+    Change(Chapter, LogId, Origin, Vec<u8>),
     Redeemed {
         invitation: NodeId,
         subject: NodeId,
@@ -88,6 +90,7 @@ pub(crate) struct Knowledge {
     invitations: Invitations,
     documents: Documents,
     checkpoints: Checkpoints,
+    floors: Floors,
     suspects: Suspects,
 }
 
@@ -101,6 +104,7 @@ impl Knowledge {
             invitations: Invitations::default(),
             documents: Documents::default(),
             checkpoints: Checkpoints::default(),
+            floors: Floors::default(),
         }
     }
 
@@ -259,12 +263,19 @@ impl Knowledge {
                 };
                 Update::Spec { hash: ContentHash::of(&blob), spec }
             }
-            Record::Intent { job, chapter: number, change } => {
-                return Ok(Meaning::Change(Chapter { job, number }, *log, change));
+            Record::Intent { job, chapter, change } => {
+                let chapter = Chapter { job, number: chapter };
+                return Ok(Meaning::Change(chapter, *log, (*log, number), change));
             }
-            Record::FormerIntent { job, chapter: number, start, nonce, change } => {
+            Record::FormerIntent { job, chapter, start, nonce, number: former, change } => {
                 let writer = LogId { node: log.node, start, nonce };
-                return Ok(Meaning::Change(Chapter { job, number }, writer, change));
+                let origin = former.map_or((*log, number), |former| (writer, former));
+                return Ok(Meaning::Change(
+                    Chapter { job, number: chapter },
+                    writer,
+                    origin,
+                    change,
+                ));
             }
             Record::Checkpoint { card, holdings, covers } => {
                 self.check_card(log, &card)?;
@@ -301,6 +312,7 @@ impl Knowledge {
         meaning: Meaning,
         news: &mut News,
     ) -> Result<(), String> {
+        self.heed_floor(log, &meaning, news);
         if self.is_repeated(&log, &meaning) {
             return Ok(());
         }
@@ -312,7 +324,7 @@ impl Knowledge {
                 }
                 news.updates.push((log, update));
             }
-            Meaning::Change(chapter, writer, change) => {
+            Meaning::Change(chapter, writer, _, change) => {
                 let offer = Offer { log, number, writer, chapter: chapter.number, change };
                 let outcomes = self.documents.offer(chapter.job, offer);
                 return self.note(chapter.job, Some((log, number)), outcomes, news);
@@ -326,7 +338,7 @@ impl Knowledge {
                 }
             }
             Meaning::CheckpointEnd { first, bytes } => {
-                return self.end_checkpoint(log, first, bytes, news);
+                return self.end_checkpoint(log, first..number, bytes, news);
             }
             Meaning::Redeemed { invitation, subject } => {
                 self.invitations.redeemed(log.node, invitation, subject);
@@ -348,8 +360,17 @@ impl Knowledge {
         }
     }
 
-    /// Takes a document that changes of `log` were tried on.
-    pub(crate) fn adopt(&mut self, log: LogId, chapter: Chapter, tried: Resting, news: &mut News) {
+    /// Takes a document that changes of `log` were tried on, from that number on.
+    pub(crate) fn adopt(
+        &mut self,
+        (log, number): Origin,
+        chapter: Chapter,
+        tried: Resting,
+        news: &mut News,
+    ) {
+        if chapter.number == 0 {
+            self.floors.changed(chapter.job, (log, number));
+        }
         let outcomes = self.documents.adopt(log, chapter, tried);
         if let Err(reason) = self.note(chapter.job, None, outcomes, news) {
             tracing::error!(reason, "a change that was tried is refused");

@@ -151,6 +151,8 @@ pub(crate) struct Scribe {
     removed: BTreeSet<JobId>,
     /// All that were removed by some moment since.
     ageing: (Instant, BTreeSet<JobId>),
+    /// How many of its own it keeps.
+    tombstones: usize,
 }
 
 /// One commit in the making.
@@ -190,6 +192,7 @@ impl Scribe {
         journal: Journal,
         knowledge: Knowledge,
         notice: Notice,
+        tombstones: usize,
     ) -> Self {
         let (start, told) = (author.log.start, Arc::clone(knowledge.members().ruling()));
         notice.post(&told);
@@ -208,6 +211,7 @@ impl Scribe {
             crowd,
             put_off,
             removed,
+            tombstones,
             ageing: (Instant::now(), BTreeSet::new()),
         }
     }
@@ -271,6 +275,7 @@ impl Scribe {
             let may_grow = !round.stop && !is_full;
             next = if may_grow { self.another_order(orders, round.orders, begun) } else { None };
         }
+        self.bury_unsaid(round);
         self.sign(round);
         Ok(())
     }

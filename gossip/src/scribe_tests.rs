@@ -72,7 +72,13 @@ fn bench_with(journal: Journal, dir: tempfile::TempDir, is_broken: Arc<AtomicBoo
     let (cluster, chain) = Chain::found(&key, 1);
     let log = LogId { node: key.id(), start: 1, nonce: 1 };
     let author = Author { key, cluster, chain, log };
-    let scribe = Scribe::new(author.clone(), journal, Knowledge::new(cluster), Notice::default());
+    let scribe = Scribe::new(
+        author.clone(),
+        journal,
+        Knowledge::new(cluster),
+        Notice::default(),
+        usize::MAX,
+    );
     let (orders, taken) = mpsc::channel(ORDERS_MAX);
     let (made, reports) = mpsc::channel(REPORTS_MAX);
     let thread = scribe.spawn(taken, made).expect("spawns");

@@ -62,6 +62,16 @@ pub struct Config {
     pub announce: Vec<String>,
     /// Whether members are looked for on this network, by multicast DNS.
     pub mdns: bool,
+    /// Of so many removed jobs that it changed this node keeps a tombstone.
+    pub tombstones: usize,
+}
+
+impl Config {
+    /// For a node that announces nothing else, and looks for nobody.
+    pub fn new(data: PathBuf, listen: Vec<SocketAddr>) -> Self {
+        let tombstones = gossip_core::checkpoint::TOMBSTONES_KEPT;
+        Self { data, listen, announce: Vec::new(), mdns: false, tombstones }
+    }
 }
 
 /// What this start is for.
@@ -218,7 +228,7 @@ pub async fn start(config: Config, key: Key, purpose: Purpose) -> Result<Started
     let synced = Sync::new(log, knowledge.held().clone(), knowledge.all_covered());
     let notice = gatekeeper.notice();
     let author = Author { key, cluster: membership.cluster, chain: membership.chain.clone(), log };
-    let scribe = Scribe::new(author.clone(), journal, knowledge, notice);
+    let scribe = Scribe::new(author.clone(), journal, knowledge, notice, config.tombstones);
     gatekeeper.settle(membership.cluster, membership.chain.clone());
     let parts = Parts { swarm, early, gatekeeper, scribe, author, synced, door, watchers };
     let (gossip, events) = assemble(parts, &membership, &past, reach)?;

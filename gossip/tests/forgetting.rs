@@ -84,3 +84,28 @@ async fn a_job_that_was_removed_does_not_come_back_with_who_was_away() {
         node.stop().await;
     }
 }
+
+#[tokio::test]
+async fn who_was_away_until_even_its_tombstone_was_gone_knows_that_a_job_was_removed() {
+    let mut a = Node::new(Purpose::Found).await;
+    let mut b = Node::join(a.invite(1).await).await;
+    a.sees(b.id()).await;
+    a.edit(GONE, submit(1)).await;
+    a.edit(LEFT, submit(1)).await;
+    b.until_intent(LEFT, |intent| intent.is_live()).await;
+    let (port, away) = (b.port(), b.stop().await);
+    for job in [GONE, JobId::new([3; 16]), JobId::new([4; 16])] {
+        a.edit(job, Edit::Remove).await;
+    }
+    for _ in 0..4 {
+        a.append(changes(1000)).await;
+    }
+    a.until_state(|state| state.job(&GONE).is_none()).await;
+    let mut b = Node::again(away, port).await;
+    b.until_intent(GONE, |intent| intent.removed).await;
+    a.until_intent(GONE, |intent| intent.removed).await;
+    for node in [a, b] {
+        assert_eq!(Vec::from_iter(node.state.jobs().map(|(job, _)| *job)), [LEFT]);
+        node.stop().await;
+    }
+}

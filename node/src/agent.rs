@@ -215,6 +215,7 @@ async fn start_behind(
             .hint("choose another directory with --data, or check its owner and permissions")
     })?;
     let config = gossip::Config {
+        tombstones: gossip_core::checkpoint::TOMBSTONES_KEPT,
         data: options.data.clone(),
         listen: options.listen.clone(),
         announce: Vec::new(),

@@ -32,7 +32,7 @@ async fn a_member_is_not_served_what_users_are() {
     let token = Token::from_text(&hosts[0].invite(1)).expect("a token");
     let key = gossip::load_identity(home.path()).expect("a key");
     let listen = vec![([127, 0, 0, 1], 0).into()];
-    let config = Config { data: home.path().to_owned(), listen, announce: Vec::new(), mdns: false };
+    let config = Config::new(home.path().to_owned(), listen);
     let started = gossip::start(config, key, Purpose::Join(token)).await.expect("joins");
     let Started { gossip, mut events, .. } = started;
     while gossip.peers().iter().all(|peer| peer.node != host) {

@@ -53,12 +53,8 @@ impl Rogue {
         let data = tempfile::tempdir().expect("a directory");
         let key = gossip::load_identity(data.path()).expect("a key");
         let token = Token::from_text(&host.invite(1)).expect("a token");
-        let config = Config {
-            data: data.path().to_owned(),
-            listen: vec![SocketAddr::from(([127, 0, 0, 1], 0))],
-            announce: vec![],
-            mdns: false,
-        };
+        let config =
+            Config::new(data.path().to_owned(), vec![SocketAddr::from(([127, 0, 0, 1], 0))]);
         let started = gossip::start(config, key.clone(), Purpose::Join(token)).await;
         let started = started.expect("it is let in");
         started.gossip.shut_down().await;

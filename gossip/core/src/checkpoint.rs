@@ -5,7 +5,9 @@
 //!
 //! A log has one writer, so nobody else needs to agree: whoever holds the end of a checkpoint
 //! drops what came before, whenever that is. Nothing is lost by it that others may need. Of a
-//! job that was removed the word stays that it was, or it would come back with whoever was away.
+//! job that was removed a tombstone stays, for as long as any log names it and for long after.
+//! A checkpoint names every live job that its writer ever changed, so whoever was away for longer
+//! still knows that one which it leaves out is gone.
 //!
 //! Must never: leave out what it does not understand. A later version wrote that.
 
@@ -19,7 +21,23 @@ use crate::log::{Coverage, LogId};
 use crate::slot::SlotId;
 
 /// The most jobs that one record buries.
-const BURIED_MAX: usize = 4096;
+pub const BURIED_MAX: usize = 4096;
+
+/// The tombstones that a node keeps of jobs that it changed: five weeks of one a minute.
+pub const TOMBSTONES_KEPT: usize = 50_000;
+
+/// The jobs that a record would make known again, were their tombstones gone.
+pub fn jobs_in(record: &Record) -> Vec<JobId> {
+    match record {
+        Record::Open { holdings, .. } | Record::Checkpoint { holdings, .. } => {
+            holdings.iter().map(|claim| claim.slot.job).collect()
+        }
+        Record::Claim(claim) => vec![claim.slot.job],
+        Record::Outcome(outcome) => vec![outcome.slot.job],
+        Record::Intent { job, .. } | Record::FormerIntent { job, .. } => vec![*job],
+        _ => Vec::new(),
+    }
+}
 
 /// What the writer knows of jobs, whoever wrote of them.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -33,44 +51,28 @@ pub struct Jobs {
 }
 
 /// What was read so far.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub struct Gathering {
-    log: LogId,
     card: Option<NodeCard>,
     claims: BTreeMap<SlotId, Claim>,
     endings: BTreeMap<SlotId, Endings>,
     specs: BTreeMap<ContentHash, Vec<u8>>,
     /// Changes of documents, in the order in which they were made.
     changes: Vec<((JobId, u64), Vec<u8>)>,
-    buried: BTreeSet<JobId>,
+    /// The oldest first.
+    buried: Vec<JobId>,
     others: Vec<Vec<u8>>,
     /// Earlier logs and checkpoints may say the same.
     seen: BTreeSet<ContentHash>,
 }
 
 impl Gathering {
-    /// For a checkpoint in `log`.
-    pub fn new(log: LogId) -> Self {
-        Self {
-            log,
-            card: None,
-            claims: BTreeMap::new(),
-            endings: BTreeMap::new(),
-            specs: BTreeMap::new(),
-            changes: Vec::new(),
-            buried: BTreeSet::new(),
-            others: Vec::new(),
-            seen: BTreeSet::new(),
-        }
-    }
-
     /// Reads the next record of one of the node's logs, the earlier log first.
-    pub fn add(&mut self, log: &LogId, bytes: Vec<u8>) -> Result<(), CodecError> {
+    pub fn add(&mut self, log: &LogId, number: u64, bytes: Vec<u8>) -> Result<(), CodecError> {
         let Ok(Some(record)) = Record::decode(&bytes) else {
             self.keep(bytes);
             return Ok(());
         };
-        let is_current = *log == self.log;
         match record {
             Record::Open { card, holdings } | Record::Checkpoint { card, holdings, .. } => {
                 // A node's later log says anew all that it holds, and so do checkpoints.
@@ -91,14 +93,14 @@ impl Gathering {
             Record::Spec(blob) => {
                 self.specs.insert(ContentHash::of(&blob), bytes);
             }
-            Record::Intent { job, chapter, change } if !is_current => {
-                let (start, nonce) = (log.start, log.nonce);
-                let former = Record::FormerIntent { job, chapter, start, nonce, change };
-                self.change((job, chapter), former.encode()?);
+            Record::Intent { change, .. } | Record::FormerIntent { change, .. }
+                if !self.seen.insert(ContentHash::of(&change)) => {}
+            Record::Intent { job, chapter, change } => {
+                let (start, nonce, number) = (log.start, log.nonce, Some(number));
+                let former = Record::FormerIntent { job, chapter, start, nonce, number, change };
+                self.changes.push(((job, chapter), former.encode()?));
             }
-            Record::Intent { job, chapter, .. } | Record::FormerIntent { job, chapter, .. } => {
-                self.change((job, chapter), bytes);
-            }
+            Record::FormerIntent { job, chapter, .. } => self.changes.push(((job, chapter), bytes)),
             Record::Buried(jobs) => self.buried.extend(jobs),
             Record::CheckpointEnd { .. } => {}
             Record::Redeemed { .. }
@@ -109,10 +111,16 @@ impl Gathering {
         Ok(())
     }
 
-    fn change(&mut self, of: (JobId, u64), bytes: Vec<u8>) {
-        if self.seen.insert(ContentHash::of(&bytes)) {
-            self.changes.push((of, bytes));
-        }
+    /// How many tombstones were read.
+    pub fn tombstones(&self) -> usize {
+        self.buried.len()
+    }
+
+    /// Leaves out all tombstones but the `latest`, and those that are `needed`.
+    pub fn forget(&mut self, latest: usize, needed: &BTreeSet<JobId>) {
+        let latest = self.buried.split_off(self.buried.len().saturating_sub(latest));
+        self.buried.retain(|job| needed.contains(job));
+        self.buried.extend(latest);
     }
 
     fn keep(&mut self, bytes: Vec<u8>) {
@@ -136,6 +144,8 @@ impl Gathering {
         // Whoever wrote of a job says that it is gone: any of them may be gone itself one day.
         let gone = self.changes.iter().map(|((job, _), _)| *job).filter(|job| !is_left(job));
         self.buried.extend(gone);
+        let mut buried = BTreeSet::new();
+        self.buried.retain(|job| buried.insert(*job));
 
         // A restored disk may hold a claim that is known to have ended since: both are said, and
         // the claim last, or it would be ended by that.
@@ -156,7 +166,7 @@ impl Gathering {
         let changes = self.changes.into_iter().filter(|(of, _)| counts(of));
         records.extend(changes.map(|(_, bytes)| bytes));
         for (slot, endings) in self.endings {
-            if is_left(&slot.job) && !self.buried.contains(&slot.job) {
+            if is_left(&slot.job) && !buried.contains(&slot.job) {
                 for (_, outcome) in endings.iter() {
                     records.push(Record::Outcome(outcome.clone()).encode()?);
                 }
@@ -165,8 +175,7 @@ impl Gathering {
         for claim in later {
             records.push(Record::Claim(claim).encode()?);
         }
-        let buried: Vec<_> = self.buried.into_iter().collect();
-        for some in buried.chunks(BURIED_MAX) {
+        for some in self.buried.chunks(BURIED_MAX) {
             records.push(Record::Buried(some.to_vec()).encode()?);
         }
         records.extend(self.others);

@@ -330,7 +330,7 @@ pub enum Record {
         /// Its earlier logs that need not be kept beside this.
         covers: Coverage,
     },
-    /// Within a checkpoint: a change of a job's document that an earlier log had first.
+    /// Within a checkpoint: a change of a job's document that this log or an earlier one had first.
     FormerIntent {
         /// Which job's.
         job: JobId,
@@ -341,6 +341,9 @@ pub enum Record {
         start: u64,
         /// The earlier log's nonce.
         nonce: u64,
+        /// Its number there; earlier versions do not say it.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        number: Option<u64>,
         /// The Automerge change, in that log's name.
         #[serde(with = "blob")]
         change: Vec<u8>,
@@ -468,6 +471,8 @@ pub enum Update {
     Removal(Removal),
     /// These jobs were removed a while ago, and nothing else of them counts any more.
     Buried(Vec<JobId>),
+    /// Of these buried jobs no log speaks any more.
+    Forgotten(Vec<JobId>),
 }
 
 mod blob {

@@ -120,6 +120,10 @@ impl State {
                 touched
             }
             Update::Buried(jobs) => self.bury(jobs),
+            Update::Forgotten(jobs) => {
+                jobs.iter().for_each(|job| _ = self.buried.remove(job));
+                Touched::Nothing
+            }
         }
     }
 

@@ -10,11 +10,13 @@
 //! and it does not ask.
 
 use std::collections::BTreeMap;
+use std::ops::Range;
 
 use gossip_core::fact::{Record, Update};
-use gossip_core::id::NodeId;
+use gossip_core::id::{JobId, NodeId};
 use gossip_core::log::{Batch, Coverage, LogId};
 
+use super::floor::{Floor, Said};
 use super::{Knowledge, Meaning, News};
 
 /// The latest of each node.
@@ -32,6 +34,9 @@ struct Begun {
     covers: Coverage,
     /// Whether all that it says was read before.
     is_known: bool,
+    /// How many of its records were understood, beside the first.
+    understood: u64,
+    said: Said,
 }
 
 #[derive(Debug, Default)]
@@ -70,6 +75,46 @@ impl Knowledge {
         *kept = kept.saturating_add(bytes as u64);
     }
 
+    /// Whether `log` ends amid a checkpoint that says more than was read before it.
+    pub(crate) fn lacks_some_of(&self, log: &LogId) -> bool {
+        self.checkpoints.begun.get(log).is_some_and(|begun| !begun.is_known)
+    }
+
+    /// Jobs that were found to be gone, of which no log says so.
+    pub(crate) fn unsaid(&self) -> Vec<JobId> {
+        self.floors.unsaid.iter().copied().collect()
+    }
+
+    /// Notes which jobs a record speaks of, and buries one that is below its writer's floor.
+    pub(super) fn heed_floor(&mut self, log: LogId, meaning: &Meaning, news: &mut News) {
+        let said = self.checkpoints.begun.get_mut(&log).map(|begun| {
+            begun.understood += 1;
+            &mut begun.said
+        });
+        match meaning {
+            Meaning::Change(chapter, _, origin, _) if chapter.number == 0 => {
+                said.into_iter().for_each(|said| _ = said.live.insert(chapter.job));
+                if self.floors.changed(chapter.job, *origin) {
+                    self.bury_anew(log, vec![chapter.job], news);
+                }
+            }
+            Meaning::Update(Update::Buried(jobs)) => {
+                said.into_iter().for_each(|said| said.buried.extend(jobs));
+                self.floors.buried(log, jobs);
+            }
+            _ => {}
+        }
+    }
+
+    fn bury_anew(&mut self, log: LogId, mut jobs: Vec<JobId>, news: &mut News) {
+        jobs.retain(|job| !self.documents.is_buried(job));
+        if !jobs.is_empty() {
+            self.documents.bury(&jobs);
+            self.floors.unsaid.extend(&jobs);
+            news.updates.push((log, Update::Buried(jobs)));
+        }
+    }
+
     /// Whether a record says again what was read before.
     pub(super) fn is_repeated(&self, log: &LogId, meaning: &Meaning) -> bool {
         let is_news = matches!(
@@ -86,7 +131,9 @@ impl Knowledge {
         let is_known = first > 0
             && self.next_of(&log) == first
             && covers.is_read(&log.node, &self.held, self.covered(&log.node));
-        self.checkpoints.begun.insert(log, Begun { first, covers, is_known });
+        self.checkpoints
+            .begun
+            .insert(log, Begun { first, covers, is_known, understood: 0, said: Said::default() });
         is_known
     }
 
@@ -94,7 +141,7 @@ impl Knowledge {
     pub(super) fn end_checkpoint(
         &mut self,
         log: LogId,
-        first: u64,
+        Range { start: first, end }: Range<u64>,
         bytes: u64,
         news: &mut News,
     ) -> Result<(), String> {
@@ -107,9 +154,20 @@ impl Knowledge {
         ended.bytes = bytes;
         self.checkpoints.kept.insert(log.node, bytes);
         let dropped = ended.covered.drop_from(&log.node, &mut self.held);
-        news.dropped.extend(dropped.into_iter().map(|log| (log, u64::MAX)));
+        news.dropped.extend(dropped.iter().map(|log| (*log, u64::MAX)));
         news.dropped.push((log, first));
         news.covered.push((log.node, ended.covered.clone()));
+        if begun.understood == end - first {
+            let dead = self
+                .floors
+                .raise(Floor { at: (log, first), covers: begun.covers }, &begun.said.live);
+            self.bury_anew(log, dead, news);
+        }
+        let gone = self.floors.forget(log, begun.said.buried, &dropped);
+        if !gone.is_empty() {
+            self.documents.forget(&gone);
+            news.updates.push((log, Update::Forgotten(gone)));
+        }
         Ok(())
     }
 }

@@ -4,12 +4,17 @@
 //! not from how long it has been there, and on average a record is written
 //! twice at the most. A checkpoint is one commit with what it drops.
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
 
-use gossip_core::checkpoint::Gathering;
+use gossip_core::checkpoint::{BURIED_MAX, Gathering, jobs_in};
+use gossip_core::fact::Record;
+use gossip_core::id::{ContentHash, JobId};
 use gossip_core::log::{Batch, logs_of};
 use gossip_core::room::Room;
+use gossip_core::spec::JobSpec;
 
+use crate::gatekeeper::wall_time;
 use crate::journal_error::JournalError;
 
 use super::draft::batches;
@@ -65,20 +70,58 @@ impl Scribe {
         }
     }
 
+    /// Says which jobs were found to be gone, in the commit that drops what was known of them.
+    pub(super) fn bury_unsaid(&mut self, round: &mut Round) {
+        if self.next() > 0 {
+            for jobs in self.knowledge.unsaid().chunks(BURIED_MAX) {
+                tracing::info!(
+                    jobs = jobs.len(),
+                    "these were removed long ago, and are so here now"
+                );
+                self.note(Record::Buried(jobs.to_vec()), round);
+            }
+        }
+    }
+
+    /// Jobs that some log names, and the last run of each schedule, which would be due again.
+    fn needed_tombstones(&mut self) -> Result<BTreeSet<JobId>, JournalError> {
+        let (mut needed, mut due, now) = (BTreeSet::new(), BTreeMap::new(), wall_time());
+        for log in self.knowledge.held().keys() {
+            let batches = self.journal.read(log, 0, usize::MAX)?;
+            let records = batches.iter().flat_map(|batch| batch.records.iter().flatten());
+            for record in records.filter_map(|bytes| Record::decode(bytes).ok().flatten()) {
+                needed.extend(jobs_in(&record));
+                if let Record::Spec(blob) = record {
+                    let last = JobSpec::from_blob(&blob).ok().and_then(|it| it.schedule?.last(now));
+                    due.extend(last.map(|last| (ContentHash::of(&blob), last)));
+                }
+            }
+        }
+        let runs = self.knowledge.documents().intents().filter_map(|(job, intent)| {
+            Some(JobId::of_run(job, *due.get(&intent.generation()?.spec)?))
+        });
+        needed.extend(runs);
+        Ok(needed)
+    }
+
     /// Writes a checkpoint. All that was written before is on the disk.
     fn checkpoint(&mut self, round: &mut Round) -> Result<(), JournalError> {
-        let Author { key, cluster, log: current, .. } = &self.author;
+        let Author { key, cluster, log: current, .. } = &self.author.clone();
         let mut covers = self.knowledge.covered(&current.node).cloned().unwrap_or_default();
-        let mut gathering = Gathering::new(*current);
+        let mut gathering = Gathering::default();
         for (log, next) in logs_of(&current.node, self.knowledge.held()) {
-            if log != current {
+            if log != current && !self.knowledge.lacks_some_of(log) {
                 covers.add(log, *next);
             }
             for batch in self.journal.read(log, 0, usize::MAX)? {
-                for record in batch.records.into_iter().flatten() {
-                    gathering.add(log, record)?;
+                for (number, record) in (batch.first..).zip(batch.records.into_iter().flatten()) {
+                    gathering.add(log, number, record)?;
                 }
             }
+        }
+        // All logs are read for it, so many go at a time.
+        if gathering.tombstones() > self.tombstones.saturating_add(self.tombstones / 4) {
+            gathering.forget(self.tombstones, &self.needed_tombstones()?);
         }
         let jobs = self.knowledge.documents().fates(&self.removed);
         let records = gathering.finish(self.next(), covers, &jobs)?;

@@ -24,6 +24,9 @@ use crate::members::Notice;
 use crate::start::{Learned, learn};
 use crate::suspects::Suspects;
 
+#[path = "floor_tests.rs"]
+mod floor;
+
 const JOBS: u8 = 6;
 /// Each takes half a second.
 const SEEDS: u64 = 12;
@@ -39,6 +42,7 @@ struct Host {
     chain: Chain,
     start: u64,
     epoch: u64,
+    tombstones: usize,
     dir: tempfile::TempDir,
 }
 
@@ -46,8 +50,18 @@ impl Host {
     fn new(key: Key, cluster: ClusterId, chain: Chain) -> Self {
         let dir = tempfile::tempdir().expect("a directory");
         let (state, written) = (State::default(), Vec::new());
-        let mut host =
-            Self { scribe: None, state, written, key, cluster, chain, start: 0, epoch: 0, dir };
+        let mut host = Self {
+            scribe: None,
+            state,
+            written,
+            key,
+            cluster,
+            chain,
+            start: 0,
+            epoch: 0,
+            tombstones: usize::MAX,
+            dir,
+        };
         host.restart();
         host
     }
@@ -65,7 +79,8 @@ impl Host {
         let log = LogId { node: self.key.id(), start: self.start, nonce: 7 };
         let (key, cluster, chain) = (self.key.clone(), self.cluster, self.chain.clone());
         let author = Author { key, cluster, chain, log };
-        self.scribe = Some(Scribe::new(author, journal, knowledge, Notice::default()));
+        self.scribe =
+            Some(Scribe::new(author, journal, knowledge, Notice::default(), self.tombstones));
         let card = card(&self.chain, self.start);
         self.append(vec![Entry::Fact(Record::Open { card, holdings })]);
     }
@@ -94,6 +109,8 @@ impl Host {
         let scribe = self.scribe.as_mut().expect("runs");
         let mut round = Round::default();
         work(scribe, &mut round);
+        scribe.bury_unsaid(&mut round);
+        scribe.sign(&mut round);
         round.note();
         assert!(round.committed.flawed.is_empty(), "{:?}", round.committed.flawed);
         for (_, written) in &round.committed.appends {

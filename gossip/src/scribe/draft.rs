@@ -33,7 +33,7 @@ pub(super) struct Draft {
 #[derive(Debug)]
 enum Step {
     Fact(u64, Box<Meaning>),
-    Edit(Chapter),
+    Edit(u64, Chapter),
 }
 
 impl Draft {
@@ -93,7 +93,7 @@ impl Draft {
                 let Some((change, after)) = tried else { return Ok(()) };
                 self.tried.insert(chapter, after);
                 let record = Record::Intent { job, chapter: chapter.number, change };
-                (encode(&record)?, Step::Edit(chapter))
+                (encode(&record)?, Step::Edit(number, chapter))
             }
         };
         self.records.push(bytes);
@@ -111,9 +111,9 @@ impl Draft {
                     }
                 }
                 // The first edit of a document takes its others along: their intent is told once.
-                Step::Edit(chapter) => {
+                Step::Edit(number, chapter) => {
                     if let Some(tried) = self.tried.remove(&chapter) {
-                        knowledge.adopt(self.log, chapter, tried, news);
+                        knowledge.adopt((self.log, number), chapter, tried, news);
                     }
                 }
             }

@@ -60,7 +60,7 @@ pub(crate) async fn try_start_at(
 ) -> Result<Started, StartError> {
     let key = gossip::load_identity(dir).expect("identity");
     let listen = vec![SocketAddr::from(([127, 0, 0, 1], port))];
-    let config = Config { data: dir.to_owned(), listen, announce: vec![], mdns: false };
+    let config = Config { tombstones: 2, ..Config::new(dir.to_owned(), listen) };
     timeout(SOON * 2, gossip::start(config, key, purpose)).await.expect("starts or fails")
 }
 

@@ -50,6 +50,12 @@ impl Core {
         }
         let open = self.open_slots(now, job);
         if self.state.job(job).and_then(JobIntent::generation).is_none() {
+            self.looked.remove(job);
+            if self.state.job(job).is_some_and(|intent| intent.removed) {
+                self.drives.remove(job);
+                self.lines.leave(job);
+                self.seats.forget(job);
+            }
             return;
         }
         let drive = self.drives.entry(*job).or_default();

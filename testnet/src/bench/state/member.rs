@@ -23,7 +23,7 @@ impl Member {
     pub(super) async fn found(data: &Path) -> io::Result<Self> {
         let key = gossip::load_identity(data).map_err(io::Error::other)?;
         let listen = vec![SocketAddr::from(([127, 0, 0, 1], 0))];
-        let config = Config { data: data.to_owned(), listen, announce: vec![], mdns: false };
+        let config = Config::new(data.to_owned(), listen);
         let started = gossip::start(config, key, Purpose::Found).await;
         let Started { gossip, events, chain, .. } = started.map_err(io::Error::other)?;
         let mut member = Self { gossip, events, tickets: 0 };

@@ -1,0 +1,106 @@
+//! Three nodes that keep no tombstone a moment longer than they must, of which one is mostly away:
+//! no job that was removed is there in the end, no other one is lost, and nothing else is left.
+
+use gossip_core::grant::Role;
+
+use super::*;
+
+fn hosts() -> [Host; 3] {
+    let founder = Key::from_seed([9; 32]);
+    let (cluster, chain) = Chain::found(&founder, 1);
+    [1, 2, 3].map(|n| {
+        let key = Key::from_seed([n; 32]);
+        let chain = chain.extend(&founder, &cluster, key.id(), Role::Member, 1).expect("short");
+        let mut host = Host::new(key, cluster, chain);
+        host.tombstones = 0;
+        host.restart();
+        host
+    })
+}
+
+fn submit(job: JobId, counter: u64) -> Vec<Entry> {
+    let generation = Generation { counter, spec: ContentHash::of(b"spec") };
+    vec![Entry::Edit { job, edit: Edit::Submit { generation, at: WallTime(1) } }]
+}
+
+fn live(host: &Host) -> BTreeSet<JobId> {
+    host.state.jobs().filter(|(_, intent)| !intent.removed).map(|(job, _)| *job).collect()
+}
+
+fn exchange(hosts: &mut [Host], dice: &mut StdRng) {
+    let count = hosts.len();
+    let mut pulls = |pair| {
+        let both = hosts.get_disjoint_mut([pair / count, pair % count]);
+        both.is_ok_and(|[one, other]| one.pull(other, dice))
+    };
+    while (0..count * count).filter(|pair| pulls(*pair)).count() > 0 {}
+}
+
+/// Until they have forgotten all that they can.
+fn age(hosts: &mut [Host], dice: &mut StdRng) {
+    for _ in 0..4 {
+        exchange(hosts, dice);
+        hosts.iter_mut().for_each(Host::checkpoint);
+    }
+    exchange(hosts, dice);
+}
+
+fn run(seed: u64) {
+    let (dice, mut hosts) = (&mut StdRng::seed_from_u64(seed), hosts());
+    let (mut wanted, mut removed) = (BTreeSet::new(), Vec::new());
+    for step in 1..=120 {
+        let (at, further) = (dice.random_range(0..3), dice.random_range(1..3));
+        let [one, other] = hosts.get_disjoint_mut([at, (at + further) % 3]).expect("two");
+        match (dice.random_range(0..20), live(one).into_iter().nth(dice.random_range(0..3))) {
+            (0, _) => one.restart(),
+            (1..=2, _) => one.checkpoint(),
+            (3, _) => one.save_or_restore(other, dice),
+            (4, _) => age(&mut hosts[..2], dice),
+            (5, _) => exchange(&mut hosts, dice),
+            (6..=11, _) => drop(one.pull(other, dice)),
+            (12..=13, Some(job)) => one.append(submit(job, step.into())),
+            (14..=16, Some(job)) => {
+                one.append(vec![Entry::Edit { job, edit: Edit::Remove }]);
+                removed.extend(wanted.take(&job));
+            }
+            _ => {
+                one.append(submit(JobId::new([step; 16]), 1));
+                wanted.insert(JobId::new([step; 16]));
+            }
+        }
+    }
+    exchange(&mut hosts, dice);
+    hosts.iter().for_each(|host| assert_eq!(live(host), wanted, "seed {seed}"));
+    age(&mut hosts, dice);
+    for host in &mut hosts {
+        assert!(removed.iter().all(|job| host.state.job(job).is_none()), "seed {seed}");
+        host.restart();
+        assert_eq!(live(host), wanted, "seed {seed}: from its disk");
+    }
+}
+
+#[test]
+fn without_tombstones_nothing_comes_back_and_nothing_is_lost() {
+    let seeds = std::env::var("STARLING_SEEDS").map_or(SEEDS, |it| it.parse().expect("a number"));
+    (0..seeds).for_each(run);
+}
+
+#[test]
+fn a_forgotten_job_is_not_taken_from_an_old_disk_of_whoever_submitted_it() {
+    let (dice, mut hosts, job) = (&mut StdRng::seed_from_u64(0), hosts(), JobId::new([1; 16]));
+    let [a, b, _] = &mut hosts;
+    a.append(submit(job, 1));
+    a.save_or_restore(b, dice);
+    a.append(vec![Entry::Edit { job, edit: Edit::Remove }]);
+    age(&mut hosts, dice);
+    let [a, b, _] = &mut hosts;
+    assert_eq!(b.state.job(&job), None);
+    a.save_or_restore(b, dice);
+    a.checkpoint();
+    assert_eq!(live(a), [job].into());
+    while b.pull(a, dice) {
+        assert_eq!(live(b), [].into());
+    }
+    exchange(&mut hosts, dice);
+    assert_eq!(live(&hosts[0]), [].into());
+}
