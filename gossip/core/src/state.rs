@@ -8,8 +8,10 @@
 mod hash;
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 
 use crate::apart::Apart;
+use crate::by_node::ByNode;
 use crate::constraint::Place;
 use crate::endings::Endings;
 use crate::fact::{Claim, NodeCard, Outcome, TaskEnd, Update};
@@ -28,7 +30,8 @@ static BURIED: JobIntent = JobIntent::REMOVED;
 /// Everything that was learned.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct State {
-    nodes: BTreeMap<NodeId, NodeEntry>,
+    /// Copies of a state share them until one of them changes.
+    nodes: Arc<ByNode<NodeEntry>>,
     claims: BTreeMap<SlotId, BTreeMap<NodeId, Claim>>,
     outcomes: BTreeMap<SlotId, Endings>,
     specs: BTreeMap<ContentHash, JobSpec>,
@@ -92,7 +95,7 @@ impl State {
             }
             Update::Card(card) => {
                 if self.is_current(&log) {
-                    self.nodes.insert(log.node, NodeEntry { card, log });
+                    Arc::make_mut(&mut self.nodes).insert(log.node, NodeEntry { card, log });
                     self.recount(&log.node);
                     self.count_nodes();
                     return Touched::Node(log.node, BTreeSet::new());
@@ -288,7 +291,7 @@ impl State {
             touched.insert(claim.slot.job);
             self.claims.entry(claim.slot.clone()).or_default().insert(log.node, claim);
         }
-        self.nodes.insert(log.node, NodeEntry { card, log });
+        Arc::make_mut(&mut self.nodes).insert(log.node, NodeEntry { card, log });
         self.recount(&log.node);
         Touched::Node(log.node, touched)
     }
@@ -428,9 +431,14 @@ impl State {
         nodes.map(|(id, entry)| (id, &entry.card))
     }
 
+    /// An empty table with room for every node that is known.
+    pub fn by_node<T>(&self) -> ByNode<T> {
+        self.nodes.filter_map(|_| None)
+    }
+
     /// Every node that opened a log and is no member any more.
     pub fn former_nodes(&self) -> impl Iterator<Item = (&NodeId, &NodeCard)> {
-        self.out.iter().filter_map(|id| self.nodes.get_key_value(id)).map(|(id, it)| (id, &it.card))
+        self.out.iter().filter_map(|id| Some((id, self.node(id)?)))
     }
 
     /// One node's card, whether it is still a member or not.

@@ -14,11 +14,13 @@
 
 mod case;
 mod member;
+mod mesh;
 pub mod statement;
 #[cfg(test)]
 mod tests;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
+use std::sync::Arc;
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
@@ -26,6 +28,7 @@ use serde::{Deserialize, Serialize};
 use self::case::{Case, JUMP_MAX};
 use self::member::{Line, Member, WIDENED_MAX};
 use self::statement::{Signed, Statement, Word};
+use crate::by_node::ByNode;
 use crate::id::{ClusterId, ContentHash, NodeId};
 use crate::log::LogId;
 use crate::moment::Moment;
@@ -33,6 +36,7 @@ use crate::sign::Key;
 use crate::slot::COUNTER_MAX;
 
 pub use self::member::BEAT;
+pub use self::mesh::Mesh;
 
 /// How many successors each member watches.
 pub const WATCHED: usize = 3;
@@ -168,10 +172,10 @@ pub struct Watch {
     key: Key,
     cluster: ClusterId,
     me: LogId,
-    members: BTreeMap<NodeId, Member>,
-    ring: BTreeSet<(ContentHash, NodeId)>,
+    members: ByNode<Member>,
+    ring: Ring,
     /// Those to whom a stream leads.
-    connected: BTreeSet<NodeId>,
+    connected: ByNode<()>,
     dials: u64,
     round: u64,
     owes_refutation: bool,
@@ -186,6 +190,8 @@ pub struct Watch {
     retold_of: Option<NodeId>,
 }
 
+type Ring = Arc<BTreeSet<(ContentHash, NodeId)>>;
+
 fn place(node: &NodeId) -> (ContentHash, NodeId) {
     (ContentHash::of(node.as_bytes()), *node)
 }
@@ -197,9 +203,9 @@ impl Watch {
             key,
             cluster,
             me,
-            members: BTreeMap::new(),
-            ring: BTreeSet::new(),
-            connected: BTreeSet::new(),
+            members: ByNode::default(),
+            ring: Ring::default(),
+            connected: ByNode::default(),
             dials: 0,
             round: 0,
             owes_refutation: false,
@@ -221,7 +227,7 @@ impl Watch {
             let is_possible = said.round <= (self.round + JUMP_MAX).min(COUNTER_MAX);
             return said.word != Word::Alive && is_possible;
         }
-        let is_member = signed.by == said.about.node || self.members.contains_key(&signed.by);
+        let is_member = signed.by == said.about.node || self.members.contains(&signed.by);
         let member = self.members.get(&said.about.node);
         is_member
             && member.is_some_and(|it| it.life == said.about && it.case.is_news(&signed.by, said))
@@ -261,7 +267,7 @@ impl Watch {
             }
             Input::Out(nodes) => nodes.iter().for_each(|node| self.forget(node, out)),
             Input::Connected(node) => {
-                self.connected.insert(node);
+                self.connected.insert(node, ());
                 self.hear(now, &node);
                 // What concerns others it hears soon enough, and may know better.
                 let own = self.members.get(&node).into_iter().flat_map(|it| it.case.statements());
@@ -311,7 +317,7 @@ impl Watch {
             }
         }
         self.members.insert(node, member);
-        self.ring.insert(place(&node));
+        Arc::make_mut(&mut self.ring).insert(place(&node));
         true
     }
 
@@ -319,7 +325,7 @@ impl Watch {
         if self.members.remove(node).is_some_and(|member| member.number().is_some()) {
             out.push(Effect::Hang(*node));
         }
-        self.ring.remove(&place(node));
+        Arc::make_mut(&mut self.ring).remove(&place(node));
     }
 
     fn seen(&mut self, now: Moment, node: NodeId, number: u64, seen: Seen, out: &mut Vec<Effect>) {
@@ -366,7 +372,7 @@ impl Watch {
     }
 
     fn tell_everybody(&self, signed: Signed, out: &mut Vec<Effect>) {
-        out.push(Effect::Tell(self.connected.iter().copied().collect(), signed));
+        out.push(Effect::Tell(self.connected.nodes().collect(), signed));
     }
 
     fn said(&mut self, now: Moment, signed: Signed, out: &mut Vec<Effect>) {
@@ -419,7 +425,8 @@ impl Watch {
     /// All others, round the ring from this node on.
     fn after_me(&self) -> impl Iterator<Item = NodeId> + '_ {
         let me = place(&self.me.node);
-        self.ring.range(me..).chain(self.ring.range(..me)).map(|(_, node)| *node)
+        let all = self.ring.range(me..).chain(self.ring.range(..me));
+        all.map(|(_, node)| *node).filter(|node| *node != self.me.node)
     }
 
     fn tick(&mut self, now: Moment, out: &mut Vec<Effect>) {
@@ -427,7 +434,7 @@ impl Watch {
         let late = gap.saturating_sub(TICK);
         self.late = late.max(self.late * 15 / 16);
         if !late.is_zero() {
-            self.members.values_mut().for_each(|member| member.forgive(now, late));
+            self.members.iter_mut().for_each(|(_, member)| member.forgive(now, late));
         }
         let is_silent = |member: &Member| member.is_silent(now, self.late);
         let silent = self.members.iter().filter(|(_, it)| is_silent(it)).map(|(node, _)| *node);
@@ -436,8 +443,8 @@ impl Watch {
         }
         if now.since(self.retold) >= RETELL_EVERY {
             self.retold = now;
-            let mut after = self.connected.iter().filter(|node| Some(**node) > self.retold_to);
-            self.retold_to = after.next().or(self.connected.first()).copied();
+            let after = self.connected.nodes().find(|node| Some(*node) > self.retold_to);
+            self.retold_to = after.or(self.connected.nodes().next());
             if let Some(node) = self.retold_to {
                 self.tell_cases_to(now, node, out);
             }
@@ -484,7 +491,10 @@ impl Watch {
     fn judge(&mut self, now: Moment, out: &mut Vec<Effect>) {
         let cases = self.members.iter().filter(|(_, member)| !member.case.is_calm());
         let cases: Vec<_> = cases.map(|(node, _)| (*node, self.needed(node))).collect();
-        let far = self.members.values().map(Member::way).max().unwrap_or_default();
+        if cases.is_empty() {
+            return;
+        }
+        let far = self.members.iter().map(|(_, it)| it.way()).max().unwrap_or_default();
         for (node, needed) in cases {
             let Some(member) = self.members.get_mut(&node) else { continue };
             let patience = |cause| match cause {
@@ -535,7 +545,7 @@ impl Watch {
         let wanted = self.wanted();
         let mut seconded = Vec::new();
         let mut dialed = Vec::new();
-        for (node, member) in &mut self.members {
+        for (node, member) in self.members.iter_mut() {
             match member.line {
                 Line::Unwatched if !wanted.contains(node) => {}
                 // What becomes of this watch is evidence too, and others may lack it.

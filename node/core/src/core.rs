@@ -41,9 +41,11 @@ mod timing;
 mod yielding;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::sync::Arc;
 use std::time::Duration;
 
 use gossip_core::advert::Advert;
+use gossip_core::by_node::ByNode;
 use gossip_core::constraint::Place;
 use gossip_core::fact::{Entry, NodeCard, OPEN_CLAIMS_MAX, Record, TaskEnd, Update};
 use gossip_core::id::{ClusterId, JobId, NodeId};
@@ -129,7 +131,7 @@ pub struct Core {
     state: State,
     liveness: Liveness,
     verdicts: Verdicts,
-    adverts: BTreeMap<NodeId, Advert>,
+    adverts: ByNode<Arc<Advert>>,
     bidder: Bidder,
     allocations: BTreeMap<AllocationId, Allocation>,
     drives: BTreeMap<JobId, Drive>,
@@ -151,7 +153,7 @@ pub struct Core {
     doubles: doubling::Doubles,
     published: Option<(Moment, Resources, u32)>,
     /// How far other nodes' clocks are ahead of this one, in milliseconds.
-    clocks: BTreeMap<NodeId, i64>,
+    clocks: ByNode<i64>,
     heard_since: Option<Moment>,
     draining: bool,
     emptying: Option<describing::Emptying>,
@@ -171,20 +173,34 @@ impl Core {
         found: &Finds,
         out: &mut Vec<Effect>,
     ) -> Self {
+        let mut state = State::default();
+        for (log, update) in past {
+            state.apply(log, update);
+        }
+        Self::start_from(now, identity, state, found, out)
+    }
+
+    /// The same, where what is remembered was merged already.
+    pub fn start_from(
+        now: Now,
+        identity: Identity,
+        state: State,
+        found: &Finds,
+        out: &mut Vec<Effect>,
+    ) -> Self {
         let capacity = identity.card.capacity;
         let trust = if identity.card.trusts_jobs { Trust::Given } else { Trust::Withheld };
         let (id, name, labels) = (identity.node, identity.card.name.clone(), Labels::new());
         let place = Place { id, name, labels };
         let ledger = Ledger::new(capacity, identity.gpus);
-        let is_new = past.is_empty() && !identity.is_rescued;
+        let is_new = state == State::default() && !identity.is_rescued;
         let witness = Witness::new(Some(now.moment).filter(|_| !is_new));
         let mut core = Self {
             me: identity.node,
             card: identity.card,
-            state: State::default(),
-            liveness: Liveness::default(),
+            liveness: Liveness::new(state.by_node()),
             verdicts: Verdicts::default(),
-            adverts: BTreeMap::new(),
+            adverts: state.by_node(),
             bidder: Bidder::new(ledger, trust, identity.lacks, place),
             allocations: BTreeMap::new(),
             drives: BTreeMap::new(),
@@ -204,7 +220,7 @@ impl Core {
             ways: preempting::Ways::default(),
             doubles: doubling::Doubles::default(),
             published: None,
-            clocks: BTreeMap::new(),
+            clocks: state.by_node(),
             heard_since: None,
             draining: false,
             emptying: None,
@@ -212,10 +228,8 @@ impl Core {
             twin: None,
             is_rescued: identity.is_rescued,
             settle_until: now.moment + SETTLE_FOR,
+            state,
         };
-        for (log, update) in past {
-            core.state.apply(log, update);
-        }
         core.stay_described(now);
         let others: Vec<_> = core.others().collect();
         for node in &others {
@@ -359,7 +373,7 @@ impl Core {
 
     /// The newest advert of a node.
     pub fn advert_of(&self, node: &NodeId) -> Option<&Advert> {
-        self.adverts.get(node)
+        self.adverts.get(node).map(Arc::as_ref)
     }
 
     /// Whether nothing of this node's work is left after a drain.

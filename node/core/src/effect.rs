@@ -5,6 +5,7 @@
 //! by an input with the same ticket or id.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::time::Duration;
 
 use gossip_core::advert::Advert;
@@ -73,7 +74,7 @@ pub enum Input {
         by: NodeId,
     },
     /// A node said what it has free.
-    Advert(Advert),
+    Advert(Arc<Advert>),
     /// A node said anything.
     Heard(NodeId),
     /// This node listens elsewhere now.

@@ -8,6 +8,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use gossip_core::by_node::ByNode;
 use gossip_core::id::NodeId;
 use gossip_core::moment::Moment;
 
@@ -26,7 +27,7 @@ const FAREWELL: Duration = Duration::from_secs(1);
 /// When each other node was last heard.
 #[derive(Clone, Debug, Default)]
 pub struct Liveness {
-    heard: BTreeMap<NodeId, Moment>,
+    heard: ByNode<Moment>,
     /// Since when, and until when.
     excused: BTreeMap<NodeId, (Moment, Moment)>,
     lost: BTreeMap<NodeId, Moment>,
@@ -43,9 +44,16 @@ pub enum Verdict {
 }
 
 impl Liveness {
+    /// Goes on from when these were heard.
+    pub fn new(heard: ByNode<Moment>) -> Self {
+        Self { heard, ..Self::default() }
+    }
+
     /// Starts to watch a node, as if it had just been heard.
     pub fn watch(&mut self, node: NodeId, now: Moment) {
-        self.heard.entry(node).or_insert(now);
+        if !self.heard.contains(&node) {
+            self.heard.insert(node, now);
+        }
     }
 
     /// Stops to watch a node.
@@ -86,11 +94,11 @@ impl Liveness {
             return;
         }
         if let Some(gap) = away {
-            for heard in self.heard.values_mut() {
+            for (_, heard) in self.heard.iter_mut() {
                 *heard = (*heard + gap).min(now);
             }
         }
-        for (node, heard) in &self.heard {
+        for (node, heard) in self.heard.iter() {
             let excused = || self.excused.get(node).is_some_and(|(_, until)| now < *until);
             if now.since(*heard) > LOST_AFTER && !excused() && !self.lost.contains_key(node) {
                 self.lost.insert(*node, now);

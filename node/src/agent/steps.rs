@@ -432,7 +432,7 @@ impl Running {
                 gossip::Event::Persisted { ticket, by } => {
                     inputs.push(Input::Persisted { ticket, by });
                 }
-                gossip::Event::Advert(advert) => inputs.push(Input::Advert(advert)),
+                gossip::Event::Advert(advert) => inputs.push(Input::Advert(advert.into())),
                 gossip::Event::Market { from, message } => {
                     inputs.push(Input::Market { from, message });
                 }

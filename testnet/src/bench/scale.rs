@@ -57,6 +57,13 @@ pub(crate) fn real(starling: &Path, nodes: usize) -> io::Result<Costs> {
 
 /// So many simulated nodes, in a process of their own, whose memory is all theirs.
 pub(crate) fn simulated(nodes: usize, watches: bool) -> io::Result<Costs> {
+    let (needed, machine) = (crowd::memory(nodes as u64, watches), rustix::system::sysinfo());
+    if needed > machine.totalram * u64::from(machine.mem_unit) / 4 * 3 {
+        return Err(io::Error::other(format!(
+            "they need {} GiB of memory",
+            needed.div_ceil(1 << 30)
+        )));
+    }
     let mut command = Command::new(std::env::current_exe()?);
     let done = command
         .args(["crowd", &nodes.to_string()])

@@ -274,7 +274,7 @@ pub(crate) struct Scale {
     #[arg(long, value_name = "N,N", value_delimiter = ',', num_args = 0.., default_value = "10,25,50,100",
         value_parser = value_parser!(u16).range(3..=200))]
     pub(crate) agents: Vec<u16>,
-    /// Sizes with all cores, simulated
+    /// Sizes with all cores, simulated; 5000 need 7 GiB
     #[arg(long, value_name = "N,N", value_delimiter = ',', num_args = 0.., default_value = "100,1000,2000,5000",
         value_parser = value_parser!(u16).range(3..=20_000))]
     pub(crate) cores: Vec<u16>,

@@ -4,7 +4,7 @@ use std::io;
 
 use serde_json::json;
 use testnet::complaint::Complaint;
-use testnet::sim::crowd::{ALL_WHOLE_MAX, Costs, WHOLE};
+use testnet::sim::crowd::Costs;
 
 use super::table::columns;
 use super::{Report, keep, up};
@@ -113,8 +113,7 @@ fn text(kinds: &[Kind]) -> String {
     }
     format!(
         "{}\nAgents share this machine's processors; their messages are its packets on loopback.\n\
-         Cores are simulated without encryption, on wires and disks of 1 ms: a floor.\n\
-         Beyond {ALL_WHOLE_MAX}, {WHOLE} of them know all and are measured; the others know those and their neighbours.\n",
+         Cores are simulated without encryption, on wires and disks of 1 ms: a floor.\n",
         columns(&rows)
     )
 }

@@ -72,7 +72,7 @@ pub(super) fn word(seed: u64) -> Option<Input> {
         Frame::Advert(advert) => {
             let advert: Advert = made_odd(dice, advert)?;
             // It needs no signature, but to be its sender's.
-            Some(Input::Advert(Advert { log: log(3), ..advert }))
+            Some(Input::Advert(Advert { log: log(3), ..advert }.into()))
         }
         Frame::Market(message) => {
             let message: Message = made_odd(dice, message)?;

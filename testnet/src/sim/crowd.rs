@@ -2,9 +2,8 @@
 //!
 //!     all know each other ─▶ idle ─▶ some jobs, one after the other ─▶ an agent dies
 //!
-//! Every node knows every other, so all together need memory by the square of their number. Up to
-//! [`ALL_WHOLE_MAX`] they get it. Beyond, [`WHOLE`] of them do and are measured; the others bid,
-//! claim, watch and accuse all the same, and know only those and their neighbours in the ring.
+//! Every node knows every other. Cards, adverts and the ring are there once for all; what each
+//! thinks of each needs memory by the square of their number.
 //!
 //! Wires and disks take a millisecond and lose nothing; nothing is encrypted or verified. So these
 //! are floors, and must never be shown as an agent's costs.
@@ -15,23 +14,26 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use gossip_core::id::{ContentHash, NodeId};
-use gossip_core::watch::{Opinion, WATCHED};
+use gossip_core::watch::Opinion;
 use serde::{Deserialize, Serialize};
+use starling_core::effect::Input;
 
 use self::shell::{Mail, Node};
 use super::dice::Seeded;
 use super::load::bidding::{member, submission};
 
-/// A million pairs take some 2 GiB.
-pub const ALL_WHOLE_MAX: usize = 1000;
-pub const WHOLE: usize = 20;
+/// About how many bytes so many nodes need.
+pub fn memory(count: u64, watches: bool) -> u64 {
+    count * count * if watches { 280 } else { 48 }
+}
 
 /// How long they are left alone before they are measured idle, and then.
-const IDLE_MS: u64 = 2000;
+const SETTLE_MS: u64 = 250;
+const IDLE_MS: u64 = 1000;
 
 /// Jobs of one task, and the time for each.
-const JOBS: usize = 5;
-const JOB_MS: u64 = 200;
+const JOBS: usize = 3;
+const JOB_MS: u64 = 100;
 
 /// What takes longer does not happen.
 const GIVEN_UP_MS: u64 = 10_000;
@@ -62,6 +64,9 @@ struct Crowd {
     nodes: Vec<Node>,
     places: BTreeMap<NodeId, usize>,
     mail: BTreeMap<u64, Vec<(usize, Mail)>>,
+    /// The same for all but the sender.
+    to_all: BTreeMap<u64, Vec<(usize, Input)>>,
+    dead: Option<usize>,
     launched: usize,
 }
 
@@ -70,25 +75,17 @@ struct Crowd {
 pub fn run(count: usize, watches: bool, resident: impl Fn() -> u64) -> Costs {
     let mut members: Vec<_> = (0..count).map(member).collect();
     members.sort_by_cached_key(|(_, it)| ContentHash::of(it.node.as_bytes()));
-    let apart = if count > ALL_WHOLE_MAX { count / WHOLE } else { 1 };
-    let is_whole = |place: usize| place.is_multiple_of(apart);
-    let is_near = |a: usize, b: usize| a.abs_diff(b).min(count - a.abs_diff(b)) <= WATCHED + 1;
     let places = members.iter().enumerate().map(|(place, (_, it))| (it.node, place)).collect();
-    let (dice, mail) = (Seeded::new(1), BTreeMap::new());
-    let mut crowd = Crowd { now: 0, dice, nodes: Vec::new(), places, mail, launched: 0 };
-    let (before, mut pairs) = (resident(), 0);
-    for place in 0..count {
-        let knows = |other: &usize| {
-            *other != place && (is_whole(place) || is_whole(*other) || is_near(place, *other))
-        };
-        let known: Vec<_> = (0..count).filter(knows).collect();
-        pairs += known.len();
-        crowd.start(&members, known, watches);
-    }
-    crowd.pass(IDLE_MS);
-    let a_pair = resident().saturating_sub(before) as f64 / pairs.max(1) as f64;
+    let (dice, (nodes, mail, to_all, dead, launched)) = (Seeded::new(1), Default::default());
+    let mut crowd = Crowd { now: 0, dice, nodes, places, mail, to_all, dead, launched };
+    let before = resident();
+    let (state, mesh) = shell::shared(&members);
+    let shared = resident().saturating_sub(before);
+    members.iter().for_each(|it| crowd.start(it.clone(), &state, watches.then_some(&mesh)));
+    crowd.pass(SETTLE_MS);
+    let own = resident().saturating_sub(before + shared) / count as u64;
     let idle = crowd.idle();
-    let mut jobs: Vec<_> = (0..JOBS).map(|job| crowd.place(job, job * apart % count)).collect();
+    let mut jobs: Vec<_> = (0..JOBS).map(|job| crowd.place(job, job * count / JOBS)).collect();
     jobs.sort_unstable();
     let (placed, known) = jobs[0].and(jobs[JOBS / 2]).filter(|_| crowd.are_equal()).unzip();
     let ms = |time: Duration| time.as_secs_f64() * 1000.0;
@@ -97,19 +94,18 @@ pub fn run(count: usize, watches: bool, resident: impl Fn() -> u64) -> Costs {
         news_ms: known.map(ms),
         death_ms: watches.then(|| crowd.lose(0)).flatten().map(ms),
         placement_ms: placed.map(ms),
-        memory_mib: a_pair * (count - 1) as f64 / f64::from(1 << 20),
+        memory_mib: (shared + own) as f64 / f64::from(1 << 20),
         ..idle
     }
 }
 
 impl Crowd {
-    fn whole(&self) -> impl Iterator<Item = &Node> {
-        self.nodes.iter().filter(|it| it.knows.len() + 1 == self.nodes.len() && !it.is_dead)
+    fn living(&self) -> impl Iterator<Item = &Node> {
+        self.nodes.iter().enumerate().filter(|(at, _)| self.dead != Some(*at)).map(|(_, it)| it)
     }
 
     fn are_equal(&self) -> bool {
-        let hashes: Vec<_> = self.whole().map(|it| it.core.state().canonical_hash().ok()).collect();
-        hashes.iter().all(|hash| hash.is_some() && *hash == hashes[0])
+        self.living().all(|it| it.core.state() == self.nodes[0].core.state())
     }
 
     fn pass(&mut self, ms: u64) {
@@ -129,8 +125,8 @@ impl Crowd {
     fn idle(&mut self) -> Costs {
         self.nodes.iter_mut().for_each(|it| it.spent = Default::default());
         self.pass(IDLE_MS);
-        let seconds = self.whole().count() as f64 * IDLE_MS as f64 / 1000.0;
-        let each = |part: fn(&Node) -> f64| self.whole().map(part).sum::<f64>() / seconds;
+        let seconds = self.living().count() as f64 * IDLE_MS as f64 / 1000.0;
+        let each = |part: fn(&Node) -> f64| self.living().map(part).sum::<f64>() / seconds;
         Costs {
             messages: each(|it| it.spent.messages as f64),
             bytes: each(|it| it.spent.bytes as f64),
@@ -144,7 +140,7 @@ impl Crowd {
         self.post(1, at, Mail::core(submission(job, 1)));
         let knows = |node: &Node| node.core.state().jobs().count() > job;
         let written = self.until(at, |it| knows(&it.nodes[at]))?;
-        let known = self.until(at, |it| it.whole().all(knows))?;
+        let known = self.until(at, |it| it.living().all(knows))?;
         let launched = self.until(at, |it| it.launched > job)?;
         self.pass(JOB_MS);
         Some((written + known + launched, known))
@@ -156,7 +152,7 @@ impl Crowd {
         let knows = |it: &Node| {
             it.watch.as_ref().and_then(|it| it.opinion(&dead)).is_some_and(Opinion::is_gone)
         };
-        self.until(self.nodes.len() / 2, |it| it.whole().all(knows))
+        self.until(self.nodes.len() / 2, |it| it.living().all(knows))
     }
 }
 

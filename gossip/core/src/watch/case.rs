@@ -33,7 +33,7 @@ const TOLD_EVERY: Duration = Duration::from_secs(10);
 pub(super) struct Case {
     /// Opened by the member itself; accusations for an earlier one are void.
     pub(super) round: u64,
-    alive: Option<Signed>,
+    alive: Option<Box<Signed>>,
     charges: BTreeMap<NodeId, Signed>,
     pub(super) opinion: Opinion,
     since: Moment,
@@ -90,7 +90,7 @@ impl Case {
         if signed.statement.word == Word::Alive {
             self.round = signed.statement.round;
             self.charges.retain(|_, charge| charge.statement.round >= signed.statement.round);
-            self.alive = Some(signed);
+            self.alive = Some(Box::new(signed));
         } else {
             self.charges.insert(signed.by, signed);
         }
@@ -115,7 +115,7 @@ impl Case {
 
     /// All that whoever comes anew has to know.
     pub(super) fn statements(&self) -> impl Iterator<Item = &Signed> {
-        self.alive.iter().chain(self.charges.values())
+        self.alive.as_deref().into_iter().chain(self.charges.values())
     }
 
     /// Judges anew, where `needed` accusers make a suspect who may take `patience` to say that

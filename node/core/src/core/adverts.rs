@@ -2,12 +2,14 @@
 //!
 //! Must never: take an older word for a newer one. They come over many ways.
 
+use std::sync::Arc;
+
 use super::{ADVERT_EVERY, ADVERT_MIN_GAP, Core};
 use crate::effect::{Effect, Now};
 use gossip_core::advert::Advert;
 
 impl Core {
-    pub(super) fn advert(&mut self, now: Now, advert: Advert, out: &mut Vec<Effect>) {
+    pub(super) fn advert(&mut self, now: Now, advert: Arc<Advert>, out: &mut Vec<Effect>) {
         let node = advert.log.node;
         if self.state.is_out(&node) {
             return;

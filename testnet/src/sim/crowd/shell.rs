@@ -14,7 +14,8 @@ use gossip_core::log::LogId;
 use gossip_core::moment::{Moment, WallTime};
 use gossip_core::resources::Resources;
 use gossip_core::sign::Key;
-use gossip_core::watch::{self, BEAT, Seen, TICK, Watch};
+use gossip_core::state::State;
+use gossip_core::watch::{self, BEAT, Mesh, Seen, TICK, Watch};
 use gossip_core::wire::Frame;
 use starling_core::Core;
 use starling_core::core::{Finds, Identity};
@@ -26,13 +27,13 @@ use super::Crowd;
 
 #[derive(Clone)]
 pub(super) enum Mail {
-    Core(Rc<Input>),
+    Core(Box<Input>),
     Watch(Rc<watch::Input>),
 }
 
 impl Mail {
     pub(super) fn core(input: Input) -> Self {
-        Self::Core(Rc::new(input))
+        Self::Core(Box::new(input))
     }
 
     fn seen(node: NodeId, number: u64, seen: Seen) -> Self {
@@ -52,9 +53,7 @@ pub(super) struct Node {
     pub(super) log: LogId,
     pub(super) core: Core,
     pub(super) watch: Option<Watch>,
-    pub(super) knows: Rc<[usize]>,
     pub(super) spent: Spent,
-    pub(super) is_dead: bool,
     /// Who watches it, and by which number.
     watchers: BTreeMap<usize, u64>,
     advertised: Option<Resources>,
@@ -62,48 +61,47 @@ pub(super) struct Node {
     wake: Option<u64>,
 }
 
-fn log_of(member: &Identity) -> LogId {
-    LogId { node: member.node, start: 1, nonce: u64::MAX }
+fn log_of(node: NodeId) -> LogId {
+    LogId { node, start: 1, nonce: u64::MAX }
+}
+
+/// What all of them know from the start.
+pub(super) fn shared(members: &[(Key, Identity)]) -> (State, Mesh) {
+    let (mut state, mut mesh) = (State::default(), Mesh::default());
+    for (_, it) in members {
+        state
+            .apply(log_of(it.node), Update::Opened { card: it.card.clone(), holdings: Vec::new() });
+        mesh.add(log_of(it.node));
+    }
+    (state, mesh)
 }
 
 impl Crowd {
-    /// The next node, which has met those that it knows before.
-    pub(super) fn start(&mut self, members: &[(Key, Identity)], knows: Vec<usize>, watches: bool) {
-        let place = self.nodes.len();
-        let ((key, identity), mut effects) = (members[place].clone(), Vec::new());
-        let opened = |at: &usize| {
-            let it = &members[*at].1;
-            (log_of(it), Update::Opened { card: it.card.clone(), holdings: Vec::new() })
-        };
-        let (log, past) = (log_of(&identity), knows.iter().chain([&place]).map(opened).collect());
-        let watch = watches.then(|| Watch::new(key, identity.cluster, log));
-        let core = Core::start(self.clock(), identity, past, &Finds::new(), &mut effects);
+    /// The next node, which has met all others before.
+    pub(super) fn start(&mut self, (key, me): (Key, Identity), state: &State, mesh: Option<&Mesh>) {
+        let (log, now) = (log_of(me.node), self.clock());
+        let watch = mesh.map(|mesh| mesh.watch(now.moment, key, me.cluster, log));
+        let core = Core::start_from(now, me, state.clone(), &Finds::new(), &mut Vec::new());
         let (spent, watchers, advertised, wake) = Default::default();
-        let knows = knows.into();
-        self.nodes.push(Node {
-            log,
-            core,
-            watch,
-            knows,
-            spent,
-            is_dead: false,
-            watchers,
-            advertised,
-            wake,
-        });
+        self.nodes.push(Node { log, core, watch, spent, watchers, advertised, wake });
     }
 
     /// One millisecond.
     pub(super) fn turn(&mut self) {
         self.now += 1;
+        if let Some(all) = self.to_all.remove(&self.now) {
+            for to in 0..self.nodes.len() {
+                self.step(to, all.iter().filter(|(from, _)| *from != to).map(|(_, it)| it.clone()));
+            }
+        }
         for (to, mail) in self.mail.remove(&self.now).unwrap_or_default() {
             match mail {
-                Mail::Core(input) => self.step(to, Rc::unwrap_or_clone(input)),
-                Mail::Watch(input) => self.watch(to, Rc::unwrap_or_clone(input)),
+                Mail::Core(input) => self.step(to, [*input]),
+                Mail::Watch(input) => self.watch(to, [Rc::unwrap_or_clone(input)]),
             }
         }
         for place in 0..self.nodes.len() {
-            if !self.nodes[place].is_dead {
+            if self.dead != Some(place) {
                 self.live(place);
             }
         }
@@ -111,7 +109,7 @@ impl Crowd {
 
     /// Its kernel closes its watches.
     pub(super) fn kill(&mut self, place: usize) {
-        self.nodes[place].is_dead = true;
+        self.dead = Some(place);
         self.tell_watchers(place, Seen::Closed);
     }
 
@@ -128,36 +126,25 @@ impl Crowd {
         let now = self.now;
         let is_due =
             |every: Duration| (now + place as u64).is_multiple_of(every.as_millis() as u64);
-        if now == 1 {
-            for log in self.peers(place) {
-                self.watch(place, watch::Input::TakesWatches(log));
-                self.watch(place, watch::Input::Connected(log.node));
-            }
-        }
         if is_due(TICK) {
-            self.watch(place, watch::Input::Tick);
+            self.watch(place, [watch::Input::Tick]);
         }
         if is_due(BEAT) {
             self.tell_watchers(place, Seen::Beat);
         }
         if is_due(Duration::from_secs(1)) {
-            let peers = self.peers(place);
+            let others =
+                self.places.iter().filter(|(_, at)| **at != place && Some(**at) != self.dead);
+            let peers: Vec<_> = others.map(|(node, _)| *node).collect();
             self.count(place, peers.len(), &Frame::Vector(Vec::new()));
-            self.count(place, 1, &Frame::Vector(peers.iter().map(|log| (*log, 1)).collect()));
-            for log in peers {
-                self.watch(place, watch::Input::Heard(log.node));
-                self.step(place, Input::Heard(log.node));
-            }
+            self.count(place, 1, &Frame::Vector(peers.iter().map(|it| (log_of(*it), 1)).collect()));
+            self.watch(place, peers.iter().copied().map(watch::Input::Heard));
+            self.step(place, peers.into_iter().map(Input::Heard));
         }
         let Node { wake, core, .. } = &mut self.nodes[place];
         if *wake.get_or_insert_with(|| core.deadline(Moment(now)).0) <= now {
-            self.step(place, Input::Tick);
+            self.step(place, [Input::Tick]);
         }
-    }
-
-    fn peers(&self, place: usize) -> Vec<LogId> {
-        let known = self.nodes[place].knows.iter().map(|other| &self.nodes[*other]);
-        known.filter(|it| !it.is_dead).map(|it| it.log).collect()
     }
 
     fn count(&mut self, place: usize, times: usize, frame: &Frame) {
@@ -176,16 +163,16 @@ impl Crowd {
         }
     }
 
-    fn tell_all(&mut self, after_ms: u64, from: usize, mail: &Mail) {
-        Rc::clone(&self.nodes[from].knows)
-            .iter()
-            .for_each(|to| self.post(after_ms, *to, mail.clone()));
+    fn tell_all(&mut self, after_ms: u64, from: usize, input: Input) {
+        self.to_all.entry(self.now + after_ms).or_default().push((from, input));
     }
 
-    fn step(&mut self, place: usize, input: Input) {
+    fn step(&mut self, place: usize, inputs: impl IntoIterator<Item = Input>) {
         let (clock, began, mut effects) = (self.clock(), Instant::now(), Vec::new());
-        let Some(node) = self.nodes.get_mut(place).filter(|it| !it.is_dead) else { return };
-        node.core.handle(clock, &mut self.dice, input, &mut effects);
+        let Some(node) = self.nodes.get_mut(place).filter(|_| self.dead != Some(place)) else {
+            return;
+        };
+        inputs.into_iter().for_each(|it| node.core.handle(clock, &mut self.dice, it, &mut effects));
         node.spent.work += began.elapsed();
         node.wake = None;
         effects.into_iter().for_each(|effect| self.perform(place, effect));
@@ -196,9 +183,9 @@ impl Crowd {
         match effect {
             Effect::Append { ticket, entries } => {
                 let updates = entries.into_iter().filter_map(|it| Some((log, meaning(log, it)?)));
-                let updates = Mail::core(Input::Updates(updates.collect()));
-                self.tell_all(DISK_MS + WIRE_MS + DISK_MS, place, &updates);
-                self.post(DISK_MS, place, updates);
+                let updates = Input::Updates(updates.collect());
+                self.tell_all(DISK_MS + WIRE_MS + DISK_MS, place, updates.clone());
+                self.post(DISK_MS, place, Mail::core(updates));
                 self.post(DISK_MS, place, Mail::core(Input::Durable(ticket)));
             }
             Effect::Send { to, message } => {
@@ -213,7 +200,7 @@ impl Crowd {
                 let (number, wall) = (self.now, WallTime(self.now));
                 let advert =
                     Advert { log, next: 0, number, free, capacity, running, bidding, wall };
-                self.tell_all(WIRE_MS, place, &Mail::core(Input::Advert(advert)));
+                self.tell_all(WIRE_MS, place, Input::Advert(advert.into()));
             }
             Effect::Launch(launch) => {
                 self.launched += 1;
@@ -223,20 +210,26 @@ impl Crowd {
         }
     }
 
-    fn watch(&mut self, place: usize, input: watch::Input) {
-        let Node { watch: Some(watch), spent, is_dead: false, .. } = &mut self.nodes[place] else {
+    fn watch(&mut self, place: usize, inputs: impl IntoIterator<Item = watch::Input>) {
+        let node = self.nodes.get_mut(place).filter(|_| self.dead != Some(place));
+        let Some(Node { watch: Some(watch), spent, .. }) = node else {
             return;
         };
         let (began, mut effects) = (Instant::now(), Vec::new());
-        watch.handle(Moment(self.now), input, &mut effects);
+        for input in inputs {
+            if !matches!(&input, watch::Input::Said(said) if !watch.is_news(said)) {
+                watch.handle(Moment(self.now), input, &mut effects);
+            }
+        }
         spent.work += began.elapsed();
         for effect in effects {
             match effect {
                 watch::Effect::Dial { node, number, .. } => {
-                    let watched = &mut self.nodes[self.places[&node]];
-                    watched.watchers.insert(place, number);
+                    let watched = self.places[&node];
+                    self.nodes[watched].watchers.insert(place, number);
                     let way = Duration::from_millis(2 * WIRE_MS);
-                    let seen = if watched.is_dead { Seen::Refused } else { Seen::Opened(way) };
+                    let seen =
+                        if self.dead == Some(watched) { Seen::Refused } else { Seen::Opened(way) };
                     self.post(2 * WIRE_MS, place, Mail::seen(node, number, seen));
                 }
                 watch::Effect::Hang(node) => {
@@ -246,7 +239,7 @@ impl Crowd {
                     let said = Mail::Watch(Rc::new(watch::Input::Said(signed)));
                     nodes.iter().for_each(|to| self.post(WIRE_MS, self.places[to], said.clone()));
                 }
-                watch::Effect::Judged(verdict) => self.step(place, Input::Judged(verdict)),
+                watch::Effect::Judged(verdict) => self.step(place, [Input::Judged(verdict)]),
             }
         }
     }

@@ -86,7 +86,7 @@ impl Host {
         for to in self.others().filter(|to| *to != from && self.peers[*to] != node) {
             air.send(self.index, to, Packet::Advert(advert.clone()));
         }
-        self.step(air, Input::Advert(advert));
+        self.step(air, Input::Advert(advert.into()));
     }
 
     pub(super) fn persisted(&mut self, air: &mut Air, from: usize, next: u64) {

@@ -133,7 +133,7 @@ impl Market<'_> {
                 let (number, wall) = (self.now, WallTime(self.now));
                 let advert =
                     Advert { log, next: 0, number, free, capacity, running, bidding, wall };
-                self.tell_others(WIRE_MS, node, &Input::Advert(advert));
+                self.tell_others(WIRE_MS, node, &Input::Advert(advert.into()));
             }
             Effect::Launch(launch) => {
                 let id = launch.id;

@@ -110,7 +110,7 @@ fn a_clock_that_most_others_contradict_begins_nothing() {
             let (number, wall) = (cluster.now + 1, WallTime(cluster.now + ahead));
             let (next, capacity, running, bidding) = (0, free, 0, true);
             let advert = Advert { log, next, number, free, capacity, running, bidding, wall };
-            cluster.mail.push_back((0, Input::Advert(advert)));
+            cluster.mail.push_back((0, Input::Advert(advert.into())));
         }
         cluster.run(10);
     };
