@@ -166,7 +166,7 @@ fn frame(bytes: &[u8]) -> Result<Fate, String> {
     frame.encode().map_err(|error| format!("not written again: {error}"))?;
     match frame {
         Frame::Market(message) => mind::hears(Heard::Market { from: log(3).node, message })?,
-        Frame::Advert(advert) => mind::hears(Heard::Advert(advert))?,
+        Frame::Advert(advert) => mind::hears(Heard::Advert(advert.into()))?,
         _ => {}
     }
     Ok(Fate::Taken)

@@ -116,8 +116,8 @@ pub struct Allocation {
     pub parted: bool,
     /// It is known that none of its earlier starts was ready, and that none failed.
     pub unproven: bool,
-    /// Which better claim runs beside its task, and since when by this node's clock.
-    pub doubled: Option<(ClaimRank, WallTime)>,
+    /// Which better claim runs beside its task, and since when.
+    pub doubled: Option<(ClaimRank, Moment)>,
 }
 
 impl Allocation {

@@ -218,7 +218,7 @@ impl Core {
             drivers_waiting: BTreeMap::new(),
             given_back: giving::GivenBack::default(),
             ways: preempting::Ways::default(),
-            doubles: doubling::Doubles::default(),
+            doubles: doubling::Doubles::new(now.moment),
             published: None,
             clocks: state.by_node(),
             heard_since: None,

@@ -2,13 +2,14 @@
 //!
 //! Whoever has the lesser claim counts, so a sum over all nodes has each such time once. It begins
 //! when the better claim's log says that it runs, by a clock that adverts let this node compare
-//! with its own. It is for people: nothing is decided by it.
+//! with its own; however clocks are set, no more counts than this agent saw its task run.
+//! It is for people: nothing is decided by it.
 
 use std::time::Duration;
 
 use gossip_core::fact::{Claim, ClaimState, Update};
 use gossip_core::id::NodeId;
-use gossip_core::moment::WallTime;
+use gossip_core::moment::{Moment, WallTime};
 use gossip_core::slot::{ClaimRank, SlotId};
 
 use super::Core;
@@ -17,17 +18,29 @@ use crate::effect::{Effect, Now};
 use crate::event::What;
 use crate::ledger::AllocationId;
 
-/// What was counted in this start, milliseconds.
-#[derive(Debug, Default)]
-pub(super) struct Doubles(u64);
+/// What was counted in this start.
+#[derive(Debug)]
+pub(super) struct Doubles {
+    started: Moment,
+    ms: u64,
+}
+
+/// When a clock showed that, which is so many milliseconds `ahead` of this node's.
+fn moment_of(now: Now, at: WallTime, ahead: i64) -> Moment {
+    now.moment - Duration::from_millis(now.wall.0.saturating_add_signed(ahead).saturating_sub(at.0))
+}
 
 impl Doubles {
+    pub(super) fn new(started: Moment) -> Self {
+        Self { started, ms: 0 }
+    }
+
     /// One of the two has ended.
     pub(super) fn close(
         &mut self,
         it: &mut Allocation,
         me: NodeId,
-        until: WallTime,
+        until: Moment,
         out: &mut Vec<Effect>,
     ) {
         if let Some((better, since)) = it.doubled.take() {
@@ -39,12 +52,13 @@ impl Doubles {
         &mut self,
         slot: &SlotId,
         nodes: [NodeId; 2],
-        (since, until): (WallTime, WallTime),
+        (since, until): (Moment, Moment),
         out: &mut Vec<Effect>,
     ) {
+        let since = since.max(self.started);
         if since < until {
             let for_ms = until.0 - since.0;
-            self.0 = self.0.saturating_add(for_ms);
+            self.ms = self.ms.saturating_add(for_ms);
             out.push(Effect::Tell(What::RanTwice { slot: slot.clone(), nodes, for_ms }));
         }
     }
@@ -53,7 +67,7 @@ impl Doubles {
 impl Core {
     /// For how long tasks of this node ran beside a better claim's, since the agent started.
     pub fn ran_twice(&self) -> Duration {
-        Duration::from_millis(self.doubles.0)
+        Duration::from_millis(self.doubles.ms)
     }
 
     /// Another node's record, before it is merged.
@@ -65,12 +79,10 @@ impl Core {
         out: &mut Vec<Effect>,
     ) {
         let ahead = self.clocks.get(&node).copied().unwrap_or(0);
-        let here = |at: WallTime| {
-            WallTime(at.0.saturating_add_signed(ahead.saturating_neg())).min(now.wall)
-        };
+        let here = |at| moment_of(now, at, ahead);
         let (slot, rank, until) = match update {
             Update::Claim(claim) if claim.state == ClaimState::Running => {
-                return self.other_runs(claim.rank(node), claim, here(claim.since), out);
+                return self.other_runs(now, claim.rank(node), claim, here(claim.since), out);
             }
             Update::Claim(claim @ Claim { state: ClaimState::Waiting { .. }, .. }) => {
                 (&claim.slot, claim.rank(node), claim.since)
@@ -89,9 +101,10 @@ impl Core {
 
     fn other_runs(
         &mut self,
+        now: Now,
         rank: ClaimRank,
         claim: &Claim,
-        since: WallTime,
+        since: Moment,
         out: &mut Vec<Effect>,
     ) {
         let (me, slot) = (self.me, &claim.slot);
@@ -106,17 +119,17 @@ impl Core {
             |own: ClaimRank| own < rank && !(starts_first && own.generation < rank.generation);
         if let Some((id, it)) = self.allocations.range_mut(AllocationId::first(slot)..).next()
             && id.slot == *slot
-            && matches!(it.phase, Phase::Running(_))
+            && let Phase::Running(own) = it.phase
             && is_doubled(it.claim.rank(me))
         {
-            it.doubled.get_or_insert((rank, since.max(it.claim.since)));
+            it.doubled.get_or_insert((rank, since.max(own)));
         }
         // A task of a batch may have come to its end here before the two heard of each other.
         let is_own =
             |own: &ClaimRank| own.node == me && own.generation == rank.generation && *own < rank;
         let ended = self.state.outcomes(slot).find(|(own, it)| is_own(own) && it.end.is_final());
         if let Some((_, outcome)) = ended.filter(|_| is_news && claim.restarts == 0) {
-            self.doubles.count(slot, [me, rank.node], (since, outcome.at), out);
+            self.doubles.count(slot, [me, rank.node], (since, moment_of(now, outcome.at, 0)), out);
         }
     }
 }

@@ -400,7 +400,7 @@ impl Core {
     ) {
         let Some(it) = self.allocations.get_mut(id).filter(|it| it.has_task()) else { return };
         it.unproven &= !it.claim.is_ready();
-        self.doubles.close(it, self.me, now.wall, out);
+        self.doubles.close(it, self.me, now.moment, out);
         let kind = self.state.spec(&it.generation.spec).map_or(JobKind::Batch, |spec| spec.kind);
         let unheard = it.lease.as_mut().and_then(|lease| lease.ended(&end));
         let parted =

@@ -159,3 +159,17 @@ fn copies_that_a_service_has_no_more_are_shown_with_those_that_ended() {
     assert_eq!(shown(crate::view::Ended::Hidden), [(1, false)]);
     assert_eq!(shown(crate::view::Ended::Shown), [(1, false), (2, true), (3, true)]);
 }
+
+#[test]
+fn a_clock_that_jumps_adds_nothing_to_the_time_that_two_copies_ran() {
+    let mut cluster = served();
+    let (at, id) = newest(&cluster);
+    let mut claim = cluster.cores[at].allocations()[&id].claim.clone();
+    claim.epoch.counter += 1;
+    let better = (cluster.logs[usize::from(at == 0)], Update::Claim(claim));
+    let now = crate::effect::Now { wall: WallTime(1 << 40), ..cluster.clock() };
+    for input in [Input::Updates(vec![better]), Input::Ended { id, end: TaskEnd::Stopped }] {
+        cluster.cores[at].handle(now, &mut cluster.dice, input, &mut Vec::new());
+    }
+    assert!(cluster.cores[at].ran_twice() <= Duration::from_millis(cluster.now));
+}
