@@ -267,9 +267,11 @@ impl Knowledge {
                 let chapter = Chapter { job, number: chapter };
                 return Ok(Meaning::Change(chapter, *log, (*log, number), change));
             }
-            Record::FormerIntent { job, chapter, start, nonce, number: former, change } => {
+            Record::FormerIntent { job, chapter, start, nonce, origin, change } => {
                 let writer = LogId { node: log.node, start, nonce };
-                let origin = former.map_or((*log, number), |former| (writer, former));
+                let origin = origin.map_or((*log, number), |[start, nonce, number]| {
+                    (LogId { start, nonce, ..*log }, number)
+                });
                 return Ok(Meaning::Change(
                     Chapter { job, number: chapter },
                     writer,
@@ -312,7 +314,7 @@ impl Knowledge {
         meaning: Meaning,
         news: &mut News,
     ) -> Result<(), String> {
-        self.heed_floor(log, &meaning, news);
+        self.heed_floor((log, number), &meaning, news);
         if self.is_repeated(&log, &meaning) {
             return Ok(());
         }
@@ -368,9 +370,11 @@ impl Knowledge {
         tried: Resting,
         news: &mut News,
     ) {
-        if chapter.number == 0 {
-            self.floors.changed(chapter.job, (log, number));
-        }
+        self.floors.name(
+            chapter.job,
+            (log, number),
+            (chapter.number == 0).then_some((log, number)),
+        );
         let outcomes = self.documents.adopt(log, chapter, tried);
         if let Err(reason) = self.note(chapter.job, None, outcomes, news) {
             tracing::error!(reason, "a change that was tried is refused");

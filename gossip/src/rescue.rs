@@ -18,7 +18,7 @@ use gossip_core::fact::Update;
 use gossip_core::id::NodeId;
 use gossip_core::log::LogId;
 
-use crate::journal::Membership;
+use crate::journal::{Membership, tail};
 
 /// The file's name within the data directory.
 pub(crate) const FILE: &str = "members";
@@ -106,5 +106,7 @@ pub(crate) fn keep_aside(
         Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
         _ => fs::hard_link(path, aside)?,
     }
+    // A copy, for the next journal writes over it.
+    let _may_be_missing = fs::copy(data.join(tail::FILE), data.join(format!("{DAMAGED}.tail")));
     Ok(Some(membership))
 }

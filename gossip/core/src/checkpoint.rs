@@ -26,19 +26,6 @@ pub const BURIED_MAX: usize = 4096;
 /// The tombstones that a node keeps of jobs that it changed: five weeks of one a minute.
 pub const TOMBSTONES_KEPT: usize = 50_000;
 
-/// The jobs that a record would make known again, were their tombstones gone.
-pub fn jobs_in(record: &Record) -> Vec<JobId> {
-    match record {
-        Record::Open { holdings, .. } | Record::Checkpoint { holdings, .. } => {
-            holdings.iter().map(|claim| claim.slot.job).collect()
-        }
-        Record::Claim(claim) => vec![claim.slot.job],
-        Record::Outcome(outcome) => vec![outcome.slot.job],
-        Record::Intent { job, .. } | Record::FormerIntent { job, .. } => vec![*job],
-        _ => Vec::new(),
-    }
-}
-
 /// What the writer knows of jobs, whoever wrote of them.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Jobs {
@@ -73,6 +60,7 @@ impl Gathering {
             self.keep(bytes);
             return Ok(());
         };
+        let here = Some([log.start, log.nonce, number]);
         match record {
             Record::Open { card, holdings } | Record::Checkpoint { card, holdings, .. } => {
                 // A node's later log says anew all that it holds, and so do checkpoints.
@@ -96,8 +84,13 @@ impl Gathering {
             Record::Intent { change, .. } | Record::FormerIntent { change, .. }
                 if !self.seen.insert(ContentHash::of(&change)) => {}
             Record::Intent { job, chapter, change } => {
-                let (start, nonce, number) = (log.start, log.nonce, Some(number));
-                let former = Record::FormerIntent { job, chapter, start, nonce, number, change };
+                let (start, nonce, origin) = (log.start, log.nonce, here);
+                let former = Record::FormerIntent { job, chapter, start, nonce, origin, change };
+                self.changes.push(((job, chapter), former.encode()?));
+            }
+            Record::FormerIntent { job, chapter, start, nonce, origin: None, change } => {
+                let former =
+                    Record::FormerIntent { job, chapter, start, nonce, origin: here, change };
                 self.changes.push(((job, chapter), former.encode()?));
             }
             Record::FormerIntent { job, chapter, .. } => self.changes.push(((job, chapter), bytes)),
@@ -116,10 +109,10 @@ impl Gathering {
         self.buried.len()
     }
 
-    /// Leaves out all tombstones but the `latest`, and those that are `needed`.
-    pub fn forget(&mut self, latest: usize, needed: &BTreeSet<JobId>) {
+    /// Leaves out all tombstones but the `latest`, and those that are needed.
+    pub fn forget(&mut self, latest: usize, is_needed: impl Fn(&JobId) -> bool) {
         let latest = self.buried.split_off(self.buried.len().saturating_sub(latest));
-        self.buried.retain(|job| needed.contains(job));
+        self.buried.retain(is_needed);
         self.buried.extend(latest);
     }
 

@@ -341,9 +341,10 @@ pub enum Record {
         start: u64,
         /// The earlier log's nonce.
         nonce: u64,
-        /// Its number there; earlier versions do not say it.
+        /// Start, nonce and number of the first record known to have had it; earlier versions do
+        /// not say that.
         #[serde(default, skip_serializing_if = "Option::is_none")]
-        number: Option<u64>,
+        origin: Option<[u64; 3]>,
         /// The Automerge change, in that log's name.
         #[serde(with = "blob")]
         change: Vec<u8>,

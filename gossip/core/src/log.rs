@@ -36,8 +36,9 @@ pub struct LogId {
 /// How much of each log is held: the number of the next record wanted.
 pub type Vector = BTreeMap<LogId, u64>;
 
-/// The most earlier logs that a checkpoint tells apart.
-const COVERED_LOGS_MAX: usize = 64;
+/// The most earlier logs that a checkpoint tells apart: five years of one start a day. What a
+/// disk writes that was restored from before them counts as covered.
+const COVERED_LOGS_MAX: usize = 2048;
 
 /// Which logs of a node need not be kept, because a later one says again what counts of them.
 ///
@@ -81,10 +82,12 @@ impl Coverage {
 
     /// The number of the first record of `log` that is not covered.
     pub fn next(&self, log: &LogId) -> u64 {
-        match self.logs.get(&(log.start, log.nonce)) {
-            _ if log.start < self.before => u64::MAX,
-            known => known.copied().unwrap_or(0),
-        }
+        if log.start < self.before { u64::MAX } else { self.read(log) }
+    }
+
+    /// The same as far as it is sure that the checkpoint's writer had read them.
+    pub fn read(&self, log: &LogId) -> u64 {
+        self.logs.get(&(log.start, log.nonce)).copied().unwrap_or(0)
     }
 
     /// Whether somebody who has `log` as far as `next` need not keep it.
@@ -298,12 +301,12 @@ mod tests {
     fn starts_of_long_ago_are_covered_without_their_names() {
         let node = Key::from_seed([1; 32]).id();
         let mut coverage = Coverage::default();
-        for start in 1..=1000 {
+        for start in 1..=3000 {
             coverage.add(&LogId { node, start, nonce: start }, 5);
         }
         assert_eq!(coverage.logs.len(), COVERED_LOGS_MAX);
         let covers = |start, next| coverage.covers(&LogId { node, start, nonce: start }, next);
-        assert!(covers(1, 9) && covers(1000, 5) && !covers(1000, 6) && !covers(1001, 1));
+        assert!(covers(1, 9) && covers(3000, 5) && !covers(3000, 6) && !covers(3001, 1));
     }
 
     #[test]

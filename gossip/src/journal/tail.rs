@@ -159,10 +159,12 @@ pub(super) fn read(path: &Path, lap: &[u8]) -> Result<Rows, Failed> {
     }
     let (mut all, mut at) = (Rows::new(), 0);
     while let Some((of, rows, size)) = parse(&bytes[at..]) {
-        if of != lap {
-            return Ok(all);
+        match at {
+            _ if of == lap => all.extend(rows),
+            // Nothing of this lap was written, or the store is an older copy than the tail.
+            0 => return Ok(all),
+            _ => break,
         }
-        all.extend(rows);
         at += size;
     }
     let mut later = (at..TAIL_BYTES).step_by(PAGE_BYTES).filter_map(|at| parse(&bytes[at..]));

@@ -9,15 +9,16 @@
 //! the checkpoint of a writer that is never seen again, lacks them: others have them,
 //! and it does not ask.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 
 use gossip_core::fact::{Record, Update};
 use gossip_core::id::{JobId, NodeId};
 use gossip_core::log::{Batch, Coverage, LogId};
 
-use super::floor::{Floor, Said};
+use super::floor::{Floor, Origin};
 use super::{Knowledge, Meaning, News};
+use crate::document::Chapter;
 
 /// The latest of each node.
 #[derive(Debug, Default)]
@@ -30,13 +31,12 @@ pub(super) struct Checkpoints {
 
 #[derive(Debug)]
 struct Begun {
-    first: u64,
-    covers: Coverage,
+    floor: Floor,
     /// Whether all that it says was read before.
     is_known: bool,
     /// How many of its records were understood, beside the first.
     understood: u64,
-    said: Said,
+    tombstones: BTreeSet<JobId>,
 }
 
 #[derive(Debug, Default)]
@@ -86,24 +86,36 @@ impl Knowledge {
     }
 
     /// Notes which jobs a record speaks of, and buries one that is below its writer's floor.
-    pub(super) fn heed_floor(&mut self, log: LogId, meaning: &Meaning, news: &mut News) {
-        let said = self.checkpoints.begun.get_mut(&log).map(|begun| {
-            begun.understood += 1;
-            &mut begun.said
-        });
+    pub(super) fn heed_floor(&mut self, at: Origin, meaning: &Meaning, news: &mut News) {
+        let mut begun = self.checkpoints.begun.get_mut(&at.0);
+        begun.iter_mut().for_each(|begun| begun.understood += 1);
+        let mut name = |job| self.floors.name(job, at, None);
         match meaning {
-            Meaning::Change(chapter, _, origin, _) if chapter.number == 0 => {
-                said.into_iter().for_each(|said| _ = said.live.insert(chapter.job));
-                if self.floors.changed(chapter.job, *origin) {
-                    self.bury_anew(log, vec![chapter.job], news);
+            Meaning::Change(Chapter { job, number: 0 }, _, origin, _) => {
+                begun.into_iter().for_each(|begun| _ = begun.floor.live.insert(*job));
+                self.floors.name(*job, at, Some(*origin));
+                if self.floors.is_below(job, *origin) {
+                    self.bury_anew(at.0, vec![*job], news);
                 }
             }
             Meaning::Update(Update::Buried(jobs)) => {
-                said.into_iter().for_each(|said| said.buried.extend(jobs));
-                self.floors.buried(log, jobs);
+                begun.into_iter().for_each(|begun| begun.tombstones.extend(jobs));
+                self.floors.buried(at.0, jobs);
             }
+            Meaning::Change(chapter, ..) => name(chapter.job),
+            Meaning::Update(Update::Claim(claim)) => name(claim.slot.job),
+            Meaning::Update(Update::Outcome(outcome)) => name(outcome.slot.job),
+            Meaning::Update(Update::Opened { holdings, .. }) => {
+                holdings.iter().for_each(|it| name(it.slot.job))
+            }
+            Meaning::Checkpoint(said) => said.1.iter().for_each(|it| name(it.slot.job)),
             _ => {}
         }
+    }
+
+    /// Whether some record that is kept here would make a job known again, but for its tombstone.
+    pub(crate) fn is_named(&self, job: &JobId) -> bool {
+        self.floors.is_named(job)
     }
 
     fn bury_anew(&mut self, log: LogId, mut jobs: Vec<JobId>, news: &mut News) {
@@ -131,9 +143,9 @@ impl Knowledge {
         let is_known = first > 0
             && self.next_of(&log) == first
             && covers.is_read(&log.node, &self.held, self.covered(&log.node));
-        self.checkpoints
-            .begun
-            .insert(log, Begun { first, covers, is_known, understood: 0, said: Said::default() });
+        let floor = Floor { first, covers, live: BTreeSet::new() };
+        let begun = Begun { floor, is_known, understood: 0, tombstones: BTreeSet::new() };
+        self.checkpoints.begun.insert(log, begun);
         is_known
     }
 
@@ -145,25 +157,24 @@ impl Knowledge {
         bytes: u64,
         news: &mut News,
     ) -> Result<(), String> {
-        let begun = self.checkpoints.begun.remove(&log).filter(|begun| begun.first == first);
+        let begun = self.checkpoints.begun.remove(&log).filter(|begun| begun.floor.first == first);
         let Some(begun) = begun else {
             return Err("the end of a checkpoint that did not begin".to_owned());
         };
         let ended = self.checkpoints.ended.entry(log.node).or_default();
-        ended.covered.merge(&begun.covers);
+        ended.covered.merge(&begun.floor.covers);
         ended.bytes = bytes;
         self.checkpoints.kept.insert(log.node, bytes);
         let dropped = ended.covered.drop_from(&log.node, &mut self.held);
-        news.dropped.extend(dropped.iter().map(|log| (*log, u64::MAX)));
+        // No further: more of such a log may come with the same commit.
+        news.dropped.extend(dropped.iter().map(|log| (*log, ended.covered.next(log))));
         news.dropped.push((log, first));
         news.covered.push((log.node, ended.covered.clone()));
         if begun.understood == end - first {
-            let dead = self
-                .floors
-                .raise(Floor { at: (log, first), covers: begun.covers }, &begun.said.live);
+            let dead = self.floors.raise(log, begun.floor);
             self.bury_anew(log, dead, news);
         }
-        let gone = self.floors.forget(log, begun.said.buried, &dropped);
+        let gone = self.floors.forget((log, first), begun.tombstones, &dropped);
         if !gone.is_empty() {
             self.documents.forget(&gone);
             news.updates.push((log, Update::Forgotten(gone)));

@@ -11,90 +11,107 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use gossip_core::id::{JobId, NodeId};
+use gossip_core::id::JobId;
 use gossip_core::log::{Coverage, LogId};
 
-/// Where a change was written: a log, and a number in it.
+/// Where a record is: a log, and a number in it.
 pub(crate) type Origin = (LogId, u64);
 
-/// What a checkpoint said again.
+/// What a checkpoint says.
 #[derive(Debug, Default)]
-pub(super) struct Said {
-    pub(super) live: BTreeSet<JobId>,
-    pub(super) buried: BTreeSet<JobId>,
-}
-
-/// Where a checkpoint begins, and which other logs its writer had read.
-#[derive(Debug)]
 pub(super) struct Floor {
-    pub(super) at: Origin,
+    /// The number of its first record.
+    pub(super) first: u64,
     pub(super) covers: Coverage,
+    /// The jobs of whose first document it has changes: that lives as long as they do.
+    pub(super) live: BTreeSet<JobId>,
 }
 
 impl Floor {
-    fn is_above(&self, (log, number): &Origin) -> bool {
-        *number < if *log == self.at.0 { self.at.1 } else { self.covers.next(log) }
+    /// Whether this one, in `own`, leaves out a job of which its writer had read that change.
+    fn leaves_out(&self, own: &LogId, job: &JobId, (log, number): Origin) -> bool {
+        let read = if log == *own { self.first } else { self.covers.read(&log) };
+        log.node == own.node && number < read && !self.live.contains(job)
     }
 }
 
+/// What is kept of one log says of jobs.
 #[derive(Debug, Default)]
-struct Writer {
-    /// The earliest change of each job's first document, which lives as long as the job.
-    changed: BTreeMap<JobId, Origin>,
-    /// One, unless it was restored from an older disk.
-    floors: Vec<Floor>,
+struct Log {
+    /// The last record that names each.
+    named: BTreeMap<JobId, u64>,
+    /// The last one that changes its first document, and where the earliest such change began.
+    changed: BTreeMap<JobId, (u64, Origin)>,
+    tombstones: BTreeSet<JobId>,
+    floor: Floor,
 }
 
-/// Who speaks of which job.
+/// The same of all logs.
 #[derive(Debug, Default)]
 pub(super) struct Floors {
-    writers: BTreeMap<NodeId, Writer>,
-    tombstones: BTreeMap<LogId, BTreeSet<JobId>>,
+    logs: BTreeMap<LogId, Log>,
     /// Jobs that are buried here, of which no log says so.
     pub(super) unsaid: BTreeSet<JobId>,
 }
 
 impl Floors {
-    /// Notes a change of a job's first document; whether its writer has left it behind since.
-    pub(super) fn changed(&mut self, job: JobId, origin: Origin) -> bool {
-        let Writer { changed, floors } = self.writers.entry(origin.0.node).or_default();
-        let is_dead = !changed.contains_key(&job) && floors.iter().any(|it| it.is_above(&origin));
-        changed.entry(job).and_modify(|known| *known = origin.min(*known)).or_insert(origin);
-        is_dead
+    /// A record names a job; where it changes its first document, that change has an `origin`.
+    pub(super) fn name(&mut self, job: JobId, (log, number): Origin, origin: Option<Origin>) {
+        let Log { named, changed, .. } = self.logs.entry(log).or_default();
+        named.insert(job, number);
+        if let Some(origin) = origin {
+            let known = changed.entry(job).or_insert((number, origin));
+            *known = (number, origin.min(known.1));
+        }
+    }
+
+    pub(super) fn is_named(&self, job: &JobId) -> bool {
+        self.logs.values().any(|log| log.named.contains_key(job))
+    }
+
+    /// Whether whoever made that change of a job has left it behind since.
+    pub(super) fn is_below(&self, job: &JobId, origin: Origin) -> bool {
+        self.logs.iter().any(|(id, log)| log.floor.leaves_out(id, job, origin))
     }
 
     /// A log has these tombstones.
     pub(super) fn buried(&mut self, log: LogId, jobs: &[JobId]) {
-        self.tombstones.entry(log).or_default().extend(jobs);
+        self.logs.entry(log).or_default().tombstones.extend(jobs);
         jobs.iter().for_each(|job| _ = self.unsaid.remove(job));
     }
 
-    /// A whole checkpoint was read; the jobs that it leaves out.
-    pub(super) fn raise(&mut self, floor: Floor, live: &BTreeSet<JobId>) -> Vec<JobId> {
-        let Writer { changed, floors } = self.writers.entry(floor.at.0.node).or_default();
-        let dead = changed.iter().filter(|(job, at)| floor.is_above(at) && !live.contains(job));
-        let dead: Vec<_> = dead.map(|(job, _)| *job).collect();
-        dead.iter().for_each(|job| _ = changed.remove(job));
-        floors.retain(|earlier| !floor.is_above(&earlier.at));
-        floors.push(floor);
+    /// A whole checkpoint of `own` was read; the jobs that it leaves out.
+    pub(super) fn raise(&mut self, own: LogId, floor: Floor) -> Vec<JobId> {
+        let mut dead = Vec::new();
+        for (id, log) in self.logs.iter().filter(|(id, _)| id.node == own.node) {
+            for (job, (number, origin)) in &log.changed {
+                let is_dead =
+                    [(*id, *number), *origin].iter().any(|at| floor.leaves_out(&own, job, *at));
+                dead.extend(is_dead.then_some(*job));
+            }
+        }
+        self.logs.entry(own).or_default().floor = floor;
         dead
     }
 
-    /// `log` has these tombstones now, and those that were `dropped` have none; the jobs of which
-    /// nothing is left.
+    /// A log is kept from that record on, with these tombstones, and others are `dropped`; the jobs
+    /// of which nothing is left.
     pub(super) fn forget(
         &mut self,
-        log: LogId,
+        (own, first): Origin,
         kept: BTreeSet<JobId>,
         dropped: &[LogId],
     ) -> Vec<JobId> {
-        let before = dropped.iter().chain([&log]).filter_map(|log| self.tombstones.remove(log));
-        let mut gone: Vec<_> = before.flatten().filter(|job| !kept.contains(job)).collect();
-        self.tombstones.insert(log, kept);
-        gone.retain(|job| !self.tombstones.values().any(|others| others.contains(job)));
-        // Of some writer this node has an older log than whoever dropped the tombstone.
-        let is_named = |job: &JobId| self.writers.values().any(|it| it.changed.contains_key(job));
-        let (named, gone): (Vec<_>, _) = gone.into_iter().partition(is_named);
+        let Log { named, changed, tombstones, .. } = self.logs.entry(own).or_default();
+        named.retain(|_, last| *last >= first);
+        changed.retain(|_, (last, _)| *last >= first);
+        let mut gone = std::mem::replace(tombstones, kept);
+        gone.extend(
+            dropped.iter().filter_map(|log| self.logs.remove(log)).flat_map(|it| it.tombstones),
+        );
+        gone.retain(|job| !self.logs.values().any(|log| log.tombstones.contains(job)));
+        // Of some writer this node may have an older log than whoever dropped the tombstone.
+        let (named, gone): (Vec<_>, _) = gone.into_iter().partition(|job| self.is_named(job));
         self.unsaid.extend(named);
         gone
     }

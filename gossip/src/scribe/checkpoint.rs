@@ -7,7 +7,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
 
-use gossip_core::checkpoint::{BURIED_MAX, Gathering, jobs_in};
+use gossip_core::checkpoint::{BURIED_MAX, Gathering};
 use gossip_core::fact::Record;
 use gossip_core::id::{ContentHash, JobId};
 use gossip_core::log::{Batch, logs_of};
@@ -54,7 +54,12 @@ impl Scribe {
     /// Whether it can be told what of this node's records counts. A change of its own that waits
     /// for those of others may be all that names a spec.
     fn can_tell(&self) -> bool {
-        self.next() > 0 && !self.knowledge.documents().has_waiting(&self.author.log.node)
+        self.is_open() && !self.knowledge.documents().has_waiting(&self.author.log.node)
+    }
+
+    /// Whether this start's log was opened, and no checkpoint of a later one covers it.
+    fn is_open(&self) -> bool {
+        self.knowledge.held().contains_key(&self.author.log)
     }
 
     /// Writes a checkpoint if one is worth it.
@@ -72,7 +77,7 @@ impl Scribe {
 
     /// Says which jobs were found to be gone, in the commit that drops what was known of them.
     pub(super) fn bury_unsaid(&mut self, round: &mut Round) {
-        if self.next() > 0 {
+        if self.is_open() {
             for jobs in self.knowledge.unsaid().chunks(BURIED_MAX) {
                 tracing::info!(
                     jobs = jobs.len(),
@@ -83,14 +88,13 @@ impl Scribe {
         }
     }
 
-    /// Jobs that some log names, and the last run of each schedule, which would be due again.
-    fn needed_tombstones(&mut self) -> Result<BTreeSet<JobId>, JournalError> {
-        let (mut needed, mut due, now) = (BTreeSet::new(), BTreeMap::new(), wall_time());
+    /// The last run of each schedule, which would be due again without its tombstone.
+    fn last_runs(&mut self) -> Result<BTreeSet<JobId>, JournalError> {
+        let (mut due, now) = (BTreeMap::new(), wall_time());
         for log in self.knowledge.held().keys() {
             let batches = self.journal.read(log, 0, usize::MAX)?;
             let records = batches.iter().flat_map(|batch| batch.records.iter().flatten());
             for record in records.filter_map(|bytes| Record::decode(bytes).ok().flatten()) {
-                needed.extend(jobs_in(&record));
                 if let Record::Spec(blob) = record {
                     let last = JobSpec::from_blob(&blob).ok().and_then(|it| it.schedule?.last(now));
                     due.extend(last.map(|last| (ContentHash::of(&blob), last)));
@@ -100,8 +104,7 @@ impl Scribe {
         let runs = self.knowledge.documents().intents().filter_map(|(job, intent)| {
             Some(JobId::of_run(job, *due.get(&intent.generation()?.spec)?))
         });
-        needed.extend(runs);
-        Ok(needed)
+        Ok(runs.collect())
     }
 
     /// Writes a checkpoint. All that was written before is on the disk.
@@ -109,11 +112,12 @@ impl Scribe {
         let Author { key, cluster, log: current, .. } = &self.author.clone();
         let mut covers = self.knowledge.covered(&current.node).cloned().unwrap_or_default();
         let mut gathering = Gathering::default();
-        for (log, next) in logs_of(&current.node, self.knowledge.held()) {
+        for (log, _) in logs_of(&current.node, self.knowledge.held()) {
+            let batches = self.journal.read(log, 0, usize::MAX)?;
             if log != current && !self.knowledge.lacks_some_of(log) {
-                covers.add(log, *next);
+                covers.add(log, batches.last().map_or(0, Batch::end));
             }
-            for batch in self.journal.read(log, 0, usize::MAX)? {
+            for batch in batches {
                 for (number, record) in (batch.first..).zip(batch.records.into_iter().flatten()) {
                     gathering.add(log, number, record)?;
                 }
@@ -121,7 +125,9 @@ impl Scribe {
         }
         // All logs are read for it, so many go at a time.
         if gathering.tombstones() > self.tombstones.saturating_add(self.tombstones / 4) {
-            gathering.forget(self.tombstones, &self.needed_tombstones()?);
+            let runs = self.last_runs()?;
+            gathering
+                .forget(self.tombstones, |job| self.knowledge.is_named(job) || runs.contains(job));
         }
         let jobs = self.knowledge.documents().fates(&self.removed);
         let records = gathering.finish(self.next(), covers, &jobs)?;

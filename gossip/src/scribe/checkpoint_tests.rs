@@ -28,8 +28,11 @@ use crate::suspects::Suspects;
 mod floor;
 
 const JOBS: u8 = 6;
+
 /// Each takes half a second.
-const SEEDS: u64 = 12;
+fn seeds() -> std::ops::Range<u64> {
+    0..std::env::var("STARLING_SEEDS").map_or(12, |it| it.parse().expect("a number"))
+}
 
 /// A node without sockets and threads: its scribe, and what it told.
 struct Host {
@@ -83,6 +86,10 @@ impl Host {
             Some(Scribe::new(author, journal, knowledge, Notice::default(), self.tombstones));
         let card = card(&self.chain, self.start);
         self.append(vec![Entry::Fact(Record::Open { card, holdings })]);
+    }
+
+    fn hash(&self) -> ContentHash {
+        self.state.canonical_hash().expect("encodes")
     }
 
     fn knowledge(&self) -> &Knowledge {
@@ -154,8 +161,15 @@ impl Host {
             return false;
         }
         let (log, next) = wants[dice.random_range(0..wants.len())];
-        let found = theirs.journal.read(&log, next, dice.random_range(1..4000)).expect("read");
+        let mut found = theirs.journal.read(&log, next, dice.random_range(1..4000)).expect("read");
         let sender = from.key.id();
+        // As the network may bring them.
+        match dice.random_range(0..8) {
+            0 => found.reverse(),
+            1 => found.extend(found.clone()),
+            2 => found.retain(|_| dice.random_bool(0.5)),
+            _ => {}
+        }
         self.commit(|scribe, round| {
             for batch in found {
                 assert_eq!(batch.verify(&scribe.author.cluster), Ok(()));
@@ -178,7 +192,8 @@ impl Host {
         let (me, job) = (self.key.id(), JobId::new([dice.random_range(1..=JOBS); 16]));
         let entries = match dice.random_range(0..32) {
             0 => vec![Entry::Edit { job, edit: Edit::Remove }],
-            1..=8 => {
+            1 => vec![Entry::Edit { job, edit: Edit::Stop }],
+            2..=8 => {
                 let (blob, hash) = spec(self.epoch, &me);
                 let generation =
                     Generation { counter: self.epoch * CHAPTER_GENERATIONS / 8, spec: hash };
@@ -297,6 +312,7 @@ fn run(seed: u64) {
     let all = remembered([&a, &b], cluster);
     assert_eq!(seen(&a.state), all, "seed {seed}: a");
     assert_eq!(seen(&b.state), all, "seed {seed}: b");
+    assert_eq!(a.hash(), b.hash(), "seed {seed}");
 
     // Twice: what was removed since the last checkpoint is kept until the next.
     for host in [&mut a, &mut b] {
@@ -317,6 +333,7 @@ fn run(seed: u64) {
     assert_eq!(of_a.claims, all.claims, "seed {seed}");
     assert_eq!(of_a, of_b, "seed {seed}");
     assert_eq!(of_b, seen(&late.state), "seed {seed}: late");
+    assert_eq!([a.hash(), b.hash()], [late.hash(); 2], "seed {seed}");
     let records = |batch: &Batch| batch.records.iter().flatten().cloned().collect::<Vec<_>>();
     let updates = a.kept().iter().flat_map(records).collect::<Vec<_>>();
     let is_old = |bytes: &Vec<u8>| {
@@ -332,7 +349,7 @@ fn run(seed: u64) {
 
 #[test]
 fn who_forgets_knows_what_everybody_knows() {
-    (0..SEEDS).for_each(run);
+    seeds().for_each(run);
 }
 
 #[test]

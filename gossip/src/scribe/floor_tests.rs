@@ -72,6 +72,7 @@ fn run(seed: u64) {
     exchange(&mut hosts, dice);
     hosts.iter().for_each(|host| assert_eq!(live(host), wanted, "seed {seed}"));
     age(&mut hosts, dice);
+    assert!(hosts.iter().all(|host| host.hash() == hosts[0].hash()), "seed {seed}");
     for host in &mut hosts {
         assert!(removed.iter().all(|job| host.state.job(job).is_none()), "seed {seed}");
         host.restart();
@@ -81,8 +82,7 @@ fn run(seed: u64) {
 
 #[test]
 fn without_tombstones_nothing_comes_back_and_nothing_is_lost() {
-    let seeds = std::env::var("STARLING_SEEDS").map_or(SEEDS, |it| it.parse().expect("a number"));
-    (0..seeds).for_each(run);
+    seeds().for_each(run);
 }
 
 #[test]
@@ -103,4 +103,36 @@ fn a_forgotten_job_is_not_taken_from_an_old_disk_of_whoever_submitted_it() {
     }
     exchange(&mut hosts, dice);
     assert_eq!(live(&hosts[0]), [].into());
+}
+
+#[test]
+fn what_comes_of_a_log_in_the_commit_that_covers_its_beginning_is_kept() {
+    let (dice, mut hosts, job) = (&mut StdRng::seed_from_u64(0), hosts(), JobId::new([1; 16]));
+    let [a, b, _] = &mut hosts;
+    a.save_or_restore(b, dice);
+    a.append(submit(job, 1));
+    let unknown = a.written.last().cloned().expect("written");
+    a.save_or_restore(b, dice);
+    a.commit(|scribe, round| {
+        scribe.checkpoint(round).expect("written");
+        scribe.take(b.key.id(), unknown, round);
+    });
+    age(&mut hosts, dice);
+    hosts.iter().for_each(|host| assert_eq!(live(host), [job].into()));
+}
+
+#[test]
+fn a_record_at_which_the_agent_crashed_twice_is_named_and_its_job_not_taken_for_removed() {
+    let (dice, [mut a, mut b, _], job) =
+        (&mut StdRng::seed_from_u64(0), hosts(), JobId::new([1; 16]));
+    a.append(submit(job, 1));
+    while b.pull(&mut a, dice) {}
+    a.checkpoint();
+    let checkpoint = a.kept().pop().expect("one batch");
+    let open = || Suspects::open(b.dir.path()).expect("opens");
+    (0..2).for_each(|_crash| open().touch(&checkpoint.hashes[1]));
+    let (mut knowledge, mut news) = (Knowledge::reading(b.cluster, open()), Default::default());
+    b.kept().iter().chain([&checkpoint]).for_each(|it| knowledge.learn(it, |_| false, &mut news));
+    assert!(knowledge.settled(&mut news).documents().intent(&job).is_some());
+    assert!(matches!(&news.rejected[..], [(_, _, why)] if why.contains("crashed twice")));
 }
