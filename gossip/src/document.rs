@@ -73,6 +73,8 @@ pub(crate) struct Resting {
     since: u32,
     /// Bytes of all changes that ever came: the same on every node that has the same ones.
     pub(crate) said: usize,
+    /// The same of their operations.
+    pub(crate) done: usize,
     /// The number of the last operation.
     operations: u64,
     /// How many changes writers made, and the last of each.
@@ -104,7 +106,8 @@ impl Resting {
         let said = self.said + (bytes.len() - self.bytes.len());
         let (operations, written) = (self.operations, self.written.clone());
         let (heads, intent) = (heads(document), read(document)?);
-        let after = Self { bytes, since, said, operations, written, heads, intent };
+        let after =
+            Self { bytes, since, said, done: self.done, operations, written, heads, intent };
         if since <= SINCE_MAX {
             return Ok(after);
         }
@@ -115,6 +118,7 @@ impl Resting {
     /// Counts a change that it has now.
     pub(crate) fn count(&mut self, change: &Change) {
         self.operations = self.operations.max(change.max_op());
+        self.done += change.len();
         let (writer, count) = (change.actor_id(), change.seq());
         let last = (writer.clone(), count, change.hash());
         match self.written.iter_mut().find(|(actor, ..)| actor == writer) {
@@ -195,7 +199,16 @@ pub(crate) fn genesis(chapter: &Chapter) -> Result<Resting, DocumentError> {
     bytes[CHECKSUM].copy_from_slice(&hash[..CHECKSUM.len()]);
     let (heads, intent) = (vec![ChangeHash(hash)], JobIntent::default());
     let operations = CONTAINERS.len() as u64;
-    Ok(Resting { bytes, since: 0, said: 0, operations, written: Vec::new(), heads, intent })
+    Ok(Resting {
+        bytes,
+        since: 0,
+        said: 0,
+        done: 0,
+        operations,
+        written: Vec::new(),
+        heads,
+        intent,
+    })
 }
 
 /// A fresh document, made step by step.

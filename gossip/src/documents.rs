@@ -204,7 +204,7 @@ impl Documents {
         let change = document::edit(chapter, resting, &document::actor_of(log), edit);
         let Some(change) = change else { return Ok(None) };
         let mut after = resting.edited(&change, edit).map_err(text)?;
-        quarantine::check_size(&after)?;
+        quarantine::check_size(&resting.intent, &after)?;
         if let Edit::Submit { generation, .. } = edit {
             after.intent.took(*generation, log.node);
         }

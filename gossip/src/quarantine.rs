@@ -14,6 +14,7 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 
 use automerge::legacy::{Key, ObjectId, Op, OpType};
 use automerge::{ActorId, Automerge, AutomergeError, Change, ReadDoc as _};
+use gossip_core::intent::JobIntent;
 use gossip_core::log::LogId;
 use gossip_core::slot::Generation;
 
@@ -28,8 +29,11 @@ const OPERATIONS_MAX: usize = 1024;
 /// The most changes that one builds on directly.
 const DEPS_MAX: usize = 256;
 
-/// The most bytes of changes of one document: far more edits than people make.
-const DOCUMENT_BYTES_MAX: usize = 8 * 1024 * 1024;
+/// The most bytes and operations in the changes of one document: fifty members that each make all
+/// of a chapter's edits. They bound the time that a verdict takes, as no clock may: all nodes
+/// have to come to the same one.
+const DOCUMENT_BYTES_MAX: usize = 1024 * 1024;
+const DOCUMENT_OPERATIONS_MAX: usize = 4096;
 
 const MAGIC: [u8; 4] = [0x85, 0x6f, 0x4a, 0x83];
 const CHUNK_UNCOMPRESSED_CHANGE: u8 = 1;
@@ -77,9 +81,9 @@ fn attempt_all(chapter: &Chapter, changes: &[(LogId, &[u8])]) -> Option<Resting>
     let kept = genesis.followed_by(changes.iter().map(|(_, bytes)| *bytes));
     // It fails where one of them waits for another that is not there.
     let scratch = Automerge::load(&kept).ok()?;
-    let after = genesis.grown(&scratch, kept, changes.len()).ok();
-    let mut after = after.filter(|after| check_size(after).is_ok())?;
+    let mut after = genesis.grown(&scratch, kept, changes.len()).ok()?;
     all.iter().for_each(|change| after.count(change));
+    check_size(&after.intent, &after).ok()?;
     asked_for.into_iter().for_each(|(generation, node)| after.intent.took(generation, node));
     Some(after)
 }
@@ -139,16 +143,17 @@ fn attempt(
         return Ok(if is_there { Verdict::Known } else { Verdict::Waits });
     }
     let mut after = resting.grown(&scratch, kept, 1).map_err(|error| error.to_string())?;
-    check_size(&after)?;
     after.count(&change);
+    check_size(&resting.intent, &after)?;
     after.intent.authors.clone_from(&resting.intent.authors);
     asked_for.into_iter().for_each(|generation| after.intent.took(generation, log.node));
     Ok(Verdict::Accepted(after))
 }
 
-/// Nobody takes a document that is larger, whoever edits it.
-pub(crate) fn check_size(resting: &Resting) -> Result<(), String> {
-    if resting.said > DOCUMENT_BYTES_MAX {
+/// Nobody takes a document that is larger, whoever edits it, unless that ends its job.
+pub(crate) fn check_size(before: &JobIntent, after: &Resting) -> Result<(), String> {
+    let ends = (before.stopped, before.removed) != (after.intent.stopped, after.intent.removed);
+    if !ends && (after.said > DOCUMENT_BYTES_MAX || after.done > DOCUMENT_OPERATIONS_MAX) {
         return Err("the document would be too large".to_owned());
     }
     Ok(())

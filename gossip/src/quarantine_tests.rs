@@ -194,3 +194,23 @@ fn a_job_that_is_changed_for_ever_stays_small_and_can_be_stopped() {
     assert_eq!(a.offer(JOB, offer(log(2), 0, stop)), [Outcome::Applied(log(2))]);
     assert!(a.intent(&JOB).is_some_and(|intent| intent.stopped));
 }
+
+#[test]
+fn what_later_versions_write_is_kept_up_to_a_bound_at_which_the_job_can_still_be_ended() {
+    let mut documents = Documents::default();
+    let mut document =
+        genesis(&FIRST).expect("genesis").open().expect("loads").with_actor(actor_of(&log(1)));
+    let info = document.get(ROOT, "info").expect("reads").expect("there").1;
+    for number in 0..5 {
+        let mut transaction = document.transaction();
+        (0..OPERATIONS_MAX as u64).for_each(|it| transaction.put(&info, "later", it).expect("put"));
+        transaction.commit_with(CommitOptions::default().with_time(0));
+        let change = document.get_last_local_change().expect("a change").raw_bytes().to_vec();
+        let outcomes = documents.offer(JOB, offer(log(1), number, change));
+        assert_eq!(outcomes == [Outcome::Applied(log(1))], number < 4, "{outcomes:?}");
+    }
+    edited(&mut documents, log(2), 0, &Edit::Stop);
+    let removed = documents.attempt_edit(&log(2), &FIRST, &Edit::Remove, None).expect("edits");
+    let kept = removed.expect("changes").1.open().expect("loads");
+    assert!(kept.get(&info, "later").expect("reads").is_some());
+}

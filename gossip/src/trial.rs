@@ -1,13 +1,40 @@
-//! One job's document that takes whatever it is offered, for those who prove the quarantine.
+//! A job's document and a log that take whatever they are offered, for those who prove the quarantine.
 //!
 //! Nothing of the agent uses it.
 
+use gossip_core::grant::Chain;
 use gossip_core::id::JobId;
 use gossip_core::intent::Edit;
-use gossip_core::log::LogId;
+use gossip_core::log::{Batch, LogId};
+use gossip_core::sign::Key;
 
 use crate::document::{self, Chapter, Resting};
+use crate::journal::Contents;
+use crate::knowledge::{Admission, Knowledge, News};
 use crate::quarantine::{self, Verdict};
+use crate::suspects::Suspects;
+use crate::{start, stored};
+
+/// Takes `records` as the first log of who founded a cluster with `key` and nonce 1; whether they
+/// were admitted, or what is wrong: stored and read again as at a start, they must say the same.
+pub fn log(key: &Key, records: Vec<Vec<u8>>) -> Result<bool, String> {
+    let ((cluster, _), log) = (Chain::found(key, 1), LogId { node: key.id(), start: 1, nonce: 1 });
+    let batch = Batch::sign(key, &cluster, log, 0, records);
+    let (mut knowledge, mut news) = (Knowledge::new(cluster), News::default());
+    if knowledge.admits(&batch) != Admission::Yes {
+        return Ok(false);
+    }
+    knowledge.learn(&batch, |_| false, &mut news);
+    let read =
+        stored::encode(&batch).and_then(|value| stored::decode(&stored::key(&log, 0), &value));
+    let batches = vec![read.map_err(|error| format!("what was stored does not load: {error}"))?];
+    let rejected =
+        news.rejected.into_iter().map(|(log, number, why)| ((log, number), why)).collect();
+    let contents = Contents { batches, rejected, ..Contents::default() };
+    let again = start::learn(&contents, cluster, log.node, Suspects::default()).knowledge;
+    let is_same = again.documents().intents().eq(knowledge.documents().intents());
+    if is_same { Ok(true) } else { Err("read again it says something else".to_owned()) }
+}
 
 /// A document, and the changes that it took.
 #[derive(Debug)]

@@ -13,14 +13,16 @@ pub mod hunt;
 mod mind;
 mod odd;
 
+use std::mem::discriminant;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
-use gossip::trial::Trial;
+use gossip::trial::{self, Trial};
 use gossip_core::fact::Record;
 use gossip_core::id::{ContentHash, JobId, NodeId};
 use gossip_core::intent::Edit;
 use gossip_core::log::LogId;
 use gossip_core::moment::WallTime;
+use gossip_core::sign::Key;
 use gossip_core::slot::Generation;
 use gossip_core::spec::JobSpec;
 use gossip_core::wire::{Frame, HEADER_BYTES, Header};
@@ -141,6 +143,15 @@ fn change(bytes: &[u8]) -> Result<Fate, String> {
 
 fn record(bytes: &[u8]) -> Result<Fate, String> {
     let Ok(Some(record)) = Record::decode(bytes) else { return Ok(Fate::Refused) };
+    // In the place of the one of its kind, in a log with a checkpoint.
+    let replaced = |honest: Record| match discriminant(&honest) == discriminant(&record) {
+        true => Some(bytes.to_vec()),
+        false => honest.encode().ok(),
+    };
+    trial::log(
+        &Key::from_seed([1; 32]),
+        breed::whole_log().into_iter().filter_map(replaced).collect(),
+    )?;
     if let Record::Spec(blob) = &record
         && let Ok(spec) = JobSpec::from_blob(blob)
     {

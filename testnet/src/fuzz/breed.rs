@@ -6,10 +6,10 @@ use gossip::trial::Trial;
 use gossip_core::advert::Advert;
 use gossip_core::fact::{Claim, ClaimState, NodeCard, Outcome, Record, TaskEnd};
 use gossip_core::grant::Chain;
-use gossip_core::id::ContentHash;
+use gossip_core::id::{ContentHash, JobId};
 use gossip_core::intent::Edit;
 use gossip_core::lease::{Refusal, Word};
-use gossip_core::log::Batch;
+use gossip_core::log::{Batch, Coverage, LogId};
 use gossip_core::market::{Answer, Call, Message};
 use gossip_core::moment::WallTime;
 use gossip_core::resources::Resources;
@@ -46,7 +46,7 @@ pub(super) fn honest() -> Vec<Input> {
     let changes = [submit(3), Edit::Stop, Edit::Remove]
         .into_iter()
         .filter_map(|edit| Trial::new(JOB).ok()?.edit(&log(3), &edit));
-    let records = records().into_iter().filter_map(|record| record.encode().ok());
+    let records = whole_log().into_iter().filter_map(|record| record.encode().ok());
     let frames = frames().into_iter().filter_map(|frame| frame.encode().ok());
     let of = |kind| move |bytes| Input { kind, bytes };
     let all = changes.map(of(Kind::Change)).chain(records.map(of(Kind::Record)));
@@ -87,6 +87,23 @@ pub(super) fn records() -> Vec<Record> {
     ];
     records.extend(spec.to_blob().ok().map(|(_, blob)| Record::Spec(blob)));
     records
+}
+
+/// Those, and another job that is submitted and said again by a checkpoint.
+pub(super) fn whole_log() -> Vec<Record> {
+    let (key, mut all) = (Key::from_seed([1; 32]), records());
+    let (own, job) = (LogId { node: key.id(), ..log(1) }, JobId::new([8; JobId::LENGTH]));
+    let change = Trial::new(job).ok().and_then(|it| it.edit(&own, &submit(1))).unwrap_or_default();
+    let (card, number) = (NodeCard::of("h1".to_owned(), Chain::found(&key, 1).1), all.len() as u64);
+    let (mut covers, origin) = (Coverage::default(), Some([1, 1, number]));
+    covers.add(&LogId { start: 0, ..own }, 0);
+    all.extend([
+        Record::Intent { job, chapter: 0, change: change.clone() },
+        Record::Checkpoint { card, holdings: Vec::new(), covers },
+        Record::FormerIntent { job, chapter: 0, start: 1, nonce: 1, origin, change },
+        Record::CheckpointEnd { first: number + 1, bytes: 1 },
+    ]);
+    all
 }
 
 pub(super) fn frames() -> Vec<Frame> {
