@@ -53,7 +53,14 @@ async fn show(args: EventsArgs, client: &mut Client, out: Output) -> Result<u8, 
         let Some(data) = data_of(&line) else { continue };
         let event: Option<Event> = serde_json::from_slice(&data).ok();
         let job = event.as_ref().and_then(|event| event.what.job());
-        if only.is_some() && only != job {
+        let missed = event.is_none().then(|| missed(&data)).flatten();
+        if let Some(count) = missed.filter(|_| out.format != Format::Json) {
+            out.note(&format!(
+                "warning: {count} events were missed; `starling ps` says how things are"
+            ));
+            continue;
+        }
+        if only.is_some() && only != job && missed.is_none() {
             continue;
         }
         let text = match (&event, out.format) {
@@ -63,6 +70,12 @@ async fn show(args: EventsArgs, client: &mut Client, out: Output) -> Result<u8, 
         follow::write(vec![(To::Stdout, [&text[..], b"\n"].concat())]).await?;
     }
     Ok(0)
+}
+
+/// How many events this reader was too slow for, if that is what it is told.
+fn missed(data: &[u8]) -> Option<u64> {
+    let told: serde_json::Value = serde_json::from_slice(data).ok()?;
+    told["count"].as_u64().filter(|_| told["event"] == "missed")
 }
 
 /// The data of one line of a server-sent event; all else is framing.
