@@ -97,6 +97,8 @@ pub struct Closed {
     pub doubted: BTreeSet<u32>,
     /// Who would have taken more, had it had room.
     pub full: BTreeSet<NodeId>,
+    /// Some held room for it in vain, for there was not enough for all.
+    pub fell_short: bool,
     /// The greatest epoch counter that somebody had answered before, if it was greater than this one's.
     pub outdated: Option<u64>,
 }
@@ -270,6 +272,7 @@ impl Tender {
         closed.doubted = self.still_doubted(&answers);
         let mut awards = self.share_out(&held, &answers, &mut closed);
         if self.lot.all_or_none && !closed.open.is_empty() {
+            closed.fell_short = !awards.is_empty();
             closed.open.extend(std::mem::take(&mut awards).into_values().flatten());
             // Who bid for some has no room for all.
             let bidders = answers.iter().filter(|(_, answer)| !answer.prices.is_empty());

@@ -87,7 +87,7 @@ impl Core {
             return self.lines.leave(job);
         }
         let drive = self.drives.entry(*job).or_default();
-        let turn = drive.turn(rank, led_by.is_some(), dice);
+        let turn = drive.turn(rank, led_by.is_some(), dice).max(drive.pauses_until);
         if turn > now.moment {
             self.lines.leave(job);
             return self.look_again(*job, turn);
@@ -430,6 +430,9 @@ impl Core {
         }
         if !closed.claimed.is_empty() {
             drive.seek.helped();
+        }
+        if closed.fell_short {
+            drive.fell_short(now.moment, epoch);
         }
         drive.is_sure &= closed.outdated.is_none();
         let outdated = closed.outdated.filter(|answered| *answered < COUNTER_MAX);
