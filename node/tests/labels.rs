@@ -102,7 +102,32 @@ fn what_cannot_be_said_of_a_node_is_refused_with_a_reason() {
     assert!(bad.code != 0 && bad.err.contains("cannot be a label"), "{bad:?}");
     let bad = hosts[0].run(&["node", "label", "h9", "a=b"]);
     assert!(bad.code != 0 && bad.err.contains("there is no node"), "{bad:?}");
+}
+
+#[test]
+fn a_node_that_is_away_hears_from_anybody_what_was_said_of_it_and_heeds_it_once() {
+    let hosts = cluster(3);
     hosts[1].kill_all();
-    let bad = hosts[0].run(&["node", "cordon", "h2"]);
-    assert!(bad.code != 0 && bad.err.contains("h2 cannot be told"), "{bad:?}");
+    let told = hosts[0].run(&["node", "drain", "h2"]).ok();
+    assert!(told.contains("once it is back"), "{told}");
+    assert_eq!(hosts[0].json(&["node", "label", "h2", "zone=attic"])["pending"], true);
+    hosts[0].kill_all();
+    hosts[1].up();
+    let own = || hosts[1].json(&["node", "inspect", "h2"]);
+    until("it is as was said", || own()["labels"]["zone"] == "attic" && own()["cordoned"] == true);
+    hosts[1].run(&["node", "uncordon", "h2"]).ok();
+    hosts[1].crash_agent();
+    hosts[1].up();
+    hosts[1]
+        .run(&[
+            "run",
+            "--timeout",
+            "30s",
+            "--constraint",
+            "node.hostname==h2",
+            "--exec",
+            "--",
+            "true",
+        ])
+        .ok();
 }

@@ -7,6 +7,7 @@
 use serde::{Deserialize, Serialize};
 
 use crate::codec::{self, CodecError};
+use crate::description::Notes;
 use crate::grant::Chain;
 use crate::health::{Health, HealthState};
 use crate::id::{ContentHash, JobId, NodeId};
@@ -49,6 +50,9 @@ pub struct NodeCard {
     /// How it is being emptied, if it is.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub emptied: Option<Emptied>,
+    /// What was said to it of nodes that were away, and to others while it was.
+    #[serde(default, skip_serializing_if = "Notes::is_empty")]
+    pub notes: Notes,
 }
 
 impl NodeCard {
@@ -66,6 +70,7 @@ impl NodeCard {
             pools: Pools::new(),
             cordoned: false,
             emptied: None,
+            notes: Notes::default(),
         }
     }
 }

@@ -15,6 +15,7 @@ pub mod checkpoint;
 pub mod codec;
 pub mod constraint;
 pub mod container;
+pub mod description;
 pub mod endings;
 pub mod fact;
 pub mod gpus;

@@ -26,6 +26,7 @@ pub(crate) mod leading;
 mod learning;
 mod leasing;
 mod looking;
+mod noting;
 mod parting;
 mod placing;
 mod preempting;
@@ -245,6 +246,10 @@ impl Core {
         core.append(std::iter::once(open).chain(rest).map(Entry::Fact).collect(), out);
         core.finish_found(now, found, out);
         core.go_on_making_way(now, out);
+        let writers = core.state.nodes().filter(|(_, card)| !card.notes.is_empty());
+        for writer in Vec::from_iter(writers.map(|(node, _)| *node)) {
+            core.read_notes(now, writer, out);
+        }
         if core.is_outcast() {
             core.stop_all(now, out);
         }

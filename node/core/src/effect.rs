@@ -10,13 +10,13 @@ use std::time::Duration;
 
 use gossip_core::advert::Advert;
 use gossip_core::container::ImageSpec;
+pub use gossip_core::description::{Description, Drain};
 use gossip_core::fact::{Entry, Grants, TaskEnd, Update};
 use gossip_core::health::Health;
 use gossip_core::id::{JobId, NodeId};
 use gossip_core::log::LogId;
 use gossip_core::market::Message;
 use gossip_core::moment::{Moment, WallTime};
-use gossip_core::pool::{Pool, PoolName};
 use gossip_core::resources::Resources;
 use gossip_core::room::Room;
 use gossip_core::slot::Generation;
@@ -184,33 +184,8 @@ pub enum Ask {
     },
     /// Something is said of this node.
     Describe(Description),
-}
-
-/// What is said of a node from now on; the rest stays.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Description {
-    /// Labels by name; without a value it is said no more.
-    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
-    pub labels: BTreeMap<String, Option<String>>,
-    /// The same of its pools.
-    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
-    pub pools: BTreeMap<PoolName, Option<Pool>>,
-    /// Whether it takes no new work.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub cordoned: Option<bool>,
-    /// That, and what runs goes elsewhere.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub drain: Option<Drain>,
-}
-
-/// How a node is emptied.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Drain {
-    /// How long batches may go on, in milliseconds.
-    pub deadline_ms: u64,
-    /// Whether copies go that keep files there, which the next ones lack.
-    #[serde(default)]
-    pub leaves_files: bool,
+    /// The same of a node that cannot be reached, for when it is back.
+    Note(NodeId, Description),
 }
 
 /// On whose disks an ask must be before it is answered.
@@ -254,6 +229,11 @@ pub enum Reply {
     },
     /// It is written on this node's card.
     Described,
+    /// It waits for the node of which it was said.
+    Noted {
+        /// On whose disks.
+        kept: Kept,
+    },
     /// This cannot be said of a node.
     NotDescribed {
         /// Why.

@@ -173,7 +173,10 @@ pub(super) fn refusal(reply: &Reply) -> Refused {
             StatusCode::SERVICE_UNAVAILABLE,
             Complaint::new("busy", "too many requests wait for their answer").hint("try again"),
         ),
-        Reply::Accepted { .. } | Reply::Described | Reply::NodeRemoved { .. } => (
+        Reply::Accepted { .. }
+        | Reply::Described
+        | Reply::Noted { .. }
+        | Reply::NodeRemoved { .. } => (
             StatusCode::INTERNAL_SERVER_ERROR,
             Complaint::new("internal", "an acceptance was taken for a refusal"),
         ),

@@ -3,13 +3,14 @@
 //!     POST /v1/nodes/{node} ──▶ that node: POST /v1/local/node ──▶ its card, on its disk
 //!
 //! The node itself writes it down, so that nobody can be of another mind about it; one that
-//! cannot be reached keeps what was said of it.
+//! cannot be reached finds a note when it is back.
 
 use axum::Json;
 use axum::extract::State;
 use axum::extract::rejection::JsonRejection;
 use axum::http::StatusCode;
 use axum::response::{IntoResponse, Response};
+use gossip_core::id::NodeId;
 use gossip_core::spec::JobKind;
 use starling_core::Core;
 use starling_core::effect::{Ack, Ask, Description, Reply};
@@ -46,7 +47,15 @@ pub(super) async fn describe(
         Refused::new(StatusCode::BAD_GATEWAY, complaint.hint(hint))
     };
     let asked = peer::tell(&doors, view.id, "/v1/local/node", &said).await;
-    let (status, body) = asked.map_err(|error| unreachable(&error))?;
+    let (status, body) = match asked {
+        Ok(answer) => answer,
+        Err(error) if said == Description::default() => return Err(unreachable(&error)),
+        Err(_) => {
+            return Ok(
+                (StatusCode::ACCEPTED, Json(noted(&doors, view.id, said).await?)).into_response()
+            );
+        }
+    };
     if matches!(status, StatusCode::NOT_FOUND | StatusCode::METHOD_NOT_ALLOWED) {
         return Err(unreachable(&format!("runs version {}, which has no labels", view.version)));
     }
@@ -67,19 +76,30 @@ async fn own(doors: &Doors, said: Description) -> Result<Described, Refused> {
         Reply::Described => {}
         other => return Err(refusal(&other)),
     }
-    let node = doors.facts.node;
     let described = move |core: &Core, _| {
-        let card = core.state().node(&node);
-        let (labels, pools, cordoned) = card
-            .map(|card| (card.labels.clone(), card.pools.clone(), card.cordoned))
-            .unwrap_or_default();
-        let notices = match drain {
-            Some(drain) => staying(core, drain.leaves_files),
-            None => Vec::new(),
-        };
-        Described { node, name: core.node_name(&node), labels, pools, cordoned, notices }
+        let notices = drain.map(|drain| staying(core, drain.leaves_files)).unwrap_or_default();
+        Described { notices, ..as_known(core, core.me()) }
     };
     Ok(doors.agent.look(described).await?)
+}
+
+async fn noted(doors: &Doors, node: NodeId, said: Description) -> Result<Described, Refused> {
+    let kept = match doors.agent.ask(Ask::Note(node, said), Ack::Replicated).await? {
+        Reply::Noted { kept } => kept,
+        other => return Err(refusal(&other)),
+    };
+    let alone = || "not replicated: only the host that was asked knows of it".to_owned();
+    let known = doors.agent.look(move |core, _| as_known(core, node)).await?;
+    Ok(Described { pending: true, notices: Vec::from_iter((!kept.is_enough).then(alone)), ..known })
+}
+
+fn as_known(core: &Core, node: NodeId) -> Described {
+    let card = core.state().node(&node);
+    let (labels, pools, cordoned) = card
+        .map(|card| (card.labels.clone(), card.pools.clone(), card.cordoned))
+        .unwrap_or_default();
+    let (name, notices) = (core.node_name(&node), Vec::new());
+    Described { node, name, labels, pools, cordoned, pending: false, notices }
 }
 
 /// What goes on although the node is emptied.

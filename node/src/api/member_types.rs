@@ -49,6 +49,9 @@ pub(crate) struct Described {
     pub(crate) pools: Pools,
     /// Whether it takes no new work.
     pub(crate) cordoned: bool,
+    /// It cannot be reached, and is as it was until it hears of this.
+    #[serde(default)]
+    pub(crate) pending: bool,
     /// What whoever asked should know, each in a sentence.
     #[serde(default)]
     pub(crate) notices: Vec<String>,

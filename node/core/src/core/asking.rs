@@ -49,6 +49,8 @@ enum About {
     Node(NodeId),
     /// What is said of this node: whoever asks it hears it, so its own disk is enough.
     Card,
+    /// A note for another one.
+    Note,
 }
 
 impl About {
@@ -57,6 +59,7 @@ impl About {
             About::Job(job) => Reply::Accepted { job, kept },
             About::Node(node) => Reply::NodeRemoved { node, kept },
             About::Card => Reply::Described,
+            About::Note => Reply::Noted { kept },
         }
     }
 
@@ -64,7 +67,7 @@ impl About {
         match self {
             About::Job(_) => Reply::BadSpec { reason },
             About::Node(_) => Reply::NotRemoved { reason },
-            About::Card => Reply::NotDescribed { reason },
+            About::Card | About::Note => Reply::NotDescribed { reason },
         }
     }
 }
@@ -98,7 +101,7 @@ impl Core {
         let label = match &ask {
             Ask::Submit { spec, .. } => Some((spec.namespace.clone(), spec.name.clone())),
             Ask::Update { .. } | Ask::Stop(_) | Ask::Remove(_) => None,
-            Ask::RemoveNode { .. } | Ask::Describe(_) => None,
+            Ask::RemoveNode { .. } | Ask::Describe(_) | Ask::Note(..) => None,
         };
         let (job, entries) = match ask {
             Ask::Submit { job, spec } => match self.submission(now, job, &spec, out) {
@@ -118,6 +121,14 @@ impl Core {
                 let entries = vec![Entry::Remove { node, grants, at: now.wall }];
                 let about = (About::Node(node), None);
                 return self.wait_for(now, (request, ack), about, entries, out);
+            }
+            Ask::Note(to, said) => {
+                return match self.leave_note(now, to, said) {
+                    Ok(card) => self.wait_for(now, (request, ack), (About::Note, None), card, out),
+                    Err(why) => {
+                        out.push(Effect::Reply { request, reply: About::Note.refused(why) })
+                    }
+                };
             }
             Ask::Describe(said) => {
                 let reply = match self.describe(now, said, out) {
@@ -235,7 +246,7 @@ impl Core {
     fn waiting_job(&self, job: &JobId, label: &(String, String)) -> Option<JobId> {
         let other = |ask: &Waiting| match ask.about {
             About::Job(other) if other != *job => Some(other),
-            About::Job(_) | About::Node(_) | About::Card => None,
+            About::Job(_) | About::Node(_) | About::Card | About::Note => None,
         };
         let mut same = self.asks.waiting.values().filter(|ask| ask.label.as_ref() == Some(label));
         same.find_map(other)

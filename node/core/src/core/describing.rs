@@ -15,9 +15,9 @@ use std::time::Duration;
 
 use gossip_core::fact::{Emptied, Entry, NodeCard, Record};
 use gossip_core::id::NodeId;
-use gossip_core::labels;
+use gossip_core::labels::{self, Labels};
 use gossip_core::moment::{Moment, WallTime};
-use gossip_core::pool::POOLS_MAX;
+use gossip_core::pool::{POOLS_MAX, Pools};
 use gossip_core::slot::{Generation, SlotId};
 use gossip_core::spec::GroupSpec;
 
@@ -48,6 +48,7 @@ impl Core {
     pub(super) fn stay_described(&mut self, now: Now) {
         if let Some(before) = self.state.node(&self.me) {
             (self.card.labels, self.card.cordoned) = (before.labels.clone(), before.cordoned);
+            self.card.notes.clone_from(&before.notes);
             self.card.emptied = before.emptied;
             self.card.pools.clone_from(&before.pools);
         }
@@ -76,14 +77,7 @@ impl Core {
         said: Description,
         out: &mut Vec<Effect>,
     ) -> Result<Vec<Entry>, String> {
-        let labels = changed(&self.card.labels, said.labels);
-        let pools = changed(&self.card.pools, said.pools);
-        if pools.len() > POOLS_MAX {
-            return Err(format!("a node has at most {POOLS_MAX} named resources"));
-        }
-        if let Some(flaw) = labels::flaw(&labels) {
-            return Err(flaw);
-        }
+        let (labels, pools) = described(&self.card, &said)?;
         let cordoned = said.drain.map(|_| true).or(said.cordoned).unwrap_or(self.card.cordoned);
         let emptied = said.drain.map(|drain| Emptied {
             until: WallTime(now.wall.0.saturating_add(drain.deadline_ms)),
@@ -162,6 +156,16 @@ impl Core {
         };
         self.allocations.values().any(waits).then_some(emptying.until)
     }
+}
+
+/// A card's labels and pools once that is said, or why they cannot be so.
+pub(super) fn described(card: &NodeCard, said: &Description) -> Result<(Labels, Pools), String> {
+    let labels = changed(&card.labels, said.labels.clone());
+    let pools = changed(&card.pools, said.pools.clone());
+    if pools.len() > POOLS_MAX {
+        return Err(format!("a node has at most {POOLS_MAX} named resources"));
+    }
+    labels::flaw(&labels).map_or(Ok((labels, pools)), Err)
 }
 
 /// With what is said now; a name without a value is said no more.

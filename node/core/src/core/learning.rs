@@ -62,6 +62,7 @@ impl Core {
                         name: name.unwrap_or_default(),
                     }));
                 }
+                self.read_notes(now, node, out);
                 if is_other {
                     self.poke(now);
                 }

@@ -99,7 +99,7 @@ pub(super) async fn label(args: LabelArgs, client: &mut Client, out: Output) -> 
     let said = args.labels.into_iter().map(|(name, value)| (name, Some(value.unwrap_or_default())));
     let said = Description { labels: gone.chain(said).collect(), ..Description::default() };
     let described = tell(&args.node, &said, client, out).await?;
-    if out.format == Format::Human {
+    if out.format == Format::Human && !described.pending {
         let labels = lines(&described.labels).join("  ");
         let labels = if labels.is_empty() { "no labels".to_owned() } else { labels };
         out.line(&format!("{}: {labels}", described.name))?;
@@ -117,7 +117,7 @@ pub(super) async fn resource(
     let said = args.pools.into_iter().map(|(name, pool)| (name, Some(pool)));
     let said = Description { pools: gone.chain(said).collect(), ..Description::default() };
     let described = tell(&args.node, &said, client, out).await?;
-    if out.format == Format::Human {
+    if out.format == Format::Human && !described.pending {
         let pools = lines(&described.pools).join("  ");
         let pools = if pools.is_empty() { "no named resources" } else { &pools };
         out.line(&format!("{}: {pools}", described.name))?;
@@ -162,10 +162,9 @@ async fn each(
 ) -> Result<u8, Failed> {
     for node in &args.nodes {
         let described = tell(node, said, client, out).await?;
-        if out.format == Format::Human {
+        if out.format == Format::Human && !described.pending {
             out.line(&format!("{} {what}", described.name))?;
         }
-        described.notices.iter().for_each(|notice| out.note(&format!("note: {notice}")));
     }
     Ok(0)
 }
@@ -182,7 +181,11 @@ async fn tell(
     match out.format {
         Format::Json => out.json(answer.bytes())?,
         Format::Quiet => out.line(&described.name)?,
+        Format::Human if described.pending => {
+            out.line(&format!("{} cannot be reached: that holds once it is back", described.name))?;
+        }
         Format::Human => {}
     }
+    described.notices.iter().for_each(|notice| out.note(&format!("note: {notice}")));
     Ok(described)
 }

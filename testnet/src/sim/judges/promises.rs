@@ -98,6 +98,6 @@ fn broken(core: &Core, ask: &Ask) -> Option<String> {
             .is_none()
             .then(|| format!("the removal of {node:?} is lost")),
         // No plan of the simulator has one: its users change a job by submitting it again.
-        Ask::Update { .. } | Ask::Describe(_) => None,
+        Ask::Update { .. } | Ask::Describe(_) | Ask::Note(..) => None,
     }
 }

@@ -1,0 +1,70 @@
+//! What people say of a node, and how it gets there when the node is away.
+//!
+//! Only a node itself writes its card, so nobody can be of another mind about it. Whoever cannot
+//! reach it keeps a note on its own card, until the node's card says that it was heeded.
+
+use std::collections::BTreeMap;
+
+use serde::{Deserialize, Serialize};
+
+use crate::id::NodeId;
+use crate::pool::{Pool, PoolName};
+
+/// What is said of a node from now on; the rest stays.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Description {
+    /// Labels by name; without a value it is said no more.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub labels: BTreeMap<String, Option<String>>,
+    /// The same of its pools.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub pools: BTreeMap<PoolName, Option<Pool>>,
+    /// Whether it takes no new work.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub cordoned: Option<bool>,
+    /// That, and what runs goes elsewhere.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub drain: Option<Drain>,
+}
+
+/// How a node is emptied.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Drain {
+    /// How long batches may go on, in milliseconds.
+    pub deadline_ms: u64,
+    /// Whether copies go that keep files there, which the next ones lack.
+    #[serde(default)]
+    pub leaves_files: bool,
+}
+
+/// What a node was not there to hear.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Note {
+    /// Which node.
+    pub to: NodeId,
+    /// Greater than that of all earlier notes of its writer to that node.
+    pub number: u64,
+    /// What.
+    pub said: Description,
+}
+
+/// A card's part in that.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Notes {
+    /// For others, in their order.
+    pub left: Vec<Note>,
+    /// The number of each writer's last one for this node.
+    pub heeded: BTreeMap<NodeId, u64>,
+}
+
+impl Notes {
+    /// Whether there never were any.
+    pub fn is_empty(&self) -> bool {
+        self.left.is_empty() && self.heeded.is_empty()
+    }
+
+    /// Up to which number the notes of `writer` were heeded.
+    pub fn heeded(&self, writer: &NodeId) -> u64 {
+        self.heeded.get(writer).copied().unwrap_or(0)
+    }
+}
