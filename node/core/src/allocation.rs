@@ -116,6 +116,8 @@ pub struct Allocation {
     pub parted: bool,
     /// It is known that none of its earlier starts was ready, and that none failed.
     pub unproven: bool,
+    /// Since when it is a copy that not all want who changed its job apart.
+    pub unsettled: Option<Moment>,
     /// Which better claim runs beside its task, and since when.
     pub doubled: Option<(ClaimRank, Moment)>,
 }

@@ -233,6 +233,7 @@ impl Core {
                 parted: false,
                 unproven: true,
                 doubled: None,
+                unsettled: None,
             };
             self.allocations.insert(id, allocation);
         }

@@ -84,6 +84,7 @@ impl Core {
                 parted: false,
                 unproven: false,
                 doubled: None,
+                unsettled: None,
             };
             adopt(&mut self.bidder.ledger, &allocation, spec);
             self.allocations.insert(id, allocation);

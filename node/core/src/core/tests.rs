@@ -116,6 +116,7 @@ pub(crate) fn allocation() -> Allocation {
         parted: false,
         unproven: false,
         doubled: None,
+        unsettled: None,
     }
 }
 

@@ -4,6 +4,7 @@
 //! itself says, to this node's fresh nonce, that it runs; nobody's silence
 //! stops work.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use gossip_core::fact::TaskEnd;
@@ -23,6 +24,10 @@ pub(super) const PROBE_EVERY: Duration = Duration::from_millis(500);
 /// How long a winner's word counts after it was asked for.
 const READY_FOR: Duration = Duration::from_secs(1);
 
+/// Where a job was scaled on both sides of a cut, copies beyond the lower number go on for so long:
+/// time for somebody to see it in `status`, and to settle it.
+pub(super) const SETTLE_AFTER: Duration = Duration::from_secs(24 * 3600);
+
 impl Core {
     /// Own allocations of a job that nobody wants, or that are outranked.
     pub(super) fn look_at_holdings(
@@ -36,9 +41,11 @@ impl Core {
         let mine: Vec<_> =
             self.allocations.values().filter(of_job).map(|it| it.id.clone()).collect();
         let roll = if mine.is_empty() { None } else { self.roll(job) };
+        let unsettled: BTreeSet<_> = self.state.unsettled(job).cloned().collect();
         for id in mine {
+            let is_overdue = self.is_overdue(now, &id, unsettled.contains(&id.slot));
             let Some(it) = self.allocations.get(&id) else { continue };
-            if !self.state.is_wanted(&id.slot, &it.generation) {
+            if is_overdue || !self.state.is_wanted(&id.slot, &it.generation) {
                 self.stop(now, &id, Cause::Unwanted, out);
             } else if let Some(better) = self.better_claim(it) {
                 self.outranked(now, dice, &id, better, out);
@@ -50,6 +57,15 @@ impl Core {
                 }
             }
         }
+    }
+
+    /// Whether nobody settled in time what is to become of a copy.
+    fn is_overdue(&mut self, now: Now, id: &AllocationId, is_unsettled: bool) -> bool {
+        let Some(it) = self.allocations.get_mut(id) else { return false };
+        it.unsettled = it.unsettled.or(Some(now.moment)).filter(|_| is_unsettled);
+        let Some(due) = it.unsettled.map(|since| since + SETTLE_AFTER) else { return false };
+        self.look_again(id.slot.job, due);
+        due <= now.moment
     }
 
     pub(super) fn better_claim(&self, it: &Allocation) -> Option<ClaimRank> {

@@ -173,3 +173,26 @@ fn a_clock_that_jumps_adds_nothing_to_the_time_that_two_copies_ran() {
     }
     assert!(cluster.cores[at].ran_twice() <= Duration::from_millis(cluster.now));
 }
+
+#[test]
+fn copies_beyond_the_lower_of_two_numbers_stop_when_nobody_settles_it() {
+    let mut cluster = served();
+    let job = newest(&cluster).1.slot.job;
+    let mut updates = Vec::new();
+    for count in [3, 1] {
+        let mut spec = spec(100);
+        spec.groups[0].count = count;
+        let hash = spec.to_blob().expect("encodes").0;
+        let intent = cluster.intents.get_mut(&job).expect("known");
+        intent.generations.insert(Generation { counter: 2, spec: hash });
+        updates
+            .extend([Update::Spec { hash, spec }, Update::Intent { job, intent: intent.clone() }]);
+    }
+    let updates = Vec::from_iter(updates.into_iter().map(|it| (cluster.logs[0], it)));
+    cluster.mail.extend((0..cluster.cores.len()).map(|to| (to, Input::Updates(updates.clone()))));
+    cluster.run(10_000);
+    assert_eq!(cluster.tasks.len(), 3);
+    cluster.now += super::super::yielding::SETTLE_AFTER.as_secs() * 1000;
+    cluster.run(10_000);
+    assert_eq!(cluster.tasks.len(), 1);
+}
