@@ -244,6 +244,7 @@ async fn start_behind(
         pools: Default::default(),
         cordoned: false,
         emptied: None,
+        notes: Default::default(),
     };
     let identity = Identity {
         node,

@@ -51,3 +51,17 @@ fn changes_made_apart_are_both_shown_until_the_next_one() {
     until("it is settled", || hosts.iter().all(|host| shown(host).is_some_and(|it| it.is_empty())));
     until("two are left", || hosts.iter().all(|host| host.running("s") == 2));
 }
+
+#[test]
+fn what_is_asked_again_with_its_key_at_another_peer_is_the_same_job_and_stays_as_it_is() {
+    let hosts = cluster(2);
+    let ask = |host: &Host, seconds| {
+        let words = ["run", "--json", "-d", "--name", "s", "--idempotency-key", "k"];
+        let told = host.run(&[&words[..], &["--exec", "--", "sleep", seconds]].concat()).ok();
+        serde_json::from_str::<serde_json::Value>(&told).expect("JSON")
+    };
+    let (first, again) = (ask(&hosts[0], "1000"), ask(&hosts[1], "2000"));
+    assert!(first["job"].is_string() && first["job"] == again["job"], "{first} {again}");
+    until("it runs", || hosts[1].running("s") == 1);
+    assert_eq!(hosts[1].json(&["ps", "s"])["items"][0]["command"], "sleep 1000");
+}

@@ -105,10 +105,19 @@ pub(super) async fn submit(
         return Err(bad(format!("its key has {} bytes, not 1 to {KEY_LENGTH_MAX}", key.len())));
     }
     check(&spec)?;
-    // From here on the job means content, whatever its images' names come to mean.
-    let notices = images::pin(&doors, &mut spec).await?;
     let job = JobId::derive(&doors.facts.cluster, &owner, &key);
+    let known = move |core: &Core, _| {
+        core.state().spec(&core.state().job(&job)?.generation()?.spec).cloned()
+    };
     spec.owner = owner;
+    let notices = if let Some(known) = doors.agent.look(known).await? {
+        // Another spec would run a batch once more, or undo an update.
+        spec = known;
+        vec![format!("{} was submitted with this key before, and stays as it is", spec.reference())]
+    } else {
+        // From here on the job means content, whatever its images' names come to mean.
+        images::pin(&doors, &mut spec).await?
+    };
     let name = spec.reference();
     let reply = doors.agent.ask(Ask::Submit { job, spec: Box::new(spec) }, ack).await?;
     let accepted = accepted(&doors, reply, name).await?;

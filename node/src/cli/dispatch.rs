@@ -75,7 +75,7 @@ pub(crate) async fn run(
     let is_removed = args.rm || std::mem::take(&mut spec.remove);
     if args.detach {
         spec.remove = is_removed;
-        return leave(spec, None, client, out).await;
+        return leave(spec, None, None, client, out).await;
     }
     let after = if is_removed { After::Removed } else { After::Kept };
     foreground(spec, Wish { after, ..Wish::default() }, client, out).await

@@ -65,6 +65,9 @@ pub(crate) struct RunArgs {
     /// Write the job's id to this file, which must not be there yet
     #[arg(long, value_name = "FILE")]
     cidfile: Option<PathBuf>,
+    /// With -d and --name: asked again with this key, by the same user at any peer, it is one job
+    #[arg(long, value_name = "KEY", requires_all = ["detach", "name"])]
+    idempotency_key: Option<String>,
     #[command(flatten)]
     ack: AckArgs,
     #[command(flatten)]
@@ -96,27 +99,28 @@ pub(crate) async fn run(mut args: RunArgs, client: &mut Client, out: Output) -> 
         ship(shipment, &mut spec, client, out).await.map_err(Failed::before_start)?;
     }
     if is_left {
-        return leave(spec, id_file, client, out).await;
+        return leave(spec, args.idempotency_key, id_file, client, out).await;
     }
     let after = if args.rm { After::Removed } else { After::Kept };
     let wish = Wish { timeout: args.timeout, keyboard, after, id_file };
     foreground(spec, wish, client, out).await
 }
 
-/// What nobody asked for before.
-fn submission(spec: JobSpec) -> Submission {
-    Submission { spec, key: format!("{:032x}", rand::random::<u128>()) }
+/// Without a key, what nobody asked for before.
+fn submission(spec: JobSpec, key: Option<String>) -> Submission {
+    Submission { spec, key: key.unwrap_or_else(|| format!("{:032x}", rand::random::<u128>())) }
 }
 
 /// Leaves a job to the cluster, and says what it is called.
 pub(crate) async fn leave(
     mut spec: JobSpec,
+    key: Option<String>,
     id_file: Option<IdFile>,
     client: &mut Client,
     out: Output,
 ) -> Result<u8, Failed> {
     ensure(&mut spec, client, out).await?;
-    let submission = submission(spec);
+    let submission = submission(spec, key);
     // Its exit code is never a program's, so a refusal needs no code of its own.
     let answer = submit(client, &submission).await?;
     tell_id(id_file, &answer.parse()?, out);
@@ -186,7 +190,7 @@ pub(crate) async fn foreground(
     let Wish { timeout, keyboard, after, id_file } = wish;
     let is_one = spec.groups.iter().map(|group| group.count).sum::<u32>() <= 1;
     let names = if is_one { Names::Hidden } else { Names::Shown };
-    let mut submission = submission(spec);
+    let mut submission = submission(spec, None);
     let mut interrupts = Interrupts::catch()?;
     tokio::select! {
         known = ensure(&mut submission.spec, client, out) => known.map_err(Failed::before_start)?,
