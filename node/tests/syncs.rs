@@ -101,3 +101,30 @@ fn an_agent_whose_disk_fails_ends_and_its_tasks_do_not() {
     check(&host, &promises, "after a failed sync");
     assert_eq!(host.json(&["ps", "a"])["items"][0]["restarts"], 0, "it ran on");
 }
+
+#[test]
+fn what_a_second_member_said_it_has_is_there_after_its_kill_and_the_loss_of_the_first() {
+    let mut confirmed = 0;
+    for further in 1..=6 {
+        let hosts = support::cluster(2);
+        hosts[1].run(&["down"]).ok();
+        let (mut agent, syncs) = begin(&hosts[1], Fault::Slow(Duration::ZERO));
+        let hears = || hosts[1].run(&["run", "-d", "--exec", "--", "true"]).code == 0;
+        until("they hear each other", hears);
+        syncs.suffer(Some(Fault::Kill(syncs.seen() + 1 + further)));
+        // The large ones go past the journal's tail, and bring about checkpoints.
+        let is_confirmed = |number: &usize| {
+            let (name, load) =
+                (format!("j{number}"), format!("X={}", "x".repeat(number % 2 * 100_000)));
+            let words = ["run", "-d", "--name", &name, "-e", &load, "--cpus", "64"];
+            hosts[0].run(&[&words[..], &["--exec", "--", "true"]].concat()).code == 0
+        };
+        let count = (0..50).take_while(is_confirmed).count();
+        until("it was killed", || is_over(&mut agent));
+        hosts[0].kill_all();
+        hosts[1].up();
+        (0..count).for_each(|number| drop(hosts[1].run(&["ps", &format!("j{number}")]).ok()));
+        confirmed += count;
+    }
+    assert!(confirmed > 0, "nothing was tried");
+}

@@ -48,6 +48,14 @@ fn faults_break_no_invariant_and_heal_within_the_bound() {
 }
 
 #[test]
+fn a_gang_that_does_not_fit_keeps_nobody_out() {
+    assert_eq!(
+        sim::run_many(8260, 1, &Options { weather: Weather::Calm, ..options(None) }).failed,
+        []
+    );
+}
+
+#[test]
 fn clusters_of_other_sizes_hold_too() {
     for nodes in [1, 2, 3, 8] {
         let summary = sim::run_many(1, 2, &Options { nodes, ..options(None) });

@@ -221,12 +221,14 @@ impl Stage {
         let docker = if samples.docker_run.is_empty() { docker.note(no_docker) } else { docker };
         vec![
             Figure::new("load from an archive", "ms", load)
+                .with_p90(some(percentile(&mut samples.load, 90)))
                 .against("tar x + sha256sum + sync", floor)
                 .must(Must::RatioAtMost(1.3)),
             Figure::new("the same", "ms", load)
                 .against("podman load", median(&mut samples.podman_load))
                 .must(Must::RatioAtMost(1.0)),
             Figure::new("pull from a registry here", "ms", median(&mut samples.pull))
+                .with_p90(some(percentile(&mut samples.pull, 90)))
                 .against("podman pull", median(&mut samples.podman_pull))
                 .must(Must::RatioAtMost(1.0)),
             docker.with_p90(some(percentile(&mut samples.run, 90))).must(Must::RatioAtMost(0.1)),

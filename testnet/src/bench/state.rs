@@ -85,11 +85,13 @@ fn commits(rounds: u32) -> io::Result<Vec<Figure>> {
         |all: &[Commits], part: fn(&Commits) -> f64| at(all.iter().map(part).collect(), 50);
     let rate = |what: &str, all: &[Commits], least| {
         Figure::new(what, "1/s", median(all, |it| it.at_once))
+            .with_p90(at(all.iter().map(|it| it.at_once).collect(), 90))
             .against("one after the other", median(all, |it| it.alone))
             .must(Must::RatioAtLeast(least))
     };
     let commit = |what: &str, all: &[Commits]| {
         Figure::new(what, "ms", median(all, |it| it.commit_ms))
+            .with_p90(at(all.iter().map(|it| it.commit_ms).collect(), 90))
             .against("one sync", median(all, |it| it.sync_ms))
             .must(Must::RatioAtMost(1.5))
     };
@@ -151,6 +153,7 @@ fn large(options: &Options) -> io::Result<Vec<Figure>> {
             "ms",
             Some(percentile(&mut starts, 50)),
         )
+        .with_p90(Some(percentile(&mut starts, 90)))
         .must(Must::Below(3000.0)),
         Figure::new("its memory", "MiB", at(memory, 50)).must(Must::Below(250.0)),
         Figure::new("its idle processor time in a second", "ms", Some(most))

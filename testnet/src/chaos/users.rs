@@ -1,5 +1,5 @@
-//! The people of a chaos run: they keep a service of each contract, and go on submitting, scaling
-//! and stopping at any host, whatever is wrong with it.
+//! The people of a chaos run: they keep a service of each contract, and go on submitting, scaling,
+//! stopping and removing at any host, whatever is wrong with it.
 //!
 //! They hold the cluster to what it acknowledged, and to nothing else.
 
@@ -23,6 +23,9 @@ const PAUSE: Duration = Duration::from_millis(1500);
 
 /// The tasks of each job that comes meanwhile.
 const TASKS: u32 = 2;
+
+/// The size of a job that is removed again: a few of them bring about a checkpoint.
+const BALLAST_BYTES: usize = 60_000;
 
 /// A job, and what was said of it.
 #[derive(Clone, Debug)]
@@ -51,12 +54,20 @@ pub(super) struct Users<'a> {
     stage: &'a Stage,
     dice: Dice,
     pub(super) asked: Vec<Asked>,
+    /// Jobs whose removal was acknowledged.
+    removed: Vec<String>,
 }
 
 impl<'a> Users<'a> {
     /// Returns when their services run: as processes and as containers.
     pub(super) fn begin(rig: &'a Rig, stage: &'a Stage) -> io::Result<Self> {
-        let mut users = Self { rig, stage, dice: Dice::seeded(rig.fabric.seed), asked: Vec::new() };
+        let mut users = Self {
+            rig,
+            stage,
+            dice: Dice::seeded(rig.fabric.seed),
+            asked: Vec::new(),
+            removed: Vec::new(),
+        };
         let (program, root, beats) = (stage.program(), stage.root(), stage.beats());
         let (volume, inside) = (format!("{beats}:{beats}"), format!("/{NAME}"));
         let process = ["--exec", "--", &program, &beats];
@@ -85,9 +96,10 @@ impl<'a> Users<'a> {
     /// Asks and asks, until told.
     pub(super) fn work(&mut self, is_enough: &AtomicBool) {
         while !is_enough.load(Ordering::Relaxed) {
-            match self.dice.below(6) {
+            match self.dice.below(7) {
                 0 => self.pass(),
                 1 => self.batch(OnLoss::NeverTwice),
+                2 => self.discard(),
                 _ => self.batch(OnLoss::Replace),
             }
             std::thread::sleep(PAUSE);
@@ -102,6 +114,16 @@ impl<'a> Users<'a> {
         let is_acknowledged = (0..2).any(|_| post(self.any_host(), "/v1/jobs", &body));
         let (name, role) = (spec.name, Role::Batch);
         self.asked.push(Asked { name, count: TASKS, on_loss, role, is_acknowledged });
+    }
+
+    fn discard(&mut self) {
+        let name = format!("gone-{}", self.dice.below(u64::MAX));
+        let run = Program::process(vec!["true".to_owned(), "x".repeat(BALLAST_BYTES)], None);
+        let spec = JobSpec::of_task(name.clone(), JobKind::Batch, 1, TaskSpec::of(run));
+        post(self.any_host(), "/v1/jobs", &json!({"key": name, "spec": spec}));
+        let path = format!("/v1/jobs/{name}");
+        let removed = rig::api(self.any_host()).and_then(|mut api| api.ask("DELETE", &path, ""));
+        self.removed.extend(removed.is_ok().then_some(name));
     }
 
     fn pass(&mut self) {
@@ -147,6 +169,13 @@ impl<'a> Users<'a> {
                 .filter(|it| it.is_acknowledged)
                 .filter_map(at_some_host)
                 .collect();
+            for host in self.rig.hosts() {
+                let jobs = rig::get(host, "/v1/jobs?all=true").unwrap_or_default().to_string();
+                let back = self.removed.iter().filter(|name| jobs.contains(*name));
+                unkept.extend(
+                    back.map(|name| format!("{name} was removed, and is at {}", host.name)),
+                );
+            }
             unkept.is_empty()
         });
         unkept

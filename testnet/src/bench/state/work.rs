@@ -165,7 +165,8 @@ async fn year(data: &Path) -> io::Result<Year> {
             let changes = (first..first + 60).map(|at| Entry::Fact(Record::Claim(claim(at))));
             member.commit(changes.collect()).await?;
         }
-        disk.push(fs::metadata(data.join("journal.redb"))?.blocks() / 2);
+        let kib = |file| fs::metadata(data.join(file)).map(|it| it.blocks() / 2);
+        disk.push(kib("journal.redb")? + kib("journal.tail")?);
         memory.push(resident(std::process::id()).unwrap_or_default() / 1024);
     }
     member.end().await;
