@@ -52,7 +52,7 @@ pub struct NodeCard {
     pub emptied: Option<Emptied>,
     /// What was said to it of nodes that were away, and to others while it was.
     #[serde(default, skip_serializing_if = "Notes::is_empty")]
-    pub notes: Notes,
+    pub notes: Box<Notes>,
 }
 
 impl NodeCard {
@@ -70,7 +70,7 @@ impl NodeCard {
             pools: Pools::new(),
             cordoned: false,
             emptied: None,
-            notes: Notes::default(),
+            notes: Box::default(),
         }
     }
 }
@@ -546,6 +546,7 @@ mod tests {
             gpus: Vec::new(),
         };
         let card = NodeCard {
+            notes: Box::default(),
             pools: Pools::new(),
             name: "n".repeat(256),
             addresses: vec!["a".repeat(256); 32],

@@ -29,7 +29,7 @@ fn live(host: &Host) -> BTreeSet<JobId> {
 
 fn exchange(hosts: &mut [Host], dice: &mut StdRng) {
     let count = hosts.len();
-    let mut pulls = |pair| {
+    let mut pulls = |pair: usize| {
         let both = hosts.get_disjoint_mut([pair / count, pair % count]);
         both.is_ok_and(|[one, other]| one.pull(other, dice))
     };

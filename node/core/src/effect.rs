@@ -4,7 +4,6 @@
 //! does the same with a world of its own. An effect that takes time is answered
 //! by an input with the same ticket or id.
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 

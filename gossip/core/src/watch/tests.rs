@@ -85,9 +85,9 @@ impl Table {
     /// The watch on one other, which is open, is closed, and then refused.
     fn refuse(&mut self, other: u8) {
         let node = life(other).node;
-        let number = self.watch.members[&node].number().expect("watched");
+        let number = self.watch.members.get(&node).expect("known").number().expect("watched");
         self.put(Input::Watch(node, number, Seen::Closed));
-        let number = self.watch.members[&node].number().expect("asked again");
+        let number = self.watch.members.get(&node).expect("known").number().expect("asked again");
         self.put(Input::Watch(node, number, Seen::Refused));
     }
 }
@@ -117,14 +117,15 @@ fn a_watch_that_led_nowhere_is_tried_again_where_its_member_listens_now() {
         let dials = std::mem::take(&mut table.out).len();
         assert_eq!(dials, 1, "{has_failed}");
         if has_failed {
-            let number = table.watch.members[&node].number().expect("being made");
+            let number =
+                table.watch.members.get(&node).expect("known").number().expect("being made");
             table.put(Input::Watch(node, number, Seen::Refused));
             table.wait(1000, &[2]);
             assert_eq!(table.dials(), [], "there is nothing to try");
         }
         table.put(Input::Moved(node));
     }
-    let number = table.watch.members[&node].number().expect("being made");
+    let number = table.watch.members.get(&node).expect("known").number().expect("being made");
     table.put(Input::Watch(node, number, Seen::Opened(Duration::ZERO)));
     table.out.clear();
     table.put(Input::Moved(node));
@@ -145,7 +146,9 @@ fn of_more_members_it_takes_two() {
 #[test]
 fn whoever_hears_as_little_seconds_a_single_accuser() {
     let mut table = Table::with(6);
-    let unwatched = |other: &u8| table.watch.members[&life(*other).node].line == Line::Unwatched;
+    let unwatched = |other: &u8| {
+        table.watch.members.get(&life(*other).node).expect("known").line == Line::Unwatched
+    };
     let silent = (2..=7).find(unwatched).expect("it watches three");
     let others: Vec<_> = (2..=7).filter(|other| *other != silent).collect();
     table.wait(6000, &others);
@@ -238,7 +241,8 @@ fn who_missed_much_still_believes_that_a_member_lives() {
     table.put(say(2, life(2), JUMP_MAX * 9, Word::Alive));
     assert_eq!(table.verdicts(2), [Opinion::Alive]);
     // What is said against it from then on counts.
-    let number = table.watch.members[&life(2).node].number().expect("watched anew");
+    let number =
+        table.watch.members.get(&life(2).node).expect("known").number().expect("watched anew");
     table.put(Input::Watch(life(2).node, number, Seen::Opened(Duration::ZERO)));
     table.wait(2000, &[2]);
     table.refuse(2);
@@ -249,7 +253,7 @@ fn who_missed_much_still_believes_that_a_member_lives() {
 fn who_said_goodbye_is_accused_by_nobody() {
     let mut table = Table::with(1);
     let node = life(2).node;
-    let number = table.watch.members[&node].number().expect("watched");
+    let number = table.watch.members.get(&node).expect("known").number().expect("watched");
     table.put(Input::Watch(node, number, Seen::Left));
     table.wait(30_000, &[]);
     assert_eq!(table.verdicts(2), []);
