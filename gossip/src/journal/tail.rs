@@ -94,6 +94,12 @@ impl Tail {
         let (Some(file), Some((lap, at))) = (&self.file, self.next.take()) else {
             return Ok(false);
         };
+        // It is the store that finds out that a disk is full, and this must not put that off.
+        if rustix::fs::fstatvfs(file)
+            .is_ok_and(|disk| disk.f_bavail.saturating_mul(disk.f_frsize) < TAIL_BYTES as u64)
+        {
+            return Ok(false);
+        }
         let Some(frame) = frame(lap, rows).filter(|frame| at + frame.len() <= TAIL_BYTES) else {
             return Ok(false);
         };

@@ -108,8 +108,9 @@ impl Drive {
 
     /// The tender of that epoch found room for some of a gang only.
     pub fn fell_short(&mut self, now: Moment, epoch: Epoch) {
+        // In steps of a whole tender, so that two gangs meet again as rarely as can be.
         self.pauses_until =
-            now + Duration::from_millis(SHORT_PAUSE_MS + epoch.tender % SHORT_PAUSE_MS);
+            now + Duration::from_millis(SHORT_PAUSE_MS + epoch.tender % 8 * SHORT_PAUSE_MS / 8);
     }
 
     /// Bidders answered a call up to `answered`; whether the next call can be one that they answer.
