@@ -102,3 +102,4 @@ pub use refusal::{ControlError, LaunchError, RemoveError};
 pub use session::{
     Exec, Piece, ProcessRow, Session, SessionInput, SessionOutput, SessionOver, Typed,
 };
+pub use sys::share_heaps;

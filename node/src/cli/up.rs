@@ -300,6 +300,7 @@ fn foreground(options: Options, remember: Option<Settings>) -> Result<u8, Failed
             tracing::warn!(%error, "the settings are not remembered for the next start");
         }
     }
+    runtime::share_heaps();
     let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build();
     let runtime = runtime.map_err(|error| {
         Failed::from(Complaint::new("start", "the agent gets no threads").because(error))

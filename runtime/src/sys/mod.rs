@@ -1,6 +1,6 @@
 //! Every unsafe line of this crate: the few calls that rustix does not offer.
 //!
-//! All of them serve the keeper and its forks, which have one thread each.
+//! Nearly all serve the keeper and its forks, which have one thread each.
 //! What runs between fork and exec must be async-signal-safe, so nothing here
 //! that a child calls allocates, locks or unwinds.
 
@@ -76,6 +76,16 @@ pub(crate) fn give_memory_back() {
     // SAFETY: takes a number; what is in use is not touched.
     unsafe {
         libc::malloc_trim(0);
+    }
+}
+
+/// Has all threads that start from now on share two heaps. glibc makes one for each, up to eight a
+/// processor, and each keeps what its busiest moment took: an agent would grow for days.
+pub fn share_heaps() {
+    #[cfg(target_env = "gnu")]
+    // SAFETY: takes two numbers; what is in use is not touched.
+    unsafe {
+        libc::mallopt(libc::M_ARENA_MAX, 2);
     }
 }
 

@@ -72,6 +72,7 @@ pub(super) struct Year {
 /// Does it; what it came to.
 pub(crate) fn run(work: Work, data: &Path) -> io::Result<serde_json::Value> {
     fs::create_dir_all(data)?;
+    runtime::share_heaps();
     let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build()?;
     Ok(match work {
         Work::Commits => json!(runtime.block_on(commits(data))?),
