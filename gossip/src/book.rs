@@ -36,6 +36,16 @@ const GONE_AFTER: Duration = Duration::from_secs(60);
 /// do so sooner.
 const APART: Duration = Duration::from_secs(2);
 
+/// While connections come more often than this, those that are missing are most likely on their way.
+/// To dial twice and to pass on adverts would only take the processor from them.
+const MEETING: Duration = Duration::from_millis(800);
+
+/// No dial is put off for that longer than this.
+const MEETING_MAX: Duration = Duration::from_secs(10);
+
+/// So many that came lately make a meeting: in a small cluster nothing ever waits for one.
+const MEETING_MIN: usize = 8;
+
 /// A dial that never came back is forgotten.
 const DIAL_LOST: Duration = Duration::from_secs(20);
 
@@ -195,8 +205,20 @@ impl Book {
         let may_live = |entry: &Entry| {
             entry.is_alive(now) || entry.lost.is_none_or(|lost| now <= lost + GONE_AFTER)
         };
-        let mut all = self.unconnected(is_connected);
+        let is_meeting = self.is_meeting(now, &is_connected);
+        let mut all = self.unconnected(is_connected).filter(|it| !is_meeting || it.is_alive(now));
         all.any(|entry| now >= entry.changed + APART && may_live(entry))
+    }
+
+    /// Whether many connections are being made just now, as when the power is back.
+    fn is_meeting(&self, now: Instant, is_connected: impl Fn(&NodeId) -> bool) -> bool {
+        let made = |within| {
+            self.entries
+                .iter()
+                .filter(|(node, it)| now < it.changed + within && is_connected(node))
+                .count()
+        };
+        made(MEETING) > 0 && made(MEETING_MAX) >= MEETING_MIN
     }
 
     /// This node is somewhere else: what failed before may not now.
@@ -223,13 +245,14 @@ impl Book {
         rng: &mut impl Rng,
     ) -> Vec<Dial> {
         let mut dials = Vec::new();
-        let mut is_alone = true;
+        let (mut is_alone, is_meeting) = (true, self.is_meeting(now, &is_connected));
         for (node, entry) in &mut self.entries {
             if is_connected(node) {
                 is_alone &= self.out.contains(node);
                 continue;
             }
-            if entry.next <= now && !entry.addresses(entry.over).is_empty() {
+            let waits = is_meeting && *node < self.me && now < entry.next + MEETING_MAX;
+            if entry.next <= now && !waits && !entry.addresses(entry.over).is_empty() {
                 entry.next = now + DIAL_LOST;
                 let addresses = entry.addresses(entry.over).clone();
                 dials.push(Dial { node: Some(*node), addresses });
@@ -340,6 +363,21 @@ mod tests {
         for gone in [hour, hour * 1000] {
             let pause = pause(40, gone, &mut rng);
             assert!((PAUSE_GONE / 2..=PAUSE_GONE).contains(&pause), "{gone:?}: {pause:?}");
+        }
+    }
+
+    #[test]
+    fn while_many_connect_the_others_are_waited_for() {
+        let (mut rng, node) = (rand::rngs::SmallRng::seed_from_u64(1), |n| NodeId::new([n; 32]));
+        let (began, is_connected) = (Instant::now(), |it: &NodeId| *it != node(0));
+        let (mut book, now) = (Book::new(node(99), vec![], began), began + APART);
+        (0..9).for_each(|n| book.learn(node(n), &["/ip4/1.2.3.4/tcp/1".to_owned()], began));
+        (1..9).for_each(|n| book.reset(&node(n), Transport::Tcp, now, &mut rng));
+        for (at, expected) in [(now, (false, 0)), (now + MEETING, (true, 1))] {
+            assert_eq!(
+                (book.is_apart(at, is_connected), book.due(at, is_connected, &mut rng).len()),
+                expected
+            );
         }
     }
 

@@ -20,6 +20,9 @@ pub(crate) const CPUS: &str = "4";
 /// What the asked host offers: less than the smallest ask.
 const CPUS_OF_ASKED: &str = "50m";
 
+/// Each has two ports from this one on, and the same after a restart, as hosts have.
+const PORT: usize = 23_000;
+
 /// How long the hosts may take to know each other.
 const READY_FOR: Duration = Duration::from_secs(20);
 
@@ -85,7 +88,7 @@ impl Cluster {
             .args(words)
             .env("STARLING_DATA", self.data(host))
             .env("STARLING_NAME", format!("h{host}"))
-            .env("STARLING_LISTEN", "127.0.0.1:0")
+            .env("STARLING_LISTEN", format!("127.0.0.1:{}", PORT + 2 * host))
             .env("STARLING_CPUS", if host == 0 { CPUS_OF_ASKED } else { CPUS })
             .env("STARLING_MEMORY", "2Gi")
             .env_remove("STARLING_SOCKET")
