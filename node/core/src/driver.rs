@@ -31,10 +31,6 @@ pub const HEIR_DELAY: Duration = Duration::from_millis(700);
 /// Random extra of each heir, so that equals do not step in together.
 const HEIR_JITTER_MS: u64 = 150;
 
-/// A gang that fell short pauses for so long and up to twice that: its holds keep others out, and
-/// their release would have it call again at once.
-const SHORT_PAUSE_MS: u64 = 400;
-
 /// One job's tenders, as this node sees them.
 #[derive(Clone, Debug, Default)]
 pub struct Drive {
@@ -65,8 +61,6 @@ pub struct Drive {
     pub done: u32,
     /// Calls went up to this epoch counter, own ones too: the next must go beyond it.
     pub floor: u64,
-    /// It calls nobody before then.
-    pub pauses_until: Moment,
     jitter: Option<u64>,
 }
 
@@ -104,13 +98,6 @@ impl Drive {
         let jitter = *self.jitter.get_or_insert_with(|| dice.below(HEIR_JITTER_MS));
         let silent_since = heard.map_or(need_since, |at| at.max(need_since));
         silent_since + HEIR_DELAY.saturating_mul(turns) + Duration::from_millis(jitter)
-    }
-
-    /// The tender of that epoch found room for some of a gang only.
-    pub fn fell_short(&mut self, now: Moment, epoch: Epoch) {
-        // In steps of a whole tender, so that two gangs meet again as rarely as can be.
-        self.pauses_until =
-            now + Duration::from_millis(SHORT_PAUSE_MS + epoch.tender % 8 * SHORT_PAUSE_MS / 8);
     }
 
     /// Bidders answered a call up to `answered`; whether the next call can be one that they answer.

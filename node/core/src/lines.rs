@@ -64,12 +64,22 @@ struct Line {
     pause: Option<Duration>,
     /// Room was freed while somebody asked: it may have been declined before.
     poked: bool,
+    /// No freed room brings its turn before then.
+    not_before: Moment,
 }
 
 impl Default for Line {
     fn default() -> Self {
         let (waiting, next) = (BTreeSet::new(), Moment(0));
-        Self { waiting, asking: 0, may_ask: ASKING_MAX, next, pause: None, poked: false }
+        Self {
+            waiting,
+            asking: 0,
+            may_ask: ASKING_MAX,
+            next,
+            pause: None,
+            poked: false,
+            not_before: next,
+        }
     }
 }
 
@@ -163,12 +173,20 @@ impl Lines {
         line.waiting.insert((*turn, *job));
     }
 
+    /// Room was held for `job` in vain. That kept others out, and it is no news that it is free again.
+    pub fn hold_back(&mut self, now: Moment, job: &JobId) {
+        if let Some(line) = self.places.get(job).and_then(|(what, _)| self.lines.get_mut(what)) {
+            line.not_before = now + RETRY_FIRST + apart(job, RETRY_FIRST);
+            line.next = line.next.max(line.not_before);
+        }
+    }
+
     /// Room was freed somewhere: the oldest of each line asks soon.
     pub fn poke(&mut self, now: Moment) {
         for line in self.lines.values_mut() {
             line.poked = line.asking > 0;
             line.pause = None;
-            line.next = line.next.min(now + RETRY_POKED);
+            line.next = line.next.min(now + RETRY_POKED).max(line.not_before);
         }
     }
 

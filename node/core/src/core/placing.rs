@@ -87,7 +87,7 @@ impl Core {
             return self.lines.leave(job);
         }
         let drive = self.drives.entry(*job).or_default();
-        let turn = drive.turn(rank, led_by.is_some(), dice).max(drive.pauses_until);
+        let turn = drive.turn(rank, led_by.is_some(), dice);
         if turn > now.moment {
             self.lines.leave(job);
             return self.look_again(*job, turn);
@@ -431,9 +431,6 @@ impl Core {
         if !closed.claimed.is_empty() {
             drive.seek.helped();
         }
-        if closed.fell_short {
-            drive.fell_short(now.moment, epoch);
-        }
         drive.is_sure &= closed.outdated.is_none();
         let outdated = closed.outdated.filter(|answered| *answered < COUNTER_MAX);
         let told = match outdated.map(|answered| drive.go_beyond(answered)) {
@@ -443,6 +440,9 @@ impl Core {
             _ => Told::Partly,
         };
         self.lines.ended(now.moment, job, told);
+        if closed.fell_short {
+            self.lines.hold_back(now.moment, job);
+        }
         if told != Told::Nothing && !closed.full.is_empty() {
             let open = closed.open.iter().filter(|index| !closed.doubted.contains(index));
             self.seek_way(now, &tender.call(open.copied().collect()), &closed.full, out);

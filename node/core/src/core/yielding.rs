@@ -64,7 +64,9 @@ impl Core {
         let Some(it) = self.allocations.get_mut(id) else { return false };
         it.unsettled = it.unsettled.or(Some(now.moment)).filter(|_| is_unsettled);
         let Some(due) = it.unsettled.map(|since| since + SETTLE_AFTER) else { return false };
-        self.look_again(id.slot.job, due);
+        if due > now.moment {
+            self.look_again(id.slot.job, due);
+        }
         due <= now.moment
     }
 
