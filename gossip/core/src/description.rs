@@ -42,7 +42,7 @@ pub struct Drain {
 pub struct Note {
     /// Which node.
     pub to: NodeId,
-    /// Greater than that of all earlier notes of its writer to that node.
+    /// Greater than that of every word to that node of which its writer knew.
     pub number: u64,
     /// What.
     pub said: Description,
@@ -55,12 +55,14 @@ pub struct Notes {
     pub left: Vec<Note>,
     /// The number of each writer's last one for this node.
     pub heeded: BTreeMap<NodeId, u64>,
+    /// That of the last word on whether this node takes work: no note before it undoes that.
+    pub last_word: u64,
 }
 
 impl Notes {
     /// Whether there never were any.
     pub fn is_empty(&self) -> bool {
-        self.left.is_empty() && self.heeded.is_empty()
+        *self == Self::default()
     }
 
     /// Up to which number the notes of `writer` were heeded.

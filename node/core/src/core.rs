@@ -246,10 +246,7 @@ impl Core {
         core.append(std::iter::once(open).chain(rest).map(Entry::Fact).collect(), out);
         core.finish_found(now, found, out);
         core.go_on_making_way(now, out);
-        let writers = core.state.nodes().filter(|(_, card)| !card.notes.is_empty());
-        for writer in Vec::from_iter(writers.map(|(node, _)| *node)) {
-            core.read_notes(now, writer, out);
-        }
+        core.read_notes(now, out);
         if core.is_outcast() {
             core.stop_all(now, out);
         }
@@ -274,11 +271,7 @@ impl Core {
 
     fn route(&mut self, now: Now, dice: &mut dyn Dice, input: Input, out: &mut Vec<Effect>) {
         match input {
-            Input::Updates(updates) => {
-                for (log, update) in updates {
-                    self.learn(now, log, update, out);
-                }
-            }
+            Input::Updates(updates) => self.learn_all(now, updates, out),
             Input::Durable(ticket) => {
                 self.claims_durable(now, ticket, out);
                 self.outweighed(now, ticket, out);

@@ -123,7 +123,7 @@ impl Core {
                 return self.wait_for(now, (request, ack), about, entries, out);
             }
             Ask::Note(to, said) => {
-                return match self.leave_note(now, to, said) {
+                return match self.leave_note(to, said) {
                     Ok(card) => self.wait_for(now, (request, ack), (About::Note, None), card, out),
                     Err(why) => {
                         out.push(Effect::Reply { request, reply: About::Note.refused(why) })
@@ -131,7 +131,7 @@ impl Core {
                 };
             }
             Ask::Describe(said) => {
-                let reply = match self.describe(now, said, out) {
+                let reply = match self.describe(now, (said, None), out) {
                     Ok(entries) if entries.is_empty() => Reply::Described,
                     Ok(entries) => {
                         let (own, about) = ((request, Ack::Local), (About::Card, None));

@@ -22,6 +22,7 @@ use gossip_core::slot::{Generation, SlotId};
 use gossip_core::spec::GroupSpec;
 
 use super::Core;
+use super::noting::SAID_DIRECTLY;
 use crate::allocation::{Allocation, Cause};
 use crate::effect::{Description, Effect, Now};
 
@@ -70,11 +71,12 @@ impl Core {
         }
     }
 
-    /// Takes what is said of this node from now on; answers what is to be written of it.
+    /// Takes what is said of this node from now on, in a note of that number or to itself; answers
+    /// what is to be written of it.
     pub(super) fn describe(
         &mut self,
         now: Now,
-        said: Description,
+        (said, note): (Description, Option<u64>),
         out: &mut Vec<Effect>,
     ) -> Result<Vec<Entry>, String> {
         let (labels, pools) = described(&self.card, &said)?;
@@ -84,7 +86,11 @@ impl Core {
             leaves_files: drain.leaves_files,
         });
         let emptied = emptied.or(self.card.emptied).filter(|_| cordoned);
-        let card = NodeCard { labels, pools, cordoned, emptied, ..self.card.clone() };
+        let mut card = NodeCard { labels, pools, cordoned, emptied, ..self.card.clone() };
+        if said.cordoned.is_some() || said.drain.is_some() {
+            card.notes.last_word =
+                note.unwrap_or(card.notes.last_word.saturating_add(SAID_DIRECTLY));
+        }
         let is_news = card != self.card;
         self.card = card;
         self.heed_card(now);

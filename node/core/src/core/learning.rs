@@ -14,7 +14,23 @@ use crate::effect::{Effect, Now};
 use crate::event::What;
 
 impl Core {
-    pub(super) fn learn(&mut self, now: Now, log: LogId, update: Update, out: &mut Vec<Effect>) {
+    pub(super) fn learn_all(
+        &mut self,
+        now: Now,
+        updates: Vec<(LogId, Update)>,
+        out: &mut Vec<Effect>,
+    ) {
+        let mut has_notes = false;
+        for (log, update) in updates {
+            has_notes |= matches!(&update, Update::Card(card) | Update::Opened { card, .. } if !card.notes.is_empty());
+            self.learn(now, log, update, out);
+        }
+        if has_notes {
+            self.read_notes(now, out);
+        }
+    }
+
+    fn learn(&mut self, now: Now, log: LogId, update: Update, out: &mut Vec<Effect>) {
         let known = self.state.node(&log.node).is_some();
         // It may be now what some job asks for.
         let is_other = !known || matches!(update, Update::Card(_));
@@ -62,7 +78,6 @@ impl Core {
                         name: name.unwrap_or_default(),
                     }));
                 }
-                self.read_notes(now, node, out);
                 if is_other {
                     self.poke(now);
                 }

@@ -14,11 +14,13 @@ use crate::effect::{Effect, Now};
 /// The most bytes of all notes on a card, which goes with every opening and checkpoint.
 const NOTES_BYTES_MAX: usize = 32 * 1024;
 
+/// A word to the node itself outranks so many notes that it has not heard of yet.
+pub(super) const SAID_DIRECTLY: u64 = 1 << 16;
+
 impl Core {
     /// Answers what is to be written of it.
     pub(super) fn leave_note(
         &mut self,
-        now: Now,
         to: NodeId,
         said: Description,
     ) -> Result<Vec<Entry>, String> {
@@ -26,10 +28,12 @@ impl Core {
             self.state.node(&to).filter(|_| !self.state.is_out(&to)).ok_or("it is no member")?;
         described(theirs, &said)?;
         let mut left = self.unheeded();
-        let last = left.iter().filter(|it| it.to == to).map(|it| it.number).max();
-        // The clock helps where this disk is an older copy.
-        let number =
-            last.unwrap_or(theirs.notes.heeded(&self.me)).saturating_add(1).max(now.wall.0);
+        let all = self.state.nodes().flat_map(|(_, card)| &card.notes.left).chain(&left);
+        let numbers = all
+            .filter(|it| it.to == to)
+            .map(|it| it.number)
+            .chain(theirs.notes.heeded.values().copied());
+        let number = numbers.fold(theirs.notes.last_word, u64::max).saturating_add(1);
         left.push(Note { to, number, said });
         if !codec::to_cbor(&left).is_ok_and(|bytes| bytes.len() <= NOTES_BYTES_MAX) {
             return Err("too much waits here for nodes that are away".to_owned());
@@ -46,23 +50,28 @@ impl Core {
         self.card.notes.left.iter().filter(waits).cloned().collect()
     }
 
-    /// Heeds what the card of `writer` has for this node, and drops own notes that were heeded.
-    pub(super) fn read_notes(&mut self, now: Now, writer: NodeId, out: &mut Vec<Effect>) {
-        let counts = !self.is_rescued && !self.state.is_out(&writer);
-        let Some(card) = self.state.node(&writer).filter(|_| counts) else { return };
-        let is_new = |it: &&Note| it.to == self.me && it.number > self.card.notes.heeded(&writer);
-        let (new, left) =
-            (Vec::from_iter(card.notes.left.iter().filter(is_new).cloned()), self.unheeded());
-        if new.is_empty() && left.len() == self.card.notes.left.len() {
+    /// Heeds what others' cards have for this node, and drops own notes that were heeded.
+    pub(super) fn read_notes(&mut self, now: Now, out: &mut Vec<Effect>) {
+        let all =
+            self.state.nodes().flat_map(|(by, card)| card.notes.left.iter().map(|it| (*by, it)));
+        let new = all.filter(|(by, it)| it.to == self.me && it.number > self.card.notes.heeded(by));
+        let (mut new, left) =
+            (Vec::from_iter(new.map(|(by, it)| (by, it.clone()))), self.unheeded());
+        if self.is_rescued || (new.is_empty() && left.len() == self.card.notes.left.len()) {
             return;
         }
-        self.card.notes.left = left;
-        self.card.notes.heeded.extend(new.iter().map(|it| (writer, it.number)).max());
+        new.sort_by_key(|(_, it)| it.number);
         // Who was drained and then let work again must not stop anything.
-        let last_word = new.iter().rposition(|it| it.said.cordoned == Some(false));
-        for (at, Note { mut said, .. }) in new.into_iter().enumerate() {
-            said.drain = said.drain.filter(|_| Some(at) >= last_word);
-            let _left_out_where_it_fits_no_more = self.describe(now, said, out);
+        let let_work = new.iter().filter(|(_, it)| it.said.cordoned == Some(false));
+        let void_before =
+            let_work.map(|(_, it)| it.number).fold(self.card.notes.last_word, u64::max);
+        self.card.notes.left = left;
+        for (by, Note { mut said, number, .. }) in new {
+            self.card.notes.heeded.insert(by, number);
+            if number < void_before {
+                (said.cordoned, said.drain) = (None, None);
+            }
+            let _left_out_where_it_fits_no_more = self.describe(now, (said, Some(number)), out);
         }
         self.append(vec![Entry::Fact(Record::Card(self.card.clone()))], out);
     }

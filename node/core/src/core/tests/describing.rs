@@ -151,3 +151,26 @@ fn a_job_waits_for_a_node_that_is_as_it_asks_and_goes_there_once_one_is() {
     cluster.ask(2, label("a=b", ""));
     assert!(matches!(cluster.replies.last(), Some(Reply::NotDescribed { .. })));
 }
+
+#[test]
+fn a_drain_that_a_node_was_not_there_to_hear_is_void_once_anybody_took_it_back() {
+    for taken_back_at in [None, Some(0), Some(1), Some(2)] {
+        let mut cluster = Cluster::new(&[1000, 1000, 1000]);
+        cluster.ask(0, submit(100));
+        let (away, mut unheard) = (cluster.logs[2].node, Vec::new());
+        for (at, ask) in
+            [(0, drain(0, false))].into_iter().chain(taken_back_at.map(|at| (at, cordon(false))))
+        {
+            let Ask::Describe(said) = ask else { panic!("{ask:?}") };
+            cluster.dead = if at == 2 { vec![] } else { vec![2] };
+            cluster.ask(at, if at == 2 { Ask::Describe(said) } else { Ask::Note(away, said) });
+            unheard.push((cluster.logs[at], Update::Card(cluster.cores[at].card.clone())));
+        }
+        cluster.dead.clear();
+        let before = cluster.tasks.clone();
+        cluster.mail.push_back((2, Input::Updates(unheard)));
+        cluster.run(2000);
+        assert_eq!(cluster.tasks == before, taken_back_at.is_some(), "{taken_back_at:?}");
+        assert!(cluster.cores.iter().all(|core| core.card.notes.left.is_empty()));
+    }
+}
