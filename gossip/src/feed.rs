@@ -36,7 +36,7 @@ use crate::members::Notice;
 use crate::names;
 use crate::nuisance::Nuisance;
 use crate::receipts::Receipts;
-use crate::scribe::{Order, Report};
+use crate::scribe::{Order, Report, Untold};
 use crate::stream::PeerStream;
 use crate::swarm::{Behaviour, BehaviourEvent};
 use crate::sync::Sync;
@@ -174,6 +174,8 @@ pub(crate) struct Feed {
     pub(crate) orders: mpsc::Sender<Order>,
     pub(crate) roster: Roster,
     pub(crate) outbox: VecDeque<Event>,
+    /// There are events of commits in it.
+    untold: Option<Untold>,
     gatekeeper: Arc<Gatekeeper>,
     notice: Notice,
     watching: Watching,
@@ -220,6 +222,7 @@ impl Feed {
             orders,
             roster,
             outbox: VecDeque::new(),
+            untold: None,
             notice: gatekeeper.notice(),
             gatekeeper,
             watching,
@@ -245,6 +248,7 @@ impl Feed {
             self.on_swarm(event, &mut inlets);
         }
         loop {
+            self.untold.take_if(|_| self.outbox.is_empty());
             let has_room = self.outbox.len() < OUTBOX_MAX;
             let meeting = self.meetings.next();
             tokio::select! {

@@ -37,7 +37,10 @@ mod crowd;
 mod draft;
 mod orders;
 mod removing;
+mod shortcut;
 mod waiting;
+
+pub(crate) use shortcut::{Shortcut, Untold};
 
 /// Orders that wait; the agent's appends are told `Busy` beyond it.
 pub(crate) const ORDERS_MAX: usize = 1024;
@@ -119,6 +122,8 @@ pub(crate) struct Committed {
     pub(crate) ruling: Option<Arc<Ruling>>,
     /// There is a later log of this node's key than this start's, which so says nothing.
     pub(crate) is_outrun: bool,
+    /// The agent has yet to hear of its updates and appends.
+    pub(crate) untold: Option<Untold>,
 }
 
 /// Who writes.
@@ -221,12 +226,20 @@ impl Scribe {
         self,
         orders: mpsc::Receiver<Order>,
         reports: mpsc::Sender<Report>,
+        agent: Shortcut,
     ) -> std::io::Result<JoinHandle<()>> {
-        thread::Builder::new().name("scribe".into()).spawn(move || self.run(orders, &reports))
+        thread::Builder::new()
+            .name("scribe".into())
+            .spawn(move || self.run(orders, &reports, &agent))
     }
 
-    fn run(mut self, mut orders: mpsc::Receiver<Order>, reports: &mpsc::Sender<Report>) {
-        if let Err(error) = self.work(&mut orders, reports) {
+    fn run(
+        mut self,
+        mut orders: mpsc::Receiver<Order>,
+        reports: &mpsc::Sender<Report>,
+        agent: &Shortcut,
+    ) {
+        if let Err(error) = self.work(&mut orders, reports, agent) {
             let reason = describe(&error);
             let _nobody_listens =
                 reports.blocking_send(Report::Failed(Failure::Journal { reason }));
@@ -237,6 +250,7 @@ impl Scribe {
         &mut self,
         orders: &mut mpsc::Receiver<Order>,
         reports: &mpsc::Sender<Report>,
+        agent: &Shortcut,
     ) -> Result<(), JournalError> {
         while let Some(first) = self.next_order(orders, reports) {
             let mut round = Round::default();
@@ -248,7 +262,7 @@ impl Scribe {
             }
             self.crowd.note(round.orders, begun.elapsed());
             let stop = round.stop;
-            self.tell(round, reports);
+            self.tell(round, reports, agent);
             if stop {
                 return Ok(());
             }
@@ -345,11 +359,12 @@ impl Scribe {
     }
 
     /// Tells what is on the disk now.
-    fn tell(&mut self, round: Round, reports: &mpsc::Sender<Report>) {
+    fn tell(&mut self, round: Round, reports: &mpsc::Sender<Report>, agent: &Shortcut) {
         let Round { writes, sources, news, mut committed, admitted, noted, .. } = round;
         let (chunks, permits) = (round.chunks, round.permits);
         self.journal.note_cards(&news.updates);
         committed.updates = news.updates;
+        agent.tell(&mut committed);
         committed.fresh = sources.into_iter().zip(writes.batches).collect();
         drop(permits);
         let ruling = self.knowledge.members().ruling();

@@ -81,7 +81,7 @@ fn bench_with(journal: Journal, dir: tempfile::TempDir, is_broken: Arc<AtomicBoo
     );
     let (orders, taken) = mpsc::channel(ORDERS_MAX);
     let (made, reports) = mpsc::channel(REPORTS_MAX);
-    let thread = scribe.spawn(taken, made).expect("spawns");
+    let thread = scribe.spawn(taken, made, Shortcut::to(&mpsc::channel(1).0)).expect("spawns");
     Bench { orders, reports, is_broken, author, thread, _dir: dir }
 }
 

@@ -374,7 +374,7 @@ fn assemble(
         Arc::clone(&gatekeeper),
         watching,
     );
-    let writer = scribe.spawn(orders_taken, reports_made)?;
+    let writer = scribe.spawn(orders_taken, reports_made, scribe::Shortcut::to(&events_made))?;
     gatekeeper.admit_through(orders.clone());
     gatekeeper.doubt_through(doubts_made);
     let (writers, shared) = (JoinSet::new(), control.clone());

@@ -46,7 +46,7 @@ impl Feed {
         self.outbox.push_back(Event::Failed(failure));
     }
 
-    fn on_committed(&mut self, committed: Committed) {
+    fn on_committed(&mut self, mut committed: Committed) {
         let now = Instant::now();
         for (log, update) in &committed.updates {
             if let Update::Opened { card, .. } | Update::Card(card) = update {
@@ -58,8 +58,9 @@ impl Feed {
         if committed.is_outrun {
             self.outrun.get_or_insert(now);
         }
-        if !committed.updates.is_empty() {
-            self.outbox.push_back(Event::Updates(committed.updates));
+        if let Some(untold) = committed.untold.take() {
+            self.untold = Some(untold);
+            self.outbox.extend(committed.events());
         }
         for (peer, logs) in &committed.done {
             self.sync.answered(peer, logs);
@@ -87,14 +88,9 @@ impl Feed {
             *end = next.max(*end);
         }
         for (ticket, written) in committed.appends {
-            match written {
-                Ok(end) => {
-                    self.outbox.push_back(Event::Durable { ticket });
-                    self.receipts.expect(ticket, end);
-                    let confirmed = self.receipts.confirmed(ticket, end);
-                    self.outbox.extend(confirmed);
-                }
-                Err(reason) => self.outbox.push_back(Event::Refused { ticket, reason }),
+            if let Ok(end) = written {
+                self.receipts.expect(ticket, end);
+                self.outbox.extend(self.receipts.confirmed(ticket, end));
             }
         }
         for (log, end) in stored {
