@@ -29,6 +29,7 @@ use gossip_core::grant::Chain;
 use gossip_core::id::{ClusterId, NodeId};
 use gossip_core::log::{Batch, LogId};
 use gossip_core::room::Room;
+use gossip_core::sign::Key;
 use redb::{Database, Durability, ReadableDatabase as _, TableDefinition};
 use serde::{Deserialize, Serialize};
 
@@ -37,7 +38,7 @@ use self::tail::{Lap, Rows, Tail};
 use crate::disk::{Disk, RESERVE_BYTES, Reserve};
 use crate::journal_error::{Failed, JournalError};
 use crate::rescue::{self, Rescue};
-use crate::stored;
+use crate::{stored, unsigned};
 
 /// The format that this code writes.
 pub(crate) const FORMAT: u32 = 2;
@@ -102,6 +103,13 @@ pub(crate) struct Writes {
 impl Writes {
     pub(crate) fn is_empty(&self) -> bool {
         self.batches.is_empty() && self.are_batches_alone()
+    }
+
+    fn rows(&self) -> Result<Rows, JournalError> {
+        self.batches
+            .iter()
+            .map(|it| Ok((stored::key(&it.log, it.first), stored::encode(it)?)))
+            .collect()
     }
 
     fn are_batches_alone(&self) -> bool {
@@ -245,15 +253,40 @@ impl Journal {
         self.commit(&Writes { start: Some(start), ..Writes::default() })
     }
 
-    /// Puts all of it on the disk, or nothing. Only [`JournalError::Full`] is not for good.
-    pub(crate) fn commit(&mut self, writes: &Writes) -> Result<(), JournalError> {
-        let row =
-            |it: &Batch| stored::encode(it).map(|value| (stored::key(&it.log, it.first), value));
-        let mut rows = writes.batches.iter().map(row).collect::<Result<Rows, _>>()?;
+    /// Puts all of it on the disk if the tail takes it, and says so. [`Self::sign`] must follow.
+    pub(crate) fn commit_ahead(&mut self, writes: &Writes) -> Result<bool, JournalError> {
         let io = |source| JournalError::Io { path: self.path.with_file_name(tail::FILE), source };
-        if writes.are_batches_alone() && self.tail.append(&mut rows).map_err(io)? {
-            return Ok(());
+        let bytes: usize = writes.batches.iter().map(Batch::payload_bytes).sum();
+        let is_for_it = writes.are_batches_alone() && bytes <= tail::FRAME_BYTES_MAX;
+        Ok(is_for_it && self.tail.append(writes.rows()?).map_err(io)?)
+    }
+
+    /// Signs those of these that are `unsigned`, in the tail too.
+    pub(crate) fn sign(
+        &mut self,
+        batches: &mut [Batch],
+        key: &Key,
+        cluster: &ClusterId,
+    ) -> Result<(), JournalError> {
+        for batch in batches {
+            if unsigned::sign(batch, key, cluster)
+                && let Some(row) = self.tail.rows.get_mut(&stored::key(&batch.log, batch.first))
+            {
+                *row = stored::encode(batch)?;
+            }
         }
+        Ok(())
+    }
+
+    /// The same of what a crash left in the tail, before anything is written.
+    pub(crate) fn sign_tail(&mut self, key: &Key, cluster: &ClusterId) -> Result<(), JournalError> {
+        let batches = self.tail.rows.iter().map(|(key, value)| stored::decode(key, value));
+        self.sign(&mut batches.collect::<Result<Vec<_>, _>>()?, key, cluster)
+    }
+
+    /// Puts all of it into the store, or nothing. Only [`JournalError::Full`] is not for good.
+    pub(crate) fn commit(&mut self, writes: &Writes) -> Result<(), JournalError> {
+        let rows = writes.rows()?;
         self.write(self.tail.new_lap(), |transaction| {
             insert(transaction, &rows)?;
             let mut table = transaction.open_table(BATCHES)?;
@@ -323,7 +356,8 @@ impl Journal {
 
 impl Drop for Journal {
     fn drop(&mut self) {
-        if self.tail.end()
+        if !std::thread::panicking()
+            && self.tail.end()
             && let Err(error) = self.write(None, |_| Ok(()))
         {
             tracing::debug!(%error, "the journal's tail is left to the next start");

@@ -1,7 +1,8 @@
 //! The journal on a real disk: what is refused stays as it was.
 
 use super::*;
-use gossip_core::sign::Key;
+
+const CLUSTER: ClusterId = ClusterId::new([1; 32]);
 
 fn node(n: u8) -> NodeId {
     Key::from_seed([n; 32]).id()
@@ -91,11 +92,15 @@ fn written(journal: &mut Journal, count: u64) -> Vec<Batch> {
     journal.set_start(1).expect("commits");
     let commit = |first: u64| {
         let record = vec![7; 100 + 4096 * usize::try_from(first % 3).expect("small")];
-        let batch = Batch::sign(&key, &ClusterId::new([1; 32]), log, first, vec![record]);
-        journal
-            .commit(&Writes { batches: vec![batch.clone()], ..Writes::default() })
-            .expect("commits");
-        batch
+        let batches = vec![unsigned::batch(log, first, vec![record])];
+        let mut writes = Writes { batches, ..Writes::default() };
+        let is_ahead = journal.commit_ahead(&writes).expect("commits");
+        journal.sign(&mut writes.batches, &key, &CLUSTER).expect("signs");
+        if !is_ahead {
+            journal.commit(&writes).expect("commits");
+        }
+        assert_eq!(writes.batches[0].verify(&CLUSTER), Ok(()));
+        writes.batches.remove(0)
     };
     (0..count).map(commit).collect()
 }
@@ -107,7 +112,10 @@ fn after_a_cut(data: &Path, harm: impl FnOnce(&mut Vec<u8>)) -> Result<Vec<Batch
     harm(&mut bytes);
     fs::write(copy.path().join(tail::FILE), bytes).expect("written");
     fs::write(copy.path().join(FILE), file(data)).expect("written");
-    Journal::open(copy.path(), node(1))?.0.set_start(2)?;
+    let (mut journal, _) = Journal::open(copy.path(), node(1))?;
+    journal.sign_tail(&Key::from_seed([1; 32]), &CLUSTER)?;
+    journal.set_start(2)?;
+    drop(journal);
     Ok(Journal::open(copy.path(), node(1))?.1.batches)
 }
 

@@ -56,6 +56,7 @@ mod swarm;
 mod sync;
 mod threshold;
 pub mod trial;
+mod unsigned;
 mod watch;
 
 pub use api::{

@@ -262,7 +262,11 @@ impl Scribe {
             }
             self.crowd.note(round.orders, begun.elapsed());
             let stop = round.stop;
-            self.tell(round, reports, agent);
+            self.journal.note_cards(&round.news.updates);
+            round.committed.updates = std::mem::take(&mut round.news.updates);
+            agent.tell(&mut round.committed);
+            self.sign(&mut round.writes)?;
+            self.tell(round, reports);
             if stop {
                 return Ok(());
             }
@@ -290,7 +294,7 @@ impl Scribe {
             next = if may_grow { self.another_order(orders, round.orders, begun) } else { None };
         }
         self.bury_unsaid(round);
-        self.sign(round);
+        self.bundle(round);
         Ok(())
     }
 
@@ -359,12 +363,9 @@ impl Scribe {
     }
 
     /// Tells what is on the disk now.
-    fn tell(&mut self, round: Round, reports: &mpsc::Sender<Report>, agent: &Shortcut) {
-        let Round { writes, sources, news, mut committed, admitted, noted, .. } = round;
+    fn tell(&mut self, round: Round, reports: &mpsc::Sender<Report>) {
+        let Round { writes, sources, mut committed, admitted, noted, .. } = round;
         let (chunks, permits) = (round.chunks, round.permits);
-        self.journal.note_cards(&news.updates);
-        committed.updates = news.updates;
-        agent.tell(&mut committed);
         committed.fresh = sources.into_iter().zip(writes.batches).collect();
         drop(permits);
         let ruling = self.knowledge.members().ruling();

@@ -166,6 +166,7 @@ pub async fn start(config: Config, key: Key, purpose: Purpose) -> Result<Started
     let gatekeeper = Arc::new(Gatekeeper::new(&key));
     let mut learned = None;
     if let Some(Membership { cluster, chain, .. }) = known.clone() {
+        journal.sign_tail(&key, &cluster)?;
         // Who was removed is known before anybody can knock.
         let suspects = Suspects::open(&config.data)?;
         let learning =

@@ -128,3 +128,14 @@ fn what_a_second_member_said_it_has_is_there_after_its_kill_and_the_loss_of_the_
     }
     assert!(confirmed > 0, "nothing was tried");
 }
+
+#[test]
+fn what_was_written_just_before_a_crash_is_taken_by_whoever_joins_later() {
+    let [first, later] = ["h1", "h2"].map(Host::new);
+    first.up();
+    first.run(&["run", "-d", "--name", "a", "--exec", "--", "sleep", "999"]).ok();
+    first.crash_agent();
+    first.up();
+    later.join(&first.invite(1));
+    until("it knows the job", || later.run(&["ps", "a"]).out.contains("running"));
+}

@@ -28,7 +28,7 @@ const PAGE_BYTES: usize = 4096;
 const TAIL_BYTES: usize = 128 * PAGE_BYTES;
 
 /// More than this is not worth being written twice.
-const FRAME_BYTES_MAX: usize = 8 * PAGE_BYTES;
+pub(super) const FRAME_BYTES_MAX: usize = 8 * PAGE_BYTES;
 
 /// Tells the frames since the store's last commit from all earlier ones.
 pub(super) type Lap = [u8; 8];
@@ -90,7 +90,7 @@ impl Tail {
     }
 
     /// Moves `rows` to the disk; `false` where the store has to do that.
-    pub(super) fn append(&mut self, rows: &mut Rows) -> io::Result<bool> {
+    pub(super) fn append(&mut self, rows: Rows) -> io::Result<bool> {
         let (Some(file), Some((lap, at))) = (&self.file, self.next.take()) else {
             return Ok(false);
         };
@@ -100,7 +100,7 @@ impl Tail {
         {
             return Ok(false);
         }
-        let Some(frame) = frame(lap, rows).filter(|frame| at + frame.len() <= TAIL_BYTES) else {
+        let Some(frame) = frame(lap, &rows).filter(|frame| at + frame.len() <= TAIL_BYTES) else {
             return Ok(false);
         };
         match file.write_all_at(&frame, at as u64) {
@@ -110,14 +110,14 @@ impl Tail {
         }
         file.sync_data()?;
         self.next = Some((lap, at + frame.len()));
-        self.rows.extend(std::mem::take(rows));
+        self.rows.extend(rows);
         Ok(true)
     }
 }
 
 fn frame(lap: Lap, rows: &Rows) -> Option<Vec<u8>> {
     let length: usize = rows.values().map(|value| KEY_BYTES + size_of::<u16>() + value.len()).sum();
-    let length = u16::try_from(length).ok().filter(|_| length <= FRAME_BYTES_MAX)?;
+    let length = u16::try_from(length).ok()?;
     let mut frame = Vec::with_capacity(PAGE_BYTES);
     frame.extend([0; CHECKSUM_BYTES].into_iter().chain(lap).chain(length.to_be_bytes()));
     for (key, value) in rows {

@@ -117,13 +117,17 @@ impl Host {
         let mut round = Round::default();
         work(scribe, &mut round);
         scribe.bury_unsaid(&mut round);
-        scribe.sign(&mut round);
+        scribe.bundle(&mut round);
         round.note();
         assert!(round.committed.flawed.is_empty(), "{:?}", round.committed.flawed);
         for (_, written) in &round.committed.appends {
             assert!(written.is_ok(), "{written:?}");
         }
-        scribe.journal.commit(&round.writes).expect("written");
+        let is_ahead = scribe.journal.commit_ahead(&round.writes).expect("written");
+        scribe.sign(&mut round.writes).expect("signed");
+        if !is_ahead {
+            scribe.journal.commit(&round.writes).expect("written");
+        }
         for (log, update) in round.news.updates {
             self.state.apply(log, update);
         }
@@ -133,7 +137,7 @@ impl Host {
         let mut written = Vec::new();
         self.commit(|scribe, round| {
             scribe.append(0, entries, round);
-            scribe.sign(round);
+            scribe.bundle(round);
             written.clone_from(&round.writes.batches);
         });
         self.written.extend(written);

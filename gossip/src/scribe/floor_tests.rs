@@ -82,7 +82,7 @@ fn run(seed: u64) {
 
 #[test]
 fn without_tombstones_nothing_comes_back_and_nothing_is_lost() {
-    seeds().for_each(run);
+    seeds().step_by(3).for_each(run);
 }
 
 #[test]

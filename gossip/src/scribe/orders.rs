@@ -16,8 +16,10 @@ use gossip_core::wire::gate::Refusal;
 use rand::RngExt as _;
 
 use crate::api::Entry;
+use crate::journal::Writes;
 use crate::journal_error::JournalError;
 use crate::knowledge::{Admission, Knowledge};
+use crate::unsigned;
 
 use super::draft::{Draft, batches};
 use super::{Author, Round, Scribe};
@@ -50,12 +52,16 @@ impl Scribe {
     }
 
     /// Signs what this node wrote in a round: once for all who asked for it.
-    pub(super) fn sign(&mut self, round: &mut Round) {
-        let Author { key, cluster, log, .. } = &self.author;
+    pub(super) fn sign(&mut self, writes: &mut Writes) -> Result<(), JournalError> {
+        self.journal.sign(&mut writes.batches, &self.author.key, &self.author.cluster)
+    }
+
+    /// Makes the batches for that.
+    pub(super) fn bundle(&mut self, round: &mut Round) {
         let records = std::mem::take(&mut round.own);
         let mut first = self.next() - records.len() as u64;
         for records in batches(records) {
-            let batch = Batch::sign(key, cluster, *log, first, records);
+            let batch = unsigned::batch(self.author.log, first, records);
             first = batch.end();
             keep(None, batch, round);
         }

@@ -123,6 +123,10 @@ impl Scribe {
         orders: &mut mpsc::Receiver<Order>,
         reports: &mpsc::Sender<Report>,
     ) -> Result<bool, JournalError> {
+        if self.journal.commit_ahead(&round.writes)? {
+            return Ok(true);
+        }
+        self.sign(&mut round.writes)?;
         loop {
             match self.journal.commit(&round.writes) {
                 Ok(()) => return Ok(true),

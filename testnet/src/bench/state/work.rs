@@ -84,12 +84,14 @@ pub(crate) fn run(work: Work, data: &Path) -> io::Result<serde_json::Value> {
 async fn commits(data: &Path) -> io::Result<Commits> {
     let mut member = Member::found(data).await?;
     let mut file = File::create(data.join("bare"))?;
+    let mut sync = || file.write_all(&[7; CHANGE_BYTES]).and_then(|()| file.sync_data());
     let (mut ours, mut bare) = (Vec::new(), Vec::new());
     let spec = ContentHash::of(b"a spec");
     for number in 0..ALONE {
+        // One that does not count: what follows a commit would slow it down.
+        sync()?;
         let begun = Instant::now();
-        file.write_all(&[7; CHANGE_BYTES])?;
-        file.sync_data()?;
+        sync()?;
         bare.push(begun.elapsed());
         let begun = Instant::now();
         member.commit(vec![submit(number, spec)]).await?;
