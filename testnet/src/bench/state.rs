@@ -139,7 +139,15 @@ fn large(options: &Options) -> io::Result<Vec<Figure>> {
         }
         sleep(Duration::from_millis(200));
     }
-    sleep(SETTLE);
+    // It calls for bids on each waiting job until it hears that the first one drives it.
+    let mut last = None;
+    while Instant::now() < until {
+        let events = Some(cluster.run(1, &["--json", "events"])?);
+        if std::mem::replace(&mut last, events) == last {
+            break;
+        }
+        sleep(SETTLE);
+    }
     let pids = [pid(&cluster, 0)?, pid(&cluster, 1)?];
     let work = || pids.iter().map(|pid| cpu_ms(*pid)).collect::<io::Result<Vec<_>>>();
     let (before, bytes) = (work()?, on_loopback()?.0);

@@ -26,6 +26,10 @@ use crate::bench::runtime::census::resident;
 const ALONE: u64 = 200;
 const CROWD: u64 = 2000;
 
+/// Commits and bare syncs take turns of so many: what follows a commit, its signature for one, must
+/// slow down the next commit and not the floor.
+const TURN: u64 = 20;
+
 /// How many submit at once.
 const SUBMITTERS: u64 = 64;
 
@@ -84,18 +88,20 @@ pub(crate) fn run(work: Work, data: &Path) -> io::Result<serde_json::Value> {
 async fn commits(data: &Path) -> io::Result<Commits> {
     let mut member = Member::found(data).await?;
     let mut file = File::create(data.join("bare"))?;
-    let mut sync = || file.write_all(&[7; CHANGE_BYTES]).and_then(|()| file.sync_data());
     let (mut ours, mut bare) = (Vec::new(), Vec::new());
     let spec = ContentHash::of(b"a spec");
-    for number in 0..ALONE {
-        // One that does not count: what follows a commit would slow it down.
-        sync()?;
-        let begun = Instant::now();
-        sync()?;
-        bare.push(begun.elapsed());
-        let begun = Instant::now();
-        member.commit(vec![submit(number, spec)]).await?;
-        ours.push(begun.elapsed());
+    for turn in 0..ALONE / TURN {
+        for _ in 0..TURN {
+            let begun = Instant::now();
+            file.write_all(&[7; CHANGE_BYTES])?;
+            file.sync_data()?;
+            bare.push(begun.elapsed());
+        }
+        for number in turn * TURN..(turn + 1) * TURN {
+            let begun = Instant::now();
+            member.commit(vec![submit(number, spec)]).await?;
+            ours.push(begun.elapsed());
+        }
     }
     let alone = ALONE as f64 / ours.iter().sum::<Duration>().as_secs_f64();
     let begun = Instant::now();
@@ -163,10 +169,8 @@ async fn year(data: &Path) -> io::Result<Year> {
     };
     let (mut disk, mut memory) = (Vec::new(), Vec::new());
     for day in 0..365 {
-        for hour in 0..24 {
-            let first = (day * 24 + hour) * 60;
-            let changes = (first..first + 60).map(|at| Entry::Fact(Record::Claim(claim(at))));
-            member.commit(changes.collect()).await?;
+        for minute in day * 24 * 60..(day + 1) * 24 * 60 {
+            member.commit(vec![Entry::Fact(Record::Claim(claim(minute)))]).await?;
         }
         let kib = |file| fs::metadata(data.join(file)).map(|it| it.blocks() / 2);
         disk.push(kib("journal.redb")? + kib("journal.tail")?);
