@@ -5,13 +5,11 @@
 //!
 //! The agent removes the output of old starts, so numbers begin anywhere, and
 //! a crash may make them jump. The runtime has no list of them: they are looked
-//! for around the number that the claim tells.
+//! for around the number that the claim tells, or its outcome.
 
 use std::ops::Range;
 use std::time::Duration;
 
-use gossip_core::slot::SlotId;
-use gossip_core::spec::{GroupSpec, JobKind};
 use runtime::{LogError, LogRecord, LogRequest, LogStream, TaskId};
 use starling_core::Core;
 
@@ -144,14 +142,13 @@ impl Starts<'_> {
 
     async fn kept(&self) -> Result<Vec<u32>, LogError> {
         let held = self.held().await;
-        let around = held.unwrap_or(0).saturating_sub(STARTS_AROUND)
-            ..held.unwrap_or(0).saturating_add(STARTS_AROUND);
-        let mut found = self.first(around).await?;
-        let far = match held {
-            Some(restarts) => restarts > 0,
-            None => self.was_restarted().await,
-        };
-        if found.is_none() && far {
+        let around =
+            |last: u32| last.saturating_sub(STARTS_AROUND)..last.saturating_add(STARTS_AROUND);
+        let mut found = self.first(around(held.unwrap_or(0))).await?;
+        if found.is_none() && held.is_none() {
+            found = self.first(around(self.restarts_at_its_end().await)).await?;
+        }
+        if found.is_none() && held > Some(0) {
             found = self.first(0..STARTS_MAX).await?;
         }
         let mut kept = Vec::new();
@@ -236,24 +233,13 @@ impl Starts<'_> {
         spot::restarts(self.doors, tender, index).await.ok().flatten()
     }
 
-    /// Whether it was a task that may have been started often: a service's, or one with a rule.
-    async fn was_restarted(&self) -> bool {
+    /// The same of one that ended, as its outcome says.
+    async fn restarts_at_its_end(&self) -> u32 {
         let Source { tender, index, .. } = *self.source;
         let look = move |core: &Core, _| {
-            let state = core.state();
-            state.jobs().any(|(job, _)| {
-                let spec = state.spec_of(job).map(|(_, spec)| spec);
-                spec.is_some_and(|spec| {
-                    let ruled =
-                        |group: &GroupSpec| group.tasks.iter().any(|it| it.restart.is_some());
-                    (spec.kind == JobKind::Service || spec.groups.iter().any(ruled))
-                        && spec.groups.iter().any(|group| {
-                            let slot = SlotId { job: *job, group: group.name.clone(), index };
-                            state.outcomes(&slot).any(|(rank, _)| rank.epoch.tender == tender)
-                        })
-                })
-            })
+            let mut all = core.state().all_outcomes().map(|(_, it)| it);
+            all.find(|it| it.epoch.tender == tender && it.slot.index == index).map(|it| it.restarts)
         };
-        self.doors.agent.look(look).await.unwrap_or(false)
+        self.doors.agent.look(look).await.ok().flatten().unwrap_or(0)
     }
 }
