@@ -1,6 +1,6 @@
 //! Which appends are on whose disk: told once for each append and member.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, VecDeque};
 
 use gossip_core::id::NodeId;
 
@@ -9,23 +9,20 @@ use crate::api::Event;
 /// The most appends whose copies are still followed; the oldest are let go first.
 const FOLLOWED_MAX: usize = 16_384;
 
-/// Appends by the number after their last record.
+/// Appends in their order, each behind the number after its last record.
 #[derive(Debug, Default)]
 pub(crate) struct Receipts {
-    tickets: BTreeMap<u64, Vec<u64>>,
-    count: usize,
+    tickets: VecDeque<(u64, u64)>,
     stored: BTreeMap<NodeId, u64>,
 }
 
 impl Receipts {
     /// The append `ticket` ends before `end` and is on this disk.
     pub(crate) fn expect(&mut self, ticket: u64, end: u64) {
-        self.tickets.entry(end).or_default().push(ticket);
-        self.count += 1;
-        while self.count > FOLLOWED_MAX {
-            let Some((_, oldest)) = self.tickets.pop_first() else { return };
-            self.count -= oldest.len();
+        if self.tickets.len() == FOLLOWED_MAX {
+            self.tickets.pop_front();
         }
+        self.tickets.push_back((end, ticket));
     }
 
     /// Who is known to hold everything before `end` already.
@@ -41,8 +38,9 @@ impl Receipts {
             self.stored.insert(by, before);
             return Vec::new();
         }
-        let fresh = self.tickets.range(before + 1..=next);
-        fresh.flat_map(|(_, all)| all).map(|&ticket| Event::Persisted { ticket, by }).collect()
+        let [from, to] =
+            [before, next].map(|at| self.tickets.partition_point(|(end, _)| *end <= at));
+        self.tickets.range(from..to).map(|&(_, ticket)| Event::Persisted { ticket, by }).collect()
     }
 }
 
