@@ -11,7 +11,7 @@
 //!
 //!     root ─┬─ flags        stopped, removed: true
 //!           ├─ generations  "counter-spec": true
-//!           ├─ info         submitted: milliseconds
+//!           ├─ info         submitted: milliseconds; "counter-spec over counter-spec": true
 //!           └─ scales       left to later versions
 //!
 //! An actor names one log of one node: nobody can edit in another's name, and
@@ -51,6 +51,9 @@ pub(crate) const HEAD_BYTES: usize = 8;
 
 /// Digits of the greatest counter there is.
 const COUNTER_DIGITS: usize = 20;
+
+/// Between a generation and one that its author had seen, in a key of `info`.
+const OVER: &str = " over ";
 
 /// Why a document cannot be read.
 #[derive(Debug, thiserror::Error)]
@@ -244,9 +247,12 @@ pub(crate) fn edit(
         });
     };
     match edit {
-        Edit::Submit { generation, at } => {
+        Edit::Submit { generation, over, at } => {
             if !intent.generations.contains(generation) {
                 put("generations", &key(generation), true.into());
+            }
+            for earlier in over.iter().filter(|it| !intent.seen.contains(&(*generation, **it))) {
+                put("info", &[key(generation), key(earlier)].join(OVER), true.into());
             }
             if intent.submitted == WallTime::default() {
                 put("info", "submitted", ScalarValue::Uint(at.0));
@@ -347,6 +353,11 @@ fn read(document: &Automerge) -> Result<JobIntent, DocumentError> {
         let generation = parse_key(&key);
         intent.generations.insert(generation.ok_or_else(|| DocumentError::Schema(key))?);
     }
+    let pair = |key: String| {
+        let (later, earlier) = key.split_once(OVER)?;
+        parse_key(later).zip(parse_key(earlier))
+    };
+    intent.seen.extend(document.keys(&info).filter_map(pair));
     intent.removed = flag("removed")?;
     intent.stopped = flag("stopped")? || intent.removed;
     // Submitted twice, apart: the earlier counts, and on every node the same.
@@ -385,15 +396,19 @@ mod tests {
         let generation =
             |counter: u64| Generation { counter, spec: ContentHash::of(&counter.to_be_bytes()) };
         let at = WallTime(5);
-        let submit = |counter| Edit::Submit { generation: generation(counter), at };
+        let submit = |counter: u64| {
+            let over = (1..counter).map(generation).next_back().into_iter().collect();
+            Edit::Submit { generation: generation(counter), over, at }
+        };
         let submitted = ("info", "submitted", ScalarValue::Uint(5));
         let keys = [1, 2].map(|counter| key(&generation(counter)));
         let asked = |at: usize| ("generations", keys[at].as_str(), ScalarValue::Boolean(true));
         let flag = |name| ("flags", name, ScalarValue::Boolean(true));
+        let over = format!("{}{OVER}{}", keys[1], keys[0]);
         let steps = [
             (submit(1), vec![asked(0), submitted]),
             (submit(1), vec![]),
-            (submit(2), vec![asked(1)]),
+            (submit(2), vec![asked(1), ("info", &over, ScalarValue::Boolean(true))]),
             (Edit::Stop, vec![flag("stopped")]),
             (Edit::Remove, vec![flag("removed")]),
             (Edit::Stop, vec![]),

@@ -24,7 +24,7 @@ fn log(n: u8) -> LogId {
 
 fn submit(counter: u64) -> Edit {
     let generation = Generation { counter, spec: ContentHash::of(&counter.to_be_bytes()) };
-    Edit::Submit { generation, at: WallTime(100 + counter) }
+    Edit::Submit { generation, over: Vec::new(), at: WallTime(100 + counter) }
 }
 
 /// Makes `edit` on `documents` as `log`, and answers the change.

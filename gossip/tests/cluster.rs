@@ -18,7 +18,7 @@ const JOB: JobId = JobId::new([3; 16]);
 
 fn submit(counter: u64) -> Edit {
     let spec = ContentHash::of(&counter.to_be_bytes());
-    Edit::Submit { generation: Generation { counter, spec }, at: now() }
+    Edit::Submit { generation: Generation { counter, spec }, over: Vec::new(), at: now() }
 }
 
 async fn pair() -> (Node, Node) {

@@ -14,7 +14,7 @@ const LEFT: JobId = JobId::new([2; 16]);
 
 fn submit(counter: u64) -> Edit {
     let spec = ContentHash::of(&counter.to_be_bytes());
-    Edit::Submit { generation: Generation { counter, spec }, at: now() }
+    Edit::Submit { generation: Generation { counter, spec }, over: Vec::new(), at: now() }
 }
 
 /// A copy that changes its state `times` times.

@@ -30,7 +30,7 @@ async fn a_long_log_reaches_a_late_comer_in_pieces() {
     for some in blobs.chunks(10) {
         let named = some.iter().flat_map(|blob| {
             let generation = Generation { counter: 1, spec: ContentHash::of(blob) };
-            let edit = Edit::Submit { generation, at: support::now() };
+            let edit = Edit::Submit { generation, over: Vec::new(), at: support::now() };
             [
                 Entry::Fact(Record::Spec(blob.clone())),
                 Entry::Edit { job: JobId::new([1; 16]), edit },

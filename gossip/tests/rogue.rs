@@ -136,7 +136,8 @@ async fn a_poison_change_is_named_and_all_else_works() {
     }
     still_works(&mut a, &mut raw, 1).await;
     let spec = ContentHash::of(b"spec");
-    let submit = Edit::Submit { generation: Generation { counter: 1, spec }, at: now() };
+    let submit =
+        Edit::Submit { generation: Generation { counter: 1, spec }, over: Vec::new(), at: now() };
     a.edit(JOB, submit).await;
     a.until_intent(JOB, |intent| intent.generations.len() == 1).await;
     drop(raw);

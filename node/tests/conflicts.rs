@@ -7,6 +7,16 @@ use support::{Host, cluster, kill, until};
 
 #[test]
 fn changes_made_apart_are_both_shown_until_the_next_one() {
+    changed_apart(&["one"]);
+}
+
+#[test]
+fn a_change_is_not_swallowed_by_two_on_the_other_side() {
+    changed_apart(&["zero", "one"]);
+}
+
+/// One host sets these levels one after the other, the other host one of its own.
+fn changed_apart(levels: &[&str]) {
     let hosts = cluster(2);
     let run = ["run", "-d", "--name", "s", "--replicas", "1", "--exec", "--", "sleep", "86400"];
     hosts[0].run(&run).ok();
@@ -18,7 +28,7 @@ fn changes_made_apart_are_both_shown_until_the_next_one() {
         assert_eq!(told.code, 3, "{told:?}");
     };
     hosts[1].run(&["down"]).ok();
-    change(&hosts[0], "one", "3");
+    levels.iter().for_each(|level| change(&hosts[0], level, "3"));
     until("it has three", || hosts[0].running("s") == 3);
     let first = hosts[0].agent();
     kill(first, "STOP");

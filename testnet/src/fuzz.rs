@@ -107,7 +107,7 @@ fn log(number: u8) -> LogId {
 
 fn submit(counter: u64) -> Edit {
     let generation = Generation { counter, spec: ContentHash::of(&counter.to_be_bytes()) };
-    Edit::Submit { generation, at: WallTime(100 + counter) }
+    Edit::Submit { generation, over: Vec::new(), at: WallTime(100 + counter) }
 }
 
 /// Has the bytes read; an error says what must not happen.

@@ -22,6 +22,11 @@ pub struct JobIntent {
     /// Which node took each; of several that took the same, the least, for all to name the same.
     #[serde(default)]
     pub authors: BTreeMap<Generation, NodeId>,
+    /// Generations, each with an earlier one that its author had seen. One that is not named first
+    /// here has seen all with lesser counters: so it is with a job's first, and with those of
+    /// earlier versions of Starling.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub seen: BTreeSet<(Generation, Generation)>,
     /// Somebody stopped it; final.
     pub stopped: bool,
     /// Somebody removed it from all lists; implies stopped.
@@ -47,6 +52,8 @@ pub enum Edit {
     Submit {
         /// Which spec.
         generation: Generation,
+        /// The [latest](JobIntent::latest) ones before it, as its author knew them.
+        over: Vec<Generation>,
         /// When.
         at: WallTime,
     },
@@ -61,6 +68,7 @@ impl JobIntent {
     pub const REMOVED: Self = Self {
         generations: BTreeSet::new(),
         authors: BTreeMap::new(),
+        seen: BTreeSet::new(),
         stopped: true,
         removed: true,
         submitted: WallTime(0),
@@ -71,11 +79,19 @@ impl JobIntent {
         self.generations.last().copied()
     }
 
-    /// The last generations that were asked for: more than one if that was done apart. A change
-    /// that saw them all is later than they are.
+    /// The generations that no later one has seen, the greatest first: more than one if the job
+    /// was changed apart, however often on either side.
     pub fn latest(&self) -> impl Iterator<Item = &Generation> {
-        let last = self.generation().map(|last| last.counter);
-        self.generations.iter().rev().take_while(move |it| Some(it.counter) == last)
+        let holds = |(later, earlier): &(Generation, Generation)| {
+            earlier.counter < later.counter && self.generations.contains(later)
+        };
+        let (told, seen): (BTreeSet<_>, BTreeSet<_>) =
+            self.seen.iter().copied().filter(holds).unzip();
+        let all = self.generations.iter().rev();
+        let least = all.clone().find(|it| !told.contains(*it)).map_or(0, |it| it.counter);
+        let oldest = self.oldest_chapter();
+        all.take_while(move |it| it.counter >= least && it.chapter() >= oldest)
+            .filter(move |it| !seen.contains(*it))
     }
 
     /// The least chapter beside the first that counts: in later ones stands what replaced all
@@ -88,6 +104,7 @@ impl JobIntent {
     pub fn join(&mut self, other: &Self) {
         self.generations.extend(&other.generations);
         other.authors.iter().for_each(|(generation, node)| self.took(*generation, *node));
+        self.seen.extend(&other.seen);
         self.stopped |= other.stopped;
         self.removed |= other.removed;
         let times = [self.submitted, other.submitted].into_iter().filter(|it| it.0 > 0);
@@ -101,6 +118,7 @@ impl JobIntent {
         let is_kept = |it: &Generation| Some(*it) == first || it.chapter() >= oldest;
         self.generations.retain(is_kept);
         self.authors.retain(|it, _| is_kept(it));
+        self.seen.retain(|(later, _)| later.chapter() >= oldest);
     }
 
     /// `node` took a generation.
@@ -123,8 +141,9 @@ impl JobIntent {
     /// What the documents say after `edit`, for cores that hold no document.
     pub fn apply(&mut self, edit: &Edit) {
         match edit {
-            Edit::Submit { generation, at } => {
+            Edit::Submit { generation, over, at } => {
                 self.generations.insert(*generation);
+                self.seen.extend(over.iter().map(|earlier| (*generation, *earlier)));
                 self.forget();
                 if self.submitted == WallTime::default() {
                     self.submitted = *at;
@@ -135,6 +154,52 @@ impl JobIntent {
                 self.stopped = true;
                 self.removed = true;
             }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::id::ContentHash;
+
+    /// `2a`: a counter, and the side that asked for it.
+    fn generation(name: &str) -> Generation {
+        let (counter, side) = name.split_at(name.len() - 1);
+        Generation {
+            counter: counter.parse().expect("a number"),
+            spec: ContentHash::of(side.as_bytes()),
+        }
+    }
+
+    #[test]
+    fn what_no_later_change_has_seen_is_among_the_latest() {
+        // Each edit is a generation and those that it has seen.
+        let table = [
+            ("1a, 2a 1a, 3a 2a", "3a"),
+            ("1a, 2a 1a, 2b 1a", "2a 2b"),
+            ("1a, 2a 1a, 3a 2a, 2b 1a", "3a 2b"),
+            ("1a, 2a 1a, 3a 2a, 4a 3a, 2b 1a, 3b 2b", "4a 3b"),
+            ("1a, 2a 1a, 3a 2a, 2b 1a, 4b 3a 2b", "4b"),
+            // An earlier version does not say what it has seen.
+            ("1a, 2a 1a, 2b 1a, 3a", "3a"),
+            // Nobody has seen what came later.
+            ("1a, 2a 1a, 1b 2a", "2a 1b"),
+            // The first one is kept for good, though what replaced it is not.
+            ("1a, 2a 1a, 200a 199a", "200a"),
+        ];
+        for (edits, latest) in table {
+            let edit = |text: &str| {
+                let mut all = text.split(' ').map(generation);
+                let generation = all.next().expect("one");
+                Edit::Submit { generation, over: all.collect(), at: WallTime(1) }
+            };
+            let (mut one, mut other) = (JobIntent::default(), JobIntent::default());
+            edits.split(", ").for_each(|text| one.apply(&edit(text)));
+            edits.rsplit(", ").for_each(|text| other.apply(&edit(text)));
+            assert_eq!(one, other, "{edits}");
+            let wanted: BTreeSet<_> = latest.split(' ').map(generation).collect();
+            assert!(one.latest().eq(wanted.iter().rev()), "{edits}");
         }
     }
 }

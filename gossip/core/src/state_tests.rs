@@ -126,7 +126,7 @@ fn version(state: &mut State, intent: &mut JobIntent, counter: u64, count: u32, 
     let spec = JobSpec::of_task("a".into(), JobKind::Service, count, task);
     let (hash, _) = spec.to_blob().expect("encodes");
     let generation = Generation { counter, spec: hash };
-    intent.apply(&Edit::Submit { generation, at: WallTime(5) });
+    intent.apply(&Edit::Submit { generation, over: Vec::new(), at: WallTime(5) });
     state.apply(log(1, 1), Update::Spec { hash, spec });
     state.apply(log(1, 1), Update::Intent { job: slot(1).job, intent: intent.clone() });
 }

@@ -201,7 +201,12 @@ impl Host {
                 let (blob, hash) = spec(self.epoch, &me);
                 let generation =
                     Generation { counter: self.epoch * CHAPTER_GENERATIONS / 8, spec: hash };
-                let edit = Edit::Submit { generation, at: WallTime(self.epoch) };
+                let latest = self.state.job(&job).into_iter().flat_map(JobIntent::latest);
+                let edit = Edit::Submit {
+                    generation,
+                    over: latest.copied().collect(),
+                    at: WallTime(self.epoch),
+                };
                 vec![Entry::Fact(Record::Spec(blob)), Entry::Edit { job, edit }]
             }
             9..=12 => vec![Entry::Fact(Record::Card(card(&self.chain, 1000 + self.epoch)))],

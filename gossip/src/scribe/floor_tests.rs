@@ -20,7 +20,7 @@ fn hosts() -> [Host; 3] {
 
 fn submit(job: JobId, counter: u64) -> Vec<Entry> {
     let generation = Generation { counter, spec: ContentHash::of(b"spec") };
-    vec![Entry::Edit { job, edit: Edit::Submit { generation, at: WallTime(1) } }]
+    vec![Entry::Edit { job, edit: Edit::Submit { generation, over: Vec::new(), at: WallTime(1) } }]
 }
 
 fn live(host: &Host) -> BTreeSet<JobId> {

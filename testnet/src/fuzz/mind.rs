@@ -173,7 +173,7 @@ impl Mind {
         });
         for spec in specs.collect::<Vec<_>>() {
             let generation = Generation { counter: 2, spec };
-            let edit = Edit::Submit { generation, at: WallTime(1) };
+            let edit = Edit::Submit { generation, over: Vec::new(), at: WallTime(1) };
             let update = self.update(Item::Edit { job: JOB, edit });
             self.next.push_back(Input::Updates(vec![(log(3), update)]));
         }

@@ -238,7 +238,10 @@ impl Core {
         blob: Vec<u8>,
     ) -> Vec<Entry> {
         self.drives.entry(job).or_default().take(generation);
-        let edit = Edit::Submit { generation, at: now.wall };
+        // What is asked for again settles nothing.
+        let before = self.state.job(&job).filter(|it| !it.generations.contains(&generation));
+        let over = before.into_iter().flat_map(JobIntent::latest).copied().collect();
+        let edit = Edit::Submit { generation, over, at: now.wall };
         vec![Entry::Fact(Record::Spec(blob)), Entry::Edit { job, edit }]
     }
 

@@ -74,5 +74,8 @@ pub(super) fn job(number: u64) -> JobId {
 /// Asks for a job at its first generation.
 pub(super) fn submit(number: u64, spec: ContentHash) -> Entry {
     let generation = Generation { counter: 1, spec };
-    Entry::Edit { job: job(number), edit: Edit::Submit { generation, at: WallTime(1 + number) } }
+    Entry::Edit {
+        job: job(number),
+        edit: Edit::Submit { generation, over: Vec::new(), at: WallTime(1 + number) },
+    }
 }
