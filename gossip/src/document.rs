@@ -26,7 +26,7 @@ use automerge::{
     ActorId, Automerge, AutomergeError, Change, ChangeHash, ExpandedChange, ObjId, ObjType, ROOT,
     ReadDoc as _, ScalarValue, Value,
 };
-use gossip_core::id::{ContentHash, JobId};
+use gossip_core::id::{ContentHash, JobId, NodeId};
 use gossip_core::intent::{Edit, JobIntent};
 use gossip_core::log::LogId;
 use gossip_core::moment::WallTime;
@@ -74,16 +74,33 @@ pub(crate) struct Resting {
     pub(crate) bytes: Vec<u8>,
     /// How many those are.
     since: u32,
-    /// Bytes of all changes that ever came: the same on every node that has the same ones.
-    pub(crate) said: usize,
-    /// The same of their operations.
-    pub(crate) done: usize,
     /// The number of the last operation.
     operations: u64,
-    /// How many changes writers made, and the last of each.
-    written: Vec<(ActorId, u64, ChangeHash)>,
+    written: Vec<Writer>,
     pub(crate) heads: Vec<ChangeHash>,
     pub(crate) intent: JobIntent,
+}
+
+/// What one log wrote into a document.
+#[derive(Clone, Debug, PartialEq, Eq)]
+struct Writer {
+    log: LogId,
+    /// How many changes, and the last of them.
+    last: (u64, ChangeHash),
+    share: Share,
+}
+
+/// The size of changes as they came: the same on every node that has the same ones.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) struct Share {
+    pub(crate) bytes: usize,
+    pub(crate) operations: usize,
+}
+
+impl Share {
+    fn and(self, more: Self) -> Self {
+        Self { bytes: self.bytes + more.bytes, operations: self.operations + more.operations }
+    }
 }
 
 impl Resting {
@@ -106,11 +123,9 @@ impl Resting {
         count: usize,
     ) -> Result<Self, DocumentError> {
         let since = self.since.saturating_add(u32::try_from(count).unwrap_or(u32::MAX));
-        let said = self.said + (bytes.len() - self.bytes.len());
         let (operations, written) = (self.operations, self.written.clone());
         let (heads, intent) = (heads(document), read(document)?);
-        let after =
-            Self { bytes, since, said, done: self.done, operations, written, heads, intent };
+        let after = Self { bytes, since, operations, written, heads, intent };
         if since <= SINCE_MAX {
             return Ok(after);
         }
@@ -118,35 +133,49 @@ impl Resting {
         Ok(if whole.survives() { whole } else { after })
     }
 
-    /// Counts a change that it has now.
-    pub(crate) fn count(&mut self, change: &Change) {
+    /// Counts a change by the writer of `log` that it has now.
+    pub(crate) fn count(&mut self, log: &LogId, change: &Change) {
         self.operations = self.operations.max(change.max_op());
-        self.done += change.len();
-        let (writer, count) = (change.actor_id(), change.seq());
-        let last = (writer.clone(), count, change.hash());
-        match self.written.iter_mut().find(|(actor, ..)| actor == writer) {
-            Some(before) if before.1 < count => *before = last,
-            Some(_) => {}
-            None => self.written.push(last),
+        let last = (change.seq(), change.hash());
+        let share = Share { bytes: change.raw_bytes().len(), operations: change.len() };
+        match self.written.iter_mut().find(|writer| writer.log == *log) {
+            Some(writer) => {
+                (writer.last, writer.share) = (writer.last.max(last), writer.share.and(share));
+            }
+            None => {
+                // As a rule there is one.
+                self.written.reserve_exact(1);
+                self.written.push(Writer { log: *log, last, share });
+            }
         }
+    }
+
+    /// What a node wrote into it, in all its logs.
+    pub(crate) fn share_of(&self, node: &NodeId) -> Share {
+        let its = self.written.iter().filter(|writer| writer.log.node == *node);
+        its.map(|writer| writer.share).fold(Share::default(), Share::and)
     }
 
     /// The same with `change`, which [`edit`] made of it. That is no byte of a peer's: nothing
     /// has to be proven of it, and what it says is known.
-    pub(crate) fn edited(&self, change: &Change, edit: &Edit) -> Result<Self, DocumentError> {
+    pub(crate) fn edited(
+        &self,
+        log: &LogId,
+        change: &Change,
+        edit: &Edit,
+    ) -> Result<Self, DocumentError> {
         let bytes = self.followed_by(std::iter::once(change.raw_bytes()));
         let mut after = if self.since < SINCE_MAX {
-            let (since, said) = (self.since + 1, self.said + change.raw_bytes().len());
             let mut intent = self.intent.clone();
             intent.apply(edit);
             let (heads, written) = (vec![change.hash()], self.written.clone());
-            Self { bytes, since, said, heads, intent, written, ..*self }
+            Self { bytes, since: self.since + 1, heads, intent, written, ..*self }
         } else {
             let mut after = self.grown(&Automerge::load(&bytes)?, bytes, 1)?;
             after.intent.authors.clone_from(&self.intent.authors);
             after
         };
-        after.count(change);
+        after.count(log, change);
         Ok(after)
     }
 
@@ -202,16 +231,7 @@ pub(crate) fn genesis(chapter: &Chapter) -> Result<Resting, DocumentError> {
     bytes[CHECKSUM].copy_from_slice(&hash[..CHECKSUM.len()]);
     let (heads, intent) = (vec![ChangeHash(hash)], JobIntent::default());
     let operations = CONTAINERS.len() as u64;
-    Ok(Resting {
-        bytes,
-        since: 0,
-        said: 0,
-        done: 0,
-        operations,
-        written: Vec::new(),
-        heads,
-        intent,
-    })
+    Ok(Resting { bytes, since: 0, operations, written: Vec::new(), heads, intent })
 }
 
 /// A fresh document, made step by step.
@@ -225,12 +245,12 @@ fn make(chapter: &Chapter) -> Result<Automerge, DocumentError> {
     Ok(document)
 }
 
-/// The change that `edit` makes of `chapter` in the name of `actor`; `None` if it says so
+/// The change that `edit` makes of `chapter` in the name of `log`; `None` if it says so
 /// already. Written as the library would, which takes thirty times as long to open the document.
 pub(crate) fn edit(
     chapter: &Chapter,
     before: &Resting,
-    actor: &ActorId,
+    log: &LogId,
     edit: &Edit,
 ) -> Option<Change> {
     let (intent, genesis) = (&before.intent, genesis_actor(chapter));
@@ -267,19 +287,18 @@ pub(crate) fn edit(
             }
         }
     }
-    let last = before.written.iter().find(|(writer, ..)| writer == actor);
+    let last = before.written.iter().find(|writer| writer.log == *log).map(|writer| writer.last);
     // Every change builds on its writer's last one, too.
-    let mut deps: Vec<_> =
-        before.heads.iter().copied().chain(last.map(|(.., hash)| *hash)).collect();
+    let mut deps: Vec<_> = before.heads.iter().copied().chain(last.map(|(_, hash)| hash)).collect();
     deps.sort_unstable();
     deps.dedup();
     let start_op = NonZeroU64::new(before.operations.saturating_add(1))?;
     (!operations.is_empty()).then(|| {
         Change::from(ExpandedChange {
             operations,
-            actor_id: actor.clone(),
+            actor_id: actor_of(log),
             hash: None,
-            seq: last.map_or(0, |(_, count, _)| *count) + 1,
+            seq: last.map_or(0, |(count, _)| count) + 1,
             start_op,
             time: 0,
             message: None,
@@ -370,7 +389,6 @@ fn read(document: &Automerge) -> Result<JobIntent, DocumentError> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use gossip_core::id::NodeId;
 
     const JOB: Chapter = Chapter { job: JobId::new([7; JobId::LENGTH]), number: 0 };
 
@@ -418,19 +436,19 @@ mod tests {
             // Two write in turns.
             let log = LogId { node: NodeId::new([1; 32]), start: number as u64 % 2, nonce: 1 };
             let actor = actor_of(&log);
-            let Some(change) = edit(&JOB, &resting, &actor, &made) else {
+            let Some(change) = edit(&JOB, &resting, &log, &made) else {
                 assert!(puts.is_empty(), "{made:?}");
                 continue;
             };
             assert_eq!(change.raw_bytes(), by_the_library(&resting, &actor, &puts), "{made:?}");
-            resting = resting.edited(&change, &made).expect("kept");
+            resting = resting.edited(&log, &change, &made).expect("kept");
             assert!(resting.survives(), "{made:?}");
         }
         for counter in 3..100 {
             let made = submit(counter);
             let log = LogId { node: NodeId::new([2; 32]), start: 1, nonce: 1 };
-            let change = edit(&JOB, &resting, &actor_of(&log), &made);
-            resting = resting.edited(&change.expect("news"), &made).expect("kept");
+            let change = edit(&JOB, &resting, &log, &made);
+            resting = resting.edited(&log, &change.expect("news"), &made).expect("kept");
             assert!(resting.survives() && resting.since <= SINCE_MAX, "{counter}");
         }
     }

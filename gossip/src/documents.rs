@@ -201,10 +201,10 @@ impl Documents {
                 &new
             }
         };
-        let change = document::edit(chapter, resting, &document::actor_of(log), edit);
+        let change = document::edit(chapter, resting, log, edit);
         let Some(change) = change else { return Ok(None) };
-        let mut after = resting.edited(&change, edit).map_err(text)?;
-        quarantine::check_size(&resting.intent, &after)?;
+        let mut after = resting.edited(log, &change, edit).map_err(text)?;
+        quarantine::check_share(&after, &log.node, &change)?;
         if let Edit::Submit { generation, .. } = edit {
             after.intent.took(*generation, log.node);
         }

@@ -14,11 +14,11 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 
 use automerge::legacy::{Key, ObjectId, Op, OpType};
 use automerge::{ActorId, Automerge, AutomergeError, Change, ReadDoc as _};
-use gossip_core::intent::JobIntent;
+use gossip_core::id::NodeId;
 use gossip_core::log::LogId;
 use gossip_core::slot::Generation;
 
-use crate::document::{self, CONTAINERS, Chapter, HEAD_BYTES, Resting};
+use crate::document::{self, CONTAINERS, Chapter, HEAD_BYTES, Resting, Share};
 
 /// The largest change: user edits are a few hundred bytes.
 pub(crate) const CHANGE_BYTES_MAX: usize = 64 * 1024;
@@ -29,11 +29,14 @@ const OPERATIONS_MAX: usize = 1024;
 /// The most changes that one builds on directly.
 const DEPS_MAX: usize = 256;
 
-/// The most bytes and operations in the changes of one document: fifty members that each make all
-/// of a chapter's edits. They bound the time that a verdict takes, as no clock may: all nodes
-/// have to come to the same one.
-const DOCUMENT_BYTES_MAX: usize = 1024 * 1024;
-const DOCUMENT_OPERATIONS_MAX: usize = 4096;
+/// The most that one node writes into one document: eight times all of a chapter's edits. It bounds
+/// the time that a verdict takes, as no clock may: all nodes have to come to the same one. Nor may
+/// a bound of the whole document, which would refuse whichever change came last.
+const SHARE: Share = Share { bytes: 256 * 1024, operations: 1024 };
+
+/// The same with the room that is kept for ending the job.
+const SHARE_TO_END: Share =
+    Share { bytes: SHARE.bytes + 32 * 1024, operations: SHARE.operations + 4 };
 
 const MAGIC: [u8; 4] = [0x85, 0x6f, 0x4a, 0x83];
 const CHUNK_UNCOMPRESSED_CHANGE: u8 = 1;
@@ -74,7 +77,7 @@ fn attempt_all(chapter: &Chapter, changes: &[(LogId, &[u8])]) -> Option<Resting>
     for (log, bytes) in changes {
         check_chunk(bytes).ok()?;
         let (change, generations) = read(chapter, log, bytes).ok()?;
-        all.push(change);
+        all.push((log, change));
         asked_for.extend(generations.into_iter().map(|generation| (generation, log.node)));
     }
     let genesis = document::genesis(chapter).ok()?;
@@ -82,8 +85,10 @@ fn attempt_all(chapter: &Chapter, changes: &[(LogId, &[u8])]) -> Option<Resting>
     // It fails where one of them waits for another that is not there.
     let scratch = Automerge::load(&kept).ok()?;
     let mut after = genesis.grown(&scratch, kept, changes.len()).ok()?;
-    all.iter().for_each(|change| after.count(change));
-    check_size(&after.intent, &after).ok()?;
+    for (log, change) in &all {
+        after.count(log, change);
+        check_share(&after, &log.node, change).ok()?;
+    }
     asked_for.into_iter().for_each(|(generation, node)| after.intent.took(generation, node));
     Some(after)
 }
@@ -143,20 +148,22 @@ fn attempt(
         return Ok(if is_there { Verdict::Known } else { Verdict::Waits });
     }
     let mut after = resting.grown(&scratch, kept, 1).map_err(|error| error.to_string())?;
-    after.count(&change);
-    check_size(&resting.intent, &after)?;
+    after.count(log, &change);
+    check_share(&after, &log.node, &change)?;
     after.intent.authors.clone_from(&resting.intent.authors);
     asked_for.into_iter().for_each(|generation| after.intent.took(generation, log.node));
     Ok(Verdict::Accepted(after))
 }
 
-/// Nobody takes a document that is larger, whoever edits it, unless that ends its job.
-pub(crate) fn check_size(before: &JobIntent, after: &Resting) -> Result<(), String> {
-    let ends = (before.stopped, before.removed) != (after.intent.stopped, after.intent.removed);
-    if !ends && (after.said > DOCUMENT_BYTES_MAX || after.done > DOCUMENT_OPERATIONS_MAX) {
-        return Err("the document would be too large".to_owned());
+/// Whether `author` stays within its share of the document that has its `change` now.
+pub(crate) fn check_share(after: &Resting, author: &NodeId, change: &Change) -> Result<(), String> {
+    let has = after.share_of(author);
+    let fits = |most: Share| has.bytes <= most.bytes && has.operations <= most.operations;
+    let ends = |operation: &Op| matches!(&operation.key, Key::Map(key) if matches!(key.as_str(), "stopped" | "removed"));
+    if fits(SHARE) || (fits(SHARE_TO_END) && change.decode().operations.iter().all(ends)) {
+        return Ok(());
     }
-    Ok(())
+    Err("its author's share of the document would be too large".to_owned())
 }
 
 /// The generations that a change asks for, if it is one that an edit makes.

@@ -195,22 +195,49 @@ fn a_job_that_is_changed_for_ever_stays_small_and_can_be_stopped() {
     assert!(a.intent(&JOB).is_some_and(|intent| intent.stopped));
 }
 
-#[test]
-fn what_later_versions_write_is_kept_up_to_a_bound_at_which_the_job_can_still_be_ended() {
-    let mut documents = Documents::default();
+/// Changes by `log(1)` as a later version might make them, of so many operations each.
+fn later_words(sizes: &[u64]) -> Vec<Offer> {
     let mut document =
         genesis(&FIRST).expect("genesis").open().expect("loads").with_actor(actor_of(&log(1)));
     let info = document.get(ROOT, "info").expect("reads").expect("there").1;
-    for number in 0..5 {
+    let change = |(number, size): (u64, &u64)| {
         let mut transaction = document.transaction();
-        (0..OPERATIONS_MAX as u64).for_each(|it| transaction.put(&info, "later", it).expect("put"));
+        (0..*size).for_each(|it| transaction.put(&info, "later", it).expect("put"));
         transaction.commit_with(CommitOptions::default().with_time(0));
-        let change = document.get_last_local_change().expect("a change").raw_bytes().to_vec();
-        let outcomes = documents.offer(JOB, offer(log(1), number, change));
+        let change = document.get_last_local_change().expect("a change");
+        offer(log(1), number, change.raw_bytes().to_vec())
+    };
+    (0..).zip(sizes).map(change).collect()
+}
+
+#[test]
+fn what_later_versions_write_is_kept_up_to_a_bound_at_which_the_job_can_still_be_ended() {
+    let mut documents = Documents::default();
+    for one in later_words(&[256; 5]) {
+        let (number, outcomes) = (one.number, documents.offer(JOB, one));
         assert_eq!(outcomes == [Outcome::Applied(log(1))], number < 4, "{outcomes:?}");
     }
-    edited(&mut documents, log(2), 0, &Edit::Stop);
-    let removed = documents.attempt_edit(&log(2), &FIRST, &Edit::Remove, None).expect("edits");
+    assert!(documents.attempt_edit(&log(1), &FIRST, &submit(1), None).is_err());
+    edited(&mut documents, log(1), 5, &Edit::Stop);
+    let removed = documents.attempt_edit(&log(1), &FIRST, &Edit::Remove, None).expect("edits");
     let kept = removed.expect("changes").1.open().expect("loads");
+    let info = kept.get(ROOT, "info").expect("reads").expect("there").1;
     assert!(kept.get(&info, "later").expect("reads").is_some());
+}
+
+#[test]
+fn who_fills_a_document_has_no_honest_change_refused_whichever_comes_first() {
+    let honest = |writer, edit| {
+        offer(log(writer), 0, edited(&mut Documents::default(), log(writer), 0, &edit))
+    };
+    let all = || vec![honest(2, submit(1)), honest(3, Edit::Stop), honest(4, Edit::Stop)];
+    let filling = || later_words(&[OPERATIONS_MAX as u64; 4]);
+    let take = |first: Vec<Offer>, then: Vec<Offer>| {
+        let mut documents = Documents::default();
+        let outcomes = first.into_iter().chain(then).flat_map(|it| documents.offer(JOB, it));
+        let refused: Vec<_> = outcomes.filter(|it| matches!(it, Outcome::Refused(..))).collect();
+        assert!(matches!(refused[..], [Outcome::Refused(by, 1, _)] if by == log(1)), "{refused:?}");
+        documents.intent(&JOB).cloned()
+    };
+    assert_eq!(take(all(), filling()), take(filling(), all()));
 }

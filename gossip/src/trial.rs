@@ -54,7 +54,7 @@ impl Trial {
 
     /// The change that an edit by the writer of `log` makes, if any; it is not taken yet.
     pub fn edit(&self, log: &LogId, edit: &Edit) -> Option<Vec<u8>> {
-        let change = document::edit(&self.chapter, &self.resting, &document::actor_of(log), edit);
+        let change = document::edit(&self.chapter, &self.resting, log, edit);
         change.map(|change| change.raw_bytes().to_vec())
     }
 
