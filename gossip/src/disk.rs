@@ -59,6 +59,11 @@ impl Reserve {
         self.left.load(Ordering::Acquire)
     }
 
+    /// Bytes that the disk has free beside it; none where that cannot be seen.
+    pub(crate) fn free(&self) -> u64 {
+        rustix::fs::fstatvfs(&self.file).map_or(0, |it| it.f_bavail.saturating_mul(it.f_frsize))
+    }
+
     /// Sets aside again what was given up, as far as there is room; answers what there is.
     pub(crate) fn fill(&self) -> u64 {
         let mut left = self.left();

@@ -55,6 +55,12 @@ const COUNTER_DIGITS: usize = 20;
 /// Between a generation and one that its author had seen, in a key of `info`.
 const OVER: &str = " over ";
 
+/// The key of `info` by which a node seconds all that it has seen.
+const SECONDED: &str = "seconded";
+
+/// A node that wrote so many operations into a document seconds no more: its share is for edits.
+const SECONDS_BELOW: usize = 256;
+
 /// Why a document cannot be read.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum DocumentError {
@@ -245,8 +251,11 @@ fn make(chapter: &Chapter) -> Result<Automerge, DocumentError> {
     Ok(document)
 }
 
-/// The change that `edit` makes of `chapter` in the name of `log`; `None` if it says so
+/// The change that `edit` makes of `chapter` in the name of `log`; `None` if that has said so
 /// already. Written as the library would, which takes thirty times as long to open the document.
+///
+/// What only others have said is seconded, by a change that builds on theirs: whoever confirms
+/// this log then has theirs, too.
 pub(crate) fn edit(
     chapter: &Chapter,
     before: &Resting,
@@ -255,17 +264,19 @@ pub(crate) fn edit(
 ) -> Option<Change> {
     let (intent, genesis) = (&before.intent, genesis_actor(chapter));
     let mut operations = Vec::new();
-    let mut put = |container: &str, key: &str, value: ScalarValue| {
+    let operation = |container: &str, key: &str, value: ScalarValue| {
         // Genesis made the containers with its operations 1, 2, 3 and so on.
         let at = CONTAINERS.iter().position(|it| *it == container).map_or(0, |at| at as u64 + 1);
-        operations.push(Op {
+        Op {
             action: OpType::Put(value),
             obj: ObjectId::Id(OpId(at, genesis.clone())),
             key: Key::Map(key.into()),
             pred: SortedVec::new(),
             insert: false,
-        });
+        }
     };
+    let mut put =
+        |container: &str, key: &str, value| operations.push(operation(container, key, value));
     match edit {
         Edit::Submit { generation, over, at } => {
             if !intent.generations.contains(generation) {
@@ -288,6 +299,11 @@ pub(crate) fn edit(
         }
     }
     let last = before.written.iter().find(|writer| writer.log == *log).map(|writer| writer.last);
+    let is_its_word = last.is_some_and(|(_, hash)| before.heads == [hash]);
+    let may_second = chapter.number == 0 && before.share_of(&log.node).operations < SECONDS_BELOW;
+    if operations.is_empty() && !is_its_word && may_second {
+        operations.push(operation("info", SECONDED, true.into()));
+    }
     // Every change builds on its writer's last one, too.
     let mut deps: Vec<_> = before.heads.iter().copied().chain(last.map(|(_, hash)| hash)).collect();
     deps.sort_unstable();
@@ -423,8 +439,11 @@ mod tests {
         let asked = |at: usize| ("generations", keys[at].as_str(), ScalarValue::Boolean(true));
         let flag = |name| ("flags", name, ScalarValue::Boolean(true));
         let over = format!("{}{OVER}{}", keys[1], keys[0]);
+        let seconded = ("info", SECONDED, ScalarValue::Boolean(true));
         let steps = [
             (submit(1), vec![asked(0), submitted]),
+            (submit(1), vec![]),
+            (submit(1), vec![seconded]),
             (submit(1), vec![]),
             (submit(2), vec![asked(1), ("info", &over, ScalarValue::Boolean(true))]),
             (Edit::Stop, vec![flag("stopped")]),
@@ -433,8 +452,9 @@ mod tests {
         ];
         let mut resting = genesis(&JOB).expect("made");
         for (number, (made, puts)) in steps.into_iter().enumerate() {
-            // Two write in turns.
-            let log = LogId { node: NodeId::new([1; 32]), start: number as u64 % 2, nonce: 1 };
+            // Two write in turns of two.
+            let start = number as u64 / 2 % 2;
+            let log = LogId { node: NodeId::new([1; 32]), start, nonce: 1 };
             let actor = actor_of(&log);
             let Some(change) = edit(&JOB, &resting, &log, &made) else {
                 assert!(puts.is_empty(), "{made:?}");

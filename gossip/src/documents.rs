@@ -9,9 +9,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::thread;
 
 use gossip_core::checkpoint::Jobs;
-use gossip_core::id::{JobId, NodeId};
+use gossip_core::id::{ContentHash, JobId, NodeId};
 use gossip_core::intent::{Edit, JobIntent};
-use gossip_core::log::LogId;
+use gossip_core::log::{LogId, Vector};
 
 use crate::document::{self, Chapter, DocumentError, Resting};
 use crate::quarantine::{self, Verdict};
@@ -170,6 +170,16 @@ impl Documents {
         self.load.get(author).is_some_and(|load| load.changes > 0)
     }
 
+    /// Of each log the first record whose change waits for others.
+    pub(crate) fn first_waiting(&self) -> Vector {
+        let mut first = Vector::new();
+        for one in self.parked.values().flatten() {
+            let number = first.entry(one.log).or_insert(one.number);
+            *number = one.number.min(*number);
+        }
+        first
+    }
+
     /// Whether `author` has as much waiting as it may.
     pub(crate) fn is_overloaded(&self, author: &NodeId) -> bool {
         self.load.get(author).is_some_and(|load| {
@@ -304,6 +314,7 @@ impl Documents {
             Verdict::Known => {}
             Verdict::Waits => return Some(one),
             Verdict::Refused(reason) => {
+                let reason = format!("change {}: {reason}", ContentHash::of(&one.change).short());
                 outcomes.push(Outcome::Refused(one.log, one.number, reason));
             }
         }

@@ -213,6 +213,12 @@ impl Journal {
         self.reserve.as_ref().map_or(RESERVE_BYTES, |reserve| reserve.left())
     }
 
+    /// The most bytes of records that one commit surely has room for: the store grows by doubling.
+    pub(crate) fn commit_bytes_max(&self) -> usize {
+        let free = self.reserve.as_ref().map_or(u64::MAX, |reserve| reserve.free());
+        usize::try_from(free / 4).unwrap_or(usize::MAX)
+    }
+
     /// Sets aside again what was used up, as far as there is room; whether there is any.
     pub(crate) fn refill(&self) -> bool {
         self.reserve.as_ref().is_none_or(|reserve| reserve.fill() > 0)

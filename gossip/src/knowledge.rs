@@ -154,8 +154,8 @@ impl Knowledge {
         &self.invitations
     }
 
-    /// Whether a batch that verifies and follows what is held may be taken.
-    pub(crate) fn admits(&self, batch: &Batch) -> Admission {
+    /// Whether a batch that verifies may be taken, where what came of its log ends before `next`.
+    pub(crate) fn admits(&self, batch: &Batch, next: u64) -> Admission {
         let no = |reason: &str| Admission::No(reason.to_owned());
         if batch.payload_bytes() > BATCH_BYTES_MAX {
             return no("the batch is too large");
@@ -164,7 +164,7 @@ impl Knowledge {
         if batch.records.iter().any(Option::is_none) {
             return no("the batch lacks records");
         }
-        if self.next_of(&batch.log) != batch.first || batch.first == 0 {
+        if next != batch.first || batch.first == 0 {
             let Some(Some(first)) = batch.records.first() else {
                 return no("the log is empty");
             };

@@ -31,10 +31,12 @@ use crate::journal::{Journal, Writes};
 use crate::journal_error::JournalError;
 use crate::knowledge::{Knowledge, News};
 use crate::members::{Notice, Ruling};
+use crate::sync::Pending;
 
 mod checkpoint;
 mod crowd;
 mod draft;
+mod leaps;
 mod orders;
 mod removing;
 mod shortcut;
@@ -86,6 +88,7 @@ pub(crate) enum Order {
 
 /// What the scribe did.
 #[derive(Debug)]
+#[allow(clippy::large_enum_variant, reason = "nearly all are commits, and none is kept")]
 pub(crate) enum Report {
     Committed(Committed),
     /// A frame of records for that peer; `None` where nothing is to be had.
@@ -104,8 +107,10 @@ pub(crate) struct Committed {
     pub(crate) updates: Vec<(LogId, Update)>,
     /// Fresh batches: who sent them, `None` for this node's own.
     pub(crate) fresh: Vec<(Option<NodeId>, Batch)>,
-    /// Logs that were offered again, and how far they are held.
-    pub(crate) known: Vec<(LogId, u64)>,
+    /// Logs that were offered again.
+    pub(crate) known: Vec<LogId>,
+    /// What is not whole yet after it; `None` where nothing was committed.
+    pub(crate) pending: Option<Pending>,
     /// Appends, and the number after their last record; or why nothing of them was written.
     pub(crate) appends: Vec<(u64, Result<u64, String>)>,
     /// What was refused whole.
@@ -149,6 +154,7 @@ pub(crate) struct Scribe {
     room: Room,
     tries: waiting::Tries,
     crowd: crowd::Crowd,
+    leaps: leaps::Leaps,
     /// Orders that wait behind a round which found no room.
     put_off: VecDeque<Order>,
     /// Jobs that were removed a while ago, before the last checkpoint, or before this start: whoever
@@ -214,6 +220,7 @@ impl Scribe {
             room,
             tries,
             crowd,
+            leaps: leaps::Leaps::default(),
             put_off,
             removed,
             tombstones,
@@ -348,7 +355,7 @@ impl Scribe {
             Order::AdmittedBy { member, answer } => {
                 let _asker_is_gone = answer.send(self.admitted_by(&member));
             }
-            Order::Snapshot(answer) => self.show(answer),
+            Order::Snapshot(answer) => self.show(answer)?,
             Order::Heed { removals, answer } => {
                 self.heed(removals, round);
                 round.noted.extend(answer);
@@ -367,6 +374,8 @@ impl Scribe {
         let Round { writes, sources, mut committed, admitted, noted, .. } = round;
         let (chunks, permits) = (round.chunks, round.permits);
         committed.fresh = sources.into_iter().zip(writes.batches).collect();
+        let (waiting, leaps) = (self.knowledge.documents().first_waiting(), self.leaps.ends());
+        committed.pending = Some(Pending { waiting, leaps });
         drop(permits);
         let ruling = self.knowledge.members().ruling();
         if !Arc::ptr_eq(ruling, &self.told) {
@@ -409,11 +418,14 @@ impl Scribe {
         all
     }
 
-    fn show(&mut self, answer: oneshot::Sender<redb::ReadTransaction>) {
+    fn show(&mut self, answer: oneshot::Sender<redb::ReadTransaction>) -> Result<(), JournalError> {
         match self.journal.snapshot() {
-            Ok(snapshot) => drop(answer.send(snapshot)),
-            Err(error) => tracing::warn!(why = describe(&error), "the journal cannot be copied"),
+            Err(error @ JournalError::Full { .. }) => {
+                tracing::warn!(why = describe(&error), "the journal cannot be copied");
+            }
+            snapshot => drop(answer.send(snapshot?)),
         }
+        Ok(())
     }
 
     fn next(&self) -> u64 {

@@ -36,6 +36,15 @@ struct Told {
     ahead: BTreeSet<LogId>,
 }
 
+/// What has come, and is not whole yet.
+#[derive(Debug, Default)]
+pub(crate) struct Pending {
+    /// Of each log the first record that is of no use before something of another log has come.
+    pub(crate) waiting: Vector,
+    /// Where checkpoints go on of which the beginning has come: asked of whoever has more of them.
+    pub(crate) leaps: Vector,
+}
+
 /// What this node and its peers hold, as far as they said.
 #[derive(Debug)]
 pub(crate) struct Sync {
@@ -48,6 +57,7 @@ pub(crate) struct Sync {
     refused: BTreeMap<LogId, Instant>,
     /// Logs that moved since they were last told to everybody.
     moved: BTreeSet<LogId>,
+    pending: Pending,
 }
 
 impl Sync {
@@ -60,6 +70,7 @@ impl Sync {
             pulls: BTreeMap::new(),
             refused: BTreeMap::new(),
             moved: BTreeSet::new(),
+            pending: Pending::default(),
         }
     }
 
@@ -86,6 +97,19 @@ impl Sync {
         self.held.insert(log, next);
         self.pulls.remove(&log);
         self.moved.insert(log);
+    }
+
+    /// This is pending now; answers the logs of which more can be confirmed than before.
+    pub(crate) fn wait(&mut self, pending: Pending) -> Vec<LogId> {
+        let before = std::mem::replace(&mut self.pending, pending).waiting.into_iter();
+        let moved = before.filter(|(log, first)| self.pending.waiting.get(log) != Some(first));
+        moved.map(|(log, _)| log).filter(|log| self.held.contains_key(log)).collect()
+    }
+
+    /// How far the author of `log` is told that it is kept here. A change that waits is not: it
+    /// would be lost with those who have what it builds on.
+    pub(crate) fn confirmed(&self, log: &LogId) -> u64 {
+        self.pending.waiting.get(log).copied().unwrap_or_else(|| self.held(log))
     }
 
     /// These logs of `node` need not be kept: they are neither told nor asked for any more.
@@ -145,8 +169,14 @@ impl Sync {
                 && self.pulls.get(log).is_none_or(|pull| pull.lost_at <= now)
                 && self.refused.get(log).is_none_or(|until| *until <= now)
         };
+        let first = |log: &LogId| {
+            let leap = self.pending.leaps.get(log).filter(|end| theirs.get(log) > Some(end));
+            leap.copied().unwrap_or_else(|| held(log))
+        };
         let wants = ahead.iter().filter(is_free).take(PULL_LOGS_MAX);
-        let wants: Vec<_> = wants.map(|log| (*log, held(log))).collect();
+        let mut wants: Vec<_> = wants.map(|log| (*log, first(log))).collect();
+        // Last, for one that nobody has whole would fill every answer.
+        wants.sort_by_key(|(log, _)| self.pending.leaps.contains_key(log));
         for (log, _) in &wants {
             self.pulls.insert(*log, Pull { from: peer, lost_at: now + PULL_LOST });
         }
@@ -162,9 +192,14 @@ impl Sync {
         }
     }
 
-    /// All that is held here.
-    pub(crate) fn vector(&self) -> Vec<Frame> {
-        let logs: Vec<_> = self.held.iter().map(|(log, next)| (*log, *next)).collect();
+    /// All that is held here, as `peer` is told it.
+    pub(crate) fn vector(&self, peer: &NodeId) -> Vec<Frame> {
+        // Its earlier logs confirm nothing, and it may have to pull them.
+        let its = self.latest(peer);
+        let told = |(log, next): (&LogId, &u64)| {
+            (*log, if Some(*log) == its { self.confirmed(log) } else { *next })
+        };
+        let logs: Vec<_> = self.held.iter().map(told).collect();
         if logs.is_empty() {
             return vec![Frame::Vector(Vec::new())];
         }
@@ -227,6 +262,30 @@ mod tests {
         assert_eq!(sync.wanted(b, later), Some(Frame::Pull(vec![(log(2), 3)])));
         sync.refused(log(2), later);
         assert_eq!(sync.wanted(b, later), None);
+    }
+
+    #[test]
+    fn a_checkpoint_goes_on_with_who_has_more_of_it_and_its_gap_with_the_others() {
+        for (has, asked) in [(8, 3), (20, 3), (21, 20)] {
+            let mut sync = Sync::new(log(1), Vector::from([(log(2), 3)]), BTreeMap::new());
+            sync.pending.leaps = Vector::from([(log(2), 20)]);
+            sync.peer_up(log(3).node);
+            sync.told(log(3).node, [(log(2), has)]);
+            let wanted = sync.wanted(log(3).node, Instant::now());
+            assert_eq!(wanted, Some(Frame::Pull(vec![(log(2), asked)])));
+        }
+    }
+
+    #[test]
+    fn a_change_is_confirmed_once_what_it_builds_on_is_here_too() {
+        let mut sync = Sync::new(log(1), Vector::from([(log(2), 7)]), BTreeMap::new());
+        let waiting = Vector::from([(log(2), 5)]);
+        assert_eq!(sync.wait(Pending { waiting, ..Pending::default() }), []);
+        assert_eq!(sync.confirmed(&log(2)), 5);
+        assert_eq!(sync.vector(&log(2).node), [Frame::Vector(vec![(log(2), 5)])]);
+        assert_eq!(sync.vector(&log(3).node), [Frame::Vector(vec![(log(2), 7)])]);
+        assert_eq!(sync.wait(Pending::default()), [log(2)]);
+        assert_eq!(sync.confirmed(&log(2)), 7);
     }
 
     #[test]

@@ -21,7 +21,7 @@ pub fn log(key: &Key, records: Vec<Vec<u8>>) -> Result<bool, String> {
     let ((cluster, _), log) = (Chain::found(key, 1), LogId { node: key.id(), start: 1, nonce: 1 });
     let batch = Batch::sign(key, &cluster, log, 0, records);
     let (mut knowledge, mut news) = (Knowledge::new(cluster), News::default());
-    if knowledge.admits(&batch) != Admission::Yes {
+    if knowledge.admits(&batch, 0) != Admission::Yes {
         return Ok(false);
     }
     knowledge.learn(&batch, |_| false, &mut news);

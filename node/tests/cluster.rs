@@ -166,6 +166,20 @@ fn an_answer_waits_for_the_disks_that_were_asked_for_and_says_whose_they_are() {
 }
 
 #[test]
+fn what_is_asked_again_elsewhere_is_not_confirmed_for_disks_that_never_had_it() {
+    let hosts = cluster(3);
+    hosts[1].run(&["run", "-d", "--name", "s", "--exec", "--", "sleep", "86400"]).ok();
+    until("all know it", || hosts.iter().all(|host| host.running("s") == 1));
+    let [first, third] = [hosts[0].agent(), hosts[2].agent()];
+    kill(third, "STOP");
+    hosts[0].run(&["stop", "s"]).ok();
+    kill(first, "STOP");
+    let told = hosts[1].run(&["stop", "s"]);
+    [first, third].into_iter().for_each(|agent| kill(agent, "CONT"));
+    assert!(told.code != 0 && told.err.contains("not replicated"), "{told:?}");
+}
+
+#[test]
 fn a_paused_agent_comes_back_to_exactly_one_copy() {
     let hosts = cluster(2);
     let sleep = ["run", "-d", "--name", "web", "--replicas", "2", "--exec", "--", "sleep", "86400"];

@@ -83,7 +83,9 @@ impl JobIntent {
     /// was changed apart, however often on either side.
     pub fn latest(&self) -> impl Iterator<Item = &Generation> {
         let holds = |(later, earlier): &(Generation, Generation)| {
-            earlier.counter < later.counter && self.generations.contains(later)
+            // Chapters come in any order: until the one before is here, it stands for all of that.
+            earlier.counter < later.counter
+                && [later, earlier].iter().all(|it| self.generations.contains(*it))
         };
         let (told, seen): (BTreeSet<_>, BTreeSet<_>) =
             self.seen.iter().copied().filter(holds).unzip();
@@ -185,6 +187,8 @@ mod tests {
             ("1a, 2a 1a, 2b 1a, 3a", "3a"),
             // Nobody has seen what came later.
             ("1a, 2a 1a, 1b 2a", "2a 1b"),
+            // What lies between is still on its way.
+            ("1a, 2a 1a, 64b 63a", "64b"),
             // The first one is kept for good, though what replaced it is not.
             ("1a, 2a 1a, 200a 199a", "200a"),
         ];

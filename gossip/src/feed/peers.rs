@@ -133,7 +133,7 @@ impl Feed {
             self.sync.peer_up(node);
             self.outbox.push_back(Event::PeerUp(node));
             self.say_to(&node);
-            for frame in self.sync.vector() {
+            for frame in self.sync.vector(&node) {
                 self.send(&node, &frame);
             }
             self.let_watch(node);
@@ -273,11 +273,10 @@ impl Feed {
         self.seek_relays(now, swarm);
         let count = self.connections.len();
         let chosen = if count == 0 { 0 } else { rand::rng().random_range(0..count) };
-        let all = self.sync.vector();
         let nodes: Vec<_> = self.connections.keys().copied().collect();
         for (at, node) in nodes.into_iter().enumerate() {
             if at == chosen {
-                all.iter().for_each(|frame| self.send(&node, frame));
+                self.sync.vector(&node).iter().for_each(|frame| self.send(&node, frame));
             } else if self.key.id() < node {
                 self.send(&node, &ALIVE);
             }

@@ -3,7 +3,7 @@
 //! A commit is told to the agent first, then confirmed to its author, then
 //! pushed on. What peers hold is only ever learned from what they say.
 
-use std::collections::BTreeMap;
+use std::collections::BTreeSet;
 use std::time::Instant;
 
 use gossip_core::fact::Update;
@@ -69,23 +69,20 @@ impl Feed {
             self.sync.refused(log, now);
         }
         let mut own = Vec::new();
-        let mut stored: BTreeMap<LogId, u64> = BTreeMap::new();
+        let mut stored: BTreeSet<LogId> = committed.known.into_iter().collect();
         for (from, batch) in committed.fresh {
             let (log, end) = (batch.log, batch.end());
             self.sync.committed(log, end);
             match from {
                 None => own.push(batch),
-                Some(_) => {
-                    stored.insert(log, end);
-                }
+                Some(_) => _ = stored.insert(log),
             }
         }
         for (node, covered) in committed.covered {
             self.sync.cover(node, covered);
         }
-        for (log, next) in committed.known {
-            let end = stored.entry(log).or_default();
-            *end = next.max(*end);
+        if let Some(pending) = committed.pending {
+            stored.extend(self.sync.wait(pending));
         }
         for (ticket, written) in committed.appends {
             if let Ok(end) = written {
@@ -93,8 +90,8 @@ impl Feed {
                 self.outbox.extend(self.receipts.confirmed(ticket, end));
             }
         }
-        for (log, end) in stored {
-            self.send(&log.node, &Frame::Persisted(log, end));
+        for log in stored {
+            self.send(&log.node, &Frame::Persisted(log, self.sync.confirmed(&log)));
         }
         self.push(own);
         for (author, reason) in committed.rejected {

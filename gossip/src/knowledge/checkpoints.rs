@@ -5,9 +5,8 @@
 //! Who has read everything that a checkpoint covers skips what it says again; who
 //! has not, or begins with it, reads it like any records. Until its end has come
 //! nothing is dropped, so that a writer that dies in between has lost nothing of
-//! what others hold. Whoever had records before it still to read, and begins with
-//! the checkpoint of a writer that is never seen again, lacks them: others have them,
-//! and it does not ask.
+//! what others hold. One that leaps over records which are not held here comes only
+//! once it is whole (`scribe::leaps`).
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;

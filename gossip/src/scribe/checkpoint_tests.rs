@@ -5,10 +5,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 
 use gossip_core::fact::{Claim, ClaimState, Entry, NodeCard, Outcome, Record, TaskEnd};
-use gossip_core::grant::Chain;
+use gossip_core::grant::{Chain, Role};
 use gossip_core::id::{ClusterId, ContentHash, JobId, NodeId};
 use gossip_core::intent::{Edit, JobIntent};
-use gossip_core::log::{Batch, LogId, logs_of};
+use gossip_core::log::{BATCH_RECORDS_MAX, Batch, LogId, logs_of};
 use gossip_core::moment::WallTime;
 use gossip_core::sign::Key;
 use gossip_core::slot::{CHAPTER_GENERATIONS, Epoch, Generation, GroupName, SlotId};
@@ -165,6 +165,8 @@ impl Host {
             return false;
         }
         let (log, next) = wants[dice.random_range(0..wants.len())];
+        let leap = self.scribe.as_ref().and_then(|it| it.leaps.end(&log));
+        let next = leap.filter(|end| theirs.knowledge.next_of(&log) > *end).unwrap_or(next);
         let mut found = theirs.journal.read(&log, next, dice.random_range(1..4000)).expect("read");
         let sender = from.key.id();
         // As the network may bring them.
@@ -301,10 +303,8 @@ fn run(seed: u64) {
     let dice = &mut StdRng::seed_from_u64(seed);
     let keys = [1, 2, 3].map(|n| Key::from_seed([n; 32]));
     let (cluster, chain) = Chain::found(&keys[0], 1);
-    let invited = |key: &Key| {
-        let role = gossip_core::grant::Role::Member;
-        chain.extend(&keys[0], &cluster, key.id(), role, 1).expect("short")
-    };
+    let invited =
+        |key: &Key| chain.extend(&keys[0], &cluster, key.id(), Role::Member, 1).expect("short");
     let mut a = Host::new(keys[0].clone(), cluster, chain.clone());
     let mut b = Host::new(keys[1].clone(), cluster, invited(&keys[1]));
     for _ in 0..120 {
@@ -373,4 +373,32 @@ fn a_job_that_was_removed_a_while_ago_goes_with_the_first_checkpoint() {
         scribe.checkpoint(&mut Round::default()).expect("written");
         assert_eq!(scribe.knowledge.documents().removed().len(), jobs_left);
     }
+}
+
+#[test]
+fn who_got_half_a_checkpoint_of_a_writer_that_died_hears_the_rest_from_others() {
+    let dice = &mut StdRng::seed_from_u64(1);
+    let keys = [1, 2, 3, 4].map(|n| Key::from_seed([n; 32]));
+    let (cluster, chain) = Chain::found(&keys[0], 1);
+    let [mut writer, mut other, mut late, mut later] = keys.clone().map(|key| {
+        let granted = chain.extend(&keys[0], &cluster, key.id(), Role::Member, 1).expect("short");
+        Host::new(key, cluster, granted)
+    });
+    // More outcomes than one batch holds.
+    let job = JobId::new([1; 16]);
+    let outcome = |index| {
+        let Claim { slot, generation, epoch, .. } = claim(job, index, 1);
+        let (end, at) = (TaskEnd::Stopped, WallTime(1));
+        Entry::Fact(Record::Outcome(Outcome { slot, generation, epoch, end, at, restarts: 0 }))
+    };
+    writer.append((0..=BATCH_RECORDS_MAX as u32).map(outcome).collect());
+    while other.pull(&mut writer, dice) {}
+    writer.checkpoint();
+    let half = writer.kept().remove(0);
+    late.commit(|scribe, round| _ = scribe.take(half.log.node, half, round));
+    while late.pull(&mut other, dice) {}
+    // And where it lives to send all of it.
+    while later.pull(&mut writer, dice) {}
+    let outcomes = |host: &Host| host.state.all_outcomes().count();
+    assert_eq!([outcomes(&late), outcomes(&later)], [BATCH_RECORDS_MAX + 1; 2]);
 }

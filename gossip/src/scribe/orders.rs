@@ -18,7 +18,7 @@ use rand::RngExt as _;
 use crate::api::Entry;
 use crate::journal::Writes;
 use crate::journal_error::JournalError;
-use crate::knowledge::{Admission, Knowledge};
+use crate::knowledge::Admission;
 use crate::unsigned;
 
 use super::draft::{Draft, batches};
@@ -74,20 +74,21 @@ impl Scribe {
         if log == self.author.log {
             return Some(log);
         }
-        match place(self.knowledge.next_of(&log), &batch) {
-            Place::Next => {}
+        let leaps = match place(self.knowledge.next_of(&log), &batch) {
+            Place::Next => false,
             Place::Known => {
                 // Nothing is to be told of a log that a checkpoint covers.
                 let held = self.knowledge.held().get(&log);
-                round.committed.known.extend(held.map(|next| (log, *next)));
+                round.committed.known.extend(held.map(|_| log));
                 return Some(log);
             }
             // Whoever sent it may have nothing of what came before.
-            Place::Gap(_) if Knowledge::is_checkpoint(&batch) => {}
+            Place::Gap(_) if self.leaps.wants(&batch) => true,
             // Anti-entropy pulls what is missing.
             Place::Gap(_) => return None,
-        }
-        match self.knowledge.admits(&batch) {
+        };
+        let next = self.leaps.end(&log).filter(|_| leaps);
+        match self.knowledge.admits(&batch, next.unwrap_or(self.knowledge.next_of(&log))) {
             Admission::Yes => {}
             Admission::Later => return None,
             Admission::No(reason) => {
@@ -96,6 +97,17 @@ impl Scribe {
                 return Some(log);
             }
         }
+        for batch in
+            if leaps { self.leaps.add(batch, self.journal.commit_bytes_max()) } else { vec![batch] }
+        {
+            self.learn(from, batch, round);
+        }
+        self.leaps.tidy(&self.knowledge);
+        Some(log)
+    }
+
+    fn learn(&mut self, from: NodeId, batch: Batch, round: &mut Round) {
+        let log = batch.log;
         if log.node == self.author.log.node && log.start >= self.start {
             // A copied or rolled-back disk wrote in this node's name: never use its numbers.
             round.committed.is_outrun = true;
@@ -104,7 +116,6 @@ impl Scribe {
         }
         self.knowledge.learn(&batch, |_| false, &mut round.news);
         keep(Some(from), batch, round);
-        Some(log)
     }
 
     pub(super) fn redeem(

@@ -138,30 +138,38 @@ impl Scribe {
             }
             refuse(round);
             self.tell_room(Room::Nothing, reports);
-            if round.stop || !self.wait(orders, reports) {
+            if round.stop || !self.wait(orders, reports)? {
                 return Ok(false);
             }
         }
     }
 
     /// Waits until there is some room; `false` if told to end before.
-    fn wait(&mut self, orders: &mut mpsc::Receiver<Order>, reports: &mpsc::Sender<Report>) -> bool {
+    fn wait(
+        &mut self,
+        orders: &mut mpsc::Receiver<Order>,
+        reports: &mpsc::Sender<Report>,
+    ) -> Result<bool, JournalError> {
         loop {
             if self.tries.is_due(Instant::now()) && self.journal.refill() {
-                return true;
+                return Ok(true);
             }
             // Beyond it they wait in the queue, whose senders know what to do then.
             let is_full = self.put_off.len() >= ORDERS_MAX;
             match if is_full { Err(TryRecvError::Empty) } else { orders.try_recv() } {
-                Ok(Order::Stop) | Err(TryRecvError::Disconnected) => return false,
-                Ok(order) => self.do_without(order, reports),
+                Ok(Order::Stop) | Err(TryRecvError::Disconnected) => return Ok(false),
+                Ok(order) => self.do_without(order, reports)?,
                 Err(TryRecvError::Empty) => thread::sleep(LOOK_EVERY),
             }
         }
     }
 
     /// Does what needs no disk, and puts off or refuses the rest.
-    fn do_without(&mut self, order: Order, reports: &mpsc::Sender<Report>) {
+    fn do_without(
+        &mut self,
+        order: Order,
+        reports: &mpsc::Sender<Report>,
+    ) -> Result<(), JournalError> {
         match order {
             Order::Append { .. } | Order::Stop => self.put_off.push_back(order),
             Order::Take { batches, permit, .. } => {
@@ -184,12 +192,13 @@ impl Scribe {
             Order::AdmittedBy { member, answer } => {
                 let _asker_is_gone = answer.send(self.admitted_by(&member));
             }
-            Order::Snapshot(answer) => self.show(answer),
+            Order::Snapshot(answer) => self.show(answer)?,
             Order::Read { to, wants } => {
                 let frame = self.chunk(&wants).unwrap_or_default();
                 let _ended = reports.blocking_send(Report::Chunk { to, frame });
             }
         }
+        Ok(())
     }
 
     /// What a peer wants; nothing where the journal cannot be opened for want of room.

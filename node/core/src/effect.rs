@@ -161,6 +161,14 @@ pub enum Ask {
         /// Checked.
         spec: Box<JobSpec>,
     },
+    /// The same, unless the job is known: another spec would run a batch once more, or undo an
+    /// update.
+    SubmitOnce {
+        /// Derived from who asks and their key.
+        job: JobId,
+        /// Checked.
+        spec: Box<JobSpec>,
+    },
     /// Let a live service go on with another spec.
     Update {
         /// Which.

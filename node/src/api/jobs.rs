@@ -111,7 +111,6 @@ pub(super) async fn submit(
     };
     spec.owner = owner;
     let notices = if let Some(known) = doors.agent.look(known).await? {
-        // Another spec would run a batch once more, or undo an update.
         spec = known;
         vec![format!("{} was submitted with this key before, and stays as it is", spec.reference())]
     } else {
@@ -119,7 +118,7 @@ pub(super) async fn submit(
         images::pin(&doors, &mut spec).await?
     };
     let name = spec.reference();
-    let reply = doors.agent.ask(Ask::Submit { job, spec: Box::new(spec) }, ack).await?;
+    let reply = doors.agent.ask(Ask::SubmitOnce { job, spec: Box::new(spec) }, ack).await?;
     let accepted = accepted(&doors, reply, name).await?;
     Ok((StatusCode::ACCEPTED, Json(Accepted { notices, ..accepted })))
 }

@@ -99,7 +99,9 @@ impl Core {
             return out.push(Effect::Reply { request, reply });
         }
         let label = match &ask {
-            Ask::Submit { spec, .. } => Some((spec.namespace.clone(), spec.name.clone())),
+            Ask::Submit { spec, .. } | Ask::SubmitOnce { spec, .. } => {
+                Some((spec.namespace.clone(), spec.name.clone()))
+            }
             Ask::Update { .. } | Ask::Stop(_) | Ask::Remove(_) => None,
             Ask::RemoveNode { .. } | Ask::Describe(_) | Ask::Note(..) => None,
         };
@@ -108,6 +110,12 @@ impl Core {
                 Ok(entries) => (job, entries),
                 Err(reply) => return out.push(Effect::Reply { request, reply }),
             },
+            Ask::SubmitOnce { job, spec } => {
+                let known = self.state.job(&job).and_then(JobIntent::generation);
+                let known = known.and_then(|it| self.state.spec(&it.spec)).cloned();
+                let ask = Ask::Submit { job, spec: known.map_or(spec, Box::new) };
+                return self.asked(now, (request, ack), ask, out);
+            }
             Ask::Update { job, spec, over } => match self.update(now, job, &spec, over) {
                 Ok(entries) => (job, entries),
                 Err(reply) => return out.push(Effect::Reply { request, reply }),

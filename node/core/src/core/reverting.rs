@@ -40,6 +40,10 @@ impl Core {
         if !it.unproven || !spec.update.rolls_back || spec.update.went_back.is_some() {
             return None;
         }
+        // To write another generation would settle what is for people to settle.
+        if self.state.job(&slot.job)?.latest().count() > 1 {
+            return None;
+        }
         let is_new = |it: &Generation| does_the_same(&self.state, &slot.group, it, &newest);
         // One that the update added replaces none, and comes while others are still as they were.
         let others = || {

@@ -144,6 +144,16 @@ fn a_job_given_to_any_node_is_spread_over_all_of_them() {
 }
 
 #[test]
+fn what_is_submitted_once_stays_as_it_came_first() {
+    let mut cluster = Cluster::new(&[1000, 1000]);
+    for (node, cpu_milli) in [(0, 100), (1, 200)] {
+        cluster.ask(node, Ask::SubmitOnce { job: job(), spec: Box::new(spec(cpu_milli)) });
+    }
+    assert!(matches!(cluster.replies[..], [Reply::Accepted { .. }, Reply::Accepted { .. }]));
+    assert_eq!(cluster.cores[1].state().job(&job()).expect("known").generations.len(), 1);
+}
+
+#[test]
 fn stop_ends_every_copy_and_frees_every_ledger() {
     let mut cluster = Cluster::new(&[1000, 1000]);
     cluster.ask(0, submit(100));

@@ -87,6 +87,9 @@ fn broken(core: &Core, ask: &Ask) -> Option<String> {
             let lost = !specs.any(as_asked);
             lost.then(|| format!("the submission of {job:?} is lost"))
         }
+        Ask::SubmitOnce { job, .. } => {
+            known(job).is_none().then(|| format!("the submission of {job:?} is lost"))
+        }
         Ask::Stop(job) | Ask::Remove(job) => {
             let lost = known(job).is_none_or(gossip_core::intent::JobIntent::is_live);
             lost.then(|| format!("the stop of {job:?} is lost"))
