@@ -62,6 +62,21 @@ fn a_container_has_its_own_root_ids_processes_and_name_and_gives_its_exit_code_b
 }
 
 #[test]
+fn a_container_s_uptime_is_its_own_where_it_asks_for_that() {
+    if !image::possible() {
+        return;
+    }
+    let (hosts, root) = host_with_image();
+    let uptime = |flags: &[&str]| {
+        let rest = ["--network", "none", "--rootfs", text(&root), "--", "cat", "/proc/uptime"];
+        let told = hosts[0].run(&[&["run"], flags, &rest].concat()).ok();
+        told.split(' ').next().and_then(|it| it.parse::<f64>().ok()).expect("seconds")
+    };
+    let of_host = uptime(&[]);
+    assert!(uptime(&["--own-clocks"]) < of_host);
+}
+
+#[test]
 fn volumes_keep_what_tasks_write_and_archives_are_roots_too() {
     if !image::possible() {
         return;

@@ -106,6 +106,13 @@ fn memory_is_shared_out_as_docker_counts_it() {
 }
 
 #[test]
+fn memory_above_which_it_is_slowed_down_is_enforced_or_declined() {
+    let hosts = cluster(1);
+    let Some(pid) = started(&hosts[0], &["--memory-high", "32m"]) else { return };
+    assert_eq!(Group::of(pid, "memory").read("none", "memory.high").trim(), "33554432");
+}
+
+#[test]
 fn processors_and_processes_are_those_that_were_asked_for() {
     let hosts = cluster(1);
     if let Some(pid) = started(&hosts[0], &["--cpuset-cpus", "0", "--pids-limit", "77"]) {

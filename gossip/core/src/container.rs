@@ -78,6 +78,9 @@ pub struct ContainerSpec {
     /// Whether a small first process reaps what its program leaves behind.
     #[serde(default)]
     pub init: bool,
+    /// Whether it has a time namespace: its monotonic clocks and its uptime begin with it.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub own_clocks: bool,
     /// Bytes of `/dev/shm`; 64 MiB where none are given.
     #[serde(default)]
     pub shm_bytes: Option<u64>,
@@ -137,6 +140,7 @@ impl ContainerSpec {
             cap_drop: BTreeSet::new(),
             sysctls: BTreeMap::new(),
             init: false,
+            own_clocks: false,
             shm_bytes: None,
             trust: BTreeSet::new(),
         }

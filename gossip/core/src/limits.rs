@@ -35,6 +35,9 @@ pub struct TaskLimits {
     /// limit.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub memory_reservation: Option<u64>,
+    /// Bytes of memory above which it is slowed down, and not killed.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub memory_high: Option<u64>,
     /// Bytes of swap beside its memory, `u64::MAX` for any number; none where memory is
     /// limited and this is not given.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -84,6 +87,8 @@ pub enum LimitKind {
     Swap,
     /// Memory that is taken last.
     Reservation,
+    /// Memory above which a task is slowed down.
+    High,
 }
 
 impl LimitKind {
@@ -95,6 +100,7 @@ impl LimitKind {
             Self::IoWeight => "io-weight",
             Self::Swap => "swap-bytes",
             Self::Reservation => "memory-reservation",
+            Self::High => "memory-high",
         }
     }
 }
@@ -118,6 +124,7 @@ impl TaskLimits {
             (LimitKind::IoWeight, self.io_weight.is_some()),
             (LimitKind::Swap, self.swap_bytes.is_some()),
             (LimitKind::Reservation, self.memory_reservation.is_some()),
+            (LimitKind::High, self.memory_high.is_some()),
         ];
         asked.into_iter().filter_map(|(kind, is_asked)| is_asked.then_some(kind)).collect()
     }
@@ -129,6 +136,7 @@ impl TaskLimits {
             ("memory-bytes", self.memory_bytes == Some(0)),
             ("pids", self.pids == Some(0)),
             ("memory-reservation", self.memory_reservation == Some(0)),
+            ("memory-high", self.memory_high == Some(0)),
         ] {
             if is_none_left {
                 return bad(field, "a limit of 0 leaves nothing to run with");
@@ -137,10 +145,12 @@ impl TaskLimits {
         if self.swap_bytes.is_some() && self.memory_bytes.is_none() {
             return bad("swap-bytes", "it needs a limit on memory beside it");
         }
-        if let (Some(low), Some(most)) = (self.memory_reservation, self.memory_bytes)
-            && low > most
+        for (field, bytes) in
+            [("memory-reservation", self.memory_reservation), ("memory-high", self.memory_high)]
         {
-            return bad("memory-reservation", "it is more than the limit on memory");
+            if bytes.zip(self.memory_bytes).is_some_and(|(bytes, most)| bytes > most) {
+                return bad(field, "it is more than the limit on memory");
+            }
         }
         if let Some(weight) = self.io_weight.filter(|weight| !IO_WEIGHTS.contains(weight)) {
             return bad("io-weight", &format!("{weight} is not between 10 and 1000"));

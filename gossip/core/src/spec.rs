@@ -33,7 +33,7 @@ pub use update::UpdateSpec;
 /// The newest version of the spec format that this code reads and writes. A job is written in
 /// the oldest that has all it asks for, so that older nodes run what they can, and decline
 /// what they would run without half of it.
-pub const SPEC_VERSION: u32 = LIFE_VERSION;
+pub const SPEC_VERSION: u32 = CLOCKS_VERSION;
 
 /// The first version, which every node reads.
 const FIRST_VERSION: u32 = 1;
@@ -78,6 +78,9 @@ const JOIN_VERSION: u32 = 13;
 /// The version that came with time limits, checks at ports, pools, neighbours, and updates that
 /// start first or go back by themselves.
 const LIFE_VERSION: u32 = 14;
+
+/// The version that came with time namespaces, and with memory above which a task is slowed down.
+const CLOCKS_VERSION: u32 = 15;
 
 /// The namespace of jobs of which nobody said one.
 pub const DEFAULT_NAMESPACE: &str = "default";

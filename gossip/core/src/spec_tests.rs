@@ -116,8 +116,11 @@ fn a_job_is_written_so_that_nodes_without_its_words_refuse_it() {
     assert_eq!(version(&quota), 12, "who does not know it has no such job");
     let mut container = ContainerSpec::new(RootSpec::Path("/r".into()), vec!["true".into()]);
     container.network = NetworkSpec::Job("db".into());
+    spec.groups[0].tasks[0].run = Program::Container(Box::new(container.clone()));
+    assert_eq!(version(&spec), 13, "who does not know it cannot read it");
+    container.own_clocks = true;
     spec.groups[0].tasks[0].run = Program::Container(Box::new(container));
-    assert_eq!((version(&spec), SPEC_VERSION), (13, 14), "who does not know it cannot read it");
+    assert_eq!((version(&spec), SPEC_VERSION), (15, 15), "who does not know it would leave it out");
     spec.name = "db".into();
     assert!(matches!(spec.check(), Err(BadSpec::JoinsItself)));
 }
@@ -157,7 +160,7 @@ fn fields_of_a_newer_version_are_kept() {
 fn what_cannot_run_is_refused_with_a_reason() {
     type Breakage = fn(&mut JobSpec);
     let broken: [(&str, Breakage); 14] = [
-        ("format 15", |s| s.version = SPEC_VERSION + 1),
+        ("format 16", |s| s.version = SPEC_VERSION + 1),
         ("cannot be a name", |s| s.name = "Web!".into()),
         ("0 to", |s| s.groups.clear()),
         ("two groups", |s| s.groups.push(s.groups[0].clone())),

@@ -66,6 +66,7 @@ pub(super) fn processors() -> Vec<u32> {
 pub(super) fn lacks() -> Lacks {
     let held = runtime::cgroup::Layout::probe().unwrap_or_default().enforces();
     let kinds = [
+        (LimitKind::High, held.memory_high()),
         (LimitKind::Cpuset, held.cpuset),
         (LimitKind::Io, held.io.clone()),
         (LimitKind::IoWeight, held.io),

@@ -26,8 +26,8 @@ use gossip_core::spec::{GroupSpec, JobSpec, Program, Streams, TaskSpec};
 use runtime::cgroup::{self, IoLimit};
 use runtime::image::{Digest, ImageConfig};
 use runtime::{
-    Access, Changes, Container, Device, Ids, Init, Limits, Mount, Names, Network, Place, Process,
-    Protocol, Publish, Rlimit, Root, SHM_BYTES, Seccomp, SystemPaths, TaskId,
+    Access, Changes, Clocks, Container, Device, Ids, Init, Limits, Mount, Names, Network, Place,
+    Process, Protocol, Publish, Rlimit, Root, SHM_BYTES, Seccomp, SystemPaths, TaskId,
 };
 use starling_core::effect::Launch;
 use starling_core::ledger::AllocationId;
@@ -212,13 +212,13 @@ fn limits(task: &TaskSpec) -> Limits {
             .cpu_milli
             .map(|milli| u32::try_from(milli).unwrap_or(u32::MAX)),
         memory_max: task.limits.memory_bytes,
+        memory_high: task.limits.memory_high,
         memory_low: task.limits.memory_reservation,
         swap: task.limits.swap_bytes.map(|bytes| bytes.min(SWAP_BYTES_MAX)),
         pids_max: Some(u64::from(task.limits.pids.unwrap_or(PIDS_MAX))),
         cpuset_cpus: task.limits.cpuset_cpus.clone(),
         io_weight: task.limits.io_weight.map(io_weight),
         io: (0..).zip(&task.limits.io).map(|(at, io)| rates(at, io)).collect(),
-        ..Limits::default()
     }
 }
 
@@ -272,6 +272,7 @@ fn container(spec: &ContainerSpec, launch: &Launch) -> Container {
         },
         sysctls: spec.sysctls.clone(),
         init: if spec.init { Init::Reaper } else { Init::Program },
+        clocks: if spec.own_clocks { Clocks::Own } else { Clocks::Host },
         shm_bytes: spec.shm_bytes.unwrap_or(SHM_BYTES),
         ..base
     }

@@ -55,7 +55,7 @@ const PUBLISH: Word = w(
 );
 
 /// Longer names before those that they begin with.
-static WORDS: [Word; 51] = [
+static WORDS: [Word; 52] = [
     w("container.cap_add", "cap-add", "--cap-add", CAPS),
     w("container.cap_drop", "cap-drop", "--cap-drop", CAPS),
     w(
@@ -64,6 +64,7 @@ static WORDS: [Word; 51] = [
         "--read-only",
         "leave it out: changes are kept on the node's disk",
     ),
+    w("container.clocks", "own-clocks", "--own-clocks", "leave it out: it needs Linux 5.6"),
     w(
         "container.devices",
         "devices",
@@ -156,7 +157,12 @@ static WORDS: [Word; 51] = [
         "write it like 32m, not more than --memory",
     ),
     w("limits.memory_max", "memory-bytes", "--memory", "write it like 64m; at least 512k"),
-    w("limits.memory_high", "memory-bytes", "--memory", "write it like 64m; at least 512k"),
+    w(
+        "limits.memory_high",
+        "memory-high",
+        "--memory-high",
+        "write it like 48m, not more than --memory; at least 512k",
+    ),
     w(
         "limits.pids_max",
         "pids",
@@ -245,8 +251,8 @@ pub(crate) enum Reader {
 }
 
 /// Flags that take an amount of bytes.
-const BYTES: [&str; 5] =
-    ["--memory", "--memory-reservation", "--memory-swap", "--shm-size", "--tmpfs"];
+const BYTES: [&str; 6] =
+    ["--memory", "--memory-high", "--memory-reservation", "--memory-swap", "--shm-size", "--tmpfs"];
 
 /// What a limit was given, as people write it.
 fn given(limit: &LimitFlaw) -> String {

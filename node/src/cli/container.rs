@@ -71,6 +71,9 @@ pub(crate) struct ContainerArgs {
     /// Run a small first process that reaps what its program leaves behind
     #[arg(long, help_heading = "Container")]
     init: bool,
+    /// Give it a time namespace: its uptime and monotonic clocks begin with it
+    #[arg(long, help_heading = "Container")]
+    own_clocks: bool,
     /// Size of its /dev/shm, like 256m [default: 64m]
     #[arg(long, value_name = "BYTES", value_parser = parse_bytes,
         allow_hyphen_values = true, help_heading = "Container")]
@@ -208,6 +211,7 @@ impl ContainerArgs {
         spec.shm_bytes = new.shm_bytes.or(spec.shm_bytes);
         spec.read_only |= new.read_only;
         spec.init |= new.init;
+        spec.own_clocks |= new.own_clocks;
         put(&mut spec.ports, new.ports, |port| (port.host_ip, port.host, port.udp));
         put(&mut spec.mounts, new.mounts, |mount| mount.target().to_owned());
         put(&mut spec.devices, new.devices, |it| {
@@ -264,6 +268,7 @@ impl ContainerArgs {
             cap_drop: self.cap_drop.into_iter().collect(),
             sysctls: self.sysctl.into_iter().collect::<BTreeMap<_, _>>(),
             init: self.init,
+            own_clocks: self.own_clocks,
             shm_bytes: self.shm_size,
             trust: trust.chain(asked).collect(),
             ..ContainerSpec::new(root, argv)

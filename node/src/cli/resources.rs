@@ -31,6 +31,9 @@ pub(crate) struct ResourceArgs {
     /// Memory that is taken from it last when the node runs short
     #[arg(long, value_name = "MEMORY", value_parser = parse_bytes, allow_hyphen_values = true)]
     memory_reservation: Option<u64>,
+    /// Memory above which it is slowed down, and not killed; needs control groups of version 2
+    #[arg(long, value_name = "MEMORY", value_parser = parse_bytes, allow_hyphen_values = true)]
+    memory_high: Option<u64>,
     /// Cores to set aside for each without holding it to them [default: --cpus or 0.1]
     #[arg(long, value_name = "CORES", value_parser = parse_cpu, allow_hyphen_values = true)]
     reserve_cpu: Option<u64>,
@@ -119,6 +122,7 @@ impl ResourceArgs {
         self.cpus = self.cpus.or(old.cpu_milli);
         self.memory = self.memory.or(old.memory_bytes);
         self.memory_reservation = self.memory_reservation.or(old.memory_reservation);
+        self.memory_high = self.memory_high.or(old.memory_high);
         let new = self.limits()?;
         task.limits = TaskLimits {
             pids: new.pids.or(old.pids),
@@ -161,6 +165,7 @@ impl ResourceArgs {
             memory_bytes: memory,
             pids: self.pids_limit,
             memory_reservation: limit(self.memory_reservation),
+            memory_high: limit(self.memory_high),
             swap_bytes,
             cpuset_cpus: self.cpuset_cpus,
             io_weight: self.blkio_weight,

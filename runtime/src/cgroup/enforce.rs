@@ -44,6 +44,19 @@ pub struct Enforced {
 }
 
 impl Enforced {
+    /// Whether a task can be slowed down above some memory: version 1 has nothing for it.
+    pub fn memory_high(&self) -> Enforcement {
+        match self.memory.by {
+            Some(Version::V1) => Enforcement {
+                by: None,
+                why: "its memory controller is of version 1; boot with \
+                      systemd.unified_cgroup_hierarchy=1"
+                    .to_owned(),
+            },
+            _ => self.memory.clone(),
+        }
+    }
+
     /// Every kind by its name, in a fixed order.
     pub fn all(&self) -> [(&'static str, &Enforcement); 7] {
         [

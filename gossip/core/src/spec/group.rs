@@ -6,8 +6,8 @@ use std::num::NonZeroU32;
 use serde::{Deserialize, Serialize};
 
 use super::{
-    BadSpec, CONSTRAINT_VERSION, COUNT_MAX, FIRST_VERSION, GPU_VERSION, JOIN_VERSION,
-    LEASE_VERSION, LIFE_VERSION, Program, TaskSpec, Unknown,
+    BadSpec, CLOCKS_VERSION, CONSTRAINT_VERSION, COUNT_MAX, FIRST_VERSION, GPU_VERSION,
+    JOIN_VERSION, LEASE_VERSION, LIFE_VERSION, Program, TaskSpec, Unknown,
 };
 use crate::constraint::{CONSTRAINTS_MAX, Constraint};
 use crate::container::MountSpec;
@@ -55,7 +55,10 @@ pub struct GroupSpec {
 impl GroupSpec {
     /// The oldest format that has all it asks for.
     pub(super) fn version(&self) -> u32 {
+        let has_clocks = |it: &TaskSpec| matches!(&it.run, Program::Container(it) if it.own_clocks);
         match self {
+            _ if self.tasks.iter().any(has_clocks) => CLOCKS_VERSION,
+            _ if self.limit_kinds().contains(&LimitKind::High) => CLOCKS_VERSION,
             _ if self.packs || self.neighbours().next().is_some() => LIFE_VERSION,
             _ if self.tasks.iter().any(TaskSpec::has_words_of_life) => LIFE_VERSION,
             _ if self.joins().is_some() => JOIN_VERSION,
