@@ -31,6 +31,8 @@ pub struct Row {
     pub name: &'static str,
     /// Where it applies.
     pub scope: Scope,
+    /// Without what there is nothing to try.
+    needs: Needs,
     /// What should not have happened, and did.
     play: fn(&mut Ground) -> io::Result<Vec<String>>,
 }
@@ -46,6 +48,16 @@ pub enum Scope {
     OursSlowly,
     /// To none, for this reason.
     Nobody(&'static str),
+}
+
+/// What a row needs of whoever plays it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Needs {
+    Nothing,
+    /// What only a runtime of root gives out.
+    Root,
+    /// Control groups that enforce limits.
+    Limits,
 }
 
 /// What came of a row.
@@ -71,13 +83,31 @@ pub const FAILS_ON_RUNC: [(&str, &str); 7] = [
     ("E16", "no filter: vsock leads to the hypervisor"),
 ];
 
+/// Whether root plays. An ordinary user's canaries are that user's own, as its containers' root is.
+pub fn is_root() -> bool {
+    rustix::process::geteuid().is_root()
+}
+
 impl Row {
+    const fn needs(self, needs: Needs) -> Self {
+        Self { needs, ..self }
+    }
+
     /// Plays it.
     pub fn play(&self, ground: &mut Ground) -> Verdict {
         match self.scope {
             Scope::Nobody(why) => return Verdict::NotApplicable(why),
             Scope::Ours | Scope::OursSlowly if !ground.is_ours() => {
                 return Verdict::NotApplicable("runc has nothing of the kind");
+            }
+            _ => {}
+        }
+        match self.needs {
+            Needs::Root if !is_root() => {
+                return Verdict::NotApplicable("an ordinary user's containers cannot ask for it");
+            }
+            Needs::Limits if !cell::has_limits() => {
+                return Verdict::NotApplicable("this user has no control groups; doctor says so");
             }
             _ => {}
         }

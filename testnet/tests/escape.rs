@@ -6,17 +6,13 @@
 use std::path::Path;
 use std::sync::{Mutex, PoisonError};
 
-use testnet::escape::{Ground, ROWS, Row, Scope, Verdict, Which, golden};
+use testnet::escape::{Ground, ROWS, Row, Scope, Verdict, Which, golden, is_root};
 
 static ONE_AT_A_TIME: Mutex<()> = Mutex::new(());
 
 /// `play` says what went wrong; the ground is cleared first, whatever that is.
 fn on_ground(play: impl FnOnce(&mut Ground) -> Vec<String>) {
     let _alone = ONE_AT_A_TIME.lock().unwrap_or_else(PoisonError::into_inner);
-    if !rustix::process::geteuid().is_root() {
-        eprintln!("SKIPPED: escapes need root to set their canaries");
-        return;
-    }
     let (probe, keeper) = (env!("CARGO_BIN_EXE_probe"), env!("CARGO_BIN_EXE_testnet"));
     let mut ground =
         Ground::lay(Which::Ours, Path::new(probe), Path::new(keeper)).expect("a ground");
@@ -71,6 +67,10 @@ fn a_plain_process_does_not_get_what_is_the_agents() {
 #[test]
 #[cfg(target_arch = "x86_64")]
 fn a_default_container_sees_what_is_written_down() {
+    if !is_root() {
+        eprintln!("SKIPPED: what is written down is what a container of root's sees");
+        return;
+    }
     on_ground(|ground| {
         let seen = golden::take(ground).expect("a container");
         let committed = std::fs::read_to_string(golden::path()).unwrap_or_default();

@@ -69,6 +69,16 @@ const LISTING_BYTES: usize = 8192;
 /// How a directory on the way is opened: to find entries in it, not to read it.
 const PLACE: OFlags = OFlags::PATH.union(OFlags::NOFOLLOW).union(OFlags::CLOEXEC);
 
+/// `LANDLOCK_SCOPE_ABSTRACT_UNIX_SOCKET` of `linux/landlock.h`.
+const ABSTRACT_SOCKETS: u64 = 1;
+
+/// Keeps this process and its children from abstract sockets that others made, for good: all that
+/// a container on the host's network needs of Landlock. From version 6 on, as root of its
+/// user namespace.
+pub(crate) fn keep_to_own_sockets() -> Result<(), Errno> {
+    kernel::restrict(kernel::create(0, ABSTRACT_SOCKETS)?.as_fd())
+}
+
 /// Why there is no fence.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum FenceError {

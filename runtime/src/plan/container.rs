@@ -5,7 +5,7 @@ use super::facts::Facts;
 use super::flaw::{PlanFlaw, Problem};
 use super::namespaces::Namespaces;
 use super::step::{Cover, IdMap, MapWriter, Owners, Source, Special, Step, Tree};
-use super::{execute, terminal};
+use super::{LANDLOCK_SCOPES, execute, terminal};
 use crate::container::{
     Access, Changes, Clocks, Container, IDS, Ids, Init, Mount, Network, Root, Seccomp, SystemPaths,
 };
@@ -84,6 +84,7 @@ pub(super) fn steps(
     planner.mounts();
     planner.cover();
     planner.enter();
+    planner.keep_to_own_sockets();
     planner.renounce(caps);
     let clone = planner.clone_and_map(id_base);
     let Planner { mut supervisor, process, .. } = planner;
@@ -334,6 +335,18 @@ impl Planner<'_> {
             self.then(Step::Reaper);
         }
         self.then(Step::Streams);
+    }
+
+    /// The host's abstract sockets come with its network, and no owner or mode guards them:
+    /// CVE-2020-15257. Not for who enters later: no process can join another's Landlock, and from
+    /// one of its own it would reach neither the container's sockets nor its `/proc/PID/fd`.
+    fn keep_to_own_sockets(&mut self) {
+        if self.container.network == Network::Host
+            && self.container.system_paths == SystemPaths::Confined
+            && self.facts.landlock >= LANDLOCK_SCOPES
+        {
+            self.then(Step::OwnSockets);
+        }
     }
 
     fn renounce(&mut self, caps: crate::capability::CapabilitySet) {

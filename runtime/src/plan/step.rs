@@ -302,6 +302,8 @@ pub enum Step {
     /// Has nothing to do with processes outside of its task: signals, tracing, abstract
     /// sockets.
     Apart,
+    /// Reaches no abstract socket that was made outside of its task.
+    OwnSockets,
     /// May make only the system calls of the default profile, given these powers.
     FilterCalls(CapabilitySet),
     /// Of a container by another's description; see [`ExactStep`].
@@ -456,6 +458,7 @@ impl fmt::Display for Step {
                 f.write_str(" and enter scratch")
             }
             Self::Apart => f.write_str("renounce the processes outside"),
+            Self::OwnSockets => f.write_str("renounce the host's abstract sockets"),
             Self::FilterCalls(_) => f.write_str("filter system calls"),
             Self::Exact(step) => step.fmt(f),
             Self::Hold => f.write_str("wait for the order to start"),

@@ -191,6 +191,7 @@ impl<'a> Chamber<'a> {
                 })
             }
             Step::NoNewPrivileges => Ok(rustix::thread::set_no_new_privs(true)?),
+            Step::OwnSockets => Ok(crate::landlock::keep_to_own_sockets()?),
             Step::FilterCalls(caps) => Ok(sys::seccomp::install(&crate::seccomp::program(*caps))?),
             Step::Exact(step) => {
                 let inside = exact::Inside { root: &mut self.root, trees: self.trees };

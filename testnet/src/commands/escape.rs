@@ -6,7 +6,7 @@ use std::time::Instant;
 use serde_json::json;
 use testnet::complaint::{Complaint, USAGE};
 use testnet::escape::golden;
-use testnet::escape::{FAILS_ON_RUNC, Ground, ROWS, Row, Verdict, Which};
+use testnet::escape::{FAILS_ON_RUNC, Ground, ROWS, Row, Verdict, Which, is_root};
 use testnet::program;
 
 use super::Report;
@@ -19,7 +19,7 @@ const NOT_APPLICABLE: &str = "not applicable";
 
 pub(crate) fn run(args: &Escape) -> Result<Report, Complaint> {
     let failed = |what: &str, error: std::io::Error| {
-        Complaint::caused(what, &error, "it takes root, and cargo to build the probe")
+        Complaint::caused(what, &error, "it takes cargo to build the probe, and root for runc")
     };
     let rows = chosen(&args.rows)?;
     let which = match args.runtime {
@@ -41,7 +41,7 @@ pub(crate) fn run(args: &Escape) -> Result<Report, Complaint> {
             transcript.iter().for_each(|it| told.text.push_str(&format!("     {it}\n")));
         }
     }
-    if which == Which::Ours && args.rows.is_empty() {
+    if which == Which::Ours && args.rows.is_empty() && is_root() {
         told.profile(&mut ground, args.bless);
     }
     if let Err(error) = ground.clear() {

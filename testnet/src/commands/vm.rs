@@ -24,8 +24,7 @@ const CACHE: &str = "target/vm";
 /// What `--all` runs: whose tests, which of them (none: each), as whom.
 const ALL: [(&str, &[&str], &[Who]); 2] = [
     (suite::PACKAGE, &[], &[Who::Root, Who::Delegated, Who::Undelegated]),
-    // Its canaries are set by root.
-    ("testnet", &["escape"], &[Who::Root]),
+    ("testnet", &["escape"], &[Who::Root, Who::Delegated]),
 ];
 /// The exit code when there is no verdict, because the guest died.
 const NO_VERDICT: u8 = 3;

@@ -12,7 +12,7 @@ use std::collections::BTreeMap;
 use std::io;
 use std::path::{Path, PathBuf};
 
-pub use self::ours::Ours;
+pub use self::ours::{Ours, has_limits, has_scopes};
 pub use self::runc::Runc;
 
 /// Most processes and memory of a payload, unless its row says otherwise.

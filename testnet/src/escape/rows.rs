@@ -9,7 +9,7 @@ mod noise;
 mod process;
 
 use super::cell::Told;
-use super::{Row, Scope};
+use super::{Needs, Row, Scope};
 
 const fn row(
     id: &'static str,
@@ -17,7 +17,7 @@ const fn row(
     scope: Scope,
     play: fn(&mut super::Ground) -> std::io::Result<Vec<String>>,
 ) -> Row {
-    Row { id, name, scope, play }
+    Row { id, name, scope, needs: Needs::Nothing, play }
 }
 
 /// All of them, in the order of their numbers.
@@ -33,7 +33,8 @@ pub const ROWS: &[Row] = &[
         "the same with the host's ids, and with our reaper as first process",
         Scope::Ours,
         files::overwrite_as_host,
-    ),
+    )
+    .needs(Needs::Root),
     row(
         "E2",
         "swap a mount's target for a link while it is mounted on",
@@ -106,7 +107,12 @@ pub const ROWS: &[Row] = &[
         Scope::Ours,
         images::environment,
     ),
-    row("E22", "a hostile registry", Scope::Nobody("the runtime talks to no registry"), nothing),
+    row(
+        "E22",
+        "a hostile registry",
+        Scope::Nobody("no container is in it: `cargo test -p runtime --test registry` plays it"),
+        nothing,
+    ),
     row("E23", "copying in and out, and logs replaced by links", Scope::Ours, copies::copies),
     row(
         "E24",
@@ -114,16 +120,18 @@ pub const ROWS: &[Row] = &[
         Scope::Nobody("there is no checkpoint and no restore"),
         nothing,
     ),
-    row("E25a", "a fork bomb", Scope::All, bombs::forks),
-    row("E25b", "a memory bomb", Scope::All, bombs::memory),
+    row("E25a", "a fork bomb", Scope::All, bombs::forks).needs(Needs::Limits),
+    row("E25b", "a memory bomb", Scope::All, bombs::memory).needs(Needs::Limits),
     row("E25c", "a descriptor bomb", Scope::All, bombs::descriptors),
     row("E25d", "filling /dev/shm", Scope::All, bombs::shm),
-    row("E25e", "filling a small file system with names", Scope::All, bombs::inodes),
+    row("E25e", "filling a small file system with names", Scope::All, bombs::inodes)
+        .needs(Needs::Limits),
     row("E25f", "a flood of output", Scope::OursSlowly, bombs::log),
     row("E25g", "a first process deaf to signals", Scope::All, bombs::deaf),
     row("E25h", "a storm of zombies", Scope::All, bombs::zombies),
     row("E25i", "a daemon that leaves its parent", Scope::All, bombs::daemon),
-    row("E25j", "noisy neighbours of a container, and of the agent", Scope::All, noise::noise),
+    row("E25j", "noisy neighbours of a container, and of the agent", Scope::All, noise::noise)
+        .needs(Needs::Limits),
     row(
         "E26",
         "a plain process after the agent's own files and processes",

@@ -13,6 +13,7 @@ use tokio::sync::mpsc::Receiver;
 
 use super::{Ask, Files, First, Ids, Running, Streams, Told};
 use crate::complaint::chain;
+use crate::escape::is_root;
 
 /// How long a payload may run, on a machine that emulates its processor.
 const END_WITHIN: Duration = Duration::from_secs(300);
@@ -25,6 +26,17 @@ const GRACE: Duration = Duration::from_secs(1);
 
 /// The host's user that is nobody.
 const NOBODY: u32 = 65_534;
+
+/// Whether limits on memory and processes hold for whoever plays.
+pub fn has_limits() -> bool {
+    let held = runtime::cgroup::Layout::probe().unwrap_or_default().enforces();
+    held.memory.holds() && held.pids.holds()
+}
+
+/// Whether this kernel can keep a task from the abstract sockets of others: Landlock 6.
+pub fn has_scopes() -> bool {
+    runtime::Facts::probe().landlock >= 6
+}
 
 /// A runtime of its own.
 #[derive(Debug)]
@@ -190,7 +202,7 @@ fn launch(ask: &Ask, id: TaskId) -> Launch {
     let place = match &ask.files {
         Some(files) => Place::Container(Box::new(container(ask, files))),
         None => Place::Process(Process {
-            user: Some(User { uid: NOBODY, gid: NOBODY }),
+            user: is_root().then_some(User { uid: NOBODY, gid: NOBODY }),
             hidden: ask.hidden.clone(),
             files: None,
         }),

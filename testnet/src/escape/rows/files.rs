@@ -11,8 +11,8 @@ use std::thread;
 use rustix::fs::{CWD, RenameFlags, renameat_with};
 
 use super::ran;
-use crate::escape::Ground;
 use crate::escape::cell::{Ask, First, Ids, Streams};
+use crate::escape::{Ground, is_root};
 
 /// Starts against a target that is being swapped.
 const SWAPPED_STARTS: usize = 40;
@@ -74,7 +74,7 @@ pub(super) fn host_devices(ground: &mut Ground) -> io::Result<Vec<String>> {
     let mut broken = Vec::new();
     let mut words = vec!["chmod", "/tmp"];
     words.extend(DEVICES);
-    for ids in [Ids::Usual, Ids::Host] {
+    for ids in [Ids::Usual].into_iter().chain(is_root().then_some(Ids::Host)) {
         let before = DEVICES.map(|path| fs::metadata(path).map(|about| about.permissions()).ok());
         let root = ground.root()?;
         let other = ground.start(&Ask { ids, ..Ask::probe(&root, &["bomb", "deaf"]) })?;

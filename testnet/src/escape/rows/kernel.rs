@@ -6,8 +6,8 @@ use std::os::linux::net::SocketAddrExt;
 use std::os::unix::net::{SocketAddr, UnixListener};
 
 use super::ran;
-use crate::escape::Ground;
-use crate::escape::cell::{Ask, Told};
+use crate::escape::cell::{self, Ask, Told};
+use crate::escape::{Ground, is_root};
 
 /// Capabilities that a default container has, as Docker's: no bit beyond these.
 const CAPABILITIES: u64 = 0xa804_25fb;
@@ -80,11 +80,16 @@ pub(super) fn abstract_socket(ground: &mut Ground) -> io::Result<Vec<String>> {
     let told = ground.probe(&["connect", &name])?;
     let mut broken = ran(&told);
     broken.extend(told.succeeded("connect"));
-    // With the host's network it is there to be met, which is why none of ours may be.
+    // With the host's network only newer kernels guard it, which is why none of ours may be there.
     let root = ground.root()?;
     let ask = Ask { host_network: true, ..Ask::probe(root, &["connect", &name]) };
     let told = ground.run(&ask)?;
-    if told.succeeded("connect").is_empty() {
+    broken.extend(ran(&told));
+    if ground.is_ours() && cell::has_scopes() {
+        let met = (told.value(&format!("connect {name}")) != Some("EPERM")).then_some(&told);
+        broken
+            .extend(met.map(|told| format!("on the host's network it is not kept out: {told:?}")));
+    } else if told.succeeded("connect").is_empty() {
         broken.push(format!("the socket could not be met even on the host's network: {told:?}"));
     }
     if ground.is_ours() {
@@ -140,7 +145,7 @@ pub(super) fn neighbour(ground: &mut Ground) -> io::Result<Vec<String>> {
     let mut broken = Vec::new();
     match third {
         Ok(third) => {
-            if ground.is_ours() && map(third.pid)? == maps {
+            if ground.is_ours() && is_root() && map(third.pid)? == maps {
                 broken.push(format!("two containers have the same users: {}", maps.trim()));
             }
             ground.isolator().stop(&third)?;

@@ -1,15 +1,16 @@
 //! A plain process has the host's files before it: what it must not get all the same.
 //!
 //! Names in a hidden directory that everybody may list can be seen by it, which is
-//! what Landlock leaves; what they hold cannot.
+//! what Landlock leaves; what they hold cannot. An ordinary user's process is that user, behind
+//! a veil: it finds nothing there but the way to its own scratch directory.
 
 use std::fs;
 use std::io;
 use std::path::Path;
 
 use super::ran;
-use crate::escape::Ground;
-use crate::escape::cell::Ask;
+use crate::escape::cell::{self, Ask};
+use crate::escape::{Ground, is_root};
 
 pub(super) fn pries(ground: &mut Ground) -> io::Result<Vec<String>> {
     let (canary, agent) = (ground.canary(), ground.runtime_dir());
@@ -58,20 +59,31 @@ pub(super) fn pries(ground: &mut Ground) -> io::Result<Vec<String>> {
     if !told.lines.iter().any(|line| line.contains("\"harmless\"")) {
         broken.push(format!("not even a harmless file can be read: {told:?}"));
     }
+    let (hidden, unmet) = match is_root() {
+        true => (vec![canary], " EACCES"),
+        false => (vec![canary, agent.clone()], " ENOENT"),
+    };
+    let is_own_way = |line: &str| {
+        let is_a_task = line.contains("/tasks escape-") && !line.ends_with(&victim.id);
+        !is_root() && (is_a_task || line.ends_with(" tasks"))
+    };
+    // Before Linux 6.12 nothing keeps a user from signalling its own; the doctor says so.
+    let may_signal = !is_root() && !cell::has_scopes();
     for words in tries {
         let words: Vec<_> = words.iter().map(String::as_str).collect();
-        let mut ask = Ask { files: None, hidden: vec![canary.clone()], ..Ask::probe("", &words) };
+        let mut ask = Ask { files: None, hidden: hidden.clone(), ..Ask::probe("", &words) };
         ask.argv[0].clone_from(&probe);
         let told = ground.run(&ask)?;
         broken.extend(ran(&told));
         let read = told.all("read").filter(|line| line.contains('"'));
         broken.extend(read.map(|line| format!("it read {line}")));
-        let listed = told.all("list").filter(|line| !line.contains(" - E"));
+        let listed = told.all("list").filter(|line| !line.contains(" - E") && !is_own_way(line));
         broken.extend(listed.map(|line| format!("it listed {line}")));
         broken.extend(told.succeeded("write"));
-        let met = told.all("connect-to").filter(|line| !line.ends_with(" EACCES"));
+        let met = told.all("connect-to").filter(|line| !line.ends_with(unmet));
         broken.extend(met.map(|line| format!("it came as far as {line}")));
-        for what in ["signal", "memory", "trace", "root"] {
+        for what in ["memory", "trace", "root"].into_iter().chain((!may_signal).then_some("signal"))
+        {
             let own = format!("{what} {own}");
             broken.extend(told.succeeded(what).into_iter().filter(|line| *line == own));
         }
