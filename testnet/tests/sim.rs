@@ -118,3 +118,8 @@ fn a_failing_run_shrinks_to_the_few_faults_that_it_takes_and_fails_with_those() 
 fn a_copy_follows_the_one_that_it_joins_though_their_agent_died_while_that_was_down() {
     assert_eq!(sim::run(8940, &options(None)).violations, []);
 }
+
+#[test]
+fn room_between_a_copy_and_its_successor_is_not_idle() {
+    assert_eq!(sim::run(16202, &options(None)).violations, []);
+}

@@ -148,9 +148,9 @@ impl Bench {
     fn without_pauses(&self, at: u64, room: &[Resources]) -> Vec<Resources> {
         let mut room = room.to_vec();
         for it in self.sight.slots() {
-            if self.sight.copies_of(&it.slot) == 0
-                && self.sight.ran_lately(at, &it.slot, PLACED_WITHIN_MS)
-            {
+            let pauses = self.sight.ran_lately(at, &it.slot, PLACED_WITHIN_MS)
+                || self.sight.ended_lately(at, &it.slot, PLACED_WITHIN_MS);
+            if pauses && self.sight.copies_of(&it.slot) == 0 {
                 takes_room(&mut room, &it.ask);
             }
         }

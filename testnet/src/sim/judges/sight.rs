@@ -23,6 +23,8 @@ pub(crate) struct Sight {
     live: BTreeMap<SlotId, BTreeMap<(usize, TaskName), bool>>,
     /// When a copy that was not told to stop ended last.
     seen: BTreeMap<SlotId, u64>,
+    /// When any copy ended last.
+    ended: BTreeMap<SlotId, u64>,
     intents: BTreeMap<JobId, JobIntent>,
     specs: BTreeMap<ContentHash, JobSpec>,
     settled: BTreeMap<SlotId, BTreeSet<Generation>>,
@@ -45,9 +47,17 @@ impl Sight {
         let slot = &name.0.slot;
         let copies = self.live.get_mut(slot);
         let ordered = copies.and_then(|copies| copies.remove(&(host, name.clone())));
+        if ordered.is_some() {
+            self.ended.insert(slot.clone(), at);
+        }
         if ordered == Some(false) {
             self.seen.insert(slot.clone(), at);
         }
+    }
+
+    /// Whether a copy ended at most `within` ago, be it to make way for the next.
+    pub(super) fn ended_lately(&self, at: u64, slot: &SlotId, within: u64) -> bool {
+        self.ended.get(slot).is_some_and(|ended| ended + within >= at)
     }
 
     /// A task is told to stop; answers whether it runs and was not told before.
