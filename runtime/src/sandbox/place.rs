@@ -101,6 +101,16 @@ pub(super) fn attach(mount: BorrowedFd<'_>, place: BorrowedFd<'_>) -> Result<(),
     move_mount(mount, c"", place, c"", flags)
 }
 
+/// The same on an entry that was just made in a file system of our own, which nobody else
+/// reaches yet. No link is followed.
+pub(super) fn attach_in_own(
+    mount: BorrowedFd<'_>,
+    own: BorrowedFd<'_>,
+    name: &str,
+) -> Result<(), Errno> {
+    move_mount(mount, c"", own, name, MoveMountFlags::MOVE_MOUNT_F_EMPTY_PATH)
+}
+
 /// Refuses a place inside a file system of the kernel's: an image's link can lead a
 /// volume onto what we have hidden there.
 pub(super) fn not_the_kernels(place: BorrowedFd<'_>) -> Result<(), Failure> {

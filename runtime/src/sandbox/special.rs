@@ -16,7 +16,7 @@ use rustix::mount::{
 };
 
 use super::outside::clone_tree;
-use super::place::{self, Kind, attach, is_procfs, kind, open_plain};
+use super::place::{self, Kind, attach, attach_in_own, is_procfs, kind, open_plain};
 use super::report::Failure;
 use super::terminal::{self, Terminal};
 use crate::plan::{Cover, Special};
@@ -135,15 +135,21 @@ impl System {
                 let attributes =
                     MountAttrFlags::MOUNT_ATTR_NOSUID | MountAttrFlags::MOUNT_ATTR_NOEXEC;
                 let mount = make("devpts", &options, attributes)?;
-                attach(mount.as_fd(), directory(dev(&self.dev)?, "pts")?.as_fd())?;
+                self.attach_in_dev(mount.as_fd(), "pts")?;
                 self.terminals = Some(mount);
             }
             Special::Queues => {
                 let mount = make("mqueue", &[], STILL)?;
-                attach(mount.as_fd(), directory(dev(&self.dev)?, "mqueue")?.as_fd())?;
+                self.attach_in_dev(mount.as_fd(), "mqueue")?;
             }
         }
         Ok(())
+    }
+
+    fn attach_in_dev(&self, mount: BorrowedFd<'_>, name: &str) -> Result<(), Failure> {
+        let dev = dev(&self.dev)?;
+        rustix::fs::mkdirat(dev, name, Mode::from_raw_mode(0o755))?;
+        Ok(attach_in_own(mount, dev, name)?)
     }
 
     /// Its own control group, read-only. Where the kernel refuses, nothing: never more.
@@ -162,10 +168,9 @@ impl System {
 
     /// One of the host's devices, by its name in `/dev`, if it is what it should be.
     pub(super) fn device(&self, name: &str) -> Result<(), Failure> {
-        let node = host_device(name)?;
-        let flags = OFlags::CREATE | OFlags::EXCL | OFlags::WRONLY | OFlags::CLOEXEC;
-        let place = rustix::fs::openat(dev(&self.dev)?, name, flags, Mode::from_raw_mode(0o666))?;
-        Ok(attach(sealed(node.as_fd())?.as_fd(), place.as_fd())?)
+        let (node, dev) = (host_device(name)?, dev(&self.dev)?);
+        rustix::fs::mknodat(dev, name, FileType::RegularFile, Mode::from_raw_mode(0o666), 0)?;
+        Ok(attach_in_own(node.as_fd(), dev, name)?)
     }
 
     pub(super) fn device_links(&self) -> Result<(), Failure> {
@@ -245,34 +250,35 @@ pub(super) fn cover(
     paths: &[String],
     open: impl Fn(&str) -> Result<OwnedFd, Errno>,
 ) -> Result<(), Failure> {
-    let mut empty = None;
-    let null = host_device("null")?;
+    // What hides directories, and what files: made once, and copied from where they are.
+    let (mut empty, mut null) = (None, None);
     for path in paths {
         let place = match open(path) {
             Err(Errno::NOENT | Errno::NOTDIR) => continue,
             place => place.map_err(Failure::at(path))?,
         };
-        let cover = match (how, kind(&place)?) {
-            (Cover::ReadOnly, _) => {
+        let kind = match how {
+            Cover::ReadOnly => {
                 let same = clone_tree(place.as_fd(), Reach::All)?;
                 let read_only = MountAttributes::READ_ONLY;
                 set_attributes(same.as_fd(), read_only, None, Reach::All).map_err(|error| {
                     Failure::at(path)(Errno::from_io_error(&error).unwrap_or(Errno::IO))
                 })?;
-                same
+                attach(same.as_fd(), place.as_fd()).map_err(Failure::at(path))?;
+                continue;
             }
-            (Cover::Hidden, Kind::File) => sealed(null.as_fd())?,
-            (Cover::Hidden, Kind::Directory) => match &empty {
-                Some(empty) => clone_tree(OwnedFd::as_fd(empty), Reach::This)?,
-                None => {
-                    let mount = make("tmpfs", &[("size", "4096".to_owned())], STILL_READ_ONLY)?;
-                    attach(mount.as_fd(), place.as_fd()).map_err(Failure::at(path))?;
-                    empty = Some(mount);
-                    continue;
-                }
-            },
+            Cover::Hidden => kind(&place)?,
+        };
+        let first = if kind == Kind::File { &mut null } else { &mut empty };
+        let cover = match (first.as_ref().map(OwnedFd::as_fd), kind) {
+            (Some(first), _) => clone_tree(first, Reach::This)?,
+            (None, Kind::File) => host_device("null")?,
+            (None, Kind::Directory) => {
+                make("tmpfs", &[("size", "4096".to_owned())], STILL_READ_ONLY)?
+            }
         };
         attach(cover.as_fd(), place.as_fd()).map_err(Failure::at(path))?;
+        first.get_or_insert(cover);
     }
     Ok(())
 }
@@ -309,7 +315,10 @@ fn host_sys() -> Result<OwnedFd, Failure> {
 /// through it, which a root with the host's ids could. A read-only mount hinders
 /// nobody from writing to a device.
 pub(super) fn sealed(node: BorrowedFd<'_>) -> Result<OwnedFd, Errno> {
-    let node = clone_tree(node, Reach::This)?;
+    seal(clone_tree(node, Reach::This)?)
+}
+
+fn seal(node: OwnedFd) -> Result<OwnedFd, Errno> {
     set_attributes(node.as_fd(), MountAttributes::READ_ONLY, None, Reach::This)
         .map_err(|error| Errno::from_io_error(&error).unwrap_or(Errno::IO))?;
     Ok(node)
@@ -325,17 +334,19 @@ pub(crate) fn sealed_null() -> Result<OwnedFd, Errno> {
     rustix::fs::open(descriptor(node.as_fd()), flags, Mode::empty())
 }
 
-/// One of the host's harmless devices. It is looked at, not believed.
+/// One of the host's harmless devices, [`sealed`]. It is looked at, not believed.
 fn host_device(name: &str) -> Result<OwnedFd, Failure> {
     let path = CString::new(format!("/dev/{name}")).unwrap_or_default();
-    let flags = OFlags::PATH | OFlags::NOFOLLOW | OFlags::CLOEXEC;
-    let node = rustix::fs::open(&*path, flags, Mode::empty())?;
+    let flags = OpenTreeFlags::OPEN_TREE_CLONE
+        | OpenTreeFlags::OPEN_TREE_CLOEXEC
+        | OpenTreeFlags::AT_SYMLINK_NOFOLLOW;
+    let node = open_tree(CWD, &*path, flags)?;
     let stat = rustix::fs::fstat(&node)?;
     let number = NUMBERS.iter().find(|(known, _)| *known == name).map(|(_, number)| *number);
     let is = FileType::from_raw_mode(stat.st_mode) == FileType::CharacterDevice
         && Some((major(stat.st_rdev), minor(stat.st_rdev))) == number;
     if is {
-        Ok(node)
+        Ok(seal(node)?)
     } else {
         Err(Failure::because(format!(
             "the host's {} is another device",

@@ -105,12 +105,16 @@ pub(crate) fn become_exactly(
 /// may refuse the question.
 fn bound(caps: CapabilitySet) -> Result<(), Errno> {
     for number in (0..NUMBERS).filter(|number| caps.bits() & (1 << number) == 0) {
-        match thread::capability_is_in_bounding_set(bit(number)) {
-            Ok(true) => thread::remove_capability_from_bounding_set(bit(number))?,
-            Ok(false) => {}
-            // The first number that the kernel does not know: there are no gaps.
-            Err(Errno::INVAL) => return Ok(()),
-            Err(error) => return Err(error),
+        match thread::remove_capability_from_bounding_set(bit(number)) {
+            Ok(()) => {}
+            // Asked only then: each question is a system call.
+            Err(refusal) => match thread::capability_is_in_bounding_set(bit(number)) {
+                Ok(true) => return Err(refusal),
+                Ok(false) => {}
+                // The first number that the kernel does not know: there are no gaps.
+                Err(Errno::INVAL) => return Ok(()),
+                Err(error) => return Err(error),
+            },
         }
     }
     Ok(())
