@@ -1,8 +1,10 @@
 //! The agent's end of the small processes' sockets: finds the keeper or starts one,
 //! and carries messages without blocking.
 //!
-//! One connection per order. What answers is a supervisor, so a keeper that dies
+//! One connection per order, but for those that are [`kept`]. What answers is a supervisor, so a keeper that dies
 //! meanwhile changes nothing.
+
+mod kept;
 
 use std::fs::OpenOptions;
 use std::io::{self, IoSliceMut};
@@ -22,6 +24,7 @@ use serde::de::DeserializeOwned;
 use tokio::net::UnixStream;
 use tokio::sync::Mutex;
 
+use self::kept::Kept;
 use crate::frame::{self, Inbox, READ_BYTES};
 use crate::order::{self, KEEPER_LOG, OLDER, Order, SOCKET};
 use crate::sys::Readable;
@@ -34,6 +37,10 @@ const STARTS: usize = 3;
 /// A keeper with a full backlog is asked again so often, so many times.
 const BUSY_RETRY: Duration = Duration::from_millis(5);
 const BUSY_RETRIES: usize = 2_000;
+
+/// Has glibc keep no freed memory for reuse by a thread: what lies there cannot be given back, and
+/// is scattered over a fifth of a supervisor's pages.
+const NO_CACHE: &str = "glibc.malloc.tcache_count=0";
 
 /// No keeper could be reached.
 #[derive(Debug, thiserror::Error)]
@@ -71,11 +78,12 @@ pub(crate) struct Caller {
     program: PathBuf,
     /// One start at a time.
     starting: Mutex<()>,
+    pub(crate) kept: Kept,
 }
 
 impl Caller {
     pub(crate) fn new(dir: OwnedFd, path: PathBuf, program: PathBuf) -> Self {
-        Self { dir, path, program, starting: Mutex::new(()) }
+        Self { dir, path, program, starting: Mutex::new(()), kept: Kept::default() }
     }
 
     /// A connection to whichever supervisor waits; a keeper is started if there is none.
@@ -90,10 +98,13 @@ impl Caller {
 
     /// Gives an order if that needs no waiting at all, as it does as a rule.
     pub(crate) fn order_now(&self, order: &[u8]) -> Option<Line> {
-        let line = Line::new(connect(&self.dir, SOCKET).ok()?).ok()?;
-        let sent = rustix::net::send(line.socket.fd(), order, SendFlags::NOSIGNAL).ok()?;
-        // Half an order is none: who reads it finds the connection closed.
-        (sent == order.len()).then_some(line)
+        let give = |line: Line| {
+            let sent = rustix::net::send(line.socket.fd(), order, SendFlags::NOSIGNAL).ok()?;
+            // Half an order is none: who reads it finds the connection closed.
+            (sent == order.len()).then_some(line)
+        };
+        let fresh = || Line::new(connect(&self.dir, SOCKET).ok()?).ok();
+        self.kept.take().and_then(give).or_else(|| give(fresh()?))
     }
 
     async fn start_and_connect(&self) -> Result<OwnedFd, KeeperError> {
@@ -183,6 +194,7 @@ fn start(program: &Path, dir: &Path) -> Result<(), KeeperError> {
         .arg(dir)
         // It lives longer than the agent, and secrets may be in there.
         .env_clear()
+        .env("GLIBC_TUNABLES", NO_CACHE)
         .current_dir("/")
         .stdin(Stdio::null())
         .stdout(Stdio::null())
@@ -250,10 +262,9 @@ impl Line {
                 return frame::decode(&body).map(Some);
             }
             let Self { socket, inbox, passed } = self;
-            let mut chunk = [0; READ_BYTES];
-            match socket.read_with(|socket| read(socket, &mut chunk, passed)).await {
+            match socket.read_with(|socket| read(socket, inbox, passed)).await {
                 Ok(0) => return Ok(None),
-                Ok(length) => inbox.push(chunk.get(..length).unwrap_or_default()),
+                Ok(_) => {}
                 Err(error) if error.kind() == io::ErrorKind::ConnectionReset => return Ok(None),
                 Err(error) => return Err(error),
             }
@@ -271,10 +282,12 @@ impl Line {
     }
 }
 
-fn read(stream: impl AsFd, chunk: &mut [u8], passed: &mut Option<OwnedFd>) -> io::Result<usize> {
+fn read(stream: impl AsFd, inbox: &mut Inbox, passed: &mut Option<OwnedFd>) -> io::Result<usize> {
+    // Not in the future that waits, which is copied whole whenever it is handed on.
+    let mut chunk = [0; READ_BYTES];
     let mut space = [MaybeUninit::uninit(); rustix::cmsg_space!(ScmRights(1))];
     let mut extra = RecvAncillaryBuffer::new(&mut space);
-    let mut into = [IoSliceMut::new(chunk)];
+    let mut into = [IoSliceMut::new(&mut chunk)];
     let message = loop {
         match rustix::net::recvmsg(&stream, &mut into, &mut extra, RecvFlags::CMSG_CLOEXEC) {
             Err(Errno::INTR) => {}
@@ -286,5 +299,6 @@ fn read(stream: impl AsFd, chunk: &mut [u8], passed: &mut Option<OwnedFd>) -> io
             *passed = handles.last().or(passed.take());
         }
     }
+    inbox.push(chunk.get(..message.bytes).unwrap_or_default());
     Ok(message.bytes)
 }

@@ -92,8 +92,9 @@ impl Runtime {
         }
         let (events, receiver) = mpsc::channel(EVENTS);
         let busy = Mutex::default();
-        let launches = Launches::default();
-        let shared = Shared { tasks, tasks_path, host, caller, events, busy, launches, loans };
+        let (launches, next_spare) = (Launches::default(), 0.into());
+        let shared =
+            Shared { tasks, tasks_path, host, caller, events, busy, launches, next_spare, loans };
         let shared = Arc::new(shared);
         let mut work = JoinSet::new();
         let mut found = Vec::new();
@@ -325,6 +326,7 @@ impl Runtime {
             work.shutdown().await;
         }
         let shared = Arc::clone(&self.0.shared);
+        shared.caller.kept.clear();
         let closed = blocking(move || {
             tidy_after_keepers(&shared);
             spare::clear(&shared.tasks);
@@ -472,7 +474,7 @@ fn remove(shared: &Shared, id: &TaskId) -> Result<(), RemoveError> {
         renamed => renamed,
     };
     renamed.map_err(|error| io(error.into()))?;
-    if spare::give(&shared.tasks, &dir, &old) {
+    if spare::give(&shared.tasks, &dir, &old, &shared.next_spare) {
         return Ok(());
     }
     remove().map_err(io)

@@ -25,6 +25,7 @@ use std::os::fd::{AsFd, OwnedFd};
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::Path;
 use std::process::ExitCode;
+use std::rc::Rc;
 use std::thread::sleep;
 use std::time::{Duration, Instant};
 
@@ -74,7 +75,7 @@ struct Keeper {
     /// Held until the door is closed; supervisors close it at once.
     lock: File,
     host: Host,
-    facts: Facts,
+    facts: Rc<Facts>,
     /// Whether a supervisor's child can be born in a group of that.
     births: bool,
     supervisors: HashSet<Pid>,
@@ -144,7 +145,7 @@ fn prepare(dir: &Path, every: Duration) -> io::Result<Option<Keeper>> {
         wake: eventfd(0, EventfdFlags::CLOEXEC | EventfdFlags::NONBLOCK)?,
         seats: Seats::set_up()?,
         lock,
-        facts: Facts::probe(),
+        facts: Rc::new(Facts::probe()),
         births: tree.as_ref().is_some_and(supervisor::try_birth),
         host: Host { boot: proc::boot_id()?, tree },
         supervisors: HashSet::new(),

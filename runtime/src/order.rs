@@ -224,12 +224,12 @@ pub(crate) fn hear(
     Ok(length > 0)
 }
 
-/// Waits until the other side closes the connection, or for so long.
+/// Waits until the other side closes the connection or says more, or for so long.
 ///
 /// The kernel takes whoever sends for about to sleep, and has the other one wait for the
 /// same processor: who has much to do after a last word lets it be heard first.
 pub(crate) fn await_close(connection: &OwnedFd, patience: Timespec) {
-    let mut closed = [PollFd::new(connection, PollFlags::RDHUP)];
+    let mut closed = [PollFd::new(connection, PollFlags::RDHUP | PollFlags::IN)];
     let _ = poll(&mut closed, Some(&patience));
 }
 

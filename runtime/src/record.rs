@@ -229,17 +229,16 @@ fn line<T: Serialize>(body: &T) -> io::Result<Vec<u8>> {
 /// False if the file is not as they usually are.
 pub(crate) fn wipe(dir: impl AsFd) -> io::Result<bool> {
     let file = StateFile::again(dir)?.file;
-    let length = file.metadata()?.len();
-    let mut first = [0; VERSION_LINE.len()];
-    let read = file.read_at(&mut first, 0)?;
+    let mut text = [0; RESERVED as usize + 1];
+    let length = file.read_at(&mut text, 0)?;
+    let text = text.get_mut(..length).unwrap_or_default();
     // An older one does not name its task, so it could come back as the next one's.
-    if length > RESERVED || first.get(..read) != Some(VERSION_LINE) {
+    if length as u64 > RESERVED || !text.starts_with(VERSION_LINE) {
         return Ok(false);
     }
     // A crash of the host may bring the old text back, which names its own task.
-    let zeros = [0; RESERVED as usize];
-    let zeros = zeros.get(..usize::try_from(length).unwrap_or_default()).unwrap_or_default();
-    Ok(file.write_at(zeros, 0)? == zeros.len())
+    text.fill(0);
+    Ok(file.write_at(text, 0)? == length)
 }
 
 /// Records an end beside whatever is there. The first end stands.

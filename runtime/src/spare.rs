@@ -9,7 +9,8 @@
 //! state file, an empty scratch directory, and what holds a container's changes.
 //!
 //! The names are few and fixed, so nobody counts: whoever gives looks for a free one,
-//! whoever takes for one that is there, and a rename decides between two.
+//! whoever takes for one that is there, and a rename decides between two. Both begin behind
+//! their last find, so that as a rule the first look is the right one.
 //!
 //! Whoever looks into a task's directory [holds](hold) it, by a shared lock; one that is
 //! held does not become a spare, so nobody who asked for one task ever sees another.
@@ -23,6 +24,7 @@ use std::ffi::CString;
 use std::io;
 use std::mem::MaybeUninit;
 use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
+use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 
 use rustix::fs::{AtFlags, FlockOperation, Mode, OFlags, RawDir, RenameFlags, SeekFrom, flock};
 use rustix::io::Errno;
@@ -60,21 +62,28 @@ pub(crate) fn hold(tasks: &OwnedFd, id: &TaskId) -> io::Result<OwnedFd> {
     if is_its { Ok(dir) } else { Err(io::ErrorKind::NotFound.into()) }
 }
 
-/// Makes the directory `dir`, called `old` below `tasks`, a spare one. False if it must be
+/// Makes the directory `dir`, just opened and called `old` below `tasks`, a spare one. False if it must be
 /// removed: no spare is wanted, somebody holds it, or something is wrong with it. Blocks.
-pub(crate) fn give(tasks: &OwnedFd, dir: &OwnedFd, old: &str) -> bool {
+pub(crate) fn give(tasks: &OwnedFd, dir: &OwnedFd, old: &str, next: &AtomicUsize) -> bool {
     flock(dir, FlockOperation::NonBlockingLockExclusive).is_ok()
         && strip(dir.as_fd()).unwrap_or(false)
         // Said, and not left to closing: a fork may have a copy of the handle, and the next
         // task must not be taken for one that is removed. Nobody finds the old name now.
         && flock(dir, FlockOperation::NonBlockingUnlock).is_ok()
-        && (0..SPARES).map(name).any(|at| !is_there(tasks, &at) && rename_new(tasks, old, &at))
+        && find(next, |at| !is_there(tasks, at) && rename_new(tasks, old, at))
 }
 
 /// Takes a spare directory, and calls it `new`; none if there is none.
-pub(crate) fn take(tasks: &OwnedFd, new: &str) -> Option<OwnedFd> {
-    let found = (0..SPARES).map(name).any(|at| is_there(tasks, &at) && rename_new(tasks, &at, new));
+pub(crate) fn take(tasks: &OwnedFd, new: &str, next: &AtomicUsize) -> Option<OwnedFd> {
+    let found = find(next, |at| is_there(tasks, at) && rename_new(tasks, at, new));
     found.then(|| order::open_below(tasks, new).ok()).flatten()
+}
+
+/// Tries all names from the `next` one on, until one `does`.
+fn find(next: &AtomicUsize, does: impl Fn(&str) -> bool) -> bool {
+    let first = next.load(Relaxed) % SPARES;
+    let found = (first..SPARES).chain(0..first).find(|at| does(&name(*at)));
+    found.inspect(|at| next.store(at + 1, Relaxed)).is_some()
 }
 
 /// Removes all of them. What cannot be removed is found by the next agent.
@@ -106,7 +115,7 @@ fn rename_new(tasks: &OwnedFd, old: &str, new: &str) -> bool {
 
 /// Leaves nothing of the task that was; false if the directory is of no use.
 fn strip(dir: BorrowedFd<'_>) -> io::Result<bool> {
-    for name in names(dir)? {
+    for name in unread_names(dir)? {
         match name.to_str() {
             Ok(STATE) => {}
             Ok(SCRATCH) if is_pristine(dir)? => {}
@@ -124,8 +133,13 @@ const NEW_BYTES: i64 = 4096;
 
 /// What is in a directory, open for reading.
 pub(crate) fn names(dir: BorrowedFd<'_>) -> io::Result<Vec<CString>> {
-    let mut names = Vec::new();
     rustix::fs::seek(dir, SeekFrom::Start(0))?;
+    unread_names(dir)
+}
+
+/// The same through a handle that nobody has read yet.
+fn unread_names(dir: BorrowedFd<'_>) -> io::Result<Vec<CString>> {
+    let mut names = Vec::new();
     let mut buffer = [MaybeUninit::uninit(); 1024];
     let mut entries = RawDir::new(dir, &mut buffer);
     while let Some(entry) = entries.next() {
@@ -154,7 +168,7 @@ fn is_pristine(dir: BorrowedFd<'_>) -> io::Result<bool> {
         // One that had many files keeps their room, and takes long to look through.
         && stat.st_size <= NEW_BYTES
         && rustix::fs::flistxattr(&scratch, &mut [0_u8; 0])? == 0;
-    Ok(is_own && names(scratch.as_fd())?.is_empty())
+    Ok(is_own && unread_names(scratch.as_fd())?.is_empty())
 }
 
 #[cfg(test)]
@@ -184,9 +198,9 @@ mod tests {
         fs::write(dir.path().join(".old-a/log.0"), "words").expect("written");
         fs::create_dir_all(dir.path().join(".old-a/etc/deep")).expect("made");
         fs::write(dir.path().join(".old-a/scratch/file"), "words").expect("written");
-        assert!(give(&tasks, &old, ".old-a"));
-        assert!(take(&tasks, ".new-1").is_some());
-        assert!(take(&tasks, ".new-2").is_none());
+        assert!(give(&tasks, &old, ".old-a", &AtomicUsize::new(0)));
+        assert!(take(&tasks, ".new-1", &AtomicUsize::new(0)).is_some());
+        assert!(take(&tasks, ".new-2", &AtomicUsize::new(0)).is_none());
         let path = dir.path().join(".new-1");
         let left: Vec<_> = fs::read_dir(&path).expect("listed").collect();
         assert_eq!(left.len(), 1, "{left:?}");
@@ -203,9 +217,9 @@ mod tests {
         let task = task(dir.path(), "a");
         let id: TaskId = "a".parse().expect("an id");
         let held = hold(&tasks, &id).expect("held");
-        assert!(!give(&tasks, &task, "a"));
+        assert!(!give(&tasks, &task, "a", &AtomicUsize::new(0)));
         drop(held);
-        assert!(give(&tasks, &task, "a"));
+        assert!(give(&tasks, &task, "a", &AtomicUsize::new(0)));
         assert_eq!(hold(&tasks, &id).expect_err("gone").kind(), io::ErrorKind::NotFound);
     }
 
@@ -231,7 +245,7 @@ mod tests {
         let tasks: OwnedFd = File::open(dir.path()).expect("a handle").into();
         let old = task(dir.path(), ".old-a");
         fs::write(dir.path().join(".old-a/state"), "{\"version\":2}\n").expect("written");
-        assert!(!give(&tasks, &old, ".old-a"));
+        assert!(!give(&tasks, &old, ".old-a", &AtomicUsize::new(0)));
     }
 
     #[test]
@@ -241,7 +255,7 @@ mod tests {
         for at in 0..=SPARES {
             let name = format!(".old-{at}");
             let old = task(dir.path(), &name);
-            assert_eq!(give(&tasks, &old, &name), at < SPARES, "{at}");
+            assert_eq!(give(&tasks, &old, &name, &AtomicUsize::new(0)), at < SPARES, "{at}");
         }
         clear(&tasks);
         assert_eq!(fs::read_dir(dir.path()).expect("listed").count(), 1);

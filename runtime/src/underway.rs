@@ -9,7 +9,7 @@
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use tokio::sync::Notify;
 
@@ -25,7 +25,17 @@ struct Launching {
 
 /// All launches under way.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Launches(Arc<Mutex<BTreeMap<TaskId, Arc<Launching>>>>);
+pub(crate) struct Launches(Arc<Mutex<All>>);
+
+#[derive(Debug, Default)]
+struct All {
+    by_id: BTreeMap<TaskId, Arc<Launching>>,
+    /// When one last began beside another.
+    crowded_at: Option<Instant>,
+}
+
+/// A rush is over when no launch began beside another for so long.
+const RUSH_LASTS: Duration = Duration::from_millis(20);
 
 /// One of them, until it is dropped.
 #[derive(Debug)]
@@ -39,14 +49,24 @@ impl Launches {
     /// Begins one. There is no other of that id.
     pub(crate) fn begin(&self, id: &TaskId) -> Underway {
         let launching = Arc::default();
-        self.lock().insert(id.clone(), Arc::clone(&launching));
+        let mut all = self.lock();
+        all.by_id.insert(id.clone(), Arc::clone(&launching));
+        if all.by_id.len() > 1 {
+            all.crowded_at = Some(Instant::now());
+        }
         Underway { all: self.clone(), id: id.clone(), launching }
+    }
+
+    /// Whether they come faster than they are done with: then less work counts for more than an
+    /// early answer.
+    pub(crate) fn is_rush(&self) -> bool {
+        self.lock().crowded_at.is_some_and(|at| at.elapsed() < RUSH_LASTS)
     }
 
     /// Orders a launch to stop; false if there is none.
     pub(crate) fn stop(&self, id: &TaskId, grace: Duration) -> bool {
         let all = self.lock();
-        let Some(launching) = all.get(id) else { return false };
+        let Some(launching) = all.by_id.get(id) else { return false };
         let mut wanted = launching.grace.lock().unwrap_or_else(PoisonError::into_inner);
         *wanted = Some(wanted.map_or(grace, |before| before.min(grace)));
         launching.stopped.notify_one();
@@ -55,12 +75,12 @@ impl Launches {
 
     /// Says when the task of a launch is killed, if it is under way.
     pub(crate) fn prolong(&self, id: &TaskId, boot_ns: u64) {
-        if let Some(launching) = self.lock().get(id) {
+        if let Some(launching) = self.lock().by_id.get(id) {
             *launching.deadline.lock().unwrap_or_else(PoisonError::into_inner) = Some(boot_ns);
         }
     }
 
-    fn lock(&self) -> MutexGuard<'_, BTreeMap<TaskId, Arc<Launching>>> {
+    fn lock(&self) -> MutexGuard<'_, All> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
@@ -86,7 +106,7 @@ impl Underway {
 
 impl Drop for Underway {
     fn drop(&mut self) {
-        self.all.lock().remove(&self.id);
+        self.all.lock().by_id.remove(&self.id);
     }
 }
 

@@ -13,6 +13,7 @@ use std::fmt::Write;
 use std::io;
 use std::os::fd::{AsFd, OwnedFd};
 use std::path::PathBuf;
+use std::sync::atomic::AtomicUsize;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
@@ -50,6 +51,9 @@ pub(crate) const SET_UP_LIMIT: Duration = Duration::from_secs(60);
 /// takes on a slow machine. One that starts late is ended by its supervisor, as expired.
 const SET_UP_LEAST: Duration = Duration::from_secs(5);
 
+/// Longest life of a task, with its waiting for a processor, whose connection is kept in a rush.
+const BRIEF: Duration = Duration::from_millis(100);
+
 /// Why a launch ended that was to stop.
 pub(crate) const STOPPED: &str = "it was stopped before its program ran";
 
@@ -67,6 +71,8 @@ pub(crate) struct Shared {
     pub(crate) events: mpsc::Sender<Event>,
     pub(crate) busy: Mutex<BTreeSet<TaskId>>,
     pub(crate) launches: Launches,
+    /// Where the next spare directory is put.
+    pub(crate) next_spare: AtomicUsize,
     pub(crate) loans: Loans,
 }
 
@@ -155,6 +161,7 @@ fn unknown_end(id: &TaskId, error: &(dyn std::error::Error + 'static)) -> End {
 /// A launch that was asked for, or is about to be.
 pub(crate) struct Asked {
     id: TaskId,
+    at: Instant,
     nonce: String,
     order: Vec<u8>,
     /// None if the first attempt came to nothing.
@@ -179,7 +186,7 @@ impl Asked {
         let order = Order::Launch { nonce: nonce.clone(), launch: Box::new(launch) };
         let order = frame::encode(&order).map_err(io)?;
         let line = shared.caller.order_now(&order);
-        Ok(Self { id, nonce, order, line, underway, limit })
+        Ok(Self { id, at: Instant::now(), nonce, order, line, underway, limit })
     }
 }
 
@@ -221,13 +228,17 @@ pub(crate) async fn launch(
             let _ = asker.send(Ok(pid));
             shared.tell(Event::Started { id: id.clone(), pid }).await;
             let (end, line) = match watched {
-                Watched::Line(line) => (hear_end(&shared, &id, line).await, None),
+                Watched::Line(line) => hear_end(&shared, &id, line).await,
                 Watched::Process(supervisor) => (end_after(&shared, &id, supervisor).await, None),
                 Watched::Ended(end, line) => (end, Some(line)),
             };
+            let is_rush = asked.at.elapsed() < BRIEF && shared.launches.is_rush();
             shared.tell_end(id, end).await;
             // Closing takes a while, and whoever waits for the end need not wait for that.
-            drop(line);
+            match line {
+                Some(line) if is_rush => shared.caller.kept.keep(line).await,
+                _closed_afterwards => tokio::task::yield_now().await,
+            }
         }
         Err(error) => {
             shared.take_back(&id).await;
@@ -355,21 +366,22 @@ async fn network(shared: &Arc<Shared>, id: &TaskId, namespace: OwnedFd) -> Resul
     connected.await.unwrap_or_else(|error| Err(error.to_string()))
 }
 
-/// How a started task ends, as its supervisor tells it.
-async fn hear_end(shared: &Arc<Shared>, id: &TaskId, mut line: Line) -> End {
+/// How a started task ends, as its supervisor tells it; and the connection, if that did.
+async fn hear_end(shared: &Arc<Shared>, id: &TaskId, mut line: Line) -> (End, Option<Line>) {
     match line.hear().await {
-        Ok(Some(Report::Ended { end })) => return end,
+        Ok(Some(Report::Ended { end })) => return (end, Some(line)),
         Ok(Some(other)) => warn!(%id, ?other, "a running task's supervisor talks nonsense"),
         Ok(None) => debug!(%id, "a supervisor died"),
         Err(error) => warn!(%id, %error, "a supervisor cannot be heard"),
     }
-    match examine(shared, id).await {
+    let end = match examine(shared, id).await {
         Ok(Standing::Ended(end)) => end,
         Ok(Standing::Running { supervisor, .. } | Standing::Starting { supervisor }) => {
             end_after(shared, id, supervisor).await
         }
         Err(error) => unknown_end(id, &error),
-    }
+    };
+    (end, None)
 }
 
 /// Something nobody has used before.

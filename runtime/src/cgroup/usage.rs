@@ -5,7 +5,7 @@
 //! sum; it is reset where the kernel can (v1; v2 since Linux 6.12, for one open file
 //! alone) and told only where it is certain.
 
-use std::os::fd::{AsFd, OwnedFd};
+use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
 use std::sync::OnceLock;
 
 use rustix::fs::OFlags;
@@ -71,6 +71,20 @@ pub(super) struct Gauges {
     peak: Option<OwnedFd>,
     /// What counts kills for want of memory; looked at after every task.
     kills: OnceLock<OwnedFd>,
+    /// What counts processor time in v2; the same.
+    times: OnceLock<OwnedFd>,
+}
+
+/// A file of a group, opened when it is first asked for.
+fn kept_open<'a>(
+    kept: &'a OnceLock<OwnedFd>,
+    group: &Group,
+    file: &'static str,
+) -> Option<BorrowedFd<'a>> {
+    if kept.get().is_none() {
+        let _ = kept.set(group.open_file(file, OFlags::RDONLY).ok()?);
+    }
+    kept.get().map(AsFd::as_fd)
 }
 
 /// Which group of a slot has a controller.
@@ -143,15 +157,11 @@ impl Slot {
 
     fn oom_kills_total(&self, of: Option<(Version, &Group)>) -> Option<u64> {
         let (version, group) = of?;
-        let kills = &self.gauges.kills;
-        if kills.get().is_none() {
-            let file = match version {
-                Version::V1 => "memory.oom_control",
-                Version::V2 => "memory.events",
-            };
-            let _ = kills.set(group.open_file(file, OFlags::RDONLY).ok()?);
-        }
-        read_small(kills.get()?.as_fd(), |text| entry(text, "oom_kill"))
+        let file = match version {
+            Version::V1 => "memory.oom_control",
+            Version::V2 => "memory.events",
+        };
+        read_small(kept_open(&self.gauges.kills, group, file)?, |text| entry(text, "oom_kill"))
     }
 
     fn total(&self) -> Usage {
@@ -181,8 +191,10 @@ impl Slot {
 
     fn total_cpu(&self, usage: &mut Usage, find: Find) {
         let us_to_ns = |us: u64| us.saturating_mul(1000);
-        if let Some(group) = self.unified() {
-            group.small("cpu.stat", |text| {
+        if let Some(file) =
+            self.unified().and_then(|it| kept_open(&self.gauges.times, it, "cpu.stat"))
+        {
+            read_small(file, |text| {
                 usage.cpu_ns = entry(text, "usage_usec").map(us_to_ns);
                 usage.throttled_ns = entry(text, "throttled_usec").map(us_to_ns);
                 usage.throttled_periods = entry(text, "nr_throttled");

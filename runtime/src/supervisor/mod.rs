@@ -10,6 +10,8 @@
 //! To prepare is to make what any task needs: its directory, its control groups and, if it may
 //! be like the last one, its process.
 //!
+//! An agent that has many brief tasks gives the next order over the same connection.
+//!
 //! A fork of the keeper, without exec: it costs a few pages. Every orphan of the
 //! task comes to it, so what the task leaves behind is its children, in whatever
 //! session they hide. It has one thread and no runtime.
@@ -46,6 +48,7 @@ pub(crate) use texts::ETC;
 use std::ffi::CStr;
 use std::io;
 use std::os::fd::{AsFd, OwnedFd};
+use std::rc::Rc;
 use std::thread::sleep;
 use std::time::{Duration, Instant};
 
@@ -86,13 +89,24 @@ const ORDER_PATIENCE: Duration = Duration::from_secs(30);
 /// Before the next attempt to accept, where descriptors or memory are short.
 const ACCEPT_RETRY: Duration = Duration::from_millis(50);
 
-/// Orders one supervisor takes, so that whatever may grow in it starts anew: after a
-/// thousand its heap lay in three more pages than after a hundred, and one more than after
-/// fifty. A fork costs about a hundredth of so many tasks.
-const ORDERS: u64 = 50;
+/// Orders one supervisor takes, so that whatever may grow in it starts anew.
+const ORDERS: u64 = 1000;
 
 /// Longest order after which it is still reused: a longer one may have grown it.
 const REUSE_ORDER_BYTES: usize = 64 << 10;
+
+/// How long an agent that has not closed a connection may take to give the next order over it.
+/// It closes one far sooner, unless it is stopped.
+const NEXT_PATIENCE: Duration = Duration::from_millis(500);
+
+/// What matters to a task, as its order shows.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Pace {
+    /// How soon it runs: processors have time for what is done ahead.
+    Calm,
+    /// How little work it is: it came over the connection of the last one (see `call::kept`).
+    Rush,
+}
 
 /// What a supervisor is forked with.
 #[derive(Debug)]
@@ -106,7 +120,7 @@ pub(crate) struct Post {
     pub(crate) seat: Seat,
     pub(crate) keeper: Pid,
     pub(crate) boot: String,
-    pub(crate) facts: Facts,
+    pub(crate) facts: Rc<Facts>,
     /// Below which it has its control groups.
     pub(crate) tree: Option<Tree>,
     /// Whether processes can be born in those.
@@ -132,6 +146,7 @@ struct Supervisor {
     /// What its process can be made for ahead, if the next task is like the last.
     expects: Option<Ahead>,
     standby: Option<Standby>,
+    pace: Pace,
     inbox: Inbox,
     /// Takes no further order.
     leaves: bool,
@@ -179,6 +194,7 @@ impl Supervisor {
             expects_container: false,
             expects: None,
             standby: None,
+            pace: Pace::Calm,
             inbox: Inbox::default(),
             leaves: false,
             is_bad: false,
@@ -188,8 +204,9 @@ impl Supervisor {
     /// False if something went wrong that leaves work for the keeper.
     fn serve(mut self) -> bool {
         while let Some(connection) = self.wait() {
-            self.obey(connection);
-            if self.leaves || self.is_bad || self.made >= ORDERS || !self.sit() {
+            self.obey(&connection);
+            drop(connection);
+            if !self.takes_more() || !self.sit() {
                 break;
             }
         }
@@ -200,6 +217,10 @@ impl Supervisor {
         }
         self.is_bad |= !self.group.remove();
         !self.is_bad
+    }
+
+    fn takes_more(&self) -> bool {
+        !self.leaves && !self.is_bad && self.made < ORDERS
     }
 
     /// Takes a place among those that wait, if there is one.
@@ -230,14 +251,7 @@ impl Supervisor {
             return None;
         }
         let _ = set_name(WAITING_NAME);
-        self.group.renew();
-        if let Err(error) = self.prepare() {
-            // The order will meet it again, and can be told.
-            complain!("starling supervisor: cannot prepare: {error}");
-        }
-        // What is missing is made by the launch.
-        self.outputs = self.outputs.take().or_else(|| streams::outputs().ok());
-        self.stand_by();
+        self.get_ready(Pace::Calm);
         let connection = loop {
             let listener = self.post.listener.as_ref()?;
             match rustix::net::accept_with(listener, SocketFlags::CLOEXEC) {
@@ -261,10 +275,34 @@ impl Supervisor {
         Some(connection)
     }
 
+    /// Takes the next launch from whoever gave the last order; false if none comes.
+    fn go_on(&mut self, connection: &OwnedFd) -> bool {
+        // Before the order: where processors are short, it comes meanwhile.
+        self.get_ready(Pace::Rush);
+        let Ok(Some(text)) = self.message(connection, NEXT_PATIENCE) else { return false };
+        let Ok(Order::Launch { nonce, launch }) = frame::decode(&text) else { return false };
+        self.launch(connection, nonce, *launch, text);
+        true
+    }
+
+    /// Makes what any task needs.
+    fn get_ready(&mut self, pace: Pace) {
+        self.pace = pace;
+        self.group.renew();
+        if let Err(error) = self.prepare() {
+            // The order will meet it again, and can be told.
+            complain!("starling supervisor: cannot prepare: {error}");
+        }
+        // What is missing is made by the launch.
+        self.outputs = self.outputs.take().or_else(|| streams::outputs().ok());
+        self.stand_by();
+    }
+
     fn prepare(&mut self) -> io::Result<()> {
         if self.prepared.is_none() {
             self.made += 1;
-            let mut prepared = Prepared::make(&self.post.tasks, self.own, self.made)?;
+            let next_spare = self.post.seats.next_spare();
+            let mut prepared = Prepared::make(&self.post.tasks, self.own, self.made, next_spare)?;
             // What is missing is made by the launch.
             let _ = match self.expects_container {
                 true => sandbox::make_changes(prepared.dir.as_fd()).map(drop),
@@ -282,6 +320,10 @@ impl Supervisor {
         }
         self.standby = None;
         let (Some(ahead), join) = (self.expects, self.group.join()) else { return };
+        // It would be put to sleep and woken for nothing; a container's is spared a copy of memory.
+        if ahead == Ahead::Process && self.pace == Pace::Rush {
+            return;
+        }
         // One that must join by hand what others are born in waits long for that.
         if join.as_ref().is_none_or(|join| join.into.is_some()) {
             self.standby = Standby::make(ahead, join.as_ref());
@@ -299,19 +341,18 @@ impl Supervisor {
         }
     }
 
-    fn obey(&mut self, connection: OwnedFd) {
+    fn obey(&mut self, connection: &OwnedFd) {
         self.inbox.clear();
-        match self.order(&connection) {
+        match self.order(connection) {
             Ok(Some((Order::Launch { nonce, launch }, text))) => {
-                self.post.seats.set_leaving(false);
-                self.leaves |= text.len() > REUSE_ORDER_BYTES;
-                self.launch(&connection, nonce, *launch, text);
+                self.launch(connection, nonce, *launch, text);
+                while self.takes_more() && self.go_on(connection) {}
             }
             Ok(Some((Order::Enter(errand), _))) => {
                 // What it held for that is not for the next.
                 self.leaves = true;
                 self.standby = None;
-                self.enter(&connection, *errand);
+                self.enter(connection, *errand);
             }
             Ok(Some((Order::Leave, _))) => {
                 self.post.seats.set_leaving(true);
@@ -323,7 +364,7 @@ impl Supervisor {
                 complain!("starling supervisor: a bad order: {error}");
                 let reason = order::shorten(format!("the order cannot be understood: {error}"));
                 let report = Report::NotStarted { fault: StartFault::System, reason };
-                let _ = order::say(&connection, &report);
+                let _ = order::say(connection, &report);
             }
         }
     }
@@ -341,12 +382,17 @@ impl Supervisor {
     /// The next message of a connection; none at its end.
     fn message(&mut self, from: &OwnedFd, patience: Duration) -> io::Result<Option<Vec<u8>>> {
         let until = Instant::now() + patience;
-        sockopt::set_socket_timeout(from, sockopt::Timeout::Recv, Some(patience))?;
+        // As a rule it is there already.
+        let mut flags = RecvFlags::DONTWAIT;
         loop {
             if let Some(text) = self.inbox.take()? {
                 return Ok(Some(text));
             }
-            match order::hear(from, &mut self.inbox, RecvFlags::empty()) {
+            match order::hear(from, &mut self.inbox, flags) {
+                Err(Errno::AGAIN) if !flags.is_empty() => {
+                    sockopt::set_socket_timeout(from, sockopt::Timeout::Recv, Some(patience))?;
+                    flags = RecvFlags::empty();
+                }
                 Ok(true) if Instant::now() < until => {}
                 Ok(true) => return Err(io::ErrorKind::TimedOut.into()),
                 Ok(false) | Err(Errno::CONNRESET) => return Ok(None),

@@ -6,6 +6,7 @@
 
 use std::io;
 use std::os::fd::{AsFd, OwnedFd};
+use std::sync::atomic::AtomicUsize;
 
 use rustix::fs::{AtFlags, Dir, Mode, RenameFlags};
 use rustix::io::Errno;
@@ -32,9 +33,14 @@ pub(super) struct Prepared {
 impl Prepared {
     /// Makes a directory that nobody else has made. This process's umask lets others
     /// do nothing.
-    pub(super) fn make(tasks: &OwnedFd, own: ProcessMark, number: u64) -> io::Result<Self> {
+    pub(super) fn make(
+        tasks: &OwnedFd,
+        own: ProcessMark,
+        number: u64,
+        next_spare: &AtomicUsize,
+    ) -> io::Result<Self> {
         let name = format!("{PREFIX}{}-{}-{number}", own.pid, own.start);
-        if let Some(dir) = spare::take(tasks, &name) {
+        if let Some(dir) = spare::take(tasks, &name, next_spare) {
             match StateFile::again(&dir) {
                 Ok(state) => return Ok(Self { name, dir, state, has_scratch: false }),
                 Err(_) => remove_tree(tasks.as_fd(), name.as_bytes())?,
@@ -135,8 +141,8 @@ mod tests {
         let tasks: OwnedFd = File::open(dir.path()).expect("a handle").into();
         let own = ProcessMark::own().expect("own mark");
         let dead = ProcessMark { start: own.start + 1, ..own };
-        let kept = Prepared::make(&tasks, own, 1).expect("made");
-        Prepared::make(&tasks, dead, 1).expect("made");
+        let kept = Prepared::make(&tasks, own, 1, &AtomicUsize::new(0)).expect("made");
+        Prepared::make(&tasks, dead, 1, &AtomicUsize::new(0)).expect("made");
         std::fs::create_dir(dir.path().join("task")).expect("made");
         let count = || std::fs::read_dir(dir.path()).expect("listed").count();
         assert_eq!(count(), 3);
@@ -153,7 +159,7 @@ mod tests {
         let own = ProcessMark::own().expect("own mark");
         let id: TaskId = "a".parse().expect("an id");
         let claim = |number| {
-            let prepared = Prepared::make(&tasks, own, number).expect("made");
+            let prepared = Prepared::make(&tasks, own, number, &AtomicUsize::new(0)).expect("made");
             prepared.become_task(&tasks, &id)
         };
         assert_eq!(claim(1), Ok(()));

@@ -6,6 +6,7 @@
 use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
 use std::time::Duration;
 
+use rustix::buffer::spare_capacity;
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use rustix::io::Errno;
 
@@ -64,12 +65,15 @@ impl Pump {
 
     fn drain(&mut self, reads: usize) {
         let Self { outputs, log, chunk } = self;
-        chunk.resize(CHUNK_BYTES, 0);
+        // Not filled: most tasks say nothing, and its pages stay untouched.
+        chunk.clear();
+        chunk.reserve_exact(CHUNK_BYTES);
         outputs.retain(|(stream, output)| {
             for _ in 0..reads {
-                match rustix::io::read(output, chunk.as_mut_slice()) {
+                chunk.clear();
+                match rustix::io::read(output, spare_capacity(chunk)) {
                     Ok(0) => return false,
-                    Ok(length) => log.append(*stream, chunk.get(..length).unwrap_or_default()),
+                    Ok(_) => log.append(*stream, chunk),
                     Err(Errno::INTR) => {}
                     Err(Errno::AGAIN) => return true,
                     // A terminal whose last user is gone.

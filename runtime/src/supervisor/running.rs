@@ -9,6 +9,7 @@ use rustix::process::{
     Pid, Signal, WaitOptions, WaitStatus, kill_process, kill_process_group, wait,
 };
 
+use super::Pace;
 use super::alarm::Alarm;
 use super::desk::{Desk, Heard};
 use super::group::Group;
@@ -37,6 +38,9 @@ const SETTLED_AFTER: Duration = Duration::from_millis(50);
 /// run that much later.
 const TOLD_AFTER: Duration = Duration::from_millis(2);
 
+/// The same in a rush, where every task waits for a processor for most of its life.
+const TOLD_IN_RUSH_AFTER: Duration = Duration::from_millis(40);
+
 /// What the agent knows of a task.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Told {
@@ -59,8 +63,12 @@ pub(super) struct News<'a> {
 }
 
 impl<'a> News<'a> {
-    pub(super) fn new(agent: &'a OwnedFd, pid: u32) -> Self {
-        Self { agent, pid, due: Instant::now() + TOLD_AFTER, told: Told::Nothing }
+    pub(super) fn new(agent: &'a OwnedFd, pid: u32, pace: Pace) -> Self {
+        let after = match pace {
+            Pace::Calm => TOLD_AFTER,
+            Pace::Rush => TOLD_IN_RUSH_AFTER,
+        };
+        Self { agent, pid, due: Instant::now() + after, told: Told::Nothing }
     }
 
     /// How long they can wait; none if they were told.

@@ -3,6 +3,7 @@
 use std::io::IoSlice;
 use std::mem::MaybeUninit;
 use std::os::fd::{AsFd, OwnedFd};
+use std::rc::Rc;
 use std::time::Duration;
 
 use rustix::event::Timespec;
@@ -10,7 +11,6 @@ use rustix::io::{Errno, fcntl_dupfd_cloexec};
 use rustix::net::{SendAncillaryBuffer, SendAncillaryMessage, SendFlags};
 use rustix::process::{Pid, Signal};
 
-use super::Supervisor;
 use super::alarm::Alarm;
 use super::desk::Desk;
 use super::kin;
@@ -21,6 +21,7 @@ use super::pump::Pump;
 use super::running::{Fate, News, Ran, Running, Told};
 use super::streams::{self, Ours};
 use super::texts;
+use super::{Pace, REUSE_ORDER_BYTES, Supervisor};
 use crate::cgroup::{Limits, Measure};
 use crate::container::{Changes, Mount, Network, Publish};
 use crate::frame;
@@ -67,8 +68,14 @@ enum Unclaimed {
 impl Supervisor {
     /// Runs one task to its end and tells the agent.
     pub(super) fn launch(&mut self, agent: &OwnedFd, nonce: String, launch: Launch, text: Vec<u8>) {
+        self.post.seats.set_leaving(false);
+        self.leaves |= text.len() > REUSE_ORDER_BYTES;
         // What was meant for the last task is not for this one.
         self.signals.take();
+        if self.signals.orphaned {
+            // As long as it is open, agents believe that somebody waits.
+            self.post.listener = None;
+        }
         if order::is_closed(agent) {
             // Whoever asked is gone, and may be back by now and have seen that there is nothing.
             return;
@@ -118,7 +125,7 @@ impl Supervisor {
         // An agent that is gone finds the end on record. Its successor watches this
         // process, as a signal said or will: so it must not stay.
         self.leaves |= order::say(agent, &report).is_err();
-        if let Some((Some(_mounts), ..)) = &rest {
+        if let (Some((Some(_mounts), ..)), Pace::Calm) = (&rest, self.pace) {
             order::await_close(agent, HEARD_WITHIN);
         }
         drop(rest);
@@ -199,7 +206,7 @@ impl Supervisor {
         let ready = self.outputs.take();
         let (ends, ours) = streams::open(launch, &self.null, ready).map_err(failed)?;
         let log = fcntl_dupfd_cloexec(&prepared.dir, 3).map_err(failed)?;
-        let facts = self.post.facts.clone();
+        let facts = Rc::clone(&self.post.facts);
         let mut volumes = None;
         self.expects_container = false;
         self.expects = None;
@@ -294,7 +301,7 @@ impl Supervisor {
                     }
                 };
             let running = Running {
-                news: News::new(agent, pid),
+                news: News::new(agent, pid, self.pace),
                 own: self.own,
                 task,
                 stop_signal: sys::signal(launch.stop_signal).unwrap_or(Signal::TERM),

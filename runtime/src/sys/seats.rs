@@ -1,6 +1,6 @@
 //! Who waits for an order, on a page that the keeper and all supervisors share.
 //!
-//! A waiting supervisor has a seat with its process id in it. That is all there is:
+//! A waiting supervisor has a seat with its process id in it. There is
 //! no counter that a killed process could leave wrong, since the keeper empties the
 //! seats of the dead when it reaps them.
 
@@ -9,7 +9,7 @@
 use std::io;
 use std::mem::size_of;
 use std::ptr;
-use std::sync::atomic::{AtomicBool, AtomicI32, Ordering::SeqCst};
+use std::sync::atomic::{AtomicBool, AtomicI32, AtomicUsize, Ordering::SeqCst};
 
 use rustix::process::Pid;
 
@@ -24,6 +24,7 @@ const RESERVED: i32 = -1;
 struct Board {
     seats: [AtomicI32; SEATS],
     leaving: AtomicBool,
+    next_spare: AtomicUsize,
 }
 
 /// The page, for the life of this process.
@@ -100,6 +101,11 @@ impl Seats {
     /// How many wait, or soon will.
     pub(crate) fn taken(self) -> usize {
         self.0.seats.iter().filter(|seat| seat.load(SeqCst) != 0).count()
+    }
+
+    /// Where the next spare directory is looked for.
+    pub(crate) fn next_spare(self) -> &'static AtomicUsize {
+        &self.0.next_spare
     }
 
     /// Whether the keeper was asked to leave, and no launch came since.

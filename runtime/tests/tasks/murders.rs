@@ -187,3 +187,42 @@ async fn judge(
     let names = fs::read_dir(stage.path().join("tasks")).expect("listed").count();
     assert_eq!(names, found.len(), "seed {seed}: something unfinished is left");
 }
+
+/// In a rush orders go over connections that were kept, to supervisors that may be dead by then.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn in_a_rush_no_task_runs_twice_and_each_is_answered_for_whoever_is_killed() {
+    const RUSH: usize = 300;
+    const AT_ONCE: usize = 8;
+    let (mut stage, mut dice) = (Stage::set().await, Dice(7));
+    let starts = stage.path().join("starts");
+    let mut launches = tokio::task::JoinSet::new();
+    let (mut next, mut over, mut ran) = (0, 0, Vec::new());
+    while over < RUSH {
+        while next < RUSH && next - over < AT_ONCE {
+            let text = format!("echo {next} >> {}", starts.display());
+            let (runtime, launch) = (stage.runtime.clone(), script(&next.to_string(), &text));
+            launches.spawn(async move { runtime.launch(launch).await });
+            next += 1;
+            if next % 30 == 0 {
+                murder(&stage, &mut dice);
+            }
+        }
+        tokio::select! {
+            Some(launched) = launches.join_next() => match launched.expect("joined") {
+                Ok(_) => {}
+                Err(LaunchError::NotStarted { .. } | LaunchError::Lost { .. }) => over += 1,
+                Err(error) => panic!("{error:?}"),
+            },
+            event = stage.any_event() => if let Event::Ended { id, end } = event {
+                over += 1;
+                ran.extend((end == End::Exited { code: 0 }).then_some(id));
+            },
+        }
+    }
+    let starts = fs::read_to_string(starts).expect("some ran");
+    let once: std::collections::BTreeSet<_> = starts.lines().collect();
+    assert_eq!(once.len(), starts.lines().count(), "one ran twice");
+    assert!(ran.iter().all(|id| once.contains(id.as_str())), "one ended as another");
+    assert!(ran.len() >= RUSH - RUSH / 30, "each murder costs one task at most: {}", ran.len());
+    until("no supervisor waits at a connection", || stage.supervisors().is_empty()).await;
+}
