@@ -105,7 +105,9 @@ fn who_attaches_to_a_task_that_reads_nothing_sees_what_it_writes() {
     let err = told.stderr.take().expect("a pipe");
     std::io::BufRead::read_line(&mut std::io::BufReader::new(err), &mut note).expect("a note");
     assert!(note.contains("run -i"), "{note}");
-    hosts[0].run(&["exec", "t", "--", "touch", "go"]).ok();
+    // The task may end, and take it along, between the file and its own end.
+    let touched = hosts[0].run(&["exec", "t", "--", "touch", "go"]);
+    assert!(matches!(touched.code, 0 | 137), "{touched:?}");
     let out = told.wait_with_output().expect("ended");
     assert_eq!((out.status.code(), out.stdout.as_slice()), (Some(0), &b"went\n"[..]));
 }
