@@ -1,8 +1,8 @@
 //! The agent's end of the small processes' sockets: finds the keeper or starts one,
 //! and carries messages without blocking.
 //!
-//! One connection per order, but for those that are [`kept`]. What answers is a supervisor, so a keeper that dies
-//! meanwhile changes nothing.
+//! One connection per order, but for those that are [`kept`]. What answers is a supervisor,
+//! so a keeper that dies meanwhile changes nothing.
 
 mod kept;
 

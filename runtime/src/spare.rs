@@ -62,8 +62,8 @@ pub(crate) fn hold(tasks: &OwnedFd, id: &TaskId) -> io::Result<OwnedFd> {
     if is_its { Ok(dir) } else { Err(io::ErrorKind::NotFound.into()) }
 }
 
-/// Makes the directory `dir`, just opened and called `old` below `tasks`, a spare one. False if it must be
-/// removed: no spare is wanted, somebody holds it, or something is wrong with it. Blocks.
+/// Makes the directory `dir`, just opened and called `old` below `tasks`, a spare one. False if it
+/// must be removed: no spare is wanted, somebody holds it, or something is wrong with it. Blocks.
 pub(crate) fn give(tasks: &OwnedFd, dir: &OwnedFd, old: &str, next: &AtomicUsize) -> bool {
     flock(dir, FlockOperation::NonBlockingLockExclusive).is_ok()
         && strip(dir.as_fd()).unwrap_or(false)
