@@ -329,7 +329,8 @@ impl Knowledge {
             Meaning::Change(chapter, writer, _, change) => {
                 let offer = Offer { log, number, writer, chapter: chapter.number, change };
                 let outcomes = self.documents.offer(chapter.job, offer);
-                return self.note(chapter.job, Some((log, number)), outcomes, news);
+                let taken = self.note(chapter.job, Some((log, number)), outcomes, news);
+                return taken.inspect_err(|_| self.misunderstood(&log));
             }
             Meaning::Checkpoint(said) => {
                 let (card, holdings, covers) = *said;

@@ -112,6 +112,14 @@ impl Knowledge {
         }
     }
 
+    /// The record that was heeded last does not hold after all. A checkpoint with such a one sets
+    /// no floor: it may have been the change by which a job lives.
+    pub(super) fn misunderstood(&mut self, log: &LogId) {
+        if let Some(begun) = self.checkpoints.begun.get_mut(log) {
+            begun.understood = begun.understood.saturating_sub(1);
+        }
+    }
+
     /// Whether some record that is kept here would make a job known again, but for its tombstone.
     pub(crate) fn is_named(&self, job: &JobId) -> bool {
         self.floors.is_named(job)
