@@ -103,8 +103,20 @@ impl Caller {
             // Half an order is none: who reads it finds the connection closed.
             (sent == order.len()).then_some(line)
         };
-        let fresh = || Line::new(connect(&self.dir, SOCKET).ok()?).ok();
-        self.kept.take().and_then(give).or_else(|| give(fresh()?))
+        self.kept.take().and_then(give).or_else(|| give(self.connect_now()?))
+    }
+
+    /// Has a supervisor listen for the next order already, unless one does.
+    pub(crate) async fn connect_ahead(&self) {
+        if self.kept.is_empty()
+            && let Some(line) = self.connect_now()
+        {
+            self.kept.keep(line).await;
+        }
+    }
+
+    fn connect_now(&self) -> Option<Line> {
+        Line::connect(&self.dir, SOCKET).ok()
     }
 
     async fn start_and_connect(&self) -> Result<OwnedFd, KeeperError> {

@@ -9,7 +9,6 @@
 //! known, so nobody can remove it or launch it again in between.
 
 use std::collections::BTreeSet;
-use std::fmt::Write;
 use std::io;
 use std::os::fd::{AsFd, OwnedFd};
 use std::path::PathBuf;
@@ -51,7 +50,7 @@ pub(crate) const SET_UP_LIMIT: Duration = Duration::from_secs(60);
 /// takes on a slow machine. One that starts late is ended by its supervisor, as expired.
 const SET_UP_LEAST: Duration = Duration::from_secs(5);
 
-/// Longest life of a task, with its waiting for a processor, whose connection is kept in a rush.
+/// Longest life of a task, with its waiting for a processor, behind which another is expected.
 const BRIEF: Duration = Duration::from_millis(100);
 
 /// Why a launch ended that was to stop.
@@ -232,12 +231,10 @@ pub(crate) async fn launch(
                 Watched::Process(supervisor) => (end_after(&shared, &id, supervisor).await, None),
                 Watched::Ended(end, line) => (end, Some(line)),
             };
-            let is_rush = asked.at.elapsed() < BRIEF && shared.launches.is_rush();
+            let is_brief = asked.at.elapsed() < BRIEF;
             shared.tell_end(id, end).await;
-            // Closing takes a while, and whoever waits for the end need not wait for that.
-            match line {
-                Some(line) if is_rush => shared.caller.kept.keep(line).await,
-                _closed_afterwards => tokio::task::yield_now().await,
+            if let Some(line) = line {
+                hang_up(&shared, line, is_brief).await;
             }
         }
         Err(error) => {
@@ -248,6 +245,19 @@ pub(crate) async fn launch(
                 shared.tell(Event::Ended { id, end }).await;
             }
         }
+    }
+}
+
+/// Is done with the connection of a task whose end is told. Others may follow a brief one.
+async fn hang_up(shared: &Shared, line: Line, is_brief: bool) {
+    if is_brief && shared.launches.is_rush() {
+        return shared.caller.kept.keep(line).await;
+    }
+    // Closing takes a while, and whoever waits for the end need not wait for that.
+    tokio::task::yield_now().await;
+    drop(line);
+    if is_brief {
+        shared.caller.connect_ahead().await;
     }
 }
 
@@ -388,10 +398,7 @@ async fn hear_end(shared: &Arc<Shared>, id: &TaskId, mut line: Line) -> (End, Op
 fn nonce() -> io::Result<String> {
     let mut bytes = [0_u8; 16];
     getrandom(&mut bytes, GetRandomFlags::empty())?;
-    Ok(bytes.iter().fold(String::new(), |mut text, byte| {
-        let _ = write!(text, "{byte:02x}");
-        text
-    }))
+    Ok(format!("{:032x}", u128::from_ne_bytes(bytes)))
 }
 
 /// Gives up a launch that nobody has claimed; none if somebody has.

@@ -1,8 +1,10 @@
-//! Connections to supervisors whose brief task has just ended, kept for the next order.
+//! Connections to supervisors that are held for the next order, once a brief task has ended.
 //!
 //! Where such tasks come by the hundred, a new connection for each, and a supervisor that sits
-//! down to wait and gets up again, are a twentieth of all work. A supervisor waits at a connection
-//! until it is closed, so none is kept for more than a moment.
+//! down to wait and gets up again, are a twentieth of all work: the task's own is kept. Where one
+//! follows the other, to connect is a tenth of the time that each takes: a new one is made ahead,
+//! for the task's own supervisor is not ready yet. A supervisor waits at a connection until it is
+//! closed, so none is kept for more than a moment.
 //!
 //! Must never be needed for anything but speed: the other side may be gone, as with any order.
 
@@ -49,6 +51,10 @@ impl Kept {
     /// The last one, whose supervisor is still in the processor's caches.
     pub(super) fn take(&self) -> Option<Line> {
         self.lock().lines.pop().map(|(line, _)| line)
+    }
+
+    pub(super) fn is_empty(&self) -> bool {
+        self.lock().lines.is_empty()
     }
 
     /// Closes all.

@@ -22,9 +22,15 @@ const LOOK: &str = "id; umask; ulimit -a; ls /proc/self/fd; env; pwd; cat /proc/
     while read n p d root at options rest; do echo $root $at $options; done < /proc/self/mountinfo
     cat /proc/net/dev; ls -ln /dev /proc/1/ns | { while read a b c d rest; do echo $a $c $d; done; }";
 
-/// Processes made ahead, of all supervisors that wait.
+/// The supervisors, where no task runs: behind a brief one, one listens for the next order already.
+fn idle(stage: &Stage) -> BTreeSet<i32> {
+    // One may take the other name meanwhile, and again.
+    [stage.waiting(), stage.supervisors(), stage.waiting()].concat().into_iter().collect()
+}
+
+/// Processes made ahead, of all of them.
 fn standbys(stage: &Stage) -> BTreeSet<i32> {
-    stage.waiting().into_iter().flat_map(children).filter(|pid| is_standby(*pid)).collect()
+    idle(stage).into_iter().flat_map(children).filter(|pid| is_standby(*pid)).collect()
 }
 
 fn children(pid: i32) -> Vec<i32> {
@@ -117,7 +123,7 @@ async fn one_that_stands_by_leaves_with_its_supervisor() {
     let mut stage = Stage::set().await;
     let image = Image::of(&stage);
     let all = warm(&mut stage, &image).await;
-    for supervisor in stage.waiting() {
+    for supervisor in idle(&stage) {
         kill(supervisor, Signal::KILL);
     }
     until("all have left", || all.iter().all(|pid| !lives(*pid))).await;

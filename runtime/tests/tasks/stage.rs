@@ -184,7 +184,7 @@ impl Stage {
         helpers(self.path(), "starling-keeper").first().copied()
     }
 
-    /// The supervisors of this directory that have a task.
+    /// The supervisors of this directory that have a task, or listen for its order.
     pub(crate) fn supervisors(&self) -> Vec<i32> {
         helpers(self.path(), "starling-superv")
     }
