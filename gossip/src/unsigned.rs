@@ -1,6 +1,6 @@
 //! This node's own batches between their sync and their signature.
 //!
-//! A signature is for others, and takes a quarter as long as a fast disk: whoever waits for the
+//! A signature is for others, and takes a fifth as long as a fast disk: whoever waits for the
 //! disk need not wait for that. Ed25519 makes the same one whenever it is made, after a crash too.
 //!
 //! Must never: let such a batch get further than the journal's tail.
@@ -21,8 +21,7 @@ pub(crate) fn batch(log: LogId, first: u64, records: Vec<Vec<u8>>) -> Batch {
 pub(crate) fn sign(batch: &mut Batch, key: &Key, cluster: &ClusterId) -> bool {
     let is_one = batch.signature == BLANK && batch.log.node == key.id();
     if is_one {
-        let records = batch.records.drain(..).flatten().collect();
-        *batch = Batch::sign(key, cluster, batch.log, batch.first, records);
+        batch.sign_anew(key, cluster);
     }
     is_one
 }

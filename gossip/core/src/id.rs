@@ -8,6 +8,7 @@ use std::fmt;
 use std::str::FromStr;
 
 use crate::moment::WallTime;
+use aws_lc_rs::digest::{SHA256, digest};
 use serde::de::{self, Visitor};
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use sha2::{Digest, Sha256};
@@ -137,7 +138,9 @@ fixed_bytes!(
 impl ContentHash {
     /// The hash of these bytes.
     pub fn of(bytes: &[u8]) -> Self {
-        Self(Sha256::digest(bytes).into())
+        let mut hash = [0; Self::LENGTH];
+        hash.copy_from_slice(digest(&SHA256, bytes).as_ref());
+        Self(hash)
     }
 }
 

@@ -186,6 +186,12 @@ impl Batch {
         Self { log, first, hashes, signature, records: records.into_iter().map(Some).collect() }
     }
 
+    /// Signs the hashes that it has.
+    pub fn sign_anew(&mut self, key: &Key, cluster: &ClusterId) {
+        let statement = statement(&self.log, self.first, &self.hashes);
+        self.signature = key.sign(Domain::Batch, cluster, &statement);
+    }
+
     /// Checks shape, bounds, content and signature.
     pub fn verify(&self, cluster: &ClusterId) -> Result<(), BadBatch> {
         let (hashes, records) = (self.hashes.len(), self.records.len());

@@ -4,6 +4,9 @@
 //! and the cluster id before the statement itself, so that bytes signed for
 //! one purpose or cluster never verify for another.
 
+use std::sync::Arc;
+
+use aws_lc_rs::signature::Ed25519KeyPair;
 use ed25519_dalek::{Signer as _, SigningKey, VerifyingKey};
 
 use crate::id::{ClusterId, NodeId, Signature};
@@ -53,7 +56,11 @@ fn framed(domain: Domain, cluster: &ClusterId, statement: &[u8]) -> Vec<u8> {
 
 /// A node's signing key.
 #[derive(Clone)]
-pub struct Key(SigningKey);
+pub struct Key {
+    key: SigningKey,
+    /// The same for a library that makes the same signatures faster, unless it refuses.
+    fast: Option<Arc<Ed25519KeyPair>>,
+}
 
 impl std::fmt::Debug for Key {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
@@ -64,22 +71,28 @@ impl std::fmt::Debug for Key {
 impl Key {
     /// The key that this secret seed makes.
     pub fn from_seed(seed: [u8; 32]) -> Self {
-        Self(SigningKey::from_bytes(&seed))
+        let fast = Ed25519KeyPair::from_seed_unchecked(&seed).ok().map(Arc::new);
+        Self { key: SigningKey::from_bytes(&seed), fast }
     }
 
     /// The public half, which is the node's name.
     pub fn id(&self) -> NodeId {
-        NodeId::new(self.0.verifying_key().to_bytes())
+        NodeId::new(self.key.verifying_key().to_bytes())
     }
 
     /// The secret seed, for the one file that keeps it.
     pub fn seed(&self) -> [u8; 32] {
-        self.0.to_bytes()
+        self.key.to_bytes()
     }
 
     /// Signs `statement` for one purpose in one cluster.
     pub fn sign(&self, domain: Domain, cluster: &ClusterId, statement: &[u8]) -> Signature {
-        Signature::new(self.0.sign(&framed(domain, cluster, statement)).to_bytes())
+        let bytes = framed(domain, cluster, statement);
+        Signature::new(self.sign_fast(&bytes).unwrap_or_else(|| self.key.sign(&bytes).to_bytes()))
+    }
+
+    fn sign_fast(&self, bytes: &[u8]) -> Option<[u8; Signature::LENGTH]> {
+        self.fast.as_ref()?.try_sign(bytes).ok()?.as_ref().try_into().ok()
     }
 }
 
@@ -100,6 +113,12 @@ pub fn verifies(
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn both_libraries_make_the_same_signature() {
+        let key = Key::from_seed([1; 32]);
+        assert_eq!(key.sign_fast(b"x"), Some(key.key.sign(b"x").to_bytes()));
+    }
 
     #[test]
     fn a_signature_holds_for_its_purpose_and_cluster_only() {
