@@ -17,6 +17,8 @@
 //! An actor names one log of one node: nobody can edit in another's name, and
 //! no number of an actor is ever used twice, because no log is.
 
+pub(crate) mod first;
+
 use std::num::NonZeroU64;
 use std::sync::OnceLock;
 
@@ -233,11 +235,16 @@ pub(crate) fn genesis(chapter: &Chapter) -> Result<Resting, DocumentError> {
         return Err(DocumentError::Schema("genesis".to_owned()));
     };
     bytes[at..at + ACTOR_BYTES].copy_from_slice(genesis_actor(chapter).to_bytes());
-    let hash = *ContentHash::of(&bytes[HEAD_BYTES..]).as_bytes();
-    bytes[CHECKSUM].copy_from_slice(&hash[..CHECKSUM.len()]);
-    let (heads, intent) = (vec![ChangeHash(hash)], JobIntent::default());
+    let (heads, intent) = (vec![seal(&mut bytes)], JobIntent::default());
     let operations = CONTAINERS.len() as u64;
     Ok(Resting { bytes, since: 0, operations, written: Vec::new(), heads, intent })
+}
+
+/// Gives a change the checksum of what it says now; its hash.
+fn seal(change: &mut [u8]) -> ChangeHash {
+    let hash = *ContentHash::of(&change[HEAD_BYTES..]).as_bytes();
+    change[CHECKSUM].copy_from_slice(&hash[..CHECKSUM.len()]);
+    ChangeHash(hash)
 }
 
 /// A fresh document, made step by step.

@@ -202,6 +202,12 @@ impl Documents {
         if self.buried.contains(&chapter.job) || is_past {
             return Ok(None);
         }
+        if tried.is_none()
+            && chapters.is_none()
+            && let Some(first) = document::first::write(chapter, log, edit)
+        {
+            return Ok(Some(first));
+        }
         let text = |error: DocumentError| error.to_string();
         let new;
         let resting = match tried.or_else(|| chapters?.get(chapter.number)) {

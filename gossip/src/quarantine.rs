@@ -67,8 +67,14 @@ pub(crate) fn judge(chapter: &Chapter, resting: &Resting, log: &LogId, bytes: &[
 
 /// The document that all of its changes make, each with the log of its writer, in whatever
 /// order; `None` unless all of them hold and fit, and then each has to be judged by itself. What
-/// was judged before is read again so, in a fraction of the time.
+/// was judged before is read again so, in a fraction of the time; a job's first change alone is
+/// not even loaded, if it is byte for byte what this node would write.
 pub(crate) fn judge_all(chapter: &Chapter, changes: &[(LogId, &[u8])]) -> Option<Resting> {
+    if let [(log, change)] = changes
+        && let Some(resting) = document::first::read(chapter, log, change)
+    {
+        return Some(resting);
+    }
     catch_unwind(AssertUnwindSafe(|| attempt_all(chapter, changes))).unwrap_or_default()
 }
 
