@@ -49,12 +49,12 @@ impl Flawed {
 /// What the agent is told.
 #[derive(Debug)]
 pub enum Event {
-    /// Verified and on this disk; each log's in its own order.
-    Updates(Vec<(LogId, Update)>),
-    /// The append with this ticket is on this disk; its updates came before.
-    Durable {
-        /// Which.
-        ticket: u64,
+    /// What one commit put on this disk.
+    Committed {
+        /// Verified; each log's in its own order.
+        updates: Vec<(LogId, Update)>,
+        /// The appends that are on the disk with it, in their order.
+        tickets: Vec<u64>,
     },
     /// An entry of the append with this ticket did not hold: nothing of it was written.
     Refused {

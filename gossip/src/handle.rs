@@ -82,8 +82,8 @@ impl Gossip {
     }
 
     /// Appends to this node's log. In this order: the entries are on this disk,
-    /// [`crate::Event::Updates`] tells them, [`crate::Event::Durable`] confirms the ticket,
-    /// and every connected peer is sent them.
+    /// [`crate::Event::Committed`] tells them and confirms the ticket, and every connected peer
+    /// is sent them.
     ///
     /// The first entry of a start must be [`gossip_core::fact::Record::Open`]. An append is
     /// whole or nothing: where one entry does not hold, nothing is written, and

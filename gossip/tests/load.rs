@@ -81,9 +81,9 @@ async fn many_appends_are_all_confirmed_in_order() {
     let (mut durable, mut persisted) = (Vec::new(), Vec::new());
     while persisted.len() < 300 {
         let event =
-            a.until(|event| matches!(event, Event::Durable { .. } | Event::Persisted { .. }));
+            a.until(|event| matches!(event, Event::Committed { .. } | Event::Persisted { .. }));
         match event.await {
-            Event::Durable { ticket } => durable.push(ticket),
+            Event::Committed { tickets: some, .. } => durable.extend(some),
             Event::Persisted { ticket, by } if tickets.contains(&ticket) => {
                 assert!(by == b_id && durable.contains(&ticket));
                 persisted.push(ticket);

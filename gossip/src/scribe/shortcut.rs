@@ -35,7 +35,8 @@ impl Shortcut {
         let is_free =
             Arc::strong_count(&self.untold) == 1 && !committed.updates.iter().any(is_of_members);
         let events = self.events.upgrade().filter(|_| is_free);
-        match events.as_ref().and_then(|it| it.try_reserve_many(1 + committed.appends.len()).ok()) {
+        let count = 1 + committed.appends.iter().filter(|(_, written)| written.is_err()).count();
+        match events.as_ref().and_then(|it| it.try_reserve_many(count).ok()) {
             Some(places) => places.zip(committed.events()).for_each(|(place, it)| place.send(it)),
             None => committed.untold = Some(Arc::clone(&self.untold)),
         }
@@ -43,14 +44,16 @@ impl Shortcut {
 }
 
 impl Committed {
-    /// What the agent is told of it; that takes the updates out.
+    /// What the agent is told of it, as a rule with one wake-up; that takes the updates out.
     pub(crate) fn events(&mut self) -> impl Iterator<Item = Event> {
-        let updates = Some(std::mem::take(&mut self.updates)).filter(|it| !it.is_empty());
-        let appends = self.appends.iter().map(|(ticket, written)| match written {
-            Ok(_) => Event::Durable { ticket: *ticket },
-            Err(reason) => Event::Refused { ticket: *ticket, reason: reason.clone() },
+        let updates = std::mem::take(&mut self.updates);
+        let written = self.appends.iter().filter(|(_, written)| written.is_ok());
+        let tickets: Vec<_> = written.map(|(ticket, _)| *ticket).collect();
+        let is_news = !updates.is_empty() || !tickets.is_empty();
+        let refused = self.appends.iter().filter_map(|(ticket, written)| {
+            Some(Event::Refused { ticket: *ticket, reason: written.clone().err()? })
         });
-        updates.map(Event::Updates).into_iter().chain(appends)
+        is_news.then_some(Event::Committed { updates, tickets }).into_iter().chain(refused)
     }
 }
 
@@ -60,7 +63,7 @@ mod tests {
 
     #[test]
     fn nothing_overtakes_what_found_no_room() {
-        let (sender, mut events) = mpsc::channel(2);
+        let (sender, mut events) = mpsc::channel(1);
         let shortcut = Shortcut::to(&sender);
         let tell = |ticket| {
             let mut committed =
@@ -68,10 +71,14 @@ mod tests {
             shortcut.tell(&mut committed);
             committed.untold
         };
+        let mut told = || match events.try_recv() {
+            Ok(Event::Committed { tickets, .. }) => tickets,
+            other => panic!("{other:?}"),
+        };
         let (first, second) = (tell(1), tell(2));
-        assert!(matches!(events.try_recv(), Ok(Event::Durable { ticket: 1 })));
+        assert_eq!(told(), [1]);
         assert!(first.is_none() && second.is_some() && tell(3).is_some());
         drop(second);
-        assert!(tell(4).is_none() && matches!(events.try_recv(), Ok(Event::Durable { ticket: 4 })));
+        assert!(tell(4).is_none() && told() == [4]);
     }
 }

@@ -161,7 +161,10 @@ impl Node {
     pub(crate) async fn append(&mut self, entries: Vec<Entry>) -> u64 {
         let ticket = TICKETS.fetch_add(1, Ordering::Relaxed);
         self.gossip.try_append(ticket, entries).expect("has room");
-        self.until(|event| matches!(event, Event::Durable { ticket: t } if *t == ticket)).await;
+        self.until(
+            |event| matches!(event, Event::Committed { tickets, .. } if tickets.contains(&ticket)),
+        )
+        .await;
         ticket
     }
 
@@ -176,7 +179,7 @@ impl Node {
     /// The next event; what it tells is in `state`.
     pub(crate) async fn next(&mut self) -> Event {
         let event = self.events.recv().await.expect("gossip runs");
-        if let Event::Updates(updates) = &event {
+        if let Event::Committed { updates, .. } = &event {
             for (log, update) in updates {
                 self.state.apply(*log, update.clone());
             }

@@ -424,8 +424,10 @@ impl Running {
         let mut next = Some(first);
         while let Some(event) = next {
             match event {
-                gossip::Event::Updates(updates) => inputs.push(Input::Updates(updates)),
-                gossip::Event::Durable { ticket } => inputs.push(Input::Durable(ticket)),
+                gossip::Event::Committed { updates, tickets } => {
+                    inputs.extend((!updates.is_empty()).then_some(Input::Updates(updates)));
+                    inputs.extend(tickets.into_iter().map(Input::Durable));
+                }
                 gossip::Event::Refused { ticket, reason } => {
                     inputs.push(Input::Refused { ticket, reason });
                 }

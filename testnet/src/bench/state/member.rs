@@ -1,5 +1,6 @@
 //! A member without an agent: the state alone, as the agent embeds it.
 
+use std::collections::VecDeque;
 use std::io;
 use std::net::SocketAddr;
 use std::path::Path;
@@ -17,6 +18,8 @@ pub(super) struct Member {
     gossip: Gossip,
     events: mpsc::Receiver<Event>,
     tickets: u64,
+    /// Those that are on the disk, and were not asked after.
+    durable: VecDeque<u64>,
 }
 
 impl Member {
@@ -26,7 +29,7 @@ impl Member {
         let config = Config::new(data.to_owned(), listen);
         let started = gossip::start(config, key, Purpose::Found).await;
         let Started { gossip, events, chain, .. } = started.map_err(io::Error::other)?;
-        let mut member = Self { gossip, events, tickets: 0 };
+        let mut member = Self { gossip, events, tickets: 0, durable: VecDeque::new() };
         let card = NodeCard::of("h0".to_owned(), chain);
         let open = Record::Open { card, holdings: Vec::new() };
         member.commit(vec![Entry::Fact(open)]).await?;
@@ -43,8 +46,11 @@ impl Member {
     /// The next of those that were asked for that is on the disk.
     pub(super) async fn durable(&mut self) -> io::Result<u64> {
         loop {
+            if let Some(ticket) = self.durable.pop_front() {
+                return Ok(ticket);
+            }
             match self.events.recv().await {
-                Some(Event::Durable { ticket }) => return Ok(ticket),
+                Some(Event::Committed { tickets, .. }) => self.durable.extend(tickets),
                 Some(Event::Refused { reason, .. }) => return Err(io::Error::other(reason)),
                 Some(Event::Failed(failure)) => return Err(io::Error::other(failure)),
                 Some(_) => {}
