@@ -23,8 +23,7 @@ use super::{Measured, ROUNDS_MIN, at};
 
 /// Samples of one after the other, and of eight at once, in a round. Those take each about
 /// a second: in a third of that what else the machine does made a tenth.
-const EACH: [(Peer, u32, u32); 6] = [
-    (Peer::Floor, 60, 0),
+const EACH: [(Peer, u32, u32); 5] = [
     (Peer::Spawned, 60, 0),
     (Peer::Bare, 30, 400),
     (Peer::Bubblewrap, 20, 0),
@@ -34,6 +33,11 @@ const EACH: [(Peer, u32, u32); 6] = [
 const OURS_EACH: u32 = 30;
 const OURS_AT_ONCE: u32 = 400;
 const AT_ONCE: u32 = 8;
+
+/// Turns of a round that a process and its floor take, and samples of each in a turn. They differ
+/// by less than the machine does from one second to the next.
+const TURNS: u32 = 5;
+const TURN: u32 = 60;
 
 /// Runs before the samples of a round, of every contestant: they warm up what the others'
 /// runs had thrown out of the caches, and outlast what those left to be torn down.
@@ -112,7 +116,8 @@ async fn measure(
     for round in 0..rounds {
         eprintln!("round {} of {rounds}", round + 1);
         peers_round(&mut samples, spawner)?;
-        ours_round(&mut samples, ours).await?;
+        processes_round(&mut samples, spawner, ours).await?;
+        containers_round(&mut samples, ours).await?;
         let tasks = (options.tasks / rounds).max(1);
         samples.xargs.push(vec![rate(tasks, spawner.xargs(tasks)?.total_ns)]);
         let took = ours.many(Kind::Process, tasks, AT_ONCE).await?;
@@ -153,26 +158,35 @@ fn peers_round(samples: &mut Samples, spawner: &mut Spawner) -> io::Result<()> {
     Ok(())
 }
 
-async fn ours_round(samples: &mut Samples, ours: &mut Ours) -> io::Result<()> {
-    for (kind, name) in [(Kind::Process, "process"), (Kind::Container, "container")] {
-        if kind == Kind::Container && samples.broken.is_some() {
-            continue;
-        }
-        if let Err(error) = ours.each(kind, WARM_UP).await {
-            if kind == Kind::Process {
-                return Err(error);
-            }
-            samples.broken = Some(error.to_string());
-            continue;
-        }
-        let each = ours.each(kind, OURS_EACH).await?;
-        samples.ours_each_ms.entry(name).or_default().push(milliseconds(&each));
-        if kind == Kind::Container {
-            let took = ours.many(kind, OURS_AT_ONCE, AT_ONCE).await?;
-            let made = vec![rate(OURS_AT_ONCE, took)];
-            samples.ours_rate.entry(name).or_default().push(made);
-        }
+async fn processes_round(
+    samples: &mut Samples,
+    spawner: &mut Spawner,
+    ours: &mut Ours,
+) -> io::Result<()> {
+    let (mut floor, mut each) = (Vec::new(), Vec::new());
+    for _ in 0..TURNS {
+        spawner.run(Peer::Floor, WARM_UP, 1)?;
+        floor.extend(spawner.run(Peer::Floor, TURN, 1)?.each_ns);
+        ours.each(Kind::Process, WARM_UP).await?;
+        each.extend(ours.each(Kind::Process, TURN).await?);
     }
+    samples.each_ms.entry(Peer::Floor).or_default().push(milliseconds(&floor));
+    samples.ours_each_ms.entry("process").or_default().push(milliseconds(&each));
+    Ok(())
+}
+
+async fn containers_round(samples: &mut Samples, ours: &mut Ours) -> io::Result<()> {
+    if samples.broken.is_some() {
+        return Ok(());
+    }
+    if let Err(error) = ours.each(Kind::Container, WARM_UP).await {
+        samples.broken = Some(error.to_string());
+        return Ok(());
+    }
+    let each = ours.each(Kind::Container, OURS_EACH).await?;
+    samples.ours_each_ms.entry("container").or_default().push(milliseconds(&each));
+    let took = ours.many(Kind::Container, OURS_AT_ONCE, AT_ONCE).await?;
+    samples.ours_rate.entry("container").or_default().push(vec![rate(OURS_AT_ONCE, took)]);
     Ok(())
 }
 
