@@ -147,7 +147,7 @@ pub(crate) enum Command {
     Soak(Soak),
     /// Measure what a node costs among 10 to 10,000
     #[command(after_help = "Examples:\n  \
-        testnet scale                                   ten minutes, and 4 GiB\n  \
+        testnet scale                                   half an hour, and 7 GiB\n  \
         testnet scale --agents 5,20 --cores --market    two small clusters, nothing simulated\n\n\
         Plots target/testnet/scale.html. Exits with 1 if a size could not be measured.")]
     Scale(Scale),

@@ -106,7 +106,7 @@ impl Row {
             Needs::Root if !is_root() => {
                 return Verdict::NotApplicable("an ordinary user's containers cannot ask for it");
             }
-            Needs::Limits if !cell::has_limits() => {
+            Needs::Limits if !is_root() && !cell::has_limits() => {
                 return Verdict::NotApplicable("this user has no control groups; doctor says so");
             }
             _ => {}

@@ -80,10 +80,14 @@ pub(crate) fn is_installed(program: &str) -> bool {
 
 /// Installs peers with the distribution's own tool.
 pub(crate) fn install(packages: &[&str]) -> io::Result<()> {
-    let mut command = Command::new("apt-get");
-    command.args(["-qq", "install", "-y", "--no-install-recommends"]).args(packages);
-    let status = command.env("DEBIAN_FRONTEND", "noninteractive").stdout(Stdio::null()).status()?;
-    if status.success() {
+    let apt = |words: &[&str]| {
+        let mut command = Command::new("apt-get");
+        command.arg("-qq").args(words).env("DEBIAN_FRONTEND", "noninteractive");
+        command.stdout(Stdio::null()).status().map(|status| status.success())
+    };
+    let install = [&["install", "-y", "--no-install-recommends"], packages].concat();
+    // A list of packages that is missing or old is the usual reason.
+    if apt(&install)? || (apt(&["update"])? && apt(&install)?) {
         Ok(())
     } else {
         Err(io::Error::other("apt-get cannot install the peers"))

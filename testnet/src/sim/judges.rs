@@ -21,6 +21,7 @@ mod residue;
 pub(super) mod restarts;
 pub(super) mod sight;
 mod single;
+mod updates;
 mod views;
 
 use std::collections::BTreeSet;

@@ -21,9 +21,6 @@ use super::{Bench, Judge};
 /// for, tendered, and started, which alone may take a second.
 const PLACED_WITHIN_MS: u64 = 2000;
 
-/// How long an update may go on once there is room for its next copy.
-const CAUGHT_UP_MS: u64 = 5000;
-
 /// When the picture was last wrong.
 #[derive(Debug, Default)]
 pub(crate) struct Healing {
@@ -31,9 +28,9 @@ pub(crate) struct Healing {
     /// Since when there is room for each that does not run.
     fits_since: BTreeMap<SlotId, u64>,
     /// When there was no room for each that does not run.
-    short_at: BTreeMap<SlotId, u64>,
+    pub(super) short_at: BTreeMap<SlotId, u64>,
     /// When each first ran what the last update brought.
-    updated_at: BTreeMap<SlotId, u64>,
+    pub(super) updated_at: BTreeMap<SlotId, u64>,
 }
 
 impl Healing {
@@ -118,11 +115,11 @@ impl Bench {
                 *down += 1;
                 match self.sight.may_be_down(&it.slot.job) {
                     None if takes_room(&mut left, &it.ask) => waiting.push(it.slot.clone()),
-                    Some(most) if *down > most && !self.sight.matters_less(&it.slot.job) => {
-                        let what = format!("{down} copies are down, {:?} the last", it.slot);
-                        wrong.push((Judge::Updates, what));
+                    Some(most) => {
+                        let haste = self.haste(&it.slot, *down, most);
+                        wrong.extend(haste.map(|what| (Judge::Updates, what)));
                     }
-                    _ => {}
+                    None => {}
                 }
             }
         }
@@ -145,7 +142,7 @@ impl Bench {
     }
 
     /// What is left without those that ended just now, and may have their room still to start again.
-    fn without_pauses(&self, at: u64, room: &[Resources]) -> Vec<Resources> {
+    pub(super) fn without_pauses(&self, at: u64, room: &[Resources]) -> Vec<Resources> {
         let mut room = room.to_vec();
         for it in self.sight.slots() {
             let pauses = self.sight.ran_lately(at, &it.slot, PLACED_WITHIN_MS)
@@ -155,36 +152,6 @@ impl Bench {
             }
         }
         room
-    }
-
-    /// A task starts.
-    pub(super) fn note_update(&mut self, at: u64, slot: &SlotId) {
-        if at > HEAL_AT + HEAL_MS_MAX && self.sight.is_updated(slot) {
-            self.healing.updated_at.entry(slot.clone()).or_insert(at);
-        }
-    }
-
-    /// At the end of the healed time: every update came to its end, or gains a copy every few
-    /// seconds still: a dozen that each use up their grace take longer than a run.
-    pub(crate) fn compare_updates(&mut self, at: u64, room: &[Resources]) {
-        let room = self.without_pauses(at, room);
-        for it in self.sight.slots().iter().filter(|it| it.kind == JobKind::Service) {
-            let fits = room.iter().any(|room| room.fits(&it.ask));
-            // One that waited for room until just now kept the others waiting.
-            let mut short = self
-                .healing
-                .short_at
-                .iter()
-                .chain(&self.healing.updated_at)
-                .filter(|(slot, _)| slot.job == it.slot.job);
-            let is_late = short.any(|(_, short)| at - short < CAUGHT_UP_MS);
-            let joins = self.sight.joins(&it.slot);
-            let is_over = self.sight.is_updated(&it.slot) && self.sight.copies_of(&it.slot) == 1;
-            if fits && !is_late && !joins && !is_over {
-                let what = format!("{:?} does not run its newest generation alone", it.slot);
-                self.complain(Judge::Updates, at, what);
-            }
-        }
     }
 
     /// At the end of the healed time: every batch slot came to its end.
