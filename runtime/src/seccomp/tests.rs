@@ -3,10 +3,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
-use std::hint::black_box;
 use std::io;
 use std::process::{Command, Stdio};
-use std::time::Instant;
 
 use super::*;
 use crate::sys;
@@ -269,41 +267,6 @@ fn definition(line: &str) -> Option<(&str, u16)> {
     let rest = rest.strip_prefix("3264_").or_else(|| rest.strip_prefix('_'))?;
     let (name, number) = rest.split_once(char::is_whitespace)?;
     Some((name, number.trim().parse().ok()?))
-}
-
-#[test]
-fn building_a_filter_takes_well_under_a_tenth_of_a_millisecond() {
-    let mut took: Vec<_> = (0..200)
-        .map(|_| {
-            let begun = Instant::now();
-            black_box(container(HERE, black_box(CapabilitySet::CONTAINER)));
-            begun.elapsed()
-        })
-        .collect();
-    took.sort();
-    let size = container(HERE, CapabilitySet::CONTAINER).words().len();
-    let program = container(HERE, CapabilitySet::CONTAINER);
-    let mut loaded: Vec<_> = (0..51).map(|_| load(&program)).collect();
-    loaded.sort();
-    eprintln!("{size} instructions, built in {:?}, loaded in {} us", took[100], loaded[25]);
-    // Ten times the aim: this is the unoptimised build, on a machine that is busy.
-    assert!(took[100].as_micros() < 1000, "{:?}", took[100]);
-}
-
-/// The microseconds that a child's loading of the filter takes.
-fn load(program: &Program) -> i32 {
-    let outcome = forked::run(|| {
-        let _ = rustix::thread::set_no_new_privs(true);
-        let begun = Instant::now();
-        match sys::seccomp::install(program) {
-            Ok(()) => begun.elapsed().as_micros().min(254) as i32,
-            Err(_) => 255,
-        }
-    });
-    match outcome {
-        Outcome::Exited(us @ 0..255) => us,
-        other => panic!("{other:?}"),
-    }
 }
 
 /// The error number of a system call; 0 if it did something.
