@@ -42,7 +42,7 @@ pub enum VmError {
     Architecture,
     #[error("not installed on this machine: {}", packages.join(" "))]
     Missing { packages: Vec<&'static str> },
-    #[error("apt-get, apt-cache and dpkg-deb are needed to fetch a kernel and a root")]
+    #[error("apt-get, apt-cache and dpkg-deb are needed to fetch packages")]
     NoApt,
     #[error("apt knows no kernel that {package} depends on")]
     NoKernel { package: &'static str },

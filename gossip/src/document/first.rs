@@ -3,7 +3,7 @@
 //!     head │ hash of genesis │ actor │ … │ actor of genesis │ … │ generation │ … │ time │ …
 //!
 //! All are alike but for those five, so the library writes one and the others are copies of it:
-//! that takes a fifth of the time to write, and a twentieth to read.
+//! a commit need not wait for the library, and a start loads no document for such a job.
 //!
 //! Must never: give or take one byte that the library would not have written.
 
@@ -100,7 +100,7 @@ pub(crate) fn write(chapter: &Chapter, log: &LogId, edit: &Edit) -> Option<(Vec<
     }
     let hash = seal(&mut change);
     let share = Share { bytes: change.len(), operations: OPERATIONS };
-    after.bytes = [after.bytes.as_slice(), &change].concat();
+    after.bytes = after.followed_by(std::iter::once(change.as_slice()));
     (after.since, after.operations) = (1, after.operations + OPERATIONS as u64);
     (after.heads, after.written) = (vec![hash], vec![Writer { log: *log, last: (1, hash), share }]);
     after.intent.apply(edit);

@@ -2,9 +2,9 @@
 //!
 //! Where such tasks come by the hundred, a new connection for each, and a supervisor that sits
 //! down to wait and gets up again, are a twentieth of all work: the task's own is kept. Where one
-//! follows the other, to connect is a tenth of the time that each takes: a new one is made ahead,
-//! for the task's own supervisor is not ready yet. A supervisor waits at a connection until it is
-//! closed, so none is kept for more than a moment.
+//! follows the other, to connect is a twentieth of the time that each takes: a new one is made
+//! ahead, for the task's own supervisor is not ready yet. A supervisor waits at a connection until
+//! it is closed, so none is kept for more than a moment.
 //!
 //! Must never be needed for anything but speed: the other side may be gone, as with any order.
 

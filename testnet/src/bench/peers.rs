@@ -80,18 +80,8 @@ pub(crate) fn is_installed(program: &str) -> bool {
 
 /// Installs peers with the distribution's own tool.
 pub(crate) fn install(packages: &[&str]) -> io::Result<()> {
-    let apt = |words: &[&str]| {
-        let mut command = Command::new("apt-get");
-        command.arg("-qq").args(words).env("DEBIAN_FRONTEND", "noninteractive");
-        command.stdout(Stdio::null()).status().map(|status| status.success())
-    };
-    let install = [&["install", "-y", "--no-install-recommends"], packages].concat();
-    // A list of packages that is missing or old is the usual reason.
-    if apt(&install)? || (apt(&["update"])? && apt(&install)?) {
-        Ok(())
-    } else {
-        Err(io::Error::other("apt-get cannot install the peers"))
-    }
+    let installed = testnet::vm::install(packages);
+    installed.map_err(|error| io::Error::other(format!("cannot install the peers: {error}")))
 }
 
 /// How long runs took.
