@@ -6,8 +6,6 @@
 //! users is left to them. Where the search begins differs between runtimes, so that
 //! two on one machine, which know nothing of each other, rarely meet.
 
-use std::collections::BTreeSet;
-
 use crate::container::IDS;
 
 /// The first id for containers.
@@ -53,14 +51,27 @@ impl Granted {
 ///
 /// `tag` is the runtime's own number and says where the search begins; `taken` holds
 /// the first ids of the ranges of its living tasks.
-pub(crate) fn pick(tag: u64, taken: &BTreeSet<u32>, granted: &Granted) -> Option<u32> {
+pub(crate) fn pick(
+    tag: u64,
+    taken: impl IntoIterator<Item = u32>,
+    granted: &Granted,
+) -> Option<u32> {
+    let mut is_free = vec![true; RANGES as usize];
+    for above in taken.into_iter().filter_map(|base| base.checked_sub(FIRST)) {
+        if let Some(is_free) = is_free.get_mut((above / IDS) as usize) {
+            *is_free = false;
+        }
+    }
     let start = u32::try_from(tag % u64::from(RANGES)).unwrap_or(0);
-    let bases = (0..RANGES).map(|n| FIRST + (start + n) % RANGES * IDS);
-    bases.into_iter().find(|base| !taken.contains(base) && !granted.touches(*base))
+    let ranges = (0..RANGES).map(|n| (start + n) % RANGES);
+    let free = ranges.filter(|range| is_free.get(*range as usize) == Some(&true));
+    free.map(|range| FIRST + range * IDS).find(|base| !granted.touches(*base))
 }
 
 #[cfg(test)]
 mod tests {
+    use std::collections::BTreeSet;
+
     use super::*;
 
     #[test]
@@ -68,31 +79,28 @@ mod tests {
         let granted = Granted::default();
         let mut taken = BTreeSet::new();
         for _ in 0..1000 {
-            let base = pick(u64::MAX, &taken, &granted).expect("a range");
+            let base = pick(u64::MAX, taken.iter().copied(), &granted).expect("a range");
             assert!(
                 (FIRST..=LAST - (IDS - 1)).contains(&base) && (base - FIRST).is_multiple_of(IDS)
             );
             assert!(taken.insert(base), "{base} was given twice");
         }
-        assert_eq!(pick(0, &BTreeSet::new(), &granted), Some(FIRST));
-        assert_eq!(
-            pick(u64::from(RANGES) - 1, &BTreeSet::from([LAST - IDS + 1]), &granted),
-            Some(FIRST)
-        );
+        assert_eq!(pick(0, [], &granted), Some(FIRST));
+        assert_eq!(pick(u64::from(RANGES) - 1, [LAST - IDS + 1], &granted), Some(FIRST));
     }
 
     #[test]
     fn what_users_were_granted_is_left_to_them() {
         // The second touches two ranges by one id each.
         let granted = Granted::parse("ann:524288:65536\nbob:655359:2\n# no\nx:y:z\nno:1:0\n");
-        assert_eq!(pick(0, &BTreeSet::new(), &granted), Some(FIRST + 3 * IDS));
+        assert_eq!(pick(0, [], &granted), Some(FIRST + 3 * IDS));
         let all = Granted::parse("root:0:4294967295");
-        assert_eq!(pick(7, &BTreeSet::new(), &all), None);
+        assert_eq!(pick(7, [], &all), None);
     }
 
     #[test]
     fn all_taken_is_none() {
-        let taken = (0..RANGES).map(|n| FIRST + n * IDS).collect();
-        assert_eq!(pick(3, &taken, &Granted::default()), None);
+        let taken = (0..RANGES).map(|n| FIRST + n * IDS);
+        assert_eq!(pick(3, taken, &Granted::default()), None);
     }
 }

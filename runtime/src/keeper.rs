@@ -223,8 +223,11 @@ impl Keeper {
             }
             // What it counts does not matter.
             let _ = rustix::io::read(&self.wake, &mut [0; 8]);
-            let [_, term, int, _] = sys::take_signals(self.signals.as_fd(), TAKEN);
-            self.reap();
+            let [child, term, int, _] = sys::take_signals(self.signals.as_fd(), TAKEN);
+            // To ask is to go through all children.
+            if child || self.orphans {
+                self.reap();
+            }
             if term || int {
                 return self.close();
             }

@@ -150,8 +150,8 @@ impl Loans {
         let mut lent = self.lent.lock().unwrap_or_else(PoisonError::into_inner);
         let mut loan = Loan { root, bridge, ..Loan::default() };
         if self.is_root && container.ids == Ids::Own && container.id_base.is_none() {
-            let taken = lent.values().filter_map(|loan| loan.id_base).collect();
-            let base = ids::pick(self.tag, &taken, &self.granted).ok_or(LoanError::Ids)?;
+            let taken = lent.values().filter_map(|loan| loan.id_base);
+            let base = ids::pick(self.tag, taken, &self.granted).ok_or(LoanError::Ids)?;
             container.id_base = Some(base);
         }
         loan.id_base = container.id_base;

@@ -7,16 +7,17 @@
 //!
 //! It runs in a supervisor, which has one thread and must stay small. A plain process is on
 //! its supervisor's memory until its exec, for to copy that takes longer than all the rest;
-//! so is a container's that was made ahead of its order (`standby`), as it is where that can
-//! be foreseen. Others are cloned with memory of their own. A container's reports through a
-//! socket that its exec closes.
+//! so is that of most containers (`standby`), which is made ahead of its order where that can
+//! be foreseen. Others are cloned with memory of their own, and report through a socket that
+//! their exec closes.
 //!
 //! Nothing is looked up by path on behalf of a container but its sources on the host,
 //! once, by the supervisor; all else goes through handles that cannot be left
 //! (`place`), so that nobody can exchange a path under us.
 //!
 //! Invariants: [`spawn`] either returns a process that has executed its program, or
-//! leaves none; no descriptor stays open in the supervisor but those it returns.
+//! leaves none; no descriptor stays open in the supervisor but those it returns, and two
+//! for the next standby (`sys::give_memory_back` closes these).
 
 mod chamber;
 mod clocks;

@@ -91,6 +91,8 @@ pub(super) fn spawn(
     };
     let ahead = standby::container(plan, order.launch, order.facts);
     let standby = standby.filter(|it| it.suits(ahead, &order));
+    // One that is made only now still spares a copy of our memory.
+    let standby = standby.or_else(|| Standby::make(ahead?, order.join.as_ref()));
     let (pid, made) = match standby {
         Some(standby) => (standby.pid(), Made::Ahead(standby)),
         None => {

@@ -11,7 +11,7 @@
 //! from being given back. A plain process is in its control groups.
 //!
 //! It is on its supervisor's memory (see `sys::guest`), which it has to itself from its order
-//! until its program.
+//! until its program. For the sake of that a container that finds none has one made at once.
 //!
 //! Invariants: it serves one task, and none was before. It is hidden from all that cannot
 //! look into its supervisor, whose open files it shares, and ends with it.
@@ -104,6 +104,10 @@ impl Standby {
     /// Makes one in the control groups behind `join`. None where the kernel cannot do that.
     /// The caller has one thread.
     pub(crate) fn make(ahead: Ahead, join: Option<&Joining<'_>>) -> Option<Self> {
+        // One that must join by hand what others are born in waits long for that.
+        if join.is_some_and(|join| join.into.is_none()) {
+            return None;
+        }
         let joined: Vec<_> = join.iter().flat_map(|join| join.rest()).collect();
         let groups = joined.iter().map(|group| group.try_clone_to_owned());
         let groups: Vec<_> = groups.collect::<Result<_, _>>().ok()?;

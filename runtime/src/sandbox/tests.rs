@@ -133,6 +133,8 @@ fn a_container_runs_a_program_and_leaves_nothing_in_its_supervisor() {
         for _ in 0..3 {
             assert_eq!(run(order(&launch, &facts, &handle)), 0);
         }
+        // As a supervisor does that is at rest.
+        sys::give_memory_back();
         assert_eq!(fds(), before);
         assert_eq!(fs::read("/proc/self/mountinfo").expect("mounts"), mounts);
     });

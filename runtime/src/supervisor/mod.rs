@@ -141,8 +141,6 @@ struct Supervisor {
     outputs: Option<Outputs>,
     /// Directories prepared so far.
     made: u64,
-    /// The last task was a container, so the next may be one.
-    expects_container: bool,
     /// What its process can be made for ahead, if the next task is like the last.
     expects: Option<Ahead>,
     standby: Option<Standby>,
@@ -191,7 +189,6 @@ impl Supervisor {
             prepared: None,
             outputs: None,
             made: 0,
-            expects_container: false,
             expects: None,
             standby: None,
             pace: Pace::Calm,
@@ -304,7 +301,7 @@ impl Supervisor {
             let next_spare = self.post.seats.next_spare();
             let mut prepared = Prepared::make(&self.post.tasks, self.own, self.made, next_spare)?;
             // What is missing is made by the launch.
-            let _ = match self.expects_container {
+            let _ = match self.post.seats.expects_changes() {
                 true => sandbox::make_changes(prepared.dir.as_fd()).map(drop),
                 false => prepared.make_scratch(),
             };
@@ -324,10 +321,7 @@ impl Supervisor {
         if ahead == Ahead::Process && self.pace == Pace::Rush {
             return;
         }
-        // One that must join by hand what others are born in waits long for that.
-        if join.as_ref().is_none_or(|join| join.into.is_some()) {
-            self.standby = Standby::make(ahead, join.as_ref());
-        }
+        self.standby = Standby::make(ahead, join.as_ref());
     }
 
     /// Sends it away if it is of no use to what is launched. What it took is not the task's.

@@ -208,7 +208,8 @@ impl Supervisor {
         let log = fcntl_dupfd_cloexec(&prepared.dir, 3).map_err(failed)?;
         let facts = Rc::clone(&self.post.facts);
         let mut volumes = None;
-        self.expects_container = false;
+        let changes = matches!(&launch.place, Place::Container(it) if it.changes == Changes::Disk);
+        self.post.seats.expect_changes(changes);
         self.expects = None;
         if let Place::Process(process) = &launch.place
             && process.files.is_some()
@@ -217,7 +218,6 @@ impl Supervisor {
                 .map_err(|error| NotStarted::system("cannot have its files", error))?;
         }
         if let Place::Container(container) = &launch.place {
-            self.expects_container = container.changes == Changes::Disk;
             texts::make(prepared.dir.as_fd(), &self.post.tasks, &launch.id, container)
                 .map_err(|error| NotStarted::system("cannot name the container", error))?;
             if container.mounts.iter().any(|mount| matches!(mount, Mount::Volume { .. })) {

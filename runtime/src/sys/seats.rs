@@ -2,7 +2,7 @@
 //!
 //! A waiting supervisor has a seat with its process id in it. There is
 //! no counter that a killed process could leave wrong, since the keeper empties the
-//! seats of the dead when it reaps them.
+//! seats of the dead when it reaps them. The rest of the page is hints for their next steps.
 
 #![allow(unsafe_code, reason = "shared memory has no safe form; each block argues its case")]
 
@@ -24,6 +24,7 @@ const RESERVED: i32 = -1;
 struct Board {
     seats: [AtomicI32; SEATS],
     leaving: AtomicBool,
+    changes_on_disk: AtomicBool,
     next_spare: AtomicUsize,
 }
 
@@ -106,6 +107,16 @@ impl Seats {
     /// Where the next spare directory is looked for.
     pub(crate) fn next_spare(self) -> &'static AtomicUsize {
         &self.0.next_spare
+    }
+
+    /// Whether the last task of any was a container with changes on the disk, so that the next
+    /// may be one.
+    pub(crate) fn expects_changes(self) -> bool {
+        self.0.changes_on_disk.load(SeqCst)
+    }
+
+    pub(crate) fn expect_changes(self, expected: bool) {
+        self.0.changes_on_disk.store(expected, SeqCst);
     }
 
     /// Whether the keeper was asked to leave, and no launch came since.
