@@ -36,6 +36,7 @@ use crate::sync::Pending;
 mod checkpoint;
 mod crowd;
 mod draft;
+mod held;
 mod leaps;
 mod orders;
 mod removing;
@@ -154,6 +155,7 @@ pub(crate) struct Scribe {
     room: Room,
     tries: waiting::Tries,
     crowd: crowd::Crowd,
+    held: held::Held,
     leaps: leaps::Leaps,
     /// Orders that wait behind a round which found no room.
     put_off: VecDeque<Order>,
@@ -220,6 +222,7 @@ impl Scribe {
             room,
             tries,
             crowd,
+            held: held::Held::default(),
             leaps: leaps::Leaps::default(),
             put_off,
             removed,
@@ -267,13 +270,15 @@ impl Scribe {
             if !round.writes.is_empty() && !self.commit(&mut round, orders, reports)? {
                 return Ok(());
             }
-            self.crowd.note(round.orders, begun.elapsed());
+            let took = begun.elapsed();
+            self.crowd.note(round.orders, took);
             let stop = round.stop;
             self.journal.note_cards(&round.news.updates);
             round.committed.updates = std::mem::take(&mut round.news.updates);
             agent.tell(&mut round.committed);
             self.sign(&mut round.writes)?;
-            self.tell(round, reports);
+            let next = (!stop && !orders.is_empty()).then(|| Instant::now() + took);
+            self.tell(round, next, reports);
             if stop {
                 return Ok(());
             }
@@ -369,8 +374,8 @@ impl Scribe {
         Ok(())
     }
 
-    /// Tells what is on the disk now.
-    fn tell(&mut self, round: Round, reports: &mpsc::Sender<Report>) {
+    /// Tells what is on the disk now; `next` is as for [`held::Held::tell`].
+    fn tell(&mut self, round: Round, next: Option<Instant>, reports: &mpsc::Sender<Report>) {
         let Round { writes, sources, mut committed, admitted, noted, .. } = round;
         let (chunks, permits) = (round.chunks, round.permits);
         committed.fresh = sources.into_iter().zip(writes.batches).collect();
@@ -390,9 +395,10 @@ impl Scribe {
             let _asker_is_gone = answer.send(true);
         }
         for (to, frame) in chunks {
+            self.held.release(reports);
             let _ended = reports.blocking_send(Report::Chunk { to, frame });
         }
-        let _ended = reports.blocking_send(Report::Committed(committed));
+        self.held.tell(committed, next, reports);
     }
 
     fn invited(&self) -> Vec<Invited> {

@@ -126,6 +126,7 @@ impl Scribe {
         if self.journal.commit_ahead(&round.writes)? {
             return Ok(true);
         }
+        self.held.release(reports);
         self.sign(&mut round.writes)?;
         loop {
             match self.journal.commit(&round.writes) {
