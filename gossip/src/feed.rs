@@ -47,6 +47,7 @@ mod meeting;
 mod peers;
 mod reach;
 mod records;
+mod serving;
 mod twins;
 mod watching;
 
@@ -133,7 +134,7 @@ struct Connection {
     heard: Instant,
     /// How often it was told what this node has free now.
     adverts: u8,
-    is_reading: bool,
+    serving: serving::Serving,
 }
 
 impl Connection {

@@ -23,6 +23,7 @@ use crate::names;
 use crate::nuisance::Line;
 use crate::swarm::{self, Behaviour, BehaviourEvent};
 
+use super::serving::Serving;
 use super::{
     Connection, Feed, HEARTBEAT, Inlets, LATE, OUTBOX_MAX, SILENCE_MAX, SIMULTANEOUS, Way,
 };
@@ -108,8 +109,8 @@ impl Feed {
             let (link, outbound) = Link::new();
             let writer = link::drain(inlets.control.clone(), peer, outbound);
             let writer = inlets.writers.spawn(writer);
-            let ways = BTreeMap::new();
-            Connection { link, writer, ways, heard: now, adverts: 0, is_reading: false }
+            let (ways, serving) = (BTreeMap::new(), Serving::default());
+            Connection { link, writer, ways, heard: now, adverts: 0, serving }
         });
         // What leads to an earlier life of it, or what it closed, would swallow frames until it
         // times out. A member dials only when it has no connection.

@@ -6,6 +6,7 @@
 use std::collections::BTreeSet;
 use std::time::Instant;
 
+use bytes::Bytes;
 use gossip_core::fact::Update;
 use gossip_core::id::NodeId;
 use gossip_core::log::{Batch, LogId};
@@ -26,7 +27,8 @@ impl Feed {
             Some(Report::Committed(committed)) => return self.on_committed(committed),
             Some(Report::Chunk { to, frame }) => {
                 if let Some(connection) = self.connections.get_mut(&to) {
-                    connection.is_reading = false;
+                    let bytes = frame.as_ref().map_or(0, Bytes::len);
+                    connection.serving.answered(bytes, Instant::now());
                     if let Some(frame) = frame {
                         connection.link.send(frame);
                     }
@@ -155,11 +157,8 @@ impl Feed {
             }
             Frame::Pull(wants) => {
                 let Some(connection) = self.connections.get_mut(&from) else { return };
-                // One answer at a time; what is not answered is asked again.
-                if !connection.is_reading {
-                    let order = Order::Read { to: from, wants };
-                    connection.is_reading = self.orders.try_send(order).is_ok();
-                }
+                let read = || self.orders.try_send(Order::Read { to: from, wants }).is_ok();
+                connection.serving.pulled(now, read);
             }
             // Readers bring records to the scribe themselves.
             Frame::Batches(_) => {}
