@@ -87,10 +87,7 @@ impl Core {
         });
         let emptied = emptied.or(self.card.emptied).filter(|_| cordoned);
         let mut card = NodeCard { labels, pools, cordoned, emptied, ..self.card.clone() };
-        if said.cordoned.is_some() || said.drain.is_some() {
-            card.notes.last_word =
-                note.unwrap_or(card.notes.last_word.saturating_add(SAID_DIRECTLY));
-        }
+        card.notes.hear(&said, note.unwrap_or(card.notes.latest().saturating_add(SAID_DIRECTLY)));
         let is_news = card != self.card;
         self.card = card;
         self.heed_card(now);

@@ -33,7 +33,7 @@ impl Core {
             .filter(|it| it.to == to)
             .map(|it| it.number)
             .chain(theirs.notes.heeded.values().copied());
-        let number = numbers.fold(theirs.notes.last_word, u64::max).saturating_add(1);
+        let number = numbers.fold(theirs.notes.latest(), u64::max).saturating_add(1);
         left.push(Note { to, number, said });
         if !codec::to_cbor(&left).is_ok_and(|bytes| bytes.len() <= NOTES_BYTES_MAX) {
             return Err("too much waits here for nodes that are away".to_owned());
@@ -71,6 +71,7 @@ impl Core {
             if number < void_before {
                 (said.cordoned, said.drain) = (None, None);
             }
+            self.card.notes.outrank(&mut said, number);
             let _left_out_where_it_fits_no_more = self.describe(now, (said, Some(number)), out);
         }
         self.append(vec![Entry::Fact(Record::Card(self.card.clone()))], out);

@@ -174,3 +174,29 @@ fn a_drain_that_a_node_was_not_there_to_hear_is_void_once_anybody_took_it_back()
         assert!(cluster.cores.iter().all(|core| core.card.notes.left.is_empty()));
     }
 }
+
+#[test]
+fn a_label_in_a_late_note_does_not_undo_what_was_said_of_that_label_since() {
+    let mut cluster = Cluster::new(&[1000, 1000, 1000]);
+    let away = cluster.logs[2].node;
+    let leave = |cluster: &mut Cluster, labels: &[(&str, &str)]| {
+        cluster.dead = vec![2];
+        for (name, value) in labels {
+            let Ask::Describe(said) = label(name, value) else { panic!("a label") };
+            cluster.ask(0, Ask::Note(away, said));
+        }
+        cluster.dead.clear();
+        vec![(cluster.logs[0], Update::Card(cluster.cores[0].card.clone()))]
+    };
+    let hear = |cluster: &mut Cluster, unheard| {
+        cluster.mail.push_back((2, Input::Updates(unheard)));
+        cluster.run(2000);
+        ["zone", "rack"].map(|name| cluster.cores[2].card.labels.get(name).cloned())
+    };
+    let unheard = leave(&mut cluster, &[("zone", "attic"), ("rack", "7")]);
+    cluster.ask(2, label("zone", "cellar"));
+    assert_eq!(hear(&mut cluster, unheard), ["cellar", "7"].map(|it| Some(it.to_owned())));
+    // Who knew of that has the last word again.
+    let unheard = leave(&mut cluster, &[("zone", "shed")]);
+    assert_eq!(hear(&mut cluster, unheard), ["shed", "7"].map(|it| Some(it.to_owned())));
+}
