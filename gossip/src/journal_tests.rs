@@ -92,7 +92,7 @@ fn written(journal: &mut Journal, count: u64) -> Vec<Batch> {
     journal.set_start(1).expect("commits");
     let commit = |first: u64| {
         let record = vec![7; 100 + 4096 * usize::try_from(first % 3).expect("small")];
-        let batches = vec![unsigned::batch(log, first, vec![record])];
+        let batches = vec![Batch::unsigned(log, first, vec![record])];
         let mut writes = Writes { batches, ..Writes::default() };
         let is_ahead = journal.commit_ahead(&writes).expect("commits");
         journal.sign(&mut writes.batches, &key, &CLUSTER).expect("signs");

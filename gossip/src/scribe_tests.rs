@@ -176,6 +176,17 @@ fn an_append_is_whole_or_nothing_and_a_log_opens_first_and_once() {
 }
 
 #[test]
+fn thirty_thousand_facts_have_sixty_signatures_at_most() {
+    let mut bench = bench();
+    let claims = (1..=30_000).map(claim).map(Record::Claim).map(Entry::Fact);
+    let entries = [bench.opening()].into_iter().chain(claims).collect();
+    let batches = bench.commit(1, entries).fresh;
+    assert_eq!(batches.iter().map(|(_, it)| it.records.len()).sum::<usize>(), 30_001);
+    assert!(batches.len() <= 60, "{}", batches.len());
+    assert!(batches.iter().all(|(_, it)| it.verify(&bench.author.cluster).is_ok()));
+}
+
+#[test]
 fn an_opening_and_all_its_claims_are_one_commit() {
     let mut bench = bench();
     let claims: Vec<_> = (1..=12_000).map(claim).collect();

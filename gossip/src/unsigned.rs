@@ -5,21 +5,13 @@
 //!
 //! Must never: let such a batch get further than the journal's tail.
 
-use gossip_core::id::{ClusterId, ContentHash, Signature};
-use gossip_core::log::{Batch, LogId};
+use gossip_core::id::ClusterId;
+use gossip_core::log::Batch;
 use gossip_core::sign::Key;
-
-const BLANK: Signature = Signature::new([0; Signature::LENGTH]);
-
-/// `records` as numbers `first` and on of `log`.
-pub(crate) fn batch(log: LogId, first: u64, records: Vec<Vec<u8>>) -> Batch {
-    let hashes = records.iter().map(|record| ContentHash::of(record)).collect();
-    Batch { log, first, hashes, signature: BLANK, records: records.into_iter().map(Some).collect() }
-}
 
 /// Signs a batch if it is such a one, and says so.
 pub(crate) fn sign(batch: &mut Batch, key: &Key, cluster: &ClusterId) -> bool {
-    let is_one = batch.signature == BLANK && batch.log.node == key.id();
+    let is_one = batch.signature == Batch::BLANK && batch.log.node == key.id();
     if is_one {
         batch.sign_anew(key, cluster);
     }

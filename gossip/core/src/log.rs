@@ -173,6 +173,9 @@ pub enum BadBatch {
 }
 
 impl Batch {
+    /// What stands where a signature is yet to be made.
+    pub const BLANK: Signature = Signature::new([0; Signature::LENGTH]);
+
     /// Signs `records` as numbers `first` and on of `log`.
     pub fn sign(
         key: &Key,
@@ -181,9 +184,16 @@ impl Batch {
         first: u64,
         records: Vec<Vec<u8>>,
     ) -> Self {
-        let hashes: Vec<_> = records.iter().map(|record| ContentHash::of(record)).collect();
-        let signature = key.sign(Domain::Batch, cluster, &statement(&log, first, &hashes));
-        Self { log, first, hashes, signature, records: records.into_iter().map(Some).collect() }
+        let mut batch = Self::unsigned(log, first, records);
+        batch.sign_anew(key, cluster);
+        batch
+    }
+
+    /// The same with [`Self::BLANK`] for a signature.
+    pub fn unsigned(log: LogId, first: u64, records: Vec<Vec<u8>>) -> Self {
+        let hashes = records.iter().map(|record| ContentHash::of(record)).collect();
+        let records = records.into_iter().map(Some).collect();
+        Self { log, first, hashes, signature: Self::BLANK, records }
     }
 
     /// Signs the hashes that it has.

@@ -19,7 +19,6 @@ use crate::api::Entry;
 use crate::journal::Writes;
 use crate::journal_error::JournalError;
 use crate::knowledge::Admission;
-use crate::unsigned;
 
 use super::draft::{Draft, batches};
 use super::{Author, Round, Scribe};
@@ -61,7 +60,7 @@ impl Scribe {
         let records = std::mem::take(&mut round.own);
         let mut first = self.next() - records.len() as u64;
         for records in batches(records) {
-            let batch = unsigned::batch(self.author.log, first, records);
+            let batch = Batch::unsigned(self.author.log, first, records);
             first = batch.end();
             keep(None, batch, round);
         }
