@@ -114,7 +114,10 @@ pub(super) fn spawn(
             let lived = standby.live(plan, &order, &mut outside.trees);
             return lived.map_err(|(at, failure)| failed(at, failure));
         }
-        (Made::Ahead(_killed), Err((at, failure))) => return Err(failed(*at, failure.clone())),
+        (Made::Ahead(killed), Err(ours)) => {
+            let (at, failure) = killed.failure().unwrap_or_else(|| ours.clone());
+            return Err(failed(at, failure));
+        }
     };
     let outcome = done.and_then(|()| report::receive(&socket).map_err(|e| (at, e.into())));
     match outcome {

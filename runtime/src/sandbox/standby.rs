@@ -18,6 +18,7 @@
 
 use std::ffi::CStr;
 use std::os::fd::{AsRawFd, OwnedFd, RawFd};
+use std::sync::{Arc, OnceLock};
 
 use rustix::fs::{Mode, OFlags};
 use rustix::io::Errno;
@@ -32,7 +33,7 @@ use super::report::{Failure, NO_STEP};
 use super::{Order, Spawned};
 use crate::cgroup::Joining;
 use crate::launch::Launch;
-use crate::plan::{Facts, Namespaces, Plan, Step};
+use crate::plan::{ExactStep, Facts, Namespaces, Plan, Step};
 use crate::proc::ProcessMark;
 use crate::sys;
 use crate::sys::clone::{self, Birth};
@@ -76,7 +77,12 @@ pub(crate) struct Standby {
     ahead: Ahead,
     /// The groups that it joined, by what the supervisor has open of them.
     joined: Vec<RawFd>,
+    /// Written by it before it gives up on its own.
+    fault: Arc<Fault>,
 }
+
+/// What a standby could not do on its own, and why.
+type Fault = OnceLock<(&'static str, Errno)>;
 
 /// What a container's process for this plan can be made for ahead; none if it cannot.
 pub(super) fn container(plan: &Plan, launch: &Launch, facts: &Facts) -> Option<Ahead> {
@@ -87,7 +93,8 @@ pub(super) fn container(plan: &Plan, launch: &Launch, facts: &Facts) -> Option<A
     // of all on it, or must tell its supervisor more than that it runs.
     let is_unfit = |step: &Step| {
         let keeps = matches!(step, Step::Hold | Step::Reaper | Step::Fill { .. });
-        keeps || matches!(step, Step::OwnClocks | Step::ScoreIt(_) | Step::Terminal { .. })
+        let scores = matches!(step, Step::ScoreIt(_) | Step::Exact(ExactStep::OomScore(_)));
+        keeps || scores || matches!(step, Step::OwnClocks | Step::Terminal { .. })
     };
     let steps = plan.steps();
     if !may_look || is_small || !steps.contains(&Step::Loopback) || steps.iter().any(is_unfit) {
@@ -116,13 +123,21 @@ impl Standby {
             Ahead::Container(all) => all.without(Namespaces::MOUNTS),
         };
         let (into, mut guest) = (join.and_then(|join| join.into), None);
+        let fault = Arc::new(Fault::new());
+        let its_fault = Arc::clone(&fault);
+        let first = move || {
+            if let Err(failed) = prepare(ahead, &groups) {
+                let _ = its_fault.set(failed);
+                sys::exit_now(127);
+            }
+        };
         let made = ProcessMark::of_new(|| {
-            let made = Guest::make(namespaces.bits(), into, move || prepare(ahead, &groups));
+            let made = Guest::make(namespaces.bits(), into, first);
             made.map(|made| guest.insert(made).pid())
         });
         let (Ok((_, Ok(mark))), Some(guest)) = (made, guest) else { return None };
         let joined = joined.iter().map(AsRawFd::as_raw_fd).collect();
-        Some(Self { guest, mark, ahead, joined })
+        Some(Self { guest, mark, ahead, joined, fault })
     }
 
     /// What it was made for.
@@ -138,6 +153,11 @@ impl Standby {
 
     pub(super) fn pid(&self) -> Pid {
         self.guest.pid()
+    }
+
+    /// Why it gave up, if it did: whatever fails with it then follows from that.
+    pub(super) fn failure(&self) -> Option<Failed> {
+        failure(&self.fault)
     }
 
     /// Whether it can still be used; somebody may have killed it.
@@ -173,7 +193,7 @@ impl Standby {
         order: &Order<'_>,
         trees: &mut [Option<OwnedFd>],
     ) -> Result<Spawned, Failed> {
-        let Self { guest, mark, ahead, .. } = self;
+        let Self { guest, mark, ahead, fault, .. } = self;
         let pid = guest.pid();
         let (mut began, mut settled, mut refused, mut mounts) = (false, None, None, None);
         let told = guest.lend(&mut || {
@@ -203,31 +223,30 @@ impl Standby {
             }
             (Some(Ok(_)), Some((at, error))) => (at, error.into()),
             (Some(Err(failed)), _) => failed,
-            (None, _) => (NO_STEP, Failure::because("the process that stood by is gone")),
+            (None, _) => failure(&fault)
+                .unwrap_or((NO_STEP, Failure::because("the process that stood by is gone"))),
         };
         end(pid);
         Err(failed)
     }
 }
 
-/// What it does on its own. Allocates nothing. What fails here would have failed for the task,
-/// which gets another process that tells why.
-fn prepare(ahead: Ahead, groups: &[OwnedFd]) {
+fn failure(fault: &Fault) -> Option<Failed> {
+    fault.get().map(|(what, error)| (NO_STEP, Failure::at(what)(*error)))
+}
+
+/// What it does on its own. Allocates nothing.
+fn prepare(ahead: Ahead, groups: &[OwnedFd]) -> Result<(), (&'static str, Errno)> {
     let _ = set_name(NAME);
     let joined = groups.iter().try_for_each(|group| rustix::io::write(group, b"0").map(drop));
-    if joined.is_err() {
-        sys::exit_now(127);
-    }
+    joined.map_err(|error| ("its control groups", error))?;
     if ahead == Ahead::Process {
-        if begin_session().is_err() {
-            sys::exit_now(127);
-        }
-        return;
+        return begin_session().map_err(|error| ("its session", error));
     }
     // Root without a capability has them all in the namespaces here, and could come in.
-    if clone::hide_memory().is_err() || crate::net::raise_loopback().is_err() {
-        sys::exit_now(127);
-    }
+    let errno = |error| Errno::from_io_error(&error).unwrap_or(Errno::IO);
+    clone::hide_memory().map_err(|error| ("hiding its memory", errno(error)))?;
+    crate::net::raise_loopback().map_err(|error| ("its loopback device", error))
 }
 
 /// Mounts of its own, if it is to have some, and a handle to them, which is the supervisor's.

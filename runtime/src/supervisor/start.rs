@@ -242,7 +242,7 @@ impl Supervisor {
             ends: &ends,
             standby,
         };
-        // Taken after the clone: no process of the container has them open.
+        // No program of the container has them open.
         let mut ports = Ports::default();
         let mut network = |namespace| {
             ports = Ports::hold(published(launch)).map_err(|error| order::chain(&error))?;
