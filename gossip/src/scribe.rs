@@ -250,6 +250,7 @@ impl Scribe {
         agent: &Shortcut,
     ) {
         if let Err(error) = self.work(&mut orders, reports, agent) {
+            self.held.release(reports);
             let reason = describe(&error);
             let _nobody_listens =
                 reports.blocking_send(Report::Failed(Failure::Journal { reason }));
@@ -264,7 +265,7 @@ impl Scribe {
     ) -> Result<(), JournalError> {
         while let Some(first) = self.next_order(orders, reports) {
             let mut round = Round::default();
-            self.collect(first, orders, &mut round)?;
+            self.collect(first, orders, &mut round, reports)?;
             round.note();
             let begun = Instant::now();
             if !round.writes.is_empty() && !self.commit(&mut round, orders, reports)? {
@@ -292,13 +293,17 @@ impl Scribe {
         first: Order,
         orders: &mut mpsc::Receiver<Order>,
         round: &mut Round,
+        reports: &mpsc::Sender<Report>,
     ) -> Result<(), JournalError> {
         if !matches!(first, Order::Stop) {
-            self.lighten(round)?;
+            self.lighten(round, reports)?;
         }
         let begun = Instant::now();
         let mut next = Some(first);
         while let Some(order) = next {
+            if !matches!(order, Order::Append { .. }) {
+                self.held.release(reports);
+            }
             round.orders += 1;
             self.handle(order, round)?;
             let is_full = round.orders >= ROUND_ORDERS_MAX || round.bytes >= ROUND_BYTES_MAX;
@@ -395,7 +400,6 @@ impl Scribe {
             let _asker_is_gone = answer.send(true);
         }
         for (to, frame) in chunks {
-            self.held.release(reports);
             let _ended = reports.blocking_send(Report::Chunk { to, frame });
         }
         self.held.tell(committed, next, reports);

@@ -13,12 +13,13 @@ use gossip_core::id::{ContentHash, JobId};
 use gossip_core::log::{Batch, logs_of};
 use gossip_core::room::Room;
 use gossip_core::spec::JobSpec;
+use tokio::sync::mpsc;
 
 use crate::gatekeeper::wall_time;
 use crate::journal_error::JournalError;
 
 use super::draft::batches;
-use super::{Author, Round, Scribe, orders};
+use super::{Author, Report, Round, Scribe, orders};
 
 /// So many bytes of records are not worth a checkpoint, whatever they say: a service that changes
 /// each minute comes to that within a day.
@@ -63,11 +64,16 @@ impl Scribe {
     }
 
     /// Writes a checkpoint if one is worth it.
-    pub(super) fn lighten(&mut self, round: &mut Round) -> Result<(), JournalError> {
+    pub(super) fn lighten(
+        &mut self,
+        round: &mut Round,
+        reports: &mpsc::Sender<Report>,
+    ) -> Result<(), JournalError> {
         self.age(Instant::now());
         if !self.is_heavy() {
             return Ok(());
         }
+        self.held.release(reports);
         match self.checkpoint(round) {
             // The disk filled up meanwhile: nothing was begun.
             Err(JournalError::Full { .. }) => Ok(()),

@@ -3,7 +3,8 @@
 //! To wake it takes a fifth as long as a fast disk's sync, and often the scribe's own processor.
 //! The agent has heard of these commits already (`shortcut`); what waits is the push to peers.
 //!
-//! Must never: hold anything while the scribe is idle, or let a report overtake another.
+//! Must never: hold anything while the scribe is idle or at anything but small appends, or let
+//! a commit overtake another.
 
 use std::time::{Duration, Instant};
 
