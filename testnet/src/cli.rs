@@ -196,6 +196,7 @@ pub(crate) enum Command {
         testnet vm --user=undelegated --test tasks    one test binary, without a cgroup\n  \
         testnet vm --package testnet --test escape    the escapes, on the guest's kernel\n  \
         testnet vm --power-cuts 5                 an agent loses its power, and no job\n  \
+        testnet vm --netem 'delay 100ms loss 5%'  two agents work over such a link\n  \
         testnet vm --filter crash -v              some of them, with all that is said\n  \
         testnet vm -- cat /sys/fs/cgroup/cgroup.controllers\n  \
         testnet vm --with ./starling -- ./starling --help\n\n\

@@ -131,6 +131,14 @@ pub struct Job {
     pub who: Who,
 }
 
+/// Two agents join, place a task and bring its output over a link with those options of
+/// tc-netem(8), both ways. The program has to be carried.
+pub fn behind_netem(starling: &Path, options: &str) -> Job {
+    let words = ["sh", "-c", include_str!("vm/netem.sh"), "sh"].map(OsString::from);
+    let argv = words.into_iter().chain([starling.into(), options.into()]).collect();
+    Job { title: format!("netem {options}"), dir: "/tmp".into(), argv, who: Who::Root }
+}
+
 /// What happens while a guest runs.
 #[derive(Debug)]
 pub enum Event<'a> {

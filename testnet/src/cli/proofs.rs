@@ -7,6 +7,7 @@ use clap::{Args, value_parser};
 use testnet::sim::Mutant;
 use testnet::vm::suite;
 
+use crate::bench::ROUNDS_MIN;
 use crate::bench::state::Work;
 
 #[derive(Debug, Args)]
@@ -97,11 +98,15 @@ pub(crate) struct Vm {
     #[arg(long, conflicts_with_all = ["user", "package", "tests", "command"])]
     pub(crate) all: bool,
     /// Instead, cut the power of a busy agent so often: all that it acknowledged must be there
-    #[arg(long, value_name = "N", value_parser = value_parser!(u32).range(1..=100),
+    #[arg(long, value_name = "N", value_parser = value_parser!(u32).range(1..=100), group = "agent",
         conflicts_with_all = ["all", "user", "package", "tests", "command"])]
     pub(crate) power_cuts: Option<u32>,
-    /// The binary of that agent [default: built with cargo]
-    #[arg(long, value_name = "PATH", requires = "power_cuts")]
+    /// Instead, have two agents join and work over a link with these options of netem
+    #[arg(long, value_name = "OPTIONS", group = "agent",
+        conflicts_with_all = ["all", "user", "package", "tests", "command"])]
+    pub(crate) netem: Option<String>,
+    /// The binary of such agents [default: built with cargo]
+    #[arg(long, value_name = "PATH", requires = "agent")]
     pub(crate) starling: Option<PathBuf>,
     /// As an ordinary user: with a cgroup of its own, without, or once each
     #[arg(long, value_enum, num_args(0..=1), require_equals(true), value_name = "CGROUP",
@@ -151,7 +156,8 @@ pub(crate) struct Bench {
     #[arg(value_name = "NAME")]
     pub(crate) names: Vec<Benchmark>,
     /// Interleaved rounds, at least five
-    #[arg(long, value_name = "N", default_value_t = 5)]
+    #[arg(long, value_name = "N", default_value_t = ROUNDS_MIN,
+        value_parser = value_parser!(u32).range(i64::from(ROUNDS_MIN)..))]
     pub(crate) rounds: u32,
     /// The agent's binary [default: built with cargo; `runtime` takes its own keeper]
     #[arg(long, value_name = "PATH")]

@@ -45,6 +45,11 @@ pub(crate) fn run(args: &Vm) -> Result<Report, Complaint> {
         Some(Users::Both) => &[Who::Delegated, Who::Undelegated],
     };
     let limit = Duration::from_secs(args.timeout);
+    if let Some(options) = &args.netem {
+        let starling = super::up::starling(args.starling.as_deref())?;
+        let jobs = [vm::behind_netem(&starling, options)];
+        return Ok(of_own(&jobs, &in_guest(args, &jobs, vec![starling])?, limit));
+    }
     if !args.command.is_empty() {
         let mut carry = brought(args)?;
         let jobs = own_command(&args.command, users, &mut carry)?;
