@@ -44,7 +44,7 @@ impl Figure {
 
     pub(crate) fn against(self, name: &str, value: Option<f64>) -> Self {
         let against = value.map(|value| (name.to_owned(), value));
-        let note = if against.is_none() { format!("{name} is not installed") } else { self.note };
+        let note = if against.is_none() { format!("{name} is not available") } else { self.note };
         Self { against, note, ..self }
     }
 
@@ -151,6 +151,6 @@ mod tests {
         assert_eq!(none.holds(), None);
         let text = table(&[missed, none]);
         assert!(text.contains("MISS  x") && text.contains("----  z"), "{text}");
-        assert!(text.contains("y is not installed"), "{text}");
+        assert!(text.contains("y is not available"), "{text}");
     }
 }

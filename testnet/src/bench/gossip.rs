@@ -1,5 +1,5 @@
 //! Who knows what how soon, and at what price: a crowd of agents on this machine, and as many
-//! of Debian's `serf` after them.
+//! of Debian's `serf`, in turns.
 //!
 //! Both are asked the same and heard in the same way, by what each agent says as it learns
 //! something. One crowd runs at a time: the other one's work would be in its figures.
@@ -10,8 +10,9 @@ mod ours;
 mod serf;
 
 use std::io;
+use std::net::{Ipv4Addr, UdpSocket};
 use std::path::PathBuf;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 pub(super) use self::crowd::{Crowd, Fault, cpu_ms, memory_mib, on_loopback};
 pub(super) use self::ours::Ours;
@@ -42,6 +43,7 @@ pub(crate) struct Options {
 /// What one kind of crowd took.
 #[derive(Debug, Default)]
 struct Samples {
+    invited: Vec<Duration>,
     join: Vec<Duration>,
     announced: Vec<Duration>,
     killed: Vec<Duration>,
@@ -54,46 +56,59 @@ pub(crate) fn run(options: &Options) -> io::Result<Measured> {
     if options.install_peers {
         peers::install(&[SERF])?;
     }
-    eprintln!("{} agents of ours", options.members);
-    let (mut ours, invited) =
-        ours::Ours::start(Cluster::of(&options.starling, options.members)?, options.members)?;
-    let samples = measure(&mut ours, options.rounds)?;
-    drop(ours);
-    let theirs = if peers::is_installed(SERF) {
-        eprintln!("{} agents of serf", options.members);
-        Some(measure(&mut serf::Serf::start(options.members)?, options.rounds)?)
-    } else {
-        None
-    };
-    let figures = figures(options.members, invited, &samples, theirs.as_ref());
-    let setting = format!("{} agents on loopback, one after the other", options.members);
+    let Options { members, rounds, .. } = *options;
+    let (mut samples, mut floor) = (Samples::default(), Vec::new());
+    let mut theirs = peers::is_installed(SERF).then(Samples::default);
+    for round in 1..=rounds {
+        eprintln!("round {round} of {rounds}: {members} agents of ours");
+        let (ours, invited) = Ours::start(Cluster::of(&options.starling, members)?, members)?;
+        samples.invited.push(invited);
+        samples.take(ours, round == rounds)?;
+        floor.push(fan_out(members)?);
+        if let Some(theirs) = &mut theirs {
+            eprintln!("round {round} of {rounds}: {members} agents of serf");
+            theirs.take(serf::Serf::start(members)?, round == rounds)?;
+        }
+    }
+    let mut figures = vec![timed("floor: a datagram to each socket", &floor)];
+    figures.extend(compared(members, &samples, theirs.as_ref()));
+    let setting = format!("{members} agents on loopback, each crowd in its turn");
     let text = format!("bench gossip: {setting}\n{}", figures::table(&figures));
     let holds = figures.iter().all(|figure| figure.holds() != Some(false));
     let json = figures::json("gossip", &setting, options.rounds, &figures);
     Ok(Measured { name: "gossip", text, json, holds })
 }
 
-fn measure(crowd: &mut impl Crowd, rounds: u32) -> io::Result<Samples> {
-    let mut samples = Samples::default();
-    for round in 0..rounds {
-        eprintln!("round {} of {rounds}", round + 1);
-        samples.join.push(crowd.join_at_once()?);
+impl Samples {
+    /// One round, after which the crowd ends; in the last it is watched at rest, too.
+    fn take(&mut self, mut crowd: impl Crowd, is_last: bool) -> io::Result<()> {
+        self.join.push(crowd.join_at_once()?);
         std::thread::sleep(SETTLE);
-        samples.announced.push(crowd.announce()?);
-        samples.killed.push(crowd.lose(crowd::Fault::Killed)?);
-        samples.frozen.push(crowd.lose(crowd::Fault::Frozen)?);
+        self.announced.push(crowd.announce()?);
+        self.killed.push(crowd.lose(Fault::Killed)?);
+        self.frozen.push(crowd.lose(Fault::Frozen)?);
+        self.idle = is_last.then(|| crowd.idle(IDLE)).transpose()?;
+        Ok(())
     }
-    samples.idle = Some(crowd.idle(IDLE)?);
-    Ok(samples)
 }
 
-fn figures(
-    members: usize,
-    invited: Duration,
-    ours: &Samples,
-    serf: Option<&Samples>,
-) -> Vec<Figure> {
-    let ms = |samples: &[Duration], at| percentile(&mut samples.to_vec(), at);
+/// How long this machine takes to bring a datagram to each of so many sockets.
+fn fan_out(members: usize) -> io::Result<Duration> {
+    let bind = |_| UdpSocket::bind((Ipv4Addr::LOCALHOST, 0));
+    let (from, all) = (bind(0)?, (1..members).map(bind).collect::<io::Result<Vec<_>>>()?);
+    all.iter().try_for_each(|it| it.set_read_timeout(Some(SETTLE)))?;
+    let (began, mut news) = (Instant::now(), [0; serf::NEWS_BYTES]);
+    all.iter().try_for_each(|it| from.send_to(&news, it.local_addr()?).map(drop))?;
+    all.iter().try_for_each(|it| it.recv(&mut news).map(drop))?;
+    Ok(began.elapsed())
+}
+
+fn timed(what: &str, samples: &[Duration]) -> Figure {
+    let ms = |at| Some(percentile(&mut samples.to_vec(), at));
+    Figure::new(what, "ms", ms(50)).with_p90(ms(90))
+}
+
+fn compared(members: usize, ours: &Samples, serf: Option<&Samples>) -> Vec<Figure> {
     type Part = fn(&Samples) -> &[Duration];
     let times: [(&str, Part, f64); 4] = [
         ("all start at once, until the last knows all", |it| &it.join, 0.25),
@@ -103,11 +118,11 @@ fn figures(
     ];
     let mut figures: Vec<_> = times
         .into_iter()
-        .map(|(what, part, most)| {
-            Figure::new(what, "ms", Some(ms(part(ours), 50)))
-                .with_p90(Some(ms(part(ours), 90)))
-                .against(SERF, serf.map(|serf| ms(part(serf), 50)))
-                .must(Must::RatioAtMost(most))
+        .flat_map(|(what, part, most)| {
+            let theirs = serf.map(|serf| timed(&format!("{SERF}: {what}"), part(serf)));
+            let against = theirs.as_ref().and_then(|it| it.value);
+            let ours = timed(what, part(ours)).against(SERF, against);
+            theirs.into_iter().chain([ours.must(Must::RatioAtMost(most))])
         })
         .collect();
     type Amount = fn(&Use) -> f64;
@@ -117,11 +132,11 @@ fn figures(
     ];
     figures.extend(uses.into_iter().map(|(what, unit, part, most)| {
         Figure::new(what, unit, ours.idle.as_ref().map(part))
+            .note("the median of all agents, in the last round")
             .against(SERF, serf.and_then(|serf| serf.idle.as_ref()).map(part))
             .must(Must::RatioAtMost(most))
     }));
     let what = format!("{} invitations redeemed, with the agents' starts", members - 1);
-    let invited = Figure::new(what, "ms", Some(invited.as_secs_f64() * 1000.0));
-    figures.push(invited.must(Must::Below(2000.0)));
+    figures.push(timed(&what, &ours.invited).must(Must::Below(2000.0)));
     figures
 }

@@ -23,7 +23,7 @@ use super::cluster::{Cluster, HOSTS};
 use super::figures::{self, Figure, Must};
 use super::place::Place;
 use super::run_to_end;
-use super::{Measured, ROUNDS_MIN, percentile};
+use super::{Measured, percentile};
 
 /// Runs from an image that is there, in a round.
 const RUNS: u32 = 10;
@@ -84,7 +84,7 @@ pub(crate) fn run(options: &Options) -> io::Result<Measured> {
         docker: Docker::start(dir)?,
         place,
     };
-    let rounds = options.rounds.max(ROUNDS_MIN);
+    let rounds = options.rounds;
     let mut samples = Samples::default();
     stage.fill_registry()?;
     for round in 0..rounds {
@@ -219,6 +219,11 @@ impl Stage {
         let docker = Figure::new("run IMAGE true, it is there", "ms", run)
             .against("docker run", median(&mut samples.docker_run));
         let docker = if samples.docker_run.is_empty() { docker.note(no_docker) } else { docker };
+        let pull = Figure::new("pull from a registry here", "ms", median(&mut samples.pull))
+            .with_p90(some(percentile(&mut samples.pull, 90)))
+            .against("podman pull", median(&mut samples.podman_pull));
+        let pull =
+            if self.registry.is_none() { pull.note("no registry is installed") } else { pull };
         vec![
             Figure::new("load from an archive", "ms", load)
                 .with_p90(some(percentile(&mut samples.load, 90)))
@@ -227,10 +232,7 @@ impl Stage {
             Figure::new("the same", "ms", load)
                 .against("podman load", median(&mut samples.podman_load))
                 .must(Must::RatioAtMost(1.0)),
-            Figure::new("pull from a registry here", "ms", median(&mut samples.pull))
-                .with_p90(some(percentile(&mut samples.pull, 90)))
-                .against("podman pull", median(&mut samples.podman_pull))
-                .must(Must::RatioAtMost(1.0)),
+            pull.must(Must::RatioAtMost(1.0)),
             docker.with_p90(some(percentile(&mut samples.run, 90))).must(Must::RatioAtMost(0.1)),
         ]
     }

@@ -24,7 +24,7 @@ use self::slurm::Slurm;
 use self::swarm::Swarm;
 use super::figures::{self, Figure, Must};
 use super::place::Place;
-use super::{Measured, ROUNDS_MIN, at, peers, run_to_end};
+use super::{Measured, at, peers, run_to_end};
 
 /// Single tasks of each contestant in a round; of Swarm, whose take a hundred times as long.
 const EACH: u32 = 40;
@@ -35,6 +35,9 @@ const COPIES: u32 = 50;
 
 /// Slurm gets this part of an array: the whole would take minutes a round, at the same rate.
 const PART_OF_SLURM: u32 = 10;
+
+/// What a single task costs without anybody who places it.
+const FLOOR: &str = "the process alone";
 
 /// What was asked.
 #[derive(Clone, Debug)]
@@ -69,6 +72,12 @@ enum Trial {
     Scale,
 }
 
+impl Trial {
+    fn unit(self) -> &'static str {
+        if self == Self::Array { "per s" } else { "ms" }
+    }
+}
+
 /// All samples, by trial and contestant.
 #[derive(Debug, Default)]
 struct Samples(BTreeMap<(Trial, &'static str), Vec<f64>>);
@@ -83,7 +92,7 @@ struct Peers {
 
 /// Measures.
 pub(crate) fn run(options: &Options) -> io::Result<Measured> {
-    let (rounds, mut figures) = (options.rounds.max(ROUNDS_MIN), Vec::new());
+    let (rounds, mut figures) = (options.rounds, Vec::new());
     if options.only != Some(Part::Cores) {
         figures = of_agents(options, rounds)?;
     }
@@ -122,6 +131,7 @@ fn measure(options: &Options, rounds: u32, dir: &Path, root: &Path) -> io::Resul
     for round in 1..=rounds {
         eprintln!("round {round} of {rounds}");
         if is_whole {
+            samples.each(FLOOR, EACH, || timed(|| run_to_end(&mut Command::new(&noop))))?;
             samples.each("API", EACH, || ours.process())?;
             samples.each("CLI", EACH, || ours.command())?;
             samples.each("container", EACH, || ours.container())?;
@@ -248,12 +258,22 @@ impl Samples {
             (&scale, Trial::Scale, "ours", "Swarm", RatioAtMost(0.05)),
         ];
         let held = rows.into_iter().map(|(what, trial, ours, peer, must)| {
-            let unit = if trial == Trial::Array { "per s" } else { "ms" };
-            let figure = Figure::new(what, unit, of(trial, ours, 50));
+            let figure = Figure::new(what, trial.unit(), of(trial, ours, 50));
             figure.with_p90(of(trial, ours, 90)).against(peer, of(trial, peer, 50)).must(must)
         });
         let slowest = Figure::new(format!("{process}, p99"), "ms", of(Trial::One, "API", 99));
         let slowest = slowest.against("its median", of(Trial::One, "API", 50));
-        held.chain([slowest.must(RatioAtMost(3.0))]).collect()
+        // Those that ours is held against, with their own spread.
+        let is_ours = |who| ["ours", "API", "CLI", "container"].contains(who);
+        let others = self.0.keys().filter(|(_, who)| !is_ours(who)).map(|&(trial, who)| {
+            let what = match trial {
+                Trial::One => "one task",
+                Trial::Array => "an array",
+                Trial::Scale => "a service",
+            };
+            Figure::new(format!("{who}: {what}"), trial.unit(), of(trial, who, 50))
+                .with_p90(of(trial, who, 90))
+        });
+        others.chain(held).chain([slowest.must(RatioAtMost(3.0))]).collect()
     }
 }

@@ -10,7 +10,7 @@ use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
 
 use super::cluster::{CPUS, Cluster, HOSTS};
-use super::{Outcome, ROUNDS_MIN, Row, percentile};
+use super::{Outcome, Row, percentile};
 
 /// Samples of each kind in one round.
 const SAMPLES: u32 = 10;
@@ -20,7 +20,6 @@ const MUST_BELOW_MS: f64 = 60.0;
 
 /// Measures.
 pub(crate) fn run(starling: &Path, rounds: u32) -> io::Result<Outcome> {
-    let rounds = rounds.max(ROUNDS_MIN);
     let cluster = Cluster::start(starling)?;
     let ours = || {
         let mut command = cluster.command(0, &["-q", "run", "--exec", "--", "true"]);
@@ -49,7 +48,8 @@ pub(crate) fn run(starling: &Path, rounds: u32) -> io::Result<Outcome> {
     Ok(Outcome {
         name: "run-latency",
         setting: format!(
-            "{HOSTS} agents on loopback; the asked one offers 0.05 CPU, the others {CPUS} CPU and 2 GiB each"
+            "{HOSTS} agents on loopback; the asked one offers 0.05 CPU, the others {CPUS} CPU and 2 GiB each; \
+             no peer here, `bench market` holds the same against srun"
         ),
         rounds,
         rows: vec![

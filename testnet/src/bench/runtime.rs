@@ -19,7 +19,7 @@ use self::ours::{Kind, Ours};
 use super::figures::{self, Figure, Must};
 use super::peers::{self, Peer, Spawner};
 use super::place::Place;
-use super::{Measured, ROUNDS_MIN, at};
+use super::{Measured, at};
 
 /// Samples of one after the other, and of eight at once, in a round. Those take each about
 /// a second: in a third of that what else the machine does made a tenth.
@@ -98,7 +98,7 @@ pub(crate) fn run(options: &Options) -> io::Result<Measured> {
         measured
     })?;
     figures.push(left(&dir, &root, &before));
-    let rounds = options.rounds.max(ROUNDS_MIN);
+    let rounds = options.rounds;
     let setting = format!("static true, overlay root, {AT_ONCE} in flight where said");
     let text = format!("bench runtime: {setting} ({rounds} rounds)\n{}", figures::table(&figures));
     let holds = figures.iter().all(|figure| figure.holds() != Some(false));
@@ -112,7 +112,7 @@ async fn measure(
     ours: &mut Ours,
 ) -> io::Result<Vec<Figure>> {
     let mut samples = Samples::default();
-    let rounds = options.rounds.max(ROUNDS_MIN);
+    let rounds = options.rounds;
     for round in 0..rounds {
         eprintln!("round {} of {rounds}", round + 1);
         peers_round(&mut samples, spawner)?;
@@ -218,22 +218,22 @@ fn starts(samples: &Samples) -> Vec<Figure> {
 }
 
 fn rates(samples: &Samples, tasks: u32) -> Vec<Figure> {
-    let peer = |peer: Peer| samples.rate.get(&peer).and_then(|it| median(it));
-    let ours = |name: &str| samples.ours_rate.get(name).and_then(|it| median(it));
-    let xargs = median(&samples.xargs);
-    let broken = samples.broken.clone().unwrap_or_default();
-    vec![
-        Figure::new("bare clone3 program, 8 at once", "per s", peer(Peer::Bare)),
-        Figure::new("crun, 8 at once", "per s", peer(Peer::Crun)),
-        Figure::new("ours: containers, 8 at once", "per s", ours("container"))
-            .note(broken)
-            .against("crun", peer(Peer::Crun))
-            .must(Must::RatioAtLeast(3.5)),
-        Figure::new("xargs -P8", "per s", xargs),
-        Figure::new(format!("ours: {tasks} processes, 8 at once"), "per s", ours("processes"))
-            .against("xargs -P8", xargs)
-            .must(Must::RatioAtLeast(0.9)),
-    ]
+    let figure = |what: &str, rounds: Option<&Rounds>| {
+        Figure::new(what, "per s", rounds.and_then(|it| median(it)))
+            .with_p90(rounds.and_then(|it| p90(it)))
+    };
+    let crun = figure("crun, 8 at once", samples.rate.get(&Peer::Crun));
+    let xargs = figure("xargs -P8", Some(&samples.xargs));
+    let containers = figure("ours: containers, 8 at once", samples.ours_rate.get("container"))
+        .note(samples.broken.clone().unwrap_or_default())
+        .against("crun", crun.value)
+        .must(Must::RatioAtLeast(3.5));
+    let processes = format!("ours: {tasks} processes, 8 at once");
+    let processes = figure(&processes, samples.ours_rate.get("processes"))
+        .against("xargs -P8", xargs.value)
+        .must(Must::RatioAtLeast(0.9));
+    let bare = figure("bare clone3 program, 8 at once", samples.rate.get(&Peer::Bare));
+    vec![bare, crun, containers, xargs, processes]
 }
 
 type Outcome = Result<f64, String>;

@@ -48,10 +48,10 @@ pub(crate) struct Options {
 /// Measures.
 pub(crate) fn run(options: &Options) -> io::Result<Measured> {
     let mut figures = commits(options.rounds)?;
-    figures.push(news(&options.starling)?);
+    figures.extend(news(&options.starling)?);
     figures.extend(large(options)?);
     figures.extend(old()?);
-    let setting = "the state alone, and the shipped agent on loopback";
+    let setting = "the state alone, and the shipped agent on loopback; the disk is the floor, and there is no peer";
     let text = format!("bench state: {setting}\n{}", figures::table(&figures));
     let holds = figures.iter().all(|figure| figure.holds() != Some(false));
     let json = figures::json("state", setting, options.rounds, &figures);
@@ -103,16 +103,17 @@ fn commits(rounds: u32) -> io::Result<Vec<Figure>> {
     ])
 }
 
-fn news(starling: &Path) -> io::Result<Figure> {
+fn news(starling: &Path) -> io::Result<[Figure; 2]> {
     eprintln!("{MEMBERS} agents");
     let (mut ours, _) = Ours::start(Cluster::of(starling, MEMBERS)?, MEMBERS)?;
     ours.join_at_once()?;
     sleep(SETTLE);
     let news = (0..NEWS).map(|_| ours.announce()).collect::<io::Result<Vec<_>>>()?;
     let of = |part| Some(percentile(&mut news.clone(), part));
-    Ok(Figure::new("a change reaches all of 16, the 99th of 100", "ms", of(99))
-        .with_p90(of(90))
-        .must(Must::Below(50.0)))
+    Ok([
+        Figure::new("a change reaches all of 16", "ms", of(50)).with_p90(of(90)),
+        Figure::new("the same, the 99th of 100", "ms", of(99)).must(Must::Below(50.0)),
+    ])
 }
 
 fn large(options: &Options) -> io::Result<Vec<Figure>> {

@@ -113,7 +113,8 @@ fn text(kinds: &[Kind]) -> String {
     }
     format!(
         "{}\nAgents share this machine's processors; their messages are its packets on loopback.\n\
-         Cores are simulated without encryption, on wires and disks of 1 ms: a floor.\n",
+         Cores are simulated without encryption, on wires and disks of 1 ms: a floor.\n\
+         The model foretells no times: on one machine all wait for the same processors.\n",
         columns(&rows)
     )
 }

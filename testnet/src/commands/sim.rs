@@ -44,11 +44,10 @@ pub(crate) fn run(args: &Sim) -> Result<Report, Complaint> {
     let mut is_clean = summary.failed.is_empty();
     if let Weather::Trial(specs) = &options.weather {
         is_clean &= summary.worst.len() == specs.len();
-        text += &trial::table(specs, &summary);
-    } else {
-        let rows = reached.iter().map(|(words, seeds)| row(words, seeds.to_string()));
-        text += &columns(&Vec::from_iter([cells(["REACHED", "SEEDS"])].into_iter().chain(rows)));
+        text += &(trial::table(specs, &summary) + "\n");
     }
+    let rows = reached.iter().map(|(words, seeds)| row(words, seeds.to_string()));
+    text += &columns(&Vec::from_iter([cells(["REACHED", "SEEDS"])].into_iter().chain(rows)));
     let failed =
         summary.failed.iter().enumerate().map(|(nth, it)| failure(args, &options, nth, it));
     let (told, failed): (Vec<_>, Vec<_>) = failed.unzip();

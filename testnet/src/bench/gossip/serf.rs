@@ -14,7 +14,7 @@ use super::lines::Lines;
 const PORT: usize = 17_000;
 
 /// What is announced, in bytes.
-const NEWS_BYTES: usize = 200;
+pub(super) const NEWS_BYTES: usize = 200;
 
 #[derive(Debug)]
 pub(super) struct Serf {
