@@ -139,3 +139,15 @@ fn what_was_written_just_before_a_crash_is_taken_by_whoever_joins_later() {
     later.join(&first.invite(1));
     until("it knows the job", || later.run(&["ps", "a"]).out.contains("running"));
 }
+
+#[test]
+fn an_agent_whose_own_log_finds_no_room_works_on() {
+    let host = Host::new("h1");
+    let full = std::fs::File::options().write(true).open("/dev/full").expect("it is there");
+    let mut command = host.command(&["up", "--foreground"]);
+    let mut agent = command.stdout(Stdio::null()).stderr(full).spawn().expect("the binary runs");
+    until("it answers", || is_over(&mut agent) || host.run(&["status"]).code == 0);
+    host.run(&["run", "--exec", "--", "true"]).ok();
+    host.run(&["down"]).ok();
+    assert!(agent.wait().expect("ends").success());
+}

@@ -291,6 +291,8 @@ fn foreground(options: Options, remember: Option<Settings>) -> Result<u8, Failed
     let _already = tracing_subscriber::fmt()
         .with_env_filter(filter)
         .with_writer(std::io::stderr)
+        // It would say so on the same full disk, by a macro that panics.
+        .log_internal_errors(false)
         .with_ansi(std::io::IsTerminal::is_terminal(&std::io::stderr()))
         .try_init();
     if let Some(settings) = remember {
