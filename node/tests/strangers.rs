@@ -33,14 +33,23 @@ fn key(n: u32) -> Key {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn strangers_with_keys_of_their_own_cost_little_and_are_named() {
-    const STRANGERS: u32 = 300;
+    strangers(300).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "takes minutes"]
+async fn ten_thousand_strangers_cost_no_more() {
+    strangers(10_000).await;
+}
+
+async fn strangers(count: u32) {
     const AT_ONCE: usize = 16;
     let host = Host::new("h1");
     host.up();
     let (agent, before, written) = (host.agent(), rss_kib(host.agent()), log(&host).len());
     let addresses = [address(&host, "tcp"), address(&host, "udp")];
     let mut knocking = JoinSet::new();
-    for n in 0..STRANGERS {
+    for n in 0..count {
         if knocking.len() >= AT_ONCE {
             knocking.join_next().await.expect("some").expect("none panics");
         }
@@ -50,7 +59,7 @@ async fn strangers_with_keys_of_their_own_cost_little_and_are_named() {
             let error = Raw::connect(&key, Chain::found(&key, 1), &address).await;
             assert!(error.is_err(), "let in: {error:?}");
         });
-        if n == STRANGERS / 2 {
+        if n % 300 == 150 {
             answers(&host);
         }
     }
