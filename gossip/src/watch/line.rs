@@ -69,15 +69,14 @@ pub(crate) async fn watch(ask: Ask, reports: mpsc::Sender<Report>) {
     }
 }
 
-/// A connection, where it leads, and how long it took to get an answer there.
+/// A connection, where it leads, and how long the way there and back is.
 async fn open(ask: &Ask) -> Result<(TcpStream, SocketAddr, Duration), Seen> {
     let until = Instant::now() + CLEAR_BY;
     loop {
         let mut refused = 0;
         for at in &ask.addresses {
-            let began = Instant::now();
             match timeout(ANSWER, greet(*at, ask.hello)).await {
-                Ok(Ok(stream)) => return Ok((stream, *at, began.elapsed())),
+                Ok(Ok((stream, way))) => return Ok((stream, *at, way)),
                 Ok(Err(error)) if error.kind() == io::ErrorKind::ConnectionRefused => refused += 1,
                 Ok(Err(_)) | Err(_) => {}
             }
@@ -92,11 +91,15 @@ async fn open(ask: &Ask) -> Result<(TcpStream, SocketAddr, Duration), Seen> {
     }
 }
 
-async fn greet(at: SocketAddr, hello: Hello) -> io::Result<TcpStream> {
+/// The way is timed by the kernels' handshake: an agent that is busy as it starts answers late,
+/// and would count as far away for as long as the watch is open.
+async fn greet(at: SocketAddr, hello: Hello) -> io::Result<(TcpStream, Duration)> {
+    let began = Instant::now();
     let mut stream = TcpStream::connect(at).await?;
+    let way = began.elapsed();
     stream.set_nodelay(true)?;
     stream.write_all(&hello.to_bytes()).await?;
     let mut first = [0; 1];
     stream.read_exact(&mut first).await?;
-    Ok(stream)
+    Ok((stream, way))
 }
