@@ -228,10 +228,33 @@ impl Gossip {
         let Some((running, writer)) = running else { return };
         if let Err(error) = running.await {
             tracing::error!(%error, "the loop broke");
+            // It is the loop that tells the writer to end.
+            let _ended_already = self.0.orders.send(Order::Stop).await;
         }
         let joined = tokio::task::spawn_blocking(move || writer.join().is_ok()).await;
         if !joined.unwrap_or(false) {
             tracing::error!("the journal's writer broke");
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::net::Ipv4Addr;
+    use std::time::Duration;
+
+    use crate::{Config, Purpose, load_identity, start};
+
+    #[tokio::test]
+    async fn after_its_loop_broke_gossip_still_ends_and_can_start_again() {
+        let data = tempfile::tempdir().expect("a directory");
+        let key = load_identity(data.path()).expect("a key");
+        let config = Config::new(data.path().to_owned(), vec![(Ipv4Addr::LOCALHOST, 0).into()]);
+        let gossip =
+            start(config.clone(), key.clone(), Purpose::Found).await.expect("starts").gossip;
+        gossip.0.running.lock().expect("whole").iter().for_each(|(running, _)| running.abort());
+        tokio::time::timeout(Duration::from_secs(60), gossip.shut_down()).await.expect("it ends");
+        let again = start(config, key, Purpose::Resume).await.expect("the journal is free");
+        again.gossip.shut_down().await;
     }
 }
