@@ -79,7 +79,7 @@ pub enum Event {
         /// What.
         message: market::Message,
     },
-    /// Frames came from these members; a few times a second at most.
+    /// Frames came from these members, or the ring vouches for them; a few times a second at most.
     Heard(BTreeSet<NodeId>),
     /// The watch ring thinks something else of a member now. An opinion: nothing stops for it.
     Judged(Verdict),

@@ -1,7 +1,7 @@
 //! The address book: where members listen, and when to dial whom again.
 //!
-//! Every known member that is not connected is dialed for as long as it is
-//! known, over QUIC, then over TCP, then through members that relay to it, with
+//! Every member that is wanted and not connected is dialed for as long as that is
+//! so, over QUIC, then over TCP, then through members that relay to it, with
 //! a jittered pause that doubles up to a bound. Addresses come from cards, and
 //! before there are any from the token that this node joined with.
 
@@ -35,16 +35,6 @@ const GONE_AFTER: Duration = Duration::from_secs(60);
 /// Whoever is not connected this long may lack what this node says of itself; most who come back
 /// do so sooner.
 const APART: Duration = Duration::from_secs(2);
-
-/// While connections come more often than this, those that are missing are most likely on their way.
-/// To dial twice and to pass on adverts would only take the processor from them.
-const MEETING: Duration = Duration::from_millis(800);
-
-/// No dial is put off for that longer than this.
-const MEETING_MAX: Duration = Duration::from_secs(10);
-
-/// So many that came lately make a meeting: in a small cluster nothing ever waits for one.
-const MEETING_MIN: usize = 8;
 
 /// A dial that never came back is forgotten.
 const DIAL_LOST: Duration = Duration::from_secs(20);
@@ -205,26 +195,18 @@ impl Book {
         let may_live = |entry: &Entry| {
             entry.is_alive(now) || entry.lost.is_none_or(|lost| now <= lost + GONE_AFTER)
         };
-        let is_meeting = self.is_meeting(now, &is_connected);
-        let mut all = self.unconnected(is_connected).filter(|it| !is_meeting || it.is_alive(now));
-        all.any(|entry| now >= entry.changed + APART && may_live(entry))
-    }
-
-    /// Whether many connections are being made just now, as when the power is back.
-    fn is_meeting(&self, now: Instant, is_connected: impl Fn(&NodeId) -> bool) -> bool {
-        let made = |within| {
-            self.entries
-                .iter()
-                .filter(|(node, it)| now < it.changed + within && is_connected(node))
-                .count()
-        };
-        made(MEETING) > 0 && made(MEETING_MAX) >= MEETING_MIN
+        self.unconnected(is_connected).any(|entry| now >= entry.changed + APART && may_live(entry))
     }
 
     /// This node is somewhere else: what failed before may not now.
     pub(crate) fn hurry(&mut self, now: Instant) {
         self.entries.values_mut().for_each(|entry| entry.next = now);
         self.bootstrap_next = now;
+    }
+
+    /// All members that opened a log.
+    pub(crate) fn nodes(&self) -> impl Iterator<Item = NodeId> {
+        self.entries.keys().copied()
     }
 
     /// Whether `node` is a member that opened a log.
@@ -242,17 +224,22 @@ impl Book {
         &mut self,
         now: Instant,
         is_connected: impl Fn(&NodeId) -> bool,
+        is_wanted: impl Fn(&NodeId) -> bool,
         rng: &mut impl Rng,
     ) -> Vec<Dial> {
         let mut dials = Vec::new();
-        let (mut is_alone, is_meeting) = (true, self.is_meeting(now, &is_connected));
+        let mut is_alone = true;
         for (node, entry) in &mut self.entries {
             if is_connected(node) {
                 is_alone &= self.out.contains(node);
                 continue;
             }
-            let waits = is_meeting && *node < self.me && now < entry.next + MEETING_MAX;
-            if entry.next <= now && !waits && !entry.addresses(entry.over).is_empty() {
+            if !is_wanted(node) && !self.out.contains(node) {
+                // Whom the token names is the last to be tried.
+                is_alone = false;
+                continue;
+            }
+            if entry.next <= now && !entry.addresses(entry.over).is_empty() {
                 entry.next = now + DIAL_LOST;
                 let addresses = entry.addresses(entry.over).clone();
                 dials.push(Dial { node: Some(*node), addresses });
@@ -322,7 +309,7 @@ mod tests {
         let mut book = Book::new(me, vec![], now);
         let addresses = ["/ip4/1.2.3.4/tcp/1", "/ip4/1.2.3.4/udp/1/quic-v1", "/dns4/x/tcp/1", "x"];
         book.learn(other, &addresses.map(String::from), now);
-        let mut due = |book: &mut Book, at| book.due(at, |_| false, &mut rng);
+        let mut due = |book: &mut Book, at| book.due(at, |_| false, |_| true, &mut rng);
         let dial = |address: &str| {
             let addresses = vec![address.parse().expect("multiaddr")];
             vec![Dial { node: Some(other), addresses }]
@@ -367,17 +354,14 @@ mod tests {
     }
 
     #[test]
-    fn while_many_connect_the_others_are_waited_for() {
+    fn who_is_not_wanted_is_not_dialed_and_the_token_waits_for_all_others() {
         let (mut rng, node) = (rand::rngs::SmallRng::seed_from_u64(1), |n| NodeId::new([n; 32]));
-        let (began, is_connected) = (Instant::now(), |it: &NodeId| *it != node(0));
-        let (mut book, now) = (Book::new(node(99), vec![], began), began + APART);
-        (0..9).for_each(|n| book.learn(node(n), &["/ip4/1.2.3.4/tcp/1".to_owned()], began));
-        (1..9).for_each(|n| book.reset(&node(n), Transport::Tcp, now, &mut rng));
-        for (at, expected) in [(now, (false, 0)), (now + MEETING, (true, 1))] {
-            assert_eq!(
-                (book.is_apart(at, is_connected), book.due(at, is_connected, &mut rng).len()),
-                expected
-            );
+        let (now, at) = (Instant::now(), "/ip4/1.2.3.4/tcp/1");
+        let mut book = Book::new(node(0), vec![at.parse().expect("multiaddr")], now);
+        (1..3).for_each(|n| book.learn(node(n), &[at.to_owned()], now));
+        for (last, dialed) in [(1, vec![Some(node(1))]), (2, vec![Some(node(2)), None])] {
+            let dials = book.due(now, |_| false, |it| *it <= node(last), &mut rng);
+            assert_eq!(Vec::from_iter(dials.iter().map(|it| it.node)), dialed);
         }
     }
 
@@ -393,7 +377,7 @@ mod tests {
             book.learn(other, &[home, relayed].map(String::from), now);
             book.reset(&other, over, now, &mut rng);
             book.learn(other, &[moved, relayed].map(String::from), now);
-            let dials = book.due(now + COURTESY, |_| false, &mut rng);
+            let dials = book.due(now + COURTESY, |_| false, |_| true, &mut rng);
             let addresses = vec![first.parse().expect("multiaddr")];
             assert_eq!(dials, [Dial { node: Some(other), addresses }], "{over:?}");
         }

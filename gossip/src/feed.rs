@@ -18,6 +18,7 @@ use gossip_core::log::{LogId, Vector};
 use gossip_core::market;
 use gossip_core::sign::Key;
 use gossip_core::twin::Twin;
+use gossip_core::watch::Need;
 use gossip_core::wire::Frame;
 use gossip_core::wire::gate::Life;
 use libp2p::Multiaddr;
@@ -37,13 +38,17 @@ use crate::names;
 use crate::nuisance::Nuisance;
 use crate::receipts::Receipts;
 use crate::scribe::{Order, Report, Untold};
-use crate::stream::PeerStream;
+use crate::stream::{Hold, PeerStream};
 use crate::swarm::{Behaviour, BehaviourEvent};
 use crate::sync::Sync;
 use crate::watch;
 
 mod adverts;
+mod beating;
+mod bulletins;
+mod errands;
 mod meeting;
+mod pace;
 mod peers;
 mod reach;
 mod records;
@@ -69,11 +74,8 @@ const OUTBOX_SOFT_MAX: usize = 1024;
 /// The loop's own rhythm, which is the watch's: changes are told, dials made.
 const TICK: Duration = gossip_core::watch::TICK;
 
-/// Every link says something this often, and one of them everything.
+/// Connections are looked after this often.
 const HEARTBEAT: Duration = Duration::from_secs(1);
-
-/// A peer that said nothing for this long is disconnected.
-const SILENCE_MAX: Duration = Duration::from_secs(6);
 
 /// A tick this late says that this host slept, and nothing about peers.
 const LATE: Duration = Duration::from_secs(2);
@@ -95,6 +97,8 @@ pub(crate) enum Command {
         message: market::Message,
     },
     Publish(Say),
+    /// A connection to that member is needed; dropped when there is one, or will be none soon.
+    Reach(NodeId, oneshot::Sender<()>),
     /// Addresses of this node and of some others, for an invitation.
     Addresses(oneshot::Sender<Vec<String>>),
     /// How far each log is on the disk.
@@ -103,7 +107,7 @@ pub(crate) enum Command {
 }
 
 /// Who is connected, for those outside of the loop.
-pub(crate) type Roster = Arc<Mutex<BTreeMap<NodeId, Peer>>>;
+pub(crate) type Roster = Arc<Mutex<BTreeMap<NodeId, (Peer, Hold)>>>;
 
 /// What the loop is fed from.
 pub(crate) struct Inlets {
@@ -132,6 +136,11 @@ struct Connection {
     writer: AbortHandle,
     ways: BTreeMap<ConnectionId, Way>,
     heard: Instant,
+    /// When it last did not have to speak by itself; and since when it owes an answer then.
+    quiet: Instant,
+    awaited: Option<Instant>,
+    /// What it was told that this node needs it for.
+    need: Need,
     /// How often it was told what this node has free now.
     adverts: u8,
     serving: serving::Serving,
@@ -183,7 +192,15 @@ pub(crate) struct Feed {
     connections: BTreeMap<NodeId, Connection>,
     /// Who was heard since the agent was told last.
     heard: BTreeSet<NodeId>,
+    /// For how many the ring vouched then.
+    vouched: usize,
     adverts: adverts::Adverts,
+    bulletins: bulletins::Bulletins,
+    errands: errands::Errands,
+    /// How soon news is handed on.
+    pace: pace::Pace,
+    /// When all that is held was told to somebody last.
+    compared: Instant,
     receipts: Receipts,
     nuisance: Nuisance,
     /// Another agent with this node's key, and when there was word of it last.
@@ -229,7 +246,12 @@ impl Feed {
             watching,
             connections: BTreeMap::new(),
             heard: BTreeSet::new(),
+            vouched: 0,
             adverts: adverts::Adverts::default(),
+            bulletins: bulletins::Bulletins::default(),
+            errands: errands::Errands::default(),
+            pace: pace::Pace::new(now),
+            compared: now,
             receipts: Receipts::default(),
             nuisance: Nuisance::new(now),
             twin: None,
@@ -251,7 +273,7 @@ impl Feed {
         loop {
             self.untold.take_if(|_| self.outbox.is_empty());
             let has_room = self.outbox.len() < OUTBOX_MAX;
-            let meeting = self.meetings.next();
+            let (meeting, spread) = (self.meetings.next(), self.spread());
             tokio::select! {
                 permit = events.reserve(), if !self.outbox.is_empty() => {
                     let Ok(permit) = permit else { break };
@@ -279,6 +301,7 @@ impl Feed {
                 Some(_ended) = inlets.tasks.join_next() => {}
                 Some(_ended) = inlets.writers.join_next() => {}
                 () = meeting::until(meeting) => self.meet(Instant::now(), &mut inlets.swarm),
+                () = meeting::until(spread) => {}
                 _ = ticks.tick() => self.on_tick(&mut inlets.swarm),
             }
         }
@@ -333,6 +356,23 @@ impl Feed {
         self.roster.lock().unwrap_or_else(PoisonError::into_inner).clear();
     }
 
+    /// Hands on what is new; answers when to do so instead, where that would be too often. Where all
+    /// are connected records come from their authors, and what else is held waits for a tick.
+    fn spread(&mut self) -> Option<Instant> {
+        let has_moved = self.watching.watch.is_sparse() && self.sync.has_moved();
+        if !has_moved && !self.bulletins.has_news() {
+            return None;
+        }
+        if let Err(then) = self.pace.step(Instant::now()) {
+            return Some(then);
+        }
+        self.hand_on();
+        if has_moved {
+            self.tell_changes();
+        }
+        None
+    }
+
     /// For what may be lost when the agent is slow.
     fn tell_softly(&mut self, event: Event) {
         if self.outbox.len() < OUTBOX_SOFT_MAX {
@@ -361,8 +401,9 @@ impl Feed {
             Command::Send { to, message } if to == self.key.id() => {
                 self.tell_softly(Event::Market { from: to, message });
             }
-            Command::Send { to, message } => self.send(&to, &Frame::Market(message)),
-            Command::Publish(say) => self.say(say, swarm),
+            Command::Send { to, message } => self.deliver(to, message, swarm),
+            Command::Publish(say) => self.say(say),
+            Command::Reach(node, done) => self.reach_for(node, done, swarm),
             Command::Addresses(answer) => {
                 let mut addresses: Vec<_> = self.reach.own().map(Multiaddr::to_string).collect();
                 for node in self.connections.keys() {

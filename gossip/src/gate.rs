@@ -5,7 +5,7 @@
 //!
 //! The handshake proved the key; this proves the membership. It is part of
 //! the transport, so a peer that does not pass never becomes a connection:
-//! the swarm, gossip and streams do not see it. One message each way, bounded
+//! the swarm and its streams do not see it. One message each way, bounded
 //! in bytes and time; anything else ends the connection.
 
 use std::future::{Future, poll_fn};

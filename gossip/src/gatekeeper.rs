@@ -137,7 +137,7 @@ impl Gatekeeper {
         self.life.store(self.life().next().0, Ordering::Relaxed);
     }
 
-    fn life(&self) -> Life {
+    pub(crate) fn life(&self) -> Life {
         Life(self.life.load(Ordering::Relaxed))
     }
 
@@ -262,6 +262,9 @@ impl Gatekeeper {
                 let against = mine.or_else(|| ruling.removals.standing(&theirs).against());
                 if let Some(proof) = against {
                     return Ok(Reply::Removed { proof: Box::new(proof.clone()) });
+                }
+                if may == Role::Member && self.is_elsewhere(&dialer, hello.life) {
+                    return Err(Refusal::Elsewhere);
                 }
                 if may == Role::Member && self.is_taken(&dialer, hello.life).await {
                     return Err(Refusal::Taken);

@@ -93,7 +93,7 @@ impl Gossip {
         self.0.orders.try_send(order).map_err(|_full_or_ended| Busy)
     }
 
-    /// Says something about placing work; lost if `to` is not connected or too slow.
+    /// Says something about placing work; lost if `to` cannot be reached or is too slow.
     pub fn try_send(&self, to: NodeId, message: market::Message) -> Result<(), Busy> {
         let command = Command::Send { to, message };
         self.0.commands.try_send(command).map_err(|_full_or_ended| Busy)
@@ -104,12 +104,20 @@ impl Gossip {
         let _said_again_soon = self.0.commands.try_send(Command::Publish(say));
     }
 
-    /// Opens a stream to the HTTP API of a connected member.
+    /// Opens a stream to the HTTP API of a member that is connected, or is known to live and
+    /// answers a dial within seconds.
     pub async fn open_stream(&self, to: NodeId) -> Result<PeerStream, OpenStreamError> {
-        let is_connected =
-            self.0.roster.lock().unwrap_or_else(PoisonError::into_inner).contains_key(&to);
-        let peer = names::peer_of(&to).filter(|_| is_connected);
-        let peer = peer.ok_or(OpenStreamError::NotConnected(to))?;
+        let hold = || {
+            let roster = self.0.roster.lock().unwrap_or_else(PoisonError::into_inner);
+            roster.get(&to).map(|(_, hold)| hold.take())
+        };
+        if hold().is_none() {
+            let (done, is_done) = oneshot::channel();
+            let _ended = self.0.commands.send(Command::Reach(to, done)).await;
+            let _or_given_up = is_done.await;
+        }
+        let (hold, peer) =
+            hold().zip(names::peer_of(&to)).ok_or(OpenStreamError::NotConnected(to))?;
         let turns = {
             let mut turns = self.0.turns.lock().unwrap_or_else(PoisonError::into_inner);
             let fresh = || Arc::new(Semaphore::new(OPENING_MAX));
@@ -117,7 +125,7 @@ impl Gossip {
         };
         let _turn = turns.acquire().await;
         let mut control = self.0.control.clone();
-        let opened = doors::open(&mut control, peer).await;
+        let opened = doors::open(&mut control, peer).await.map(|stream| stream.holding(hold));
         opened.map_err(|source| OpenStreamError::Refused { node: to, source })
     }
 
@@ -217,7 +225,7 @@ impl Gossip {
     /// Who is connected now.
     pub fn peers(&self) -> Vec<Peer> {
         let roster = self.0.roster.lock().unwrap_or_else(PoisonError::into_inner);
-        roster.values().cloned().collect()
+        roster.values().map(|(peer, _)| peer.clone()).collect()
     }
 
     /// Ends everything: what was appended is on the disk, and what was appended or sent has

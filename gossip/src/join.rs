@@ -63,7 +63,7 @@ struct Round {
 /// How telling a refusal is, for the one that is shown.
 fn weight(refusal: Refusal) -> u8 {
     match refusal {
-        Refusal::NotReady => 0,
+        Refusal::NotReady | Refusal::Elsewhere => 0,
         Refusal::NotAMember | Refusal::Version(_) | Refusal::Taken | Refusal::Disk => 1,
         // Whoever answers there may just be somebody else by now.
         Refusal::Invitation(Refused::OtherCluster) => 2,

@@ -9,7 +9,8 @@
 //! `quarantine` turn records into state that survives; `feed` is the one loop
 //! between them. This crate knows what peers say and what of it holds; it
 //! knows nothing of placing work or of running it. `watch` keeps the connections
-//! of the watch ring, whose rules are `gossip_core::watch`.
+//! of the watch ring, whose rules are `gossip_core::watch`; they also say who is
+//! connected with whom, where not all are.
 //!
 //! *Invariants:* nothing but admission is spoken with a peer whose grant was
 //! not verified. Nothing is sent, told or acknowledged before it is on the

@@ -11,13 +11,14 @@
 
 use std::collections::BTreeMap;
 use std::io;
-use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use futures::StreamExt as _;
 use gossip_core::id::{ClusterId, NodeId};
+use gossip_core::log::LogId;
 use gossip_core::wire::{Frame, HEADER_BYTES, Header};
 use libp2p::PeerId;
 use libp2p_stream::{Control, IncomingStreams};
@@ -53,6 +54,7 @@ const REOPEN: Duration = Duration::from_millis(100);
 pub(crate) struct Link {
     queue: mpsc::Sender<Bytes>,
     waiting: Arc<AtomicUsize>,
+    has_sent: AtomicBool,
 }
 
 /// The other end of a link's queue.
@@ -67,13 +69,19 @@ impl Link {
         let (sender, receiver) = mpsc::channel(QUEUE_FRAMES_MAX);
         let waiting = Arc::new(AtomicUsize::new(0));
         (
-            Self { queue: sender, waiting: Arc::clone(&waiting) },
+            Self { queue: sender, waiting: Arc::clone(&waiting), has_sent: AtomicBool::new(false) },
             Outbound { queue: receiver, waiting },
         )
     }
 
+    /// Whether a frame was queued since this was asked last.
+    pub(crate) fn take_has_sent(&self) -> bool {
+        self.has_sent.swap(false, Ordering::Relaxed)
+    }
+
     /// Queues a frame, or drops it where the peer is too slow.
     pub(crate) fn send(&self, frame: Bytes) {
+        self.has_sent.store(true, Ordering::Relaxed);
         let bytes = frame.len();
         if self.waiting.load(Ordering::Relaxed) + bytes > QUEUE_BYTES_MAX {
             return;
@@ -152,6 +160,8 @@ async fn write(
 pub(crate) enum Heard {
     /// Any frame that is not for the loop: a sign of life.
     Alive,
+    /// These logs up to there are on their way through the scribe.
+    Records(Vec<(LogId, u64)>),
     Frame(Frame),
     /// Something was signed by nobody.
     Bad(String),
@@ -248,13 +258,14 @@ async fn read(
                 }
                 let permit = Arc::clone(&intake.permits).acquire_owned().await;
                 let permit = permit.map_err(|_ended| io::Error::other("gossip has ended"))?;
+                let ends = batches.iter().map(|batch| (batch.log, batch.end())).collect();
                 let order = Order::Take { from, batches, permit };
                 intake
                     .orders
                     .send(order)
                     .await
                     .map_err(|_ended| io::Error::other("gossip has ended"))?;
-                Heard::Alive
+                Heard::Records(ends)
             }
             other => {
                 voice.spend(from, header.length).await;

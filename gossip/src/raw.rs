@@ -7,7 +7,7 @@
 use std::future::{Future as _, poll_fn};
 use std::io;
 use std::pin::pin;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::task::{Context, Poll};
 use std::time::Duration;
 
@@ -19,30 +19,23 @@ use libp2p::PeerId;
 use libp2p::core::muxing::{StreamMuxerBox, StreamMuxerExt as _, SubstreamBox};
 use libp2p::core::transport::{DialOpts, PortUse};
 use libp2p::core::{Endpoint, Transport as _};
-use libp2p::gossipsub;
 use libp2p::swarm::{SwarmEvent, dial_opts};
 use libp2p_stream::{Control, IncomingStreams};
-use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 
 use crate::gatekeeper::Gatekeeper;
 use crate::names;
 use crate::stream::PeerStream;
-use crate::swarm::{self, BehaviourEvent, PEER_PROTOCOL};
+use crate::swarm::{self, PEER_PROTOCOL};
 use crate::watch::Door;
 
 const PATIENCE: Duration = Duration::from_secs(10);
-
-/// The most adverts that are kept.
-const OVERHEARD_MAX: usize = 1024;
 
 /// A connection to one member; ends when dropped.
 pub struct Raw {
     peer: PeerId,
     control: Control,
     incoming: IncomingStreams,
-    adverts: mpsc::Sender<Vec<u8>>,
-    overheard: Arc<Mutex<Vec<Vec<u8>>>>,
     _running: JoinSet<()>,
 }
 
@@ -83,43 +76,9 @@ impl Raw {
         let peer = tokio::time::timeout(PATIENCE, connected)
             .await
             .map_err(|_elapsed| io::Error::from(io::ErrorKind::TimedOut))??;
-        let topic = swarm::topic(&cluster);
-        swarm.behaviour_mut().gossip.subscribe(&topic).map_err(io::Error::other)?;
-        let (adverts, mut to_publish) = mpsc::channel::<Vec<u8>>(1);
-        let overheard = Arc::<Mutex<Vec<Vec<u8>>>>::default();
-        let listener = Arc::clone(&overheard);
         let mut running = JoinSet::new();
-        running.spawn(async move {
-            loop {
-                tokio::select! {
-                    event = swarm.select_next_some() => {
-                        let mut heard = listener.lock().unwrap_or_else(PoisonError::into_inner);
-                        if let SwarmEvent::Behaviour(BehaviourEvent::Gossip(
-                            gossipsub::Event::Message { message, .. },
-                        )) = event
-                            && heard.len() < OVERHEARD_MAX
-                        {
-                            heard.push(message.data);
-                        }
-                    }
-                    Some(bytes) = to_publish.recv() => {
-                        let gossip = &mut swarm.behaviour_mut().gossip;
-                        let _nobody_listens = gossip.publish(topic.clone(), bytes);
-                    }
-                }
-            }
-        });
-        Ok(Self { peer, control, incoming, adverts, overheard, _running: running })
-    }
-
-    /// What was published by all others since.
-    pub fn overheard(&self) -> Vec<Vec<u8>> {
-        self.overheard.lock().unwrap_or_else(PoisonError::into_inner).clone()
-    }
-
-    /// Publishes this where adverts are.
-    pub async fn publish(&self, bytes: Vec<u8>) -> io::Result<()> {
-        self.adverts.send(bytes).await.map_err(io::Error::other)
+        running.spawn(swarm.for_each(|_event| std::future::ready(())));
+        Ok(Self { peer, control, incoming, _running: running })
     }
 
     /// Who answered.

@@ -333,8 +333,6 @@ fn assemble(
     let (watches_made, watches) = mpsc::channel(feed::WATCH_REPORTS_MAX);
     let (doubts_made, doubts) = mpsc::channel(gatekeeper::DOUBTS_MAX);
 
-    let topic = swarm::topic(&author.cluster);
-    swarm.behaviour_mut().gossip.subscribe(&topic).map_err(std::io::Error::other)?;
     // Members that relay tell these to whom they relay.
     reach.own().for_each(|address| swarm.add_external_address(address.clone()));
     let mut control = swarm.behaviour().streams.new_control();
@@ -355,13 +353,16 @@ fn assemble(
     let mut book = Book::new(author.log.node, bootstrap, now);
     let watch = Watch::new(author.key.clone(), author.cluster, author.log);
     let mut watching = Watching::new(watch, door, watches_made);
+    let ruling = gatekeeper.notice().read();
     for (log, update) in past {
         if let Update::Opened { card, .. } | Update::Card(card) = update {
-            watching.remember(*log);
+            if !ruling.out.contains(&log.node) {
+                watching.remember(*log);
+            }
             book.learn(log.node, &card.addresses, now);
         }
     }
-    book.keep_out(&gatekeeper.notice().read().out);
+    book.keep_out(&ruling.out);
     let roster = Roster::default();
     let feed = Feed::new(
         author.key.clone(),

@@ -3,6 +3,8 @@
 use std::fmt;
 use std::io;
 use std::pin::Pin;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::task::{Context, Poll};
 
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
@@ -14,16 +16,40 @@ pub struct PeerStream {
     stream: Compat<libp2p::Stream>,
     /// One of those that its member may have open here.
     _place: Option<OwnedSemaphorePermit>,
+    /// Keeps its connection open.
+    _hold: Option<Hold>,
+}
+
+/// Tells the loop that a connection carries streams that this node opened.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Hold(Arc<AtomicBool>);
+
+impl Hold {
+    /// One more, for a stream.
+    pub(crate) fn take(&self) -> Self {
+        self.0.store(true, Ordering::Relaxed);
+        self.clone()
+    }
+
+    /// Whether one is taken, or was since this was asked last. Asked of the only one that is not.
+    pub(crate) fn was_taken(&self) -> bool {
+        self.0.swap(false, Ordering::Relaxed) || Arc::strong_count(&self.0) > 1
+    }
 }
 
 impl PeerStream {
     pub(crate) fn new(stream: libp2p::Stream) -> Self {
-        Self { stream: stream.compat(), _place: None }
+        Self { stream: stream.compat(), _place: None, _hold: None }
     }
 
     /// Gives the place back when the stream closes.
     pub(crate) fn at(stream: libp2p::Stream, place: OwnedSemaphorePermit) -> Self {
-        Self { stream: stream.compat(), _place: Some(place) }
+        Self { stream: stream.compat(), _place: Some(place), _hold: None }
+    }
+
+    /// Its connection is needed until the stream closes.
+    pub(crate) fn holding(self, hold: Hold) -> Self {
+        Self { _hold: Some(hold), ..self }
     }
 }
 

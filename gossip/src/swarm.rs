@@ -11,13 +11,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::{AsyncRead, AsyncWrite};
-use gossip_core::advert::ADVERT_BYTES_MAX;
-use gossip_core::id::{ClusterId, ContentHash};
 use libp2p::connection_limits::{self, ConnectionLimits};
 use libp2p::core::muxing::StreamMuxerBox;
 use libp2p::core::transport::{Boxed, Transport};
 use libp2p::core::upgrade::Version;
-use libp2p::gossipsub::{self, IdentTopic, MessageAuthenticity, MessageId, ValidationMode};
 use libp2p::identity::Keypair;
 use libp2p::swarm::{self, NetworkBehaviour, Swarm};
 use libp2p::{PeerId, StreamProtocol, noise, quic, relay, tcp, yamux};
@@ -41,9 +38,10 @@ const CONNECTIONS_PER_PEER_MAX: u32 = 8;
 const CONNECTIONS_MAX: u32 = 4096;
 const PENDING_MAX: u32 = 256;
 
-/// A silent QUIC connection is dead after this.
-const QUIC_IDLE: Duration = Duration::from_secs(5);
-const QUIC_KEEP_ALIVE: Duration = Duration::from_secs(2);
+/// Often enough for a translator of addresses, most of which forget after half a minute. Who falls
+/// silent is found by the watch, and by the loop where it waits for an answer.
+const QUIC_KEEP_ALIVE: Duration = Duration::from_secs(15);
+const QUIC_IDLE: Duration = Duration::from_secs(35);
 
 /// Until a key is proven; the gate has its own patience.
 const HANDSHAKE: Duration = Duration::from_secs(4);
@@ -57,9 +55,6 @@ const RELAYED_MAX: usize = 1024;
 /// How long it carries one. Whoever still needs it then dials again.
 const RELAYED_FOR: Duration = Duration::from_secs(30 * 24 * 3600);
 
-/// Room for gossip's own fields around an advert.
-const GOSSIP_BYTES_MAX: usize = ADVERT_BYTES_MAX + 1024;
-
 #[derive(NetworkBehaviour)]
 #[behaviour(prelude = "libp2p::swarm::derive_prelude")]
 pub(crate) struct Behaviour {
@@ -68,13 +63,7 @@ pub(crate) struct Behaviour {
     relay: relay::Behaviour,
     relayed: relay::client::Behaviour,
     lan: Lan,
-    pub(crate) gossip: gossipsub::Behaviour,
     pub(crate) streams: libp2p_stream::Behaviour,
-}
-
-/// The topic that a cluster's adverts are published on.
-pub(crate) fn topic(cluster: &ClusterId) -> IdentTopic {
-    IdentTopic::new(format!("starling/1/adverts/{cluster}"))
 }
 
 /// Makes a swarm whose every connection passed the gate; watches leave it by the `door`. On a `lan`
@@ -95,7 +84,7 @@ pub(crate) fn build(
     let config = swarm::Config::with_tokio_executor()
         .with_idle_connection_timeout(IDLE)
         .with_dial_concurrency_factor(NonZeroU8::MIN.saturating_add(3));
-    let behaviour = behaviour(me, relayed, Lan::new(me, lan)).map_err(io::Error::other)?;
+    let behaviour = behaviour(me, relayed, Lan::new(me, lan));
     Ok(Swarm::new(transport, behaviour, me, config))
 }
 
@@ -148,37 +137,22 @@ fn relay_config() -> relay::Config {
     }
 }
 
-fn behaviour(
-    me: PeerId,
-    relayed: relay::client::Behaviour,
-    lan: Lan,
-) -> Result<Behaviour, Box<dyn std::error::Error + Send + Sync>> {
+fn behaviour(me: PeerId, relayed: relay::client::Behaviour, lan: Lan) -> Behaviour {
     let limits = ConnectionLimits::default()
         .with_max_established_per_peer(Some(CONNECTIONS_PER_PEER_MAX))
         .with_max_established(Some(CONNECTIONS_MAX))
         .with_max_pending_incoming(Some(PENDING_MAX))
         .with_max_pending_outgoing(Some(PENDING_MAX));
-    // Signed inside and checked before it is passed on, so gossip itself need not sign.
-    let config = gossipsub::ConfigBuilder::default()
-        .validation_mode(ValidationMode::Anonymous)
-        .validate_messages()
-        .message_id_fn(|message| MessageId::new(ContentHash::of(&message.data).as_bytes()))
-        .max_transmit_size(GOSSIP_BYTES_MAX)
-        // Who is connected was told already; this is for the others.
-        .flood_publish(false)
-        .build()?;
-    let gossip = gossipsub::Behaviour::new(MessageAuthenticity::Anonymous, config)?;
     let mut relay = relay::Behaviour::new(me, relay_config());
     // Said once: left to itself it tells all connections whenever this node comes to an address
     // or loses the last, and those that go through a third panic at that.
     relay.set_status(Some(relay::Status::Enable));
-    Ok(Behaviour {
+    Behaviour {
         limits: connection_limits::Behaviour::new(limits),
         threshold: Threshold::default(),
         relay,
         relayed,
         lan,
-        gossip,
         streams: libp2p_stream::Behaviour::new(),
-    })
+    }
 }

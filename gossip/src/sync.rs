@@ -15,6 +15,9 @@ use gossip_core::wire::{Frame, VECTOR_LOGS_MAX};
 /// A pull that brought nothing in this time was lost.
 const PULL_LOST: Duration = Duration::from_secs(2);
 
+/// How long records that have come may take to be on the disk before they are asked of another.
+const COMING_FOR: Duration = Duration::from_millis(500);
+
 /// How long a log that did not hold is not asked for again.
 const REFUSED_FOR: Duration = Duration::from_secs(30);
 
@@ -54,6 +57,8 @@ pub(crate) struct Sync {
     covered: BTreeMap<NodeId, Coverage>,
     peers: BTreeMap<NodeId, Told>,
     pulls: BTreeMap<LogId, Pull>,
+    /// Up to where records have come that are not on the disk yet, and until when that counts.
+    coming: BTreeMap<LogId, (u64, Instant)>,
     refused: BTreeMap<LogId, Instant>,
     /// Logs that moved since they were last told to everybody.
     moved: BTreeSet<LogId>,
@@ -68,6 +73,7 @@ impl Sync {
             covered,
             peers: BTreeMap::new(),
             pulls: BTreeMap::new(),
+            coming: BTreeMap::new(),
             refused: BTreeMap::new(),
             moved: BTreeSet::new(),
             pending: Pending::default(),
@@ -92,8 +98,19 @@ impl Sync {
         self.pulls.retain(|_, pull| pull.from != *peer);
     }
 
+    /// Records have come, unasked perhaps: others who tell of them are not asked for them too.
+    pub(crate) fn come(&mut self, ends: Vec<(LogId, u64)>, now: Instant) {
+        self.coming.retain(|_, (_, until)| *until > now);
+        for (log, end) in ends {
+            if end > self.held(&log) && self.coming.len() < VECTOR_LOGS_MAX {
+                self.coming.entry(log).or_insert((end, now + COMING_FOR));
+            }
+        }
+    }
+
     /// `log` is on this disk up to `next`.
     pub(crate) fn committed(&mut self, log: LogId, next: u64) {
+        self.coming.remove(&log);
         self.held.insert(log, next);
         self.pulls.remove(&log);
         self.moved.insert(log);
@@ -164,8 +181,13 @@ impl Sync {
         let Told { held: theirs, ahead } = self.peers.get_mut(&peer)?;
         let held = |log: &LogId| next_of(&self.held, self.covered.get(&log.node), log);
         ahead.retain(|log| theirs.get(log).is_some_and(|next| *next > held(log)));
+        let is_coming = |log: &LogId| {
+            let coming = self.coming.get(log);
+            coming.is_some_and(|(end, until)| *until > now && theirs.get(log) == Some(end))
+        };
         let is_free = |log: &&LogId| {
             **log != self.own
+                && !is_coming(log)
                 && self.pulls.get(log).is_none_or(|pull| pull.lost_at <= now)
                 && self.refused.get(log).is_none_or(|until| *until <= now)
         };
@@ -211,8 +233,13 @@ impl Sync {
         self.held.clone()
     }
 
-    /// For each peer what moved here and it may lack; then nothing has moved.
-    pub(crate) fn changes(&mut self) -> Vec<(NodeId, Frame)> {
+    /// Whether there is something to tell.
+    pub(crate) fn has_moved(&self) -> bool {
+        !self.moved.is_empty()
+    }
+
+    /// For each of these peers what moved here and it may lack; then nothing has moved.
+    pub(crate) fn changes(&mut self, to: impl Iterator<Item = NodeId>) -> Vec<(NodeId, Frame)> {
         let moved = std::mem::take(&mut self.moved);
         if moved.is_empty() {
             return Vec::new();
@@ -226,9 +253,7 @@ impl Sync {
             .take(VECTOR_LOGS_MAX)
             .collect()
         };
-        let peers = self.peers.iter();
-        peers
-            .map(|(peer, theirs)| (*peer, lacking(peer, &theirs.held)))
+        to.filter_map(|peer| Some((peer, lacking(&peer, &self.peers.get(&peer)?.held))))
             .filter(|(_, logs)| !logs.is_empty())
             .map(|(peer, logs)| (peer, Frame::Vector(logs)))
             .collect()
@@ -265,6 +290,17 @@ mod tests {
     }
 
     #[test]
+    fn what_is_on_its_way_to_the_disk_is_not_asked_for_unless_it_never_gets_there() {
+        let (mut sync, now) = (Sync::new(log(1), Vector::new(), BTreeMap::new()), Instant::now());
+        sync.peer_up(log(3).node);
+        sync.come(vec![(log(2), 4)], now);
+        sync.told(log(3).node, [(log(2), 4)]);
+        assert_eq!(sync.wanted(log(3).node, now), None);
+        let wanted = sync.wanted(log(3).node, now + COMING_FOR);
+        assert_eq!(wanted, Some(Frame::Pull(vec![(log(2), 0)])));
+    }
+
+    #[test]
     fn a_checkpoint_goes_on_with_who_has_more_of_it_and_its_gap_with_the_others() {
         for (has, asked) in [(8, 3), (20, 3), (21, 20)] {
             let mut sync = Sync::new(log(1), Vector::from([(log(2), 3)]), BTreeMap::new());
@@ -295,10 +331,10 @@ mod tests {
         sync.peer_up(a);
         sync.committed(me, 2);
         sync.committed(log(2), 7);
-        assert_eq!(sync.changes(), [(a, Frame::Vector(vec![(me, 2)]))]);
-        assert_eq!(sync.changes(), []);
+        assert_eq!(sync.changes([a].into_iter()), [(a, Frame::Vector(vec![(me, 2)]))]);
+        assert_eq!(sync.changes([a].into_iter()), []);
         sync.told(a, [(me, 3)]);
         sync.committed(me, 3);
-        assert_eq!(sync.changes(), []);
+        assert_eq!(sync.changes([a].into_iter()), []);
     }
 }

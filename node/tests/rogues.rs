@@ -11,8 +11,9 @@ use std::net::SocketAddr;
 use std::time::{Duration, Instant};
 
 use gossip::raw::Raw;
-use gossip::{Config, Purpose};
+use gossip::{Config, PeerStream, Purpose};
 use gossip_core::advert::Advert;
+use gossip_core::bulletin::{Bulletin, Sealed};
 use gossip_core::fact::{NodeCard, Record};
 use gossip_core::grant::Chain;
 use gossip_core::id::{ClusterId, JobId, NodeId};
@@ -22,9 +23,9 @@ use gossip_core::market::Message;
 use gossip_core::moment::WallTime;
 use gossip_core::resources::Resources;
 use gossip_core::sign::Key;
-use gossip_core::wire::Frame;
-use support::{Host, LOOK_EVERY, PATIENCE, cluster, until};
-use tokio::io::AsyncWriteExt as _;
+use gossip_core::wire::{Age, Frame, HEADER_BYTES, Header};
+use support::{Host, PATIENCE, cluster, until};
+use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::task::JoinSet;
 use vitals::{address, answers, log, rss_kib};
 
@@ -85,8 +86,35 @@ impl Rogue {
     }
 
     /// Signs what somebody is to have free.
-    fn sign(&self, advert: &Advert) -> Vec<u8> {
-        advert.seal(&self.key, &self.cluster).expect("seals")
+    fn sign(&self, advert: Advert) -> Sealed {
+        Bulletin::of(advert).seal(&self.key, &self.cluster).expect("seals")
+    }
+}
+
+async fn say(stream: &mut PeerStream, frame: &Frame) {
+    stream.write_all(&frame.encode().expect("encodes")).await.expect("it listens");
+    stream.flush().await.expect("it listens");
+}
+
+/// Asks for all bulletins until one of that node's is among them.
+async fn bulletin_of(node: NodeId, raw: &mut Raw) -> Sealed {
+    let (mut asking, mut told) =
+        (raw.open().await.expect("opens"), raw.accept().await.expect("it speaks"));
+    loop {
+        let mut header = [0; HEADER_BYTES];
+        told.read_exact(&mut header).await.expect("a frame");
+        let header = Header::read(header).expect("a header");
+        let mut payload = vec![0; header.length];
+        told.read_exact(&mut payload).await.expect("a frame");
+        match Frame::decode(header, &payload).expect("decodes") {
+            Some(Frame::Bulletins(_, all)) => {
+                match all.into_iter().find(|it| it.log.node == node) {
+                    Some(sealed) => return sealed,
+                    None => continue,
+                }
+            }
+            _ => say(&mut asking, &Frame::Numbers(Vec::new())).await,
+        }
     }
 }
 
@@ -157,19 +185,13 @@ async fn who_speaks_for_others_or_without_end_is_not_believed() {
     };
     let before = free(&hosts[0]);
     let h2 = id_of(&hosts[0], 1);
-    // The first ones may come before anybody listens.
-    let begun = Instant::now();
-    for number in 1.. {
-        let forged = advert(LogId { node: h2, start: 900, nonce: 1 }, number);
-        raw.publish(rogue.sign(&forged)).await.expect("published");
-        let told = log(&hosts[0]);
-        if told.contains("its node did not sign") && told.contains(&rogue.name()) {
-            break;
-        }
-        assert!(begun.elapsed() < PATIENCE, "{told}");
-        tokio::time::sleep(LOOK_EVERY).await;
-    }
     let mut stream = raw.open().await.expect("opens");
+    let forged = rogue.sign(advert(LogId { node: h2, start: 900, nonce: 1 }, 1));
+    say(&mut stream, &Frame::Bulletins(Age::Fresh, vec![forged])).await;
+    until("it is named", || {
+        let told = log(&hosts[0]);
+        told.contains("its node did not sign") && told.contains(&rogue.name())
+    });
     let mut say = async |node, numbers: std::ops::Range<u64>| {
         let log = LogId { node, start: 900, nonce: 1 };
         let frames = numbers.map(|number| Frame::Advert(advert(log, number)).encode());
@@ -204,9 +226,7 @@ async fn a_record_that_does_not_hold_is_left_out_and_named_in_status() {
     let records = records.map(|record| record.encode().expect("encodes")).to_vec();
     let batch = Batch::sign(&rogue.key, &rogue.cluster, log, 0, records);
     let mut stream = raw.open().await.expect("opens");
-    let frame = Frame::Batches(vec![batch]).encode().expect("encodes");
-    stream.write_all(&frame).await.expect("it listens");
-    stream.flush().await.expect("it listens");
+    say(&mut stream, &Frame::Batches(vec![batch])).await;
     let named = |host: &Host| {
         let warnings = host.json(&["status"])["warnings"].to_string();
         warnings.contains("rogue wrote a record") && warnings.contains("it is no change")
@@ -222,17 +242,9 @@ async fn a_record_that_does_not_hold_is_left_out_and_named_in_status() {
 async fn what_a_node_said_before_it_died_brings_it_back_for_nobody() {
     let hosts = cluster(2);
     let rogue = Rogue::join(&hosts[0]).await;
-    let (raw, _beats) = rogue.stay(&hosts[0]).await;
-    let h2 = id_of(&hosts[0], 1);
-    let mut old = Vec::new();
-    until("it is overheard", || {
-        let is_of_h2 = |bytes: &Vec<u8>| {
-            Advert::open(bytes, &rogue.cluster).is_some_and(|advert| advert.log.node == h2)
-        };
-        old = raw.overheard();
-        old.retain(is_of_h2);
-        !old.is_empty()
-    });
+    let (mut raw, _beats) = rogue.stay(&hosts[0]).await;
+    let old = tokio::time::timeout(PATIENCE, bulletin_of(id_of(&hosts[0], 1), &mut raw)).await;
+    let old = Frame::Bulletins(Age::Fresh, vec![old.expect("it is overheard")]);
     hosts[1].run(&["down"]).ok();
     hosts[1].up();
     // What it is asked now is on the other disk too before it answers.
@@ -242,12 +254,11 @@ async fn what_a_node_said_before_it_died_brings_it_back_for_nobody() {
     hosts[0].up();
     let ready = || hosts[0].run(&["node", "ls"]).ok().matches("ready").count();
     until("it is gone", || ready() == 1);
-    let (raw, _beats) = rogue.stay(&hosts[0]).await;
+    let (mut raw, _beats) = rogue.stay(&hosts[0]).await;
+    let mut stream = raw.open().await.expect("opens");
     let end = Instant::now() + A_WHILE;
     while Instant::now() < end {
-        for advert in &old {
-            raw.publish(advert.clone()).await.expect("published");
-        }
+        say(&mut stream, &old).await;
         assert_eq!(ready(), 1, "an old advert is a sign of life");
     }
 }

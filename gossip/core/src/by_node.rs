@@ -75,7 +75,14 @@ impl<T> ByNode<T> {
         self.nodes.iter().zip(&self.values).filter_map(|(node, it)| Some((node, it.as_ref()?)))
     }
 
-    /// The same, to be changed.
+    /// The same from `node` on, and then those before it.
+    pub fn around(&self, node: &NodeId) -> impl DoubleEndedIterator<Item = (&NodeId, &T)> {
+        let (Ok(from) | Err(from)) = self.find(node);
+        let places = (from..self.nodes.len()).chain(0..from);
+        places.filter_map(|at| Some((&self.nodes[at], self.values[at].as_ref()?)))
+    }
+
+    /// All that have one, to be changed.
     pub fn iter_mut(&mut self) -> impl Iterator<Item = (&NodeId, &mut T)> {
         self.nodes.iter().zip(&mut self.values).filter_map(|(node, it)| Some((node, it.as_mut()?)))
     }

@@ -10,6 +10,7 @@
 
 pub mod advert;
 mod apart;
+pub mod bulletin;
 pub mod by_node;
 pub mod checkpoint;
 pub mod codec;

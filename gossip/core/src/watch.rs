@@ -9,13 +9,19 @@
 //! it is asked for again, is evidence at once; silence makes a suspect who may
 //! refute. Two accusers make a verdict, or one where nobody else is left.
 //!
+//! Up to [`FULL_MAX`] others, each is connected with all. Beyond, it keeps to its `neighbours`,
+//! and knows of the rest by `hearsay`.
+//!
 //! *Invariants:* a verdict is an opinion, and nothing stops because of it. Who is
 //! late itself accuses nobody of silence. Whoever says that it lives is back at once.
 
 mod case;
+mod hearsay;
 mod member;
 mod mesh;
+mod neighbours;
 pub mod statement;
+mod telling;
 #[cfg(test)]
 mod tests;
 
@@ -25,7 +31,7 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
-use self::case::{Case, JUMP_MAX};
+use self::case::JUMP_MAX;
 use self::member::{Line, Member, WIDENED_MAX};
 use self::statement::{Signed, Statement, Word};
 use crate::by_node::ByNode;
@@ -37,6 +43,7 @@ use crate::slot::COUNTER_MAX;
 
 pub use self::member::BEAT;
 pub use self::mesh::Mesh;
+pub use self::neighbours::{FULL_MAX, Need};
 
 /// How many successors each member watches.
 pub const WATCHED: usize = 3;
@@ -49,20 +56,6 @@ pub const RESTART_GRACE: Duration = Duration::from_secs(3);
 
 /// How long a silent one may take to say that it lives, where no way was measured to be long.
 const REFUTATION: Duration = Duration::from_millis(700);
-
-/// Between two refutations of this node, doubled while they follow each other closely.
-const REFUTE_GAP: Duration = Duration::from_millis(200);
-const REFUTE_GAP_MAX: Duration = Duration::from_secs(6);
-
-/// Up to so many members, news is passed on to all of them; beyond, to so many round the ring.
-const RELAYS: usize = 8;
-
-/// What was said is told again for so long, to one member a second: frames may be lost.
-const NEWS_FOR: Duration = Duration::from_secs(30);
-const RETELL_EVERY: Duration = Duration::from_secs(1);
-
-/// The most statements that are told at once to one that may have missed some.
-const TOLD_AT_ONCE_MAX: usize = 256;
 
 /// Why a member is thought to be gone.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -136,8 +129,14 @@ pub enum Input {
     Connected(NodeId),
     /// There is none any more.
     Disconnected(NodeId),
-    /// A frame came from it.
+    /// It says what it keeps its connection with this node for.
+    Needs(NodeId, Need),
+    /// A frame came from it, or a bulletin that it has just signed.
     Heard(NodeId),
+    /// The newest bulletin of this life says whom it hears.
+    Hears(LogId, Arc<[NodeId]>),
+    /// It says that its agent ends.
+    Leaves(LogId),
     /// Something became of a watch.
     Watch(NodeId, u64, Seen),
     /// A member brought a statement that holds.
@@ -174,8 +173,13 @@ pub struct Watch {
     me: LogId,
     members: ByNode<Member>,
     ring: Ring,
-    /// Those to whom a stream leads.
-    connected: ByNode<()>,
+    /// This node's own place in it.
+    place: (ContentHash, NodeId),
+    /// Those to whom a stream leads, and what they need it for.
+    connected: ByNode<Need>,
+    /// Those to keep connections with; `None` where that is everybody.
+    near: Option<BTreeSet<NodeId>>,
+    hearsay: hearsay::Hearsay,
     dials: u64,
     round: u64,
     owes_refutation: bool,
@@ -205,7 +209,10 @@ impl Watch {
             me,
             members: ByNode::default(),
             ring: Ring::default(),
+            place: place(&me.node),
             connected: ByNode::default(),
+            near: None,
+            hearsay: hearsay::Hearsay::default(),
             dials: 0,
             round: 0,
             owes_refutation: false,
@@ -229,8 +236,15 @@ impl Watch {
         }
         let is_member = signed.by == said.about.node || self.members.contains(&signed.by);
         let member = self.members.get(&said.about.node);
-        is_member
-            && member.is_some_and(|it| it.life == said.about && it.case.is_news(&signed.by, said))
+        // Among many each one more is checked and handed on by all.
+        let is_spare = |it: &Member| self.is_sparse() && it.case.has_enough_like(said);
+        let is_new = |it: &Member| it.case.is_news(&signed.by, said) && !is_spare(it);
+        is_member && member.is_some_and(|it| it.life == said.about && is_new(it))
+    }
+
+    /// The last start of a member of which anything is known.
+    pub fn life_of(&self, node: &NodeId) -> Option<LogId> {
+        self.members.get(node).map(|member| member.life)
     }
 
     /// What is thought of a member.
@@ -240,6 +254,7 @@ impl Watch {
 
     /// Takes one input whole.
     pub fn handle(&mut self, now: Moment, input: Input, out: &mut Vec<Effect>) {
+        let is_tick = matches!(input, Input::Tick);
         match input {
             // It comes with every advert, and is rarely news.
             Input::Life(life) => {
@@ -252,7 +267,7 @@ impl Watch {
                 if let Some(member) = self.members.get_mut(&life.node).filter(|it| it.life == life)
                 {
                     member.takes_watches = true;
-                    member.heard = now;
+                    self.hear(now, &life.node);
                 }
             }
             Input::Moved(node) => {
@@ -267,7 +282,7 @@ impl Watch {
             }
             Input::Out(nodes) => nodes.iter().for_each(|node| self.forget(node, out)),
             Input::Connected(node) => {
-                self.connected.insert(node, ());
+                self.connected.insert(node, Need::All);
                 self.hear(now, &node);
                 // What concerns others it hears soon enough, and may know better.
                 let own = self.members.get(&node).into_iter().flat_map(|it| it.case.statements());
@@ -278,7 +293,13 @@ impl Watch {
                 self.connected.remove(&node);
                 return;
             }
+            Input::Needs(node, need) => {
+                self.connected.get_mut(&node).into_iter().for_each(|theirs| *theirs = need);
+                return;
+            }
             Input::Heard(node) => return self.hear(now, &node),
+            Input::Hears(life, nodes) => return self.take_hearsay(life, nodes),
+            Input::Leaves(life) => self.take_leave(life),
             Input::Watch(node, number, seen) => {
                 self.seen(now, node, number, seen, out);
                 if seen == Seen::Beat {
@@ -293,11 +314,15 @@ impl Watch {
         if self.tend(now, out) {
             self.judge(now, out);
         }
+        if is_tick {
+            self.look_round(now);
+        }
     }
 
     fn hear(&mut self, now: Moment, node: &NodeId) {
         if let Some(member) = self.members.get_mut(node) {
-            member.heard = now;
+            (member.heard, member.has_spoken) = (now, true);
+            self.hearsay.is_stale |= !member.known.is_alive();
         }
     }
 
@@ -312,12 +337,14 @@ impl Watch {
         if let Some(before) = before {
             // It is told of again only so often, however often it starts.
             member.case.succeed(&before.case);
+            member.known = before.known;
             if before.number().is_some() {
                 out.push(Effect::Hang(node));
             }
         }
         self.members.insert(node, member);
         Arc::make_mut(&mut self.ring).insert(place(&node));
+        self.hearsay.is_stale = true;
         true
     }
 
@@ -325,7 +352,7 @@ impl Watch {
         if self.members.remove(node).is_some_and(|member| member.number().is_some()) {
             out.push(Effect::Hang(*node));
         }
-        Arc::make_mut(&mut self.ring).remove(&place(node));
+        self.hearsay.is_stale |= Arc::make_mut(&mut self.ring).remove(&place(node));
     }
 
     fn seen(&mut self, now: Moment, node: NodeId, number: u64, seen: Seen, out: &mut Vec<Effect>) {
@@ -371,61 +398,9 @@ impl Watch {
         self.tell_everybody(signed, out);
     }
 
-    fn tell_everybody(&self, signed: Signed, out: &mut Vec<Effect>) {
-        out.push(Effect::Tell(self.connected.nodes().collect(), signed));
-    }
-
-    fn said(&mut self, now: Moment, signed: Signed, out: &mut Vec<Effect>) {
-        if !self.is_news(&signed) {
-            return;
-        }
-        let said = signed.statement;
-        if said.about == self.me {
-            if said.round < self.round {
-                // Whoever says so missed what this node said to that.
-                let answer = self.refutation.clone();
-                out.extend(answer.map(|answer| Effect::Tell(vec![signed.by], answer)));
-                return;
-            }
-            self.round = said.round + 1;
-            self.owes_refutation = true;
-            return;
-        }
-        let late = self.late;
-        let Some(member) = self.members.get_mut(&said.about.node) else { return };
-        let mut to: BTreeSet<NodeId> = BTreeSet::from([said.about.node]);
-        // What this node knows better, or what changes nothing here, need not go round.
-        let mut goes_round = said.word == Word::Ended || !member.is_heard(now, late);
-        if said.word == Word::Alive {
-            goes_round = member.case.accusers().next().is_some();
-            if member.case.is_accused_by(&self.me.node) {
-                member.doubt();
-            }
-            if matches!(member.line, Line::Ended) {
-                member.line = Line::Unwatched;
-            }
-            (member.heard, member.has_left) = (now, false);
-            to = member.case.accusers().collect();
-        }
-        member.case.take(now, signed.clone());
-        if goes_round {
-            to.extend(self.relays());
-        }
-        to.retain(|node| *node != signed.by && self.connected.contains(node));
-        out.push(Effect::Tell(to.into_iter().collect(), signed));
-    }
-
-    /// Those to whom news is passed on: the streams may lead nowhere for whoever said it.
-    fn relays(&self) -> Vec<NodeId> {
-        let after: Vec<_> = self.after_me().filter(|node| self.connected.contains(node)).collect();
-        let step = after.len().div_ceil(RELAYS).max(1);
-        after.into_iter().step_by(step).collect()
-    }
-
     /// All others, round the ring from this node on.
-    fn after_me(&self) -> impl Iterator<Item = NodeId> + '_ {
-        let me = place(&self.me.node);
-        let all = self.ring.range(me..).chain(self.ring.range(..me));
+    fn after_me(&self) -> impl DoubleEndedIterator<Item = NodeId> + '_ {
+        let all = self.ring.range(self.place..).chain(self.ring.range(..self.place));
         all.map(|(_, node)| *node).filter(|node| *node != self.me.node)
     }
 
@@ -436,55 +411,27 @@ impl Watch {
         if !late.is_zero() {
             self.members.iter_mut().for_each(|(_, member)| member.forgive(now, late));
         }
-        let is_silent = |member: &Member| member.is_silent(now, self.late);
-        let silent = self.members.iter().filter(|(_, it)| is_silent(it)).map(|(node, _)| *node);
+        let is_silent = |(node, member): &(&NodeId, &Member)| {
+            let is_looked_for = member.line != Line::Unwatched || self.misses(node, member);
+            is_looked_for && member.is_silent(now, self.late)
+        };
+        let silent = self.members.iter().filter(is_silent).map(|(node, _)| *node);
         for node in silent.collect::<Vec<_>>() {
             self.accuse(now, node, Word::Silent, out);
         }
-        if now.since(self.retold) >= RETELL_EVERY {
-            self.retold = now;
-            let after = self.connected.nodes().find(|node| Some(*node) > self.retold_to);
-            self.retold_to = after.or(self.connected.nodes().next());
-            if let Some(node) = self.retold_to {
-                self.tell_cases_to(now, node, out);
+        self.retell(now, out);
+    }
+
+    /// Whether the silence of one that this node does not watch is its business.
+    fn misses(&self, node: &NodeId, member: &Member) -> bool {
+        match &self.near {
+            // A single accuser is believed by nobody: whoever hears as little says so too.
+            None => member.case.accusers().count() == 1,
+            // Its watchers may be gone with it, and this node never met it.
+            Some(near) => {
+                let is_open = member.case.opinion == Opinion::Alive && !member.has_left;
+                member.known.is_lost() && is_open && near.contains(node)
             }
-        }
-    }
-
-    /// Tells `node` what was said lately, and what stands against those who are not back.
-    fn tell_cases_to(&mut self, now: Moment, node: NodeId, out: &mut Vec<Effect>) {
-        let is_new = |at| now.since(at) < NEWS_FOR;
-        let own = self.refutation.iter().filter(|_| self.refuted.is_some_and(|(at, _)| is_new(at)));
-        out.extend(own.map(|signed| Effect::Tell(vec![node], signed.clone())));
-        // Where there is more than is told at once, the next one hears of those that follow.
-        let last = self.retold_of;
-        let next = self.members.iter().filter(|(about, _)| Some(**about) > last);
-        let others = next.chain(self.members.iter().filter(|(about, _)| Some(**about) <= last));
-        let counts = |case: &Case| !case.is_calm() || is_new(case.changed);
-        let statements = others.filter(|(_, it)| counts(&it.case)).flat_map(|(about, it)| {
-            it.case.statements().map(|signed| (*about, Effect::Tell(vec![node], signed.clone())))
-        });
-        for (about, effect) in statements.take(TOLD_AT_ONCE_MAX) {
-            self.retold_of = Some(about);
-            out.push(effect);
-        }
-    }
-
-    /// Says that this node lives, where somebody said otherwise.
-    fn refute(&mut self, now: Moment, out: &mut Vec<Effect>) {
-        let gap = match self.refuted {
-            Some((at, gap)) if self.owes_refutation && now.since(at) < gap => return,
-            Some((at, gap)) if now.since(at) < REFUTE_GAP_MAX * 2 => (gap * 2).min(REFUTE_GAP_MAX),
-            _ => REFUTE_GAP,
-        };
-        if !std::mem::take(&mut self.owes_refutation) {
-            return;
-        }
-        self.refuted = Some((now, gap));
-        let statement = Statement { about: self.me, round: self.round, word: Word::Alive };
-        self.refutation = Signed::seal(&self.key, &self.cluster, statement);
-        if let Some(signed) = self.refutation.clone() {
-            self.tell_everybody(signed, out);
         }
     }
 
@@ -495,13 +442,16 @@ impl Watch {
             return;
         }
         let far = self.members.iter().map(|(_, it)| it.way()).max().unwrap_or_default();
+        let is_sparse = self.is_sparse();
         for (node, needed) in cases {
             let Some(member) = self.members.get_mut(&node) else { continue };
             let patience = |cause| match cause {
                 Cause::Ended => RESTART_GRACE,
                 Cause::Silent => REFUTATION + (far * 4).min(WIDENED_MAX),
             };
-            let hears = member.is_heard(now, self.late);
+            // Among many, no frames come by themselves that could still be on their way.
+            let is_silent = is_sparse && member.is_silent(now, self.late);
+            let hears = member.is_heard(now, self.late) && !is_silent;
             if let Some(opinion) = member.case.step(now, needed, hears, patience) {
                 let by = match opinion {
                     Opinion::Alive => vec![node],
@@ -531,6 +481,11 @@ impl Watch {
             if !member.takes_watches || member.has_left || member.case.opinion != Opinion::Alive {
                 continue;
             }
+            // Should no watch lead there, nothing would be heard of it without a stream.
+            let is_new = member.line == Line::Unwatched;
+            if self.is_sparse() && is_new && !self.connected.contains(&node) {
+                continue;
+            }
             wanted.insert(node);
             free += usize::from(!member.case.is_accused_by(&self.me.node));
             if free == WATCHED {
@@ -542,7 +497,7 @@ impl Watch {
 
     /// Watches whom it should, and nobody else; answers whether somebody was accused.
     fn tend(&mut self, now: Moment, out: &mut Vec<Effect>) -> bool {
-        let wanted = self.wanted();
+        let (wanted, is_sparse) = (self.wanted(), self.is_sparse());
         let mut seconded = Vec::new();
         let mut dialed = Vec::new();
         for (node, member) in self.members.iter_mut() {
@@ -556,7 +511,12 @@ impl Watch {
                     }
                     member.line = Line::Unwatched;
                 }
-                Line::Unwatched => dialed.push(*node),
+                Line::Unwatched => {
+                    if is_sparse {
+                        member.listened = now;
+                    }
+                    dialed.push(*node);
+                }
                 // Another one's watch was closed, and nobody listens for this node either.
                 Line::Blind { refused: true, .. } if member.case.has_witness() => {
                     seconded.push(*node);

@@ -10,10 +10,12 @@ use std::net::{IpAddr, SocketAddr};
 use serde::{Deserialize, Serialize};
 
 use crate::advert::{ADVERT_BYTES_MAX, Advert};
+use crate::bulletin::Sealed;
 use crate::codec::{self, CodecError, FRAME_BYTES_MAX};
 use crate::id::ContentHash;
 use crate::log::{Batch, LogId};
 use crate::market;
+use crate::watch::Need;
 use crate::watch::statement::STATEMENT_BYTES_MAX;
 
 /// Bytes before the payload.
@@ -53,8 +55,25 @@ pub enum Frame {
     MeetNow,
     /// What the sender has free. It needs no signature: nobody else speaks on its connection.
     Advert(Advert),
+    /// What members said of themselves.
+    Bulletins(Age, Vec<Sealed>),
+    /// Which bulletins the sender has: send me those that are newer.
+    Numbers(Vec<(LogId, u64)>),
+    /// What the sender keeps this connection for.
+    Need(Need),
+    /// Say something.
+    Ping,
     /// About placing work.
     Market(market::Message),
+}
+
+/// When the bulletins of one frame were signed.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub enum Age {
+    /// Just now, and handed on at once: each is a sign of life.
+    Fresh,
+    /// At some time: their members may be long dead.
+    Kept,
 }
 
 /// "You may watch me": lets the one it is told to open a watch, in this start of its sender.
@@ -108,6 +127,10 @@ impl Frame {
             Frame::Meet(places) => framed(10, places),
             Frame::MeetNow => with_header(11, &[]),
             Frame::Advert(advert) => with_header(12, &codec::to_cbor(advert)?),
+            Frame::Bulletins(age, sealed) => framed(13, &(age, sealed)),
+            Frame::Numbers(numbers) => framed(14, numbers),
+            Frame::Need(need) => framed(15, need),
+            Frame::Ping => with_header(19, &[]),
             // Kinds of their own: whoever does not know them skips them, and reads on.
             Frame::Market(message @ market::Message::Lease(_)) => framed(17, message),
             Frame::Market(message @ market::Message::MakeWay(_)) => framed(18, message),
@@ -136,6 +159,13 @@ impl Frame {
             10 => Frame::Meet(codec::from_bincode(payload)?),
             11 => Frame::MeetNow,
             12 if payload.len() <= ADVERT_BYTES_MAX => Frame::Advert(codec::from_cbor(payload)?),
+            13 => {
+                let (age, sealed) = codec::from_bincode(payload)?;
+                Frame::Bulletins(age, sealed)
+            }
+            14 => Frame::Numbers(bounded(codec::from_bincode(payload)?)?),
+            15 => Frame::Need(codec::from_bincode(payload)?),
+            19 => Frame::Ping,
             16..=18 => Frame::Market(codec::from_bincode(payload)?),
             _ => return Ok(None),
         }))
@@ -291,6 +321,9 @@ pub mod gate {
         /// The listener belongs to no cluster yet.
         #[error("the host asked belongs to no cluster itself")]
         NotReady,
+        /// The ring vouches for another agent with the dialer's key, which may have just ended.
+        #[error("another agent with this key is thought to live")]
+        Elsewhere,
         /// The invitation does not hold.
         #[error(transparent)]
         Invitation(Refused),
@@ -328,7 +361,9 @@ mod tests {
         let meeting = [Frame::SeenAt(place.ip()), Frame::Meet(vec![place]), Frame::MeetNow];
         let doubt = [Frame::Doubted(7), Frame::Here(7)];
         let others = [Frame::Vector(vec![(log, 9)]), Frame::Persisted(log, 4), pass, said];
-        for frame in others.into_iter().chain(doubt).chain(meeting) {
+        let board = [Frame::Bulletins(Age::Kept, Vec::new()), Frame::Numbers(vec![(log, 2)])];
+        let mesh = [Frame::Need(Need::Work), Frame::Ping];
+        for frame in others.into_iter().chain(doubt).chain(meeting).chain(board).chain(mesh) {
             let mut bytes = frame.encode().expect("encodes");
             assert_eq!(read(&bytes).expect("decodes"), Some(frame));
             bytes[0] = 99;

@@ -3,34 +3,34 @@
 //! Connections come and go by themselves; a peer is up while one of them is.
 //! Silence ends a connection, and nothing else follows from it here.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::PoisonError;
 use std::time::Instant;
 
 use gossip_core::id::NodeId;
-use gossip_core::watch::Input;
+use gossip_core::watch::{Input, Need};
 use gossip_core::wire::Frame;
 use libp2p::PeerId;
 use libp2p::core::ConnectedPoint;
 use libp2p::swarm::dial_opts::{DialOpts, PeerCondition};
 use libp2p::swarm::{ConnectionId, DialError, Swarm, SwarmEvent};
-use rand::RngExt as _;
 
 use crate::address;
 use crate::api::{Event, Peer, Transport};
 use crate::link::{self, Link};
 use crate::names;
 use crate::nuisance::Line;
-use crate::swarm::{self, Behaviour, BehaviourEvent};
+use crate::swarm::{Behaviour, BehaviourEvent};
 
 use super::serving::Serving;
-use super::{
-    Connection, Feed, HEARTBEAT, Inlets, LATE, OUTBOX_MAX, SILENCE_MAX, SIMULTANEOUS, Way,
-};
+use super::{Connection, Feed, Inlets, SIMULTANEOUS, Way};
 
-/// A sign of life. Of two members the lesser says it, and the other one answers at once: so the
-/// answer carries the receipt, and three packets do where four did.
-pub(super) const ALIVE: Frame = Frame::Vector(Vec::new());
+/// Closes all connections with a member.
+pub(super) fn disconnect(node: &NodeId, swarm: &mut Swarm<Behaviour>) {
+    if let Some(peer) = names::peer_of(node) {
+        let _is_gone_already = swarm.disconnect_peer_id(peer);
+    }
+}
 
 /// What an error is about in the end: what wraps it says only that something failed.
 fn deepest(error: &dyn std::error::Error) -> String {
@@ -50,9 +50,7 @@ impl Feed {
             SwarmEvent::ConnectionClosed { peer_id, connection_id, num_established, .. } => {
                 let was_dead = self.on_closed(&peer_id, connection_id, num_established);
                 if let Some(node) = names::node_of(&peer_id).filter(|_| was_dead) {
-                    self.subscribe_anew(&mut inlets.swarm);
-                    self.say_to(&node);
-                    self.let_watch(node);
+                    self.greet(node);
                 }
             }
             SwarmEvent::OutgoingConnectionError { peer_id: Some(peer), connection_id, error } => {
@@ -73,9 +71,6 @@ impl Feed {
                     let Line { from, times, reason } = line;
                     tracing::warn!(%from, times, reason, "a connection was turned away");
                 }
-            }
-            SwarmEvent::Behaviour(BehaviourEvent::Gossip(event)) => {
-                self.on_gossip(event, &mut inlets.swarm);
             }
             SwarmEvent::Behaviour(BehaviourEvent::Lan(peers)) => {
                 let nodes = peers.iter().filter_map(names::node_of);
@@ -110,7 +105,18 @@ impl Feed {
             let writer = link::drain(inlets.control.clone(), peer, outbound);
             let writer = inlets.writers.spawn(writer);
             let (ways, serving) = (BTreeMap::new(), Serving::default());
-            Connection { link, writer, ways, heard: now, adverts: 0, serving }
+            let (awaited, need) = (None, Need::All);
+            Connection {
+                link,
+                writer,
+                ways,
+                heard: now,
+                quiet: now,
+                awaited,
+                need,
+                adverts: 0,
+                serving,
+            }
         });
         // What leads to an earlier life of it, or what it closed, would swallow frames until it
         // times out. A member dials only when it has no connection.
@@ -133,11 +139,11 @@ impl Feed {
             self.book.reset(&node, transport, now, &mut rand::rng());
             self.sync.peer_up(node);
             self.outbox.push_back(Event::PeerUp(node));
-            self.say_to(&node);
-            for frame in self.sync.vector(&node) {
-                self.send(&node, &frame);
-            }
-            self.let_watch(node);
+            self.greet(node);
+            self.run_errands(&node);
+        }
+        if transport == Transport::Relayed {
+            self.errands.need_all(now);
         }
         match (dialed, seen_at) {
             (false, Some(ip)) => self.send(&node, &Frame::SeenAt(ip)),
@@ -146,16 +152,14 @@ impl Feed {
         }
     }
 
-    /// Says to all what this node listens to. Gossip says so by itself only to a peer that comes
-    /// while none of its connections is open; one that restarted unnoticed comes while an old one
-    /// is, and would publish nothing here. The others are left connected: two that disconnect each
-    /// other for this can go on doing so for ever.
-    fn subscribe_anew(&self, swarm: &mut Swarm<Behaviour>) {
-        let (gossip, topic) = (&mut swarm.behaviour_mut().gossip, swarm::topic(&self.cluster));
-        gossip.unsubscribe(&topic);
-        if let Err(error) = gossip.subscribe(&topic) {
-            tracing::warn!(%error, "adverts are not heard any more");
-        }
+    /// Tells a peer all that it has to know when it comes, or may have missed.
+    fn greet(&mut self, node: NodeId) {
+        self.say_to(&node);
+        self.sync.vector(&node).iter().for_each(|frame| self.send(&node, frame));
+        self.let_watch(node);
+        self.ask_for_bulletins(&node);
+        // It takes this for granted, and is told better with the next tick.
+        self.connections.entry(node).and_modify(|peer| peer.need = Need::All);
     }
 
     /// Answers whether its peer goes on without it, and may not know what was said to it then.
@@ -188,12 +192,11 @@ impl Feed {
         }
         let ruling = self.notice.read();
         self.book.keep_out(&ruling.out);
+        self.bulletins.keep_out(&ruling.out);
         self.watch(Input::Out(ruling.out.clone()));
         for node in self.connections.keys().filter(|node| !self.gatekeeper.still_admits(node)) {
             tracing::info!(node = %node.short(), "removed from the cluster, disconnected");
-            if let Some(peer) = names::peer_of(node) {
-                let _is_gone_already = swarm.disconnect_peer_id(peer);
-            }
+            disconnect(node, swarm);
         }
     }
 
@@ -204,7 +207,8 @@ impl Feed {
         match way {
             Some(way) => {
                 let (address, transport) = (way.address.to_string(), way.transport);
-                roster.insert(*node, Peer { node: *node, address, transport });
+                let hold = roster.remove(node).map(|(_, hold)| hold).unwrap_or_default();
+                roster.insert(*node, (Peer { node: *node, address, transport }, hold));
             }
             None => {
                 roster.remove(node);
@@ -212,33 +216,21 @@ impl Feed {
         }
     }
 
-    pub(super) fn on_tick(&mut self, swarm: &mut Swarm<Behaviour>) {
-        let now = Instant::now();
-        for (peer, frame) in self.sync.changes() {
-            self.send(&peer, &frame);
-        }
-        // Neither a host that slept nor an agent that takes no events says anything about peers.
-        if now.duration_since(self.ticked) > LATE || self.outbox.len() >= OUTBOX_MAX {
-            self.connections.values_mut().for_each(|connection| connection.heard = now);
-            let nodes: Vec<_> = self.connections.keys().copied().collect();
-            nodes.into_iter().for_each(|node| self.watch(Input::Heard(node)));
-        }
-        self.ticked = now;
-        // Together, for each event wakes the agent.
-        if !self.heard.is_empty() {
-            let heard = std::mem::take(&mut self.heard);
-            self.tell_softly(Event::Heard(heard));
-        }
-        self.tick_watch();
-        self.look_where(now, swarm);
-        if now.duration_since(self.beat) >= HEARTBEAT {
-            self.beat = now;
-            self.on_beat(now, swarm);
-        }
+    /// Dials whoever is due; or `only` that one, if it is.
+    pub(super) fn dial(
+        &mut self,
+        now: Instant,
+        only: Option<&NodeId>,
+        swarm: &mut Swarm<Behaviour>,
+    ) {
+        let wanted: BTreeSet<_> = match only {
+            Some(node) => BTreeSet::from([*node]),
+            None => self.book.nodes().filter(|node| self.wants(node)).collect(),
+        };
         let (connections, gatekeeper) = (&self.connections, &self.gatekeeper);
         // Who was removed is dialed until it knows it: nobody else would tell it.
         let is_done = |node: &_| connections.contains_key(node) || gatekeeper.is_told(node);
-        let dials = self.book.due(now, is_done, &mut rand::rng());
+        let dials = self.book.due(now, is_done, |node| wanted.contains(node), &mut rand::rng());
         for dial in dials {
             let options = match dial.node.and_then(|node| names::peer_of(&node)) {
                 // It may be on its way to a meeting that comes to nothing.
@@ -263,32 +255,6 @@ impl Feed {
             if let (Err(error), Some(node)) = (dialed, dial.node) {
                 tracing::debug!(node = %node.short(), %error, "cannot dial");
                 self.book.failed(&node, now, &mut rand::rng());
-            }
-        }
-    }
-
-    /// Once a second: signs of life, everything to one, and who is silent goes.
-    fn on_beat(&mut self, now: Instant, swarm: &mut Swarm<Behaviour>) {
-        self.beat_watch();
-        self.look_for_twin(now);
-        self.seek_relays(now, swarm);
-        let count = self.connections.len();
-        let chosen = if count == 0 { 0 } else { rand::rng().random_range(0..count) };
-        let nodes: Vec<_> = self.connections.keys().copied().collect();
-        for (at, node) in nodes.into_iter().enumerate() {
-            if at == chosen {
-                self.sync.vector(&node).iter().for_each(|frame| self.send(&node, frame));
-            } else if self.key.id() < node {
-                self.send(&node, &ALIVE);
-            }
-            self.pull(node, now);
-            let is_silent = self
-                .connections
-                .get(&node)
-                .is_some_and(|connection| now.duration_since(connection.heard) > SILENCE_MAX);
-            if let Some(peer) = names::peer_of(&node).filter(|_| is_silent) {
-                tracing::info!(node = %node.short(), "silent for too long, disconnected");
-                let _is_gone_already = swarm.disconnect_peer_id(peer);
             }
         }
     }

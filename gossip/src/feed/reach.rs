@@ -121,6 +121,11 @@ impl Reach {
         self.listening.contains(address)
     }
 
+    /// Whether that member takes connections for this one.
+    pub(super) fn is_relay(&self, node: &NodeId) -> bool {
+        self.relays.iter().any(|relay| relay.node == *node)
+    }
+
     /// All that its card says.
     pub(crate) fn card(&self) -> Vec<String> {
         let relayed = self.relays.iter().flat_map(|relay| &relay.addresses);
@@ -241,7 +246,8 @@ impl Feed {
                 }
             }
         }
-        let is_cut_off = self.book.is_cut_off(now, |node| self.connections.contains_key(node));
+        let is_fine = |node: &_| self.connections.contains_key(node) || !self.wants(node);
+        let is_cut_off = self.book.is_cut_off(now, is_fine);
         if !is_cut_off && !self.reach.is_left {
             self.reach.given_up = 0;
             return;
@@ -272,8 +278,7 @@ impl Feed {
 
     /// The next member that may relay to this one, each in its turn, and how it is asked.
     fn next_relay(&self) -> Option<(NodeId, Multiaddr)> {
-        let relays = |node: &NodeId| self.reach.relays.iter().any(|relay| relay.node == *node);
-        let others = self.connections.iter().filter(|(node, _)| !relays(node));
+        let others = self.connections.iter().filter(|(node, _)| !self.reach.is_relay(node));
         let near = others.filter_map(|(node, connection)| {
             let mut ways = connection.ways.values().filter(|way| !way.is_far());
             // Who was dialed can be by others. Whoever came by itself may be connected to them.

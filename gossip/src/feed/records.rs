@@ -19,7 +19,7 @@ use crate::link::Heard;
 use crate::scribe::{Committed, Order, Report};
 
 use super::Feed;
-use super::peers::ALIVE;
+use super::beating::ALIVE;
 
 impl Feed {
     pub(super) fn on_report(&mut self, report: Option<Report>) {
@@ -52,7 +52,9 @@ impl Feed {
         let now = Instant::now();
         for (log, update) in &committed.updates {
             if let Update::Opened { card, .. } | Update::Card(card) = update {
-                self.watch(Input::Life(*log));
+                if !self.notice.read().out.contains(&log.node) {
+                    self.watch(Input::Life(*log));
+                }
                 self.on_card(log.node, &card.addresses);
             }
         }
@@ -115,6 +117,13 @@ impl Feed {
         }
     }
 
+    /// Tells those who may lack it what is on this disk since they were told last.
+    pub(super) fn tell_changes(&mut self) {
+        for (peer, frame) in self.sync.changes(self.watching.watch.spreads_to()) {
+            self.send(&peer, &frame);
+        }
+    }
+
     pub(super) fn pull(&mut self, from: NodeId, now: Instant) {
         if let Some(frame) = self.sync.wanted(from, now) {
             self.send(&from, &frame);
@@ -132,10 +141,11 @@ impl Feed {
             }
             return;
         };
-        connection.heard = now;
+        (connection.heard, connection.awaited) = (now, None);
         self.heard.insert(from);
         match heard {
             Heard::Alive => {}
+            Heard::Records(ends) => self.sync.come(ends, now),
             Heard::Bad(reason) => self.tell_softly(Event::Rejected { author: from, reason }),
             Heard::Frame(frame) => self.on_frame(from, frame, now),
         }
@@ -144,7 +154,7 @@ impl Feed {
     fn on_frame(&mut self, from: NodeId, frame: Frame, now: Instant) {
         match frame {
             Frame::Vector(logs) => {
-                if from < self.key.id() {
+                if from < self.key.id() && self.is_talkative(&from) {
                     self.send(&from, &ALIVE);
                 }
                 // Whoever holds records of this log has them on its disk.
@@ -174,6 +184,15 @@ impl Feed {
             Frame::Meet(places) => self.on_meet(from, places, now),
             Frame::MeetNow => self.on_meet_now(from, now),
             Frame::Advert(advert) => self.on_advert(from, advert),
+            Frame::Bulletins(age, all) => {
+                all.into_iter().for_each(|sealed| self.on_bulletin(from, age, sealed, now));
+            }
+            Frame::Numbers(numbers) => self.on_numbers(from, &numbers, now),
+            Frame::Need(need) => self.watch(Input::Needs(from, need)),
+            Frame::Ping => {
+                let need = self.connections.get(&from).map(|peer| peer.need);
+                need.into_iter().for_each(|need| self.send(&from, &Frame::Need(need)));
+            }
             Frame::Market(message) => self.tell_softly(Event::Market { from, message }),
         }
     }

@@ -33,7 +33,7 @@ const RUMOUR: Duration = Duration::from_secs(3);
 
 /// What the ring needs of the world.
 pub(crate) struct Watching {
-    watch: Watch,
+    pub(super) watch: Watch,
     pub(super) door: Arc<Door>,
     reports: mpsc::Sender<Report>,
     /// Ends with the loop.
@@ -74,6 +74,11 @@ impl Watching {
     /// Whether a member is thought to hear nobody.
     pub(super) fn thinks_gone(&self, node: &NodeId) -> bool {
         self.watch.opinion(node).is_some_and(Opinion::is_gone)
+    }
+
+    /// Whether a later start of a member is known than the last one that was connected.
+    pub(super) fn has_restarted(&self, node: &NodeId) -> bool {
+        self.passes.get(node).is_some_and(|pass| Some(pass.log) < self.watch.life_of(node))
     }
 
     fn now(&self) -> Moment {
@@ -189,6 +194,7 @@ impl Feed {
     pub(super) fn on_card(&mut self, node: NodeId, addresses: &[String]) {
         let before = self.watch_addresses(&node, false);
         self.book.learn(node, addresses, Instant::now());
+        self.take_early_bulletin(&node, Instant::now());
         if before != self.watch_addresses(&node, false) {
             self.watch(Input::Moved(node));
         }
@@ -216,7 +222,11 @@ impl Feed {
 
     pub(super) fn tick_watch(&mut self) {
         while self.watching.lines.try_join_next().is_some() {}
+        let was_sparse = self.watching.watch.is_sparse();
         self.watch(Input::Tick);
+        if !was_sparse {
+            self.connections.keys().for_each(|node| self.ask_for_bulletins(node));
+        }
     }
 
     /// Once a second.

@@ -9,7 +9,8 @@
 //! ```
 //!
 //! Who was turned away stays out for a while: the other one may only be starting again, and its
-//! tasks go on.
+//! tasks go on. Among many only neighbours can ask; the others let no second agent in while the
+//! ring vouches for the first.
 
 use std::collections::BTreeMap;
 use std::sync::Mutex;
@@ -43,6 +44,8 @@ pub(super) struct Twins {
     asked: Mutex<BTreeMap<u64, (NodeId, oneshot::Sender<()>)>>,
     /// Who was turned away last with each key, and until when it is whoever is there.
     out: Mutex<BTreeMap<NodeId, (Life, Instant)>>,
+    /// The agents of those who live and are no neighbours.
+    elsewhere: Mutex<BTreeMap<NodeId, Life>>,
 }
 
 impl Gatekeeper {
@@ -56,6 +59,17 @@ impl Gatekeeper {
             // Who comes tries again, and is turned away again.
             let _enough_wait = doubts.try_send(doubt);
         }
+    }
+
+    /// These agents live now, as far as the ring knows, and need not be connected.
+    pub(crate) fn live_elsewhere(&self, agents: BTreeMap<NodeId, Life>) {
+        *lock(&self.twins.elsewhere) = agents;
+    }
+
+    /// Whether another agent with that key is one of them. If it has just ended, the ring knows
+    /// that before this one has tried often.
+    pub(super) fn is_elsewhere(&self, node: &NodeId, life: Life) -> bool {
+        lock(&self.twins.elsewhere).get(node).is_some_and(|theirs| theirs.is_anothers(life))
     }
 
     /// Whether another agent with that key than the one of this life is there. Takes as long as

@@ -153,8 +153,8 @@ pub struct Core {
     ways: preempting::Ways,
     doubles: doubling::Doubles,
     published: Option<(Moment, Resources, u32)>,
-    /// How far other nodes' clocks are ahead of this one, in milliseconds.
-    clocks: ByNode<i64>,
+    /// How far other nodes' clocks are ahead of this one, in milliseconds, and when they were.
+    clocks: ByNode<(i64, Moment)>,
     heard_since: Option<Moment>,
     draining: bool,
     emptying: Option<describing::Emptying>,

@@ -27,6 +27,13 @@ pub(super) async fn metrics(State(doors): State<Doors>) -> Result<Response, Refu
             let view = core.freshness(now.moment);
             page.gauge("starling_nodes_known", "Members known.", "", view.known.into());
             page.gauge("starling_nodes_silent", "Members not heard.", "", view.silent.len() as u64);
+            let told = core.told_free(now.moment) as u64;
+            page.gauge(
+                "starling_nodes_current",
+                "Others heard just now, and what they have free.",
+                "",
+                told,
+            );
             let (all, free) = (core.ledger().capacity(), core.ledger().free());
             let cpu = "starling_node_cpu_milli";
             page.gauge(cpu, "Thousandths of a core.", "kind=\"capacity\"", all.cpu_milli);

@@ -83,8 +83,13 @@ pub(super) async fn inspect(
         })
         .await?;
     let mut detail = detail?;
-    let peer = doors.gossip.peers().into_iter().find(|peer| peer.node == detail.view.id);
-    if let Some(peer) = peer {
+    let id = detail.view.id;
+    let peer = || doors.gossip.peers().into_iter().find(|peer| peer.node == id);
+    if peer().is_none() {
+        // Among many it may be no neighbour, and is dialed.
+        let _or_not_reached = doors.gossip.open_stream(id).await;
+    }
+    if let Some(peer) = peer() {
         detail.view.over = Some(transport(peer.transport).to_owned());
         detail.connected_at = Some(peer.address);
         let asked = Instant::now();

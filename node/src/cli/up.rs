@@ -24,11 +24,9 @@ use crate::cli::settings::Settings;
 use crate::cli::{block_on, daemon, token};
 
 /// What the agent logs if nothing else is said. What looks for members on the network names each
-/// that it finds, and each interface that it cannot look on; and what carries adverts, and what
-/// relays, warn of members that merely started again. The documents' library tells each step of
-/// reading one.
-const FILTER: &str =
-    "info,automerge=warn,libp2p_mdns=off,libp2p_gossipsub=error,libp2p_relay=error";
+/// that it finds, and each interface that it cannot look on; and what relays warns of members that
+/// merely started again. The documents' library tells each step of reading one.
+const FILTER: &str = "info,automerge=warn,libp2p_mdns=off,libp2p_relay=error";
 
 const PORT: u16 = 7827;
 const OPERATOR_PORT: u16 = 7828;

@@ -9,8 +9,6 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, Output, Stdio};
 use std::time::{Duration, Instant};
 
-use testnet::fabric::clock::Clock;
-
 /// How many hosts.
 pub(crate) const HOSTS: usize = 3;
 
@@ -32,7 +30,6 @@ pub(crate) struct Cluster {
     dir: PathBuf,
     starling: PathBuf,
     pub(crate) hosts: usize,
-    clock: Option<Clock>,
 }
 
 impl Cluster {
@@ -41,14 +38,7 @@ impl Cluster {
         let dir = std::env::temp_dir().join(format!("starling-bench-{}", std::process::id()));
         std::fs::create_dir_all(&dir)?;
         std::fs::set_permissions(&dir, std::fs::Permissions::from_mode(0o755))?;
-        Ok(Self { dir, starling: starling.to_owned(), hosts, clock: None })
-    }
-
-    /// The clocks of those that start from now on run so many times slower.
-    pub(crate) fn slow_down(&mut self, times: u32) -> io::Result<()> {
-        let clock = self.clock.insert(Clock::at(self.dir.join("clock")));
-        clock.make()?;
-        clock.drift(1_000_000 / i64::from(times) - 1_000_000)
+        Ok(Self { dir, starling: starling.to_owned(), hosts })
     }
 
     /// Starts [`HOSTS`] agents.
@@ -93,7 +83,6 @@ impl Cluster {
             .env("STARLING_MEMORY", "2Gi")
             .env_remove("STARLING_SOCKET")
             .stdin(Stdio::null());
-        self.clock.iter().for_each(|clock| clock.give_to(&mut command));
         command
     }
 

@@ -61,7 +61,7 @@ pub(crate) fn run(options: &Options) -> io::Result<Measured> {
     let mut theirs = peers::is_installed(SERF).then(Samples::default);
     for round in 1..=rounds {
         eprintln!("round {round} of {rounds}: {members} agents of ours");
-        let (ours, invited) = Ours::start(Cluster::of(&options.starling, members)?, members)?;
+        let (ours, invited) = Ours::start(Cluster::of(&options.starling, members)?)?;
         samples.invited.push(invited);
         samples.take(ours, round == rounds)?;
         floor.push(fan_out(members)?);

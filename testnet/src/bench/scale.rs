@@ -1,6 +1,6 @@
 //! What a node costs as its cluster grows: of real agents, and of simulated ones beyond.
 //!
-//! Every agent is connected to every other, so the model of each cost is `a + b × nodes`. Times must
+//! Every agent knows of every other, so the model of each cost is `a + b × nodes`. Times must
 //! never be carried beyond what was measured: on one machine all agents wait for the same processors.
 
 use std::io;
@@ -18,39 +18,26 @@ use super::{ROUNDS_MIN, percentile};
 /// For so long idle agents are watched.
 const IDLE: Duration = Duration::from_secs(10);
 
-/// So many join at a time. Each shakes hands with all, and two processors do not get through
-/// those of a hundred in the time that an admission has.
-const JOINING: usize = 2;
-
-/// One processor carries the signs of life of so many pairs of agents with ease. Where there are more,
-/// their clocks are slowed: else they take each other's lateness for silence, and drown in mending it.
-const PAIRS_A_PROCESSOR: usize = 1250;
-
 /// So many agents on loopback.
 pub(crate) fn real(starling: &Path, nodes: usize) -> io::Result<Costs> {
-    let processors = std::thread::available_parallelism()?.get();
-    let slower = (nodes * nodes).div_ceil(PAIRS_A_PROCESSOR * processors) as u32;
-    let (mut cluster, slowed) = (Cluster::of(starling, nodes)?, Some(slower).filter(|it| *it > 1));
-    slowed.map_or(Ok(()), |times| cluster.slow_down(times))?;
-    let (mut ours, _) = Ours::start(cluster, JOINING)?;
-    std::thread::sleep(IDLE * slower / 2);
+    let (mut ours, _) = Ours::start(Cluster::of(starling, nodes)?)?;
+    std::thread::sleep(IDLE / 2);
     let (began, before) = (Instant::now(), on_loopback()?);
     let idle = ours.idle(IDLE)?;
-    let (after, seconds) =
-        (on_loopback()?, began.elapsed().as_secs_f64() * nodes as f64 / f64::from(slower));
+    let (after, seconds) = (on_loopback()?, began.elapsed().as_secs_f64() * nodes as f64);
     let mut median = |once: fn(&mut Ours) -> io::Result<Duration>| {
         let all: io::Result<Vec<_>> = (0..ROUNDS_MIN).map(|_| once(&mut ours)).collect();
         all.map(|mut all| Some(percentile(&mut all, 50)))
     };
     Ok(Costs {
         nodes,
-        slowed,
+        rounds: None,
         news_ms: median(Ours::announce)?,
         placement_ms: median(Ours::place)?,
         death_ms: median(|ours| ours.lose(Fault::Killed))?,
         messages: (after.1 - before.1) as f64 / seconds,
         bytes: (after.0 - before.0) as f64 / seconds,
-        cpu_ms: idle.cpu_ms * f64::from(slower),
+        cpu_ms: idle.cpu_ms,
         memory_mib: idle.memory_mib,
     })
 }

@@ -105,7 +105,7 @@ fn commits(rounds: u32) -> io::Result<Vec<Figure>> {
 
 fn news(starling: &Path) -> io::Result<[Figure; 2]> {
     eprintln!("{MEMBERS} agents");
-    let (mut ours, _) = Ours::start(Cluster::of(starling, MEMBERS)?, MEMBERS)?;
+    let (mut ours, _) = Ours::start(Cluster::of(starling, MEMBERS)?)?;
     ours.join_at_once()?;
     sleep(SETTLE);
     let news = (0..NEWS).map(|_| ours.announce()).collect::<io::Result<Vec<_>>>()?;

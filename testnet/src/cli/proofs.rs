@@ -50,6 +50,9 @@ pub(crate) struct Sim {
     /// Run the watch ring alone, with 2 to 60 members: who knows of whose death, and how soon
     #[arg(long, conflicts_with_all = ["nodes", "mutant", "only", "calm", "job"])]
     pub(crate) ring: bool,
+    /// Only rings of 18 and more, where not all are connected
+    #[arg(long, requires = "ring")]
+    pub(crate) many: bool,
 }
 
 #[derive(Debug, Args)]
@@ -243,7 +246,7 @@ pub(crate) enum Isolator {
 #[derive(Debug, Args)]
 pub(crate) struct Chaos {
     /// How many hosts
-    #[arg(value_name = "N", default_value_t = 5, value_parser = value_parser!(u8).range(3..=16))]
+    #[arg(value_name = "N", default_value_t = 5, value_parser = value_parser!(u8).range(3..=32))]
     pub(crate) hosts: u8,
     /// For how long there are faults
     #[arg(long, value_name = "N", default_value_t = 10, value_parser = value_parser!(u64).range(1..=30))]

@@ -14,7 +14,8 @@ use crate::plot::{self, Curve, Plot};
 
 /// Its column, its title, and the figure. All but the first [`TIMES`] have a model.
 type Part = (&'static str, &'static str, fn(&Costs) -> Option<f64>);
-const PARTS: [Part; 7] = [
+const PARTS: [Part; 8] = [
+    ("ROUNDS", "rounds until news is known to all", |it| it.rounds.map(|rounds| rounds as f64)),
     ("NEWS ms", "a new job is known to all, ms", |it| it.news_ms),
     ("DEATH ms", "an agent's death is known to all, ms", |it| it.death_ms),
     ("PLACED ms", "from a submission until its task runs, ms", |it| it.placement_ms),
@@ -23,7 +24,7 @@ const PARTS: [Part; 7] = [
     ("CPU ms/s", "processor time of an idle node in a second, ms", |it| Some(it.cpu_ms)),
     ("MiB", "memory of a node, MiB", |it| Some(it.memory_mib)),
 ];
-const TIMES: usize = 3;
+const TIMES: usize = 4;
 
 /// Sizes for which the model is asked.
 const FORETOLD: [f64; 4] = [100.0, 300.0, 1000.0, 10_000.0];
@@ -53,10 +54,6 @@ pub(crate) fn run(args: &Scale) -> Result<Report, Complaint> {
     let unplaced = kinds.iter().flat_map(|(_, all)| all).filter(|it| it.placement_ms.is_none());
     missed.extend(unplaced.map(|it| format!("{} nodes did not place work, or agree", it.nodes)));
     let mut text = text(&kinds);
-    let slowed = kinds[0].1.iter().filter_map(|it| Some((it.nodes, it.slowed?)));
-    text.extend(slowed.map(|(nodes, times)| {
-        format!("For {nodes} agents to fit here, their clocks ran {times} times slower: rates are by those.\n")
-    }));
     text.extend(missed.iter().map(|what| format!("not measured: {what}\n")));
     let plots: Vec<_> = (0..PARTS.len()).map(|nth| plot(&kinds, nth)).collect();
     let page = keep("scale.html", &plot::page("Starling as it grows", &plots, &text))?;

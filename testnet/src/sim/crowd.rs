@@ -24,11 +24,11 @@ use super::load::bidding::{member, submission};
 
 /// About how many bytes so many nodes need.
 pub fn memory(count: u64, watches: bool) -> u64 {
-    count * count * if watches { 280 } else { 48 }
+    count * count * if watches { 330 } else { 56 }
 }
 
 /// How long they are left alone before they are measured idle, and then.
-const SETTLE_MS: u64 = 250;
+const SETTLE_MS: u64 = 650;
 const IDLE_MS: u64 = 1000;
 
 /// Jobs of one task, and the time for each.
@@ -42,10 +42,10 @@ const GIVEN_UP_MS: u64 = 10_000;
 #[derive(Clone, Copy, Debug, Default, Serialize, Deserialize)]
 pub struct Costs {
     pub nodes: usize,
-    /// Their clocks ran so many times slower, and "a second" is one of theirs.
-    pub slowed: Option<u32>,
     /// From the first that knows of a job to the last.
     pub news_ms: Option<f64>,
+    /// How often it is handed on for that, at most.
+    pub rounds: Option<usize>,
     /// From an agent's death until all know.
     pub death_ms: Option<f64>,
     /// From a submission until its task runs.
@@ -92,6 +92,10 @@ pub fn run(count: usize, watches: bool, resident: impl Fn() -> u64) -> Costs {
     Costs {
         nodes: count,
         news_ms: known.map(ms),
+        rounds: (0..JOBS)
+            .map(|job| crowd.rounds(job * count / JOBS).len())
+            .max()
+            .filter(|_| watches),
         death_ms: watches.then(|| crowd.lose(0)).flatten().map(ms),
         placement_ms: placed.map(ms),
         memory_mib: (shared + own) as f64 / f64::from(1 << 20),
@@ -128,8 +132,8 @@ impl Crowd {
         let seconds = self.living().count() as f64 * IDLE_MS as f64 / 1000.0;
         let each = |part: fn(&Node) -> f64| self.living().map(part).sum::<f64>() / seconds;
         Costs {
-            messages: each(|it| it.spent.messages as f64),
-            bytes: each(|it| it.spent.bytes as f64),
+            messages: each(|it| it.spent.messages),
+            bytes: each(|it| it.spent.bytes),
             cpu_ms: each(|it| it.spent.work.as_secs_f64() * 1000.0),
             ..Costs::default()
         }
@@ -161,9 +165,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn in_a_crowd_work_is_placed_and_a_death_known_and_more_nodes_say_more() {
-        let [few, more] = [5, 20].map(|count| run(count, true, || 0));
-        assert!(more.placement_ms.is_some() && more.death_ms.is_some(), "{more:?}");
-        assert!(few.messages < more.messages && few.bytes < more.bytes, "{few:?} {more:?}");
+    fn in_a_crowd_work_is_placed_and_a_death_known_and_more_nodes_say_no_more() {
+        let [few, more, most] = [5, 25, 100].map(|count| run(count, true, || 0));
+        assert!(most.placement_ms.is_some() && most.death_ms.is_some(), "{most:?}");
+        assert!(few.rounds == Some(1) && most.rounds <= Some(5), "{few:?} {most:?}");
+        assert!(most.messages < more.messages * 1.1, "{more:?} {most:?}");
     }
 }

@@ -1,17 +1,19 @@
 //! The watch ring in virtual time: 2 to 60 members, and everything that may befall them.
 //!
-//!     join ─▶ one dies in fair weather ─▶ faults ─▶ heal ─▶ judged
+//!     join ─▶ one dies in fair weather ─▶ faults ─▶ heal ─▶ many die ─▶ judged ─▶ many are split
 //!
 //! Each member runs the shipped core; streams and watches between them are a model
 //! of what the kernel and the swarm do. Some of the dead stay dead, and all others
 //! have to know exactly that in the end. Follows from its seed alone.
 
+mod bulletins;
 mod member;
+mod vouching;
 mod wires;
 
 use std::collections::BTreeMap;
 
-use gossip_core::watch::{Cause, Opinion, Seen};
+use gossip_core::watch::{Cause, FULL_MAX, Opinion, Seen};
 use starling_core::effect::Dice as _;
 
 use self::member::{Member, State};
@@ -44,6 +46,14 @@ const LAST_DEATHS: u64 = HEAL_AT + 10_000;
 const TRUE_AT: u64 = LAST_DEATHS + 20_000;
 const END_AT: u64 = TRUE_AT + 10_000;
 
+/// So much later where not all are connected: one that is left alone accuses those whom it never
+/// met only after it has dialed them, one after the other.
+const UNMET_MS: u64 = 7_000;
+
+/// Where not all are connected it goes on: those who are left are split, until then.
+const WHOLE_AT: u64 = END_AT + 15_000;
+const SPARSE_END_AT: u64 = WHOLE_AT + 20_000;
+
 /// A flaw on purpose, which the judge must catch.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Flaw {
@@ -51,12 +61,18 @@ pub enum Flaw {
     NoRefusal,
     /// A paused member believes that no time has passed for it, and much for the others.
     NoLateness,
+    /// Whom a member heard once it hears for ever, by its bulletins.
+    Boasting,
+    /// Only those are dialed who are the nearest of all members, dead or alive.
+    NoWidening,
 }
 
 /// What to run.
 #[derive(Clone, Copy, Debug)]
 pub struct Options {
-    /// The most members of a run.
+    /// The fewest members of a run.
+    pub least: usize,
+    /// The most.
     pub most: usize,
     /// A flaw on purpose.
     pub flaw: Option<Flaw>,
@@ -69,8 +85,12 @@ enum Event {
     Happens(usize, u64, Happening),
     /// Streams are made and time out.
     Streams,
+    /// That member tells which logs it holds.
+    Lives(usize),
     Act(Act),
     Judge,
+    /// Who is taken for alive is looked at.
+    Vouching,
 }
 
 /// What happens to one member, in the start that has the number.
@@ -81,6 +101,7 @@ enum Happening {
     Pulse(u64),
     Input(Box<gossip_core::watch::Input>),
     Watch(usize, u64, Seen),
+    Bulletin(gossip_core::wire::Age, std::rc::Rc<bulletins::Bulletin>),
 }
 
 #[derive(Clone, Debug)]
@@ -94,7 +115,9 @@ enum Act {
     Pause(usize),
     Resume(usize),
     Starve(usize, bool),
-    Heal,
+    Heal {
+        starts: bool,
+    },
 }
 
 /// What one run showed.
@@ -106,6 +129,11 @@ pub struct Shown {
     pub known_ms: Option<u64>,
     /// Verdicts told by all members together.
     pub verdicts: usize,
+    /// Where not all are connected: the longest that one went without word of another that it
+    /// could have reached.
+    pub unheard_ms: u64,
+    /// And the longest that it took one for alive after it was dead or cut off in fair weather.
+    pub believed_ms: u64,
     /// What was wrong.
     pub complaints: Vec<String>,
 }
@@ -123,6 +151,7 @@ struct Ring {
     /// Nothing is ever cut or killed: whoever is never paused nor starved is never doubted.
     is_gentle: bool,
     first: (usize, State),
+    vouching: vouching::Vouching,
     shown: Shown,
 }
 
@@ -132,11 +161,11 @@ pub fn run_many(first: u64, count: u64, options: Options) -> Vec<(u64, Shown)> {
 }
 
 /// Runs one seed; a trace goes to the standard error.
-pub fn run(seed: u64, Options { most, flaw, trace }: Options) -> Shown {
+pub fn run(seed: u64, Options { least, most, flaw, trace }: Options) -> Shown {
     let mut dice = Seeded::new(seed);
     // Small clusters are the more delicate ones, and the more common.
-    let most = if dice.chance(700) { most.min(SMALL) } else { most.min(MEMBERS_MAX) };
-    let count = 2 + dice.index(most.saturating_sub(1));
+    let most = most.min(if least <= SMALL && dice.chance(700) { SMALL } else { MEMBERS_MAX });
+    let count = least + dice.index(most.saturating_sub(least) + 1);
     let state = if dice.chance(500) { State::AgentDead } else { State::HostDead };
     let first = (dice.index(count), state);
     let is_gentle = dice.chance(250);
@@ -151,6 +180,7 @@ pub fn run(seed: u64, Options { most, flaw, trace }: Options) -> Shown {
         trace,
         is_gentle,
         first,
+        vouching: vouching::Vouching::new(count),
         shown: Shown { members: count, ..Shown::default() },
         dice,
     };
@@ -160,7 +190,7 @@ pub fn run(seed: u64, Options { most, flaw, trace }: Options) -> Shown {
     ring.plan();
     ring.after(0, Event::Streams);
     while let Some(((at, _), event)) = ring.queue.pop_first() {
-        if at > END_AT {
+        if at > if ring.is_sparse() { SPARSE_END_AT } else { END_AT } {
             break;
         }
         ring.now = at;
@@ -170,6 +200,10 @@ pub fn run(seed: u64, Options { most, flaw, trace }: Options) -> Shown {
 }
 
 impl Ring {
+    fn is_sparse(&self) -> bool {
+        self.members.len() > FULL_MAX + 1
+    }
+
     fn after(&mut self, delay: u64, event: Event) {
         self.number += 1;
         self.queue.insert((self.now + delay, self.number), event);
@@ -222,17 +256,28 @@ impl Ring {
             let index = order[(from + step) % count];
             self.after(LAST_DEATHS, Event::Act(Act::Kill(index, state)));
         }
-        self.after(HEAL_AT, Event::Act(Act::Heal));
-        self.after(TRUE_AT, Event::Judge);
+        self.after(HEAL_AT, Event::Act(Act::Heal { starts: true }));
+        self.after(TRUE_AT + if self.is_sparse() { UNMET_MS } else { 0 }, Event::Judge);
+        if self.is_sparse() {
+            self.after(0, Event::Vouching);
+        }
+        if self.is_sparse() && !self.is_gentle {
+            let share = self.dice.range(20, 500);
+            let sides: Vec<_> = (0..count).map(|_| usize::from(self.dice.chance(share))).collect();
+            self.after(END_AT + 1, Event::Act(Act::Cut(super::link::between(&sides))));
+            self.after(WHOLE_AT, Event::Act(Act::Heal { starts: false }));
+        }
     }
 
     fn happen(&mut self, event: Event) {
         match event {
             Event::Happens(to, start, happening) => self.happens(to, start, happening),
             Event::Streams => self.streams(),
+            Event::Lives(from) => self.spread_lives(from),
             Event::Act(act) => self.act(act),
             Event::Judge if self.now < FAULTS_AT => self.judge_first_death(),
             Event::Judge => self.judge_all(),
+            Event::Vouching => self.judge_vouching(),
         }
     }
 
@@ -259,9 +304,9 @@ impl Ring {
                 let member = &mut self.members[index];
                 (member.is_starved, member.was_hindered) = (is_starved, true);
             }
-            Act::Heal => {
+            Act::Heal { starts } => {
                 self.wires.links.heal();
-                for index in 0..self.members.len() {
+                for index in (0..self.members.len()).filter(|_| starts) {
                     self.members[index].is_starved = false;
                     self.resume(index);
                     self.start(index);
@@ -307,7 +352,11 @@ impl Ring {
                 }
             }
         }
-        self.after(500, Event::Judge);
+        if self.now + 500 <= END_AT {
+            self.after(500, Event::Judge);
+        } else if self.now < WHOLE_AT {
+            self.after(SPARSE_END_AT - self.now, Event::Judge);
+        }
     }
 
     /// A member told its agent of another opinion.

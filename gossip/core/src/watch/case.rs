@@ -84,6 +84,13 @@ impl Case {
             }
     }
 
+    /// Whether two say already what this one accuses it of, or worse.
+    pub(super) fn has_enough_like(&self, said: &Statement) -> bool {
+        let is_like =
+            |it: &&Signed| it.statement.round == said.round && it.statement.word >= said.word;
+        said.word != Word::Alive && self.charges.values().filter(is_like).count() >= 2
+    }
+
     /// Takes a statement that is news and holds.
     pub(super) fn take(&mut self, now: Moment, signed: Signed) {
         self.changed = now;

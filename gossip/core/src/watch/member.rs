@@ -9,9 +9,12 @@
 //! measured: the way there and back, bytes that came late before, how late this
 //! node itself is, and how often it was wrong about this one.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use super::case::Case;
+use super::hearsay::Known;
+use crate::id::NodeId;
 use crate::log::LogId;
 use crate::moment::Moment;
 
@@ -62,6 +65,13 @@ pub(super) struct Member {
     pub(super) line: Line,
     pub(super) case: Case,
     pub(super) heard: Moment,
+    /// `heard` is of a word of its own, and not of when it was learned of.
+    pub(super) has_spoken: bool,
+    /// Before this it had no reason to say anything to this node.
+    pub(super) listened: Moment,
+    /// Whom it says that it hears.
+    pub(super) hears: Option<Arc<[NodeId]>>,
+    pub(super) known: Known,
     beaten: Moment,
     way: Duration,
     late: Duration,
@@ -79,6 +89,10 @@ impl Member {
             line: Line::Unwatched,
             case: Case::new(now),
             heard: now,
+            has_spoken: false,
+            listened: Moment::default(),
+            hears: None,
+            known: Known::Never(now),
             beaten: now,
             way: Duration::ZERO,
             late: Duration::ZERO,
@@ -122,6 +136,7 @@ impl Member {
     pub(super) fn forgive(&mut self, now: Moment, gap: Duration) {
         self.heard = (self.heard + gap).min(now);
         self.beaten = (self.beaten + gap).min(now);
+        self.listened = (self.listened + gap).min(now);
     }
 
     /// This node accused it in vain.
@@ -149,12 +164,11 @@ impl Member {
     pub(super) fn is_silent(&self, now: Moment, own_late: Duration) -> bool {
         let base = match self.line {
             Line::Open { .. } => SILENCE,
-            Line::Dialing { .. } | Line::Blind { .. } => SILENCE_BLIND,
-            // A single accuser is believed by nobody: whoever hears as little says so too.
-            Line::Unwatched if self.case.accusers().count() == 1 => SILENCE_BLIND,
-            Line::Unwatched | Line::Ended => return false,
+            Line::Dialing { .. } | Line::Blind { .. } | Line::Unwatched => SILENCE_BLIND,
+            Line::Ended => return false,
         };
         let widened = self.way * 4 + self.late * 2 + own_late * 2;
-        now.since(self.heard) > base * 2_u32.pow(self.doubts) + widened.min(WIDENED_MAX)
+        now.since(self.heard.max(self.listened))
+            > base * 2_u32.pow(self.doubts) + widened.min(WIDENED_MAX)
     }
 }

@@ -1,40 +1,54 @@
-//! Members that have all met each other: where a simulation of thousands begins.
+//! Members that have all met: where a simulation of thousands begins.
 //!
 //! Meeting one by one takes time by the cube of their number. Must never give a watch anything
-//! but what [`super::Input::TakesWatches`] and [`super::Input::Connected`] of each would.
+//! but what the inputs of a cluster at rest would.
 
 use std::sync::Arc;
 
+use super::hearsay::Known;
 use super::member::Member;
-use super::{Ring, Watch, place};
+use super::{Need, Ring, WATCHED, Watch, place};
 use crate::by_node::ByNode;
-use crate::id::ClusterId;
+use crate::id::{ClusterId, NodeId};
 use crate::log::LogId;
 use crate::moment::Moment;
 use crate::sign::Key;
 
 /// What all their watches have in common, and share.
-#[derive(Debug, Default)]
+#[derive(Debug)]
 pub struct Mesh {
-    lives: ByNode<LogId>,
+    /// With whom each hears.
+    lives: ByNode<(LogId, Arc<[NodeId]>)>,
     ring: Ring,
 }
 
 impl Mesh {
-    /// One more.
-    pub fn add(&mut self, life: LogId) {
-        self.lives.insert(life.node, life);
-        Arc::make_mut(&mut self.ring).insert(place(&life.node));
+    /// Of these.
+    pub fn of(lives: impl Iterator<Item = LogId>) -> Self {
+        let mut all: Vec<_> = lives.collect();
+        all.sort_by_cached_key(|life| place(&life.node));
+        let mut lives = ByNode::default();
+        for (at, life) in all.iter().enumerate() {
+            let next = (1..=WATCHED).map(|step| all[(at + step) % all.len()].node);
+            lives.insert(life.node, (*life, next.collect()));
+        }
+        Self { lives, ring: Arc::new(all.iter().map(|life| place(&life.node)).collect()) }
     }
 
     /// The watch of one of them, which dials at its first tick.
     pub fn watch(&self, now: Moment, key: Key, cluster: ClusterId, me: LogId) -> Watch {
-        let members = self.lives.filter_map(|life| {
+        let members = self.lives.filter_map(|(life, hears)| {
             let mut member = Member::new(*life, now);
-            member.takes_watches = true;
+            (member.takes_watches, member.known) = (true, Known::Round);
+            member.hears = Some(Arc::clone(hears));
             (*life != me).then_some(member)
         });
-        let (connected, ring) = (members.filter_map(|_| Some(())), Arc::clone(&self.ring));
-        Watch { members, ring, connected, ..Watch::new(key, cluster, me) }
+        let mut watch =
+            Watch { members, ring: Arc::clone(&self.ring), ..Watch::new(key, cluster, me) };
+        watch.look_round(now);
+        let connected: Vec<_> = watch.members.nodes().filter(|it| watch.is_near(it)).collect();
+        let need = if watch.is_sparse() { Need::News } else { Need::All };
+        connected.into_iter().for_each(|node| watch.connected.insert(node, need));
+        watch
     }
 }

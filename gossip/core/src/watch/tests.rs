@@ -314,3 +314,111 @@ fn each_watches_three_and_the_next_where_one_is_gone() {
     let after = watched(&table);
     assert_eq!((after.len(), after.contains(&life(first).node)), (WATCHED, false));
 }
+
+/// Member 1 of so many others at rest, and those round the ring from it on.
+fn among(others: u8) -> (Table, Vec<LogId>) {
+    let mesh = Mesh::of((1..=others + 1).map(life));
+    let watch = mesh.watch(Moment(0), key(1), cluster(), life(1));
+    let ring = watch.after_me().map(|node| LogId { node, ..life(1) }).collect();
+    let mut table = Table { watch, out: Vec::new(), now: 0 };
+    table.put(Input::Tick);
+    for (node, number) in table.dials() {
+        table.put(Input::Watch(node, number, Seen::Opened(Duration::ZERO)));
+    }
+    table.rest(3000);
+    (table, ring)
+}
+
+impl Table {
+    /// Lets time pass, in which all open watches beat.
+    fn rest(&mut self, millis: u64) {
+        for _ in 0..millis / 200 {
+            let members = self.watch.members.iter();
+            let open: Vec<_> =
+                members.filter_map(|(node, it)| Some((*node, it.number()?))).collect();
+            open.into_iter()
+                .for_each(|(node, number)| self.put(Input::Watch(node, number, Seen::Beat)));
+            self.wait(200, &[]);
+        }
+    }
+
+    /// The places of those in `ring` of whom this holds.
+    fn places(&self, ring: &[LogId], holds: fn(&Watch, &NodeId) -> bool) -> Vec<usize> {
+        (0..ring.len()).filter(|at| holds(&self.watch, &ring[*at].node)).collect()
+    }
+
+    /// The three before a place hear nobody from there on.
+    fn open_ring_before(&mut self, ring: &[LogId], place: usize) {
+        for at in place - WATCHED..place {
+            let hears = ring[at + 1..place].iter().map(|it| it.node).collect();
+            self.put(Input::Hears(ring[at], hears));
+        }
+        self.rest(200);
+    }
+}
+
+#[test]
+fn up_to_sixteen_others_all_are_near_and_beyond_eight_at_most() {
+    let (few, ring) = among(16);
+    assert_eq!(few.places(&ring, Watch::is_near).len(), 16);
+    assert_eq!(few.watch.vouched().count(), 0, "they speak for themselves");
+    let (many, ring) = among(17);
+    let near = many.places(&ring, Watch::is_near);
+    assert!(near.len() <= 8 && near.starts_with(&[0, 1, 2]) && near.ends_with(&[14, 15, 16]));
+    assert_eq!(many.places(&ring, Watch::may_be_quiet).len(), 17);
+    assert!(!many.watch.is_unheard() && many.said().is_empty());
+}
+
+#[test]
+fn who_is_behind_a_gap_is_lost_until_one_there_speaks_and_for_as_long() {
+    let (mut table, ring) = among(30);
+    table.open_ring_before(&ring, 10);
+    assert_eq!(table.places(&ring, Watch::vouches_for), Vec::from_iter(0..10));
+    assert!(table.watch.is_unheard(), "who watches this node is lost too");
+    table.put(Input::Heard(ring[20].node));
+    table.rest(2400);
+    assert_eq!(table.places(&ring, Watch::vouches_for), Vec::from_iter((0..10).chain(20..30)));
+    assert_eq!(table.places(&ring, Watch::may_be_quiet), Vec::from_iter(0..10));
+    table.rest(200);
+    assert_eq!(table.places(&ring, Watch::vouches_for), Vec::from_iter(0..10));
+}
+
+#[test]
+fn the_lost_are_dialed_one_after_the_other_and_no_more_once_they_are_back() {
+    let (mut table, ring) = among(60);
+    table.open_ring_before(&ring, 10);
+    let mut counts = Vec::new();
+    for millis in [0, 1000, 1000, 8000] {
+        table.rest(millis);
+        counts.push(table.places(&ring, Watch::is_near).len());
+    }
+    assert!(counts[0] <= 10 && counts.is_sorted() && counts[2] < 30 && counts[3] > 50, "{counts:?}");
+    table.put(Input::Hears(ring[9], Arc::new([ring[10].node])));
+    table.rest(200);
+    assert_eq!(table.watch.vouched().count(), 60);
+    assert!(table.places(&ring, Watch::is_near).len() <= 8);
+}
+
+#[test]
+fn who_leaves_is_not_vouched_for_and_what_an_earlier_start_heard_counts_for_nothing() {
+    let (mut table, ring) = among(30);
+    table.put(Input::Leaves(ring[15]));
+    assert_eq!(table.watch.vouched().count(), 29);
+    for life in &ring[20..23] {
+        table.put(Input::Life(LogId { start: 2, ..*life }));
+        table.put(Input::Hears(*life, Arc::new([ring[23].node])));
+    }
+    table.rest(200);
+    assert_eq!(table.places(&ring, Watch::vouches_for), Vec::from_iter((0..15).chain(16..23)));
+}
+
+#[test]
+fn among_many_a_watch_that_accused_in_vain_is_made_anew() {
+    let (mut table, ring) = among(30);
+    table.wait(1600, &[]);
+    assert_eq!(table.said().len(), WATCHED);
+    table.out.clear();
+    let by = (2..=31).find(|it| life(*it) == ring[0]).expect("one of them");
+    table.put(say(by, ring[0], 1, Word::Alive));
+    assert!(table.dials().iter().any(|(node, _)| *node == ring[0].node));
+}

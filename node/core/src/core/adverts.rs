@@ -4,11 +4,21 @@
 
 use std::sync::Arc;
 
+use super::leading::SILENT_AFTER;
 use super::{ADVERT_EVERY, ADVERT_MIN_GAP, Core};
 use crate::effect::{Effect, Now};
 use gossip_core::advert::Advert;
+use gossip_core::id::NodeId;
+use gossip_core::moment::Moment;
 
 impl Core {
+    /// Of how many others this node knows that they answer, and what they have free.
+    pub fn told_free(&self, now: Moment) -> usize {
+        let is_heard = |node: &NodeId| self.silence(node, now).is_some_and(|it| it <= SILENT_AFTER);
+        let alive = self.alive();
+        self.adverts.nodes().filter(|node| alive.contains(node) && is_heard(node)).count()
+    }
+
     pub(super) fn advert(&mut self, now: Now, advert: Arc<Advert>, out: &mut Vec<Effect>) {
         let node = advert.log.node;
         if self.state.is_out(&node) {

@@ -78,7 +78,7 @@ impl Core {
         update: &Update,
         out: &mut Vec<Effect>,
     ) {
-        let ahead = self.clocks.get(&node).copied().unwrap_or(0);
+        let ahead = self.clocks.get(&node).map_or(0, |(ahead, _)| *ahead);
         let here = |at| moment_of(now, at, ahead);
         let (slot, rank, until) = match update {
             Update::Claim(claim) if claim.state == ClaimState::Running => {

@@ -29,23 +29,13 @@ pub(in crate::bench) struct Ours {
 }
 
 impl Ours {
-    /// Starts it, so many `together`; also how long all invitations took to be redeemed.
-    pub(in crate::bench) fn start(
-        cluster: Cluster,
-        together: usize,
-    ) -> io::Result<(Self, Duration)> {
+    /// Starts it; also how long all invitations took to be redeemed.
+    pub(in crate::bench) fn start(cluster: Cluster) -> io::Result<(Self, Duration)> {
         let members = cluster.hosts;
         cluster.run(0, &["up"])?;
         let token = cluster.run(0, &["-q", "invite", "--uses", &members.to_string()])?;
         let begun = Instant::now();
-        for first in (1..members).step_by(together) {
-            at_once(first..members.min(first + together), |host| {
-                cluster.command(host, &["join", token.trim()])
-            })?;
-            if first + together < members {
-                until_hears(&cluster, first, first + together)?;
-            }
-        }
+        at_once(1..members, |host| cluster.command(host, &["join", token.trim()]))?;
         let took = begun.elapsed();
         let mut ours = Self { cluster, members, lines: Lines::new(), jobs: 0, next: 1 };
         ours.until_together(members)?;
@@ -95,10 +85,10 @@ fn api(cluster: &Cluster, host: usize) -> io::Result<Http> {
     Http::connect(&cluster.data(host).join("api.sock"))
 }
 
-/// Waits until a host is connected to all others of so many.
+/// Waits until a host knows of all others of so many that they live, and what they have free.
 fn until_hears(cluster: &Cluster, host: usize, members: usize) -> io::Result<()> {
     let (mut api, until) = (api(cluster, host)?, Instant::now() + TOGETHER_WITHIN);
-    let line = format!("\nstarling_peers_connected {}\n", members - 1);
+    let line = format!("\nstarling_nodes_current {}\n", members - 1);
     while !String::from_utf8_lossy(&api.bytes("GET", "/v1/metrics", "")?).contains(&line) {
         if Instant::now() > until {
             return Err(io::Error::other(format!("h{host} does not hear all others")));

@@ -1,7 +1,9 @@
 //! What stands for the agent around each node of a crowd: it says what the agent says, as often.
 //!
-//! A sign of life to each peer and all heads to one in every second, a beat to each watcher, an
-//! advert when it is another, records to all. What goes to many is one value that they share.
+//! A beat to each watcher, an advert when it is another. Among few, records go to all, and every
+//! second a sign of life to each and all heads to one. Among many, records go from neighbour to
+//! neighbour as the shipped watch chose them, and what is said rarely is counted by its share of a
+//! second. What goes to many is one value that they share.
 
 use std::collections::BTreeMap;
 use std::rc::Rc;
@@ -25,6 +27,19 @@ use super::super::load::WIRE_MS;
 use super::super::load::bidding::{DISK_MS, meaning};
 use super::Crowd;
 
+/// Among many: seconds between two comparisons with a neighbour, two adverts to each, and two
+/// bulletins of all together.
+const COMPARED_S: f64 = 10.0;
+const REFRESHED_S: f64 = 30.0;
+const PUBLISHED_S: f64 = 6.0;
+
+/// About how long a frame with an advert is, and one with a bulletin.
+const ADVERT_BYTES: usize = 250;
+const BULLETIN_BYTES: usize = 480;
+
+/// From a neighbour's word that it has records until they are on this disk.
+const HOP_MS: u64 = 3 * WIRE_MS + DISK_MS;
+
 #[derive(Clone)]
 pub(super) enum Mail {
     Core(Box<Input>),
@@ -44,8 +59,8 @@ impl Mail {
 /// What a node sent, and how long its cores worked.
 #[derive(Default)]
 pub(super) struct Spent {
-    pub(super) messages: usize,
-    pub(super) bytes: usize,
+    pub(super) messages: f64,
+    pub(super) bytes: f64,
     pub(super) work: Duration,
 }
 
@@ -67,13 +82,12 @@ fn log_of(node: NodeId) -> LogId {
 
 /// What all of them know from the start.
 pub(super) fn shared(members: &[(Key, Identity)]) -> (State, Mesh) {
-    let (mut state, mut mesh) = (State::default(), Mesh::default());
+    let mut state = State::default();
     for (_, it) in members {
         state
             .apply(log_of(it.node), Update::Opened { card: it.card.clone(), holdings: Vec::new() });
-        mesh.add(log_of(it.node));
     }
-    (state, mesh)
+    (state, Mesh::of(members.iter().map(|(_, it)| log_of(it.node))))
 }
 
 impl Crowd {
@@ -133,13 +147,7 @@ impl Crowd {
             self.tell_watchers(place, Seen::Beat);
         }
         if is_due(Duration::from_secs(1)) {
-            let others =
-                self.places.iter().filter(|(_, at)| **at != place && Some(**at) != self.dead);
-            let peers: Vec<_> = others.map(|(node, _)| *node).collect();
-            self.count(place, peers.len(), &Frame::Vector(Vec::new()));
-            self.count(place, 1, &Frame::Vector(peers.iter().map(|it| (log_of(*it), 1)).collect()));
-            self.watch(place, peers.iter().copied().map(watch::Input::Heard));
-            self.step(place, peers.into_iter().map(Input::Heard));
+            self.speak(place);
         }
         let Node { wake, core, .. } = &mut self.nodes[place];
         if *wake.get_or_insert_with(|| core.deadline(Moment(now)).0) <= now {
@@ -147,16 +155,71 @@ impl Crowd {
         }
     }
 
-    fn count(&mut self, place: usize, times: usize, frame: &Frame) {
+    /// What a node says in each second, and hears.
+    fn speak(&mut self, place: usize) {
+        let others = self.places.iter().filter(|(_, at)| **at != place && Some(**at) != self.dead);
+        let mut heard: Vec<_> = others.map(|(node, _)| *node).collect();
+        let bytes = |frame: Frame| frame.encode().map_or(0, |bytes| bytes.len());
+        let heads = bytes(Frame::Vector(heard.iter().map(|it| (log_of(*it), 1)).collect()));
+        match self.nodes[place].watch.as_ref().filter(|it| it.is_sparse()) {
+            Some(watch) => {
+                let neighbours = watch.spreads_to().count() as f64;
+                heard = watch.vouched().collect();
+                let each = [
+                    (2.0 / COMPARED_S, heads),
+                    (neighbours / REFRESHED_S, ADVERT_BYTES),
+                    (neighbours / PUBLISHED_S, BULLETIN_BYTES),
+                ];
+                for (times, length) in each {
+                    self.count(place, times, length);
+                    // At worst each is followed by the question whether it came, and the answer.
+                    self.count(place, 2.0 * times, bytes(Frame::Ping));
+                }
+            }
+            None => {
+                self.count(place, heard.len() as f64, bytes(Frame::Vector(Vec::new())));
+                self.count(place, 1.0, heads);
+                self.watch(place, heard.iter().copied().map(watch::Input::Heard));
+            }
+        }
+        self.step(place, heard.into_iter().map(Input::Heard));
+    }
+
+    fn count(&mut self, place: usize, times: f64, bytes: usize) {
         let spent = &mut self.nodes[place].spent;
         spent.messages += times;
-        spent.bytes += times * frame.encode().map_or(0, |bytes| bytes.len());
+        spent.bytes += times * bytes as f64;
+    }
+
+    /// Those who have news from that node after one round, after two, and so on.
+    pub(super) fn rounds(&self, from: usize) -> Vec<Vec<usize>> {
+        let (mut rounds, mut last) = (Vec::new(), vec![from]);
+        let mut knows: Vec<_> = (0..self.nodes.len()).map(|at| at == from).collect();
+        loop {
+            let watches = last.iter().filter_map(|at| self.nodes[*at].watch.as_ref());
+            let told = watches.flat_map(Watch::spreads_to).map(|node| self.places[&node]);
+            last = told.filter(|at| !std::mem::replace(&mut knows[*at], true)).collect();
+            if last.is_empty() {
+                return rounds;
+            }
+            rounds.push(last.clone());
+        }
+    }
+
+    fn replicate(&mut self, from: usize, updates: &Input) {
+        if self.nodes[from].watch.is_none() {
+            return self.tell_all(DISK_MS + WIRE_MS + DISK_MS, from, updates.clone());
+        }
+        for (hops, round) in (0..).zip(self.rounds(from)) {
+            let after_ms = DISK_MS + WIRE_MS + DISK_MS + hops * HOP_MS;
+            round.into_iter().for_each(|to| self.post(after_ms, to, Mail::core(updates.clone())));
+        }
     }
 
     fn tell_watchers(&mut self, place: usize, seen: Seen) {
         let Node { log, watchers, spent, .. } = &mut self.nodes[place];
-        spent.messages += watchers.len();
-        spent.bytes += watchers.len();
+        spent.messages += watchers.len() as f64;
+        spent.bytes += watchers.len() as f64;
         let node = log.node;
         for (watcher, number) in watchers.clone() {
             self.post(WIRE_MS, watcher, Mail::seen(node, number, seen));
@@ -184,7 +247,7 @@ impl Crowd {
             Effect::Append { ticket, entries } => {
                 let updates = entries.into_iter().filter_map(|it| Some((log, meaning(log, it)?)));
                 let updates = Input::Updates(updates.collect());
-                self.tell_all(DISK_MS + WIRE_MS + DISK_MS, place, updates.clone());
+                self.replicate(place, &updates);
                 self.post(DISK_MS, place, Mail::core(updates));
                 self.post(DISK_MS, place, Mail::core(Input::Durable(ticket)));
             }

@@ -10,10 +10,14 @@ use gossip_core::watch::{BEAT, Effect, Input, Opinion, Seen, TICK, Watch};
 use starling_core::effect::Dice as _;
 
 use super::super::dice::Seeded;
+use super::bulletins::Board;
 use super::{Flaw, Happening, Ring};
 
 /// What is kept for a paused member: as much as sockets hold.
 const INBOX_MAX: usize = 4_000;
+
+/// Among many, what is held is compared with a neighbour once in so many beats.
+const COMPARE_EVERY: u64 = 20;
 
 /// How late everything of a starved member is, at most.
 const STARVED_MS: u64 = 900;
@@ -34,7 +38,8 @@ pub(super) struct Member {
     pub(super) state: State,
     pub(super) starts: u64,
     pub(super) life: LogId,
-    watch: Option<Watch>,
+    pub(super) watch: Option<Watch>,
+    pub(super) board: Board,
     /// Whose logs it holds.
     pub(super) lives: BTreeMap<usize, LogId>,
     opinions: BTreeMap<usize, Opinion>,
@@ -60,6 +65,7 @@ impl Member {
             starts: 0,
             life: LogId { node, start: 0, nonce: 0 },
             watch: None,
+            board: Board::default(),
             lives: BTreeMap::new(),
             opinions: BTreeMap::new(),
             is_paused: false,
@@ -87,6 +93,7 @@ impl Ring {
         member.life = LogId { node: member.node, start: member.starts, nonce };
         member.lives.insert(index, member.life);
         member.opinions.clear();
+        member.board = Board::default();
         (member.is_paused, member.ticked) = (false, now);
         member.inbox.clear();
         member.watch = Some(Watch::new(member.key.clone(), ClusterId::new([7; 32]), member.life));
@@ -143,6 +150,7 @@ impl Ring {
                 self.pulse(to, number);
                 self.tell(millis(BEAT) + late, to, Happening::Pulse(number + 1));
             }
+            Happening::Bulletin(age, bulletin) => self.read(to, age, &bulletin),
             Happening::Input(input) => self.step(to, self.now, *input),
             Happening::Watch(watched, number, seen) => {
                 let node = self.members[watched].node;
@@ -158,9 +166,10 @@ impl Ring {
             missed.for_each(|at| self.step(index, at, Input::Tick));
         }
         self.step(index, self.now, Input::Tick);
+        self.publish(index);
     }
 
-    /// A byte to all watchers, and every other time a frame to everybody.
+    /// A byte to all watchers, and every other time a frame to all who wait for one.
     fn pulse(&mut self, index: usize, number: u64) {
         let start = self.members[index].starts;
         for (watcher, line) in self.wires.watchers(index, start) {
@@ -175,19 +184,23 @@ impl Ring {
         let joined: Vec<_> =
             (0..self.members.len()).filter(|to| self.wires.is_joined(index, *to)).collect();
         for to in &joined {
+            if self.members[*to].watch.as_ref().is_some_and(|it| it.may_be_quiet(&node)) {
+                continue;
+            }
             if let Some(delay) = self.wires.links.delays(&mut self.dice, index, *to).next() {
                 self.tell(delay, *to, Happening::Input(Box::new(Input::Heard(node))));
             }
         }
-        if !joined.is_empty() {
+        if !joined.is_empty() && (!self.is_sparse() || number.is_multiple_of(COMPARE_EVERY)) {
             let to = joined[self.dice.index(joined.len())];
             if !self.wires.links.is_cut(index, to) {
                 self.share_lives(index, to);
+                self.hand_over(to, index);
             }
         }
     }
 
-    fn step(&mut self, index: usize, at: u64, input: Input) {
+    pub(super) fn step(&mut self, index: usize, at: u64, input: Input) {
         let mut effects = Vec::new();
         if let Some(watch) = &mut self.members[index].watch {
             watch.handle(Moment(at), input, &mut effects);
@@ -231,7 +244,7 @@ impl Ring {
         }
     }
 
-    fn index_of(&self, node: &NodeId) -> Option<usize> {
+    pub(super) fn index_of(&self, node: &NodeId) -> Option<usize> {
         self.members.iter().position(|member| member.node == *node)
     }
 }

@@ -1,0 +1,127 @@
+//! The loop's half that is about time: what is done with each tick, and once a second.
+//!
+//! Where all are connected, each pair exchanges a sign of life every second. Among many a
+//! connection is quiet while the ring vouches for its peer, and is asked only when something was
+//! said on it. Either way one that owes an answer for too long is closed, and nothing else follows.
+
+use std::time::{Duration, Instant};
+
+use gossip_core::id::NodeId;
+use gossip_core::watch::{Input, Need};
+use gossip_core::wire::Frame;
+use libp2p::swarm::Swarm;
+use rand::seq::IteratorRandom as _;
+
+use super::{Feed, HEARTBEAT, LATE, OUTBOX_MAX, TICK, peers};
+use crate::api::Event;
+use crate::swarm::Behaviour;
+
+/// A sign of life. Of two members the lesser says it, and the other one answers at once: so the
+/// answer carries the receipt, and three packets do where four did.
+pub(super) const ALIVE: Frame = Frame::Vector(Vec::new());
+
+/// A peer that owes a word for this long is disconnected.
+const SILENCE_MAX: Duration = Duration::from_secs(5);
+
+/// Among many, one neighbour is told all that is held this often. Whatever is lost with a
+/// connection is told when the next is made; this is for what nobody thought of.
+const COMPARE_EVERY: Duration = Duration::from_secs(10);
+
+impl Feed {
+    pub(super) fn on_tick(&mut self, swarm: &mut Swarm<Behaviour>) {
+        let now = Instant::now();
+        self.tell_changes();
+        // Neither a host that slept nor an agent that takes no events says anything about peers.
+        if now.duration_since(self.ticked) > LATE || self.outbox.len() >= OUTBOX_MAX {
+            self.connections.values_mut().for_each(|it| (it.heard, it.awaited) = (now, None));
+            let nodes: Vec<_> = self.connections.keys().copied().collect();
+            nodes.into_iter().for_each(|node| self.watch(Input::Heard(node)));
+        }
+        self.ticked = now;
+        self.tick_watch();
+        self.look_where(now, swarm);
+        self.tick_errands(now);
+        self.tell_needs(now, swarm);
+        self.publish_if_due(now);
+        let is_beat = now.duration_since(self.beat) + TICK / 2 >= HEARTBEAT;
+        self.tell_heard(is_beat, now);
+        if is_beat {
+            self.on_beat(now, swarm);
+            self.beat = now;
+        }
+        self.dial(now, None, swarm);
+    }
+
+    /// Tells the agent who lives: together, for each event wakes it.
+    fn tell_heard(&mut self, is_beat: bool, now: Instant) {
+        let watch = &self.watching.watch;
+        let vouched = watch.vouched().count();
+        let before = std::mem::replace(&mut self.vouched, vouched);
+        if before != vouched || is_beat {
+            self.tell_gate_of_agents();
+        }
+        if before < vouched || is_beat {
+            watch.vouched().for_each(|node| self.book.heard_of(&node, now));
+            self.heard.extend(watch.vouched());
+        } else if watch.is_sparse() {
+            self.heard.retain(|node| !watch.vouches_for(node));
+        }
+        self.tell_kept_adverts();
+        if !self.heard.is_empty() {
+            let heard = std::mem::take(&mut self.heard);
+            self.tell_softly(Event::Heard(heard));
+        }
+    }
+
+    /// Once a second: signs of life, everything to one, and who is silent goes.
+    fn on_beat(&mut self, now: Instant, swarm: &mut Swarm<Behaviour>) {
+        self.beat_watch();
+        self.look_for_twin(now);
+        self.seek_relays(now, swarm);
+        let watch = &self.watching.watch;
+        let is_due = !watch.is_sparse() || now >= self.compared + COMPARE_EVERY;
+        let chosen = is_due.then(|| watch.spreads_to().choose(&mut rand::rng())).flatten();
+        if let Some(node) = &chosen {
+            self.compared = now;
+            self.sync.vector(node).iter().for_each(|frame| self.send(node, frame));
+            self.ask_for_bulletins(node);
+        }
+        for node in self.connections.keys().copied().collect::<Vec<_>>() {
+            if self.is_talkative(&node) && self.key.id() < node && chosen != Some(node) {
+                self.send(&node, &ALIVE);
+            }
+            self.pull(node, now);
+            if self.ask(&node, now).is_some_and(|since| now.duration_since(since) > SILENCE_MAX) {
+                tracing::info!(node = %node.short(), "silent for too long, disconnected");
+                peers::disconnect(&node, swarm);
+            }
+        }
+    }
+
+    /// Whether this node and that peer tell each other every second that they live.
+    pub(super) fn is_talkative(&self, node: &NodeId) -> bool {
+        !self.watching.watch.is_sparse() || self.watching.watch.need_at(node) == Need::All
+    }
+
+    /// Asks a peer for a word where one is needed; since when it owes one.
+    fn ask(&mut self, node: &NodeId, now: Instant) -> Option<Instant> {
+        let (is_talkative, watch) = (self.is_talkative(node), &self.watching.watch);
+        let peer = self.connections.get_mut(node)?;
+        let is_unanswered = peer.heard < self.beat;
+        let has_sent = peer.link.take_has_sent();
+        let (asks, since) = if is_talkative {
+            // What it said of its needs may have been lost.
+            (watch.is_sparse() && is_unanswered, Some(peer.heard.max(peer.quiet)))
+        } else {
+            peer.quiet = now;
+            if !watch.may_be_quiet(node) || (has_sent && is_unanswered) {
+                peer.awaited.get_or_insert(now);
+            }
+            (peer.awaited.is_some(), peer.awaited)
+        };
+        if asks {
+            self.send(node, &Frame::Ping);
+        }
+        since
+    }
+}
