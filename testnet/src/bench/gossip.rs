@@ -25,7 +25,7 @@ use super::{Measured, peers, percentile};
 /// The peer's package, and its program.
 const SERF: &str = "serf";
 
-/// After all were started at once they are left alone for so long before the next thing happens.
+/// They are left alone for so long before each next thing: the last one is not to be in its time.
 const SETTLE: Duration = Duration::from_secs(3);
 
 /// How long an idle crowd is watched.
@@ -84,10 +84,13 @@ impl Samples {
     fn take(&mut self, mut crowd: impl Crowd, is_last: bool) -> io::Result<()> {
         self.join.push(crowd.join_at_once()?);
         std::thread::sleep(SETTLE);
-        self.announced.push(crowd.announce()?);
-        self.killed.push(crowd.lose(Fault::Killed)?);
-        self.frozen.push(crowd.lose(Fault::Frozen)?);
+        // Before any death: both kinds go on telling of one for half a minute.
         self.idle = is_last.then(|| crowd.idle(IDLE)).transpose()?;
+        self.announced.push(crowd.announce()?);
+        for (fault, all) in [(Fault::Killed, &mut self.killed), (Fault::Frozen, &mut self.frozen)] {
+            std::thread::sleep(SETTLE);
+            all.push(crowd.lose(fault)?);
+        }
         Ok(())
     }
 }

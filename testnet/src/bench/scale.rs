@@ -18,6 +18,9 @@ use super::{ROUNDS_MIN, percentile};
 /// For so long idle agents are watched.
 const IDLE: Duration = Duration::from_secs(10);
 
+/// Between two things that are timed.
+const REST: Duration = Duration::from_secs(2);
+
 /// So many agents on loopback.
 pub(crate) fn real(starling: &Path, nodes: usize) -> io::Result<Costs> {
     let (mut ours, _) = Ours::start(Cluster::of(starling, nodes)?)?;
@@ -26,7 +29,11 @@ pub(crate) fn real(starling: &Path, nodes: usize) -> io::Result<Costs> {
     let idle = ours.idle(IDLE)?;
     let (after, seconds) = (on_loopback()?, began.elapsed().as_secs_f64() * nodes as f64);
     let mut median = |once: fn(&mut Ours) -> io::Result<Duration>| {
-        let all: io::Result<Vec<_>> = (0..ROUNDS_MIN).map(|_| once(&mut ours)).collect();
+        let rested = |_| {
+            std::thread::sleep(REST);
+            once(&mut ours)
+        };
+        let all: io::Result<Vec<_>> = (0..ROUNDS_MIN).map(rested).collect();
         all.map(|mut all| Some(percentile(&mut all, 50)))
     };
     Ok(Costs {

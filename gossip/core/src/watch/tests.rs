@@ -392,7 +392,10 @@ fn the_lost_are_dialed_one_after_the_other_and_no_more_once_they_are_back() {
         table.rest(millis);
         counts.push(table.places(&ring, Watch::is_near).len());
     }
-    assert!(counts[0] <= 10 && counts.is_sorted() && counts[2] < 30 && counts[3] > 50, "{counts:?}");
+    assert!(
+        counts[0] <= 10 && counts.is_sorted() && counts[2] < 30 && counts[3] > 50,
+        "{counts:?}"
+    );
     table.put(Input::Hears(ring[9], Arc::new([ring[10].node])));
     table.rest(200);
     assert_eq!(table.watch.vouched().count(), 60);
