@@ -21,6 +21,7 @@ mod api;
 mod book;
 mod budget;
 mod copy;
+mod curt;
 mod disk;
 mod document;
 mod documents;

@@ -19,6 +19,7 @@ use libp2p::identity::Keypair;
 use libp2p::swarm::{self, NetworkBehaviour, Swarm};
 use libp2p::{PeerId, StreamProtocol, noise, quic, relay, tcp, yamux};
 
+use crate::curt::Curt;
 use crate::gate;
 use crate::gatekeeper::Gatekeeper;
 use crate::lan::Lan;
@@ -119,7 +120,7 @@ where
         .authenticate(noise::Config::new(keypair).map_err(io::Error::other)?)
         .multiplex(yamux::Config::default())
         .timeout(HANDSHAKE);
-    Ok(secured.map(|(peer, muxer), _| (peer, StreamMuxerBox::new(muxer))).boxed())
+    Ok(secured.map(|(peer, muxer), _| (peer, StreamMuxerBox::new(Curt::new(muxer)))).boxed())
 }
 
 /// Members carry what others send each other for as long as they want: they are no strangers.

@@ -25,8 +25,8 @@ use crate::cli::{block_on, daemon, token};
 
 /// What the agent logs if nothing else is said. What looks for members on the network names each
 /// that it finds, and each interface that it cannot look on; and what relays warns of members that
-/// merely started again. The documents' library tells each step of reading one.
-const FILTER: &str = "info,automerge=warn,libp2p_mdns=off,libp2p_relay=error";
+/// merely started again. The documents' library calls a change that has to wait for another an error.
+const FILTER: &str = "info,automerge=off,libp2p_mdns=off,libp2p_relay=error";
 
 const PORT: u16 = 7827;
 const OPERATOR_PORT: u16 = 7828;
