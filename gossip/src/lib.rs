@@ -59,6 +59,7 @@ mod sync;
 mod threshold;
 pub mod trial;
 mod unsigned;
+mod verified;
 mod watch;
 
 pub use api::{

@@ -31,6 +31,7 @@ use crate::names;
 use crate::scribe::Order;
 use crate::stream::PeerStream;
 use crate::swarm::PEER_PROTOCOL;
+use crate::verified::Verified;
 
 /// The most frames and bytes that wait for one peer.
 const QUEUE_FRAMES_MAX: usize = 1024;
@@ -175,6 +176,7 @@ pub(crate) struct Intake {
     pub(crate) orders: mpsc::Sender<Order>,
     /// How many frames of records are on their way through the scribe.
     pub(crate) permits: Arc<Semaphore>,
+    pub(crate) verified: Arc<Verified>,
 }
 
 /// Accepts frame streams; does nothing but hand them to readers of its own.
@@ -251,7 +253,7 @@ async fn read(
         let heard = match frame {
             Some(Frame::Batches(batches)) => {
                 for batch in &batches {
-                    if let Err(error) = batch.verify(&intake.cluster) {
+                    if let Err(error) = intake.verified.verify(batch, &intake.cluster) {
                         let _ended = intake.heard.send((from, Heard::Bad(error.to_string()))).await;
                         return Err(bad(error.to_string()));
                     }

@@ -343,6 +343,7 @@ fn assemble(
         heard: heard_made,
         orders: orders.clone(),
         permits: Arc::new(Semaphore::new(TAKES_MAX)),
+        verified: Arc::default(),
     };
     let mut tasks = JoinSet::new();
     tasks.spawn(link::accept(frames, intake));

@@ -204,6 +204,18 @@ impl Batch {
 
     /// Checks shape, bounds, content and signature.
     pub fn verify(&self, cluster: &ClusterId) -> Result<(), BadBatch> {
+        self.verify_content().and_then(|()| self.verify_signature(cluster))
+    }
+
+    /// Names what is signed together with its signature, whichever records are left of it.
+    pub fn id(&self) -> ContentHash {
+        let mut bytes = statement(&self.log, self.first, &self.hashes);
+        bytes.extend_from_slice(self.signature.as_bytes());
+        ContentHash::of(&bytes)
+    }
+
+    /// Checks shape, bounds, and that each record has its hash.
+    pub fn verify_content(&self) -> Result<(), BadBatch> {
         let (hashes, records) = (self.hashes.len(), self.records.len());
         if hashes == 0 || hashes > BATCH_RECORDS_MAX || hashes != records {
             return Err(BadBatch::Shape { hashes, records });
@@ -220,6 +232,11 @@ impl Batch {
                 return Err(BadBatch::Content(number));
             }
         }
+        Ok(())
+    }
+
+    /// Checks that the log's node signed these hashes, which says nothing of the records.
+    pub fn verify_signature(&self, cluster: &ClusterId) -> Result<(), BadBatch> {
         let statement = statement(&self.log, self.first, &self.hashes);
         if verifies(&self.log.node, Domain::Batch, cluster, &statement, &self.signature) {
             Ok(())
