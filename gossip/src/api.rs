@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use gossip_core::advert::Advert;
+use gossip_core::advert::{Advert, Details};
 use gossip_core::fact::Update;
 use gossip_core::id::NodeId;
 use gossip_core::invite::Invitation;
@@ -18,7 +18,7 @@ use crate::stream::PeerStream;
 pub use gossip_core::fact::Entry;
 
 /// What a node has free right now; the rest of its advert is filled in here.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Say {
     /// What nobody holds or claims.
     pub free: Resources,
@@ -28,6 +28,8 @@ pub struct Say {
     pub running: u32,
     /// Whether it answers calls with bids at all.
     pub bidding: bool,
+    /// What else it has, but for the round trip.
+    pub details: Box<Details>,
 }
 
 /// A record that is in its writer's log, and that nobody heeds.

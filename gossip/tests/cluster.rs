@@ -211,6 +211,7 @@ async fn adverts_reach_the_others_and_life_is_heard() {
         capacity: gossip_core::resources::DEFAULT_ASK,
         running: 7,
         bidding: true,
+        details: Box::default(),
     };
     a.gossip.try_publish(say);
     let a_id = a.id();

@@ -131,3 +131,19 @@ fn a_node_that_is_away_hears_from_anybody_what_was_said_of_it_and_heeds_it_once(
         ])
         .ok();
 }
+
+#[test]
+fn all_hear_what_a_node_has_left_until_it_is_lost() {
+    let hosts = cluster(2);
+    hosts[0].run(&["node", "resource", "h2", "port=31000-31009"]).ok();
+    serve(&hosts[0], "door", "1", &["--generic-resource", "port=3"]);
+    let seen = || hosts[0].json(&["node", "inspect", "h2"]);
+    until("the other one knows what is left, and how far it is", || {
+        let said = seen()["details"].take();
+        said["pools"]["port"] == 7 && said["round_trip_us"].is_u64()
+    });
+    let disk = seen()["details"]["disk"].take();
+    assert!(disk["free"].as_u64() > Some(0) && disk["free"].as_u64() <= disk["all"].as_u64());
+    hosts[1].kill_all();
+    until("that counts no more", || seen()["free"].is_null() && seen()["details"].is_null());
+}

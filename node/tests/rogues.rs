@@ -129,6 +129,7 @@ fn advert(log: LogId, number: u64) -> Advert {
         running: 0,
         bidding: true,
         wall: WallTime(0),
+        details: None,
     }
 }
 

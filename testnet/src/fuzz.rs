@@ -18,6 +18,7 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 
 use gossip::trial::{self, Trial};
 use gossip_core::fact::Record;
+use gossip_core::grant::Chain;
 use gossip_core::id::{ContentHash, JobId, NodeId};
 use gossip_core::intent::Edit;
 use gossip_core::log::LogId;
@@ -178,6 +179,12 @@ fn frame(bytes: &[u8]) -> Result<Fate, String> {
     match frame {
         Frame::Market(message) => mind::hears(Heard::Market { from: log(3).node, message })?,
         Frame::Advert(advert) => mind::hears(Heard::Advert(advert.into()))?,
+        Frame::Bulletins(_, all) => {
+            let (cluster, _) = Chain::found(&Key::from_seed([1; 32]), 1);
+            if all.iter().any(|sealed| sealed.open(&cluster).is_none()) {
+                return Ok(Fate::Refused);
+            }
+        }
         _ => {}
     }
     Ok(Fate::Taken)

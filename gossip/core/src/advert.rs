@@ -4,14 +4,21 @@
 //! connected have it from a [`crate::bulletin`]. It promises nothing: only the
 //! ledger of its node does.
 
+use std::collections::BTreeSet;
+
 use serde::{Deserialize, Serialize};
 
+use crate::id::ContentHash;
 use crate::log::LogId;
 use crate::moment::WallTime;
+use crate::pool::Amounts;
 use crate::resources::Resources;
 
 /// The largest advert on the wire.
 pub const ADVERT_BYTES_MAX: usize = 8 * 1024;
+
+/// The most images that one names: it is said again whenever a task starts or ends.
+pub const IMAGES_NAMED_MAX: usize = 128;
 
 /// What a node says of itself right now.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -33,6 +40,66 @@ pub struct Advert {
     /// What its clock shows; 0 where an earlier version does not say.
     #[serde(default)]
     pub wall: WallTime,
+    /// What else it has; an earlier version does not say.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub details: Option<Box<Details>>,
+}
+
+/// What a node has beside processors, memory and GPUs. Its labels, and how large its pools are,
+/// seldom change and are on its card.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Details {
+    /// What nobody holds or claims of each pool: ports, devices, disk that is shared out.
+    #[serde(skip_serializing_if = "Amounts::is_empty")]
+    pub pools: Amounts,
+    /// The file system of its images and tasks.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub disk: Option<Disk>,
+    /// The images that it has, whole.
+    pub images: Images,
+    /// What its last fetches of images brought, in bytes a second.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub bandwidth: Option<u64>,
+    /// The way to those that it watches and back, in microseconds: the median.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub round_trip_us: Option<u64>,
+}
+
+/// A file system, in bytes.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Disk {
+    /// What an ordinary user may still write.
+    pub free: u64,
+    /// Its size.
+    pub all: u64,
+}
+
+/// Images by the first four bytes of their ids.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Images {
+    /// How many there are.
+    pub count: u32,
+    /// Of at most [`IMAGES_NAMED_MAX`] of them, big-endian.
+    pub named: BTreeSet<u32>,
+}
+
+impl Images {
+    /// Of these ids.
+    pub fn of(ids: &BTreeSet<ContentHash>) -> Self {
+        let short = |id: &ContentHash| id.as_bytes().first_chunk().copied().map(u32::from_be_bytes);
+        let named = ids.iter().take(IMAGES_NAMED_MAX).filter_map(short).collect();
+        Self { count: u32::try_from(ids.len()).unwrap_or(u32::MAX), named }
+    }
+}
+
+impl Disk {
+    /// Whether the others should hear of this after `told`: a hundredth of the disk is news, and
+    /// so is half of what was left.
+    pub fn is_news_after(&self, told: &Disk) -> bool {
+        let step = (self.all / 100).min(self.free.max(told.free) / 2);
+        self.all != told.all || self.free.abs_diff(told.free) > step
+    }
 }
 
 impl Advert {
@@ -40,5 +107,24 @@ impl Advert {
     pub fn is_newer_than(&self, other: &Advert) -> bool {
         (self.log.start, self.log.nonce, self.number)
             > (other.log.start, other.log.nonce, other.number)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_disk_is_news_by_hundredths_and_sooner_when_little_is_left() {
+        let disk = |free| Disk { free, all: 10_000 };
+        for (told, free, is_news) in [
+            (5000, 4901, false),
+            (5000, 4899, true),
+            (60, 40, false),
+            (60, 20, true),
+            (0, 0, false),
+        ] {
+            assert_eq!(disk(free).is_news_after(&disk(told)), is_news, "{told} {free}");
+        }
     }
 }

@@ -124,7 +124,10 @@ impl Board {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::advert::{Details, Disk, Images};
+    use crate::id::ContentHash;
     use crate::moment::WallTime;
+    use crate::pool::POOLS_MAX;
     use crate::resources::Resources;
 
     const CLUSTER: ClusterId = ClusterId::new([3; 32]);
@@ -132,7 +135,25 @@ mod tests {
     fn bulletin(key: &Key, start: u64, number: u64) -> Bulletin {
         let (log, free) = (LogId { node: key.id(), start, nonce: 2 }, Resources::default());
         let (next, running, bidding, wall) = (3, 0, true, WallTime(5));
-        Bulletin::of(Advert { log, next, number, free, capacity: free, running, bidding, wall })
+        let (capacity, details) = (free, None);
+        Bulletin::of(Advert { log, next, number, free, capacity, running, bidding, wall, details })
+    }
+
+    #[test]
+    fn the_most_that_an_honest_node_says_is_within_the_bound() {
+        let (key, most) = (Key::from_seed([1; 32]), Some(u64::MAX));
+        let pool = |nth| (format!("{nth:032}").parse().expect("a name"), u64::MAX);
+        let ids = (0..1000_u32).map(|nth| ContentHash::of(&nth.to_be_bytes())).collect();
+        let mut said = bulletin(&key, u64::MAX, u64::MAX);
+        said.advert.details = Some(Box::new(Details {
+            pools: (0..POOLS_MAX).map(pool).collect(),
+            disk: Some(Disk { free: u64::MAX, all: u64::MAX }),
+            images: Images::of(&ids),
+            bandwidth: most,
+            round_trip_us: most,
+        }));
+        (said.hears, said.seeks) = (vec![key.id(); NAMED_MAX], vec![key.id(); NAMED_MAX]);
+        assert_eq!(said.seal(&key, &CLUSTER).expect("seals").open(&CLUSTER), Some(said));
     }
 
     #[test]

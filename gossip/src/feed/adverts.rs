@@ -126,7 +126,8 @@ impl Feed {
     /// Tells those who are connected what this node has free.
     pub(super) fn say(&mut self, what: Say) {
         let now = Instant::now();
-        if self.adverts.said.replace(what) != Some(what) {
+        if self.adverts.said.as_ref() != Some(&what) {
+            self.adverts.said = Some(what);
             self.connections.values_mut().for_each(|peer| peer.adverts = 0);
         }
         if self.adverts.refreshed.is_none_or(|then| now.duration_since(then) >= REFRESH) {
@@ -158,10 +159,12 @@ impl Feed {
 
     /// What was said last, with where the log stands now.
     pub(super) fn own_advert(&mut self) -> Option<Advert> {
-        let Say { free, capacity, running, bidding } = self.adverts.said?;
+        let Say { free, capacity, running, bidding, mut details } = self.adverts.said.clone()?;
+        let round_trip = self.watching.watch.round_trip();
+        details.round_trip_us = round_trip.and_then(|it| it.as_micros().try_into().ok());
         self.adverts.made += 1;
         let (log, next, number) = (self.log, self.sync.held(&self.log), self.adverts.made);
-        let wall = wall_time();
-        Some(Advert { log, next, number, free, capacity, running, bidding, wall })
+        let (wall, details) = (wall_time(), Some(details));
+        Some(Advert { log, next, number, free, capacity, running, bidding, wall, details })
     }
 }

@@ -225,11 +225,12 @@ impl Feed {
 
     /// With each tick.
     pub(super) fn publish_if_due(&mut self, now: Instant) {
-        let Some(say) = self.adverts.said.filter(|_| !self.connections.is_empty()) else { return };
+        let said = self.adverts.said.as_ref();
+        let Some(say) = said.filter(|_| !self.connections.is_empty()) else { return };
         let (seeks, pause) = (self.seeks(now), self.pause(now));
         let (watch, members) = (&self.watching.watch, self.bulletins.board.members());
         let is_due = self.bulletins.published.as_mut().is_none_or(|last| {
-            last.outdated = (last.say != say).then(|| last.outdated.unwrap_or(now));
+            last.outdated = (last.say != *say).then(|| last.outdated.unwrap_or(now));
             let age = now.duration_since(last.at) + TICK / 2;
             let is_urgent = last.hears != watch.hears()
                 || last.seeks != seeks
@@ -261,7 +262,7 @@ impl Feed {
     }
 
     fn publish(&mut self, seeks: Vec<NodeId>, now: Instant) {
-        let Some((advert, say)) = self.own_advert().zip(self.adverts.said) else { return };
+        let Some((advert, say)) = self.own_advert().zip(self.adverts.said.clone()) else { return };
         let (hears, away_ms) = (self.watching.watch.hears().to_vec(), self.bulletins.away_ms);
         let bulletin = Bulletin { advert, life: self.gatekeeper.life(), hears, seeks, away_ms };
         match bulletin.seal(&self.key, &self.cluster) {

@@ -224,7 +224,7 @@ impl Feed {
         while self.watching.lines.try_join_next().is_some() {}
         let was_sparse = self.watching.watch.is_sparse();
         self.watch(Input::Tick);
-        if !was_sparse {
+        if !was_sparse && self.watching.watch.is_sparse() {
             self.connections.keys().for_each(|node| self.ask_for_bulletins(node));
         }
     }

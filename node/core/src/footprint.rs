@@ -102,6 +102,11 @@ impl Ground<'_> {
         unfit.into_iter().chain(pools).chain(ports).min_by_key(|(most, _)| *most)
     }
 
+    /// What nobody holds or claims of each pool.
+    pub fn free(&self) -> Amounts {
+        self.pools.iter().map(|(name, it)| (name.clone(), self.left_of(name, it.size()))).collect()
+    }
+
     fn all(&self) -> impl Iterator<Item = (&Footprint, u32)> {
         self.claimed.iter().map(|it| (*it, 1)).chain(self.held.iter().copied())
     }
@@ -132,11 +137,15 @@ impl Ground<'_> {
             Some(size) if size < each => return (0, Decline::TooLarge { lacks: lacks(size) }),
             Some(size) => size,
         };
+        let free = self.left_of(name, size);
+        (free / each.max(1), Decline::Full { lacks: lacks(free % each.max(1)) })
+    }
+
+    fn left_of(&self, name: &PoolName, size: u64) -> u64 {
         let of = |(it, copies): (&Footprint, u32)| {
             Some(it.amounts.get(name)?.saturating_mul(copies.into()))
         };
-        let free = self.all().filter_map(of).fold(size, u64::saturating_sub);
-        (free / each.max(1), Decline::Full { lacks: lacks(free % each.max(1)) })
+        self.all().filter_map(of).fold(size, u64::saturating_sub)
     }
 
     fn port(&self, port: &PortSpec, job: &str) -> Bound {

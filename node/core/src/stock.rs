@@ -7,6 +7,7 @@
 
 use std::collections::BTreeSet;
 
+use gossip_core::advert::Disk;
 use gossip_core::container::ImageSpec;
 use gossip_core::id::ContentHash;
 use gossip_core::spec::GroupSpec;
@@ -30,6 +31,8 @@ pub struct Stock {
     pub held: BTreeSet<ContentHash>,
     /// What fetching brought lately, in bytes a second; `None` before the first.
     pub link: Option<u64>,
+    /// Where they are kept; `None` where it does not say how large it is.
+    pub disk: Option<Disk>,
 }
 
 impl Stock {

@@ -10,6 +10,7 @@ mod updating;
 
 use std::collections::BTreeMap;
 
+use gossip_core::advert::Details;
 use gossip_core::fact::{Claim, ClaimState, NodeCard, TaskEnd};
 use gossip_core::health::{Health, HealthState};
 use gossip_core::id::{JobId, NodeId};
@@ -230,8 +231,11 @@ pub struct NodeView {
     pub pools: Pools,
     /// Everything it offers.
     pub capacity: Resources,
-    /// What it last said is free; `None` before its first advert.
+    /// What it last said is free; `None` before its first advert, and once it is taken for lost.
     pub free: Option<Resources>,
+    /// What else it said then.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub details: Option<Box<Details>>,
     /// How many tasks it claims, by its log.
     pub tasks: u32,
     /// Milliseconds since it was last heard; `None` if never in this start.
@@ -293,7 +297,11 @@ impl Core {
 
     fn node_view(&self, now: Moment, id: &NodeId, card: &NodeCard) -> NodeView {
         let me = *id == self.me();
-        let free = self.advert_of(id).map(|advert| advert.free);
+        let (free, details) = match self.advert_of(id).filter(|_| !self.is_lost(id)) {
+            _ if me => (Some(self.ledger().free()), Some(self.details().into())),
+            Some(advert) => (Some(advert.free), advert.details.clone()),
+            None => (None, None),
+        };
         let declines = self.declines(id);
         let judged = self.judged_of(id);
         let state = match self.state().standing_of(id) {
@@ -315,7 +323,8 @@ impl Core {
             labels: card.labels.clone(),
             pools: card.pools.clone(),
             capacity: card.capacity,
-            free: if me { Some(self.ledger().free()) } else { free },
+            free,
+            details,
             tasks: u32::try_from(self.state().holdings(id).len()).unwrap_or(u32::MAX),
             heard_ms: self
                 .silence(id, now)

@@ -347,7 +347,8 @@ impl Running {
                     }
                 }
                 Effect::Publish { free, capacity, running, bidding } => {
-                    self.gossip.try_publish(Say { free, capacity, running, bidding });
+                    let details = self.core.details().into();
+                    self.gossip.try_publish(Say { free, capacity, running, bidding, details });
                 }
                 Effect::Launch(launch) => {
                     // A crash may have lost the record of a start whose directory is still there.

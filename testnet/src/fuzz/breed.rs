@@ -3,7 +3,8 @@
 //! What a parser checks first is put right again mostly, or nothing behind it would be tried.
 
 use gossip::trial::Trial;
-use gossip_core::advert::Advert;
+use gossip_core::advert::{Advert, Details, Disk, Images};
+use gossip_core::bulletin::Bulletin;
 use gossip_core::fact::{Claim, ClaimState, NodeCard, Outcome, Record, TaskEnd};
 use gossip_core::grant::Chain;
 use gossip_core::id::{ContentHash, JobId};
@@ -16,7 +17,8 @@ use gossip_core::resources::Resources;
 use gossip_core::sign::Key;
 use gossip_core::slot::{ClaimRank, Epoch, Generation, GroupName, SlotId};
 use gossip_core::spec::{JobKind, JobSpec, Program, TaskSpec};
-use gossip_core::wire::Frame;
+use gossip_core::watch::Need;
+use gossip_core::wire::{Age, Frame, Pass};
 use starling_core::effect::Dice as _;
 
 use super::{Input, JOB, Kind, log, submit};
@@ -47,7 +49,7 @@ pub(super) fn honest() -> Vec<Input> {
         .into_iter()
         .filter_map(|edit| Trial::new(JOB).ok()?.edit(&log(3), &edit));
     let records = whole_log().into_iter().filter_map(|record| record.encode().ok());
-    let frames = frames().into_iter().filter_map(|frame| frame.encode().ok());
+    let frames = frames().into_iter().chain(of_the_mesh()).filter_map(|frame| frame.encode().ok());
     let of = |kind| move |bytes| Input { kind, bytes };
     let all = changes.map(of(Kind::Change)).chain(records.map(of(Kind::Record)));
     let seeds = (1..9_u64).map(|seed| of(Kind::Core)(seed.to_be_bytes().to_vec()));
@@ -106,13 +108,48 @@ pub(super) fn whole_log() -> Vec<Record> {
     all
 }
 
+fn advert(log: LogId) -> Advert {
+    let (free, wall) = (Resources::new(1000, 1 << 30), WallTime(1));
+    let details = Some(Box::new(Details {
+        pools: "port".parse().into_iter().map(|name| (name, 5)).collect(),
+        disk: Some(Disk { free: 1, all: 2 }),
+        images: Images::of(&[ContentHash::of(b"image")].into()),
+        bandwidth: Some(3),
+        round_trip_us: Some(4),
+    }));
+    Advert {
+        log,
+        next: 1,
+        number: 1,
+        free,
+        capacity: free,
+        running: 0,
+        bidding: true,
+        wall,
+        details,
+    }
+}
+
+/// Frames that no core hears of.
+fn of_the_mesh() -> Vec<Frame> {
+    let key = Key::from_seed([1; 32]);
+    let ((cluster, _), own) = (Chain::found(&key, 1), LogId { node: key.id(), ..log(1) });
+    let bulletin = Bulletin { hears: vec![log(2).node], ..Bulletin::of(advert(own)) };
+    vec![
+        Frame::Bulletins(Age::Fresh, bulletin.seal(&key, &cluster).into_iter().collect()),
+        Frame::Numbers(vec![(own, 3)]),
+        Frame::Need(Need::Work),
+        Frame::Pass(Pass { log: own, token: ContentHash::of(b"token") }),
+        Frame::Meet(vec![(std::net::Ipv4Addr::LOCALHOST, 1).into()]),
+        Frame::Doubted(1),
+        Frame::Ping,
+    ]
+}
+
 pub(super) fn frames() -> Vec<Frame> {
     let key = Key::from_seed([1; 32]);
     let (cluster, _) = Chain::found(&key, 1);
-    let (own, free) = (log(1), Resources::new(1000, 1 << 30));
-    let (capacity, wall) = (free, WallTime(1));
-    let advert =
-        Advert { log: own, next: 1, number: 1, free, capacity, running: 0, bidding: true, wall };
+    let own = log(1);
     let run = Program::process(vec!["true".to_owned()], None);
     let spec = JobSpec::of_task("web".to_owned(), JobKind::Service, 2, TaskSpec::of(run));
     let (hash, blob) = spec.to_blob().unwrap_or((ContentHash::of(b""), Vec::new()));
@@ -151,7 +188,7 @@ pub(super) fn frames() -> Vec<Frame> {
         Frame::Batches(vec![Batch::sign(&key, &cluster, own, 0, vec![vec![1, 2, 3]])]),
         Frame::Persisted(own, 3),
         Frame::SeenAt(std::net::Ipv4Addr::LOCALHOST.into()),
-        Frame::Advert(advert),
+        Frame::Advert(advert(own)),
     ];
     frames.extend(market.into_iter().map(Frame::Market));
     frames

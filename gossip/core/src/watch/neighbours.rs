@@ -62,6 +62,14 @@ impl Watch {
         self.near.is_some()
     }
 
+    /// The median of the ways there and back to those that are watched; `None` while nobody is.
+    pub fn round_trip(&self) -> Option<Duration> {
+        let watched = self.members.iter().filter(|(_, it)| matches!(it.line, Line::Open { .. }));
+        let mut ways: Vec<_> = watched.map(|(_, it)| it.way()).collect();
+        ways.sort_unstable();
+        ways.get(ways.len() / 2).copied()
+    }
+
     /// Whether a connection with that member is to be made, whatever there is to say to it.
     pub fn is_near(&self, node: &NodeId) -> bool {
         self.near.as_ref().is_none_or(|near| near.contains(node))

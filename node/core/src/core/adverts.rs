@@ -7,7 +7,7 @@ use std::sync::Arc;
 use super::leading::SILENT_AFTER;
 use super::{ADVERT_EVERY, ADVERT_MIN_GAP, Core};
 use crate::effect::{Effect, Now};
-use gossip_core::advert::Advert;
+use gossip_core::advert::{Advert, Details, Images};
 use gossip_core::id::NodeId;
 use gossip_core::moment::Moment;
 
@@ -17,6 +17,18 @@ impl Core {
         let is_heard = |node: &NodeId| self.silence(node, now).is_some_and(|it| it <= SILENT_AFTER);
         let alive = self.alive();
         self.adverts.nodes().filter(|node| alive.contains(node) && is_heard(node)).count()
+    }
+
+    /// What this node's advert says beside [`Effect::Publish`].
+    pub fn details(&self) -> Details {
+        let stock = &self.bidder.stock;
+        Details {
+            pools: self.bidder.ledger.ground().free(),
+            disk: stock.disk,
+            images: Images::of(&stock.held),
+            bandwidth: stock.link,
+            round_trip_us: None,
+        }
     }
 
     pub(super) fn advert(&mut self, now: Now, advert: Arc<Advert>, out: &mut Vec<Effect>) {

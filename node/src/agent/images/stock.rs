@@ -1,20 +1,30 @@
-//! What this node has of images, as its bids must know it: ids, and how fast others come.
+//! What this node has of images, as its bids and adverts must know it: ids, how fast others come,
+//! and how much room there is.
 
+use std::path::Path;
+use std::time::Duration;
+
+use gossip_core::advert::Disk;
 use gossip_core::id::ContentHash;
 use starling_core::stock::Stock;
 use tokio::sync::mpsc;
 
 use crate::agent::Doors;
 
+/// Between two looks at the disk: tasks and other programs fill it without a word.
+const LOOK_EVERY: Duration = Duration::from_secs(30);
+
 /// Tells the loop what is here, now and whenever that changed, until the agent goes down.
 pub(in crate::agent) async fn tell(doors: Doors, to: mpsc::Sender<Stock>) {
-    let mut told = None;
+    let mut told: Option<Stock> = None;
     loop {
+        let (before, found) = (told.as_ref().and_then(|it| it.disk), disk(&doors.facts.data));
+        let disk = found.filter(|it| before.is_none_or(|told| it.is_news_after(&told))).or(before);
         let images = doors.runtime.images().list().into_iter();
         // One of which some is damaged has to be fetched again.
         let ids = images.filter(|info| info.damaged.is_empty());
         let held = ids.map(|info| ContentHash::new(*info.id.as_bytes())).collect();
-        let stock = Stock { held, link: doors.shares.worth() };
+        let stock = Stock { held, link: doors.shares.worth(), disk };
         if told.as_ref() != Some(&stock) {
             told = Some(stock.clone());
             if to.send(stock).await.is_err() {
@@ -23,7 +33,14 @@ pub(in crate::agent) async fn tell(doors: Doors, to: mpsc::Sender<Stock>) {
         }
         tokio::select! {
             () = doors.supply.0.changed.notified() => {}
+            () = tokio::time::sleep(LOOK_EVERY) => {}
             () = doors.stop.cancelled() => return,
         }
     }
+}
+
+fn disk(dir: &Path) -> Option<Disk> {
+    let found = rustix::fs::statvfs(dir).ok()?;
+    let bytes = |blocks: u64| blocks.saturating_mul(found.f_frsize);
+    Some(Disk { free: bytes(found.f_bavail), all: bytes(found.f_blocks) })
 }

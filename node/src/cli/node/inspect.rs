@@ -4,6 +4,9 @@
 
 use std::fmt::Write as _;
 
+use gossip_core::advert::{Details, Disk, Images};
+use gossip_core::pool::show_amount;
+use gossip_core::resources::show_bytes;
 use starling_core::verdicts;
 
 use crate::api::member_types::NodeDetail;
@@ -11,6 +14,9 @@ use crate::cli::client::{Client, segment};
 use crate::cli::errors::Failed;
 use crate::cli::output::{Format, Output};
 use crate::cli::times::{self, timestamp};
+
+/// So many ids fit a line; `--json` has more.
+const IMAGES_SHOWN: usize = 6;
 
 /// `starling node inspect`.
 pub(super) async fn run(node: &str, client: &mut Client, out: Output) -> Result<u8, Failed> {
@@ -68,13 +74,17 @@ fn text(detail: &NodeDetail) -> String {
     if !view.pools.is_empty() {
         line("has", super::describe::lines(&view.pools).join("  "));
     }
+    for (word, rest) in view.details.iter().flat_map(|it| details(it)) {
+        line(word, rest);
+    }
     line("tasks", view.tasks.to_string());
     line("listens", view.addresses.join(" "));
     if let (Some(over), Some(at)) = (&view.over, &detail.connected_at) {
-        line("path", format!("direct, {over}, {at}"));
+        let path = if over == "relay" { "relayed".to_owned() } else { format!("direct, {over}") };
+        line("path", format!("{path}, {at}"));
     }
     if let Some(micros) = detail.answered_us {
-        line("answers", format!("in {}.{:03} ms", micros / 1000, micros % 1000));
+        line("answers", format!("in {}", super::millis(micros)));
     }
     let names: Vec<_> = detail.chain.iter().map(|link| link.name.as_str()).collect();
     line(
@@ -85,6 +95,24 @@ fn text(detail: &NodeDetail) -> String {
         },
     );
     text
+}
+
+/// The lines of an advert.
+fn details(said: &Details) -> impl Iterator<Item = (&'static str, String)> {
+    let pools = said.pools.iter().map(|(name, free)| format!("{name}={}", show_amount(*free)));
+    let pools = (!said.pools.is_empty()).then(|| pools.collect::<Vec<_>>().join("  "));
+    let disk = |it: Disk| format!("{}, of which free {}", show_bytes(it.all), show_bytes(it.free));
+    let Images { count, named } = &said.images;
+    let ids: Vec<_> = named.iter().take(IMAGES_SHOWN).map(|id| format!("{id:08x}")).collect();
+    let more = if *count as usize > ids.len() { " …" } else { "" };
+    let lines = [
+        ("left", pools),
+        ("disk", said.disk.map(disk)),
+        ("images", (*count > 0).then(|| format!("{count}: {}{more}", ids.join(" ")))),
+        ("fetches", said.bandwidth.map(|it| format!("{}/s", show_bytes(it)))),
+        ("link", said.round_trip_us.map(|it| format!("{} there and back", super::millis(it)))),
+    ];
+    lines.into_iter().filter_map(|(word, rest)| Some((word, rest?)))
 }
 
 #[cfg(test)]
@@ -118,7 +146,16 @@ mod tests {
         detail["removed"] = json!({"whom": name("h3"), "by": name("h1"), "at": 0});
         let text = told(&detail);
         assert!(text.contains("path      direct, quic, /ip4/1.2.3.4/udp/7827/quic-v1\n"), "{text}");
-        assert!(text.contains("answers   in 1.250 ms\n"), "{text}");
+        assert!(text.contains("answers   in 1.250ms\n"), "{text}");
         assert!(text.contains("removed   h3, by h1, 1970-01-01T"), "{text}");
+        detail["over"] = json!("relay");
+        detail["details"] = json!({
+            "pools": {"port": 7}, "disk": {"free": 1 << 20, "all": 1 << 30}, "bandwidth": 1 << 20,
+            "images": {"count": 3, "named": [10, 255]}, "round_trip_us": 40_500,
+        });
+        let text = told(&detail);
+        let lines = "left      port=7\ndisk      1GiB, of which free 1MiB\n\
+            images    3: 0000000a 000000ff …\nfetches   1MiB/s\nlink      40.500ms there and back\n";
+        assert!(text.contains(lines) && text.contains("path      relayed, /ip4"), "{text}");
     }
 }

@@ -260,9 +260,18 @@ impl Crowd {
             }
             Effect::Publish { free, capacity, running, bidding } if advertised != Some(free) => {
                 self.nodes[place].advertised = Some(free);
-                let (number, wall) = (self.now, WallTime(self.now));
-                let advert =
-                    Advert { log, next: 0, number, free, capacity, running, bidding, wall };
+                let (number, wall, details) = (self.now, WallTime(self.now), None);
+                let advert = Advert {
+                    log,
+                    next: 0,
+                    number,
+                    free,
+                    capacity,
+                    running,
+                    bidding,
+                    wall,
+                    details,
+                };
                 self.tell_all(WIRE_MS, place, Input::Advert(advert.into()));
             }
             Effect::Launch(launch) => {

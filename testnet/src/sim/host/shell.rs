@@ -73,9 +73,18 @@ impl Host {
                     agent.advert_number += 1;
                     let (log, number) = (agent.log, agent.advert_number);
                     let next = self.journal.next(&log);
-                    let wall = self.wall(air.now);
-                    let advert =
-                        Advert { log, next, number, free, capacity, running, bidding, wall };
+                    let (wall, details) = (self.wall(air.now), None);
+                    let advert = Advert {
+                        log,
+                        next,
+                        number,
+                        free,
+                        capacity,
+                        running,
+                        bidding,
+                        wall,
+                        details,
+                    };
                     for to in self.others() {
                         air.send(self.index, to, Packet::Advert(advert.clone()));
                     }

@@ -130,9 +130,18 @@ impl Market<'_> {
                 }
             }
             Effect::Publish { free, capacity, running, bidding } => {
-                let (number, wall) = (self.now, WallTime(self.now));
-                let advert =
-                    Advert { log, next: 0, number, free, capacity, running, bidding, wall };
+                let (number, wall, details) = (self.now, WallTime(self.now), None);
+                let advert = Advert {
+                    log,
+                    next: 0,
+                    number,
+                    free,
+                    capacity,
+                    running,
+                    bidding,
+                    wall,
+                    details,
+                };
                 self.tell_others(WIRE_MS, node, &Input::Advert(advert.into()));
             }
             Effect::Launch(launch) => {

@@ -466,6 +466,7 @@ fn what_no_node_can_run_yet_is_run_once_one_can_and_the_last_version_until_then(
         running: 0,
         bidding: true,
         wall: cluster.clock().wall,
+        details: None,
     };
     cluster.mail.push_back((places[0].0, Input::Advert(advert.into())));
     cluster.run(10_000);

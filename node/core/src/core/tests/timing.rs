@@ -108,8 +108,9 @@ fn a_clock_that_most_others_contradict_begins_nothing() {
             let log = cluster.logs[from];
             let free = Resources::new(1000, 1 << 30);
             let (number, wall) = (cluster.now + 1, WallTime(cluster.now + ahead));
-            let (next, capacity, running, bidding) = (0, free, 0, true);
-            let advert = Advert { log, next, number, free, capacity, running, bidding, wall };
+            let (next, capacity, running, bidding, details) = (0, free, 0, true, None);
+            let advert =
+                Advert { log, next, number, free, capacity, running, bidding, wall, details };
             cluster.mail.push_back((0, Input::Advert(advert.into())));
         }
         cluster.run(10);
