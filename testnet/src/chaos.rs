@@ -93,6 +93,7 @@ pub(crate) fn run(rig: &Rig, lines: &[Line]) -> io::Result<Verdict> {
     let evidence =
         Evidence { lives, logs: users.logs(), asked: users.asked, weather, counted, ended };
     let mut found = evidence.judge();
+    let stranded = finale::stranded(rig, &stage, &evidence.held_by_one());
     let mut residue = finale::residue(rig, &stage);
     replicas.extend(finale::forgotten(rig));
     residue.extend(finale::groups_left(rig, &capacity.groups));
@@ -101,6 +102,7 @@ pub(crate) fn run(rig: &Rig, lines: &[Line]) -> io::Result<Verdict> {
         ("no lost promise", unkept),
         ("capacity", capacity.excesses()),
         ("equal replicas", replicas),
+        ("a host alone restarts its work", stranded),
         ("no residue", residue),
     ]);
     let named =

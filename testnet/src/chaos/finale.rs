@@ -1,5 +1,6 @@
-//! What is tried when the faults are over: that all hold the same, also from their disks alone, and
-//! that nothing is left of what was removed. Each answers what is wrong, in words.
+//! What is tried when the faults are over: that all hold the same, also from their disks alone, that
+//! a host restarts its work alone, and that nothing is left of what was removed.
+//! Each answers what is wrong, in words.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -8,7 +9,7 @@ use std::path::PathBuf;
 use serde_json::Value;
 use testnet::fabric::Host;
 
-use super::pulse::Stage;
+use super::pulse::{Life, Stage, now};
 use crate::commands::dispatch;
 use crate::rig::{self, Rig};
 use crate::script;
@@ -39,6 +40,30 @@ pub(super) fn unequal(rig: &Rig) -> Vec<String> {
         };
         rig.hosts().iter().zip(&all).filter_map(differs).collect()
     })
+}
+
+fn play(rig: &Rig, text: &str) -> Vec<String> {
+    let lines = script::parse(text).unwrap_or_default();
+    let failed = lines.iter().filter_map(|line| dispatch(&rig.fabric.dir, &line.command).err());
+    failed.map(|complaint| complaint.to_string()).collect()
+}
+
+/// Cuts the links and the power of the host of these tasks: those that it does not start again alone.
+pub(super) fn stranded(rig: &Rig, stage: &Stage, held: &[&Life]) -> Vec<String> {
+    let Some(Life { host, .. }) = held.first() else { return vec!["nothing ran".to_owned()] };
+    let mut wrong = play(rig, &format!("0 isolate {host}\n0 kill {host}\n"));
+    let since = now();
+    wrong.extend(play(rig, &format!("0 restart {host}\n")));
+    wrong.extend(lasting(|| {
+        let mut anew = stage.lives(since).unwrap_or_default();
+        anew.retain(|it| it.first > 0 && it.host == *host);
+        let is_back =
+            |life: &Life| anew.iter().any(|it| it.job == life.job && it.index == life.index);
+        held.iter().filter(|it| !is_back(it)).map(|it| format!("{it} is not back")).collect()
+    }));
+    wrong.extend(play(rig, "0 heal\n"));
+    wrong.extend(rig.until_together().err().map(|error| error.to_string()));
+    wrong
 }
 
 /// Stops every job; what is left of their tasks.
@@ -76,11 +101,7 @@ pub(super) fn forgotten(rig: &Rig) -> Vec<String> {
     let mut wrong = unequal(rig);
     let before = replica(&rig.hosts()[0]);
     let each = rig.hosts().iter().map(|host| format!("0 kill {0}\n0 restart {0}\n", host.name));
-    for line in
-        script::parse(&format!("0 cut * *\n{}", each.collect::<String>())).unwrap_or_default()
-    {
-        wrong.extend(dispatch(&rig.fabric.dir, &line.command).err().map(|it| it.to_string()));
-    }
+    wrong.extend(play(rig, &format!("0 cut * *\n{}", each.collect::<String>())));
     let changed = rig.hosts().iter().filter(|host| replica(host)["hash"] != before["hash"]);
     wrong.extend(changed.map(|host| format!("{} reads another state from its disk", host.name)));
     wrong

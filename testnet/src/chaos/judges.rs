@@ -82,6 +82,7 @@ impl Evidence {
     /// What each judge complains of.
     pub(super) fn judge(&self) -> Vec<(&'static str, Vec<String>)> {
         vec![
+            ("one each before any fault", self.unfair()),
             ("never two where that is said", self.twins()),
             ("exactly one after healing", self.unhealed()),
             ("no avoidable gap", self.stopped()),
@@ -129,6 +130,25 @@ impl Evidence {
 
     fn standing(&self) -> impl Iterator<Item = Slot<'_>> {
         self.slots().filter(|slot| slot.job.role == Role::Standing)
+    }
+
+    /// What began before the script did is said to have begun with it.
+    fn unfair(&self) -> Vec<String> {
+        let wrong = |slot: Slot<'_>| {
+            let tasks = slot.lives.iter().filter(|it| it.first == 0).count();
+            (tasks != 1).then(|| format!("{}.{} had {tasks} tasks", slot.job.name, slot.index))
+        };
+        self.standing().filter_map(wrong).collect()
+    }
+
+    /// Of the host with the most of them: tasks that ran to the last, and need nobody's leave to.
+    pub(super) fn held_by_one(&self) -> Vec<&Life> {
+        let free = self.standing().filter(|slot| slot.job.on_loss != OnLoss::NeverTwice);
+        let mut by_host = BTreeMap::<_, Vec<_>>::new();
+        for life in free.flat_map(|slot| slot.lives).filter(|it| it.last >= self.watched()) {
+            by_host.entry(&life.host).or_default().push(life);
+        }
+        by_host.into_values().max_by_key(Vec::len).unwrap_or_default()
     }
 
     fn twins(&self) -> Vec<String> {

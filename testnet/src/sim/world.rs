@@ -210,6 +210,7 @@ impl World {
                 let room = self.room();
                 self.air.bench.compare_batches(STOP_AT, &room);
                 self.air.bench.compare_updates(STOP_AT, &room);
+                self.air.bench.end_gaps(STOP_AT);
                 for job in 0..self.jobs.len() {
                     let ask = Ask::Stop(self.jobs[job].id);
                     self.add_ask(ask);

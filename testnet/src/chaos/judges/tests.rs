@@ -48,7 +48,8 @@ fn overlap_and_gap_are_measured_and_within_their_bounds_nobody_complains() {
 #[test]
 fn each_judge_sees_what_it_is_there_for() {
     type Flaw = fn(&mut Evidence);
-    let flaws: [(&str, Flaw); 9] = [
+    let flaws: [(&str, Flaw); 10] = [
+        ("one each", |run| run.lives[3].first = 0),
         ("never two", |run| run.lives[1].last = 12_001),
         ("never two", |run| run.lives[4].epoch = 0),
         ("exactly one", |run| run.lives[0].last = 36_000),

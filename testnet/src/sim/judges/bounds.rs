@@ -46,6 +46,16 @@ impl Bench {
         self.befell(at, slot, Worst { gap_ms, overlap_ms: None });
     }
 
+    /// Those that are missing still were so until now at least.
+    pub(crate) fn end_gaps(&mut self, at: u64) {
+        for slot in Vec::from_iter(self.bounds.missing_since.keys().cloned()) {
+            // A node may have its copy under another number since.
+            if self.sight.spec(&slot.job).is_some_and(|spec| !spec.global) {
+                self.gap_ends(at, &slot);
+            }
+        }
+    }
+
     fn befell(&mut self, at: u64, slot: &SlotId, mut seen: Worst) {
         let Some(spec) = self.sight.spec(&slot.job).filter(|_| self.is_trial) else { return };
         let (name, promise) = (spec.reference(), Promise::of(spec));
