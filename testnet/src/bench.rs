@@ -17,14 +17,16 @@ pub(crate) mod runtime;
 pub(crate) mod scale;
 pub(crate) mod state;
 
-use std::fmt::Write as _;
-use std::time::Duration;
+use std::io;
+use std::time::{Duration, Instant};
 
-use serde::Serialize;
 use testnet::program::run_to_end;
 
 /// The fewest rounds that count: medians decide.
 pub(crate) const ROUNDS_MIN: u32 = 5;
+
+/// Whoever is asked something and says nothing for so long hangs.
+const PATIENCE: Duration = Duration::from_secs(600);
 
 /// What any benchmark has to say.
 #[derive(Debug)]
@@ -39,88 +41,26 @@ pub(crate) struct Measured {
     pub(crate) holds: bool,
 }
 
-impl From<Outcome> for Measured {
-    fn from(outcome: Outcome) -> Self {
-        let (name, text, holds) = (outcome.name, outcome.table(), outcome.holds());
-        Self { name, text, json: serde_json::json!(outcome), holds }
-    }
+/// How long some work takes.
+fn timed(work: impl FnOnce() -> io::Result<()>) -> io::Result<Duration> {
+    let began = Instant::now();
+    work().map(|()| began.elapsed())
 }
 
-/// One benchmark's outcome.
-#[derive(Debug, Serialize)]
-pub(crate) struct Outcome {
-    /// Which.
-    pub(crate) name: &'static str,
-    /// What was measured on what, with declared capacities.
-    pub(crate) setting: String,
-    /// How many interleaved rounds.
-    pub(crate) rounds: u32,
-    /// The rows.
-    pub(crate) rows: Vec<Row>,
-}
-
-/// One figure, with what it is held against. All times in milliseconds.
-#[derive(Debug, Serialize)]
-pub(crate) struct Row {
-    /// What.
-    pub(crate) what: String,
-    /// What the machine itself costs.
-    pub(crate) floor_ms: Option<f64>,
-    /// What the named peer took; `None` where no peer is named.
-    pub(crate) peer_ms: Option<f64>,
-    /// What we took.
-    pub(crate) ours_ms: f64,
-    /// The 90th percentile of ours.
-    pub(crate) ours_p90_ms: f64,
-    /// Ours must be below this; `None` for information.
-    pub(crate) must_below_ms: Option<f64>,
-}
-
-impl Row {
-    /// Whether it is as it must be.
-    pub(crate) fn holds(&self) -> bool {
-        self.must_below_ms.is_none_or(|must| self.ours_ms < must)
-    }
-
-    fn ratio(&self) -> Option<f64> {
-        self.peer_ms.or(self.floor_ms).map(|base| self.ours_ms / base)
-    }
-}
-
-impl Outcome {
-    /// Whether every row is as it must be.
-    pub(crate) fn holds(&self) -> bool {
-        self.rows.iter().all(Row::holds)
-    }
-
-    /// The table for people.
-    pub(crate) fn table(&self) -> String {
-        let figure = |value: Option<f64>| value.map_or("-".to_owned(), |v| format!("{v:.2}"));
-        let mut text = format!("bench {}: {} ({} rounds)\n", self.name, self.setting, self.rounds);
-        // Writing to a String cannot fail.
-        let _ = writeln!(
-            text,
-            "{:<34}{:>10}{:>10}{:>10}{:>10}{:>8}{:>12}",
-            "WHAT (ms)", "FLOOR", "PEER", "OURS", "P90", "RATIO", "MUST"
-        );
-        for row in &self.rows {
-            let must = row.must_below_ms.map_or("-".to_owned(), |must| {
-                format!("< {must} {}", if row.holds() { "ok" } else { "MISSED" })
-            });
-            let _ = writeln!(
-                text,
-                "{:<34}{:>10}{:>10}{:>10.2}{:>10.2}{:>8}{:>12}",
-                row.what,
-                figure(row.floor_ms),
-                figure(row.peer_ms),
-                row.ours_ms,
-                row.ours_p90_ms,
-                figure(row.ratio()),
-                must
-            );
+/// Looks so often until something holds; nothing here takes two minutes unless it is broken.
+fn until(
+    what: &str,
+    every: Duration,
+    mut holds: impl FnMut() -> io::Result<bool>,
+) -> io::Result<()> {
+    let end = Instant::now() + Duration::from_secs(120);
+    while !holds()? {
+        if Instant::now() > end {
+            return Err(io::Error::other(format!("never: {what}")));
         }
-        text
+        std::thread::sleep(every);
     }
+    Ok(())
 }
 
 /// The value below which `percent` of the samples lie, in milliseconds.
@@ -139,20 +79,6 @@ pub(crate) fn at(mut values: Vec<f64>, percent: usize) -> Option<f64> {
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    fn row(ours_ms: f64, must_below_ms: Option<f64>) -> Row {
-        let what = "x".to_owned();
-        Row { what, floor_ms: Some(2.0), peer_ms: None, ours_ms, ours_p90_ms: 0.0, must_below_ms }
-    }
-
-    #[test]
-    fn a_missed_must_is_seen_and_said() {
-        let outcome = |rows| Outcome { name: "n", setting: String::new(), rounds: 5, rows };
-        assert!(outcome(vec![row(5.0, Some(6.0)), row(99.0, None)]).holds());
-        let missed = outcome(vec![row(6.0, Some(6.0))]);
-        assert!(!missed.holds());
-        assert!(missed.table().contains("MISSED") && missed.table().contains("3.00"));
-    }
 
     #[test]
     fn the_median_is_one_of_the_samples() {

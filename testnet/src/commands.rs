@@ -28,7 +28,7 @@ pub(crate) mod scale;
 pub(crate) mod sim;
 pub(crate) mod soak;
 pub(crate) mod switch;
-mod table;
+pub(crate) mod table;
 pub(crate) mod up;
 pub(crate) mod vm;
 

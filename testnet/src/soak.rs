@@ -1,7 +1,9 @@
 //! Whether anything grows with time: jobs, images and a host come and go, round after round, and
 //! after each the hosts that stay are weighed.
 //!
-//! Caches fill at first, so the last third of a run is held against its middle one.
+//! Caches fill at first, so the last third of a run is held against its middle one. What a
+//! removed host wrote is known to stay, so hosts are replaced in the first third alone, unless that
+//! is to be seen.
 
 mod churn;
 
@@ -18,13 +20,14 @@ use testnet::fabric::hosts::{Census, Marks};
 use self::churn::Churn;
 use crate::bench::at;
 use crate::bench::cluster::pid_in;
-use crate::bench::runtime::census::resident;
+use crate::bench::runtime::census::{keeper, resident};
 use crate::rig::{self, Rig};
 
 /// Hosts that stay; one more comes and goes.
 pub(crate) const STAYING: usize = 3;
 
-/// What is weighed, and by how much beyond a twentieth it may differ without having grown.
+/// What is weighed, and by how much beyond a twentieth it may differ without having grown. The first
+/// three are of the agent and its keeper.
 pub(crate) const WEIGHTS: [(&str, f64); 7] = [
     ("memory, MiB", 0.0),
     ("file descriptors", 2.0),
@@ -65,12 +68,17 @@ impl Trend {
     }
 }
 
-/// Churns for so long; where it `replaces`, a lost host never comes back, and a new one joins.
-pub(crate) fn run(rig: &Rig, lasts: Duration, replaces: bool) -> io::Result<Vec<Sample>> {
-    let (churn, began, mut samples) =
-        (Churn::new(rig, replaces)?, Instant::now(), Vec::<Sample>::new());
+/// Churns for so long, and replaces hosts in the first part of that. The samples stay where it
+/// breaks off.
+pub(crate) fn run(
+    rig: &Rig,
+    lasts: Duration,
+    replaces_for: Duration,
+    samples: &mut Vec<Sample>,
+) -> io::Result<()> {
+    let (churn, began) = (Churn::new(rig)?, Instant::now());
     while began.elapsed() < lasts || samples.len() < ROUNDS_MIN {
-        churn.round(samples.len())?;
+        churn.round(samples.len(), began.elapsed() < replaces_for)?;
         let minutes = began.elapsed().as_secs_f64() / 60.0;
         if samples.last().is_none_or(|last| last.minutes.floor() < minutes.floor()) {
             eprintln!("minute {minutes:.0}: round {}", samples.len() + 1);
@@ -79,18 +87,22 @@ pub(crate) fn run(rig: &Rig, lasts: Duration, replaces: bool) -> io::Result<Vec<
         let hosts = rig.hosts()[..STAYING].iter().map(|host| weigh(host, &census));
         samples.push(Sample { minutes, hosts: hosts.collect::<io::Result<_>>()? });
     }
-    Ok(samples)
+    Ok(())
 }
 
 fn weigh(host: &Host, census: &Census) -> io::Result<[f64; WEIGHTS.len()]> {
     let agent = pid_in(&rig::get(host, "/v1/status")?)?;
-    let count = |what| fs::read_dir(format!("/proc/{agent}/{what}")).map(|it| it.count() as f64);
+    let both = [vec![agent.unsigned_abs()], keeper(&host.data.join("run"))].concat();
+    let count = |what| {
+        let each = both.iter().filter_map(|pid| fs::read_dir(format!("/proc/{pid}/{what}")).ok());
+        each.flatten().count() as f64
+    };
     let mib = |bytes: u64| bytes as f64 / f64::from(1 << 20);
     let (files, bytes) = taken(&host.data);
     Ok([
-        mib(resident(agent.unsigned_abs()).ok_or(io::ErrorKind::NotFound)?),
-        count("fd")?,
-        count("task")?,
+        mib(both.iter().copied().filter_map(resident).sum()),
+        count("fd"),
+        count("task"),
         census.find(&[Marks::of(host)]).len() as f64,
         files as f64,
         mib(bytes),

@@ -5,9 +5,12 @@
 
 use std::io;
 use std::os::unix::fs::PermissionsExt as _;
+use std::os::unix::process::CommandExt as _;
 use std::path::{Path, PathBuf};
-use std::process::{Command, Output, Stdio};
+use std::process::{Child, Command, Output, Stdio};
 use std::time::{Duration, Instant};
+
+use testnet::fabric::http::Http;
 
 /// How many hosts.
 pub(crate) const HOSTS: usize = 3;
@@ -24,12 +27,18 @@ const PORT: usize = 23_000;
 /// How long the hosts may take to know each other.
 const READY_FOR: Duration = Duration::from_secs(20);
 
+/// Waits for the end of its input, which comes however the benchmark ends. What is left of a host that
+/// did not go down is told by the next run's busy ports.
+const REMOVE: &str =
+    r#"cat; for host in "$0"/h*; do STARLING_DATA=$host "$1" down --stop-tasks; done; rm -rf "$0""#;
+
 /// A cluster of agents.
 #[derive(Debug)]
 pub(crate) struct Cluster {
     dir: PathBuf,
     starling: PathBuf,
     pub(crate) hosts: usize,
+    remover: Child,
 }
 
 impl Cluster {
@@ -38,7 +47,10 @@ impl Cluster {
         let dir = std::env::temp_dir().join(format!("starling-bench-{}", std::process::id()));
         std::fs::create_dir_all(&dir)?;
         std::fs::set_permissions(&dir, std::fs::Permissions::from_mode(0o755))?;
-        Ok(Self { dir, starling: starling.to_owned(), hosts })
+        let mut remover = Command::new("sh");
+        remover.args(["-c", REMOVE]).arg(&dir).arg(starling).env_remove("STARLING_SOCKET");
+        remover.stdin(Stdio::piped()).stdout(Stdio::null()).stderr(Stdio::null()).process_group(0);
+        Ok(Self { dir, starling: starling.to_owned(), hosts, remover: remover.spawn()? })
     }
 
     /// Starts [`HOSTS`] agents.
@@ -69,6 +81,11 @@ impl Cluster {
     /// Where a host keeps what it has.
     pub(crate) fn data(&self, host: usize) -> PathBuf {
         self.dir.join(format!("h{host}"))
+    }
+
+    /// A connection to a host's agent.
+    pub(crate) fn api(&self, host: usize) -> io::Result<Http> {
+        Http::with_patience(&self.data(host).join("api.sock"), super::PATIENCE)
     }
 
     /// `starling WORDS…` on one host.
@@ -105,10 +122,8 @@ pub(crate) fn pid_in(status: &serde_json::Value) -> io::Result<i32> {
 
 impl Drop for Cluster {
     fn drop(&mut self) {
-        for host in 0..self.hosts {
-            // What is left of a host that did not go down is told by the next run's busy ports.
-            let _ = self.run(host, &["down", "--stop-tasks"]);
+        if let Err(error) = self.remover.wait() {
+            eprintln!("the agents in {} stay: {error}", self.dir.display());
         }
-        let _ = std::fs::remove_dir_all(&self.dir);
     }
 }

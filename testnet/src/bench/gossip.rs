@@ -18,12 +18,16 @@ pub(super) use self::crowd::{Crowd, Fault, cpu_ms, memory_mib, on_loopback};
 pub(super) use self::ours::Ours;
 
 use self::crowd::Use;
+use super::Measured;
 use super::cluster::Cluster;
 use super::figures::{self, Figure, Must};
-use super::{Measured, peers, percentile};
+use super::peers::{self, unless_broken};
 
 /// The peer's package, and its program.
 const SERF: &str = "serf";
+
+/// The figure that has a floor.
+const NEWS: &str = "something new, until the last knows it";
 
 /// They are left alone for so long before each next thing: the last one is not to be in its time.
 const SETTLE: Duration = Duration::from_secs(3);
@@ -48,7 +52,7 @@ struct Samples {
     announced: Vec<Duration>,
     killed: Vec<Duration>,
     frozen: Vec<Duration>,
-    idle: Option<Use>,
+    idle: Use,
 }
 
 /// Measures.
@@ -65,18 +69,18 @@ pub(crate) fn run(options: &Options) -> io::Result<Measured> {
         samples.invited.push(invited);
         samples.take(ours, round == rounds)?;
         floor.push(fan_out(members)?);
-        if let Some(theirs) = &mut theirs {
+        unless_broken(SERF, &mut theirs, |theirs| {
             eprintln!("round {round} of {rounds}: {members} agents of serf");
-            theirs.take(serf::Serf::start(members)?, round == rounds)?;
-        }
+            theirs.take(serf::Serf::start(members)?, round == rounds)
+        });
     }
-    let mut figures = vec![timed("floor: a datagram to each socket", &floor)];
-    figures.extend(compared(members, &samples, theirs.as_ref()));
-    let setting = format!("{members} agents on loopback, each crowd in its turn");
-    let text = format!("bench gossip: {setting}\n{}", figures::table(&figures));
-    let holds = figures.iter().all(|figure| figure.holds() != Some(false));
-    let json = figures::json("gossip", &setting, options.rounds, &figures);
-    Ok(Measured { name: "gossip", text, json, holds })
+    let floor = Figure::timed("a datagram to each socket", &floor);
+    let mut figures = compared(members, &samples, &theirs.unwrap_or_default());
+    figures.extend([Figure::timed(NEWS, &samples.announced).beside(&floor), floor]);
+    let setting = format!(
+        "{members} agents on loopback, each crowd in its turn; ours join with their processes' starts, serf's without"
+    );
+    Ok(figures::report("gossip", &setting, options.rounds, &figures))
 }
 
 impl Samples {
@@ -85,7 +89,9 @@ impl Samples {
         self.join.push(crowd.join_at_once()?);
         std::thread::sleep(SETTLE);
         // Before any death: both kinds go on telling of one for half a minute.
-        self.idle = is_last.then(|| crowd.idle(IDLE)).transpose()?;
+        if is_last {
+            self.idle = crowd.idle(IDLE)?;
+        }
         self.announced.push(crowd.announce()?);
         for (fault, all) in [(Fault::Killed, &mut self.killed), (Fault::Frozen, &mut self.frozen)] {
             std::thread::sleep(SETTLE);
@@ -106,40 +112,22 @@ fn fan_out(members: usize) -> io::Result<Duration> {
     Ok(began.elapsed())
 }
 
-fn timed(what: &str, samples: &[Duration]) -> Figure {
-    let ms = |at| Some(percentile(&mut samples.to_vec(), at));
-    Figure::new(what, "ms", ms(50)).with_p90(ms(90))
-}
-
-fn compared(members: usize, ours: &Samples, serf: Option<&Samples>) -> Vec<Figure> {
-    type Part = fn(&Samples) -> &[Duration];
-    let times: [(&str, Part, f64); 4] = [
-        ("all start at once, until the last knows all", |it| &it.join, 0.25),
-        ("something new, until the last knows it", |it| &it.announced, 0.05),
-        ("an agent is killed, until all others know", |it| &it.killed, 0.01),
-        ("an agent is stopped, until all others know", |it| &it.frozen, 0.25),
+fn compared(members: usize, ours: &Samples, serf: &Samples) -> Vec<Figure> {
+    type Part = fn(&str, &Samples) -> Figure;
+    let parts: [(&str, Part, f64); 6] = [
+        ("all start at once, until the last knows all", |w, it| Figure::timed(w, &it.join), 0.25),
+        (NEWS, |what, it| Figure::timed(what, &it.announced), 0.05),
+        ("an agent is killed, until all others know", |w, it| Figure::timed(w, &it.killed), 0.01),
+        ("an agent is stopped, until all others know", |w, it| Figure::timed(w, &it.frozen), 0.25),
+        ("an idle agent's processor time", |w, it| Figure::of(w, "ms/s", &it.idle.cpu_ms), 0.35),
+        ("an idle agent's memory", |what, it| Figure::of(what, "MiB", &it.idle.memory_mib), 1.3),
     ];
-    let mut figures: Vec<_> = times
-        .into_iter()
-        .flat_map(|(what, part, most)| {
-            let theirs = serf.map(|serf| timed(&format!("{SERF}: {what}"), part(serf)));
-            let against = theirs.as_ref().and_then(|it| it.value);
-            let ours = timed(what, part(ours)).against(SERF, against);
-            theirs.into_iter().chain([ours.must(Must::RatioAtMost(most))])
-        })
-        .collect();
-    type Amount = fn(&Use) -> f64;
-    let uses: [(&str, &str, Amount, f64); 2] = [
-        ("an idle agent's processor time in a second", "ms", |it| it.cpu_ms, 0.35),
-        ("an idle agent's memory", "MiB", |it| it.memory_mib, 1.3),
-    ];
-    figures.extend(uses.into_iter().map(|(what, unit, part, most)| {
-        Figure::new(what, unit, ours.idle.as_ref().map(part))
-            .note("the median of all agents, in the last round")
-            .against(SERF, serf.and_then(|serf| serf.idle.as_ref()).map(part))
-            .must(Must::RatioAtMost(most))
-    }));
+    let both = |(what, part, most): (&str, Part, f64)| {
+        let theirs = part(&format!("{SERF}: {what}"), serf);
+        let ours = part(what, ours).against(SERF, theirs.value).must(Must::RatioAtMost(most));
+        [theirs, ours]
+    };
     let what = format!("{} invitations redeemed, with the agents' starts", members - 1);
-    figures.push(timed(&what, &ours.invited).must(Must::Below(2000.0)));
-    figures
+    let invited = Figure::timed(what, &ours.invited).must(Must::Below(2000.0));
+    parts.into_iter().flat_map(both).chain([invited]).collect()
 }

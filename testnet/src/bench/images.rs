@@ -21,9 +21,9 @@ use self::peers::{Podman, Registry};
 use self::sample::{NAME, Sample};
 use super::cluster::{Cluster, HOSTS};
 use super::figures::{self, Figure, Must};
+use super::peers::{or_without, unless_broken};
 use super::place::Place;
-use super::run_to_end;
-use super::{Measured, percentile};
+use super::{Measured, run_to_end};
 
 /// Runs from an image that is there, in a round.
 const RUNS: u32 = 10;
@@ -76,12 +76,12 @@ pub(crate) fn run(options: &Options) -> io::Result<Measured> {
     let dir = place.path();
     eprintln!("making an image from packages");
     let sample = Sample::large(dir, &options.kept)?;
-    let stage = Stage {
+    let mut stage = Stage {
         sample,
         cluster: Cluster::start(&options.starling)?,
-        podman: Podman::new(dir)?,
-        registry: Registry::start(dir)?,
-        docker: Docker::start(dir)?,
+        podman: or_without("podman", Podman::new(dir)),
+        registry: or_without("a registry", Registry::start(dir)),
+        docker: or_without("Docker", Docker::start(dir)),
         place,
     };
     let rounds = options.rounds;
@@ -93,7 +93,7 @@ pub(crate) fn run(options: &Options) -> io::Result<Measured> {
         stage.pull_round(&mut samples)?;
     }
     stage.run_rounds(rounds, &mut samples)?;
-    let mut figures = stage.figures(samples);
+    let mut figures = stage.figures(&samples);
     let Stage { sample, cluster, place, .. } = stage;
     drop(cluster);
     figures.extend(links::figures(options, place.path(), &sample)?);
@@ -102,52 +102,47 @@ pub(crate) fn run(options: &Options) -> io::Result<Measured> {
         "an image of {megabytes} MB in {} layers from Debian packages; {HOSTS} agents on loopback",
         sample.layers.len()
     );
-    let text = format!("bench images: {setting} ({rounds} rounds)\n{}", figures::table(&figures));
-    let holds = figures.iter().all(|figure| figure.holds() != Some(false));
-    let json = figures::json("images", &setting, rounds, &figures);
-    Ok(Measured { name: "images", text, json, holds })
+    Ok(figures::report("images", &setting, rounds, &figures))
 }
 
 impl Stage {
     /// From nothing of the image to all of it on the disk.
-    fn load_round(&self, samples: &mut Samples) -> io::Result<()> {
+    fn load_round(&mut self, samples: &mut Samples) -> io::Result<()> {
         let archive = self.sample.archive.display().to_string();
         samples.unpack.push(self.floor()?);
         self.forget()?;
         settle()?;
         samples.load.push(self.ours(&["image", "load", &archive])?);
-        if let Some(podman) = &self.podman {
-            run_to_end(&mut podman.command(&["rmi", "--all", "--force"]))?;
-            settle()?;
-            samples.podman_load.push(timed(&mut podman.fetching(&["load", "-q", "-i", &archive]))?);
-        }
+        samples.podman_load.extend(self.by_podman(&["load", "-q", "-i", &archive]));
         Ok(())
     }
 
-    fn pull_round(&self, samples: &mut Samples) -> io::Result<()> {
+    fn pull_round(&mut self, samples: &mut Samples) -> io::Result<()> {
         let Some(registry) = &self.registry else { return Ok(()) };
         let name = registry.name(NAME);
         self.forget()?;
         settle()?;
         samples.pull.push(self.ours(&["image", "pull", &name])?);
-        if let Some(podman) = &self.podman {
-            run_to_end(&mut podman.command(&["rmi", "--all", "--force"]))?;
-            settle()?;
-            let words = ["pull", "-q", "--tls-verify=false", &name];
-            samples.podman_pull.push(timed(&mut podman.fetching(&words))?);
-        }
+        samples.podman_pull.extend(self.by_podman(&["pull", "-q", "--tls-verify=false", &name]));
         Ok(())
     }
 
+    fn by_podman(&mut self, words: &[&str]) -> Option<Duration> {
+        unless_broken("podman", &mut self.podman, |podman| {
+            run_to_end(&mut podman.command(&["rmi", "--all", "--force"]))?;
+            settle()?;
+            timed(&mut podman.fetching(words))
+        })
+    }
+
     /// Runs from the image while it is there.
-    fn run_rounds(&self, rounds: u32, samples: &mut Samples) -> io::Result<()> {
+    fn run_rounds(&mut self, rounds: u32, samples: &mut Samples) -> io::Result<()> {
         let archive = self.sample.archive.display().to_string();
         self.forget()?;
         self.cluster.run(HOST, &["image", "load", &archive])?;
-        let docker = self.docker.as_ref().filter(|docker| docker.broken.is_none());
-        if let Some(docker) = docker {
-            run_to_end(&mut docker.command(&["load", "-q", "-i", &archive]))?;
-        }
+        unless_broken("Docker", &mut self.docker, |docker| {
+            run_to_end(&mut docker.command(&["load", "-q", "-i", &archive]))
+        });
         let ours = || {
             let words = ["-q", "run", "--network", "none", NAME, "true"];
             timed(&mut self.cluster.command(HOST, &words))
@@ -160,10 +155,10 @@ impl Stage {
             for _ in 0..RUNS {
                 samples.run.push(ours()?);
             }
-            for _ in 0..docker.map_or(0, |_| DOCKER_RUNS) {
-                let Some(docker) = docker else { break };
+            for _ in 0..DOCKER_RUNS {
                 let words = ["run", "--rm", "--network", "none", NAME, "true"];
-                samples.docker_run.push(timed(&mut docker.command(&words))?);
+                let run = |docker: &mut Docker| timed(&mut docker.command(&words));
+                samples.docker_run.extend(unless_broken("Docker", &mut self.docker, run));
             }
         }
         Ok(())
@@ -208,33 +203,27 @@ impl Stage {
         self.cluster.run(HOST, &["image", "push", &name]).map(drop)
     }
 
-    fn figures(&self, mut samples: Samples) -> Vec<Figure> {
-        let floor = median(&mut samples.unpack);
-        let load = median(&mut samples.load);
-        let run = median(&mut samples.run);
-        let no_docker = match &self.docker {
-            Some(Docker { broken: Some(why), .. }) => why.clone(),
-            _ => "Docker's engine is not installed".to_owned(),
+    fn figures(&self, samples: &Samples) -> Vec<Figure> {
+        let [floor, podman_load, podman_pull, docker_run] = [
+            Figure::timed("tar x + sha256sum + sync", &samples.unpack),
+            Figure::timed("podman load", &samples.podman_load),
+            Figure::timed("podman pull", &samples.podman_pull),
+            Figure::timed("docker run", &samples.docker_run),
+        ];
+        let load = Figure::timed("load from an archive", &samples.load);
+        let pull = Figure::timed("pull from a registry here", &samples.pull);
+        let pull = match self.registry {
+            Some(_) => pull.beside(&podman_pull).must(Must::RatioAtMost(1.0)),
+            None => pull.note("there is no registry"),
         };
-        let docker = Figure::new("run IMAGE true, it is there", "ms", run)
-            .against("docker run", median(&mut samples.docker_run));
-        let docker = if samples.docker_run.is_empty() { docker.note(no_docker) } else { docker };
-        let pull = Figure::new("pull from a registry here", "ms", median(&mut samples.pull))
-            .with_p90(some(percentile(&mut samples.pull, 90)))
-            .against("podman pull", median(&mut samples.podman_pull));
-        let pull =
-            if self.registry.is_none() { pull.note("no registry is installed") } else { pull };
-        vec![
-            Figure::new("load from an archive", "ms", load)
-                .with_p90(some(percentile(&mut samples.load, 90)))
-                .against("tar x + sha256sum + sync", floor)
-                .must(Must::RatioAtMost(1.3)),
-            Figure::new("the same", "ms", load)
-                .against("podman load", median(&mut samples.podman_load))
-                .must(Must::RatioAtMost(1.0)),
-            pull.must(Must::RatioAtMost(1.0)),
-            docker.with_p90(some(percentile(&mut samples.run, 90))).must(Must::RatioAtMost(0.1)),
-        ]
+        let run = Figure::timed("run IMAGE true, it is there", &samples.run);
+        let ours = [
+            load.clone().beside(&floor).must(Must::RatioAtMost(1.3)),
+            load.beside(&podman_load).must(Must::RatioAtMost(1.0)),
+            pull,
+            run.beside(&docker_run).must(Must::RatioAtMost(0.1)),
+        ];
+        [[floor, podman_load, podman_pull, docker_run], ours].concat()
     }
 }
 
@@ -246,22 +235,7 @@ fn settle() -> io::Result<()> {
 /// The whole of a command, from its start to its exit; what waited for the disk before it
 /// does not count.
 fn timed(command: &mut Command) -> io::Result<Duration> {
-    let began = Instant::now();
-    let done = command.stdin(Stdio::null()).output()?;
-    let took = began.elapsed();
-    if done.status.success() {
-        return Ok(took);
-    }
-    let told = String::from_utf8_lossy(&done.stderr);
-    Err(io::Error::other(format!("{command:?} ended with {}: {}", done.status, told.trim())))
-}
-
-fn median(samples: &mut [Duration]) -> Option<f64> {
-    some(percentile(samples, 50))
-}
-
-fn some(value: f64) -> Option<f64> {
-    (!value.is_nan()).then_some(value)
+    super::timed(|| run_to_end(command.stdin(Stdio::null())))
 }
 
 /// Where packages are kept between runs.

@@ -4,18 +4,18 @@
 //! In every round each contestant runs the same static `true` in turn; a figure is the median of
 //! all rounds. A peer that is not installed, or does not run here, is said to be so, never guessed.
 
-mod island;
+pub(super) mod island;
 mod model;
 mod ours;
 mod python;
-mod slurm;
+pub(super) mod slurm;
 mod swarm;
 
 use std::collections::BTreeMap;
 use std::io;
 use std::path::{Path, PathBuf};
 use std::process::Command;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use self::island::Island;
 use self::ours::Ours;
@@ -23,8 +23,9 @@ use self::python::Python;
 use self::slurm::Slurm;
 use self::swarm::Swarm;
 use super::figures::{self, Figure, Must};
+use super::peers::{self, or_without, unless_broken};
 use super::place::Place;
-use super::{Measured, at, peers, run_to_end};
+use super::{Measured, at, run_to_end, timed, until};
 
 /// Single tasks of each contestant in a round; of Swarm, whose take a hundred times as long.
 const EACH: u32 = 40;
@@ -101,10 +102,7 @@ pub(crate) fn run(options: &Options) -> io::Result<Measured> {
     }
     let setting = "three agents on loopback, of which the asked one takes no work";
     let name = if options.only == Some(Part::Array) { "array" } else { "market" };
-    let text = format!("bench {name}: {setting} ({rounds} rounds)\n{}", figures::table(&figures));
-    let holds = figures.iter().all(|figure| figure.holds() != Some(false));
-    let json = figures::json(name, setting, rounds, &figures);
-    Ok(Measured { name, text, json, holds })
+    Ok(figures::report(name, setting, rounds, &figures))
 }
 
 fn of_agents(options: &Options, rounds: u32) -> io::Result<Vec<Figure>> {
@@ -129,20 +127,21 @@ fn measure(options: &Options, rounds: u32, dir: &Path, root: &Path) -> io::Resul
     };
     let (mut samples, tasks) = (Samples::default(), options.tasks);
     for round in 1..=rounds {
-        eprintln!("round {round} of {rounds}");
         if is_whole {
+            eprintln!("round {round} of {rounds}: single tasks, and a service");
             samples.each(FLOOR, EACH, || timed(|| run_to_end(&mut Command::new(&noop))))?;
             samples.each("API", EACH, || ours.process())?;
             samples.each("CLI", EACH, || ours.command())?;
             samples.each("container", EACH, || ours.container())?;
             samples.time(Trial::Scale, "ours", ours.scale(COPIES)?);
-            peers.singles(&mut samples)?;
+            peers.singles(&mut samples);
         }
+        eprintln!("round {round} of {rounds}: arrays");
         samples.rate("ours", tasks, ours.array(tasks)?);
         let line = format!("seq {tasks} | xargs -P8 -n1 {}", noop.display());
         let took = timed(|| run_to_end(Command::new("sh").args(["-c", &line])))?;
         samples.rate("xargs -P8", tasks, took);
-        peers.arrays(&mut samples, tasks)?;
+        peers.arrays(&mut samples, tasks);
     }
     drop(peers);
     let mut figures = samples.figures(tasks);
@@ -164,58 +163,26 @@ fn measure(options: &Options, rounds: u32, dir: &Path, root: &Path) -> io::Resul
     Ok(figures)
 }
 
-fn or_without<T>(name: &str, peer: io::Result<T>) -> Option<T> {
-    peer.inspect_err(|why| eprintln!("without {name}: {why}")).ok()
-}
-
-fn timed(work: impl FnOnce() -> io::Result<()>) -> io::Result<Duration> {
-    let began = Instant::now();
-    work().map(|()| began.elapsed())
-}
-
-/// Looks so often until something holds; nothing here takes two minutes unless it is broken.
-fn until(
-    what: &str,
-    every: Duration,
-    mut holds: impl FnMut() -> io::Result<bool>,
-) -> io::Result<()> {
-    let end = Instant::now() + Duration::from_secs(120);
-    while !holds()? {
-        if Instant::now() > end {
-            return Err(io::Error::other(format!("never: {what}")));
-        }
-        std::thread::sleep(every);
-    }
-    Ok(())
-}
-
 impl Peers {
-    fn arrays(&mut self, samples: &mut Samples, tasks: u32) -> io::Result<()> {
-        if let Some(slurm) = &self.slurm {
-            let part = tasks.div_ceil(PART_OF_SLURM);
-            samples.rate("Slurm", part, slurm.array(part)?);
+    fn arrays(&mut self, samples: &mut Samples, tasks: u32) {
+        let part = tasks.div_ceil(PART_OF_SLURM);
+        unless_broken("Slurm", &mut self.slurm, |slurm| {
+            slurm.array(part).map(|took| samples.rate("Slurm", part, took))
+        });
+        for (name, peer) in [("Ray", &mut self.ray), ("HyperQueue", &mut self.hyperqueue)] {
+            unless_broken(name, peer, |it| {
+                it.run(tasks).map(|took| samples.rate(name, tasks, took))
+            });
         }
-        if let Some(ray) = &mut self.ray {
-            samples.rate("Ray", tasks, ray.run(tasks)?);
-        }
-        if let Some(hyperqueue) = &mut self.hyperqueue {
-            samples.rate("HyperQueue", tasks, hyperqueue.run(tasks)?);
-        }
-        Ok(())
     }
 
-    fn singles(&mut self, samples: &mut Samples) -> io::Result<()> {
-        if let Some(slurm) = &self.slurm {
-            samples.each("srun", EACH, || slurm.one())?;
-        }
-        if let Some(ray) = &mut self.ray {
-            samples.each("Ray", EACH, || ray.run(1))?;
-        }
-        if let Some(swarm) = &mut self.swarm {
+    fn singles(&mut self, samples: &mut Samples) {
+        unless_broken("Slurm", &mut self.slurm, |it| samples.each("srun", EACH, || it.one()));
+        unless_broken("Ray", &mut self.ray, |it| samples.each("Ray", EACH, || it.run(1)));
+        unless_broken("Swarm", &mut self.swarm, |swarm| {
             samples.each("Swarm", EACH_OF_SWARM, || swarm.serve(1))?;
-            samples.time(Trial::Scale, "Swarm", swarm.serve(COPIES)?);
-        }
-        Ok(())
+            swarm.serve(COPIES).map(|took| samples.time(Trial::Scale, "Swarm", took))
+        });
     }
 }
 
@@ -242,6 +209,9 @@ impl Samples {
     fn figures(&self, tasks: u32) -> Vec<Figure> {
         use Must::{RatioAtLeast, RatioAtMost};
         let of = |trial, who, percent| at(self.0.get(&(trial, who))?.clone(), percent);
+        let figure = |what: &str, trial: Trial, who| {
+            Figure::of(what, trial.unit(), self.0.get(&(trial, who)).map_or(&[], Vec::as_slice))
+        };
         let array = format!("an array of {tasks} processes");
         let scale = format!("a service from 0 to {COPIES} containers");
         let (process, container) = ("one process, by the API", "one container, by the API");
@@ -258,8 +228,7 @@ impl Samples {
             (&scale, Trial::Scale, "ours", "Swarm", RatioAtMost(0.05)),
         ];
         let held = rows.into_iter().map(|(what, trial, ours, peer, must)| {
-            let figure = Figure::new(what, trial.unit(), of(trial, ours, 50));
-            figure.with_p90(of(trial, ours, 90)).against(peer, of(trial, peer, 50)).must(must)
+            figure(what, trial, ours).against(peer, of(trial, peer, 50)).must(must)
         });
         let slowest = Figure::new(format!("{process}, p99"), "ms", of(Trial::One, "API", 99));
         let slowest = slowest.against("its median", of(Trial::One, "API", 50));
@@ -271,9 +240,9 @@ impl Samples {
                 Trial::Array => "an array",
                 Trial::Scale => "a service",
             };
-            Figure::new(format!("{who}: {what}"), trial.unit(), of(trial, who, 50))
-                .with_p90(of(trial, who, 90))
+            figure(&format!("{who}: {what}"), trial, who)
         });
-        others.chain(held).chain([slowest.must(RatioAtMost(3.0))]).collect()
+        let floored = figure(process, Trial::One, "API").against(FLOOR, of(Trial::One, FLOOR, 50));
+        others.chain([floored]).chain(held).chain([slowest.must(RatioAtMost(3.0))]).collect()
     }
 }

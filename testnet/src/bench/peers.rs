@@ -78,10 +78,33 @@ pub(crate) fn is_installed(program: &str) -> bool {
     std::env::split_paths(&paths).any(|dir| dir.join(program).is_file())
 }
 
+/// The same as an error that says so.
+pub(crate) fn installed(program: &str) -> io::Result<()> {
+    let lacks = || io::Error::other(format!("{program} is not installed; try --install-peers"));
+    is_installed(program).then_some(()).ok_or_else(lacks)
+}
+
 /// Installs peers with the distribution's own tool.
 pub(crate) fn install(packages: &[&str]) -> io::Result<()> {
+    eprintln!("installing {}", packages.join(", "));
     let installed = testnet::vm::install(packages);
     installed.map_err(|error| io::Error::other(format!("cannot install the peers: {error}")))
+}
+
+/// A peer that could be started; of one that could not it is said why.
+pub(crate) fn or_without<T>(name: &str, peer: io::Result<T>) -> Option<T> {
+    peer.inspect_err(|why| eprintln!("without {name}: {why}")).ok()
+}
+
+/// What a peer does, if it is there. One that fails is gone, and the others go on.
+pub(crate) fn unless_broken<P, T>(
+    name: &str,
+    peer: &mut Option<P>,
+    work: impl FnOnce(&mut P) -> io::Result<T>,
+) -> Option<T> {
+    let done = or_without(name, work(peer.as_mut()?));
+    peer.take_if(|_| done.is_none());
+    done
 }
 
 /// How long runs took.

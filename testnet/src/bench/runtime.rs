@@ -100,10 +100,7 @@ pub(crate) fn run(options: &Options) -> io::Result<Measured> {
     figures.push(left(&dir, &root, &before));
     let rounds = options.rounds;
     let setting = format!("static true, overlay root, {AT_ONCE} in flight where said");
-    let text = format!("bench runtime: {setting} ({rounds} rounds)\n{}", figures::table(&figures));
-    let holds = figures.iter().all(|figure| figure.holds() != Some(false));
-    let json = figures::json("runtime", &setting, rounds, &figures);
-    Ok(Measured { name: "runtime", text, json, holds })
+    Ok(figures::report("runtime", &setting, rounds, &figures))
 }
 
 async fn measure(
@@ -195,17 +192,15 @@ fn starts(samples: &Samples) -> Vec<Figure> {
     let mut figures: Vec<_> = Peer::ALL
         .iter()
         .map(|peer| {
-            let p90 = samples.each_ms.get(peer).and_then(|it| p90(it));
-            let figure = Figure::new(peer.name(), "ms", median_of(*peer)).with_p90(p90);
+            let figure = of_rounds(peer.name(), "ms", samples.each_ms.get(peer));
             if peer.is_installed() { figure } else { figure.note("not installed") }
         })
         .collect();
     let ours = |name: &str| {
-        let rounds = samples.ours_each_ms.get(name);
-        let value = rounds.and_then(|it| median(it));
-        let figure = Figure::new(format!("ours: {name}, start to end"), "ms", value);
-        let figure = figure.with_p90(rounds.and_then(|it| p90(it)));
-        figure.note(samples.broken.clone().filter(|_| value.is_none()).unwrap_or_default())
+        let what = format!("ours: {name}, start to end");
+        let figure = of_rounds(&what, "ms", samples.ours_each_ms.get(name));
+        let why = samples.broken.clone().filter(|_| figure.value.is_none());
+        figure.note(why.unwrap_or_default())
     };
     let held =
         |name: &str, peer: Peer, must| ours(name).against(peer.name(), median_of(peer)).must(must);
@@ -218,10 +213,7 @@ fn starts(samples: &Samples) -> Vec<Figure> {
 }
 
 fn rates(samples: &Samples, tasks: u32) -> Vec<Figure> {
-    let figure = |what: &str, rounds: Option<&Rounds>| {
-        Figure::new(what, "per s", rounds.and_then(|it| median(it)))
-            .with_p90(rounds.and_then(|it| p90(it)))
-    };
+    let figure = |what: &str, rounds| of_rounds(what, "per s", rounds);
     let crun = figure("crun, 8 at once", samples.rate.get(&Peer::Crun));
     let xargs = figure("xargs -P8", Some(&samples.xargs));
     let containers = figure("ours: containers, 8 at once", samples.ours_rate.get("container"))
@@ -313,6 +305,7 @@ fn median(rounds: &[Vec<f64>]) -> Option<f64> {
     at(rounds.iter().filter_map(|round| at(round.clone(), 50)).collect(), 50)
 }
 
-fn p90(rounds: &[Vec<f64>]) -> Option<f64> {
-    at(rounds.concat(), 90)
+fn of_rounds(what: &str, unit: &'static str, rounds: Option<&Rounds>) -> Figure {
+    let rounds = rounds.map_or(&[][..], Vec::as_slice);
+    Figure::new(what, unit, median(rounds)).with_spread(&rounds.concat())
 }

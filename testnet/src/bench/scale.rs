@@ -1,11 +1,12 @@
 //! What a node costs as its cluster grows: of real agents, and of simulated ones beyond.
 //!
-//! Every agent knows of every other, so the model of each cost is `a + b × nodes`. Times must
-//! never be carried beyond what was measured: on one machine all agents wait for the same processors.
+//! Every agent knows of every other, so its costs follow a line; news passes from neighbour to
+//! neighbour, and follows a logarithm. Agents' times must never be carried beyond what was measured:
+//! on one machine all wait for the same processors.
 
 use std::io;
 use std::path::Path;
-use std::process::Command;
+use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
 
 use testnet::sim::crowd::{self, Costs};
@@ -13,7 +14,7 @@ use testnet::sim::crowd::{self, Costs};
 use super::cluster::Cluster;
 use super::gossip::{Crowd as _, Fault, Ours, on_loopback};
 use super::runtime::census::resident;
-use super::{ROUNDS_MIN, percentile};
+use super::{ROUNDS_MIN, at, percentile};
 
 /// For so long idle agents are watched.
 const IDLE: Duration = Duration::from_secs(10);
@@ -42,10 +43,10 @@ pub(crate) fn real(starling: &Path, nodes: usize) -> io::Result<Costs> {
         news_ms: median(Ours::announce)?,
         placement_ms: median(Ours::place)?,
         death_ms: median(|ours| ours.lose(Fault::Killed))?,
-        messages: (after.1 - before.1) as f64 / seconds,
-        bytes: (after.0 - before.0) as f64 / seconds,
-        cpu_ms: idle.cpu_ms,
-        memory_mib: idle.memory_mib,
+        messages: Some((after.1 - before.1) as f64 / seconds),
+        bytes: Some((after.0 - before.0) as f64 / seconds),
+        cpu_ms: at(idle.cpu_ms, 50).unwrap_or_default(),
+        memory_mib: at(idle.memory_mib, 50).unwrap_or_default(),
     })
 }
 
@@ -62,6 +63,7 @@ pub(crate) fn simulated(nodes: usize, watches: bool) -> io::Result<Costs> {
     let done = command
         .args(["crowd", &nodes.to_string()])
         .args(watches.then_some("--watches"))
+        .stderr(Stdio::inherit())
         .output()?;
     if !done.status.success() {
         return Err(io::Error::other(format!("the simulation ended with {}", done.status)));
@@ -74,13 +76,14 @@ pub(crate) fn simulate(nodes: usize, watches: bool) -> Costs {
     crowd::run(nodes, watches, || resident(std::process::id()).unwrap_or(0))
 }
 
-/// `a` and `b` of the line with the least squares; none through fewer than two sizes.
+/// `a` and `b` of the line with the least squares that does not fall, for nothing gets cheaper among
+/// more; none through fewer than two sizes.
 pub(crate) fn model(points: &[(f64, f64)]) -> Option<(f64, f64)> {
     let mean =
         |of: fn(&(f64, f64)) -> f64| points.iter().map(of).sum::<f64>() / points.len() as f64;
     let (x, y) = (mean(|it| it.0), mean(|it| it.1));
     let slope = (mean(|it| it.0 * it.1) - x * y) / (mean(|it| it.0 * it.0) - x * x);
-    slope.is_finite().then_some((y - slope * x, slope))
+    slope.is_finite().then(|| slope.max(0.0)).map(|slope| (y - slope * x, slope))
 }
 
 #[cfg(test)]
@@ -88,6 +91,7 @@ mod tests {
     #[test]
     fn a_model_takes_two_sizes() {
         assert_eq!(super::model(&[(10.0, 25.0), (50.0, 105.0)]), Some((5.0, 2.0)));
+        assert_eq!(super::model(&[(10.0, 25.0), (50.0, 15.0)]), Some((20.0, 0.0)));
         assert_eq!((super::model(&[(10.0, 25.0)]), super::model(&[])), (None, None));
     }
 }

@@ -3,8 +3,10 @@
 //! Commits and the year are tried on the state alone, as the agent embeds it; a slow disk is a
 //! real one whose every sync is held for a while. All else is the shipped binary.
 
+mod etcd;
 mod member;
 mod work;
+mod writes;
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -20,7 +22,7 @@ use super::cluster::{Cluster, pid_in};
 use super::figures::{self, Figure, Must};
 use super::gossip::{Crowd as _, Ours, cpu_ms, memory_mib, on_loopback};
 use super::place::Place;
-use super::{Measured, at, percentile};
+use super::{Measured, at, peers, percentile};
 
 pub(crate) use self::work::{Work, run as work};
 
@@ -42,20 +44,22 @@ const TOLD_WITHIN: Duration = Duration::from_secs(120);
 #[derive(Clone, Debug)]
 pub(crate) struct Options {
     pub(crate) rounds: u32,
+    pub(crate) install_peers: bool,
     pub(crate) starling: PathBuf,
 }
 
 /// Measures.
 pub(crate) fn run(options: &Options) -> io::Result<Measured> {
+    if options.install_peers {
+        peers::install(&[etcd::PACKAGE])?;
+    }
     let mut figures = commits(options.rounds)?;
+    figures.extend(writes::figures(options)?);
     figures.extend(news(&options.starling)?);
     figures.extend(large(options)?);
     figures.extend(old()?);
-    let setting = "the state alone, and the shipped agent on loopback; the disk is the floor, and there is no peer";
-    let text = format!("bench state: {setting}\n{}", figures::table(&figures));
-    let holds = figures.iter().all(|figure| figure.holds() != Some(false));
-    let json = figures::json("state", setting, options.rounds, &figures);
-    Ok(Measured { name: "state", text, json, holds })
+    let setting = "the state alone, and the shipped agent on loopback; the disk is the floor";
+    Ok(figures::report("state", setting, options.rounds, &figures))
 }
 
 /// Runs a piece of work in a process of its own; what it says.
@@ -81,18 +85,15 @@ fn commits(rounds: u32) -> io::Result<Vec<Figure>> {
             into.push(child("commits", place.path(), by)?);
         }
     }
-    let median =
-        |all: &[Commits], part: fn(&Commits) -> f64| at(all.iter().map(part).collect(), 50);
+    let each = |all: &[Commits], part: fn(&Commits) -> f64| Vec::from_iter(all.iter().map(part));
     let rate = |what: &str, all: &[Commits], least| {
-        Figure::new(what, "1/s", median(all, |it| it.at_once))
-            .with_p90(at(all.iter().map(|it| it.at_once).collect(), 90))
-            .against("one after the other", median(all, |it| it.alone))
+        Figure::of(what, "1/s", &each(all, |it| it.at_once))
+            .against("one after the other", at(each(all, |it| it.alone), 50))
             .must(Must::RatioAtLeast(least))
     };
     let commit = |what: &str, all: &[Commits]| {
-        Figure::new(what, "ms", median(all, |it| it.commit_ms))
-            .with_p90(at(all.iter().map(|it| it.commit_ms).collect(), 90))
-            .against("one sync", median(all, |it| it.sync_ms))
+        Figure::of(what, "ms", &each(all, |it| it.commit_ms))
+            .against("one sync", at(each(all, |it| it.sync_ms), 50))
             .must(Must::RatioAtMost(1.5))
     };
     Ok(vec![
@@ -109,10 +110,10 @@ fn news(starling: &Path) -> io::Result<[Figure; 2]> {
     ours.join_at_once()?;
     sleep(SETTLE);
     let news = (0..NEWS).map(|_| ours.announce()).collect::<io::Result<Vec<_>>>()?;
-    let of = |part| Some(percentile(&mut news.clone(), part));
+    let slowest = Some(percentile(&mut news.clone(), 99));
     Ok([
-        Figure::new("a change reaches all of 16", "ms", of(50)).with_p90(of(90)),
-        Figure::new("the same, the 99th of 100", "ms", of(99)).must(Must::Below(50.0)),
+        Figure::timed("a change reaches all of 16", &news),
+        Figure::new("the same, the 99th of 100", "ms", slowest).must(Must::Below(50.0)),
     ])
 }
 
@@ -122,6 +123,7 @@ fn large(options: &Options) -> io::Result<Vec<Figure>> {
     child::<()>("fill", &cluster.data(0), None)?;
     let (mut starts, mut memory) = (Vec::new(), Vec::new());
     for round in 0..options.rounds {
+        eprintln!("{JOBS} jobs, start {} of {}", round + 1, options.rounds);
         if round > 0 {
             cluster.run(0, &["down"])?;
         }
@@ -131,6 +133,7 @@ fn large(options: &Options) -> io::Result<Vec<Figure>> {
         sleep(SETTLE);
         memory.push(memory_mib(pid(&cluster, 0)?)?);
     }
+    eprintln!("a second member hears of them, and both rest");
     let token = cluster.run(0, &["-q", "invite"])?;
     cluster.run(1, &["join", token.trim()])?;
     let until = Instant::now() + TOLD_WITHIN;
@@ -157,14 +160,9 @@ fn large(options: &Options) -> io::Result<Vec<Figure>> {
     let seconds = IDLE.as_secs_f64();
     let most = before.iter().zip(&after).map(|(a, b)| (b - a) / seconds).fold(0.0, f64::max);
     Ok(vec![
-        Figure::new(
-            "10,000 jobs, 100,000 facts: start to ready",
-            "ms",
-            Some(percentile(&mut starts, 50)),
-        )
-        .with_p90(Some(percentile(&mut starts, 90)))
-        .must(Must::Below(3000.0)),
-        Figure::new("its memory", "MiB", at(memory, 50)).must(Must::Below(250.0)),
+        Figure::timed("10,000 jobs, 100,000 facts: start to ready", &starts)
+            .must(Must::Below(3000.0)),
+        Figure::of("its memory", "MiB", &memory).must(Must::Below(250.0)),
         Figure::new("its idle processor time in a second", "ms", Some(most))
             .must(Must::Below(10.0)),
         Figure::new(
@@ -177,7 +175,6 @@ fn large(options: &Options) -> io::Result<Vec<Figure>> {
 }
 
 fn old() -> io::Result<Vec<Figure>> {
-    eprintln!("a year");
     let place = Place::make("year")?;
     let Year { disk, memory } = child("year", place.path(), None)?;
     let figure = |what, (first, most): (u64, u64)| {

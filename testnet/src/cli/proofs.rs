@@ -194,9 +194,9 @@ pub(crate) enum Benchmark {
     Market,
     /// A container's and a process's start, against crun, runc, bubblewrap and the machine
     Runtime,
-    /// `run --exec -- true` on another peer, from the CLI's start to its exit
+    /// `run --exec -- true` on another peer, from the CLI's start to its exit, against srun
     RunLatency,
-    /// Commits, news for 16 members, a start with 10,000 jobs, a year of changes
+    /// Commits, writes against etcd's, news for 16 members, a start with 10,000 jobs, a year of changes
     State,
 }
 
@@ -269,7 +269,7 @@ pub(crate) struct Chaos {
 pub(crate) struct Soak {
     /// For how long; in less than ten, caches may still be filling
     pub(crate) minutes: u16,
-    /// Remove a lost host and have a new one join. The state grows then: a removed one's log stays
+    /// Replace lost hosts to the end, not only in the first third. The state grows then: their logs stay
     #[arg(long)]
     pub(crate) replace: bool,
     /// The agent's binary [default: built with cargo]
@@ -283,7 +283,7 @@ pub(crate) struct Scale {
     #[arg(long, value_name = "N,N", value_delimiter = ',', num_args = 0.., default_value = "10,25,50,100",
         value_parser = value_parser!(u16).range(3..=200))]
     pub(crate) agents: Vec<u16>,
-    /// Sizes with all cores, simulated; 5000 need 7 GiB
+    /// Sizes with all cores, simulated; 5000 need a machine with 11 GiB
     #[arg(long, value_name = "N,N", value_delimiter = ',', num_args = 0.., default_value = "100,1000,2000,5000",
         value_parser = value_parser!(u16).range(3..=20_000))]
     pub(crate) cores: Vec<u16>,

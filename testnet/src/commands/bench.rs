@@ -7,8 +7,8 @@ use serde_json::json;
 use testnet::complaint::Complaint;
 
 use super::{Report, keep, results, up};
+use crate::bench;
 use crate::bench::market::Part;
-use crate::bench::{self, Measured};
 use crate::cli::{Bench, Benchmark, StateWork};
 
 pub(crate) fn run(args: &Bench) -> Result<Report, Complaint> {
@@ -26,6 +26,7 @@ pub(crate) fn run(args: &Bench) -> Result<Report, Complaint> {
             let json = json!({"name": word, "error": why.to_string()});
             Report::new(format!("bench {word}\n{why}"), json).failed()
         });
+        eprintln!("bench {word}: {}", report.text.lines().last().unwrap_or_default());
         failed |= report.failed;
         texts.push(report.text);
         all.push(report.json);
@@ -37,7 +38,7 @@ fn one(name: Benchmark, args: &Bench) -> Result<Report, Complaint> {
     let starling = || up::starling(args.starling.as_deref());
     let measured = match name {
         Benchmark::RunLatency => {
-            bench::run_latency::run(&starling()?, args.rounds).map(Measured::from)
+            bench::run_latency::run(&starling()?, args.rounds, args.install_peers)
         }
         Benchmark::Gossip => bench::gossip::run(&bench::gossip::Options {
             rounds: args.rounds,
@@ -59,9 +60,11 @@ fn one(name: Benchmark, args: &Bench) -> Result<Report, Complaint> {
             only: if matches!(name, Benchmark::Array) { Some(Part::Array) } else { args.only },
             python: results().join("python"),
         }),
-        Benchmark::State => {
-            bench::state::run(&bench::state::Options { rounds: args.rounds, starling: starling()? })
-        }
+        Benchmark::State => bench::state::run(&bench::state::Options {
+            rounds: args.rounds,
+            install_peers: args.install_peers,
+            starling: starling()?,
+        }),
         Benchmark::Runtime => bench::runtime::run(&bench::runtime::Options {
             rounds: args.rounds,
             tasks: args.tasks,
@@ -70,9 +73,11 @@ fn one(name: Benchmark, args: &Bench) -> Result<Report, Complaint> {
             keeper: args.starling.clone(),
         }),
     };
-    let outcome = measured.map_err(|error| {
-        Complaint::caused("nothing was measured", &error, "is the machine otherwise idle?")
-    })?;
+    let hint = match rustix::process::geteuid().is_root() {
+        true => "is the machine otherwise idle?",
+        false => "`runtime`, `market`, `array` and --install-peers need root",
+    };
+    let outcome = measured.map_err(|it| Complaint::caused("nothing was measured", &it, hint))?;
     let kept = keep(&format!("bench-{}.json", outcome.name), &format!("{:#}", outcome.json))?;
     let text = format!("{}kept in {}", outcome.text, kept.display());
     let report = Report::new(text, outcome.json);

@@ -18,14 +18,15 @@ pub(crate) fn run(dir: &Path, args: &Soak) -> Result<Report, Complaint> {
         dir,
         &Up { hosts: STAYING + 1, starling: args.starling.clone(), ..Up::default() },
     )?;
-    let samples = soak::run(&rig, Duration::from_secs(u64::from(args.minutes) * 60), args.replace)
-        .map_err(|error| {
-            Complaint::caused(
-                "the soak broke off",
-                &error,
-                "`starling doctor` says whether containers run here",
-            )
-        })?;
+    let (lasts, mut samples) = (Duration::from_secs(u64::from(args.minutes) * 60), Vec::new());
+    let replaces_for = if args.replace { lasts } else { lasts / 3 };
+    let mut broken = soak::run(&rig, lasts, replaces_for, &mut samples).err().map(|error| {
+        let hint = "`starling doctor` says whether containers run here";
+        Complaint::caused(format!("round {} broke off", samples.len() + 1), &error, hint)
+    });
+    if let Some(complaint) = broken.take_if(|_| samples.is_empty()) {
+        return Err(complaint);
+    }
     let mut rows = vec![cells(["MIDDLE -> END", "h1", "h2", "h3", ""])];
     let (mut trends, mut grown) = (serde_json::Map::new(), Vec::new());
     for (weight, (name, _)) in WEIGHTS.into_iter().enumerate() {
@@ -37,12 +38,20 @@ pub(crate) fn run(dir: &Path, args: &Soak) -> Result<Report, Complaint> {
         trends.insert(name.to_owned(), json!(all));
         grown.extend((!is_flat).then_some(name));
     }
-    let text = format!("{} rounds\n{}", samples.len(), columns(&rows));
+    let (rounds, until) = (samples.len(), replaces_for.as_secs() / 60);
+    let mut text = format!(
+        "{rounds} rounds; lost hosts were replaced until minute {until}\n{}",
+        columns(&rows)
+    );
+    text.extend(broken.iter().map(|complaint| format!("{complaint}\n")));
     let plots: Vec<_> = (0..WEIGHTS.len()).map(|weight| plot(&samples, weight)).collect();
     let page = keep("soak.html", &plot::page("Starling under churn", &plots, &text))?;
-    let json = json!({"rounds": samples.len(), "trends": trends, "grown": grown, "page": page});
+    let json = json!({
+        "rounds": rounds, "trends": trends, "grown": grown, "page": page,
+        "error": broken.as_ref().map(Complaint::to_string),
+    });
     let report = Report::new(format!("{text}plotted in {}", page.display()), json);
-    Ok(if grown.is_empty() { report } else { report.failed() })
+    Ok(if grown.is_empty() && broken.is_none() { report } else { report.failed() })
 }
 
 fn plot(samples: &[Sample], weight: usize) -> Plot {

@@ -6,7 +6,7 @@ use testnet::fabric::control::LinkRow;
 use testnet::fabric::link::Faults;
 
 /// Lines of cells, each column as wide as its widest cell.
-pub(super) fn columns(rows: &[Vec<String>]) -> String {
+pub(crate) fn columns(rows: &[Vec<String>]) -> String {
     let count = rows.iter().map(Vec::len).max().unwrap_or_default();
     let width = |column: usize| {
         let cells = rows.iter().filter_map(|row| row.get(column));
@@ -51,7 +51,7 @@ pub(super) fn seconds(ms: u64) -> String {
 }
 
 /// A header's cells.
-pub(super) fn cells<const N: usize>(names: [&str; N]) -> Vec<String> {
+pub(crate) fn cells<const N: usize>(names: [&str; N]) -> Vec<String> {
     names.map(str::to_owned).to_vec()
 }
 

@@ -50,12 +50,14 @@ pub struct Costs {
     pub death_ms: Option<f64>,
     /// From a submission until its task runs.
     pub placement_ms: Option<f64>,
-    /// Of an idle node, in a second.
-    pub messages: f64,
-    pub bytes: f64,
+    /// Of an idle node, in a second. The market's core alone says nothing by itself.
+    pub messages: Option<f64>,
+    pub bytes: Option<f64>,
     pub cpu_ms: f64,
     pub memory_mib: f64,
 }
+
+type Holds<'a> = &'a dyn Fn(&Crowd) -> bool;
 
 struct Crowd {
     now: u64,
@@ -84,14 +86,14 @@ pub fn run(count: usize, watches: bool, resident: impl Fn() -> u64) -> Costs {
     members.iter().for_each(|it| crowd.start(it.clone(), &state, watches.then_some(&mesh)));
     crowd.pass(SETTLE_MS);
     let own = resident().saturating_sub(before + shared) / count as u64;
-    let idle = crowd.idle();
+    let idle = crowd.idle(watches);
     let mut jobs: Vec<_> = (0..JOBS).map(|job| crowd.place(job, job * count / JOBS)).collect();
     jobs.sort_unstable();
     let (placed, known) = jobs[0].and(jobs[JOBS / 2]).filter(|_| crowd.are_equal()).unzip();
     let ms = |time: Duration| time.as_secs_f64() * 1000.0;
     Costs {
         nodes: count,
-        news_ms: known.map(ms),
+        news_ms: known.filter(|_| watches).map(ms),
         rounds: (0..JOBS)
             .map(|job| crowd.rounds(job * count / JOBS).len())
             .max()
@@ -116,24 +118,31 @@ impl Crowd {
         (0..ms).for_each(|_| self.turn());
     }
 
-    /// How long it takes until something holds: on wires and disks, and what one node works meanwhile.
-    fn until(&mut self, at: usize, holds: impl Fn(&Self) -> bool) -> Option<Duration> {
-        let worked = self.nodes[at].spent.work;
-        let ms = (0..GIVEN_UP_MS).find(|_| {
+    /// How long it takes until each of these holds: on wires and disks, and what one node works
+    /// meanwhile.
+    fn until<const N: usize>(&mut self, at: usize, all: [Holds<'_>; N]) -> [Option<Duration>; N] {
+        let (worked, mut times) = (self.nodes[at].spent.work, [None; N]);
+        for ms in 1..=GIVEN_UP_MS {
             self.turn();
-            holds(self)
-        })?;
-        Some(Duration::from_millis(ms + 1) + (self.nodes[at].spent.work - worked))
+            let took = Duration::from_millis(ms) + (self.nodes[at].spent.work - worked);
+            for (time, holds) in times.iter_mut().zip(all) {
+                *time = time.or_else(|| holds(self).then_some(took));
+            }
+            if times.iter().all(Option::is_some) {
+                break;
+            }
+        }
+        times
     }
 
-    fn idle(&mut self) -> Costs {
+    fn idle(&mut self, watches: bool) -> Costs {
         self.nodes.iter_mut().for_each(|it| it.spent = Default::default());
         self.pass(IDLE_MS);
         let seconds = self.living().count() as f64 * IDLE_MS as f64 / 1000.0;
         let each = |part: fn(&Node) -> f64| self.living().map(part).sum::<f64>() / seconds;
         Costs {
-            messages: each(|it| it.spent.messages),
-            bytes: each(|it| it.spent.bytes),
+            messages: watches.then(|| each(|it| it.spent.messages)),
+            bytes: watches.then(|| each(|it| it.spent.bytes)),
             cpu_ms: each(|it| it.spent.work.as_secs_f64() * 1000.0),
             ..Costs::default()
         }
@@ -143,11 +152,12 @@ impl Crowd {
     fn place(&mut self, job: usize, at: usize) -> Option<(Duration, Duration)> {
         self.post(1, at, Mail::core(submission(job, 1)));
         let knows = |node: &Node| node.core.state().jobs().count() > job;
-        let written = self.until(at, |it| knows(&it.nodes[at]))?;
-        let known = self.until(at, |it| it.living().all(knows))?;
-        let launched = self.until(at, |it| it.launched > job)?;
+        let [written, known, launched] = self.until(
+            at,
+            [&|it| knows(&it.nodes[at]), &|it| it.living().all(knows), &|it| it.launched > job],
+        );
         self.pass(JOB_MS);
-        Some((written + known + launched, known))
+        Some((launched?, known? - written?))
     }
 
     fn lose(&mut self, place: usize) -> Option<Duration> {
@@ -156,7 +166,7 @@ impl Crowd {
         let knows = |it: &Node| {
             it.watch.as_ref().and_then(|it| it.opinion(&dead)).is_some_and(Opinion::is_gone)
         };
-        self.until(self.nodes.len() / 2, |it| it.living().all(knows))
+        self.until(self.nodes.len() / 2, [&|it| it.living().all(knows)])[0]
     }
 }
 
@@ -169,6 +179,9 @@ mod tests {
         let [few, more, most] = [5, 25, 100].map(|count| run(count, true, || 0));
         assert!(most.placement_ms.is_some() && most.death_ms.is_some(), "{most:?}");
         assert!(few.rounds == Some(1) && most.rounds <= Some(5), "{few:?} {most:?}");
-        assert!(most.messages < more.messages * 1.1, "{more:?} {most:?}");
+        assert!(
+            most.messages.zip(more.messages).is_some_and(|(most, more)| most < more * 1.1),
+            "{more:?} {most:?}"
+        );
     }
 }

@@ -15,25 +15,28 @@ use crate::rig::{self, Rig};
 /// Of each image, so that one that stays is seen on the disk.
 const IMAGE_BYTES: usize = 256 << 10;
 
-/// In one of so many rounds the last host is lost; in the others its agent is started again.
+/// In one of so many rounds the last host is lost until its work has moved; in the others its agent
+/// is started again.
 const LOST_EVERY: usize = 5;
+
+/// Of each round's service: one for each host.
+const COPIES: usize = STAYING + 1;
 
 pub(super) struct Churn<'a> {
     rig: &'a Rig,
     place: Place,
-    /// A lost host is removed, and a new one joins.
-    replaces: bool,
 }
 
 impl<'a> Churn<'a> {
-    pub(super) fn new(rig: &'a Rig, replaces: bool) -> io::Result<Self> {
+    pub(super) fn new(rig: &'a Rig) -> io::Result<Self> {
         let place = Place::make("soak")?;
         Tiny::Noop.write(&place.path().join("noop"))?;
         Tiny::Sleeper.write(&place.path().join("sleeper"))?;
-        Ok(Self { rig, place, replaces })
+        Ok(Self { rig, place })
     }
 
-    pub(super) fn round(&self, round: usize) -> io::Result<()> {
+    /// Where it `replaces`, a lost host never comes back: it is removed, and a new one joins.
+    pub(super) fn round(&self, round: usize, replaces: bool) -> io::Result<()> {
         let host = &self.rig.hosts()[round % STAYING];
         let ask = |verb, words: &str| {
             let words = words.replace('#', &round.to_string());
@@ -47,11 +50,12 @@ impl<'a> Churn<'a> {
         ask("run", "--name boxes-# --array 4 soak:# /noop")?;
         ask("run", "--name sum-# --array 16 --exec -- seq 1000")?;
         ask("update", "web-# -e ROUND=#")?;
-        ask("scale", "web-#=4")?;
-        self.turn_over(host, round)?;
+        ask("scale", &format!("web-#={COPIES}"))?;
+        self.turn_over(host, round, replaces)?;
         ask("rm", "web-# boxes-# sum-#")?;
         // Until the last host has heard that nothing needs it.
-        rig::until("an image can be removed", || ask("image", "rm soak:#").is_ok())
+        let remove = || ask("image", "rm soak:#").map(drop);
+        rig::until("an image can be removed", || remove().is_ok()).or_else(|_late| remove())
     }
 
     /// An image that no host has seen.
@@ -70,26 +74,28 @@ impl<'a> Churn<'a> {
             .map(drop)
     }
 
-    fn turn_over(&self, by: &Host, round: usize) -> io::Result<()> {
+    fn turn_over(&self, by: &Host, round: usize, replaces: bool) -> io::Result<()> {
         let host = &self.rig.hosts()[STAYING];
         let (agent, inviter) = (self.rig.agent(host)?, self.rig.agent(by)?);
+        let node = rig::get(host, "/v1/status")?["node"].take();
         let is_lost = round.is_multiple_of(LOST_EVERY);
-        if is_lost && self.replaces {
-            let status = rig::get(host, "/v1/status")?;
-            agent.down().map_err(io::Error::other)?;
-            self.rig.run(
-                by,
-                "node",
-                &["rm", "--force", status["node"].as_str().unwrap_or_default()],
-            )?;
+        if is_lost {
+            hosts::kill(&[Marks::of(host)]).map_err(io::Error::other)?;
+            let seen = |path: &str| rig::get(by, path).unwrap_or_default();
+            rig::until("its work has moved", || {
+                seen("/v1/status")["view"]["heard"] == STAYING
+                    && seen(&format!("/v1/jobs/web-{round}"))["running"] == COPIES
+            })?;
+        } else {
+            self.rig.run(host, "down", &[])?;
+        }
+        if is_lost && replaces {
+            self.rig.run(by, "node", &["rm", "--force", node.as_str().unwrap_or_default()])?;
+            // It clears away what its tasks left in this machine's kernel.
+            agent.up().and_then(|()| agent.down()).map_err(io::Error::other)?;
             fs::remove_dir_all(&host.data)?;
             inviter.invite(1).and_then(|token| agent.join(&token)).map_err(io::Error::other)?;
         } else {
-            if is_lost {
-                hosts::kill(&[Marks::of(host)]).map_err(io::Error::other)?;
-            } else {
-                self.rig.run(host, "down", &[])?;
-            }
             agent.up().map_err(io::Error::other)?;
         }
         self.rig.until_together()

@@ -7,7 +7,6 @@ use std::time::Duration;
 
 use rustix::process::{Pid, Signal, kill_process};
 
-use crate::bench::at;
 use crate::bench::runtime::census::{resident, work_ns};
 
 /// What befalls an agent.
@@ -17,13 +16,13 @@ pub(in crate::bench) enum Fault {
     Frozen,
 }
 
-/// What an idle agent takes: the median of all.
-#[derive(Clone, Copy, Debug)]
+/// What each idle agent takes.
+#[derive(Clone, Debug, Default)]
 pub(in crate::bench) struct Use {
     /// Milliseconds of processor time in each second.
-    pub(in crate::bench) cpu_ms: f64,
+    pub(in crate::bench) cpu_ms: Vec<f64>,
     /// Resident.
-    pub(in crate::bench) memory_mib: f64,
+    pub(in crate::bench) memory_mib: Vec<f64>,
 }
 
 /// Agents on this machine that know each other.
@@ -50,17 +49,13 @@ pub(in crate::bench) trait Crowd {
         let cpu = before.iter().zip(&after).map(|(a, b)| (b - a) / during.as_secs_f64());
         let memory: Vec<_> =
             processes.iter().map(|pid| memory_mib(*pid)).collect::<io::Result<_>>()?;
-        Ok(Use { cpu_ms: median(cpu.collect()), memory_mib: median(memory) })
+        Ok(Use { cpu_ms: cpu.collect(), memory_mib: memory })
     }
 }
 
 pub(super) fn signal(pid: i32, signal: Signal) -> io::Result<()> {
     let pid = Pid::from_raw(pid).ok_or_else(|| io::Error::other("no such process"))?;
     Ok(kill_process(pid, signal)?)
-}
-
-fn median(all: Vec<f64>) -> f64 {
-    at(all, 50).unwrap_or(f64::NAN)
 }
 
 /// How long all threads of a process have run, in milliseconds.

@@ -2,11 +2,10 @@
 
 use std::io::{self, Write as _};
 use std::os::unix::net::UnixStream;
-use std::process::{Command, Stdio};
+use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
 
 use rustix::process::Signal;
-use testnet::fabric::http::Http;
 
 use super::crowd::{Crowd, Fault, signal};
 use super::lines::Lines;
@@ -59,7 +58,7 @@ impl Ours {
     }
 
     fn status(&self, host: usize) -> io::Result<serde_json::Value> {
-        api(&self.cluster, host)?.get("/v1/status")
+        self.cluster.api(host)?.get("/v1/status")
     }
 
     fn ask(&self, host: usize, path: &str, connection: &str) -> io::Result<UnixStream> {
@@ -81,13 +80,9 @@ impl Ours {
     }
 }
 
-fn api(cluster: &Cluster, host: usize) -> io::Result<Http> {
-    Http::connect(&cluster.data(host).join("api.sock"))
-}
-
 /// Waits until a host knows of all others of so many that they live, and what they have free.
 fn until_hears(cluster: &Cluster, host: usize, members: usize) -> io::Result<()> {
-    let (mut api, until) = (api(cluster, host)?, Instant::now() + TOGETHER_WITHIN);
+    let (mut api, until) = (cluster.api(host)?, Instant::now() + TOGETHER_WITHIN);
     let line = format!("\nstarling_nodes_current {}\n", members - 1);
     while !String::from_utf8_lossy(&api.bytes("GET", "/v1/metrics", "")?).contains(&line) {
         if Instant::now() > until {
@@ -102,8 +97,9 @@ fn until_hears(cluster: &Cluster, host: usize, members: usize) -> io::Result<()>
 fn at_once(hosts: impl Iterator<Item = usize>, start: impl Fn(usize) -> Command) -> io::Result<()> {
     let start = |host| start(host).stdout(Stdio::null()).stderr(Stdio::piped()).spawn();
     let all: Vec<_> = hosts.map(start).collect::<io::Result<_>>()?;
-    for child in all {
-        let output = child.wait_with_output()?;
+    let all: Vec<_> = all.into_iter().map(Child::wait_with_output).collect();
+    for output in all {
+        let output = output?;
         if !output.status.success() {
             return Err(io::Error::other(String::from_utf8_lossy(&output.stderr).into_owned()));
         }
@@ -145,16 +141,15 @@ impl Crowd for Ours {
         self.lines.clear();
         let begun = Instant::now();
         signal(pid, if fault == Fault::Killed { Signal::KILL } else { Signal::STOP })?;
-        let is_it = |line: &str| line.contains("node-judged") && line.contains(&node);
-        let others = (0..self.members).filter(|host| *host != lost);
-        let (_, last) = self.lines.until_all(others, 1, is_it)?;
-        let took = last - begun;
+        // One that is only suspected to be silent is not known to be gone: serf does not say that.
+        let is_gone = |line: &str| line.contains(r#""dead""#) || line.contains(r#""ended""#);
+        let is_it = |it: &str| it.contains("node-judged") && it.contains(&node) && is_gone(it);
+        let known = self.lines.until_all((0..self.members).filter(|host| *host != lost), 1, is_it);
         match fault {
-            Fault::Killed => {
-                self.cluster.run(lost, &["up"])?;
-            }
+            Fault::Killed => drop(self.cluster.run(lost, &["up"])?),
             Fault::Frozen => signal(pid, Signal::CONT)?,
         }
+        let took = known?.1 - begun;
         self.until_together(self.members)?;
         if fault == Fault::Killed {
             self.lines.listen(lost, self.ask(lost, "/v1/events?follow=true", "keep-alive")?);

@@ -47,8 +47,9 @@ pub(crate) fn figures(options: &Options, place: &Path, sample: &Sample) -> io::R
         let none = |what: &str, unit| Figure::new(what, unit, None).note(why.clone());
         return Ok(vec![none(COPY, "ms"), none(SENT, "MB"), none(MOVED, "MB"), none(CUT, "MB")]);
     }
-    eprintln!("over links");
+    eprintln!("a copy over links of 100 Mbit/s");
     let mut figures = copy(options, place, sample)?;
+    eprintln!("a change over a link of 1 Mbit/s, twice");
     figures.extend(change(options, place)?);
     Ok(figures)
 }

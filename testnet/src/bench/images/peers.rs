@@ -11,7 +11,7 @@ use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
 
-use crate::bench::peers::is_installed;
+use crate::bench::peers::installed;
 use crate::bench::run_to_end;
 
 /// Their packages.
@@ -37,10 +37,8 @@ pub(crate) struct Podman {
 }
 
 impl Podman {
-    pub(crate) fn new(dir: &Path) -> io::Result<Option<Self>> {
-        if !is_installed("podman") {
-            return Ok(None);
-        }
+    pub(crate) fn new(dir: &Path) -> io::Result<Self> {
+        installed("podman")?;
         let dir = dir.join("podman");
         fs::create_dir_all(&dir)?;
         let policy = r#"{"default":[{"type":"insecureAcceptAnything"}]}"#;
@@ -49,7 +47,7 @@ impl Podman {
         // It makes its directories at the first call.
         run_to_end(&mut podman.command(&["images", "-q"]))?;
         runtime::move_apart(fs::File::open(podman.dir.join("root/overlay"))?.as_fd());
-        Ok(Some(podman))
+        Ok(podman)
     }
 
     /// `podman WORDS…`.
@@ -86,10 +84,8 @@ pub(crate) struct Registry {
 }
 
 impl Registry {
-    pub(crate) fn start(dir: &Path) -> io::Result<Option<Self>> {
-        if !is_installed("docker-registry") {
-            return Ok(None);
-        }
+    pub(crate) fn start(dir: &Path) -> io::Result<Self> {
+        installed("docker-registry")?;
         let dir = dir.join("registry");
         fs::create_dir_all(&dir)?;
         let port = TcpListener::bind("127.0.0.1:0")?.local_addr()?.port();
@@ -105,7 +101,7 @@ impl Registry {
         let child = command.stdout(Stdio::null()).stderr(Stdio::null()).spawn()?;
         let registry = Self { child, port };
         wait("the registry", || TcpStream::connect(("127.0.0.1", port)).is_ok())?;
-        Ok(Some(registry))
+        Ok(registry)
     }
 
     /// The name of an image there.
@@ -126,15 +122,11 @@ impl Drop for Registry {
 pub(crate) struct Docker {
     child: Child,
     socket: String,
-    /// Why it does not run containers here, if it does not.
-    pub(crate) broken: Option<String>,
 }
 
 impl Docker {
-    pub(crate) fn start(dir: &Path) -> io::Result<Option<Self>> {
-        if !is_installed("dockerd") || !is_installed("docker") {
-            return Ok(None);
-        }
+    pub(crate) fn start(dir: &Path) -> io::Result<Self> {
+        installed("dockerd").and(installed("docker"))?;
         let dir = dir.join("docker");
         fs::create_dir_all(&dir)?;
         let socket = format!("unix://{}", dir.join("docker.sock").display());
@@ -145,10 +137,9 @@ impl Docker {
         command.arg("--pidfile").arg(dir.join("pid"));
         command.args(["--bridge=none", "--iptables=false", "--ip6tables=false"]);
         let child = command.stdout(log.try_clone()?).stderr(log).spawn()?;
-        let mut docker = Self { child, socket, broken: None };
-        let up = wait("dockerd", || run_to_end(&mut docker.command(&["version"])).is_ok());
-        docker.broken = up.err().map(|error| error.to_string());
-        Ok(Some(docker))
+        let docker = Self { child, socket };
+        wait("dockerd", || run_to_end(&mut docker.command(&["version"])).is_ok())?;
+        Ok(docker)
     }
 
     /// Where its API listens.

@@ -21,13 +21,13 @@ const REMOVE: &str = "cat; ip netns pids $0 | xargs -r kill -9; ip netns delete 
 
 /// A network namespace that leads nowhere.
 #[derive(Debug)]
-pub(super) struct Island {
+pub(in crate::bench) struct Island {
     name: String,
     remover: Child,
 }
 
 impl Island {
-    pub(super) fn make() -> io::Result<Self> {
+    pub(in crate::bench) fn make() -> io::Result<Self> {
         netns::available().map_err(io::Error::other)?;
         let name = format!("starling-bench-{}", std::process::id());
         let mut remover = Command::new("sh");
@@ -38,7 +38,7 @@ impl Island {
     }
 
     /// Whatever `work` starts is there.
-    pub(super) fn within<T: Send>(
+    pub(in crate::bench) fn within<T: Send>(
         self,
         work: impl FnOnce() -> io::Result<T> + Send,
     ) -> io::Result<T> {

@@ -36,7 +36,7 @@ pub(super) struct Ours {
 impl Ours {
     pub(super) fn start(starling: &Path, root: &Path) -> io::Result<Self> {
         let cluster = Cluster::start(starling)?;
-        let api = Http::connect(&cluster.data(0).join("api.sock"))?;
+        let api = cluster.api(0)?;
         Ok(Self { cluster, api, root: root.to_owned(), jobs: 0 })
     }
 
@@ -134,7 +134,7 @@ impl Ours {
     /// An agent closes a connection that was idle while the peers had their turn.
     fn wake(&mut self) -> io::Result<()> {
         if self.api.get("/v1/quotas").is_err() {
-            self.api = Http::connect(&self.cluster.data(0).join("api.sock"))?;
+            self.api = self.cluster.api(0)?;
         }
         Ok(())
     }

@@ -9,12 +9,13 @@ use std::path::Path;
 use std::process::{Child, Command};
 use std::time::Duration;
 
-use crate::bench::run_to_end;
+use crate::bench::{PATIENCE, run_to_end};
 
 pub(super) const PACKAGES: [&str; 1] = ["python3-venv"];
 
 /// Makes an environment that has both.
 pub(super) fn install(environment: &Path) -> io::Result<()> {
+    eprintln!("installing Ray and HyperQueue");
     run_to_end(Command::new("python3").args(["-m", "venv"]).arg(environment))?;
     run_to_end(Command::new(environment.join("bin/pip")).args(["install", "ray", "hyperqueue"]))
 }
@@ -34,6 +35,7 @@ impl Python {
         noop: &Path,
     ) -> io::Result<Self> {
         let (ours, theirs) = UnixStream::pair()?;
+        ours.set_read_timeout(Some(PATIENCE))?;
         let log = File::create(dir.join(format!("{peer}.log")))?;
         let child = Command::new(environment.join("bin/python"))
             .args(["-c", include_str!("peer.py"), peer])

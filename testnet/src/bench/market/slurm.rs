@@ -8,9 +8,10 @@ use std::process::Command;
 use std::time::Duration;
 
 use super::{timed, until};
+use crate::bench::peers::installed;
 use crate::bench::run_to_end;
 
-pub(super) const PACKAGES: [&str; 4] = ["slurmctld", "slurmd", "slurm-client", "munge"];
+pub(in crate::bench) const PACKAGES: [&str; 4] = ["slurmctld", "slurmd", "slurm-client", "munge"];
 
 const SETTINGS: &str = include_str!("slurm.conf");
 
@@ -23,13 +24,14 @@ const START: &str = "umask 077 && head -c 1024 /dev/urandom > key \
 const LOOK_EVERY: Duration = Duration::from_millis(100);
 
 #[derive(Debug)]
-pub(super) struct Slurm {
+pub(in crate::bench) struct Slurm {
     dir: PathBuf,
     noop: PathBuf,
 }
 
 impl Slurm {
-    pub(super) fn start(dir: &Path, noop: &Path) -> io::Result<Self> {
+    pub(in crate::bench) fn start(dir: &Path, noop: &Path) -> io::Result<Self> {
+        installed("slurmd")?;
         let slurm = Self { dir: dir.join("slurm"), noop: noop.to_owned() };
         fs::create_dir(&slurm.dir)?;
         let system = rustix::system::uname();
@@ -45,11 +47,11 @@ impl Slurm {
         Ok(slurm)
     }
 
-    pub(super) fn one(&self) -> io::Result<Duration> {
+    pub(in crate::bench) fn one(&self) -> io::Result<Duration> {
         timed(|| run_to_end(self.command("srun").arg(&self.noop)))
     }
 
-    pub(super) fn array(&self, tasks: u32) -> io::Result<Duration> {
+    pub(in crate::bench) fn array(&self, tasks: u32) -> io::Result<Duration> {
         timed(|| {
             let words = ["-o", "/dev/null", &format!("--array=1-{tasks}"), "--wrap"];
             run_to_end(self.command("sbatch").args(words).arg(&self.noop))?;

@@ -27,7 +27,7 @@ pub(super) struct Swarm {
 impl Swarm {
     /// With an image of the files in `root`.
     pub(super) fn start(dir: &Path, root: &Path) -> io::Result<Self> {
-        let engine = Docker::start(dir)?.ok_or_else(|| io::Error::other("it is not installed"))?;
+        let engine = Docker::start(dir)?;
         let archive = dir.join("root.tar");
         run_to_end(Command::new("tar").arg("-cf").arg(&archive).arg("-C").arg(root).arg("."))?;
         run_to_end(engine.command(&["import"]).arg(archive).arg("bench"))?;

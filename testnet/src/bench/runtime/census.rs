@@ -19,6 +19,12 @@ pub(crate) fn keepers(dir: &Path) -> Vec<u32> {
     pids().into_iter().filter(of_ours).collect()
 }
 
+/// The one of them that made the others, if it is there.
+pub(crate) fn keeper(dir: &Path) -> Vec<u32> {
+    let all = keepers(dir);
+    all.iter().copied().filter(|pid| parent(*pid).is_some_and(|it| !all.contains(&it))).collect()
+}
+
 /// Those of them that have a task: a child that is none of them.
 pub(crate) fn supervisors(dir: &Path) -> BTreeSet<u32> {
     let all = keepers(dir);

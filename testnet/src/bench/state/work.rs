@@ -169,6 +169,9 @@ async fn year(data: &Path) -> io::Result<Year> {
     };
     let (mut disk, mut memory) = (Vec::new(), Vec::new());
     for day in 0..365 {
+        if day % 30 == 0 {
+            eprintln!("a year, day {day}");
+        }
         for minute in day * 24 * 60..(day + 1) * 24 * 60 {
             member.commit(vec![Entry::Fact(Record::Claim(claim(minute)))]).await?;
         }
