@@ -38,7 +38,7 @@ use crate::script::{self, Line};
 pub(crate) const HOST_BYTES: u64 = 10 * TASK_BYTES;
 const TASK_BYTES: u64 = 64 << 20;
 
-/// For so long it is watched whether what has healed stays so.
+/// For so long it is watched whether what was placed, or has healed, stays so.
 const WATCHED_FOR: Duration = Duration::from_secs(3);
 
 /// A broken promise.
@@ -68,6 +68,7 @@ impl Drop for Raised<'_> {
 pub(crate) fn run(rig: &Rig, lines: &[Line]) -> io::Result<Verdict> {
     let stage = Stage::set()?;
     let mut users = Users::begin(rig, &stage)?;
+    thread::sleep(WATCHED_FOR);
     let (began, mut weather, mut agents) = (now(), Weather::default(), Vec::new());
     let [is_mended, is_over] = [false; 2].map(AtomicBool::new);
     let (capacity, counted) = thread::scope(|scope| {

@@ -93,16 +93,18 @@ pub(crate) fn run(
 fn weigh(host: &Host, census: &Census) -> io::Result<[f64; WEIGHTS.len()]> {
     let agent = pid_in(&rig::get(host, "/v1/status")?)?;
     let both = [vec![agent.unsigned_abs()], keeper(&host.data.join("run"))].concat();
-    let count = |what| {
-        let each = both.iter().filter_map(|pid| fs::read_dir(format!("/proc/{pid}/{what}")).ok());
-        each.flatten().count() as f64
+    let sum = |part: &dyn Fn(u32) -> Option<u64>| {
+        let sum: Option<u64> = both.iter().copied().map(part).sum();
+        sum.ok_or_else(|| io::Error::other(format!("the agent or keeper of {} ended", host.name)))
     };
+    let count =
+        |what| sum(&|pid| Some(fs::read_dir(format!("/proc/{pid}/{what}")).ok()?.count() as u64));
     let mib = |bytes: u64| bytes as f64 / f64::from(1 << 20);
     let (files, bytes) = taken(&host.data);
     Ok([
-        mib(both.iter().copied().filter_map(resident).sum()),
-        count("fd"),
-        count("task"),
+        mib(sum(&resident)?),
+        count("fd")? as f64,
+        count("task")? as f64,
         census.find(&[Marks::of(host)]).len() as f64,
         files as f64,
         mib(bytes),

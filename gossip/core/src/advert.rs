@@ -61,7 +61,7 @@ pub struct Details {
     /// What its last fetches of images brought, in bytes a second.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub bandwidth: Option<u64>,
-    /// The way to those that it watches and back, in microseconds: the median.
+    /// The way to those that it watches and back, in microseconds: the median, as of when they met.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub round_trip_us: Option<u64>,
 }

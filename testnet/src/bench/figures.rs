@@ -95,9 +95,10 @@ impl Figure {
         Some(self.value? / self.against.as_ref()?.1)
     }
 
-    /// Whether it is as it must be; none if that cannot be told.
+    /// Whether it is as it must be; none without a must, or without what it is held against.
     pub(crate) fn holds(&self) -> Option<bool> {
         Some(match self.must? {
+            _ if self.value.is_none() => false,
             Must::RatioAtMost(most) => self.ratio()? <= most,
             Must::RatioAtLeast(least) => self.ratio()? >= least,
             Must::Below(bound) => self.value? < bound,
@@ -109,7 +110,6 @@ impl Figure {
 /// What a benchmark has to say. A peer that is not there misses nothing; a figure of ours does.
 pub(crate) fn report(name: &'static str, setting: &str, rounds: u32, all: &[Figure]) -> Measured {
     let text = format!("bench {name}: {setting} ({rounds} rounds)\n{}", table(all));
-    let is_missed = |it: &Figure| it.must.is_some() && !it.holds().unwrap_or(it.value.is_some());
     let one = |it: &Figure| {
         let mut value = json!(it);
         (value["ratio"], value["holds"]) = (json!(it.ratio()), json!(it.holds()));
@@ -117,7 +117,7 @@ pub(crate) fn report(name: &'static str, setting: &str, rounds: u32, all: &[Figu
     };
     let figures: Vec<_> = all.iter().map(one).collect();
     let json = json!({"name": name, "setting": setting, "rounds": rounds, "figures": figures});
-    Measured { name, text, json, holds: !all.iter().any(is_missed) }
+    Measured { name, text, json, holds: all.iter().all(|it| it.holds() != Some(false)) }
 }
 
 fn number(value: Option<f64>) -> String {
@@ -167,7 +167,7 @@ fn table(figures: &[Figure]) -> String {
             Must::AtMost(bound) => format!("<= {bound} {}", it.unit),
         };
         let is = number(it.ratio().or(it.value));
-        let why = if it.holds().is_none() {
+        let why = if it.holds().and(it.value).is_none() {
             format!("not measured: {}", it.note)
         } else {
             format!("is {is}")

@@ -21,7 +21,7 @@ use self::crowd::Use;
 use super::Measured;
 use super::cluster::Cluster;
 use super::figures::{self, Figure, Must};
-use super::peers::{self, unless_broken};
+use super::peers::{self, or_without, unless_broken};
 
 /// The peer's package, and its program.
 const SERF: &str = "serf";
@@ -62,20 +62,20 @@ pub(crate) fn run(options: &Options) -> io::Result<Measured> {
     }
     let Options { members, rounds, .. } = *options;
     let (mut samples, mut floor) = (Samples::default(), Vec::new());
-    let mut theirs = peers::is_installed(SERF).then(Samples::default);
+    let (mut theirs, mut serf) = (Samples::default(), or_without(SERF, peers::installed(SERF)));
     for round in 1..=rounds {
         eprintln!("round {round} of {rounds}: {members} agents of ours");
         let (ours, invited) = Ours::start(Cluster::of(&options.starling, members)?)?;
         samples.invited.push(invited);
         samples.take(ours, round == rounds)?;
         floor.push(fan_out(members)?);
-        unless_broken(SERF, &mut theirs, |theirs| {
+        unless_broken(SERF, &mut serf, |()| {
             eprintln!("round {round} of {rounds}: {members} agents of serf");
             theirs.take(serf::Serf::start(members)?, round == rounds)
         });
     }
     let floor = Figure::timed("a datagram to each socket", &floor);
-    let mut figures = compared(members, &samples, &theirs.unwrap_or_default());
+    let mut figures = compared(members, &samples, &theirs);
     figures.extend([Figure::timed(NEWS, &samples.announced).beside(&floor), floor]);
     let setting = format!(
         "{members} agents on loopback, each crowd in its turn; ours join with their processes' starts, serf's without"

@@ -177,7 +177,7 @@ pub(crate) struct Bench {
     /// market: the real agents alone, or the simulated cores, which need no root
     #[arg(long, value_name = "PART")]
     pub(crate) only: Option<crate::bench::market::Part>,
-    /// Install the peers first: from the distribution, Ray and HyperQueue with pip
+    /// Install the peers first: from the distribution, which may start their services; Ray and HyperQueue with pip
     #[arg(long)]
     pub(crate) install_peers: bool,
 }
@@ -269,7 +269,7 @@ pub(crate) struct Chaos {
 pub(crate) struct Soak {
     /// For how long; in less than ten, caches may still be filling
     pub(crate) minutes: u16,
-    /// Replace lost hosts to the end, not only in the first third. The state grows then: their logs stay
+    /// Replace lost hosts to the end, not only in the first third. State and memory grow then
     #[arg(long)]
     pub(crate) replace: bool,
     /// The agent's binary [default: built with cargo]

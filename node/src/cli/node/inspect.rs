@@ -84,7 +84,7 @@ fn text(detail: &NodeDetail) -> String {
         line("path", format!("{path}, {at}"));
     }
     if let Some(micros) = detail.answered_us {
-        line("answers", format!("in {}", super::millis(micros)));
+        line("answers", format!("in {}", millis(micros)));
     }
     let names: Vec<_> = detail.chain.iter().map(|link| link.name.as_str()).collect();
     line(
@@ -95,6 +95,10 @@ fn text(detail: &NodeDetail) -> String {
         },
     );
     text
+}
+
+fn millis(micros: u64) -> String {
+    format!("{}.{:03} ms", micros / 1000, micros % 1000)
 }
 
 /// The lines of an advert.
@@ -110,7 +114,7 @@ fn details(said: &Details) -> impl Iterator<Item = (&'static str, String)> {
         ("disk", said.disk.map(disk)),
         ("images", (*count > 0).then(|| format!("{count}: {}{more}", ids.join(" ")))),
         ("fetches", said.bandwidth.map(|it| format!("{}/s", show_bytes(it)))),
-        ("link", said.round_trip_us.map(|it| format!("{} there and back", super::millis(it)))),
+        ("link", said.round_trip_us.map(|it| format!("{} to its neighbours and back", millis(it)))),
     ];
     lines.into_iter().filter_map(|(word, rest)| Some((word, rest?)))
 }
@@ -146,7 +150,7 @@ mod tests {
         detail["removed"] = json!({"whom": name("h3"), "by": name("h1"), "at": 0});
         let text = told(&detail);
         assert!(text.contains("path      direct, quic, /ip4/1.2.3.4/udp/7827/quic-v1\n"), "{text}");
-        assert!(text.contains("answers   in 1.250ms\n"), "{text}");
+        assert!(text.contains("answers   in 1.250 ms\n"), "{text}");
         assert!(text.contains("removed   h3, by h1, 1970-01-01T"), "{text}");
         detail["over"] = json!("relay");
         detail["details"] = json!({
@@ -155,7 +159,7 @@ mod tests {
         });
         let text = told(&detail);
         let lines = "left      port=7\ndisk      1GiB, of which free 1MiB\n\
-            images    3: 0000000a 000000ff …\nfetches   1MiB/s\nlink      40.500ms there and back\n";
+            images    3: 0000000a 000000ff …\nfetches   1MiB/s\nlink      40.500 ms to its neighbours and back\n";
         assert!(text.contains(lines) && text.contains("path      relayed, /ip4"), "{text}");
     }
 }

@@ -38,7 +38,10 @@ pub(super) fn figures(options: &Options) -> io::Result<[Figure; 4]> {
             theirs.extend(unless_broken("etcd", &mut etcd, put));
         }
     }
-    let (floor, theirs) = (Figure::timed("one sync", &floor), Figure::timed("etcd's put", &theirs));
+    let (floor, theirs) = (
+        Figure::timed("one sync", &floor),
+        Figure::timed("etcd's put, by its JSON gateway", &theirs),
+    );
     let ours = Figure::timed("a job is on two of three disks, by the API", &ours);
     Ok([ours.clone().beside(&floor), ours.beside(&theirs), floor, theirs])
 }

@@ -34,8 +34,8 @@ const REFRESHED_S: f64 = 30.0;
 const PUBLISHED_S: f64 = 6.0;
 
 /// About how long a frame with an advert is, and one with a bulletin.
-const ADVERT_BYTES: usize = 250;
-const BULLETIN_BYTES: usize = 480;
+const ADVERT_BYTES: usize = 335;
+const BULLETIN_BYTES: usize = 565;
 
 /// From a neighbour's word that it has records until they are on this disk.
 const HOP_MS: u64 = 3 * WIRE_MS + DISK_MS;
