@@ -94,8 +94,8 @@ pub(crate) fn run(options: &Options) -> io::Result<Measured> {
     }
     stage.run_rounds(rounds, &mut samples)?;
     let mut figures = stage.figures(&samples);
-    let Stage { sample, cluster, place, .. } = stage;
-    drop(cluster);
+    let Stage { sample, cluster, podman, registry, docker, place } = stage;
+    drop((cluster, podman, registry, docker));
     figures.extend(links::figures(options, place.path(), &sample)?);
     let megabytes = sample.bytes / 1_000_000;
     let setting = format!(
