@@ -156,6 +156,8 @@ pub struct Peer {
     pub address: String,
     /// Over what.
     pub transport: Transport,
+    /// From this agent to that one and back, as it was timed last: within half a minute.
+    pub round_trip: Option<std::time::Duration>,
 }
 
 /// The queue is full, or gossip has ended: nothing was taken.

@@ -25,10 +25,9 @@ use libp2p::Multiaddr;
 use libp2p::swarm::{ConnectionId, Swarm, SwarmEvent};
 use libp2p_stream::Control;
 use tokio::sync::{mpsc, oneshot};
-use tokio::task::{AbortHandle, JoinHandle, JoinSet};
-use tokio::time::MissedTickBehavior;
-use tokio_util::sync::CancellationToken;
+use tokio::task::{AbortHandle, JoinSet};
 
+use crate::alarm::Alarm;
 use crate::api::{Event, Peer, Say, Transport};
 use crate::book::Book;
 use crate::gatekeeper::{Doubt, Gatekeeper};
@@ -41,11 +40,12 @@ use crate::scribe::{Order, Report, Untold};
 use crate::stream::{Hold, PeerStream};
 use crate::swarm::{Behaviour, BehaviourEvent};
 use crate::sync::Sync;
-use crate::watch;
+use crate::watch::Watcher;
 
 mod adverts;
 mod beating;
 mod bulletins;
+mod echoes;
 mod errands;
 mod meeting;
 mod pace;
@@ -53,11 +53,12 @@ mod peers;
 mod reach;
 mod records;
 mod serving;
+mod throng;
 mod twins;
 mod watching;
 
 pub(crate) use reach::Reach;
-pub(crate) use watching::{REPORTS_MAX as WATCH_REPORTS_MAX, Watching};
+pub(crate) use watching::Watching;
 
 /// Commands of the agent that wait.
 pub(crate) const COMMANDS_MAX: usize = 1024;
@@ -71,11 +72,8 @@ const OUTBOX_MAX: usize = 4096;
 /// Beyond this many, what may be lost is lost.
 const OUTBOX_SOFT_MAX: usize = 1024;
 
-/// The loop's own rhythm, which is the watch's: changes are told, dials made.
+/// The loop's own rhythm while something goes on: changes are told, dials made.
 const TICK: Duration = gossip_core::watch::TICK;
-
-/// Connections are looked after this often.
-const HEARTBEAT: Duration = Duration::from_secs(1);
 
 /// A tick this late says that this host slept, and nothing about peers.
 const LATE: Duration = Duration::from_secs(2);
@@ -116,16 +114,15 @@ pub(crate) struct Inlets {
     pub(crate) reports: mpsc::Receiver<Report>,
     pub(crate) heard: mpsc::Receiver<(NodeId, Heard)>,
     pub(crate) streams: mpsc::Receiver<(NodeId, PeerStream)>,
-    /// What is seen of those that this node watches.
-    pub(crate) watches: mpsc::Receiver<watch::Report>,
+    /// Those who come to watch this node.
+    pub(crate) watchers: mpsc::Receiver<Watcher>,
+    pub(crate) alarm: Alarm,
     /// What the gate has to say about two agents with one key.
     pub(crate) doubts: mpsc::Receiver<Doubt>,
     /// Tasks that run as long as the loop: those that accept streams.
     pub(crate) tasks: JoinSet<()>,
     /// Those that write to peers: they end after everything else, when all is said.
     pub(crate) writers: JoinSet<()>,
-    /// Tells watchers that this node lives; cancelled, it says goodbye to them.
-    pub(crate) beats: (CancellationToken, JoinHandle<()>),
     pub(crate) control: Control,
     /// What the swarm said before the loop ran.
     pub(crate) early: Vec<SwarmEvent<BehaviourEvent>>,
@@ -144,6 +141,7 @@ struct Connection {
     /// How often it was told what this node has free now.
     adverts: u8,
     serving: serving::Serving,
+    echoes: echoes::Echoes,
 }
 
 impl Connection {
@@ -197,10 +195,11 @@ pub(crate) struct Feed {
     adverts: adverts::Adverts,
     bulletins: bulletins::Bulletins,
     errands: errands::Errands,
+    throng: throng::Throng,
     /// How soon news is handed on.
     pace: pace::Pace,
-    /// When all that is held was told to somebody last.
-    compared: Instant,
+    /// Whether somebody was wanted and not connected at the last look.
+    is_short_of_peers: bool,
     receipts: Receipts,
     nuisance: Nuisance,
     /// Another agent with this node's key, and when there was word of it last.
@@ -211,6 +210,8 @@ pub(crate) struct Feed {
     ruled: bool,
     beat: Instant,
     ticked: Instant,
+    /// When something happened last that ticks have to follow up.
+    stirred: Instant,
     failed: bool,
 }
 
@@ -250,8 +251,9 @@ impl Feed {
             adverts: adverts::Adverts::default(),
             bulletins: bulletins::Bulletins::default(),
             errands: errands::Errands::default(),
+            throng: throng::Throng::new(now),
             pace: pace::Pace::new(now),
-            compared: now,
+            is_short_of_peers: true,
             receipts: Receipts::default(),
             nuisance: Nuisance::new(now),
             twin: None,
@@ -259,21 +261,20 @@ impl Feed {
             ruled: false,
             beat: now,
             ticked: now,
+            stirred: now,
             failed: false,
         }
     }
 
     /// Runs until the agent stops it or is gone.
     pub(crate) async fn run(mut self, mut inlets: Inlets, events: mpsc::Sender<Event>) {
-        let mut ticks = tokio::time::interval(TICK);
-        ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
         for event in std::mem::take(&mut inlets.early) {
             self.on_swarm(event, &mut inlets);
         }
         loop {
             self.untold.take_if(|_| self.outbox.is_empty());
             let has_room = self.outbox.len() < OUTBOX_MAX;
-            let (meeting, spread) = (self.meetings.next(), self.spread());
+            let (meeting, spread, tick) = (self.meetings.next(), self.spread(), self.next_tick());
             tokio::select! {
                 permit = events.reserve(), if !self.outbox.is_empty() => {
                     let Ok(permit) = permit else { break };
@@ -295,14 +296,18 @@ impl Feed {
                 Some((from, stream)) = inlets.streams.recv() => {
                     self.tell_softly(Event::Stream { from, stream });
                 }
-                Some(report) = inlets.watches.recv() => self.on_watch(report),
+                Some(watcher) = inlets.watchers.recv() => self.watching.beats.serve(watcher),
+                () = self.watching.lines.rung() => self.look_at_lines(Instant::now()),
+                Some(dialed) = self.watching.dials.join_next() => {
+                    dialed.into_iter().for_each(|dialed| self.on_dialed(dialed));
+                }
                 Some(doubt) = inlets.doubts.recv() => self.on_doubt(doubt),
                 event = inlets.swarm.select_next_some() => self.on_swarm(event, &mut inlets),
                 Some(_ended) = inlets.tasks.join_next() => {}
                 Some(_ended) = inlets.writers.join_next() => {}
                 () = meeting::until(meeting) => self.meet(Instant::now(), &mut inlets.swarm),
                 () = meeting::until(spread) => {}
-                _ = ticks.tick() => self.on_tick(&mut inlets.swarm),
+                () = inlets.alarm.at(tick) => self.on_tick(&mut inlets.swarm),
             }
         }
         self.close(inlets).await;
@@ -310,12 +315,8 @@ impl Feed {
 
     /// Lets the scribe finish what it was given and the peers hear of it, then closes.
     async fn close(mut self, inlets: Inlets) {
-        let Inlets { mut swarm, mut reports, mut tasks, mut writers, beats, .. } = inlets;
-        let (leaving, beats) = beats;
-        leaving.cancel();
-        if let Err(error) = beats.await {
-            tracing::warn!(%error, "watchers were told no goodbye");
-        }
+        let Inlets { mut swarm, mut reports, mut tasks, mut writers, .. } = inlets;
+        self.watching.beats.leave();
         tasks.shutdown().await;
         let orders = self.orders.clone();
         let stopping = orders.send(Order::Stop);
@@ -397,6 +398,7 @@ impl Feed {
     }
 
     fn on_command(&mut self, command: Command, swarm: &mut Swarm<Behaviour>) {
+        self.stirred = Instant::now();
         match command {
             Command::Send { to, message } if to == self.key.id() => {
                 self.tell_softly(Event::Market { from: to, message });

@@ -45,6 +45,8 @@ struct Inner {
     gatekeeper: Arc<Gatekeeper>,
     /// Turns in opening streams, by peer: few at a time are all taken at once.
     turns: Mutex<BTreeMap<NodeId, Arc<Semaphore>>>,
+    /// What the loop was given last to publish.
+    said: Mutex<Option<Say>>,
     /// Held while a copy of the journal is written.
     copying: Arc<tokio::sync::Mutex<()>>,
     running: Mutex<Option<(JoinHandle<()>, thread::JoinHandle<()>)>>,
@@ -76,6 +78,7 @@ impl Gossip {
             control,
             gatekeeper,
             turns,
+            said: Mutex::default(),
             copying: Arc::default(),
             running,
         }))
@@ -100,8 +103,14 @@ impl Gossip {
     }
 
     /// Tells everybody what this node has free; lost if gossip is busy, for it is soon said again.
+    /// To say the same again costs nothing.
     pub fn try_publish(&self, say: Say) {
-        let _said_again_soon = self.0.commands.try_send(Command::Publish(say));
+        let mut said = self.0.said.lock().unwrap_or_else(PoisonError::into_inner);
+        if said.as_ref() != Some(&say)
+            && self.0.commands.try_send(Command::Publish(say.clone())).is_ok()
+        {
+            *said = Some(say);
+        }
     }
 
     /// Opens a stream to the HTTP API of a member that is connected, or is known to live and

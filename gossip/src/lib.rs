@@ -17,6 +17,7 @@
 //! disk. No byte of a peer reaches a live document but through the quarantine.
 
 mod address;
+mod alarm;
 mod api;
 mod book;
 mod budget;

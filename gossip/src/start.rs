@@ -24,8 +24,8 @@ use libp2p::swarm::{Swarm, SwarmEvent};
 use rand::RngExt as _;
 use tokio::sync::{Semaphore, mpsc};
 use tokio::task::JoinSet;
-use tokio_util::sync::CancellationToken;
 
+use crate::alarm::Alarm;
 use crate::api::{Event, Flawed};
 use crate::book::Book;
 use crate::doors;
@@ -43,7 +43,7 @@ use crate::scribe::{self, Author, Scribe};
 use crate::suspects::Suspects;
 use crate::swarm::{self, Behaviour, BehaviourEvent, HTTP_PROTOCOL, PEER_PROTOCOL};
 use crate::sync::Sync;
-use crate::watch::{self, Door, Watcher};
+use crate::watch::{Door, Watcher};
 
 /// Frames read that the loop has not handled.
 const HEARD_MAX: usize = 256;
@@ -330,7 +330,6 @@ fn assemble(
     let (events_made, events) = mpsc::channel(feed::EVENTS_MAX);
     let (heard_made, heard) = mpsc::channel(HEARD_MAX);
     let (streams_made, streams) = mpsc::channel(doors::STREAMS_MAX);
-    let (watches_made, watches) = mpsc::channel(feed::WATCH_REPORTS_MAX);
     let (doubts_made, doubts) = mpsc::channel(gatekeeper::DOUBTS_MAX);
 
     // Members that relay tell these to whom they relay.
@@ -353,7 +352,7 @@ fn assemble(
     let bootstrap = membership.bootstrap.iter().filter_map(|text| text.parse().ok()).collect();
     let mut book = Book::new(author.log.node, bootstrap, now);
     let watch = Watch::new(author.key.clone(), author.cluster, author.log);
-    let mut watching = Watching::new(watch, door, watches_made);
+    let (mut watching, alarm) = (Watching::new(watch, door)?, Alarm::new()?);
     let ruling = gatekeeper.notice().read();
     for (log, update) in past {
         if let Update::Opened { card, .. } | Update::Card(card) = update {
@@ -381,19 +380,17 @@ fn assemble(
     gatekeeper.admit_through(orders.clone());
     gatekeeper.doubt_through(doubts_made);
     let (writers, shared) = (JoinSet::new(), control.clone());
-    let leaving = CancellationToken::new();
-    let beats = tokio::spawn(watch::beat(watchers, Arc::clone(&gatekeeper), leaving.clone()));
     let inlets = Inlets {
         swarm,
         commands,
         reports,
         heard,
         streams,
-        watches,
+        watchers,
+        alarm,
         doubts,
         tasks,
         writers,
-        beats: (leaving, beats),
         control: shared,
         early,
     };

@@ -1,15 +1,16 @@
 //! The watch's connections: plain TCP on the members' own port, a byte every half second.
 //!
-//!     watcher ── [`Hello`] with the token that the watched gave it ──▶ `door`
-//!             ◀── a byte, and another one every half second ── `beats`
+//!     `dial`  ── [`Hello`] with the token that the watched gave it ──▶ `door`
+//!     `lines` ◀── a byte, and another one every half second ── `beats`
 //!
 //! The kernel closes them the moment an agent dies, and refuses the next one: that
 //! is what a stream of frames cannot tell. What follows from it is decided in
 //! `gossip_core::watch`; nothing but signs of life is ever said here.
 
 mod beats;
+mod dial;
 mod door;
-mod line;
+mod lines;
 
 use std::net::SocketAddr;
 
@@ -19,9 +20,10 @@ use libp2p::multiaddr::Protocol;
 
 use crate::address;
 
-pub(crate) use beats::beat;
+pub(crate) use beats::Beats;
+pub(crate) use dial::{Ask, Opened, open};
 pub(crate) use door::{Door, Watcher};
-pub(crate) use line::{Ask, Report, watch};
+pub(crate) use lines::{Found, Lines};
 
 /// The first bytes of a watch; libp2p's own begin with another one.
 const MAGIC: [u8; 8] = *b"watch 1\n";

@@ -20,6 +20,7 @@ mod hearsay;
 mod member;
 mod mesh;
 mod neighbours;
+mod rhythm;
 pub mod statement;
 mod telling;
 #[cfg(test)]
@@ -44,12 +45,10 @@ use crate::slot::COUNTER_MAX;
 pub use self::member::BEAT;
 pub use self::mesh::Mesh;
 pub use self::neighbours::{FULL_MAX, Need};
+pub use self::rhythm::TICK;
 
 /// How many successors each member watches.
 pub const WATCHED: usize = 3;
-
-/// [`Input::Tick`] comes this often; what comes later says how late this node is.
-pub const TICK: Duration = Duration::from_millis(200);
 
 /// An agent that ended may be back within this, its tasks adopted, and was never dead.
 pub const RESTART_GRACE: Duration = Duration::from_secs(3);
@@ -141,7 +140,9 @@ pub enum Input {
     Watch(NodeId, u64, Seen),
     /// A member brought a statement that holds.
     Said(Signed),
-    /// [`TICK`] has passed.
+    /// The way to a member and back was timed.
+    Timed(NodeId, Duration),
+    /// [`Watch::next_tick`] has come, or a moment before it.
     Tick,
 }
 
@@ -186,8 +187,7 @@ pub struct Watch {
     refuted: Option<(Moment, Duration)>,
     /// What was said last by that.
     refutation: Option<Signed>,
-    ticked: Option<Moment>,
-    late: Duration,
+    rhythm: rhythm::Rhythm,
     retold: Moment,
     retold_to: Option<NodeId>,
     /// The last of whom it was retold.
@@ -218,8 +218,7 @@ impl Watch {
             owes_refutation: false,
             refuted: None,
             refutation: None,
-            ticked: None,
-            late: Duration::ZERO,
+            rhythm: rhythm::Rhythm::default(),
             retold: Moment::default(),
             retold_to: None,
             retold_of: None,
@@ -255,13 +254,30 @@ impl Watch {
     /// Takes one input whole.
     pub fn handle(&mut self, now: Moment, input: Input, out: &mut Vec<Effect>) {
         let is_tick = matches!(input, Input::Tick);
+        if is_tick && self.skim(now) {
+            return;
+        }
+        let may_matter = self.take(now, input, out);
+        if may_matter {
+            self.refute(now, out);
+            self.judge(now, out);
+            if self.tend(now, out) {
+                self.judge(now, out);
+            }
+        }
+        if is_tick {
+            self.look_round(now);
+            self.plan(now);
+        } else if may_matter || (self.is_sparse() && self.hearsay.is_stale) {
+            self.rhythm.hurry(now);
+        }
+    }
+
+    /// Answers whether a verdict or a watch may follow from it.
+    fn take(&mut self, now: Moment, input: Input, out: &mut Vec<Effect>) -> bool {
         match input {
             // It comes with every advert, and is rarely news.
-            Input::Life(life) => {
-                if !self.learn(now, life, out) {
-                    return;
-                }
-            }
+            Input::Life(life) => return self.learn(now, life, out),
             Input::TakesWatches(life) => {
                 let _was_known = self.learn(now, life, out);
                 if let Some(member) = self.members.get_mut(&life.node).filter(|it| it.life == life)
@@ -291,32 +307,33 @@ impl Watch {
             }
             Input::Disconnected(node) => {
                 self.connected.remove(&node);
-                return;
+                return false;
             }
             Input::Needs(node, need) => {
                 self.connected.get_mut(&node).into_iter().for_each(|theirs| *theirs = need);
-                return;
+                return false;
             }
-            Input::Heard(node) => return self.hear(now, &node),
-            Input::Hears(life, nodes) => return self.take_hearsay(life, nodes),
+            Input::Heard(node) => {
+                self.hear(now, &node);
+                return false;
+            }
+            Input::Hears(life, nodes) => {
+                self.take_hearsay(life, nodes);
+                return false;
+            }
+            Input::Timed(node, way) => {
+                self.members.get_mut(&node).into_iter().for_each(|member| member.timed(way));
+                return false;
+            }
             Input::Leaves(life) => self.take_leave(life),
             Input::Watch(node, number, seen) => {
                 self.seen(now, node, number, seen, out);
-                if seen == Seen::Beat {
-                    return;
-                }
+                return seen != Seen::Beat;
             }
             Input::Said(signed) => self.said(now, signed, out),
             Input::Tick => self.tick(now, out),
         }
-        self.refute(now, out);
-        self.judge(now, out);
-        if self.tend(now, out) {
-            self.judge(now, out);
-        }
-        if is_tick {
-            self.look_round(now);
-        }
+        true
     }
 
     fn hear(&mut self, now: Moment, node: &NodeId) {
@@ -405,15 +422,13 @@ impl Watch {
     }
 
     fn tick(&mut self, now: Moment, out: &mut Vec<Effect>) {
-        let gap = self.ticked.replace(now).map_or(Duration::ZERO, |before| now.since(before));
-        let late = gap.saturating_sub(TICK);
-        self.late = late.max(self.late * 15 / 16);
+        let late = self.rhythm.tick(now);
         if !late.is_zero() {
             self.members.iter_mut().for_each(|(_, member)| member.forgive(now, late));
         }
         let is_silent = |(node, member): &(&NodeId, &Member)| {
             let is_looked_for = member.line != Line::Unwatched || self.misses(node, member);
-            is_looked_for && member.is_silent(now, self.late)
+            is_looked_for && member.is_silent(now, self.rhythm.late)
         };
         let silent = self.members.iter().filter(is_silent).map(|(node, _)| *node);
         for node in silent.collect::<Vec<_>>() {
@@ -441,18 +456,22 @@ impl Watch {
         if cases.is_empty() {
             return;
         }
-        let far = self.members.iter().map(|(_, it)| it.way()).max().unwrap_or_default();
+        // What was timed on a connection that is over may have been a busy moment long ago.
+        let is_timed = |(node, it): &(&NodeId, &Member)| {
+            self.connected.contains(node) || it.line != Line::Unwatched
+        };
+        let far = self.members.iter().filter(is_timed).map(|(_, it)| it.way()).max();
+        let patience = |cause| match cause {
+            Cause::Ended => RESTART_GRACE,
+            Cause::Silent => REFUTATION + (far.unwrap_or_default() * 4).min(WIDENED_MAX),
+        };
         let is_sparse = self.is_sparse();
         for (node, needed) in cases {
             let Some(member) = self.members.get_mut(&node) else { continue };
-            let patience = |cause| match cause {
-                Cause::Ended => RESTART_GRACE,
-                Cause::Silent => REFUTATION + (far * 4).min(WIDENED_MAX),
-            };
-            // Among many, no frames come by themselves that could still be on their way.
-            let is_silent = is_sparse && member.is_silent(now, self.late);
-            let hears = member.is_heard(now, self.late) && !is_silent;
-            if let Some(opinion) = member.case.step(now, needed, hears, patience) {
+            let hears = member.is_heard(now, self.rhythm.late, is_sparse);
+            let told = member.case.step(now, needed, hears, patience);
+            self.rhythm.wake_by(member.case.verdict_at(patience));
+            if let Some(opinion) = told {
                 let by = match opinion {
                     Opinion::Alive => vec![node],
                     _ => member.case.accusers().collect(),

@@ -63,6 +63,10 @@ pub enum Frame {
     Need(Need),
     /// Say something.
     Ping,
+    /// Say this number back at once: the sender times the way.
+    Echo(u64),
+    /// That number.
+    Echoed(u64),
     /// About placing work.
     Market(market::Message),
 }
@@ -131,6 +135,8 @@ impl Frame {
             Frame::Numbers(numbers) => framed(14, numbers),
             Frame::Need(need) => framed(15, need),
             Frame::Ping => with_header(19, &[]),
+            Frame::Echo(number) => framed(20, number),
+            Frame::Echoed(number) => framed(21, number),
             // Kinds of their own: whoever does not know them skips them, and reads on.
             Frame::Market(message @ market::Message::Lease(_)) => framed(17, message),
             Frame::Market(message @ market::Message::MakeWay(_)) => framed(18, message),
@@ -166,6 +172,8 @@ impl Frame {
             14 => Frame::Numbers(bounded(codec::from_bincode(payload)?)?),
             15 => Frame::Need(codec::from_bincode(payload)?),
             19 => Frame::Ping,
+            20 => Frame::Echo(codec::from_bincode(payload)?),
+            21 => Frame::Echoed(codec::from_bincode(payload)?),
             16..=18 => Frame::Market(codec::from_bincode(payload)?),
             _ => return Ok(None),
         }))
@@ -362,7 +370,7 @@ mod tests {
         let doubt = [Frame::Doubted(7), Frame::Here(7)];
         let others = [Frame::Vector(vec![(log, 9)]), Frame::Persisted(log, 4), pass, said];
         let board = [Frame::Bulletins(Age::Kept, Vec::new()), Frame::Numbers(vec![(log, 2)])];
-        let mesh = [Frame::Need(Need::Work), Frame::Ping];
+        let mesh = [Frame::Need(Need::Work), Frame::Ping, Frame::Echo(1), Frame::Echoed(2)];
         for frame in others.into_iter().chain(doubt).chain(meeting).chain(board).chain(mesh) {
             let mut bytes = frame.encode().expect("encodes");
             assert_eq!(read(&bytes).expect("decodes"), Some(frame));

@@ -123,17 +123,25 @@ impl Feed {
         });
     }
 
-    /// Tells those who are connected what this node has free.
+    /// Tells those who are connected that this node has something else free.
     pub(super) fn say(&mut self, what: Say) {
-        let now = Instant::now();
-        if self.adverts.said.as_ref() != Some(&what) {
-            self.adverts.said = Some(what);
-            self.connections.values_mut().for_each(|peer| peer.adverts = 0);
-        }
-        if self.adverts.refreshed.is_none_or(|then| now.duration_since(then) >= REFRESH) {
+        self.adverts.said = Some(what);
+        self.connections.values_mut().for_each(|peer| peer.adverts = 0);
+        self.say_to_untold();
+    }
+
+    /// Once a second: says it again to some, or to all, and answers whether to all.
+    pub(super) fn refresh_adverts(&mut self, now: Instant) -> bool {
+        let is_due = self.adverts.refreshed.is_none_or(|then| now.duration_since(then) >= REFRESH);
+        if is_due {
             self.adverts.refreshed = Some(now);
             self.connections.values_mut().for_each(|it| it.adverts = it.adverts.min(TOLD - 1));
         }
+        self.say_to_untold();
+        is_due
+    }
+
+    fn say_to_untold(&mut self) {
         let untold = self.connections.iter_mut().filter(|(_, peer)| peer.adverts < TOLD);
         let untold = untold.map(|(node, peer)| {
             peer.adverts += 1;
@@ -147,7 +155,7 @@ impl Feed {
         }
     }
 
-    /// Tells one that comes, and again with what is said next.
+    /// Tells one that comes, and again a second later.
     pub(super) fn say_to(&mut self, node: &NodeId) {
         if let Some(peer) = self.connections.get_mut(node) {
             peer.adverts = 1;

@@ -12,7 +12,7 @@ use gossip_core::wire::Frame;
 use libp2p::swarm::Swarm;
 use rand::seq::IteratorRandom as _;
 
-use super::{Feed, HEARTBEAT, LATE, OUTBOX_MAX, TICK, peers};
+use super::{Feed, LATE, OUTBOX_MAX, TICK, peers};
 use crate::api::Event;
 use crate::swarm::Behaviour;
 
@@ -23,11 +23,19 @@ pub(super) const ALIVE: Frame = Frame::Vector(Vec::new());
 /// A peer that owes a word for this long is disconnected.
 const SILENCE_MAX: Duration = Duration::from_secs(5);
 
-/// Among many, one neighbour is told all that is held this often. Whatever is lost with a
-/// connection is told when the next is made; this is for what nobody thought of.
-const COMPARE_EVERY: Duration = Duration::from_secs(10);
+/// For so long after something happened ticks keep their pace; then the watch sets it.
+const STIRRED_FOR: Duration = Duration::from_secs(2);
 
 impl Feed {
+    pub(super) fn next_tick(&self) -> Instant {
+        let wanted = self.watching.next_tick();
+        if self.is_stirred() { wanted.min(self.ticked + TICK) } else { wanted }
+    }
+
+    fn is_stirred(&self) -> bool {
+        self.ticked < self.stirred + STIRRED_FOR
+    }
+
     pub(super) fn on_tick(&mut self, swarm: &mut Swarm<Behaviour>) {
         let now = Instant::now();
         self.tell_changes();
@@ -38,18 +46,26 @@ impl Feed {
             nodes.into_iter().for_each(|node| self.watch(Input::Heard(node)));
         }
         self.ticked = now;
-        self.tick_watch();
-        self.look_where(now, swarm);
-        self.tick_errands(now);
-        self.tell_needs(now, swarm);
-        self.publish_if_due(now);
-        let is_beat = now.duration_since(self.beat) + TICK / 2 >= HEARTBEAT;
-        self.tell_heard(is_beat, now);
+        self.tick_watch(now);
+        let is_quiet =
+            self.watching.watch.has_skimmed() && !self.is_stirred() && !self.is_short_of_peers;
+        if !is_quiet {
+            self.look_where(now, swarm);
+            self.tick_errands(now);
+            self.tell_needs(now, swarm);
+            self.publish_if_due(now);
+        }
+        let is_beat = self.watching.second(now) != self.watching.second(self.beat);
+        if is_beat || !is_quiet || !self.heard.is_empty() {
+            self.tell_heard(is_beat, now);
+        }
         if is_beat {
             self.on_beat(now, swarm);
             self.beat = now;
         }
-        self.dial(now, None, swarm);
+        if !is_quiet {
+            self.dial(now, None, swarm);
+        }
     }
 
     /// Tells the agent who lives: together, for each event wakes it.
@@ -76,13 +92,16 @@ impl Feed {
     /// Once a second: signs of life, everything to one, and who is silent goes.
     fn on_beat(&mut self, now: Instant, swarm: &mut Swarm<Behaviour>) {
         self.beat_watch();
+        let is_refreshed = self.refresh_adverts(now);
+        self.ask_for_echoes(is_refreshed, now);
         self.look_for_twin(now);
         self.seek_relays(now, swarm);
         let watch = &self.watching.watch;
-        let is_due = !watch.is_sparse() || now >= self.compared + COMPARE_EVERY;
+        // Whatever is lost with a connection is told when the next is made; this is for what nobody
+        // thought of.
+        let is_due = !watch.is_sparse() || is_refreshed;
         let chosen = is_due.then(|| watch.spreads_to().choose(&mut rand::rng())).flatten();
         if let Some(node) = &chosen {
-            self.compared = now;
             self.sync.vector(node).iter().for_each(|frame| self.send(node, frame));
             self.ask_for_bulletins(node);
         }

@@ -26,7 +26,7 @@ use crate::api::{Event, Say};
 use crate::budget::{Budget, Rate};
 
 /// Where nothing changes, all together publish one in so long.
-const EACH_ITS_TURN: Duration = Duration::from_secs(6);
+const EACH_ITS_TURN: Duration = Duration::from_secs(30);
 
 /// Where what all have free changes without end, they publish one in so long.
 const EACH_ITS_CHANGE: Duration = Duration::from_millis(20);
@@ -162,6 +162,7 @@ impl Feed {
         }
         if seeks.contains(&self.key.id()) {
             self.errands.is_sought_by(node, now);
+            self.stirred = now;
         }
         if let Some(for_ms) = away_ms {
             self.watch(Input::Leaves(life));
@@ -226,7 +227,10 @@ impl Feed {
     /// With each tick.
     pub(super) fn publish_if_due(&mut self, now: Instant) {
         let said = self.adverts.said.as_ref();
-        let Some(say) = said.filter(|_| !self.connections.is_empty()) else { return };
+        let Some(say) = said.filter(|_| !self.connections.is_empty() && !self.waits_in_throng(now))
+        else {
+            return;
+        };
         let (seeks, pause) = (self.seeks(now), self.pause(now));
         let (watch, members) = (&self.watching.watch, self.bulletins.board.members());
         let is_due = self.bulletins.published.as_mut().is_none_or(|last| {
@@ -239,6 +243,9 @@ impl Feed {
                 && age >= times(EACH_ITS_CHANGE, members);
             age >= pause || (watch.is_sparse() && (is_urgent || is_outdated))
         });
+        if pause < REFRESH {
+            self.stirred = now;
+        }
         if is_due && self.bulletins.away_ms.is_none() {
             self.publish(seeks, now);
         }

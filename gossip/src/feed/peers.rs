@@ -22,6 +22,7 @@ use crate::names;
 use crate::nuisance::Line;
 use crate::swarm::{Behaviour, BehaviourEvent};
 
+use super::echoes::Echoes;
 use super::serving::Serving;
 use super::{Connection, Feed, Inlets, SIMULTANEOUS, Way};
 
@@ -43,6 +44,7 @@ fn deepest(error: &dyn std::error::Error) -> String {
 
 impl Feed {
     pub(super) fn on_swarm(&mut self, event: SwarmEvent<BehaviourEvent>, inlets: &mut Inlets) {
+        self.stirred = Instant::now();
         match event {
             SwarmEvent::ConnectionEstablished { peer_id, connection_id, endpoint, .. } => {
                 self.on_connected(peer_id, connection_id, &endpoint, inlets);
@@ -116,6 +118,7 @@ impl Feed {
                 need,
                 adverts: 0,
                 serving,
+                echoes: Echoes::default(),
             }
         });
         // What leads to an earlier life of it, or what it closed, would swallow frames until it
@@ -201,14 +204,14 @@ impl Feed {
     }
 
     /// Keeps the roster true.
-    fn note(&self, node: &NodeId) {
+    pub(super) fn note(&self, node: &NodeId) {
         let mut roster = self.roster.lock().unwrap_or_else(PoisonError::into_inner);
-        let way = self.connections.get(node).and_then(|connection| connection.ways.values().next());
-        match way {
-            Some(way) => {
+        let peer = self.connections.get(node);
+        match peer.and_then(|peer| Some((peer.ways.values().next()?, peer.echoes.round_trip))) {
+            Some((way, round_trip)) => {
                 let (address, transport) = (way.address.to_string(), way.transport);
                 let hold = roster.remove(node).map(|(_, hold)| hold).unwrap_or_default();
-                roster.insert(*node, (Peer { node: *node, address, transport }, hold));
+                roster.insert(*node, (Peer { node: *node, address, transport, round_trip }, hold));
             }
             None => {
                 roster.remove(node);
@@ -225,8 +228,10 @@ impl Feed {
     ) {
         let wanted: BTreeSet<_> = match only {
             Some(node) => BTreeSet::from([*node]),
+            None if self.waits_in_throng(now) => return,
             None => self.book.nodes().filter(|node| self.wants(node)).collect(),
         };
+        self.is_short_of_peers = wanted.iter().any(|node| !self.connections.contains_key(node));
         let (connections, gatekeeper) = (&self.connections, &self.gatekeeper);
         // Who was removed is dialed until it knows it: nobody else would tell it.
         let is_done = |node: &_| connections.contains_key(node) || gatekeeper.is_told(node);

@@ -50,6 +50,7 @@ impl Feed {
 
     fn on_committed(&mut self, mut committed: Committed) {
         let now = Instant::now();
+        self.stirred = now;
         for (log, update) in &committed.updates {
             if let Update::Opened { card, .. } | Update::Card(card) = update {
                 if !self.notice.read().out.contains(&log.node) {
@@ -88,6 +89,7 @@ impl Feed {
         if let Some(pending) = committed.pending {
             stored.extend(self.sync.wait(pending));
         }
+        let is_awaited = !committed.appends.is_empty();
         for (ticket, written) in committed.appends {
             if let Ok(end) = written {
                 self.receipts.expect(ticket, end);
@@ -97,7 +99,10 @@ impl Feed {
         for log in stored {
             self.send(&log.node, &Frame::Persisted(log, self.sync.confirmed(&log)));
         }
-        self.push(own);
+        // Among many, what nobody waits for goes with the news: admissions come by the dozen.
+        if is_awaited || !self.watching.watch.is_sparse() {
+            self.push(own);
+        }
         for (author, reason) in committed.rejected {
             tracing::warn!(author = %author.short(), reason, "rejected");
             self.tell_softly(Event::Rejected { author, reason });
@@ -193,6 +198,8 @@ impl Feed {
                 let need = self.connections.get(&from).map(|peer| peer.need);
                 need.into_iter().for_each(|need| self.send(&from, &Frame::Need(need)));
             }
+            Frame::Echo(number) => self.send(&from, &Frame::Echoed(number)),
+            Frame::Echoed(number) => self.on_echoed(from, number, now),
             Frame::Market(message) => self.tell_softly(Event::Market { from, message }),
         }
     }

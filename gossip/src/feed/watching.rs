@@ -4,6 +4,7 @@
 //! made, its statements travel, and what members say is checked before it counts.
 
 use std::collections::{BTreeMap, VecDeque};
+use std::io;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -14,16 +15,12 @@ use gossip_core::moment::Moment;
 use gossip_core::watch::statement::Signed;
 use gossip_core::watch::{Effect, Input, Opinion, Seen, Watch};
 use gossip_core::wire::{Frame, Pass};
-use tokio::sync::mpsc;
 use tokio::task::{AbortHandle, JoinSet};
 
 use super::Feed;
 use crate::address;
 use crate::api::Event;
-use crate::watch::{self, Ask, Door, Hello, Report};
-
-/// Reports of watches that wait.
-pub(crate) const REPORTS_MAX: usize = 256;
+use crate::watch::{self, Ask, Beats, Door, Found, Hello, Lines, Opened};
 
 /// The most statements that one member may bring between two heartbeats.
 const SAID_MAX: u32 = 1024;
@@ -31,14 +28,19 @@ const SAID_MAX: u32 = 1024;
 /// That an agent ended is heard within this of all who say so.
 const RUMOUR: Duration = Duration::from_secs(3);
 
+/// What became of the dial of so many a number.
+type Dialed = (NodeId, u64, Result<Opened, Seen>);
+
 /// What the ring needs of the world.
 pub(crate) struct Watching {
     pub(super) watch: Watch,
     pub(super) door: Arc<Door>,
-    reports: mpsc::Sender<Report>,
-    /// Ends with the loop.
-    lines: JoinSet<()>,
-    line_of: BTreeMap<NodeId, AbortHandle>,
+    pub(super) beats: Beats,
+    pub(super) lines: Lines,
+    /// They end with the loop.
+    pub(super) dials: JoinSet<Dialed>,
+    /// The one that counts of each member, with its number.
+    dial_of: BTreeMap<NodeId, (u64, AbortHandle)>,
     passes: BTreeMap<NodeId, Pass>,
     /// Where each was seen last.
     seen_at: BTreeMap<NodeId, SocketAddr>,
@@ -50,25 +52,27 @@ pub(crate) struct Watching {
 }
 
 impl Watching {
-    pub(crate) fn new(watch: Watch, door: Arc<Door>, reports: mpsc::Sender<Report>) -> Self {
-        Self {
+    pub(crate) fn new(watch: Watch, door: Arc<Door>) -> io::Result<Self> {
+        let origin = Instant::now();
+        Ok(Self {
             watch,
             door,
-            reports,
-            lines: JoinSet::new(),
-            line_of: BTreeMap::new(),
+            beats: Beats::new(origin),
+            lines: Lines::new()?,
+            dials: JoinSet::new(),
+            dial_of: BTreeMap::new(),
             passes: BTreeMap::new(),
             seen_at: BTreeMap::new(),
             opened: BTreeMap::new(),
             said: BTreeMap::new(),
-            origin: Instant::now(),
-        }
+            origin,
+        })
     }
 
     /// The journal says that somebody began this life.
     pub(crate) fn remember(&mut self, log: LogId) {
         let mut nothing_follows = Vec::new();
-        self.watch.handle(self.now(), Input::Life(log), &mut nothing_follows);
+        self.watch.handle(self.moment(Instant::now()), Input::Life(log), &mut nothing_follows);
     }
 
     /// Whether a member is thought to hear nobody.
@@ -81,18 +85,37 @@ impl Watching {
         self.passes.get(node).is_some_and(|pass| Some(pass.log) < self.watch.life_of(node))
     }
 
-    fn now(&self) -> Moment {
-        Moment(u64::try_from(self.origin.elapsed().as_millis()).unwrap_or(u64::MAX))
+    /// When the ring, or those who watch this node, want a tick.
+    pub(super) fn next_tick(&self) -> Instant {
+        self.beats.next().min(self.origin + Duration::from_millis(self.watch.next_tick().0))
+    }
+
+    /// Which second that is in: each begins with a beat.
+    pub(super) fn second(&self, at: Instant) -> u64 {
+        at.duration_since(self.origin).as_secs()
+    }
+
+    fn moment(&self, at: Instant) -> Moment {
+        Moment(u64::try_from(at.duration_since(self.origin).as_millis()).unwrap_or(u64::MAX))
+    }
+
+    fn hang(&mut self, node: &NodeId) {
+        self.dial_of.remove(node).into_iter().for_each(|(_, dial)| dial.abort());
+        self.lines.hang(node);
     }
 }
 
 impl Feed {
     /// Takes one input of the ring, and all that follows at once.
     pub(super) fn watch(&mut self, input: Input) {
+        self.watch_at(Instant::now(), input);
+    }
+
+    fn watch_at(&mut self, at: Instant, input: Input) {
         let mut inputs = VecDeque::from([input]);
         let mut effects = Vec::new();
         while let Some(input) = inputs.pop_front() {
-            self.watching.watch.handle(self.watching.now(), input, &mut effects);
+            self.watching.watch.handle(self.watching.moment(at), input, &mut effects);
             for effect in effects.drain(..) {
                 inputs.extend(self.do_for_watch(effect));
             }
@@ -102,24 +125,18 @@ impl Feed {
     fn do_for_watch(&mut self, effect: Effect) -> Option<Input> {
         match effect {
             Effect::Dial { node, number, was_open } => {
+                self.watching.hang(&node);
                 let addresses = self.watch_addresses(&node, was_open);
                 let token = self.watching.passes.get(&node).map(|pass| pass.token);
                 let Some(token) = token.filter(|_| !addresses.is_empty()) else {
                     return Some(Input::Watch(node, number, Seen::Failed));
                 };
                 let hello = Hello { node: self.key.id(), token };
-                let ask = Ask { node, number, was_open, hello, addresses };
-                let line = watch::watch(ask, self.watching.reports.clone());
-                let line = self.watching.lines.spawn(line);
-                if let Some(before) = self.watching.line_of.insert(node, line) {
-                    before.abort();
-                }
+                let opened = watch::open(Ask { was_open, hello, addresses });
+                let dial = self.watching.dials.spawn(async move { (node, number, opened.await) });
+                self.watching.dial_of.insert(node, (number, dial));
             }
-            Effect::Hang(node) => {
-                if let Some(line) = self.watching.line_of.remove(&node) {
-                    line.abort();
-                }
-            }
+            Effect::Hang(node) => self.watching.hang(&node),
             Effect::Tell(nodes, signed) => {
                 self.send_all(&nodes, &Frame::Said(signed.bytes().to_vec()));
             }
@@ -154,24 +171,31 @@ impl Feed {
         addresses
     }
 
-    /// Something became of a watch.
-    pub(super) fn on_watch(&mut self, report: Report) {
-        let Report { node, number, seen, at } = report;
-        if let Some(at) = at {
-            self.watching.seen_at.insert(node, at);
+    /// A watch was opened, or was not.
+    pub(super) fn on_dialed(&mut self, (node, number, opened): Dialed) {
+        let (watching, now) = (&mut self.watching, Instant::now());
+        if watching.dial_of.get(&node).is_none_or(|(wanted, _)| *wanted != number) {
+            return;
         }
-        match seen {
-            Seen::Opened(_) => {
-                self.watching.opened.insert(node, Instant::now());
+        let kept = opened.and_then(|Opened { stream, at, way }| {
+            watching.lines.keep(node, number, stream, now).map_err(|_no_room| Seen::Failed)?;
+            watching.seen_at.insert(node, at);
+            watching.opened.insert(node, now);
+            Ok(Seen::Opened(way))
+        });
+        self.watch(Input::Watch(node, number, kept.unwrap_or_else(|seen| seen)));
+    }
+
+    /// Takes what came on the watches that are open.
+    pub(super) fn look_at_lines(&mut self, now: Instant) {
+        for Found { node, number, seen, at } in self.watching.lines.look(now) {
+            if seen != Seen::Beat
+                && let Some(there) = self.watching.opened.remove(&node)
+            {
+                self.gatekeeper.ended(&node, there);
             }
-            Seen::Closed | Seen::Left => {
-                if let Some(there) = self.watching.opened.remove(&node) {
-                    self.gatekeeper.ended(&node, there);
-                }
-            }
-            _ => {}
+            self.watch_at(at, Input::Watch(node, number, seen));
         }
-        self.watch(Input::Watch(node, number, seen));
     }
 
     /// A member that was not connected is now.
@@ -193,6 +217,9 @@ impl Feed {
     /// A member says where it listens: a watch that led nowhere may lead there.
     pub(super) fn on_card(&mut self, node: NodeId, addresses: &[String]) {
         let before = self.watch_addresses(&node, false);
+        if !self.book.knows(&node) {
+            self.throng.note(Instant::now());
+        }
         self.book.learn(node, addresses, Instant::now());
         self.take_early_bulletin(&node, Instant::now());
         if before != self.watch_addresses(&node, false) {
@@ -220,8 +247,9 @@ impl Feed {
         }
     }
 
-    pub(super) fn tick_watch(&mut self) {
-        while self.watching.lines.try_join_next().is_some() {}
+    pub(super) fn tick_watch(&mut self, now: Instant) {
+        self.watching.beats.beat(now, |node| self.gatekeeper.still_admits(node));
+        self.look_at_lines(now);
         let was_sparse = self.watching.watch.is_sparse();
         self.watch(Input::Tick);
         if !was_sparse && self.watching.watch.is_sparse() {

@@ -1,44 +1,55 @@
 //! Says to all watchers that this agent lives, and goodbye when it goes in order.
+//!
+//! Must never wait for a watcher, nor drift: they reckon when a byte came.
 
 use std::collections::BTreeMap;
 use std::io;
-use std::sync::Arc;
+use std::time::Instant;
 
+use gossip_core::id::NodeId;
 use gossip_core::watch::BEAT;
 use tokio::net::TcpStream;
-use tokio::sync::mpsc;
-use tokio::time::MissedTickBehavior;
-use tokio_util::sync::CancellationToken;
 
 use super::{ALIVE, GOODBYE, Watcher};
-use crate::gatekeeper::Gatekeeper;
 
-/// Serves watchers until `leaving`: each member has one watch, the last it asked for.
-pub(crate) async fn beat(
-    mut watchers: mpsc::Receiver<Watcher>,
-    gatekeeper: Arc<Gatekeeper>,
-    leaving: CancellationToken,
-) {
-    let mut served: BTreeMap<_, TcpStream> = BTreeMap::new();
-    let mut beats = tokio::time::interval(BEAT);
-    beats.set_missed_tick_behavior(MissedTickBehavior::Delay);
-    loop {
-        tokio::select! {
-            () = leaving.cancelled() => break,
-            Some((node, stream)) = watchers.recv() => {
-                served.insert(node, stream);
-            }
-            _ = beats.tick(), if !served.is_empty() => {
-                served.retain(|node, stream| say(stream, ALIVE) && gatekeeper.still_admits(node));
-            }
-        }
+/// Those who watch this node: each member has one watch, the last it asked for.
+#[derive(Debug)]
+pub(crate) struct Beats {
+    served: BTreeMap<NodeId, TcpStream>,
+    next: Instant,
+}
+
+impl Beats {
+    pub(crate) fn new(now: Instant) -> Self {
+        Self { served: BTreeMap::new(), next: now }
     }
-    for stream in served.values() {
-        let _gone_already = say(stream, GOODBYE);
+
+    pub(crate) fn serve(&mut self, (node, stream): Watcher) {
+        self.served.insert(node, stream);
+    }
+
+    /// When the next is due.
+    pub(crate) fn next(&self) -> Instant {
+        self.next
+    }
+
+    /// If one is due, says it to all that are still `admitted`.
+    pub(crate) fn beat(&mut self, now: Instant, admitted: impl Fn(&NodeId) -> bool) {
+        let Some(late) = now.checked_duration_since(self.next) else { return };
+        let missed = u32::try_from(late.as_millis() / BEAT.as_millis()).unwrap_or(u32::MAX);
+        self.next += BEAT * missed + BEAT;
+        self.served.retain(|node, stream| say(stream, ALIVE) && admitted(node));
+    }
+
+    /// The last word.
+    pub(crate) fn leave(&mut self) {
+        for stream in std::mem::take(&mut self.served).values() {
+            let _gone_already = say(stream, GOODBYE);
+        }
     }
 }
 
-/// Never waits; whether somebody may still listen.
+/// Whether somebody may still listen.
 fn say(stream: &TcpStream, byte: u8) -> bool {
     match stream.try_write(&[byte]) {
         Ok(_) => true,

@@ -143,6 +143,8 @@ fn of_the_mesh() -> Vec<Frame> {
         Frame::Meet(vec![(std::net::Ipv4Addr::LOCALHOST, 1).into()]),
         Frame::Doubted(1),
         Frame::Ping,
+        Frame::Echo(1),
+        Frame::Echoed(1),
     ]
 }
 

@@ -156,6 +156,13 @@ impl Case {
         self.tell(now)
     }
 
+    /// When a suspect is dead, unless it says otherwise.
+    pub(super) fn verdict_at(&self, patience: impl Fn(Cause) -> Duration) -> Option<Moment> {
+        let Opinion::Suspect(cause) = self.opinion else { return None };
+        // Moments are whole milliseconds.
+        Some(self.since + patience(cause) + Duration::from_millis(1))
+    }
+
     fn tell(&mut self, now: Moment) -> Option<Opinion> {
         if self.told == self.opinion {
             return None;

@@ -25,6 +25,9 @@ use crate::moment::Moment;
 /// How long a word vouches for its speaker. Who is not vouched for says one every second.
 const WORD_FOR: Duration = Duration::from_millis(2500);
 
+/// Nobody waits for the answer of one that was not heard of for so long.
+const GIVEN_UP: Duration = Duration::from_secs(10);
+
 /// How this node knows that a member lives.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Known {
@@ -41,6 +44,11 @@ pub(super) enum Known {
 impl Known {
     pub(super) fn is_alive(self) -> bool {
         matches!(self, Known::Round | Known::Word)
+    }
+
+    /// Whether it is missing, and not for long yet.
+    pub(super) fn is_awaited(self, now: Moment) -> bool {
+        matches!(self, Known::Lost(since) | Known::Never(since) if now.since(since) < GIVEN_UP)
     }
 
     pub(super) fn is_lost(self) -> bool {

@@ -115,8 +115,13 @@ impl Member {
         self.way
     }
 
+    /// A busy moment at either end makes a way seem long, and nothing makes it seem short.
+    pub(super) fn timed(&mut self, way: Duration) {
+        self.way = if self.way.is_zero() { way } else { way.min((self.way * 3 + way) / 4) };
+    }
+
     pub(super) fn opened(&mut self, now: Moment, number: u64, way: Duration) {
-        self.way = if self.way.is_zero() { way } else { (self.way * 7 + way) / 8 };
+        self.timed(way);
         self.line = Line::Open { number, since: now };
         (self.heard, self.beaten) = (now, now);
     }
@@ -124,7 +129,8 @@ impl Member {
     pub(super) fn beat(&mut self, now: Moment) {
         let late = now.since(self.beaten).saturating_sub(BEAT);
         self.late = late.max(self.late * 7 / 8);
-        (self.heard, self.beaten) = (now, now);
+        // It may be told a moment after it came.
+        (self.heard, self.beaten) = (self.heard.max(now), now);
         self.calm += 1;
         if self.calm >= CALM {
             self.calm = 0;
@@ -156,19 +162,26 @@ impl Member {
     }
 
     /// Whether something came from it lately, as a node sees it that was up to `own_late` late.
-    pub(super) fn is_heard(&self, now: Moment, own_late: Duration) -> bool {
-        now.since(self.heard) <= LATELY + own_late.min(WIDENED_MAX)
+    /// Among many, no frames come by themselves that could still be on their way.
+    pub(super) fn is_heard(&self, now: Moment, own_late: Duration, among_many: bool) -> bool {
+        let lately = if among_many { SILENCE } else { LATELY };
+        now.since(self.heard) <= lately + own_late.min(WIDENED_MAX)
     }
 
     /// Whether it was silent for too long, by a node that itself was up to `own_late` late.
     pub(super) fn is_silent(&self, now: Moment, own_late: Duration) -> bool {
+        self.silent_at(own_late).is_some_and(|then| now >= then)
+    }
+
+    /// When it will be, unless something comes.
+    pub(super) fn silent_at(&self, own_late: Duration) -> Option<Moment> {
         let base = match self.line {
             Line::Open { .. } => SILENCE,
             Line::Dialing { .. } | Line::Blind { .. } | Line::Unwatched => SILENCE_BLIND,
-            Line::Ended => return false,
+            Line::Ended => return None,
         };
         let widened = self.way * 4 + self.late * 2 + own_late * 2;
-        now.since(self.heard.max(self.listened))
-            > base * 2_u32.pow(self.doubts) + widened.min(WIDENED_MAX)
+        let patience = base * 2_u32.pow(self.doubts) + widened.min(WIDENED_MAX);
+        Some(self.heard.max(self.listened) + patience + Duration::from_millis(1))
     }
 }

@@ -36,9 +36,6 @@ const FIRST_PATIENCE: Duration = Duration::from_millis(1200);
 /// In this time as many more are dialed on one side as are wanted there.
 const WIDENING: Duration = Duration::from_millis(450);
 
-/// Nobody waits for the answer of one that was not heard of for so long.
-const GIVEN_UP: Duration = Duration::from_secs(10);
-
 /// One that lives has refuted an accusation by then; if this node missed that, it asks itself.
 const REFUTED_BY: Duration = Duration::from_secs(7);
 
@@ -160,7 +157,7 @@ impl Watch {
                     if beyond.is_some_and(|more| missing < patience + WIDENING * more / wanted) {
                         return;
                     }
-                    awaited += u32::from(missing < GIVEN_UP);
+                    awaited += u32::from(member.known.is_awaited(now));
                 }
             }
             near.insert(node);

@@ -47,11 +47,11 @@ impl Watch {
             self.owes_refutation = true;
             return;
         }
-        let (late, is_sparse) = (self.late, self.is_sparse());
+        let (late, is_sparse) = (self.rhythm.late, self.is_sparse());
         let Some(member) = self.members.get_mut(&said.about.node) else { return };
         let mut to: BTreeSet<NodeId> = BTreeSet::from([said.about.node]);
         // What this node knows better, or what changes nothing here, need not go round.
-        let mut goes_round = said.word == Word::Ended || !member.is_heard(now, late);
+        let mut goes_round = said.word == Word::Ended || !member.is_heard(now, late, is_sparse);
         if said.word == Word::Alive {
             goes_round = member.case.accusers().next().is_some();
             if member.case.is_accused_by(&self.me.node) {

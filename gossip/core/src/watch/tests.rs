@@ -1,5 +1,7 @@
 //! The watch as a table: one member, and what it does when this and that befalls it.
 
+mod resting;
+
 use super::*;
 
 fn key(number: u8) -> Key {
@@ -424,4 +426,29 @@ fn among_many_a_watch_that_accused_in_vain_is_made_anew() {
     let by = (2..=31).find(|it| life(*it) == ring[0]).expect("one of them");
     table.put(say(by, ring[0], 1, Word::Alive));
     assert!(table.dials().iter().any(|(node, _)| *node == ring[0].node));
+}
+
+#[test]
+fn two_that_hear_only_each_other_vouch_for_nobody() {
+    let (mut table, ring) = among(30);
+    table.open_ring_before(&ring, 10);
+    table.put(Input::Hears(ring[12], Arc::new([ring[13].node])));
+    table.put(Input::Hears(ring[13], Arc::new([ring[12].node])));
+    table.put(Input::Heard(ring[12].node));
+    table.rest(200);
+    assert!(table.watch.vouches_for(&ring[13].node));
+    table.rest(3000);
+    assert_eq!(table.places(&ring, Watch::vouches_for), Vec::from_iter(0..10));
+}
+
+#[test]
+fn who_is_removed_does_not_count_and_among_few_again_all_are_near() {
+    let (mut table, ring) = among(18);
+    for (removed, is_sparse) in [(10, true), (11, false)] {
+        table.put(Input::Out(BTreeSet::from([ring[removed].node])));
+        table.rest(200);
+        assert_eq!(table.watch.is_sparse(), is_sparse);
+    }
+    assert_eq!(table.places(&ring, Watch::is_near).len(), ring.len());
+    assert!(table.watch.hears().is_empty() && table.watch.vouched().count() == 0);
 }

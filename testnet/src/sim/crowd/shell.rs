@@ -29,9 +29,9 @@ use super::Crowd;
 
 /// Among many: seconds between two comparisons with a neighbour, two adverts to each, and two
 /// bulletins of all together.
-const COMPARED_S: f64 = 10.0;
+const COMPARED_S: f64 = 30.0;
 const REFRESHED_S: f64 = 30.0;
-const PUBLISHED_S: f64 = 6.0;
+const PUBLISHED_S: f64 = 30.0;
 
 /// About how long a frame with an advert is, and one with a bulletin.
 const ADVERT_BYTES: usize = 335;
@@ -172,7 +172,8 @@ impl Crowd {
                 ];
                 for (times, length) in each {
                     self.count(place, times, length);
-                    // At worst each is followed by the question whether it came, and the answer.
+                    // At worst each is followed by a question and its answer: whether it came, or
+                    // how long the way is.
                     self.count(place, 2.0 * times, bytes(Frame::Ping));
                 }
             }

@@ -17,7 +17,7 @@ use super::{Flaw, Happening, Ring};
 const INBOX_MAX: usize = 4_000;
 
 /// Among many, what is held is compared with a neighbour once in so many beats.
-const COMPARE_EVERY: u64 = 20;
+const COMPARE_EVERY: u64 = 60;
 
 /// How late everything of a starved member is, at most.
 const STARVED_MS: u64 = 900;
@@ -49,6 +49,8 @@ pub(super) struct Member {
     pub(super) was_hindered: bool,
     inbox: Vec<Happening>,
     ticked: u64,
+    /// When its next tick is due.
+    ticks_at: u64,
 }
 
 impl Member {
@@ -73,6 +75,7 @@ impl Member {
             was_hindered: false,
             inbox: Vec::new(),
             ticked: 0,
+            ticks_at: 0,
         }
     }
 
@@ -94,7 +97,7 @@ impl Ring {
         member.lives.insert(index, member.life);
         member.opinions.clear();
         member.board = Board::default();
-        (member.is_paused, member.ticked) = (false, now);
+        (member.is_paused, member.ticked, member.ticks_at) = (false, now, 0);
         member.inbox.clear();
         member.watch = Some(Watch::new(member.key.clone(), ClusterId::new([7; 32]), member.life));
         let lives = member.lives.clone();
@@ -142,9 +145,13 @@ impl Ring {
         }
         let late = if member.is_starved { self.dice.below(STARVED_MS) } else { 0 };
         match happening {
+            // One that was brought forward leaves the later one behind.
+            Happening::Tick if self.now < member.ticks_at => {}
             Happening::Tick => {
+                member.ticks_at = 0;
                 self.tick(to);
-                self.tell(millis(TICK) + late, to, Happening::Tick);
+                self.members[to].ticks_at = u64::MAX;
+                self.wake(to);
             }
             Happening::Pulse(number) => {
                 self.pulse(to, number);
@@ -156,6 +163,17 @@ impl Ring {
                 let node = self.members[watched].node;
                 self.step(to, self.now, Input::Watch(node, number, seen));
             }
+        }
+    }
+
+    /// Sees to a tick when the watch wants one; the starved get it late.
+    fn wake(&mut self, index: usize) {
+        let member = &mut self.members[index];
+        let Some(wanted) = member.watch.as_ref().map(|it| it.next_tick().0) else { return };
+        if member.ticks_at > wanted {
+            member.ticks_at = wanted;
+            let late = if member.is_starved { self.dice.below(STARVED_MS) } else { 0 };
+            self.tell(wanted.saturating_sub(self.now) + late, index, Happening::Tick);
         }
     }
 
@@ -208,6 +226,7 @@ impl Ring {
         for effect in effects {
             self.perform(index, effect);
         }
+        self.wake(index);
     }
 
     fn perform(&mut self, index: usize, effect: Effect) {
