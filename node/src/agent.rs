@@ -21,6 +21,7 @@ mod machine;
 mod naming;
 mod reports;
 mod request;
+mod settling;
 mod signals;
 pub(crate) mod sources;
 mod steps;

@@ -47,10 +47,15 @@ fn now_ms() -> u64 {
 
 /// Whom a host has lost since then.
 fn lost(host: &Host, since: u64) -> BTreeSet<NodeId> {
+    told_of(host, "node-lost", since)
+}
+
+/// Of whom a host has told such an event since then.
+fn told_of(host: &Host, event: &str, since: u64) -> BTreeSet<NodeId> {
     let told = host.run(&["--json", "events"]).ok();
     let events = told.lines().map(|line| serde_json::from_str::<Value>(line).expect("JSON"));
-    let lost = events.filter(|it| it["event"] == "node-lost" && it["at"].as_u64() >= Some(since));
-    lost.map(|it| it["node"].as_str().and_then(|id| id.parse().ok()).expect("a key")).collect()
+    let such = events.filter(|it| it["event"] == event && it["at"].as_u64() >= Some(since));
+    such.map(|it| it["node"].as_str().and_then(|id| id.parse().ok()).expect("a key")).collect()
 }
 
 #[test]
@@ -70,6 +75,10 @@ fn many_hosts_keep_to_their_neighbours_and_know_of_all() {
         let knows_all = |host| listed(host, |it| it["free"].is_object()).len() == HOSTS;
         hosts.iter().all(|host| knows_all(host) && connected(host).len() <= NEIGHBOURS_MAX)
     });
+    until("the way to each neighbour is timed", || {
+        listed(&hosts[0], |it| it["round_trip_us"].is_u64()) == connected(&hosts[0])
+    });
+    assert!(hosts[0].run(&["status"]).ok().contains(" direct, 0 relayed; round trip "));
     a_copy_gets_in_nowhere(twin, &saved);
     let since = now_ms();
     let holder = work_is_placed_and_read_beyond_the_neighbours(&hosts);
@@ -113,6 +122,8 @@ fn an_absence_is_excused_by_all(holder: &Host, hosts: &[Host], since: u64) {
         until("it is back", || listed(host, |it| it["state"] == "ready").len() == HOSTS);
         assert_eq!(lost(host, since), BTreeSet::new(), "{}", host.name());
         assert_eq!(host.tasks("far"), before, "{}", host.name());
+        let is_told = told_of(host, "node-away", since).contains(&id(holder));
+        assert_eq!(is_told, host.name() != holder.name(), "{}", host.name());
     }
 }
 

@@ -39,6 +39,7 @@ mod takers;
 #[cfg(test)]
 pub(crate) mod tests;
 mod timing;
+mod waking;
 mod yielding;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -81,9 +82,6 @@ pub const ADVERT_MIN_GAP: Duration = Duration::from_millis(50);
 
 /// How long a restarted node waits to hear a peer before it starts again what it held.
 pub const SETTLE_FOR: Duration = Duration::from_secs(3);
-
-/// The longest this machine sleeps.
-const IDLE_STEP: Duration = Duration::from_millis(500);
 
 /// Who this node is.
 #[derive(Clone, Debug)]
@@ -308,32 +306,6 @@ impl Core {
         }
     }
 
-    /// When this machine wants its next input at the latest.
-    pub fn deadline(&self, now: Moment) -> Moment {
-        let advert = self.published.map_or(now, |(at, free, running)| {
-            let changed = free != self.bidder.ledger.free() || running != self.running();
-            at + if changed { ADVERT_MIN_GAP } else { ADVERT_EVERY }
-        });
-        let drives = self.lines.asking().iter().filter_map(|job| self.drives.get(job));
-        let tenders = drives.filter_map(|drive| drive.tender.as_ref()?.deadline());
-        [
-            Some(now + IDLE_STEP),
-            Some(advert),
-            self.bidder.ledger.deadline(),
-            self.liveness.deadline(),
-        ]
-        .into_iter()
-        .flatten()
-        .chain(tenders)
-        .chain(self.lines.deadline())
-        .chain(self.dirty.values().copied())
-        .chain(self.allocations.values().filter_map(Allocation::deadline))
-        .chain(self.asks.deadline())
-        .chain(self.emptied_by())
-        .min()
-        .unwrap_or(now)
-    }
-
     /// The merged state, for views.
     pub fn state(&self) -> &State {
         &self.state
@@ -521,7 +493,9 @@ impl Core {
                 self.confirmed(now, from, (epoch, indices, false), out);
             }
             Message::Away { for_ms } => {
-                self.liveness.excuse(from, now.moment, Duration::from_millis(for_ms.into()));
+                if self.liveness.excuse(from, now.moment, Duration::from_millis(for_ms.into())) {
+                    out.push(Effect::Tell(What::NodeAway { node: from }));
+                }
             }
             Message::Driving { job } => self.other_drives(now, from, job, out),
             Message::Probe { slot, rank, nonce } => self.probed(from, slot, rank, nonce, out),

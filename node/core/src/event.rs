@@ -160,6 +160,11 @@ pub enum What {
         /// Its name.
         name: String,
     },
+    /// A node said that its agent ends, and means to be back.
+    NodeAway {
+        /// Who.
+        node: NodeId,
+    },
     /// A node was silent for too long.
     NodeLost {
         /// Who.
@@ -224,6 +229,7 @@ impl What {
             | What::RolledBack { slot, .. }
             | What::ClaimedTwice { slot, .. } => Some(slot.job),
             What::NodeJoined { .. }
+            | What::NodeAway { .. }
             | What::NodeLost { .. }
             | What::NodeBack { .. }
             | What::NodeJudged { .. }

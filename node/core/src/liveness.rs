@@ -63,9 +63,9 @@ impl Liveness {
         self.lost.remove(node);
     }
 
-    /// `node` said that it will be silent for a while.
-    pub fn excuse(&mut self, node: NodeId, now: Moment, how_long: Duration) {
-        self.excused.insert(node, (now, now + how_long.min(AWAY_MAX)));
+    /// `node` said that it will be silent for a while; answers whether that is news.
+    pub fn excuse(&mut self, node: NodeId, now: Moment, how_long: Duration) -> bool {
+        self.excused.insert(node, (now, now + how_long.min(AWAY_MAX))).is_none()
     }
 
     /// Who is excused, and silent for longer than `long`.

@@ -252,6 +252,9 @@ pub struct NodeView {
     /// not, or if it is that node.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub over: Option<String>,
+    /// The way there and back on that connection, in microseconds, as it was timed last.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub round_trip_us: Option<u64>,
     /// What the watch ring has against it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub judged: Option<Judged>,
@@ -334,6 +337,7 @@ impl Core {
             enforces_limits: card.enforces_limits,
             rank: card.chain.rank(),
             over: None,
+            round_trip_us: None,
             judged,
         }
     }

@@ -226,6 +226,7 @@ fn kind(what: &What) -> &'static str {
         What::RolledBack { .. } => "rolled-back",
         What::NodeJoined { .. } => "node-joined",
         What::NodeLost { .. } => "node-lost",
+        What::NodeAway { .. } => "node-away",
         What::NodeBack { .. } => "node-back",
         What::NodeJudged { .. } => "node-judged",
         What::NodeRemoved { .. } => "node-removed",

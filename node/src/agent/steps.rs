@@ -222,6 +222,7 @@ impl Running {
         }
         doors.tasks.spawn(api::serve::unix(socket, doors.clone()));
         doors.tasks.spawn(remote::server::serve(operators, doors.clone()));
+        doors.tasks.spawn(super::settling::settle(doors.clone()));
         doors.tasks.spawn(images::keep(doors.clone()));
         doors.tasks.spawn(images::tell_stock(doors.clone(), stock));
         running.perform(effects);
@@ -329,7 +330,7 @@ impl Running {
 
     fn wake_at(&self) -> tokio::time::Instant {
         let now = super::moment(self.origin);
-        let mut wait = self.core.deadline(now).since(now).max(Duration::from_millis(1));
+        let mut wait = self.core.rests_until(now).since(now).max(Duration::from_millis(1));
         if !self.unsent.is_empty() && self.core.room() != Room::Nothing {
             wait = wait.min(BUSY_RETRY);
         }
@@ -439,7 +440,9 @@ impl Running {
                 gossip::Event::Market { from, message } => {
                     inputs.push(Input::Market { from, message });
                 }
-                gossip::Event::Heard(nodes) => inputs.extend(nodes.into_iter().map(Input::Heard)),
+                gossip::Event::Heard(nodes) => {
+                    inputs.extend(nodes.into_iter().map(Input::Heard).chain([Input::Tick]));
+                }
                 gossip::Event::Judged(verdict) => inputs.push(Input::Judged(verdict)),
                 gossip::Event::Listening(addresses) => {
                     inputs.push(Input::Listening(addresses));

@@ -24,6 +24,7 @@ use crate::agent::{Doors, Flaw, How};
 /// `GET /v1/status`.
 pub(super) async fn status(State(doors): State<Doors>) -> Result<Json<Status>, Refused> {
     let (facts, flaws) = (doors.facts.clone(), doors.flaws.all());
+    let paths = super::nodes::paths(&doors.gossip.peers());
     let status = doors
         .agent
         .look(move |core, now| {
@@ -68,6 +69,7 @@ pub(super) async fn status(State(doors): State<Doors>) -> Result<Json<Status>, R
                 warnings,
                 removed,
                 doubted: doubted.collect(),
+                paths,
             }
         })
         .await?;

@@ -9,7 +9,7 @@ use std::time::Instant;
 use axum::extract::State;
 use axum::http::StatusCode;
 use axum::{Extension, Json};
-use gossip::Transport;
+use gossip::{Peer, Transport};
 use gossip_core::fact::Grants;
 use gossip_core::id::{ContentHash, NodeId};
 use gossip_core::removal::{Removal, Standing};
@@ -23,6 +23,7 @@ use super::jobs::kept_on;
 use super::member_types::{NodeDetail, NodeName, RemovalQuery, RemovedBy, RemovedNode};
 use super::serve::Caller;
 use super::types::Complaint;
+use super::types::Paths;
 use crate::agent::{Doors, wall_now};
 
 /// The fewest digits of an id that are taken for one.
@@ -56,10 +57,33 @@ pub(super) async fn list(
         .await?;
     let peers = doors.gossip.peers();
     for view in &mut listing.items {
-        let peer = peers.iter().find(|peer| peer.node == view.id);
-        view.over = peer.map(|peer| transport(peer.transport).to_owned());
+        if let Some(peer) = peers.iter().find(|peer| peer.node == view.id) {
+            note_path(view, peer);
+        }
     }
     Ok(Json(listing))
+}
+
+fn note_path(view: &mut NodeView, peer: &Peer) {
+    view.over = Some(transport(peer.transport).to_owned());
+    view.round_trip_us = round_trip_us(peer);
+}
+
+fn round_trip_us(peer: &Peer) -> Option<u64> {
+    peer.round_trip?.as_micros().try_into().ok()
+}
+
+/// How this node is connected.
+pub(super) fn paths(peers: &[Peer]) -> Paths {
+    let relayed = peers.iter().filter(|peer| peer.transport == Transport::Relayed).count();
+    let mut ways: Vec<_> = peers.iter().filter_map(round_trip_us).collect();
+    ways.sort_unstable();
+    Paths {
+        direct: peers.len() - relayed,
+        relayed,
+        round_trip_us: ways.get(ways.len() / 2).copied(),
+        slowest_us: ways.last().copied(),
+    }
 }
 
 fn transport(transport: Transport) -> &'static str {
@@ -90,7 +114,7 @@ pub(super) async fn inspect(
         let _or_not_reached = doors.gossip.open_stream(id).await;
     }
     if let Some(peer) = peer() {
-        detail.view.over = Some(transport(peer.transport).to_owned());
+        note_path(&mut detail.view, &peer);
         detail.connected_at = Some(peer.address);
         let asked = Instant::now();
         if doors.gossip.open_stream(peer.node).await.is_ok() {

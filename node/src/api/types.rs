@@ -109,6 +109,22 @@ pub(crate) struct Status {
     /// Whom the watch ring doubts, by name.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub(crate) doubted: BTreeMap<String, Judged>,
+    /// How it is connected.
+    #[serde(default)]
+    pub(crate) paths: Paths,
+}
+
+/// The members to which a node has a connection: among many, its neighbours.
+#[derive(Clone, Copy, Debug, Default, Serialize, Deserialize)]
+pub(crate) struct Paths {
+    /// So many it reaches itself.
+    pub(crate) direct: usize,
+    /// So many through another member.
+    pub(crate) relayed: usize,
+    /// The median of the ways there and back, in microseconds; none until one was timed.
+    pub(crate) round_trip_us: Option<u64>,
+    /// The longest of them.
+    pub(crate) slowest_us: Option<u64>,
 }
 
 /// What a node holds of the cluster's state: the same on all that have exchanged everything.

@@ -174,6 +174,9 @@ impl Names {
             }
             What::NodeJoined { node, name } => format!("node {name} is known ({})", node.short()),
             What::NodeLost { node } => format!("node {} is silent", self.node(node)),
+            What::NodeAway { node } => {
+                format!("the agent of node {} goes down; its tasks stay", self.node(node))
+            }
             What::NodeBack { node } => format!("node {} is back", self.node(node)),
             What::NodeJudged { node, opinion, by } => {
                 let by: Vec<_> = by.iter().map(|by| self.node(by)).collect();

@@ -82,7 +82,7 @@ async fn ls(args: &LsArgs, client: &mut Client, out: Output) -> Result<u8, Faile
 
 fn nodes(list: &Listing<NodeView>) -> Table {
     let mut table = Table::new([
-        "NODE", "STATE", "CPU", "MEMORY", "GPUS", "TASKS", "LIMITS", "HEARD", "OVER", "ID",
+        "NODE", "STATE", "CPU", "MEMORY", "GPUS", "TASKS", "LIMITS", "HEARD", "OVER", "RTT", "ID",
         "VERSION",
     ]);
     for node in &list.items {
@@ -101,6 +101,7 @@ fn nodes(list: &Listing<NodeView>) -> Table {
             if node.enforces_limits { "enforced" } else { "none" }.to_owned(),
             heard(node),
             node.over.clone().unwrap_or_default(),
+            node.round_trip_us.map(times::show_way).unwrap_or_default(),
             node.id.short(),
             node.version.clone(),
         ]);
@@ -156,6 +157,7 @@ mod tests {
         let mut nodes_json =
             json!([node("h1", true, free, None), node("h2", false, json!(null), Some(42_000))]);
         nodes_json[1]["over"] = json!("quic");
+        nodes_json[1]["round_trip_us"] = json!(1_240);
         nodes_json[0]["capacity"]["gpus"] = json!(2);
         let view = json!({"peer": "h1", "heard": 1, "known": 2, "silent": []});
         let list = json!({"items": nodes_json, "as_of": 0, "view": view});
@@ -173,10 +175,12 @@ mod tests {
             "enforced",
             "now",
             "-",
+            "-",
             id,
             "0.1.0",
         ];
-        let second = ["h2", "ready", "-/4", "-/1GiB", "-", "1", "none", "42s", "quic", id, "0.1.0"];
+        let second =
+            ["h2", "ready", "-/4", "-/1GiB", "-", "1", "none", "42s", "quic", "1.2ms", id, "0.1.0"];
         assert_eq!(words, [first.to_vec(), second.to_vec()]);
     }
 }

@@ -5,11 +5,11 @@ use std::fmt::Write as _;
 use starling_core::liveness::LOST_AFTER;
 use starling_core::verdicts;
 
-use crate::api::types::Status;
+use crate::api::types::{Paths, Status};
 use crate::cli::client::Client;
 use crate::cli::errors::Failed;
 use crate::cli::output::{Format, Output};
-use crate::cli::times::timestamp;
+use crate::cli::times::{show_way, timestamp};
 
 /// `starling status`.
 pub(crate) async fn run(client: &mut Client, out: Output) -> Result<u8, Failed> {
@@ -42,6 +42,7 @@ fn text(status: &Status) -> String {
         line("removed", format!("{whom}, by {by}, {}", timestamp(removed.at)));
     } else if status.view.known > 1 {
         line("heard", heard(status));
+        line("paths", paths(&status.paths));
     }
     for (name, judged) in &status.doubted {
         let (word, reason) =
@@ -72,6 +73,13 @@ fn heard(status: &Status) -> String {
     format!("{heard} of {known} peers in the last {} s", LOST_AFTER.as_secs())
 }
 
+fn paths(paths: &Paths) -> String {
+    let timed = paths.round_trip_us.zip(paths.slowest_us).map(|(median, slowest)| {
+        format!("; round trip {}, at most {}", show_way(median), show_way(slowest))
+    });
+    format!("{} direct, {} relayed{}", paths.direct, paths.relayed, timed.unwrap_or_default())
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -87,11 +95,14 @@ mod tests {
             "view": {"peer": "h1", "heard": 2, "known": 3, "silent": [["h3", 42]]},
             "cluster_capacity": amount, "cluster_free": amount,
             "jobs_live": 2, "jobs_pending": 1, "tasks_running": 5, "warnings": [],
+            "paths": {"direct": 3, "relayed": 1, "round_trip_us": 420, "slowest_us": 612_300},
         });
         let text = text(&serde_json::from_value(status).expect("a status"));
         assert!(text.starts_with("node     h1 (0a0a0a0a0a0a)\n"), "{text}");
         assert!(text.contains("cluster  0b0b0b0b0b0b, 3 members\n"), "{text}");
         assert!(text.contains("heard    1 of 2 peers in the last 5 s\n"), "{text}");
+        let paths = "paths    3 direct, 1 relayed; round trip 0.4ms, at most 612ms\n";
+        assert!(text.contains(paths), "{text}");
         assert!(text.ends_with("jobs     2 live, 1 pending, 5 tasks run\n"), "{text}");
     }
 }

@@ -55,6 +55,14 @@ pub(crate) fn show(seconds: u64) -> String {
     }
 }
 
+/// A round trip of so many microseconds.
+pub(crate) fn show_way(micros: u64) -> String {
+    match micros {
+        0..9950 => format!("{:.1}ms", micros as f64 / 1000.0),
+        _ => format!("{}ms", micros.saturating_add(500) / 1000),
+    }
+}
+
 /// A duration as it would be written, in the largest unit that says all of it.
 pub(crate) fn show_duration(duration: Duration) -> String {
     let millis = duration.as_millis();

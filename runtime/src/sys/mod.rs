@@ -21,11 +21,13 @@ mod readable;
 mod seats;
 pub(crate) mod seccomp;
 mod title;
+mod unmap;
 mod vfork;
 
 pub(crate) use readable::Readable;
 pub(crate) use seats::{Seat, Seats};
 pub(crate) use title::set_title;
+pub use unmap::give_start_back;
 pub(crate) use vfork::vfork;
 
 use std::ffi::{CString, c_char, c_int, c_uint, c_ulong};
@@ -72,6 +74,10 @@ pub(crate) fn give_memory_back() {
     clone::give_stack_back();
     guest::give_room_back();
     give_depth_back();
+    trim_heaps();
+}
+
+fn trim_heaps() {
     #[cfg(target_env = "gnu")]
     // SAFETY: takes a number; what is in use is not touched.
     unsafe {
