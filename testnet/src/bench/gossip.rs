@@ -4,7 +4,9 @@
 //! Both are asked the same and heard in the same way, by what each agent says as it learns
 //! something. One crowd runs at a time: the other one's work would be in its figures.
 
+pub(crate) mod calm;
 mod crowd;
+mod joining;
 mod lines;
 mod ours;
 mod serf;
@@ -17,7 +19,7 @@ use std::time::{Duration, Instant};
 pub(super) use self::crowd::{Crowd, Fault, cpu_ms, memory_mib, on_loopback};
 pub(super) use self::ours::Ours;
 
-use self::crowd::Use;
+use self::crowd::{Use, beside_burners};
 use super::Measured;
 use super::cluster::Cluster;
 use super::figures::{self, Figure, Must};
@@ -27,13 +29,16 @@ use super::peers::{self, or_without, unless_broken};
 const SERF: &str = "serf";
 
 /// The figure that has a floor.
-const NEWS: &str = "something new, until the last knows it";
+const NEWS: &str = "an announcement, until the last knows it";
 
 /// They are left alone for so long before each next thing: the last one is not to be in its time.
 const SETTLE: Duration = Duration::from_secs(3);
 
 /// How long an idle crowd is watched.
 const IDLE: Duration = Duration::from_secs(20);
+
+/// Threads that want all of a processor, beside one join.
+const BURNERS: usize = 8;
 
 /// What was asked.
 #[derive(Clone, Debug)]
@@ -47,12 +52,21 @@ pub(crate) struct Options {
 /// What one kind of crowd took.
 #[derive(Debug, Default)]
 struct Samples {
-    invited: Vec<Duration>,
     join: Vec<Duration>,
     announced: Vec<Duration>,
     killed: Vec<Duration>,
     frozen: Vec<Duration>,
     idle: Use,
+}
+
+/// What is asked of ours alone.
+#[derive(Debug, Default)]
+struct Own {
+    redeemed: Vec<Duration>,
+    /// Beside burners: how many times as long as the median the last took to know all.
+    stragglers: Vec<f64>,
+    jobs: Vec<Duration>,
+    restarts: Vec<Duration>,
 }
 
 /// Measures.
@@ -61,32 +75,62 @@ pub(crate) fn run(options: &Options) -> io::Result<Measured> {
         peers::install(&[SERF])?;
     }
     let Options { members, rounds, .. } = *options;
-    let (mut samples, mut floor) = (Samples::default(), Vec::new());
+    let (mut samples, mut own, mut floor) = (Samples::default(), Own::default(), Vec::new());
     let (mut theirs, mut serf) = (Samples::default(), or_without(SERF, peers::installed(SERF)));
     for round in 1..=rounds {
         eprintln!("round {round} of {rounds}: {members} agents of ours");
-        let (ours, invited) = Ours::start(Cluster::of(&options.starling, members)?)?;
-        samples.invited.push(invited);
-        samples.take(ours, round == rounds)?;
+        own.take(options, &mut samples, round == rounds)?;
         floor.push(fan_out(members)?);
         unless_broken(SERF, &mut serf, |()| {
             eprintln!("round {round} of {rounds}: {members} agents of serf");
-            theirs.take(serf::Serf::start(members)?, round == rounds)
+            let (mut crowd, joined) = serf::Serf::start(members)?;
+            theirs.join.push(joined);
+            theirs.take(&mut crowd, round == rounds)
         });
     }
     let floor = Figure::timed("a datagram to each socket", &floor);
-    let mut figures = compared(members, &samples, &theirs);
+    let mut figures = compared(&samples, &theirs);
+    figures.extend(own.figures(members, &samples.idle));
     figures.extend([Figure::timed(NEWS, &samples.announced).beside(&floor), floor]);
-    let setting = format!(
-        "{members} agents on loopback, each crowd in its turn; ours join with their processes' starts, serf's without"
-    );
+    let setting = format!("{members} agents on loopback, each crowd in its turn");
     Ok(figures::report("gossip", &setting, options.rounds, &figures))
 }
 
+impl Own {
+    /// One round of ours.
+    fn take(&mut self, options: &Options, all: &mut Samples, is_last: bool) -> io::Result<()> {
+        let cluster = || Cluster::of(&options.starling, options.members);
+        let (mut ours, joined) = Ours::start(cluster()?)?;
+        self.redeemed.push(joined.redeemed);
+        all.join.extend(joined.knew.last());
+        all.take(&mut ours, is_last)?;
+        std::thread::sleep(SETTLE);
+        self.jobs.push(ours.spread_job()?);
+        self.restarts.push(ours.restart_all()?);
+        drop(ours);
+        let burnt = cluster()?;
+        let knew = beside_burners(BURNERS, || joining::all_at_once(&burnt))?.knew;
+        let (median, last) = (knew.get(knew.len() / 2), knew.last());
+        self.stragglers.extend(last.zip(median).map(|(last, it)| last.div_duration_f64(*it)));
+        Ok(())
+    }
+
+    fn figures(&self, members: usize, idle: &Use) -> [Figure; 5] {
+        let redeemed = format!("{} invitations redeemed", members - 1);
+        let straggler = format!("beside {BURNERS} burners the last knows all, against the median");
+        [
+            Figure::timed(redeemed, &self.redeemed).must(Must::Below(2000.0)),
+            Figure::of(straggler, "times", &self.stragglers).must(Must::AtMost(2.0)),
+            Figure::timed("a job, until the last has it on its disk", &self.jobs),
+            Figure::timed("all start again at once, until the last hears all", &self.restarts),
+            Figure::of("an agent's memory as it started, at most", "MiB", &idle.peak_mib),
+        ]
+    }
+}
+
 impl Samples {
-    /// One round, after which the crowd ends; in the last it is watched at rest, too.
-    fn take(&mut self, mut crowd: impl Crowd, is_last: bool) -> io::Result<()> {
-        self.join.push(crowd.join_at_once()?);
+    /// One round; in the last the crowd is watched at rest, too.
+    fn take(&mut self, crowd: &mut impl Crowd, is_last: bool) -> io::Result<()> {
         std::thread::sleep(SETTLE);
         // Before any death: both kinds go on telling of one for half a minute.
         if is_last {
@@ -112,10 +156,14 @@ fn fan_out(members: usize) -> io::Result<Duration> {
     Ok(began.elapsed())
 }
 
-fn compared(members: usize, ours: &Samples, serf: &Samples) -> Vec<Figure> {
+fn compared(ours: &Samples, serf: &Samples) -> Vec<Figure> {
     type Part = fn(&str, &Samples) -> Figure;
     let parts: [(&str, Part, f64); 6] = [
-        ("all start at once, until the last knows all", |w, it| Figure::timed(w, &it.join), 0.25),
+        (
+            "all join one at once, until the last knows all",
+            |w, it| Figure::timed(w, &it.join),
+            0.25,
+        ),
         (NEWS, |what, it| Figure::timed(what, &it.announced), 0.05),
         ("an agent is killed, until all others know", |w, it| Figure::timed(w, &it.killed), 0.01),
         ("an agent is stopped, until all others know", |w, it| Figure::timed(w, &it.frozen), 0.25),
@@ -127,7 +175,5 @@ fn compared(members: usize, ours: &Samples, serf: &Samples) -> Vec<Figure> {
         let ours = part(what, ours).against(SERF, theirs.value).must(Must::RatioAtMost(most));
         [theirs, ours]
     };
-    let what = format!("{} invitations redeemed, with the agents' starts", members - 1);
-    let invited = Figure::timed(what, &ours.invited).must(Must::Below(2000.0));
-    parts.into_iter().flat_map(both).chain([invited]).collect()
+    parts.into_iter().flat_map(both).collect()
 }

@@ -40,7 +40,7 @@ pub(crate) fn real(starling: &Path, nodes: usize) -> io::Result<Costs> {
     Ok(Costs {
         nodes,
         rounds: None,
-        news_ms: median(Ours::announce)?,
+        news_ms: median(Ours::spread_job)?,
         placement_ms: median(Ours::place)?,
         death_ms: median(|ours| ours.lose(Fault::Killed))?,
         messages: Some((after.1 - before.1) as f64 / seconds),

@@ -20,7 +20,7 @@ use testnet::sys::syncs::{Fault, Watch};
 use self::work::{Commits, JOBS, Year};
 use super::cluster::{Cluster, pid_in};
 use super::figures::{self, Figure, Must};
-use super::gossip::{Crowd as _, Ours, cpu_ms, memory_mib, on_loopback};
+use super::gossip::{Ours, cpu_ms, memory_mib, on_loopback};
 use super::place::Place;
 use super::{Measured, at, peers, percentile};
 
@@ -107,9 +107,9 @@ fn commits(rounds: u32) -> io::Result<Vec<Figure>> {
 fn news(starling: &Path) -> io::Result<[Figure; 2]> {
     eprintln!("{MEMBERS} agents");
     let (mut ours, _) = Ours::start(Cluster::of(starling, MEMBERS)?)?;
-    ours.join_at_once()?;
+    ours.restart_all()?;
     sleep(SETTLE);
-    let news = (0..NEWS).map(|_| ours.announce()).collect::<io::Result<Vec<_>>>()?;
+    let news = (0..NEWS).map(|_| ours.spread_job()).collect::<io::Result<Vec<_>>>()?;
     let slowest = Some(percentile(&mut news.clone(), 99));
     Ok([
         Figure::timed("a change reaches all of 16", &news),

@@ -162,7 +162,7 @@ pub(crate) struct Bench {
     #[arg(long, value_name = "N", default_value_t = ROUNDS_MIN,
         value_parser = value_parser!(u32).range(i64::from(ROUNDS_MIN)..))]
     pub(crate) rounds: u32,
-    /// The agent's binary [default: built with cargo; `runtime` takes its own keeper]
+    /// The agent's binary [default: built with cargo, for `gossip` in the slow profile `dist`; `runtime` takes its own keeper]
     #[arg(long, value_name = "PATH")]
     pub(crate) starling: Option<PathBuf>,
     /// runtime, market, array: no-op processes in all
@@ -171,7 +171,7 @@ pub(crate) struct Bench {
     /// runtime: containers that sleep at once
     #[arg(long, value_name = "N", default_value_t = 1_000)]
     pub(crate) crowd: u32,
-    /// gossip: agents on this machine
+    /// gossip, calm: agents on this machine
     #[arg(long, value_name = "N", default_value_t = 50, value_parser = value_parser!(u32).range(3..=1000))]
     pub(crate) members: u32,
     /// market: the real agents alone, or the simulated cores, which need no root
@@ -186,6 +186,8 @@ pub(crate) struct Bench {
 pub(crate) enum Benchmark {
     /// Of `market` the array alone, against xargs, Slurm, Ray and HyperQueue
     Array,
+    /// That nobody is thought dead who lives: idle, on lossy links, beside burners (root; 17 minutes)
+    Calm,
     /// How soon a crowd of agents knows of each other, of news and of deaths, against serf
     Gossip,
     /// Loading, pulling and running an image, against podman, Docker and the machine

@@ -12,10 +12,10 @@ use crate::bench::market::Part;
 use crate::cli::{Bench, Benchmark, StateWork};
 
 pub(crate) fn run(args: &Bench) -> Result<Report, Complaint> {
-    use Benchmark::{Gossip, Images, Market, RunLatency, Runtime, State};
+    use Benchmark::{Calm, Gossip, Images, Market, RunLatency, Runtime, State};
     let names = match args.names.as_slice() {
         [name] => return one(*name, args),
-        [] => &[RunLatency, Runtime, Images, State, Gossip, Market],
+        [] => &[RunLatency, Runtime, Images, State, Gossip, Calm, Market],
         names => names,
     };
     let (mut texts, mut all, mut failed) = (Vec::new(), Vec::new(), false);
@@ -40,11 +40,16 @@ fn one(name: Benchmark, args: &Bench) -> Result<Report, Complaint> {
         Benchmark::RunLatency => {
             bench::run_latency::run(&starling()?, args.rounds, args.install_peers)
         }
+        Benchmark::Calm => {
+            let members = usize::try_from(args.members).unwrap_or(usize::MAX);
+            bench::gossip::calm::run(&starling()?, members)
+        }
         Benchmark::Gossip => bench::gossip::run(&bench::gossip::Options {
             rounds: args.rounds,
             members: usize::try_from(args.members).unwrap_or(usize::MAX),
             install_peers: args.install_peers,
-            starling: starling()?,
+            // Most of its figures are about how much code there is.
+            starling: up::starling_as("dist", args.starling.as_deref())?,
         }),
         Benchmark::Images => bench::images::run(&bench::images::Options {
             rounds: args.rounds,

@@ -148,11 +148,17 @@ fn hint(error: &netns::NetnsError) -> &'static str {
 
 /// The agent's binary: the one that is named, or built now.
 pub(crate) fn starling(named: Option<&Path>) -> Result<PathBuf, Complaint> {
-    named.map_or_else(build, |path| path.canonicalize().map_err(|error| no_binary(path, &error)))
+    starling_as("release", named)
 }
 
-/// Builds the agent that ships, and finds it.
-fn build() -> Result<PathBuf, Complaint> {
+/// The same, built in that profile.
+pub(super) fn starling_as(profile: &str, named: Option<&Path>) -> Result<PathBuf, Complaint> {
+    let Some(path) = named else { return build(profile) };
+    path.canonicalize().map_err(|error| no_binary(path, &error))
+}
+
+/// Builds the agent, and finds it.
+fn build(profile: &str) -> Result<PathBuf, Complaint> {
     let failed = |why: &dyn ToString| {
         Complaint::new(
             "cannot build starling",
@@ -163,7 +169,7 @@ fn build() -> Result<PathBuf, Complaint> {
     let cargo = env::var_os("CARGO").unwrap_or_else(|| "cargo".into());
     let workspace = Path::new(env!("CARGO_MANIFEST_DIR")).join("..");
     let output = Command::new(cargo)
-        .args(["build", "--release", "--quiet", "-p", "starling"])
+        .args(["build", "--profile", profile, "--quiet", "-p", "starling"])
         .arg("--message-format=json-render-diagnostics")
         .current_dir(workspace)
         .stdin(Stdio::null())

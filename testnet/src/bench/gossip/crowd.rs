@@ -2,7 +2,8 @@
 
 use std::fs;
 use std::io;
-use std::thread::sleep;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::thread::{self, sleep};
 use std::time::Duration;
 
 use rustix::process::{Pid, Signal, kill_process};
@@ -23,14 +24,13 @@ pub(in crate::bench) struct Use {
     pub(in crate::bench) cpu_ms: Vec<f64>,
     /// Resident.
     pub(in crate::bench) memory_mib: Vec<f64>,
+    /// The most that ever was.
+    pub(in crate::bench) peak_mib: Vec<f64>,
 }
 
 /// Agents on this machine that know each other.
 pub(in crate::bench) trait Crowd {
-    /// All of them come together at once: until the last knows all.
-    fn join_at_once(&mut self) -> io::Result<Duration>;
-
-    /// From the first agent that knows of something new to the last.
+    /// One of them announces something: until the last knows it.
     fn announce(&mut self) -> io::Result<Duration>;
 
     /// From the fault of an agent until all others say so; it is back afterwards.
@@ -49,8 +49,32 @@ pub(in crate::bench) trait Crowd {
         let cpu = before.iter().zip(&after).map(|(a, b)| (b - a) / during.as_secs_f64());
         let memory: Vec<_> =
             processes.iter().map(|pid| memory_mib(*pid)).collect::<io::Result<_>>()?;
-        Ok(Use { cpu_ms: cpu.collect(), memory_mib: memory })
+        let peak_mib = processes.iter().filter_map(|pid| peak_mib(*pid)).collect();
+        Ok(Use { cpu_ms: cpu.collect(), memory_mib: memory, peak_mib })
     }
+}
+
+/// Does something beside so many threads that want all of a processor.
+pub(super) fn beside_burners<T>(burners: usize, work: impl FnOnce() -> T) -> T {
+    /// Ends them however the work ends.
+    struct Over<'a>(&'a AtomicBool);
+    impl Drop for Over<'_> {
+        fn drop(&mut self) {
+            self.0.store(true, Ordering::Relaxed);
+        }
+    }
+    let is_over = AtomicBool::new(false);
+    thread::scope(|scope| {
+        let _over = Over(&is_over);
+        for _ in 0..burners {
+            scope.spawn(|| {
+                while !is_over.load(Ordering::Relaxed) {
+                    std::hint::spin_loop()
+                }
+            });
+        }
+        work()
+    })
 }
 
 pub(super) fn signal(pid: i32, signal: Signal) -> io::Result<()> {
@@ -69,6 +93,12 @@ pub(in crate::bench) fn memory_mib(pid: i32) -> io::Result<f64> {
     let bytes = resident(pid.unsigned_abs());
     let bytes = bytes.ok_or_else(|| io::Error::other("its memory is not known"))?;
     Ok(bytes as f64 / f64::from(1 << 20))
+}
+
+fn peak_mib(pid: i32) -> Option<f64> {
+    let status = fs::read_to_string(format!("/proc/{pid}/status")).ok()?;
+    let line = status.lines().find_map(|line| line.strip_prefix("VmHWM:"))?;
+    Some(line.split_whitespace().next()?.parse::<f64>().ok()? / 1024.0)
 }
 
 /// Bytes and packets that this machine ever said to itself.

@@ -8,13 +8,12 @@ use std::time::{Duration, Instant};
 use rustix::process::Signal;
 
 use super::crowd::{Crowd, Fault, signal};
+use super::joining::{self, Joined};
 use super::lines::Lines;
 use crate::bench::cluster::{Cluster, pid_in};
+use crate::bench::until;
 
-/// How long agents may take to find each other.
-const TOGETHER_WITHIN: Duration = Duration::from_secs(60);
-
-/// Between two looks at whether they have.
+/// Between two looks at whether they have found each other.
 const LOOK_EVERY: Duration = Duration::from_millis(5);
 
 #[derive(Debug)]
@@ -28,14 +27,9 @@ pub(in crate::bench) struct Ours {
 }
 
 impl Ours {
-    /// Starts it; also how long all invitations took to be redeemed.
-    pub(in crate::bench) fn start(cluster: Cluster) -> io::Result<(Self, Duration)> {
-        let members = cluster.hosts;
-        cluster.run(0, &["up"])?;
-        let token = cluster.run(0, &["-q", "invite", "--uses", &members.to_string()])?;
-        let begun = Instant::now();
-        at_once(1..members, |host| cluster.command(host, &["join", token.trim()]))?;
-        let took = begun.elapsed();
+    /// Starts it; also how long they took to join.
+    pub(in crate::bench) fn start(cluster: Cluster) -> io::Result<(Self, Joined)> {
+        let (members, took) = (cluster.hosts, joining::all_at_once(&cluster)?);
         let mut ours = Self { cluster, members, lines: Lines::new(), jobs: 0, next: 1 };
         ours.until_together(members)?;
         ours.listen()?;
@@ -50,6 +44,57 @@ impl Ours {
         let (_, runs) =
             self.lines.until_all(0..1, 1, |line| line.contains(r#""event":"running""#))?;
         Ok(runs - begun)
+    }
+
+    /// All but one start again at once, as when the power is back: until the last hears all.
+    pub(in crate::bench) fn restart_all(&mut self) -> io::Result<Duration> {
+        let (cluster, members) = (&self.cluster, self.members);
+        at_once(1..members, |host| cluster.command(host, &["down"]))?;
+        let begun = Instant::now();
+        at_once(1..members, |host| cluster.command(host, &["up"]))?;
+        self.until_together(members)?;
+        let took = begun.elapsed();
+        self.listen()?;
+        Ok(took)
+    }
+
+    /// From the first agent that has a new job on its disk to the last.
+    pub(in crate::bench) fn spread_job(&mut self) -> io::Result<Duration> {
+        self.lines.clear();
+        self.jobs += 1;
+        let name = format!("news-{}", self.jobs);
+        // More than anybody has: it is known, and nothing runs.
+        let run = ["run", "-d", "--name", &name, "--cpus", "1000", "--exec", "--", "true"];
+        // That it waits for room is said with a code of its own.
+        self.cluster.command(0, &run).output()?;
+        let is_it = |line: &str| line.contains("job-submitted") && line.contains(&name);
+        let (first, last) = self.lines.until_all(0..self.members, 1, is_it)?;
+        self.cluster.run(0, &["stop", &name])?;
+        Ok(last - first)
+    }
+
+    /// From a signal to the next host until all others have a line of it that `says`; it is back
+    /// afterwards.
+    fn befall(&mut self, what: Signal, says: impl Fn(&str) -> bool) -> io::Result<Duration> {
+        let lost = self.next;
+        self.next = self.next % (self.members - 1) + 1;
+        let pid = self.pid(lost)?;
+        let node = self.status(lost)?["node"].as_str().unwrap_or_default().to_owned();
+        let is_it = |line: &str| line.contains(&format!(r#""node":"{node}""#)) && says(line);
+        self.lines.clear();
+        let begun = Instant::now();
+        signal(pid, what)?;
+        let known = self.lines.until_all((0..self.members).filter(|host| *host != lost), 1, is_it);
+        if what == Signal::STOP {
+            signal(pid, Signal::CONT)?;
+        } else {
+            until("the agent ends", LOOK_EVERY, || Ok(!is_running(pid)))?;
+            self.cluster.run(lost, &["up"])?;
+            self.lines.listen(lost, self.ask(lost, "/v1/events?follow=true", "keep-alive")?);
+        }
+        let took = known?.1 - begun;
+        self.until_together(self.members)?;
+        Ok(took)
     }
 
     /// Waits until each hears all others.
@@ -82,15 +127,15 @@ impl Ours {
 
 /// Waits until a host knows of all others of so many that they live, and what they have free.
 fn until_hears(cluster: &Cluster, host: usize, members: usize) -> io::Result<()> {
-    let (mut api, until) = (cluster.api(host)?, Instant::now() + TOGETHER_WITHIN);
-    let line = format!("\nstarling_nodes_current {}\n", members - 1);
-    while !String::from_utf8_lossy(&api.bytes("GET", "/v1/metrics", "")?).contains(&line) {
-        if Instant::now() > until {
-            return Err(io::Error::other(format!("h{host} does not hear all others")));
-        }
-        std::thread::sleep(LOOK_EVERY);
-    }
-    Ok(())
+    let (mut api, line) =
+        (cluster.api(host)?, format!("\nstarling_nodes_current {}\n", members - 1));
+    until(&format!("h{host} hears all others"), LOOK_EVERY, || {
+        Ok(String::from_utf8_lossy(&api.bytes("GET", "/v1/metrics", "")?).contains(&line))
+    })
+}
+
+fn is_running(pid: i32) -> bool {
+    std::fs::read_to_string(format!("/proc/{pid}/stat")).is_ok_and(|it| !it.contains(") Z "))
 }
 
 /// Starts something on each of these hosts, and waits for all.
@@ -108,53 +153,16 @@ fn at_once(hosts: impl Iterator<Item = usize>, start: impl Fn(usize) -> Command)
 }
 
 impl Crowd for Ours {
-    fn join_at_once(&mut self) -> io::Result<Duration> {
-        let (cluster, members) = (&self.cluster, self.members);
-        at_once(1..members, |host| cluster.command(host, &["down"]))?;
-        let begun = Instant::now();
-        at_once(1..members, |host| cluster.command(host, &["up"]))?;
-        self.until_together(members)?;
-        let took = begun.elapsed();
-        self.listen()?;
-        Ok(took)
-    }
-
+    /// That its agent goes down is what one announces to all, signed, and nobody writes down.
     fn announce(&mut self) -> io::Result<Duration> {
-        self.lines.clear();
-        self.jobs += 1;
-        let name = format!("news-{}", self.jobs);
-        // More than anybody has: it is known, and nothing runs.
-        let run = ["run", "-d", "--name", &name, "--cpus", "1000", "--exec", "--", "true"];
-        // That it waits for room is said with a code of its own.
-        self.cluster.command(0, &run).output()?;
-        let is_it = |line: &str| line.contains("job-submitted") && line.contains(&name);
-        let (first, last) = self.lines.until_all(0..self.members, 1, is_it)?;
-        self.cluster.run(0, &["stop", &name])?;
-        Ok(last - first)
+        self.befall(Signal::TERM, |line| line.contains("node-away"))
     }
 
     fn lose(&mut self, fault: Fault) -> io::Result<Duration> {
-        let lost = self.next;
-        self.next = self.next % (self.members - 1) + 1;
-        let pid = self.pid(lost)?;
-        let node = self.status(lost)?["node"].as_str().unwrap_or_default().to_owned();
-        self.lines.clear();
-        let begun = Instant::now();
-        signal(pid, if fault == Fault::Killed { Signal::KILL } else { Signal::STOP })?;
         // One that is only suspected to be silent is not known to be gone: serf does not say that.
         let is_gone = |line: &str| line.contains(r#""dead""#) || line.contains(r#""ended""#);
-        let is_it = |it: &str| it.contains("node-judged") && it.contains(&node) && is_gone(it);
-        let known = self.lines.until_all((0..self.members).filter(|host| *host != lost), 1, is_it);
-        match fault {
-            Fault::Killed => drop(self.cluster.run(lost, &["up"])?),
-            Fault::Frozen => signal(pid, Signal::CONT)?,
-        }
-        let took = known?.1 - begun;
-        self.until_together(self.members)?;
-        if fault == Fault::Killed {
-            self.lines.listen(lost, self.ask(lost, "/v1/events?follow=true", "keep-alive")?);
-        }
-        Ok(took)
+        let fault = if fault == Fault::Killed { Signal::KILL } else { Signal::STOP };
+        self.befall(fault, |line| line.contains("node-judged") && is_gone(line))
     }
 
     fn processes(&self) -> io::Result<Vec<i32>> {

@@ -30,13 +30,15 @@ fn ports(agent: usize, members: usize) -> (String, String) {
 }
 
 impl Serf {
-    pub(super) fn start(members: usize) -> io::Result<Self> {
+    /// Starts them; also how long the last took to know all when they all joined one.
+    pub(super) fn start(members: usize) -> io::Result<(Self, Duration)> {
         let mut serf = Self { agents: Vec::new(), lines: Lines::new(), news: 0, next: 1 };
         for agent in 0..members {
             let child = serf.agent(agent, members)?;
             serf.agents.push(child);
         }
-        Ok(serf)
+        let took = serf.join_at_once()?;
+        Ok((serf, took))
     }
 
     fn agent(&self, agent: usize, members: usize) -> io::Result<Child> {
@@ -62,28 +64,8 @@ impl Serf {
         command
     }
 
-    fn end(&mut self) {
-        for agent in &mut self.agents {
-            // One that is gone already is as it should be.
-            let _ = agent.kill();
-            let _ = agent.wait();
-        }
-    }
-}
-
-impl Drop for Serf {
-    fn drop(&mut self) {
-        self.end();
-    }
-}
-
-impl Crowd for Serf {
-    fn join_at_once(&mut self) -> io::Result<Duration> {
+    fn join_at_once(&self) -> io::Result<Duration> {
         let members = self.agents.len();
-        self.end();
-        let (news, next) = (self.news, self.next);
-        *self = Self::start(members)?;
-        (self.news, self.next) = (news, next);
         self.lines.clear();
         let (first, _) = ports(0, members);
         let begun = Instant::now();
@@ -96,7 +78,19 @@ impl Crowd for Serf {
         }
         Ok(last - begun)
     }
+}
 
+impl Drop for Serf {
+    fn drop(&mut self) {
+        for agent in &mut self.agents {
+            // One that is gone already is as it should be.
+            let _ = agent.kill();
+            let _ = agent.wait();
+        }
+    }
+}
+
+impl Crowd for Serf {
     fn announce(&mut self) -> io::Result<Duration> {
         self.lines.clear();
         self.news += 1;

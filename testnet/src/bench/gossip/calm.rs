@@ -1,0 +1,115 @@
+//! That nobody is thought dead who lives: a crowd on the fabric, idle, on lossy links, and short of
+//! processors. At the end one host is cut off, which shows that a death would have been counted.
+//!
+//! Must never leave its fabric behind, unless it is killed: `testnet down` removes it then.
+
+use std::io;
+use std::path::{Path, PathBuf};
+use std::process::Command;
+use std::thread::sleep;
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
+
+use serde_json::Value;
+use testnet::fabric::Fabric;
+use testnet::fabric::http::Http;
+use testnet::program::run_to_end;
+
+use super::crowd::beside_burners;
+use super::joining::events;
+use crate::bench::figures::{self, Figure, Must};
+use crate::bench::{Measured, PATIENCE, until};
+
+/// For so long nothing happens, and for so long each hardship lasts.
+const IDLE: Duration = Duration::from_secs(600);
+const HARD: Duration = Duration::from_secs(180);
+
+/// Percent of frames that vanish, on every link and in each direction.
+const LOSS: &str = "5";
+
+/// Burners for each processor.
+const OVERSUBSCRIBED: usize = 4;
+
+/// Agents have forgotten how late they were in the last trial by then.
+const RECOVERY: Duration = Duration::from_secs(30);
+
+/// A fabric of this benchmark's.
+struct Ground(PathBuf);
+
+impl Ground {
+    fn order(&self, words: &[&str]) -> io::Result<()> {
+        let mut command = Command::new(std::env::current_exe()?);
+        run_to_end(command.arg("--data").arg(&self.0).args(words)).map(drop)
+    }
+}
+
+impl Drop for Ground {
+    fn drop(&mut self) {
+        if let Err(error) = self.order(&["down"]) {
+            eprintln!("the fabric in {} stays: {error}", self.0.display());
+        }
+    }
+}
+
+/// Measures; it takes root.
+pub(crate) fn run(starling: &Path, members: usize) -> io::Result<Measured> {
+    let ground = Ground(std::env::temp_dir().join(format!("starling-calm-{}", std::process::id())));
+    eprintln!("{members} agents; the fabric is in {}", ground.0.display());
+    ground.order(&["up", &members.to_string(), "--starling", &starling.to_string_lossy()])?;
+    let fabric = Fabric::open(&ground.0).map_err(io::Error::other)?;
+    let burners = OVERSUBSCRIBED * std::thread::available_parallelism()?.get();
+
+    let mut all = Vec::from(trial(&fabric, "idle", IDLE)?);
+    ground.order(&["link", "*", "*", "--loss", LOSS])?;
+    all.extend(trial(&fabric, &format!("at {LOSS} % loss"), HARD)?);
+    ground.order(&["link", "*", "*", "--loss", "0"])?;
+    let how = format!("beside {burners} burners");
+    all.extend(beside_burners(burners, || trial(&fabric, &how, HARD))?);
+    sleep(RECOVERY);
+    all.push(cut_off(&ground, &fabric)?);
+    Ok(figures::report("calm", &format!("{members} agents on the fabric"), 1, &all))
+}
+
+fn now_ms() -> u64 {
+    let since = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
+    u64::try_from(since.as_millis()).unwrap_or(u64::MAX)
+}
+
+/// What one agent said of that kind since then.
+fn said(socket: &Path, kind: &str, since: u64) -> io::Result<Vec<Value>> {
+    let mut all = events(&mut Http::with_patience(socket, PATIENCE)?, kind)?;
+    all.retain(|it| it["at"].as_u64() >= Some(since));
+    Ok(all)
+}
+
+/// Counts how often any agent thought another one dead or lost, and how often only suspect.
+fn trial(fabric: &Fabric, how: &str, lasts: Duration) -> io::Result<[Figure; 2]> {
+    let (what, began) = (format!("in {} minutes {how}", lasts.as_secs() / 60), now_ms());
+    eprintln!("counting false deaths {what}");
+    sleep(lasts);
+    let (mut dead, mut suspect) = (0, 0);
+    for host in &fabric.hosts {
+        let judged = said(&host.socket, "node-judged", began)?;
+        let count = |word: &str| judged.iter().filter(|it| it["opinion"] == word).count();
+        dead += count("dead") + said(&host.socket, "node-lost", began)?.len();
+        suspect += count("suspect");
+    }
+    let figure = |kind, count| Figure::new(format!("{kind} {what}"), "", Some(count as f64));
+    Ok([figure("false deaths", dead).must(Must::AtMost(0.0)), figure("suspicions", suspect)])
+}
+
+fn cut_off(ground: &Ground, fabric: &Fabric) -> io::Result<Figure> {
+    let (lost, others) = fabric.hosts.split_last().ok_or_else(|| io::Error::other("no hosts"))?;
+    let began = now_ms();
+    ground.order(&["link", &lost.name, "*", "--loss", "100"])?;
+    let mut last = began;
+    for host in others {
+        until(&format!("{} knows of the cut", host.name), Duration::from_secs(1), || {
+            let judged = said(&host.socket, "node-judged", began)?;
+            let at = judged.iter().find(|it| it["opinion"] == "dead").map(|it| it["at"].as_u64());
+            last = last.max(at.flatten().unwrap_or(last));
+            Ok(at.is_some())
+        })?;
+    }
+    let what = "a host is cut off, until all others know";
+    Ok(Figure::new(what, "ms", Some((last - began) as f64)))
+}
