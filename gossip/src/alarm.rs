@@ -1,7 +1,8 @@
 //! A timer that wakes the process once.
 //!
-//! Tokio's timers wake it at each level of their wheel: twice for half a second. That is half of
-//! what an idle agent does, so its one steady timer is the kernel's. Must never ring early.
+//! Tokio's timers wake it at each level of their wheel: twice for half a second, and once even
+//! for one that another thread has put off. That is half of what an idle agent does, so its steady
+//! timers are the kernel's. Must never ring early.
 
 use std::io;
 use std::os::fd::OwnedFd;
@@ -25,20 +26,21 @@ pub(crate) fn bell(fd: OwnedFd) -> io::Result<AsyncFd<OwnedFd>> {
 
 /// On the clock of [`Instant`].
 #[derive(Debug)]
-pub(crate) struct Alarm {
+pub struct Alarm {
     timer: AsyncFd<OwnedFd>,
     set_for: Option<Instant>,
 }
 
 impl Alarm {
-    pub(crate) fn new() -> io::Result<Self> {
+    /// Fails where the process may have no more descriptors.
+    pub fn new() -> io::Result<Self> {
         let flags = TimerfdFlags::CLOEXEC | TimerfdFlags::NONBLOCK;
         let timer = timerfd_create(TimerfdClockId::Monotonic, flags)?;
         Ok(Self { timer: bell(timer)?, set_for: None })
     }
 
     /// Waits until then. To give that up and ask for the same again costs nothing.
-    pub(crate) async fn at(&mut self, then: Instant) {
+    pub async fn at(&mut self, then: Instant) {
         if self.ring(then).await.is_err() {
             tokio::time::sleep_until(then.into()).await;
         }
@@ -63,6 +65,14 @@ impl Alarm {
         let it_value = left.try_into().map_err(io::Error::other)?;
         let once = Itimerspec { it_interval: Timespec::default(), it_value };
         Ok(timerfd_settime(&self.timer, TimerfdTimerFlags::empty(), &once).map(drop)?)
+    }
+}
+
+/// Waits until then by the runtime's own timer, or for ever where there is nothing to wait for.
+pub(crate) async fn until(then: Option<Instant>) {
+    match then {
+        Some(then) => tokio::time::sleep_until(then.into()).await,
+        None => std::future::pending().await,
     }
 }
 

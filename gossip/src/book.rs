@@ -161,6 +161,18 @@ impl Book {
         self.entries.insert(node, entry);
     }
 
+    /// Members may be there, too: tried from `then` on while this node is alone, as those of the
+    /// token that it joined with.
+    pub(crate) fn also_try(&mut self, addresses: impl Iterator<Item = Multiaddr>, then: Instant) {
+        let new: Vec<_> = addresses.collect();
+        self.bootstrap.retain(|old| !new.contains(old));
+        self.bootstrap.truncate(ADDRESSES_MAX);
+        if !new.is_empty() {
+            (self.bootstrap_failures, self.bootstrap_next) = (0, then);
+        }
+        self.bootstrap.splice(..0, new);
+    }
+
     /// Others brought word of a member.
     pub(crate) fn heard_of(&mut self, node: &NodeId, now: Instant) {
         if let Some(entry) = self.entries.get_mut(node)

@@ -12,7 +12,6 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use futures::StreamExt as _;
 use gossip_core::id::{ClusterId, NodeId};
 use gossip_core::log::{LogId, Vector};
 use gossip_core::market;
@@ -27,10 +26,12 @@ use libp2p_stream::Control;
 use tokio::sync::{mpsc, oneshot};
 use tokio::task::{AbortHandle, JoinSet};
 
-use crate::alarm::Alarm;
+use crate::alarm::{self, Alarm};
 use crate::api::{Event, Peer, Say, Transport};
 use crate::book::Book;
+use crate::budget::{Budget, Rate};
 use crate::gatekeeper::{Doubt, Gatekeeper};
+use crate::lazy::Lazy;
 use crate::link::{Heard, Link};
 use crate::members::Notice;
 use crate::names;
@@ -52,6 +53,7 @@ mod pace;
 mod peers;
 mod reach;
 mod records;
+mod seeking;
 mod serving;
 mod throng;
 mod twins;
@@ -71,6 +73,9 @@ const OUTBOX_MAX: usize = 4096;
 
 /// Beyond this many, what may be lost is lost.
 const OUTBOX_SOFT_MAX: usize = 1024;
+
+/// How often one member is named for nonsense: it must not decide how long the log is.
+const BLAMED: Rate = Rate::new(1, Duration::from_secs(10));
 
 /// The loop's own rhythm while something goes on: changes are told, dials made.
 const TICK: Duration = gossip_core::watch::TICK;
@@ -99,6 +104,8 @@ pub(crate) enum Command {
     Reach(NodeId, oneshot::Sender<()>),
     /// Addresses of this node and of some others, for an invitation.
     Addresses(oneshot::Sender<Vec<String>>),
+    /// Members may be at these addresses; answered with how many of them are dialed.
+    Seek(Vec<String>, oneshot::Sender<usize>),
     /// How far each log is on the disk.
     Heads(oneshot::Sender<Vector>),
     Stop,
@@ -109,7 +116,7 @@ pub(crate) type Roster = Arc<Mutex<BTreeMap<NodeId, (Peer, Hold)>>>;
 
 /// What the loop is fed from.
 pub(crate) struct Inlets {
-    pub(crate) swarm: Swarm<Behaviour>,
+    pub(crate) swarm: Lazy<Swarm<Behaviour>>,
     pub(crate) commands: mpsc::Receiver<Command>,
     pub(crate) reports: mpsc::Receiver<Report>,
     pub(crate) heard: mpsc::Receiver<(NodeId, Heard)>,
@@ -142,6 +149,8 @@ struct Connection {
     adverts: u8,
     serving: serving::Serving,
     echoes: echoes::Echoes,
+    /// How often it was named for what it said.
+    blamed: Budget,
 }
 
 impl Connection {
@@ -195,6 +204,7 @@ pub(crate) struct Feed {
     adverts: adverts::Adverts,
     bulletins: bulletins::Bulletins,
     errands: errands::Errands,
+    seeking: seeking::Seeking,
     throng: throng::Throng,
     /// How soon news is handed on.
     pace: pace::Pace,
@@ -251,6 +261,7 @@ impl Feed {
             adverts: adverts::Adverts::default(),
             bulletins: bulletins::Bulletins::default(),
             errands: errands::Errands::default(),
+            seeking: seeking::Seeking::default(),
             throng: throng::Throng::new(now),
             pace: pace::Pace::new(now),
             is_short_of_peers: true,
@@ -272,9 +283,11 @@ impl Feed {
             self.on_swarm(event, &mut inlets);
         }
         loop {
+            self.hand_over(&events);
             self.untold.take_if(|_| self.outbox.is_empty());
             let has_room = self.outbox.len() < OUTBOX_MAX;
-            let (meeting, spread, tick) = (self.meetings.next(), self.spread(), self.next_tick());
+            let spread = self.spread().into_iter().chain(self.hand_on_late()).min();
+            let (meeting, tick) = (self.meetings.next(), self.next_tick());
             tokio::select! {
                 permit = events.reserve(), if !self.outbox.is_empty() => {
                     let Ok(permit) = permit else { break };
@@ -297,16 +310,16 @@ impl Feed {
                     self.tell_softly(Event::Stream { from, stream });
                 }
                 Some(watcher) = inlets.watchers.recv() => self.watching.beats.serve(watcher),
-                () = self.watching.lines.rung() => self.look_at_lines(Instant::now()),
+                () = self.watching.lines.rung() => self.look_at_lines(Instant::now(), true),
                 Some(dialed) = self.watching.dials.join_next() => {
                     dialed.into_iter().for_each(|dialed| self.on_dialed(dialed));
                 }
                 Some(doubt) = inlets.doubts.recv() => self.on_doubt(doubt),
-                event = inlets.swarm.select_next_some() => self.on_swarm(event, &mut inlets),
+                event = inlets.swarm.said() => self.on_swarm(event, &mut inlets),
                 Some(_ended) = inlets.tasks.join_next() => {}
                 Some(_ended) = inlets.writers.join_next() => {}
-                () = meeting::until(meeting) => self.meet(Instant::now(), &mut inlets.swarm),
-                () = meeting::until(spread) => {}
+                () = alarm::until(meeting) => self.meet(Instant::now(), &mut inlets.swarm),
+                () = alarm::until(spread) => {}
                 () = inlets.alarm.at(tick) => self.on_tick(&mut inlets.swarm),
             }
         }
@@ -330,7 +343,7 @@ impl Feed {
                     None => break,
                 },
                 // Streams need it; nobody hears of connections any more.
-                _unheard = swarm.select_next_some() => {}
+                _unheard = swarm.said() => {}
             }
         }
         let peers: Vec<_> = self.connections.keys().filter_map(names::peer_of).collect();
@@ -339,7 +352,7 @@ impl Feed {
         let last_words = async {
             tokio::select! {
                 () = async { while writers.join_next().await.is_some() {} } => {}
-                () = async { loop { swarm.select_next_some().await; } } => {}
+                () = async { loop { swarm.said().await; } } => {}
             }
         };
         let _late = tokio::time::timeout(LAST_WORDS, last_words).await;
@@ -350,7 +363,7 @@ impl Feed {
         // A moment for the farewells to leave; then the sockets close with the swarm.
         let farewell = async {
             while swarm.network_info().num_peers() > 0 {
-                swarm.next().await;
+                swarm.said().await;
             }
         };
         let _late = tokio::time::timeout(FAREWELL, farewell).await;
@@ -364,20 +377,39 @@ impl Feed {
         if !has_moved && !self.bulletins.has_news() {
             return None;
         }
-        if let Err(then) = self.pace.step(Instant::now()) {
+        let now = Instant::now();
+        if let Err(then) = self.pace.step(now) {
             return Some(then);
         }
-        self.hand_on();
+        self.hand_on(now);
         if has_moved {
             self.tell_changes();
         }
         None
     }
 
+    /// Gives the agent what it has room for, without a turn of the loop for each.
+    fn hand_over(&mut self, events: &mpsc::Sender<Event>) {
+        while !self.outbox.is_empty()
+            && let Ok(permit) = events.try_reserve()
+            && let Some(event) = self.outbox.pop_front()
+        {
+            permit.send(event);
+        }
+    }
+
     /// For what may be lost when the agent is slow.
     fn tell_softly(&mut self, event: Event) {
         if self.outbox.len() < OUTBOX_SOFT_MAX {
             self.outbox.push_back(event);
+        }
+    }
+
+    /// Tells the agent that a member said what none should.
+    fn blame(&mut self, author: NodeId, reason: String) {
+        let peer = self.connections.get_mut(&author);
+        if peer.is_some_and(|it| it.blamed.allows(&BLAMED, Instant::now())) {
+            self.tell_softly(Event::Rejected { author, reason });
         }
     }
 
@@ -412,6 +444,9 @@ impl Feed {
                     addresses.extend(self.book.addresses(node).map(Multiaddr::to_string));
                 }
                 let _asker_is_gone = answer.send(addresses);
+            }
+            Command::Seek(addresses, answer) => {
+                let _asker_is_gone = answer.send(self.seek(&addresses, swarm));
             }
             Command::Heads(answer) => {
                 let _asker_is_gone = answer.send(self.sync.heads());

@@ -252,7 +252,7 @@ impl Gatekeeper {
         }
         match hello.claim {
             Claim::Member { chain: theirs } => {
-                let role = theirs.verify(&cluster, &dialer);
+                let role = theirs.verify_beside(Some(&chain), &cluster, &dialer);
                 if hello.cluster != cluster || role != Ok(may) {
                     return Err(Refusal::NotAMember);
                 }

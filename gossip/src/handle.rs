@@ -181,6 +181,14 @@ impl Gossip {
         if written { Ok(token) } else { Err(InviteError::NotWritten) }
     }
 
+    /// Looks for members at the addresses of a token, where none is known to be; answers at how
+    /// many. Whoever answers there has to prove that it is a member.
+    pub async fn seek(&self, addresses: Vec<String>) -> usize {
+        let (answer, answered) = oneshot::channel();
+        let _ended = self.0.commands.send(Command::Seek(addresses, answer)).await;
+        answered.await.unwrap_or_default()
+    }
+
     /// Writes a record of this node's own; whether it is on the disk.
     async fn note(&self, record: Record) -> bool {
         let (answer, answered) = oneshot::channel();

@@ -1,24 +1,21 @@
 //! Redeeming a token: ask its addresses until a member lets this node in.
 
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use futures::StreamExt as _;
 use gossip_core::grant::Chain;
 use gossip_core::id::NodeId;
 use gossip_core::invite::{Refused, Token};
 use gossip_core::wire::gate::Refusal;
-use libp2p::Multiaddr;
 use libp2p::swarm::dial_opts::DialOpts;
 use libp2p::swarm::{Swarm, SwarmEvent};
 use tokio::sync::mpsc;
-use tokio::time::{Instant, sleep_until};
+use tokio::time::sleep_until;
 
-use crate::address;
+use crate::alarm;
 use crate::gatekeeper::{Gatekeeper, Verdict};
+use crate::leads::Leads;
 use crate::swarm::{Behaviour, BehaviourEvent};
-
-/// Between dials: most often the first address answers before the second is tried.
-const STAGGER: Duration = Duration::from_millis(250);
 
 /// A member that was not ready is asked again after this.
 const AGAIN: Duration = Duration::from_millis(300);
@@ -86,17 +83,14 @@ pub(crate) async fn join(
     token: Token,
     early: &mut Vec<SwarmEvent<BehaviourEvent>>,
 ) -> Result<Chain, JoinError> {
-    let addresses: Vec<Multiaddr> = token
-        .addresses
-        .iter()
-        .filter_map(|text| text.parse().ok())
-        .filter(|address| address::transport_of(address).is_some())
-        .collect();
+    let texts = token.addresses.clone();
     let mut verdicts = gatekeeper.invite(token);
     let give_up = Instant::now() + READY_BY;
     loop {
         let mut round = Round::default();
-        if let Some(chain) = ask_all(swarm, &addresses, &mut verdicts, &mut round, early).await {
+        let leads = Leads::new(&texts, |_| true, Instant::now());
+        let addresses = leads.len();
+        if let Some(chain) = ask_all(swarm, leads, &mut verdicts, &mut round, early).await {
             return Ok(chain);
         }
         if let Some(by) = round.removed {
@@ -108,14 +102,14 @@ pub(crate) async fn join(
             None => {
                 return Err(match round.impostor {
                     Some(what) => JoinError::Impostor(what),
-                    None => JoinError::Unreachable { addresses: addresses.len(), last: round.last },
+                    None => JoinError::Unreachable { addresses, last: round.last },
                 });
             }
         }
         let again = Instant::now() + AGAIN;
         loop {
             tokio::select! {
-                () = sleep_until(again) => break,
+                () = sleep_until(again.into()) => break,
                 event = swarm.select_next_some() => early.push(event),
             }
         }
@@ -125,15 +119,14 @@ pub(crate) async fn join(
 /// One dial of each address, until one leads in or all have failed.
 async fn ask_all(
     swarm: &mut Swarm<Behaviour>,
-    addresses: &[Multiaddr],
+    mut leads: Leads,
     verdicts: &mut mpsc::Receiver<Verdict>,
     round: &mut Round,
     early: &mut Vec<SwarmEvent<BehaviourEvent>>,
 ) -> Option<Chain> {
-    let mut left = addresses.iter();
-    let mut next_dial = Instant::now();
     let mut dialing = 0_usize;
-    while dialing > 0 || left.len() > 0 {
+    while dialing > 0 || leads.next().is_some() {
+        let due = leads.next();
         tokio::select! {
             biased;
             Some(verdict) = verdicts.recv() => match verdict {
@@ -146,14 +139,13 @@ async fn ask_all(
                 SwarmEvent::OutgoingConnectionError { error, .. } => {
                     dialing = dialing.saturating_sub(1);
                     round.last = error.to_string();
-                    next_dial = Instant::now();
+                    leads.failed(Instant::now());
                 }
                 other => early.push(other),
             },
-            () = sleep_until(next_dial), if left.len() > 0 => {
-                next_dial = Instant::now() + STAGGER;
-                let Some(address) = left.next() else { continue };
-                let dial = DialOpts::unknown_peer_id().address(address.clone());
+            () = alarm::until(due) => {
+                let Some(address) = leads.take(Instant::now()) else { continue };
+                let dial = DialOpts::unknown_peer_id().address(address);
                 match swarm.dial(dial.allocate_new_port().build()) {
                     Ok(()) => dialing += 1,
                     Err(error) => round.last = error.to_string(),

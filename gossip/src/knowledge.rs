@@ -5,8 +5,10 @@
 //! counts only if its first record proves that its writer is a member; a
 //! record that does not hold is skipped and named, and nothing else suffers.
 
+use std::cell::RefCell;
+
 use gossip_core::fact::{Claim, NodeCard, Outcome, Record, Update};
-use gossip_core::grant::Role;
+use gossip_core::grant::{Chain, Role};
 use gossip_core::id::{ClusterId, ContentHash, JobId, NodeId};
 use gossip_core::invite::Invitation;
 use gossip_core::labels::{NODE_LABEL_BYTES_MAX, NODE_LABELS_MAX};
@@ -87,6 +89,9 @@ pub(crate) struct Knowledge {
     cluster: ClusterId,
     held: Vector,
     members: Members,
+    /// The proof that verified last: it is looked at again as it is learned, and most others begin
+    /// as it does.
+    proven: RefCell<Option<Chain>>,
     invitations: Invitations,
     documents: Documents,
     checkpoints: Checkpoints,
@@ -101,6 +106,7 @@ impl Knowledge {
             cluster,
             held: Vector::new(),
             members: Members::default(),
+            proven: RefCell::default(),
             invitations: Invitations::default(),
             documents: Documents::default(),
             checkpoints: Checkpoints::default(),
@@ -414,7 +420,9 @@ impl Knowledge {
         // Every start shows it again, and a journal holds many starts.
         if !self.members.showed(&log.node, &card.chain) {
             let role =
-                card.chain.verify(&self.cluster, &log.node).map_err(|bad| bad.to_string())?;
+                card.chain.verify_beside(self.proven.borrow().as_ref(), &self.cluster, &log.node);
+            let role = role.map_err(|bad| bad.to_string())?;
+            self.proven.replace(Some(card.chain.clone()));
             if role != Role::Member {
                 return Err("an operator's key writes no log".to_owned());
             }

@@ -39,6 +39,8 @@ mod journal;
 mod journal_error;
 mod knowledge;
 mod lan;
+mod lazy;
+mod leads;
 mod link;
 mod listen;
 mod members;
@@ -63,6 +65,7 @@ mod unsigned;
 mod verified;
 mod watch;
 
+pub use alarm::Alarm;
 pub use api::{
     Busy, CopyError, Entry, Event, Failure, Flawed, InviteError, Invited, OpenStreamError, Peer,
     Say, Transport,

@@ -5,7 +5,7 @@
 //!
 //! The loop never waits for a peer: what does not fit the queue is dropped.
 //! Market messages may be lost, and records are pulled again. A reader that
-//! meets nonsense ends its stream and nothing else, and one that has too much to
+//! meets nonsense says so and ends its stream, and one that has too much to
 //! read takes its time. Signatures are checked here, in the readers, so that
 //! neither the loop nor the scribe waits for it.
 
@@ -164,7 +164,7 @@ pub(crate) enum Heard {
     /// These logs up to there are on their way through the scribe.
     Records(Vec<(LogId, u64)>),
     Frame(Frame),
-    /// Something was signed by nobody.
+    /// Something was signed by nobody, or is no frame.
     Bad(String),
 }
 
@@ -193,6 +193,8 @@ pub(crate) async fn accept(mut incoming: IncomingStreams, intake: Intake) {
                 voices.retain(|_, voice| Arc::strong_count(voice) > 1 || voice.owes(now));
                 let voice = voices.entry(peer).or_default();
                 if Arc::strong_count(voice) > STREAMS_PER_PEER_MAX {
+                    let bad = Heard::Bad("too many streams at once".to_owned());
+                    let _loop_is_busy = intake.heard.try_send((node, bad));
                     continue;
                 }
                 let (intake, voice) = (intake.clone(), Arc::clone(voice));
@@ -200,6 +202,10 @@ pub(crate) async fn accept(mut incoming: IncomingStreams, intake: Intake) {
                     let read = read(node, PeerStream::new(stream), &voice, &intake);
                     if let Err(error) = read.await {
                         tracing::debug!(node = %node.short(), %error, "the stream of a peer ended");
+                        if error.get_ref().is_some_and(|it| it.is::<Nonsense>()) {
+                            let bad = Heard::Bad(error.to_string());
+                            let _ended = intake.heard.send((node, bad)).await;
+                        }
                     }
                 });
             }
@@ -235,6 +241,11 @@ impl Voice {
     }
 }
 
+/// What no member says that is as it should be.
+#[derive(Debug, thiserror::Error)]
+#[error("{0}")]
+struct Nonsense(String);
+
 async fn read(
     from: NodeId,
     mut stream: PeerStream,
@@ -242,21 +253,22 @@ async fn read(
     intake: &Intake,
 ) -> io::Result<()> {
     let ended = |_ended| io::Error::other("gossip has ended");
-    let bad = |error: String| io::Error::new(io::ErrorKind::InvalidData, error);
+    let bad = |error: String| io::Error::new(io::ErrorKind::InvalidData, Nonsense(error));
     loop {
         let mut header = [0; HEADER_BYTES];
         stream.read_exact(&mut header).await?;
         let header = Header::read(header).map_err(|error| bad(error.to_string()))?;
         let mut payload = vec![0; header.length];
-        stream.read_exact(&mut payload).await?;
+        stream.read_exact(&mut payload).await.map_err(|error| match error.kind() {
+            io::ErrorKind::UnexpectedEof => bad("a frame that breaks off".to_owned()),
+            _ => error,
+        })?;
         let frame = Frame::decode(header, &payload).map_err(|error| bad(error.to_string()))?;
         let heard = match frame {
             Some(Frame::Batches(batches)) => {
                 for batch in &batches {
-                    if let Err(error) = intake.verified.verify(batch, &intake.cluster) {
-                        let _ended = intake.heard.send((from, Heard::Bad(error.to_string()))).await;
-                        return Err(bad(error.to_string()));
-                    }
+                    let verified = intake.verified.verify(batch, &intake.cluster);
+                    verified.map_err(|error| bad(error.to_string()))?;
                 }
                 let permit = Arc::clone(&intake.permits).acquire_owned().await;
                 let permit = permit.map_err(|_ended| io::Error::other("gossip has ended"))?;

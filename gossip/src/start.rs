@@ -36,6 +36,7 @@ use crate::join::{self, JoinError};
 use crate::journal::{Contents, Journal, Membership};
 use crate::journal_error::JournalError;
 use crate::knowledge::{Knowledge, News};
+use crate::lazy::Lazy;
 use crate::link::{self, Intake};
 use crate::listen::listen;
 use crate::names;
@@ -82,8 +83,9 @@ pub enum Purpose {
     Resume,
     /// Found a cluster, or go on if this node is a member already.
     Found,
-    /// Join with a token, or go on if this node is a member of that cluster already. A member
-    /// whose grant was taken away by a removal joins anew, under its key.
+    /// Join with a token, or go on if this node is a member of that cluster already, and look for
+    /// the others at the token's addresses too. A member whose grant was taken away by a removal
+    /// joins anew, under its key.
     Join(Token),
 }
 
@@ -186,12 +188,17 @@ pub async fn start(config: Config, key: Key, purpose: Purpose) -> Result<Started
     let is_orphan = |chain: &Chain| {
         matches!(gatekeeper.notice().read().removals.standing(chain), Standing::Orphaned(_))
     };
+    let mut leads = None;
     let membership = match (known.clone(), purpose) {
         // Whose grant was taken away is no member, and may be admitted anew under its key.
         (Some(ours), Purpose::Join(token)) if is_orphan(&ours.chain) => {
             let (cluster, bootstrap) = (ours.cluster, token.addresses.clone());
             let chain = join::join(&mut swarm, &gatekeeper, token, &mut early).await?;
             Membership { cluster, chain, bootstrap }
+        }
+        (Some(membership), Purpose::Join(token)) => {
+            leads = Some(token.addresses);
+            membership
         }
         (Some(membership), _) => membership,
         (None, Purpose::Join(token)) => {
@@ -233,6 +240,9 @@ pub async fn start(config: Config, key: Key, purpose: Purpose) -> Result<Started
     gatekeeper.settle(membership.cluster, membership.chain.clone());
     let parts = Parts { swarm, early, gatekeeper, scribe, author, synced, door, watchers };
     let (gossip, events) = assemble(parts, &membership, &past, reach)?;
+    if let Some(addresses) = leads {
+        gossip.seek(addresses).await;
+    }
     let Membership { cluster, chain, .. } = membership;
     Ok(Started { gossip, events, cluster, chain, log, past, addresses, flawed, is_rescued })
 }
@@ -381,7 +391,7 @@ fn assemble(
     gatekeeper.doubt_through(doubts_made);
     let (writers, shared) = (JoinSet::new(), control.clone());
     let inlets = Inlets {
-        swarm,
+        swarm: Lazy::new(swarm),
         commands,
         reports,
         heard,

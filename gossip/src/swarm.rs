@@ -39,9 +39,10 @@ const CONNECTIONS_PER_PEER_MAX: u32 = 8;
 const CONNECTIONS_MAX: u32 = 4096;
 const PENDING_MAX: u32 = 256;
 
-/// Often enough for a translator of addresses, most of which forget after half a minute. Who falls
-/// silent is found by the watch, and by the loop where it waits for an answer.
-const QUIC_KEEP_ALIVE: Duration = Duration::from_secs(15);
+/// Often enough for a translator of addresses, most of which forget after half a minute; as a rule
+/// the loop has said something by then. Who falls silent is found by the watch, and by the loop where
+/// it waits for an answer.
+const QUIC_KEEP_ALIVE: Duration = Duration::from_secs(28);
 const QUIC_IDLE: Duration = Duration::from_secs(35);
 
 /// Until a key is proven; the gate has its own patience.

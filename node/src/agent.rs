@@ -280,6 +280,7 @@ async fn start_behind(
         runtime: runtime.runtime.clone(),
         runtime_events: runtime.events,
         origin: Instant::now(),
+        alarm: gossip::Alarm::new().map_err(|e| complain(&e.into()))?,
         image_rate: options.image_rate,
     };
     let facts = handle::Facts {

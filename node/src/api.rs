@@ -64,6 +64,7 @@ fn router(doors: Doors) -> Router {
         )
         .route("/v1/invitations", get(invitations::list).post(invitations::make))
         .route("/v1/invitations/{id}", delete(invitations::revoke))
+        .route("/v1/seek", post(invitations::seek))
         .route("/v1/down", post(cluster::down))
         .route("/v1/backup", post(cluster::back_up))
         .route("/v1/jobs/{job}", get(jobs::show).delete(jobs::remove))

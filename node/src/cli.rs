@@ -343,7 +343,7 @@ enum Command {
         starling up --foreground --data /srv/starling"
     )]
     Up(up::UpArgs),
-    /// Start the agent here, as a member of an existing cluster
+    /// Start the agent here, as a member of an existing cluster; or show a member where it is now
     #[command(after_help = "Examples:\n  starling join sl1-…\n  \
         ssh first-host starling invite -q | starling join -")]
     Join(up::JoinArgs),

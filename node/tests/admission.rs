@@ -272,3 +272,25 @@ fn a_node_is_shown_in_full_with_who_admitted_it() {
     let status = hosts[0].run(&["status"]).ok();
     assert!(status.contains("heard    1 of 1 peers in the last 5 s"), "{status}");
 }
+
+#[test]
+fn a_member_whose_cluster_has_moved_finds_it_by_a_token_whether_it_runs_or_not() {
+    let hosts = cluster(2);
+    let [h1, h2] = hosts.as_slice() else { panic!("two hosts") };
+    let looks = |token: &str| h2.run(&["join", token]).err.contains("looks for the others");
+    for runs in [true, false] {
+        until("they are together", || reaches(h1, h2) && reaches(h2, h1));
+        assert!(!looks(&h1.invite(1)), "its connection is left alone");
+        // Each comes back on a port that the other one has never heard of.
+        hosts.iter().for_each(Host::crash_agent);
+        h1.up();
+        if runs {
+            h2.up();
+        }
+        assert_eq!(looks(&h1.invite(1)), runs);
+    }
+    until("they are together", || reaches(h1, h2) && reaches(h2, h1));
+    let all = h1.json(&["invite", "--list"]);
+    let used = all["items"].as_array().into_iter().flatten().filter(|it| it["used"] != 0);
+    assert_eq!(used.count(), 1, "only the first was redeemed: {all}");
+}

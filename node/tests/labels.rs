@@ -142,6 +142,8 @@ fn all_hear_what_a_node_has_left_until_it_is_lost() {
         let said = seen()["details"].take();
         said["pools"]["port"] == 7 && said["round_trip_us"].is_u64()
     });
+    let platform = format!("platform  linux/{}\n", std::env::consts::ARCH);
+    assert!(hosts[0].run(&["node", "inspect", "h2"]).ok().contains(&platform));
     let disk = seen()["details"]["disk"].take();
     assert!(disk["free"].as_u64() > Some(0) && disk["free"].as_u64() <= disk["all"].as_u64());
     hosts[1].kill_all();

@@ -41,6 +41,7 @@ async fn a_member_is_not_served_what_users_are() {
     }
     for request in [
         "POST /v1/invitations",
+        "POST /v1/seek",
         "POST /v1/down",
         "POST /v1/jobs",
         "POST /v1/jobs/web/stop",

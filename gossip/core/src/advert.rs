@@ -50,6 +50,9 @@ pub struct Advert {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Details {
+    /// What its machine is, which nobody sets: `os/architecture`, as constraints name them.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub platform: Option<String>,
     /// What nobody holds or claims of each pool: ports, devices, disk that is shared out.
     #[serde(skip_serializing_if = "Amounts::is_empty")]
     pub pools: Amounts,
@@ -61,7 +64,7 @@ pub struct Details {
     /// What its last fetches of images brought, in bytes a second.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub bandwidth: Option<u64>,
-    /// The way to those that it watches and back, in microseconds: the median, as of when they met.
+    /// The way to those that it watches and back, in microseconds: the median.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub round_trip_us: Option<u64>,
 }

@@ -135,14 +135,27 @@ impl Chain {
 
     /// Checks every link and answers what the chain allows `subject` in `cluster`.
     pub fn verify(&self, cluster: &ClusterId, subject: &NodeId) -> Result<Role, BadChain> {
+        self.verify_beside(None, cluster, subject)
+    }
+
+    /// The same, but the signatures of the links that it begins with as `proven` does are not
+    /// checked again. That one must have verified in this cluster.
+    pub fn verify_beside(
+        &self,
+        proven: Option<&Chain>,
+        cluster: &ClusterId,
+        subject: &NodeId,
+    ) -> Result<Role, BadChain> {
         let links = &self.0;
+        let pairs = links.iter().zip(proven.map_or(&[][..], Chain::links));
+        let shared = pairs.take_while(|(link, proven)| link == proven).count();
         if links.is_empty() || links.len() > CHAIN_LENGTH_MAX {
             return Err(BadChain::Length(links.len()));
         }
         if cluster_of(&links[0].subject, links[0].nonce) != *cluster {
             return Err(BadChain::OtherCluster);
         }
-        for (at, link) in links.iter().enumerate() {
+        for (at, link) in links.iter().enumerate().skip(shared) {
             let grantor = match at.checked_sub(1) {
                 None => &links[0],
                 Some(before) => &links[before],
@@ -204,5 +217,26 @@ mod tests {
         let forged = second.extend(&c, &cluster, c.id(), Role::Member, 2).expect("room");
         assert_eq!(forged.verify(&cluster, &c.id()), Err(BadChain::Link(2)));
         assert_eq!(Chain(vec![]).verify(&cluster, &a.id()), Err(BadChain::Length(0)));
+    }
+
+    #[test]
+    fn only_the_links_before_the_first_that_differs_are_taken_as_proven() {
+        let [a, b, c] = [1, 2, 3].map(|n| Key::from_seed([n; 32]));
+        let (cluster, founder) = Chain::found(&a, 7);
+        let grant = |to: &Chain, by, whom: &Key| {
+            to.extend(by, &cluster, whom.id(), Role::Member, 1).expect("room")
+        };
+        let second = grant(&founder, &a, &b);
+        let third = grant(&second, &b, &c);
+        let beside = |it: &Chain, whom: &Key| it.verify_beside(Some(&third), &cluster, &whom.id());
+        assert_eq!(beside(&second, &b), Ok(Role::Member));
+        assert_eq!(beside(&third, &b), Err(BadChain::OtherSubject));
+        assert_eq!(beside(&grant(&founder, &a, &c), &c), Ok(Role::Member));
+        assert_eq!(beside(&grant(&third, &b, &a), &a), Err(BadChain::Link(3)));
+        let mut spliced = third.clone();
+        spliced.0[1] = grant(&founder, &a, &c).0[1].clone();
+        assert_eq!(beside(&spliced, &c), Err(BadChain::Link(2)), "the same link, after another");
+        spliced.0[1].signature = Signature::new([0; 64]);
+        assert_eq!(beside(&spliced, &c), Err(BadChain::Link(1)));
     }
 }

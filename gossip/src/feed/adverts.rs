@@ -17,9 +17,6 @@ use crate::api::{Event, Say};
 use crate::budget::{Budget, Rate};
 use crate::gatekeeper::wall_time;
 
-/// Between two adverts that say the same, for those who missed one.
-pub(super) const REFRESH: Duration = Duration::from_secs(30);
-
 /// Peers' newest adverts kept, one for each node.
 const ADVERTS_MAX: usize = 65_536;
 
@@ -46,8 +43,6 @@ pub(super) struct Adverts {
     heard: BTreeMap<NodeId, Heard>,
     /// What the agent has free, as it said last.
     pub(super) said: Option<Say>,
-    /// When all who are connected were told last though nothing was new.
-    refreshed: Option<Instant>,
     /// How many this start made.
     made: u64,
 }
@@ -130,18 +125,8 @@ impl Feed {
         self.say_to_untold();
     }
 
-    /// Once a second: says it again to some, or to all, and answers whether to all.
-    pub(super) fn refresh_adverts(&mut self, now: Instant) -> bool {
-        let is_due = self.adverts.refreshed.is_none_or(|then| now.duration_since(then) >= REFRESH);
-        if is_due {
-            self.adverts.refreshed = Some(now);
-            self.connections.values_mut().for_each(|it| it.adverts = it.adverts.min(TOLD - 1));
-        }
-        self.say_to_untold();
-        is_due
-    }
-
-    fn say_to_untold(&mut self) {
+    /// Once a second, too: says it again to those who may have missed it.
+    pub(super) fn say_to_untold(&mut self) {
         let untold = self.connections.iter_mut().filter(|(_, peer)| peer.adverts < TOLD);
         let untold = untold.map(|(node, peer)| {
             peer.adverts += 1;
@@ -160,6 +145,11 @@ impl Feed {
         if let Some(peer) = self.connections.get_mut(node) {
             peer.adverts = 1;
         }
+        self.say_again_to(node);
+    }
+
+    /// For one that missed it, and for its clock.
+    pub(super) fn say_again_to(&mut self, node: &NodeId) {
         if let Some(advert) = self.own_advert() {
             self.send(node, &Frame::Advert(advert));
         }

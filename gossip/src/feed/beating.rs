@@ -14,6 +14,7 @@ use rand::seq::IteratorRandom as _;
 
 use super::{Feed, LATE, OUTBOX_MAX, TICK, peers};
 use crate::api::Event;
+use crate::lazy::Lazy;
 use crate::swarm::Behaviour;
 
 /// A sign of life. Of two members the lesser says it, and the other one answers at once: so the
@@ -22,6 +23,9 @@ pub(super) const ALIVE: Frame = Frame::Vector(Vec::new());
 
 /// A peer that owes a word for this long is disconnected.
 const SILENCE_MAX: Duration = Duration::from_secs(5);
+
+/// Among many, seconds between two comparisons of all that is held with a neighbour.
+const COMPARED_EVERY: u64 = 30;
 
 /// For so long after something happened ticks keep their pace; then the watch sets it.
 const STIRRED_FOR: Duration = Duration::from_secs(2);
@@ -36,7 +40,7 @@ impl Feed {
         self.ticked < self.stirred + STIRRED_FOR
     }
 
-    pub(super) fn on_tick(&mut self, swarm: &mut Swarm<Behaviour>) {
+    pub(super) fn on_tick(&mut self, swarm: &mut Lazy<Swarm<Behaviour>>) {
         let now = Instant::now();
         self.tell_changes();
         // Neither a host that slept nor an agent that takes no events says anything about peers.
@@ -64,6 +68,7 @@ impl Feed {
             self.beat = now;
         }
         if !is_quiet {
+            self.follow_leads(now, swarm);
             self.dial(now, None, swarm);
         }
     }
@@ -92,14 +97,14 @@ impl Feed {
     /// Once a second: signs of life, everything to one, and who is silent goes.
     fn on_beat(&mut self, now: Instant, swarm: &mut Swarm<Behaviour>) {
         self.beat_watch();
-        let is_refreshed = self.refresh_adverts(now);
-        self.ask_for_echoes(is_refreshed, now);
+        self.say_to_untold();
+        self.ask_for_echoes(now);
         self.look_for_twin(now);
         self.seek_relays(now, swarm);
         let watch = &self.watching.watch;
         // Whatever is lost with a connection is told when the next is made; this is for what nobody
         // thought of.
-        let is_due = !watch.is_sparse() || is_refreshed;
+        let is_due = !watch.is_sparse() || self.watching.second(now).is_multiple_of(COMPARED_EVERY);
         let chosen = is_due.then(|| watch.spreads_to().choose(&mut rand::rng())).flatten();
         if let Some(node) = &chosen {
             self.sync.vector(node).iter().for_each(|frame| self.send(node, frame));

@@ -2,7 +2,8 @@
 //! connected, and what it hands on of others.
 //!
 //! ```text
-//! a frame ─▶ news by its numbers? ─▶ of a member? ─▶ signed? ─▶ board, watch, agent ─▶ neighbours
+//! a frame ─▶ news by its numbers? ─▶ of a member? ─▶ signed? ─▶ board, watch, agent ─▶ two neighbours
+//!                                                            a tick later ─▶ those that have not brought it
 //! ```
 //!
 //! Each costs every member the check of a signature, so few are published: at once what others
@@ -21,7 +22,6 @@ use gossip_core::wire::gate::Life;
 use gossip_core::wire::{Age, Frame, VECTOR_LOGS_MAX};
 
 use super::Feed;
-use super::adverts::REFRESH;
 use crate::api::{Event, Say};
 use crate::budget::{Budget, Rate};
 
@@ -78,6 +78,10 @@ pub(super) struct Bulletins {
     agents: BTreeMap<NodeId, Life>,
     /// Whose are to be handed on, and who has them.
     news: BTreeMap<NodeId, (Age, BTreeSet<NodeId>)>,
+    /// Some of these have gone to nobody yet.
+    is_pressing: bool,
+    /// When they go to those who are not told at once.
+    rest_due: Option<Instant>,
     /// Unchecked, and who brought each.
     early: BTreeMap<NodeId, (NodeId, Sealed)>,
     carriers: BTreeMap<NodeId, Carrier>,
@@ -87,7 +91,13 @@ pub(super) struct Bulletins {
 
 impl Bulletins {
     pub(super) fn has_news(&self) -> bool {
-        !self.news.is_empty()
+        self.is_pressing
+    }
+
+    fn post(&mut self, sealed: Sealed, age: Age, have: BTreeSet<NodeId>) {
+        self.news.insert(sealed.log.node, (age, have));
+        self.board.pin(sealed);
+        self.is_pressing = true;
     }
 
     /// These are no members any more.
@@ -121,8 +131,7 @@ impl Feed {
         if let Some(bulletin) = self.check(from, &sealed, now)
             && self.listens_to(&bulletin.advert, now)
         {
-            self.bulletins.board.pin(sealed);
-            self.bulletins.news.insert(node, (age, BTreeSet::from([from, node])));
+            self.bulletins.post(sealed, age, BTreeSet::from([from, node]));
             self.take_bulletin(bulletin, age, now);
         }
     }
@@ -166,6 +175,8 @@ impl Feed {
         }
         if let Some(for_ms) = away_ms {
             self.watch(Input::Leaves(life));
+            self.throng.has_left(now);
+            self.stirred = now;
             if was_there {
                 let message = Message::Away { for_ms };
                 self.outbox.push_back(Event::Market { from: node, message });
@@ -181,16 +192,39 @@ impl Feed {
         self.gatekeeper.live_elsewhere(far.collect());
     }
 
-    /// Sends what is new to all who may lack it.
-    pub(super) fn hand_on(&mut self) {
-        let news = std::mem::take(&mut self.bulletins.news);
+    /// Sends what is new to those who are told at once: this node's own to all.
+    pub(super) fn hand_on(&mut self, now: Instant) {
+        if std::mem::take(&mut self.bulletins.is_pressing) {
+            let (me, first) = (self.key.id(), self.watching.watch.hurries_to());
+            self.hand_to(|to, of| first.contains(to) || *of == me);
+            self.bulletins.rest_due.get_or_insert(now + TICK);
+        }
+    }
+
+    /// Sends it to all who may lack it still, if that is due; else answers when it is.
+    pub(super) fn hand_on_late(&mut self) -> Option<Instant> {
+        if self.bulletins.rest_due.take_if(|due| *due <= Instant::now()).is_some() {
+            self.hand_to(|_, _| true);
+            self.bulletins.news.clear();
+        }
+        self.bulletins.rest_due
+    }
+
+    /// To each neighbour the news that it may lack, and that `goes` to it from that author.
+    fn hand_to(&mut self, goes: impl Fn(&NodeId, &NodeId) -> bool) {
+        let mut news = std::mem::take(&mut self.bulletins.news);
         for to in self.watching.watch.spreads_to() {
             for age in [Age::Fresh, Age::Kept] {
-                let lacking = news.iter().filter(|(_, it)| it.0 == age && !it.1.contains(&to));
-                let lacking = lacking.filter_map(|(node, _)| self.bulletins.board.get(node));
-                self.send_bulletins(&to, age, lacking);
+                let due = news.iter_mut().filter(|(of, it)| it.0 == age && goes(&to, of));
+                let lacking = due.filter_map(|(of, (_, have))| have.insert(to).then_some(of));
+                self.send_bulletins(
+                    &to,
+                    age,
+                    lacking.filter_map(|of| self.bulletins.board.get(of)),
+                );
             }
         }
+        self.bulletins.news = news;
     }
 
     fn send_bulletins<'a>(&self, to: &NodeId, age: Age, all: impl Iterator<Item = &'a Sealed>) {
@@ -220,17 +254,14 @@ impl Feed {
     pub(super) fn publish_absence(&mut self, for_ms: u32, now: Instant) {
         if self.bulletins.away_ms.replace(for_ms).is_none() {
             self.publish(Vec::new(), now);
-            self.hand_on();
+            self.hand_on(now);
         }
     }
 
     /// With each tick.
     pub(super) fn publish_if_due(&mut self, now: Instant) {
         let said = self.adverts.said.as_ref();
-        let Some(say) = said.filter(|_| !self.connections.is_empty() && !self.waits_in_throng(now))
-        else {
-            return;
-        };
+        let Some(say) = said.filter(|_| !self.holds_bulletins(now)) else { return };
         let (seeks, pause) = (self.seeks(now), self.pause(now));
         let (watch, members) = (&self.watching.watch, self.bulletins.board.members());
         let is_due = self.bulletins.published.as_mut().is_none_or(|last| {
@@ -243,7 +274,7 @@ impl Feed {
                 && age >= times(EACH_ITS_CHANGE, members);
             age >= pause || (watch.is_sparse() && (is_urgent || is_outdated))
         });
-        if pause < REFRESH {
+        if pause < EACH_ITS_TURN {
             self.stirred = now;
         }
         if is_due && self.bulletins.away_ms.is_none() {
@@ -264,7 +295,7 @@ impl Feed {
         } else if self.book.is_apart(now, |it| self.connections.contains_key(it) || is_spared(it)) {
             PASSED_ON
         } else {
-            REFRESH.max(times(EACH_ITS_TURN, self.bulletins.board.members()))
+            times(EACH_ITS_TURN, self.bulletins.board.members().max(1))
         }
     }
 
@@ -273,10 +304,9 @@ impl Feed {
         let (hears, away_ms) = (self.watching.watch.hears().to_vec(), self.bulletins.away_ms);
         let bulletin = Bulletin { advert, life: self.gatekeeper.life(), hears, seeks, away_ms };
         match bulletin.seal(&self.key, &self.cluster) {
-            Ok(sealed) => self.bulletins.board.pin(sealed),
+            Ok(sealed) => self.bulletins.post(sealed, Age::Fresh, BTreeSet::new()),
             Err(error) => return tracing::warn!(%error, "a bulletin cannot be sealed"),
         }
-        self.bulletins.news.insert(self.key.id(), (Age::Fresh, BTreeSet::new()));
         let Bulletin { hears, seeks, .. } = bulletin;
         self.bulletins.published = Some(Published { at: now, say, hears, seeks, outdated: None });
     }

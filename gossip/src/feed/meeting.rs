@@ -88,14 +88,6 @@ impl Meetings {
     }
 }
 
-/// Waits until then, or for ever where there is nothing to wait for.
-pub(super) async fn until(then: Option<Instant>) {
-    match then {
-        Some(then) => tokio::time::sleep_until(then.into()).await,
-        None => std::future::pending().await,
-    }
-}
-
 impl Feed {
     /// Where this node may be reached from outside: most translators keep a socket's port.
     fn outside(&self) -> Vec<SocketAddr> {

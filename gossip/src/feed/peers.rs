@@ -17,6 +17,7 @@ use libp2p::swarm::{ConnectionId, DialError, Swarm, SwarmEvent};
 
 use crate::address;
 use crate::api::{Event, Peer, Transport};
+use crate::budget::Budget;
 use crate::link::{self, Link};
 use crate::names;
 use crate::nuisance::Line;
@@ -47,6 +48,7 @@ impl Feed {
         self.stirred = Instant::now();
         match event {
             SwarmEvent::ConnectionEstablished { peer_id, connection_id, endpoint, .. } => {
+                self.seeking.has_led(connection_id);
                 self.on_connected(peer_id, connection_id, &endpoint, inlets);
             }
             SwarmEvent::ConnectionClosed { peer_id, connection_id, num_established, .. } => {
@@ -63,6 +65,9 @@ impl Feed {
                 } else if let Some(node) = names::node_of(&peer) {
                     self.book.failed(&node, now, &mut rand::rng());
                 }
+            }
+            SwarmEvent::OutgoingConnectionError { connection_id, .. } => {
+                self.seeking.has_failed(connection_id, Instant::now());
             }
             SwarmEvent::IncomingConnectionError { send_back_addr, error, .. } => {
                 if self.watching.door.has_taken(&send_back_addr) {
@@ -101,6 +106,9 @@ impl Feed {
             true => Transport::Relayed,
             false => address::transport_of(&remote).unwrap_or(Transport::Tcp),
         };
+        if self.connections.is_empty() {
+            self.throng.has_met(now);
+        }
         let is_new = !self.connections.contains_key(&node);
         let connection = self.connections.entry(node).or_insert_with(|| {
             let (link, outbound) = Link::new();
@@ -119,6 +127,7 @@ impl Feed {
                 adverts: 0,
                 serving,
                 echoes: Echoes::default(),
+                blamed: Budget::default(),
             }
         });
         // What leads to an earlier life of it, or what it closed, would swallow frames until it

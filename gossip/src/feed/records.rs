@@ -151,7 +151,7 @@ impl Feed {
         match heard {
             Heard::Alive => {}
             Heard::Records(ends) => self.sync.come(ends, now),
-            Heard::Bad(reason) => self.tell_softly(Event::Rejected { author: from, reason }),
+            Heard::Bad(reason) => self.blame(from, reason),
             Heard::Frame(frame) => self.on_frame(from, frame, now),
         }
     }
@@ -167,6 +167,7 @@ impl Feed {
                 if let Some((log, next)) = mine {
                     self.on_persisted(from, log, next);
                 }
+                self.hear_of_throng(&logs, now);
                 self.sync.told(from, logs);
                 self.pull(from, now);
             }
@@ -198,7 +199,7 @@ impl Feed {
                 let need = self.connections.get(&from).map(|peer| peer.need);
                 need.into_iter().for_each(|need| self.send(&from, &Frame::Need(need)));
             }
-            Frame::Echo(number) => self.send(&from, &Frame::Echoed(number)),
+            Frame::Echo(number) => self.on_echo(from, number, now),
             Frame::Echoed(number) => self.on_echoed(from, number, now),
             Frame::Market(message) => self.tell_softly(Event::Market { from, message }),
         }

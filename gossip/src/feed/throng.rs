@@ -1,12 +1,15 @@
 //! While many join at once, who will be whose neighbour changes with each of them: most
 //! connections made then would be closed a moment later, and most bulletins outdated. So a newcomer
-//! keeps to whoever let it in until no more come, and hears of all others through that one.
+//! keeps to whoever let it in until no more come, and hears of all others through that one. And
+//! while the word goes round that somebody's agent is away, its neighbours do not mend the ring yet.
 //!
 //! Must never wait for so long that it is missed.
 
 use std::time::{Duration, Instant};
 
-use super::Feed;
+use gossip_core::log::LogId;
+
+use super::{Feed, TICK};
 
 /// Up to so many others, to dial them all costs little.
 const FEW: usize = 6;
@@ -14,19 +17,34 @@ const FEW: usize = 6;
 /// Nobody came for so long: that was the last.
 const QUIET: Duration = Duration::from_millis(600);
 
-/// For so long after its start an agent is a newcomer: half of what others wait for a word of it.
+/// For so long after it has met somebody an agent that was alone is a newcomer: half of what
+/// others wait for a word of it.
 const NEW_FOR: Duration = Duration::from_millis(2500);
 
-/// When this node came, and the last of whom it knew nothing.
+/// Of those who leave within this, only the first is waited for.
+const LEFT_EVERY: Duration = Duration::from_secs(1);
+
+/// When this node came, the last of whom it knew nothing, and when one left.
 #[derive(Debug)]
 pub(super) struct Throng {
     began: Instant,
     last: Option<Instant>,
+    left: Option<Instant>,
 }
 
 impl Throng {
     pub(super) fn new(began: Instant) -> Self {
-        Self { began, last: None }
+        Self { began, last: None, left: None }
+    }
+
+    /// This node is not alone any more.
+    pub(super) fn has_met(&mut self, now: Instant) {
+        self.began = now;
+    }
+
+    /// Somebody's agent goes down, and means to be back.
+    pub(super) fn has_left(&mut self, now: Instant) {
+        self.left = self.left.filter(|left| now < *left + LEFT_EVERY).or(Some(now));
     }
 
     /// One more came.
@@ -35,14 +53,29 @@ impl Throng {
     }
 
     fn goes_on(&self, now: Instant) -> bool {
-        now < self.began + NEW_FOR && self.last.is_some_and(|last| now < last + QUIET)
+        let come = now < self.began + NEW_FOR && self.last.is_some_and(|last| now < last + QUIET);
+        come || self.left.is_some_and(|left| now < left + TICK)
     }
 }
 
 impl Feed {
-    /// Whether dials and bulletins wait.
+    /// Whether dials wait.
     pub(super) fn waits_in_throng(&self, now: Instant) -> bool {
         self.throng.goes_on(now) && !self.connections.is_empty() && self.book.nodes().count() > FEW
+    }
+
+    /// Whether bulletins do. Among few they are rarely needed, and one that has just come may be
+    /// about to learn that there are many.
+    pub(super) fn holds_bulletins(&self, now: Instant) -> bool {
+        let is_new = now < self.throng.began + QUIET && !self.watching.watch.is_sparse();
+        is_new || self.connections.is_empty() || self.waits_in_throng(now)
+    }
+
+    /// A peer holds these logs: the cards of those who are not known here are about to come.
+    pub(super) fn hear_of_throng(&mut self, logs: &[(LogId, u64)], now: Instant) {
+        if logs.iter().any(|(log, _)| log.node != self.key.id() && !self.book.knows(&log.node)) {
+            self.throng.note(now);
+        }
     }
 }
 
@@ -59,5 +92,20 @@ mod tests {
         assert!(throng.goes_on(start + QUIET / 2) && !throng.goes_on(start + QUIET));
         throng.note(start + NEW_FOR - QUIET / 2);
         assert!(throng.goes_on(start + NEW_FOR - QUIET / 4) && !throng.goes_on(start + NEW_FOR));
+        let later = start + NEW_FOR * 9;
+        throng.has_met(later);
+        throng.note(later);
+        assert!(throng.goes_on(later), "it ran for long, and alone");
+    }
+
+    #[test]
+    fn those_who_leave_one_after_the_other_hold_nobody_up_for_long() {
+        let start = Instant::now();
+        let mut throng = Throng::new(start);
+        let held = (0..10).map(|nth| start + TICK * nth).map(|now| {
+            throng.has_left(now);
+            u8::from(throng.goes_on(now))
+        });
+        assert_eq!(held.collect::<Vec<_>>(), [1, 0, 0, 0, 0, 1, 0, 0, 0, 0]);
     }
 }

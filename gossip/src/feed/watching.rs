@@ -187,8 +187,8 @@ impl Feed {
     }
 
     /// Takes what came on the watches that are open.
-    pub(super) fn look_at_lines(&mut self, now: Instant) {
-        for Found { node, number, seen, at } in self.watching.lines.look(now) {
+    pub(super) fn look_at_lines(&mut self, now: Instant, has_rung: bool) {
+        for Found { node, number, seen, at } in self.watching.lines.look(now, has_rung) {
             if seen != Seen::Beat
                 && let Some(there) = self.watching.opened.remove(&node)
             {
@@ -242,14 +242,13 @@ impl Feed {
         if signed.holds(&self.cluster) {
             self.watch(Input::Said(signed));
         } else {
-            let reason = "a statement about somebody's life that nobody signed".to_owned();
-            self.tell_softly(Event::Rejected { author: from, reason });
+            self.blame(from, "a statement about somebody's life that nobody signed".to_owned());
         }
     }
 
     pub(super) fn tick_watch(&mut self, now: Instant) {
         self.watching.beats.beat(now, |node| self.gatekeeper.still_admits(node));
-        self.look_at_lines(now);
+        self.look_at_lines(now, false);
         let was_sparse = self.watching.watch.is_sparse();
         self.watch(Input::Tick);
         if !was_sparse && self.watching.watch.is_sparse() {

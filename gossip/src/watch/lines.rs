@@ -92,11 +92,11 @@ impl Lines {
     }
 
     /// Reads them all; those that are over are gone then.
-    pub(crate) fn look(&mut self, now: Instant) -> Vec<Found> {
+    pub(crate) fn look(&mut self, now: Instant, has_rung: bool) -> Vec<Found> {
         let mut found = Vec::new();
         self.open.retain(|node, line| {
             let (node, number) = (*node, line.number);
-            let (beats, end) = line.read();
+            let (beats, end) = line.read(has_rung);
             if beats > 0 {
                 found.push(Found { node, number, seen: Seen::Beat, at: line.date(beats, now) });
             }
@@ -118,10 +118,10 @@ impl Lines {
 
 impl Line {
     /// How many bytes came, and how it ended if it did.
-    fn read(&mut self) -> (u32, Option<Seen>) {
+    fn read(&mut self, has_rung: bool) -> (u32, Option<Seen>) {
         let (mut bytes, mut beats) = ([0; READ_MAX], 0);
-        // The end may be right behind them, and does not ring again.
-        for _ in 0..2 {
+        // What rang may be the end, right behind them; it does not ring again.
+        for _ in 0..=u8::from(has_rung) {
             match self.stream.read(&mut bytes) {
                 Err(error) if error.kind() == io::ErrorKind::WouldBlock => break,
                 Ok(0) | Err(_) => return (beats, Some(Seen::Closed)),
@@ -194,7 +194,7 @@ mod tests {
                 assert_eq!(would_ring(&lines), rings, "before {look}");
             }
             let beat = |(_, ms)| Found { node: NODE, number: 7, seen: Seen::Beat, at: at(ms) };
-            assert_eq!(lines.look(at(look)), Vec::from_iter(came.map(beat)), "at {look}");
+            assert_eq!(lines.look(at(look), false), Vec::from_iter(came.map(beat)), "at {look}");
         }
     }
 
@@ -204,13 +204,16 @@ mod tests {
             let now = Instant::now();
             let (mut lines, mut theirs, _twin) = open(now);
             theirs.write_all(b".").expect("writes");
-            while lines.look(now).is_empty() {
+            while lines.look(now, false).is_empty() {
                 lines.rung().await;
             }
             theirs.write_all(last).expect("writes");
             drop(theirs);
-            while lines.look(now).last().map(|it| it.seen) != Some(end) {
+            // A tick may come first.
+            let mut found = lines.look(now, false);
+            while found.last().map(|it| it.seen) != Some(end) {
                 lines.rung().await;
+                found = lines.look(now, true);
             }
             assert!(lines.open.is_empty());
         }

@@ -283,6 +283,10 @@ impl Core {
             Input::Persisted { ticket, by } => self.ask_persisted(ticket, by, out),
             Input::Advert(advert) => self.advert(now, advert, out),
             Input::Heard(node) => self.hear(now, node, out),
+            Input::HeardAll(nodes) => {
+                nodes.into_iter().for_each(|node| self.hear(now, node, out));
+                self.tick(now, dice, out);
+            }
             Input::Listening(addresses) => self.listens(addresses, out),
             Input::Judged(verdict) => self.judged(now, verdict, out),
             Input::Market { from, message } => {

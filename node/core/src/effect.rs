@@ -4,6 +4,7 @@
 //! does the same with a world of its own. An effect that takes time is answered
 //! by an input with the same ticket or id.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -76,6 +77,8 @@ pub enum Input {
     Advert(Arc<Advert>),
     /// A node said anything.
     Heard(NodeId),
+    /// As that for each of these, and a tick: an idle node among many hears of all once a second.
+    HeardAll(BTreeSet<NodeId>),
     /// This node listens elsewhere now.
     Listening(Vec<String>),
     /// The watch ring thinks something else of a node now.

@@ -7,6 +7,7 @@
 
 mod appends;
 mod checks;
+mod hearing;
 mod tasks;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -14,7 +15,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use gossip::{Gossip, Room, Say};
+use gossip::{Alarm, Gossip, Room, Say};
 use gossip_core::fact::Update;
 use gossip_core::health::Check;
 use gossip_core::id::JobId;
@@ -60,9 +61,6 @@ const CLOSE_FOR: Duration = Duration::from_secs(2);
 /// How long a node that joined may wait to hear of another before it says that it is ready.
 const READY_BY: Duration = Duration::from_secs(3);
 
-/// How many inputs of one kind are taken in a row before effects are performed.
-const INPUTS_AT_ONCE: usize = 64;
-
 /// What a loop is made of.
 pub(super) struct Parts {
     pub(super) here: Here,
@@ -77,6 +75,7 @@ pub(super) struct Parts {
     pub(super) runtime: Runtime,
     pub(super) runtime_events: mpsc::Receiver<runtime::Event>,
     pub(super) origin: Instant,
+    pub(super) alarm: Alarm,
     /// Bytes a second to be sent of images, to all members together.
     pub(super) image_rate: Option<u64>,
 }
@@ -92,6 +91,7 @@ pub(super) struct Listeners {
 pub(super) struct Running {
     core: Core,
     origin: Instant,
+    alarm: Alarm,
     asleep: Asleep,
     here: Here,
     gossip: Gossip,
@@ -182,6 +182,7 @@ impl Running {
         let mut running = Self {
             core,
             origin: parts.origin,
+            alarm: parts.alarm,
             asleep: Asleep::now(),
             here: parts.here,
             gossip: parts.gossip,
@@ -272,7 +273,7 @@ impl Running {
                     let (done, _) = oneshot::channel();
                     self.question(Question::Down(How::TasksStay, done))
                 }
-                () = tokio::time::sleep_until(wake) => vec![Input::Tick],
+                () = self.alarm.at(wake) => vec![Input::Tick],
             };
             self.step(inputs);
         };
@@ -328,14 +329,14 @@ impl Running {
         }
     }
 
-    fn wake_at(&self) -> tokio::time::Instant {
+    fn wake_at(&self) -> Instant {
         let now = super::moment(self.origin);
         let mut wait = self.core.rests_until(now).since(now).max(Duration::from_millis(1));
         if !self.unsent.is_empty() && self.core.room() != Room::Nothing {
             wait = wait.min(BUSY_RETRY);
         }
         let wake = Instant::now() + wait;
-        self.reports.deadline().map_or(wake, |due| due.min(wake)).into()
+        self.reports.deadline().map_or(wake, |due| due.min(wake))
     }
 
     fn perform(&mut self, effects: Vec<Effect>) {
@@ -418,103 +419,6 @@ impl Running {
                 Vec::new()
             }
         }
-    }
-
-    /// One event and those right behind it.
-    fn gossip_events_from(&mut self, first: gossip::Event) -> Result<Vec<Input>, Complaint> {
-        let mut inputs = Vec::new();
-        let mut next = Some(first);
-        while let Some(event) = next {
-            match event {
-                gossip::Event::Committed { updates, tickets } => {
-                    inputs.extend((!updates.is_empty()).then_some(Input::Updates(updates)));
-                    inputs.extend(tickets.into_iter().map(Input::Durable));
-                }
-                gossip::Event::Refused { ticket, reason } => {
-                    inputs.push(Input::Refused { ticket, reason });
-                }
-                gossip::Event::Persisted { ticket, by } => {
-                    inputs.push(Input::Persisted { ticket, by });
-                }
-                gossip::Event::Advert(advert) => inputs.push(Input::Advert(advert.into())),
-                gossip::Event::Market { from, message } => {
-                    inputs.push(Input::Market { from, message });
-                }
-                gossip::Event::Heard(nodes) => {
-                    inputs.extend(nodes.into_iter().map(Input::Heard).chain([Input::Tick]));
-                }
-                gossip::Event::Judged(verdict) => inputs.push(Input::Judged(verdict)),
-                gossip::Event::Listening(addresses) => {
-                    inputs.push(Input::Listening(addresses));
-                }
-                gossip::Event::PeerUp(node) => {
-                    tracing::info!(peer = %node.short(), "connected");
-                    inputs.push(Input::Heard(node));
-                }
-                gossip::Event::PeerDown(node) => {
-                    tracing::info!(peer = %node.short(), "connection closed");
-                }
-                gossip::Event::Stream { from, stream } => {
-                    let doors = self.doors.clone();
-                    self.doors.tasks.spawn(api::serve::member(from, stream, doors));
-                }
-                gossip::Event::Rejected { author, reason } => {
-                    tracing::warn!(author = %author.short(), reason, "a record was refused");
-                }
-                gossip::Event::Flawed(flawed) => {
-                    let (author, reason) = (flawed.author.short(), &flawed.reason);
-                    tracing::warn!(author, reason, "a record does not hold");
-                    self.doors.flaws.note(flawed);
-                }
-                gossip::Event::Room(room) => inputs.push(self.has_room(room)),
-                gossip::Event::Twin(twin) => {
-                    if let Some(twin) = twin {
-                        tracing::error!(?twin, "another agent has this node's key");
-                    }
-                    inputs.push(Input::Twin(twin));
-                }
-                gossip::Event::Outrun => {
-                    tracing::warn!(
-                        "this data directory was restored from an older copy; starting again, \
-                         so that what this host says counts"
-                    );
-                    self.begins_anew = true;
-                    let (done, _) = oneshot::channel();
-                    inputs.extend(self.question(Question::Down(How::TasksStay, done)));
-                }
-                gossip::Event::Failed(failure) => {
-                    return Err(Complaint::new(
-                        "storage",
-                        "the agent has to stop; its tasks go on",
-                    )
-                    .because(&failure)
-                    .hint("check the disk under the data directory, then `starling up`"));
-                }
-            }
-            next = if inputs.len() < INPUTS_AT_ONCE {
-                self.gossip_events.try_recv().ok()
-            } else {
-                None
-            };
-        }
-        Ok(inputs)
-    }
-
-    /// The room on the disk is another now.
-    fn has_room(&self, room: Room) -> Input {
-        let data = self.doors.facts.data.display();
-        match room {
-            Room::Enough => tracing::info!(%data, "the disk has room again"),
-            Room::Reserve => tracing::error!(
-                %data,
-                "the disk is full: this node takes no work, and writes on in its reserve"
-            ),
-            Room::Nothing => tracing::error!(
-                %data,
-                "the disk is full, and so is the reserve: nothing is stored until there is room"
-            ),
-        }
-        Input::Room(room)
     }
 
     fn question(&mut self, question: Question) -> Vec<Input> {

@@ -1,4 +1,4 @@
-//! Invitations: making one, listing all, taking one back.
+//! Invitations: making one, listing all, taking one back, and looking where one leads.
 //!
 //! The token is in the answer to whoever made it and nowhere else: neither the
 //! list nor a log line nor a record of the cluster has its secret.
@@ -17,7 +17,7 @@ use starling_core::Core;
 use starling_core::view::Listing;
 
 use super::answer::{Path, Refused, check_room};
-use super::member_types::{InvitationView, RevokedInvitation};
+use super::member_types::{InvitationView, RevokedInvitation, Seek, Sought};
 use super::nodes::name;
 use super::types::{Complaint, InvitationReply, InvitationRequest};
 use crate::agent::{Doors, wall_now};
@@ -53,6 +53,18 @@ pub(super) async fn make(
     let id = Some(token.invitation.id);
     let token = token.to_text().map_err(|e| refused(e.to_string()))?;
     Ok(Json(InvitationReply { token, expires, id }))
+}
+
+/// `POST /v1/seek`.
+pub(super) async fn seek(
+    State(doors): State<Doors>,
+    body: Result<Json<Seek>, JsonRejection>,
+) -> Result<Json<Sought>, Refused> {
+    let Json(Seek { addresses }) = body.map_err(|e| {
+        let complaint = Complaint::new("bad_request", "nobody is looked for");
+        Refused::new(StatusCode::UNPROCESSABLE_ENTITY, complaint.because(e.body_text()))
+    })?;
+    Ok(Json(Sought { dialed: doors.gossip.seek(addresses).await }))
 }
 
 /// `GET /v1/invitations`.

@@ -102,6 +102,20 @@ pub(crate) struct RemovedNode {
     pub(crate) notices: Vec<String>,
 }
 
+/// `POST /v1/seek`.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) struct Seek {
+    /// Where members may be, as the multiaddrs of a token; no more count than a token has.
+    pub(crate) addresses: Vec<String>,
+}
+
+/// The answer to it.
+#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+pub(crate) struct Sought {
+    /// How many of them are tried: at the others a member is known to live.
+    pub(crate) dialed: usize,
+}
+
 /// One of `GET /v1/invitations`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct InvitationView {

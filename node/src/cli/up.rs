@@ -10,12 +10,14 @@ use std::time::{Duration, Instant};
 
 use clap::{Args, ValueEnum};
 use gossip_core::grant::Role;
+use gossip_core::invite::Token;
 use gossip_core::resources::{parse_bytes, parse_cpu};
 use gossip_core::slot::check_name;
 
 use crate::agent::{Options, Purpose};
+use crate::api::member_types::{Seek, Sought};
 use crate::api::types::{Complaint, Status};
-use crate::cli::client::{Answer, Client};
+use crate::cli::client::{Answer, Client, Patience};
 use crate::cli::door::Door;
 use crate::cli::errors::Failed;
 use crate::cli::output::{Format, Output};
@@ -204,6 +206,19 @@ pub(crate) fn join(args: JoinArgs, places: &Places, out: Output) -> Result<u8, F
     })
 }
 
+/// The others may have moved while this member was away: it looks where its token says.
+fn seek(token: &str, places: &Places, out: Output) {
+    let addresses = Token::from_text(token).map(|it| it.addresses).unwrap_or_default();
+    let mut client = Client::new(Door::Unix(places.socket.clone()));
+    let answer = block_on(client.post("/v1/seek", &Seek { addresses }, Patience::Ordinary));
+    match answer.and_then(|it| it.parse()) {
+        Ok(Sought { dialed: 0 }) => {}
+        Ok(_) => out.note("it looks for the others at the token's addresses: see starling node ls"),
+        // An agent of an earlier version does not know how.
+        Err(_) => out.warn("it does not look at the token's addresses; starling down, then join"),
+    }
+}
+
 struct Start {
     host: HostArgs,
     new: bool,
@@ -227,6 +242,9 @@ impl Start {
             }
             if some_said {
                 out.note("settings change at the next start: starling down, then starling up");
+            }
+            if let Purpose::Join(token) = &self.purpose {
+                seek(token, places, out);
             }
             return tell(out, &answer, &status, word).map(|()| 0);
         }

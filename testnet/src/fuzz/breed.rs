@@ -111,6 +111,7 @@ pub(super) fn whole_log() -> Vec<Record> {
 fn advert(log: LogId) -> Advert {
     let (free, wall) = (Resources::new(1000, 1 << 30), WallTime(1));
     let details = Some(Box::new(Details {
+        platform: Some("linux/riscv64".to_owned()),
         pools: "port".parse().into_iter().map(|name| (name, 5)).collect(),
         disk: Some(Disk { free: 1, all: 2 }),
         images: Images::of(&[ContentHash::of(b"image")].into()),

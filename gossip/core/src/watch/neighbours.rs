@@ -101,6 +101,17 @@ impl Watch {
             .map(|(node, _)| *node)
     }
 
+    /// Those of them to whom a bulletin of another is handed on at once: among many the next in each
+    /// ring. The others get it a [`super::TICK`] later, unless they have brought it by then.
+    pub fn hurries_to(&self) -> BTreeSet<NodeId> {
+        let all: BTreeSet<_> = self.spreads_to().collect();
+        if !self.is_sparse() {
+            return all;
+        }
+        let by_key = all.range(self.me.node..).chain(&all).next().copied();
+        self.after_me().find(|node| all.contains(node)).into_iter().chain(by_key).collect()
+    }
+
     /// With each tick: who lives, and whom to be connected with.
     pub(super) fn look_round(&mut self, now: Moment) {
         if self.ring.len() - usize::from(self.ring.contains(&self.place)) <= FULL_MAX {

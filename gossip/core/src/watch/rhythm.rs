@@ -1,8 +1,8 @@
 //! When the watch wants its next tick, and how late this node is for them.
 //!
 //! While nothing is in question a tick with each beat is enough, and an idle agent is woken for
-//! little else; most of those only skim. A silence that becomes too long and a verdict that falls due get a tick of their
-//! own. Must never take a rest for lateness, nor lateness for a rest.
+//! little else; most of those only skim. A silence that becomes too long and a verdict that falls
+//! due get a tick of their own. Must never take a rest for lateness, nor lateness for a rest.
 
 use std::time::Duration;
 

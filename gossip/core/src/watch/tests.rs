@@ -331,6 +331,16 @@ fn among(others: u8) -> (Table, Vec<LogId>) {
     (table, ring)
 }
 
+#[test]
+fn among_many_a_bulletin_is_hurried_to_the_next_in_each_ring_that_is_connected() {
+    let (mut table, ring) = among(40);
+    let by_key = table.watch.members.around(&life(1).node).next().expect("others").0.to_owned();
+    assert_eq!(table.watch.hurries_to(), BTreeSet::from([ring[0].node, by_key]));
+    table.put(Input::Disconnected(ring[0].node));
+    assert!(table.watch.hurries_to().contains(&ring[1].node));
+    assert_eq!(among(16).0.watch.hurries_to().len(), 16);
+}
+
 impl Table {
     /// Lets time pass, in which all open watches beat.
     fn rest(&mut self, millis: u64) {

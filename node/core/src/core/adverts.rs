@@ -2,6 +2,7 @@
 //!
 //! Must never: take an older word for a newer one. They come over many ways.
 
+use std::env::consts::{ARCH, OS};
 use std::sync::Arc;
 
 use super::leading::SILENT_AFTER;
@@ -23,6 +24,7 @@ impl Core {
     pub fn details(&self) -> Details {
         let stock = &self.bidder.stock;
         Details {
+            platform: Some([OS, ARCH].join("/")),
             pools: self.bidder.ledger.ground().free(),
             disk: stock.disk,
             images: Images::of(&stock.held),

@@ -39,7 +39,7 @@ pub(in crate::agent) async fn tell(doors: Doors, to: mpsc::Sender<Stock>) {
     }
 }
 
-fn disk(dir: &Path) -> Option<Disk> {
+pub(super) fn disk(dir: &Path) -> Option<Disk> {
     let found = rustix::fs::statvfs(dir).ok()?;
     let bytes = |blocks: u64| blocks.saturating_mul(found.f_frsize);
     Some(Disk { free: bytes(found.f_bavail), all: bytes(found.f_blocks) })

@@ -124,8 +124,5 @@ pub(crate) fn hold(images: &Images, needed: &[Digest]) -> Vec<Held> {
 
 /// Bytes that are free on its disk, and how many should be.
 fn room(dir: &Path) -> Option<(u64, u64)> {
-    let found = rustix::fs::statvfs(dir).ok()?;
-    let free = found.f_bavail.saturating_mul(found.f_frsize);
-    let all = found.f_blocks.saturating_mul(found.f_frsize);
-    Some((free, (all / 10).min(ROOM_BYTES_MAX)))
+    super::stock::disk(dir).map(|it| (it.free, (it.all / 10).min(ROOM_BYTES_MAX)))
 }

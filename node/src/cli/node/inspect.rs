@@ -84,7 +84,7 @@ fn text(detail: &NodeDetail) -> String {
         line("path", format!("{path}, {at}"));
     }
     if let Some(micros) = detail.answered_us {
-        line("answers", format!("in {}", millis(micros)));
+        line("answers", format!("in {}", times::show_way(micros)));
     }
     let names: Vec<_> = detail.chain.iter().map(|link| link.name.as_str()).collect();
     line(
@@ -97,10 +97,6 @@ fn text(detail: &NodeDetail) -> String {
     text
 }
 
-fn millis(micros: u64) -> String {
-    format!("{}.{:03} ms", micros / 1000, micros % 1000)
-}
-
 /// The lines of an advert.
 fn details(said: &Details) -> impl Iterator<Item = (&'static str, String)> {
     let pools = said.pools.iter().map(|(name, free)| format!("{name}={}", show_amount(*free)));
@@ -110,11 +106,16 @@ fn details(said: &Details) -> impl Iterator<Item = (&'static str, String)> {
     let ids: Vec<_> = named.iter().take(IMAGES_SHOWN).map(|id| format!("{id:08x}")).collect();
     let more = if *count as usize > ids.len() { " …" } else { "" };
     let lines = [
+        ("platform", said.platform.as_ref().map(|it| it.escape_debug().to_string())),
         ("left", pools),
         ("disk", said.disk.map(disk)),
         ("images", (*count > 0).then(|| format!("{count}: {}{more}", ids.join(" ")))),
         ("fetches", said.bandwidth.map(|it| format!("{}/s", show_bytes(it)))),
-        ("link", said.round_trip_us.map(|it| format!("{} to its neighbours and back", millis(it)))),
+        (
+            "link",
+            said.round_trip_us
+                .map(|it| format!("{} to its neighbours and back", times::show_way(it))),
+        ),
     ];
     lines.into_iter().filter_map(|(word, rest)| Some((word, rest?)))
 }
@@ -146,11 +147,11 @@ mod tests {
         }
         detail["over"] = json!("quic");
         detail["connected_at"] = json!("/ip4/1.2.3.4/udp/7827/quic-v1");
-        detail["answered_us"] = json!(1_250);
+        detail["answered_us"] = json!(1_300);
         detail["removed"] = json!({"whom": name("h3"), "by": name("h1"), "at": 0});
         let text = told(&detail);
         assert!(text.contains("path      direct, quic, /ip4/1.2.3.4/udp/7827/quic-v1\n"), "{text}");
-        assert!(text.contains("answers   in 1.250 ms\n"), "{text}");
+        assert!(text.contains("answers   in 1.3ms\n"), "{text}");
         assert!(text.contains("removed   h3, by h1, 1970-01-01T"), "{text}");
         detail["over"] = json!("relay");
         detail["details"] = json!({
@@ -159,7 +160,7 @@ mod tests {
         });
         let text = told(&detail);
         let lines = "left      port=7\ndisk      1GiB, of which free 1MiB\n\
-            images    3: 0000000a 000000ff …\nfetches   1MiB/s\nlink      40.500 ms to its neighbours and back\n";
+            images    3: 0000000a 000000ff …\nfetches   1MiB/s\nlink      41ms to its neighbours and back\n";
         assert!(text.contains(lines) && text.contains("path      relayed, /ip4"), "{text}");
     }
 }

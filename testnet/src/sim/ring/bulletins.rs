@@ -9,13 +9,16 @@ use std::sync::Arc;
 
 use gossip_core::id::NodeId;
 use gossip_core::log::LogId;
-use gossip_core::watch::Input;
+use gossip_core::watch::{Input, TICK, Watch};
 use gossip_core::wire::Age;
 
 use super::{Flaw, Happening, Ring};
 
 /// Between two of a member for which nobody vouches.
 const UNHEARD_MS: u64 = 1_000;
+
+/// Until one goes to those who do not get it at once.
+const LATER_MS: u64 = TICK.as_millis() as u64;
 
 #[derive(Debug)]
 pub(super) struct Bulletin {
@@ -61,7 +64,12 @@ impl Ring {
         if age == Age::Fresh {
             self.step(at, self.now, Input::Heard(life.node));
         }
-        self.spreads_to(at).into_iter().for_each(|to| self.carry(at, to, age, bulletin));
+        let first = self.members[at].watch.iter().flat_map(Watch::hurries_to);
+        let first: Vec<_> = first.filter_map(|node| self.index_of(&node)).collect();
+        for to in self.spreads_to(at) {
+            let waits_ms = if at == author || first.contains(&to) { 0 } else { LATER_MS };
+            self.carry((at, to), waits_ms, age, bulletin);
+        }
     }
 
     /// A member sends another all that it lacks.
@@ -69,7 +77,7 @@ impl Ring {
         for (author, bulletin) in self.members[from].board.clone() {
             let theirs = self.members[to].board.get(&author);
             if theirs.is_none_or(|it| (it.life, it.made) < (bulletin.life, bulletin.made)) {
-                self.carry(from, to, Age::Kept, &bulletin);
+                self.carry((from, to), 0, Age::Kept, &bulletin);
             }
         }
     }
@@ -81,10 +89,16 @@ impl Ring {
         all.filter(|to| self.wires.is_joined(from, *to)).collect()
     }
 
-    fn carry(&mut self, from: usize, to: usize, age: Age, bulletin: &Rc<Bulletin>) {
+    fn carry(
+        &mut self,
+        (from, to): (usize, usize),
+        waits_ms: u64,
+        age: Age,
+        bulletin: &Rc<Bulletin>,
+    ) {
         let delay = self.wires.links.delays(&mut self.dice, from, to).next();
         if let Some(delay) = delay.filter(|_| to != bulletin.author) {
-            self.tell(delay, to, Happening::Bulletin(age, Rc::clone(bulletin)));
+            self.tell(waits_ms + delay, to, Happening::Bulletin(age, Rc::clone(bulletin)));
         }
     }
 }
