@@ -44,6 +44,15 @@ fn two_hosts_of_five_whose_clocks_are_years_off_work_like_the_others() {
     let off = [1, 3].map(|n| (started(&hosts[n]) - started(&hosts[0])) / (YEARS / 10));
     assert!(off[0] >= 9 && off[1] <= -9, "their clocks are off: {off:?}");
 
+    let said = |host: &Host| {
+        let warnings = host.json(&["status"])["warnings"].to_string();
+        ["ahead of those of most", "behind those of most"].map(|it| warnings.contains(it))
+    };
+    let [right, early, late] = [[false, false], [true, false], [false, true]];
+    until("those say so who are off", || {
+        hosts.each_ref().map(said) == [right, early, right, late, right]
+    });
+
     for host in &hosts {
         let told = host.run(&["run", "--exec", "--", "echo", "done"]);
         assert_eq!(told.ok(), "done\n");

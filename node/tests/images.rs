@@ -149,6 +149,9 @@ fn an_image_in_use_is_kept_and_one_that_is_not_goes_everywhere() {
     let other = joined(&founder, "h2");
     run(&founder, &["-d", "--name", "web", "app:1", "sleep", "9999"]).ok();
     until("it runs", || founder.running("web") == 1);
+    until("its advert names it", || {
+        founder.run(&["node", "inspect", "h2"]).ok().contains(&format!("images    1: {}", &id[..8]))
+    });
     let told = founder.run(&["image", "rm", "app:1"]);
     assert!(told.code == 1 && told.err.contains("in use") && told.err.contains("h2"), "{told:?}");
     assert_eq!(places(&founder, "app:1").len(), 2, "nobody removed it");

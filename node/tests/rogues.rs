@@ -23,6 +23,7 @@ use gossip_core::market::Message;
 use gossip_core::moment::WallTime;
 use gossip_core::resources::Resources;
 use gossip_core::sign::Key;
+use gossip_core::watch::statement::{Signed, Statement, Word};
 use gossip_core::wire::{Age, Frame, HEADER_BYTES, Header};
 use support::{Host, PATIENCE, cluster, until};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
@@ -83,6 +84,11 @@ impl Rogue {
 
     fn name(&self) -> String {
         self.key.id().short()
+    }
+
+    /// In how many lines of a host's log it is named with these words.
+    fn named(&self, host: &Host, words: &str) -> usize {
+        log(host).lines().filter(|it| it.contains(words) && it.contains(&self.name())).count()
     }
 
     /// Signs what somebody is to have free.
@@ -170,6 +176,7 @@ async fn a_member_that_says_too_much_holds_up_nobody_else() {
         hosts.iter().for_each(runs_something);
     }
     flood.join_all().await;
+    assert!(rogue.named(&hosts[0], "says too much") > 0, "{}", log(&hosts[0]));
     assert_eq!(hosts[0].agent(), agent, "the same agent");
     let grown = rss_kib(agent).saturating_sub(before);
     assert!(grown < GROWTH_MAX_KIB, "{grown} KiB more");
@@ -189,10 +196,8 @@ async fn who_speaks_for_others_or_without_end_is_not_believed() {
     let mut stream = raw.open().await.expect("opens");
     let forged = rogue.sign(advert(LogId { node: h2, start: 900, nonce: 1 }, 1));
     say(&mut stream, &Frame::Bulletins(Age::Fresh, vec![forged])).await;
-    until("it is named", || {
-        let told = log(&hosts[0]);
-        told.contains("its node did not sign") && told.contains(&rogue.name())
-    });
+    let is_named = |words| rogue.named(&hosts[0], words) > 0;
+    until("it is named", || is_named("its node did not sign"));
     let mut say = async |node, numbers: std::ops::Range<u64>| {
         let log = LogId { node, start: 900, nonce: 1 };
         let frames = numbers.map(|number| Frame::Advert(advert(log, number)).encode());
@@ -201,9 +206,9 @@ async fn who_speaks_for_others_or_without_end_is_not_believed() {
         stream.flush().await.expect("it listens");
     };
     say(h2, 0..1).await;
-    until("it speaks for nobody else", || log(&hosts[0]).contains("in another member's name"));
+    until("it speaks for nobody else", || is_named("in another member's name"));
     say(rogue.key.id(), 0..1000).await;
-    until("it says no news for ever", || log(&hosts[0]).contains("says too often"));
+    until("it says no news for ever", || is_named("says too often"));
     answers(&hosts[0]);
     hosts.iter().for_each(runs_something);
     until("all is free again", || free(&hosts[0]) == before);
@@ -262,4 +267,64 @@ async fn what_a_node_said_before_it_died_brings_it_back_for_nobody() {
         say(&mut stream, &old).await;
         assert_eq!(ready(), 1, "an old advert is a sign of life");
     }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn who_says_what_is_no_frame_or_signs_for_nobody_is_named_and_not_without_end() {
+    const OFTEN: usize = 100;
+    let hosts = cluster(1);
+    let (host, agent) = (&hosts[0], hosts[0].agent());
+    let rogue = Rogue::join(host).await;
+    let (mut raw, _beats) = rogue.stay(host).await;
+    let log = LogId { node: rogue.key.id(), start: 900, nonce: 1 };
+    let card = NodeCard::of("rogue".to_owned(), rogue.chain.clone());
+    let open = Record::Open { card, holdings: Vec::new() }.encode().expect("encodes");
+    let batch = Batch::sign(&rogue.key, &rogue.cluster, log, 0, vec![open]);
+    say(&mut raw.open().await.expect("opens"), &Frame::Batches(vec![batch.clone()])).await;
+    until("it has a life", || host.run(&["node", "ls"]).ok().contains("rogue"));
+    let forged = Batch { log: LogId { node: id_of(host, 0), ..log }, ..batch };
+    let alive = Statement { about: log, round: 1, word: Word::Alive };
+    let unsigned = Signed::seal(&rogue.key, &ClusterId::new([0; 32]), alive).expect("seals");
+    let all: [&[u8]; 6] = [
+        // Beyond all bounds, cut short, no vector, a list of 2^63.
+        &[1, 1, 0xff, 0xff, 0xff, 0xff],
+        &[1, 1, 0, 0, 0, 100, 0],
+        &[1, 1, 0, 0, 0, 3, 0xff, 0xff, 0xff],
+        &[3, 1, 0, 0, 0, 9, 253, 0, 0, 0, 0, 0, 0, 0, 0x80],
+        &Frame::Batches(vec![forged]).encode().expect("encodes"),
+        &Frame::Said(unsigned.bytes().to_vec()).encode().expect("encodes"),
+    ];
+    let mut says = async |bytes: &[u8]| {
+        let mut stream = raw.open().await.expect("opens");
+        // It may be hung up on before the last byte is out.
+        let _hung_up = (stream.write_all(bytes).await, stream.shutdown().await);
+        let _ended = stream.read(&mut [0]).await;
+    };
+    for (before, bytes) in all.into_iter().enumerate() {
+        says(bytes).await;
+        until(&format!("it is named for {bytes:?}"), || rogue.named(host, "refused") > before);
+        answers(host);
+    }
+    for _ in 0..OFTEN {
+        says(all[0]).await;
+    }
+    runs_something(host);
+    assert!(rogue.named(host, "refused") < OFTEN / 2, "{}", vitals::log(host));
+    assert_eq!(host.agent(), agent, "the same agent");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_member_has_only_so_many_streams() {
+    const MANY: usize = 32;
+    let hosts = cluster(1);
+    let rogue = Rogue::join(&hosts[0]).await;
+    let (mut raw, _beats) = rogue.stay(&hosts[0]).await;
+    let mut open = Vec::new();
+    for _ in 0..MANY {
+        open.push(raw.open().await.expect("opens"));
+    }
+    until("it is named", || rogue.named(&hosts[0], "too many streams") > 0);
+    let last = open.last_mut().expect("many");
+    let ended = tokio::time::timeout(PATIENCE, last.read(&mut [0])).await.expect("it is closed");
+    assert!(matches!(ended, Ok(0) | Err(_)), "{ended:?}");
 }

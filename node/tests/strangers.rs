@@ -77,44 +77,45 @@ async fn strangers(count: u32) {
     assert_eq!(host.json(&["node", "ls"])["items"].as_array().map(Vec::len), Some(1));
 }
 
-#[tokio::test(flavor = "multi_thread")]
-async fn what_is_no_admission_ends_the_connection_and_nothing_else() {
+/// Does something at the gate of a host that has turned nobody away yet: it has to end that in time,
+/// and to say who it was.
+async fn is_turned_away(transport: &str, does: impl AsyncFnOnce(&mut Knock)) {
     let host = Host::new("h1");
     host.up();
-    let agent = host.agent();
+    let (agent, begun) = (host.agent(), Instant::now());
+    let mut knock = Knock::at(&key(900), &address(&host, transport)).await.expect("a stream");
+    does(&mut knock).await;
+    let heard = knock.until_ended().await.expect("it is ended");
+    assert!(heard.is_empty(), "{heard:?}");
+    assert!(begun.elapsed() < SOON * 10, "{transport}: {:?}", begun.elapsed());
+    answers(&host);
+    assert_eq!(host.agent(), agent, "the same agent");
+    let is_named = |line: &str| line.contains("turned away") && line.contains("from=127.0.0.1");
+    until("it says who it was", || log(&host).lines().any(is_named));
+    assert!(!log(&host).contains("panicked"), "{}", log(&host));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn what_is_no_admission_ends_the_connection_and_nothing_else() {
     let huge = [0xff; 4].to_vec();
     let enormous = (1_u64 << 63).to_be_bytes().to_vec();
     let garbage = [&64_u32.to_be_bytes()[..], &[0xa5; 64]].concat();
     let cut_short = [&100_u32.to_be_bytes()[..], b"a few bytes"].concat();
     let nothing = Vec::new();
     for transport in ["tcp", "udp"] {
-        let address = address(&host, transport);
-        for (n, said) in [&huge, &enormous, &garbage, &cut_short, &nothing].into_iter().enumerate()
-        {
-            let mut knock = Knock::at(&key(900 + n as u32), &address).await.expect("a stream");
+        for said in [&huge, &enormous, &garbage, &cut_short, &nothing] {
             // It may be hung up on before the last byte is out.
-            let _hung_up = knock.say(said).await;
-            let asked = Instant::now();
-            let heard = knock.until_ended().await.expect("it is ended");
-            assert!(heard.is_empty(), "{heard:?}");
-            assert!(asked.elapsed() < SOON * 8, "{transport} {n}: {:?}", asked.elapsed());
-            answers(&host);
+            is_turned_away(transport, async |knock| drop(knock.say(said).await)).await;
         }
-        // One byte a second, without an end.
-        let mut knock = Knock::at(&key(950), &address).await.expect("a stream");
-        let begun = Instant::now();
-        knock.say(&1000_u32.to_be_bytes()).await.expect("it listens");
-        while knock.say(b"x").await.is_ok() && begun.elapsed() < SOON * 20 {
-            tokio::time::sleep(Duration::from_secs(1)).await;
-        }
-        knock.until_ended().await.expect("it is ended");
-        assert!(begun.elapsed() < SOON * 10, "{transport}: {:?}", begun.elapsed());
-        answers(&host);
+        let drips = async |knock: &mut Knock| {
+            let begun = Instant::now();
+            knock.say(&1000_u32.to_be_bytes()).await.expect("it listens");
+            while knock.say(b"x").await.is_ok() && begun.elapsed() < SOON * 20 {
+                tokio::time::sleep(Duration::from_secs(1)).await;
+            }
+        };
+        is_turned_away(transport, drips).await;
     }
-    assert_eq!(host.agent(), agent, "the same agent");
-    let told = log(&host);
-    assert!(told.contains("turned away") && told.contains("from=127.0.0.1"), "{told}");
-    assert!(!told.contains("panicked"), "{told}");
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -3,6 +3,7 @@
 //! Faults belong to the simulator; here every message arrives at once, so that
 //! what is said can be read line by line.
 
+mod adverts;
 mod bounding;
 mod describing;
 mod everywhere;

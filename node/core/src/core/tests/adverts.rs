@@ -1,0 +1,31 @@
+//! How often a node says what it has free.
+
+use super::*;
+use crate::core::ADVERT_MIN_GAP;
+
+#[test]
+fn changes_that_follow_each_other_closely_are_said_once_and_the_last_is_not_lost() {
+    let mut cluster = Cluster::new(&[1000, 1000]);
+    let (from, mut now, mut said) = (cluster.logs[1].node, cluster.clock(), Vec::new());
+    let gap = ADVERT_MIN_GAP.as_millis() as u64;
+    now.moment.0 += gap;
+    let start = now.moment.0;
+    for after in 0..=gap {
+        now.moment.0 = start + after;
+        // Each holds some more.
+        let input = match after {
+            0..3 => {
+                let call = call(1, after + 1, &[after as u32], 100);
+                Input::Market { from, message: Message::Call(call) }
+            }
+            _ => Input::Tick,
+        };
+        let mut out = Vec::new();
+        cluster.cores[0].handle(now, &mut cluster.dice, input, &mut out);
+        said.extend(out.iter().filter_map(|effect| match effect {
+            Effect::Publish { free, .. } => Some((after, free.cpu_milli)),
+            _ => None,
+        }));
+    }
+    assert_eq!(said, [(0, 900), (gap, 700)]);
+}
