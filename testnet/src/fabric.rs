@@ -21,7 +21,7 @@ pub mod link;
 pub mod mesh;
 mod nat;
 pub mod netns;
-mod procfs;
+pub mod procfs;
 pub mod sweep;
 pub mod switch;
 

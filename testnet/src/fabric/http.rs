@@ -36,9 +36,7 @@ impl Http {
 
     /// The same, as it came.
     pub fn bytes(&mut self, method: &str, path: &str, body: &str) -> io::Result<Vec<u8>> {
-        let head = format!("{method} {path} HTTP/1.1\r\nhost: x\r\ncontent-type: application/json");
-        let request = format!("{head}\r\ncontent-length: {}\r\n\r\n{body}", body.len());
-        self.0.get_mut().write_all(request.as_bytes())?;
+        self.send(method, path, body)?;
         let status = self.line()?;
         let body = self.body()?;
         if !status.starts_with("HTTP/1.1 2") {
@@ -46,6 +44,13 @@ impl Http {
             return Err(io::Error::other(format!("{method} {path}: {status} {body}")));
         }
         Ok(body)
+    }
+
+    /// Asks, and leaves the answer unread.
+    pub fn send(&mut self, method: &str, path: &str, body: &str) -> io::Result<()> {
+        let head = format!("{method} {path} HTTP/1.1\r\nhost: x\r\ncontent-type: application/json");
+        let request = format!("{head}\r\ncontent-length: {}\r\n\r\n{body}", body.len());
+        self.0.get_mut().write_all(request.as_bytes())
     }
 
     fn body(&mut self) -> io::Result<Vec<u8>> {

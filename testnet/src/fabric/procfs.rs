@@ -58,9 +58,17 @@ pub(super) fn everyone() -> Vec<Entry> {
 }
 
 /// When a process began, if it still runs.
-pub(super) fn started(pid: i32) -> Option<u64> {
-    let stat = fs::read_to_string(format!("/proc/{pid}/stat")).ok()?;
-    parse_stat(&stat).filter(|entry| !entry.is_dead()).map(|entry| entry.started)
+pub fn started(pid: i32) -> Option<u64> {
+    stat(pid).filter(|entry| !entry.is_dead()).map(|entry| entry.started)
+}
+
+/// Whether a process waits for something.
+pub fn sleeps(pid: i32) -> bool {
+    stat(pid).is_some_and(|entry| entry.state == 'S')
+}
+
+fn stat(pid: i32) -> Option<Entry> {
+    parse_stat(&fs::read_to_string(format!("/proc/{pid}/stat")).ok()?)
 }
 
 /// Whether every thread of a process is stopped.
@@ -73,7 +81,7 @@ pub(super) fn is_stopped(pid: i32) -> bool {
 
 fn look(pid: i32, our_mounts: Option<&Path>) -> Option<Entry> {
     let at = PathBuf::from(format!("/proc/{pid}"));
-    let mut entry = parse_stat(&fs::read_to_string(at.join("stat")).ok()?)?;
+    let mut entry = stat(pid)?;
     let split = |bytes: Vec<u8>| bytes.split(|byte| *byte == 0).map(<[u8]>::to_vec).collect();
     entry.arguments = fs::read(at.join("cmdline")).map(split).unwrap_or_default();
     let environment: Vec<Vec<u8>> = fs::read(at.join("environ")).map(split).unwrap_or_default();

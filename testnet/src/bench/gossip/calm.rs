@@ -7,7 +7,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::thread::sleep;
-use std::time::{Duration, SystemTime, UNIX_EPOCH};
+use std::time::Duration;
 
 use serde_json::Value;
 use testnet::fabric::Fabric;
@@ -15,7 +15,7 @@ use testnet::fabric::http::Http;
 use testnet::program::run_to_end;
 
 use super::crowd::beside_burners;
-use super::joining::events;
+use super::{events, wall_clock};
 use crate::bench::figures::{self, Figure, Must};
 use crate::bench::{Measured, PATIENCE, until};
 
@@ -70,8 +70,7 @@ pub(crate) fn run(starling: &Path, members: usize) -> io::Result<Measured> {
 }
 
 fn now_ms() -> u64 {
-    let since = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
-    u64::try_from(since.as_millis()).unwrap_or(u64::MAX)
+    u64::try_from(wall_clock().as_millis()).unwrap_or(u64::MAX)
 }
 
 /// What one agent said of that kind since then.

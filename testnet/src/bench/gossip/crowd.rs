@@ -2,6 +2,7 @@
 
 use std::fs;
 use std::io;
+use std::process::Child;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread::{self, sleep};
 use std::time::Duration;
@@ -10,11 +11,28 @@ use rustix::process::{Pid, Signal, kill_process};
 
 use crate::bench::runtime::census::{resident, work_ns};
 
+/// By then a crowd has forgotten how it met.
+const CAUGHT_UP: Duration = Duration::from_secs(10);
+
 /// What befalls an agent.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(in crate::bench) enum Fault {
     Killed,
     Frozen,
+}
+
+/// Processes that are ended with this.
+#[derive(Debug, Default)]
+pub(super) struct Agents(pub(super) Vec<Child>);
+
+impl Drop for Agents {
+    fn drop(&mut self) {
+        for agent in &mut self.0 {
+            // One that is gone already is as it should be.
+            let _ = agent.kill();
+            let _ = agent.wait();
+        }
+    }
 }
 
 /// What each idle agent takes.
@@ -33,6 +51,11 @@ pub(in crate::bench) trait Crowd {
     /// One of them announces something: until the last knows it.
     fn announce(&mut self) -> io::Result<Duration>;
 
+    /// From now on they are heard as they speak.
+    fn listen(&mut self) -> io::Result<()> {
+        Ok(())
+    }
+
     /// From the fault of an agent until all others say so; it is back afterwards.
     fn lose(&mut self, fault: Fault) -> io::Result<Duration>;
 
@@ -42,7 +65,7 @@ pub(in crate::bench) trait Crowd {
     /// What they take while nothing happens.
     fn idle(&self, during: Duration) -> io::Result<Use> {
         let processes = self.processes()?;
-        sleep(during / 2);
+        sleep(CAUGHT_UP);
         let before: Vec<_> = processes.iter().map(|pid| cpu_ms(*pid)).collect::<io::Result<_>>()?;
         sleep(during);
         let after: Vec<_> = processes.iter().map(|pid| cpu_ms(*pid)).collect::<io::Result<_>>()?;

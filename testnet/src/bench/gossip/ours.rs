@@ -6,19 +6,26 @@ use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
 
 use rustix::process::Signal;
+use testnet::fabric::procfs;
 
-use super::crowd::{Crowd, Fault, signal};
+use super::crowd::{Agents, Crowd, Fault, signal};
 use super::joining::{self, Joined};
 use super::lines::Lines;
+use super::{events, wall_clock};
 use crate::bench::cluster::{Cluster, pid_in};
 use crate::bench::until;
 
 /// Between two looks at whether they have found each other.
 const LOOK_EVERY: Duration = Duration::from_millis(5);
 
+/// Nobody is asked for so long after an announcement.
+const UNASKED: Duration = Duration::from_millis(500);
+
 #[derive(Debug)]
 pub(in crate::bench) struct Ours {
     cluster: Cluster,
+    /// After the cluster, with which they end.
+    _agents: Agents,
     members: usize,
     lines: Lines,
     /// Jobs submitted so far, and the next host to be lost.
@@ -29,10 +36,16 @@ pub(in crate::bench) struct Ours {
 impl Ours {
     /// Starts it; also how long they took to join.
     pub(in crate::bench) fn start(cluster: Cluster) -> io::Result<(Self, Joined)> {
-        let (members, took) = (cluster.hosts, joining::all_at_once(&cluster)?);
-        let mut ours = Self { cluster, members, lines: Lines::new(), jobs: 0, next: 1 };
+        let (mut ours, took) = Self::unheard(cluster)?;
+        ours.listen().map(|()| (ours, took))
+    }
+
+    /// The same, and nobody listens to it yet.
+    pub(super) fn unheard(cluster: Cluster) -> io::Result<(Self, Joined)> {
+        let (members, (took, agents)) = (cluster.hosts, joining::invited(&cluster)?);
+        let (_agents, lines) = (Agents(agents), Lines::new());
+        let ours = Self { cluster, _agents, members, lines, jobs: 0, next: 1 };
         ours.until_together(members)?;
-        ours.listen()?;
         Ok((ours, took))
     }
 
@@ -73,28 +86,18 @@ impl Ours {
         Ok(last - first)
     }
 
-    /// From a signal to the next host until all others have a line of it that `says`; it is back
-    /// afterwards.
-    fn befall(&mut self, what: Signal, says: impl Fn(&str) -> bool) -> io::Result<Duration> {
+    /// The next host to be lost, its process, and its id.
+    fn next_victim(&mut self) -> io::Result<(usize, i32, String)> {
         let lost = self.next;
         self.next = self.next % (self.members - 1) + 1;
-        let pid = self.pid(lost)?;
-        let node = self.status(lost)?["node"].as_str().unwrap_or_default().to_owned();
-        let is_it = |line: &str| line.contains(&format!(r#""node":"{node}""#)) && says(line);
-        self.lines.clear();
-        let begun = Instant::now();
-        signal(pid, what)?;
-        let known = self.lines.until_all((0..self.members).filter(|host| *host != lost), 1, is_it);
-        if what == Signal::STOP {
-            signal(pid, Signal::CONT)?;
-        } else {
-            until("the agent ends", LOOK_EVERY, || Ok(!is_running(pid)))?;
-            self.cluster.run(lost, &["up"])?;
-            self.lines.listen(lost, self.ask(lost, "/v1/events?follow=true", "keep-alive")?);
-        }
-        let took = known?.1 - begun;
-        self.until_together(self.members)?;
-        Ok(took)
+        let status = self.status(lost)?;
+        Ok((lost, pid_in(&status)?, status["node"].as_str().unwrap_or_default().to_owned()))
+    }
+
+    /// Starts a host's agent again, once that process has ended.
+    fn bring_back(&self, host: usize, pid: i32) -> io::Result<()> {
+        until("the agent ends", LOOK_EVERY, || Ok(procfs::started(pid).is_none()))?;
+        self.cluster.run(host, &["up"]).map(drop)
     }
 
     /// Waits until each hears all others.
@@ -112,14 +115,6 @@ impl Ours {
         Ok(stream)
     }
 
-    fn listen(&mut self) -> io::Result<()> {
-        self.lines = Lines::new();
-        for host in 0..self.members {
-            self.lines.listen(host, self.ask(host, "/v1/events?follow=true", "keep-alive")?);
-        }
-        Ok(())
-    }
-
     fn pid(&self, host: usize) -> io::Result<i32> {
         pid_in(&self.status(host)?)
     }
@@ -134,12 +129,11 @@ fn until_hears(cluster: &Cluster, host: usize, members: usize) -> io::Result<()>
     })
 }
 
-fn is_running(pid: i32) -> bool {
-    std::fs::read_to_string(format!("/proc/{pid}/stat")).is_ok_and(|it| !it.contains(") Z "))
-}
-
 /// Starts something on each of these hosts, and waits for all.
-fn at_once(hosts: impl Iterator<Item = usize>, start: impl Fn(usize) -> Command) -> io::Result<()> {
+pub(super) fn at_once(
+    hosts: impl Iterator<Item = usize>,
+    start: impl Fn(usize) -> Command,
+) -> io::Result<()> {
     let start = |host| start(host).stdout(Stdio::null()).stderr(Stdio::piped()).spawn();
     let all: Vec<_> = hosts.map(start).collect::<io::Result<_>>()?;
     let all: Vec<_> = all.into_iter().map(Child::wait_with_output).collect();
@@ -155,14 +149,51 @@ fn at_once(hosts: impl Iterator<Item = usize>, start: impl Fn(usize) -> Command)
 impl Crowd for Ours {
     /// That its agent goes down is what one announces to all, signed, and nobody writes down.
     fn announce(&mut self) -> io::Result<Duration> {
-        self.befall(Signal::TERM, |line| line.contains("node-away"))
+        let (lost, pid, node) = self.next_victim()?;
+        let (begun, mut last) = (wall_clock(), None);
+        signal(pid, Signal::TERM)?;
+        std::thread::sleep(UNASKED);
+        for host in (0..self.members).filter(|host| *host != lost) {
+            until(&format!("h{host} hears of it"), LOOK_EVERY, || {
+                let all = events(&mut self.cluster.api(host)?, "node-away")?;
+                let at = all.iter().rfind(|it| it["node"] == node).and_then(|it| it["at"].as_u64());
+                // It counts whole milliseconds: this is the end of that one.
+                let took = at.and_then(|at| Duration::from_millis(at + 1).checked_sub(begun));
+                last = last.max(took);
+                Ok(took.is_some())
+            })?;
+        }
+        self.bring_back(lost, pid)?;
+        self.until_together(self.members).map(|()| last.unwrap_or_default())
+    }
+
+    fn listen(&mut self) -> io::Result<()> {
+        self.lines = Lines::new();
+        for host in 0..self.members {
+            self.lines.listen(host, self.ask(host, "/v1/events?follow=true", "keep-alive")?);
+        }
+        Ok(())
     }
 
     fn lose(&mut self, fault: Fault) -> io::Result<Duration> {
         // One that is only suspected to be silent is not known to be gone: serf does not say that.
         let is_gone = |line: &str| line.contains(r#""dead""#) || line.contains(r#""ended""#);
-        let fault = if fault == Fault::Killed { Signal::KILL } else { Signal::STOP };
-        self.befall(fault, |line| line.contains("node-judged") && is_gone(line))
+        let (lost, pid, node) = self.next_victim()?;
+        let of_it = format!(r#""node":"{node}""#);
+        let is_it =
+            |line: &str| line.contains(&of_it) && line.contains("node-judged") && is_gone(line);
+        self.lines.clear();
+        let begun = Instant::now();
+        signal(pid, if fault == Fault::Killed { Signal::KILL } else { Signal::STOP })?;
+        let known = self.lines.until_all((0..self.members).filter(|host| *host != lost), 1, is_it);
+        if fault == Fault::Frozen {
+            signal(pid, Signal::CONT)?;
+        } else {
+            self.bring_back(lost, pid)?;
+            self.lines.listen(lost, self.ask(lost, "/v1/events?follow=true", "keep-alive")?);
+        }
+        let took = known?.1 - begun;
+        self.until_together(self.members).map(|()| took)
     }
 
     fn processes(&self) -> io::Result<Vec<i32>> {

@@ -1,13 +1,15 @@
 //! A crowd of Debian's `serf`, with the profile for local networks that it has by default;
 //! heard through its own log.
 
-use std::io;
+use std::io::{self, Read as _, Write as _};
+use std::net::TcpStream;
 use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
 
 use rustix::process::Signal;
 
-use super::crowd::{Crowd, Fault, signal};
+use super::SETTLE;
+use super::crowd::{Agents, Crowd, Fault, signal};
 use super::lines::Lines;
 
 /// The first agent's ports: one to talk to others, and as many further one for orders.
@@ -18,7 +20,7 @@ pub(super) const NEWS_BYTES: usize = 200;
 
 #[derive(Debug)]
 pub(super) struct Serf {
-    agents: Vec<Child>,
+    agents: Agents,
     lines: Lines,
     news: usize,
     next: usize,
@@ -32,10 +34,10 @@ fn ports(agent: usize, members: usize) -> (String, String) {
 impl Serf {
     /// Starts them; also how long the last took to know all when they all joined one.
     pub(super) fn start(members: usize) -> io::Result<(Self, Duration)> {
-        let mut serf = Self { agents: Vec::new(), lines: Lines::new(), news: 0, next: 1 };
+        let mut serf = Self { agents: Agents::default(), lines: Lines::new(), news: 0, next: 1 };
         for agent in 0..members {
             let child = serf.agent(agent, members)?;
-            serf.agents.push(child);
+            serf.agents.0.push(child);
         }
         let took = serf.join_at_once()?;
         Ok((serf, took))
@@ -56,7 +58,7 @@ impl Serf {
     }
 
     fn order(&self, agent: usize, words: &[&str]) -> Command {
-        let (_, rpc) = ports(agent, self.agents.len());
+        let (_, rpc) = ports(agent, self.agents.0.len());
         let mut command = Command::new("serf");
         let (verb, rest) = words.split_first().unwrap_or((&"", &[]));
         command.args([verb, format!("-rpc-addr={rpc}").as_str()]).args(rest);
@@ -64,30 +66,37 @@ impl Serf {
         command
     }
 
+    /// Over connections that are open: a process for each order would be most of the figure.
     fn join_at_once(&self) -> io::Result<Duration> {
-        let members = self.agents.len();
+        let members = self.agents.0.len();
+        let connect = |agent| {
+            let mut port = TcpStream::connect(ports(agent, members).1)?;
+            port.write_all(&packed("handshake", &[("Version", &[1])]))?;
+            port.read_exact(&mut [0]).map(|()| port)
+        };
+        let mut all: Vec<_> = (1..members).map(connect).collect::<io::Result<_>>()?;
+        let first = [&[0x91], &text(&ports(0, members).0)[..]].concat();
+        let join = packed("join", &[("Existing", &first)]);
+        std::thread::sleep(SETTLE);
         self.lines.clear();
-        let (first, _) = ports(0, members);
         let begun = Instant::now();
-        let joins = (1..members).map(|agent| self.order(agent, &["join", &first]).spawn());
-        let joins: Vec<_> = joins.collect::<io::Result<_>>()?;
+        all.iter_mut().try_for_each(|port| port.write_all(&join))?;
         let is_it = |line: &str| line.contains("EventMemberJoin");
-        let (_, last) = self.lines.until_all(0..members, members - 1, is_it)?;
-        for mut join in joins {
-            join.wait()?;
-        }
-        Ok(last - begun)
+        Ok(self.lines.until_all(0..members, members - 1, is_it)?.1 - begun)
     }
 }
 
-impl Drop for Serf {
-    fn drop(&mut self) {
-        for agent in &mut self.agents {
-            // One that is gone already is as it should be.
-            let _ = agent.kill();
-            let _ = agent.wait();
-        }
-    }
+/// An order for an agent's port, as MessagePack: its head, and the fields of its body as they are.
+fn packed(command: &str, fields: &[(&str, &[u8])]) -> Vec<u8> {
+    let mut bytes = [&[0x82], &text("Command")[..], &text(command), &text("Seq"), &[1]].concat();
+    bytes.push(0x80 | fields.len() as u8);
+    fields.iter().for_each(|(name, value)| bytes.extend([&text(name), *value].concat()));
+    bytes
+}
+
+/// A text of less than 32 bytes.
+fn text(text: &str) -> Vec<u8> {
+    [&[0xa0 | text.len() as u8], text.as_bytes()].concat()
 }
 
 impl Crowd for Serf {
@@ -97,14 +106,14 @@ impl Crowd for Serf {
         let (name, news) = (format!("news-{}", self.news), "x".repeat(NEWS_BYTES));
         self.order(0, &["event", &name, &news]).status()?;
         let is_it = |line: &str| line.contains("user-event") && line.contains(&name);
-        let (first, last) = self.lines.until_all(0..self.agents.len(), 1, is_it)?;
+        let (first, last) = self.lines.until_all(0..self.agents.0.len(), 1, is_it)?;
         Ok(last - first)
     }
 
     fn lose(&mut self, fault: Fault) -> io::Result<Duration> {
-        let (lost, members) = (self.next, self.agents.len());
+        let (lost, members) = (self.next, self.agents.0.len());
         self.next = self.next % (members - 1) + 1;
-        let pid = self.agents[lost].id().cast_signed();
+        let pid = self.agents.0[lost].id().cast_signed();
         self.lines.clear();
         let begun = Instant::now();
         signal(pid, if fault == Fault::Killed { Signal::KILL } else { Signal::STOP })?;
@@ -115,8 +124,8 @@ impl Crowd for Serf {
         let took = last - begun;
         match fault {
             Fault::Killed => {
-                self.agents[lost].wait()?;
-                self.agents[lost] = self.agent(lost, members)?;
+                self.agents.0[lost].wait()?;
+                self.agents.0[lost] = self.agent(lost, members)?;
                 self.order(lost, &["join", &ports(0, members).0]).status()?;
             }
             Fault::Frozen => signal(pid, Signal::CONT)?,
@@ -127,6 +136,6 @@ impl Crowd for Serf {
     }
 
     fn processes(&self) -> io::Result<Vec<i32>> {
-        Ok(self.agents.iter().map(|agent| agent.id().cast_signed()).collect())
+        Ok(self.agents.0.iter().map(|agent| agent.id().cast_signed()).collect())
     }
 }
