@@ -343,9 +343,9 @@ enum Command {
         starling up --foreground --data /srv/starling"
     )]
     Up(up::UpArgs),
-    /// Start the agent here, as a member of an existing cluster; or show a member where it is now
+    /// Start the agent here, as a member of an existing cluster
     #[command(after_help = "Examples:\n  starling join sl1-…\n  \
-        ssh first-host starling invite -q | starling join -")]
+        ssh first-host starling invite -q | starling join -    (a member is shown where its cluster is now)")]
     Join(up::JoinArgs),
     /// Stop the agent here; tasks go on
     #[command(after_help = "Examples:\n  starling down\n  starling down --stop-tasks")]
