@@ -85,8 +85,10 @@ async fn is_turned_away(transport: &str, does: impl AsyncFnOnce(&mut Knock)) {
     let (agent, begun) = (host.agent(), Instant::now());
     let mut knock = Knock::at(&key(900), &address(&host, transport)).await.expect("a stream");
     does(&mut knock).await;
+    let asked = Instant::now();
     let heard = knock.until_ended().await.expect("it is ended");
     assert!(heard.is_empty(), "{heard:?}");
+    assert!(asked.elapsed() < SOON * 8, "{transport}: {:?}", asked.elapsed());
     assert!(begun.elapsed() < SOON * 10, "{transport}: {:?}", begun.elapsed());
     answers(&host);
     assert_eq!(host.agent(), agent, "the same agent");
