@@ -1,5 +1,9 @@
 //! Redeeming a token: ask its addresses until a member lets this node in.
+//!
+//! Must never give up on one that is only busy, as one is that lets dozens in at once. Its kernel
+//! takes a TCP connection that then stays silent; where nobody listens it refuses.
 
+use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
 use futures::StreamExt as _;
@@ -12,16 +16,17 @@ use libp2p::swarm::{Swarm, SwarmEvent};
 use tokio::sync::mpsc;
 use tokio::time::sleep_until;
 
-use crate::alarm;
+use crate::api::Transport;
 use crate::gatekeeper::{Gatekeeper, Verdict};
 use crate::leads::Leads;
-use crate::swarm::{Behaviour, BehaviourEvent};
+use crate::swarm::{Behaviour, BehaviourEvent, HANDSHAKE};
+use crate::{address, alarm};
 
 /// A member that was not ready is asked again after this.
 const AGAIN: Duration = Duration::from_millis(300);
 
-/// How long members may take to become ready.
-const READY_BY: Duration = Duration::from_secs(10);
+/// How long members may take to become ready, or to find the time: no round begins later.
+const READY_BY: Duration = Duration::from_secs(14);
 
 /// Why nobody let this node in. It belongs to no cluster, as before.
 #[derive(Debug, thiserror::Error)]
@@ -54,6 +59,8 @@ struct Round {
     refusal: Option<Refusal>,
     impostor: Option<String>,
     removed: Option<NodeId>,
+    /// A dial over TCP ran out of time.
+    was_silent: bool,
     last: String,
 }
 
@@ -69,6 +76,17 @@ fn weight(refusal: Refusal) -> u8 {
 }
 
 impl Round {
+    /// The grant, if that is one.
+    fn take(&mut self, verdict: Verdict) -> Option<Chain> {
+        match verdict {
+            Verdict::Granted(chain) => return Some(chain),
+            Verdict::Refused(refusal) => self.refused(refusal),
+            Verdict::Removed(by) => self.removed = Some(by),
+            Verdict::Impostor(error) => self.impostor = Some(error.to_string()),
+        }
+        None
+    }
+
     fn refused(&mut self, refusal: Refusal) {
         if self.refusal.is_none_or(|known| weight(known) < weight(refusal)) {
             self.refusal = Some(refusal);
@@ -98,6 +116,7 @@ pub(crate) async fn join(
         }
         match round.refusal {
             Some(Refusal::NotReady) if Instant::now() < give_up => {}
+            None if round.was_silent && Instant::now() < give_up => {}
             Some(refusal) => return Err(JoinError::Refused(refusal)),
             None => {
                 return Err(match round.impostor {
@@ -124,20 +143,19 @@ async fn ask_all(
     round: &mut Round,
     early: &mut Vec<SwarmEvent<BehaviourEvent>>,
 ) -> Option<Chain> {
-    let mut dialing = 0_usize;
-    while dialing > 0 || leads.next().is_some() {
+    // With when it began, where it is over TCP.
+    let mut dialing = BTreeMap::<_, Option<Instant>>::new();
+    while !dialing.is_empty() || leads.next().is_some() {
         let due = leads.next();
         tokio::select! {
             biased;
-            Some(verdict) = verdicts.recv() => match verdict {
-                Verdict::Granted(chain) => return Some(chain),
-                Verdict::Refused(refusal) => round.refused(refusal),
-                Verdict::Removed(by) => round.removed = Some(by),
-                Verdict::Impostor(error) => round.impostor = Some(error.to_string()),
+            Some(verdict) = verdicts.recv() => if let Some(chain) = round.take(verdict) {
+                return Some(chain);
             },
             event = swarm.select_next_some() => match event {
-                SwarmEvent::OutgoingConnectionError { error, .. } => {
-                    dialing = dialing.saturating_sub(1);
+                SwarmEvent::OutgoingConnectionError { connection_id, error, .. } => {
+                    let began = dialing.remove(&connection_id).flatten();
+                    round.was_silent |= began.is_some_and(|it| it.elapsed() >= HANDSHAKE);
                     round.last = error.to_string();
                     leads.failed(Instant::now());
                 }
@@ -145,21 +163,15 @@ async fn ask_all(
             },
             () = alarm::until(due) => {
                 let Some(address) = leads.take(Instant::now()) else { continue };
-                let dial = DialOpts::unknown_peer_id().address(address);
-                match swarm.dial(dial.allocate_new_port().build()) {
-                    Ok(()) => dialing += 1,
+                let is_tcp = address::transport_of(&address) == Some(Transport::Tcp);
+                let dial = DialOpts::unknown_peer_id().address(address).allocate_new_port().build();
+                let (id, began) = (dial.connection_id(), is_tcp.then(Instant::now));
+                match swarm.dial(dial) {
+                    Ok(()) => _ = dialing.insert(id, began),
                     Err(error) => round.last = error.to_string(),
                 }
             }
         }
     }
-    while let Ok(verdict) = verdicts.try_recv() {
-        match verdict {
-            Verdict::Granted(chain) => return Some(chain),
-            Verdict::Refused(refusal) => round.refused(refusal),
-            Verdict::Removed(by) => round.removed = Some(by),
-            Verdict::Impostor(error) => round.impostor = Some(error.to_string()),
-        }
-    }
-    None
+    std::iter::from_fn(|| verdicts.try_recv().ok()).find_map(|verdict| round.take(verdict))
 }

@@ -1,7 +1,7 @@
 //! Addresses from a token, where a member may answer: in which order they are dialed, and when.
 //!
-//! One after the other, for most often the first answers. Must never dial a host over TCP that is
-//! only slow to answer over QUIC: one that lets many in at once would have twice the work.
+//! One after the other, for most often the first answers. Must never dial a host over TCP and
+//! QUIC at the same moment: one that lets many in at once would have twice the work.
 
 use std::collections::VecDeque;
 use std::time::{Duration, Instant};

@@ -39,14 +39,13 @@ const CONNECTIONS_PER_PEER_MAX: u32 = 8;
 const CONNECTIONS_MAX: u32 = 4096;
 const PENDING_MAX: u32 = 256;
 
-/// Often enough for a translator of addresses, most of which forget after half a minute; as a rule
-/// the loop has said something by then. Who falls silent is found by the watch, and by the loop where
-/// it waits for an answer.
+/// Often enough for a translator of addresses, most of which forget after half a minute. Who falls
+/// silent is found by the watch, and by the loop where it waits for an answer.
 const QUIC_KEEP_ALIVE: Duration = Duration::from_secs(28);
 const QUIC_IDLE: Duration = Duration::from_secs(35);
 
 /// Until a key is proven; the gate has its own patience.
-const HANDSHAKE: Duration = Duration::from_secs(4);
+pub(crate) const HANDSHAKE: Duration = Duration::from_secs(4);
 
 /// Streams, not silence, tell whether a connection is in use; ours always are.
 const IDLE: Duration = Duration::from_secs(24 * 3600);
@@ -158,3 +157,6 @@ fn behaviour(me: PeerId, relayed: relay::client::Behaviour, lan: Lan) -> Behavio
         streams: libp2p_stream::Behaviour::new(),
     }
 }
+
+#[cfg(test)]
+mod tests;

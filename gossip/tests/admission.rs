@@ -2,6 +2,8 @@
 
 mod support;
 
+use std::net::Ipv4Addr;
+
 use gossip::{Event, JoinError, JournalError, Purpose, StartError};
 use gossip_core::grant::{Chain, Role};
 use gossip_core::invite::{Refused, Token};
@@ -9,6 +11,8 @@ use gossip_core::moment::WallTime;
 use gossip_core::sign::Key;
 use gossip_core::wire::gate::Refusal;
 use support::{Node, in_an_hour, now, try_start};
+use tokio::io::copy_bidirectional;
+use tokio::net::{TcpListener, TcpStream};
 
 async fn refusal(token: Token) -> Refusal {
     let dir = tempfile::tempdir().expect("tempdir");
@@ -87,6 +91,29 @@ async fn a_member_of_another_cluster_never_becomes_a_peer() {
     no_peer(&other.quiet().await);
     a.stop().await;
     other.stop().await;
+}
+
+#[tokio::test]
+async fn a_member_that_is_too_busy_to_answer_is_asked_again() {
+    let a = Node::new(Purpose::Found).await;
+    let mut token = a.invite(1).await;
+    let port = token.addresses.iter().find_map(|it| it.split_once("/tcp/")?.1.parse().ok());
+    let member = (Ipv4Addr::LOCALHOST, port.expect("it listens on TCP"));
+    let slow = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).await.expect("a port");
+    let port = slow.local_addr().expect("bound").port();
+    token.addresses = vec![format!("/ip4/127.0.0.1/tcp/{port}")];
+    let answers_the_second = async {
+        let _unanswered = slow.accept().await?;
+        let (mut second, _) = slow.accept().await?;
+        copy_bidirectional(&mut second, &mut TcpStream::connect(member).await?).await
+    };
+    let b = tokio::select! {
+        ended = answers_the_second => panic!("{ended:?}"),
+        b = Node::join(token) => b,
+    };
+    assert_eq!(b.cluster, a.cluster);
+    b.stop().await;
+    a.stop().await;
 }
 
 #[tokio::test]

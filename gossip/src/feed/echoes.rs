@@ -19,8 +19,9 @@ use super::Feed;
 /// After so many seconds a new connection is timed.
 const FIRST: [u64; 3] = [1, 3, 7];
 
-/// Seconds between two exchanges: soon enough that QUIC need not keep the connection alive itself.
-const REFRESH: u64 = 25;
+/// Seconds between two exchanges. QUIC keeps the connection alive once in between, which wakes no
+/// loop and takes a third of the packets.
+const REFRESH: u64 = 55;
 
 /// The greater end begins one so many seconds later, if the lesser did not.
 const COURTESY: u64 = 2;
@@ -128,7 +129,7 @@ mod tests {
             (4, 2, Some(2)),
             (7, 620, None),
             (8, 600, Some(600)),
-            (33, 700, Some(700)),
+            (8 + REFRESH, 700, Some(700)),
         ] {
             while !echoes.is_due(true) {}
             let number = echoes.ask(now);

@@ -46,6 +46,9 @@ const IDLE: Duration = Duration::from_secs(60);
 /// half minute. To be quicker than that is not what is asked.
 const QUIET_JOIN: Duration = Duration::from_secs(5);
 
+/// So many more of serf's joins are tried where none of the rounds had a quiet one.
+const MORE_JOINS_MAX: usize = 10;
+
 /// In each round: one takes so little that anything else on the machine shows in it.
 const ANNOUNCEMENTS: usize = 2;
 
@@ -103,6 +106,13 @@ pub(crate) fn run(options: &Options) -> io::Result<Measured> {
             theirs.join.push(joined);
             theirs.take(&mut crowd, round == rounds)
         });
+    }
+    // Without one quiet join of theirs, ours would be held against nothing.
+    for _ in 0..MORE_JOINS_MAX {
+        if theirs.join.iter().all(|took| *took >= QUIET_JOIN) {
+            let joined = unless_broken(SERF, &mut serf, |()| Ok(serf::Serf::start(members)?.1));
+            theirs.join.extend(joined);
+        }
     }
     let every = Figure::timed("serf: all dial one, with the rounds that lost a word", &theirs.join);
     theirs.join.retain(|took| *took < QUIET_JOIN);

@@ -36,8 +36,9 @@ pub(super) fn proofs(members: usize) -> io::Result<Duration> {
     let each = SIGNATURES * members * (members - 1) / cores;
     let holds = |_| verifies(&signer, Domain::Batch, &cluster, black_box(&[]), &signature);
     let began = Instant::now();
-    thread::scope(|all| {
-        (0..cores).for_each(|_| drop(all.spawn(|| black_box((0..each).all(holds)))))
+    let hold = thread::scope(|all| {
+        let checks: Vec<_> = (0..cores).map(|_| all.spawn(|| (0..each).all(holds))).collect();
+        checks.into_iter().all(|it| it.join().unwrap_or(false))
     });
-    Ok(began.elapsed())
+    hold.then(|| began.elapsed()).ok_or_else(|| io::Error::other("a signature does not hold"))
 }

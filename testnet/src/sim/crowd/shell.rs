@@ -30,7 +30,7 @@ use super::Crowd;
 /// Among many: seconds between two comparisons with a neighbour, two adverts to each, and two
 /// bulletins of all together.
 const COMPARED_S: f64 = 30.0;
-const REFRESHED_S: f64 = 25.0;
+const REFRESHED_S: f64 = 55.0;
 const PUBLISHED_S: f64 = 30.0;
 
 /// About how long a frame with an advert is, and one with a bulletin.

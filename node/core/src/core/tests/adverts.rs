@@ -2,6 +2,7 @@
 
 use super::*;
 use crate::core::ADVERT_MIN_GAP;
+use crate::stock::Stock;
 
 #[test]
 fn changes_that_follow_each_other_closely_are_said_once_and_the_last_is_not_lost() {
@@ -28,4 +29,13 @@ fn changes_that_follow_each_other_closely_are_said_once_and_the_last_is_not_lost
         }));
     }
     assert_eq!(said, [(0, 900), (gap, 700)]);
+}
+
+#[test]
+fn what_its_link_carried_is_said_once_something_was_fetched() {
+    let mut cluster = Cluster::new(&[1000]);
+    assert_eq!(cluster.cores[0].details().bandwidth, None);
+    let (now, stock) = (cluster.clock(), Stock { link: Some(7), ..Stock::default() });
+    cluster.cores[0].handle(now, &mut cluster.dice, Input::Stock(stock), &mut Vec::new());
+    assert_eq!(cluster.cores[0].details().bandwidth, Some(7));
 }
