@@ -69,7 +69,27 @@ fn a_copy_whose_agent_hangs_is_killed_before_another_starts_and_there_is_one_in_
 #[test]
 fn two_hosts_are_too_few_to_tell_and_that_is_said() {
     let hosts = cluster(2);
-    let run = ["run", "-d", "--on-loss", "never-twice", "--exec", "--", "true"];
-    let told = hosts[0].run(&run);
-    assert!(told.code != 0 && told.err.contains("there are 2"), "{told:?}");
+    let path = hosts[0].data().with_file_name("jobs.toml");
+    let job = "[once]\nexec = true\non-loss = 'never-twice'\ncommand = ['true']";
+    fs::write(&path, job).expect("a file");
+    let file = path.to_str().expect("text");
+    let planned = hosts[0].run(&["plan", file]).ok();
+    assert!(planned.contains("wait until it is back or removed"), "{planned}");
+    let told = hosts[0].run(&["deploy", file]);
+    assert!(told.code == 0 && told.err.contains("fewer than three nodes"), "{told:?}");
+    hosts[0].run(&["wait", "once"]).ok();
+    assert_eq!(hosts[0].run(&["deploy", file]).ok(), "once is so already\n");
+}
+
+#[test]
+fn the_removal_of_a_silent_witness_that_leaves_fewer_to_be_most_takes_force() {
+    let hosts = cluster(3);
+    let run = ["run", "-d", "--name", "single", "--on-loss", "never-twice", "--exec", "--"];
+    hosts[0].run(&[&run[..], &["sleep", "1000"]].concat()).ok();
+    hosts[1..].iter().for_each(Host::kill_all);
+    until("both are missed", || hosts[0].run(&["node", "ls"]).out.matches("dead").count() == 2);
+    assert_eq!(hosts[0].run(&["node", "rm", "h2"]).out, "h2 removed\n");
+    let told = hosts[0].run(&["node", "rm", "h3"]);
+    assert!(told.code != 0 && told.err.contains("it is a witness of single"), "{told:?}");
+    assert_eq!(hosts[0].run(&["node", "rm", "--force", "h3"]).out, "h3 removed\n");
 }

@@ -90,10 +90,19 @@ pub struct Images {
 impl Images {
     /// Of these ids.
     pub fn of(ids: &BTreeSet<ContentHash>) -> Self {
-        let short = |id: &ContentHash| id.as_bytes().first_chunk().copied().map(u32::from_be_bytes);
         let named = ids.iter().take(IMAGES_NAMED_MAX).filter_map(short).collect();
         Self { count: u32::try_from(ids.len()).unwrap_or(u32::MAX), named }
     }
+
+    /// `false` where that one is sure not to be among them.
+    pub fn may_have(&self, id: &ContentHash) -> bool {
+        self.count as usize > self.named.len()
+            || short(id).is_some_and(|it| self.named.contains(&it))
+    }
+}
+
+fn short(id: &ContentHash) -> Option<u32> {
+    id.as_bytes().first_chunk().copied().map(u32::from_be_bytes)
 }
 
 impl Disk {

@@ -6,11 +6,13 @@
 
 mod bad;
 mod group;
+mod loss;
 mod program;
 mod task;
 mod update;
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::num::NonZeroU32;
 
 use serde::{Deserialize, Serialize};
 
@@ -26,6 +28,7 @@ use crate::slot::{GroupName, SlotId, check_job_name, check_name};
 pub use crate::signal::signal_number;
 pub use bad::BadSpec;
 pub use group::{GroupSpec, NEIGHBOURS_MAX};
+pub use loss::{Heal, OnLoss, RERUNS_MAX};
 pub use program::Program;
 pub use task::{STOP_GRACE_MS, STOP_GRACE_MS_MAX, Streams, TaskSpec};
 pub use update::UpdateSpec;
@@ -33,7 +36,7 @@ pub use update::UpdateSpec;
 /// The newest version of the spec format that this code reads and writes. A job is written in
 /// the oldest that has all it asks for, so that older nodes run what they can, and decline
 /// what they would run without half of it.
-pub const SPEC_VERSION: u32 = CLOCKS_VERSION;
+pub const SPEC_VERSION: u32 = RERUN_VERSION;
 
 /// The first version, which every node reads.
 const FIRST_VERSION: u32 = 1;
@@ -81,6 +84,10 @@ const LIFE_VERSION: u32 = 14;
 
 /// The version that came with time namespaces, and with memory above which a task is slowed down.
 const CLOCKS_VERSION: u32 = 15;
+
+/// The version that came with limits to reruns and to tasks at a time, with the choice of which of
+/// two copies stays, and with copies that move to emptier nodes.
+const RERUN_VERSION: u32 = 16;
 
 /// The namespace of jobs of which nobody said one.
 pub const DEFAULT_NAMESPACE: &str = "default";
@@ -136,8 +143,14 @@ pub struct JobSpec {
     /// What becomes of a copy whose node is lost.
     #[serde(default, skip_serializing_if = "OnLoss::is_usual")]
     pub on_loss: OnLoss,
+    /// Which of two copies stays when the network is whole again.
+    #[serde(default, skip_serializing_if = "Heal::is_usual")]
+    pub heal: Heal,
+    /// How often a task of a batch runs anew that was lost, where there is a limit: then it has failed.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub reruns: Option<u32>,
     /// Where its copies must never run twice: whose leave they need, most of these nodes'. Whoever
-    /// takes the job names them, for good.
+    /// takes the job names them, for good; where they are too few, it is waited for instead.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub witnesses: Vec<NodeId>,
     /// When a batch runs again and again; each run is a job of its own.
@@ -161,6 +174,9 @@ pub struct JobSpec {
     /// None of its tasks starts before there is room for all.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub gang: bool,
+    /// The most tasks of an array that are placed at a time, where there is such a bound.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub max_concurrent: Option<NonZeroU32>,
     /// How much its namespace may have. Then it runs nothing, and has no name.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub quota: Option<Quota>,
@@ -184,28 +200,6 @@ pub enum JobKind {
     Service,
     /// Each copy runs until it succeeds or fails; it runs again only when its host is lost.
     Batch,
-}
-
-/// What becomes of a copy whose node is lost, which may be dead or merely cut off.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "kebab-case")]
-pub enum OnLoss {
-    /// Another node runs it: there may be two for a while.
-    #[default]
-    Replace,
-    /// It is waited for: there are never two.
-    Wait,
-    /// Another node runs it once it is sure to run no more where it was: there are never two. It
-    /// is stopped where most of its witnesses cannot be heard.
-    NeverTwice,
-}
-
-impl OnLoss {
-    /// Whether nobody said anything else: then it is not written.
-    #[allow(clippy::trivially_copy_pass_by_ref, reason = "serde hands it over so")]
-    fn is_usual(&self) -> bool {
-        *self == Self::Replace
-    }
 }
 
 fn first_version() -> u32 {
@@ -248,6 +242,7 @@ impl JobSpec {
             near: Vec::new(),
             avoid: Vec::new(),
             packs: false,
+            rebalances: false,
             unknown: Unknown::new(),
         };
         Self {
@@ -260,6 +255,8 @@ impl JobSpec {
             labels: BTreeMap::new(),
             remove: false,
             on_loss: OnLoss::Replace,
+            heal: Heal::Replacement,
+            reruns: None,
             witnesses: Vec::new(),
             schedule: None,
             run_of: None,
@@ -268,6 +265,7 @@ impl JobSpec {
             update: UpdateSpec::default(),
             priority: PRIORITY,
             gang: false,
+            max_concurrent: None,
             quota: None,
             unknown: Unknown::new(),
         }
@@ -331,6 +329,7 @@ impl JobSpec {
         if self.witnesses.len() > WITNESSES_MAX {
             return Err(BadSpec::Witnesses(self.witnesses.len()));
         }
+        self.check_loss()?;
         self.update.check()?;
         if self.update.starts_first && !self.may_run_twice() {
             return Err(BadSpec::StartsFirst);
@@ -341,6 +340,9 @@ impl JobSpec {
         let is_small = self.groups.iter().all(|group| group.count as usize <= CALL_SLOTS_MAX);
         if self.gang && !(is_small && self.is_array()) {
             return Err(BadSpec::Gang);
+        }
+        if self.max_concurrent.is_some() && (self.gang || !self.is_array()) {
+            return Err(BadSpec::Concurrent);
         }
         match &self.schedule {
             None => Ok(()),
@@ -364,6 +366,8 @@ impl JobSpec {
             (self.gang, GANG_VERSION),
             (self.quota.is_some(), QUOTA_VERSION),
             (self.update.starts_first || self.update.rolls_back, LIFE_VERSION),
+            (self.reruns.is_some() || self.heal == Heal::Original, RERUN_VERSION),
+            (self.max_concurrent.is_some(), RERUN_VERSION),
         ];
         let said = words.into_iter().filter(|(is_said, _)| *is_said).map(|(_, version)| version);
         let needed = self.groups.iter().map(GroupSpec::version).chain(said);

@@ -120,7 +120,7 @@ fn a_job_is_written_so_that_nodes_without_its_words_refuse_it() {
     assert_eq!(version(&spec), 13, "who does not know it cannot read it");
     container.own_clocks = true;
     spec.groups[0].tasks[0].run = Program::Container(Box::new(container));
-    assert_eq!((version(&spec), SPEC_VERSION), (15, 15), "who does not know it would leave it out");
+    assert_eq!(version(&spec), 15, "who does not know it would leave it out");
     spec.name = "db".into();
     assert!(matches!(spec.check(), Err(BadSpec::JoinsItself)));
 }
@@ -160,7 +160,7 @@ fn fields_of_a_newer_version_are_kept() {
 fn what_cannot_run_is_refused_with_a_reason() {
     type Breakage = fn(&mut JobSpec);
     let broken: [(&str, Breakage); 14] = [
-        ("format 16", |s| s.version = SPEC_VERSION + 1),
+        ("format 17", |s| s.version = SPEC_VERSION + 1),
         ("cannot be a name", |s| s.name = "Web!".into()),
         ("0 to", |s| s.groups.clear()),
         ("two groups", |s| s.groups.push(s.groups[0].clone())),
@@ -209,4 +209,33 @@ fn only_a_container_over_an_image_may_leave_its_command_to_others() {
     }
     assert!(matches!(of(RootSpec::Path("/srv".into()), None), Err(BadSpec::NoCommand)));
     assert!(matches!(of(image(), Some(&["a\0"])), Err(BadSpec::Container(_))));
+}
+
+#[test]
+fn the_newest_words_must_go_together_and_are_not_run_by_those_who_do_not_know_them() {
+    type Said = fn(&mut JobSpec);
+    let table: [(JobKind, Said, Option<&str>); 12] = [
+        (JobKind::Batch, |s| s.max_concurrent = 2.try_into().ok(), None),
+        (JobKind::Service, |s| s.max_concurrent = 2.try_into().ok(), Some("max_concurrent")),
+        (JobKind::Batch, |s| s.reruns = Some(RERUNS_MAX + 1), Some("reruns")),
+        (JobKind::Service, |s| s.heal = Heal::Original, None),
+        (JobKind::Service, |s| (s.heal, s.on_loss) = (Heal::Original, OnLoss::Wait), Some("heal")),
+        (JobKind::Batch, |s| s.reruns = Some(2), None),
+        (JobKind::Service, |s| s.reruns = Some(2), Some("reruns")),
+        (JobKind::Batch, |s| (s.reruns, s.on_loss) = (Some(0), OnLoss::Wait), None),
+        (JobKind::Batch, |s| s.reruns = Some(0), Some("reruns")),
+        (JobKind::Service, |s| s.groups[0].rebalances = true, None),
+        (JobKind::Batch, |s| s.groups[0].rebalances = true, Some("strategy")),
+        (JobKind::Service, |s| (s.groups[0].rebalances, s.global) = (true, true), Some("strategy")),
+    ];
+    for (row, (kind, say, field)) in table.into_iter().enumerate() {
+        let task = TaskSpec::of(Program::process(vec!["true".to_owned()], None));
+        let mut spec = JobSpec::of_task("job".to_owned(), kind, 1, task);
+        say(&mut spec);
+        match (JobSpec::from_blob(&spec.to_blob().expect("small").1), field) {
+            (Ok(read), None) => assert_eq!(read, JobSpec { version: SPEC_VERSION, ..spec }),
+            (Err(bad), Some(field)) => assert!(bad.to_string().starts_with(field), "{bad}"),
+            (other, _) => panic!("row {row}: {other:?}"),
+        }
+    }
 }

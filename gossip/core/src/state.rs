@@ -6,6 +6,7 @@
 //! decides anything, and it knows nothing of who is alive.
 
 mod hash;
+mod settling;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -14,14 +15,14 @@ use crate::apart::Apart;
 use crate::by_node::ByNode;
 use crate::constraint::Place;
 use crate::endings::Endings;
-use crate::fact::{Claim, NodeCard, Outcome, TaskEnd, Update};
+use crate::fact::{Claim, NodeCard, Outcome, Update};
 use crate::id::{ContentHash, JobId, NodeId};
 use crate::index::Index;
 use crate::intent::JobIntent;
 use crate::log::LogId;
 use crate::quota::Quota;
 use crate::removal::{Removal, Removals, Standing};
-use crate::slot::{ClaimRank, Epoch, Generation, SlotId};
+use crate::slot::{ClaimRank, Epoch, Generation, GroupName, SlotId};
 use crate::spec::{JobKind, JobSpec};
 
 /// What is known of a job that was removed a while ago.
@@ -474,6 +475,17 @@ impl State {
         self.claims.get(slot).into_iter().flatten().filter(|(node, _)| !self.is_out(node))
     }
 
+    /// The same for all slots of a group.
+    pub fn claims_in(
+        &self,
+        job: JobId,
+        group: &GroupName,
+    ) -> impl Iterator<Item = (&NodeId, &Claim)> {
+        let slot = |index| SlotId { job, group: group.clone(), index };
+        let all = self.claims.range(slot(0)..=slot(u32::MAX)).flat_map(|(_, claims)| claims);
+        all.filter(|(node, _)| !self.is_out(node))
+    }
+
     /// All claims of members for all slots.
     pub fn all_claims(&self) -> impl Iterator<Item = (&NodeId, &Claim)> {
         self.claims.values().flatten().filter(|(node, _)| !self.is_out(node))
@@ -492,16 +504,6 @@ impl State {
     /// All outcomes of all slots.
     pub fn all_outcomes(&self) -> impl Iterator<Item = (&ClaimRank, &Outcome)> {
         self.outcomes.values().flat_map(Endings::iter)
-    }
-
-    /// How a batch slot ended for good: a success if there is any, else the last failure.
-    pub fn settled(&self, slot: &SlotId, generation: &Generation) -> Option<&Outcome> {
-        let ends = || {
-            self.outcomes(slot)
-                .filter(|(rank, outcome)| rank.generation == *generation && outcome.end.is_final())
-                .map(|(_, outcome)| outcome)
-        };
-        ends().find(|outcome| outcome.end.is_success()).or_else(|| ends().last())
     }
 
     /// The greatest epoch counter that anybody used for a slot.
@@ -555,11 +557,6 @@ impl State {
         };
         (1..=count).contains(&slot.index)
             && (is_service || (current == *generation && !self.succeeded(slot, generation)))
-    }
-
-    fn succeeded(&self, slot: &SlotId, generation: &Generation) -> bool {
-        self.settled(slot, generation)
-            .is_some_and(|outcome| outcome.end == TaskEnd::Exited { code: 0 })
     }
 }
 

@@ -2,6 +2,7 @@
 
 use super::*;
 use crate::fact::ClaimState;
+use crate::fact::TaskEnd;
 use crate::grant::Chain;
 use crate::intent::Edit;
 use crate::moment::WallTime;

@@ -47,6 +47,8 @@ pub enum Cause {
     Outweighed,
     /// The copy whose network it shares is elsewhere.
     Parted,
+    /// Another node has fewer copies.
+    Moved,
 }
 
 /// What became of the fetch of an image that is needed only later.
@@ -178,6 +180,9 @@ impl Allocation {
                 TaskEnd::Lost { reason: "it made way for a job of higher priority".to_owned() }
             }
             (Some(Cause::Parted), _) => TaskEnd::Lost { reason: PARTED.to_owned() },
+            (Some(Cause::Moved), _) => {
+                TaskEnd::Lost { reason: "it moved to a node with fewer copies".to_owned() }
+            }
             (None, end) => end,
         }
     }

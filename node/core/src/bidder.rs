@@ -12,6 +12,7 @@ use gossip_core::id::{JobId, NodeId};
 use gossip_core::limits::LimitKind;
 use gossip_core::market::{Answer, CALL_SLOTS_MAX, Call, Decline};
 use gossip_core::moment::Moment;
+use gossip_core::resources::Resources;
 use gossip_core::slot::{COUNTER_MAX, ClaimRank, Epoch, GroupName};
 use gossip_core::spec::{GroupSpec, JobSpec};
 
@@ -28,6 +29,19 @@ pub const ANSWERED_MAX: usize = 65_536;
 /// What one copy of the same group here adds to the price of another: more
 /// than being completely full does, so that copies spread before they stack.
 const SPREAD_PRICE: u64 = 1500;
+
+/// What a node takes for a copy of a group with which it would use so much of what it has, beside so
+/// many other copies; without what it has to fetch.
+pub fn price(group: &GroupSpec, (used, of): (&Resources, &Resources), copies: u64) -> u64 {
+    let fullness = |used: u64, of: u64| used.saturating_mul(1000).checked_div(of).unwrap_or(1000);
+    // Who asks for none does not care how many are taken.
+    let gpus = if group.ask().gpus == 0 { 0 } else { fullness(used.gpus, of.gpus) };
+    let memory = fullness(used.memory_bytes, of.memory_bytes);
+    match fullness(used.cpu_milli, of.cpu_milli).max(memory).max(gpus) {
+        full if group.packs => 1000_u64.saturating_sub(full),
+        full => full.saturating_add(SPREAD_PRICE * copies),
+    }
+}
 
 /// Whether a node takes jobs that could take the node over.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -111,25 +125,11 @@ impl Bidder {
         let capacity = self.ledger.capacity();
         // What is fetched for one copy is there for the next.
         let fetching = self.stock.price(group);
-        let prices = (1..=u64::from(count))
+        let prices = (1..=count)
             .map(|taken| {
-                let fullness = |used: u64, each: u64, of: u64| {
-                    let after = used.saturating_add(each.saturating_mul(taken));
-                    after.saturating_mul(1000).checked_div(of).unwrap_or(1000)
-                };
-                let cpu = fullness(used_before.cpu_milli, each.cpu_milli, capacity.cpu_milli);
-                let memory =
-                    fullness(used_before.memory_bytes, each.memory_bytes, capacity.memory_bytes);
-                // Who asks for none does not care how many are taken.
-                let gpus = match each.gpus {
-                    0 => 0,
-                    each => fullness(used_before.gpus, each, capacity.gpus),
-                };
+                let used = used_before.saturating_add(&each.times(taken));
                 let once = if taken == 1 { fetching } else { 0 };
-                match cpu.max(memory).max(gpus) {
-                    full if group.packs => 1000_u64.saturating_sub(full) + once,
-                    full => full + SPREAD_PRICE * (copies + taken - 1) + once,
-                }
+                price(group, (&used, &capacity), copies + u64::from(taken) - 1) + once
             })
             .collect();
         let short = u64::from(count) < open as u64;
@@ -218,7 +218,6 @@ mod tests {
     use gossip_core::container::{self, ContainerSpec, ImageSpec, RootSpec};
     use gossip_core::id::ContentHash;
     use gossip_core::labels::Labels;
-    use gossip_core::resources::Resources;
     use gossip_core::spec::Program;
 
     fn bidder() -> Bidder {

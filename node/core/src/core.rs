@@ -6,11 +6,13 @@
 //! keeps copies single, `following` has jobs wait for others, `gathering` tasks for each other,
 //! `timing` begins what is due, `leasing` has copies ask before they run, `asking` answers users,
 //! `describing` hears what they say of this node, `parting` sees members go, `judging` hears whom
-//! the watch doubts. Their rules live in the machines they use; this file only routes. What a node
-//! says to itself takes the same road as what others say.
+//! the watch doubts, `losing` counts what was lost, `balancing` moves copies. Their rules live in the
+//! machines they use; this file only routes. What a node says to itself takes the same road as what
+//! others say.
 
 mod adverts;
 mod asking;
+mod balancing;
 mod bounding;
 mod clearing;
 mod describing;
@@ -26,6 +28,7 @@ pub(crate) mod leading;
 mod learning;
 mod leasing;
 mod looking;
+mod losing;
 mod noting;
 mod parting;
 mod placing;
@@ -72,6 +75,7 @@ use crate::lease::Witness;
 use crate::ledger::{AllocationId, Ledger};
 use crate::lines::Lines;
 use crate::liveness::{Liveness, Verdict};
+use crate::round::Rounds;
 use crate::verdicts::Verdicts;
 
 /// An unchanged advert is said again this often: it is also a sign of life.
@@ -135,6 +139,8 @@ pub struct Core {
     allocations: BTreeMap<AllocationId, Allocation>,
     drives: BTreeMap<JobId, Drive>,
     lines: Lines,
+    pub(crate) rounds: Rounds,
+    moves: balancing::Moves,
     silent: BTreeSet<NodeId>,
     seats: seating::Seats,
     leases: leasing::Leases,
@@ -204,6 +210,8 @@ impl Core {
             allocations: BTreeMap::new(),
             drives: BTreeMap::new(),
             lines: Lines::default(),
+            rounds: Rounds::default(),
+            moves: balancing::Moves::default(),
             silent: BTreeSet::new(),
             seats: seating::Seats::default(),
             leases: leasing::Leases::new(witness),

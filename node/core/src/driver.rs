@@ -40,6 +40,8 @@ pub struct Drive {
     taken: Option<Generation>,
     /// It knows of every award: the job is new, or no other driver was heard since it asked all.
     pub is_sure: bool,
+    /// It alone took the job, and until then nobody else can have begun to place it.
+    pub hurries_until: Option<Moment>,
     /// Since when slots are open.
     pub need_since: Option<Moment>,
     /// The other driver heard last.
@@ -69,6 +71,12 @@ impl Drive {
     pub fn take(&mut self, generation: Generation) {
         (self.own, self.taken) = (true, Some(generation));
         self.is_sure = generation.counter == 1 && self.generation.is_none();
+    }
+
+    /// Somebody else may place it, too: from now on all are asked.
+    pub fn end_hurry(&mut self, now: Moment) {
+        self.hurries_until = None;
+        self.tender.iter_mut().for_each(|tender| tender.end_hurry(now));
     }
 
     /// The job goes on with this generation: whoever took it drives, and nobody else as its own.

@@ -171,6 +171,8 @@ pub enum Ask {
         job: JobId,
         /// Checked.
         spec: Box<JobSpec>,
+        /// No other node is asked for it, as is taken for granted of [`Ask::Submit`].
+        nowhere_else: bool,
     },
     /// Let a live service go on with another spec.
     Update {

@@ -69,6 +69,10 @@ impl Promise {
             if spec.kind == JobKind::Service { "its copies run" } else { "its tasks run anew" };
         let lost = match self.gap_ms {
             _ if spec.global => "its copy is back when it is".to_owned(),
+            None if spec.runs_once() => {
+                "its tasks wait until it is back or removed, and have failed if they are gone"
+                    .into()
+            }
             None => "its copies wait until it is back or removed".to_owned(),
             Some(gap) => format!("{what} elsewhere within {} s", seconds(gap)),
         };
@@ -79,7 +83,9 @@ impl Promise {
                 seconds(overlap)
             ),
         };
-        format!("if a node is lost, {lost}; {split}")
+        let often = spec.reruns.filter(|most| *most > 0);
+        let often = often.map_or_else(String::new, |most| format!(", at most {most} times"));
+        format!("if a node is lost, {lost}{often}; {split}")
     }
 }
 

@@ -7,7 +7,7 @@
 
 use std::collections::BTreeSet;
 
-use gossip_core::advert::Disk;
+use gossip_core::advert::{Details, Disk};
 use gossip_core::container::ImageSpec;
 use gossip_core::id::ContentHash;
 use gossip_core::spec::GroupSpec;
@@ -35,13 +35,23 @@ pub struct Stock {
     pub disk: Option<Disk>,
 }
 
+fn fetching<'a>(missing: impl Iterator<Item = &'a ImageSpec>, link: Option<u64>) -> u64 {
+    let bytes = missing.map(|it| it.bytes.unwrap_or(BYTES_UNKNOWN)).fold(0, u64::saturating_add);
+    let link = link.unwrap_or(LINK_UNMEASURED).max(1);
+    (bytes.saturating_mul(SECOND_PRICE) / link).min(FETCH_PRICE_MAX)
+}
+
 impl Stock {
     /// What the first copy of a group costs here for the images that it lacks.
     pub fn price(&self, group: &GroupSpec) -> u64 {
-        let link = self.link.unwrap_or(LINK_UNMEASURED).max(1);
-        let missing = self.missing(group).map(|image| image.bytes.unwrap_or(BYTES_UNKNOWN));
-        let bytes = missing.fold(0_u64, u64::saturating_add);
-        (bytes.saturating_mul(SECOND_PRICE) / link).min(FETCH_PRICE_MAX)
+        fetching(self.missing(group), self.link)
+    }
+
+    /// The same for a node that says this of itself; no more than it would say itself.
+    pub fn price_by(details: &Details, group: &GroupSpec) -> u64 {
+        let images = group.tasks.iter().filter_map(|task| task.run.image());
+        let missing = images.filter(|it| it.id.is_none_or(|id| !details.images.may_have(&id)));
+        fetching(missing, details.bandwidth)
     }
 
     /// Whether anything must be fetched before a copy of a group starts here.

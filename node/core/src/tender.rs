@@ -17,6 +17,8 @@ use gossip_core::moment::Moment;
 use gossip_core::slot::{ClaimRank, Epoch, Generation, GroupName, SlotId};
 
 use crate::event::What;
+use crate::hurry::{Hurry, Next};
+use crate::round::Round;
 use crate::sharing::Sharing;
 
 /// How long a driver waits for bids: many round trips of a slow link.
@@ -116,6 +118,9 @@ pub struct Tender {
     epoch: Epoch,
     lot: Lot,
     phase: Phase,
+    hurry: Option<Hurry>,
+    /// Who bid what, once anything was awarded.
+    round: Option<Round>,
 }
 
 impl Tender {
@@ -135,12 +140,28 @@ impl Tender {
         let patience = if lot.is_unsure { UNSURE_TIMEOUT } else { CALL_TIMEOUT };
         let (until, answers) = (now + patience, BTreeMap::new());
         let phase = Phase::Calling { until, waiting: candidates.clone(), answers };
-        let tender = Self { epoch, lot, phase };
+        let tender = Self { epoch, lot, phase, hurry: None, round: None };
         let call = tender.call(tender.lot.indices.clone());
         for node in candidates {
             out.push(Step::Send(node, Message::Call(call.clone())));
         }
         tender
+    }
+
+    /// The same for the first call for a job.
+    pub fn hurried(now: Moment, epoch: Epoch, lot: Lot, hurry: Hurry, out: &mut Vec<Step>) -> Self {
+        let tender = Self::open(now, epoch, lot, hurry.asked(), out);
+        Self { hurry: Some(hurry), ..tender }
+    }
+
+    /// With the next step it is one like any other.
+    pub fn end_hurry(&mut self, now: Moment) {
+        self.hurry.iter_mut().for_each(|hurry| hurry.end(now));
+    }
+
+    /// Who bid what, if anything was awarded.
+    pub fn take_round(&mut self) -> Option<Round> {
+        self.round.take()
     }
 
     /// What bidders are told of these slots.
@@ -180,7 +201,10 @@ impl Tender {
     /// When it wants to be stepped.
     pub fn deadline(&self) -> Option<Moment> {
         match &self.phase {
-            Phase::Calling { until, .. } | Phase::Awarded { until, .. } => Some(*until),
+            Phase::Calling { until, .. } => {
+                Some(self.hurry.as_ref().map_or(*until, Hurry::deadline))
+            }
+            Phase::Awarded { until, .. } => Some(*until),
             Phase::Over => None,
         }
     }
@@ -220,6 +244,7 @@ impl Tender {
         match &mut self.phase {
             Phase::Calling { waiting, .. } => {
                 waiting.remove(node);
+                self.hurry.iter_mut().for_each(|hurry| hurry.lose(node));
             }
             Phase::Awarded { asked, closed, .. } => {
                 let open = asked.remove(node).into_iter().flatten();
@@ -232,6 +257,16 @@ impl Tender {
 
     /// Moves on where everything is in, or time is up.
     pub fn step(&mut self, now: Moment, out: &mut Vec<Step>) {
+        if let (Some(hurry), Phase::Calling { waiting, answers, .. }) =
+            (&mut self.hurry, &self.phase)
+        {
+            match hurry.next(now, answers, waiting) {
+                Next::Wait => return,
+                Next::Award => self.award(now, out),
+                Next::Ask(others) => self.ask_too(now, others, out),
+            }
+            self.hurry = None;
+        }
         if let Phase::Calling { until, waiting, .. } = &self.phase
             && (waiting.is_empty() || *until <= now)
         {
@@ -241,6 +276,16 @@ impl Tender {
             && (*until <= now || asked.values().all(BTreeSet::is_empty))
         {
             self.close(out);
+        }
+    }
+
+    fn ask_too(&mut self, now: Moment, others: BTreeSet<NodeId>, out: &mut Vec<Step>) {
+        let call = self.call(self.lot.indices.clone());
+        let Phase::Calling { until, waiting, .. } = &mut self.phase else { return };
+        for node in others {
+            *until = now + CALL_TIMEOUT;
+            waiting.insert(node);
+            out.push(Step::Send(node, Message::Call(call.clone())));
         }
     }
 
@@ -279,6 +324,7 @@ impl Tender {
             closed.full.extend(bidders.map(|(node, _)| *node));
         }
         closed.held = held.into_iter().collect();
+        self.round = Round::of(&answers, waiting.len(), &awards);
         for node in answers.keys().chain(&waiting).filter(|node| !awards.contains_key(node)) {
             out.push(Step::Send(*node, Message::Release { epoch: self.epoch }));
         }

@@ -55,7 +55,7 @@ const PUBLISH: Word = w(
 );
 
 /// Longer names before those that they begin with.
-static WORDS: [Word; 52] = [
+static WORDS: [Word; 55] = [
     w("container.cap_add", "cap-add", "--cap-add", CAPS),
     w("container.cap_drop", "cap-drop", "--cap-drop", CAPS),
     w(
@@ -215,6 +215,14 @@ static WORDS: [Word; 52] = [
     w("stop_grace_ms", "stop_grace_ms", "--stop-timeout", "write it like 10, 30s or 5m"),
     w("streams", "streams", "--tty", "a terminal has at most 10000 lines and columns"),
     w("global", "global", "--global", "leave out --replicas, and what is for batches"),
+    w("heal", "heal", "--heal", "leave it out, or --on-loss"),
+    w(
+        "reruns",
+        "reruns",
+        "--rerun",
+        "write never or up to 10; leave out --replicas, and with never --restart and --on-loss",
+    ),
+    w("strategy", "strategy", "--strategy", "write spread, which moves nothing that runs"),
     w("after", "after", "--after", "name other jobs; starling jobs   which there are"),
     w(
         "schedule",

@@ -60,17 +60,14 @@ pub(super) async fn plan(
     check(&spec)?;
     let job = old.unwrap_or_else(|| JobId::new(rand::random()));
     let wanted = spec.clone();
-    let (objection, before, nodes) = doors
+    let (vetted, before, nodes) = doors
         .agent
         .look(move |core, now| {
             let before = core.state().spec_of(&job).map(|(_, spec)| spec.clone());
-            (core.objection(&job, &wanted), before, core.node_views(now.moment))
+            (core.vetted(&job, &wanted), before, core.node_views(now.moment))
         })
         .await?;
-    if let Some(reply) = objection {
-        return Err(refusal(&reply));
-    }
-    let promise = Promise::of(&spec);
+    let promise = Promise::of(&vetted.map_err(|reply| refusal(&reply))?);
     let (declines, unknown) = (Vec::new(), Vec::new());
     let mut forecast = Forecast { places: BTreeMap::new(), open: 0, declines, unknown, promise };
     for group in &spec.groups {
@@ -96,7 +93,8 @@ fn missing(
         return NonZeroU32::new(each).filter(|_| before.is_none()).map(|each| (0, each));
     }
     let present = before.map_or(0, |group| group.count);
-    Some((present, NonZeroU32::new(group.count.saturating_sub(present))?))
+    let more = NonZeroU32::new(group.count.saturating_sub(present))?;
+    Some((present, spec.max_concurrent.map_or(more, |most| most.min(more))))
 }
 
 impl Forecast {

@@ -10,7 +10,7 @@ use axum::{Extension, Json};
 use gossip_core::id::JobId;
 use gossip_core::moment::WallTime;
 use gossip_core::resources::Resources;
-use gossip_core::spec::{JobKind, JobSpec};
+use gossip_core::spec::{JobKind, JobSpec, OnLoss};
 use serde::Deserialize;
 use starling_core::Core;
 use starling_core::effect::{Ack, Ask, Kept, Reply};
@@ -26,6 +26,10 @@ use crate::agent::{Doors, vet, wall_now};
 
 /// Finished jobs are listed this long without being asked for.
 const RECENT_MS: u64 = 3600 * 1000;
+
+/// Said of a job that is never to run twice, and has too few witnesses.
+const PINNED: &str = "of fewer than three nodes none may fail for the others to tell what runs: as \
+    with --on-loss wait, a copy waits for its node until that is back or removed";
 
 /// The longest idempotency key.
 const KEY_LENGTH_MAX: usize = 256;
@@ -99,7 +103,7 @@ pub(super) async fn submit(
     Query(AckQuery { ack }): Query<AckQuery>,
     body: Result<Json<Submission>, JsonRejection>,
 ) -> Result<(StatusCode, Json<Accepted>), Refused> {
-    let Json(Submission { mut spec, key }) = body.map_err(|e| bad(e.body_text()))?;
+    let Json(Submission { mut spec, key, nowhere_else }) = body.map_err(|e| bad(e.body_text()))?;
     take(&mut spec, None);
     if key.is_empty() || key.len() > KEY_LENGTH_MAX {
         return Err(bad(format!("its key has {} bytes, not 1 to {KEY_LENGTH_MAX}", key.len())));
@@ -110,7 +114,7 @@ pub(super) async fn submit(
         core.state().spec(&core.state().job(&job)?.generation()?.spec).cloned()
     };
     spec.owner = owner;
-    let notices = if let Some(known) = doors.agent.look(known).await? {
+    let mut notices = if let Some(known) = doors.agent.look(known).await? {
         spec = known;
         vec![format!("{} was submitted with this key before, and stays as it is", spec.reference())]
     } else {
@@ -118,7 +122,14 @@ pub(super) async fn submit(
         images::pin(&doors, &mut spec).await?
     };
     let name = spec.reference();
-    let reply = doors.agent.ask(Ask::SubmitOnce { job, spec: Box::new(spec) }, ack).await?;
+    if spec.on_loss == OnLoss::NeverTwice || spec.is_pinned() {
+        let said = spec.clone();
+        let is_pinned =
+            move |core: &Core, _| core.vetted(&job, &said).is_ok_and(|it| it.is_pinned());
+        notices.extend(doors.agent.look(is_pinned).await?.then(|| PINNED.to_owned()));
+    }
+    let ask = Ask::SubmitOnce { job, spec: Box::new(spec), nowhere_else };
+    let reply = doors.agent.ask(ask, ack).await?;
     let accepted = accepted(&doors, reply, name).await?;
     Ok((StatusCode::ACCEPTED, Json(Accepted { notices, ..accepted })))
 }
@@ -160,7 +171,8 @@ pub(super) async fn update(
     let name = spec.reference();
     // The format follows from what is asked for. Where the job was changed apart, the same once more
     // settles it.
-    if !is_disputed && (JobSpec { version: old.version, ..spec.clone() }) == old {
+    if !is_disputed && (JobSpec { version: old.version, ..spec.unwitnessed() }) == old.unwitnessed()
+    {
         let notices = vec![format!("{name} is so already: nothing is to be changed")];
         let (durable, on) = (Durable::Local, vec![doors.facts.name.clone()]);
         return Ok((StatusCode::OK, Json(Accepted { job, name, durable, on, notices })));

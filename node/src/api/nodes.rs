@@ -250,6 +250,14 @@ fn candidate(core: &Core, now: Now, view: NodeView, force: bool) -> Result<Candi
         let complaint = Complaint::new("removed_before", format!("{name} was removed before"));
         return Err(conflict(complaint.because(format!("{by} removed it, which is for ever"))));
     }
+    let relying = core.relying_on(&view.id);
+    if !relying.is_empty() && view.state != "ready" && !force {
+        let jobs = few(relying).join(", ");
+        let complaint = Complaint::new("node_witness", format!("{name} may only be cut off"))
+            .because(format!("it is a witness of {jobs}: should it live, that could run twice"))
+            .hint("--force is your word that it is dead");
+        return Err(conflict(complaint));
+    }
     let mut notices = Vec::new();
     if view.tasks > 0 {
         if matches!(view.state.as_str(), "ready" | "suspect") && !force {
@@ -258,7 +266,10 @@ fn candidate(core: &Core, now: Now, view: NodeView, force: bool) -> Result<Candi
                 .hint("--force removes it all the same; what is wanted is placed elsewhere");
             return Err(conflict(complaint));
         }
-        notices.push(format!("{} of its tasks are placed elsewhere", view.tasks));
+        notices.push(format!(
+            "{} of its tasks are placed elsewhere, if they may run again",
+            view.tasks
+        ));
     }
     if view.rank == 0 {
         notices.push(format!("{name} founded this cluster, which goes on without it"));

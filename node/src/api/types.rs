@@ -26,6 +26,18 @@ pub(crate) struct Submission {
     pub(crate) spec: JobSpec,
     /// Made once by whoever submits: a retry with the same key is the same job.
     pub(crate) key: String,
+    /// No other node is ever given this key. Then not all have to be asked whether they run the job.
+    #[serde(default)]
+    pub(crate) nowhere_else: bool,
+}
+
+impl Submission {
+    /// Without a key it is what nobody asked for before, and is asked of one node.
+    pub(crate) fn new(spec: JobSpec, key: Option<String>) -> Self {
+        let nowhere_else = key.is_none();
+        let key = key.unwrap_or_else(|| format!("{:032x}", rand::random::<u128>()));
+        Self { spec, key, nowhere_else }
+    }
 }
 
 /// `POST /v1/jobs/{job}/update`.

@@ -227,7 +227,7 @@ async fn deploy(job: Ready, client: &mut Client, out: Output) -> Result<u8, Fail
     let answer = match (done, &known) {
         (Done::Updated, Some(known)) => change(known, spec, client).await?,
         _ => {
-            let submission = Submission { spec, key: format!("{:032x}", rand::random::<u128>()) };
+            let submission = Submission::new(spec, None);
             client.post("/v1/jobs", &submission, Patience::Unlimited).await?
         }
     };
@@ -306,7 +306,7 @@ fn are_alike(said: &JobSpec, known: &JobSpec, dry_run: bool) -> bool {
 
 /// A spec without what agents add to it.
 fn bare(spec: &JobSpec, version: u32, dry_run: bool) -> JobSpec {
-    let mut spec = JobSpec { owner: String::new(), version, ..spec.clone() };
+    let mut spec = JobSpec { owner: String::new(), version, ..spec.unwitnessed() };
     spec.count_no_nodes();
     spec.update.went_back = None;
     spec.schedule.iter_mut().for_each(|schedule| schedule.since = WallTime::default());

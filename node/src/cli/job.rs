@@ -10,6 +10,7 @@
 //! named alone (`-e HOME`) and what files say are handed in. Everything that can be known to be
 //! wrong is refused here, before an agent is asked; the agent checks again.
 
+mod loss;
 mod placement;
 
 use std::collections::BTreeMap;
@@ -18,6 +19,7 @@ use std::num::NonZeroU32;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use self::loss::LossArgs;
 pub(crate) use self::placement::PlacementArgs;
 use crate::agent::vet;
 use crate::agent::words::{Fault, Reader};
@@ -39,7 +41,7 @@ use gossip_core::health::HealthSpec;
 use gossip_core::schedule::Schedule;
 use gossip_core::slot::{check_job_name, check_name};
 use gossip_core::spec::{
-    COUNT_MAX, JobSpec, OnLoss, PRIORITIES, Program, STOP_GRACE_MS, Streams, TaskSpec,
+    COUNT_MAX, JobSpec, PRIORITIES, Program, STOP_GRACE_MS, Streams, TaskSpec,
 };
 use gossip_core::spread::Spread;
 
@@ -70,13 +72,20 @@ pub(crate) struct JobArgs {
     /// Start none of them before there is room for all
     #[arg(long, requires = "array", help_heading = "Copies")]
     gang: bool,
+    /// Run no more of them than this at a time
+    #[arg(
+        long,
+        value_name = "N",
+        requires = "array",
+        conflicts_with = "gang",
+        help_heading = "Copies"
+    )]
+    max_concurrent: Option<NonZeroU32>,
     /// When what ended is started again: no, on-failure[:MAX], always, unless-stopped
     #[arg(long, value_name = "WHEN", value_parser = restart::word, help_heading = "Copies")]
     restart: Option<RestartWord>,
-    /// What becomes of a copy whose node is lost: replace runs it elsewhere, and there may be two
-    /// for a while; wait never does; never-twice does once it is sure to run there no more
-    #[arg(long, value_name = "WHAT", value_parser = on_loss, help_heading = "Copies")]
-    on_loss: Option<OnLoss>,
+    #[command(flatten)]
+    loss: LossArgs,
     /// Start once this job is well, or has ended well
     #[arg(long, value_name = "JOB", value_parser = job_name, help_heading = "Copies")]
     after: Vec<String>,
@@ -262,7 +271,8 @@ impl JobArgs {
         self.roll.change(&mut spec.update);
         (spec.after, spec.global, spec.gang) = (self.after, self.global, self.gang);
         spec.schedule = self.cron.map(|cron| Box::new(Schedule::new(cron, self.time_zone)));
-        spec.on_loss = self.on_loss.unwrap_or_default();
+        spec.max_concurrent = self.max_concurrent;
+        self.loss.change(&mut spec);
         spec.priority = self.priority.unwrap_or(spec.priority);
         spec.namespace = self.namespace.unwrap_or(spec.namespace);
         let refused = |fault: Fault| fault.complaint("bad_spec", Reader::Flags);
@@ -331,15 +341,6 @@ fn check_health(health: Option<&HealthSpec>, run: &Program) -> Result<(), Compla
 pub(crate) fn priorities() -> RangedI64ValueParser<u8> {
     let (least, most) = (i64::from(*PRIORITIES.start()), i64::from(*PRIORITIES.end()));
     RangedI64ValueParser::new().range(least..=most)
-}
-
-fn on_loss(text: &str) -> Result<OnLoss, String> {
-    match text {
-        "replace" => Ok(OnLoss::Replace),
-        "wait" => Ok(OnLoss::Wait),
-        "never-twice" => Ok(OnLoss::NeverTwice),
-        _ => Err("write replace, wait or never-twice".to_owned()),
-    }
 }
 
 pub(crate) fn job_name(text: &str) -> Result<String, String> {

@@ -106,11 +106,6 @@ pub(crate) async fn run(mut args: RunArgs, client: &mut Client, out: Output) -> 
     foreground(spec, wish, client, out).await
 }
 
-/// Without a key, what nobody asked for before.
-fn submission(spec: JobSpec, key: Option<String>) -> Submission {
-    Submission { spec, key: key.unwrap_or_else(|| format!("{:032x}", rand::random::<u128>())) }
-}
-
 /// Leaves a job to the cluster, and says what it is called.
 pub(crate) async fn leave(
     mut spec: JobSpec,
@@ -120,7 +115,7 @@ pub(crate) async fn leave(
     out: Output,
 ) -> Result<u8, Failed> {
     ensure(&mut spec, client, out).await?;
-    let submission = submission(spec, key);
+    let submission = Submission::new(spec, key);
     // Its exit code is never a program's, so a refusal needs no code of its own.
     let answer = submit(client, &submission).await?;
     tell_id(id_file, &answer.parse()?, out);
@@ -190,7 +185,7 @@ pub(crate) async fn foreground(
     let Wish { timeout, keyboard, after, id_file } = wish;
     let is_one = spec.groups.iter().map(|group| group.count).sum::<u32>() <= 1;
     let names = if is_one { Names::Hidden } else { Names::Shown };
-    let mut submission = submission(spec, None);
+    let mut submission = Submission::new(spec, None);
     let mut interrupts = Interrupts::catch()?;
     tokio::select! {
         known = ensure(&mut submission.spec, client, out) => known.map_err(Failed::before_start)?,

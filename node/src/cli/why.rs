@@ -1,7 +1,8 @@
-//! `why`: why a job is not running, node by node, asked now.
+//! `why`: why a job is not running, node by node, asked now; and who bid what for what runs.
 
 use gossip_core::health::HealthState;
 use gossip_core::spec::PRIORITY;
+use starling_core::round::{Bid, Round};
 use starling_core::view::TaskView;
 
 use crate::api::types::Why;
@@ -12,6 +13,7 @@ use crate::cli::output::{Format, Output};
 use crate::cli::ps::{kind_word, state_word};
 use crate::cli::run::job_path;
 use crate::cli::table::Table;
+use crate::cli::times;
 
 /// `starling why`.
 pub(crate) async fn run(job: &str, client: &mut Client, out: Output) -> Result<u8, Failed> {
@@ -25,6 +27,10 @@ pub(crate) async fn run(job: &str, client: &mut Client, out: Output) -> Result<u
     let tasks = tasks(&why);
     if !tasks.is_empty() {
         out.table(&tasks)?;
+    }
+    if let Some((line, bids)) = bids(&why) {
+        out.line(&line)?;
+        out.table(&bids)?;
     }
     if why.job.state.is_live() {
         let opinions = opinions(&why);
@@ -99,6 +105,25 @@ fn tasks(why: &Why) -> Table {
         table.row([task.task.clone(), task.node_name.clone(), state, detail]);
     }
     table
+}
+
+/// The last call that placed anything, of those that are remembered.
+fn bids(why: &Why) -> Option<(String, Table)> {
+    let calls = why.opinions.iter().filter_map(|by| Some((by, by.called.as_ref()?)));
+    let (by, (at, round)) = calls.max_by_key(|(_, (at, _))| *at)?;
+    let Round { asked, declined, silent, bids } = round;
+    let mut line =
+        format!("placed last by {} at {}: {asked} asked", by.name, times::timestamp(*at));
+    for (count, what) in [(declined, "declined"), (silent, "not waited for")] {
+        line.extend((*count > 0).then(|| format!(", {count} {what}")));
+    }
+    let mut table = Table::new(["BIDDER", "PRICE", "OFFERED", "WON"]);
+    for Bid { node, price, offered, won } in bids {
+        let name = why.opinions.iter().find(|it| it.node == *node).map(|it| it.name.clone());
+        let name = name.unwrap_or_else(|| node.short());
+        table.row([name, price.to_string(), offered.to_string(), won.to_string()]);
+    }
+    Some((line, table))
 }
 
 fn opinions(why: &Why) -> Table {

@@ -167,7 +167,7 @@ impl Stage {
             ..TaskSpec::of(run)
         };
         let spec = JobSpec::of_task(name.to_owned(), kind, count, task);
-        let submission = Submission { spec, key: format!("{name}-{}", self.mark) };
+        let submission = Submission::new(spec, Some(format!("{name}-{}", self.mark)));
         let mut client = Client::new(self.door(host));
         client.post("/v1/jobs", &submission, Patience::Ordinary).await.map(|_accepted| ())
     }

@@ -128,7 +128,8 @@ impl<'a> Users<'a> {
 
     fn pass(&mut self) {
         let (spec, host) = (self.spec(JobKind::Service, None), self.any_host());
-        let is_acknowledged = post(host, "/v1/jobs", &json!({"key": spec.name, "spec": spec}));
+        let body = json!({"key": spec.name, "nowhere_else": true, "spec": spec});
+        let is_acknowledged = post(host, "/v1/jobs", &body);
         std::thread::sleep(PAUSE);
         let path = format!("/v1/jobs/{}", spec.name);
         let is_scaled = rig::get(host, &path).is_ok_and(|mut job| {

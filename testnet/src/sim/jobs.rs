@@ -13,7 +13,7 @@ use gossip_core::id::{ContentHash, JobId};
 use gossip_core::resources::Resources;
 use gossip_core::restart::Restart;
 use gossip_core::spec::{
-    JobKind, JobSpec, OnLoss, PRIORITIES, PRIORITY, Program, TaskSpec, UpdateSpec,
+    Heal, JobKind, JobSpec, OnLoss, PRIORITIES, PRIORITY, Program, TaskSpec, UpdateSpec,
 };
 use starling_core::effect::Dice;
 
@@ -85,6 +85,14 @@ pub(super) fn draw(dice: &mut Seeded, capacities: &[Resources]) -> Vec<Job> {
         } else if dice.chance(200) {
             spec.on_loss = OnLoss::NeverTwice;
         }
+        if spec.on_loss == OnLoss::Replace && id[1] % 3 == 0 {
+            spec.heal = Heal::Original;
+        }
+        if kind == JobKind::Batch && id[2] % 3 == 0 {
+            spec.reruns = Some(u32::from(spec.on_loss != OnLoss::Wait));
+            let runs_once = spec.runs_once();
+            spec.groups[0].tasks[0].restart.take_if(|_| runs_once);
+        }
         // Half of the first services, where there are hosts for that.
         let has_spare = !crowded && capacities.len() > 2 && spec.may_run_twice();
         spec.update.starts_first = number == 0 && has_spare && id[0] % 2 == 0;
@@ -101,10 +109,12 @@ pub(super) fn draw(dice: &mut Seeded, capacities: &[Resources]) -> Vec<Job> {
 pub fn fit_for_trial(spec: &mut JobSpec) -> BTreeSet<&'static str> {
     let mut had = vec![
         ("cron", spec.schedule.take().is_some()),
+        ("max-concurrent", spec.max_concurrent.take().is_some()),
         ("after", !take(&mut spec.after).is_empty()),
     ];
     for group in &mut spec.groups {
         had.push(("constraints", !take(&mut group.constraints).is_empty()));
+        had.push(("rebalance", take(&mut group.rebalances)));
         for task in &mut group.tasks {
             had.push(("health checks", task.health.take().is_some()));
             had.push(("generic resources", !take(&mut task.amounts).is_empty()));

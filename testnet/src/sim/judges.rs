@@ -13,6 +13,7 @@ mod fair;
 mod gangs;
 mod gaps;
 mod joined;
+mod once;
 pub(super) mod priorities;
 pub(super) mod promises;
 mod reboots;
@@ -34,6 +35,7 @@ use self::capacity::Capacity;
 use self::copies::Healing;
 use self::exits::Exits;
 use self::joined::Joined;
+use self::once::Once;
 use self::priorities::Priorities;
 use self::promises::Promises;
 use self::reboots::Reboots;
@@ -51,6 +53,8 @@ pub enum Judge {
     WarmUp,
     /// No slot whose job says so ever has two tasks.
     Single,
+    /// No task whose job says so is run again.
+    Once,
     /// A bound after healing, each wanted slot that fits has exactly one task.
     Healed,
     /// What matters more has the room of what matters less.
@@ -87,6 +91,7 @@ impl fmt::Display for Judge {
             Judge::Capacity => "capacity",
             Judge::WarmUp => "exactly one in fair weather",
             Judge::Single => "never two where that is said",
+            Judge::Once => "never again where that is said",
             Judge::Healed => "exactly one after healing",
             Judge::Priorities => "who matters more first",
             Judge::Gangs => "all or none",
@@ -130,6 +135,7 @@ pub(super) struct Bench {
     pub(super) priorities: Priorities,
     pub(super) joined: Joined,
     exits: Exits,
+    once: Once,
     pub(super) reboots: Reboots,
     pub(super) bounds: Bounds,
     pub(super) reached: BTreeSet<Situation>,
@@ -180,6 +186,7 @@ impl Bench {
         self.note_update(at, &name.0.slot);
         self.gap_ends(at, &name.0.slot);
         self.judge_restart(at, host, name);
+        self.judge_once(at, host, name);
         self.judge_gang(at, name);
     }
 

@@ -13,7 +13,7 @@ use gossip_core::lease::Word;
 use gossip_core::log::LogId;
 use gossip_core::market::Message;
 use gossip_core::slot::ClaimRank;
-use gossip_core::spec::{OnLoss, Program};
+use gossip_core::spec::{JobSpec, OnLoss, Program};
 use starling_core::core::{Finds, Found};
 use starling_core::effect::Input;
 
@@ -46,6 +46,8 @@ pub enum Mutant {
     HastyUpdate,
     /// Nobody reads that lost copies are to be waited for.
     Impatience,
+    /// Nobody reads how often a task may be lost.
+    Forgiveness,
     /// Witnesses let run whoever asks.
     Credulity,
     /// Nobody makes way for what matters more.
@@ -65,7 +67,7 @@ pub enum Mutant {
 }
 
 /// All flaws with their names and the judge that catches each.
-pub const MUTANTS: [(&str, Mutant, super::Judge); 21] = [
+pub const MUTANTS: [(&str, Mutant, super::Judge); 22] = [
     ("no-hold", Mutant::NoHold, super::Judge::Capacity),
     ("second-award", Mutant::SecondAward, super::Judge::WarmUp),
     ("never-yield", Mutant::NeverYield, super::Judge::Healed),
@@ -78,6 +80,7 @@ pub const MUTANTS: [(&str, Mutant, super::Judge); 21] = [
     ("lost-end", Mutant::LostEnd, super::Judge::Residue),
     ("false-failure", Mutant::FalseFailure, super::Judge::Restarts),
     ("impatience", Mutant::Impatience, super::Judge::Single),
+    ("forgiveness", Mutant::Forgiveness, super::Judge::Once),
     ("credulity", Mutant::Credulity, super::Judge::Single),
     ("selfishness", Mutant::Selfishness, super::Judge::Priorities),
     ("daydream", Mutant::Daydream, super::Judge::Gangs),
@@ -143,34 +146,20 @@ impl Mutant {
                 }
                 Some(Input::Updates(updates))
             }
-            (Mutant::EarlyLeave, Input::Updates(mut updates)) => {
-                for (_, update) in &mut updates {
-                    if let Update::Spec { spec, .. } = update {
-                        spec.update.starts_first = false;
-                    }
-                }
-                Some(Input::Updates(updates))
+            (Mutant::EarlyLeave, input) => {
+                Some(misread(input, |spec| spec.update.starts_first = false))
             }
-            (Mutant::Impatience, Input::Updates(mut updates)) => {
-                for (_, update) in &mut updates {
-                    if let Update::Spec { spec, .. } = update
-                        && spec.on_loss == OnLoss::Wait
-                    {
-                        spec.on_loss = OnLoss::Replace;
-                    }
+            (Mutant::Forgiveness, input) => Some(misread(input, |spec| spec.reruns = None)),
+            (Mutant::Impatience, input) => Some(misread(input, |spec| {
+                if spec.on_loss == OnLoss::Wait {
+                    spec.on_loss = OnLoss::Replace;
                 }
-                Some(Input::Updates(updates))
-            }
-            (Mutant::Solitude, Input::Updates(mut updates)) => {
-                for (_, update) in &mut updates {
-                    if let Update::Spec { spec, .. } = update
-                        && let Program::Container(container) = &mut spec.groups[0].tasks[0].run
-                    {
-                        container.network = NetworkSpec::None;
-                    }
+            })),
+            (Mutant::Solitude, input) => Some(misread(input, |spec| {
+                if let Program::Container(container) = &mut spec.groups[0].tasks[0].run {
+                    container.network = NetworkSpec::None;
                 }
-                Some(Input::Updates(updates))
-            }
+            })),
             (Mutant::NoEpochOrder, Input::Updates(updates)) => {
                 Some(Input::Updates(updates.into_iter().map(|update| raise(me, update)).collect()))
             }
@@ -207,6 +196,18 @@ impl Mutant {
         }
         entries
     }
+}
+
+/// The same, with all specs that it brings changed so.
+fn misread(mut input: Input, change: impl Fn(&mut JobSpec)) -> Input {
+    if let Input::Updates(updates) = &mut input {
+        for (_, update) in updates {
+            if let Update::Spec { spec, .. } = update {
+                change(spec);
+            }
+        }
+    }
+    input
 }
 
 /// By how much the others' claims are raised.

@@ -9,6 +9,7 @@ use std::sync::OnceLock;
 use gossip_core::fact::{Grants, NodeCard};
 use gossip_core::grant::Chain;
 use gossip_core::id::NodeId;
+use gossip_core::lease::WITNESSES_MIN;
 use gossip_core::resources::Resources;
 use gossip_core::sign::Key;
 use gossip_core::spec::{JobKind, OnLoss};
@@ -307,7 +308,8 @@ impl World {
     fn only_host(&self, ask: &Ask) -> Option<usize> {
         let Ask::Submit { job, spec } = ask else { return None };
         let place = usize::from(job.as_bytes()[0]) % self.hosts.len();
-        (spec.on_loss == OnLoss::Wait && self.air.now < HEAL_AT).then_some(place)
+        let is_pinned = spec.on_loss == OnLoss::NeverTwice && self.hosts.len() < WITNESSES_MIN;
+        ((spec.on_loss == OnLoss::Wait || is_pinned) && self.air.now < HEAL_AT).then_some(place)
     }
 
     fn room(&self) -> Vec<Resources> {

@@ -120,6 +120,9 @@ pub enum BadSpec {
     /// Copies that come and go, or more than one tender gives away.
     #[error("gang: tasks of a batch start together, at most {CALL_SLOTS_MAX} of them")]
     Gang,
+    /// A few at a time of what is all there at once.
+    #[error("max_concurrent: it is for the tasks of an array that need not start together")]
+    Concurrent,
     /// Something that runs, in what says how much may.
     #[error("quota: it is a namespace's, and no job has one")]
     Quota,
@@ -135,6 +138,23 @@ pub enum BadSpec {
          where it keeps files, shares a network, is on each node, or must never run twice"
     )]
     StartsFirst,
+    /// A choice between two copies, of which there are never two.
+    #[error("heal: it says which of two copies stays, and this job never has two")]
+    Heal,
+    /// A limit for what is always kept running, or one that is never reached.
+    #[error("reruns: a limit is for a batch, and at most {most}", most = super::RERUNS_MAX)]
+    Reruns,
+    /// Never again, and elsewhere if its node is silent.
+    #[error(
+        "reruns: a task that never runs again waits for its node, and is not replaced or restarted"
+    )]
+    RunsOnce,
+    /// Copies that have their place.
+    #[error(
+        "strategy: rebalance moves copies of a service; not those that keep files, share a network, \
+         are on each node, are spread over a label, or must never run twice"
+    )]
+    Rebalance,
     /// No time at all.
     #[error("time limit: it must be more than 0")]
     TimeLimit,

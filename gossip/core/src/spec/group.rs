@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 
 use super::{
     BadSpec, CLOCKS_VERSION, CONSTRAINT_VERSION, COUNT_MAX, FIRST_VERSION, GPU_VERSION,
-    JOIN_VERSION, LEASE_VERSION, LIFE_VERSION, Program, TaskSpec, Unknown,
+    JOIN_VERSION, LEASE_VERSION, LIFE_VERSION, Program, RERUN_VERSION, TaskSpec, Unknown,
 };
 use crate::constraint::{CONSTRAINTS_MAX, Constraint};
 use crate::container::MountSpec;
@@ -47,6 +47,9 @@ pub struct GroupSpec {
     /// Whether its copies go to the fullest node that has room, and not to the emptiest.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub packs: bool,
+    /// Whether copies that run are moved, one by one, to nodes that have two fewer.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub rebalances: bool,
     /// What a newer version wrote.
     #[serde(flatten)]
     pub unknown: Unknown,
@@ -57,6 +60,7 @@ impl GroupSpec {
     pub(super) fn version(&self) -> u32 {
         let has_clocks = |it: &TaskSpec| matches!(&it.run, Program::Container(it) if it.own_clocks);
         match self {
+            _ if self.rebalances => RERUN_VERSION,
             _ if self.tasks.iter().any(has_clocks) => CLOCKS_VERSION,
             _ if self.limit_kinds().contains(&LimitKind::High) => CLOCKS_VERSION,
             _ if self.packs || self.neighbours().next().is_some() => LIFE_VERSION,

@@ -18,6 +18,7 @@ use gossip_core::spec::{JobSpec, OnLoss};
 use super::Core;
 use crate::effect::{Ack, Ask, Effect, Fate, Kept, Now, Reply, Ticket};
 use crate::event::What;
+use crate::hurry::HURRY_FOR;
 
 /// How long an answer waits for other members' fsync.
 const REPLICATE_FOR: Duration = Duration::from_secs(2);
@@ -110,11 +111,15 @@ impl Core {
                 Ok(entries) => (job, entries),
                 Err(reply) => return out.push(Effect::Reply { request, reply }),
             },
-            Ask::SubmitOnce { job, spec } => {
+            Ask::SubmitOnce { job, spec, nowhere_else } => {
                 let known = self.state.job(&job).and_then(JobIntent::generation);
                 let known = known.and_then(|it| self.state.spec(&it.spec)).cloned();
                 let ask = Ask::Submit { job, spec: known.map_or(spec, Box::new) };
-                return self.asked(now, (request, ack), ask, out);
+                self.asked(now, (request, ack), ask, out);
+                if !nowhere_else {
+                    self.drives.entry(job).and_modify(|drive| drive.end_hurry(now.moment));
+                }
+                return;
             }
             Ask::Update { job, spec, over } => match self.update(now, job, &spec, over) {
                 Ok(entries) => (job, entries),
@@ -204,6 +209,9 @@ impl Core {
         if again.is_none() && spec.quota.is_none() {
             out.push(Effect::Tell(What::JobSubmitted { job, name: spec.name.clone() }));
         }
+        if self.state.job(&job).is_none() && !self.drives.contains_key(&job) {
+            self.drives.entry(job).or_default().hurries_until = Some(now.moment + HURRY_FOR);
+        }
         Ok(self.go_to(now, job, generation, blob))
     }
 
@@ -229,8 +237,8 @@ impl Core {
         Ok(self.go_to(now, job, generation, blob))
     }
 
-    /// What a job may become, as it is written.
-    pub(crate) fn vetted(&self, job: &JobId, spec: &JobSpec) -> Result<JobSpec, Reply> {
+    /// What a job would be as it is written, or why it cannot be so, whoever has room for it.
+    pub fn vetted(&self, job: &JobId, spec: &JobSpec) -> Result<JobSpec, Reply> {
         let bad = |reason: String| Reply::BadSpec { reason };
         let spec = self.witnessed(job, spec)?;
         spec.check().map_err(|e| bad(e.to_string()))?;

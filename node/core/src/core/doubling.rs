@@ -115,18 +115,20 @@ impl Core {
         let starts_first =
             self.state.spec(&rank.generation.spec).is_some_and(|it| it.update.starts_first);
         // A successor that was to start first is no double.
-        let is_doubled =
-            |own: ClaimRank| own < rank && !(starts_first && own.generation < rank.generation);
-        if let Some((id, it)) = self.allocations.range_mut(AllocationId::first(slot)..).next()
-            && id.slot == *slot
+        let is_doubled = |own: ClaimRank| {
+            self.outranks(&rank, &own) && !(starts_first && own.generation < rank.generation)
+        };
+        let is_doubled = self.of_slot(slot).next().is_some_and(|it| is_doubled(it.claim.rank(me)));
+        if let Some((_, it)) = self.allocations.range_mut(AllocationId::first(slot)..).next()
             && let Phase::Running(own) = it.phase
-            && is_doubled(it.claim.rank(me))
+            && is_doubled
         {
             it.doubled.get_or_insert((rank, since.max(own)));
         }
         // A task of a batch may have come to its end here before the two heard of each other.
-        let is_own =
-            |own: &ClaimRank| own.node == me && own.generation == rank.generation && *own < rank;
+        let is_own = |own: &ClaimRank| {
+            own.node == me && own.generation == rank.generation && self.outranks(&rank, own)
+        };
         let ended = self.state.outcomes(slot).find(|(own, it)| is_own(own) && it.end.is_final());
         if let Some((_, outcome)) = ended.filter(|_| is_news && claim.restarts == 0) {
             self.doubles.count(slot, [me, rank.node], (since, moment_of(now, outcome.at, 0)), out);

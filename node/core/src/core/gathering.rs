@@ -54,7 +54,12 @@ impl Core {
                 self.launch(now, &id, out);
             } else if until <= now.moment {
                 let reason = "not all that start with it found room".to_owned();
-                self.finish(now, &id, TaskEnd::Lost { reason }, out);
+                // It never ran, and must not count as a loss where those are counted.
+                let end = match self.allocations.get(&id).map(|it| it.generation) {
+                    Some(of) if self.counts_losses(&of) => TaskEnd::GivenBack { reason },
+                    _ => TaskEnd::Lost { reason },
+                };
+                self.finish(now, &id, end, out);
             } else {
                 self.look_again(*job, until);
             }

@@ -61,10 +61,14 @@ impl GivenBack {
             return;
         }
         let pause = last.map_or(AWAY_FIRST, |last| (last.pause * 2).min(AWAY_MAX));
-        if last.is_none() && self.groups.len() >= GROUPS_MAX {
+        self.keep(of, Away { until: now + pause, pause, reason });
+    }
+
+    fn keep(&mut self, of: Of, away: Away) {
+        if !self.groups.contains_key(&of) && self.groups.len() >= GROUPS_MAX {
             self.groups.pop_first();
         }
-        self.groups.insert(of, Away { until: now + pause, pause, reason });
+        self.groups.insert(of, away);
     }
 
     /// Something of that group runs here: whatever was lacking is there.
@@ -87,6 +91,17 @@ impl Core {
         let of = (*job, group.clone(), *generation);
         let away = self.given_back.groups.get(&of).filter(|away| now < away.until)?;
         Some(Decline::Unfit { reason: away.reason.clone() })
+    }
+
+    /// A copy was stopped here to run elsewhere: it would come straight back if this node were
+    /// cheaper for having its image.
+    pub(super) fn stand_aside(&mut self, now: Moment, (job, group, own): Of) {
+        let called = self.state.spec_of(&job).map(|(newest, _)| newest).filter(|it| *it != own);
+        for generation in called.into_iter().chain([own]) {
+            let reason = "it has just passed a copy on".to_owned();
+            let away = Away { until: now + AWAY_FIRST, pause: AWAY_FIRST, reason };
+            self.given_back.keep((job, group.clone(), generation), away);
+        }
     }
 
     /// A task was not started, and this machine is to blame.

@@ -17,7 +17,7 @@ use gossip_core::spec::{JobKind, JobSpec, TaskSpec};
 use super::joining::Joins;
 use super::leasing::lease_for;
 use super::{Called, Core};
-use crate::allocation::{Allocation, PARTED, Phase, RESTART_FORGIVEN};
+use crate::allocation::{Allocation, Cause, PARTED, Phase, RESTART_FORGIVEN};
 use crate::effect::{Effect, Launch, Now, Ticket};
 use crate::event::What;
 use crate::lease::Lease;
@@ -40,6 +40,7 @@ impl Core {
         let is_single = self.waits_for_lost(&call.job);
         let is_leased = self.is_leased(&call.job);
         let stops_first = self.stops_first(&call.job);
+        let spec = self.called_spec(call);
         for index in &call.indices {
             let slot = SlotId { job: call.job, group: call.group.clone(), index: *index };
             match self.of_slot(&slot).last() {
@@ -50,7 +51,10 @@ impl Core {
                 None if is_leased => {
                     held.extend(self.claimed_elsewhere(&slot).map(|rank| (*index, rank)));
                 }
-                None => {}
+                None => {
+                    let had = spec.as_ref().ok().and_then(|spec| self.has_had(call, spec, &slot));
+                    held.extend(had.map(|rank| (*index, rank)));
+                }
             }
         }
         let decline = |decline, held| Answer {
@@ -69,7 +73,7 @@ impl Core {
         } else if let Some(away) = away {
             decline(away, held)
         } else {
-            match self.called_spec(call) {
+            match spec {
                 Err(reason) => decline(Decline::Unfit { reason }, held),
                 Ok(_) if stopping.len() + held.len() >= call.indices.len() => {
                     not_bidding("its last copy has not stopped yet", held)
@@ -399,6 +403,7 @@ impl Core {
         end: TaskEnd,
         out: &mut Vec<Effect>,
     ) {
+        let counts = self.allocations.get(id).is_some_and(|it| self.counts_losses(&it.generation));
         let Some(it) = self.allocations.get_mut(id).filter(|it| it.has_task()) else { return };
         it.unproven &= !it.claim.is_ready();
         self.doubles.close(it, self.me, now.moment, out);
@@ -409,7 +414,8 @@ impl Core {
         let excuse = unheard.or(parted);
         let is_to_blame = excuse.is_none();
         let end = excuse.unwrap_or(end);
-        if it.stop.is_some() || !it.starts_again(kind, &end) {
+        let is_counted = counts && matches!(end, TaskEnd::Lost { .. });
+        if it.stop.is_some() || is_counted || !it.starts_again(kind, &end) {
             return self.finish(now, id, end, out);
         }
         if let Phase::Running(since) = it.phase
@@ -442,6 +448,10 @@ impl Core {
         self.bidder.ledger.free_claim(id);
         self.keep_for_next(now.moment, id);
         self.end_lease(&it, out);
+        if it.stop == Some(Cause::Moved) {
+            let of = (id.slot.job, id.slot.group.clone(), it.generation);
+            self.stand_aside(now.moment, of);
+        }
         self.part(id, None, out);
         let end = it.end(end);
         let outcome = Outcome {
@@ -484,10 +494,16 @@ impl Core {
             Phase::Stranded => settled && self.is_startable(it),
             _ => false,
         };
-        let ids: Vec<_> =
-            self.allocations.values().filter(|it| due(it)).map(|it| it.id.clone()).collect();
-        for id in ids {
-            self.launch(now, &id, out);
+        let is_lost =
+            |it: &Allocation| it.phase == Phase::Stranded && self.counts_losses(&it.generation);
+        let all = self.allocations.values().filter(|it| due(it));
+        for (id, is_lost) in all.map(|it| (it.id.clone(), is_lost(it))).collect::<Vec<_>>() {
+            if is_lost {
+                let reason = "its node started anew, and it was gone".to_owned();
+                self.finish(now, &id, TaskEnd::Lost { reason }, out);
+            } else {
+                self.launch(now, &id, out);
+            }
         }
         let probing: Vec<_> = self
             .allocations

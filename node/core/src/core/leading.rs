@@ -25,7 +25,9 @@ impl Core {
         if from == self.me || self.state.job(&job).is_none() {
             return;
         }
-        self.drives.entry(job).or_default().is_sure = false;
+        let drive = self.drives.entry(job).or_default();
+        drive.is_sure = false;
+        drive.end_hurry(now.moment);
         let drives = self.lines.has(&job);
         if drives && self.rank(&job, &self.me) < self.rank(&job, &from) {
             // It did not hear of this one, and stands down.

@@ -64,31 +64,26 @@ impl Core {
     /// The spec as it is written: with its witnesses, where it needs some. They never change.
     pub(super) fn witnessed(&self, job: &JobId, spec: &JobSpec) -> Result<JobSpec, Reply> {
         let bad = |reason: String| Reply::BadSpec { reason };
-        let mut spec = JobSpec { witnesses: Vec::new(), ..spec.clone() };
+        let mut spec = spec.unwitnessed();
         let is_leased = spec.on_loss == OnLoss::NeverTwice;
         if self.state.job(job).is_some() {
             // What it runs is not known here yet.
             let (_, before) = self.state.spec_of(job).ok_or(Reply::Busy)?;
-            if (before.on_loss == OnLoss::NeverTwice) != is_leased {
+            if (before.on_loss == OnLoss::NeverTwice || before.is_pinned()) != is_leased {
                 let why = "whether a job's copies are never to run twice is said when it is \
                            submitted, and holds for good";
                 return Err(bad(why.to_owned()));
             }
-            spec.witnesses.clone_from(&before.witnesses);
+            if is_leased {
+                spec.witnessed_by(before.witnesses.clone());
+            }
         } else if is_leased {
             let members: BTreeSet<_> = self.others().chain([self.me]).collect();
-            if members.len() < WITNESSES_MIN {
-                return Err(bad(format!(
-                    "on_loss: never-twice takes {WITNESSES_MIN} nodes, for most of them to say what \
-                     runs, and there are {}; `wait` takes one",
-                    members.len()
-                )));
-            }
             let count = if members.len() < WITNESSES_MAX { WITNESSES_MIN } else { WITNESSES_MAX };
             let mut ranked: Vec<_> = members.iter().copied().collect();
             ranked.sort_by_key(|node| rendezvous::rank(job.as_bytes(), node, &members));
             ranked.truncate(count);
-            spec.witnesses = ranked;
+            spec.witnessed_by(ranked);
         }
         Ok(spec)
     }
@@ -218,7 +213,11 @@ impl Core {
         if it.phase != Phase::Leaseless {
             return;
         }
+        let (has_run, generation) = (it.has_run, it.generation);
         match why {
+            Refusal::Outranked if !has_run && self.counts_losses(&generation) => {
+                self.stop(now, &id, Cause::Superseded, out);
+            }
             Refusal::Held(by) if self.lives_with(&by, slot) => {
                 self.stop(now, &id, Cause::Superseded, out);
             }
@@ -257,9 +256,23 @@ impl Core {
         leases.for_each(|lease| lease.slept(by));
     }
 
+    /// Live jobs of which fewer witnesses would be most once that node is removed. Should it live
+    /// behind a cut, most of the others and most of these need not have one in common.
+    pub fn relying_on(&self, node: &NodeId) -> Vec<String> {
+        let relies = |spec: &&JobSpec| {
+            let members = spec.witnesses.iter().filter(|it| !self.state.is_out(it)).count();
+            spec.on_loss == OnLoss::NeverTwice
+                && spec.witnesses.contains(node)
+                && members.is_multiple_of(2)
+        };
+        let live = self.state.jobs().filter(|(job, _)| !self.is_over(job));
+        let specs = live.filter_map(|(job, _)| Some(self.state.spec_of(job)?.1));
+        specs.filter(relies).map(JobSpec::reference).collect()
+    }
+
     /// Why a job's copies are not let run, where most of their witnesses are lost.
     pub(crate) fn lacks_witnesses(&self, job: &JobId) -> Option<String> {
-        let (_, spec) = self.state.spec_of(job)?;
+        let (_, spec) = self.state.spec_of(job).filter(|_| self.is_leased(job))?;
         let members = spec.witnesses.iter().filter(|node| !self.state.is_out(node));
         let members: Vec<_> = members.collect();
         let lost: Vec<_> = members.iter().filter(|node| self.is_lost(node)).collect();

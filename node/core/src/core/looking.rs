@@ -32,6 +32,7 @@ impl Core {
             self.dirty.remove(&job);
             self.looked.insert(job, now.moment);
             self.look_at_holdings(now, dice, &job, out);
+            self.look_at_balance(now, &job, out);
             self.gather(now, &job, out);
             self.look_at_needs(now, dice, &job, out);
             self.look_at_remains(&job, out);

@@ -15,12 +15,13 @@ use gossip_core::intent::JobIntent;
 use gossip_core::market::{Answer, CALL_SLOTS_MAX, Message};
 use gossip_core::moment::WallTime;
 use gossip_core::slot::{COUNTER_MAX, Epoch, Generation, SlotId};
-use gossip_core::spec::{GroupSpec, JobKind, OnLoss, PRIORITY};
+use gossip_core::spec::{GroupSpec, JobKind, JobSpec, OnLoss, PRIORITY};
 
 use super::{Core, following, joining};
 use crate::driver::ANNOUNCE_EVERY;
 use crate::effect::{Dice, Effect, Now};
 use crate::footprint::Footprint;
+use crate::hurry::Hurry;
 use crate::lines::{Told, Turn};
 use crate::liveness::LOST_AFTER;
 use crate::sharing::Sharing;
@@ -48,7 +49,7 @@ impl Core {
             self.drives.remove(job);
             return self.lines.leave(job);
         }
-        let open = self.open_slots(now, job);
+        let mut open = self.open_slots(now, job);
         if self.state.job(job).and_then(JobIntent::generation).is_none() {
             self.looked.remove(job);
             if self.state.job(job).is_some_and(|intent| intent.removed) {
@@ -93,7 +94,11 @@ impl Core {
             return self.look_again(*job, turn);
         }
         self.announce(now, job, out);
-        if self.lines.asking().contains(job) {
+        self.write_off(now, &mut open, out);
+        if open.is_empty() {
+            self.lines.leave(job);
+            self.look_again(*job, now.moment + LOST_AFTER);
+        } else if self.lines.asking().contains(job) {
             self.open_tender(now, dice, job, open, out);
         } else {
             let (turn, what) = self.place_in_line(job, &open);
@@ -197,7 +202,8 @@ impl Core {
         let done = self.drives.get(job).map_or(0, |drive| drive.done);
         let mut wanted = self.state.wanted_after(job, done).peekable();
         let done = wanted.peek().map_or(done, |slot| slot.index - 1);
-        let open = wanted.filter(is_open).take(most.unwrap_or(usize::MAX));
+        let places = most.into_iter().chain(self.places_left(job, counts)).min();
+        let open = wanted.filter(is_open).take(places.unwrap_or(usize::MAX));
         let mut open: Vec<_> = open.map(|slot| (slot.clone(), runs(&slot))).collect();
         let all = open.len();
         open.retain(|(slot, generation)| self.partner_home(slot, generation) != Some(None));
@@ -232,6 +238,20 @@ impl Core {
         Some(usize::try_from(all).unwrap_or(usize::MAX).clamp(CALLED_MIN, CALL_SLOTS_MAX))
     }
 
+    /// How many more tasks of an array may be placed now, where its job bounds that.
+    pub(crate) fn places_left(
+        &self,
+        job: &JobId,
+        counts: impl Fn(&NodeId) -> bool,
+    ) -> Option<usize> {
+        let (_, spec) = self.state.spec_of(job)?;
+        let (most, group) = (spec.max_concurrent?, spec.groups.first()?);
+        let claims = self.state.claims_in(*job, &group.name).filter(|(node, _)| counts(node));
+        let awarded = self.drives.get(job).into_iter().flat_map(|drive| drive.pending.keys());
+        let taken: BTreeSet<_> = claims.map(|(_, claim)| &claim.slot).chain(awarded).collect();
+        Some((most.get() as usize).saturating_sub(taken.len()))
+    }
+
     /// Whether a node that counts has a slot, at this generation if one is said.
     pub(super) fn is_claimed(
         &self,
@@ -246,6 +266,12 @@ impl Core {
     }
 
     fn announce(&mut self, now: Now, job: &JobId, out: &mut Vec<Effect>) {
+        let hurries_until = self.drives.get(job).and_then(|drive| drive.hurries_until);
+        if let Some(until) = hurries_until.filter(|until| now.moment < *until)
+            && Hurry::shortlists(self.others().count())
+        {
+            return self.look_again(*job, until);
+        }
         let Some(drive) = self.drives.get_mut(job) else { return };
         let (is_due, says_more) = (drive.announces(now.moment), drive.says_more());
         if is_due {
@@ -304,7 +330,7 @@ impl Core {
         let seen = lot.iter().map(|slot| self.state.epoch_counter(slot)).max().unwrap_or(0);
         // Tenders that came to nothing left no claim, but bidders remember them.
         let counter = seen.max(self.drives.get(job).map_or(0, |drive| drive.floor));
-        let epoch = Epoch { counter: counter.saturating_add(1), tender: dice.roll() };
+        let mut epoch = Epoch { counter: counter.saturating_add(1), tender: dice.roll() };
         let Ok((_, blob)) = spec.to_blob() else { return };
         let lot = Lot {
             job: *job,
@@ -320,13 +346,28 @@ impl Core {
             sharing,
         };
         let mut steps = Vec::new();
-        let tender = Tender::open(now.moment, epoch, lot, self.alive(), &mut steps);
+        let tender = match self.hurry(now, &lot, spec).filter(|_| counter == 0) {
+            Some(hurry) => {
+                // An heir's first call has the same counter, and is all but always the later one then.
+                epoch.tender &= u64::MAX >> 8;
+                Tender::hurried(now.moment, epoch, lot, hurry, &mut steps)
+            }
+            None => Tender::open(now.moment, epoch, lot, self.alive(), &mut steps),
+        };
         let drive = self.drives.entry(*job).or_default();
         drive.tender = Some(tender);
         drive.is_sure = true;
         drive.floor = epoch.counter;
         drive.called = Some(called);
         self.follow(now, job, steps, out);
+    }
+
+    /// Where a job has just come, and nothing but prices says who is to have it.
+    fn hurry(&self, now: Now, lot: &Lot, spec: &JobSpec) -> Option<Hurry> {
+        let until = self.drives.get(&lot.job)?.hurries_until.filter(|until| now.moment < *until)?;
+        let is_plain = lot.homes.is_empty() && lot.doubted.is_empty() && !lot.all_or_none;
+        let group = spec.group(&lot.group).filter(|it| is_plain && it.spread.is_empty())?;
+        Some(Hurry::new(until, lot.indices.len(), self.least_prices(group)))
     }
 
     /// Where the copies of a group are by now that are not called for, if they are to be spread.
@@ -420,7 +461,8 @@ impl Core {
     fn close_tender(&mut self, now: Now, job: &JobId, closed: Closed, out: &mut Vec<Effect>) {
         self.note_seats(job, &closed);
         let Some(drive) = self.drives.get_mut(job) else { return };
-        let Some(tender) = drive.tender.take() else { return };
+        let Some(mut tender) = drive.tender.take() else { return };
+        tender.take_round().into_iter().for_each(|it| self.rounds.keep(*job, now.wall, it));
         let (group, epoch) = (tender.group().clone(), tender.epoch());
         let taken = closed.claimed.iter().chain(&closed.unanswered);
         let taken = taken.map(|(index, _)| (*index, epoch));

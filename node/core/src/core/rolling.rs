@@ -175,8 +175,8 @@ impl Core {
     pub(super) fn price_of_fetching_late(&self, call: &Call, spec: &JobSpec) -> u64 {
         let makes_way = |index: &u32| {
             let slot = SlotId { job: call.job, group: call.group.clone(), index: *index };
-            let first = self.state.outcomes(&slot).next();
-            first.is_some_and(|(rank, _)| rank.generation < call.generation)
+            let last = self.state.outcomes(&slot).filter(|(_, it)| it.end.has_run()).last();
+            last.is_some_and(|(rank, _)| rank.generation < call.generation)
         };
         let lacks = spec.group(&call.group).is_some_and(|group| self.bidder.stock.lacks(group));
         let is_late = lacks && spec.kind == JobKind::Service && call.indices.iter().any(makes_way);

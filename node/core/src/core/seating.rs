@@ -105,6 +105,13 @@ impl Core {
         }
     }
 
+    /// The award of a slot to a node that was removed since, of which no end is known.
+    pub(super) fn seated_on_removed(&self, slot: &SlotId) -> Option<(Epoch, NodeId)> {
+        let (node, epoch) = (*self.seats.given.get(slot)?)?;
+        let has_ended = self.state.outcomes(slot).any(|(rank, _)| rank.epoch == epoch);
+        (self.state.is_out(&node) && !has_ended).then_some((epoch, node))
+    }
+
     /// For whom an open slot waits, where that keeps it from being placed.
     pub(crate) fn waits_for(&self, slot: &SlotId) -> Option<String> {
         if !self.waits_for_lost(&slot.job) {

@@ -12,7 +12,9 @@ use gossip_core::slot::{Generation, SlotId};
 use gossip_core::spec::{GroupSpec, JobKind, JobSpec, PRIORITY};
 
 use super::Core;
+use crate::bidder;
 use crate::footprint::{Footprint, Ground};
+use crate::stock::Stock;
 
 /// How often it is looked whether there is somebody by now.
 pub(super) const LOOK_EVERY: Duration = Duration::from_secs(5);
@@ -25,6 +27,27 @@ impl Core {
             && self.free(node).fits(&group.ask())
             && self.could_run(node, group)
             && self.bears(node, slot, group)
+    }
+
+    /// All who live, with the least that each would take for a job's first copy. The order is this
+    /// node's own, and stays: so it asks the same again, and others ask others.
+    pub(super) fn least_prices(&self, group: &GroupSpec) -> Vec<(NodeId, u64)> {
+        let least = |node: &NodeId| {
+            let (capacity, ask) = (self.state.node(node)?.capacity, group.ask());
+            let details = self.adverts.get(node).map(|it| it.details.as_deref());
+            let fetching = match details {
+                _ if !self.could_run(node, group) => return None,
+                _ if *node == self.me => self.bidder.stock.price(group),
+                Some(details) => details.map_or(0, |it| Stock::price_by(it, group)),
+                None => return Some(0),
+            };
+            let used = capacity.saturating_sub(&self.free(node)).saturating_add(&ask);
+            let takes = capacity.fits(&used) && !self.declines(node);
+            takes.then(|| bidder::price(group, (&used, &capacity), 0) + fetching)
+        };
+        let alive = self.alive();
+        let from_me = alive.range(self.me..).chain(alive.range(..self.me));
+        from_me.map(|node| (*node, least(node).unwrap_or(u64::MAX))).collect()
     }
 
     /// Whether ports, pools and the copies of other slots on a node leave it a place there.

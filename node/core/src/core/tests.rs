@@ -4,6 +4,8 @@
 //! what is said can be read line by line.
 
 mod adverts;
+mod arrays;
+mod balancing;
 mod bounding;
 mod describing;
 mod everywhere;
@@ -11,9 +13,12 @@ mod following;
 mod forecasting;
 mod gathering;
 mod giving;
+mod healing;
+mod hurrying;
 mod joining;
 mod keeping;
 mod leasing;
+mod losing;
 mod neighbours;
 mod parting;
 mod preempting;
@@ -148,7 +153,10 @@ fn a_job_given_to_any_node_is_spread_over_all_of_them() {
 fn what_is_submitted_once_stays_as_it_came_first() {
     let mut cluster = Cluster::new(&[1000, 1000]);
     for (node, cpu_milli) in [(0, 100), (1, 200)] {
-        cluster.ask(node, Ask::SubmitOnce { job: job(), spec: Box::new(spec(cpu_milli)) });
+        cluster.ask(
+            node,
+            Ask::SubmitOnce { job: job(), spec: Box::new(spec(cpu_milli)), nowhere_else: false },
+        );
     }
     assert!(matches!(cluster.replies[..], [Reply::Accepted { .. }, Reply::Accepted { .. }]));
     assert_eq!(cluster.cores[1].state().job(&job()).expect("known").generations.len(), 1);

@@ -74,6 +74,10 @@ impl Core {
         let rank = rendezvous::rank(job.as_bytes(), &self.me, &self.alive()) as u64;
         let is_its_turn = now.wall.0 >= due.0.saturating_add(rank.saturating_mul(TURN_MS));
         let is_able = self.hindrance().is_none() && self.clock_is_off().is_none();
+        // Whoever begins a run places it, and no witness would keep a second one from doing so.
+        let is_single =
+            self.state.spec_of(job).is_some_and(|(_, it)| it.is_pinned() || it.runs_once());
+        let is_its_turn = if is_single { !self.leaves_placing(job) } else { is_its_turn };
         is_its_turn && is_able && !self.runs_of(job).any(|(_, run)| !self.is_over(&run))
     }
 

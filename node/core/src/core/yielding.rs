@@ -11,6 +11,7 @@ use gossip_core::fact::TaskEnd;
 use gossip_core::id::{JobId, NodeId};
 use gossip_core::market::Message;
 use gossip_core::slot::{ClaimRank, SlotId};
+use gossip_core::spec::Heal;
 
 use super::Core;
 use crate::allocation::{Allocation, Cause, Phase};
@@ -73,7 +74,24 @@ impl Core {
     pub(super) fn better_claim(&self, it: &Allocation) -> Option<ClaimRank> {
         let own = it.claim.rank(self.me);
         let claims = self.state.claims(&it.id.slot).filter(|(node, _)| !self.is_lost(node));
-        claims.map(|(node, claim)| claim.rank(*node)).filter(|rank| *rank > own).max()
+        let claims = claims.filter(|(node, claim)| **node != self.me || claim.rank(self.me) > own);
+        // What its node lost has nothing that would be worth keeping.
+        let is_gone = it.phase == Phase::Stranded;
+        let is_better = |rank: &ClaimRank| self.outranks(rank, &own) || (is_gone && *rank > own);
+        let better = claims.map(|(node, claim)| claim.rank(*node)).filter(is_better);
+        better.reduce(|best, next| if self.outranks(&next, &best) { next } else { best })
+    }
+
+    /// Whether of two claims for a slot the one stays. Of one generation that is for its spec to say,
+    /// and who does not know that yet says no.
+    pub(super) fn outranks(&self, one: &ClaimRank, other: &ClaimRank) -> bool {
+        if one.generation != other.generation {
+            return one > other;
+        }
+        self.state.spec(&one.generation.spec).is_some_and(|spec| match spec.heal {
+            Heal::Replacement => one > other,
+            Heal::Original => one < other,
+        })
     }
 
     fn outranked(
@@ -89,7 +107,8 @@ impl Core {
             |it: &Allocation| it.generation < better.generation && self.serves_on(&it.claim);
         let is_planned = self.allocations.get(id).is_some_and(is_planned);
         let Some(it) = self.allocations.get_mut(id) else { return };
-        if better.node == me || !it.has_task() {
+        // An earlier claim may be one whose end is not known here yet.
+        if better > it.claim.rank(me) && (better.node == me || !it.has_task()) {
             // An older claim of this node, or nothing runs: there is nothing to keep up.
             return self.stop(now, id, Cause::Superseded, out);
         }
@@ -152,7 +171,7 @@ impl Core {
             return;
         }
         let Some(id) = self.of_slot(slot).find(asked).map(|it| it.id.clone()) else { return };
-        self.order_stop(&id, Cause::Superseded, out);
+        self.stop(now, &id, Cause::Superseded, out);
     }
 
     /// Stops everything here; what is still wanted runs elsewhere.

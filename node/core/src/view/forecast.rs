@@ -18,7 +18,6 @@ use gossip_core::spec::JobSpec;
 use serde::{Deserialize, Serialize};
 
 use crate::Core;
-use crate::effect::Reply;
 use crate::tender::{Heard, Lot, Step, Tender};
 
 /// What is asked of each node.
@@ -53,11 +52,6 @@ impl Question {
 }
 
 impl Core {
-    /// Why a job cannot be submitted, or become so, whoever has room for it.
-    pub fn objection(&self, job: &JobId, spec: &JobSpec) -> Option<Reply> {
-        self.vetted(job, spec).err()
-    }
-
     /// What this node would bid.
     pub fn estimate(&self, now: Moment, question: &Question) -> Answer {
         let mut call = question.call();

@@ -2,10 +2,11 @@
 
 use gossip_core::id::{JobId, NodeId};
 use gossip_core::market::Decline;
-use gossip_core::moment::Moment;
+use gossip_core::moment::{Moment, WallTime};
 use serde::{Deserialize, Serialize};
 
 use crate::Core;
+use crate::round::Round;
 
 /// What one node says to a job's open slots, if it were asked now.
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -18,6 +19,9 @@ pub struct Opinion {
     pub would_bid: bool,
     /// Why not, or what room it has.
     pub reason: String,
+    /// When it placed something of the job last, by its own clock, and who bid what then.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub called: Option<(WallTime, Round)>,
 }
 
 impl Core {
@@ -47,6 +51,12 @@ impl Core {
         let reason = decline
             .as_ref()
             .map_or_else(|| format!("has room: {} free", ledger.free()), Decline::to_string);
-        Some(Opinion { node, name, would_bid: decline.is_none(), reason })
+        Some(Opinion {
+            node,
+            name,
+            would_bid: decline.is_none(),
+            reason,
+            called: self.rounds.of(job).cloned(),
+        })
     }
 }

@@ -19,7 +19,9 @@ impl Core {
             return Vec::new();
         }
         let is_service = spec.kind == JobKind::Service;
-        let waits_for_other = self.waits_for_other(job);
+        let is_full = self.places_left(job, |node| !self.is_lost(node)) == Some(0);
+        let others = || "as many run as --max-concurrent allows".to_owned();
+        let waits_for_other = self.waits_for_other(job).or_else(|| is_full.then(others));
         let mut views = Vec::new();
         let beyond = match all {
             Ended::Shown => self.former_slots(job),
@@ -49,8 +51,11 @@ impl Core {
                 for (rank, outcome) in self.state().outcomes(&slot) {
                     let own = self.state().spec(&rank.generation.spec).unwrap_or(spec);
                     let mut view = self.blank_view(own, &slot);
-                    view.node = Some(rank.node);
-                    view.node_name = self.node_name(&rank.node);
+                    // Of a node that is gone another one says that it lost its task.
+                    let holder =
+                        self.state().claimants(&slot, &rank.generation).remove(&rank.epoch);
+                    view.node = holder.or(Some(rank.node));
+                    view.node_name = self.node_name(&holder.unwrap_or(rank.node));
                     view.state = end_word(&outcome.end).to_owned();
                     view.detail = outcome.end.to_string();
                     view.exit_code = Some(outcome.end.exit_code());

@@ -244,7 +244,7 @@ async fn submit(
     let unwritten =
         |error| Failed::from(Complaint::new("bad_request", "this cannot be asked").because(error));
     let key = job.key(cluster).map_err(unwritten)?;
-    let mut submission = Submission { spec: job.spec, key };
+    let mut submission = Submission::new(job.spec, Some(key));
     let first = post(&submission, client).await;
     let is_over = match &first {
         Ok(accepted) if known.ids.contains(&accepted.job) => {

@@ -20,8 +20,9 @@ pub(crate) struct PlacementArgs {
     /// Share no node with this job
     #[arg(long, value_name = "JOB", value_parser = job_name)]
     avoid: Vec<String>,
-    /// Prefer the emptiest node, or with binpack the fullest that has room [default: spread]
-    #[arg(long, value_parser = ["spread", "binpack"])]
+    /// Prefer the emptiest node, or with binpack the fullest that has room; rebalance also moves
+    /// copies that run to a node that has two fewer [default: spread]
+    #[arg(long, value_parser = ["spread", "binpack", "rebalance"])]
     strategy: Option<String>,
     /// Set aside for each some of what `starling node resource` says a node has: licence=1; 0 for none
     #[arg(long, value_name = "NAME=AMOUNT", value_parser = amount, help_heading = "Resources")]
@@ -39,7 +40,7 @@ impl PlacementArgs {
             all.dedup();
         }
         if let Some(strategy) = &self.strategy {
-            group.packs = strategy == "binpack";
+            (group.packs, group.rebalances) = (strategy == "binpack", strategy == "rebalance");
         }
         for task in &mut group.tasks {
             task.amounts.extend(self.generic_resource.iter().cloned());

@@ -127,7 +127,8 @@ impl Ours {
     fn submit(&mut self, kind: JobKind, count: u32, task: TaskSpec) -> io::Result<()> {
         self.jobs += 1;
         let name = format!("job-{}", self.jobs);
-        let body = json!({"key": name, "spec": JobSpec::of_task(name.clone(), kind, count, task)});
+        let spec = JobSpec::of_task(name.clone(), kind, count, task);
+        let body = json!({"key": name, "nowhere_else": true, "spec": spec});
         self.api.ask("POST", "/v1/jobs", &body.to_string()).map(drop)
     }
 

@@ -35,7 +35,8 @@ impl Bench {
     pub(crate) fn compare_exits(&mut self, at: u64, hosts: &[Host]) {
         for (host, (id, start)) in std::mem::take(&mut self.exits.0) {
             let Some(core) = hosts[host].core() else { continue };
-            let own = core.state().outcomes(&id.slot).find(|(rank, _)| rank.epoch == id.epoch);
+            let mut ends = core.state().outcomes(&id.slot);
+            let own = ends.find(|(rank, _)| (rank.node, rank.epoch) == (core.me(), id.epoch));
             let said = own.map(|(_, it)| (&it.end, it.restarts == start));
             if !matches!(
                 said,

@@ -43,7 +43,8 @@ impl Bench {
         let end = self.restarts.ends.get(&last);
         let wrong = match end {
             // What is not known to have ended is told of by other judges.
-            None | Some(TaskEnd::Lost { .. } | TaskEnd::Expired) => false,
+            None => false,
+            Some(TaskEnd::Lost { .. } | TaskEnd::Expired) => spec.reruns.is_some(),
             Some(_) if self.restarts.leaseless.contains(&last) => false,
             Some(TaskEnd::Exited { code: 0 } | TaskEnd::NotStarted { .. }) => true,
             Some(_) => {

@@ -6,10 +6,10 @@
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 
-use gossip_core::fact::Update;
+use gossip_core::fact::{TaskEnd, Update};
 use gossip_core::id::{ContentHash, JobId};
 use gossip_core::intent::JobIntent;
-use gossip_core::slot::{Generation, GroupName, SlotId};
+use gossip_core::slot::{Epoch, Generation, GroupName, SlotId};
 use gossip_core::spec::{JobKind, JobSpec};
 use starling_core::ledger::AllocationId;
 
@@ -28,6 +28,8 @@ pub(crate) struct Sight {
     intents: BTreeMap<JobId, JobIntent>,
     specs: BTreeMap<ContentHash, JobSpec>,
     settled: BTreeMap<SlotId, BTreeSet<Generation>>,
+    /// The placements that somebody has called lost.
+    lost: BTreeMap<(SlotId, Generation), BTreeSet<Epoch>>,
     /// Of which generation each claim is.
     claimed: BTreeMap<AllocationId, Generation>,
     worst: usize,
@@ -180,6 +182,9 @@ impl Sight {
                 let settled = self.settled.entry(outcome.slot.clone()).or_default();
                 settled.insert(outcome.generation);
             }
+            Item::Fact(Update::Outcome(it)) if matches!(it.end, TaskEnd::Lost { .. }) => {
+                self.lost.entry((it.slot.clone(), it.generation)).or_default().insert(it.epoch);
+            }
             Item::Fact(Update::Claim(claim)) => {
                 let id = AllocationId { slot: claim.slot.clone(), epoch: claim.epoch };
                 self.claimed.insert(id, claim.generation);
@@ -192,6 +197,7 @@ impl Sight {
     pub(crate) fn learn_again<'a>(&mut self, items: impl Iterator<Item = &'a Item>) {
         self.intents.clear();
         self.settled.clear();
+        self.lost.clear();
         items.for_each(|item| self.learn(item));
     }
 
@@ -255,7 +261,16 @@ impl Sight {
     }
 
     fn is_settled(&self, slot: &SlotId, generation: &Generation) -> bool {
+        let most = self.specs.get(&generation.spec).and_then(|spec| spec.reruns);
+        let lost = || self.lost.get(&(slot.clone(), *generation)).map_or(0, BTreeSet::len);
         self.settled.get(slot).is_some_and(|settled| settled.contains(generation))
+            || most.is_some_and(|most| lost() > most as usize)
+    }
+
+    /// Of which generation a claim is whose task never runs again.
+    pub(super) fn runs_once(&self, id: &AllocationId) -> Option<Generation> {
+        let generation = self.claimed.get(id)?;
+        self.specs.get(&generation.spec)?.runs_once().then_some(*generation)
     }
 
     /// Whether nobody could have had a reason to stop a slot's only copy: it

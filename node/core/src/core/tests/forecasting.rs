@@ -52,11 +52,12 @@ fn a_gang_is_foretold_whole_or_not_at_all() {
 }
 
 #[test]
-fn what_a_submission_would_be_refused_for_is_an_objection() {
+fn what_would_become_of_a_submission_can_be_asked_before() {
     let cluster = Cluster::new(&[1000, 1000]);
-    let core = &cluster.cores[0];
-    assert!(core.objection(&job(), &spec(100)).is_none());
-    let twice = JobSpec { on_loss: OnLoss::NeverTwice, ..spec(100) };
-    let Some(Reply::BadSpec { reason }) = core.objection(&job(), &twice) else { panic!("none") };
-    assert!(reason.contains("takes 3 nodes"), "{reason}");
+    let vetted = |spec| cluster.cores[0].vetted(&job(), &spec);
+    assert_eq!(vetted(spec(100)).ok(), Some(spec(100)));
+    assert!(
+        vetted(JobSpec { on_loss: OnLoss::NeverTwice, ..spec(100) }).is_ok_and(|it| it.is_pinned())
+    );
+    assert!(matches!(vetted(JobSpec { priority: 0, ..spec(100) }), Err(Reply::BadSpec { .. })));
 }

@@ -109,11 +109,31 @@ fn an_update_replaces_copies_one_by_one_and_cannot_change_what_may_run_twice() {
 }
 
 #[test]
-fn two_nodes_are_too_few_to_tell_what_runs() {
+fn two_nodes_are_too_few_to_tell_what_runs_so_a_copy_waits_for_its_own_whoever_joins() {
     let mut cluster = Cluster::new(&[1000, 1000]);
     cluster.ask(0, never_twice());
-    let Some(Reply::BadSpec { reason }) = cluster.replies.last() else { panic!("taken") };
-    assert!(reason.contains("there are 2"), "{reason}");
+    let (_, known) = cluster.cores[0].state().spec_of(&job()).expect("taken");
+    let known = known.clone();
+    assert!(known.is_pinned());
+    let own = cluster.places().into_iter().filter(|(node, _)| *node == 0).count();
+    cluster.dead.push(1);
+    run(&mut cluster, 30_000);
+    assert!((1..3).contains(&own) && cluster.places().len() == own, "none is stopped or moved");
+    cluster.join(1000);
+    for said in [known.unwitnessed(), known.clone()] {
+        assert_eq!(cluster.cores[0].vetted(&job(), &said).ok().as_ref(), Some(&known));
+    }
+}
+
+#[test]
+fn a_witness_is_relied_on_where_fewer_would_be_most_without_it() {
+    let mut cluster = Cluster::new(&[1000; 5]);
+    cluster.ask(0, never_twice());
+    for (at, is_relied_on) in [(4, false), (3, true), (2, false), (1, true)] {
+        let (node, grants) = (cluster.logs[at].node, gossip_core::fact::Grants::Keep);
+        assert_eq!(cluster.cores[0].relying_on(&node) == ["web"], is_relied_on, "n{at}");
+        cluster.ask(0, Ask::RemoveNode { node, grants });
+    }
 }
 
 #[test]

@@ -26,7 +26,7 @@ pub(super) fn version(number: u32, monitor_ms: u64) -> JobSpec {
 }
 
 /// The same from an image that nobody has yet.
-fn of_image(number: u32) -> JobSpec {
+pub(super) fn of_image(number: u32) -> JobSpec {
     let mut spec = version(number, 100);
     let image = ImageSpec { id: Some(ContentHash::of(b"next")), ..ImageSpec::named("app".into()) };
     let container = ContainerSpec::new(RootSpec::Image(image), Vec::new());

@@ -90,6 +90,21 @@ fn whoever_would_begin_it_may_be_gone() {
 }
 
 #[test]
+fn what_has_no_witnesses_and_must_not_run_twice_is_begun_on_one_side_of_a_cut() {
+    for (on_loss, reruns) in [(OnLoss::NeverTwice, None), (OnLoss::Wait, Some(0))] {
+        let begun = |dead| {
+            let mut cluster = Cluster::new(&[1000, 1000]);
+            let spec = Box::new(JobSpec { on_loss, reruns, ..each_ten() });
+            cluster.ask(0, Ask::Submit { job: job(), spec });
+            cluster.dead.push(dead);
+            cluster.run(19_000);
+            runs(&cluster).len()
+        };
+        assert_eq!(begun(0) + begun(1), 1, "{on_loss:?}");
+    }
+}
+
+#[test]
 fn only_the_last_runs_are_kept() {
     let mut cluster = Cluster::new(&[1000]);
     cluster.ask(0, submit_each_ten());

@@ -1,7 +1,8 @@
 //! Some cores on perfect wires: every message arrives at once, tasks start at once.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
+use gossip_core::advert::Advert;
 use gossip_core::fact::{Entry, NodeCard, Record, TaskEnd, Update};
 use gossip_core::grant::Chain;
 use gossip_core::id::{ClusterId, ContentHash, JobId};
@@ -51,6 +52,10 @@ pub(super) struct Cluster {
     pub(super) fetches_end: Option<bool>,
     /// How many there were.
     pub(super) fetches: usize,
+    /// While set, all hear what each has free.
+    pub(super) tells_adverts: bool,
+    /// To whom anything was said about placing work.
+    pub(super) spoken_to: BTreeSet<usize>,
 }
 
 impl Cluster {
@@ -70,6 +75,8 @@ impl Cluster {
             late: vec![],
             fetches_end: Some(true),
             fetches: 0,
+            tells_adverts: false,
+            spoken_to: BTreeSet::new(),
         };
         for (at, cpu_milli) in capacities.iter().enumerate() {
             cluster.add(at, *cpu_milli, 1, vec![], &BTreeMap::new());
@@ -121,6 +128,21 @@ impl Cluster {
         self.perform(at, out);
     }
 
+    /// One more, which knows what the first does.
+    pub(super) fn join(&mut self, cpu_milli: u64) {
+        self.add(self.cores.len(), cpu_milli, 1, self.past(), &Finds::new());
+        self.run(0);
+    }
+
+    /// Those who were cut off are not any more, and hear what they missed.
+    pub(super) fn mend(&mut self) {
+        for at in std::mem::take(&mut self.dead) {
+            let mut missed = self.past();
+            missed.retain(|(log, _)| *log != self.logs[at]);
+            self.mail.push_back((at, Input::Updates(missed)));
+        }
+    }
+
     pub(super) fn clock(&self) -> Now {
         Now { moment: Moment(self.now), wall: WallTime(self.now) }
     }
@@ -143,6 +165,7 @@ impl Cluster {
                 Effect::Send { to, message } => {
                     let from = self.logs[at].node;
                     let to = self.logs.iter().position(|log| log.node == to).expect("known");
+                    self.spoken_to.insert(to);
                     if !self.dead.contains(&to) {
                         self.mail.push_back((to, Input::Market { from, message }));
                     }
@@ -173,13 +196,27 @@ impl Cluster {
                         self.mail.push_back((at, Input::Ended { id, end }));
                     }
                 }
-                Effect::Publish { .. } => {
-                    let from = self.logs[at].node;
-                    for to in
-                        (0..self.cores.len()).filter(|to| *to != at && !self.dead.contains(to))
-                    {
-                        self.mail.push_back((to, Input::Heard(from)));
-                    }
+                Effect::Publish { free, capacity, running, bidding } => {
+                    let (log, next, number) = (self.logs[at], 0, self.now);
+                    let (wall, details) = (self.clock().wall, None);
+                    let advert = Advert {
+                        log,
+                        next,
+                        number,
+                        free,
+                        capacity,
+                        running,
+                        bidding,
+                        wall,
+                        details,
+                    };
+                    let said = || match self.tells_adverts {
+                        true => Input::Advert(advert.clone().into()),
+                        false => Input::Heard(log.node),
+                    };
+                    let all =
+                        (0..self.cores.len()).filter(|to| *to != at && !self.dead.contains(to));
+                    self.mail.extend(all.map(|to| (to, said())));
                 }
                 Effect::Reply { reply, .. } => self.replies.push(reply),
                 Effect::Tell(_) => {}

@@ -1,0 +1,99 @@
+//! What a job asks for where a node is lost or the network splits. Nothing here looks at a node.
+
+use serde::{Deserialize, Serialize};
+
+use super::{BadSpec, JobKind, JobSpec};
+use crate::id::NodeId;
+use crate::lease::WITNESSES_MIN;
+
+/// The greatest limit to reruns: losses are counted among the last ends that are kept of a slot.
+pub const RERUNS_MAX: u32 = 10;
+
+/// What becomes of a copy whose node is lost, which may be dead or merely cut off.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum OnLoss {
+    /// Another node runs it: there may be two for a while.
+    #[default]
+    Replace,
+    /// It is waited for: there are never two.
+    Wait,
+    /// Another node runs it once it is sure to run no more where it was: there are never two. It
+    /// is stopped where most of its witnesses cannot be heard.
+    NeverTwice,
+}
+
+impl OnLoss {
+    /// Whether nobody said anything else: then it is not written.
+    #[allow(clippy::trivially_copy_pass_by_ref, reason = "serde hands it over so")]
+    pub(super) fn is_usual(&self) -> bool {
+        *self == Self::Replace
+    }
+}
+
+/// Which of two copies of one slot and version stays.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum Heal {
+    /// The one that was placed last.
+    #[default]
+    Replacement,
+    /// The one that was placed first, with all that it has in its memory.
+    Original,
+}
+
+impl Heal {
+    #[allow(clippy::trivially_copy_pass_by_ref, reason = "serde hands it over so")]
+    pub(super) fn is_usual(&self) -> bool {
+        *self == Self::Replacement
+    }
+}
+
+impl JobSpec {
+    /// Names the witnesses of a job that is never to run twice. Where they are too few for one to
+    /// fail, its copies wait for their nodes.
+    pub fn witnessed_by(&mut self, witnesses: Vec<NodeId>) {
+        let are_few = witnesses.len() < WITNESSES_MIN;
+        self.on_loss = if are_few { OnLoss::Wait } else { OnLoss::NeverTwice };
+        self.witnesses = witnesses;
+    }
+
+    /// As it was before [`Self::witnessed_by`].
+    #[must_use]
+    pub fn unwitnessed(&self) -> Self {
+        let on_loss = if self.is_pinned() { OnLoss::NeverTwice } else { self.on_loss };
+        Self { on_loss, witnesses: Vec::new(), ..self.clone() }
+    }
+
+    /// Whether it is waited for only because it had too few witnesses.
+    pub fn is_pinned(&self) -> bool {
+        self.on_loss == OnLoss::Wait && !self.witnesses.is_empty()
+    }
+
+    /// Whether no task of it is ever placed a second time.
+    pub fn runs_once(&self) -> bool {
+        self.reruns == Some(0)
+    }
+
+    pub(super) fn check_loss(&self) -> Result<(), BadSpec> {
+        let is_service = self.kind == JobKind::Service;
+        let restarts = self.groups.iter().flat_map(|it| &it.tasks).any(|it| it.restart.is_some());
+        let can_move = |it: &super::GroupSpec| !it.packs && it.spread.is_empty();
+        let mut moving = self.groups.iter().filter(|it| it.rebalances);
+        match () {
+            () if self.heal == Heal::Original && self.on_loss != OnLoss::Replace => {
+                Err(BadSpec::Heal)
+            }
+            () if self.reruns.is_some_and(|most| is_service || most > RERUNS_MAX) => {
+                Err(BadSpec::Reruns)
+            }
+            () if self.runs_once() && (self.on_loss != OnLoss::Wait || restarts) => {
+                Err(BadSpec::RunsOnce)
+            }
+            () if moving.any(|it| !(is_service && self.may_run_twice() && can_move(it))) => {
+                Err(BadSpec::Rebalance)
+            }
+            () => Ok(()),
+        }
+    }
+}

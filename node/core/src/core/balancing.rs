@@ -1,0 +1,101 @@
+//! Balancing: copies of a service that asks for it move from the node that has most to one that
+//! has two fewer, as after a join.
+//!
+//! ```text
+//! all copies are well, for a while ─▶ the fullest node stops one ─▶ it is tendered as ever, without that node
+//! ```
+//!
+//! Each node sees for itself whether it is the fullest. Must never stop a copy while another is
+//! missing, nor go on at the same pace with moves that come to nothing.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use gossip_core::id::{JobId, NodeId};
+use gossip_core::intent::JobIntent;
+use gossip_core::moment::Moment;
+use gossip_core::slot::SlotId;
+use gossip_core::spec::GroupSpec;
+
+use super::{Core, takers};
+use crate::allocation::Cause;
+use crate::effect::{Effect, Now};
+use crate::roll::does_the_same;
+
+/// For so long a move must have been due: a node that comes and goes is not moved to.
+const STEADY_FOR: Duration = Duration::from_secs(5);
+
+/// That doubles each time a copy came back, so often: to most of a day.
+const DOUBLED_MAX: u32 = 14;
+
+type Held = BTreeMap<NodeId, Vec<SlotId>>;
+
+/// By job, of those that ask for it.
+#[derive(Debug, Default)]
+pub(super) struct Moves(BTreeMap<JobId, Move>);
+
+#[derive(Debug, Default)]
+struct Move {
+    due_since: Option<Moment>,
+    /// Until the last one is seen to have come to something: how many copies were here before it,
+    /// and how many moves before it did not.
+    last: Option<(usize, u32)>,
+}
+
+impl Core {
+    pub(super) fn look_at_balance(&mut self, now: Now, job: &JobId, out: &mut Vec<Effect>) {
+        let wanted =
+            self.state.spec_of(job).filter(|_| self.state.job(job).is_some_and(JobIntent::is_live));
+        let groups = wanted.into_iter().flat_map(|(_, it)| &it.groups).filter(|it| it.rebalances);
+        let groups: Vec<_> = groups.collect();
+        if groups.is_empty() {
+            self.moves.0.remove(job);
+            return;
+        }
+        let spreads: Option<Vec<_>> = groups.iter().map(|it| self.spread_of(job, it)).collect();
+        let mut each = groups.iter().zip(spreads.iter().flatten());
+        let spare = each.find_map(|(group, held)| self.spare_copy(group, held));
+        let has = spreads.iter().flatten().filter_map(|it| it.get(&self.me)).map(Vec::len).sum();
+        let it = self.moves.0.entry(*job).or_default();
+        it.last.take_if(|(had, _)| spreads.is_some() && has < *had);
+        it.due_since = it.due_since.or(Some(now.moment)).filter(|_| spare.is_some());
+        let (Some(slot), Some(since)) = (spare, it.due_since) else {
+            // Nothing marks it when a node joins, is back, or has room.
+            return self.look_again(*job, now.moment + takers::LOOK_EVERY);
+        };
+        let in_vain = it.last.map_or(0, |(_, before)| before + 1);
+        let due = since + STEADY_FOR * (1 << in_vain.min(DOUBLED_MAX));
+        if now.moment < due {
+            return self.look_again(*job, due.min(now.moment + takers::LOOK_EVERY));
+        }
+        *it = Move { due_since: None, last: Some((has, in_vain)) };
+        let id = self.of_slot(&slot).next().map(|it| it.id.clone());
+        id.iter().for_each(|id| self.stop(now, id, Cause::Moved, out));
+    }
+
+    /// Where the copies of a group are, if each is there once, and well.
+    fn spread_of(&self, job: &JobId, group: &GroupSpec) -> Option<Held> {
+        let (mut held, (newest, _)) = (Held::new(), self.state.spec_of(job)?);
+        for index in 1..=group.count {
+            let slot = SlotId { job: *job, group: group.name.clone(), index };
+            let mut claims = self.state.claims(&slot).filter(|(node, _)| !self.is_lost(node));
+            let (node, claim) = claims.next().filter(|_| claims.next().is_none())?;
+            let is_new = does_the_same(&self.state, &group.name, &claim.generation, &newest);
+            let stays = !self.has_left_off(node) && self.of_slot(&slot).all(|it| it.stop.is_none());
+            (claim.is_ready() && is_new && stays).then_some(())?;
+            held.entry(*node).or_default().push(slot.clone());
+        }
+        Some(held)
+    }
+
+    /// The copy that this node is to give up.
+    fn spare_copy(&self, group: &GroupSpec, held: &Held) -> Option<SlotId> {
+        let (fullest, own) = held.iter().max_by_key(|(_, slots)| slots.len())?;
+        let slot = own.last().filter(|_| *fullest == self.me)?;
+        let is_emptier = |node: &NodeId| held.get(node).map_or(0, Vec::len) + 2 <= own.len();
+        let takes = |node: &NodeId| !self.has_left_off(node) && self.would_take(node, slot, group);
+        let is_followed = self.state.joining(self.state.spec_of(&slot.job)?.1).next().is_some();
+        let is_wanted = !is_followed && self.alive().iter().any(|it| is_emptier(it) && takes(it));
+        is_wanted.then(|| slot.clone())
+    }
+}

@@ -1,0 +1,23 @@
+//! Arrays of which only some may run at a time.
+
+use super::*;
+
+#[test]
+fn of_an_array_no_more_run_at_a_time_than_it_says_whoever_places_them() {
+    let mut cluster = Cluster::new(&[1, 1000, 1000]);
+    let max_concurrent = 3.try_into().ok();
+    let mut spec = JobSpec { kind: JobKind::Batch, max_concurrent, ..spec(100) };
+    spec.groups[0].count = 10;
+    cluster.ask(0, Ask::Submit { job: job(), spec: Box::new(spec) });
+    let tasks = cluster.cores[1].task_views(&job(), crate::view::Ended::Hidden);
+    assert_eq!(tasks.iter().filter(|it| it.detail.contains("--max-concurrent")).count(), 7);
+    for left in (1..=10).rev() {
+        if left == 7 {
+            cluster.dead.push(0);
+        }
+        cluster.run(6000);
+        assert_eq!(cluster.tasks.len(), left.min(3), "of {left}");
+        let ((at, id), ()) = cluster.tasks.pop_first().expect("some run");
+        cluster.mail.push_back((at, Input::Ended { id, end: TaskEnd::Exited { code: 0 } }));
+    }
+}

@@ -1,0 +1,40 @@
+//! Which of two copies stays.
+
+use gossip_core::spec::Heal;
+
+use super::*;
+
+/// Three copies on three nodes, the last of which was cut off for so long that there are four.
+fn doubled(heal: Heal) -> Cluster {
+    let mut cluster = Cluster::new(&[1000, 1000, 1000]);
+    cluster.ask(0, Ask::Submit { job: job(), spec: Box::new(JobSpec { heal, ..spec(100) }) });
+    cluster.dead.push(2);
+    cluster.run(9000);
+    assert_eq!(cluster.tasks.len(), 4);
+    cluster
+}
+
+fn on_last(cluster: &Cluster) -> usize {
+    cluster.places().iter().filter(|(node, _)| *node == 2).count()
+}
+
+#[test]
+fn the_one_stays_that_the_job_says() {
+    for (heal, stays) in [(Heal::Replacement, 0), (Heal::Original, 1)] {
+        let mut cluster = doubled(heal);
+        cluster.mend();
+        cluster.run(3000);
+        assert_eq!((cluster.tasks.len(), on_last(&cluster)), (3, stays), "{heal:?}");
+    }
+}
+
+#[test]
+fn an_original_that_its_node_lost_is_not_started_for_the_other_to_go() {
+    let mut cluster = doubled(Heal::Original);
+    cluster.tasks.retain(|(node, _), _| *node != 2);
+    let running = cluster.tasks.clone();
+    cluster.dead.clear();
+    cluster.add(2, 1000, 2, cluster.past(), &BTreeMap::new());
+    cluster.run(8000);
+    assert_eq!(cluster.tasks, running);
+}

@@ -1,0 +1,53 @@
+//! The words of `run` for what becomes of work where a node is lost or the network splits. Pure.
+
+use clap::Args;
+use gossip_core::spec::{Heal, JobSpec, OnLoss};
+
+/// What is to be done then.
+#[derive(Args, Clone, Debug)]
+pub(super) struct LossArgs {
+    /// What becomes of a copy whose node is lost: replace runs it elsewhere, and there may be two
+    /// for a while; wait never does; never-twice does once it is sure to run there no more
+    #[arg(long, value_name = "WHAT", value_parser = on_loss, help_heading = "Copies")]
+    on_loss: Option<OnLoss>,
+    /// Which of two copies stays once a lost node is back [default: replacement]
+    #[arg(long, value_name = "WHICH", value_parser = ["replacement", "original"],
+        help_heading = "Copies")]
+    heal: Option<String>,
+    /// Whether a task of a batch runs anew that was lost: on-loss, at most N times, or never, which
+    /// waits for a silent node. Then it has failed, with 125 [default: on-loss]
+    #[arg(long, value_name = "WHEN", value_parser = rerun, help_heading = "Copies")]
+    rerun: Option<Reruns>,
+}
+
+/// How often, where there is a limit.
+#[derive(Clone, Copy, Debug)]
+struct Reruns(Option<u32>);
+
+impl LossArgs {
+    pub(super) fn change(&self, spec: &mut JobSpec) {
+        spec.reruns = self.rerun.and_then(|Reruns(most)| most);
+        let usual = if spec.runs_once() { OnLoss::Wait } else { OnLoss::Replace };
+        spec.on_loss = self.on_loss.unwrap_or(usual);
+        if self.heal.as_deref() == Some("original") {
+            spec.heal = Heal::Original;
+        }
+    }
+}
+
+fn on_loss(text: &str) -> Result<OnLoss, String> {
+    match text {
+        "replace" => Ok(OnLoss::Replace),
+        "wait" => Ok(OnLoss::Wait),
+        "never-twice" => Ok(OnLoss::NeverTwice),
+        _ => Err("write replace, wait or never-twice".to_owned()),
+    }
+}
+
+fn rerun(text: &str) -> Result<Reruns, String> {
+    match text {
+        "on-loss" => Ok(Reruns(None)),
+        "never" => Ok(Reruns(Some(0))),
+        _ => text.parse().map(Some).map(Reruns).or(Err("write on-loss, never or a number".into())),
+    }
+}
