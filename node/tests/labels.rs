@@ -89,6 +89,11 @@ fn a_node_takes_no_new_work_once_it_is_cordoned_and_is_empty_once_it_is_drained(
         places(&hosts[0], "web") == ["h1"; 3] && places(&hosts[0], "more") == ["h1"; 2]
     });
     hosts[2].run(&["node", "uncordon", "h2", "h3"]).ok();
+    until("that is known", || {
+        let all = hosts[0].json(&["node", "ls"]);
+        let mut all = all["items"].as_array().into_iter().flatten();
+        all.all(|it| it["cordoned"] != true && it["declines"] != true)
+    });
     serve(&hosts[0], "again", "2", &[]);
     until("they take work again", || places(&hosts[0], "again") == ["h2", "h3"]);
 }

@@ -123,3 +123,8 @@ fn a_copy_follows_the_one_that_it_joins_though_their_agent_died_while_that_was_d
 fn room_between_a_copy_and_its_successor_is_not_idle() {
     assert_eq!(sim::run(16202, &options(None)).violations, []);
 }
+
+#[test]
+fn a_copy_that_is_slow_to_stop_keeps_its_turn_when_the_next_update_comes() {
+    assert_eq!(sim::run(4695, &options(None)).violations, []);
+}

@@ -107,7 +107,7 @@ pub struct Claim {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub health: Option<Health>,
     /// Whether the task came with an update, and has not run for long enough to be called
-    /// good. An older version never says so: its copies count as soon as they run.
+    /// good; or goes for one. An older version never says so: its copies count as soon as they run.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub on_trial: bool,
     /// The GPUs of its node that are the task's alone, as long as it is claimed.

@@ -25,7 +25,7 @@ use crate::roll::does_the_same;
 /// For so long a move must have been due: a node that comes and goes is not moved to.
 const STEADY_FOR: Duration = Duration::from_secs(5);
 
-/// That doubles each time a copy came back, so often: to most of a day.
+/// That doubles each time that nothing got more even, so often: to most of a day.
 const DOUBLED_MAX: u32 = 14;
 
 type Held = BTreeMap<NodeId, Vec<SlotId>>;
@@ -37,8 +37,8 @@ pub(super) struct Moves(BTreeMap<JobId, Move>);
 #[derive(Debug, Default)]
 struct Move {
     due_since: Option<Moment>,
-    /// Until the last one is seen to have come to something: how many copies were here before it,
-    /// and how many moves before it did not.
+    /// Until the last one is seen to have come to something: how uneven they were before it, as a
+    /// sum of squares, and how many moves before it did not.
     last: Option<(usize, u32)>,
 }
 
@@ -55,9 +55,10 @@ impl Core {
         let spreads: Option<Vec<_>> = groups.iter().map(|it| self.spread_of(job, it)).collect();
         let mut each = groups.iter().zip(spreads.iter().flatten());
         let spare = each.find_map(|(group, held)| self.spare_copy(group, held));
-        let has = spreads.iter().flatten().filter_map(|it| it.get(&self.me)).map(Vec::len).sum();
+        let uneven =
+            spreads.iter().flatten().flat_map(Held::values).map(|it| it.len().pow(2)).sum();
         let it = self.moves.0.entry(*job).or_default();
-        it.last.take_if(|(had, _)| spreads.is_some() && has < *had);
+        it.last.take_if(|(was, _)| spreads.is_some() && uneven < *was);
         it.due_since = it.due_since.or(Some(now.moment)).filter(|_| spare.is_some());
         let (Some(slot), Some(since)) = (spare, it.due_since) else {
             // Nothing marks it when a node joins, is back, or has room.
@@ -68,7 +69,7 @@ impl Core {
         if now.moment < due {
             return self.look_again(*job, due.min(now.moment + takers::LOOK_EVERY));
         }
-        *it = Move { due_since: None, last: Some((has, in_vain)) };
+        *it = Move { due_since: None, last: Some((uneven, in_vain)) };
         let id = self.of_slot(&slot).next().map(|it| it.id.clone());
         id.iter().for_each(|id| self.stop(now, id, Cause::Moved, out));
     }

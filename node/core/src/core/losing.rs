@@ -40,8 +40,7 @@ impl Core {
         open.retain(|(slot, generation)| {
             let unwritten = self.last_losses(slot, generation);
             for (epoch, node) in &unwritten {
-                let hears_most = || self.alive().len() * 2 > self.others().count() + 1;
-                if self.state.is_out(node) || *is_most.get_or_insert_with(hears_most) {
+                if self.state.is_out(node) || *is_most.get_or_insert_with(|| self.hears_most()) {
                     let reason =
                         format!("{} is gone, and it may not run again", self.node_name(node));
                     let (slot, end) = (slot.clone(), TaskEnd::Lost { reason });
@@ -59,6 +58,16 @@ impl Core {
         if !lost.is_empty() {
             self.append(lost.into_iter().map(Record::Outcome).map(Entry::Fact).collect(), out);
         }
+    }
+
+    fn hears_most(&self) -> bool {
+        let (silent, heard): (Vec<_>, Vec<_>) = self.others().partition(|it| self.has_left_off(it));
+        heard.len() + 1 > silent.len()
+    }
+
+    /// Whether a slot that nobody has will not be placed again.
+    pub(super) fn is_spent(&self, slot: &SlotId, generation: &Generation) -> bool {
+        !self.last_losses(slot, generation).is_empty()
     }
 
     /// The losses of an open slot that nobody wrote down, if with them there are too many.

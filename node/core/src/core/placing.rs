@@ -184,10 +184,7 @@ impl Core {
         // waited for; another batch's was for a job that is none any more.
         let is_any = self.is_service(&newest) || waits || is_leased;
         let only = Some(&newest).filter(|_| !is_any);
-        let counts = |node: &NodeId| match is_leased {
-            true => !self.has_lost_leases(node),
-            false => waits || !self.is_lost(node),
-        };
+        let counts = self.counted_on(job);
         let runs = |slot: &SlotId| self.best_runnable(job, slot, roll.generation(slot));
         let starts_first = self.state.spec_of(job).is_some_and(|(_, it)| it.update.starts_first)
             && !waits
@@ -202,8 +199,14 @@ impl Core {
         let done = self.drives.get(job).map_or(0, |drive| drive.done);
         let mut wanted = self.state.wanted_after(job, done).peekable();
         let done = wanted.peek().map_or(done, |slot| slot.index - 1);
-        let places = most.into_iter().chain(self.places_left(job, counts)).min();
-        let open = wanted.filter(is_open).take(places.unwrap_or(usize::MAX));
+        let mut places = most.into_iter().chain(self.places_left(job)).min().unwrap_or(usize::MAX);
+        // One that will not be placed again takes none of them.
+        let has_place = |slot: &SlotId| {
+            let has_one = places > 0;
+            places -= usize::from(has_one && !self.is_spent(slot, &newest));
+            has_one
+        };
+        let open = wanted.filter(is_open).take_while(has_place);
         let mut open: Vec<_> = open.map(|slot| (slot.clone(), runs(&slot))).collect();
         let all = open.len();
         open.retain(|(slot, generation)| self.partner_home(slot, generation) != Some(None));
@@ -238,14 +241,20 @@ impl Core {
         Some(usize::try_from(all).unwrap_or(usize::MAX).clamp(CALLED_MIN, CALL_SLOTS_MAX))
     }
 
+    /// Whether what a node claims of a job is taken to run.
+    fn counted_on(&self, job: &JobId) -> impl Fn(&NodeId) -> bool + Copy {
+        let (waits, is_leased) = (self.waits_for_lost(job), self.is_leased(job));
+        move |node| match is_leased {
+            true => !self.has_lost_leases(node),
+            false => waits || !self.is_lost(node),
+        }
+    }
+
     /// How many more tasks of an array may be placed now, where its job bounds that.
-    pub(crate) fn places_left(
-        &self,
-        job: &JobId,
-        counts: impl Fn(&NodeId) -> bool,
-    ) -> Option<usize> {
+    pub(crate) fn places_left(&self, job: &JobId) -> Option<usize> {
         let (_, spec) = self.state.spec_of(job)?;
         let (most, group) = (spec.max_concurrent?, spec.groups.first()?);
+        let counts = self.counted_on(job);
         let claims = self.state.claims_in(*job, &group.name).filter(|(node, _)| counts(node));
         let awarded = self.drives.get(job).into_iter().flat_map(|drive| drive.pending.keys());
         let taken: BTreeSet<_> = claims.map(|(_, claim)| &claim.slot).chain(awarded).collect();

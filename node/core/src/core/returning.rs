@@ -124,9 +124,11 @@ impl Core {
     /// Why a task was told to stop before this start, which nobody wrote down.
     fn recall_stop(&mut self, now: Moment, id: &AllocationId, end: &TaskEnd) {
         let Some(it) = self.allocations.get(id) else { return };
+        // An earlier claim may be that of a node which is long dead.
+        let is_heeded = |better| better > it.claim.rank(self.me) || !end.is_success();
         let cause = if !self.state.is_wanted(&id.slot, &it.generation) {
             Cause::Unwanted
-        } else if self.better_claim(it).is_some() {
+        } else if self.better_claim(it).is_some_and(is_heeded) {
             Cause::Superseded
         } else if self.is_to_go(now, it) && !end.is_success() {
             // What did all that it was for may have ended before it was told to.

@@ -65,6 +65,12 @@ impl Core {
         let is_prepared = is_told || self.is_prepared(id, roll.newest(), out);
         let turn = roll.generation(&id.slot);
         if is_prepared && self.allocations.get(id).is_some_and(|it| it.generation < turn) {
+            // It may take long to end, and keeps its turn should another update come meanwhile.
+            if let Some(it) = self.allocations.get_mut(id).filter(|it| it.claim.is_ready()) {
+                it.claim.on_trial = true;
+                let claim = it.claim.clone();
+                self.append(vec![Entry::Fact(Record::Claim(claim))], out);
+            }
             self.stop(now, id, Cause::Unwanted, out);
         }
     }

@@ -19,7 +19,7 @@ impl Core {
             return Vec::new();
         }
         let is_service = spec.kind == JobKind::Service;
-        let is_full = self.places_left(job, |node| !self.is_lost(node)) == Some(0);
+        let is_full = self.places_left(job) == Some(0);
         let others = || "as many run as --max-concurrent allows".to_owned();
         let waits_for_other = self.waits_for_other(job).or_else(|| is_full.then(others));
         let mut views = Vec::new();

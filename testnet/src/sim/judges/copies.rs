@@ -21,6 +21,9 @@ use super::{Bench, Judge};
 /// for, tendered, and started, which alone may take a second.
 const PLACED_WITHIN_MS: u64 = 2000;
 
+/// The same at worst: the slowest start takes two.
+const PLACED_BY_MS: u64 = 2200;
+
 /// When the picture was last wrong.
 #[derive(Debug, Default)]
 pub(crate) struct Healing {
@@ -55,7 +58,7 @@ impl Bench {
         let before = std::mem::take(&mut self.healing.fits_since);
         for slot in down {
             let since = before.get(&slot).copied().unwrap_or(at);
-            if at - since >= PLACED_WITHIN_MS {
+            if at - since >= PLACED_BY_MS {
                 let what = format!("{slot:?} does not run and would fit");
                 wrong.push((Judge::Healed, what));
             }

@@ -21,3 +21,17 @@ fn of_an_array_no_more_run_at_a_time_than_it_says_whoever_places_them() {
         cluster.mail.push_back((at, Input::Ended { id, end: TaskEnd::Exited { code: 0 } }));
     }
 }
+
+#[test]
+fn one_that_is_lost_for_the_last_time_and_cannot_be_called_so_keeps_no_other_waiting() {
+    let mut cluster = Cluster::new(&[1000, 3000, 2000]);
+    let (max_concurrent, reruns) = (1.try_into().ok(), Some(1));
+    let spec = JobSpec { kind: JobKind::Batch, max_concurrent, reruns, ..spec(100) };
+    cluster.ask(0, Ask::Submit { job: job(), spec: Box::new(spec) });
+    for at in [1, 2] {
+        assert_eq!(cluster.places(), [(at, 1)]);
+        cluster.dead.push(at);
+        cluster.run(9000);
+    }
+    assert_eq!(cluster.places(), [(0, 2)]);
+}

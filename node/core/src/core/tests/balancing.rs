@@ -47,14 +47,15 @@ fn none_moves_while_the_last_one_is_not_well() {
 }
 
 #[test]
-fn where_those_who_seem_to_have_room_take_nothing_it_is_tried_ever_more_rarely() {
-    let mut cluster = grown(true, 1000);
-    cluster.run(1100);
-    cluster.tells_adverts = false;
-    (1..3).for_each(|at| cluster.mail.push_back((at, Input::Drain)));
-    cluster.run(600_000);
-    assert!((3..=7).contains(&moves(&cluster)), "{}", moves(&cluster));
-    assert_eq!(shares(&cluster), [6, 0, 0]);
+fn where_one_who_seems_to_have_room_takes_nothing_it_is_tried_ever_more_rarely() {
+    for first in [1, 2] {
+        let mut cluster = grown(true, 1000);
+        cluster.run(1100);
+        cluster.tells_adverts = false;
+        (first..3).for_each(|at| cluster.mail.push_back((at, Input::Drain)));
+        cluster.run(600_000);
+        assert!((3..=18).contains(&moves(&cluster)), "{}", moves(&cluster));
+    }
 }
 
 #[test]

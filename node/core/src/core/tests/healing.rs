@@ -38,3 +38,18 @@ fn an_original_that_its_node_lost_is_not_started_for_the_other_to_go() {
     cluster.run(8000);
     assert_eq!(cluster.tasks, running);
 }
+
+#[test]
+fn a_replacement_that_succeeds_while_its_agent_is_down_has_done_so_whatever_the_dead_one_claims() {
+    let mut cluster = Cluster::new(&[1, 2000, 1000]);
+    let mut spec = JobSpec { kind: JobKind::Batch, heal: Heal::Original, ..spec(100) };
+    spec.groups[0].count = 1;
+    cluster.ask(0, Ask::Submit { job: job(), spec: Box::new(spec) });
+    cluster.dead.push(1);
+    cluster.run(9000);
+    let ((_, id), ()) = cluster.tasks.pop_last().expect("the replacement");
+    let found = [(id, (0, Found::Ended(TaskEnd::Exited { code: 0 })))].into();
+    cluster.add(2, 1000, 2, cluster.past(), &found);
+    cluster.run(100);
+    assert_eq!(cluster.cores[0].job_view(&job()).expect("known").exit_code, Some(0));
+}
