@@ -60,14 +60,14 @@ fn a_file_s_jobs_run_as_it_says_and_nothing_runs_twice_for_it() {
     });
     assert_eq!(hosts[1].run(&["scale", "web=3"]).ok(), "web is to have 3 copies\n");
     until("three run", || hosts[0].running("web") == 3);
-    // A job for which there is no room, and one that no cluster of two can promise.
+    // A job for which there is no room, and one that a cluster of two can only pin.
     let large = "[large]\nexec = true\nreplicas = 3\ncpus = 0.95\ncommand = [\"true\"]";
     fs::write(&path, large).expect("written");
     let told = hosts[0].run(&["plan", file]).ok();
     assert!(told.contains("no node has room for 3") && told.contains("    h1: "), "{told}");
     fs::write(&path, format!("{large}\non-loss = \"never-twice\"")).expect("written");
-    let told = hosts[0].run(&["plan", file]);
-    assert!(told.code != 0 && told.err.contains("takes 3 nodes"), "{told:?}");
+    let told = hosts[0].run(&["plan", file]).ok();
+    assert!(told.contains("its copies wait until it is back or removed"), "{told}");
     let bad = hosts[0].run(&["scale", "import=3"]);
     assert!(bad.code != 0 && bad.err.contains("it is a batch"), "{bad:?}");
     // Of two jobs one cannot be; the other is not kept from it, and nothing is begun before.
