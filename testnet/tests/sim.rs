@@ -10,17 +10,19 @@ use testnet::sim::{self, Judge, MUTANTS, Mutant, Options, SITUATIONS, Weather};
 /// Seeds of the unharmed run.
 const SEEDS: u64 = 30;
 
-/// A flaw must be caught within so many seeds: the rarest is in one of fifty.
+/// A flaw must be caught within so many seeds: the rarest is in one of fifty, but for
+/// `forgiveness`, which is in one of hundreds.
 const FLAWED_SEEDS_MAX: u64 = 200;
 
 /// Where the rare ones were caught last: to try that first saves minutes.
-const CAUGHT_IN: [(Mutant, u64); 6] = [
+const CAUGHT_IN: [(Mutant, u64); 7] = [
     (Mutant::StopUnheard, 5),
     (Mutant::LyingFsync, 6),
     (Mutant::Selfishness, 30),
     (Mutant::Daydream, 53),
     (Mutant::EarlyLeave, 5),
     (Mutant::Oversight, 13),
+    (Mutant::Forgiveness, 602),
 ];
 
 /// A service of each contract, with a copy on every node.

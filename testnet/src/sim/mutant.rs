@@ -184,6 +184,11 @@ impl Mutant {
             let ended = found.values_mut().filter(|(_, it)| *it != Found::Running);
             ended.for_each(|(_, it)| *it = lost.clone());
         }
+        for (_, update) in past.iter_mut().filter(|_| self == Mutant::Forgiveness) {
+            if let Update::Spec { spec, .. } = update {
+                spec.reruns = None;
+            }
+        }
         if self == Mutant::Amnesia && found.values().all(|(_, it)| *it != Found::Running) {
             past.retain(|(log, update)| log.node != me || !matches!(update, Update::Claim(_)));
         }
