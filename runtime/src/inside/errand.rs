@@ -163,6 +163,8 @@ impl Site<'_> {
         let mut launch = self.launch.clone();
         let Exec { argv, env, directory, user, streams } = exec;
         launch.argv = argv;
+        // The end that the task was launched with has been moved since; this one ends with the task.
+        launch.deadline_boot_ns = launch.deadline_boot_ns.map(|_| u64::MAX);
         launch.env.extend(env);
         if matches!(streams, Streams::Terminal { .. }) {
             launch.env.entry("TERM".to_owned()).or_insert_with(|| TERM.to_owned());
