@@ -1,7 +1,5 @@
 //! The words between this crate and the agent: what it may ask, what it hears.
 
-use std::collections::BTreeSet;
-
 use gossip_core::advert::{Advert, Details};
 use gossip_core::fact::Update;
 use gossip_core::id::NodeId;
@@ -82,7 +80,7 @@ pub enum Event {
         message: market::Message,
     },
     /// Frames came from these members, or the ring vouches for them; a few times a second at most.
-    Heard(BTreeSet<NodeId>),
+    Heard(Vec<NodeId>),
     /// The watch ring thinks something else of a member now. An opinion: nothing stops for it.
     Judged(Verdict),
     /// Where this node listens now, for its card.
@@ -156,7 +154,7 @@ pub struct Peer {
     pub address: String,
     /// Over what.
     pub transport: Transport,
-    /// From this agent to that one and back, as it was timed last: within half a minute.
+    /// From this agent to that one and back, as it was timed last: within a minute.
     pub round_trip: Option<std::time::Duration>,
 }
 

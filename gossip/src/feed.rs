@@ -201,6 +201,8 @@ pub(crate) struct Feed {
     heard: BTreeSet<NodeId>,
     /// For how many the ring vouched then.
     vouched: usize,
+    /// Who lives beyond the neighbours may be other than the gate was told.
+    is_gate_behind: bool,
     adverts: adverts::Adverts,
     bulletins: bulletins::Bulletins,
     errands: errands::Errands,
@@ -258,6 +260,7 @@ impl Feed {
             connections: BTreeMap::new(),
             heard: BTreeSet::new(),
             vouched: 0,
+            is_gate_behind: false,
             adverts: adverts::Adverts::default(),
             bulletins: bulletins::Bulletins::default(),
             errands: errands::Errands::default(),

@@ -117,6 +117,7 @@ fn claim(index: u32) -> Claim {
         paused: false,
         health: None,
         on_trial: false,
+        ailing: None,
         items: Default::default(),
         gpus: Vec::new(),
     }

@@ -38,7 +38,6 @@ use std::time::{Duration, Instant};
 use gossip::{StartError, Started};
 use gossip_core::fact::{NodeCard, Update};
 use gossip_core::invite::Token;
-use gossip_core::labels::Labels;
 use gossip_core::moment::WallTime;
 use gossip_core::resources::Resources;
 use starling_core::core::Identity;
@@ -46,7 +45,7 @@ use tokio_util::sync::CancellationToken;
 
 pub(crate) use flaws::Flaw;
 pub(crate) use handle::{Doors, Gone, How, wall_now};
-pub(crate) use naming::task_prefix;
+pub(crate) use naming::task_name;
 pub(crate) use request::{Here, preview, vet};
 
 use crate::api::types::{Complaint, Failure};
@@ -233,19 +232,14 @@ async fn start_behind(
         gpus: u64::try_from(gpus.all.len()).unwrap_or(u64::MAX),
     };
     let card = NodeCard {
-        name: options.name.clone(),
         addresses: gossip.addresses.clone(),
         capacity,
-        chain: gossip.chain.clone(),
         version: env!("CARGO_PKG_VERSION").to_owned(),
         enforces_limits: host::enforces_limits(),
         trusts_jobs: options.trust_jobs,
-        // The core goes on with those that it had.
-        labels: Labels::new(),
-        pools: Default::default(),
-        cordoned: false,
-        emptied: None,
-        notes: Default::default(),
+        disk_bytes: images::offered_disk(&options.data),
+        // The core goes on with the labels that it had, and all else that was said of it.
+        ..NodeCard::of(options.name.clone(), gossip.chain.clone())
     };
     let identity = Identity {
         node,
@@ -264,7 +258,8 @@ async fn start_behind(
     let known = known_tasks(&gossip, node);
     // Whose they are is known only once others have said what this host wrote.
     let in_sight = if gossip.is_rescued { &[][..] } else { &runtime.found };
-    let naming::Sorted { held: found, orphans, ended } = naming::sort_found(in_sight, &known);
+    let naming::Sorted { held: found, sidecars, orphans, ended } =
+        naming::sort_found(in_sight, &known);
     let Started { gossip: handle, events, cluster, past, addresses, flawed, .. } = gossip;
     let parts = steps::Parts {
         here: Here::new(options.name.clone(), &options.data, options.trust_jobs)
@@ -272,6 +267,7 @@ async fn start_behind(
         identity,
         past,
         found,
+        sidecars,
         orphans,
         ended,
         flaws: flawed.into_iter().collect(),

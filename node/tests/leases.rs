@@ -93,3 +93,26 @@ fn the_removal_of_a_silent_witness_that_leaves_fewer_to_be_most_takes_force() {
     assert!(told.code != 0 && told.err.contains("it is a witness of single"), "{told:?}");
     assert_eq!(hosts[0].run(&["node", "rm", "--force", "h3"]).out, "h3 removed\n");
 }
+
+#[test]
+fn a_copy_outlives_most_of_its_first_witnesses_and_the_death_of_a_later_one() {
+    let mut hosts = cluster(3);
+    let run = ["run", "-d", "--name", "single", "--on-loss", "never-twice", "--replicas", "1"];
+    let here = ["--constraint", "node.hostname==h1", "--exec", "--", "sleep", "1000"];
+    hosts[0].run(&[&run[..], &here].concat()).ok();
+    let witnesses = |host: &Host| host.json(&["why", "single"])["witnesses"].to_string();
+    for (old, new) in [(1, "h4"), (2, "h5")] {
+        hosts.push(Host::new(new));
+        hosts[old + 2].join(&hosts[0].invite(1));
+        hosts[old].kill_all();
+        hosts[0].run(&["node", "rm", hosts[old].name()]).ok();
+        until("the new one has its seat", || witnesses(&hosts[old + 2]).contains(new));
+    }
+    hosts[3].kill_all();
+    // Longer than a lease lasts.
+    hosts[0].run(&[&["run"], &here[..4], &["sleep", "11"]].concat()).ok();
+    assert_eq!(hosts[4].run(&["exec", "single.1", "--", "echo", "inside"]).ok(), "inside\n");
+    let tasks = hosts[0].json(&["ps", "-a", "single"]);
+    let [task] = tasks["items"].as_array().expect("a list").as_slice() else { panic!("{tasks}") };
+    assert!(task["state"] == "running" && task["restarts"] == 0, "{task}");
+}

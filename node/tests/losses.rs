@@ -13,14 +13,6 @@ fn run(host: &Host, flags: &str, command: &[&str]) {
     host.run(&[&["run", "-d", "--exec"], &flags[..], &["--"], command].concat()).ok();
 }
 
-/// The hosts on which a job runs, as that one sees it.
-fn places(host: &Host, job: &str) -> Vec<String> {
-    let running = host.tasks(job).into_iter().filter(|(_, _, state)| state == "running");
-    let mut places: Vec<_> = running.map(|(_, node, _)| node).collect();
-    places.sort();
-    places
-}
-
 #[test]
 fn a_task_that_is_never_to_run_again_has_failed_after_a_power_cut_and_another_runs_anew() {
     let hosts = cluster(2);
@@ -48,13 +40,13 @@ fn a_task_that_is_never_to_run_again_has_failed_after_a_power_cut_and_another_ru
 fn the_original_stays_where_its_job_says_so() {
     let hosts = cluster(2);
     run(&hosts[0], "--name web --replicas 2 --heal original", &["sleep", "1000"]);
-    until("one runs on each", || places(&hosts[0], "web") == ["h1", "h2"]);
+    until("one runs on each", || hosts[0].places("web") == ["h1", "h2"]);
     let agent = hosts[1].agent();
     kill(agent, "STOP");
-    until("it is replaced", || places(&hosts[0], "web") == ["h1", "h1"]);
+    until("it is replaced", || hosts[0].places("web") == ["h1", "h1"]);
     kill(agent, "CONT");
     until("its replacement is gone", || {
-        hosts.iter().all(|it| it.tasks("web").len() == 2 && places(it, "web") == ["h1", "h2"])
+        hosts.iter().all(|it| it.tasks("web").len() == 2 && it.places("web") == ["h1", "h2"])
     });
 }
 
@@ -65,5 +57,5 @@ fn a_host_that_joins_gets_its_share_of_a_service_that_asks_for_it() {
     until("both run", || hosts[0].running("web") == 2);
     let other = Host::new("h2");
     other.join(&hosts[0].invite(1));
-    until("one has moved", || places(&hosts[0], "web") == ["h1", "h2"]);
+    until("one has moved", || hosts[0].places("web") == ["h1", "h2"]);
 }

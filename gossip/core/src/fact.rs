@@ -15,10 +15,17 @@ use crate::invite::Invitation;
 use crate::labels::Labels;
 use crate::log::Coverage;
 use crate::moment::WallTime;
-use crate::pool::{Items, Pools};
+use crate::panel::Votes;
+use crate::pool::{self, Items, Pools};
 use crate::removal::Removal;
 use crate::resources::Resources;
 use crate::slot::{ClaimRank, Epoch, Generation, SlotId};
+
+/// Which rules this version knows of those that all must follow alike. 1: witnesses vote.
+pub const LEVEL: u32 = 1;
+
+/// The longest that a claim says of its sidecars, in bytes.
+pub const AILING_BYTES_MAX: usize = 120;
 
 /// What a node says of itself, restated whenever it changes.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -53,6 +60,15 @@ pub struct NodeCard {
     /// What was said to it of nodes that were away, and to others while it was.
     #[serde(default, skip_serializing_if = "Notes::is_empty")]
     pub notes: Box<Notes>,
+    /// What it offers of the disk under its data directory, in bytes.
+    #[serde(default, skip_serializing_if = "is_zero")]
+    pub disk_bytes: u64,
+    /// Its program's [`LEVEL`].
+    #[serde(default, skip_serializing_if = "is_zero")]
+    pub level: u32,
+    /// Whom it wants as witnesses, of jobs where it was one.
+    #[serde(default, skip_serializing_if = "Votes::is_empty")]
+    pub votes: Votes,
 }
 
 impl NodeCard {
@@ -71,7 +87,16 @@ impl NodeCard {
             cordoned: false,
             emptied: None,
             notes: Box::default(),
+            disk_bytes: 0,
+            level: LEVEL,
+            votes: Votes::new(),
         }
+    }
+
+    /// Its pools, and its disk as one where nobody said how much of that there is.
+    pub fn offered(&self) -> Pools {
+        let disk = (self.disk_bytes > 0).then(|| pool::disk(self.disk_bytes));
+        disk.into_iter().chain(self.pools.clone()).collect()
     }
 }
 
@@ -116,6 +141,9 @@ pub struct Claim {
     /// The same of its node's ranges and sets.
     #[serde(default, skip_serializing_if = "Items::is_empty")]
     pub items: Items,
+    /// Why not all its tasks run: a sidecar does not, or they alone are left.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub ailing: Option<Box<str>>,
 }
 
 /// How far a claimed slot is.
@@ -266,7 +294,7 @@ impl Claim {
     /// Whether its task runs and, as far as can be told, does what it is for.
     pub fn is_ready(&self) -> bool {
         let is_well = self.health.as_ref().is_none_or(|it| it.state == HealthState::Healthy);
-        self.state == ClaimState::Running && is_well && !self.on_trial
+        self.state == ClaimState::Running && is_well && !self.on_trial && self.ailing.is_none()
     }
 }
 
@@ -509,81 +537,5 @@ mod blob {
 }
 
 #[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::health::OUTPUT_BYTES_MAX;
-
-    #[test]
-    fn a_record_of_a_newer_kind_is_skipped_and_a_broken_one_refused() {
-        let record = Record::Spec(vec![1, 2, 3]);
-        let bytes = record.encode().expect("encodes");
-        assert_eq!(Record::decode(&bytes).expect("decodes"), Some(record));
-        let newer =
-            codec::to_cbor(&std::collections::BTreeMap::from([("volume", 1)])).expect("cbor");
-        assert_eq!(Record::decode(&newer).expect("skips"), None);
-        let broken =
-            codec::to_cbor(&std::collections::BTreeMap::from([("claim", 1)])).expect("cbor");
-        assert!(Record::decode(&broken).is_err());
-        assert!(Record::decode(b"\xff").is_err());
-    }
-
-    #[test]
-    fn an_opening_of_the_longest_claims_fits_a_record() {
-        let group = "g".repeat(crate::slot::NAME_LENGTH_MAX).parse().expect("a name");
-        let claim = Claim {
-            slot: SlotId { job: JobId::new([255; 16]), group, index: u32::MAX },
-            generation: Generation { counter: u64::MAX, spec: ContentHash::of(b"spec") },
-            epoch: Epoch { counter: u64::MAX, tender: u64::MAX },
-            state: ClaimState::Waiting {
-                last: TaskEnd::NotStarted { code: i32::MIN, reason: "x".repeat(512) },
-            },
-            since: WallTime(u64::MAX),
-            restarts: u32::MAX,
-            paused: true,
-            health: None,
-            on_trial: true,
-            items: Default::default(),
-            gpus: Vec::new(),
-        };
-        let card = NodeCard {
-            notes: Box::default(),
-            pools: Pools::new(),
-            name: "n".repeat(256),
-            addresses: vec!["a".repeat(256); 32],
-            capacity: Resources::default(),
-            chain: Chain::found(&crate::sign::Key::from_seed([1; 32]), 1).1,
-            version: "v".repeat(256),
-            enforces_limits: true,
-            trusts_jobs: false,
-            labels: Labels::new(),
-            cordoned: false,
-            emptied: None,
-        };
-        // One that runs tells of its checks, and none of its last end.
-        let mut running = Claim { state: ClaimState::Running, ..claim.clone() };
-        running.health =
-            Some(Health { state: HealthState::Unhealthy, output: "x".repeat(OUTPUT_BYTES_MAX) });
-        for claim in [claim, running] {
-            let holdings = vec![claim; OPEN_CLAIMS_MAX];
-            let open = Record::Open { card: card.clone(), holdings };
-            let bytes = open.encode().expect("encodes").len();
-            assert!(bytes < RECORD_BYTES_MAX, "{bytes}");
-        }
-    }
-
-    #[test]
-    fn a_newer_field_does_not_hide_a_record() {
-        #[derive(Serialize)]
-        struct Newer {
-            invitation: NodeId,
-            subject: NodeId,
-            color: &'static str,
-        }
-        let id = NodeId::new([1; 32]);
-        let newer = Newer { invitation: id, subject: id, color: "red" };
-        let map = std::collections::BTreeMap::from([("redeemed", newer)]);
-        let bytes = codec::to_cbor(&map).expect("cbor");
-        let known = Record::Redeemed { invitation: id, subject: id };
-        assert_eq!(Record::decode(&bytes).expect("reads"), Some(known));
-    }
-}
+#[path = "fact_tests.rs"]
+mod tests;

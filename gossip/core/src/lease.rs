@@ -11,6 +11,7 @@
 use serde::{Deserialize, Serialize};
 
 use crate::id::NodeId;
+use crate::panel::Panel;
 use crate::slot::{Epoch, SlotId};
 
 /// The most witnesses of a job. More would only be asked more often: two of five may fail.
@@ -56,6 +57,19 @@ pub enum Word {
         /// Of which claim.
         epoch: Epoch,
     },
+    /// [`Word::Ask`] to a witness of a later panel than the first.
+    AskAs {
+        /// Which panel the asker counts the answers of.
+        panel: Panel,
+        /// Which slot.
+        slot: SlotId,
+        /// Of which claim of the asker.
+        epoch: Epoch,
+        /// A random number for the answers to this.
+        round: u64,
+        /// Whether it runs by a lease that goes on, of whichever panel.
+        holds: bool,
+    },
 }
 
 /// Why a witness does not let a copy run.
@@ -65,7 +79,7 @@ pub enum Refusal {
     Held(NodeId),
     /// A later claim is known: this one's token would be no news to whoever saw that one's.
     Outranked,
-    /// The claim is not on the witness's disk yet.
+    /// The claim is not on the witness's disk yet, or the two are not of one mind on the panel.
     Unknown,
     /// The witness started lately, and does not know whom it granted what.
     Forgetful,

@@ -33,6 +33,7 @@ pub mod log;
 pub mod market;
 pub mod moment;
 pub mod names;
+pub mod panel;
 pub mod pool;
 pub mod quota;
 pub mod removal;

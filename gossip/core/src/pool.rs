@@ -1,7 +1,7 @@
 //! Pools: what a node has beside processors, memory and GPUs, by names that people give.
 //!
 //! ```text
-//! licence=4   disk=500g       a scalar: so much of it
+//! licence=4   tape=500g       a scalar: so much of it
 //! port=31000-31999            a range  ┐ each task gets items of its own,
 //! tty=ttyUSB0,ttyUSB1         a set    ┘ and is told which
 //! ```
@@ -96,6 +96,14 @@ impl Pool {
             Kind::Set(items) => Some(Box::new(items.iter().cloned())),
         }
     }
+}
+
+/// What the pool is called that each node has by itself.
+pub const DISK: &str = "disk";
+
+/// That pool, with so many bytes.
+pub fn disk(bytes: u64) -> (PoolName, Pool) {
+    (PoolName(DISK.to_owned()), Pool(Kind::Scalar(bytes)))
 }
 
 /// An amount as it is read, in the largest unit of which it is a whole number, from `m` on.

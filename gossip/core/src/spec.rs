@@ -8,6 +8,7 @@ mod bad;
 mod group;
 mod loss;
 mod program;
+mod sidecar;
 mod task;
 mod update;
 
@@ -30,13 +31,14 @@ pub use bad::BadSpec;
 pub use group::{GroupSpec, NEIGHBOURS_MAX};
 pub use loss::{Heal, OnLoss, RERUNS_MAX};
 pub use program::Program;
+pub use sidecar::{MAIN, SIDECARS_MAX, is_sidecar_name};
 pub use task::{STOP_GRACE_MS, STOP_GRACE_MS_MAX, Streams, TaskSpec};
 pub use update::UpdateSpec;
 
 /// The newest version of the spec format that this code reads and writes. A job is written in
 /// the oldest that has all it asks for, so that older nodes run what they can, and decline
 /// what they would run without half of it.
-pub const SPEC_VERSION: u32 = RERUN_VERSION;
+pub const SPEC_VERSION: u32 = SIDECAR_VERSION;
 
 /// The first version, which every node reads.
 const FIRST_VERSION: u32 = 1;
@@ -88,6 +90,9 @@ const CLOCKS_VERSION: u32 = 15;
 /// The version that came with limits to reruns and to tasks at a time, with the choice of which of
 /// two copies stays, and with copies that move to emptier nodes.
 const RERUN_VERSION: u32 = 16;
+
+/// The version that came with groups of several tasks.
+const SIDECAR_VERSION: u32 = 17;
 
 /// The namespace of jobs of which nobody said one.
 pub const DEFAULT_NAMESPACE: &str = "default";

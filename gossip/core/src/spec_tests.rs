@@ -160,12 +160,12 @@ fn fields_of_a_newer_version_are_kept() {
 fn what_cannot_run_is_refused_with_a_reason() {
     type Breakage = fn(&mut JobSpec);
     let broken: [(&str, Breakage); 14] = [
-        ("format 17", |s| s.version = SPEC_VERSION + 1),
+        ("format 18", |s| s.version = SPEC_VERSION + 1),
         ("cannot be a name", |s| s.name = "Web!".into()),
         ("0 to", |s| s.groups.clear()),
         ("two groups", |s| s.groups.push(s.groups[0].clone())),
         ("at most", |s| s.groups[0].count = COUNT_MAX + 1),
-        ("exactly one", |s| s.groups[0].tasks.clear()),
+        ("has 0 tasks", |s| s.groups[0].tasks.clear()),
         ("NUL", |s| s.groups[0].tasks[0].env.extend([("A".into(), "\0".into())])),
         ("labels", |s| s.labels.extend([("a=b".into(), String::new())])),
         ("labels", |s| s.labels.extend((0..=LABELS_MAX).map(|n| (n.to_string(), "".into())))),
@@ -233,7 +233,7 @@ fn the_newest_words_must_go_together_and_are_not_run_by_those_who_do_not_know_th
         let mut spec = JobSpec::of_task("job".to_owned(), kind, 1, task);
         say(&mut spec);
         match (JobSpec::from_blob(&spec.to_blob().expect("small").1), field) {
-            (Ok(read), None) => assert_eq!(read, JobSpec { version: SPEC_VERSION, ..spec }),
+            (Ok(read), None) => assert_eq!(read, JobSpec { version: RERUN_VERSION, ..spec }),
             (Err(bad), Some(field)) => assert!(bad.to_string().starts_with(field), "{bad}"),
             (other, _) => panic!("row {row}: {other:?}"),
         }

@@ -85,6 +85,14 @@ pub enum Touched {
     Nothing,
 }
 
+impl FromIterator<(LogId, Update)> for State {
+    fn from_iter<All: IntoIterator<Item = (LogId, Update)>>(all: All) -> Self {
+        let mut state = Self::default();
+        all.into_iter().for_each(|(log, update)| drop(state.apply(log, update)));
+        state
+    }
+}
+
 impl State {
     /// Merges one update that `log`'s node wrote.
     pub fn apply(&mut self, log: LogId, update: Update) -> Touched {

@@ -41,6 +41,7 @@ fn claim(index: u32, counter: u64) -> Claim {
         paused: false,
         health: None,
         on_trial: false,
+        ailing: None,
         items: Default::default(),
         gpus: Vec::new(),
     }

@@ -325,7 +325,8 @@ impl Watch {
                 self.members.get_mut(&node).into_iter().for_each(|member| member.timed(way));
                 return false;
             }
-            Input::Leaves(life) => self.take_leave(life),
+            Input::Leaves(life) if self.life_of(&life.node) != Some(life) => return false,
+            Input::Leaves(life) => self.let_go(now, &life.node),
             Input::Watch(node, number, seen) => {
                 self.seen(now, node, number, seen, out);
                 return seen != Seen::Beat;
@@ -382,8 +383,8 @@ impl Watch {
             (Seen::Opened(way), Line::Dialing { .. }) => member.opened(now, number, way),
             (Seen::Beat, _) => member.beat(now),
             (Seen::Left, _) => {
-                member.has_left = true;
                 member.line = Line::Unwatched;
+                self.let_go(now, &node);
             }
             (Seen::Refused, Line::Dialing { was_open: true, .. }) => {
                 member.line = Line::Ended;

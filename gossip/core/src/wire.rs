@@ -13,6 +13,7 @@ use crate::advert::{ADVERT_BYTES_MAX, Advert};
 use crate::bulletin::Sealed;
 use crate::codec::{self, CodecError, FRAME_BYTES_MAX};
 use crate::id::ContentHash;
+use crate::lease::Word;
 use crate::log::{Batch, LogId};
 use crate::market;
 use crate::watch::Need;
@@ -138,6 +139,9 @@ impl Frame {
             Frame::Echo(number) => framed(20, number),
             Frame::Echoed(number) => framed(21, number),
             // Kinds of their own: whoever does not know them skips them, and reads on.
+            Frame::Market(message @ market::Message::Lease(Word::AskAs { .. })) => {
+                framed(22, message)
+            }
             Frame::Market(message @ market::Message::Lease(_)) => framed(17, message),
             Frame::Market(message @ market::Message::MakeWay(_)) => framed(18, message),
             Frame::Market(message) => framed(16, message),
@@ -174,7 +178,7 @@ impl Frame {
             19 => Frame::Ping,
             20 => Frame::Echo(codec::from_bincode(payload)?),
             21 => Frame::Echoed(codec::from_bincode(payload)?),
-            16..=18 => Frame::Market(codec::from_bincode(payload)?),
+            16..=18 | 22 => Frame::Market(codec::from_bincode(payload)?),
             _ => return Ok(None),
         }))
     }

@@ -25,7 +25,7 @@ pub(super) const ALIVE: Frame = Frame::Vector(Vec::new());
 const SILENCE_MAX: Duration = Duration::from_secs(5);
 
 /// Among many, seconds between two comparisons of all that is held with a neighbour.
-const COMPARED_EVERY: u64 = 30;
+const COMPARED_EVERY: u64 = 60;
 
 /// For so long after something happened ticks keep their pace; then the watch sets it.
 const STIRRED_FOR: Duration = Duration::from_secs(2);
@@ -33,7 +33,8 @@ const STIRRED_FOR: Duration = Duration::from_secs(2);
 impl Feed {
     pub(super) fn next_tick(&self) -> Instant {
         let wanted = self.watching.next_tick();
-        if self.is_stirred() { wanted.min(self.ticked + TICK) } else { wanted }
+        let soonest = (self.ticked + TICK).max(self.watching.hushed_until());
+        if self.is_stirred() { wanted.min(soonest) } else { wanted }
     }
 
     fn is_stirred(&self) -> bool {
@@ -54,6 +55,7 @@ impl Feed {
         let is_quiet =
             self.watching.watch.has_skimmed() && !self.is_stirred() && !self.is_short_of_peers;
         if !is_quiet {
+            self.is_gate_behind = true;
             self.look_where(now, swarm);
             self.tick_errands(now);
             self.tell_needs(now, swarm);
@@ -75,27 +77,26 @@ impl Feed {
 
     /// Tells the agent who lives: together, for each event wakes it.
     fn tell_heard(&mut self, is_beat: bool, now: Instant) {
-        let watch = &self.watching.watch;
-        let vouched = watch.vouched().count();
+        let vouched = self.watching.watch.vouched().count();
         let before = std::mem::replace(&mut self.vouched, vouched);
-        if before != vouched || is_beat {
+        if before != vouched || (is_beat && self.is_gate_behind) {
             self.tell_gate_of_agents();
         }
+        let watch = &self.watching.watch;
+        let mut heard = Vec::from_iter(std::mem::take(&mut self.heard));
+        heard.retain(|node| !watch.vouches_for(node));
         if before < vouched || is_beat {
-            watch.vouched().for_each(|node| self.book.heard_of(&node, now));
-            self.heard.extend(watch.vouched());
-        } else if watch.is_sparse() {
-            self.heard.retain(|node| !watch.vouches_for(node));
+            heard.reserve(vouched);
+            heard.extend(watch.vouched().inspect(|node| self.book.heard_of(node, now)));
         }
         self.tell_kept_adverts();
-        if !self.heard.is_empty() {
-            let heard = std::mem::take(&mut self.heard);
+        if !heard.is_empty() {
             self.tell_softly(Event::Heard(heard));
         }
     }
 
     /// Once a second: signs of life, everything to one, and who is silent goes.
-    fn on_beat(&mut self, now: Instant, swarm: &mut Swarm<Behaviour>) {
+    fn on_beat(&mut self, now: Instant, swarm: &mut Lazy<Swarm<Behaviour>>) {
         self.beat_watch();
         self.say_to_untold();
         self.ask_for_echoes(now);

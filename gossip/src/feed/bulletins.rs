@@ -26,7 +26,7 @@ use crate::api::{Event, Say};
 use crate::budget::{Budget, Rate};
 
 /// Where nothing changes, all together publish one in so long.
-const EACH_ITS_TURN: Duration = Duration::from_secs(30);
+const EACH_ITS_TURN: Duration = Duration::from_secs(60);
 
 /// Where what all have free changes without end, they publish one in so long.
 const EACH_ITS_CHANGE: Duration = Duration::from_millis(20);
@@ -163,7 +163,7 @@ impl Feed {
         let Bulletin { advert, life: agent, hears, seeks, away_ms } = bulletin;
         let (life, node) = (advert.log, advert.log.node);
         let was_there = age == Age::Fresh || self.watching.watch.vouches_for(&node);
-        self.bulletins.agents.insert(node, agent);
+        self.is_gate_behind |= self.bulletins.agents.insert(node, agent) != Some(agent);
         self.take_advert(advert, age, now);
         self.watch(Input::Hears(life, hears.into()));
         if age == Age::Fresh && self.watching.watch.is_sparse() {
@@ -175,7 +175,6 @@ impl Feed {
         }
         if let Some(for_ms) = away_ms {
             self.watch(Input::Leaves(life));
-            self.throng.has_left(now);
             self.stirred = now;
             if was_there {
                 let message = Message::Away { for_ms };
@@ -185,7 +184,8 @@ impl Feed {
     }
 
     /// The gate hears which agents live beyond the neighbours: it could not ask those.
-    pub(super) fn tell_gate_of_agents(&self) {
+    pub(super) fn tell_gate_of_agents(&mut self) {
+        self.is_gate_behind = false;
         let watch = &self.watching.watch;
         let far = watch.vouched().filter(|node| !watch.is_near(node));
         let far = far.filter_map(|node| Some((node, *self.bulletins.agents.get(&node)?)));

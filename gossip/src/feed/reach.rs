@@ -21,6 +21,7 @@ use libp2p::swarm::{Swarm, SwarmEvent};
 
 use crate::address;
 use crate::api::{Event, Transport};
+use crate::lazy::Lazy;
 use crate::names;
 use crate::swarm::{Behaviour, BehaviourEvent};
 
@@ -232,7 +233,7 @@ impl Feed {
 
     /// Has members relay to this one while somebody alive cannot be dialed; and looks now and
     /// then whether those who are connected through others can be.
-    pub(super) fn seek_relays(&mut self, now: Instant, swarm: &mut Swarm<Behaviour>) {
+    pub(super) fn seek_relays(&mut self, now: Instant, swarm: &mut Lazy<Swarm<Behaviour>>) {
         if self.reach.straight_next <= now {
             self.reach.straight_next = now + STRAIGHT_EVERY;
             let far = self.connections.iter().filter(|(_, it)| it.is_far());

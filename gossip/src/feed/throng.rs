@@ -1,7 +1,6 @@
 //! While many join at once, who will be whose neighbour changes with each of them: most
 //! connections made then would be closed a moment later, and most bulletins outdated. So a newcomer
-//! keeps to whoever let it in until no more come, and hears of all others through that one. And
-//! while the word goes round that somebody's agent is away, its neighbours do not mend the ring yet.
+//! keeps to whoever let it in until no more come, and hears of all others through that one.
 //!
 //! Must never wait for so long that it is missed.
 
@@ -9,7 +8,7 @@ use std::time::{Duration, Instant};
 
 use gossip_core::log::LogId;
 
-use super::{Feed, TICK};
+use super::Feed;
 
 /// Up to so many others, to dial them all costs little.
 const FEW: usize = 6;
@@ -21,30 +20,21 @@ const QUIET: Duration = Duration::from_millis(600);
 /// others wait for a word of it.
 const NEW_FOR: Duration = Duration::from_millis(2500);
 
-/// Of those who leave within this, only the first is waited for.
-const LEFT_EVERY: Duration = Duration::from_secs(1);
-
-/// When this node came, the last of whom it knew nothing, and when one left.
+/// When this node came, and the last of whom it knew nothing.
 #[derive(Debug)]
 pub(super) struct Throng {
     began: Instant,
     last: Option<Instant>,
-    left: Option<Instant>,
 }
 
 impl Throng {
     pub(super) fn new(began: Instant) -> Self {
-        Self { began, last: None, left: None }
+        Self { began, last: None }
     }
 
     /// This node is not alone any more.
     pub(super) fn has_met(&mut self, now: Instant) {
         self.began = now;
-    }
-
-    /// Somebody's agent goes down, and means to be back.
-    pub(super) fn has_left(&mut self, now: Instant) {
-        self.left = self.left.filter(|left| now < *left + LEFT_EVERY).or(Some(now));
     }
 
     /// One more came.
@@ -53,15 +43,15 @@ impl Throng {
     }
 
     fn goes_on(&self, now: Instant) -> bool {
-        let come = now < self.began + NEW_FOR && self.last.is_some_and(|last| now < last + QUIET);
-        come || self.left.is_some_and(|left| now < left + TICK)
+        now < self.began + NEW_FOR && self.last.is_some_and(|last| now < last + QUIET)
     }
 }
 
 impl Feed {
     /// Whether dials wait.
     pub(super) fn waits_in_throng(&self, now: Instant) -> bool {
-        self.throng.goes_on(now) && !self.connections.is_empty() && self.book.nodes().count() > FEW
+        let is_busy = self.throng.goes_on(now) || now < self.watching.hushed_until();
+        is_busy && !self.connections.is_empty() && self.book.nodes().count() > FEW
     }
 
     /// Whether bulletins do. Among few they are rarely needed, and one that has just come may be
@@ -96,16 +86,5 @@ mod tests {
         throng.has_met(later);
         throng.note(later);
         assert!(throng.goes_on(later), "it ran for long, and alone");
-    }
-
-    #[test]
-    fn those_who_leave_one_after_the_other_hold_nobody_up_for_long() {
-        let start = Instant::now();
-        let mut throng = Throng::new(start);
-        let held = (0..10).map(|nth| start + TICK * nth).map(|now| {
-            throng.has_left(now);
-            u8::from(throng.goes_on(now))
-        });
-        assert_eq!(held.collect::<Vec<_>>(), [1, 0, 0, 0, 0, 1, 0, 0, 0, 0]);
     }
 }

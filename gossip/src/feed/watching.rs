@@ -87,7 +87,12 @@ impl Watching {
 
     /// When the ring, or those who watch this node, want a tick.
     pub(super) fn next_tick(&self) -> Instant {
-        self.beats.next().min(self.origin + Duration::from_millis(self.watch.next_tick().0))
+        self.beats.next().min(self.instant(self.watch.next_tick()))
+    }
+
+    /// Until when the ring wants no tick that can wait.
+    pub(super) fn hushed_until(&self) -> Instant {
+        self.instant(self.watch.hushed_until())
     }
 
     /// Which second that is in: each begins with a beat.
@@ -97,6 +102,10 @@ impl Watching {
 
     fn moment(&self, at: Instant) -> Moment {
         Moment(u64::try_from(at.duration_since(self.origin).as_millis()).unwrap_or(u64::MAX))
+    }
+
+    fn instant(&self, at: Moment) -> Instant {
+        self.origin + Duration::from_millis(at.0)
     }
 
     fn hang(&mut self, node: &NodeId) {

@@ -76,6 +76,7 @@ pub(crate) fn claim(job: JobId, index: u32) -> Claim {
         paused: false,
         health: None,
         on_trial: false,
+        ailing: None,
         items: Default::default(),
         gpus: Vec::new(),
     }

@@ -11,16 +11,19 @@
 //! before a restart whose task is gone: it is started again, but only once the
 //! others had a chance to say that they run it.
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use gossip_core::fact::{Claim, ClaimState, TaskEnd};
+use gossip_core::id::ContentHash;
 use gossip_core::moment::{Moment, WallTime};
 use gossip_core::slot::{ClaimRank, Generation};
-use gossip_core::spec::{JobKind, STOP_GRACE_MS, TaskSpec};
+use gossip_core::spec::{JobKind, JobSpec, STOP_GRACE_MS, TaskSpec};
 
-use crate::effect::Ticket;
+use crate::effect::{Launch, Ticket};
 use crate::lease::Lease;
 use crate::ledger::AllocationId;
+use crate::sidecar::Sidecar;
 
 /// The first pause before a service's task is started again; it doubles.
 pub const RESTART_FIRST: Duration = Duration::from_millis(250);
@@ -54,10 +57,23 @@ pub enum Cause {
 /// What became of the fetch of an image that is needed only later.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Ahead {
-    /// It is under way.
-    Coming,
+    /// This one is under way.
+    Coming(Option<ContentHash>),
     /// It cannot be had here: nothing is waited for any more.
     InVain,
+}
+
+/// What a task's end came to, as things were when it ended.
+#[derive(Clone, Debug)]
+pub struct Over {
+    /// How.
+    pub end: TaskEnd,
+    /// Whether by its own doing.
+    pub is_to_blame: bool,
+    /// Whether it is not started again.
+    pub is_last: bool,
+    /// Why it had been told to end.
+    pub stop: Option<Cause>,
 }
 
 /// How far it is.
@@ -77,6 +93,11 @@ pub enum Phase {
     Waiting(Moment),
     /// Claimed before a restart of this node, but no task was found.
     Stranded,
+}
+
+/// How long to wait before a start that follows so many restarts in a row.
+pub fn pause_after(streak: u32) -> Duration {
+    RESTART_FIRST.saturating_mul(1 << streak.min(10)).min(RESTART_MAX)
 }
 
 /// One placement on this node.
@@ -120,6 +141,12 @@ pub struct Allocation {
     pub unproven: bool,
     /// Since when it is a copy that not all want who changed its job apart.
     pub unsettled: Option<Moment>,
+    /// Since when it is not ready, and another node's copy is.
+    pub lagging: Option<Moment>,
+    /// What runs beside its task, or did, by name.
+    pub sidecars: BTreeMap<String, Sidecar>,
+    /// How its task ended, while its sidecars have yet to.
+    pub over: Option<Over>,
     /// Which better claim runs beside its task, and since when.
     pub doubled: Option<(ClaimRank, Moment)>,
 }
@@ -133,6 +160,11 @@ impl Allocation {
     /// How long its task may take to end once it was told to, in milliseconds.
     pub fn grace_ms(&self) -> u64 {
         self.task.as_ref().map_or(STOP_GRACE_MS, |task| task.stop_grace_ms)
+    }
+
+    /// The same with its sidecars, which are told after it.
+    pub fn whole_grace_ms(&self) -> u64 {
+        self.grace_ms() + self.sidecars.values().map(Sidecar::grace_ms).max().unwrap_or(0)
     }
 
     /// Whether its task, which runs, was told to make way for one that matters more.
@@ -153,7 +185,7 @@ impl Allocation {
 
     /// How long to wait before the next start.
     pub fn pause(&self) -> Duration {
-        RESTART_FIRST.saturating_mul(1 << self.streak.min(10)).min(RESTART_MAX)
+        pause_after(self.streak)
     }
 
     /// When it wants to be stepped.
@@ -164,7 +196,31 @@ impl Allocation {
             Phase::Running(_) => self.trial.filter(|_| self.stop.is_none()),
             _ => None,
         };
-        own.into_iter().chain(self.lease.as_ref().map(Lease::deadline)).min()
+        let sidecars = self.sidecars.values().filter_map(Sidecar::deadline);
+        let sidecars = sidecars.filter(|_| self.wants_sidecars());
+        own.into_iter().chain(self.lease.as_ref().map(Lease::deadline)).chain(sidecars).min()
+    }
+
+    /// The launch of a task of it, as of that spec.
+    pub fn launch(&self, spec: Option<&JobSpec>, task: TaskSpec, until: Option<Moment>) -> Launch {
+        let group = spec.and_then(|spec| spec.group(&self.id.slot.group));
+        Launch {
+            id: self.id.clone(),
+            generation: self.generation,
+            count: group.map_or(1, |group| group.count),
+            job_name: spec.map(|spec| spec.name.clone()).unwrap_or_default(),
+            restarts: self.restarts,
+            gpus: self.claim.gpus.clone(),
+            until,
+            joins: self.joined.clone(),
+            task,
+        }
+    }
+
+    /// Whether its task runs, and is to go on.
+    pub fn wants_sidecars(&self) -> bool {
+        let goes_on = self.stop.is_none() && self.over.is_none() && !self.is_outweighed();
+        matches!(self.phase, Phase::Running(_)) && goes_on
     }
 
     /// The end that its outcome records, given how the task went.
@@ -195,6 +251,7 @@ impl Allocation {
         // Whatever ends, starts or is stopped is not held still any more.
         self.claim.paused = false;
         self.claim.health = None;
+        self.claim.ailing = None;
         self.claim.on_trial = false;
         self.trial = None;
         self.claim.clone()

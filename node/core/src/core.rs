@@ -6,7 +6,8 @@
 //! keeps copies single, `following` has jobs wait for others, `gathering` tasks for each other,
 //! `timing` begins what is due, `leasing` has copies ask before they run, `asking` answers users,
 //! `describing` hears what they say of this node, `parting` sees members go, `judging` hears whom
-//! the watch doubts, `losing` counts what was lost, `balancing` moves copies. Their rules live in the
+//! the watch doubts, `losing` counts what was lost, `balancing` moves copies, `reseating`
+//! replaces witnesses, `sidecars` keeps tasks beside a copy's first. Their rules live in the
 //! machines they use; this file only routes. What a node says to itself takes the same road as what
 //! others say.
 
@@ -33,11 +34,13 @@ mod noting;
 mod parting;
 mod placing;
 mod preempting;
+mod reseating;
 mod returning;
 mod reverting;
 mod rolling;
 mod seating;
 mod seeking;
+mod sidecars;
 mod takers;
 #[cfg(test)]
 pub(crate) mod tests;
@@ -77,6 +80,8 @@ use crate::lines::Lines;
 use crate::liveness::{Liveness, Verdict};
 use crate::round::Rounds;
 use crate::verdicts::Verdicts;
+
+pub use self::sidecars::SidecarFinds;
 
 /// An unchanged advert is said again this often: it is also a sign of life.
 pub const ADVERT_EVERY: Duration = Duration::from_secs(1);
@@ -144,6 +149,7 @@ pub struct Core {
     silent: BTreeSet<NodeId>,
     seats: seating::Seats,
     leases: leasing::Leases,
+    panels: reseating::Panels,
     asks: asking::Asks,
     tickets: Ticket,
     dirty: BTreeMap<JobId, Moment>,
@@ -178,19 +184,21 @@ impl Core {
         found: &Finds,
         out: &mut Vec<Effect>,
     ) -> Self {
-        let mut state = State::default();
-        for (log, update) in past {
-            state.apply(log, update);
-        }
-        Self::start_from(now, identity, state, found, out)
+        Self::start_from(
+            now,
+            identity,
+            past.into_iter().collect(),
+            (found, &SidecarFinds::new()),
+            out,
+        )
     }
 
-    /// The same, where what is remembered was merged already.
+    /// The same, where what is remembered was merged already, and there may be sidecars.
     pub fn start_from(
         now: Now,
         identity: Identity,
         state: State,
-        found: &Finds,
+        (found, sidecars): (&Finds, &SidecarFinds),
         out: &mut Vec<Effect>,
     ) -> Self {
         let capacity = identity.card.capacity;
@@ -215,6 +223,7 @@ impl Core {
             silent: BTreeSet::new(),
             seats: seating::Seats::default(),
             leases: leasing::Leases::new(witness),
+            panels: reseating::Panels::default(),
             asks: asking::Asks::default(),
             tickets: 0,
             dirty: BTreeMap::new(),
@@ -250,6 +259,7 @@ impl Core {
         let open = Record::Open { card: core.card.clone(), holdings };
         let rest = rest.into_iter().map(Record::Claim);
         core.append(std::iter::once(open).chain(rest).map(Entry::Fact).collect(), out);
+        core.restore_sidecars(now, sidecars);
         core.finish_found(now, found, out);
         core.go_on_making_way(now, out);
         core.read_notes(now, out);
@@ -257,7 +267,7 @@ impl Core {
             core.stop_all(now, out);
         }
         let jobs: Vec<_> = core.state.jobs().map(|(job, _)| *job).collect();
-        for job in jobs {
+        for job in jobs.into_iter().chain(core.card.votes.keys().copied()) {
             core.dirty.insert(job, now.moment);
         }
         core
@@ -307,6 +317,9 @@ impl Core {
             Input::Checked { id, health } => self.checked(now, &id, health, out),
             Input::Ended { id, end } => self.ended(now, &id, end, out),
             Input::NotHere { id, end } => self.not_here(now, &id, end, out),
+            Input::Sidecar { id, name, start, end } => {
+                self.sidecar(now, (&id, &name, start), end, out)
+            }
             Input::Stock(stock) => self.bidder.stock = stock,
             Input::Fetched { id, of, is_here } => self.fetched(now, &id, of, is_here),
             Input::Room(room) => self.has_room(now, room, out),
@@ -465,6 +478,7 @@ impl Core {
         let jobs: BTreeSet<_> =
             self.state.holdings(&node).into_iter().map(|claim| claim.slot.job).collect();
         self.mark(now, jobs);
+        self.mark_panels(now, &node);
         if matches!(verdict, Verdict::Back(_)) {
             self.poke(now);
         }
@@ -483,6 +497,7 @@ impl Core {
     fn tick(&mut self, now: Now, dice: &mut dyn Dice, out: &mut Vec<Effect>) {
         self.bidder.ledger.lapse(now.moment);
         self.tick_holdings(now, out);
+        self.tick_sidecars(now, out);
         self.tick_trials(now, out);
         self.tick_leases(now, dice, out);
         self.tick_tenders(now, out);

@@ -4,7 +4,6 @@
 //! does the same with a world of its own. An effect that takes time is answered
 //! by an input with the same ticket or id.
 
-use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -78,7 +77,7 @@ pub enum Input {
     /// A node said anything.
     Heard(NodeId),
     /// As that for each of these, and a tick: an idle node among many hears of all once a second.
-    HeardAll(BTreeSet<NodeId>),
+    HeardAll(Vec<NodeId>),
     /// This node listens elsewhere now.
     Listening(Vec<String>),
     /// The watch ring thinks something else of a node now.
@@ -128,6 +127,17 @@ pub enum Input {
         id: AllocationId,
         /// What is said of it where none is left to try.
         end: TaskEnd,
+    },
+    /// A start of a sidecar runs, or has ended.
+    Sidecar {
+        /// Whose.
+        id: AllocationId,
+        /// Which.
+        name: String,
+        /// The `restarts` of its launch.
+        start: u32,
+        /// How it ended; `None` if it runs.
+        end: Option<TaskEnd>,
     },
     /// What this node has of images changed.
     Stock(Stock),
@@ -347,6 +357,18 @@ pub enum Effect {
         id: AllocationId,
         /// When it is killed, whoever lives then.
         until: Moment,
+    },
+    /// Start a sidecar in the network of its copy's task; answered with `Sidecar`. Its end is
+    /// prolonged with that task's.
+    LaunchSidecar(Box<Launch>),
+    /// Stop it; answered with `Sidecar`.
+    StopSidecar {
+        /// Whose.
+        id: AllocationId,
+        /// Which.
+        name: String,
+        /// How long it may take after the stop signal.
+        grace_ms: u64,
     },
     /// Stop a task; answered with `Ended`.
     Stop {

@@ -8,7 +8,8 @@
 //! Any two majorities share a witness, and each witness has one holder at a time. The holder counts
 //! from before it asked, a witness from when it heard, and both leave a margin for clocks that run
 //! wrong; so one may begin only after the other ended. A witness writes nothing down: one that
-//! started anew lets nobody begin for as long as a lease lasts, and believes whoever holds one.
+//! started anew lets nobody begin for as long as a lease lasts, and believes whoever holds one. So does
+//! one that hears of another panel: leases of the one before may go on.
 //!
 //! Must never: count an answer to another question than the last, or prolong a lease that lapsed.
 
@@ -19,6 +20,7 @@ use gossip_core::fact::TaskEnd;
 use gossip_core::id::NodeId;
 use gossip_core::lease::Refusal;
 use gossip_core::moment::Moment;
+use gossip_core::panel::Panel;
 use gossip_core::slot::{Epoch, SlotId};
 
 /// How long most witnesses may be silent before a copy is stopped, and how long another one waits
@@ -58,7 +60,7 @@ const UNHEARD: &str = "most of the nodes that let it run could not be heard";
 /// One copy's leave to run, as its holder knows it.
 #[derive(Clone, Debug)]
 pub struct Lease {
-    witnesses: Vec<NodeId>,
+    panel: Panel,
     until: Option<Moment>,
     /// It runs since before this start of the agent: only its supervisor knows until when.
     is_found: bool,
@@ -81,9 +83,7 @@ struct Round {
     number: u64,
     began: Moment,
     renews: bool,
-    /// Who was asked: those witnesses that were members then. To remove a node is somebody's word
-    /// that it lets nothing run: so any two majorities of what is left share a witness, whoever knows
-    /// of which removal.
+    /// Those witnesses that were members then.
     asked: BTreeSet<NodeId>,
     granted: BTreeSet<NodeId>,
 }
@@ -92,7 +92,14 @@ impl Lease {
     /// Of a copy that is to run with leave of most of these.
     pub fn new(witnesses: Vec<NodeId>) -> Self {
         let (until, is_found, ending) = (None, false, Ending::No);
-        Self { witnesses, until, is_found, ending, round: None, next: Moment(0) }
+        Self {
+            panel: Panel::first(witnesses),
+            until,
+            is_found,
+            ending,
+            round: None,
+            next: Moment(0),
+        }
     }
 
     /// The same for one that was found running after a restart.
@@ -101,8 +108,15 @@ impl Lease {
     }
 
     /// Whose leave it takes.
-    pub fn witnesses(&self) -> &[NodeId] {
-        &self.witnesses
+    pub fn panel(&self) -> &Panel {
+        &self.panel
+    }
+
+    /// From now on it takes theirs. What was granted holds for as long as it did.
+    pub fn seat(&mut self, panel: &Panel) {
+        if self.panel != *panel {
+            (self.panel, self.round, self.next) = (panel.clone(), None, Moment(0));
+        }
     }
 
     /// Until when a copy may run that begins now; `None` where it must not begin, or would have to
@@ -151,7 +165,7 @@ impl Lease {
         if let Some(round) = self.round.as_ref().filter(goes_on) {
             return Some((round.number, renews));
         }
-        let asked = self.witnesses.iter().copied().filter(is_member).collect();
+        let asked = self.panel.witnesses.iter().copied().filter(is_member).collect();
         self.round = Some(Round { number, began: now, renews, asked, granted: BTreeSet::new() });
         Some((number, renews))
     }
@@ -174,7 +188,7 @@ impl Lease {
         }
         round.granted.insert(by);
         let until = round.began + (LEASE_FOR - MARGIN);
-        let is_enough = round.granted.len() * 2 > round.asked.len() && now < until;
+        let is_enough = round.granted.len() >= self.panel.most(round.asked.len()) && now < until;
         if !is_enough || self.until >= Some(until) {
             return None;
         }
@@ -255,16 +269,17 @@ impl Witness {
         Self { since, granted: BTreeMap::new() }
     }
 
-    /// Whether `from` may run its copy; `holds` says that it does, by a lease.
+    /// Whether `from` may run its copy; `holds` says that it does, by a lease. `seated` is when this
+    /// node heard of the job's panel, where that is not the first.
     pub fn ask(
         &mut self,
         now: Moment,
         from: NodeId,
         (slot, epoch): (&SlotId, Epoch),
-        holds: bool,
+        (holds, seated): (bool, Option<Moment>),
     ) -> Result<(), Refusal> {
         let held = self.granted.get(slot).filter(|it| now < it.until);
-        let forgot = self.since.is_some_and(|since| now < since + LEASE_FOR + MARGIN);
+        let forgot = self.since.max(seated).is_some_and(|since| now < since + LEASE_FOR + MARGIN);
         match held {
             Some(held) if (held.to, held.epoch) != (from, epoch) => {
                 return Err(Refusal::Held(held.to));
@@ -372,7 +387,7 @@ mod tests {
     fn a_witness_has_one_holder_at_a_time_and_starts_without_a_memory() {
         let (mut witness, at) = (Witness::new(Some(Moment(0))), slot());
         let ask = |witness: &mut Witness, now, from, counter, holds| {
-            witness.ask(Moment(now), from, (&at, epoch(counter)), holds)
+            witness.ask(Moment(now), from, (&at, epoch(counter)), (holds, None))
         };
         assert_eq!(ask(&mut witness, 0, A, 1, false), Err(Refusal::Forgetful));
         assert_eq!(ask(&mut witness, 0, A, 1, true), Ok(()), "it runs, so nobody else does");
@@ -383,5 +398,8 @@ mod tests {
         assert_eq!(ask(&mut witness, 19_400, C, 3, false), Err(Refusal::Held(B)));
         witness.end(&B, &at, epoch(2));
         assert_eq!(ask(&mut witness, 19_400, C, 3, false), Ok(()));
+        let seated = (false, Some(Moment(30_000)));
+        let mut ask = |now| witness.ask(Moment(now), A, (&at, epoch(4)), seated);
+        assert_eq!([ask(40_299), ask(40_300)], [Err(Refusal::Forgetful), Ok(())]);
     }
 }

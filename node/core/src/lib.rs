@@ -28,6 +28,7 @@ pub mod promise;
 pub mod roll;
 pub mod round;
 pub mod sharing;
+pub mod sidecar;
 pub mod stock;
 pub mod tender;
 pub mod verdicts;

@@ -32,6 +32,8 @@ pub struct Liveness {
     excused: BTreeMap<NodeId, (Moment, Moment)>,
     lost: BTreeMap<NodeId, Moment>,
     stepped: Option<Moment>,
+    /// When this node was back last from being away itself.
+    back: Moment,
 }
 
 /// A change of opinion.
@@ -94,6 +96,7 @@ impl Liveness {
             return;
         }
         if let Some(gap) = away {
+            self.back = now;
             for (_, heard) in self.heard.iter_mut() {
                 *heard = (*heard + gap).min(now);
             }
@@ -105,6 +108,11 @@ impl Liveness {
                 out.push(Verdict::Lost(*node));
             }
         }
+    }
+
+    /// Since when this node has been listening without a pause.
+    pub fn listens_since(&self) -> Moment {
+        self.back
     }
 
     /// Whether `node` is thought to be gone.

@@ -10,7 +10,7 @@
 
 use std::time::Duration;
 
-use gossip_core::spec::{JobKind, JobSpec, OnLoss};
+use gossip_core::spec::{GroupSpec, JobKind, JobSpec, OnLoss};
 use serde::{Deserialize, Serialize};
 
 use crate::core::leading::SILENT_AFTER;
@@ -45,8 +45,7 @@ impl Promise {
     /// What a job may count on.
     pub fn of(spec: &JobSpec) -> Self {
         let ms = |time: Duration| u64::try_from(time.as_millis()).unwrap_or(u64::MAX);
-        let grace =
-            spec.groups.iter().flat_map(|group| &group.tasks).map(|task| task.stop_grace_ms);
+        let grace = spec.groups.iter().map(GroupSpec::grace_ms);
         // A copy that is told to stop runs on for its grace.
         let overlap = ms(HEALED_WITHIN).saturating_add(grace.max().unwrap_or(0));
         match spec.on_loss {

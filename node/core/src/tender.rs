@@ -2,6 +2,8 @@
 //!
 //!     Calling ──all answered, or time──▶ Awarded ──all confirmed, or time──▶ closed
 //!
+//! A job's first call may be awarded sooner, and ask fewer: see [`crate::hurry`].
+//!
 //! Bids are backed by holds that lapse by themselves, so a driver that dies
 //! here costs nobody more than one hold. An award that is not answered counts
 //! as held; whoever closes the tender is told, and must not call those slots

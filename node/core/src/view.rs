@@ -324,7 +324,7 @@ impl Core {
             declines,
             cordoned: card.cordoned,
             labels: card.labels.clone(),
-            pools: card.pools.clone(),
+            pools: card.offered(),
             capacity: card.capacity,
             free,
             details,
@@ -450,7 +450,7 @@ impl Core {
                 ("starting", self.lacks_witnesses(&slot.job).unwrap_or_default())
             }
             ClaimState::Running if claim.paused => ("paused", String::new()),
-            ClaimState::Running => ("running", String::new()),
+            ClaimState::Running => ("running", claim.ailing.as_deref().unwrap_or_default().into()),
             ClaimState::Waiting { last } => {
                 view.exit_code = Some(last.exit_code());
                 ("restarting", last.to_string())

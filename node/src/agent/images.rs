@@ -36,7 +36,7 @@ use super::{Doors, chain};
 pub(crate) use documents::{DOCUMENTS_BYTES_MAX, verified};
 pub(crate) use meter::{Giver, Meter, Meters, Reading, WeakMeter};
 pub(crate) use pipe::{Inlet, Outlet, pipe};
-pub(super) use stock::tell as tell_stock;
+pub(super) use stock::{offered_disk, tell as tell_stock};
 pub(super) use upkeep::keep;
 pub(crate) use upkeep::{Need, hold, needed};
 

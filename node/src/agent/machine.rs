@@ -59,22 +59,22 @@ impl UnderWay {
     }
 }
 
-/// Starts a task; the answer for the core.
+/// Starts an allocation's task, or a sidecar of it; the answer for the core, as if it were the former.
 pub(super) async fn launch(
     doors: Doors,
     here: Here,
     launch: Launch,
-    start: u32,
+    (sidecar, start): (Option<&str>, u32),
     under_way: UnderWay,
 ) -> Input {
     let id = launch.id.clone();
     let runtime = doors.runtime.clone();
     let not_started = |code, reason: String| TaskEnd::NotStarted { code, reason };
-    let Some(task) = naming::task_id(&id, start) else {
+    let Some(task) = naming::part_id(&id, sidecar, start) else {
         let end = not_started(125, "it cannot be named".to_owned());
         return Input::Ended { id, end };
     };
-    forget_old_start(&runtime, &id, start).await;
+    forget_old_start(&runtime, &id, sidecar, start).await;
     let brought = tokio::select! {
         brought = bring(&doors, &launch) => brought,
         () = under_way.stop.cancelled() => {
@@ -203,9 +203,9 @@ pub(super) async fn fetch_ahead(doors: &Doors, image: &ImageSpec) -> bool {
     false
 }
 
-async fn forget_old_start(runtime: &Runtime, id: &AllocationId, start: u32) {
+async fn forget_old_start(runtime: &Runtime, id: &AllocationId, sidecar: Option<&str>, start: u32) {
     let Some(old) = start.checked_sub(STARTS_KEPT + 1) else { return };
-    if let Some(task) = naming::task_id(id, old)
+    if let Some(task) = naming::part_id(id, sidecar, old)
         && let Err(error) = runtime.remove(&task).await
     {
         tracing::debug!(%task, %error, "an old start was not there to remove");

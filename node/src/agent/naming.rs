@@ -1,6 +1,7 @@
 //! What an allocation is called in the runtime, and back.
 //!
 //!     TENDER (16 hex digits) - INDEX - START        4f1c…-3-0
+//!     the same, and a sidecar's name                 4f1c…-3-7-proxy
 //!
 //! A tender's random id and the index name one allocation in the whole
 //! cluster; the last number tells a service's restarts apart, so that the logs
@@ -10,7 +11,7 @@ use std::collections::BTreeMap;
 
 use gossip_core::fact::{Claim, TaskEnd};
 use runtime::{End, FoundState, StartFault, TaskId, User};
-use starling_core::core::Found;
+use starling_core::core::{Found, SidecarFinds};
 use starling_core::ledger::AllocationId;
 
 use super::words;
@@ -25,23 +26,33 @@ const USERS: std::ops::Range<u32> = 61_184..65_520;
 /// How much of a reason is told to the cluster.
 const REASON_CHARS_MAX: usize = 400;
 
-/// What all runtime ids of an allocation start with.
-pub(crate) fn task_prefix(tender: u64, index: u32) -> String {
-    format!("{tender:016x}-{index}-")
+/// The runtime's id of one start of an allocation's task, or of a sidecar of it.
+pub(crate) fn task_name(
+    (tender, index): (u64, u32),
+    sidecar: Option<&str>,
+    start: u32,
+) -> Option<TaskId> {
+    let name = sidecar.map(|name| format!("-{name}")).unwrap_or_default();
+    format!("{tender:016x}-{index}-{start}{name}").parse().ok()
 }
 
-/// The runtime's id of one start of an allocation.
+/// The same of an allocation that is at hand.
+pub(super) fn part_id(id: &AllocationId, sidecar: Option<&str>, start: u32) -> Option<TaskId> {
+    task_name((id.epoch.tender, id.slot.index), sidecar, start)
+}
+
+/// The same of its first task.
 pub(super) fn task_id(id: &AllocationId, start: u32) -> Option<TaskId> {
-    format!("{}{start}", task_prefix(id.epoch.tender, id.slot.index)).parse().ok()
+    part_id(id, None, start)
 }
 
-/// Reads an id back: tender, index, start.
-pub(super) fn parse(id: &TaskId) -> Option<(u64, u32, u32)> {
-    let mut parts = id.as_str().split('-');
+/// Reads an id back: tender, index, start, sidecar.
+pub(super) fn parse(id: &TaskId) -> Option<(u64, u32, u32, Option<&str>)> {
+    let mut parts = id.as_str().splitn(4, '-');
     let tender = u64::from_str_radix(parts.next()?, 16).ok()?;
     let index = parts.next()?.parse().ok()?;
     let start = parts.next()?.parse().ok()?;
-    parts.next().is_none().then_some((tender, index, start))
+    Some((tender, index, start, parts.next()))
 }
 
 /// A claim, by the name of its task.
@@ -55,6 +66,8 @@ pub(super) fn known(claim: &Claim) -> ((u64, u32), AllocationId) {
 pub(super) struct Sorted {
     /// The newest start of each allocation that is held.
     pub(super) held: BTreeMap<AllocationId, (u32, Found)>,
+    /// The same of their sidecars.
+    pub(super) sidecars: SidecarFinds,
     /// Tasks that run for nobody.
     pub(super) orphans: Vec<TaskId>,
     /// Tasks that ended before, of which only the output is left.
@@ -63,25 +76,27 @@ pub(super) struct Sorted {
 
 /// Pairs what the runtime found with the allocations that are held.
 pub(super) fn sort_found(found: &[runtime::Found], held: &Known) -> Sorted {
-    let mut kept: BTreeMap<AllocationId, (u32, Found)> = BTreeMap::new();
-    let (mut orphans, mut ended) = (Vec::new(), Vec::new());
-    for task in found {
-        let parsed = parse(&task.id);
-        let held = parsed.and_then(|(tender, index, start)| {
-            held.get(&(tender, index)).map(|id| (id.clone(), start))
+    let mut sorted = Sorted::default();
+    let mut named: Vec<_> = found.iter().map(|task| (parse(&task.id), task)).collect();
+    // Sidecars last, and later starts after earlier ones.
+    named.sort_by_key(|(name, _)| name.map(|(.., start, sidecar)| (sidecar, start)));
+    for (name, task) in named {
+        let runs = matches!(task.state, FoundState::Running { .. });
+        let of = name.and_then(|(tender, index, start, sidecar)| {
+            Some((held.get(&(tender, index))?.clone(), start, sidecar))
         });
-        match (held, &task.state) {
-            (Some((id, start)), state) => {
-                let newest = kept.get(&id).is_none_or(|(other, _)| *other < start);
-                if newest {
-                    kept.insert(id, (start, found_state(state)));
-                }
+        match of {
+            Some((id, start, None)) => {
+                _ = sorted.held.insert(id, (start, found_state(&task.state)))
             }
-            (None, FoundState::Running { .. }) => orphans.push(task.id.clone()),
-            (None, FoundState::Ended(_)) => ended.push(task.id.clone()),
+            Some((id, start, Some(name))) if sorted.held.contains_key(&id) => {
+                sorted.sidecars.entry(id).or_default().insert(name.to_owned(), (start, runs));
+            }
+            _ if runs => sorted.orphans.push(task.id.clone()),
+            _ => sorted.ended.push(task.id.clone()),
         }
     }
-    Sorted { held: kept, orphans, ended }
+    sorted
 }
 
 fn found_state(state: &FoundState) -> Found {
@@ -140,8 +155,11 @@ mod tests {
     fn a_task_is_named_after_its_allocation_and_back() {
         let task = task_id(&id(3), 2).expect("a name");
         assert_eq!(task.as_str(), "0000000000000abc-3-2");
-        assert_eq!(parse(&task), Some((0xabc, 3, 2)));
-        for odd in ["x", "1-2", "1-2-3-4", "zz-1-1"] {
+        assert_eq!(parse(&task), Some((0xabc, 3, 2, None)));
+        let longest =
+            task_name((u64::MAX, 20_000), Some(&"x-y".repeat(8)), u32::MAX).expect("a name");
+        assert_eq!(parse(&longest).and_then(|it| it.3).map(str::len), Some(24));
+        for odd in ["x", "1-2", "zz-1-1"] {
             assert_eq!(parse(&odd.parse().expect("an id")), None, "{odd}");
         }
     }
@@ -154,11 +172,14 @@ mod tests {
         let found = [
             task("0000000000000abc-3-1", FoundState::Running { pid: 1 }),
             task("0000000000000abc-3-0", ended()),
+            task("0000000000000abc-3-10-log", FoundState::Running { pid: 3 }),
+            task("0000000000000abc-3-9-log", ended()),
             task("0000000000000def-1-0", FoundState::Running { pid: 2 }),
             task("0000000000000def-2-0", ended()),
         ];
         let sorted = sort_found(&found, &held);
         assert_eq!(sorted.held, BTreeMap::from([(id(3), (1, Found::Running))]));
+        assert_eq!(sorted.sidecars[&id(3)]["log"], (10, true));
         assert_eq!((sorted.orphans.len(), sorted.ended.len()), (1, 1));
     }
 

@@ -84,8 +84,8 @@ pub(crate) async fn preview(
 /// words of whoever wrote it.
 pub(crate) fn vet(spec: &JobSpec) -> Result<(), Fault> {
     for group in &spec.groups {
-        for task in &group.tasks {
-            let launch = trial(spec, group, task);
+        for task in group.tasks.iter().take(1).cloned().chain(group.sidecars(&spec.name)) {
+            let launch = trial(spec, group, &task);
             let Some(name) = naming::task_id(&launch.id, 0) else { continue };
             let draft = draft(&launch, &spec.name, name, &unknown());
             runtime::vet(&draft).map_err(|flaw| Fault::of(&flaw, Some(&draft)))?;

@@ -8,6 +8,7 @@
 mod appends;
 mod checks;
 mod hearing;
+mod sidecars;
 mod tasks;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -23,7 +24,8 @@ use gossip_core::log::LogId;
 use rand::Rng as _;
 use runtime::{Runtime, TaskId};
 use starling_core::Core;
-use starling_core::core::{Found, Identity};
+use starling_core::allocation::Allocation;
+use starling_core::core::{Found, Identity, SidecarFinds};
 use starling_core::effect::{Dice, Effect, Input, Now, Reply};
 use starling_core::event::What;
 use starling_core::health::Answer;
@@ -67,6 +69,7 @@ pub(super) struct Parts {
     pub(super) identity: Identity,
     pub(super) past: Vec<(LogId, Update)>,
     pub(super) found: BTreeMap<AllocationId, (u32, Found)>,
+    pub(super) sidecars: SidecarFinds,
     pub(super) orphans: Vec<TaskId>,
     pub(super) ended: Vec<TaskId>,
     pub(super) flaws: Flaws,
@@ -111,6 +114,7 @@ pub(super) struct Running {
     tasks: BTreeMap<TaskId, AllocationId>,
     /// Launches that are not over.
     launching: BTreeMap<AllocationId, UnderWay>,
+    sidecars: sidecars::Sidecars,
     checks: checks::Checks,
     /// Ended tasks whose output is kept, oldest first, with their job where it is known.
     ended: VecDeque<(TaskId, Option<JobId>)>,
@@ -134,8 +138,8 @@ pub(super) enum Ended {
 enum Done {
     /// What a launch came to, for the core.
     Launched(Box<(AllocationId, Input)>),
-    /// What the fetch of an image ahead came to, for the core.
-    Fetched(Box<Input>),
+    /// What the fetch of an image ahead or the launch of a sidecar came to, for the core.
+    Told(Box<Input>),
     /// A task has a check.
     ToBeChecked(TaskId, AllocationId, Check),
     /// How a task's check went.
@@ -178,7 +182,8 @@ impl Running {
         };
         let mut effects = Vec::new();
         let now = Now { moment: super::moment(parts.origin), wall: wall_now() };
-        let core = Core::start(now, parts.identity, parts.past, &parts.found, &mut effects);
+        let (state, found) = (parts.past.into_iter().collect(), (&parts.found, &parts.sidecars));
+        let core = Core::start_from(now, parts.identity, state, found, &mut effects);
         let mut running = Self {
             core,
             origin: parts.origin,
@@ -201,6 +206,7 @@ impl Running {
             starts: BTreeMap::new(),
             tasks: BTreeMap::new(),
             launching: BTreeMap::new(),
+            sidecars: sidecars::Sidecars::new(),
             checks: checks::Checks::default(),
             ended: VecDeque::new(),
             down: None,
@@ -212,20 +218,18 @@ impl Running {
             running.name_task(&id, start);
             running.begin_checks(&id);
         }
+        running.adopt_sidecars(parts.sidecars);
         running.keep_earlier(parts.ended);
         for orphan in parts.orphans {
             tracing::warn!(task = %orphan, "stopping a task that nobody claims");
-            let runtime = running.runtime.clone();
-            running.work.spawn(async move {
-                machine::stop(runtime, orphan, Duration::from_secs(10)).await;
-                Done::Nothing
-            });
+            running.tell_to_stop(Some(orphan), Duration::from_secs(10));
         }
         doors.tasks.spawn(api::serve::unix(socket, doors.clone()));
         doors.tasks.spawn(remote::server::serve(operators, doors.clone()));
         doors.tasks.spawn(super::settling::settle(doors.clone()));
         doors.tasks.spawn(images::keep(doors.clone()));
         doors.tasks.spawn(images::tell_stock(doors.clone(), stock));
+        running.forget_tasks(running.over_by(&effects), &BTreeSet::new());
         running.perform(effects);
         running
     }
@@ -284,7 +288,7 @@ impl Running {
     fn step(&mut self, inputs: Vec<Input>) {
         let mut effects = Vec::new();
         let mut changed = false;
-        let (mut started, mut ended) = (Vec::new(), Vec::new());
+        let mut started = Vec::new();
         let mut removed = BTreeSet::new();
         let slept = self.asleep.since().map(Input::Slept);
         for input in slept.into_iter().chain(inputs) {
@@ -294,10 +298,7 @@ impl Running {
                     removed.extend(updates.iter().flat_map(tasks::removed_jobs))
                 }
                 Input::Started(id) => started.push(id.clone()),
-                Input::Ended { id, .. } | Input::NotHere { id, .. } => {
-                    self.forget_checks(id);
-                    ended.push(id.clone());
-                }
+                Input::Ended { id, .. } | Input::NotHere { id, .. } => self.forget_checks(id),
                 _ => {}
             }
             let now = self.now();
@@ -309,9 +310,7 @@ impl Running {
         if self.core.deadline(now.moment) <= now.moment {
             self.core.handle(now, &mut Thrown, Input::Tick, &mut effects);
         }
-        // A service's task that ended is started again, and its output is not over.
-        ended.retain(|id| !self.core.allocations().contains_key(id));
-        self.forget_tasks(ended, &removed);
+        self.forget_tasks(self.over_by(&effects), &removed);
         let judged = |effect: &Effect| {
             let Effect::Tell(what) = effect else { return false };
             matches!(
@@ -363,7 +362,8 @@ impl Running {
                     self.launching.insert(launch.id.clone(), under_way.clone());
                     self.work.spawn(async move {
                         let id = launch.id.clone();
-                        let input = machine::launch(doors, here, *launch, start, under_way).await;
+                        let input =
+                            machine::launch(doors, here, *launch, (None, start), under_way).await;
                         Done::Launched(Box::new((id, input)))
                     });
                 }
@@ -371,8 +371,12 @@ impl Running {
                     let doors = self.doors.clone();
                     self.work.spawn(async move {
                         let is_here = machine::fetch_ahead(&doors, &image).await;
-                        Done::Fetched(Box::new(Input::Fetched { id, of, is_here }))
+                        Done::Told(Box::new(Input::Fetched { id, of, is_here }))
                     });
+                }
+                Effect::LaunchSidecar(launch) => self.launch_sidecar(*launch),
+                Effect::StopSidecar { id, name, grace_ms } => {
+                    self.stop_sidecar(&id, &name, Duration::from_millis(grace_ms));
                 }
                 Effect::Prolong { id, until } => self.prolong_task(&id, until),
                 Effect::Stop { id, grace_ms } => {
@@ -395,8 +399,11 @@ impl Running {
             // The launch itself says so.
             runtime::Event::Started { .. } => Vec::new(),
             runtime::Event::Ended { id, end } => {
-                let Some(allocation) = self.tasks.get(&id).cloned() else { return Vec::new() };
-                vec![Input::Ended { id: allocation, end: naming::task_end(&end) }]
+                let end = naming::task_end(&end);
+                match self.tasks.get(&id) {
+                    Some(id) => vec![Input::Ended { id: id.clone(), end }],
+                    None => self.sidecar_ended(&id, end).into_iter().collect(),
+                }
             }
         }
     }
@@ -408,7 +415,7 @@ impl Running {
                 self.launching.remove(&id);
                 vec![input]
             }
-            Ok(Done::Fetched(input)) => vec![*input],
+            Ok(Done::Told(input)) => vec![*input],
             Ok(Done::ToBeChecked(task, id, check)) => self.watch(task, id, check),
             Ok(Done::Checked(task, answer)) => self.checked(task, answer),
             Ok(Done::Nothing) => Vec::new(),
@@ -445,8 +452,8 @@ impl Running {
                     self.down_too.push(done);
                     return Vec::new();
                 }
-                let grace = self.core.allocations().values().filter_map(|it| it.task.as_ref());
-                let grace = grace.map(|task| task.stop_grace_ms).max().unwrap_or(0);
+                let graces = self.core.allocations().values().map(Allocation::whole_grace_ms);
+                let grace = graces.max().unwrap_or(0);
                 let limit = DRAIN_FOR + Duration::from_millis(grace);
                 let until = (how == How::TasksStop).then(|| Instant::now() + limit);
                 if let Some((_, before, _)) = self.down.replace((how, done, until)) {

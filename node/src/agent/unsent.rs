@@ -84,6 +84,7 @@ pub(super) mod tests {
             paused: false,
             health: None,
             on_trial: false,
+            ailing: None,
             items: Default::default(),
             gpus: Vec::new(),
         }))]

@@ -80,6 +80,10 @@ fn sides(core: &Core, job: &JobId, intent: &JobIntent) -> Vec<Side> {
 
 /// Every value of a spec by its path; what there is one of is not counted in it.
 pub(crate) fn fields(spec: &JobSpec) -> BTreeMap<String, Value> {
+    fn is_told_apart(items: &[Value]) -> bool {
+        let names: BTreeSet<_> = items.iter().filter_map(|it| it["name"].as_str()).collect();
+        matches!(items, [Value::Object(_)]) || (items.len() > 1 && names.len() == items.len())
+    }
     fn add(path: &str, value: Value, to: &mut BTreeMap<String, Value>) {
         let within = |name: &str| {
             if path.is_empty() { name.to_owned() } else { format!("{path}.{name}") }
@@ -88,9 +92,12 @@ pub(crate) fn fields(spec: &JobSpec) -> BTreeMap<String, Value> {
             Value::Object(fields) if !fields.is_empty() => {
                 fields.into_iter().for_each(|(name, value)| add(&within(&name), value, to));
             }
-            // A job has one group and one task as a rule.
-            Value::Array(mut items) if items.len() == 1 && items[0].is_object() => {
-                add(path, items.remove(0), to);
+            // A job has one group and one task as a rule; others go by their names.
+            Value::Array(items) if is_told_apart(&items) => {
+                for (place, item) in items.into_iter().enumerate() {
+                    let name = item["name"].as_str().filter(|_| place > 0).map(within);
+                    add(name.as_deref().unwrap_or(path), item, to);
+                }
             }
             value => {
                 to.insert(path.to_owned(), value);

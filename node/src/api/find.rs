@@ -9,7 +9,7 @@ use gossip_core::id::JobId;
 use gossip_core::intent::JobIntent;
 use gossip_core::moment::WallTime;
 use gossip_core::slot::SlotId;
-use gossip_core::spec::{DEFAULT_NAMESPACE, JobKind, JobSpec};
+use gossip_core::spec::{DEFAULT_NAMESPACE, JobKind, JobSpec, MAIN};
 use starling_core::Core;
 
 use super::answer::Refused;
@@ -31,18 +31,21 @@ pub(super) struct Reference {
 pub(super) struct Part {
     group: Option<String>,
     index: u32,
+    /// Which of its tasks, where not the first.
+    pub(super) sidecar: Option<String>,
 }
 
 impl Part {
-    /// `JOB.INDEX` and `JOB.GROUP.INDEX`, apart.
+    /// `JOB.INDEX` and `JOB.GROUP.INDEX`, with or without `/TASK`, apart.
     fn split(text: &str) -> Option<(&str, Self)> {
         let (rest, index) = text.rsplit_once('.')?;
-        let index = index.parse().ok()?;
+        let (index, task) = index.split_once('/').unwrap_or((index, MAIN));
+        let (index, sidecar) = (index.parse().ok()?, (task != MAIN).then(|| task.to_owned()));
         let (job, group) = match rest.split_once('.') {
             Some((job, group)) => (job, Some(group.to_owned())),
             None => (rest, None),
         };
-        Some((job, Self { group, index }))
+        Some((job, Self { group, index, sidecar }))
     }
 
     /// Whether a slot is meant.
@@ -57,6 +60,12 @@ impl Part {
     /// Why a job has nothing of that name; `None` if it has, or if its spec is not known here.
     fn lacking(&self, core: &Core, job: &JobId) -> Option<String> {
         let (_, spec) = core.state().spec_of(job)?;
+        let mine = spec.groups.iter().filter(|group| self.is_of(group.name.as_str()));
+        let sidecars = mine.flat_map(|group| group.tasks.iter().skip(1));
+        let names: Vec<_> = sidecars.map(|task| task.name.as_str()).collect();
+        if self.sidecar.as_deref().is_some_and(|name| !names.contains(&name)) {
+            return Some(format!("its tasks are {}", [&[MAIN][..], &names].concat().join(", ")));
+        }
         let groups: Vec<_> =
             spec.groups.iter().map(|group| (group.name.as_str(), group.count)).collect();
         let has =
@@ -206,9 +215,16 @@ mod tests {
 
     #[test]
     fn a_reference_is_taken_apart_and_its_group_is_kept() {
-        let part = |group: Option<&str>, index| Part { group: group.map(str::to_owned), index };
+        let part = |group: Option<&str>, index| Part {
+            group: group.map(str::to_owned),
+            index,
+            sidecar: None,
+        };
         assert_eq!(Part::split("web.2"), Some(("web", part(None, 2))));
         assert_eq!(Part::split("web.db.3"), Some(("web", part(Some("db"), 3))));
+        let sidecar = Part { sidecar: Some("log".to_owned()), ..part(None, 2) };
+        assert_eq!(Part::split("team/web.2/log"), Some(("team/web", sidecar)));
+        assert_eq!(Part::split("web.2/main"), Some(("web", part(None, 2))));
         for whole in ["web", "web.x", "web.", "web.-1"] {
             assert_eq!(Part::split(whole), None, "{whole}");
         }

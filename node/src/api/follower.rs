@@ -19,6 +19,7 @@ use super::find::Part;
 use super::logs::{Left, Lines, Source};
 use super::pulse::Pulse;
 use super::relay::{self, Passed};
+use super::spot::Which;
 use super::starting::Starting;
 use super::types::LogItem;
 use super::{jobs, spot, starts};
@@ -124,12 +125,8 @@ impl Follower {
     }
 
     fn source(&self, task: &TaskView) -> Source {
-        Source {
-            tender: task.tender,
-            index: task.slot.index,
-            label: task.task.clone(),
-            tail: self.tail,
-        }
+        let (which, label) = Which::of(task, self.part.as_ref());
+        Source { which, label, tail: self.tail }
     }
 
     /// Everything there is, without waiting for more.

@@ -444,10 +444,17 @@ pub(super) async fn why(
                 (core.task_views(&job, Ended::Shown), core.former_slots(&job));
             tasks.retain(|task| !task.ended || !former.contains(&task.slot));
             let own = core.opinion_on(now.moment, &job);
-            (core.job_view(&job), asks, tasks, own, core.node_views(now.moment))
+            (
+                core.job_view(&job),
+                asks,
+                tasks,
+                own,
+                core.node_views(now.moment),
+                core.witness_names(&job),
+            )
         })
         .await?;
-    let (Some(job_view), asks, mut tasks, own, nodes) = seen else {
+    let (Some(job_view), asks, mut tasks, own, nodes, witnesses) = seen else {
         return Err(Refused::no_such_job(&text));
     };
     fetching::fill(&doors, &mut tasks).await?;
@@ -465,7 +472,7 @@ pub(super) async fn why(
         }
     }
     opinions.sort_by(|a, b| a.name.cmp(&b.name));
-    Ok(Json(Why { job: job_view, asks, tasks, opinions, unknown }))
+    Ok(Json(Why { job: job_view, asks, tasks, opinions, unknown, witnesses }))
 }
 
 #[cfg(test)]

@@ -10,7 +10,7 @@ use starling_core::view::Opinion;
 
 use super::answer::{Path, Query, Refused};
 use super::logs::{Lines, Source};
-use super::spot;
+use super::spot::Which;
 use super::starts;
 use crate::agent::Doors;
 
@@ -39,11 +39,11 @@ pub(super) async fn logs(
     Path((tender, index)): Path<(String, u32)>,
     Query(query): Query<LogQuery>,
 ) -> Result<Response, Refused> {
-    let tender = spot::tender(&tender)?;
+    let which = Which::read(&tender, index)?;
     let (lines, body) = Lines::new();
     let owner = doors.tasks.clone();
     owner.spawn(async move {
-        let source = Source { tender, index, label: query.label, tail: query.tail };
+        let source = Source { which, label: query.label, tail: query.tail };
         starts::send(&doors, &source, query.follow, &lines).await;
     });
     Ok(Body::from_stream(body).into_response())

@@ -19,6 +19,7 @@ use tokio::sync::mpsc;
 use super::answer::{Path, Query, Refused};
 use super::follower::{Follower, Wish};
 use super::local::LogQuery;
+use super::spot::Which;
 use super::starting::Starting;
 use super::{find, jobs};
 use crate::agent::Doors;
@@ -84,10 +85,8 @@ fn line(item: &impl Serialize) -> Bytes {
 /// One allocation's output.
 #[derive(Clone, Debug)]
 pub(super) struct Source {
-    /// Its tender.
-    pub(super) tender: u64,
-    /// Its index.
-    pub(super) index: u32,
+    /// Of which of its tasks.
+    pub(super) which: Which,
     /// What it is called in the lines.
     pub(super) label: String,
     /// Only its last lines.

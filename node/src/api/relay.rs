@@ -77,11 +77,11 @@ async fn read(
     passed: &mut Passed,
     lines: &Lines,
 ) -> Result<(), PeerError> {
-    let Source { tender, index, label, tail } = source;
+    let Source { which, label, tail } = source;
     // The last lines are others by now: those that are known already are skipped instead.
     let tail = tail.filter(|_| passed.0.is_none());
     let tail = tail.map_or(String::new(), |tail| format!("&tail={tail}"));
-    let path = format!("/v1/local/logs/{tender:016x}/{index}?follow={follow}&label={label}{tail}");
+    let path = format!("/v1/local/logs/{}?follow={follow}&label={label}{tail}", which.path());
     let mut body = peer::get(doors, node, &path).await?.into_body();
     let mut skip_to = passed.0;
     let mut partial = Vec::new();

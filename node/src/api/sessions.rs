@@ -33,7 +33,7 @@ pub(super) async fn open(
     let upgrade = upgrade(request)?;
     let spot = spot::running(&doors, &text).await?;
     if spot.node == doors.facts.node {
-        let Some(task) = spot::here(&doors, spot.tender, spot.index).await? else {
+        let Some(task) = spot::here(&doors, &spot.which).await? else {
             return Err(moved(&text));
         };
         return Ok(serve(doors, upgrade, task, caller.0));

@@ -10,13 +10,13 @@
 use std::ops::Range;
 use std::time::Duration;
 
-use runtime::{LogError, LogRecord, LogRequest, LogStream, TaskId};
+use runtime::{LogError, LogRecord, LogRequest, LogStream};
 use starling_core::Core;
 
 use super::logs::{Left, Lines, Source};
-use super::spot;
+use super::spot::{self, Which};
 use super::types::LogItem;
-use crate::agent::{Doors, task_prefix};
+use crate::agent::Doors;
 
 /// How far the number of a start may be from what the claim tells, and from the one before.
 const STARTS_AROUND: u32 = 64;
@@ -148,7 +148,9 @@ impl Starts<'_> {
         if found.is_none() && held.is_none() {
             found = self.first(around(self.restarts_at_its_end().await)).await?;
         }
-        if found.is_none() && held > Some(0) {
+        // No outcome tells how often a sidecar was started.
+        let is_untold = held.is_none() && self.source.which.sidecar.is_some();
+        if found.is_none() && (held > Some(0) || is_untold) {
             found = self.first(0..STARTS_MAX).await?;
         }
         let mut kept = Vec::new();
@@ -164,7 +166,7 @@ impl Starts<'_> {
             if start % PROBES_AT_ONCE == 0 {
                 tokio::task::yield_now().await;
             }
-            let Some(id) = self.id(start) else { return Ok(None) };
+            let Some(id) = self.source.which.id(start) else { return Ok(None) };
             match self.doors.runtime.logs(&id, LogRequest::default()).await {
                 Ok(_reader) => return Ok(Some(start)),
                 Err(LogError::Unknown { .. }) => {}
@@ -174,14 +176,9 @@ impl Starts<'_> {
         Ok(None)
     }
 
-    fn id(&self, start: u32) -> Option<TaskId> {
-        let Source { tender, index, .. } = *self.source;
-        format!("{}{start}", task_prefix(tender, index)).parse().ok()
-    }
-
     /// How many of its last lines a start has, up to so many.
     async fn count(&self, start: u32, most: usize) -> Result<usize, LogError> {
-        let Some(id) = self.id(start) else { return Ok(0) };
+        let Some(id) = self.source.which.id(start) else { return Ok(0) };
         let request = LogRequest { follow: false, tail: Some(most) };
         let mut reader = match self.doors.runtime.logs(&id, request).await {
             Err(LogError::Unknown { .. }) => return Ok(0),
@@ -198,7 +195,7 @@ impl Starts<'_> {
     }
 
     async fn read(&self, start: u32, request: LogRequest) -> Result<(), Stopped> {
-        let Some(id) = self.id(start) else { return Ok(()) };
+        let Some(id) = self.source.which.id(start) else { return Ok(()) };
         let mut reader = match self.doors.runtime.logs(&id, request).await {
             // Removed since it was found.
             Err(LogError::Unknown { .. }) => return Ok(()),
@@ -229,13 +226,12 @@ impl Starts<'_> {
 
     /// How often it was started again, if it lives here. The newest start may have a higher number.
     async fn held(&self) -> Option<u32> {
-        let Source { tender, index, .. } = *self.source;
-        spot::restarts(self.doors, tender, index).await.ok().flatten()
+        spot::restarts(self.doors, &self.source.which).await.ok().flatten()
     }
 
     /// The same of one that ended, as its outcome says.
     async fn restarts_at_its_end(&self) -> u32 {
-        let Source { tender, index, .. } = *self.source;
+        let Which { tender, index, .. } = self.source.which;
         let look = move |core: &Core, _| {
             let mut all = core.state().all_outcomes().map(|(_, it)| it);
             all.find(|it| it.epoch.tender == tender && it.slot.index == index).map(|it| it.restarts)

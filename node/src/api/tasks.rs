@@ -42,7 +42,7 @@ pub(super) async fn look(
     if spot.node != doors.facts.node {
         return far(&doors, &spot, Method::GET, &verb).await;
     }
-    let task = spot::held(&doors, spot.tender, spot.index).await?;
+    let task = spot::held(&doors, &spot.which).await?;
     seen(&doors, &task, &spot.label, &verb).await
 }
 
@@ -56,7 +56,7 @@ pub(super) async fn act(
     if spot.node != doors.facts.node {
         return far(&doors, &spot, Method::POST, &format!("{verb}{}", wish.query())).await;
     }
-    let task = spot::held(&doors, spot.tender, spot.index).await?;
+    let task = spot::held(&doors, &spot.which).await?;
     done(&doors, &task, &verb, &wish).await
 }
 

@@ -178,6 +178,9 @@ pub(crate) struct Why {
     pub(crate) opinions: Vec<Opinion>,
     /// Members that did not answer: name, and why nothing is known.
     pub(crate) unknown: Vec<(String, String)>,
+    /// Whose leave its copies need, where they must never run twice.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub(crate) witnesses: Vec<String>,
 }
 
 /// `POST /v1/invitations`.

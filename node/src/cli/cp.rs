@@ -76,11 +76,15 @@ fn end(text: &str) -> Result<End, String> {
     }
 }
 
-/// Whether it may be one: `web.2`, `team/web.2`.
+/// Whether it may be one: `web.2`, `team/web.2`, `web.2/log`.
 fn is_task(text: &str) -> bool {
+    let has_index =
+        |it: &str| it.rsplit_once('.').is_some_and(|(_, index)| index.parse::<u32>().is_ok());
+    let copy =
+        text.rsplit_once('/').filter(|(copy, name)| has_index(copy) && check_name(name).is_ok());
+    let text = copy.map_or(text, |(copy, _)| copy);
     let Some((namespace, task)) = text.split_once('/') else { return true };
-    let index = task.rsplit_once('.').map(|(_, index)| index.parse::<u32>().is_ok());
-    check_name(namespace).is_ok() && !task.contains('/') && index == Some(true)
+    check_name(namespace).is_ok() && !task.contains('/') && has_index(task)
 }
 
 /// `starling cp`.

@@ -19,7 +19,7 @@ use std::path::{Path, PathBuf};
 use clap::Args;
 use gossip_core::id::JobId;
 use gossip_core::moment::WallTime;
-use gossip_core::spec::{COUNT_MAX, JobKind, JobSpec, Program, UpdateSpec};
+use gossip_core::spec::{COUNT_MAX, JobKind, JobSpec, Program, TaskSpec, UpdateSpec};
 use starling_core::view::JobState;
 
 use crate::api::types::{Accepted, Change, Complaint, JobDetail, Submission};
@@ -40,7 +40,8 @@ pub(crate) use plan::{PlanArgs, plan};
 pub(crate) const EXAMPLES: &str = "The file has a table for each job, in the words of `starling \
     run`:\n\n  [web]\n  image = \"nginx:1.27\"\n  replicas = 3\n  publish = [\"8080:80\"]\n  \
     env = { LEVEL = \"debug\" }\n\n  [tick]\n  exec = true\n  restart = \"always\"\n  \
-    command = [\"sh\", \"-c\", \"date; sleep 60\"]\n\n\
+    command = [\"sh\", \"-c\", \"date; sleep 60\"]\n\n  [web.sidecars.log]   # beside each copy of web, in its network\n  \
+    image = \"shipper:2\"\n\n\
     Paths in it are seen from where it lies.\n\n\
     Examples:\n  starling plan shop.toml\n  starling deploy shop.toml";
 
@@ -165,7 +166,7 @@ pub(crate) fn schema(out: Output) -> Result<u8, Failed> {
 /// The jobs of a file. What is wrong with one is said before anything is begun.
 fn read_jobs(path: &Path, client: &Client, out: Output) -> Result<Vec<Job>, Failed> {
     let jobs = file::jobs(&read(path)?)?.into_iter();
-    Ok(jobs.map(|(name, job)| prepare(name, job, client, out)).collect::<Result<_, _>>()?)
+    Ok(jobs.map(|table| with_sidecars(table, client, out)).collect::<Result<_, _>>()?)
 }
 
 /// The file's text. What it names lies beside it.
@@ -183,7 +184,32 @@ fn read(path: &Path) -> Result<String, Failed> {
     Ok(text)
 }
 
-fn prepare(name: String, mut job: JobArgs, client: &Client, out: Output) -> Result<Job, Complaint> {
+fn with_sidecars(table: file::Table, client: &Client, out: Output) -> Result<Job, Complaint> {
+    let mut job = prepare(&table.name, table.job, client, out)?;
+    let refused = |name: &str, why: String| {
+        let complaint = Complaint::new("bad_file", format!("{name} cannot be run"));
+        complaint
+            .because(why)
+            .hint(format!("[{}]   is where the whole job is spoken of", table.name))
+    };
+    for (name, said) in table.sidecars {
+        let called = format!("{}.{}.{name}", table.name, file::SIDECARS);
+        let Job { spec, shipment } = prepare(&called, said, client, out)?;
+        let Some(task) = spec.groups.first().and_then(|it| it.tasks.first()) else { continue };
+        let plain = JobSpec::of_task(spec.name.clone(), JobKind::Batch, 1, task.clone());
+        if spec != plain || shipment.is_some() {
+            let why = "a sidecar says what runs; not how many, where or when, and it ships nothing";
+            return Err(refused(&called, why.to_owned()));
+        }
+        job.spec.groups.iter_mut().for_each(|group| {
+            group.tasks.push(TaskSpec { name: name.clone(), ..task.clone() });
+        });
+    }
+    job.spec.check().map_err(|bad| refused(&table.name, bad.to_string()))?;
+    Ok(job)
+}
+
+fn prepare(name: &str, mut job: JobArgs, client: &Client, out: Output) -> Result<Job, Complaint> {
     let of_job = |it: Complaint| Complaint { message: format!("{name}: {}", it.message), ..it };
     let variable = |name: &str| std::env::var(name).ok();
     let outside = Outside { made_up: "", variable: &variable, file: &bounded_file };

@@ -64,7 +64,7 @@ pub(crate) async fn run(
     let like = detail.spec.ok_or_else(unknown_spec);
     let mut spec = like.and_then(once_more).map_err(|bad| Failed::from(bad).before_start())?;
     spec.name = args.name.unwrap_or_else(|| name_for(&spec.name, &made_up(rand::random())));
-    for task in spec.groups.iter_mut().flat_map(|group| &mut group.tasks) {
+    for task in spec.groups.iter_mut().filter_map(|group| group.tasks.first_mut()) {
         task.env.extend(env.clone());
         let argv = match &mut task.run {
             Program::Process { argv, .. } => argv,

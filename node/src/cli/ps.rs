@@ -86,6 +86,7 @@ fn ends(list: &Listing<TaskView>) -> Vec<String> {
             "lost" => {
                 Some(format!("{name} was lost: {}", what.strip_prefix("lost: ").unwrap_or(what)))
             }
+            "running" if !what.is_empty() => Some(format!("{name} is not ready: {what}")),
             "restarting" if times > 1 => Some(format!(
                 "{name} ended {times} times, last: {what}; starling logs {job}, starling why {job}"
             )),

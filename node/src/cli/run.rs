@@ -132,7 +132,7 @@ pub(crate) async fn ship(
     out: Output,
 ) -> Result<(), Failed> {
     let (id, bytes) = shipment.send(client, out).await?;
-    let tasks = spec.groups.iter_mut().flat_map(|group| &mut group.tasks);
+    let tasks = spec.groups.iter_mut().filter_map(|group| group.tasks.first_mut());
     for files in tasks.filter_map(|task| task.run.image_mut()) {
         files.id = Some(id);
         files.bytes = Some(bytes);

@@ -66,6 +66,9 @@ fn headline(why: &Why) -> String {
     if job.priority != PRIORITY {
         text.push_str(&format!("; priority {}", job.priority));
     }
+    if !why.witnesses.is_empty() {
+        text.push_str(&format!("; witnesses {}", why.witnesses.join(", ")));
+    }
     if let Some(updating) = &job.updating {
         text.push_str(&format!("; {} of {} updated", updating.updated, job.wanted));
         if updating.held {
@@ -84,7 +87,10 @@ fn tasks(why: &Why) -> Table {
         task.health.as_ref().filter(|health| health.state == HealthState::Unhealthy).cloned()
     };
     let odd = why.tasks.iter().filter(|task| {
-        ill(task).is_some() || !matches!(task.state.as_str(), "running" | "paused" | "succeeded")
+        let is_ailing = task.state == "running" && !task.detail.is_empty();
+        is_ailing
+            || ill(task).is_some()
+            || !matches!(task.state.as_str(), "running" | "paused" | "succeeded")
     });
     for task in odd {
         let mut state = state_word(task);

@@ -159,6 +159,14 @@ impl Host {
     pub(crate) fn running(&self, job: &str) -> usize {
         self.tasks(job).iter().filter(|(_, _, state)| state == "running").count()
     }
+
+    /// The nodes on which they do, in order.
+    pub(crate) fn places(&self, job: &str) -> Vec<String> {
+        let running = self.tasks(job).into_iter().filter(|(_, _, state)| state == "running");
+        let mut places: Vec<_> = running.map(|(_, node, _)| node).collect();
+        places.sort();
+        places
+    }
 }
 
 impl Drop for Host {

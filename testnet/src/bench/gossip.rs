@@ -39,7 +39,7 @@ const NEWS: &str = "an announcement, until the last knows it";
 /// They are left alone for so long before each next thing: the last one is not to be in its time.
 const SETTLE: Duration = Duration::from_secs(3);
 
-/// How long an idle crowd is watched: both kinds do some things twice a minute.
+/// How long an idle crowd is watched: both kinds do some things once or twice a minute.
 const IDLE: Duration = Duration::from_secs(60);
 
 /// A join of serf's that takes longer has lost a word, and waits for the exchange that it makes every

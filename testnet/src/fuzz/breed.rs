@@ -73,6 +73,7 @@ pub(super) fn records() -> Vec<Record> {
         paused: false,
         health: None,
         on_trial: false,
+        ailing: None,
         items: Default::default(),
         gpus: vec!["one".to_owned()],
     };
@@ -181,6 +182,13 @@ pub(super) fn frames() -> Vec<Frame> {
         Message::Probe { slot: slot.clone(), rank, nonce: 1 },
         Message::Ready { slot: slot.clone(), rank, nonce: 1 },
         Message::Lease(Word::Ask { slot: slot.clone(), epoch, round: 1, holds: true }),
+        Message::Lease(Word::AskAs {
+            panel: gossip_core::panel::Panel { term: 1, witnesses: Vec::new() },
+            slot: slot.clone(),
+            epoch,
+            round: 1,
+            holds: false,
+        }),
         Message::Lease(Word::Granted { slot: slot.clone(), round: 1 }),
         Message::Lease(Word::Refused { slot: slot.clone(), round: 1, why: Refusal::Outranked }),
         Message::Lease(Word::End { slot, epoch }),

@@ -120,11 +120,16 @@ impl Mind {
                 Effect::Stop { id, .. } => {
                     self.next.push_back(Input::Ended { id, end: TaskEnd::Stopped });
                 }
+                Effect::LaunchSidecar(launch) => {
+                    let (id, name, start) = (launch.id, launch.task.name, launch.restarts);
+                    self.next.push_back(Input::Sidecar { id, name, start, end: None });
+                }
                 Effect::Fetch { id, of, .. } => {
                     self.next.push_back(Input::Fetched { id, of, is_here: true });
                 }
                 Effect::Send { .. }
                 | Effect::Prolong { .. }
+                | Effect::StopSidecar { .. }
                 | Effect::Publish { .. }
                 | Effect::Reply { .. }
                 | Effect::Tell(_) => {}

@@ -14,6 +14,7 @@ pub enum Situation {
     Superseded,
     Expired,
     LeaseRefused,
+    Reseated,
     AwardRefused,
     Unplaced,
     Preempted,
@@ -32,12 +33,13 @@ pub enum Situation {
 }
 
 /// All of them, in words.
-pub const SITUATIONS: [(Situation, &str); 20] = [
+pub const SITUATIONS: [(Situation, &str); 21] = [
     (Situation::Doubled, "a slot had two tasks"),
     (Situation::Tripled, "a slot had three tasks"),
     (Situation::Superseded, "a copy gave way to a better claim"),
     (Situation::Expired, "a supervisor ended a copy at its lease"),
     (Situation::LeaseRefused, "a witness refused a lease"),
+    (Situation::Reseated, "a lease was asked of a later panel of witnesses"),
     (Situation::AwardRefused, "an award was refused"),
     (Situation::Unplaced, "a slot fitted nowhere"),
     (Situation::Preempted, "a node was asked to make way"),
@@ -65,6 +67,7 @@ impl Situation {
             Effect::Send { message: Message::Lease(Word::Refused { .. }), .. } => {
                 Self::LeaseRefused
             }
+            Effect::Send { message: Message::Lease(Word::AskAs { .. }), .. } => Self::Reseated,
             Effect::Send { message: Message::Refused { .. }, .. } => Self::AwardRefused,
             Effect::Send { message: Message::MakeWay(_), .. } => Self::Preempted,
             Effect::Reply { reply: Reply::NoRoom { .. }, .. } => Self::NoRoom,

@@ -29,13 +29,21 @@ pub enum BadSpec {
     /// Two groups with one name.
     #[error("two groups are called {0}")]
     GroupTwice(GroupName),
-    /// This version runs one task a group.
-    #[error("group {group} has {tasks} tasks; this version runs exactly one")]
+    /// Nothing to run, or too much beside it.
+    #[error("group {group} has {tasks} tasks, and not one with up to {most} sidecars", most = super::SIDECARS_MAX)]
     Tasks {
         /// Which group.
         group: GroupName,
         /// How many it has.
         tasks: usize,
+    },
+    /// What cannot run beside a group's first task.
+    #[error("sidecar {name:?}: {why}")]
+    Sidecar {
+        /// Which.
+        name: String,
+        /// In words.
+        why: &'static str,
     },
     /// Too many copies.
     #[error("group {group} wants {count} copies, and at most {COUNT_MAX} are possible")]

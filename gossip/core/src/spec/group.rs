@@ -7,7 +7,8 @@ use serde::{Deserialize, Serialize};
 
 use super::{
     BadSpec, CLOCKS_VERSION, CONSTRAINT_VERSION, COUNT_MAX, FIRST_VERSION, GPU_VERSION,
-    JOIN_VERSION, LEASE_VERSION, LIFE_VERSION, Program, RERUN_VERSION, TaskSpec, Unknown,
+    JOIN_VERSION, LEASE_VERSION, LIFE_VERSION, Program, RERUN_VERSION, SIDECAR_VERSION, TaskSpec,
+    Unknown,
 };
 use crate::constraint::{CONSTRAINTS_MAX, Constraint};
 use crate::container::MountSpec;
@@ -27,7 +28,7 @@ pub struct GroupSpec {
     pub name: GroupName,
     /// Wanted copies at submission; later scales are intent, not spec.
     pub count: u32,
-    /// What runs in each copy. This version runs exactly one task a group.
+    /// What runs in each copy. The first is what it is for; the others are its sidecars.
     pub tasks: Vec<TaskSpec>,
     /// What its nodes must all be.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
@@ -60,6 +61,7 @@ impl GroupSpec {
     pub(super) fn version(&self) -> u32 {
         let has_clocks = |it: &TaskSpec| matches!(&it.run, Program::Container(it) if it.own_clocks);
         match self {
+            _ if self.tasks.len() > 1 => SIDECAR_VERSION,
             _ if self.rebalances => RERUN_VERSION,
             _ if self.tasks.iter().any(has_clocks) => CLOCKS_VERSION,
             _ if self.limit_kinds().contains(&LimitKind::High) => CLOCKS_VERSION,
@@ -96,10 +98,7 @@ impl GroupSpec {
         if self.count > COUNT_MAX {
             return Err(BadSpec::Count { group: self.name.clone(), count: self.count });
         }
-        let [task] = self.tasks.as_slice() else {
-            return Err(BadSpec::Tasks { group: self.name.clone(), tasks: self.tasks.len() });
-        };
-        task.check()
+        self.check_tasks()
     }
 
     /// The job whose copies' network its own share, each that of the one with its index.
@@ -139,7 +138,7 @@ impl GroupSpec {
         each.fold(Resources::default(), |sum, task| sum.saturating_add(task))
     }
 
-    /// Which GPUs one copy of the group takes: this version runs one task a group.
+    /// Which GPUs one copy of the group takes: its first task's.
     pub fn gpus(&self) -> GpuSpec {
         self.tasks.first().map(|task| task.gpus.clone()).unwrap_or_default()
     }

@@ -101,7 +101,7 @@ impl TaskSpec {
     /// A task of this program, called `main`, with the defaults of everything else.
     pub fn of(run: Program) -> Self {
         Self {
-            name: "main".to_owned(),
+            name: super::MAIN.to_owned(),
             run,
             env: BTreeMap::new(),
             resources: DEFAULT_ASK,

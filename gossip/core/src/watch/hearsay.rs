@@ -99,12 +99,6 @@ impl Watch {
         }
     }
 
-    pub(super) fn take_leave(&mut self, life: LogId) {
-        if let Some(member) = self.members.get_mut(&life.node).filter(|it| it.life == life) {
-            (member.has_left, self.hearsay.is_stale) = (true, true);
-        }
-    }
-
     /// All are connected: nothing is left of what was found.
     pub(super) fn forget_hearsay(&mut self) {
         self.hearsay = Hearsay { is_stale: true, ..Hearsay::default() };

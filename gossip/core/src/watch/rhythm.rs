@@ -2,12 +2,15 @@
 //!
 //! While nothing is in question a tick with each beat is enough, and an idle agent is woken for
 //! little else; most of those only skim. A silence that becomes too long and a verdict that falls
-//! due get a tick of their own. Must never take a rest for lateness, nor lateness for a rest.
+//! due get a tick of their own. While the word goes round that somebody's agent is away, the ring is
+//! not mended yet: that would be more news in its way. Must never take a rest for lateness, nor
+//! lateness for a rest.
 
 use std::time::Duration;
 
 use super::member::{BEAT, Line, Member};
 use super::{Opinion, Watch};
+use crate::id::NodeId;
 use crate::moment::Moment;
 
 /// Between two ticks while something is in question.
@@ -18,6 +21,9 @@ const LOOK_EVERY: Duration = Duration::from_secs(2);
 
 /// In so many milliseconds two thirds of a lateness are forgotten.
 const FORGOTTEN_MS: u32 = 3200;
+
+/// Of those who leave within this, only the first is waited for.
+const LEFT_EVERY: Duration = Duration::from_secs(1);
 
 /// The last tick and the next.
 #[derive(Debug, Default)]
@@ -30,6 +36,8 @@ pub(super) struct Rhythm {
     has_skimmed: bool,
     /// Something falls due then.
     alarm: Option<Moment>,
+    /// When somebody left, among many.
+    left: Option<Moment>,
     /// How late this node was lately, at worst.
     pub(super) late: Duration,
 }
@@ -48,7 +56,17 @@ impl Rhythm {
     /// Something happened that the next tick is to look at.
     pub(super) fn hurry(&mut self, now: Moment) {
         let soonest = self.ticked.map_or(now, |ticked| now.max(ticked + TICK));
+        let soonest = soonest.max(self.hushed_until());
         (self.expected, self.rests_until) = (self.expected.min(soonest), Moment::default());
+    }
+
+    /// Somebody's agent goes down, and means to be back.
+    pub(super) fn hush(&mut self, now: Moment) {
+        self.left = self.left.filter(|left| now < *left + LEFT_EVERY).or(Some(now));
+    }
+
+    fn hushed_until(&self) -> Moment {
+        self.left.map_or(Moment::default(), |left| left + TICK)
     }
 
     pub(super) fn wake_by(&mut self, then: Option<Moment>) {
@@ -61,6 +79,21 @@ impl Watch {
     pub fn next_tick(&self) -> Moment {
         let Rhythm { expected, alarm, .. } = self.rhythm;
         alarm.map_or(expected, |alarm| alarm.min(expected))
+    }
+
+    /// Until when nobody is to be dialed for the ring, and no bulletin published.
+    pub fn hushed_until(&self) -> Moment {
+        self.rhythm.hushed_until()
+    }
+
+    /// A member says goodbye, on its watch or in a bulletin: either may come first.
+    pub(super) fn let_go(&mut self, now: Moment, node: &NodeId) {
+        if let Some(member) = self.members.get_mut(node) {
+            (member.has_left, self.hearsay.is_stale) = (true, true);
+        }
+        if self.is_sparse() {
+            self.rhythm.hush(now);
+        }
     }
 
     /// Whether the last tick found nothing in question, and so nothing is other than before it.
@@ -105,5 +138,22 @@ impl Watch {
         let silences = self.watched().filter_map(|it| it.silent_at(self.rhythm.late));
         let next = silences.filter(|then| *then > now).min();
         self.rhythm.wake_by(next);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn those_who_leave_one_after_the_other_hold_no_tick_up_for_long() {
+        let mut rhythm = Rhythm::default();
+        let held = (10..20).map(|nth| Moment::default() + TICK * nth).map(|now| {
+            rhythm.expected = now + BEAT;
+            rhythm.hush(now);
+            rhythm.hurry(now);
+            rhythm.expected.since(now).as_millis()
+        });
+        assert_eq!(held.collect::<Vec<_>>(), [200, 0, 0, 0, 0, 200, 0, 0, 0, 0]);
     }
 }

@@ -52,6 +52,7 @@ impl Core {
             self.card.notes.clone_from(&before.notes);
             self.card.emptied = before.emptied;
             self.card.pools.clone_from(&before.pools);
+            self.card.votes.clone_from(&before.votes);
         }
         self.heed_card(now);
     }
@@ -60,7 +61,7 @@ impl Core {
     fn heed_card(&mut self, now: Now) {
         self.emptying = self.card.emptied.map(|said| Emptying::new(now, said));
         self.bidder.place.labels.clone_from(&self.card.labels);
-        self.bidder.ledger.set_pools(&self.card.pools);
+        self.bidder.ledger.set_pools(&self.card.offered());
     }
 
     /// The card follows where this node listens.

@@ -17,11 +17,12 @@ use gossip_core::spec::{JobKind, JobSpec, TaskSpec};
 use super::joining::Joins;
 use super::leasing::lease_for;
 use super::{Called, Core};
-use crate::allocation::{Allocation, Cause, PARTED, Phase, RESTART_FORGIVEN};
-use crate::effect::{Effect, Launch, Now, Ticket};
+use crate::allocation::{Allocation, Cause, Over, PARTED, Phase, RESTART_FORGIVEN};
+use crate::effect::{Effect, Now, Ticket};
 use crate::event::What;
 use crate::lease::Lease;
 use crate::ledger::AllocationId;
+use crate::sidecar::Sidecar;
 
 /// What an award brings: its name here, the claim to it, and what runs.
 type Won = (AllocationId, Claim, Option<TaskSpec>);
@@ -190,6 +191,7 @@ impl Core {
                 on_trial: false,
                 gpus,
                 items: self.bidder.ledger.items(&id),
+                ailing: None,
             };
             claims.push((id, claim, task.clone()));
         }
@@ -238,6 +240,9 @@ impl Core {
                 unproven: true,
                 doubled: None,
                 unsettled: None,
+                lagging: None,
+                sidecars: BTreeMap::new(),
+                over: None,
             };
             self.allocations.insert(id, allocation);
         }
@@ -299,20 +304,9 @@ impl Core {
             let items = it.claim.items.get(name).map(|items| items.join(","));
             task.env.insert(name.variable(), items.unwrap_or(amount.to_string()));
         }
-        it.joined.clone_from(&joins);
-        let launch = Launch {
-            id: id.clone(),
-            generation: it.generation,
-            count: group.map_or(1, |group| group.count),
-            job_name: spec.map(|spec| spec.name.clone()).unwrap_or_default(),
-            restarts: it.restarts,
-            gpus: it.claim.gpus.clone(),
-            until,
-            joins,
-            task,
-        };
-        it.launched = true;
-        out.push(Effect::Launch(Box::new(launch)));
+        (it.joined, it.launched) = (joins, true);
+        spec.into_iter().for_each(|spec| it.learn_sidecars(spec));
+        out.push(Effect::Launch(Box::new(it.launch(spec, task, until))));
     }
 
     pub(super) fn started(&mut self, now: Now, id: &AllocationId, out: &mut Vec<Effect>) {
@@ -341,6 +335,7 @@ impl Core {
         it.trial = trial.map(|watched| now.moment + watched);
         it.claim.on_trial = trial.is_some();
         it.claim.health = is_checked.then(Health::starting);
+        it.claim.ailing = it.ailing();
         let claim = it.claim.clone();
         if let Some(until) = it.lease.as_ref().and_then(Lease::until) {
             // It was prolonged while nobody could be told.
@@ -348,6 +343,7 @@ impl Core {
         }
         out.push(Effect::Tell(What::of_claim(self.me, &claim)));
         self.append(vec![Entry::Fact(Record::Claim(claim))], out);
+        self.tend_sidecars(now, id, out);
     }
 
     /// A task that runs was held still, or goes on. It is as much claimed as before.
@@ -404,7 +400,10 @@ impl Core {
         out: &mut Vec<Effect>,
     ) {
         let counts = self.allocations.get(id).is_some_and(|it| self.counts_losses(&it.generation));
-        let Some(it) = self.allocations.get_mut(id).filter(|it| it.has_task()) else { return };
+        let Some(it) = self.allocations.get_mut(id).filter(|it| it.has_task() && it.over.is_none())
+        else {
+            return;
+        };
         it.unproven &= !it.claim.is_ready();
         self.doubles.close(it, self.me, now.moment, out);
         let kind = self.state.spec(&it.generation.spec).map_or(JobKind::Batch, |spec| spec.kind);
@@ -415,7 +414,30 @@ impl Core {
         let is_to_blame = excuse.is_none();
         let end = excuse.unwrap_or(end);
         let is_counted = counts && matches!(end, TaskEnd::Lost { .. });
-        if it.stop.is_some() || is_counted || !it.starts_again(kind, &end) {
+        let is_last = it.stop.is_some() || is_counted || !it.starts_again(kind, &end);
+        let over = Over { end, is_to_blame, is_last, stop: it.stop };
+        if it.sidecars.values().any(Sidecar::has_task) {
+            self.stop_sidecars(id, over, out);
+        } else {
+            self.all_ended(now, id, over, out);
+        }
+    }
+
+    /// No task of it is left.
+    pub(super) fn all_ended(
+        &mut self,
+        now: Now,
+        id: &AllocationId,
+        over: Over,
+        out: &mut Vec<Effect>,
+    ) {
+        let Over { end, is_to_blame, is_last, stop } = over;
+        let Some(it) = self.allocations.get_mut(id) else { return };
+        if is_last {
+            // What it came to is not undone by what was decided while its sidecars stopped.
+            it.stop = stop;
+        }
+        if is_last || it.stop.is_some() {
             return self.finish(now, id, end, out);
         }
         if let Phase::Running(since) = it.phase

@@ -82,6 +82,7 @@ impl Core {
                     self.poke(now);
                 }
                 self.mark(now, jobs);
+                self.mark_panels(now, &node);
             }
             Touched::Job(job) => self.mark(now, [job]),
             Touched::Buried(jobs) => self.mark(now, jobs),

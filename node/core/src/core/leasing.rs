@@ -5,8 +5,8 @@
 //!                                                   └─ renewed ─▶ that time is moved
 //! ```
 //!
-//! Whoever takes such a job names its witnesses, for good: members that any node finds in the same
-//! order, whoever of them lives. A claim alone starts nothing, so claims may be doubled: one waits, and
+//! Whoever takes such a job names its first witnesses: members that any node finds in the same order,
+//! whoever of them lives; how others follow is in `reseating`. A claim alone starts nothing, so claims may be doubled: one waits, and
 //! gives up once it sees that the other lives.
 //!
 //! Must never: launch such a copy without leave, or leave it running beyond it.
@@ -19,6 +19,7 @@ use gossip_core::id::{JobId, NodeId};
 use gossip_core::lease::{Refusal, WITNESSES_MAX, WITNESSES_MIN, Word};
 use gossip_core::market::Message;
 use gossip_core::moment::Moment;
+use gossip_core::panel::Panel;
 use gossip_core::rendezvous;
 use gossip_core::slot::{ClaimRank, Epoch, SlotId};
 use gossip_core::spec::{JobSpec, OnLoss};
@@ -43,6 +44,11 @@ impl Leases {
     }
 }
 
+/// How many witnesses a job is to have among so many members: never an even number.
+pub(super) fn seats(members: usize) -> usize {
+    if members < WITNESSES_MAX { WITNESSES_MIN } else { WITNESSES_MAX }
+}
+
 /// What a copy of a job needs to run, where that is more than a claim.
 pub(super) fn lease_for(spec: &JobSpec) -> Option<Lease> {
     (spec.on_loss == OnLoss::NeverTwice).then(|| Lease::new(spec.witnesses.clone()))
@@ -61,7 +67,7 @@ impl Core {
         self.state.spec_of(job).is_some_and(|(_, spec)| spec.on_loss == OnLoss::NeverTwice)
     }
 
-    /// The spec as it is written: with its witnesses, where it needs some. They never change.
+    /// The spec as it is written: with its witnesses, where it needs some. They are its first panel for good.
     pub(super) fn witnessed(&self, job: &JobId, spec: &JobSpec) -> Result<JobSpec, Reply> {
         let bad = |reason: String| Reply::BadSpec { reason };
         let mut spec = spec.unwitnessed();
@@ -79,10 +85,9 @@ impl Core {
             }
         } else if is_leased {
             let members: BTreeSet<_> = self.others().chain([self.me]).collect();
-            let count = if members.len() < WITNESSES_MAX { WITNESSES_MIN } else { WITNESSES_MAX };
             let mut ranked: Vec<_> = members.iter().copied().collect();
             ranked.sort_by_key(|node| rendezvous::rank(job.as_bytes(), node, &members));
-            ranked.truncate(count);
+            ranked.truncate(seats(members.len()));
             spec.witnessed_by(ranked);
         }
         Ok(spec)
@@ -100,10 +105,16 @@ impl Core {
             if !has_task {
                 lease.lapse(now.moment);
             }
+            if let Some((panel, _)) = self.panels.later(state, &it.id.slot.job) {
+                lease.seat(panel);
+            }
             let is_member = |node: &NodeId| !state.is_out(node);
             if let Some((round, holds)) = lease.ask(now.moment, dice.roll(), is_member) {
                 let (slot, epoch) = (it.id.slot.clone(), it.id.epoch);
-                let word = Word::Ask { slot, epoch, round, holds };
+                let word = match lease.panel() {
+                    Panel { term: 0, .. } => Word::Ask { slot, epoch, round, holds },
+                    later => Word::AskAs { panel: later.clone(), slot, epoch, round, holds },
+                };
                 words.extend(lease.asked().map(|to| (*to, word.clone())));
             }
             let grace = if has_task { lease.ends(now.moment) } else { None };
@@ -139,18 +150,24 @@ impl Core {
         word: Word,
         out: &mut Vec<Effect>,
     ) {
-        match word {
-            Word::Ask { slot, epoch, round, holds } => {
-                let word = match self.lets_run(now.moment, from, (&slot, epoch), holds) {
-                    Ok(()) => Word::Granted { slot, round },
-                    Err(why) => Word::Refused { slot, round, why },
-                };
-                self.send(from, Message::Lease(word), out);
+        let (panel, slot, epoch, round, holds) = match word {
+            Word::Ask { slot, epoch, round, holds } => (None, slot, epoch, round, holds),
+            Word::AskAs { panel, slot, epoch, round, holds } => {
+                (Some(panel), slot, epoch, round, holds)
             }
-            Word::Granted { slot, round } => self.let_run(now, from, &slot, round, out),
-            Word::Refused { slot, round, why } => self.not_let_run(now, &slot, round, why, out),
-            Word::End { slot, epoch } => self.leases.witness.end(&from, &slot, epoch),
-        }
+            Word::Granted { slot, round } => return self.let_run(now, from, &slot, round, out),
+            Word::Refused { slot, round, why } => {
+                return self.not_let_run(now, &slot, round, why, out);
+            }
+            Word::End { slot, epoch } => return self.leases.witness.end(&from, &slot, epoch),
+        };
+        let sits = self.sits_in(&slot.job, panel.as_ref()).then_some(()).ok_or(Refusal::Unknown);
+        let word = match sits.and_then(|()| self.lets_run(now.moment, from, (&slot, epoch), holds))
+        {
+            Ok(()) => Word::Granted { slot, round },
+            Err(why) => Word::Refused { slot, round, why },
+        };
+        self.send(from, Message::Lease(word), out);
     }
 
     fn lets_run(
@@ -165,12 +182,17 @@ impl Core {
         if self.twin.is_some() || !claims.any(|(node, it)| *node == from && it.epoch == epoch) {
             return Err(Refusal::Unknown);
         }
+        // Votes on a job that was stopped are forgotten.
+        if !holds && self.is_stopped_for_good(&slot.job) {
+            return Err(Refusal::Unknown);
+        }
         let token = epoch.fencing_token();
         let mut others = self.state.epochs(slot).filter(|other| *other != epoch);
         if !holds && others.any(|other| other.fencing_token() >= token) {
             return Err(Refusal::Outranked);
         }
-        self.leases.witness.ask(now, from, (slot, epoch), holds)
+        let seated = self.panels.later(&self.state, &slot.job).map(|(_, since)| *since);
+        self.leases.witness.ask(now, from, (slot, epoch), (holds, seated))
     }
 
     fn leased_copy(&mut self, slot: &SlotId) -> Option<(AllocationId, &mut Allocation)> {
@@ -244,7 +266,7 @@ impl Core {
 
     /// A copy is gone for good: whoever is next need not wait.
     pub(super) fn end_lease(&mut self, it: &Allocation, out: &mut Vec<Effect>) {
-        for to in it.lease.iter().flat_map(Lease::witnesses) {
+        for to in it.lease.iter().flat_map(|lease| &lease.panel().witnesses) {
             let (slot, epoch) = (it.id.slot.clone(), it.id.epoch);
             self.send(*to, Message::Lease(Word::End { slot, epoch }), out);
         }
@@ -254,37 +276,5 @@ impl Core {
     pub(super) fn slept(&mut self, by: Duration) {
         let leases = self.allocations.values_mut().filter_map(|it| it.lease.as_mut());
         leases.for_each(|lease| lease.slept(by));
-    }
-
-    /// Live jobs of which fewer witnesses would be most once that node is removed. Should it live
-    /// behind a cut, most of the others and most of these need not have one in common.
-    pub fn relying_on(&self, node: &NodeId) -> Vec<String> {
-        let relies = |spec: &&JobSpec| {
-            let members = spec.witnesses.iter().filter(|it| !self.state.is_out(it)).count();
-            spec.on_loss == OnLoss::NeverTwice
-                && spec.witnesses.contains(node)
-                && members.is_multiple_of(2)
-        };
-        let live = self.state.jobs().filter(|(job, _)| !self.is_over(job));
-        let specs = live.filter_map(|(job, _)| Some(self.state.spec_of(job)?.1));
-        specs.filter(relies).map(JobSpec::reference).collect()
-    }
-
-    /// Why a job's copies are not let run, where most of their witnesses are lost.
-    pub(crate) fn lacks_witnesses(&self, job: &JobId) -> Option<String> {
-        let (_, spec) = self.state.spec_of(job).filter(|_| self.is_leased(job))?;
-        let members = spec.witnesses.iter().filter(|node| !self.state.is_out(node));
-        let members: Vec<_> = members.collect();
-        let lost: Vec<_> = members.iter().filter(|node| self.is_lost(node)).collect();
-        if members.is_empty() && !spec.witnesses.is_empty() {
-            return Some("all its witnesses were removed: stop it, and run it anew".to_owned());
-        }
-        let is_lacking = !lost.is_empty() && lost.len() * 2 >= members.len();
-        is_lacking.then(|| {
-            let mut names: Vec<_> = lost.into_iter().map(|node| self.node_name(node)).collect();
-            names.sort_unstable();
-            let all = members.len();
-            format!("it takes most of its {all} witnesses, and silent are {}", names.join(", "))
-        })
     }
 }

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use gossip_core::fact::{Entry, Record};
 use gossip_core::id::JobId;
 
 use super::{Core, Dice};
@@ -28,15 +29,20 @@ impl Core {
     pub(super) fn look(&mut self, now: Now, dice: &mut dyn Dice, out: &mut Vec<Effect>) {
         let due: Vec<_> =
             self.dirty.iter().filter(|(_, at)| **at <= now.moment).map(|(job, _)| *job).collect();
+        let mut has_voted = false;
         for job in due {
             self.dirty.remove(&job);
             self.looked.insert(job, now.moment);
+            has_voted |= self.look_at_panel(now, &job);
             self.look_at_holdings(now, dice, &job, out);
             self.look_at_balance(now, &job, out);
             self.gather(now, &job, out);
             self.look_at_needs(now, dice, &job, out);
             self.look_at_remains(&job, out);
             self.look_at_times(now, &job, out);
+        }
+        if has_voted {
+            self.append(vec![Entry::Fact(Record::Card(self.card.clone()))], out);
         }
         self.call_next(now, dice, out);
     }

@@ -52,8 +52,9 @@ impl Core {
             let held = self.state.holdings(node);
             self.mark(now, held.into_iter().map(|claim| claim.slot.job).collect::<BTreeSet<_>>());
         }
-        // One node alone places these, and that may be another now.
-        let seated = self.state.jobs().map(|(job, _)| *job).filter(|job| self.waits_for_lost(job));
+        // One node alone places some, and that may be another now; others may lack a witness.
+        let jobs = self.state.jobs().map(|(job, _)| *job);
+        let seated = jobs.filter(|job| self.waits_for_lost(job) || self.is_leased(job));
         self.mark(now, seated.collect::<Vec<_>>());
         self.poke(now);
     }

@@ -300,5 +300,5 @@ impl Core {
 
 /// Whether a task was told to end, or is to be.
 fn goes(it: &Allocation) -> bool {
-    it.stop.is_some() || it.is_outweighed()
+    it.stop.is_some() || it.is_outweighed() || it.over.is_some()
 }

@@ -3,6 +3,7 @@
 //! Tasks that run are kept, ends that nobody saw are written down now, and what
 //! is gone is started again, but only once the others could say what they run.
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use gossip_core::fact::{Claim, ClaimState, TaskEnd};
@@ -53,7 +54,7 @@ impl Core {
                 (claim.state, claim.since, claim.on_trial) = (state, now.wall, true);
             }
             if claim.state != ClaimState::Running {
-                (claim.health, claim.on_trial) = (None, false);
+                (claim.health, claim.on_trial, claim.ailing) = (None, false, None);
             }
             // For how long it was watched already is not known.
             let trial = self.trial_of(&claim.generation).filter(|_| claim.on_trial);
@@ -85,6 +86,9 @@ impl Core {
                 unproven: false,
                 doubled: None,
                 unsettled: None,
+                lagging: None,
+                sidecars: BTreeMap::new(),
+                over: None,
             };
             adopt(&mut self.bidder.ledger, &allocation, spec);
             self.allocations.insert(id, allocation);
@@ -181,6 +185,7 @@ impl Core {
     pub(super) fn adopt_spec(&mut self, hash: &ContentHash) {
         let Some(spec) = self.state.spec(hash) else { return };
         for it in self.allocations.values_mut().filter(|it| it.generation.spec == *hash) {
+            it.learn_sidecars(spec);
             let Some(group) = spec.group(&it.id.slot.group).filter(|_| it.task.is_none()) else {
                 continue;
             };

@@ -112,38 +112,39 @@ impl Core {
         self.append(vec![Entry::Fact(Record::Claim(claim))], out);
     }
 
-    /// Whether the image of the successor is here, or cannot be; asks for it where it is neither.
+    /// Whether the images of the successor are here, or cannot be; asks for the next one that is neither.
     fn is_prepared(
         &mut self,
         id: &AllocationId,
         newest: Generation,
         out: &mut Vec<Effect>,
     ) -> bool {
-        let Some(image) = self.image_of(&id.slot, &newest) else { return true };
-        if image.id.is_none_or(|id| self.bidder.stock.held.contains(&id)) {
+        let is_missing =
+            |it: &ImageSpec| it.id.is_some_and(|id| !self.bidder.stock.held.contains(&id));
+        let Some(image) = self.images_of(&id.slot, &newest).into_iter().find(is_missing) else {
             return true;
-        }
+        };
         let Some(it) = self.allocations.get_mut(id) else { return false };
         match it.ahead {
             Some((of, ahead)) if of == newest => ahead == Ahead::InVain,
             _ => {
-                it.ahead = Some((newest, Ahead::Coming));
+                it.ahead = Some((newest, Ahead::Coming(image.id)));
                 out.push(Effect::Fetch { id: id.clone(), of: newest, image });
                 false
             }
         }
     }
 
-    fn image_of(&self, slot: &SlotId, generation: &Generation) -> Option<ImageSpec> {
-        let group = self.state.spec(&generation.spec)?.group(&slot.group)?;
-        group.tasks.first()?.run.image().cloned()
+    fn images_of(&self, slot: &SlotId, generation: &Generation) -> Vec<ImageSpec> {
+        let group = self.state.spec(&generation.spec).and_then(|spec| spec.group(&slot.group));
+        let tasks = group.into_iter().flat_map(|group| &group.tasks);
+        tasks.filter_map(|task| task.run.image().cloned()).collect()
     }
 
     /// The fetch of a successor's image came to its end.
     pub(super) fn fetched(&mut self, now: Now, id: &AllocationId, of: Generation, is_here: bool) {
-        let image = self.image_of(&id.slot, &of).and_then(|image| image.id);
         let Some(it) = self.allocations.get_mut(id) else { return };
-        if it.ahead == Some((of, Ahead::Coming)) {
+        if let Some((_, Ahead::Coming(image))) = it.ahead.filter(|(asked, _)| *asked == of) {
             it.ahead = (!is_here).then_some((of, Ahead::InVain));
             // The whole stock is told soon, and says the same.
             self.bidder.stock.held.extend(image.filter(|_| is_here));

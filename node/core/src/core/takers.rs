@@ -74,8 +74,8 @@ impl Core {
             Some(Footprint::of(spec, spec.group(&claim.slot.group)?))
         });
         let others: Vec<_> = others.collect();
-        let ground =
-            Ground { pools: &card.pools, claimed: others.iter().collect(), held: Vec::new() };
+        let pools = card.offered();
+        let ground = Ground { pools: &pools, claimed: others.iter().collect(), held: Vec::new() };
         ground.bound(&it).map(|(most, _)| most)
     }
 
@@ -85,8 +85,9 @@ impl Core {
         else {
             return false;
         };
+        let pools = std::cell::LazyCell::new(|| card.offered());
         let has =
-            |(name, amount): (_, &u64)| card.pools.get(name).is_some_and(|it| it.size() >= *amount);
+            |(name, amount): (_, &u64)| pools.get(name).is_some_and(|it| it.size() >= *amount);
         if !group.tasks.iter().flat_map(|task| &task.amounts).all(has) {
             return false;
         }

@@ -22,9 +22,11 @@ mod losing;
 mod neighbours;
 mod parting;
 mod preempting;
+mod reseating;
 mod rolling;
 mod room;
 mod seating;
+mod sidecars;
 mod succeeding;
 mod timing;
 mod twins;
@@ -99,6 +101,7 @@ pub(crate) fn allocation() -> Allocation {
         paused: false,
         health: None,
         on_trial: false,
+        ailing: None,
         items: Default::default(),
         gpus: Vec::new(),
     };
@@ -123,6 +126,9 @@ pub(crate) fn allocation() -> Allocation {
         unproven: false,
         doubled: None,
         unsettled: None,
+        lagging: None,
+        sidecars: BTreeMap::new(),
+        over: None,
     }
 }
 
@@ -219,14 +225,7 @@ fn a_node_that_returns_with_its_copy_gives_it_up_and_exactly_one_stays() {
     // Node 2 is cut off: nothing from or to it, its task runs on.
     cluster.dead.push(2);
     cluster.run(9000);
-    cluster.dead.clear();
-    let past = cluster.past();
-    for (log, update) in past {
-        if log.node != cluster.logs[2].node {
-            cluster.mail.push_back((2, Input::Updates(vec![(log, update)])));
-        }
-    }
-    assert_eq!(cluster.places().len(), 4, "two copies of one slot");
+    cluster.mend();
     cluster.run(3000);
     let mut slots: Vec<_> = cluster.places().into_iter().map(|(_, slot)| slot).collect();
     slots.sort_unstable();

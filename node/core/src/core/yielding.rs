@@ -2,7 +2,8 @@
 //!
 //! A claim that is outranked is given up only when the better claim's holder
 //! itself says, to this node's fresh nonce, that it runs; nobody's silence
-//! stops work.
+//! stops work. One that is ready goes only for one that is, too; and a better claim that does not
+//! become ready is given up for it.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -10,6 +11,7 @@ use std::time::Duration;
 use gossip_core::fact::TaskEnd;
 use gossip_core::id::{JobId, NodeId};
 use gossip_core::market::Message;
+use gossip_core::moment::Moment;
 use gossip_core::slot::{ClaimRank, SlotId};
 use gossip_core::spec::Heal;
 
@@ -24,6 +26,12 @@ pub(super) const PROBE_EVERY: Duration = Duration::from_millis(500);
 
 /// How long a winner's word counts after it was asked for.
 const READY_FOR: Duration = Duration::from_secs(1);
+
+/// The start deadline: for so long a better claim may try to become ready beside a copy that is.
+const READY_BY: Duration = Duration::from_secs(15);
+
+/// What the log says of a node that was silent for longer may be over: it may be starting anew.
+const HEARD_WITHIN: Duration = Duration::from_millis(1500);
 
 /// Where a job was scaled on both sides of a cut, copies beyond the lower number go on for so long:
 /// time for somebody to see it in `status`, and to settle it.
@@ -45,9 +53,12 @@ impl Core {
         let unsettled: BTreeSet<_> = self.state.unsettled(job).cloned().collect();
         for id in mine {
             let is_overdue = self.is_overdue(now, &id, unsettled.contains(&id.slot));
+            let is_late = self.is_late(now, &id);
             let Some(it) = self.allocations.get(&id) else { continue };
             if is_overdue || !self.state.is_wanted(&id.slot, &it.generation) {
                 self.stop(now, &id, Cause::Unwanted, out);
+            } else if is_late {
+                self.stop(now, &id, Cause::Superseded, out);
             } else if let Some(better) = self.better_claim(it) {
                 self.outranked(now, dice, &id, better, out);
             } else if let Some(it) = self.allocations.get_mut(&id) {
@@ -64,11 +75,37 @@ impl Core {
     fn is_overdue(&mut self, now: Now, id: &AllocationId, is_unsettled: bool) -> bool {
         let Some(it) = self.allocations.get_mut(id) else { return false };
         it.unsettled = it.unsettled.or(Some(now.moment)).filter(|_| is_unsettled);
-        let Some(due) = it.unsettled.map(|since| since + SETTLE_AFTER) else { return false };
-        if due > now.moment {
-            self.look_again(id.slot.job, due);
+        let due = it.unsettled.map(|since| since + SETTLE_AFTER);
+        self.has_come(now, id.slot.job, due)
+    }
+
+    /// Whether a service's copy has not been ready for too long, while another one of its version was,
+    /// whose node has just been heard.
+    fn is_late(&mut self, now: Now, id: &AllocationId) -> bool {
+        let may_lag = |it: &&Allocation| {
+            !it.claim.is_ready() && it.lease.is_none() && self.is_service(&it.generation)
+        };
+        let others = self.allocations.get(id).filter(may_lag).into_iter().flat_map(|it| {
+            let claims = self.state.claims(&id.slot);
+            claims.filter(|(_, other)| other.generation == it.generation && other.is_ready())
+        });
+        let others = others.filter(|(node, _)| **node != self.me && !self.is_lost(node));
+        let silence = others.filter_map(|(node, _)| self.silence(node, now.moment)).min();
+        let Some(it) = self.allocations.get_mut(id) else { return false };
+        it.lagging = it.lagging.or(Some(now.moment)).filter(|_| silence.is_some());
+        let again =
+            if silence > Some(HEARD_WITHIN) { now.moment + PROBE_EVERY } else { now.moment };
+        let due =
+            it.lagging.map(|since| again.max(since.max(self.liveness.listens_since()) + READY_BY));
+        self.has_come(now, id.slot.job, due)
+    }
+
+    /// If it has not, the job is looked at then.
+    fn has_come(&mut self, now: Now, job: JobId, due: Option<Moment>) -> bool {
+        if let Some(due) = due.filter(|due| *due > now.moment) {
+            self.look_again(job, due);
         }
-        due <= now.moment
+        due.is_some_and(|due| due <= now.moment)
     }
 
     pub(super) fn better_claim(&self, it: &Allocation) -> Option<ClaimRank> {
@@ -137,10 +174,13 @@ impl Core {
     ) {
         let me = self.me;
         let runs = self.of_slot(&slot).any(|it| {
-            let is_good = matches!(it.phase, Phase::Running(_)) && it.trial.is_none();
-            // An older version that serves is given up for nothing less.
-            let is_awaited = self.state.claims(&slot).any(|(node, older)| {
-                *node == from && older.generation < it.generation && self.serves_on(older)
+            let is_good =
+                matches!(it.phase, Phase::Running(_)) && it.trial.is_none() && it.over.is_none();
+            // What serves is given up for nothing less.
+            let is_awaited = self.state.claims(&slot).any(|(node, other)| {
+                let is_older = other.generation < it.generation && self.serves_on(other);
+                let is_alike = other.generation == it.generation && self.is_service(&it.generation);
+                *node == from && (is_older || (is_alike && other.is_ready()))
             });
             let is_good = is_good && (it.claim.is_ready() || !is_awaited);
             // One that is outranked may have been told to stop, by an agent that crashed since.

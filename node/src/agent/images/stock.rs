@@ -39,6 +39,12 @@ pub(in crate::agent) async fn tell(doors: Doors, to: mpsc::Sender<Stock>) {
     }
 }
 
+/// What tasks may set aside of the disk under a directory, in whole MiB. As with Mesos it goes by the
+/// size and not by what is free, which their own files change: a tenth is for images, logs and the host.
+pub(in crate::agent) fn offered_disk(dir: &Path) -> u64 {
+    disk(dir).map_or(0, |it| (it.all / 10 * 9) >> 20 << 20)
+}
+
 pub(super) fn disk(dir: &Path) -> Option<Disk> {
     let found = rustix::fs::statvfs(dir).ok()?;
     let bytes = |blocks: u64| blocks.saturating_mul(found.f_frsize);

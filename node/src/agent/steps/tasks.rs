@@ -11,6 +11,8 @@ use gossip_core::id::JobId;
 use gossip_core::log::LogId;
 use gossip_core::moment::Moment;
 use runtime::TaskId;
+use starling_core::effect::Effect;
+use starling_core::event::What;
 use starling_core::ledger::AllocationId;
 
 use super::super::{machine, naming};
@@ -38,7 +40,11 @@ impl Running {
             launching.stop.cancel();
         }
         let start = self.starts.get(id).copied().unwrap_or(0);
-        if let Some(task) = naming::task_id(id, start) {
+        self.tell_to_stop(naming::task_id(id, start), grace);
+    }
+
+    pub(super) fn tell_to_stop(&mut self, task: Option<TaskId>, grace: Duration) {
+        if let Some(task) = task {
             let runtime = self.runtime.clone();
             self.work.spawn(async move {
                 machine::stop(runtime, task, grace).await;
@@ -54,7 +60,7 @@ impl Running {
             launching.prolong(at);
         }
         let start = self.starts.get(id).copied().unwrap_or(0);
-        if let Some(task) = naming::task_id(id, start) {
+        for task in naming::task_id(id, start).into_iter().chain(self.prolong_sidecars(id, at)) {
             let runtime = self.runtime.clone();
             self.work.spawn(async move {
                 machine::prolong(runtime, task, at).await;
@@ -63,14 +69,33 @@ impl Running {
         }
     }
 
+    /// The allocations that had a task, and of which these say that they are over.
+    pub(super) fn over_by(&self, effects: &[Effect]) -> Vec<AllocationId> {
+        let slots = effects.iter().filter_map(|effect| match effect {
+            Effect::Tell(What::Ended { slot, .. }) => Some(slot),
+            _ => None,
+        });
+        let known = slots.flat_map(|slot| {
+            let from = self.starts.range(AllocationId::first(slot)..);
+            from.map(|(id, _)| id).take_while(move |id| id.slot == *slot)
+        });
+        let over = known.filter(|id| !self.core.allocations().contains_key(id));
+        over.cloned().collect::<BTreeSet<_>>().into_iter().collect()
+    }
+
     /// Output goes with its job, or when there is too much of it.
     pub(super) fn forget_tasks(&mut self, over: Vec<AllocationId>, removed: &BTreeSet<JobId>) {
         for id in over {
             let job = id.slot.job;
             let gone = self.core.state().job(&job).is_some_and(|intent| intent.removed);
-            let newest = self.starts.remove(&id).unwrap_or(0);
-            for start in newest.saturating_sub(machine::STARTS_KEPT)..=newest {
-                let Some(task) = naming::task_id(&id, start) else { continue };
+            let sidecars = self.sidecars.remove(&id).into_iter().flatten();
+            let sidecars = sidecars.map(|(name, (newest, _))| (Some(name), newest));
+            let all = sidecars.chain(self.starts.remove(&id).map(|newest| (None, newest)));
+            let kept = all.flat_map(|(name, newest)| {
+                let starts = newest.saturating_sub(machine::STARTS_KEPT)..=newest;
+                starts.map(|start| naming::part_id(&id, name.as_deref(), start)).collect::<Vec<_>>()
+            });
+            for task in kept.flatten() {
                 self.tasks.remove(&task);
                 if gone {
                     self.remove_task(task);
@@ -101,7 +126,7 @@ impl Running {
             .map(|(_, ended)| ((ended.epoch.tender, ended.slot.index), ended.slot.job))
             .collect();
         let job_of = |task: &TaskId| {
-            let (tender, index, _) = naming::parse(task)?;
+            let (tender, index, ..) = naming::parse(task)?;
             jobs.get(&(tender, index)).copied()
         };
         let kept: VecDeque<_> = ended.into_iter().map(|task| (job_of(&task), task)).collect();

@@ -8,6 +8,9 @@
 //! env = { LEVEL = "debug" }                  --env=LEVEL=debug
 //! read-only = true                           --read-only
 //! command = ["nginx-debug", "-g", "daemon off;"]
+//!
+//! [web.sidecars.log]                     a task beside it, in the same words
+//! image = "shipper"
 //! ```
 //!
 //! So there is one vocabulary, and a file can say all that a command line can. Pure.
@@ -35,8 +38,20 @@ struct Line {
     job: JobArgs,
 }
 
+/// The table of a job that holds one for each of its sidecars.
+pub(super) const SIDECARS: &str = "sidecars";
+
+/// What a file says of one job.
+#[derive(Debug)]
+pub(super) struct Table {
+    pub(super) name: String,
+    pub(super) job: JobArgs,
+    /// Each as if it were a job of that name.
+    pub(super) sidecars: Vec<(String, JobArgs)>,
+}
+
 /// The jobs of a file, by name.
-pub(super) fn jobs(text: &str) -> Result<Vec<(String, JobArgs)>, Complaint> {
+pub(super) fn jobs(text: &str) -> Result<Vec<Table>, Complaint> {
     let bad = |why: &dyn std::fmt::Display| {
         Complaint::new("bad_file", "this is no job file").because(why.to_string()).hint(HINT)
     };
@@ -52,7 +67,23 @@ pub(super) fn jobs(text: &str) -> Result<Vec<(String, JobArgs)>, Complaint> {
     if all.is_empty() || all.len() > JOBS_MAX {
         return Err(bad(&format!("it has {} jobs, not 1 to {JOBS_MAX}", all.len())));
     }
-    all.into_iter().map(|(name, said)| job(&name, said).map(|job| (name, job))).collect()
+    all.into_iter().map(|(name, said)| table(name, said)).collect()
+}
+
+fn table(name: String, mut said: Value) -> Result<Table, Complaint> {
+    let sidecars = match said.as_object_mut().and_then(|said| said.remove(SIDECARS)) {
+        None => Map::new(),
+        Some(Value::Object(all)) => all,
+        Some(_) => {
+            let complaint = Complaint::new("bad_file", format!("{name}: {SIDECARS} is no table"));
+            return Err(complaint.hint(format!("[{name}.{SIDECARS}.NAME]   one for each")));
+        }
+    };
+    let sidecar = |(own, said): (String, Value)| {
+        job(&format!("{name}.{SIDECARS}.{own}"), &name, said).map(|job| (own, job))
+    };
+    let sidecars = sidecars.into_iter().map(sidecar).collect::<Result<_, _>>()?;
+    Ok(Table { job: job(&name, &name, said)?, name, sidecars })
 }
 
 /// Flags of `run` that are about waiting for it.
@@ -73,9 +104,9 @@ pub(super) fn words_of_run() -> Command {
 const HINT: &str = "a table for each job, in the words of `starling run`:\n  \
     [web]\n  image = \"nginx:1.27\"\n  replicas = 2";
 
-fn job(name: &str, said: Value) -> Result<JobArgs, Complaint> {
+fn job(table: &str, name: &str, said: Value) -> Result<JobArgs, Complaint> {
     let refused = |message: String, why: Vec<String>| {
-        let complaint = Complaint::new("bad_file", format!("{name}: {message}"));
+        let complaint = Complaint::new("bad_file", format!("{table}: {message}"));
         let complaint = why.into_iter().fold(complaint, Complaint::because);
         complaint.hint("starling run --help   the words that there are")
     };
@@ -199,6 +230,8 @@ mod tests {
             ("[web]\nimage = \"x\"\nenv = [[1]]", "neither text nor number"),
             ("[web]\ncommand = [\"x\"]", "one of image"),
             ("[web]\nexec = true\nimage = \"x\"", "one of image"),
+            ("[web]\nimage = \"x\"\nsidecars = 1", "sidecars is no table"),
+            ("[web]\nimage = \"x\"\n[web.sidecars.log]", "web.sidecars.log: it needs one of"),
             ("[web]\nimage = \"x\"\nrm = true", "leave rm out"),
             ("[web]\nimage = \"x\"\nimage = \"y\"", "line 3"),
         ] {

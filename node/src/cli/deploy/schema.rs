@@ -3,6 +3,7 @@
 //! Made of the words of `run` themselves, so that it cannot differ from them.
 
 use clap::{Arg, ArgAction};
+use gossip_core::spec::SIDECARS_MAX;
 use serde_json::{Map, Value, json};
 
 use super::file;
@@ -20,6 +21,14 @@ pub(super) fn schema() -> Value {
         json!({
             "type": "array", "items": { "type": "string" },
             "description": "The program and its arguments; over an image, those of its entrypoint",
+        }),
+    );
+    fields.insert(
+        file::SIDECARS.to_owned(),
+        json!({
+            "type": "object", "maxProperties": SIDECARS_MAX,
+            "additionalProperties": { "$ref": "#/$defs/job", "not": { "required": [file::SIDECARS] } },
+            "description": "Tasks that run beside each copy and in its network, by name; none says how many, where or when",
         }),
     );
     json!({

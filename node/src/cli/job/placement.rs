@@ -4,7 +4,7 @@
 use std::time::Duration;
 
 use clap::Args;
-use gossip_core::pool::PoolName;
+use gossip_core::pool::{self, PoolName};
 use gossip_core::resources::parse_bytes;
 use gossip_core::spec::GroupSpec;
 
@@ -27,6 +27,9 @@ pub(crate) struct PlacementArgs {
     /// Set aside for each some of what `starling node resource` says a node has: licence=1; 0 for none
     #[arg(long, value_name = "NAME=AMOUNT", value_parser = amount, help_heading = "Resources")]
     generic_resource: Vec<(PoolName, u64)>,
+    /// Set aside so much of its node's disk for each, like 20g; it is counted, and limits no file
+    #[arg(long, value_name = "BYTES", value_parser = parse_bytes, help_heading = "Resources")]
+    reserve_disk: Option<u64>,
     /// Stop a task that has run this long, like 90m: it has failed, with 124; 0 for no limit
     #[arg(long, value_name = "TIME", value_parser = times::parse, help_heading = "Resources")]
     time_limit: Option<Duration>,
@@ -42,7 +45,8 @@ impl PlacementArgs {
         if let Some(strategy) = &self.strategy {
             (group.packs, group.rebalances) = (strategy == "binpack", strategy == "rebalance");
         }
-        for task in &mut group.tasks {
+        if let Some(task) = group.tasks.first_mut() {
+            task.amounts.extend(self.reserve_disk.map(|bytes| (pool::disk(bytes).0, bytes)));
             task.amounts.extend(self.generic_resource.iter().cloned());
             task.amounts.retain(|_, amount| *amount > 0);
             if let Some(limit) = self.time_limit {

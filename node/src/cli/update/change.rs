@@ -123,8 +123,8 @@ impl ChangeArgs {
         group.near.retain(|job| !self.near_rm.contains(job));
         group.avoid.retain(|job| !self.avoid_rm.contains(job));
         self.placement.change(group);
-        let [task] = group.tasks.as_mut_slice() else {
-            return Err(refused("its group has several tasks, and these words are for one"));
+        let Some(task) = group.tasks.first_mut() else {
+            return Err(refused("its group has no task"));
         };
         group.count = self.replicas.unwrap_or(group.count);
         alter(&mut group.constraints, &self.constraint_rm, self.constraint);

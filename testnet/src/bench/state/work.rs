@@ -164,6 +164,7 @@ async fn year(data: &Path) -> io::Result<Year> {
         paused: false,
         health: None,
         on_trial: false,
+        ailing: None,
         items: Default::default(),
         gpus: Vec::new(),
     };

@@ -29,9 +29,12 @@ use super::Crowd;
 
 /// Among many: seconds between two comparisons with a neighbour, two adverts to each, and two
 /// bulletins of all together.
-const COMPARED_S: f64 = 30.0;
+const COMPARED_S: f64 = 60.0;
 const REFRESHED_S: f64 = 55.0;
-const PUBLISHED_S: f64 = 30.0;
+const PUBLISHED_S: f64 = 60.0;
+
+/// QUIC keeps a connection alive once between two adverts, with about so many bytes.
+const KEEP_ALIVE_BYTES: usize = 30;
 
 /// About how long a frame with an advert is, and one with a bulletin.
 const ADVERT_BYTES: usize = 335;
@@ -95,7 +98,13 @@ impl Crowd {
     pub(super) fn start(&mut self, (key, me): (Key, Identity), state: &State, mesh: Option<&Mesh>) {
         let (log, now) = (log_of(me.node), self.clock());
         let watch = mesh.map(|mesh| mesh.watch(now.moment, key, me.cluster, log));
-        let core = Core::start_from(now, me, state.clone(), &Finds::new(), &mut Vec::new());
+        let core = Core::start_from(
+            now,
+            me,
+            state.clone(),
+            (&Finds::new(), &Default::default()),
+            &mut Vec::new(),
+        );
         let (spent, watchers, advertised, wake) = Default::default();
         self.nodes.push(Node { log, core, watch, spent, watchers, advertised, wake });
     }
@@ -170,6 +179,7 @@ impl Crowd {
                     (neighbours / REFRESHED_S, ADVERT_BYTES),
                     (neighbours / PUBLISHED_S, BULLETIN_BYTES),
                 ];
+                self.count(place, neighbours / REFRESHED_S, KEEP_ALIVE_BYTES);
                 for (times, length) in each {
                     self.count(place, times, length);
                     // At worst each is followed by a question and its answer: whether it came, or

@@ -95,6 +95,8 @@ impl Host {
                     let is_here = air.now > HEAL_AT || air.dice.chance(900);
                     self.later(air, takes, Mail::Fetched { id, of, is_here });
                 }
+                // No simulated job has one.
+                Effect::LaunchSidecar(_) | Effect::StopSidecar { .. } => {}
                 Effect::Prolong { id, until } => {
                     let name = self.named(id);
                     self.prolong(air, &name, until);

@@ -53,3 +53,18 @@ fn a_replacement_that_succeeds_while_its_agent_is_down_has_done_so_whatever_the_
     cluster.run(100);
     assert_eq!(cluster.cores[0].job_view(&job()).expect("known").exit_code, Some(0));
 }
+
+#[test]
+fn a_replacement_that_does_not_become_ready_is_given_up_for_an_original_that_is() {
+    let mut cluster = doubled(Heal::Replacement);
+    let is_new = |(_, id): &&(usize, AllocationId)| id.epoch.counter > 1;
+    let (at, id) = cluster.tasks.keys().find(is_new).expect("the replacement").clone();
+    let health = gossip_core::health::Health::starting();
+    cluster.mail.push_back((at, Input::Checked { id, health }));
+    cluster.run(10);
+    cluster.mend();
+    cluster.run(14_000);
+    assert_eq!(cluster.tasks.len(), 4, "the one that serves goes on meanwhile");
+    cluster.run(10_000);
+    assert_eq!((cluster.tasks.len(), on_last(&cluster)), (3, 1));
+}

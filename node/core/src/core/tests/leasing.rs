@@ -6,13 +6,13 @@ use gossip_core::spec::OnLoss;
 
 use super::*;
 
-fn never_twice() -> Ask {
+pub(super) fn never_twice() -> Ask {
     let spec = JobSpec { on_loss: OnLoss::NeverTwice, ..spec(100) };
     Ask::Submit { job: job(), spec: Box::new(spec) }
 }
 
 /// Lets time pass, and looks at every moment that no slot has two tasks anywhere.
-fn run(cluster: &mut Cluster, ms: u64) {
+pub(super) fn run(cluster: &mut Cluster, ms: u64) {
     for _ in 0..ms / 10 {
         cluster.run(10);
         let slots: BTreeSet<_> = cluster.tasks.keys().map(|(_, id)| &id.slot).collect();
@@ -122,17 +122,6 @@ fn two_nodes_are_too_few_to_tell_what_runs_so_a_copy_waits_for_its_own_whoever_j
     cluster.join(1000);
     for said in [known.unwitnessed(), known.clone()] {
         assert_eq!(cluster.cores[0].vetted(&job(), &said).ok().as_ref(), Some(&known));
-    }
-}
-
-#[test]
-fn a_witness_is_relied_on_where_fewer_would_be_most_without_it() {
-    let mut cluster = Cluster::new(&[1000; 5]);
-    cluster.ask(0, never_twice());
-    for (at, is_relied_on) in [(4, false), (3, true), (2, false), (1, true)] {
-        let (node, grants) = (cluster.logs[at].node, gossip_core::fact::Grants::Keep);
-        assert_eq!(cluster.cores[0].relying_on(&node) == ["web"], is_relied_on, "n{at}");
-        cluster.ask(0, Ask::RemoveNode { node, grants });
     }
 }
 

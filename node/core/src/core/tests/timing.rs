@@ -8,7 +8,7 @@ use super::*;
 use crate::view::JobState;
 
 /// Every ten seconds.
-fn each_ten() -> JobSpec {
+pub(super) fn each_ten() -> JobSpec {
     let schedule = Some(Box::new(Schedule::new("*/10 * * * * *".to_owned(), None)));
     let mut spec = JobSpec { kind: JobKind::Batch, schedule, ..spec(100) };
     spec.groups[0].count = 1;

@@ -14,7 +14,7 @@ use gossip_core::resources::Resources;
 use gossip_core::sign::Key;
 use gossip_core::spec::JobSpec;
 
-use super::super::{Core, Finds, Identity};
+use super::super::{Core, Finds, Identity, SidecarFinds};
 use crate::bidder::Lacks;
 use crate::effect::{Ack, Ask, Dice, Effect, Input, Now, Reply};
 use crate::ledger::AllocationId;
@@ -40,13 +40,15 @@ pub(super) struct Cluster {
     pub(super) mail: VecDeque<(usize, Input)>,
     pub(super) dead: Vec<usize>,
     pub(super) tasks: BTreeMap<(usize, AllocationId), ()>,
+    /// Those that run, with which start each is.
+    pub(super) sidecars: BTreeMap<(usize, AllocationId, String), u32>,
     pub(super) replies: Vec<Reply>,
     pub(super) dice: Count,
     /// When supervisors kill tasks.
     pub(super) ends: BTreeMap<(usize, AllocationId), Moment>,
     /// While set, tasks do not come to run.
     pub(super) starts_wait: bool,
-    /// Starts that wait.
+    /// Starts that wait, and ends of sidecars.
     pub(super) late: Vec<(usize, Input)>,
     /// How the fetches of images end, all at once; `None` while they go on.
     pub(super) fetches_end: Option<bool>,
@@ -68,6 +70,7 @@ impl Cluster {
             mail: VecDeque::new(),
             dead: vec![],
             tasks: BTreeMap::new(),
+            sidecars: BTreeMap::new(),
             replies: vec![],
             dice: Count(0),
             ends: BTreeMap::new(),
@@ -117,7 +120,12 @@ impl Cluster {
             is_rescued: false,
         };
         let mut out = Vec::new();
-        let core = Core::start(self.clock(), identity, past, found, &mut out);
+        let mut sidecars = SidecarFinds::new();
+        for ((_, id, name), start) in self.sidecars.iter().filter(|((node, ..), _)| *node == at) {
+            sidecars.entry(id.clone()).or_default().insert(name.clone(), (*start, true));
+        }
+        let (state, found) = (past.into_iter().collect(), (found, &sidecars));
+        let core = Core::start_from(self.clock(), identity, state, found, &mut out);
         if at == self.cores.len() {
             self.cores.push(core);
             self.logs.push(log);
@@ -179,6 +187,17 @@ impl Cluster {
                     } else {
                         self.mail.push_back(started);
                     }
+                }
+                Effect::LaunchSidecar(launch) => {
+                    let (id, name, start) = (launch.id, launch.task.name, launch.restarts);
+                    assert!(self.sidecars.insert((at, id.clone(), name.clone()), start).is_none());
+                    self.mail.push_back((at, Input::Sidecar { id, name, start, end: None }));
+                }
+                Effect::StopSidecar { id, name, .. } => {
+                    let end = Some(TaskEnd::Signalled { signal: 15 });
+                    let start =
+                        self.sidecars.remove(&(at, id.clone(), name.clone())).expect("runs");
+                    self.late.push((at, Input::Sidecar { id, name, start, end }));
                 }
                 Effect::Prolong { id, until } => _ = self.ends.insert((at, id), until),
                 Effect::Fetch { id, of, .. } => {

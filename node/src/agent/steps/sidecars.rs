@@ -1,0 +1,74 @@
+//! Launches and stops sidecars as the core says, and tells it what became of them.
+//!
+//! Decides nothing, and must never take a sidecar's end for that of its copy's first task.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use gossip_core::fact::TaskEnd;
+use runtime::TaskId;
+use starling_core::core::SidecarFinds;
+use starling_core::effect::{Input, Launch};
+use starling_core::ledger::AllocationId;
+
+use super::super::machine::{self, UnderWay};
+use super::super::naming;
+use super::{Done, Running};
+
+/// The last start of each, by copy and name.
+pub(super) type Sidecars = BTreeMap<AllocationId, BTreeMap<String, (u32, UnderWay)>>;
+
+impl Running {
+    pub(super) fn adopt_sidecars(&mut self, found: SidecarFinds) {
+        for (id, all) in found {
+            let all =
+                all.into_iter().map(|(name, (start, _))| (name, (start, UnderWay::new(None))));
+            self.sidecars.insert(id, all.collect());
+        }
+    }
+
+    pub(super) fn launch_sidecar(&mut self, mut launch: Launch) {
+        let (id, name, start) = (launch.id.clone(), launch.task.name.clone(), launch.restarts);
+        launch.joins = self.starts.get(&id).map(|start| (id.clone(), *start));
+        let ends = launch.until.map(|until| self.asleep.boot_ns(self.now(), until));
+        let under_way = UnderWay::new(ends);
+        self.sidecars
+            .entry(id.clone())
+            .or_default()
+            .insert(name.clone(), (start, under_way.clone()));
+        let (doors, here) = (self.doors.clone(), self.here.clone());
+        self.work.spawn(async move {
+            let end =
+                match machine::launch(doors, here, launch, (Some(&name), start), under_way).await {
+                    Input::Ended { end, .. } => Some(end),
+                    // This machine's fault: it is tried again here, where its copy is.
+                    Input::NotHere { end, .. } => Some(TaskEnd::Lost { reason: end.to_string() }),
+                    _started => None,
+                };
+            Done::Told(Box::new(Input::Sidecar { id, name, start, end }))
+        });
+    }
+
+    pub(super) fn stop_sidecar(&mut self, id: &AllocationId, name: &str, grace: Duration) {
+        let Some((start, under_way)) = self.sidecars.get(id).and_then(|all| all.get(name)) else {
+            return;
+        };
+        under_way.stop.cancel();
+        self.tell_to_stop(naming::part_id(id, Some(name), *start), grace);
+    }
+
+    /// They may run until then; answers who is to be told.
+    pub(super) fn prolong_sidecars(&self, id: &AllocationId, boot_ns: u64) -> Vec<TaskId> {
+        let all = self.sidecars.get(id).into_iter().flatten();
+        let all = all.inspect(|(_, (_, under_way))| under_way.prolong(boot_ns));
+        all.filter_map(|(name, (start, _))| naming::part_id(id, Some(name), *start)).collect()
+    }
+
+    /// What the core is to hear of a task's end, if that was a sidecar.
+    pub(super) fn sidecar_ended(&self, task: &TaskId, end: TaskEnd) -> Option<Input> {
+        let (tender, index, start, name) = naming::parse(task)?;
+        let (name, mut copies) = (name?.to_owned(), self.sidecars.keys());
+        let id = copies.find(|id| (id.epoch.tender, id.slot.index) == (tender, index))?.clone();
+        Some(Input::Sidecar { id, name, start, end: Some(end) })
+    }
+}
