@@ -332,14 +332,20 @@ impl Core {
             // Half of the others and this node are more than half of all.
             Ack::Majority => others().div_ceil(2),
         };
-        if ask.persisted.len() >= needed {
+        if self.keepers(ask).count() >= needed {
             self.answer(ticket, true, out);
         }
     }
 
+    /// The members that have it on their disks. One that is removed may still confirm its own
+    /// removal, but nobody will hear anything from it again.
+    fn keepers(&self, ask: &Waiting) -> impl Iterator<Item = NodeId> {
+        ask.persisted.iter().copied().filter(|node| !self.state.is_out(node))
+    }
+
     fn answer(&mut self, ticket: Ticket, is_enough: bool, out: &mut Vec<Effect>) {
         if let Some(ask) = self.asks.waiting.remove(&ticket) {
-            let kept = Kept { by: ask.persisted.into_iter().collect(), is_enough };
+            let kept = Kept { by: self.keepers(&ask).collect(), is_enough };
             out.push(Effect::Reply { request: ask.request, reply: ask.about.done(kept) });
         }
     }

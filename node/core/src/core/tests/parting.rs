@@ -77,3 +77,14 @@ fn of_two_that_removed_each_other_one_works_on() {
     cluster.run(3_000);
     assert!(cluster.places().iter().any(|(node, _)| *node == stays), "it takes work again");
 }
+
+#[test]
+fn a_removal_that_only_the_removed_confirms_is_not_replicated() {
+    let mut cluster = Cluster::new(&[1000, 1000, 1000]);
+    // On these wires it is the second that confirms what the first writes.
+    let node = cluster.logs[1].node;
+    cluster.ask(0, removal(node));
+    cluster.run(3_000);
+    let kept = crate::effect::Kept { by: Vec::new(), is_enough: false };
+    assert_eq!(cluster.replies, [Reply::NodeRemoved { node, kept }]);
+}
