@@ -3,7 +3,7 @@
 #[allow(dead_code, reason = "each test file uses a part of it")]
 mod support;
 
-use support::{Host, Told, cluster, is_alive, kill, processes_of, until};
+use support::{Host, Told, cluster, is_alive, kill, processes_of, reaches, until};
 
 /// The states that a host gives the nodes it lists, former ones too: `h1 ready, h2 removed`.
 fn states(host: &Host) -> String {
@@ -12,13 +12,6 @@ fn states(host: &Host) -> String {
     let text = |value: &serde_json::Value| value.as_str().unwrap_or_default().to_owned();
     let each = items.iter().map(|node| format!("{} {}", text(&node["name"]), text(&node["state"])));
     each.collect::<Vec<_>>().join(", ")
-}
-
-/// Whether a host has a connection to another, and knows where that listens now.
-fn reaches(host: &Host, other: &Host) -> bool {
-    let there = other.json(&["status"]);
-    let seen = host.json(&["node", "inspect", there["node"].as_str().expect("a key")]);
-    seen["connected_at"].is_string() && seen["addresses"] == there["addresses"]
 }
 
 /// Whether a host says that it was removed, and by whom.

@@ -7,7 +7,7 @@ use std::fs;
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::Path;
 
-use support::{Host, cluster, kill, until};
+use support::{Host, cluster, crash_each_agent, kill, until};
 
 /// Writes its fencing token down again and again, until it is killed.
 const WRITER: &str = "while :; do echo $STARLING_FENCING_TOKEN >> \"$0\"; sleep 0.02; done";
@@ -56,10 +56,7 @@ fn a_copy_whose_agent_hangs_is_killed_before_another_starts_and_there_is_one_in_
         })
     });
     // A crash of the agent for a moment is not felt, whoever it let run.
-    for host in &hosts {
-        host.crash_agent();
-        host.up();
-    }
+    crash_each_agent(&hosts);
     asked.run(&["run", "--exec", "--", "sleep", "2"]).ok();
     let tokens = writers(&file);
     assert_eq!(tokens.len(), 2, "never two at a time: {tokens:?}");

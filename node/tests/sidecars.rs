@@ -9,7 +9,7 @@ mod image;
 
 use std::fs;
 
-use support::{Host, Told, cluster, is_alive, until};
+use support::{Host, Told, cluster, crash_each_agent, is_alive, until};
 
 fn deploy(host: &Host, text: &str) -> Told {
     let path = host.data().with_file_name("jobs.toml");
@@ -56,10 +56,7 @@ fn a_sidecar_has_its_own_output_and_restarts_outlives_its_agent_and_goes_with_it
     until("it runs again", || both()[1].is_some_and(|it| Some(it) != first));
     let before = both();
     assert_eq!(before[0], main);
-    for host in &hosts {
-        host.crash_agent();
-        host.up();
-    }
+    crash_each_agent(&hosts);
     until("both are kept", || both() == before);
     hosts[0].run(&["stop", "web"]).ok();
     until("both are gone", || !before.into_iter().flatten().any(is_alive));

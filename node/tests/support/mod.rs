@@ -196,6 +196,25 @@ pub(crate) fn cluster(count: usize) -> Vec<Host> {
     hosts
 }
 
+/// Whether a host has a connection to another, and knows where that listens now.
+pub(crate) fn reaches(host: &Host, other: &Host) -> bool {
+    let there = other.json(&["status"]);
+    let seen = host.json(&["node", "inspect", there["node"].as_str().expect("a key")]);
+    seen["connected_at"].is_string() && seen["addresses"] == there["addresses"]
+}
+
+/// Crashes and starts each agent in turn. It comes back at another port: the next must have heard
+/// of that before it moves too, or neither knows where the other is.
+pub(crate) fn crash_each_agent(hosts: &[Host]) {
+    for host in hosts {
+        host.crash_agent();
+        host.up();
+        for other in hosts.iter().filter(|it| it.name != host.name) {
+            until("it is found at its new port", || reaches(other, host));
+        }
+    }
+}
+
 /// Looks until something holds.
 pub(crate) fn until(what: &str, mut holds: impl FnMut() -> bool) {
     let end = Instant::now() + PATIENCE;
