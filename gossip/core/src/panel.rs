@@ -88,7 +88,8 @@ impl Tally {
         };
         let mut votes: BTreeMap<_, _> = votes.filter(is_sound).collect();
         let panel = votes.values().map(|vote| &vote.closes).max()?.clone();
-        votes.retain(|_, vote| vote.closes == panel);
+        // A job that was taken on two sides of a cut has two first panels, and a vote closes both.
+        votes.retain(|by, vote| vote.closes.term == panel.term && panel.witnesses.contains(by));
         let open = panel.witnesses.iter().filter(|it| is_member(it) && !votes.contains_key(it));
         let open = open.count();
         // What members decided stands, whichever vote of a former one turns up later.
@@ -124,7 +125,8 @@ mod tests {
         type Said<'a> = (&'a str, u32, &'a str, &'a str);
         let [a, b]: [Said<'_>; 2] = [("a", 0, "abc", "abd"), ("b", 0, "abc", "abd")];
         // Who votes, on which term and panel, for whom; who was removed; what follows.
-        let cases: [(&[Said<'_>], &str, _); 9] = [
+        let cases: [(&[Said<'_>], &str, _); 10] = [
+            (&[a, b, ("c", 0, "abcde", "abd")], "e", Some((1, "abd", None))),
             (&[a], "c", Some((0, "abc", Some("abd")))),
             (&[a, b], "c", Some((1, "abd", None))),
             (&[a, b], "abc", Some((1, "abd", None))),
