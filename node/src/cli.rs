@@ -397,9 +397,8 @@ fn command() -> clap::Command {
 pub(crate) fn main() -> ExitCode {
     token::hide();
     let words: Vec<_> = std::env::args_os().collect();
-    let parsed = flags::read(&command(), &words);
-    let parsed = parsed.and_then(|matches| Cli::from_arg_matches(&matches));
-    let cli = match parsed {
+    let parsed = flags::read_run(&words).map_or_else(|| flags::read(command, &words), Ok);
+    let cli = match parsed.and_then(|matches| Cli::from_arg_matches(&matches)) {
         Ok(cli) => cli,
         Err(help) if is_help(help.kind()) => {
             // Nobody is left to be told that the stream is closed.

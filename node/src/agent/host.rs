@@ -2,9 +2,11 @@
 
 use std::fs;
 use std::path::PathBuf;
+use std::sync::LazyLock;
 use std::thread;
 
 use gossip_core::limits::LimitKind;
+use runtime::cgroup::Layout;
 use runtime::doctor::{self, Finding, Ground, State};
 use runtime::gpu::{self, Gpus};
 use starling_core::bidder::Lacks;
@@ -15,6 +17,10 @@ const MEMORY_KEPT_PERCENT: u64 = 10;
 
 /// What is offered where the host does not say how much memory it has.
 const MEMORY_UNKNOWN: u64 = 512 << 20;
+
+/// A start asks for these three times, and each look takes milliseconds.
+static LAYOUT: LazyLock<Layout> = LazyLock::new(|| Layout::probe().unwrap_or_default());
+static GROUND: LazyLock<Ground> = LazyLock::new(Ground::probe);
 
 /// All cores this process may use, in thousandths.
 pub(super) fn cpu_milli() -> u64 {
@@ -64,7 +70,7 @@ pub(super) fn processors() -> Vec<u32> {
 /// What of the finer limits this host has no controller for, each with the reason. Whether
 /// the kernel has each file is seen when a task starts.
 pub(super) fn lacks() -> Lacks {
-    let held = runtime::cgroup::Layout::probe().unwrap_or_default().enforces();
+    let held = LAYOUT.enforces();
     let kinds = [
         (LimitKind::High, held.memory_high()),
         (LimitKind::Cpuset, held.cpuset),
@@ -86,7 +92,7 @@ const LIMITS: [&str; 4] = ["cpu limit", "memory limit", "pids limit", "tracking"
 /// What this host cannot enforce of a job's limits, and what its tasks can do to the
 /// agent, each in a sentence.
 pub(super) fn warnings() -> Vec<String> {
-    let open = doctor::processes(&runtime::Facts::probe(), &Ground::probe());
+    let open = doctor::processes(&runtime::Facts::probe(), &GROUND);
     let open = open.into_iter().filter(|finding| finding.state != State::Ok);
     unenforced().into_iter().chain(open).map(|finding| finding.what).collect()
 }
@@ -97,8 +103,7 @@ pub(super) fn enforces_limits() -> bool {
 }
 
 fn unenforced() -> Vec<Finding> {
-    let layout = runtime::cgroup::Layout::probe().unwrap_or_default();
-    let mut found = doctor::limits(&layout, &Ground::probe());
+    let mut found = doctor::limits(&LAYOUT, &GROUND);
     found.retain(|finding| finding.state != State::Ok && LIMITS.contains(&finding.name));
     found
 }

@@ -1,10 +1,11 @@
-//! When an agent has started and caught up, it lets go of the memory that took.
+//! When an agent has started and caught up, it lets go of the memory that took; and now and then of
+//! what later work took.
 //!
-//! Must never do so twice: whatever needs that code next waits a few milliseconds for it.
+//! Must never do so often, or again while there is work: whatever needs that code next waits a few milliseconds for it.
 
 use std::time::Duration;
 
-use tokio::time::timeout;
+use tokio::time::{sleep, timeout};
 
 use super::Doors;
 
@@ -14,10 +15,22 @@ const QUIET: Duration = Duration::from_secs(8);
 /// In a cluster that is never quiet it has by then.
 const SETTLED_BY: Duration = Duration::from_secs(300);
 
+/// Between two times.
+const AGAIN_AFTER: Duration = Duration::from_secs(300);
+
 pub(super) async fn settle(doors: Doors) {
+    let settle = async {
+        let _never_quiet = timeout(SETTLED_BY, quiet(&doors)).await;
+        loop {
+            runtime::give_start_back();
+            sleep(AGAIN_AFTER).await;
+            quiet(&doors).await;
+        }
+    };
+    doors.stop.run_until_cancelled(settle).await;
+}
+
+async fn quiet(doors: &Doors) {
     let mut changes = doors.agent.changes();
-    let quiet = async { while let Ok(Ok(())) = timeout(QUIET, changes.changed()).await {} };
-    if doors.stop.run_until_cancelled(timeout(SETTLED_BY, quiet)).await.is_some() {
-        runtime::give_start_back();
-    }
+    while let Ok(Ok(())) = timeout(QUIET, changes.changed()).await {}
 }

@@ -75,13 +75,15 @@ impl Starts<'_> {
     async fn send(&self, follow: bool) -> Result<(), Stopped> {
         let mut changes = self.doors.agent.changes();
         let mut next = 0;
+        // Asked first: of one that is over no start comes that is not in the plan.
+        let is_over = self.held().await.is_none();
         let plan = self.plan().await?;
         self.tell_what_is_gone(&plan).await?;
         for (start, tail) in plan {
             self.read(start, LogRequest { follow, tail }).await?;
             next = start + 1;
         }
-        if !follow {
+        if !follow || is_over {
             return Ok(());
         }
         loop {

@@ -6,7 +6,7 @@
 
 use clap::builder::BoolishValueParser;
 use clap::error::ErrorKind;
-use clap::{Arg, ArgAction, ArgMatches, Command, Error};
+use clap::{Arg, ArgAction, ArgMatches, Args as _, Command, Error};
 
 /// Gives `run` Docker's `-h`; its help keeps `--help`.
 pub(super) fn hostname(command: Command) -> Command {
@@ -19,14 +19,26 @@ pub(super) fn hostname(command: Command) -> Command {
 }
 
 /// Reads words; the program's own name is the first.
-pub(super) fn read(command: &Command, words: &[std::ffi::OsString]) -> Result<ArgMatches, Error> {
-    command.clone().try_get_matches_from(words).or_else(|error| match error.kind() {
+pub(super) fn read(
+    command: fn() -> Command,
+    words: &[std::ffi::OsString],
+) -> Result<ArgMatches, Error> {
+    command().try_get_matches_from(words).or_else(|error| match error.kind() {
         // `--rm=true`, and `-d=false`.
         ErrorKind::TooManyValues | ErrorKind::UnknownArgument => {
-            said_or_not(command.clone()).try_get_matches_from(words)
+            said_or_not(command()).try_get_matches_from(words)
         }
         _ => Err(error),
     })
+}
+
+/// The same for a `run` without a mistake, which scripts call by the thousand: to set up all other
+/// commands takes half as long as to place and run a task.
+pub(super) fn read_run(words: &[std::ffi::OsString]) -> Option<ArgMatches> {
+    words.iter().find(|word| *word == "run")?;
+    let run = super::run::RunArgs::augment_args(Command::new("run"));
+    let all = super::Global::augment_args(Command::new("starling")).subcommand_required(true);
+    hostname(all.subcommand(run)).try_get_matches_from(words).ok()
 }
 
 /// Lets each flag that is said or not take `=true` and `=false`.
@@ -51,7 +63,7 @@ mod tests {
 
     fn read_words(words: &str) -> Result<ArgMatches, Error> {
         let words = std::iter::once("starling").chain(words.split(' '));
-        read(&crate::cli::command(), &words.map(Into::into).collect::<Vec<_>>())
+        read(crate::cli::command, &words.map(Into::into).collect::<Vec<_>>())
     }
 
     #[test]
@@ -73,6 +85,22 @@ mod tests {
         }
         for bad in ["run --rm=x alpine", "run -d=false --foo alpine", "run --name=x=true -=true"] {
             assert!(read_words(bad).is_err(), "{bad}");
+        }
+    }
+
+    #[test]
+    fn a_run_is_read_alike_both_ways_and_nothing_else_is_taken_for_one() {
+        let quickly = |words: &str| {
+            let words = std::iter::once("starling").chain(words.split(' '));
+            read_run(&words.map(Into::into).collect::<Vec<_>>())
+        };
+        let meant =
+            |it| format!("{:?}", <crate::cli::Cli as clap::FromArgMatches>::from_arg_matches(&it));
+        for words in ["-q run --exec -- ls -l", "run --json -dit -h web -m 1g alpine sh --rm"] {
+            assert_eq!(quickly(words).map(meant), Some(meant(read_words(words).expect(words))));
+        }
+        for words in ["logs run", "--data run", "run --help", "help run", "run --rm=true alpine"] {
+            assert!(quickly(words).is_none(), "{words}");
         }
     }
 
