@@ -262,6 +262,8 @@ impl Knowledge {
                 check_outcome(log, &outcome)?;
                 Update::Outcome(outcome)
             }
+            Record::Round(round) if round.is_bounded() => Update::Round(round),
+            Record::Round(_) => return Err("a round of bids is too large".to_owned()),
             Record::Spec(blob) => {
                 let spec = match JobSpec::from_blob(&blob) {
                     Err(BadSpec::Newer(_)) => return Ok(Meaning::Newer),

@@ -19,6 +19,7 @@ pub(crate) mod images;
 pub(crate) mod inside;
 mod machine;
 mod naming;
+mod remains;
 mod reports;
 mod request;
 mod settling;
@@ -41,6 +42,7 @@ use gossip_core::invite::Token;
 use gossip_core::moment::WallTime;
 use gossip_core::resources::Resources;
 use starling_core::core::Identity;
+use tokio::task::JoinError;
 use tokio_util::sync::CancellationToken;
 
 pub(crate) use flaws::Flaw;
@@ -147,8 +149,8 @@ pub(crate) async fn run(mut options: Options) -> Result<(), Complaint> {
     loop {
         // Whoever joined has arrived once it knows somebody else.
         let company = if matches!(options.purpose, Purpose::Join(_)) { 2 } else { 1 };
-        let ended = match start(&options).await {
-            Ok(running) => running.run(ready.take(), company, &mut terminate).await?,
+        let running = match start(&options).await {
+            Ok(running) => running,
             Err(complaint) => {
                 let failure = Failure { error: complaint.clone() };
                 if let Some(ready) = ready {
@@ -157,7 +159,17 @@ pub(crate) async fn run(mut options: Options) -> Result<(), Complaint> {
                 return Err(complaint);
             }
         };
-        if ended == steps::Ended::Down {
+        // As a task it mostly runs on the thread that has something for it; here each input and
+        // each effect would wake another one.
+        let ready = ready.take();
+        let run = async move { (running.run(ready, company, &mut terminate).await, terminate) };
+        let ended;
+        (ended, terminate) = match tokio::spawn(run).await.map_err(JoinError::try_into_panic) {
+            Ok(over) => over,
+            Err(Ok(panic)) => std::panic::resume_unwind(panic),
+            Err(Err(_runtime_is_gone)) => return Ok(()),
+        };
+        if ended? == steps::Ended::Down {
             return Ok(());
         }
         (options.purpose, options.anew) = (Purpose::Resume, false);
@@ -224,7 +236,8 @@ async fn start_behind(
     let node = key.id();
     let operators = remote::server::bind(options.operator_address(), &key)?;
     let gossip = gossip::start(config, key, purpose).await.map_err(|e| complain(&e))?;
-    let runtime = open_runtime(&options.data).await?;
+    let (known, over) = known_tasks(&gossip, node);
+    let (runtime, over) = open_runtime(&options.data, over).await?;
     let gpus = host::gpus(options.cdi.clone()).await;
     let capacity = Resources {
         cpu_milli: options.capacity_cpu_milli.unwrap_or_else(host::cpu_milli),
@@ -255,7 +268,6 @@ async fn start_behind(
     });
     let warnings = host::warnings().into_iter().chain(gpus.flaws.iter().cloned()).chain(damage);
     let warnings = warnings.collect();
-    let known = known_tasks(&gossip, node);
     // Whose they are is known only once others have said what this host wrote.
     let in_sight = if gossip.is_rescued { &[][..] } else { &runtime.found };
     let naming::Sorted { held: found, sidecars, orphans, ended } =
@@ -269,7 +281,7 @@ async fn start_behind(
         found,
         sidecars,
         orphans,
-        ended,
+        ended: [over, ended].concat(),
         flaws: flawed.into_iter().collect(),
         gossip: handle.clone(),
         gossip_events: events,
@@ -302,7 +314,10 @@ fn not_anew(error: &dyn std::error::Error) -> Complaint {
     )
 }
 
-async fn open_runtime(data: &Path) -> Result<runtime::Opened, Complaint> {
+async fn open_runtime(
+    data: &Path,
+    over: Over,
+) -> Result<(runtime::Opened, Vec<runtime::TaskId>), Complaint> {
     let failed = |why: String| {
         Complaint::new("runtime", "cannot run tasks on this host")
             .because(why)
@@ -310,12 +325,21 @@ async fn open_runtime(data: &Path) -> Result<runtime::Opened, Complaint> {
     };
     let program = std::env::current_exe().map_err(|e| failed(e.to_string()))?;
     let config = runtime::Config { dir: data.join("run"), program };
-    runtime::Runtime::open(config).await.map_err(|e| failed(chain(&e)))
+    let is_over = move |task: &runtime::TaskId| {
+        naming::parse(task).is_some_and(|(tender, index, start, sidecar)| {
+            sidecar.is_none() && over.get(&(tender, index)).is_some_and(|last| start <= *last)
+        })
+    };
+    runtime::Runtime::open_past(config, is_over).await.map_err(|e| failed(chain(&e)))
 }
 
-/// The tasks that this node's last log says it holds, by their names in the runtime.
-fn known_tasks(started: &Started, node: gossip_core::id::NodeId) -> naming::Known {
-    let mut known = BTreeMap::new();
+/// Tasks that were seen to come to their own end, by tender and index: which start that was.
+type Over = BTreeMap<(u64, u32), u32>;
+
+/// The tasks that this node's last log says it holds, by their names in the runtime; and those that
+/// are over.
+fn known_tasks(started: &Started, node: gossip_core::id::NodeId) -> (naming::Known, Over) {
+    let (mut known, mut over) = (BTreeMap::new(), Over::new());
     for (log, update) in &started.past {
         if log.node != node {
             continue;
@@ -326,12 +350,15 @@ fn known_tasks(started: &Started, node: gossip_core::id::NodeId) -> naming::Know
             }
             Update::Claim(claim) => known.extend([naming::known(claim)]),
             Update::Outcome(outcome) => {
-                known.remove(&(outcome.epoch.tender, outcome.slot.index));
+                let name = (outcome.epoch.tender, outcome.slot.index);
+                known.remove(&name);
+                over.extend(outcome.end.is_final().then_some((name, outcome.restarts)));
             }
             _ => {}
         }
     }
-    known
+    over.retain(|name, _| !known.contains_key(name));
+    (known, over)
 }
 
 fn complain(error: &StartError) -> Complaint {

@@ -42,6 +42,7 @@ mod stretches;
 pub(crate) mod taking;
 mod tasks;
 pub(crate) mod types;
+mod why;
 
 use axum::Router;
 use axum::middleware::from_fn_with_state;
@@ -70,7 +71,7 @@ fn router(doors: Doors) -> Router {
         .route("/v1/jobs/{job}", get(jobs::show).delete(jobs::remove))
         .route("/v1/jobs/{job}/stop", post(jobs::stop))
         .route("/v1/jobs/{job}/wait", get(jobs::wait))
-        .route("/v1/jobs/{job}/why", get(jobs::why))
+        .route("/v1/jobs/{job}/why", get(why::why))
         .route("/v1/jobs/{job}/logs", get(logs::logs))
         .route("/v1/jobs/{job}/follow", get(logs::follow))
         .route("/v1/plan", post(forecast::plan))

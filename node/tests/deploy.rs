@@ -76,6 +76,8 @@ fn a_file_s_jobs_run_as_it_says_and_nothing_runs_twice_for_it() {
     fs::write(&path, two).expect("written");
     let bad = deploy(&[]);
     assert!(bad.code != 0 && bad.err.contains("b: ") && hosts[0].tasks("a").is_empty(), "{bad:?}");
+    let bad = hosts[0].run(&["plan", path.to_str().expect("text")]);
+    assert!(bad.code != 0 && bad.err.contains("b: "), "{bad:?}");
     fs::write(&path, "[web]\nexec = true\nreplica = 2\ncommand = [\"true\"]").expect("written");
     let bad = deploy(&[]);
     assert!(bad.code != 0 && bad.err.contains("web") && bad.err.contains("--replica"), "{bad:?}");

@@ -30,9 +30,14 @@ fn a_task_that_is_never_to_run_again_has_failed_after_a_power_cut_and_another_ru
         let told = hosts[0].run(&["wait", job]);
         assert_eq!((told.code, starts(job)), (125, times), "{told:?}");
     }
+    // Who bid what outlives whoever called, and the agent that is asked.
+    until("that is known", || hosts[1].run(&["why", "once"]).out.contains("BIDDER"));
+    hosts[0].kill_all();
+    hosts[1].crash_agent();
+    hosts[1].up();
     let why = hosts[1].run(&["why", "once"]).ok();
     let bid = why.lines().skip_while(|it| !it.starts_with("BIDDER")).nth(1).unwrap_or_default();
-    assert!(bid.starts_with("h2") && bid.ends_with('1'), "{why}");
+    assert!(bid.starts_with("h2") && bid.split_whitespace().nth(3) == Some("1"), "{why}");
     assert!(why.contains("placed last by h1") && why.contains("2 asked"), "{why}");
 }
 

@@ -274,12 +274,13 @@ pub(crate) fn give_up(
     }
 }
 
-/// Every task there is. Removes what an earlier agent left unfinished. Blocks.
+/// Every task there is, of those that it `wants`. Removes what an earlier agent left unfinished. Blocks.
 pub(crate) fn examine_all(
     tasks: &OwnedFd,
     path: &Path,
     host: &Host,
     caller: &Caller,
+    mut wants: impl FnMut(&TaskId) -> bool,
 ) -> Result<Vec<(TaskId, Standing)>, OpenError> {
     let unreadable = |source| OpenError::Directory { path: path.to_owned(), source };
     supervisor::sweep(tasks).map_err(unreadable)?;
@@ -298,6 +299,9 @@ pub(crate) fn examine_all(
             }
             continue;
         };
+        if !wants(&id) {
+            continue;
+        }
         let dir = order::open_below(tasks, id.as_str()).map_err(unreadable)?;
         match settle(dir.as_fd(), &id, host) {
             Ok(standing) => found.push((id, standing)),

@@ -83,9 +83,18 @@ struct Inner {
 impl Runtime {
     /// Opens a directory and finds out what every task in it does.
     pub async fn open(config: Config) -> Result<Opened, OpenError> {
+        Ok(Self::open_past(config, |_| false).await?.0)
+    }
+
+    /// The same without a look at those whose end the caller has been told: there may be tens of
+    /// thousands, each a read from the disk. They are named apart.
+    pub async fn open_past(
+        config: Config,
+        is_over: impl Fn(&TaskId) -> bool + Send + 'static,
+    ) -> Result<(Opened, Vec<TaskId>), OpenError> {
         let path = config.dir.clone();
-        let prepared = blocking(move || prepare(config)).await;
-        let Prepared { caller, tasks, tasks_path, host, lock, standings, loans } =
+        let prepared = blocking(move || prepare(config, is_over)).await;
+        let Prepared { caller, tasks, tasks_path, host, lock, standings, over, loans } =
             prepared.map_err(|source| OpenError::Directory { path, source })??;
         if let Err(error) = caller.dismiss_older() {
             debug!(%error, "the keeper of an older program cannot be told to leave");
@@ -120,7 +129,7 @@ impl Runtime {
             work.spawn(mend(Arc::clone(&shared)));
         }
         let runtime = Self(Arc::new(Inner { shared, work: Mutex::new(Some(work)), lock }));
-        Ok(Opened { runtime, found, events: receiver })
+        Ok((Opened { runtime, found, events: receiver }, over))
     }
 
     /// Starts a task; returns its main process once its program runs, or waits to where the
@@ -370,10 +379,11 @@ struct Prepared {
     host: Host,
     lock: File,
     standings: Vec<(TaskId, Standing)>,
+    over: Vec<TaskId>,
     loans: Loans,
 }
 
-fn prepare(config: Config) -> Result<Prepared, OpenError> {
+fn prepare(config: Config, is_over: impl Fn(&TaskId) -> bool) -> Result<Prepared, OpenError> {
     let Config { dir, program } = config;
     let failed = |source| OpenError::Directory { path: dir.clone(), source };
     make_directory(&dir).map_err(failed)?;
@@ -390,8 +400,13 @@ fn prepare(config: Config) -> Result<Prepared, OpenError> {
     let loans = Loans::new(&path, stat.st_dev.rotate_left(32) ^ stat.st_ino)
         .map_err(|source| OpenError::Images { source })?;
     let caller = Caller::new(handle, path, program);
-    let standings = adopt::examine_all(&tasks, &tasks_path, &host, &caller)?;
-    Ok(Prepared { caller, tasks, tasks_path, host, lock, standings, loans })
+    let mut over = Vec::new();
+    let standings = adopt::examine_all(&tasks, &tasks_path, &host, &caller, |id| {
+        let is_over = is_over(id);
+        over.extend(is_over.then(|| id.clone()));
+        !is_over
+    })?;
+    Ok(Prepared { caller, tasks, tasks_path, host, lock, standings, over, loans })
 }
 
 fn make_directory(path: &Path) -> io::Result<()> {

@@ -10,19 +10,15 @@ use testnet::sim::{self, Judge, MUTANTS, Mutant, Options, SITUATIONS, Weather};
 /// Seeds of the unharmed run.
 const SEEDS: u64 = 30;
 
-/// A flaw must be caught within so many seeds: the rarest is in one of fifty, but for
-/// `forgiveness`, which is in one of hundreds.
+/// A flaw must be caught within so many seeds: the rarest is in one of about eighty.
 const FLAWED_SEEDS_MAX: u64 = 200;
 
 /// Where the rare ones were caught last: to try that first saves minutes.
-const CAUGHT_IN: [(Mutant, u64); 7] = [
-    (Mutant::StopUnheard, 5),
-    (Mutant::LyingFsync, 6),
-    (Mutant::Selfishness, 30),
-    (Mutant::Daydream, 53),
-    (Mutant::EarlyLeave, 5),
-    (Mutant::Oversight, 13),
-    (Mutant::Forgiveness, 602),
+const CAUGHT_IN: [(Mutant, u64); 4] = [
+    (Mutant::Selfishness, 72),
+    (Mutant::Daydream, 19),
+    (Mutant::Oversight, 19),
+    (Mutant::Forgiveness, 24),
 ];
 
 /// A service of each contract, with a copy on every node.
@@ -129,4 +125,14 @@ fn room_between_a_copy_and_its_successor_is_not_idle() {
 #[test]
 fn a_copy_that_is_slow_to_stop_keeps_its_turn_when_the_next_update_comes() {
     assert_eq!(sim::run(4695, &options(None)).violations, []);
+}
+
+#[test]
+fn a_job_that_was_taken_twice_with_other_witnesses_gets_one_panel() {
+    assert_eq!(sim::run(13428, &options(None)).violations, []);
+}
+
+#[test]
+fn what_a_placer_ran_alone_before_it_was_lost_for_good_does_not_run_again() {
+    assert_eq!(sim::run(8947, &options(None)).violations, []);
 }

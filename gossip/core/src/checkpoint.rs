@@ -18,6 +18,7 @@ use crate::endings::Endings;
 use crate::fact::{Claim, NodeCard, OPEN_CLAIMS_MAX, Record};
 use crate::id::{ContentHash, JobId};
 use crate::log::{Coverage, LogId};
+use crate::round::Round;
 use crate::slot::SlotId;
 
 /// The most jobs that one record buries.
@@ -43,6 +44,7 @@ pub struct Gathering {
     card: Option<NodeCard>,
     claims: BTreeMap<SlotId, Claim>,
     endings: BTreeMap<SlotId, Endings>,
+    rounds: BTreeMap<JobId, Round>,
     specs: BTreeMap<ContentHash, Vec<u8>>,
     /// Changes of documents, in the order in which they were made.
     changes: Vec<((JobId, u64), Vec<u8>)>,
@@ -77,6 +79,11 @@ impl Gathering {
                     self.claims.remove(&slot);
                 }
                 self.endings.entry(slot).or_default().insert(outcome.rank(log.node), outcome);
+            }
+            Record::Round(round) => {
+                if self.rounds.get(&round.job) < Some(&round) {
+                    self.rounds.insert(round.job, round);
+                }
             }
             Record::Spec(blob) => {
                 self.specs.insert(ContentHash::of(&blob), bytes);
@@ -163,6 +170,11 @@ impl Gathering {
                 for (_, outcome) in endings.iter() {
                     records.push(Record::Outcome(outcome.clone()).encode()?);
                 }
+            }
+        }
+        for (job, round) in self.rounds {
+            if is_left(&job) && !buried.contains(&job) {
+                records.push(Record::Round(round).encode()?);
             }
         }
         for claim in later {

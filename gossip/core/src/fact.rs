@@ -19,10 +19,20 @@ use crate::panel::Votes;
 use crate::pool::{self, Items, Pools};
 use crate::removal::Removal;
 use crate::resources::Resources;
+use crate::round::Round;
 use crate::slot::{ClaimRank, Epoch, Generation, SlotId};
 
-/// Which rules this version knows of those that all must follow alike. 1: witnesses vote.
-pub const LEVEL: u32 = 1;
+/// Which rules this version knows of those that all must follow alike.
+pub const LEVEL: u32 = WIDE_CALLS;
+
+/// From this level on witnesses vote.
+pub const VOTES: u32 = 1;
+
+/// From this one a call may cover a whole array.
+pub const WIDE_CALLS: u32 = 2;
+
+/// From this one rounds of bids are written down.
+pub const ROUNDS: u32 = 2;
 
 /// The longest that a claim says of its sidecars, in bytes.
 pub const AILING_BYTES_MAX: usize = 120;
@@ -324,6 +334,8 @@ pub enum Record {
     Claim(Claim),
     /// An allocation ended; its claim with it.
     Outcome(Outcome),
+    /// Its writer called for bids, and these came.
+    Round(Round),
     /// A spec blob, which intent refers to by hash.
     Spec(#[serde(with = "blob")] Vec<u8>),
     /// A change of one of a job's documents.
@@ -393,11 +405,12 @@ pub enum Record {
     },
 }
 
-const KINDS: [&str; 14] = [
+const KINDS: [&str; 15] = [
     "open",
     "card",
     "claim",
     "outcome",
+    "round",
     "spec",
     "intent",
     "redeemed",
@@ -487,6 +500,8 @@ pub enum Update {
     Claim(Claim),
     /// An allocation ended.
     Outcome(Outcome),
+    /// Something of a job was placed.
+    Round(Round),
     /// A spec became known.
     Spec {
         /// Its name.

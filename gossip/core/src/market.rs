@@ -1,4 +1,4 @@
-//! What the market says: call, bid or decline, award, claim.
+//! What the market says: call, bid or decline, award, claim, draw.
 //!
 //! Every message may be lost, doubled or late; none of them is the only
 //! carrier of a promise. A hold lapses by itself, and a claim is a fact in the
@@ -7,10 +7,12 @@
 use serde::{Deserialize, Serialize};
 
 use crate::id::JobId;
+use crate::indices::Indices;
 use crate::lease;
 use crate::slot::{ClaimRank, Epoch, Generation, GroupName, SlotId};
 
-/// The most slots that one call covers.
+/// The most slots of one bid, and of a call that every version reads. Among members of
+/// [`crate::fact::WIDE_CALLS`] one may cover a whole array.
 pub const CALL_SLOTS_MAX: usize = 4096;
 
 /// A driver asks for bids on some slots of one group.
@@ -27,7 +29,7 @@ pub struct Call {
     /// Which group.
     pub group: GroupName,
     /// Which indices, in the order they will be awarded.
-    pub indices: Vec<u32>,
+    pub indices: Indices,
     /// How long a bidder must hold what it offers, in milliseconds.
     pub hold_ms: u32,
 }
@@ -153,4 +155,38 @@ pub enum Message {
     Lease(lease::Word),
     /// To a node without room for these slots: have what matters less make way for them.
     MakeWay(Call),
+    /// About slots of an array that a call left open.
+    Draw(Draw),
+}
+
+/// Late bids and awards, under the epoch of a call that found too little room.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Draw {
+    /// To a node that was full: these are left; ask when you have room. It carries no spec.
+    Offer(Call),
+    /// To the driver: room is held for so many.
+    Ask {
+        /// Which draw.
+        of: DrawId,
+        /// How many; with none the node says that it will not ask again.
+        count: u32,
+    },
+    /// To that node: these are yours. Nothing is answered: the claims will be in its log.
+    Given {
+        /// Which draw.
+        of: DrawId,
+        /// Which; none where the offer stands no more.
+        indices: Vec<u32>,
+    },
+}
+
+/// Names one draw of one node.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct DrawId {
+    /// Of which job.
+    pub job: JobId,
+    /// From what which call left.
+    pub epoch: Epoch,
+    /// Greater with each: all have one epoch, and none may count twice.
+    pub number: u64,
 }

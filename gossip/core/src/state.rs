@@ -6,6 +6,7 @@
 //! decides anything, and it knows nothing of who is alive.
 
 mod hash;
+mod rounds;
 mod settling;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -22,6 +23,7 @@ use crate::intent::JobIntent;
 use crate::log::LogId;
 use crate::quota::Quota;
 use crate::removal::{Removal, Removals, Standing};
+use crate::round::Round;
 use crate::slot::{ClaimRank, Epoch, Generation, GroupName, SlotId};
 use crate::spec::{JobKind, JobSpec};
 
@@ -35,6 +37,8 @@ pub struct State {
     nodes: Arc<ByNode<NodeEntry>>,
     claims: BTreeMap<SlotId, BTreeMap<NodeId, Claim>>,
     outcomes: BTreeMap<SlotId, Endings>,
+    /// The last of each job, with who called.
+    rounds: BTreeMap<JobId, (Round, NodeId)>,
     specs: BTreeMap<ContentHash, JobSpec>,
     jobs: BTreeMap<JobId, JobIntent>,
     /// Jobs that were changed apart; `None` while the spec that is to run is not known.
@@ -113,6 +117,7 @@ impl State {
             }
             Update::Claim(claim) => self.claim(log, claim),
             Update::Outcome(outcome) => self.outcome(log, outcome),
+            Update::Round(round) => self.keep_round(round, log.node),
             Update::Spec { hash, spec } => {
                 self.index.knows(&spec.name, hash);
                 self.specs.insert(hash, spec);
@@ -234,6 +239,7 @@ impl State {
             let intent = self.jobs.remove(job).unwrap_or_default();
             self.apart.remove(job);
             self.global.remove(job);
+            self.rounds.remove(job);
             self.quotas.remove(job);
             self.services.remove(job);
             self.joining.remove(job);

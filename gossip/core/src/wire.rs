@@ -13,9 +13,10 @@ use crate::advert::{ADVERT_BYTES_MAX, Advert};
 use crate::bulletin::Sealed;
 use crate::codec::{self, CodecError, FRAME_BYTES_MAX};
 use crate::id::ContentHash;
+use crate::indices::Indices;
 use crate::lease::Word;
 use crate::log::{Batch, LogId};
-use crate::market;
+use crate::market::{self, CALL_SLOTS_MAX, Call};
 use crate::watch::Need;
 use crate::watch::statement::STATEMENT_BYTES_MAX;
 
@@ -144,6 +145,11 @@ impl Frame {
             }
             Frame::Market(message @ market::Message::Lease(_)) => framed(17, message),
             Frame::Market(message @ market::Message::MakeWay(_)) => framed(18, message),
+            Frame::Market(message @ market::Message::Draw(_)) => framed(23, message),
+            Frame::Market(market::Message::Call(call)) if call.indices.len() > CALL_SLOTS_MAX => {
+                let rest = Call { indices: Indices::default(), ..call.clone() };
+                framed(24, &(rest, call.indices.runs()))
+            }
             Frame::Market(message) => framed(16, message),
         }
     }
@@ -178,7 +184,13 @@ impl Frame {
             19 => Frame::Ping,
             20 => Frame::Echo(codec::from_bincode(payload)?),
             21 => Frame::Echoed(codec::from_bincode(payload)?),
-            16..=18 | 22 => Frame::Market(codec::from_bincode(payload)?),
+            16..=18 | 22 | 23 => Frame::Market(codec::from_bincode(payload)?),
+            24 => {
+                let (rest, runs): (Call, _) = codec::from_bincode(payload)?;
+                let absurd = || CodecError::Decode("a call for too many slots".to_owned());
+                let indices = Indices::from_runs(runs).ok_or_else(absurd)?;
+                Frame::Market(market::Message::Call(Call { indices, ..rest }))
+            }
             _ => return Ok(None),
         }))
     }
@@ -434,5 +446,25 @@ mod tests {
         assert!(Header::read([1, 1, 0xff, 0xff, 0xff, 0xff]).is_err());
         let garbage = [1, 1, 0, 0, 0, 3, 0xff, 0xff, 0xff];
         assert!(read(&garbage).is_err());
+    }
+
+    #[test]
+    fn a_call_for_a_whole_array_is_short_and_a_small_one_is_as_every_version_reads_it() {
+        for (slots, kind, bytes_max) in [(4096, 16, 13_000), (20_000, 24, 100)] {
+            let frame = Frame::Market(market::Message::Call(Call {
+                epoch: crate::slot::Epoch { counter: 1, tender: 1 },
+                job: crate::id::JobId::new([1; 16]),
+                generation: crate::slot::Generation { counter: 1, spec: ContentHash::of(b"") },
+                spec: Vec::new(),
+                group: crate::slot::GroupName::main(),
+                indices: (1..=slots).collect(),
+                hold_ms: 1,
+            }));
+            let bytes = frame.encode().expect("encoded");
+            let (head, payload) = bytes.split_first_chunk().expect("a header");
+            let header = Header::read(*head).expect("short");
+            assert!(header.kind == kind && header.length < bytes_max, "{header:?}");
+            assert_eq!(Frame::decode(header, payload).expect("read"), Some(frame));
+        }
     }
 }

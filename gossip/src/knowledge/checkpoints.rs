@@ -104,6 +104,7 @@ impl Knowledge {
             Meaning::Change(chapter, ..) => name(chapter.job),
             Meaning::Update(Update::Claim(claim)) => name(claim.slot.job),
             Meaning::Update(Update::Outcome(outcome)) => name(outcome.slot.job),
+            Meaning::Update(Update::Round(round)) => name(round.job),
             Meaning::Update(Update::Opened { holdings, .. }) => {
                 holdings.iter().for_each(|it| name(it.slot.job))
             }

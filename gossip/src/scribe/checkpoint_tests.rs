@@ -10,6 +10,7 @@ use gossip_core::id::{ClusterId, ContentHash, JobId, NodeId};
 use gossip_core::intent::{Edit, JobIntent};
 use gossip_core::log::{BATCH_RECORDS_MAX, Batch, LogId, logs_of};
 use gossip_core::moment::WallTime;
+use gossip_core::round::Round as Bids;
 use gossip_core::sign::Key;
 use gossip_core::slot::{CHAPTER_GENERATIONS, Epoch, Generation, GroupName, SlotId};
 use gossip_core::spec::{JobKind, JobSpec, Program, TaskSpec};
@@ -222,7 +223,10 @@ impl Host {
             }
             _ => {
                 let index = dice.random_range(1..4);
-                vec![Entry::Fact(Record::Claim(claim(job, index, self.epoch)))]
+                let awards = [(me, vec![index])].into();
+                let round = Bids::of(job, &BTreeMap::new(), 0, &awards).expect("awarded");
+                let round = Record::Round(Bids { at: WallTime(self.epoch), ..round });
+                [Record::Claim(claim(job, index, self.epoch)), round].map(Entry::Fact).into()
             }
         };
         self.append(entries);
@@ -265,6 +269,7 @@ struct Seen {
     specs: BTreeSet<ContentHash>,
     claims: Vec<(NodeId, Claim)>,
     outcomes: Vec<Outcome>,
+    rounds: Vec<(WallTime, NodeId)>,
     names: Vec<String>,
 }
 
@@ -281,6 +286,7 @@ fn seen(state: &State) -> Seen {
         specs: specs.filter(|hash| state.spec(hash).is_some()).collect(),
         claims: state.all_claims().map(|(node, claim)| (*node, claim.clone())).collect(),
         outcomes: outcomes.map(|(_, outcome)| outcome.clone()).collect(),
+        rounds: jobs.keys().filter_map(|it| state.round(it)).map(|(it, by)| (it.at, by)).collect(),
         names: state.nodes().map(|(_, card)| card.name.clone()).collect(),
         jobs,
         removed,

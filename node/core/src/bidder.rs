@@ -4,7 +4,7 @@
 //! a call at epoch e, a bidder refuses awards and calls below e for that
 //! group, so that two drivers never both fill one slot from here.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use gossip_core::constraint::Place;
@@ -14,7 +14,7 @@ use gossip_core::market::{Answer, CALL_SLOTS_MAX, Call, Decline};
 use gossip_core::moment::Moment;
 use gossip_core::resources::Resources;
 use gossip_core::slot::{COUNTER_MAX, ClaimRank, Epoch, GroupName};
-use gossip_core::spec::{GroupSpec, JobSpec};
+use gossip_core::spec::{COUNT_MAX, GroupSpec, JobSpec};
 
 use crate::footprint::{Bound, Footprint};
 use crate::ledger::{Hold, Ledger};
@@ -95,7 +95,7 @@ impl Bidder {
             return decline(unfit, held);
         }
         let absurd = epoch.counter.max(call.generation.counter) > COUNTER_MAX;
-        if absurd || call.indices.len() > CALL_SLOTS_MAX {
+        if absurd || call.indices.len() > COUNT_MAX as usize {
             return decline(Decline::Unfit { reason: "an absurd call".to_owned() }, held);
         }
         if let Err(answered) = self.may_answer(call) {
@@ -106,9 +106,10 @@ impl Bidder {
             bound => bound.and_then(|(most, _)| most.try_into().ok()).unwrap_or(usize::MAX),
         };
         let (each, which) = (group.ask(), group.gpus());
-        let is_called = |(index, _): &&(u32, ClaimRank)| call.indices.contains(index);
-        let open =
-            call.indices.len().saturating_sub(held.iter().filter(is_called).count()).min(most);
+        let had: BTreeSet<_> = held.iter().map(|(index, _)| *index).collect();
+        let had = call.indices.runs().iter().flat_map(|(first, last)| had.range(first..=last));
+        let open = call.indices.len() - had.count();
+        let open = open.min(most).min(CALL_SLOTS_MAX);
         let used_before = self.ledger.used();
         let hold = Hold {
             driver,

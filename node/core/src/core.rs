@@ -1,6 +1,7 @@
 //! The node as one machine: everything it knows, in; everything it does, out.
 //!
-//! Organs share it: `placing` drives tenders for what is wanted, `holding` looks
+//! Organs share it: `placing` drives tenders for what is wanted, `answering` bids, `offering` and
+//! `drawing` bind an array's tasks late, `recording` writes down who bid what, `holding` looks
 //! after what this node claimed, `giving` hands on what it cannot start, `seeking` asks for room
 //! where all are full and `preempting` makes some, `rolling` makes way for updates, `seating`
 //! keeps copies single, `following` has jobs wait for others, `gathering` tasks for each other,
@@ -12,12 +13,14 @@
 //! others say.
 
 mod adverts;
+mod answering;
 mod asking;
 mod balancing;
 mod bounding;
 mod clearing;
 mod describing;
 mod doubling;
+mod drawing;
 mod following;
 mod gathering;
 mod giving;
@@ -31,9 +34,11 @@ mod leasing;
 mod looking;
 mod losing;
 mod noting;
+mod offering;
 mod parting;
 mod placing;
 mod preempting;
+mod recording;
 mod reseating;
 mod returning;
 mod reverting;
@@ -78,7 +83,6 @@ use crate::lease::Witness;
 use crate::ledger::{AllocationId, Ledger};
 use crate::lines::Lines;
 use crate::liveness::{Liveness, Verdict};
-use crate::round::Rounds;
 use crate::verdicts::Verdicts;
 
 pub use self::sidecars::SidecarFinds;
@@ -144,7 +148,8 @@ pub struct Core {
     allocations: BTreeMap<AllocationId, Allocation>,
     drives: BTreeMap<JobId, Drive>,
     lines: Lines,
-    pub(crate) rounds: Rounds,
+    rounds: recording::Rounds,
+    draws: drawing::Draws,
     moves: balancing::Moves,
     silent: BTreeSet<NodeId>,
     seats: seating::Seats,
@@ -218,7 +223,8 @@ impl Core {
             allocations: BTreeMap::new(),
             drives: BTreeMap::new(),
             lines: Lines::default(),
-            rounds: Rounds::default(),
+            rounds: recording::Rounds::default(),
+            draws: drawing::Draws::default(),
             moves: balancing::Moves::default(),
             silent: BTreeSet::new(),
             seats: seating::Seats::default(),
@@ -277,10 +283,11 @@ impl Core {
     pub fn handle(&mut self, now: Now, dice: &mut dyn Dice, input: Input, out: &mut Vec<Effect>) {
         self.judge(now, out);
         self.route(now, dice, input, out);
-        self.look(now, dice, out);
-        while let Some(message) = self.own_mail.pop_front() {
-            self.market(now, self.me, message, out);
+        loop {
+            self.draw(now, out);
             self.look(now, dice, out);
+            let Some(message) = self.own_mail.pop_front() else { break };
+            self.market(now, self.me, message, out);
         }
         self.publish(now, out);
     }
@@ -324,7 +331,10 @@ impl Core {
             Input::Fetched { id, of, is_here } => self.fetched(now, &id, of, is_here),
             Input::Room(room) => self.has_room(now, room, out),
             Input::Twin(twin) => self.meet_twin(now, twin, out),
-            Input::Slept(by) => self.slept(by),
+            Input::Slept(by) => {
+                self.slept(by);
+                self.withdraw_offers();
+            }
             Input::Drain => self.drain(now, out),
             Input::Away => self.go_away(out),
             Input::Tick => self.tick(now, dice, out),
@@ -424,6 +434,7 @@ impl Core {
 
     /// Everybody else is told that this node is back soon.
     fn go_away(&mut self, out: &mut Vec<Effect>) {
+        self.write_rounds(out);
         let for_ms = u32::try_from(crate::liveness::AWAY_MAX.as_millis()).unwrap_or(u32::MAX);
         for to in self.alive().into_iter().filter(|to| *to != self.me) {
             out.push(Effect::Send { to, message: Message::Away { for_ms } });
@@ -462,8 +473,11 @@ impl Core {
     }
 
     fn judge(&mut self, now: Now, out: &mut Vec<Effect>) {
-        let mut verdicts = Vec::new();
+        let (mut verdicts, listened_since) = (Vec::new(), self.liveness.listens_since());
         self.liveness.step(now.moment, &mut verdicts);
+        if self.liveness.listens_since() != listened_since {
+            self.withdraw_offers();
+        }
         for verdict in verdicts {
             self.opinion(now, verdict, out);
         }
@@ -480,6 +494,7 @@ impl Core {
         self.mark(now, jobs);
         self.mark_panels(now, &node);
         if matches!(verdict, Verdict::Back(_)) {
+            self.withdraw_offers();
             self.poke(now);
         }
     }
@@ -505,11 +520,14 @@ impl Core {
         self.tick_asks(now, out);
         self.empty(now, out);
         self.tick_remains(now, out);
+        self.tick_rounds(now, out);
     }
 
     fn market(&mut self, now: Now, from: NodeId, message: Message, out: &mut Vec<Effect>) {
         match message {
             Message::Call(call) => self.called(now, from, &call, out),
+            Message::Award { epoch, .. } | Message::Release { epoch }
+                if self.draws.holds_for(&epoch) => {}
             Message::Award { epoch, indices } => self.awarded(now, from, epoch, &indices, out),
             Message::Release { epoch } => self.bidder.release(&from, &epoch),
             Message::Answer(answer) => self.answered(now, from, answer, out),
@@ -530,6 +548,7 @@ impl Core {
                 self.winner_ready(now, from, &slot, rank, nonce, out);
             }
             Message::Lease(word) => self.about_lease(now, from, word, out),
+            Message::Draw(word) => self.about_draw(now, from, word, out),
             Message::MakeWay(call) => self.give_way(now, &call, out),
         }
     }

@@ -8,10 +8,11 @@
 //! elected and nothing is agreed: two drivers at once cost a doubled claim at
 //! worst, which the order of claims resolves.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
 use gossip_core::id::NodeId;
+use gossip_core::market::Call;
 use gossip_core::moment::Moment;
 use gossip_core::slot::{Epoch, Generation, GroupName, SlotId};
 
@@ -52,6 +53,8 @@ pub struct Drive {
     pub called: Option<(GroupName, Generation)>,
     /// The tender that runs.
     pub tender: Option<Tender>,
+    /// What the last one left to be drawn.
+    pub offer: Option<Offer>,
     /// Slots awarded without an answer, and claims that are not in the log yet: not to be called before then.
     /// With the epoch under which each was awarded.
     pub pending: BTreeMap<SlotId, (Moment, Epoch)>,
@@ -64,6 +67,51 @@ pub struct Drive {
     /// Calls went up to this epoch counter, own ones too: the next must go beyond it.
     pub floor: u64,
     jitter: Option<u64>,
+}
+
+/// Slots that all were asked for, and for which nobody had room.
+#[derive(Clone, Debug)]
+pub struct Offer {
+    /// What those were told who may draw them.
+    pub call: Call,
+    /// Which are still there.
+    pub left: VecDeque<u32>,
+    /// When the first node left off, as one does where another job waits for its room.
+    pub left_off: Option<Moment>,
+    /// The number of each node's last draw, and when that was unless it has left off.
+    drawers: BTreeMap<NodeId, (u64, Option<Moment>)>,
+}
+
+impl Offer {
+    /// Of these slots.
+    pub fn new(call: Call, left: &[u32]) -> Self {
+        Self {
+            call,
+            left: left.iter().copied().collect(),
+            left_off: None,
+            drawers: BTreeMap::new(),
+        }
+    }
+
+    /// Notes a node's draw, unless it was heard before.
+    pub fn is_news(&mut self, node: NodeId, number: u64, at: Option<Moment>) -> bool {
+        let last = self.drawers.entry(node).or_default();
+        let is_news = last.0 < number;
+        if is_news {
+            *last = (number, at);
+        }
+        is_news
+    }
+
+    /// When a node drew last.
+    pub fn drawn_by(&self, node: &NodeId) -> Option<Moment> {
+        self.drawers.get(node)?.1
+    }
+
+    /// When any did.
+    pub fn drawn_last(&self) -> Option<Moment> {
+        self.drawers.values().filter_map(|(_, at)| *at).max()
+    }
 }
 
 impl Drive {
@@ -140,6 +188,7 @@ impl Drive {
     pub fn rest(&mut self) {
         self.need_since = None;
         self.other = None;
+        self.offer = None;
         self.announced = None;
         self.seek = Seek::default();
         self.jitter = None;

@@ -26,7 +26,6 @@ pub mod liveness;
 pub mod preemption;
 pub mod promise;
 pub mod roll;
-pub mod round;
 pub mod sharing;
 pub mod sidecar;
 pub mod stock;

@@ -115,6 +115,12 @@ impl Lines {
         self.places.contains_key(job)
     }
 
+    /// Whether nobody stands in a line with `job`.
+    pub fn is_alone(&self, job: &JobId) -> bool {
+        let line = self.places.get(job).and_then(|(what, _)| self.lines.get(what));
+        line.is_none_or(|it| it.waiting.len() + it.asking == 1)
+    }
+
     /// Whose turn it is now.
     pub fn asking(&self) -> &BTreeSet<JobId> {
         &self.asking

@@ -16,11 +16,11 @@ use std::time::Duration;
 use gossip_core::id::{JobId, NodeId};
 use gossip_core::market::{Answer, Call, Decline, Message};
 use gossip_core::moment::Moment;
+use gossip_core::round::Round;
 use gossip_core::slot::{ClaimRank, Epoch, Generation, GroupName, SlotId};
 
 use crate::event::What;
 use crate::hurry::{Hurry, Next};
-use crate::round::Round;
 use crate::sharing::Sharing;
 
 /// How long a driver waits for bids: many round trips of a slow link.
@@ -174,7 +174,7 @@ impl Tender {
             generation: self.lot.generation,
             spec: self.lot.spec.clone(),
             group: self.lot.group.clone(),
-            indices,
+            indices: indices.into(),
             hold_ms: u32::try_from(HOLD_FOR.as_millis()).unwrap_or(u32::MAX),
         }
     }
@@ -326,7 +326,7 @@ impl Tender {
             closed.full.extend(bidders.map(|(node, _)| *node));
         }
         closed.held = held.into_iter().collect();
-        self.round = Round::of(&answers, waiting.len(), &awards);
+        self.round = Round::of(self.lot.job, &answers, waiting.len(), &awards);
         for node in answers.keys().chain(&waiting).filter(|node| !awards.contains_key(node)) {
             out.push(Step::Send(*node, Message::Release { epoch: self.epoch }));
         }

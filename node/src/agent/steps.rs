@@ -11,7 +11,7 @@ mod hearing;
 mod sidecars;
 mod tasks;
 
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -19,7 +19,6 @@ use std::time::{Duration, Instant};
 use gossip::{Alarm, Gossip, Room, Say};
 use gossip_core::fact::Update;
 use gossip_core::health::Check;
-use gossip_core::id::JobId;
 use gossip_core::log::LogId;
 use rand::Rng as _;
 use runtime::{Runtime, TaskId};
@@ -43,6 +42,7 @@ use super::flaws::Flaws;
 use super::handle::{Agent, Doors, Events, Facts, How, QUESTIONS_MAX, Question, wall_now};
 use super::images::{self, Supply};
 use super::machine::UnderWay;
+use super::remains::Remains;
 use super::reports::Reports;
 use super::request::Here;
 use super::signals::Signals;
@@ -105,6 +105,7 @@ pub(super) struct Running {
     stocks: mpsc::Receiver<Stock>,
     changed: watch::Sender<u64>,
     doors: Doors,
+    routes: api::serve::Routes,
     work: JoinSet<Done>,
     replies: BTreeMap<u64, oneshot::Sender<Reply>>,
     requests: u64,
@@ -116,8 +117,9 @@ pub(super) struct Running {
     launching: BTreeMap<AllocationId, UnderWay>,
     sidecars: sidecars::Sidecars,
     checks: checks::Checks,
-    /// Ended tasks whose output is kept, oldest first, with their job where it is known.
-    ended: VecDeque<(TaskId, Option<JobId>)>,
+    ended: Remains,
+    /// Of how many the output is being removed.
+    removals: usize,
     down: Option<(How, oneshot::Sender<()>, Option<Instant>)>,
     down_too: Vec<oneshot::Sender<()>>,
     /// It goes down to start again at once.
@@ -144,6 +146,8 @@ enum Done {
     ToBeChecked(TaskId, AllocationId, Check),
     /// How a task's check went.
     Checked(TaskId, Answer),
+    /// An ended task's output is gone.
+    Removed,
     /// Nothing more.
     Nothing,
 }
@@ -198,6 +202,7 @@ impl Running {
             stocks,
             changed,
             doors: doors.clone(),
+            routes: api::serve::Routes::new(doors.clone()),
             work: JoinSet::new(),
             replies: BTreeMap::new(),
             requests: 0,
@@ -208,7 +213,8 @@ impl Running {
             launching: BTreeMap::new(),
             sidecars: sidecars::Sidecars::new(),
             checks: checks::Checks::default(),
-            ended: VecDeque::new(),
+            ended: Remains::default(),
+            removals: 0,
             down: None,
             down_too: Vec::new(),
             begins_anew: false,
@@ -224,7 +230,7 @@ impl Running {
             tracing::warn!(task = %orphan, "stopping a task that nobody claims");
             running.tell_to_stop(Some(orphan), Duration::from_secs(10));
         }
-        doors.tasks.spawn(api::serve::unix(socket, doors.clone()));
+        doors.tasks.spawn(api::serve::unix(socket, running.routes.clone()));
         doors.tasks.spawn(remote::server::serve(operators, doors.clone()));
         doors.tasks.spawn(super::settling::settle(doors.clone()));
         doors.tasks.spawn(images::keep(doors.clone()));
@@ -418,6 +424,10 @@ impl Running {
             Ok(Done::Told(input)) => vec![*input],
             Ok(Done::ToBeChecked(task, id, check)) => self.watch(task, id, check),
             Ok(Done::Checked(task, answer)) => self.checked(task, answer),
+            Ok(Done::Removed) => {
+                self.removals -= 1;
+                Vec::new()
+            }
             Ok(Done::Nothing) => Vec::new(),
             // A check of a task that ended.
             Err(error) if error.is_cancelled() => Vec::new(),

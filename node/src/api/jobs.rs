@@ -1,4 +1,4 @@
-//! Jobs and tasks: submit, update, list, stop, remove, wait, why.
+//! Jobs and tasks: submit, update, list, stop, remove, wait.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -9,18 +9,17 @@ use axum::http::StatusCode;
 use axum::{Extension, Json};
 use gossip_core::id::JobId;
 use gossip_core::moment::WallTime;
-use gossip_core::resources::Resources;
 use gossip_core::spec::{JobKind, JobSpec, OnLoss};
 use serde::Deserialize;
 use starling_core::Core;
 use starling_core::effect::{Ack, Ask, Kept, Reply};
-use starling_core::view::{Ended, JobState, JobView, Listing, Opinion, TaskView};
+use starling_core::view::{Ended, JobState, JobView, Listing, TaskView};
 
 use super::answer::{Path, Query, Refused, refusal};
 use super::pulse::Pulse;
 use super::serve::Caller;
-use super::types::{Accepted, Change, Complaint, Durable, JobDetail, Submission, Why};
-use super::{fetching, find, images, peer};
+use super::types::{Accepted, Change, Complaint, Durable, JobDetail, Submission};
+use super::{fetching, find, images};
 use crate::agent::words::{Fault, Reader};
 use crate::agent::{Doors, vet, wall_now};
 
@@ -427,52 +426,6 @@ pub(super) async fn wait(
             Err(Refused::new(StatusCode::REQUEST_TIMEOUT, complaint))
         }
     }
-}
-
-/// `GET /v1/jobs/{job}/why`.
-pub(super) async fn why(
-    State(doors): State<Doors>,
-    Path(text): Path<String>,
-) -> Result<Json<Why>, Refused> {
-    let job = find::job(&doors, &text).await?;
-    let seen = doors
-        .agent
-        .look(move |core, now| {
-            let asks = core.state().spec_of(&job).and_then(|(_, spec)| spec.groups.first());
-            let asks = asks.map_or(Resources::default(), gossip_core::spec::GroupSpec::ask);
-            let (mut tasks, former) =
-                (core.task_views(&job, Ended::Shown), core.former_slots(&job));
-            tasks.retain(|task| !task.ended || !former.contains(&task.slot));
-            let own = core.opinion_on(now.moment, &job);
-            (
-                core.job_view(&job),
-                asks,
-                tasks,
-                own,
-                core.node_views(now.moment),
-                core.witness_names(&job),
-            )
-        })
-        .await?;
-    let (Some(job_view), asks, mut tasks, own, nodes, witnesses) = seen else {
-        return Err(Refused::no_such_job(&text));
-    };
-    fetching::fill(&doors, &mut tasks).await?;
-    let mut opinions: Vec<Opinion> = own.into_iter().collect();
-    let mut unknown = Vec::new();
-    for node in nodes.iter().filter(|node| !node.me) {
-        if node.state != "ready" {
-            let silence = node.heard_ms.map_or(0, |ms| ms / 1000);
-            unknown.push((node.name.clone(), format!("silent for {silence}s")));
-            continue;
-        }
-        match peer::opinion(&doors, node.id, job).await {
-            Ok(opinion) => opinions.push(opinion),
-            Err(error) => unknown.push((node.name.clone(), error.to_string())),
-        }
-    }
-    opinions.sort_by(|a, b| a.name.cmp(&b.name));
-    Ok(Json(Why { job: job_view, asks, tasks, opinions, unknown, witnesses }))
 }
 
 #[cfg(test)]

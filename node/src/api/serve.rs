@@ -6,13 +6,14 @@ use std::fs;
 use std::io;
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::Path;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 use std::time::Duration;
 
-use axum::{Extension, Router};
+use axum::Router;
 use gossip::PeerStream;
 use gossip_core::id::NodeId;
 use hyper::server::conn::http1;
+use hyper::service::{Service as _, service_fn};
 use hyper_util::rt::{TokioIo, TokioTimer};
 use hyper_util::service::TowerToHyperService;
 use tokio::io::{AsyncRead, AsyncWrite};
@@ -40,6 +41,20 @@ impl Turns {
         let mut members = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         let fresh = || Arc::new(Semaphore::new(MEMBER_CONNECTIONS_MAX));
         Arc::clone(members.entry(member).or_insert_with(fresh)).try_acquire_owned().ok()
+    }
+}
+
+/// The routers, each made when it is first needed: that takes longer than most requests do.
+#[derive(Clone, Debug)]
+pub(crate) struct Routes {
+    doors: Doors,
+    of_users: Arc<OnceLock<Router>>,
+    of_members: Arc<OnceLock<Router>>,
+}
+
+impl Routes {
+    pub(crate) fn new(doors: Doors) -> Self {
+        Self { doors, of_users: Arc::default(), of_members: Arc::default() }
     }
 }
 
@@ -121,7 +136,8 @@ fn is_a_task(stream: &tokio::net::UnixStream) -> bool {
 }
 
 /// Serves the local door until the agent goes down.
-pub(crate) async fn unix(listener: UnixListener, doors: Doors) {
+pub(crate) async fn unix(listener: UnixListener, routes: Routes) {
+    let doors = &routes.doors;
     let room = Arc::new(Semaphore::new(CONNECTIONS_MAX));
     loop {
         let Ok(permit) = room.clone().acquire_owned().await else { return };
@@ -133,7 +149,7 @@ pub(crate) async fn unix(listener: UnixListener, doors: Doors) {
             // A task has no say, whoever it runs as.
             Ok((stream, _)) if is_a_task(&stream) => drop((stream, permit)),
             Ok((stream, _)) => {
-                let connection = doors.clone();
+                let connection = routes.clone();
                 let caller = Caller::local(&stream);
                 doors.tasks.spawn(async move {
                     connect(stream, connection, caller).await;
@@ -149,34 +165,42 @@ pub(crate) async fn unix(listener: UnixListener, doors: Doors) {
 }
 
 /// Serves one stream that a member opened: only what members may ask.
-pub(crate) async fn member(from: NodeId, stream: PeerStream, doors: Doors) {
+pub(crate) async fn member(from: NodeId, stream: PeerStream, routes: Routes) {
+    let Routes { doors, of_members, .. } = routes;
     let Some(_permit) = doors.member_turns.take(from) else {
         tracing::warn!(peer = %from.short(), "a member asks too much at once");
         return;
     };
     let stop = doors.stop.clone();
-    serve(stream, super::member_router(doors).layer(Extension(Member(from))), stop).await;
+    let router = of_members.get_or_init(|| super::member_router(doors));
+    serve(stream, router.clone(), Member(from), stop).await;
 }
 
 /// Serves one connection of a user to its end.
 pub(crate) async fn connect(
     stream: impl AsyncRead + AsyncWrite + Unpin + Send + 'static,
-    doors: Doors,
+    Routes { doors, of_users, .. }: Routes,
     caller: Caller,
 ) {
     let stop = doors.stop.clone();
-    serve(stream, super::router(doors).layer(Extension(caller)), stop).await;
+    serve(stream, of_users.get_or_init(|| super::router(doors)).clone(), caller, stop).await;
 }
 
 /// A client that ends its side has left, and what it asked for ends with it.
 async fn serve(
     stream: impl AsyncRead + AsyncWrite + Unpin + Send + 'static,
     router: Router,
+    who: impl Clone + Send + Sync + 'static,
     stop: CancellationToken,
 ) {
     let impatience = Impatience::default();
     let stream = Taking::new(stream, impatience.clone(), TAKES_WITHIN);
-    let service = TowerToHyperService::new(router.layer(Extension(impatience)));
+    let router = TowerToHyperService::new(router);
+    let service = service_fn(move |mut request: hyper::Request<hyper::body::Incoming>| {
+        request.extensions_mut().insert(who.clone());
+        request.extensions_mut().insert(impatience.clone());
+        router.call(request)
+    });
     let mut server = http1::Builder::new();
     server.timer(TokioTimer::new()).header_read_timeout(HEADERS_FOR);
     let connection = server.serve_connection(TokioIo::new(stream), service).with_upgrades();

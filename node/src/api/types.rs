@@ -10,6 +10,7 @@ use gossip_core::grant::Role;
 use gossip_core::id::{ClusterId, ContentHash, JobId, NodeId};
 use gossip_core::moment::WallTime;
 use gossip_core::resources::Resources;
+use gossip_core::round::Round;
 use gossip_core::slot::Generation;
 use gossip_core::spec::JobSpec;
 use serde::{Deserialize, Serialize};
@@ -181,6 +182,20 @@ pub(crate) struct Why {
     /// Whose leave its copies need, where they must never run twice.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub(crate) witnesses: Vec<String>,
+    /// The last call that placed something of it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) placed: Option<Placed>,
+}
+
+/// Who bid what.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) struct Placed {
+    /// Who called.
+    pub(crate) by: NodeId,
+    /// What came of it.
+    pub(crate) round: Round,
+    /// Of all nodes in it, be they here still or not.
+    pub(crate) names: BTreeMap<NodeId, String>,
 }
 
 /// `POST /v1/invitations`.

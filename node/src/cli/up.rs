@@ -319,7 +319,10 @@ fn foreground(options: Options, remember: Option<Settings>) -> Result<u8, Failed
         }
     }
     runtime::share_heaps();
-    let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build();
+    // A second one even on a single core: gossip goes on beside a long step of the agent's.
+    let workers = std::thread::available_parallelism().map_or(2, |cores| cores.get().max(2));
+    let runtime =
+        tokio::runtime::Builder::new_multi_thread().worker_threads(workers).enable_all().build();
     let runtime = runtime.map_err(|error| {
         Failed::from(Complaint::new("start", "the agent gets no threads").because(error))
     })?;

@@ -1,11 +1,12 @@
 //! `why`: why a job is not running, node by node, asked now; and who bid what for what runs.
 
 use gossip_core::health::HealthState;
+use gossip_core::id::NodeId;
+use gossip_core::round::{Bid, Round};
 use gossip_core::spec::PRIORITY;
-use starling_core::round::{Bid, Round};
 use starling_core::view::TaskView;
 
-use crate::api::types::Why;
+use crate::api::types::{Placed, Why};
 use crate::cli::advice;
 use crate::cli::client::Client;
 use crate::cli::errors::Failed;
@@ -113,21 +114,23 @@ fn tasks(why: &Why) -> Table {
     table
 }
 
-/// The last call that placed anything, of those that are remembered.
+/// The last call that placed anything.
 fn bids(why: &Why) -> Option<(String, Table)> {
-    let calls = why.opinions.iter().filter_map(|by| Some((by, by.called.as_ref()?)));
-    let (by, (at, round)) = calls.max_by_key(|(_, (at, _))| *at)?;
-    let Round { asked, declined, silent, bids } = round;
+    let Placed { by, round, names } = why.placed.as_ref()?;
+    let Round { at, asked, declined, silent, bids, declines, .. } = round;
+    let name = |node: &NodeId| names.get(node).cloned().unwrap_or_else(|| node.short());
     let mut line =
-        format!("placed last by {} at {}: {asked} asked", by.name, times::timestamp(*at));
+        format!("placed last by {} at {}: {asked} asked", name(by), times::timestamp(*at));
     for (count, what) in [(declined, "declined"), (silent, "not waited for")] {
         line.extend((*count > 0).then(|| format!(", {count} {what}")));
     }
-    let mut table = Table::new(["BIDDER", "PRICE", "OFFERED", "WON"]);
+    let mut table = Table::new(["BIDDER", "PRICE", "OFFERED", "WON", "DECLINED"]);
+    let none = String::new;
     for Bid { node, price, offered, won } in bids {
-        let name = why.opinions.iter().find(|it| it.node == *node).map(|it| it.name.clone());
-        let name = name.unwrap_or_else(|| node.short());
-        table.row([name, price.to_string(), offered.to_string(), won.to_string()]);
+        table.row([name(node), price.to_string(), offered.to_string(), won.to_string(), none()]);
+    }
+    for (node, reason) in declines {
+        table.row([name(node), none(), none(), none(), reason.clone()]);
     }
     Some((line, table))
 }

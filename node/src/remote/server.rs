@@ -91,6 +91,7 @@ async fn admit_and_serve(
     };
     let caller = tls::peer(&connection).ok_or("a key of another kind")?;
     let caller = Caller::operator(&caller);
+    let routes = api::serve::Routes::new(doors.clone());
     let mut changes = doors.agent.changes();
     loop {
         let stream = tokio::select! {
@@ -106,10 +107,8 @@ async fn admit_and_serve(
             () = doors.stop.cancelled() => break,
         };
         let Ok((send, receive)) = stream else { break };
-        let doors = doors.clone();
-        let owner = doors.tasks.clone();
         let stream = tokio::io::join(receive, send);
-        owner.spawn(api::serve::connect(stream, doors, caller.clone()));
+        doors.tasks.spawn(api::serve::connect(stream, routes.clone(), caller.clone()));
     }
     Ok(())
 }

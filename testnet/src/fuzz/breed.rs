@@ -11,7 +11,7 @@ use gossip_core::id::{ContentHash, JobId};
 use gossip_core::intent::Edit;
 use gossip_core::lease::{Refusal, Word};
 use gossip_core::log::{Batch, Coverage, LogId};
-use gossip_core::market::{Answer, Call, Message};
+use gossip_core::market::{Answer, Call, Draw, DrawId, Message};
 use gossip_core::moment::WallTime;
 use gossip_core::resources::Resources;
 use gossip_core::sign::Key;
@@ -168,11 +168,16 @@ pub(super) fn frames() -> Vec<Frame> {
         generation,
         spec: blob,
         group,
-        indices: indices.clone(),
+        indices: indices.clone().into(),
         hold_ms: 4000,
     };
+    let of = DrawId { job: JOB, epoch, number: 1 };
     let market = [
         Message::Call(call.clone()),
+        Message::Call(Call { indices: (1..5000).collect(), ..call.clone() }),
+        Message::Draw(Draw::Offer(call.clone())),
+        Message::Draw(Draw::Ask { of, count: 2 }),
+        Message::Draw(Draw::Given { of, indices: indices.clone() }),
         Message::MakeWay(call),
         Message::Answer(Answer { epoch, prices, decline: None, held }),
         Message::Award { epoch, indices: indices.clone() },

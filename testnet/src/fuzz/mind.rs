@@ -72,6 +72,7 @@ pub(super) fn meaning(record: Record) -> Option<Update> {
             let spec = JobSpec::from_blob(&blob).ok()?;
             Some(Update::Spec { hash: ContentHash::of(&blob), spec })
         }
+        Record::Round(it) => it.is_bounded().then_some(Update::Round(it)),
         Record::Buried(jobs) => Some(Update::Buried(jobs)),
         _ => None,
     }

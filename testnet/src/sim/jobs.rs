@@ -102,7 +102,20 @@ pub(super) fn draw(dice: &mut Seeded, capacities: &[Resources]) -> Vec<Job> {
         let beside = jobs.iter_mut().find_map(|job| beside(&mut job.spec));
         jobs.extend(beside.map(|spec| Job { id: JobId::new([98; 16]), spec }));
     }
+    if !crowded && dice.chance(300) {
+        jobs.push(long_array(dice, total));
+    }
     jobs
+}
+
+/// Several times as many tasks as fit at once: they are drawn, and faults find some running.
+fn long_array(dice: &mut Seeded, cpu_milli: u64) -> Job {
+    let count = u32::try_from(dice.range(2, 6) * cpu_milli / 1000).unwrap_or(1);
+    let mut spec = spec(97, JobKind::Batch, count, Resources::new(700, 1 << 25), 500);
+    if dice.chance(300) {
+        (spec.on_loss, spec.reruns) = (OnLoss::Wait, Some(0));
+    }
+    Job { id: JobId::new([97; 16]), spec }
 }
 
 /// Takes from a user's job what simulated hosts know nothing of, and says what that was.

@@ -35,6 +35,7 @@ impl Item {
             Entry::Fact(Record::Open { card, holdings }) => Update::Opened { card, holdings },
             Entry::Fact(Record::Card(card)) => Update::Card(card),
             Entry::Fact(Record::Claim(claim)) => Update::Claim(claim),
+            Entry::Fact(Record::Round(round)) => Update::Round(round),
             Entry::Fact(Record::Outcome(outcome)) => Update::Outcome(outcome),
             Entry::Fact(Record::Spec(blob)) => {
                 let spec = JobSpec::from_blob(&blob).ok()?;

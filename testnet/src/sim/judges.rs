@@ -186,6 +186,7 @@ impl Bench {
         self.note_update(at, &name.0.slot);
         self.gap_ends(at, &name.0.slot);
         self.judge_restart(at, host, name);
+        self.judge_again(at, &name.0);
         self.judge_once(at, host, name);
         self.judge_gang(at, name);
     }

@@ -21,6 +21,9 @@ pub(super) const WIRE_MS: u64 = 1;
 /// Jobs of a stream: fifty are slower than its 95th percentile.
 const JOBS: usize = 1000;
 
+/// Or so many for each node: they keep coming for a minute, four times as long as any task takes.
+const JOBS_A_NODE: usize = 20;
+
 /// How many tasks a job has, and about how long each of them takes in milliseconds: most are small
 /// and short, and most of the work is in the others.
 const SIZES: [u64; 8] = [1, 1, 1, 2, 4, 4, 8, 32];
@@ -62,7 +65,7 @@ impl Load {
             let tasks_ms = (0..size).map(|_| dice.range(about / 2, about * 3 / 2)).collect();
             Job { comes_ms: 0, tasks_ms }
         };
-        let mut jobs: Vec<_> = (0..JOBS).map(|_| job()).collect();
+        let mut jobs: Vec<_> = (0..JOBS.max(nodes * JOBS_A_NODE)).map(|_| job()).collect();
         let work: u64 = jobs.iter().flat_map(|job| &job.tasks_ms).sum();
         let span = work * 100 / (percent * (nodes * CORES) as u64).max(1);
         jobs.iter_mut().for_each(|job| job.comes_ms = dice.range(100, 100 + span));
@@ -70,7 +73,7 @@ impl Load {
         Self { seed, nodes, jobs }
     }
 
-    /// Each job is given to any node.
+    /// Each job is given to any node, or among many to one of a few.
     pub fn by_bidding(&self) -> Times {
         self.times(bidding::ends(self))
     }

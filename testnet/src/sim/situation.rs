@@ -2,7 +2,7 @@
 
 use gossip_core::fact::TaskEnd;
 use gossip_core::lease::Word;
-use gossip_core::market::Message;
+use gossip_core::market::{Draw, Message};
 use starling_core::effect::{Effect, Reply};
 use starling_core::event::What;
 
@@ -17,6 +17,7 @@ pub enum Situation {
     Reseated,
     AwardRefused,
     Unplaced,
+    Drawn,
     Preempted,
     Restarted,
     Adopted,
@@ -33,7 +34,7 @@ pub enum Situation {
 }
 
 /// All of them, in words.
-pub const SITUATIONS: [(Situation, &str); 21] = [
+pub const SITUATIONS: [(Situation, &str); 22] = [
     (Situation::Doubled, "a slot had two tasks"),
     (Situation::Tripled, "a slot had three tasks"),
     (Situation::Superseded, "a copy gave way to a better claim"),
@@ -42,6 +43,7 @@ pub const SITUATIONS: [(Situation, &str); 21] = [
     (Situation::Reseated, "a lease was asked of a later panel of witnesses"),
     (Situation::AwardRefused, "an award was refused"),
     (Situation::Unplaced, "a slot fitted nowhere"),
+    (Situation::Drawn, "a node drew tasks of an array"),
     (Situation::Preempted, "a node was asked to make way"),
     (Situation::Restarted, "a batch's failed task was started again"),
     (Situation::Adopted, "an agent found its tasks running"),
@@ -69,6 +71,11 @@ impl Situation {
             }
             Effect::Send { message: Message::Lease(Word::AskAs { .. }), .. } => Self::Reseated,
             Effect::Send { message: Message::Refused { .. }, .. } => Self::AwardRefused,
+            Effect::Send { message: Message::Draw(Draw::Given { indices, .. }), .. }
+                if !indices.is_empty() =>
+            {
+                Self::Drawn
+            }
             Effect::Send { message: Message::MakeWay(_), .. } => Self::Preempted,
             Effect::Reply { reply: Reply::NoRoom { .. }, .. } => Self::NoRoom,
             Effect::Reply { reply: Reply::Accepted { kept, .. }, .. } if !kept.is_enough => {

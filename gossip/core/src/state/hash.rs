@@ -1,7 +1,8 @@
 //! One hash of all that replicas agree on once they have exchanged everything.
 //!
 //! Left out is what they may hold differently for good or for a long while: what is left of removed
-//! jobs, which each forgets in its own time, and what a node says anew at each start.
+//! jobs, which each forgets in its own time, what a node says anew at each start, and rounds of bids,
+//! which earlier versions do not read.
 
 use std::collections::BTreeSet;
 

@@ -7,6 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use super::State;
 use crate::fact::{Outcome, TaskEnd};
 use crate::id::NodeId;
+use crate::market::Call;
 use crate::slot::{Epoch, Generation, SlotId};
 
 impl State {
@@ -33,6 +34,16 @@ impl State {
         let all = self.claims.get(slot).into_iter().flatten();
         let all = all.filter(|(_, claim)| claim.generation == *generation);
         all.map(|(node, claim)| (claim.epoch, *node)).collect()
+    }
+
+    /// The indices of a call for which there is a claim or an outcome; some twice.
+    pub fn ever_placed(&self, call: &Call) -> impl Iterator<Item = u32> {
+        let slot = |index| SlotId { job: call.job, group: call.group.clone(), index };
+        call.indices.runs().iter().flat_map(move |(first, last)| {
+            let run = slot(*first)..=slot(*last);
+            let claimed = self.claims.range(run.clone()).map(|(slot, _)| slot.index);
+            claimed.chain(self.outcomes.range(run).map(|(slot, _)| slot.index))
+        })
     }
 
     pub(super) fn succeeded(&self, slot: &SlotId, generation: &Generation) -> bool {

@@ -152,8 +152,10 @@ impl Core {
 
     /// Leaves no more slots in a call than its namespace may have; says why that is none.
     pub(crate) fn heed_quota(&self, call: &mut Call, spec: &JobSpec) -> Option<Decline> {
-        let mut left = self.left(&call.job, spec, &call.group, &call.indices)?;
-        call.indices = std::mem::take(&mut left.indices);
+        self.state.quota(&spec.namespace)?;
+        let called: Vec<_> = call.indices.iter().collect();
+        let mut left = self.left(&call.job, spec, &call.group, &called)?;
+        call.indices = std::mem::take(&mut left.indices).into();
         call.indices.is_empty().then(|| left.decline(&spec.namespace))
     }
 

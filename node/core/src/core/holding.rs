@@ -1,17 +1,17 @@
-//! Holding: answers calls, claims what was awarded, and looks after it.
+//! Holding: claims what was awarded, and looks after it.
 //!
 //! A claim is journaled before it is confirmed or launched, and its room is free
 //! again only once its task is gone. What a restart makes of claims is in
 //! `returning`, what makes a node give them up in `yielding`.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use gossip_core::fact::{Claim, ClaimState, Entry, Outcome, Record, TaskEnd};
 use gossip_core::health::{Health, HealthSpec, HealthState};
-use gossip_core::id::{ContentHash, NodeId};
-use gossip_core::market::{Answer, Call, Decline, Message};
-use gossip_core::slot::{ClaimRank, Epoch, Generation, SlotId};
+use gossip_core::id::NodeId;
+use gossip_core::market::Message;
+use gossip_core::slot::{Epoch, Generation, SlotId};
 use gossip_core::spec::{JobKind, JobSpec, TaskSpec};
 
 use super::joining::Joins;
@@ -32,103 +32,6 @@ impl Core {
         let first = AllocationId::first(slot);
         let slot = slot.clone();
         self.allocations.range(first..).map(|(_, it)| it).take_while(move |it| it.id.slot == slot)
-    }
-
-    pub(super) fn called(&mut self, now: Now, from: NodeId, call: &Call, out: &mut Vec<Effect>) {
-        self.other_drives(now, from, call.job, out);
-        let (mut held, mut stopping) = (Vec::new(), BTreeSet::new());
-        // What ends here may run on for a while.
-        let is_single = self.waits_for_lost(&call.job);
-        let is_leased = self.is_leased(&call.job);
-        let stops_first = self.stops_first(&call.job);
-        let spec = self.called_spec(call);
-        for index in &call.indices {
-            let slot = SlotId { job: call.job, group: call.group.clone(), index: *index };
-            match self.of_slot(&slot).last() {
-                Some(it) if it.stop.is_none() || is_single || is_leased || stops_first => {
-                    held.push((*index, it.claim.rank(self.me)))
-                }
-                Some(_) => _ = stopping.insert(*index),
-                None if is_leased => {
-                    held.extend(self.claimed_elsewhere(&slot).map(|rank| (*index, rank)));
-                }
-                None => {
-                    let had = spec.as_ref().ok().and_then(|spec| self.has_had(call, spec, &slot));
-                    held.extend(had.map(|rank| (*index, rank)));
-                }
-            }
-        }
-        let decline = |decline, held| Answer {
-            epoch: call.epoch,
-            prices: vec![],
-            decline: Some(decline),
-            held,
-        };
-        let not_bidding =
-            |reason: &str, held| decline(Decline::NotBidding { reason: reason.to_owned() }, held);
-        let away = self.away(now.moment, &call.job, &call.group, &call.generation);
-        let answer = if is_single && self.placer(&call.job) != Some(from) {
-            not_bidding("another node alone places this job", held)
-        } else if let Some(reason) = self.declines_all() {
-            not_bidding(reason, held)
-        } else if let Some(away) = away {
-            decline(away, held)
-        } else {
-            match spec {
-                Err(reason) => decline(Decline::Unfit { reason }, held),
-                Ok(_) if stopping.len() + held.len() >= call.indices.len() => {
-                    not_bidding("its last copy has not stopped yet", held)
-                }
-                Ok(spec) => {
-                    let mut call = call.clone();
-                    call.indices.retain(|index| !stopping.contains(index));
-                    let over = self.keep_joined(&mut call, &spec);
-                    let over = over.or_else(|| self.heed_quota(&mut call, &spec));
-                    match (over, self.fits_beside_kept(now.moment, &call, &spec)) {
-                        (Some(over), _) => decline(over, held),
-                        (_, Some(0)) => not_bidding("it keeps its room for what comes first", held),
-                        (_, most) => {
-                            call.indices.truncate(most.unwrap_or(usize::MAX));
-                            self.bid(now, from, call, spec, held)
-                        }
-                    }
-                }
-            }
-        };
-        self.send(from, Message::Answer(answer), out);
-    }
-
-    /// The spec that a call names: the one known here, or the one it brings, if that is it.
-    pub(super) fn called_spec(&self, call: &Call) -> Result<JobSpec, String> {
-        if let Some(spec) = self.state.spec(&call.generation.spec) {
-            return Ok(spec.clone());
-        }
-        if ContentHash::of(&call.spec) != call.generation.spec {
-            return Err("its spec is not the one that it names".to_owned());
-        }
-        JobSpec::from_blob(&call.spec).map_err(|bad| bad.to_string())
-    }
-
-    fn bid(
-        &mut self,
-        now: Now,
-        from: NodeId,
-        call: Call,
-        spec: JobSpec,
-        held: Vec<(u32, ClaimRank)>,
-    ) -> Answer {
-        let late = self.price_of_fetching_late(&call, &spec);
-        let mut answer = self.bidder.answer(now.moment, from, &call, &spec, held);
-        answer.prices.iter_mut().for_each(|price| *price = price.saturating_add(late));
-        // What was called lives as long as the hold that backs the bid.
-        let ledger = &self.bidder.ledger;
-        self.called.retain(|epoch, _| ledger.held(epoch).is_some());
-        if ledger.held(&call.epoch).is_some() {
-            let blob =
-                if self.state.spec(&call.generation.spec).is_none() { call.spec } else { vec![] };
-            self.called.insert(call.epoch, Called { generation: call.generation, spec, blob });
-        }
-        answer
     }
 
     pub(super) fn awarded(

@@ -52,9 +52,12 @@ impl Core {
         if self.waits_for_lost(job) {
             return usize::from(self.placer(job) != Some(*node));
         }
-        let alive = self.alive();
         let intent = self.state.job(job);
         let taker = intent.and_then(|it| it.authors.get(&it.generation()?));
+        if taker == Some(node) && *node == self.me {
+            return 0;
+        }
+        let alive = self.alive();
         match taker.filter(|taker| alive.contains(taker)) {
             Some(taker) if taker == node => 0,
             taker => rendezvous::rank(job.as_bytes(), node, &alive) + usize::from(taker.is_some()),

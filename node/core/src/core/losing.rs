@@ -16,12 +16,15 @@ use gossip_core::fact::{Entry, Outcome, Record, TaskEnd};
 use gossip_core::id::NodeId;
 use gossip_core::market::Call;
 use gossip_core::slot::{ClaimRank, Epoch, Generation, SlotId};
-use gossip_core::spec::JobSpec;
+use gossip_core::spec::{JobKind, JobSpec};
 
 use super::Core;
 use crate::effect::{Effect, Now};
 use crate::event::What;
 use crate::liveness::LOST_AFTER;
+
+/// Stands for a tender that there may have been.
+const UNHEARD: Epoch = Epoch { counter: 0, tender: 0 };
 
 impl Core {
     /// Whether each loss of a task of that generation is counted.
@@ -41,8 +44,9 @@ impl Core {
             let unwritten = self.last_losses(slot, generation);
             for (epoch, node) in &unwritten {
                 if self.state.is_out(node) || *is_most.get_or_insert_with(|| self.hears_most()) {
-                    let reason =
-                        format!("{} is gone, and it may not run again", self.node_name(node));
+                    let what =
+                        if *epoch == UNHEARD { "may have run it" } else { "it may not run again" };
+                    let reason = format!("{} is gone, and {what}", self.node_name(node));
                     let (slot, end) = (slot.clone(), TaskEnd::Lost { reason });
                     let (generation, epoch, at) = (*generation, *epoch, now.wall);
                     lost.push(Outcome { slot, generation, epoch, end, at, restarts: 0 });
@@ -78,17 +82,22 @@ impl Core {
         let written: BTreeSet<_> = self.state.losses(slot, generation).map(|it| it.epoch).collect();
         let mut gone = self.state.claimants(slot, generation);
         gone.extend(self.seated_on_removed(slot));
+        if most == 0 && gone.is_empty() {
+            gone.extend(self.removed_placer(&slot.job).map(|node| (UNHEARD, node)));
+        }
         gone.retain(|epoch, _| !written.contains(epoch));
         if gone.len() + written.len() > most as usize { gone } else { BTreeMap::new() }
     }
 
-    /// What is known here of a task that never runs again and is over: a call may overtake that news.
+    /// What is known here of a batch's task that is over for good: a call may overtake that news.
     pub(super) fn has_had(&self, call: &Call, spec: &JobSpec, slot: &SlotId) -> Option<ClaimRank> {
-        if !spec.runs_once() {
+        if spec.kind != JobKind::Batch {
             return None;
         }
         let own = self.state.claims(slot).filter(|(node, _)| **node == self.me);
-        let has_run = |end: &TaskEnd| end.is_final() || matches!(end, TaskEnd::Lost { .. });
+        let has_run = |end: &TaskEnd| {
+            end.is_final() || (spec.runs_once() && matches!(end, TaskEnd::Lost { .. }))
+        };
         let ended = self.state.outcomes(slot).filter(|(_, it)| has_run(&it.end));
         let mut all = ended.map(|(rank, _)| *rank).chain(own.map(|(me, it)| it.rank(*me)));
         all.find(|rank| rank.generation == call.generation)

@@ -12,12 +12,12 @@ use std::ops::Bound::{Excluded, Unbounded};
 
 use gossip_core::id::{JobId, NodeId};
 use gossip_core::intent::JobIntent;
-use gossip_core::market::{Answer, CALL_SLOTS_MAX, Message};
+use gossip_core::market::{Answer, Message};
 use gossip_core::moment::WallTime;
 use gossip_core::slot::{COUNTER_MAX, Epoch, Generation, SlotId};
 use gossip_core::spec::{GroupSpec, JobKind, JobSpec, OnLoss, PRIORITY};
 
-use super::{Core, following, joining};
+use super::{Core, following, joining, offering};
 use crate::driver::ANNOUNCE_EVERY;
 use crate::effect::{Dice, Effect, Now};
 use crate::footprint::Footprint;
@@ -26,10 +26,6 @@ use crate::lines::{Told, Turn};
 use crate::liveness::LOST_AFTER;
 use crate::sharing::Sharing;
 use crate::tender::{Closed, Heard, Lot, Step, Tender};
-
-/// So many slots of an array are called for though there seems to be no room: nodes may have more
-/// by then than is known here.
-const CALLED_MIN: usize = 16;
 
 impl Core {
     pub(super) fn look_at_needs(
@@ -48,6 +44,10 @@ impl Core {
         if self.leaves_placing(job) {
             self.drives.remove(job);
             return self.lines.leave(job);
+        }
+        if self.is_left_to_draws(now.moment, job) {
+            self.lines.leave(job);
+            return self.look_again(*job, now.moment + offering::LOOK_EVERY);
         }
         let mut open = self.open_slots(now, job);
         if self.state.job(job).and_then(JobIntent::generation).is_none() {
@@ -232,15 +232,6 @@ impl Core {
             .is_some_and(|(_, it)| it.kind == JobKind::Service && !it.update.starts_first)
     }
 
-    /// How many tasks of an array could run at once, if nothing else did: no more are called for.
-    fn at_once(&self, job: &JobId) -> Option<usize> {
-        let (_, spec) = self.state.spec_of(job).filter(|(_, it)| it.is_array() && !it.gang)?;
-        let ask = spec.groups.first()?.ask();
-        let each = self.state.nodes().map(|(_, card)| card.capacity.holds(&ask));
-        let all = each.fold(0, u64::saturating_add);
-        Some(usize::try_from(all).unwrap_or(usize::MAX).clamp(CALLED_MIN, CALL_SLOTS_MAX))
-    }
-
     /// Whether what a node claims of a job is taken to run.
     fn counted_on(&self, job: &JobId) -> impl Fn(&NodeId) -> bool + Copy {
         let (waits, is_leased) = (self.waits_for_lost(job), self.is_leased(job));
@@ -309,9 +300,9 @@ impl Core {
         let after = last.and_then(|last| groups.range((Excluded(last), Unbounded)).next());
         let Some(called) = after.or(groups.first()).cloned() else { return };
         let lot = open.iter().filter(|it| of(it) == called).map(|(slot, _)| slot.index);
-        let lot = lot.take(CALL_SLOTS_MAX).collect();
         let (group, generation) = called.clone();
         let Some(spec) = self.state.spec(&generation.spec) else { return };
+        let lot = lot.take(self.call_width(spec)).collect();
         let indices = self.within_quota(job, spec, &group, lot);
         let slot = |index: &u32| SlotId { job: *job, group: group.clone(), index: *index };
         let lot: Vec<_> = indices.iter().map(slot).collect();
@@ -364,7 +355,7 @@ impl Core {
             None => Tender::open(now.moment, epoch, lot, self.alive(), &mut steps),
         };
         let drive = self.drives.entry(*job).or_default();
-        drive.tender = Some(tender);
+        (drive.tender, drive.offer) = (Some(tender), None);
         drive.is_sure = true;
         drive.floor = epoch.counter;
         drive.called = Some(called);
@@ -471,7 +462,6 @@ impl Core {
         self.note_seats(job, &closed);
         let Some(drive) = self.drives.get_mut(job) else { return };
         let Some(mut tender) = drive.tender.take() else { return };
-        tender.take_round().into_iter().for_each(|it| self.rounds.keep(*job, now.wall, it));
         let (group, epoch) = (tender.group().clone(), tender.epoch());
         let taken = closed.claimed.iter().chain(&closed.unanswered);
         let taken = taken.map(|(index, _)| (*index, epoch));
@@ -490,6 +480,7 @@ impl Core {
             _ if closed.claimed.is_empty() => Told::Declined,
             _ => Told::Partly,
         };
+        tender.take_round().into_iter().for_each(|it| self.keep_round(now, it));
         self.lines.ended(now.moment, job, told);
         if closed.fell_short {
             self.lines.hold_back(now.moment, job);
@@ -497,6 +488,7 @@ impl Core {
         if told != Told::Nothing && !closed.full.is_empty() {
             let open = closed.open.iter().filter(|index| !closed.doubted.contains(index));
             self.seek_way(now, &tender.call(open.copied().collect()), &closed.full, out);
+            self.offer(&tender, &closed, out);
         }
         self.look_again(*job, now.moment);
     }

@@ -114,7 +114,7 @@ impl Core {
     }
 
     /// How much a job matters, of which somebody calls: perhaps for a copy of an older version.
-    fn priority(&self, job: &JobId, called: &JobSpec) -> u8 {
+    pub(super) fn priority(&self, job: &JobId, called: &JobSpec) -> u8 {
         self.state.spec_of(job).map_or(called.priority, |(_, spec)| spec.priority)
     }
 

@@ -11,7 +11,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use gossip_core::fact::{LEVEL, NodeCard};
+use gossip_core::fact::{NodeCard, VOTES};
 use gossip_core::id::{JobId, NodeId};
 use gossip_core::lease::WITNESSES_MIN;
 use gossip_core::moment::Moment;
@@ -106,11 +106,10 @@ impl Core {
         let cards = self.state.nodes().chain(self.state.former_nodes());
         let votes = cards.filter_map(|(node, card)| Some((node, card.votes.get(&vote)?)));
         let tally = Tally::of(votes, |node| !self.state.is_out(node));
-        let favoured = tally.and_then(|Tally { panel, favoured }| {
-            self.seat(now, vote, panel);
-            favoured
-        });
-        let Some(closes) = self.panel(job) else { return false };
+        let (voted_on, favoured) = tally.map_or((None, None), |it| (Some(it.panel), it.favoured));
+        voted_on.iter().for_each(|panel| self.seat(now, vote, panel.clone()));
+        // The spec that is known here may name other first witnesses than those who vote.
+        let Some(closes) = voted_on.or_else(|| self.panel(job)) else { return false };
         let is_full = self.members_of(&closes).count() >= closes.witnesses.len().max(WITNESSES_MIN);
         if favoured.is_none() && (is_full || self.is_over(job)) {
             return self.forget_panel(&vote);
@@ -172,7 +171,7 @@ impl Core {
         // Whose disk is full neither votes nor hears of votes; of one that is cordoned nobody knows that.
         let follows = |(node, card): (&NodeId, &NodeCard)| {
             let is_able = !alive.contains(node) || !self.declines(node);
-            card.level >= LEVEL && (is_able || (card.cordoned && !has_copy(node)))
+            card.level >= VOTES && (is_able || (card.cordoned && !has_copy(node)))
         };
         let may = living.first() == Some(&self.me)
             && living.len() >= most

@@ -180,8 +180,8 @@ impl Core {
 
     /// What is added to the price of slots whose older copies made way for this call.
     pub(super) fn price_of_fetching_late(&self, call: &Call, spec: &JobSpec) -> u64 {
-        let makes_way = |index: &u32| {
-            let slot = SlotId { job: call.job, group: call.group.clone(), index: *index };
+        let makes_way = |index| {
+            let slot = SlotId { job: call.job, group: call.group.clone(), index };
             let last = self.state.outcomes(&slot).filter(|(_, it)| it.end.has_run()).last();
             last.is_some_and(|(rank, _)| rank.generation < call.generation)
         };

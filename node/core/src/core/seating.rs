@@ -57,11 +57,22 @@ impl Core {
 
     /// Who alone places such a job: its first taker, or whoever comes after it once it was removed.
     pub(crate) fn placer(&self, job: &JobId) -> Option<NodeId> {
-        let intent = self.state.job(job)?;
-        let taker = intent.generations.first().and_then(|first| intent.authors.get(first));
+        self.state.job(job)?;
+        let taker = self.first_taker(job);
         let members: BTreeSet<_> = self.others().chain([self.me]).collect();
         let heir = || members.iter().find(|it| rendezvous::rank(job.as_bytes(), it, &members) == 0);
         taker.filter(|taker| members.contains(taker)).or_else(heir).copied()
+    }
+
+    fn first_taker(&self, job: &JobId) -> Option<&NodeId> {
+        let intent = self.state.job(job)?;
+        intent.authors.get(intent.generations.first()?)
+    }
+
+    /// The node that placed a job and was removed since. It may have given any slot to itself while
+    /// it was cut off, and nobody will ever hear of that.
+    pub(super) fn removed_placer(&self, job: &JobId) -> Option<NodeId> {
+        self.first_taker(job).copied().filter(|it| self.state.is_out(it))
     }
 
     /// Whether this node has to leave the placing of a job to another.

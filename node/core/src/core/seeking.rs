@@ -80,7 +80,7 @@ impl Core {
                 is_given_back && rank.generation == call.generation && !is_late(it.at)
             })
         };
-        call.indices.iter().copied().filter(may_start).collect()
+        call.indices.iter().filter(may_start).collect()
     }
 
     /// Whether a task on one of these nodes was told to make way, and has not ended.

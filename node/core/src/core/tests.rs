@@ -8,6 +8,7 @@ mod arrays;
 mod balancing;
 mod bounding;
 mod describing;
+mod drawing;
 mod everywhere;
 mod following;
 mod forecasting;
@@ -81,7 +82,7 @@ pub(crate) fn call(counter: u64, tender: u64, indices: &[u32], cpu_milli: u64) -
         generation: Generation { counter: 1, spec: hash },
         spec: blob,
         group: GroupName::main(),
-        indices: indices.to_vec(),
+        indices: indices.to_vec().into(),
         hold_ms: 1000,
     }
 }

@@ -91,15 +91,15 @@ impl Core {
         answers: BTreeMap<NodeId, Answer>,
     ) -> BTreeMap<NodeId, u32> {
         let Some(group) = question.spec.group(&question.group) else { return BTreeMap::new() };
-        let mut call = question.call();
+        let call = question.call();
         let (job, spec) = (&question.job, &question.spec);
-        call.indices = self.within_quota(job, spec, &question.group, call.indices);
+        let indices = self.within_quota(job, spec, &question.group, call.indices.into());
         let lot = Lot {
             job: call.job,
             generation: call.generation,
             spec: call.spec,
             group: call.group,
-            indices: call.indices,
+            indices,
             homes: BTreeMap::new(),
             doubted: BTreeMap::new(),
             sharing: self.sharing(&question.job, group, &[]),

@@ -3,10 +3,10 @@
 use gossip_core::id::{JobId, NodeId};
 use gossip_core::market::Decline;
 use gossip_core::moment::{Moment, WallTime};
+use gossip_core::round::Round;
 use serde::{Deserialize, Serialize};
 
 use crate::Core;
-use crate::round::Round;
 
 /// What one node says to a job's open slots, if it were asked now.
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -19,8 +19,8 @@ pub struct Opinion {
     pub would_bid: bool,
     /// Why not, or what room it has.
     pub reason: String,
-    /// When it placed something of the job last, by its own clock, and who bid what then.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
+    /// For clients of earlier versions: the job's last round, where this node called.
+    #[serde(skip_deserializing, skip_serializing_if = "Option::is_none")]
     pub called: Option<(WallTime, Round)>,
 }
 
@@ -51,12 +51,6 @@ impl Core {
         let reason = decline
             .as_ref()
             .map_or_else(|| format!("has room: {} free", ledger.free()), Decline::to_string);
-        Some(Opinion {
-            node,
-            name,
-            would_bid: decline.is_none(),
-            reason,
-            called: self.rounds.of(job).cloned(),
-        })
+        Some(Opinion { node, name, would_bid: decline.is_none(), reason, called: None })
     }
 }

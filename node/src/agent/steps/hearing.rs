@@ -51,8 +51,8 @@ impl Running {
                     tracing::info!(peer = %node.short(), "connection closed");
                 }
                 gossip::Event::Stream { from, stream } => {
-                    let doors = self.doors.clone();
-                    self.doors.tasks.spawn(api::serve::member(from, stream, doors));
+                    let routes = self.routes.clone();
+                    self.doors.tasks.spawn(api::serve::member(from, stream, routes));
                 }
                 gossip::Event::Rejected { author, reason } => {
                     tracing::warn!(author = %author.short(), reason, "what a member said was refused");

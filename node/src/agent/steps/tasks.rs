@@ -3,23 +3,24 @@
 //! Output outlives its task, but not its job, and never without bound. A task
 //! that still runs is never forgotten here.
 
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use gossip_core::fact::Update;
 use gossip_core::id::JobId;
 use gossip_core::log::LogId;
 use gossip_core::moment::Moment;
+use gossip_core::spec::JobSpec;
 use runtime::TaskId;
 use starling_core::effect::Effect;
 use starling_core::event::What;
 use starling_core::ledger::AllocationId;
 
-use super::super::{machine, naming};
+use super::super::{machine, naming, remains};
 use super::{Done, Running};
 
-/// How many ended tasks keep their output, unless their job is removed before.
-const ENDED_KEPT: usize = 1000;
+/// The output of so many tasks goes at a time: each takes a thread.
+const REMOVALS_MAX: usize = 16;
 
 impl Running {
     pub(super) fn name_task(&mut self, id: &AllocationId, start: u32) {
@@ -100,20 +101,34 @@ impl Running {
                 if gone {
                     self.remove_task(task);
                 } else {
-                    self.ended.push_back((task, Some(job)));
+                    self.keep_output(task, Some(job));
                 }
             }
         }
-        if !removed.is_empty() {
-            let of_removed = |job: &Option<JobId>| job.is_some_and(|job| removed.contains(&job));
-            let (gone, kept): (VecDeque<_>, VecDeque<_>) =
-                self.ended.drain(..).partition(|(_, job)| of_removed(job));
-            self.ended = kept;
-            gone.into_iter().for_each(|(task, _)| self.remove_task(task));
+        self.ended.remove(removed);
+        while self.removals < REMOVALS_MAX
+            && let Some(task) = self.ended.pop_removed()
+        {
+            self.remove_task(task);
         }
-        while self.ended.len() > ENDED_KEPT {
-            let Some((oldest, _)) = self.ended.pop_front() else { break };
-            self.remove_task(oldest);
+        // A whole array may be due: it goes one by one, and not in the way of what is launched.
+        if self.launching.is_empty() && self.removals == 0 {
+            self.remove_oldest();
+        }
+    }
+
+    fn keep_output(&mut self, task: TaskId, job: Option<JobId>) {
+        let is_long = |spec: &JobSpec| spec.is_array() && spec.groups.iter().any(|it| it.count > 1);
+        let state = self.core.state();
+        self.ended.push(task, job, |job| state.spec_of(job).is_some_and(|(_, it)| is_long(it)));
+        self.remove_oldest();
+    }
+
+    fn remove_oldest(&mut self) {
+        if self.removals < REMOVALS_MAX
+            && let Some(task) = self.ended.pop(|| remains::has_room(&self.doors.facts.data))
+        {
+            self.remove_task(task);
         }
     }
 
@@ -122,28 +137,31 @@ impl Running {
     pub(super) fn keep_earlier(&mut self, ended: Vec<TaskId>) {
         let state = self.core.state();
         let own = state.all_outcomes().filter(|(rank, _)| rank.node == self.doors.facts.node);
-        let jobs: BTreeMap<(u64, u32), JobId> = own
-            .map(|(_, ended)| ((ended.epoch.tender, ended.slot.index), ended.slot.job))
-            .collect();
-        let job_of = |task: &TaskId| {
+        let ends: BTreeMap<_, _> =
+            own.map(|(_, it)| ((it.epoch.tender, it.slot.index), (it.at, it.slot.job))).collect();
+        let end_of = |task: &TaskId| {
             let (tender, index, ..) = naming::parse(task)?;
-            jobs.get(&(tender, index)).copied()
+            ends.get(&(tender, index)).copied()
         };
-        let kept: VecDeque<_> = ended.into_iter().map(|task| (job_of(&task), task)).collect();
+        let mut kept: Vec<_> = ended.into_iter().map(|task| (end_of(&task), task)).collect();
+        kept.sort_unstable();
         let is_removed = |job: &JobId| state.job(job).is_some_and(|intent| intent.removed);
         let removed: BTreeSet<JobId> =
-            kept.iter().filter_map(|(job, _)| *job).filter(is_removed).collect();
-        self.ended = kept.into_iter().map(|(job, task)| (task, job)).collect();
+            kept.iter().filter_map(|(end, _)| Some(end.as_ref()?.1)).filter(is_removed).collect();
+        for (end, task) in kept {
+            self.keep_output(task, end.map(|(_, job)| job));
+        }
         self.forget_tasks(Vec::new(), &removed);
     }
 
     pub(super) fn remove_task(&mut self, task: TaskId) {
         let runtime = self.runtime.clone();
+        self.removals += 1;
         self.work.spawn(async move {
             if let Err(error) = runtime.remove(&task).await {
                 tracing::debug!(%task, %error, "an ended task's directory stays");
             }
-            Done::Nothing
+            Done::Removed
         });
     }
 }

@@ -6,11 +6,11 @@ use std::time::{Duration, Instant};
 use gossip_core::constraint::Place;
 use gossip_core::id::{JobId, NodeId};
 use gossip_core::labels::Labels;
-use gossip_core::market::{CALL_SLOTS_MAX, Message};
+use gossip_core::market::Message;
 use gossip_core::moment::Moment;
 use gossip_core::resources::DEFAULT_ASK;
 use gossip_core::slot::{Epoch, Generation, GroupName, SlotId};
-use gossip_core::spec::{JobKind, JobSpec, Program, TaskSpec};
+use gossip_core::spec::{COUNT_MAX, JobKind, JobSpec, Program, TaskSpec};
 use starling_core::bidder::{Bidder, Lacks, Trust};
 use starling_core::ledger::{AllocationId, Ledger};
 use starling_core::tender::{Heard, Lot, Step, Tender};
@@ -23,9 +23,8 @@ use crate::bench::figures::{Figure, Must};
 const SLOTS_A_NODE: u32 = 10;
 const ROOM: u32 = 16;
 
-/// Sizes of clusters under load. Every node hears every record, so the time that it takes to
-/// simulate one grows with its cube.
-const LOADED: [usize; 3] = [1, 10, 25];
+/// Sizes of clusters under load. A thousand take more than ten minutes to simulate.
+const LOADED: [usize; 4] = [1, 10, 25, 100];
 
 const JOB: JobId = JobId::new([1; 16]);
 
@@ -74,7 +73,7 @@ fn call(nodes: u32) -> Option<Duration> {
     let mut bidders: Vec<_> = (0..nodes).map(bidder).collect();
     let slots: Vec<_> = (1..=nodes * SLOTS_A_NODE).collect();
     let began = Instant::now();
-    for (counter, indices) in (1..).zip(slots.chunks(CALL_SLOTS_MAX)) {
+    for (counter, indices) in (1..).zip(slots.chunks(COUNT_MAX as usize)) {
         let lot = Lot {
             job: JOB,
             generation: Generation { counter: 1, spec: hash },

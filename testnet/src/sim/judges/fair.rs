@@ -2,6 +2,7 @@
 
 use gossip_core::resources::Resources;
 use gossip_core::slot::SlotId;
+use starling_core::ledger::AllocationId;
 
 use super::super::WARM_UP;
 use super::{Bench, Judge};
@@ -15,6 +16,13 @@ impl Bench {
         };
         if (self.is_calm || at < WARM_UP) && is_twice {
             self.complain(Judge::WarmUp, at, format!("{slot:?} has {}", self.sight.places(slot)));
+        }
+    }
+
+    /// Nor is one of a batch placed again after it has come to its end.
+    pub(super) fn judge_again(&mut self, at: u64, id: &AllocationId) {
+        if (self.is_calm || at < WARM_UP) && self.sight.is_done(id) {
+            self.complain(Judge::WarmUp, at, format!("{id:?} starts, and its slot is done"));
         }
     }
 

@@ -267,6 +267,12 @@ impl Sight {
             || most.is_some_and(|most| lost() > most as usize)
     }
 
+    /// Whether a claim is for a task of a batch that has come to its end before.
+    pub(super) fn is_done(&self, id: &AllocationId) -> bool {
+        !self.is_service(&id.slot.job)
+            && self.claimed.get(id).is_some_and(|it| self.is_settled(&id.slot, it))
+    }
+
     /// Of which generation a claim is whose task never runs again.
     pub(super) fn runs_once(&self, id: &AllocationId) -> Option<Generation> {
         let generation = self.claimed.get(id)?;

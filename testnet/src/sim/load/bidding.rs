@@ -1,13 +1,17 @@
 //! The shipped cores under a load, on wires and disks that take their time and never fail.
 //!
 //! Records are handed over as what they mean, unsigned: how they travel is tried elsewhere.
+//!
+//! Among many, no machine holds every node's copy of the state. There jobs are given to a few
+//! nodes, which alone hear cards and adverts, and records go only to their job's driver. Nothing
+//! that is left out decides a placement while no driver fails.
 
 use std::collections::{BTreeMap, VecDeque};
 
 use gossip_core::advert::Advert;
-use gossip_core::fact::{Entry, NodeCard, Record, TaskEnd, Update};
+use gossip_core::fact::{Claim, Entry, NodeCard, Outcome, Record, TaskEnd, Update};
 use gossip_core::grant::Chain;
-use gossip_core::id::{ContentHash, JobId};
+use gossip_core::id::{ContentHash, JobId, NodeId};
 use gossip_core::intent::JobIntent;
 use gossip_core::log::LogId;
 use gossip_core::moment::{Moment, WallTime};
@@ -28,10 +32,20 @@ pub(in crate::sim) const DISK_MS: u64 = 1;
 /// A job that has not begun an hour after the last one came never will.
 const GIVEN_UP_MS: u64 = 3_600_000;
 
+/// Up to so many nodes each hears everything, and is given jobs.
+const ALL_HEAR_MAX: usize = 25;
+
+/// So many are given jobs where there are more.
+const DRIVERS: usize = 8;
+
 struct Market<'a> {
     load: &'a Load,
     now: u64,
     logs: Vec<LogId>,
+    places: BTreeMap<NodeId, usize>,
+    /// The first so many nodes are given jobs; which one each.
+    drivers: usize,
+    given_to: Vec<usize>,
     mail: BTreeMap<u64, VecDeque<(usize, Input)>>,
     /// Of each job when those of its tasks end that were started.
     ends: Vec<Vec<u64>>,
@@ -42,11 +56,14 @@ struct Market<'a> {
 pub(super) fn ends(load: &Load) -> Vec<u64> {
     let not_started = load.jobs.iter().map(|job| job.tasks_ms.len()).sum();
     let (ends, mail) = (vec![Vec::new(); load.jobs.len()], BTreeMap::new());
-    let mut market = Market { load, now: 0, logs: Vec::new(), mail, ends, not_started };
-    let mut cores: Vec<_> = (0..load.nodes).map(|node| market.start(node)).collect();
     let mut dice = Seeded::new(load.seed);
+    let drivers = if load.nodes <= ALL_HEAR_MAX { load.nodes } else { DRIVERS };
+    let given_to = load.jobs.iter().map(|_| dice.index(drivers)).collect();
+    let (now, logs, places) = Default::default();
+    let mut market = Market { load, now, logs, places, drivers, given_to, mail, ends, not_started };
+    let mut cores: Vec<_> = (0..load.nodes).map(|node| market.start(node)).collect();
     for (number, job) in load.jobs.iter().enumerate() {
-        market.post(job.comes_ms, dice.index(load.nodes), submission(number, job.tasks_ms.len()));
+        market.post(job.comes_ms, market.given_to[number], submission(number, job.tasks_ms.len()));
     }
     let given_up = load.jobs.last().map_or(0, |job| job.comes_ms) + GIVEN_UP_MS;
     // `None` where it has to be asked anew.
@@ -80,6 +97,10 @@ pub(in crate::sim) fn submission(number: usize, tasks: usize) -> Input {
     Input::Asked { request: 0, ask: Ask::Submit { job, spec: Box::new(spec) }, ack: Ack::Local }
 }
 
+fn number_of(job: &JobId) -> usize {
+    u128::from_le_bytes(*job.as_bytes()) as usize
+}
+
 /// Who a node of that number is.
 pub(in crate::sim) fn member(node: usize) -> (Key, Identity) {
     let key = Key::from_seed(*ContentHash::of(&node.to_le_bytes()).as_bytes());
@@ -94,6 +115,7 @@ pub(in crate::sim) fn member(node: usize) -> (Key, Identity) {
 impl Market<'_> {
     fn start(&mut self, node: usize) -> Core {
         let (key, identity) = member(node);
+        self.places.insert(key.id(), node);
         self.logs.push(LogId { node: key.id(), start: 1, nonce: 0 });
         let mut effects = Vec::new();
         let core = Core::start(self.clock(), identity, Vec::new(), &Finds::new(), &mut effects);
@@ -110,8 +132,24 @@ impl Market<'_> {
     }
 
     fn tell_others(&mut self, after_ms: u64, from: usize, input: &Input) {
-        let others = (0..self.load.nodes).filter(|to| *to != from);
+        let others = (0..self.drivers).filter(|to| *to != from);
         others.for_each(|to| self.post(after_ms, to, input.clone()));
+    }
+
+    fn spread(&mut self, from: usize, updates: &[(LogId, Update)]) {
+        for to in (0..self.drivers).filter(|to| *to != from) {
+            let hears = |(_, update): &&(LogId, Update)| match update {
+                _ if self.drivers == self.load.nodes => true,
+                Update::Claim(Claim { slot, .. }) | Update::Outcome(Outcome { slot, .. }) => {
+                    self.given_to[number_of(&slot.job)] == to
+                }
+                other => matches!(other, Update::Opened { .. }),
+            };
+            let heard: Vec<_> = updates.iter().filter(hears).cloned().collect();
+            if !heard.is_empty() {
+                self.post(DISK_MS + WIRE_MS + DISK_MS, to, Input::Updates(heard));
+            }
+        }
     }
 
     fn perform(&mut self, node: usize, effect: Effect) {
@@ -119,13 +157,13 @@ impl Market<'_> {
         match effect {
             Effect::Append { ticket, entries } => {
                 let updates = entries.into_iter().filter_map(|entry| meaning(log, entry));
-                let updates = Input::Updates(updates.map(|update| (log, update)).collect());
-                self.tell_others(DISK_MS + WIRE_MS + DISK_MS, node, &updates);
-                self.post(DISK_MS, node, updates);
+                let updates: Vec<_> = updates.map(|update| (log, update)).collect();
+                self.spread(node, &updates);
+                self.post(DISK_MS, node, Input::Updates(updates));
                 self.post(DISK_MS, node, Input::Durable(ticket));
             }
             Effect::Send { to, message } => {
-                if let Some(to) = self.logs.iter().position(|log| log.node == to) {
+                if let Some(&to) = self.places.get(&to) {
                     self.post(WIRE_MS, to, Input::Market { from: log.node, message });
                 }
             }
@@ -146,7 +184,7 @@ impl Market<'_> {
             }
             Effect::Launch(launch) => {
                 let id = launch.id;
-                let job = u128::from_le_bytes(*id.slot.job.as_bytes()) as usize;
+                let job = number_of(&id.slot.job);
                 let takes = self.load.jobs[job].tasks_ms[id.slot.index as usize - 1];
                 self.ends[job].push(self.now + takes);
                 self.not_started = self.not_started.saturating_sub(1);
@@ -164,6 +202,7 @@ pub(in crate::sim) fn meaning(log: LogId, entry: Entry) -> Option<Update> {
     Some(match entry {
         Entry::Fact(Record::Open { card, holdings }) => Update::Opened { card, holdings },
         Entry::Fact(Record::Claim(claim)) => Update::Claim(claim),
+        Entry::Fact(Record::Round(round)) => Update::Round(round),
         Entry::Fact(Record::Outcome(outcome)) => Update::Outcome(outcome),
         Entry::Fact(Record::Spec(blob)) => {
             Update::Spec { hash: ContentHash::of(&blob), spec: JobSpec::from_blob(&blob).ok()? }

@@ -35,3 +35,17 @@ fn one_that_is_lost_for_the_last_time_and_cannot_be_called_so_keeps_no_other_wai
     }
     assert_eq!(cluster.places(), [(0, 2)]);
 }
+
+#[test]
+fn a_driver_that_has_not_heard_of_a_task_that_is_over_is_told_so_and_does_not_run_it_again() {
+    let mut cluster = Cluster::new(&[1, 1000]);
+    let spec = JobSpec { kind: JobKind::Batch, ..spec(100) };
+    cluster.behind = Some(0);
+    cluster.ask(0, Ask::Submit { job: job(), spec: Box::new(spec) });
+    assert_eq!(cluster.tasks.len(), 3);
+    while let Some(((at, id), ())) = cluster.tasks.pop_first() {
+        cluster.mail.push_back((at, Input::Ended { id, end: TaskEnd::Exited { code: 1 } }));
+    }
+    cluster.run(12_000);
+    assert_eq!(cluster.places(), []);
+}

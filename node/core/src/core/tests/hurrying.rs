@@ -25,10 +25,7 @@ fn a_node_that_stalls_is_waited_for_only_if_it_is_cheaper_or_may_have_been_given
         assert_eq!(cluster.places().len(), runs, "{stalling} {nowhere_else}");
         cluster.run(600);
         assert_eq!(cluster.places().len(), 1);
-        let (_, round) = cluster.cores[0]
-            .opinion_on(cluster.clock().moment, &job())
-            .and_then(|it| it.called)
-            .expect("kept");
+        let (round, _) = cluster.cores[0].round(&job()).expect("kept");
         let won: Vec<_> = round.bids.iter().map(|it| (it.price, it.won)).collect();
         assert_eq!((round.asked, round.silent, won), (3, 1, vec![(100, 1), (100, 0)]));
     }

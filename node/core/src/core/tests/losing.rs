@@ -87,3 +87,20 @@ fn one_that_takes_its_nodes_with_it_takes_no_more_than_it_may() {
     cluster.mail.push_back((holder, Input::Ended { id, end: TaskEnd::Exited { code: 0 } }));
     assert_eq!(end(&mut cluster).1, Some(0));
 }
+
+#[test]
+fn what_a_removed_placer_may_have_run_unheard_is_not_run_by_its_heir() {
+    let mut cluster = Cluster::new(&[1, 100, 1]);
+    let spec =
+        JobSpec { kind: JobKind::Batch, reruns: Some(0), on_loss: OnLoss::Wait, ..spec(100) };
+    let first = Generation { counter: 1, spec: spec.to_blob().expect("small").0 };
+    let placer = cluster.logs[2].node;
+    cluster.intents.entry(job()).or_default().authors.insert(first, placer);
+    cluster.ask(2, Ask::Submit { job: job(), spec: Box::new(spec) });
+    cluster.dead.push(2);
+    cluster.ask(0, Ask::RemoveNode { node: placer, grants: Grants::Keep });
+    assert_eq!(end(&mut cluster).0, 1, "what runs goes on");
+    let ((at, id), ()) = cluster.tasks.pop_first().expect("it runs");
+    cluster.mail.push_back((at, Input::Ended { id, end: TaskEnd::Exited { code: 0 } }));
+    assert_eq!(end(&mut cluster), FAILED);
+}

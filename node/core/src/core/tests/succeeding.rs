@@ -142,6 +142,8 @@ fn the_time_that_two_copies_ran_is_counted_once() {
     cluster.run(1000);
     assert!(both > Duration::from_secs(3));
     assert_eq!(cluster.cores.iter().map(|core| core.ran_twice()).sum::<Duration>(), both);
+    let told = cluster.told.iter().filter(|it| matches!(it, crate::event::What::RanTwice { .. }));
+    assert_eq!(told.count(), 1);
 }
 
 #[test]

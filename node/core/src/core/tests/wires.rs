@@ -17,6 +17,7 @@ use gossip_core::spec::JobSpec;
 use super::super::{Core, Finds, Identity, SidecarFinds};
 use crate::bidder::Lacks;
 use crate::effect::{Ack, Ask, Dice, Effect, Input, Now, Reply};
+use crate::event::What;
 use crate::ledger::AllocationId;
 
 pub(super) struct Count(pub(super) u64);
@@ -39,10 +40,13 @@ pub(super) struct Cluster {
     pub(super) intents: BTreeMap<JobId, JobIntent>,
     pub(super) mail: VecDeque<(usize, Input)>,
     pub(super) dead: Vec<usize>,
+    /// It hears all but others' records, as one does whose disk stalls.
+    pub(super) behind: Option<usize>,
     pub(super) tasks: BTreeMap<(usize, AllocationId), ()>,
     /// Those that run, with which start each is.
     pub(super) sidecars: BTreeMap<(usize, AllocationId, String), u32>,
     pub(super) replies: Vec<Reply>,
+    pub(super) told: Vec<What>,
     pub(super) dice: Count,
     /// When supervisors kill tasks.
     pub(super) ends: BTreeMap<(usize, AllocationId), Moment>,
@@ -69,9 +73,11 @@ impl Cluster {
             intents: BTreeMap::new(),
             mail: VecDeque::new(),
             dead: vec![],
+            behind: None,
             tasks: BTreeMap::new(),
             sidecars: BTreeMap::new(),
             replies: vec![],
+            told: vec![],
             dice: Count(0),
             ends: BTreeMap::new(),
             starts_wait: false,
@@ -164,7 +170,9 @@ impl Cluster {
                         .map(|entry| (self.logs[at], self.update(at, entry)))
                         .collect();
                     for to in (0..self.cores.len()).filter(|to| !self.dead.contains(to)) {
-                        self.mail.push_back((to, Input::Updates(updates.clone())));
+                        if to == at || self.behind != Some(to) {
+                            self.mail.push_back((to, Input::Updates(updates.clone())));
+                        }
                     }
                     self.mail.push_back((at, Input::Durable(ticket)));
                     let other = self.logs[usize::from(at == 0 && self.logs.len() > 1)].node;
@@ -238,7 +246,7 @@ impl Cluster {
                     self.mail.extend(all.map(|to| (to, said())));
                 }
                 Effect::Reply { reply, .. } => self.replies.push(reply),
-                Effect::Tell(_) => {}
+                Effect::Tell(what) => self.told.push(what),
             }
         }
     }
@@ -248,6 +256,7 @@ impl Cluster {
             Entry::Fact(Record::Open { card, holdings }) => Update::Opened { card, holdings },
             Entry::Fact(Record::Card(card)) => Update::Card(card),
             Entry::Fact(Record::Claim(claim)) => Update::Claim(claim),
+            Entry::Fact(Record::Round(round)) => Update::Round(round),
             Entry::Fact(Record::Outcome(outcome)) => Update::Outcome(outcome),
             Entry::Fact(Record::Spec(blob)) => {
                 let spec = JobSpec::from_blob(&blob).expect("valid");

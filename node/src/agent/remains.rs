@@ -1,0 +1,104 @@
+//! Which ended tasks keep their output: the last thousand, and whole arrays of which one is among
+//! those. Who runs ten thousand tasks wants to read what the first one wrote, too.
+//!
+//! Must never keep more than one array of the largest size beyond the thousand, nor any on a disk
+//! that runs short.
+
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::path::Path;
+
+use gossip_core::id::JobId;
+use gossip_core::spec::COUNT_MAX;
+use runtime::TaskId;
+
+/// So many keep it in any case, unless their job is removed.
+const LATEST: usize = 1000;
+
+/// And never more than so many.
+const KEPT_MAX: usize = LATEST + COUNT_MAX as usize;
+
+/// A disk runs short where less than this part of it is free.
+const FREE_PART: u64 = 5;
+
+/// Whether the disk under a directory has bytes and inodes to spare.
+pub(super) fn has_room(data: &Path) -> bool {
+    rustix::fs::statvfs(data).is_ok_and(|disk| {
+        // What is reserved for others is neither used nor free.
+        let ours = disk.f_blocks.saturating_sub(disk.f_bfree).saturating_add(disk.f_bavail);
+        disk.f_bavail >= ours / FREE_PART && disk.f_favail >= disk.f_files / FREE_PART
+    })
+}
+
+/// Ended tasks, the oldest first, with their job where it is known.
+#[derive(Debug, Default)]
+pub(super) struct Remains {
+    tasks: VecDeque<(TaskId, Option<JobId>)>,
+    /// How many there were so far; and had been when the last of each array ended.
+    count: usize,
+    arrays: BTreeMap<JobId, usize>,
+    removed: Vec<TaskId>,
+}
+
+impl Remains {
+    /// One more has ended.
+    pub(super) fn push(
+        &mut self,
+        task: TaskId,
+        job: Option<JobId>,
+        is_array: impl Fn(&JobId) -> bool,
+    ) {
+        self.tasks.push_back((task, job));
+        self.count += 1;
+        self.arrays.retain(|_, last| self.count - *last < LATEST);
+        self.arrays.extend(job.filter(is_array).map(|job| (job, self.count)));
+    }
+
+    /// The next whose output is to go, if there is one.
+    pub(super) fn pop(&mut self, has_room: impl FnOnce() -> bool) -> Option<TaskId> {
+        let (_, job) = self.tasks.front()?;
+        let is_whole = job.is_some_and(|job| self.arrays.contains_key(&job));
+        if self.tasks.len() <= LATEST || (is_whole && self.tasks.len() <= KEPT_MAX && has_room()) {
+            return None;
+        }
+        self.tasks.pop_front().map(|(task, _)| task)
+    }
+
+    /// These jobs are removed.
+    pub(super) fn remove(&mut self, jobs: &BTreeSet<JobId>) {
+        if jobs.is_empty() {
+            return;
+        }
+        let gone: VecDeque<_>;
+        (gone, self.tasks) =
+            self.tasks.drain(..).partition(|(_, job)| job.is_some_and(|it| jobs.contains(&it)));
+        self.removed.extend(gone.into_iter().map(|(task, _)| task));
+    }
+
+    /// The next task of such a job.
+    pub(super) fn pop_removed(&mut self) -> Option<TaskId> {
+        self.removed.pop()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_array_is_kept_whole_until_a_thousand_others_ended_after_it() {
+        let (mut remains, [array, other]) =
+            (Remains::default(), [1, 2].map(|it| JobId::new([it; 16])));
+        let mut gone_with = |count: usize, job| {
+            for _ in 0..count {
+                remains.push("a".parse().expect("an id"), Some(job), |it| *it == array);
+            }
+            std::iter::from_fn(|| remains.pop(|| true)).count()
+        };
+        assert_eq!(gone_with(LATEST + 5, other), 5);
+        assert_eq!(gone_with(10_000, array), LATEST);
+        assert_eq!(gone_with(LATEST - 1, other), 0);
+        assert_eq!(gone_with(1, other), 10_000);
+        assert_eq!(gone_with(KEPT_MAX + 7, array), LATEST + 7, "its tasks end again and again");
+        assert_eq!(std::iter::from_fn(|| remains.pop(|| false)).count(), KEPT_MAX - LATEST);
+    }
+}
