@@ -206,9 +206,10 @@ impl Sync {
     }
 
     /// `peer` sent records of these logs: if it was an answer, what it left out may be asked
-    /// for at once.
+    /// for at once, and so may what it was asked for meanwhile and did not read. Unasked it sends
+    /// only its own.
     pub(crate) fn answered(&mut self, peer: &NodeId, logs: &[LogId]) {
-        let is_answer = |log| self.pulls.get(log).is_some_and(|pull| pull.from == *peer);
+        let is_answer = |log: &LogId| log.node != *peer || self.pulls.get(log).is_some_and(|pull| pull.from == *peer);
         if logs.iter().any(is_answer) {
             self.pulls.retain(|_, pull| pull.from != *peer);
         }
@@ -287,6 +288,24 @@ mod tests {
         assert_eq!(sync.wanted(b, later), Some(Frame::Pull(vec![(log(2), 3)])));
         sync.refused(log(2), later);
         assert_eq!(sync.wanted(b, later), None);
+    }
+
+    #[test]
+    fn a_pull_that_came_while_another_was_read_is_made_again_with_that_answer() {
+        let (mut sync, now) = (Sync::new(log(1), Vector::new(), BTreeMap::new()), Instant::now());
+        let peer = log(2).node;
+        sync.peer_up(peer);
+        let hear_of = |sync: &mut Sync, nth| {
+            sync.told(peer, [(log(nth), 1)]);
+            sync.wanted(peer, now)
+        };
+        hear_of(&mut sync, 3);
+        sync.committed(log(3), 1);
+        let unread = hear_of(&mut sync, 4);
+        sync.answered(&peer, &[log(2)]);
+        assert_eq!(sync.wanted(peer, now), None, "that was no answer");
+        sync.answered(&peer, &[log(3)]);
+        assert!(unread.is_some() && sync.wanted(peer, now) == unread);
     }
 
     #[test]

@@ -5,7 +5,7 @@
 //! starved) knows nothing about the others' silence in that time, so its own
 //! lateness is taken off before it judges anybody.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use gossip_core::by_node::ByNode;
@@ -14,6 +14,10 @@ use gossip_core::moment::Moment;
 
 /// Silence after which a node's work is tendered anew (DESIGN section 5).
 pub const LOST_AFTER: Duration = Duration::from_secs(5);
+
+/// How long the first word of a member may take that was learned of from its card. Where many join
+/// at once each says nothing for half of [`LOST_AFTER`], and then all look for their neighbours.
+const FIRST_WORD: Duration = Duration::from_secs(15);
 
 /// Later than this since the last step, and this node was itself away.
 pub const AWAY_AFTER: Duration = Duration::from_millis(1500);
@@ -30,6 +34,8 @@ pub struct Liveness {
     heard: ByNode<Moment>,
     /// Since when, and until when.
     excused: BTreeMap<NodeId, (Moment, Moment)>,
+    /// Those of whom only the card has come.
+    unheard: BTreeSet<NodeId>,
     lost: BTreeMap<NodeId, Moment>,
     stepped: Option<Moment>,
     /// When this node was back last from being away itself.
@@ -58,8 +64,17 @@ impl Liveness {
         }
     }
 
+    /// The same for one that is news: its card travels faster than any word of it.
+    pub fn welcome(&mut self, node: NodeId, now: Moment) {
+        if !self.heard.contains(&node) {
+            self.unheard.insert(node);
+            self.watch(node, now);
+        }
+    }
+
     /// Stops to watch a node.
     pub fn forget(&mut self, node: &NodeId) {
+        self.unheard.remove(node);
         self.heard.remove(node);
         self.excused.remove(node);
         self.lost.remove(node);
@@ -81,6 +96,7 @@ impl Liveness {
     /// A word from `node` arrived.
     pub fn hear(&mut self, node: NodeId, now: Moment) -> Option<Verdict> {
         self.heard.insert(node, now);
+        self.unheard.remove(&node);
         // What was said before it left may arrive after the farewell.
         let is_back = |(since, _): &mut (Moment, Moment)| now.since(*since) > FAREWELL;
         if self.excused.get_mut(&node).is_some_and(is_back) {
@@ -102,8 +118,7 @@ impl Liveness {
             }
         }
         for (node, heard) in self.heard.iter() {
-            let excused = || self.excused.get(node).is_some_and(|(_, until)| now < *until);
-            if now.since(*heard) > LOST_AFTER && !excused() && !self.lost.contains_key(node) {
+            if now >= self.lost_at(node, *heard) && !self.lost.contains_key(node) {
                 self.lost.insert(*node, now);
                 out.push(Verdict::Lost(*node));
             }
@@ -128,11 +143,13 @@ impl Liveness {
     /// When somebody would be judged lost next.
     pub fn deadline(&self) -> Option<Moment> {
         let watched = self.heard.iter().filter(|(node, _)| !self.lost.contains_key(node));
-        let due = |(node, heard): (&NodeId, &Moment)| {
-            let silent = *heard + LOST_AFTER + Duration::from_millis(1);
-            self.excused.get(node).map_or(silent, |(_, until)| silent.max(*until))
-        };
-        watched.map(due).min()
+        watched.map(|(node, heard)| self.lost_at(node, *heard)).min()
+    }
+
+    fn lost_at(&self, node: &NodeId, heard: Moment) -> Moment {
+        let patience = if self.unheard.contains(node) { FIRST_WORD } else { LOST_AFTER };
+        let silent = heard + patience + Duration::from_millis(1);
+        self.excused.get(node).map_or(silent, |(_, until)| silent.max(*until))
     }
 }
 
@@ -158,6 +175,17 @@ mod tests {
         assert_eq!(step(&mut liveness, 6000), []);
         assert_eq!(liveness.hear(node, Moment(6100)), Some(Verdict::Back(node)));
         assert_eq!(liveness.hear(node, Moment(6200)), None);
+    }
+
+    #[test]
+    fn a_newcomer_has_longer_for_its_first_word_and_for_no_other() {
+        let ([quiet, heard], mut liveness) = ([1, 2].map(|it| NodeId::new([it; 32])), Liveness::default());
+        liveness.welcome(quiet, Moment(0));
+        liveness.welcome(heard, Moment(0));
+        liveness.hear(heard, Moment(0));
+        liveness.welcome(heard, Moment(0));
+        let lost = (0..20).filter_map(|at| Some((at, step(&mut liveness, at * 1000 + 1).pop()?)));
+        assert_eq!(Vec::from_iter(lost), [(5, Verdict::Lost(heard)), (15, Verdict::Lost(quiet))]);
     }
 
     #[test]

@@ -60,7 +60,7 @@ impl Core {
             Touched::Node(node, jobs) => {
                 let is_out = self.state.is_out(&node);
                 if node != self.me && !is_out {
-                    self.liveness.watch(node, now.moment);
+                    self.liveness.welcome(node, now.moment);
                 }
                 if known && is_out != was_out {
                     // It shows another grant than before.
