@@ -118,6 +118,7 @@ fn claim(index: u32) -> Claim {
         health: None,
         on_trial: false,
         ailing: None,
+        readiness: None,
         items: Default::default(),
         gpus: Vec::new(),
     }

@@ -209,7 +209,9 @@ impl Sync {
     /// for at once, and so may what it was asked for meanwhile and did not read. Unasked it sends
     /// only its own.
     pub(crate) fn answered(&mut self, peer: &NodeId, logs: &[LogId]) {
-        let is_answer = |log: &LogId| log.node != *peer || self.pulls.get(log).is_some_and(|pull| pull.from == *peer);
+        let is_answer = |log: &LogId| {
+            log.node != *peer || self.pulls.get(log).is_some_and(|pull| pull.from == *peer)
+        };
         if logs.iter().any(is_answer) {
             self.pulls.retain(|_, pull| pull.from != *peer);
         }

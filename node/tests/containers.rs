@@ -344,3 +344,25 @@ fn copies_share_the_network_of_another_jobs_and_follow_it_into_the_next() {
     let bad = hosts[0].run(&["run", "--network", "container:web", "-p", "80:80", "nginx"]);
     assert!(bad.code != 0 && bad.err.contains("published by whose it is"), "{bad:?}");
 }
+
+#[test]
+fn a_job_goes_to_the_host_that_has_its_volume_whatever_that_agent_remembers() {
+    if !image::possible() {
+        return;
+    }
+    let hosts = cluster(2);
+    let root = beside(&hosts[0], "root");
+    image::make(&root);
+    let run = |flags: &[&str], script: &str| {
+        let rest = ["--network", "none", "--rootfs", text(&root), "--", "sh", "-c", script];
+        hosts[0].run(&[&["run"], flags, &rest].concat()).ok()
+    };
+    for (host, name) in [("h1", "a"), ("h2", "b")] {
+        let (there, volume) = (format!("node.hostname=={host}"), format!("{name}:/data"));
+        run(&["--constraint", &there, "-v", &volume], "echo kept > /data/file");
+    }
+    support::crash_each_agent(&hosts);
+    for volume in ["a:/data:ro", "b:/data:ro"] {
+        assert_eq!(run(&["-v", volume], "cat /data/file"), "kept\n");
+    }
+}

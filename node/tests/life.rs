@@ -96,3 +96,47 @@ fn a_bad_version_that_starts_first_is_taken_back_and_the_only_copy_never_notices
     until("the old one is gone", || hosts[0].tasks("web").len() == 1);
     assert_ne!(task(&hosts[0], "web")["node"], first["node"]);
 }
+
+#[test]
+fn a_copy_that_is_not_ready_goes_on_and_one_that_is_not_well_is_started_again() {
+    let host = Host::new("h1");
+    host.up();
+    let run = "run -d --name web --replicas 1 --health-cmd <well --health-interval 100ms \
+        --health-start-period 1m --ready-cmd <ready --ready-interval 100ms --exec";
+    shell(&host, run, "touch well; sleep 1000").ok();
+    shell(&host, "run -d --name next --after web --exec", "true").ok();
+    until("it is well", || task(&host, "web")["health"]["state"] == "healthy");
+    assert_eq!(task(&host, "web")["detail"], "not ready yet");
+    host.crash_agent();
+    host.up();
+    assert!(host.run(&["why", "next"]).ok().contains("it starts after web"));
+    shell(&host, "exec web", "touch ready").ok();
+    host.run(&["wait", "next"]).ok();
+    shell(&host, "exec web", "rm ready").ok();
+    until("it says why", || host.run(&["why", "web"]).out.contains("not ready: "));
+    assert_eq!(task(&host, "web")["restarts"], 0);
+    shell(&host, "exec web", "rm well");
+    until("it is started again", || task(&host, "web")["restarts"] == 1);
+}
+
+#[test]
+fn a_task_that_fails_on_one_host_is_tried_on_the_other_and_both_are_heard() {
+    let hosts = cluster(2);
+    until("both offer room", || hosts[0].json(&["nodes"])["items"][1]["free"].is_object());
+    let told = shell(&hosts[0], "run --reschedule 1 --exec", "echo $STARLING_NODE; exit 3");
+    let places: Vec<_> = told.out.lines().collect();
+    assert!(told.code == 3 && places.len() == 2 && places[0] != places[1], "{told:?}");
+}
+
+#[test]
+fn a_service_without_copies_keeps_its_name_and_comes_back() {
+    let host = Host::new("h1");
+    host.up();
+    let run = || shell(&host, "run -d --name web --replicas 0 --exec", "sleep 1000");
+    run().ok();
+    assert_ne!(run().code, 0, "there is one of that name");
+    for copies in [2, 0, 1] {
+        host.run(&["scale", &format!("web={copies}")]).ok();
+        until("there are as many", || host.running("web") == copies);
+    }
+}

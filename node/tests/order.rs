@@ -29,3 +29,22 @@ fn jobs_of_a_file_start_after_those_that_they_need() {
         jobs["items"].as_array().and_then(|all| all.iter().find(|it| it["name"] == "import"));
     assert_eq!(import.map(|job| job["state"].clone()), Some("succeeded".into()));
 }
+
+#[test]
+fn a_changed_batch_waits_for_the_new_run_of_the_one_before_it_and_a_circle_is_refused() {
+    let hosts = cluster(1);
+    let file = hosts[0].data().join("steps.toml");
+    let deploy = |seconds: u32, after: &str| {
+        let job = format!("exec = true\ncommand = [\"sleep\", \"{seconds}\"]");
+        let text =
+            format!("[analyse]\n{job}\nafter = \"import\"\n[import]\n{job}\nafter = [{after}]");
+        fs::write(&file, text).expect("written");
+        hosts[0].run(&["deploy", file.to_str().expect("text")])
+    };
+    assert!(deploy(0, "\"analyse\"").err.contains("analyse, import would never start"));
+    deploy(0, "").ok();
+    hosts[0].run(&["wait", "analyse"]).ok();
+    deploy(1000, "").ok();
+    let why = hosts[0].run(&["why", "analyse"]).ok();
+    assert!(why.contains("it starts after import, which has not ended yet"), "{why}");
+}

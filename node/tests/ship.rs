@@ -62,14 +62,16 @@ fn what_a_live_job_brought_along_is_not_pruned() {
     program(here.path(), "kept");
     let all = here.path().join(".");
     let all = all.to_str().expect("plain");
-    // Nobody has room for it, so nobody runs from it.
-    let wait = ["run", "-d", "--name", "waits", "--reserve-cpu", "64", "--exec"];
-    host.run(&[&wait[..], &["--ship", all, "--", "./prog"]].concat()).ok();
-    host.run(&["image", "prune", "-a"]).ok();
-    assert_eq!(images(&host), 1);
-    host.run(&["rm", "waits"]).ok();
-    host.run(&["image", "prune"]).ok();
-    until("they are gone with the job", || images(&host) == 0);
+    // Nobody runs from it: there is no room, it is not the time, or no copy is wanted now.
+    for why in ["--reserve-cpu=64", "--cron=@never", "--replicas=0"] {
+        let wait = ["run", "-d", "--name", "waits", why, "--exec"];
+        host.run(&[&wait[..], &["--ship", all, "--", "./prog"]].concat()).ok();
+        host.run(&["image", "prune", "-a"]).ok();
+        assert_eq!(images(&host), 1);
+        host.run(&["rm", "waits"]).ok();
+        host.run(&["image", "prune"]).ok();
+        until("they are gone with the job", || images(&host) == 0);
+    }
 }
 
 #[test]

@@ -284,6 +284,12 @@ impl Runtime {
         self.0.shared.loans.images()
     }
 
+    /// The names of the volumes in which something lies.
+    pub async fn volumes(&self) -> std::io::Result<std::collections::BTreeSet<String>> {
+        let shared = Arc::clone(&self.0.shared);
+        blocking(move || crate::volume::filled(&shared.tasks)).await?
+    }
+
     /// What all handles share.
     pub(crate) fn shared(&self) -> &Arc<Shared> {
         &self.0.shared

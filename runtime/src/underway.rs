@@ -34,7 +34,7 @@ struct All {
     crowded_at: Option<Instant>,
 }
 
-/// A rush is over when no launch began beside another for so long.
+/// A rush is over when no launch began beside another for so long, and one at most is left.
 const RUSH_LASTS: Duration = Duration::from_millis(20);
 
 /// One of them, until it is dropped.
@@ -60,7 +60,8 @@ impl Launches {
     /// Whether they come faster than they are done with: then less work counts for more than an
     /// early answer.
     pub(crate) fn is_rush(&self) -> bool {
-        self.lock().crowded_at.is_some_and(|at| at.elapsed() < RUSH_LASTS)
+        let all = self.lock();
+        all.by_id.len() > 1 || all.crowded_at.is_some_and(|at| at.elapsed() < RUSH_LASTS)
     }
 
     /// Orders a launch to stop; false if there is none.

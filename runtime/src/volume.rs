@@ -4,13 +4,15 @@
 //! runtime's own user) may enter: files in them belong on disk to the ids that they
 //! have inside of containers, so a set-user-id program in one is root's.
 
+use std::collections::BTreeSet;
 use std::io;
-use std::os::fd::OwnedFd;
+use std::os::fd::{AsFd as _, OwnedFd};
 
-use rustix::fs::Mode;
+use rustix::fs::{Dir, Mode};
 use rustix::io::Errno;
 
 use crate::order::open_below;
+use crate::spare;
 
 const VOLUMES: &str = "volumes";
 
@@ -20,4 +22,19 @@ pub(crate) fn directory(runtime: &OwnedFd) -> io::Result<OwnedFd> {
         Ok(()) | Err(Errno::EXIST) => open_below(runtime, VOLUMES),
         Err(error) => Err(error.into()),
     }
+}
+
+/// The names of those in which something lies, of the runtime that has these tasks. Blocks.
+pub(crate) fn filled(tasks: &OwnedFd) -> io::Result<BTreeSet<String>> {
+    let all = match open_below(&open_below(tasks, "..")?, VOLUMES) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(BTreeSet::new()),
+        all => all?,
+    };
+    // Each lists itself and its parent. One that cannot be looked into was made so by a task.
+    let is_empty = |name: &str| {
+        let entries = open_below(&all, name).ok().and_then(|dir| Dir::new(dir).ok());
+        entries.is_some_and(|mut it| it.nth(2).is_none())
+    };
+    let names = spare::names(all.as_fd())?.into_iter().filter_map(|it| it.into_string().ok());
+    Ok(names.filter(|name| !is_empty(name)).collect())
 }

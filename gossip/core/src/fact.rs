@@ -154,6 +154,9 @@ pub struct Claim {
     /// Why not all its tasks run: a sidecar does not, or they alone are left.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub ailing: Option<Box<str>>,
+    /// What its checks of readiness came to, while it runs and has some.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub readiness: Option<Box<Health>>,
 }
 
 /// How far a claimed slot is.
@@ -209,7 +212,8 @@ pub enum TaskEnd {
         /// In words.
         reason: String,
     },
-    /// It never ran here, for want of something that another machine may have.
+    /// Another machine is to try: it never ran here for want of something, or it failed here and its
+    /// job has it rescheduled.
     GivenBack {
         /// What, in words.
         reason: String,
@@ -303,7 +307,8 @@ impl Claim {
 
     /// Whether its task runs and, as far as can be told, does what it is for.
     pub fn is_ready(&self) -> bool {
-        let is_well = self.health.as_ref().is_none_or(|it| it.state == HealthState::Healthy);
+        let mut checks = self.health.iter().chain(self.readiness.as_deref());
+        let is_well = checks.all(|it| it.state == HealthState::Healthy);
         self.state == ClaimState::Running && is_well && !self.on_trial && self.ailing.is_none()
     }
 }

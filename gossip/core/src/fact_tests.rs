@@ -34,6 +34,7 @@ fn an_opening_of_the_longest_claims_fits_a_record() {
         items: Default::default(),
         gpus: Vec::new(),
         ailing: None,
+        readiness: None,
     };
     let next = vec![NodeId::new([255; 32]); crate::lease::WITNESSES_MAX];
     let vote = Vote { closes: Panel { term: u32::MAX, witnesses: next.clone() }, next };
@@ -50,6 +51,7 @@ fn an_opening_of_the_longest_claims_fits_a_record() {
     running.ailing = Some("x".repeat(AILING_BYTES_MAX).into());
     running.health =
         Some(Health { state: HealthState::Unhealthy, output: "x".repeat(OUTPUT_BYTES_MAX) });
+    running.readiness = running.health.clone().map(Box::new);
     for claim in [claim, running] {
         let holdings = vec![claim; OPEN_CLAIMS_MAX];
         let open = Record::Open { card: card.clone(), holdings };

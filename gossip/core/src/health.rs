@@ -15,6 +15,12 @@ pub const TIMEOUT_MS: u64 = 30_000;
 /// How many failures in a row mean that a task is not well, where nothing else is said.
 pub const RETRIES: u32 = 3;
 
+/// Between two checks of readiness where nothing else is said, milliseconds: updates wait for them.
+const READY_INTERVAL_MS: u64 = 2000;
+
+/// How long a task may take to become ready where nothing else is said, as with Nomad.
+const READY_DEADLINE_MS: u64 = 300_000;
+
 /// The shortest interval: each check starts a program.
 pub const INTERVAL_MS_MIN: u64 = 100;
 
@@ -68,6 +74,15 @@ pub enum HealthTest {
         /// What is asked for there by HTTP; without one it is enough that somebody listens.
         path: Option<String>,
     },
+}
+
+/// What a task is asked.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Concern {
+    /// Whether it is well: if not, a service's is started again.
+    Health,
+    /// Whether it does by now what it is for.
+    Readiness,
 }
 
 /// How a task is asked.
@@ -161,6 +176,18 @@ impl HealthSpec {
             start_period_ms: or(self.start_period_ms, |it| it.start_period_ms, 0),
             retries: self.retries.or_else(|| image?.retries).unwrap_or(RETRIES),
         })
+    }
+
+    /// What runs where this is about readiness.
+    pub fn as_readiness(&self) -> Option<Check> {
+        let (interval_ms, start_period_ms) = (Some(READY_INTERVAL_MS), Some(READY_DEADLINE_MS));
+        self.over(Some(&Self { interval_ms, start_period_ms, ..Self::default() }))
+    }
+
+    /// [`Self::check`] for that: no image says how it is asked.
+    pub fn check_as_readiness(&self) -> Result<(), BadHealth> {
+        let why = "a check of readiness needs a command or a port";
+        if self.has_test() { self.check() } else { Err(BadHealth(why.to_owned())) }
     }
 
     /// Whether the job's own words make a check, whatever an image says.

@@ -38,7 +38,7 @@ pub use update::UpdateSpec;
 /// The newest version of the spec format that this code reads and writes. A job is written in
 /// the oldest that has all it asks for, so that older nodes run what they can, and decline
 /// what they would run without half of it.
-pub const SPEC_VERSION: u32 = SIDECAR_VERSION;
+pub const SPEC_VERSION: u32 = READY_VERSION;
 
 /// The first version, which every node reads.
 const FIRST_VERSION: u32 = 1;
@@ -93,6 +93,10 @@ const RERUN_VERSION: u32 = 16;
 
 /// The version that came with groups of several tasks.
 const SIDECAR_VERSION: u32 = 17;
+
+/// The version that came with checks of readiness, with failures that are tried elsewhere, and with
+/// updates in which some copies start first and others stop first.
+const READY_VERSION: u32 = 18;
 
 /// The namespace of jobs of which nobody said one.
 pub const DEFAULT_NAMESPACE: &str = "default";
@@ -154,6 +158,9 @@ pub struct JobSpec {
     /// How often a task of a batch runs anew that was lost, where there is a limit: then it has failed.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub reruns: Option<u32>,
+    /// How often a copy that fails is placed anew, on another node if one has room.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub reschedules: Option<NonZeroU32>,
     /// Where its copies must never run twice: whose leave they need, most of these nodes'. Whoever
     /// takes the job names them, for good; where they are too few, it is waited for instead.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
@@ -262,6 +269,7 @@ impl JobSpec {
             on_loss: OnLoss::Replace,
             heal: Heal::Replacement,
             reruns: None,
+            reschedules: None,
             witnesses: Vec::new(),
             schedule: None,
             run_of: None,
@@ -373,6 +381,7 @@ impl JobSpec {
             (self.update.starts_first || self.update.rolls_back, LIFE_VERSION),
             (self.reruns.is_some() || self.heal == Heal::Original, RERUN_VERSION),
             (self.max_concurrent.is_some(), RERUN_VERSION),
+            (self.reschedules.is_some() || self.update.unavailable.is_some(), READY_VERSION),
         ];
         let said = words.into_iter().filter(|(is_said, _)| *is_said).map(|(_, version)| version);
         let needed = self.groups.iter().map(GroupSpec::version).chain(said);
@@ -421,8 +430,20 @@ impl JobSpec {
 
     /// Whether a copy may run on a second node beside the first, and does the same there.
     pub fn may_run_twice(&self) -> bool {
+        self.on_loss == OnLoss::Replace && self.may_move()
+    }
+
+    /// Whether a copy does the same on another node.
+    fn may_move(&self) -> bool {
         let is_bound = |group: &GroupSpec| group.keeps_files() || group.joins().is_some();
-        self.on_loss == OnLoss::Replace && !self.global && !self.groups.iter().any(is_bound)
+        !self.global && !self.groups.iter().any(is_bound)
+    }
+
+    /// Whether a copy that keeps files begins without them elsewhere when its node is lost.
+    pub fn may_leave_files(&self) -> bool {
+        self.on_loss != OnLoss::Wait
+            && !self.global
+            && self.groups.iter().any(GroupSpec::keeps_files)
     }
 
     /// How many copies of one of its groups a node may have; `None` where there is no bound.

@@ -147,8 +147,8 @@ pub struct Allocation {
     pub sidecars: BTreeMap<String, Sidecar>,
     /// How its task ended, while its sidecars have yet to.
     pub over: Option<Over>,
-    /// Which better claim runs beside its task, and since when.
-    pub doubled: Option<(ClaimRank, Moment)>,
+    /// Which better claim runs beside its task, and since which moment; that may be before this start.
+    pub doubled: Option<(ClaimRank, i64)>,
 }
 
 impl Allocation {
@@ -250,7 +250,7 @@ impl Allocation {
         self.claim.restarts = self.restarts;
         // Whatever ends, starts or is stopped is not held still any more.
         self.claim.paused = false;
-        self.claim.health = None;
+        (self.claim.health, self.claim.readiness) = (None, None);
         self.claim.ailing = None;
         self.claim.on_trial = false;
         self.trial = None;

@@ -6,7 +6,8 @@
 //! where all are full and `preempting` makes some, `rolling` makes way for updates, `seating`
 //! keeps copies single, `following` has jobs wait for others, `gathering` tasks for each other,
 //! `timing` begins what is due, `leasing` has copies ask before they run, `asking` answers users,
-//! `describing` hears what they say of this node, `parting` sees members go, `judging` hears whom
+//! `describing` hears what they say of this node, `emptying` drains it, `checking` hears how tasks are,
+//! `parting` sees members go, `judging` hears whom
 //! the watch doubts, `losing` counts what was lost, `balancing` moves copies, `reseating`
 //! replaces witnesses, `sidecars` keeps tasks beside a copy's first. Their rules live in the
 //! machines they use; this file only routes. What a node says to itself takes the same road as what
@@ -17,10 +18,12 @@ mod answering;
 mod asking;
 mod balancing;
 mod bounding;
+mod checking;
 mod clearing;
 mod describing;
 mod doubling;
 mod drawing;
+mod emptying;
 mod following;
 mod gathering;
 mod giving;
@@ -172,10 +175,11 @@ pub struct Core {
     clocks: ByNode<(i64, Moment)>,
     heard_since: Option<Moment>,
     draining: bool,
-    emptying: Option<describing::Emptying>,
+    emptying: Option<emptying::Emptying>,
     room: Room,
     twin: Option<Twin>,
     is_rescued: bool,
+    started: Moment,
     settle_until: Moment,
 }
 
@@ -240,7 +244,7 @@ impl Core {
             drivers_waiting: BTreeMap::new(),
             given_back: giving::GivenBack::default(),
             ways: preempting::Ways::default(),
-            doubles: doubling::Doubles::new(now.moment),
+            doubles: doubling::Doubles::default(),
             published: None,
             clocks: state.by_node(),
             heard_since: None,
@@ -249,6 +253,7 @@ impl Core {
             room: Room::default(),
             twin: None,
             is_rescued: identity.is_rescued,
+            started: now.moment,
             settle_until: now.moment + SETTLE_FOR,
             state,
         };
@@ -322,6 +327,7 @@ impl Core {
             Input::Started(id) => self.started(now, &id, out),
             Input::Held { id, paused } => self.held(&id, paused, out),
             Input::Checked { id, health } => self.checked(now, &id, health, out),
+            Input::Readied { id, health } => self.readied(now, &id, health, out),
             Input::Ended { id, end } => self.ended(now, &id, end, out),
             Input::NotHere { id, end } => self.not_here(now, &id, end, out),
             Input::Sidecar { id, name, start, end } => {

@@ -114,6 +114,13 @@ pub enum Input {
         /// What.
         health: Health,
     },
+    /// The same of its checks of readiness.
+    Readied {
+        /// Whose.
+        id: AllocationId,
+        /// What.
+        health: Health,
+    },
     /// A task is gone, or never was.
     Ended {
         /// Whose.

@@ -179,7 +179,8 @@ mod tests {
 
     #[test]
     fn a_newcomer_has_longer_for_its_first_word_and_for_no_other() {
-        let ([quiet, heard], mut liveness) = ([1, 2].map(|it| NodeId::new([it; 32])), Liveness::default());
+        let ([quiet, heard], mut liveness) =
+            ([1, 2].map(|it| NodeId::new([it; 32])), Liveness::default());
         liveness.welcome(quiet, Moment(0));
         liveness.welcome(heard, Moment(0));
         liveness.hear(heard, Moment(0));

@@ -16,7 +16,7 @@ use serde::{Deserialize, Serialize};
 use crate::core::leading::SILENT_AFTER;
 use crate::driver::HEIR_DELAY;
 use crate::lease::{LEASE_FOR, MARGIN};
-use crate::liveness::LOST_AFTER;
+use crate::liveness::{AWAY_MAX, LOST_AFTER};
 use crate::tender::{AWARD_TIMEOUT, UNSURE_TIMEOUT};
 
 /// From when a slot is open to its start elsewhere: whoever drove the job may be lost too, and one
@@ -84,7 +84,17 @@ impl Promise {
         };
         let often = spec.reruns.filter(|most| *most > 0);
         let often = often.map_or_else(String::new, |most| format!(", at most {most} times"));
-        format!("if a node is lost, {lost}{often}; {split}")
+        let is_waited_for = self.gap_ms.is_some() && spec.on_loss == OnLoss::Replace;
+        let away = is_waited_for.then(|| {
+            format!(" ({} s later after `starling down`)", (AWAY_MAX - LOST_AFTER).as_secs())
+        });
+        let away = away.unwrap_or_default();
+        let files = if spec.may_leave_files() {
+            ", without their files (`--on-loss wait` prevents that)"
+        } else {
+            ""
+        };
+        format!("if a node is lost, {lost}{away}{often}{files}; {split}")
     }
 }
 

@@ -16,12 +16,12 @@
 //! Must never: give a copy that is ready its turn while as many others as the spec allows are
 //! between two generations.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use gossip_core::fact::TaskEnd;
 use gossip_core::id::{JobId, NodeId};
 use gossip_core::slot::{Generation, GroupName, SlotId};
-use gossip_core::spec::JobKind;
+use gossip_core::spec::{GroupSpec, JobKind, UpdateSpec};
 use gossip_core::state::State;
 
 /// How far an update is.
@@ -30,6 +30,8 @@ pub struct Roll {
     newest: Generation,
     /// Slots that stay at an older generation: their turn has not come, or it does the same.
     older: BTreeMap<SlotId, Generation>,
+    /// Slots whose copy stops first, where others wait for their successors.
+    going: BTreeSet<SlotId>,
 }
 
 /// Where one slot stands.
@@ -50,7 +52,7 @@ impl Roll {
     pub fn of(state: &State, job: &JobId, is_lost: impl Fn(&NodeId) -> bool) -> Option<Self> {
         let intent = state.job(job)?;
         let (newest, spec) = state.spec_of(job)?;
-        let mut roll = Self { newest, older: BTreeMap::new() };
+        let mut roll = Self { newest, older: BTreeMap::new(), going: BTreeSet::new() };
         // Most jobs are never changed, and a batch has no copies that serve anybody.
         if spec.kind != JobKind::Service || intent.generations.len() < 2 {
             return Some(roll);
@@ -61,45 +63,71 @@ impl Roll {
             roll.older.extend(generation.map(|generation| (slot.clone(), generation)));
         }
         for group in &spec.groups {
-            let (mut between, mut come) = (0, 0);
-            let (mut fresh, mut older) = (Vec::new(), Vec::new());
-            for index in 1..=group.count {
-                let slot = SlotId { job: *job, group: group.name.clone(), index };
-                let stays = match stage(state, &slot, &newest, &is_lost) {
-                    Stage::Fresh => {
-                        fresh.push(slot);
-                        continue;
-                    }
-                    Stage::Settled(generation) => generation,
-                    Stage::Between(generation) => {
-                        between += 1;
-                        generation
-                    }
-                    Stage::Older { is_ready, generation } => {
-                        let cordoned = |node| state.node(node).is_some_and(|it| it.cordoned);
-                        let keeps_to_it = state.claims(&slot).any(|(node, _)| cordoned(node));
-                        older.push((keeps_to_it, is_ready, slot, generation));
-                        continue;
-                    }
-                };
-                come += 1;
-                if stays != newest {
-                    roll.older.insert(slot, stays);
-                }
-            }
-            if spec.update.canaries.is_some()
-                && let Some(usual) = older.iter().map(|(.., generation)| *generation).max()
-            {
-                roll.older.extend(fresh.into_iter().map(|slot| (slot, usual)));
-            }
-            // One that is down has nothing to lose; of the others the lowest index is first. Where
-            // no new work is taken an older copy may stay, which must not keep the others waiting.
-            older.sort();
-            let turns = spec.update.at_once().saturating_sub(between);
-            let turns = turns.min(spec.update.still_to_come(come));
-            roll.older.extend(older.into_iter().skip(turns).map(|(.., slot, it)| (slot, it)));
+            roll.give_turns(state, (job, group), &spec.update, &is_lost);
         }
         Some(roll)
+    }
+
+    fn give_turns(
+        &mut self,
+        state: &State,
+        (job, group): (&JobId, &GroupSpec),
+        update: &UpdateSpec,
+        is_lost: impl Fn(&NodeId) -> bool,
+    ) {
+        let (newest, mut between, mut come) = (self.newest, Vec::new(), 0);
+        let (mut fresh, mut older) = (Vec::new(), Vec::new());
+        for index in 1..=group.count {
+            let slot = SlotId { job: *job, group: group.name.clone(), index };
+            let stays = match stage(state, &slot, &newest, &is_lost) {
+                Stage::Fresh => {
+                    fresh.push(slot);
+                    continue;
+                }
+                Stage::Settled(generation) => generation,
+                Stage::Between(generation) => {
+                    between.push(slot.clone());
+                    generation
+                }
+                Stage::Older { is_ready, generation } => {
+                    let cordoned = |node| state.node(node).is_some_and(|it| it.cordoned);
+                    // One that a drain stops says so as if it were on trial, and takes a turn.
+                    let keeps_to_it =
+                        state.claims(&slot).any(|(node, it)| cordoned(node) && !it.on_trial);
+                    older.push((keeps_to_it, is_ready, slot, generation));
+                    continue;
+                }
+            };
+            come += 1;
+            if stays != newest {
+                self.older.insert(slot, stays);
+            }
+        }
+        if update.canaries.is_some()
+            && let Some(usual) = older.iter().map(|(.., generation)| *generation).max()
+        {
+            self.older.extend(fresh.into_iter().map(|slot| (slot, usual)));
+        }
+        // One that is down has nothing to lose; of the others the lowest index is first. Where
+        // no new work is taken an older copy may stay, which must not keep the others waiting.
+        older.sort();
+        let turns = update.at_once().saturating_sub(between.len());
+        let turns = turns.min(update.still_to_come(come));
+        if let Some(most) = update.unavailable {
+            between.extend(older.iter().take(turns).map(|(.., slot, _)| slot.clone()));
+            // Those that are down have used that up.
+            let serves = |slot: &SlotId| {
+                state.claims(slot).any(|(node, it)| it.is_ready() && !is_lost(node))
+            };
+            between.sort_by_cached_key(|slot| (serves(slot), slot.index));
+            self.going.extend(between.into_iter().take(most.get() as usize));
+        }
+        self.older.extend(older.into_iter().skip(turns).map(|(.., slot, it)| (slot, it)));
+    }
+
+    /// Whether the older copy of a slot stops first, though the update lets successors start first.
+    pub fn goes_first(&self, slot: &SlotId) -> bool {
+        self.going.contains(slot)
     }
 
     /// What a slot is to run now.

@@ -24,7 +24,7 @@ const LINK_UNMEASURED: u64 = 12_500_000;
 /// Taken for an image whose size its job does not say.
 const BYTES_UNKNOWN: u64 = 100_000_000;
 
-/// What a node has of images.
+/// What a node has of images and volumes.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Stock {
     /// Ids of the images that are here, whole.
@@ -33,6 +33,8 @@ pub struct Stock {
     pub link: Option<u64>,
     /// Where they are kept; `None` where it does not say how large it is.
     pub disk: Option<Disk>,
+    /// The names of the volumes in which something lies.
+    pub volumes: BTreeSet<String>,
 }
 
 fn fetching<'a>(missing: impl Iterator<Item = &'a ImageSpec>, link: Option<u64>) -> u64 {

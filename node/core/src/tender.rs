@@ -238,6 +238,11 @@ impl Tender {
             // A bid after the award, a doubled confirmation: the network's ordinary noise.
             _ => {}
         }
+        if let Phase::Awarded { asked, .. } = &mut self.phase
+            && asked.get(&from).is_some_and(BTreeSet::is_empty)
+        {
+            asked.remove(&from);
+        }
         self.step(now, out);
     }
 
@@ -275,7 +280,7 @@ impl Tender {
             self.award(now, out);
         }
         if let Phase::Awarded { until, asked, .. } = &self.phase
-            && (*until <= now || asked.values().all(BTreeSet::is_empty))
+            && (*until <= now || asked.is_empty())
         {
             self.close(out);
         }

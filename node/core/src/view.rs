@@ -450,7 +450,11 @@ impl Core {
                 ("starting", self.lacks_witnesses(&slot.job).unwrap_or_default())
             }
             ClaimState::Running if claim.paused => ("paused", String::new()),
-            ClaimState::Running => ("running", claim.ailing.as_deref().unwrap_or_default().into()),
+            ClaimState::Running => {
+                let detail = updating::unready(claim);
+                let detail = detail.or_else(|| self.lingers(&node, claim).map(str::to_owned));
+                ("running", detail.unwrap_or_default())
+            }
             ClaimState::Waiting { last } => {
                 view.exit_code = Some(last.exit_code());
                 ("restarting", last.to_string())

@@ -1,11 +1,12 @@
 //! Which ended tasks keep their output: the last thousand, and whole arrays of which one is among
 //! those. Who runs ten thousand tasks wants to read what the first one wrote, too.
 //!
-//! Must never keep more than one array of the largest size beyond the thousand, nor any on a disk
-//! that runs short.
+//! Must never hold on to more than one array of the largest size beyond the thousand, nor to any on a
+//! disk that runs short; what it lets go of may take a while to be removed.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::path::Path;
+use std::time::{Duration, Instant};
 
 use gossip_core::id::JobId;
 use gossip_core::spec::COUNT_MAX;
@@ -20,8 +21,22 @@ const KEPT_MAX: usize = LATEST + COUNT_MAX as usize;
 /// A disk runs short where less than this part of it is free.
 const FREE_PART: u64 = 5;
 
-/// Whether the disk under a directory has bytes and inodes to spare.
-pub(super) fn has_room(data: &Path) -> bool {
+/// Between two looks at the disk.
+const LOOK_EVERY: Duration = Duration::from_millis(100);
+
+/// What was found at the last one, and when.
+#[derive(Debug, Default)]
+pub(super) struct Spare(Option<(Instant, bool)>);
+
+impl Spare {
+    /// Whether the disk under a directory has bytes and inodes to spare.
+    pub(super) fn has_room(&mut self, data: &Path) -> bool {
+        self.0.take_if(|(at, _)| at.elapsed() >= LOOK_EVERY);
+        self.0.get_or_insert_with(|| (Instant::now(), has_room(data))).1
+    }
+}
+
+fn has_room(data: &Path) -> bool {
     rustix::fs::statvfs(data).is_ok_and(|disk| {
         // What is reserved for others is neither used nor free.
         let ours = disk.f_blocks.saturating_sub(disk.f_bfree).saturating_add(disk.f_bavail);

@@ -42,7 +42,7 @@ use super::flaws::Flaws;
 use super::handle::{Agent, Doors, Events, Facts, How, QUESTIONS_MAX, Question, wall_now};
 use super::images::{self, Supply};
 use super::machine::UnderWay;
-use super::remains::Remains;
+use super::remains::{Remains, Spare};
 use super::reports::Reports;
 use super::request::Here;
 use super::signals::Signals;
@@ -118,6 +118,7 @@ pub(super) struct Running {
     sidecars: sidecars::Sidecars,
     checks: checks::Checks,
     ended: Remains,
+    spare: Spare,
     /// Of how many the output is being removed.
     removals: usize,
     down: Option<(How, oneshot::Sender<()>, Option<Instant>)>,
@@ -143,9 +144,9 @@ enum Done {
     /// What the fetch of an image ahead or the launch of a sidecar came to, for the core.
     Told(Box<Input>),
     /// A task has a check.
-    ToBeChecked(TaskId, AllocationId, Check),
+    ToBeChecked(checks::Asked, AllocationId, Check),
     /// How a task's check went.
-    Checked(TaskId, Answer),
+    Checked(checks::Asked, Answer),
     /// An ended task's output is gone.
     Removed,
     /// Nothing more.
@@ -214,6 +215,7 @@ impl Running {
             sidecars: sidecars::Sidecars::new(),
             checks: checks::Checks::default(),
             ended: Remains::default(),
+            spare: Spare::default(),
             removals: 0,
             down: None,
             down_too: Vec::new(),

@@ -85,6 +85,7 @@ pub(super) mod tests {
             health: None,
             on_trial: false,
             ailing: None,
+            readiness: None,
             items: Default::default(),
             gpus: Vec::new(),
         }))]

@@ -6,10 +6,9 @@
 
 use axum::http::StatusCode;
 use gossip_core::id::JobId;
-use gossip_core::intent::JobIntent;
 use gossip_core::moment::WallTime;
 use gossip_core::slot::SlotId;
-use gossip_core::spec::{DEFAULT_NAMESPACE, JobKind, JobSpec, MAIN};
+use gossip_core::spec::{DEFAULT_NAMESPACE, MAIN};
 use starling_core::Core;
 
 use super::answer::Refused;
@@ -168,7 +167,7 @@ fn search(core: &Core, text: &str) -> Found {
             others.push(spec.reference());
         } else {
             newest = newest.max(Some((intent.submitted, *job)));
-            if !is_over(core, job, intent, spec) {
+            if !core.is_over(job) {
                 alive.push(*job);
             }
         }
@@ -191,21 +190,6 @@ fn search(core: &Core, text: &str) -> Found {
         [one] => Found::One(*one),
         _ => Found::Several(matching),
     }
-}
-
-/// Whether nothing of a job is wanted any more. Of a batch, looks no further than the first
-/// slot that has not ended.
-fn is_over(core: &Core, job: &JobId, intent: &JobIntent, spec: &JobSpec) -> bool {
-    let Some(generation) = intent.generation().filter(|_| intent.is_live()) else { return true };
-    let ended = |group, index| {
-        let slot = SlotId { job: *job, group, index };
-        core.state().settled(&slot, &generation).is_some()
-    };
-    spec.kind == JobKind::Batch
-        && spec
-            .groups
-            .iter()
-            .all(|group| (1..=group.count).all(|index| ended(group.name.clone(), index)))
 }
 
 #[cfg(test)]

@@ -10,9 +10,11 @@
 
 mod difference;
 mod file;
+mod order;
 mod plan;
 mod schema;
 
+use std::collections::BTreeSet;
 use std::io;
 use std::path::{Path, PathBuf};
 
@@ -69,9 +71,9 @@ pub(crate) struct ScaleArgs {
 
 fn scale_word(text: &str) -> Result<(String, u32), String> {
     let word = text.rsplit_once('=').and_then(|(job, count)| Some((job, count.parse().ok()?)));
-    let word = word.filter(|(job, count)| !job.is_empty() && (1..=COUNT_MAX).contains(count));
+    let word = word.filter(|(job, count)| !job.is_empty() && *count <= COUNT_MAX);
     let (job, count) =
-        word.ok_or_else(|| format!("write it like web=3, with 1 to {COUNT_MAX} copies"))?;
+        word.ok_or_else(|| format!("write it like web=3, with 0 to {COUNT_MAX} copies"))?;
     Ok((job.to_owned(), count))
 }
 
@@ -148,11 +150,19 @@ pub(crate) async fn run(args: DeployArgs, client: &mut Client, out: Output) -> R
         out.warn("nothing of the file was started or changed");
         return Ok(exit);
     }
+    let mut refused = BTreeSet::new();
     for job in ready {
+        let name = job.name.clone();
+        if let Some(other) = order::awaited(&job.spec, &refused) {
+            out.warn(&format!("{name} is left as it was: it starts after {other}"));
+            refused.insert(name);
+            continue;
+        }
         let done = tokio::select! {
             done = deploy(job, client, out) => done,
             left = interrupts.next() => return Err(Failed::silently(left)),
         };
+        refused.extend(done.is_err().then_some(name));
         exit = first(exit, done.or_else(|failed| failed.report_one(out.format.failures()))?);
     }
     Ok(exit)
@@ -166,7 +176,8 @@ pub(crate) fn schema(out: Output) -> Result<u8, Failed> {
 /// The jobs of a file. What is wrong with one is said before anything is begun.
 fn read_jobs(path: &Path, client: &Client, out: Output) -> Result<Vec<Job>, Failed> {
     let jobs = file::jobs(&read(path)?)?.into_iter();
-    Ok(jobs.map(|table| with_sidecars(table, client, out)).collect::<Result<_, _>>()?)
+    let jobs = jobs.map(|table| with_sidecars(table, client, out));
+    Ok(order::sorted(jobs.collect::<Result<_, _>>()?)?)
 }
 
 /// The file's text. What it names lies beside it.

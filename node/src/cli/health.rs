@@ -1,4 +1,5 @@
-//! `--health-cmd` and its kin: Docker's words for how a task is asked whether it is well.
+//! `--health-cmd` and its kin: Docker's words for how a task is asked whether it is well; and
+//! `--ready-cmd` and its kin, for whether it is ready.
 //!
 //! Without --health-cmd, --health-http or --health-tcp the others change what the image says. Pure.
 
@@ -48,7 +49,6 @@ pub(crate) struct HealthArgs {
 impl HealthArgs {
     /// What the job says; nothing if nobody said anything.
     pub(crate) fn spec(self) -> Option<HealthSpec> {
-        let ms = |time: Duration| u64::try_from(time.as_millis()).unwrap_or(u64::MAX);
         let tcp = self.health_tcp.map(|port| HealthTest::Port { port, path: None });
         let test = match (self.health_cmd, self.no_healthcheck) {
             (_, true) => Some(HealthTest::None),
@@ -82,6 +82,47 @@ impl HealthArgs {
             spares: new.spares || old.spares,
         });
     }
+}
+
+/// How a task is asked whether it is ready.
+#[derive(Args, Clone, Debug, Default)]
+#[command(next_help_heading = "Health")]
+pub(crate) struct ReadyArgs {
+    /// Ask whether it is ready with this line for its /bin/sh. One that is not goes on; updates,
+    /// drains and --after wait for it
+    #[arg(long, value_name = "LINE", group = "ready")]
+    ready_cmd: Option<String>,
+    /// Ask that by HTTP at a port of its own, like 8080/ready
+    #[arg(long, value_name = "PORT[/PATH]", value_parser = http, group = "ready")]
+    ready_http: Option<HealthTest>,
+    /// It is ready when it takes connections at a port of its own
+    #[arg(long, value_name = "PORT", value_parser = clap::value_parser!(u16).range(1..), group = "ready")]
+    ready_tcp: Option<u16>,
+    /// Time between two of these checks [default: 2s]
+    #[arg(long, value_name = "TIME", value_parser = times::parse)]
+    ready_interval: Option<Duration>,
+    /// An update has failed with a copy that is not ready after so long [default: 5m]
+    #[arg(long, value_name = "TIME", value_parser = times::parse)]
+    ready_deadline: Option<Duration>,
+    /// Do not ask whether it is ready
+    #[arg(long, group = "ready", conflicts_with_all = ["ready_interval", "ready_deadline"])]
+    no_readycheck: bool,
+}
+
+impl ReadyArgs {
+    /// What was said, over what a job says already.
+    pub(crate) fn over(self, old: Option<Box<HealthSpec>>) -> Option<Box<HealthSpec>> {
+        let mut it = old.unwrap_or_default();
+        let tcp = self.ready_tcp.map(|port| HealthTest::Port { port, path: None });
+        it.test = self.ready_cmd.map(HealthTest::Shell).or(self.ready_http).or(tcp).or(it.test);
+        it.interval_ms = self.ready_interval.map(ms).or(it.interval_ms);
+        it.start_period_ms = self.ready_deadline.map(ms).or(it.start_period_ms);
+        (!self.no_readycheck && *it != HealthSpec::default()).then_some(it)
+    }
+}
+
+fn ms(time: Duration) -> u64 {
+    u64::try_from(time.as_millis()).unwrap_or(u64::MAX)
 }
 
 fn http(text: &str) -> Result<HealthTest, &'static str> {

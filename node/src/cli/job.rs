@@ -25,7 +25,7 @@ use crate::agent::vet;
 use crate::agent::words::{Fault, Reader};
 use crate::api::types::Complaint;
 use crate::cli::container::ContainerArgs;
-use crate::cli::health::HealthArgs;
+use crate::cli::health::{HealthArgs, ReadyArgs};
 use crate::cli::job_name::{image_label, name_for};
 use crate::cli::listed::{self, Pair};
 use crate::cli::resources::ResourceArgs;
@@ -58,7 +58,7 @@ pub(crate) struct JobArgs {
     #[arg(long, conflicts_with = "rootfs")]
     exec: bool,
     /// Keep this many copies running: a service
-    #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..=i64::from(COUNT_MAX)),
+    #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(0..=i64::from(COUNT_MAX)),
         conflicts_with = "array", help_heading = "Copies")]
     replicas: Option<u32>,
     /// Keep a copy running on each node that may run it, and on each that joins
@@ -163,6 +163,8 @@ pub(crate) struct JobArgs {
     #[command(flatten)]
     health: HealthArgs,
     #[command(flatten)]
+    ready: ReadyArgs,
+    #[command(flatten)]
     roll: RollArgs,
     #[command(flatten)]
     container: ContainerArgs,
@@ -246,6 +248,7 @@ impl JobArgs {
             env,
             restart,
             health,
+            readiness: self.ready.over(None),
             resources: self.resources.ask(),
             gpus,
             oom_score_adj: self.resources.oom_score_adj,
@@ -268,7 +271,7 @@ impl JobArgs {
             self.placement.change(group);
         }
         spec.labels = labels;
-        self.roll.change(&mut spec.update);
+        self.roll.change(&mut spec.update)?;
         (spec.after, spec.global, spec.gang) = (self.after, self.global, self.gang);
         spec.schedule = self.cron.map(|cron| Box::new(Schedule::new(cron, self.time_zone)));
         spec.max_concurrent = self.max_concurrent;

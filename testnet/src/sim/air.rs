@@ -55,6 +55,8 @@ pub(super) enum Mail {
     Packet { from: usize, packet: Packet },
     /// A task started.
     Started(TaskName),
+    /// Its check of readiness went well.
+    Ready(TaskName),
     /// A task ended.
     Ended(TaskName, TaskEnd),
     /// The fetch of an image ahead of an update is over.

@@ -12,6 +12,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::rc::Rc;
 
 use gossip_core::fact::{NodeCard, TaskEnd, Update};
+use gossip_core::health::{Health, HealthState};
 use gossip_core::id::{ClusterId, NodeId};
 use gossip_core::log::LogId;
 use gossip_core::moment::Moment;
@@ -175,6 +176,7 @@ impl Host {
             self.stop_task(air, &name, STOP_GRACE_MS);
         }
         self.perform(air, out);
+        found.into_iter().for_each(|(id, (start, _))| self.check(air, (id, start)));
         for to in self.others() {
             self.send_vector(air, to, true);
         }
@@ -310,7 +312,14 @@ impl Host {
             Mail::Packet { from, packet } => self.packet(air, from, packet),
             Mail::Started((id, start)) => {
                 if self.is_named(&id, start) {
-                    self.step(air, Input::Started(id));
+                    self.step(air, Input::Started(id.clone()));
+                    self.check(air, (id, start));
+                }
+            }
+            Mail::Ready((id, start)) => {
+                if self.is_named(&id, start) {
+                    let health = Health { state: HealthState::Healthy, output: String::new() };
+                    self.step(air, Input::Readied { id, health });
                 }
             }
             Mail::Ended((id, start), end) => {

@@ -6,10 +6,13 @@
 
 use std::collections::BTreeSet;
 use std::mem::take;
+use std::num::NonZeroU32;
 
 use gossip_core::container::{ContainerSpec, ImageSpec, NetworkSpec, RootSpec};
 use gossip_core::fact::TaskEnd;
+use gossip_core::health::{HealthSpec, HealthTest};
 use gossip_core::id::{ContentHash, JobId};
+use gossip_core::pool::Pools;
 use gossip_core::resources::Resources;
 use gossip_core::restart::Restart;
 use gossip_core::spec::{
@@ -96,6 +99,9 @@ pub(super) fn draw(dice: &mut Seeded, capacities: &[Resources]) -> Vec<Job> {
         // Half of the first services, where there are hosts for that.
         let has_spare = !crowded && capacities.len() > 2 && spec.may_run_twice();
         spec.update.starts_first = number == 0 && has_spare && id[0] % 2 == 0;
+        if kind == JobKind::Service {
+            refine(&mut spec, &id);
+        }
         jobs.push(Job { id: JobId::new(id), spec });
     }
     if !crowded && dice.chance(250) {
@@ -106,6 +112,23 @@ pub(super) fn draw(dice: &mut Seeded, capacities: &[Resources]) -> Vec<Job> {
         jobs.push(long_array(dice, total));
     }
     jobs
+}
+
+/// What a part of the services say beside, by the bytes of their ids.
+fn refine(spec: &mut JobSpec, id: &[u8; 16]) {
+    let says = |nth: usize| id[nth].is_multiple_of(4);
+    let task = &mut spec.groups[0].tasks[0];
+    let test = Some(HealthTest::Port { port: 80, path: None });
+    task.readiness = says(3).then(|| HealthSpec { test, ..HealthSpec::default() }.into());
+    task.amounts.extend(pools().into_keys().filter(|_| says(4)).map(|name| (name, 1)));
+    spec.reschedules = NonZeroU32::new(2).filter(|_| says(5));
+    let is_mixed = spec.update.starts_first && spec.update.parallelism > 1 && says(6);
+    spec.update.unavailable = NonZeroU32::new(1).filter(|_| is_mixed);
+}
+
+/// What each host has beside its capacity: more ports than it can have tasks.
+pub(super) fn pools() -> Pools {
+    "port".parse().ok().zip("31000-31099".parse().ok()).into_iter().collect()
 }
 
 /// Several times as many tasks as fit at once: they are drawn, and faults find some running.
@@ -163,7 +186,7 @@ fn beside(spec: &mut JobSpec) -> Option<JobSpec> {
         Program::Container(Box::new(ContainerSpec { network, ..container }))
     };
     spec.groups[0].tasks[0].run = container(NetworkSpec::None);
-    spec.update.starts_first = false;
+    (spec.update.starts_first, spec.update.unavailable) = (false, None);
     let count = spec.groups[0].count;
     let mut other = self::spec(98, JobKind::Service, count, Resources::new(50, 1 << 20), 500);
     other.groups[0].tasks[0].run = container(NetworkSpec::Job(spec.name.clone()));

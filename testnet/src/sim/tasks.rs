@@ -34,8 +34,8 @@ pub(super) struct Task {
     pub(super) state: State,
     /// What it takes while it exists.
     pub(super) ask: Resources,
-    /// The GPUs that are its own meanwhile.
-    pub(super) gpus: Vec<String>,
+    /// The GPUs and ports that are its own meanwhile.
+    pub(super) items: Vec<String>,
     /// When its supervisor kills it, agent or no agent.
     pub(super) until: Option<u64>,
 }
@@ -52,11 +52,11 @@ pub(super) struct Tasks(BTreeMap<TaskName, Task>);
 
 impl Tasks {
     /// A launch begins; `false` if there is or was such a task.
-    pub(super) fn begin(&mut self, name: &TaskName, ask: Resources, gpus: Vec<String>) -> bool {
+    pub(super) fn begin(&mut self, name: &TaskName, ask: Resources, items: Vec<String>) -> bool {
         if self.0.contains_key(name) {
             return false;
         }
-        self.0.insert(name.clone(), Task { state: State::Starting, ask, gpus, until: None });
+        self.0.insert(name.clone(), Task { state: State::Starting, ask, items, until: None });
         true
     }
 
@@ -80,9 +80,9 @@ impl Tasks {
         asks.fold(Resources::default(), |sum, ask| sum.saturating_add(ask))
     }
 
-    /// The GPUs that they have, one by one.
-    pub(super) fn gpus(&self) -> impl Iterator<Item = &String> {
-        self.existing().flat_map(|(_, task)| &task.gpus)
+    /// The GPUs and ports that they have, one by one.
+    pub(super) fn items(&self) -> impl Iterator<Item = &String> {
+        self.existing().flat_map(|(_, task)| &task.items)
     }
 
     /// Names of those that exist, to be ended one by one.

@@ -71,7 +71,12 @@ impl World {
         let cards = &cards()[..count];
         let peers: Rc<Vec<NodeId>> = Rc::new(cards.iter().map(|(node, _)| *node).collect());
         let hosts = cards.iter().zip(&capacities).enumerate().map(|(index, ((_, card), has))| {
-            let card = NodeCard { capacity: *has, trusts_jobs: true, ..card.clone() };
+            let card = NodeCard {
+                capacity: *has,
+                pools: jobs::pools(),
+                trusts_jobs: true,
+                ..card.clone()
+            };
             let rate = 1_000_000 - DRIFT + dice.range(0, 2 * DRIFT + 1);
             Host::new(index, Rc::clone(&peers), card, rate)
         });

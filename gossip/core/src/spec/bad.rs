@@ -1,7 +1,8 @@
 //! Why a spec cannot be a job, in the words of its fields.
 
 use super::{
-    AFTER_MAX, COUNT_MAX, GROUPS_MAX, LABELS_MAX, PRIORITIES, SPEC_BYTES_MAX, SPEC_VERSION,
+    AFTER_MAX, COUNT_MAX, GROUPS_MAX, LABELS_MAX, PRIORITIES, RERUNS_MAX, SPEC_BYTES_MAX,
+    SPEC_VERSION,
 };
 use crate::codec::CodecError;
 use crate::constraint::CONSTRAINTS_MAX;
@@ -150,7 +151,7 @@ pub enum BadSpec {
     #[error("heal: it says which of two copies stays, and this job never has two")]
     Heal,
     /// A limit for what is always kept running, or one that is never reached.
-    #[error("reruns: a limit is for a batch, and at most {most}", most = super::RERUNS_MAX)]
+    #[error("reruns: a limit is for a batch, and at most {RERUNS_MAX}")]
     Reruns,
     /// Never again, and elsewhere if its node is silent.
     #[error(
@@ -163,6 +164,12 @@ pub enum BadSpec {
          are on each node, are spread over a label, or must never run twice"
     )]
     Rebalance,
+    /// Too often, or what cannot run elsewhere.
+    #[error(
+        "reschedule: at most {RERUNS_MAX} times, and not what keeps files, shares a network, is on \
+         each node, starts together, or is never to run again"
+    )]
+    Reschedules,
     /// No time at all.
     #[error("time limit: it must be more than 0")]
     TimeLimit,

@@ -7,8 +7,8 @@ use serde::{Deserialize, Serialize};
 
 use super::{
     BadSpec, CLOCKS_VERSION, CONSTRAINT_VERSION, COUNT_MAX, FIRST_VERSION, GPU_VERSION,
-    JOIN_VERSION, LEASE_VERSION, LIFE_VERSION, Program, RERUN_VERSION, SIDECAR_VERSION, TaskSpec,
-    Unknown,
+    JOIN_VERSION, LEASE_VERSION, LIFE_VERSION, Program, READY_VERSION, RERUN_VERSION,
+    SIDECAR_VERSION, TaskSpec, Unknown,
 };
 use crate::constraint::{CONSTRAINTS_MAX, Constraint};
 use crate::container::MountSpec;
@@ -61,6 +61,7 @@ impl GroupSpec {
     pub(super) fn version(&self) -> u32 {
         let has_clocks = |it: &TaskSpec| matches!(&it.run, Program::Container(it) if it.own_clocks);
         match self {
+            _ if self.tasks.iter().any(|it| it.readiness.is_some()) => READY_VERSION,
             _ if self.tasks.len() > 1 => SIDECAR_VERSION,
             _ if self.rebalances => RERUN_VERSION,
             _ if self.tasks.iter().any(has_clocks) => CLOCKS_VERSION,
@@ -121,9 +122,21 @@ impl GroupSpec {
 
     /// Whether a copy leaves files on its node for the next one.
     pub fn keeps_files(&self) -> bool {
-        self.tasks.iter().any(|task| match &task.run {
-            Program::Container(container) => container.mounts.iter().any(MountSpec::is_kept),
-            Program::Process { .. } => false,
+        self.mounts().any(MountSpec::is_kept)
+    }
+
+    /// The names of its volumes, each with whether it may be written to.
+    pub fn volumes(&self) -> impl Iterator<Item = (&str, bool)> {
+        self.mounts().filter_map(|it| match it {
+            MountSpec::Volume { name, read_only, .. } => Some((name.as_str(), !read_only)),
+            MountSpec::Bind { .. } | MountSpec::Tmpfs { .. } => None,
+        })
+    }
+
+    fn mounts(&self) -> impl Iterator<Item = &MountSpec> {
+        self.tasks.iter().flat_map(|task| match &task.run {
+            Program::Container(container) => container.mounts.as_slice(),
+            Program::Process { .. } => &[],
         })
     }
 

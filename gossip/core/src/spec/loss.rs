@@ -6,7 +6,7 @@ use super::{BadSpec, JobKind, JobSpec};
 use crate::id::NodeId;
 use crate::lease::WITNESSES_MIN;
 
-/// The greatest limit to reruns: losses are counted among the last ends that are kept of a slot.
+/// The greatest limit to reruns and to reschedules: they are counted among the last ends that are kept of a slot.
 pub const RERUNS_MAX: u32 = 10;
 
 /// What becomes of a copy whose node is lost, which may be dead or merely cut off.
@@ -80,6 +80,7 @@ impl JobSpec {
         let restarts = self.groups.iter().flat_map(|it| &it.tasks).any(|it| it.restart.is_some());
         let can_move = |it: &super::GroupSpec| !it.packs && it.spread.is_empty();
         let mut moving = self.groups.iter().filter(|it| it.rebalances);
+        let may_be_retried = self.may_move() && !self.runs_once() && !self.gang;
         match () {
             () if self.heal == Heal::Original && self.on_loss != OnLoss::Replace => {
                 Err(BadSpec::Heal)
@@ -89,6 +90,12 @@ impl JobSpec {
             }
             () if self.runs_once() && (self.on_loss != OnLoss::Wait || restarts) => {
                 Err(BadSpec::RunsOnce)
+            }
+            () if self
+                .reschedules
+                .is_some_and(|most| most.get() > RERUNS_MAX || !may_be_retried) =>
+            {
+                Err(BadSpec::Reschedules)
             }
             () if moving.any(|it| !(is_service && self.may_run_twice() && can_move(it))) => {
                 Err(BadSpec::Rebalance)

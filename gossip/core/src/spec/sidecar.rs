@@ -74,7 +74,7 @@ fn flaw(task: &TaskSpec, main: &TaskSpec) -> Option<&'static str> {
         _ if task.resources.gpus > 0 || !task.amounts.is_empty() => {
             "GPUs and named resources are the first task's"
         }
-        _ if task.health.is_some() => {
+        _ if task.health.is_some() || task.readiness.is_some() => {
             "only the first task has a check; that one reaches it at localhost"
         }
         _ if task.restart.is_some() => "it is started again whenever it ends",

@@ -67,6 +67,9 @@ pub struct TaskSpec {
     /// How it is asked whether it is well; as its image says where nothing is given.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub health: Option<HealthSpec>,
+    /// How it is asked whether it is ready. One that is not goes on, and others wait for it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub readiness: Option<Box<HealthSpec>>,
     /// How willingly the kernel kills it when the node runs out of memory, -1000 to 1000;
     /// as its node's agent where none is given. Below 0 only for nodes that trust their jobs.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -115,6 +118,7 @@ impl TaskSpec {
             stop_grace_ms: STOP_GRACE_MS,
             restart: None,
             health: None,
+            readiness: None,
             oom_score_adj: None,
             unknown: Unknown::new(),
         }
@@ -184,6 +188,7 @@ impl TaskSpec {
         self.limits.check()?;
         self.gpus.check(self.resources.gpus)?;
         self.health.as_ref().map_or(Ok(()), HealthSpec::check)?;
+        self.readiness.as_deref().map_or(Ok(()), HealthSpec::check_as_readiness)?;
         if let Some(score) = self.oom_score_adj.filter(|score| !OOM_SCORES.contains(score)) {
             return Err(BadSpec::OomScore(score));
         }

@@ -3,9 +3,11 @@
 //! Part of the spec that is gone to, so that every node reads the same rule. An agent that
 //! does not know it replaces all copies of its own at once, as all did before there was one.
 
+use std::num::NonZeroU32;
+
 use serde::{Deserialize, Serialize};
 
-use super::BadSpec;
+use super::{BadSpec, COUNT_MAX};
 
 /// How many copies are replaced at a time where nothing else is said.
 const PARALLELISM: u32 = 1;
@@ -35,6 +37,9 @@ pub struct UpdateSpec {
     /// Whether a copy that is ready goes on until its successor is, on another node.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub starts_first: bool,
+    /// Where it does: how many of those that are replaced at a time stop first all the same.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub unavailable: Option<NonZeroU32>,
     /// Whether the service goes back to what it ran before when a new copy fails before it is ready.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub rolls_back: bool,
@@ -60,6 +65,7 @@ impl Default for UpdateSpec {
             anew: 0,
             canaries: None,
             starts_first: false,
+            unavailable: None,
             rolls_back: false,
             went_back: None,
         }
@@ -83,6 +89,14 @@ impl UpdateSpec {
     pub fn still_to_come(&self, come: usize) -> usize {
         let most = |most| usize::try_from(most).unwrap_or(usize::MAX);
         self.canaries.map_or(usize::MAX, |it| most(it).saturating_sub(come))
+    }
+
+    /// How many copies there may be too many at a time, and how many too few.
+    pub fn surge_and_unavailable(&self) -> (u32, u32) {
+        let all = NonZeroU32::new(self.parallelism).map_or(COUNT_MAX, NonZeroU32::get);
+        let down =
+            if self.starts_first { self.unavailable.map_or(0, NonZeroU32::get) } else { all };
+        (all.saturating_sub(down), down.min(all))
     }
 
     /// How many slots may be between two generations at once.

@@ -141,6 +141,7 @@ impl Core {
         let late = self.price_of_fetching_late(&call, &spec);
         let mut answer = self.bidder.answer(now.moment, from, &call, &spec, held);
         answer.prices.iter_mut().for_each(|price| *price = price.saturating_add(late));
+        self.price_volumes(&call, &spec, &mut answer.prices);
         // What was called lives as long as the hold that backs the bid.
         let ledger = &self.bidder.ledger;
         self.called.retain(|epoch, _| ledger.held(epoch).is_some());

@@ -13,7 +13,7 @@ use gossip_core::intent::{Edit, JobIntent};
 use gossip_core::moment::Moment;
 use gossip_core::room::Room;
 use gossip_core::slot::Generation;
-use gossip_core::spec::{JobSpec, OnLoss};
+use gossip_core::spec::{JobKind, JobSpec, OnLoss};
 
 use super::Core;
 use crate::effect::{Ack, Ask, Effect, Fate, Kept, Now, Reply, Ticket};
@@ -283,10 +283,11 @@ impl Core {
 
     /// Whether nothing of a job is wanted any more: all slots of a batch have ended, or it was
     /// stopped.
-    pub(super) fn is_over(&self, job: &JobId) -> bool {
+    pub fn is_over(&self, job: &JobId) -> bool {
         let Some((_, spec)) = self.state.spec_of(job) else { return false };
-        let runs_again =
-            spec.schedule.is_some() && self.state.job(job).is_some_and(JobIntent::is_live);
+        // A service may be scaled to nothing for a while.
+        let runs_again = (spec.schedule.is_some() || spec.kind == JobKind::Service)
+            && self.state.job(job).is_some_and(JobIntent::is_live);
         !runs_again && !self.state.wants_any(job)
     }
 

@@ -1,48 +1,23 @@
-//! Describing: what people say of this node, whether it takes new work, and how it is emptied.
+//! Describing: what people say of this node, whether it takes new work, and whether it is emptied.
 //!
 //! All of that is the node's own word, on its card: nobody else can be of another mind about
 //! it, and it judges by it what it bids for. It holds over restarts.
-//!
-//! ```text
-//! cordoned ── no new work; what runs goes on
-//! drained ─┬─ copies of services ──▶ stop, and run elsewhere
-//!          ├─ copies that keep files here stay, unless those may be left behind
-//!          └─ batches end by themselves, or at the deadline and run anew elsewhere
-//! ```
 
 use std::collections::BTreeMap;
-use std::time::Duration;
 
 use gossip_core::fact::{Emptied, Entry, NodeCard, Record};
 use gossip_core::id::NodeId;
 use gossip_core::labels::{self, Labels};
-use gossip_core::moment::{Moment, WallTime};
+use gossip_core::moment::WallTime;
 use gossip_core::pool::{POOLS_MAX, Pools};
 use gossip_core::slot::{Generation, SlotId};
 use gossip_core::spec::GroupSpec;
 
 use super::Core;
+use super::emptying::Emptying;
 use super::noting::SAID_DIRECTLY;
-use crate::allocation::{Allocation, Cause};
+use crate::allocation::Allocation;
 use crate::effect::{Description, Effect, Now};
-
-/// How this node is being emptied, by the clock of this start.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct Emptying {
-    /// When what is left of batches is stopped.
-    until: Moment,
-    leaves_files: bool,
-}
-
-impl Emptying {
-    fn new(now: Now, said: Emptied) -> Self {
-        let left = Duration::from_millis(said.until.0.saturating_sub(now.wall.0).min(LATEST_MS));
-        Self { until: now.moment + left, leaves_files: said.leaves_files }
-    }
-}
-
-/// The longest that batches may go on: a year.
-const LATEST_MS: u64 = 366 * 24 * 3600 * 1000;
 
 impl Core {
     /// What was said of this node before it started again holds still.
@@ -108,30 +83,6 @@ impl Core {
         self.mark(now, jobs);
     }
 
-    /// Stops what is to go by now.
-    pub(super) fn empty(&mut self, now: Now, out: &mut Vec<Effect>) {
-        if self.emptying.is_none() {
-            return;
-        }
-        let goes = |it: &&Allocation| it.stop.is_none() && self.is_to_go(now.moment, it);
-        let going = self.allocations.values().filter(goes).map(|it| it.id.clone());
-        for id in going.collect::<Vec<_>>() {
-            self.stop(now, &id, Cause::Leaving, out);
-        }
-    }
-
-    /// Whether a copy is to run elsewhere by now, for this node is being emptied.
-    pub(super) fn is_to_go(&self, now: Moment, it: &Allocation) -> bool {
-        let Some(emptying) = self.emptying.filter(|emptying| self.may_go(emptying, it)) else {
-            return false;
-        };
-        self.is_service(&it.generation) || emptying.until <= now
-    }
-
-    fn may_go(&self, emptying: &Emptying, it: &Allocation) -> bool {
-        emptying.leaves_files || !self.keeps_files(it)
-    }
-
     /// Whether a copy leaves files here for the next one.
     pub fn keeps_files(&self, it: &Allocation) -> bool {
         self.keeps(&it.claim.slot, &it.generation) || self.takes_files_along(it)
@@ -150,15 +101,6 @@ impl Core {
         let may_go = |group: &&GroupSpec| group.joins().is_none() && !self.keeps(slot, generation);
         let Some(group) = newest.filter(may_go) else { return false };
         self.alive().iter().any(|node| node != by && self.would_take(node, slot, group))
-    }
-
-    /// When batches are stopped for it to be emptied.
-    pub(super) fn emptied_by(&self) -> Option<Moment> {
-        let emptying = self.emptying?;
-        let waits = |it: &Allocation| {
-            it.stop.is_none() && !self.is_service(&it.generation) && self.may_go(&emptying, it)
-        };
-        self.allocations.values().any(waits).then_some(emptying.until)
     }
 }
 

@@ -2,7 +2,7 @@
 //!
 //! Whoever has the lesser claim counts, so a sum over all nodes has each such time once. It begins
 //! when the better claim's log says that it runs, by a clock that adverts let this node compare
-//! with its own; however clocks are set, no more counts than this agent saw its task run.
+//! with its own; however clocks are set, no more counts than its own task ran, agent or no agent.
 //! It is for people: nothing is decided by it.
 
 use std::time::Duration;
@@ -19,28 +19,29 @@ use crate::event::What;
 use crate::ledger::AllocationId;
 
 /// What was counted in this start.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(super) struct Doubles {
-    started: Moment,
     ms: u64,
 }
 
-/// When a clock showed that, which is so many milliseconds `ahead` of this node's.
-fn moment_of(now: Now, at: WallTime, ahead: i64) -> Moment {
-    now.moment - Duration::from_millis(now.wall.0.saturating_add_signed(ahead).saturating_sub(at.0))
+/// When a clock showed that, which is so many milliseconds `ahead` of this node's: as a moment, which
+/// may be before the first one of this start.
+fn moment_of(now: Now, at: WallTime, ahead: i64) -> i64 {
+    signed(now.moment)
+        .saturating_sub_unsigned(now.wall.0.saturating_add_signed(ahead).saturating_sub(at.0))
+}
+
+pub(super) fn signed(at: Moment) -> i64 {
+    at.0.cast_signed()
 }
 
 impl Doubles {
-    pub(super) fn new(started: Moment) -> Self {
-        Self { started, ms: 0 }
-    }
-
     /// One of the two has ended.
     pub(super) fn close(
         &mut self,
         it: &mut Allocation,
         me: NodeId,
-        until: Moment,
+        until: i64,
         out: &mut Vec<Effect>,
     ) {
         if let Some((better, since)) = it.doubled.take() {
@@ -52,12 +53,11 @@ impl Doubles {
         &mut self,
         slot: &SlotId,
         nodes: [NodeId; 2],
-        (since, until): (Moment, Moment),
+        (since, until): (i64, i64),
         out: &mut Vec<Effect>,
     ) {
-        let since = since.max(self.started);
         if since < until {
-            let for_ms = until.0 - since.0;
+            let for_ms = until.abs_diff(since);
             self.ms = self.ms.saturating_add(for_ms);
             out.push(Effect::Tell(What::RanTwice { slot: slot.clone(), nodes, for_ms }));
         }
@@ -65,7 +65,7 @@ impl Doubles {
 }
 
 impl Core {
-    /// For how long tasks of this node ran beside a better claim's, since the agent started.
+    /// For how long tasks of this node ran beside a better claim's, as far as this start found that out.
     pub fn ran_twice(&self) -> Duration {
         Duration::from_millis(self.doubles.ms)
     }
@@ -104,7 +104,7 @@ impl Core {
         now: Now,
         rank: ClaimRank,
         claim: &Claim,
-        since: Moment,
+        since: i64,
         out: &mut Vec<Effect>,
     ) {
         let (me, slot) = (self.me, &claim.slot);
@@ -123,6 +123,7 @@ impl Core {
             && let Phase::Running(own) = it.phase
             && is_doubled
         {
+            let own = if it.launched { signed(own) } else { moment_of(now, it.claim.since, 0) };
             it.doubled.get_or_insert((rank, since.max(own)));
         }
         // A task of a batch may have come to its end here before the two heard of each other.
@@ -131,6 +132,8 @@ impl Core {
         };
         let ended = self.state.outcomes(slot).find(|(own, it)| is_own(own) && it.end.is_final());
         if let Some((_, outcome)) = ended.filter(|_| is_news && claim.restarts == 0) {
+            // When it began is not kept.
+            let since = since.max(signed(self.started));
             self.doubles.count(slot, [me, rank.node], (since, moment_of(now, outcome.at, 0)), out);
         }
     }

@@ -55,6 +55,7 @@ impl Core {
         };
         let lacks = match (view.kind, view.state) {
             (_, JobState::Stopped) => "was stopped",
+            (Some(JobKind::Service), _) if view.wanted == 0 => "has no copies",
             (Some(JobKind::Service), _) if self.state.wanted(&job).iter().all(is_well) => {
                 return None;
             }

@@ -6,6 +6,9 @@
 //! back is read from the log. Once every other living member has, or it was given back too
 //! often, the failure here is the task's end as any other.
 //!
+//! A job may ask that a copy which failed is *rescheduled*: given back so, a few times, and offered
+//! first to a node that has not had it.
+//!
 //! Only what does not run may be given back: nothing is ever doubled by it. What has files here
 //! from when it ran waits for room: elsewhere it would begin without them.
 
@@ -13,7 +16,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use gossip_core::fact::TaskEnd;
-use gossip_core::id::JobId;
+use gossip_core::id::{JobId, NodeId};
 use gossip_core::market::Decline;
 use gossip_core::moment::Moment;
 use gossip_core::slot::{Generation, GroupName, SlotId};
@@ -34,6 +37,9 @@ const AWAY_MAX: Duration = Duration::from_secs(60);
 /// Whatever is given back leaves an outcome in the log, so a slot of one generation is not
 /// given back more often. Where one node alone has room for it, that is some ten minutes.
 pub(super) const TIMES_MAX: usize = 16;
+
+/// So often in a row a service's copy is started again on its node before it is rescheduled.
+const RESTARTS_FIRST: u32 = 2;
 
 /// For how many groups it is remembered; the oldest job goes first.
 const GROUPS_MAX: usize = 1024;
@@ -139,15 +145,48 @@ impl Core {
         if has_left_files || self.home(slot, generation) == Some(self.me) {
             return false;
         }
-        let by: Vec<_> = self
-            .state
-            .outcomes(slot)
-            .filter(|(rank, _)| rank.generation == *generation)
-            .filter(|(_, outcome)| matches!(outcome.end, TaskEnd::GivenBack { .. }))
-            .map(|(rank, _)| rank.node)
-            .collect();
+        let by = self.givers(slot, generation);
         let mut others = self.alive().into_iter().filter(|node| *node != self.me);
         // Since it ran here, things may have changed elsewhere, too.
         by.len() < TIMES_MAX && others.any(|node| it.has_run || !by.contains(&node))
+    }
+
+    /// Who gave a slot back, the last one last.
+    fn givers(&self, slot: &SlotId, generation: &Generation) -> Vec<NodeId> {
+        let ends = self.state.outcomes(slot).filter(|(rank, _)| rank.generation == *generation);
+        let given = ends.filter(|(_, it)| matches!(it.end, TaskEnd::GivenBack { .. }));
+        given.map(|(rank, _)| rank.node).collect()
+    }
+
+    /// Whether a copy whose task ended so is placed anew; `is_last` if it would not be started again.
+    pub(super) fn is_rescheduled(&self, id: &AllocationId, end: &TaskEnd, is_last: bool) -> bool {
+        let Some(it) = self.allocations.get(id).filter(|it| it.stop.is_none()) else {
+            return false;
+        };
+        let most = self.state.spec_of(&id.slot.job).and_then(|(_, spec)| spec.reschedules);
+        most.is_some_and(|most| {
+            let has_failed = match self.is_service(&it.generation) {
+                true => it.streak >= RESTARTS_FIRST,
+                false => is_last && !end.is_success(),
+            };
+            has_failed
+                && end.is_final()
+                && !self.keeps_files(it)
+                && self.givers(&id.slot, &it.generation).len() < most.get() as usize
+        })
+    }
+
+    /// Of those with room for a slot that is rescheduled, the one that had it longest ago, or never.
+    pub(super) fn untried(&self, slot: &SlotId, generation: &Generation) -> Option<NodeId> {
+        self.state.spec_of(&slot.job)?.1.reschedules?;
+        let by = Some(self.givers(slot, generation)).filter(|by| !by.is_empty())?;
+        let group = self.state.spec(&generation.spec)?.group(&slot.group)?;
+        let takers = self
+            .least_prices(group)
+            .into_iter()
+            .filter(|(node, _)| self.would_take(node, slot, group));
+        let best =
+            takers.min_by_key(|(node, price)| (by.iter().rposition(|it| it == node), *price));
+        best.map(|(node, _)| node)
     }
 }

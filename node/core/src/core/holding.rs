@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use gossip_core::fact::{Claim, ClaimState, Entry, Outcome, Record, TaskEnd};
-use gossip_core::health::{Health, HealthSpec, HealthState};
+use gossip_core::health::{Health, HealthSpec};
 use gossip_core::id::NodeId;
 use gossip_core::market::Message;
 use gossip_core::slot::{Epoch, Generation, SlotId};
@@ -16,7 +16,7 @@ use gossip_core::spec::{JobKind, JobSpec, TaskSpec};
 
 use super::joining::Joins;
 use super::leasing::lease_for;
-use super::{Called, Core};
+use super::{Called, Core, checking, doubling};
 use crate::allocation::{Allocation, Cause, Over, PARTED, Phase, RESTART_FORGIVEN};
 use crate::effect::{Effect, Now, Ticket};
 use crate::event::What;
@@ -95,6 +95,7 @@ impl Core {
                 gpus,
                 items: self.bidder.ledger.items(&id),
                 ailing: None,
+                readiness: None,
             };
             claims.push((id, claim, task.clone()));
         }
@@ -221,6 +222,7 @@ impl Core {
         it.has_run = true;
         let start = it.restarts;
         self.part(id, Some(start), out);
+        self.note_volumes(id);
         let Some(it) = self.allocations.get_mut(id) else { return };
         self.given_back.forgive(&id.slot, &it.generation);
         let grace_ms = it.grace_ms();
@@ -238,6 +240,7 @@ impl Core {
         it.trial = trial.map(|watched| now.moment + watched);
         it.claim.on_trial = trial.is_some();
         it.claim.health = is_checked.then(Health::starting);
+        it.claim.readiness = it.task.as_ref().and_then(checking::unasked);
         it.claim.ailing = it.ailing();
         let claim = it.claim.clone();
         if let Some(until) = it.lease.as_ref().and_then(Lease::until) {
@@ -247,52 +250,6 @@ impl Core {
         out.push(Effect::Tell(What::of_claim(self.me, &claim)));
         self.append(vec![Entry::Fact(Record::Claim(claim))], out);
         self.tend_sidecars(now, id, out);
-    }
-
-    /// A task that runs was held still, or goes on. It is as much claimed as before.
-    pub(super) fn held(&mut self, id: &AllocationId, paused: bool, out: &mut Vec<Effect>) {
-        let runs =
-            |it: &&mut Allocation| it.stop.is_none() && matches!(it.phase, Phase::Running(_));
-        let Some(it) = self.allocations.get_mut(id).filter(runs) else { return };
-        if it.claim.paused != paused {
-            it.claim.paused = paused;
-            let claim = it.claim.clone();
-            self.append(vec![Entry::Fact(Record::Claim(claim))], out);
-        }
-    }
-
-    /// The checks of a task that runs came to something else. A service's that is not well
-    /// is started again, as if it had ended by itself, unless its job spares it; of a batch's it
-    /// is only told.
-    pub(super) fn checked(
-        &mut self,
-        now: Now,
-        id: &AllocationId,
-        health: Health,
-        out: &mut Vec<Effect>,
-    ) {
-        let runs =
-            |it: &&mut Allocation| it.stop.is_none() && matches!(it.phase, Phase::Running(_));
-        let Some(it) = self.allocations.get_mut(id).filter(runs) else { return };
-        let state = health.state;
-        if it.claim.health.as_ref().is_some_and(|before| before.state == state) {
-            return;
-        }
-        it.unproven &= state == HealthState::Starting || !it.claim.is_ready();
-        it.claim.health = Some(health);
-        if state == HealthState::Healthy {
-            (it.trial, it.claim.on_trial) = (None, false);
-        }
-        let claim = it.claim.clone();
-        let grace_ms = it.grace_ms();
-        let spares = it.task.as_ref().is_some_and(TaskSpec::is_spared);
-        let is_service = self.is_service(&claim.generation);
-        out.push(Effect::Tell(What::of_claim(self.me, &claim)));
-        self.append(vec![Entry::Fact(Record::Claim(claim))], out);
-        if state == HealthState::Unhealthy && is_service {
-            self.fails(now, id, "its check failed", out);
-            out.extend((!spares).then(|| Effect::Stop { id: id.clone(), grace_ms }));
-        }
     }
 
     pub(super) fn ended(
@@ -308,7 +265,7 @@ impl Core {
             return;
         };
         it.unproven &= !it.claim.is_ready();
-        self.doubles.close(it, self.me, now.moment, out);
+        self.doubles.close(it, self.me, doubling::signed(now.moment), out);
         let kind = self.state.spec(&it.generation.spec).map_or(JobKind::Batch, |spec| spec.kind);
         let unheard = it.lease.as_mut().and_then(|lease| lease.ended(&end));
         let parted =
@@ -340,14 +297,19 @@ impl Core {
             // What it came to is not undone by what was decided while its sidecars stopped.
             it.stop = stop;
         }
-        if is_last || it.stop.is_some() {
-            return self.finish(now, id, end, out);
-        }
         if let Phase::Running(since) = it.phase
             && now.moment.since(since) >= RESTART_FORGIVEN
         {
             it.streak = 0;
         }
+        if self.is_rescheduled(id, &end, is_last) {
+            let reason = format!("it failed here: {end}");
+            return self.finish(now, id, TaskEnd::GivenBack { reason }, out);
+        }
+        let goes_on = |it: &&mut Allocation| !is_last && it.stop.is_none();
+        let Some(it) = self.allocations.get_mut(id).filter(goes_on) else {
+            return self.finish(now, id, end, out);
+        };
         // Whoever lacks leave waits for that, and for nothing else.
         let pause = if is_to_blame { it.pause() } else { Duration::ZERO };
         it.phase = Phase::Waiting(now.moment + pause);

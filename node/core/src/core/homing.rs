@@ -3,13 +3,57 @@
 //! What the last copy of a slot left in its volumes only the node that ran it has. Where that
 //! one bids, the slot is its own, whatever others would take for it. Where it is gone or has no
 //! room, to run without those files is what people expect of a service.
+//!
+//! Any other job that names a volume is drawn to where that is by the prices: a backup, the next run
+//! of a schedule, a service that was stopped and is run anew.
 
 use gossip_core::id::NodeId;
+use gossip_core::market::Call;
 use gossip_core::slot::{Generation, SlotId};
+use gossip_core::spec::{GroupSpec, JobKind, JobSpec};
 
 use super::Core;
+use crate::allocation::Allocation;
+use crate::ledger::AllocationId;
+
+/// What a volume adds to a price where nobody writes to it; twice that where it is not at all. It
+/// outweighs hundreds of copies on one node.
+const VOLUME_PRICE: u64 = 1_000_000;
 
 impl Core {
+    /// Adds to this node's prices what it lacks of a group's volumes. Of a service only one copy is
+    /// better off for them: the others are to be elsewhere.
+    pub(crate) fn price_volumes(&self, call: &Call, spec: &JobSpec, prices: &mut [u64]) {
+        for (name, _) in spec.group(&call.group).into_iter().flat_map(GroupSpec::volumes) {
+            let is_written =
+                self.allocations.values().any(|it| self.written_by(it).any(|it| it == name));
+            let lack = if is_written {
+                0
+            } else {
+                2 - u64::from(self.bidder.stock.volumes.contains(name))
+            };
+            let copies = self.bidder.ledger.copies(&call.job, &call.group);
+            for (nth, price) in (copies..).zip(prices.iter_mut()) {
+                let lack = if spec.kind == JobKind::Service && nth > 0 { 2 } else { lack };
+                *price = price.saturating_add(lack * VOLUME_PRICE);
+            }
+        }
+    }
+
+    /// A task runs: its volumes are here, long before anybody looks at the disk.
+    pub(super) fn note_volumes(&mut self, id: &AllocationId) {
+        let names = self.allocations.get(id).into_iter().flat_map(|it| self.written_by(it));
+        let names: Vec<_> = names.map(str::to_owned).collect();
+        self.bidder.stock.volumes.extend(names);
+    }
+
+    fn written_by(&self, it: &Allocation) -> impl Iterator<Item = &str> + use<'_> {
+        let group =
+            self.state.spec(&it.generation.spec).and_then(|spec| spec.group(&it.id.slot.group));
+        let all = group.into_iter().flat_map(GroupSpec::volumes);
+        all.filter_map(|(name, is_written)| is_written.then_some(name))
+    }
+
     /// The node that has what the last copy of a slot kept; `None` where nothing is kept.
     pub(super) fn home(&self, slot: &SlotId, generation: &Generation) -> Option<NodeId> {
         let spec = self.state.spec(&generation.spec)?;

@@ -11,6 +11,9 @@ use crate::effect::{Effect, Now};
 /// A large job is looked at again at most this often for each thousand of its slots.
 const LOOK_PER_THOUSAND_SLOTS: Duration = Duration::from_millis(2);
 
+/// And so many times less often while another node drives it.
+const LED_RARER: u32 = 5;
+
 impl Core {
     /// Jobs to be looked at again, large ones not too often.
     pub(super) fn mark(&mut self, now: Now, jobs: impl IntoIterator<Item = JobId>) {
@@ -19,7 +22,8 @@ impl Core {
                 .state
                 .spec_of(&job)
                 .map_or(0, |(_, spec)| spec.groups.iter().map(|group| group.count).sum::<u32>());
-            let gap = LOOK_PER_THOUSAND_SLOTS * (slots / 1000);
+            let is_led = self.drives.get(&job).is_some_and(|it| !it.own && it.other.is_some());
+            let gap = LOOK_PER_THOUSAND_SLOTS * (slots / 1000) * if is_led { LED_RARER } else { 1 };
             let earliest = self.looked.get(&job).map_or(now.moment, |at| *at + gap);
             let next = self.dirty.entry(job).or_insert(earliest);
             *next = (*next).min(earliest).max(now.moment);

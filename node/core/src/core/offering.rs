@@ -1,8 +1,7 @@
 //! Offering: what a call for an array left open stays to be drawn by those who were full. Their
 //! side is `drawing`.
 //!
-//! While they draw, and nobody else shows room, no call is made: a slow member holds nobody up,
-//! and a task costs as much among fifty as among two.
+//! While they draw, and nobody else shows room, no call is made: a slow member holds nobody up.
 //!
 //! Must never give a slot that the call did not name, nor any once another driver was heard: only
 //! of those have all said that they do not have them.

@@ -192,7 +192,9 @@ impl Core {
         let is_open = |slot: &SlotId| {
             pending.is_none_or(|pending| !pending.contains_key(slot))
                 && (!self.is_claimed(slot, only, counts)
-                    || (starts_first && self.awaits_successor(slot, &runs(slot))))
+                    || (starts_first
+                        && !roll.goes_first(slot)
+                        && self.awaits_successor(slot, &runs(slot))))
         };
         // There are very many slots in some arrays, and few of them can run at once.
         let most = self.at_once(job);
@@ -314,7 +316,8 @@ impl Core {
         }
         let home = |slot: &SlotId| {
             let partner = self.partner_home(slot, &generation).flatten();
-            Some((slot.index, partner.or_else(|| self.home(slot, &generation))?))
+            let home = partner.or_else(|| self.home(slot, &generation));
+            Some((slot.index, home.or_else(|| self.untried(slot, &generation))?))
         };
         let homes = lot.iter().filter_map(home).collect();
         let doubted = if self.waits_for_lost(job) {
@@ -366,7 +369,9 @@ impl Core {
     fn hurry(&self, now: Now, lot: &Lot, spec: &JobSpec) -> Option<Hurry> {
         let until = self.drives.get(&lot.job)?.hurries_until.filter(|until| now.moment < *until)?;
         let is_plain = lot.homes.is_empty() && lot.doubted.is_empty() && !lot.all_or_none;
-        let group = spec.group(&lot.group).filter(|it| is_plain && it.spread.is_empty())?;
+        let is_told_by_adverts =
+            |it: &&GroupSpec| it.spread.is_empty() && it.volumes().next().is_none();
+        let group = spec.group(&lot.group).filter(|_| is_plain).filter(is_told_by_adverts)?;
         Some(Hurry::new(until, lot.indices.len(), self.least_prices(group)))
     }
 

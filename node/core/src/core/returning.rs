@@ -15,7 +15,7 @@ use gossip_core::spec::{JobSpec, STOP_GRACE_MS};
 use gossip_core::twin::Twin;
 
 use super::leasing::lease_left;
-use super::{Core, Finds, Found};
+use super::{Core, Finds, Found, checking};
 use crate::allocation::{Allocation, Cause, Phase};
 use crate::effect::{Effect, Now};
 use crate::footprint::{Footprint, Tenant};
@@ -56,6 +56,9 @@ impl Core {
             if claim.state != ClaimState::Running {
                 (claim.health, claim.on_trial, claim.ailing) = (None, false, None);
             }
+            let unasked = || group?.tasks.first().and_then(checking::unasked);
+            claim.readiness =
+                claim.readiness.or_else(unasked).filter(|_| claim.state == ClaimState::Running);
             // For how long it was watched already is not known.
             let trial = self.trial_of(&claim.generation).filter(|_| claim.on_trial);
             claim.on_trial = trial.is_some();

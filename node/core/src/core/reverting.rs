@@ -74,7 +74,8 @@ impl Core {
         let others = || self.state.claims(slot).filter(|(_, claim)| claim.epoch != id.epoch);
         let beside = others().filter(|(node, _)| !self.is_lost(node)).map(|(_, it)| it.generation);
         let ends = self.state.outcomes(slot).map(|(_, outcome)| outcome);
-        let ran = ends.filter(|it| !matches!(it.end, TaskEnd::GivenBack { .. }));
+        // One that was rescheduled has run, perhaps for weeks.
+        let ran = ends.filter(|it| it.restarts > 0 || !matches!(it.end, TaskEnd::GivenBack { .. }));
         let all = ran.map(|it| it.generation).chain(others().map(|(_, it)| it.generation));
         let replaced = beside.max().or_else(|| all.max())?;
         let since = self.state.job(&slot.job)?.generations.range(replaced..);

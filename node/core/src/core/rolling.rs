@@ -51,8 +51,8 @@ impl Core {
         roll: &Roll,
         out: &mut Vec<Effect>,
     ) {
-        let it = self.allocations.get(id).filter(|it| !self.serves_on(&it.claim));
-        let Some(it) = it else { return };
+        let goes = |it: &&Allocation| roll.goes_first(&id.slot) || !self.serves_on(&it.claim);
+        let Some(it) = self.allocations.get(id).filter(goes) else { return };
         let is_told = self.card.cordoned;
         let leaves_it = is_told && self.is_left(&self.me, &id.slot, &it.generation);
         if self.hindrance().is_some() || is_told != leaves_it {
@@ -65,14 +65,25 @@ impl Core {
         let is_prepared = is_told || self.is_prepared(id, roll.newest(), out);
         let turn = roll.generation(&id.slot);
         if is_prepared && self.allocations.get(id).is_some_and(|it| it.generation < turn) {
-            // It may take long to end, and keeps its turn should another update come meanwhile.
-            if let Some(it) = self.allocations.get_mut(id).filter(|it| it.claim.is_ready()) {
-                it.claim.on_trial = true;
-                let claim = it.claim.clone();
-                self.append(vec![Entry::Fact(Record::Claim(claim))], out);
-            }
-            self.stop(now, id, Cause::Unwanted, out);
+            self.stop_in_turn(now, id, Cause::Unwanted, out);
         }
+    }
+
+    /// A copy may take long to end: it says that it is not ready, and so keeps its turn whoever else
+    /// is to go meanwhile.
+    pub(super) fn stop_in_turn(
+        &mut self,
+        now: Now,
+        id: &AllocationId,
+        cause: Cause,
+        out: &mut Vec<Effect>,
+    ) {
+        if let Some(it) = self.allocations.get_mut(id).filter(|it| it.claim.is_ready()) {
+            it.claim.on_trial = true;
+            let claim = it.claim.clone();
+            self.append(vec![Entry::Fact(Record::Claim(claim))], out);
+        }
+        self.stop(now, id, cause, out);
     }
 
     /// Whether a copy goes on until its successor is ready. One that is not ready has nothing to

@@ -148,7 +148,7 @@ impl Core {
     }
 
     /// What is free on a node, as it last said.
-    fn free(&self, node: &NodeId) -> Resources {
+    pub(super) fn free(&self, node: &NodeId) -> Resources {
         if *node == self.me {
             return self.bidder.ledger.free();
         }

@@ -15,6 +15,7 @@ mod forecasting;
 mod gathering;
 mod giving;
 mod healing;
+mod homing;
 mod hurrying;
 mod joining;
 mod keeping;
@@ -103,6 +104,7 @@ pub(crate) fn allocation() -> Allocation {
         health: None,
         on_trial: false,
         ailing: None,
+        readiness: None,
         items: Default::default(),
         gpus: Vec::new(),
     };

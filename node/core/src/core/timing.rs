@@ -9,7 +9,8 @@
 //! What was due while nobody was there to begin it is made up for, the last of it once. A run waits for
 //! the one before it to end. Old runs go, but for the last few.
 //!
-//! Must never: begin a run by a clock that most members' clocks contradict.
+//! Must never: begin a run by a clock that most members' clocks contradict, nor by what this node knew
+//! before it started, as long as others may know better.
 
 use std::time::Duration;
 
@@ -27,6 +28,13 @@ use crate::event::What;
 
 /// After so long the next in a job's order steps in.
 const TURN_MS: u64 = 5000;
+
+/// For so long a node that has just started listens, once it has heard a member, for what was begun
+/// or stopped while it was away.
+const CAUGHT_UP_AFTER: Duration = Duration::from_secs(3);
+
+/// And for so long it waits to hear one: networks come up later than hosts.
+const ALONE_AFTER: Duration = Duration::from_secs(60);
 
 /// How often it is looked again for what is due now, and for what will be: clocks are set.
 const LOOK_SOON: Duration = Duration::from_secs(1);
@@ -73,12 +81,19 @@ impl Core {
     fn begins(&self, now: Now, job: &JobId, due: WallTime) -> bool {
         let rank = rendezvous::rank(job.as_bytes(), &self.me, &self.alive()) as u64;
         let is_its_turn = now.wall.0 >= due.0.saturating_add(rank.saturating_mul(TURN_MS));
-        let is_able = self.hindrance().is_none() && self.clock_is_off().is_none();
+        let is_able =
+            self.hindrance().is_none() && self.clock_is_off().is_none() && self.has_caught_up(now);
         // Whoever begins a run places it, and no witness would keep a second one from doing so.
         let is_single =
             self.state.spec_of(job).is_some_and(|(_, it)| it.is_pinned() || it.runs_once());
         let is_its_turn = if is_single { !self.leaves_placing(job) } else { is_its_turn };
         is_its_turn && is_able && !self.runs_of(job).any(|(_, run)| !self.is_over(&run))
+    }
+
+    fn has_caught_up(&self, now: Now) -> bool {
+        let by =
+            self.heard_since.map_or(self.started + ALONE_AFTER, |since| since + CAUGHT_UP_AFTER);
+        now.moment >= by || self.others().next().is_none()
     }
 
     fn begin_run(

@@ -13,13 +13,14 @@ use gossip_core::id::{JobId, NodeId};
 use gossip_core::market::Message;
 use gossip_core::moment::Moment;
 use gossip_core::slot::{ClaimRank, SlotId};
-use gossip_core::spec::Heal;
+use gossip_core::spec::{Heal, JobKind, JobSpec};
 
 use super::Core;
 use crate::allocation::{Allocation, Cause, Phase};
 use crate::effect::{Dice, Effect, Now};
 use crate::event::What;
 use crate::ledger::AllocationId;
+use crate::roll::Roll;
 
 /// How long an answer to a probe is waited for before it is sent again.
 pub(super) const PROBE_EVERY: Duration = Duration::from_millis(500);
@@ -29,6 +30,9 @@ const READY_FOR: Duration = Duration::from_secs(1);
 
 /// The start deadline: for so long a better claim may try to become ready beside a copy that is.
 const READY_BY: Duration = Duration::from_secs(15);
+
+/// The same for the one that has the files, which may take long to be put in order after a crash.
+const READY_WITH_FILES_BY: Duration = Duration::from_secs(3600);
 
 /// What the log says of a node that was silent for longer may be over: it may be starting anew.
 const HEARD_WITHIN: Duration = Duration::from_millis(1500);
@@ -60,7 +64,15 @@ impl Core {
             } else if is_late {
                 self.stop(now, &id, Cause::Superseded, out);
             } else if let Some(better) = self.better_claim(it) {
-                self.outranked(now, dice, &id, better, out);
+                let goes = |roll: &&Roll| {
+                    roll.goes_first(&id.slot)
+                        && it.generation < better.generation
+                        && better.generation >= roll.generation(&id.slot)
+                };
+                match roll.as_ref().filter(goes) {
+                    Some(_) => self.stop_in_turn(now, &id, Cause::Superseded, out),
+                    None => self.outranked(now, dice, &id, better, out),
+                }
             } else if let Some(it) = self.allocations.get_mut(&id) {
                 it.probe = None;
                 if let Some(roll) = roll.as_ref().filter(|roll| it.generation < roll.newest()) {
@@ -91,12 +103,14 @@ impl Core {
         });
         let others = others.filter(|(node, _)| **node != self.me && !self.is_lost(node));
         let silence = others.filter_map(|(node, _)| self.silence(node, now.moment)).min();
+        let has_files = self.allocations.get(id).is_some_and(|it| self.has_first_files(it));
+        let patience = if has_files { READY_WITH_FILES_BY } else { READY_BY };
         let Some(it) = self.allocations.get_mut(id) else { return false };
         it.lagging = it.lagging.or(Some(now.moment)).filter(|_| silence.is_some());
         let again =
             if silence > Some(HEARD_WITHIN) { now.moment + PROBE_EVERY } else { now.moment };
         let due =
-            it.lagging.map(|since| again.max(since.max(self.liveness.listens_since()) + READY_BY));
+            it.lagging.map(|since| again.max(since.max(self.liveness.listens_since()) + patience));
         self.has_come(now, id.slot.job, due)
     }
 
@@ -112,11 +126,20 @@ impl Core {
         let own = it.claim.rank(self.me);
         let claims = self.state.claims(&it.id.slot).filter(|(node, _)| !self.is_lost(node));
         let claims = claims.filter(|(node, claim)| **node != self.me || claim.rank(self.me) > own);
-        // What its node lost has nothing that would be worth keeping.
-        let is_gone = it.phase == Phase::Stranded;
+        // What its node lost has nothing that would be worth keeping, but for its files.
+        let is_gone = it.phase == Phase::Stranded && !self.has_first_files(it);
         let is_better = |rank: &ClaimRank| self.outranks(rank, &own) || (is_gone && *rank > own);
         let better = claims.map(|(node, claim)| claim.rank(*node)).filter(is_better);
         better.reduce(|best, next| if self.outranks(&next, &best) { next } else { best })
+    }
+
+    /// Whether a copy has files here for whose sake it is to outlast whatever replaced it.
+    fn has_first_files(&self, it: &Allocation) -> bool {
+        let stays = |spec: &JobSpec| spec.heal == Heal::Original && spec.kind == JobKind::Service;
+        let is_first = self.state.claims(&it.id.slot).all(|(_, other)| other.epoch >= it.id.epoch);
+        is_first
+            && self.state.spec(&it.generation.spec).is_some_and(stays)
+            && self.keeps(&it.id.slot, &it.generation)
     }
 
     /// Whether of two claims for a slot the one stays. Of one generation that is for its spec to say,

@@ -76,6 +76,7 @@ impl Core {
             most => call.indices.truncate(most.unwrap_or(usize::MAX)),
         }
         let mut answer = self.bidder().estimate(now, self.me(), &call, &question.spec);
+        self.price_volumes(&call, &question.spec, &mut answer.prices);
         if answer.decline.is_none() && left < asked {
             let namespace = &question.spec.namespace;
             answer.decline = Some(not_bidding(&format!("the quota of {namespace} leaves {left}")));

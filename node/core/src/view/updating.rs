@@ -1,7 +1,7 @@
 //! How far an update of a service is, and what it waits for, in words.
 
 use gossip_core::fact::{Claim, ClaimState};
-use gossip_core::health::HealthState;
+use gossip_core::health::{Health, HealthState};
 use gossip_core::id::{JobId, NodeId};
 use gossip_core::slot::{Generation, SlotId};
 use gossip_core::spec::{JobKind, TaskSpec};
@@ -31,6 +31,17 @@ pub struct Updating {
     /// Whether the others stay as they are until somebody lets the update go on.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub held: bool,
+}
+
+/// What keeps a copy that runs from being ready, beside its health.
+pub(super) fn unready(claim: &Claim) -> Option<String> {
+    match claim.readiness.as_deref() {
+        Some(Health { state: HealthState::Starting, .. }) => Some("not ready yet".to_owned()),
+        Some(Health { state: HealthState::Unhealthy, output }) => {
+            Some(format!("not ready: {output}"))
+        }
+        _ => claim.ailing.as_deref().map(str::to_owned),
+    }
 }
 
 impl Core {
@@ -95,13 +106,17 @@ impl Core {
         let health = claim.health.as_ref().map(|health| health.state);
         let group = self.state().spec(&newest.spec).and_then(|spec| spec.group(&slot.group));
         let spares = group.iter().flat_map(|group| &group.tasks).any(TaskSpec::is_spared);
-        let stuck =
-            claim.restarts >= STUCK_AFTER || (spares && health == Some(HealthState::Unhealthy));
+        let is_late = claim.readiness.as_ref().is_some_and(|it| it.state == HealthState::Unhealthy);
+        let stuck = is_late
+            || claim.restarts >= STUCK_AFTER
+            || (spares && health == Some(HealthState::Unhealthy));
         let what = match (&claim.state, health) {
             (ClaimState::Waiting { last }, _) => last.to_string(),
             (_, Some(HealthState::Unhealthy)) => "its check failed".to_owned(),
             (_, Some(HealthState::Starting)) => "no check of it went well yet".to_owned(),
-            (ClaimState::Running, _) => "it runs, and is watched for a while".to_owned(),
+            (ClaimState::Running, _) => {
+                unready(claim).unwrap_or_else(|| "it runs, and is watched for a while".to_owned())
+            }
             _ => "it is being started".to_owned(),
         };
         let again = match claim.restarts {

@@ -1,5 +1,5 @@
 //! What this node has of images, as its bids and adverts must know it: ids, how fast others come,
-//! and how much room there is.
+//! and how much room there is; and which volumes.
 
 use std::path::Path;
 use std::time::Duration;
@@ -24,7 +24,9 @@ pub(in crate::agent) async fn tell(doors: Doors, to: mpsc::Sender<Stock>) {
         // One of which some is damaged has to be fetched again.
         let ids = images.filter(|info| info.damaged.is_empty());
         let held = ids.map(|info| ContentHash::new(*info.id.as_bytes())).collect();
-        let stock = Stock { held, link: doors.shares.worth(), disk };
+        let as_told = |_unread| told.as_ref().map(|it| it.volumes.clone()).unwrap_or_default();
+        let volumes = doors.runtime.volumes().await.unwrap_or_else(as_told);
+        let stock = Stock { held, link: doors.shares.worth(), disk, volumes };
         if told.as_ref() != Some(&stock) {
             told = Some(stock.clone());
             if to.send(stock).await.is_err() {

@@ -112,7 +112,7 @@ pub(crate) async fn needed(doors: &Doors, need: Need) -> Result<Vec<Digest>, Gon
             });
             ids.map(move |id| (job, Digest::new(*id.as_bytes())))
         });
-        ids.filter(|(job, _)| state.wants_any(job)).map(|(_, id)| id).collect()
+        ids.filter(|(job, _)| !core.is_over(job)).map(|(_, id)| id).collect()
     };
     doors.agent.look(look).await
 }

@@ -252,8 +252,7 @@ async fn resolve(
     here: &Here,
 ) -> Result<(PathBuf, Metadata), Flaw> {
     let failed = |error| Flaw::path(field, path, &error);
-    let leads_to = tokio::fs::canonicalize(path).await.map_err(failed)?;
-    let found = tokio::fs::metadata(&leads_to).await.map_err(failed)?;
+    let (leads_to, found) = follow(path.into()).await.map_err(failed)?;
     let own = here.private().any(|dir| leads_to.starts_with(dir) || dir.starts_with(&leads_to));
     // Whoever listens there takes orders from whoever may open it: Docker's, or this agent's.
     let guarded =
@@ -269,6 +268,15 @@ async fn resolve(
     Ok((leads_to, found))
 }
 
+/// Where a path leads, and what is there.
+async fn follow(path: PathBuf) -> std::io::Result<(PathBuf, Metadata)> {
+    let look = move || {
+        let leads_to = path.canonicalize()?;
+        leads_to.metadata().map(|found| (leads_to, found))
+    };
+    tokio::task::spawn_blocking(look).await?
+}
+
 /// Devices that are the machine's memory, its ports or its log: character devices 1:1, 1:2,
 /// 1:4, 1:11 and 1:12 of Linux.
 const MACHINE: [u32; 5] = [1, 2, 4, 11, 12];
@@ -278,8 +286,7 @@ const DEVICES: &str = "container.devices";
 async fn open_to_jobs(device: &Path, here: &Here) -> Result<PathBuf, Flaw> {
     let shown = device.display().to_string();
     let failed = |error| Flaw::path(DEVICES, &shown, &error);
-    let source = tokio::fs::canonicalize(device).await.map_err(failed)?;
-    let found = tokio::fs::metadata(&source).await.map_err(failed)?;
+    let (source, found) = follow(device.into()).await.map_err(failed)?;
     let kind = found.file_type();
     if !kind.is_block_device() && !kind.is_char_device() {
         return Err(Flaw::new(DEVICES, format!("{shown} is no device"))

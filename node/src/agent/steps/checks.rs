@@ -1,4 +1,4 @@
-//! When tasks are asked whether they are well, one check of each at a time.
+//! When tasks are asked whether they are well and whether they are ready, each once at a time.
 //!
 //! ```text
 //! Started ─▶ its check is found: of its job, or of its image
@@ -15,7 +15,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use gossip_core::health::{Check, Health, HealthState};
+use gossip_core::health::{Check, Concern, Health, HealthState};
 use runtime::TaskId;
 use starling_core::allocation::Phase;
 use starling_core::effect::Input;
@@ -31,10 +31,13 @@ use super::{Done, Running};
 /// tasks has other things to do as well. The others wait, which their time does not count.
 const CHECKS_AT_ONCE: usize = 32;
 
+/// Who is asked what.
+pub(super) type Asked = (TaskId, Concern);
+
 /// All tasks that are asked.
 #[derive(Debug)]
 pub(super) struct Checks {
-    watched: BTreeMap<TaskId, Watched>,
+    watched: BTreeMap<Asked, Watched>,
     turns: Arc<Semaphore>,
 }
 
@@ -51,17 +54,28 @@ impl Default for Checks {
     }
 }
 
+fn news(concern: Concern, id: AllocationId, health: Health) -> Input {
+    match concern {
+        Concern::Health => Input::Checked { id, health },
+        Concern::Readiness => Input::Readied { id, health },
+    }
+}
+
 impl Running {
     /// A task runs: it is found out whether it is to be asked.
     pub(super) fn begin_checks(&mut self, id: &AllocationId) {
         let task = self.starts.get(id).and_then(|start| naming::task_id(id, *start));
         let it = self.core.allocations().get(id).and_then(|it| it.task.as_ref());
         let (Some(task), Some(spec)) = (task, it) else { return };
+        if let Some(check) = spec.readiness.as_ref().and_then(|it| it.as_readiness()) {
+            let found = Done::ToBeChecked((task.clone(), Concern::Readiness), id.clone(), check);
+            self.work.spawn(std::future::ready(found));
+        }
         if health::may_have_check(spec) {
             let (runtime, spec, id) = (self.runtime.clone(), spec.clone(), id.clone());
             self.work.spawn(async move {
                 match health::check_of(&runtime, &spec).await {
-                    Some(check) => Done::ToBeChecked(task, id, check),
+                    Some(check) => Done::ToBeChecked((task, Concern::Health), id, check),
                     None => Done::Nothing,
                 }
             });
@@ -69,25 +83,29 @@ impl Running {
     }
 
     /// It is asked from now on. What is to be told of it at once.
-    pub(super) fn watch(&mut self, task: TaskId, id: AllocationId, check: Check) -> Vec<Input> {
+    pub(super) fn watch(&mut self, task: Asked, id: AllocationId, check: Check) -> Vec<Input> {
         let Some(it) = self.core.allocations().get(&id) else { return Vec::new() };
         let runs = matches!(it.phase, Phase::Running(_)) && it.stop.is_none();
-        if !runs || self.tasks.get(&task) != Some(&id) {
+        if !runs || self.tasks.get(&task.0) != Some(&id) {
             return Vec::new();
         }
-        let said = it.claim.health.as_ref().map(|health| health.state);
+        let concern = task.1;
+        let said = match concern {
+            Concern::Health => it.claim.health.as_ref().map(|it| it.state),
+            Concern::Readiness => it.claim.readiness.as_ref().map(|it| it.state),
+        };
         let watch = Watch::new(check, moment(self.origin), said.unwrap_or(HealthState::Starting));
         let under_way = self.check_when_due(&task, &watch);
         let watched = Watched { id: id.clone(), watch, under_way };
         if let Some(before) = self.checks.watched.insert(task, watched) {
             before.under_way.abort();
         }
-        let tell = Input::Checked { id, health: Health::starting() };
+        let tell = news(concern, id, Health::starting());
         if said.is_none() { vec![tell] } else { Vec::new() }
     }
 
     /// A check ended.
-    pub(super) fn checked(&mut self, task: TaskId, answer: Answer) -> Vec<Input> {
+    pub(super) fn checked(&mut self, task: Asked, answer: Answer) -> Vec<Input> {
         let now = moment(self.origin);
         let Some(mut watched) = self.checks.watched.remove(&task) else { return Vec::new() };
         let Some(it) = self.core.allocations().get(&watched.id) else { return Vec::new() };
@@ -98,7 +116,7 @@ impl Running {
         } else {
             watched.watch.hear(now, answer)
         };
-        let told = health.map(|health| Input::Checked { id: watched.id.clone(), health });
+        let told = health.map(|health| news(task.1, watched.id.clone(), health));
         watched.under_way = self.check_when_due(&task, &watched.watch);
         self.checks.watched.insert(task, watched);
         told.into_iter().collect()
@@ -115,15 +133,15 @@ impl Running {
         });
     }
 
-    fn check_when_due(&mut self, task: &TaskId, watch: &Watch) -> AbortHandle {
+    fn check_when_due(&mut self, task: &Asked, watch: &Watch) -> AbortHandle {
         let wait: Duration = watch.due().since(moment(self.origin));
         let (runtime, turns) = (self.runtime.clone(), Arc::clone(&self.checks.turns));
-        let (task, check): (TaskId, Check) = (task.clone(), watch.check().clone());
+        let (task, check) = (task.clone(), watch.check().clone());
         self.work.spawn(async move {
             tokio::time::sleep(wait).await;
             // It is never closed.
             let _turn = turns.acquire_owned().await.ok();
-            let answer = health::ask(&runtime, &task, &check).await;
+            let answer = health::ask(&runtime, &task.0, &check).await;
             Done::Checked(task, answer)
         })
     }

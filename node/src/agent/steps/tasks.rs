@@ -16,7 +16,7 @@ use starling_core::effect::Effect;
 use starling_core::event::What;
 use starling_core::ledger::AllocationId;
 
-use super::super::{machine, naming, remains};
+use super::super::{machine, naming};
 use super::{Done, Running};
 
 /// The output of so many tasks goes at a time: each takes a thread.
@@ -126,7 +126,7 @@ impl Running {
 
     fn remove_oldest(&mut self) {
         if self.removals < REMOVALS_MAX
-            && let Some(task) = self.ended.pop(|| remains::has_room(&self.doors.facts.data))
+            && let Some(task) = self.ended.pop(|| self.spare.has_room(&self.doors.facts.data))
         {
             self.remove_task(task);
         }

@@ -1,7 +1,9 @@
-//! The words of `run` for what becomes of work where a node is lost or the network splits. Pure.
+//! The words of `run` for what becomes of work where it fails, a node is lost or the network splits. Pure.
+
+use std::num::NonZeroU32;
 
 use clap::Args;
-use gossip_core::spec::{Heal, JobSpec, OnLoss};
+use gossip_core::spec::{Heal, JobKind, JobSpec, OnLoss};
 
 /// What is to be done then.
 #[derive(Args, Clone, Debug)]
@@ -10,7 +12,8 @@ pub(super) struct LossArgs {
     /// for a while; wait never does; never-twice does once it is sure to run there no more
     #[arg(long, value_name = "WHAT", value_parser = on_loss, help_heading = "Copies")]
     on_loss: Option<OnLoss>,
-    /// Which of two copies stays once a lost node is back [default: replacement]
+    /// Which of two copies stays once a lost node is back [default: replacement; original for a
+    /// service that keeps files]
     #[arg(long, value_name = "WHICH", value_parser = ["replacement", "original"],
         help_heading = "Copies")]
     heal: Option<String>,
@@ -18,6 +21,10 @@ pub(super) struct LossArgs {
     /// waits for a silent node. Then it has failed, with 125 [default: on-loss]
     #[arg(long, value_name = "WHEN", value_parser = rerun, help_heading = "Copies")]
     rerun: Option<Reruns>,
+    /// Place a copy that fails anew, on another node if one has room, at most so often: a batch's task
+    /// after its restarts, a service's copy after three failures in a row [default: 0]
+    #[arg(long, value_name = "N", help_heading = "Copies")]
+    reschedule: Option<u32>,
 }
 
 /// How often, where there is a limit.
@@ -29,7 +36,9 @@ impl LossArgs {
         spec.reruns = self.rerun.and_then(|Reruns(most)| most);
         let usual = if spec.runs_once() { OnLoss::Wait } else { OnLoss::Replace };
         spec.on_loss = self.on_loss.unwrap_or(usual);
-        if self.heal.as_deref() == Some("original") {
+        spec.reschedules = self.reschedule.and_then(NonZeroU32::new);
+        let is_replaced = spec.kind == JobKind::Service && spec.on_loss == OnLoss::Replace;
+        if self.heal.as_ref().map_or(is_replaced && spec.may_leave_files(), |it| it == "original") {
             spec.heal = Heal::Original;
         }
     }

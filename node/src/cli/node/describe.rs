@@ -27,8 +27,9 @@ pub(super) const RESOURCE_EXAMPLES: &str = "Tasks ask for an amount, and find in
     starling node resource h2 port=31000-31999 tty=ttyUSB0,ttyUSB1\n  \
     starling run --generic-resource tty=1 --exec -- printenv STARLING_RESOURCE_TTY";
 
-pub(super) const DRAIN_EXAMPLES: &str = "Copies of services stop, and run elsewhere. Tasks of \
-    batches may end by themselves until the\ndeadline. What keeps files on the node stays \
+pub(super) const DRAIN_EXAMPLES: &str = "Copies of services move, as many at a time as in an update, \
+    where another node has room.\nTasks of batches may end by themselves. At the deadline what is left is \
+    stopped.\nWhat keeps files on the node stays \
     there.\n\nExamples:\n  starling node drain h2\n  starling node drain h2 --deadline 0 && \
     starling ps\n  starling node uncordon h2";
 
@@ -76,7 +77,7 @@ pub(crate) struct NodesNamed {
 pub(crate) struct DrainArgs {
     #[command(flatten)]
     named: NodesNamed,
-    /// How long tasks of batches may go on, like 10m; 0 to stop them now
+    /// How long tasks may go on there, like 10m; 0 to stop them all now
     #[arg(long, value_name = "TIME", value_parser = times::parse, default_value = "1h")]
     deadline: Duration,
     /// Move also what keeps files there: it runs elsewhere without them

@@ -20,7 +20,7 @@ use gossip_core::spread::Spread;
 use super::words::RollArgs;
 use crate::api::types::Complaint;
 use crate::cli::container::ContainerArgs;
-use crate::cli::health::HealthArgs;
+use crate::cli::health::{HealthArgs, ReadyArgs};
 use crate::cli::job::{Outside, PlacementArgs, directory, priorities, ulimit, variable, variables};
 use crate::cli::listed::{self, Pair};
 use crate::cli::resources::ResourceArgs;
@@ -33,7 +33,7 @@ pub(crate) struct ChangeArgs {
     #[arg(long, conflicts_with = "rootfs")]
     image: Option<String>,
     /// Keep this many copies running
-    #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..=i64::from(COUNT_MAX)))]
+    #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(0..=i64::from(COUNT_MAX)))]
     replicas: Option<u32>,
     /// Run on nodes alone that are so, too: node.labels.zone==attic, node.hostname!=h3
     #[arg(long, alias = "constraint-add", value_name = "CONSTRAINT")]
@@ -99,6 +99,8 @@ pub(crate) struct ChangeArgs {
     #[command(flatten)]
     health: HealthArgs,
     #[command(flatten)]
+    ready: ReadyArgs,
+    #[command(flatten)]
     roll: RollArgs,
     #[command(flatten)]
     container: ContainerArgs,
@@ -132,7 +134,7 @@ impl ChangeArgs {
         if let Some(most) = self.replicas_max_per_node {
             group.max_per_node = NonZeroU32::new(most);
         }
-        self.roll.change(&mut spec.update);
+        self.roll.change(&mut spec.update)?;
         spec.priority = self.priority.unwrap_or(spec.priority);
         // What goes goes first, so that something else may take its place.
         spec.labels.retain(|name, _| !self.label_rm.contains(name));
@@ -150,6 +152,7 @@ impl ChangeArgs {
             task.stop_grace_ms = u64::try_from(grace.as_millis()).unwrap_or(u64::MAX);
         }
         self.health.change(&mut task.health);
+        task.readiness = self.ready.over(task.readiness.take());
         let program = ProgramWords {
             image: self.image,
             directory: self.workdir,

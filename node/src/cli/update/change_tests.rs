@@ -69,3 +69,18 @@ fn what_is_set_aside_follows_its_limit_unless_it_was_said_by_itself() {
     let (task, _) = parts(&changed);
     assert_eq!((task.resources.cpu_milli, task.limits.cpu_milli), (500, Some(3000)));
 }
+
+#[test]
+fn surge_and_unavailable_are_each_changed_alone() {
+    let mut spec = web();
+    for (words, both) in [
+        ("--update-max-surge 2", (2, 1)),
+        ("--update-max-unavailable 3", (2, 3)),
+        ("--update-max-surge 0", (0, 3)),
+        ("--update-order start-first", (3, 0)),
+    ] {
+        spec = change(&spec, words).expect(words);
+        assert_eq!(spec.update.surge_and_unavailable(), both, "{words}");
+    }
+    assert!(change(&spec, "--update-max-surge 0").is_err());
+}

@@ -1,10 +1,12 @@
-//! How an update goes about it: Docker's words, for `run` and for `update`.
+//! How an update goes about it: Docker's words and two of Kubernetes, for `run` and for `update`.
 
+use std::num::NonZeroU32;
 use std::time::Duration;
 
 use clap::Args;
 use gossip_core::spec::{COUNT_MAX, UpdateSpec};
 
+use crate::api::types::Complaint;
 use crate::cli::times;
 
 /// The rule of a service's updates.
@@ -22,6 +24,12 @@ pub(crate) struct RollArgs {
     /// [default: stop-first]
     #[arg(long, value_name = "ORDER", value_parser = ["stop-first", "start-first"])]
     update_order: Option<String>,
+    /// In place of order and parallelism: how many successors may start first at a time [default: 0]
+    #[arg(long, value_name = "N", conflicts_with_all = ["update_parallelism", "update_order"])]
+    update_max_surge: Option<u16>,
+    /// And how many copies may stop first beside them [default: 1]
+    #[arg(long, value_name = "N", conflicts_with_all = ["update_parallelism", "update_order"])]
+    update_max_unavailable: Option<u16>,
     /// What becomes of an update when a new copy fails before it is ready [default: pause]
     #[arg(long, value_name = "ACTION", value_parser = ["pause", "rollback"])]
     update_failure_action: Option<String>,
@@ -29,12 +37,12 @@ pub(crate) struct RollArgs {
 
 impl RollArgs {
     /// What was said comes into the spec, the rest stays.
-    pub(crate) fn change(&self, spec: &mut UpdateSpec) {
+    pub(crate) fn change(&self, spec: &mut UpdateSpec) -> Result<(), Complaint> {
         if let Some(parallelism) = self.update_parallelism {
             spec.parallelism = parallelism;
         }
         if let Some(order) = &self.update_order {
-            spec.starts_first = order == "start-first";
+            (spec.starts_first, spec.unavailable) = (order == "start-first", None);
         }
         if let Some(action) = &self.update_failure_action {
             spec.rolls_back = action == "rollback";
@@ -42,5 +50,19 @@ impl RollArgs {
         if let Some(monitor) = self.update_monitor {
             spec.monitor_ms = u64::try_from(monitor.as_millis()).unwrap_or(u64::MAX);
         }
+        if self.update_max_surge.or(self.update_max_unavailable).is_none() {
+            return Ok(());
+        }
+        let (surge, down) = spec.surge_and_unavailable();
+        let surge = self.update_max_surge.map_or(surge, u32::from);
+        let down = self.update_max_unavailable.map_or(down, u32::from);
+        if (surge, down) == (0, 0) {
+            return Err(Complaint::new("bad_spec", "no copy could ever be replaced")
+                .because("none may start first, and none may stop first")
+                .hint("--update-max-surge 1 --update-max-unavailable 0   keeps all ready"));
+        }
+        (spec.parallelism, spec.starts_first) = (surge.saturating_add(down), surge > 0);
+        spec.unavailable = NonZeroU32::new(down).filter(|_| surge > 0);
+        Ok(())
     }
 }

@@ -19,8 +19,11 @@ use testnet::sim::load::{Load, Times};
 use crate::bench::at;
 use crate::bench::figures::{Figure, Must};
 
-/// A call is for ten slots a node, and each has room for sixteen.
-const SLOTS_A_NODE: u32 = 10;
+/// The most nodes, and the slots for each of a call at any size: there it is the largest that can be.
+const NODES_MAX: u32 = 5000;
+const SLOTS_A_NODE: u32 = COUNT_MAX / NODES_MAX;
+
+/// What each node has room for.
 const ROOM: u32 = 16;
 
 /// Sizes of clusters under load. A thousand take more than ten minutes to simulate.
@@ -29,15 +32,16 @@ const LOADED: [usize; 4] = [1, 10, 25, 100];
 const JOB: JobId = JobId::new([1; 16]);
 
 pub(super) fn figures() -> Vec<Figure> {
-    let ms = |nodes| {
-        let times = (0..5).map(|_| Some(call(nodes)?.as_secs_f64() * 1000.0));
+    let ms = |nodes, slots| {
+        let times = (0..5).map(|_| Some(call(nodes, slots)?.as_secs_f64() * 1000.0));
         at(times.collect::<Option<_>>()?, 50)
     };
-    let a_slot = |nodes| Some(ms(nodes)? * 1000.0 / f64::from(nodes * SLOTS_A_NODE));
+    let a_slot =
+        |nodes| Some(ms(nodes, nodes * SLOTS_A_NODE)? * 1000.0 / f64::from(nodes * SLOTS_A_NODE));
     let mut figures = vec![
-        Figure::new("10,000 slots over 1,000 nodes: driver and bidders", "ms", ms(1000))
+        Figure::new("10,000 slots over 1,000 nodes: driver and bidders", "ms", ms(1000, 10_000))
             .must(Must::Below(200.0)),
-        Figure::new("a slot among 5,000 nodes", "us", a_slot(5000))
+        Figure::new("a slot among 5,000 nodes", "us", a_slot(NODES_MAX))
             .against("among 10", a_slot(10))
             .must(Must::RatioAtMost(2.0)),
     ];
@@ -65,32 +69,28 @@ fn loaded(nodes: usize, percent: u64) -> [Figure; 3] {
     ]
 }
 
-/// From the first call to the last claim, all on this thread; `None` if a slot stays open.
-fn call(nodes: u32) -> Option<Duration> {
+/// From the call to the last claim, all on this thread; `None` if a slot stays open.
+fn call(nodes: u32, slots: u32) -> Option<Duration> {
     let task = TaskSpec::of(Program::process(vec!["true".to_owned()], None));
     let spec = JobSpec::of_task("array".to_owned(), JobKind::Batch, 1, task);
     let (hash, blob) = spec.to_blob().ok()?;
     let mut bidders: Vec<_> = (0..nodes).map(bidder).collect();
-    let slots: Vec<_> = (1..=nodes * SLOTS_A_NODE).collect();
     let began = Instant::now();
-    for (counter, indices) in (1..).zip(slots.chunks(COUNT_MAX as usize)) {
-        let lot = Lot {
-            job: JOB,
-            generation: Generation { counter: 1, spec: hash },
-            spec: blob.clone(),
-            group: GroupName::main(),
-            indices: indices.to_vec(),
-            homes: Default::default(),
-            doubted: Default::default(),
-            sharing: Default::default(),
-            all_or_none: false,
-            heeds_older: false,
-            is_unsure: false,
-        };
-        let claimed = settle(Epoch { counter, tender: counter }, lot, &spec, &mut bidders)?;
-        (claimed == indices.len()).then_some(())?;
-    }
-    Some(began.elapsed())
+    let lot = Lot {
+        job: JOB,
+        generation: Generation { counter: 1, spec: hash },
+        spec: blob,
+        group: GroupName::main(),
+        indices: (1..=slots).collect(),
+        homes: Default::default(),
+        doubted: Default::default(),
+        sharing: Default::default(),
+        all_or_none: false,
+        heeds_older: false,
+        is_unsure: false,
+    };
+    let claimed = settle(Epoch { counter: 1, tender: 1 }, lot, &spec, &mut bidders)?;
+    (claimed == slots as usize).then(|| began.elapsed())
 }
 
 fn bidder(number: u32) -> Bidder {

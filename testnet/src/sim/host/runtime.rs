@@ -20,13 +20,15 @@ impl Host {
         }
         air.note(Some(self.index), || format!("launches {name:?}"));
         air.bench.launched(self.index, &name);
-        if !self.tasks.begin(&name, launch.task.resources, launch.gpus) {
+        let Launch { task, gpus: mut items, .. } = launch;
+        items.extend(task.amounts.keys().filter_map(|it| task.env.get(&it.variable())).cloned());
+        if !self.tasks.begin(&name, task.resources, items) {
             // Whatever has this name was not found, so nobody watches it.
             let reason = "there is such a task already".to_owned();
             return self.later(air, 1, Mail::Ended(name, TaskEnd::Lost { reason }));
         }
         air.bench.capacity.tasks(air.now, self.index, self.tasks.used(), self.card.capacity);
-        air.bench.capacity.gpus(air.now, self.index, self.tasks.gpus());
+        air.bench.capacity.items(air.now, self.index, self.tasks.items());
         if let Some(until) = launch.until {
             self.prolong(air, &name, until);
         }
@@ -68,6 +70,15 @@ impl Host {
             air.after(after, Event::Exits { host, boot, name: name.clone(), end });
         }
         air.after(0, Event::Agent { host, start: None, mail: Mail::Started(name) });
+    }
+
+    /// A task that is asked whether it is ready says so within a moment.
+    pub(super) fn check(&self, air: &mut Air, name: TaskName) {
+        let it = self.core().and_then(|core| core.allocations().get(&name.0));
+        if it.is_some_and(|it| it.claim.readiness.is_some()) {
+            let takes = air.dice.range(50, 600);
+            self.later(air, takes, Mail::Ready(name));
+        }
     }
 
     /// A task is to be killed then, by this host's clock.

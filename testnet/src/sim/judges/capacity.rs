@@ -1,5 +1,5 @@
 //! Invariant 1: no node ever has more claimed plus held than it has, and the
-//! tasks that exist on it never ask for more together, nor have a GPU in common.
+//! tasks that exist on it never ask for more together, nor have a GPU or a port in common.
 
 use std::collections::BTreeSet;
 
@@ -22,12 +22,17 @@ impl Capacity {
         self.check(at, host, "asked for by tasks", used, capacity);
     }
 
-    /// A task was launched: these are the GPUs of all.
-    pub(crate) fn gpus<'a>(&mut self, at: u64, host: usize, all: impl Iterator<Item = &'a String>) {
+    /// A task was launched: these are the GPUs and ports of all.
+    pub(crate) fn items<'a>(
+        &mut self,
+        at: u64,
+        host: usize,
+        all: impl Iterator<Item = &'a String>,
+    ) {
         let mut seen = BTreeSet::new();
-        for gpu in all {
-            if !seen.insert(gpu) && self.excess.len() < 4 {
-                self.excess.push((at, format!("h{}: {gpu} has two tasks", host + 1)));
+        for item in all {
+            if !seen.insert(item) && self.excess.len() < 4 {
+                self.excess.push((at, format!("h{}: {item} has two tasks", host + 1)));
             }
         }
     }
@@ -52,9 +57,9 @@ mod tests {
     fn a_gpu_with_two_tasks_is_an_excess() {
         let mut judge = Capacity::default();
         let [first, second] = ["gpu0", "gpu1"].map(str::to_owned);
-        judge.gpus(1, 0, [&first, &second].into_iter());
+        judge.items(1, 0, [&first, &second].into_iter());
         assert_eq!(judge.take(), []);
-        judge.gpus(2, 0, [&first, &second, &first].into_iter());
+        judge.items(2, 0, [&first, &second, &first].into_iter());
         assert_eq!(judge.take(), [(2, "h1: gpu0 has two tasks".to_owned())]);
     }
 }

@@ -34,7 +34,10 @@ impl Bench {
         }
         // In peace all are ready, and so none of these makes way for an update.
         let serves_on = at > HEAL_AT + HEAL_MS_MAX
-            && self.sight.starts_first(slot)
+            && self
+                .sight
+                .spec(&slot.job)
+                .is_some_and(|it| it.update.surge_and_unavailable().1 == 0)
             && self.sight.slots().iter().any(|it| it.slot == *slot);
         if running
             && (serves_on || self.sight.is_wanted(slot))

@@ -96,7 +96,7 @@ impl Sight {
     }
 
     /// Whether the copies of a slot go on until their successors are ready.
-    pub(super) fn starts_first(&self, slot: &SlotId) -> bool {
+    fn starts_first(&self, slot: &SlotId) -> bool {
         self.spec(&slot.job).is_some_and(|spec| spec.update.starts_first)
     }
 
@@ -126,7 +126,8 @@ impl Sight {
     /// was never changed.
     pub(super) fn may_be_down(&self, job: &JobId) -> Option<usize> {
         let (intent, _, spec) = self.wanted_spec(job)?;
-        (intent.generations.len() > 1).then(|| spec.update.at_once())
+        let most = spec.update.unavailable.map_or(spec.update.at_once(), |it| it.get() as usize);
+        (intent.generations.len() > 1).then_some(most)
     }
 
     /// On which hosts a slot has copies.

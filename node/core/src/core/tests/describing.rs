@@ -57,8 +57,9 @@ fn a_cordoned_node_keeps_what_it_has_and_takes_nothing_new_until_it_is_told_to()
 }
 
 #[test]
-fn a_drained_node_hands_services_on_at_once_and_batches_at_the_deadline() {
+fn a_drained_node_hands_services_on_and_batches_at_the_deadline() {
     let mut cluster = Cluster::new(&[1000, 1000]);
+    cluster.tells_adverts = true;
     cluster.ask(0, submit(100));
     let batch = JobId::new([7; 16]);
     let mut work = spec(100);
@@ -199,4 +200,43 @@ fn a_label_in_a_late_note_does_not_undo_what_was_said_of_that_label_since() {
     // Who knew of that has the last word again.
     let unheard = leave(&mut cluster, &[("zone", "shed")]);
     assert_eq!(hear(&mut cluster, unheard), ["shed", "7"].map(|it| Some(it.to_owned())));
+}
+
+#[test]
+fn nodes_that_are_drained_together_take_one_copy_down_at_a_time_and_none_that_finds_no_room() {
+    let mut cluster = Cluster::new(&[200, 1000, 1000]);
+    cluster.tells_adverts = true;
+    cluster.ask(0, cordon(true));
+    cluster.ask(0, submit(100));
+    cluster.ask(1, drain(20_000, false));
+    cluster.ask(2, drain(20_000, false));
+    cluster.run(2000);
+    assert_eq!(cluster.tasks.len(), 3);
+    let told = &cluster.cores[0].task_views(&job(), crate::view::Ended::Hidden)[0].detail;
+    assert!(told.contains("until another has room"), "{told}");
+    cluster.starts_wait = true;
+    cluster.ask(0, cordon(false));
+    for moved in [1, 2, 2] {
+        cluster.run(3000);
+        assert_eq!((on(&cluster, 0), cluster.tasks.len()), (moved, 3));
+        cluster.mail.extend(cluster.late.drain(..));
+    }
+    cluster.run(10_000);
+    assert_eq!((on(&cluster, 0), cluster.tasks.len()), (2, 2), "the deadline");
+}
+
+#[test]
+fn a_drain_promises_the_same_room_to_one_copy_alone() {
+    let mut cluster = Cluster::new(&[100, 1000]);
+    cluster.tells_adverts = true;
+    for number in 1..=4 {
+        let mut spec = spec(100);
+        (spec.name, spec.groups[0].count) = (format!("job-{number}"), 1);
+        cluster.ask(0, Ask::Submit { job: JobId::new([number; 16]), spec: Box::new(spec) });
+    }
+    cluster.run(2000);
+    cluster.starts_wait = true;
+    cluster.ask(1, drain(20_000, false));
+    cluster.run(5000);
+    assert_eq!((on(&cluster, 0), on(&cluster, 1)), (1, 3));
 }

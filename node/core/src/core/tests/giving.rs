@@ -171,3 +171,24 @@ fn a_slot_is_given_back_only_so_often() {
     }
     assert_eq!(times, super::super::giving::TIMES_MAX + 1);
 }
+
+#[test]
+fn a_copy_that_fails_is_tried_on_other_nodes_as_often_as_its_job_says() {
+    use gossip_core::spec::JobKind::{Batch, Service};
+    for (kind, places) in [(Batch, &[0, 1, 2][..]), (Service, &[0, 0, 0, 1, 1, 1, 2, 2, 2, 2])] {
+        let mut cluster = Cluster::new(&[4000, 2000, 1000]);
+        cluster.tells_adverts = true;
+        let mut spec = spec(100);
+        (spec.kind, spec.reschedules, spec.groups[0].count) = (kind, 2.try_into().ok(), 1);
+        cluster.ask(0, Ask::Submit { job: job(), spec: Box::new(spec) });
+        for place in places {
+            cluster.run(3000);
+            let ((at, id), ()) = cluster.tasks.pop_first().expect("it runs");
+            assert_eq!(at, *place, "{kind:?}");
+            cluster.mail.push_back((at, Input::Ended { id, end: TaskEnd::Exited { code: 3 } }));
+        }
+        cluster.run(3000);
+        let code = cluster.cores[0].job_view(&job()).expect("known").exit_code;
+        assert_eq!(code, (kind == Batch).then_some(3));
+    }
+}

@@ -68,3 +68,40 @@ fn a_replacement_that_does_not_become_ready_is_given_up_for_an_original_that_is(
     cluster.run(10_000);
     assert_eq!((cluster.tasks.len(), on_last(&cluster)), (3, 1));
 }
+
+#[test]
+fn a_copy_is_back_with_its_files_after_a_power_cut_however_long_it_takes_to_be_well() {
+    let mut cluster = Cluster::new(&[1, 1000, 2000]);
+    let spec = JobSpec { heal: Heal::Original, ..keeping(true) };
+    cluster.ask(0, Ask::Submit { job: job(), spec: Box::new(spec) });
+    assert_eq!(cluster.places(), [(2, 1)]);
+    cluster.dead.push(2);
+    cluster.tasks.clear();
+    cluster.run(9000);
+    assert_eq!(cluster.places(), [(1, 1)]);
+    (cluster.dead, cluster.starts_wait) = (Vec::new(), true);
+    cluster.add(2, 2000, 2, cluster.past(), &BTreeMap::new());
+    cluster.run(40_000);
+    cluster.mail.extend(cluster.late.drain(..));
+    cluster.run(2000);
+    assert_eq!(cluster.places(), [(2, 1)]);
+}
+
+#[test]
+fn what_ran_twice_while_its_agent_was_down_is_counted() {
+    let mut cluster = Cluster::new(&[1000, 1000, 1000]);
+    cluster.ask(0, submit(100));
+    let past = cluster.past();
+    cluster.dead.push(2);
+    cluster.run(20_000);
+    let found = cluster.cores[2].allocations().keys().map(|id| (id.clone(), (0, Found::Running)));
+    let found = found.collect();
+    let (at, id) = cluster.tasks.keys().max_by_key(|(_, id)| id.epoch).expect("replaced").clone();
+    let claim = cluster.cores[at].allocations()[&id].claim.clone();
+    let both = Duration::from_millis(cluster.now - claim.since.0);
+    cluster.dead.clear();
+    cluster.add(2, 1000, 2, past, &found);
+    cluster.mail.push_back((2, Input::Updates(vec![(cluster.logs[at], Update::Claim(claim))])));
+    cluster.run(1000);
+    assert!(both.as_secs() > 10 && cluster.cores[2].ran_twice() == both, "{both:?}");
+}

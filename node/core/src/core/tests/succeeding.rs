@@ -198,3 +198,45 @@ fn copies_beyond_the_lower_of_two_numbers_stop_when_nobody_settles_it() {
     cluster.run(10_000);
     assert_eq!(cluster.tasks.len(), 1);
 }
+
+#[test]
+fn as_many_stop_first_and_as_many_start_first_as_an_update_says() {
+    let (mut cluster, mut first) = (Cluster::new(&[2000; 3]), spec(100));
+    first.groups[0].count = 9;
+    cluster.ask(0, Ask::Submit { job: job(), spec: Box::new(first) });
+    let mut spec = next(true, false);
+    spec.groups[0].count = 9;
+    (spec.update.parallelism, spec.update.unavailable) = (3, 1.try_into().ok());
+    update(&mut cluster, 1, spec);
+    let (mut fewest, mut most) = (9, 9);
+    for _ in 0..1000 {
+        let ready = cluster.cores[0].state().all_claims().filter(|(_, it)| it.is_ready());
+        let ready = std::collections::BTreeSet::from_iter(ready.map(|(_, it)| it.slot.index));
+        (fewest, most) = (fewest.min(ready.len()), most.max(cluster.tasks.len()));
+        cluster.run(10);
+    }
+    assert_eq!((fewest, most), (8, 11));
+    assert!(cluster.cores[0].state().all_claims().all(|(_, it)| it.generation.counter == 2));
+}
+
+#[test]
+fn an_update_waits_for_a_copy_that_is_not_ready_and_goes_back_only_if_it_never_was() {
+    use HealthState::{Healthy, Unhealthy};
+    for (said, first) in [(&[Unhealthy][..], 3), (&[Healthy, Unhealthy], 2)] {
+        let (mut cluster, mut spec) = (served(), next(false, true));
+        let test = Some(HealthTest::Port { port: 80, path: None });
+        spec.groups[0].tasks[0].readiness =
+            Some(HealthSpec { test, ..HealthSpec::default() }.into());
+        update(&mut cluster, 1, spec);
+        cluster.run(3000);
+        assert_eq!(versions(&cluster), [Some(2), Some(1), Some(1)]);
+        let (at, id) = newest(&cluster);
+        for state in said {
+            let health = Health { state: *state, output: String::new() };
+            cluster.mail.push_back((at, Input::Readied { id: id.clone(), health }));
+            cluster.run(3000);
+        }
+        assert_eq!(versions(&cluster)[0], Some(first));
+        assert_eq!(cluster.tasks.contains_key(&(at, id)), first == 2);
+    }
+}

@@ -149,3 +149,19 @@ fn a_run_of_a_job_that_is_never_to_run_twice_is_placed_as_such() {
     cluster.run(15_000);
     assert_eq!((runs(&cluster), cluster.tasks.len()), (vec![10], 1));
 }
+
+#[test]
+fn a_node_that_was_off_begins_no_run_before_it_could_hear_of_it() {
+    let mut cluster = Cluster::new(&[1000, 1000]);
+    cluster.ask(0, submit_each_ten());
+    let past = cluster.past();
+    cluster.dead = vec![1];
+    cluster.run(19_000);
+    end_all(&mut cluster);
+    cluster.dead = vec![0];
+    cluster.add(1, 1000, 2, past, &BTreeMap::new());
+    cluster.run(59_000);
+    assert_eq!(cluster.places(), [], "its network is not up yet");
+    cluster.run(3000);
+    assert_eq!(cluster.places(), [(1, 1)], "it is an island");
+}

@@ -1,0 +1,170 @@
+//! Emptying: what becomes of the work of a node that is drained.
+//!
+//! ```text
+//! copies of services ──▶ stop in their turn, once another node has room; at the deadline all do
+//! tasks of batches ────▶ end by themselves, or at the deadline and run anew elsewhere
+//! what keeps files here stays, unless those may be left behind
+//! ```
+//!
+//! Turns follow from the state, as those of an update do, so nodes that are drained together share
+//! them. Must never, before the deadline, stop a copy that is ready while as many are not as its
+//! updates allow.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use gossip_core::fact::{Claim, ClaimState, Emptied};
+use gossip_core::id::NodeId;
+use gossip_core::moment::Moment;
+use gossip_core::resources::Resources;
+use gossip_core::slot::SlotId;
+use gossip_core::spec::{GroupSpec, JobKind, JobSpec};
+
+use super::Core;
+use crate::allocation::{Allocation, Cause};
+use crate::effect::{Effect, Now};
+
+/// How this node is being emptied, by the clock of this start.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) struct Emptying {
+    /// When what is left is stopped.
+    until: Moment,
+    leaves_files: bool,
+}
+
+impl Emptying {
+    pub(super) fn new(now: Now, said: Emptied) -> Self {
+        let left = Duration::from_millis(said.until.0.saturating_sub(now.wall.0).min(LATEST_MS));
+        Self { until: now.moment + left, leaves_files: said.leaves_files }
+    }
+}
+
+/// The longest that anything may go on: a year.
+const LATEST_MS: u64 = 366 * 24 * 3600 * 1000;
+
+impl Core {
+    /// Stops what is to go by now.
+    pub(super) fn empty(&mut self, now: Now, out: &mut Vec<Effect>) {
+        let Some(emptying) = self.emptying else { return };
+        let (mut turns, mut promised) = (BTreeMap::new(), self.under_way());
+        // Others may need what is on each node.
+        let goes_last =
+            |(spec, group): (&JobSpec, &GroupSpec)| spec.global || group.joins().is_some();
+        let is_last =
+            self.leaving(emptying).all(|it| self.service_of(&it.id.slot).is_some_and(goes_last));
+        let mut has_turn = |it: &Allocation| {
+            let slot = &it.id.slot;
+            let Some((spec, group)) = self.service_of(slot) else { return false };
+            if spec.global {
+                return is_last;
+            }
+            let turns = turns.entry((slot.job, slot.group.clone()));
+            let turns = turns.or_insert_with(|| self.turns_to_leave(slot, spec, group));
+            let goes = turns.contains(&slot.index) && self.has_taker(slot, group, &promised);
+            if goes {
+                promised = promised.saturating_add(&group.ask());
+            }
+            goes
+        };
+        let going =
+            self.leaving(emptying).filter(|it| emptying.until <= now.moment || has_turn(it));
+        for id in going.map(|it| it.id.clone()).collect::<Vec<_>>() {
+            self.stop_in_turn(now, &id, Cause::Leaving, out);
+        }
+    }
+
+    /// When all that is left is stopped.
+    pub(super) fn emptied_by(&self) -> Option<Moment> {
+        self.emptying.filter(|it| self.leaving(*it).next().is_some()).map(|it| it.until)
+    }
+
+    /// Whether a copy is past the deadline by which this node is to be empty.
+    pub(super) fn is_to_go(&self, now: Moment, it: &Allocation) -> bool {
+        let emptying = self.emptying.filter(|emptying| self.may_go(*emptying, it));
+        emptying.is_some_and(|emptying| emptying.until <= now)
+    }
+
+    /// Why a service's copy is still on a node that is drained, for people.
+    pub(crate) fn lingers(&self, node: &NodeId, claim: &Claim) -> Option<&'static str> {
+        let (_, group) = self.service_of(&claim.slot).filter(|_| self.is_to_leave(node, claim))?;
+        Some(
+            match group.joins().is_some()
+                || self.has_taker(&claim.slot, group, &Resources::default())
+            {
+                true => "its node is drained: it moves in its turn, or at the deadline",
+                false => {
+                    "its node is drained: it stays until another has room, or until the deadline"
+                }
+            },
+        )
+    }
+
+    fn leaving(&self, emptying: Emptying) -> impl Iterator<Item = &Allocation> {
+        self.allocations.values().filter(move |it| it.stop.is_none() && self.may_go(emptying, it))
+    }
+
+    fn may_go(&self, emptying: Emptying, it: &Allocation) -> bool {
+        emptying.leaves_files || !self.keeps_files(it)
+    }
+
+    /// The same of any node's copy, by that node's card.
+    fn is_to_leave(&self, node: &NodeId, claim: &Claim) -> bool {
+        let emptied = self.state.node(node).and_then(|card| card.emptied);
+        let is_held = |(spec, _)| self.home_of_joined(&claim.slot, spec) == Some(*node);
+        let has_files = || {
+            self.keeps(&claim.slot, &claim.generation)
+                || self.service_of(&claim.slot).is_some_and(is_held)
+        };
+        emptied.is_some_and(|it| it.leaves_files || !has_files())
+    }
+
+    fn service_of(&self, slot: &SlotId) -> Option<(&JobSpec, &GroupSpec)> {
+        let (_, spec) =
+            self.state.spec_of(&slot.job).filter(|(_, it)| it.kind == JobKind::Service)?;
+        Some((spec, spec.group(&slot.group)?))
+    }
+
+    /// What copies ask for that leave this node, or have left it and run nowhere yet: adverts may show
+    /// their room as free still.
+    fn under_way(&self) -> Resources {
+        let has_left = |slot: &SlotId| {
+            let was_here =
+                || self.state.outcomes(slot).last().is_some_and(|(it, _)| it.node == self.me);
+            let claims = || self.state.claims(slot);
+            match self.of_slot(slot).next() {
+                Some(it) => it.stop.is_some(),
+                None if claims().any(|(node, _)| *node == self.me) => true,
+                None => claims().all(|(_, it)| it.state == ClaimState::Starting) && was_here(),
+            }
+        };
+        let moving = self.state.services().filter(|(_, spec)| !spec.global);
+        let slots = moving.flat_map(|(job, spec)| spec.slots(job)).filter(has_left);
+        let asks = slots.filter_map(|slot| Some(self.service_of(&slot)?.1.ask()));
+        asks.fold(Resources::default(), |sum, ask| sum.saturating_add(&ask))
+    }
+
+    /// What shares a network has none: it goes when the other one has gone.
+    fn has_taker(&self, slot: &SlotId, group: &GroupSpec, beside: &Resources) -> bool {
+        let all = beside.saturating_add(&group.ask());
+        group.joins().is_none()
+            && self
+                .alive()
+                .iter()
+                .any(|node| self.free(node).fits(&all) && self.would_take(node, slot, group))
+    }
+
+    /// The indices of that slot's group whose copies may stop now: those that are down anyway, and
+    /// then the lowest.
+    fn turns_to_leave(&self, of: &SlotId, spec: &JobSpec, group: &GroupSpec) -> BTreeSet<u32> {
+        let claims = self.state.claims_in(of.job, &of.group);
+        let (mut down, mut leaving) = (BTreeSet::from_iter(1..=group.count), BTreeSet::new());
+        for (node, claim) in claims.filter(|(node, it)| it.is_ready() && !self.is_lost(node)) {
+            down.remove(&claim.slot.index);
+            leaving.extend(self.is_to_leave(node, claim).then_some(claim.slot.index));
+        }
+        let (_, most) = spec.update.surge_and_unavailable();
+        let turns = (most.max(1) as usize).saturating_sub(down.len());
+        down.extend(leaving.into_iter().take(turns));
+        down
+    }
+}
