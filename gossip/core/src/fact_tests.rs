@@ -1,7 +1,7 @@
 //! Records are read across versions, and the largest of them fit.
 
 use super::*;
-use crate::health::OUTPUT_BYTES_MAX;
+use crate::health::{OUTPUT_BYTES_MAX, READY_OUTPUT_BYTES_MAX};
 use crate::panel::{Panel, VOTES_MAX, Vote};
 
 #[test]
@@ -51,7 +51,8 @@ fn an_opening_of_the_longest_claims_fits_a_record() {
     running.ailing = Some("x".repeat(AILING_BYTES_MAX).into());
     running.health =
         Some(Health { state: HealthState::Unhealthy, output: "x".repeat(OUTPUT_BYTES_MAX) });
-    running.readiness = running.health.clone().map(Box::new);
+    let output = "x".repeat(READY_OUTPUT_BYTES_MAX);
+    running.readiness = Some(Health { state: HealthState::Unhealthy, output }.into());
     for claim in [claim, running] {
         let holdings = vec![claim; OPEN_CLAIMS_MAX];
         let open = Record::Open { card: card.clone(), holdings };

@@ -34,6 +34,9 @@ pub const RETRIES_MAX: u32 = 1000;
 /// the claim, and a log's opening holds many claims.
 pub const OUTPUT_BYTES_MAX: usize = 256;
 
+/// The same of a check of readiness, for which that leaves less room.
+pub const READY_OUTPUT_BYTES_MAX: usize = 128;
+
 /// What a job says of its task's check; what it does not say is its image's, or the default.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct HealthSpec {

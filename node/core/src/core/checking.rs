@@ -3,7 +3,7 @@
 //! Must never write what is no change, nor stop a task for not being ready.
 
 use gossip_core::fact::{Entry, Record};
-use gossip_core::health::{Health, HealthState};
+use gossip_core::health::{Health, HealthState, READY_OUTPUT_BYTES_MAX};
 use gossip_core::spec::TaskSpec;
 
 use super::Core;
@@ -79,7 +79,11 @@ impl Core {
             return;
         }
         it.unproven &= !it.claim.is_ready();
-        it.claim.readiness = Some(health.into());
+        let mut output = health.output;
+        while output.len() > READY_OUTPUT_BYTES_MAX {
+            output.pop();
+        }
+        it.claim.readiness = Some(Health { state, output }.into());
         if state == HealthState::Healthy {
             (it.trial, it.claim.on_trial) = (None, false);
         }
