@@ -2,8 +2,11 @@
 //!
 //! ```text
 //! the cheapest by their adverts ─▶ bids that nobody else could beat ─▶ a moment more ─▶ award
-//!                                     └─ too few, too dear, or too late: all are asked, as ever
+//!     ▲── as many again ◀── too few, or too dear      too late: all are asked, as ever
 //! ```
+//!
+//! Who is asked holds room meanwhile. To ask all of a thousand would leave none for the calls of
+//! others, who would then ask all, too.
 //!
 //! Every other call is also a question who runs these slots already. Must never lead to an award
 //! once an heir may have begun.
@@ -37,6 +40,8 @@ pub enum Next {
     Wait,
     /// Award what is there.
     Award,
+    /// Ask these too, and see then.
+    Widen(BTreeSet<NodeId>),
     /// Ask these too, and wait for all.
     Ask(BTreeSet<NodeId>),
 }
@@ -46,9 +51,10 @@ pub enum Next {
 pub struct Hurry {
     until: Moment,
     slots: usize,
-    /// The least that each would take for one.
-    least: BTreeMap<NodeId, u64>,
-    unasked: BTreeSet<NodeId>,
+    /// With the least that each would take for one.
+    asked: BTreeMap<NodeId, u64>,
+    /// The same, the cheapest first.
+    unasked: Vec<(NodeId, u64)>,
     /// Since when the bids are good enough.
     good_since: Option<Moment>,
 }
@@ -65,13 +71,13 @@ impl Hurry {
         all.sort_by_key(|(_, least)| *least);
         let is_short = Self::shortlists(all.len().saturating_sub(1));
         let asked = if is_short { ASKED_MIN.max(slots * 2) } else { all.len() };
-        let unasked = all.iter().skip(asked).map(|(node, _)| *node).collect();
-        Self { until, slots, least: all.into_iter().collect(), unasked, good_since: None }
+        let unasked = all.split_off(asked.min(all.len()));
+        Self { until, slots, asked: all.into_iter().collect(), unasked, good_since: None }
     }
 
     /// Who is asked first.
     pub fn asked(&self) -> BTreeSet<NodeId> {
-        self.least.keys().filter(|node| !self.unasked.contains(node)).copied().collect()
+        self.asked.keys().copied().collect()
     }
 
     /// When [`Self::next`] is to be asked at the latest.
@@ -86,7 +92,7 @@ impl Hurry {
 
     /// A node answers nothing any more.
     pub fn lose(&mut self, node: &NodeId) {
-        self.unasked.remove(node);
+        self.unasked.retain(|(it, _)| it != node);
     }
 
     /// What follows from these answers, with those others still missing.
@@ -101,14 +107,25 @@ impl Hurry {
         };
         let is_good = self.are_good(answers, missing);
         self.good_since = self.good_since.or(Some(now)).filter(|_| is_good);
-        if now >= self.until || answers.values().any(knows_more) || (missing.is_empty() && !is_good)
+        let falls_short = missing.is_empty() && !is_good;
+        let are_others_full = self.unasked.first().is_none_or(|(_, least)| *least == u64::MAX);
+        if now >= self.until || answers.values().any(knows_more) || (falls_short && are_others_full)
         {
-            Next::Ask(std::mem::take(&mut self.unasked))
+            Next::Ask(self.ask(usize::MAX))
+        } else if falls_short {
+            Next::Widen(self.ask(self.asked.len()))
         } else if missing.is_empty() || now >= self.deadline() {
             Next::Award
         } else {
             Next::Wait
         }
+    }
+
+    /// The next so many.
+    fn ask(&mut self, most: usize) -> BTreeSet<NodeId> {
+        let next: Vec<_> = self.unasked.drain(..most.min(self.unasked.len())).collect();
+        self.asked.extend(next.iter().copied());
+        next.into_iter().map(|(node, _)| node).collect()
     }
 
     /// Whether there is a bid for each slot, and the others are not likely to be cheaper.
@@ -124,9 +141,9 @@ impl Hurry {
             return false;
         };
         let dearest = *prices.select_nth_unstable(last).1;
-        let least = |node| self.least.get(node).copied().unwrap_or(0);
+        let least = |node| self.asked.get(node).copied().unwrap_or(0);
         missing.iter().all(|node| dearest <= least(node))
-            && self.unasked.iter().all(|node| dearest <= least(node).saturating_add(WORTH_ASKING))
+            && self.unasked.first().is_none_or(|(_, it)| dearest <= it.saturating_add(WORTH_ASKING))
     }
 }
 
@@ -178,13 +195,24 @@ mod tests {
     }
 
     #[test]
-    fn all_are_asked_where_the_first_take_too_little_or_too_much_or_it_is_late() {
-        let others = Next::Ask((8..20).map(node).collect());
-        for (now, prices, is_awarded) in
-            [(10, &[108][..], true), (10, &[109], false), (10, &[], false), (500, &[0], false)]
-        {
-            let what = next(&mut hurry(20, 1), now, &[(0, prices)], true);
-            assert_eq!(what, if is_awarded { Next::Award } else { others.clone() }, "{prices:?}");
+    fn more_are_asked_where_the_first_take_too_little_or_too_much_and_all_where_it_is_late() {
+        let more = || Next::Widen((8..16).map(node).collect());
+        for (now, prices, what) in [
+            (10, &[108][..], Next::Award),
+            (10, &[109], more()),
+            (10, &[], more()),
+            (500, &[0], Next::Ask((8..20).map(node).collect())),
+        ] {
+            assert_eq!(next(&mut hurry(20, 1), now, &[(0, prices)], true), what, "{prices:?}");
         }
+    }
+
+    #[test]
+    fn each_time_as_many_again_are_asked_until_nobody_is_left() {
+        let mut one = hurry(40, 1);
+        for asked in [8..16, 16..32, 32..40] {
+            assert_eq!(next(&mut one, 10, &[], true), Next::Widen(asked.map(node).collect()));
+        }
+        assert_eq!(next(&mut one, 10, &[], true), Next::Ask(BTreeSet::new()));
     }
 }

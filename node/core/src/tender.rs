@@ -270,6 +270,7 @@ impl Tender {
             match hurry.next(now, answers, waiting) {
                 Next::Wait => return,
                 Next::Award => self.award(now, out),
+                Next::Widen(others) => return self.ask_too(now, others, out),
                 Next::Ask(others) => self.ask_too(now, others, out),
             }
             self.hurry = None;

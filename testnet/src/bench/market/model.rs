@@ -26,8 +26,8 @@ const SLOTS_A_NODE: u32 = COUNT_MAX / NODES_MAX;
 /// What each node has room for.
 const ROOM: u32 = 16;
 
-/// Sizes of clusters under load. A thousand take more than ten minutes to simulate.
-const LOADED: [usize; 4] = [1, 10, 25, 100];
+/// Sizes of clusters under load.
+const LOADED: [usize; 5] = [1, 10, 25, 100, 1000];
 
 const JOB: JobId = JobId::new([1; 16]);
 
