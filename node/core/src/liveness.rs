@@ -117,7 +117,7 @@ impl Liveness {
                 *heard = (*heard + gap).min(now);
             }
         }
-        for (node, heard) in self.heard.iter() {
+        for (node, heard) in self.heard.iter().filter(|(_, heard)| **heard + LOST_AFTER < now) {
             if now >= self.lost_at(node, *heard) && !self.lost.contains_key(node) {
                 self.lost.insert(*node, now);
                 out.push(Verdict::Lost(*node));

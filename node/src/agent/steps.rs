@@ -342,7 +342,8 @@ impl Running {
         if !self.unsent.is_empty() && self.core.room() != Room::Nothing {
             wait = wait.min(BUSY_RETRY);
         }
-        let wake = Instant::now() + wait;
+        // The same instant for the same deadline: the alarm is then not set anew.
+        let wake = self.origin + Duration::from_millis(now.0) + wait;
         self.reports.deadline().map_or(wake, |due| due.min(wake))
     }
 
