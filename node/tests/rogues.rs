@@ -161,22 +161,20 @@ async fn a_member_that_says_too_much_holds_up_nobody_else() {
     for _ in 0..8 {
         streams.push(raw.open().await.expect("opens"));
     }
-    let end = Instant::now() + FLOOD;
+    let began = Instant::now();
     let mut flood = JoinSet::new();
     for (n, mut stream) in (0..).zip(streams) {
         let said = Frame::Market(Message::Driving { job: JobId::new([n; 16]) });
         let said = said.encode().expect("encodes").repeat(1000);
-        flood.spawn(async move {
-            let flooding = async { while stream.write_all(&said).await.is_ok() {} };
-            let _enough = tokio::time::timeout_at(end.into(), flooding).await;
-        });
+        flood.spawn(async move { while stream.write_all(&said).await.is_ok() {} });
     }
-    while Instant::now() < end {
+    // On a busy machine it takes longer to say too much.
+    while began.elapsed() < FLOOD || rogue.named(&hosts[0], "says too much") == 0 {
+        assert!(began.elapsed() < PATIENCE, "it is not named: {}", log(&hosts[0]));
         answers(&hosts[0]);
         hosts.iter().for_each(runs_something);
     }
-    flood.join_all().await;
-    assert!(rogue.named(&hosts[0], "says too much") > 0, "{}", log(&hosts[0]));
+    flood.shutdown().await;
     assert_eq!(hosts[0].agent(), agent, "the same agent");
     let grown = rss_kib(agent).saturating_sub(before);
     assert!(grown < GROWTH_MAX_KIB, "{grown} KiB more");
