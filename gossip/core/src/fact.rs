@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 use crate::codec::{self, CodecError};
 use crate::description::Notes;
 use crate::grant::Chain;
-use crate::health::{Health, HealthState};
+use crate::health::{Concern, Health, HealthState};
 use crate::id::{ContentHash, JobId, NodeId};
 use crate::invite::Invitation;
 use crate::labels::Labels;
@@ -300,6 +300,14 @@ fn is_zero<T: Default + PartialEq>(number: &T) -> bool {
 }
 
 impl Claim {
+    /// What its checks of one kind came to.
+    pub fn checked(&self, concern: Concern) -> Option<HealthState> {
+        match concern {
+            Concern::Health => self.health.as_ref().map(|it| it.state),
+            Concern::Readiness => self.readiness.as_ref().map(|it| it.state),
+        }
+    }
+
     /// Its place in the order of claims for its slot.
     pub fn rank(&self, node: NodeId) -> ClaimRank {
         ClaimRank { generation: self.generation, epoch: self.epoch, node }

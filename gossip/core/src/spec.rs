@@ -152,9 +152,10 @@ pub struct JobSpec {
     /// What becomes of a copy whose node is lost.
     #[serde(default, skip_serializing_if = "OnLoss::is_usual")]
     pub on_loss: OnLoss,
-    /// Which of two copies stays when the network is whole again.
-    #[serde(default, skip_serializing_if = "Heal::is_usual")]
-    pub heal: Heal,
+    /// Which of two copies stays when the network is whole again. Where that is not said it is the
+    /// replacement; of a service that keeps files, whoever takes it says the original.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub heal: Option<Heal>,
     /// How often a task of a batch runs anew that was lost, where there is a limit: then it has failed.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub reruns: Option<u32>,
@@ -267,7 +268,7 @@ impl JobSpec {
             labels: BTreeMap::new(),
             remove: false,
             on_loss: OnLoss::Replace,
-            heal: Heal::Replacement,
+            heal: None,
             reruns: None,
             reschedules: None,
             witnesses: Vec::new(),
@@ -379,7 +380,7 @@ impl JobSpec {
             (self.gang, GANG_VERSION),
             (self.quota.is_some(), QUOTA_VERSION),
             (self.update.starts_first || self.update.rolls_back, LIFE_VERSION),
-            (self.reruns.is_some() || self.heal == Heal::Original, RERUN_VERSION),
+            (self.reruns.is_some() || self.heal.is_some(), RERUN_VERSION),
             (self.max_concurrent.is_some(), RERUN_VERSION),
             (self.reschedules.is_some() || self.update.unavailable.is_some(), READY_VERSION),
         ];

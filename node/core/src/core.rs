@@ -244,7 +244,7 @@ impl Core {
             drivers_waiting: BTreeMap::new(),
             given_back: giving::GivenBack::default(),
             ways: preempting::Ways::default(),
-            doubles: doubling::Doubles::default(),
+            doubles: doubling::Doubles::new(now),
             published: None,
             clocks: state.by_node(),
             heard_since: None,
@@ -326,8 +326,9 @@ impl Core {
             Input::Asked { request, ask, ack } => self.asked(now, (request, ack), ask, out),
             Input::Started(id) => self.started(now, &id, out),
             Input::Held { id, paused } => self.held(&id, paused, out),
-            Input::Checked { id, health } => self.checked(now, &id, health, out),
-            Input::Readied { id, health } => self.readied(now, &id, health, out),
+            Input::Checked { id, concern, health } => {
+                self.checked(now, &id, (concern, health), out)
+            }
             Input::Ended { id, end } => self.ended(now, &id, end, out),
             Input::NotHere { id, end } => self.not_here(now, &id, end, out),
             Input::Sidecar { id, name, start, end } => {

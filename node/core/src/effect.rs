@@ -11,7 +11,7 @@ use gossip_core::advert::Advert;
 use gossip_core::container::ImageSpec;
 pub use gossip_core::description::{Description, Drain};
 use gossip_core::fact::{Entry, Grants, TaskEnd, Update};
-use gossip_core::health::Health;
+use gossip_core::health::{Concern, Health};
 use gossip_core::id::{JobId, NodeId};
 use gossip_core::log::LogId;
 use gossip_core::market::Message;
@@ -111,13 +111,8 @@ pub enum Input {
     Checked {
         /// Whose.
         id: AllocationId,
-        /// What.
-        health: Health,
-    },
-    /// The same of its checks of readiness.
-    Readied {
-        /// Whose.
-        id: AllocationId,
+        /// Which of them.
+        concern: Concern,
         /// What.
         health: Health,
     },

@@ -170,8 +170,7 @@ pub(super) async fn update(
     let name = spec.reference();
     // The format follows from what is asked for. Where the job was changed apart, the same once more
     // settles it.
-    if !is_disputed && (JobSpec { version: old.version, ..spec.unwitnessed() }) == old.unwitnessed()
-    {
+    if !is_disputed && (JobSpec { version: old.version, ..spec.as_asked() }) == old.as_asked() {
         let notices = vec![format!("{name} is so already: nothing is to be changed")];
         let (durable, on) = (Durable::Local, vec![doors.facts.name.clone()]);
         return Ok((StatusCode::OK, Json(Accepted { job, name, durable, on, notices })));

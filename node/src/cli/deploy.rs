@@ -343,7 +343,7 @@ fn are_alike(said: &JobSpec, known: &JobSpec, dry_run: bool) -> bool {
 
 /// A spec without what agents add to it.
 fn bare(spec: &JobSpec, version: u32, dry_run: bool) -> JobSpec {
-    let mut spec = JobSpec { owner: String::new(), version, ..spec.unwitnessed() };
+    let mut spec = JobSpec { owner: String::new(), version, ..spec.as_asked() };
     spec.count_no_nodes();
     spec.update.went_back = None;
     spec.schedule.iter_mut().for_each(|schedule| schedule.since = WallTime::default());

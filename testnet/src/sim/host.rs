@@ -12,7 +12,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::rc::Rc;
 
 use gossip_core::fact::{NodeCard, TaskEnd, Update};
-use gossip_core::health::{Health, HealthState};
+use gossip_core::health::{Concern, Health, HealthState};
 use gossip_core::id::{ClusterId, NodeId};
 use gossip_core::log::LogId;
 use gossip_core::moment::Moment;
@@ -319,7 +319,7 @@ impl Host {
             Mail::Ready((id, start)) => {
                 if self.is_named(&id, start) {
                     let health = Health { state: HealthState::Healthy, output: String::new() };
-                    self.step(air, Input::Readied { id, health });
+                    self.step(air, Input::Checked { id, concern: Concern::Readiness, health });
                 }
             }
             Mail::Ended((id, start), end) => {

@@ -89,7 +89,7 @@ pub(super) fn draw(dice: &mut Seeded, capacities: &[Resources]) -> Vec<Job> {
             spec.on_loss = OnLoss::NeverTwice;
         }
         if spec.on_loss == OnLoss::Replace && id[1] % 3 == 0 {
-            spec.heal = Heal::Original;
+            spec.heal = Some(Heal::Original);
         }
         if kind == JobKind::Batch && id[2] % 3 == 0 {
             spec.reruns = Some(u32::from(spec.on_loss != OnLoss::Wait));

@@ -42,13 +42,6 @@ pub enum Heal {
     Original,
 }
 
-impl Heal {
-    #[allow(clippy::trivially_copy_pass_by_ref, reason = "serde hands it over so")]
-    pub(super) fn is_usual(&self) -> bool {
-        *self == Self::Replacement
-    }
-}
-
 impl JobSpec {
     /// Names the witnesses of a job that is never to run twice. Where they are too few for one to
     /// fail, its copies wait for their nodes.
@@ -58,11 +51,19 @@ impl JobSpec {
         self.witnesses = witnesses;
     }
 
-    /// As it was before [`Self::witnessed_by`].
+    /// What whoever takes it writes where no policy is said: an empty volume is not to replace a full
+    /// one. It is written, so that agents of all versions order claims alike.
+    pub fn implied_heal(&self) -> Option<Heal> {
+        let is_replaced = self.kind == JobKind::Service && self.on_loss == OnLoss::Replace;
+        (is_replaced && self.may_leave_files()).then_some(Heal::Original)
+    }
+
+    /// As it was before [`Self::witnessed_by`], and without a policy that goes without saying.
     #[must_use]
-    pub fn unwitnessed(&self) -> Self {
+    pub fn as_asked(&self) -> Self {
         let on_loss = if self.is_pinned() { OnLoss::NeverTwice } else { self.on_loss };
-        Self { on_loss, witnesses: Vec::new(), ..self.clone() }
+        let heal = self.heal.filter(|it| *it != self.implied_heal().unwrap_or_default());
+        Self { on_loss, heal, witnesses: Vec::new(), ..self.clone() }
     }
 
     /// Whether it is waited for only because it had too few witnesses.
@@ -82,7 +83,7 @@ impl JobSpec {
         let mut moving = self.groups.iter().filter(|it| it.rebalances);
         let may_be_retried = self.may_move() && !self.runs_once() && !self.gang;
         match () {
-            () if self.heal == Heal::Original && self.on_loss != OnLoss::Replace => {
+            () if self.heal == Some(Heal::Original) && self.on_loss != OnLoss::Replace => {
                 Err(BadSpec::Heal)
             }
             () if self.reruns.is_some_and(|most| is_service || most > RERUNS_MAX) => {

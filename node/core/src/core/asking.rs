@@ -189,7 +189,7 @@ impl Core {
         if self.state.job(&job).is_some_and(|intent| !intent.is_live()) {
             return Err(Reply::StoppedBefore { job });
         }
-        let spec = &self.witnessed(&job, spec)?;
+        let spec = &self.as_written(&job, spec)?;
         spec.check().map_err(|e| bad(e.to_string()))?;
         let (hash, blob) = spec.to_blob().map_err(|e| bad(e.to_string()))?;
         let label = (spec.namespace.clone(), spec.name.clone());
@@ -240,7 +240,7 @@ impl Core {
     /// What a job would be as it is written, or why it cannot be so, whoever has room for it.
     pub fn vetted(&self, job: &JobId, spec: &JobSpec) -> Result<JobSpec, Reply> {
         let bad = |reason: String| Reply::BadSpec { reason };
-        let spec = self.witnessed(job, spec)?;
+        let spec = self.as_written(job, spec)?;
         spec.check().map_err(|e| bad(e.to_string()))?;
         self.outgrows(job, &spec).map_or(Ok(spec), |flaw| Err(bad(flaw)))
     }

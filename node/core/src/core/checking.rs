@@ -3,7 +3,7 @@
 //! Must never write what is no change, nor stop a task for not being ready.
 
 use gossip_core::fact::{Entry, Record};
-use gossip_core::health::{Health, HealthState, READY_OUTPUT_BYTES_MAX};
+use gossip_core::health::{Concern, Health, HealthState, READY_OUTPUT_BYTES_MAX};
 use gossip_core::spec::TaskSpec;
 
 use super::Core;
@@ -32,66 +32,46 @@ impl Core {
         }
     }
 
-    /// The checks of a task that runs came to something else. A service's that is not well
-    /// is started again, as if it had ended by itself, unless its job spares it; of a batch's it
-    /// is only told.
+    /// The checks of a task that runs came to something else. A service's that is not well is started
+    /// again, as if it had ended by itself, unless its job spares it; one that is not ready goes on.
+    /// With either its update has failed. Of a batch's it is only told.
     pub(super) fn checked(
         &mut self,
         now: Now,
         id: &AllocationId,
-        health: Health,
+        (concern, health): (Concern, Health),
         out: &mut Vec<Effect>,
     ) {
         let Some(it) = self.allocations.get_mut(id).filter(runs) else { return };
         let state = health.state;
-        if it.claim.health.as_ref().is_some_and(|before| before.state == state) {
+        if it.claim.checked(concern) == Some(state) {
             return;
         }
         it.unproven &= state == HealthState::Starting || !it.claim.is_ready();
-        it.claim.health = Some(health);
         if state == HealthState::Healthy {
             (it.trial, it.claim.on_trial) = (None, false);
         }
-        let claim = it.claim.clone();
-        let grace_ms = it.grace_ms();
-        let spares = it.task.as_ref().is_some_and(TaskSpec::is_spared);
-        let is_service = self.is_service(&claim.generation);
-        out.push(Effect::Tell(What::of_claim(self.me, &claim)));
-        self.append(vec![Entry::Fact(Record::Claim(claim))], out);
-        if state == HealthState::Unhealthy && is_service {
-            self.fails(now, id, "its check failed", out);
-            out.extend((!spares).then(|| Effect::Stop { id: id.clone(), grace_ms }));
-        }
-    }
-
-    /// The same of its checks of readiness. It goes on whatever they say; an update has failed with
-    /// one that is not ready by its deadline.
-    pub(super) fn readied(
-        &mut self,
-        now: Now,
-        id: &AllocationId,
-        health: Health,
-        out: &mut Vec<Effect>,
-    ) {
-        let Some(it) = self.allocations.get_mut(id).filter(runs) else { return };
-        let state = health.state;
-        if it.claim.readiness.as_ref().is_some_and(|before| before.state == state) {
-            return;
-        }
-        it.unproven &= !it.claim.is_ready();
-        let mut output = health.output;
-        while output.len() > READY_OUTPUT_BYTES_MAX {
-            output.pop();
-        }
-        it.claim.readiness = Some(Health { state, output }.into());
-        if state == HealthState::Healthy {
-            (it.trial, it.claim.on_trial) = (None, false);
-        }
-        let claim = it.claim.clone();
+        let (failure, goes_on) = match concern {
+            Concern::Health => {
+                it.claim.health = Some(health);
+                out.push(Effect::Tell(What::of_claim(self.me, &it.claim)));
+                ("its check failed", it.task.as_ref().is_some_and(TaskSpec::is_spared))
+            }
+            Concern::Readiness => {
+                let mut output = health.output;
+                while output.len() > READY_OUTPUT_BYTES_MAX {
+                    output.pop();
+                }
+                it.claim.readiness = Some(Health { state, output }.into());
+                ("it did not become ready", true)
+            }
+        };
+        let (claim, grace_ms) = (it.claim.clone(), it.grace_ms());
         let has_failed = state == HealthState::Unhealthy && self.is_service(&claim.generation);
         self.append(vec![Entry::Fact(Record::Claim(claim))], out);
         if has_failed {
-            self.fails(now, id, "it did not become ready", out);
+            self.fails(now, id, failure, out);
+            out.extend((!goes_on).then(|| Effect::Stop { id: id.clone(), grace_ms }));
         }
     }
 }

@@ -2,7 +2,7 @@
 //!
 //! Whoever has the lesser claim counts, so a sum over all nodes has each such time once. It begins
 //! when the better claim's log says that it runs, by a clock that adverts let this node compare
-//! with its own; however clocks are set, no more counts than its own task ran, agent or no agent.
+//! with its own; however clocks are set while its agent lives, no more counts than its own task ran.
 //! It is for people: nothing is decided by it.
 
 use std::time::Duration;
@@ -19,8 +19,10 @@ use crate::event::What;
 use crate::ledger::AllocationId;
 
 /// What was counted in this start.
-#[derive(Debug, Default)]
+#[derive(Debug)]
 pub(super) struct Doubles {
+    /// When that was: tasks that it found have their beginnings by the clock as it was set then.
+    start: Now,
     ms: u64,
 }
 
@@ -36,6 +38,10 @@ pub(super) fn signed(at: Moment) -> i64 {
 }
 
 impl Doubles {
+    pub(super) fn new(start: Now) -> Self {
+        Self { start, ms: 0 }
+    }
+
     /// One of the two has ended.
     pub(super) fn close(
         &mut self,
@@ -78,11 +84,11 @@ impl Core {
         update: &Update,
         out: &mut Vec<Effect>,
     ) {
-        let ahead = self.clocks.get(&node).map_or(0, |(ahead, _)| *ahead);
-        let here = |at| moment_of(now, at, ahead);
         let (slot, rank, until) = match update {
             Update::Claim(claim) if claim.state == ClaimState::Running => {
-                return self.other_runs(now, claim.rank(node), claim, here(claim.since), out);
+                let (rank, since) = (claim.rank(node), self.by_clock_of(&node, now, claim.since));
+                self.runs_beside(&claim.slot, rank, since);
+                return self.ended_beside(now, rank, claim, since, out);
             }
             Update::Claim(claim @ Claim { state: ClaimState::Waiting { .. }, .. }) => {
                 (&claim.slot, claim.rank(node), claim.since)
@@ -90,51 +96,69 @@ impl Core {
             Update::Outcome(outcome) => (&outcome.slot, outcome.rank(node), outcome.at),
             _ => return,
         };
-        let own = self.allocations.range_mut(AllocationId::first(slot)..).next();
-        if let Some((id, it)) = own
-            && id.slot == *slot
+        if self.of_slot(slot).next().is_none() {
+            return;
+        }
+        self.has_run_beside(now, slot, rank);
+        let until = self.by_clock_of(&node, now, until);
+        if let Some((_, it)) = self.allocations.range_mut(AllocationId::first(slot)..).next()
             && it.doubled.is_some_and(|(better, _)| better == rank)
         {
-            self.doubles.close(it, self.me, here(until), out);
+            self.doubles.close(it, self.me, until, out);
         }
     }
 
-    fn other_runs(
+    /// A claim is seen to have run until now. That it began to may be old news: it is, where the
+    /// original stays, or where an earlier start heard it.
+    pub(super) fn has_run_beside(&mut self, now: Now, slot: &SlotId, rank: ClaimRank) {
+        if let Some(since) = self.runs_since(slot, rank) {
+            self.runs_beside(slot, rank, self.by_clock_of(&rank.node, now, since));
+        }
+    }
+
+    fn runs_since(&self, slot: &SlotId, rank: ClaimRank) -> Option<WallTime> {
+        let (_, claim) = self.state.claims(slot).find(|(node, it)| it.rank(**node) == rank)?;
+        (claim.state == ClaimState::Running).then_some(claim.since)
+    }
+
+    fn by_clock_of(&self, node: &NodeId, now: Now, at: WallTime) -> i64 {
+        moment_of(now, at, self.clocks.get(node).map_or(0, |(ahead, _)| *ahead))
+    }
+
+    fn runs_beside(&mut self, slot: &SlotId, rank: ClaimRank, since: i64) {
+        let Some(own) = self.of_slot(slot).next().map(|it| it.claim.rank(self.me)) else { return };
+        // A successor that was to start first is no double.
+        let is_planned = own.generation < rank.generation
+            && self.state.spec(&rank.generation.spec).is_some_and(|it| it.update.starts_first);
+        if self.outranks(&rank, &own)
+            && !is_planned
+            && let Some((_, it)) = self.allocations.range_mut(AllocationId::first(slot)..).next()
+            && let Phase::Running(launched) = it.phase
+        {
+            let found = moment_of(self.doubles.start, it.claim.since, 0);
+            let own = if it.launched { signed(launched) } else { found };
+            it.doubled.get_or_insert((rank, since.max(own)));
+        }
+    }
+
+    /// A task of a batch may have come to its end here before the two heard of each other.
+    fn ended_beside(
         &mut self,
         now: Now,
         rank: ClaimRank,
-        claim: &Claim,
+        Claim { slot, restarts, .. }: &Claim,
         since: i64,
         out: &mut Vec<Effect>,
     ) {
-        let (me, slot) = (self.me, &claim.slot);
-        let is_news = !self
-            .state
-            .claims(slot)
-            .any(|(node, it)| it.rank(*node) == rank && it.state == claim.state);
-        let starts_first =
-            self.state.spec(&rank.generation.spec).is_some_and(|it| it.update.starts_first);
-        // A successor that was to start first is no double.
-        let is_doubled = |own: ClaimRank| {
-            self.outranks(&rank, &own) && !(starts_first && own.generation < rank.generation)
-        };
-        let is_doubled = self.of_slot(slot).next().is_some_and(|it| is_doubled(it.claim.rank(me)));
-        if let Some((_, it)) = self.allocations.range_mut(AllocationId::first(slot)..).next()
-            && let Phase::Running(own) = it.phase
-            && is_doubled
-        {
-            let own = if it.launched { signed(own) } else { moment_of(now, it.claim.since, 0) };
-            it.doubled.get_or_insert((rank, since.max(own)));
-        }
-        // A task of a batch may have come to its end here before the two heard of each other.
         let is_own = |own: &ClaimRank| {
-            own.node == me && own.generation == rank.generation && self.outranks(&rank, own)
+            own.node == self.me && own.generation == rank.generation && self.outranks(&rank, own)
         };
         let ended = self.state.outcomes(slot).find(|(own, it)| is_own(own) && it.end.is_final());
-        if let Some((_, outcome)) = ended.filter(|_| is_news && claim.restarts == 0) {
+        let is_news = |_: &_| *restarts == 0 && self.runs_since(slot, rank).is_none();
+        if let Some((_, outcome)) = ended.filter(is_news) {
             // When it began is not kept.
-            let since = since.max(signed(self.started));
-            self.doubles.count(slot, [me, rank.node], (since, moment_of(now, outcome.at, 0)), out);
+            let both = (since.max(signed(self.started)), moment_of(now, outcome.at, 0));
+            self.doubles.count(slot, [self.me, rank.node], both, out);
         }
     }
 }

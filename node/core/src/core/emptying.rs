@@ -45,7 +45,7 @@ const LATEST_MS: u64 = 366 * 24 * 3600 * 1000;
 impl Core {
     /// Stops what is to go by now.
     pub(super) fn empty(&mut self, now: Now, out: &mut Vec<Effect>) {
-        let Some(emptying) = self.emptying else { return };
+        let Some(emptying) = self.unfinished() else { return };
         let (mut turns, mut promised) = (BTreeMap::new(), self.under_way());
         // Others may need what is on each node.
         let goes_last =
@@ -75,7 +75,11 @@ impl Core {
 
     /// When all that is left is stopped.
     pub(super) fn emptied_by(&self) -> Option<Moment> {
-        self.emptying.filter(|it| self.leaving(*it).next().is_some()).map(|it| it.until)
+        self.unfinished().map(|it| it.until)
+    }
+
+    fn unfinished(&self) -> Option<Emptying> {
+        self.emptying.filter(|it| self.leaving(*it).next().is_some())
     }
 
     /// Whether a copy is past the deadline by which this node is to be empty.
@@ -125,7 +129,7 @@ impl Core {
     }
 
     /// What copies ask for that leave this node, or have left it and run nowhere yet: adverts may show
-    /// their room as free still.
+    /// their room as free still. What fits nowhere is on no way.
     fn under_way(&self) -> Resources {
         let has_left = |slot: &SlotId| {
             let was_here =
@@ -139,26 +143,37 @@ impl Core {
         };
         let moving = self.state.services().filter(|(_, spec)| !spec.global);
         let slots = moving.flat_map(|(job, spec)| spec.slots(job)).filter(has_left);
-        let asks = slots.filter_map(|slot| Some(self.service_of(&slot)?.1.ask()));
+        let asks = slots.filter_map(|slot| {
+            let (_, group) = self.service_of(&slot)?;
+            let is_claimed = self.state.claims(&slot).next().is_some();
+            (is_claimed || self.has_taker(&slot, group, &Resources::default())).then(|| group.ask())
+        });
         asks.fold(Resources::default(), |sum, ask| sum.saturating_add(&ask))
     }
 
     /// What shares a network has none: it goes when the other one has gone.
     fn has_taker(&self, slot: &SlotId, group: &GroupSpec, beside: &Resources) -> bool {
         let all = beside.saturating_add(&group.ask());
-        group.joins().is_none()
-            && self
-                .alive()
-                .iter()
-                .any(|node| self.free(node).fits(&all) && self.would_take(node, slot, group))
+        let takes = |node: &NodeId| {
+            self.free(node).fits(&all)
+                && self.would_take(node, slot, group)
+                && self.unclaimed(node).fits(&all)
+        };
+        group.joins().is_none() && self.alive().iter().any(takes)
     }
 
-    /// The indices of that slot's group whose copies may stop now: those that are down anyway, and
-    /// then the lowest.
+    /// The indices of that slot's group whose copies may stop now: those that are down anyway or about
+    /// to be for an update, and then the lowest.
     fn turns_to_leave(&self, of: &SlotId, spec: &JobSpec, group: &GroupSpec) -> BTreeSet<u32> {
         let claims = self.state.claims_in(of.job, &of.group);
         let (mut down, mut leaving) = (BTreeSet::from_iter(1..=group.count), BTreeSet::new());
-        for (node, claim) in claims.filter(|(node, it)| it.is_ready() && !self.is_lost(node)) {
+        let roll = self.roll(&of.job);
+        let serves = |(node, claim): &(&NodeId, &Claim)| {
+            claim.is_ready()
+                && !self.is_lost(node)
+                && !roll.as_ref().is_some_and(|roll| self.is_to_make_way(node, claim, roll))
+        };
+        for (node, claim) in claims.filter(serves) {
             down.remove(&claim.slot.index);
             leaving.extend(self.is_to_leave(node, claim).then_some(claim.slot.index));
         }

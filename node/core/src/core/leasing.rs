@@ -67,10 +67,12 @@ impl Core {
         self.state.spec_of(job).is_some_and(|(_, spec)| spec.on_loss == OnLoss::NeverTwice)
     }
 
-    /// The spec as it is written: with its witnesses, where it needs some. They are its first panel for good.
-    pub(super) fn witnessed(&self, job: &JobId, spec: &JobSpec) -> Result<JobSpec, Reply> {
+    /// The spec as it is written: with its heal policy and its witnesses, where it needs some.
+    /// They are its first panel for good.
+    pub(super) fn as_written(&self, job: &JobId, spec: &JobSpec) -> Result<JobSpec, Reply> {
         let bad = |reason: String| Reply::BadSpec { reason };
-        let mut spec = spec.unwitnessed();
+        let mut spec = spec.as_asked();
+        spec.heal = spec.heal.or(spec.implied_heal());
         let is_leased = spec.on_loss == OnLoss::NeverTwice;
         if self.state.job(job).is_some() {
             // What it runs is not known here yet.

@@ -16,7 +16,7 @@
 
 use gossip_core::container::ImageSpec;
 use gossip_core::fact::{Claim, Entry, Record};
-use gossip_core::id::JobId;
+use gossip_core::id::{JobId, NodeId};
 use gossip_core::market::Call;
 use gossip_core::slot::{Generation, SlotId};
 use gossip_core::spec::{JobKind, JobSpec};
@@ -67,6 +67,13 @@ impl Core {
         if is_prepared && self.allocations.get(id).is_some_and(|it| it.generation < turn) {
             self.stop_in_turn(now, id, Cause::Unwanted, out);
         }
+    }
+
+    /// Whether any node's copy has its turn, and may be stopped for it at any moment.
+    pub(super) fn is_to_make_way(&self, holder: &NodeId, claim: &Claim, roll: &Roll) -> bool {
+        claim.generation < roll.generation(&claim.slot)
+            && (roll.goes_first(&claim.slot) || !self.serves_on(claim))
+            && self.has_successor(holder, &claim.slot, (&claim.generation, &roll.newest()))
     }
 
     /// A copy may take long to end: it says that it is not ready, and so keeps its turn whoever else

@@ -3,6 +3,7 @@
 //! Asked before a copy that works is given up: for one on another node, or for its successor in an
 //! update. Only a bid is sure, and the old copy has to go before there is one.
 
+use std::cell::LazyCell;
 use std::time::Duration;
 
 use gossip_core::constraint::Place;
@@ -85,7 +86,7 @@ impl Core {
         else {
             return false;
         };
-        let pools = std::cell::LazyCell::new(|| card.offered());
+        let pools = LazyCell::new(|| card.offered());
         let has =
             |(name, amount): (_, &u64)| pools.get(name).is_some_and(|it| it.size() >= *amount);
         if !group.tasks.iter().flat_map(|task| &task.amounts).all(has) {
@@ -94,7 +95,11 @@ impl Core {
         if *node == self.me {
             return self.declines_all().is_none() && self.bidder.unfit(group).is_none();
         }
-        let place = Place { id: *node, name: card.name.clone(), labels: card.labels.clone() };
+        let place = LazyCell::new(|| Place {
+            id: *node,
+            name: card.name.clone(),
+            labels: card.labels.clone(),
+        });
         !card.cordoned
             && group.constraints.iter().all(|it| it.may_fit(&place))
             && (card.trusts_jobs || group.needs_trust().is_none())
@@ -145,6 +150,15 @@ impl Core {
             group.is_some_and(|group| slot.index <= group.count)
         };
         known.rev().filter(has_slot).find(|it| self.is_runnable(slot, it)).copied().unwrap_or(at)
+    }
+
+    /// What a node's claims leave of it: its advert may be older than the last of them.
+    pub(super) fn unclaimed(&self, node: &NodeId) -> Resources {
+        let claims = self.state.all_claims().filter(|(at, _)| *at == node);
+        let groups = claims
+            .filter_map(|(_, it)| self.state.spec(&it.generation.spec)?.group(&it.slot.group));
+        let capacity = self.state.node(node).map(|card| card.capacity).unwrap_or_default();
+        groups.fold(capacity, |left, group| left.saturating_sub(&group.ask()))
     }
 
     /// What is free on a node, as it last said.

@@ -103,7 +103,8 @@ impl Core {
         });
         let others = others.filter(|(node, _)| **node != self.me && !self.is_lost(node));
         let silence = others.filter_map(|(node, _)| self.silence(node, now.moment)).min();
-        let has_files = self.allocations.get(id).is_some_and(|it| self.has_first_files(it));
+        let has_files = silence.is_some()
+            && self.allocations.get(id).is_some_and(|it| self.stays_for_files(it));
         let patience = if has_files { READY_WITH_FILES_BY } else { READY_BY };
         let Some(it) = self.allocations.get_mut(id) else { return false };
         it.lagging = it.lagging.or(Some(now.moment)).filter(|_| silence.is_some());
@@ -127,18 +128,17 @@ impl Core {
         let claims = self.state.claims(&it.id.slot).filter(|(node, _)| !self.is_lost(node));
         let claims = claims.filter(|(node, claim)| **node != self.me || claim.rank(self.me) > own);
         // What its node lost has nothing that would be worth keeping, but for its files.
-        let is_gone = it.phase == Phase::Stranded && !self.has_first_files(it);
+        let is_gone = it.phase == Phase::Stranded && !self.stays_for_files(it);
         let is_better = |rank: &ClaimRank| self.outranks(rank, &own) || (is_gone && *rank > own);
         let better = claims.map(|(node, claim)| claim.rank(*node)).filter(is_better);
         better.reduce(|best, next| if self.outranks(&next, &best) { next } else { best })
     }
 
     /// Whether a copy has files here for whose sake it is to outlast whatever replaced it.
-    fn has_first_files(&self, it: &Allocation) -> bool {
-        let stays = |spec: &JobSpec| spec.heal == Heal::Original && spec.kind == JobKind::Service;
-        let is_first = self.state.claims(&it.id.slot).all(|(_, other)| other.epoch >= it.id.epoch);
-        is_first
-            && self.state.spec(&it.generation.spec).is_some_and(stays)
+    fn stays_for_files(&self, it: &Allocation) -> bool {
+        let stays =
+            |spec: &JobSpec| spec.heal == Some(Heal::Original) && spec.kind == JobKind::Service;
+        self.state.spec(&it.generation.spec).is_some_and(stays)
             && self.keeps(&it.id.slot, &it.generation)
     }
 
@@ -148,9 +148,11 @@ impl Core {
         if one.generation != other.generation {
             return one > other;
         }
-        self.state.spec(&one.generation.spec).is_some_and(|spec| match spec.heal {
-            Heal::Replacement => one > other,
-            Heal::Original => one < other,
+        self.state.spec(&one.generation.spec).is_some_and(|spec| {
+            match spec.heal.unwrap_or_default() {
+                Heal::Replacement => one > other,
+                Heal::Original => one < other,
+            }
         })
     }
 
@@ -234,6 +236,7 @@ impl Core {
             return;
         }
         let Some(id) = self.of_slot(slot).find(asked).map(|it| it.id.clone()) else { return };
+        self.has_run_beside(now, slot, rank);
         self.stop(now, &id, Cause::Superseded, out);
     }
 

@@ -54,13 +54,6 @@ impl Default for Checks {
     }
 }
 
-fn news(concern: Concern, id: AllocationId, health: Health) -> Input {
-    match concern {
-        Concern::Health => Input::Checked { id, health },
-        Concern::Readiness => Input::Readied { id, health },
-    }
-}
-
 impl Running {
     /// A task runs: it is found out whether it is to be asked.
     pub(super) fn begin_checks(&mut self, id: &AllocationId) {
@@ -90,17 +83,14 @@ impl Running {
             return Vec::new();
         }
         let concern = task.1;
-        let said = match concern {
-            Concern::Health => it.claim.health.as_ref().map(|it| it.state),
-            Concern::Readiness => it.claim.readiness.as_ref().map(|it| it.state),
-        };
+        let said = it.claim.checked(concern);
         let watch = Watch::new(check, moment(self.origin), said.unwrap_or(HealthState::Starting));
         let under_way = self.check_when_due(&task, &watch);
         let watched = Watched { id: id.clone(), watch, under_way };
         if let Some(before) = self.checks.watched.insert(task, watched) {
             before.under_way.abort();
         }
-        let tell = news(concern, id, Health::starting());
+        let tell = Input::Checked { id, concern, health: Health::starting() };
         if said.is_none() { vec![tell] } else { Vec::new() }
     }
 
@@ -116,7 +106,8 @@ impl Running {
         } else {
             watched.watch.hear(now, answer)
         };
-        let told = health.map(|health| news(task.1, watched.id.clone(), health));
+        let told =
+            health.map(|health| Input::Checked { id: watched.id.clone(), concern: task.1, health });
         watched.under_way = self.check_when_due(&task, &watched.watch);
         self.checks.watched.insert(task, watched);
         told.into_iter().collect()

@@ -3,7 +3,7 @@
 use std::num::NonZeroU32;
 
 use clap::Args;
-use gossip_core::spec::{Heal, JobKind, JobSpec, OnLoss};
+use gossip_core::spec::{Heal, JobSpec, OnLoss};
 
 /// What is to be done then.
 #[derive(Args, Clone, Debug)]
@@ -37,10 +37,8 @@ impl LossArgs {
         let usual = if spec.runs_once() { OnLoss::Wait } else { OnLoss::Replace };
         spec.on_loss = self.on_loss.unwrap_or(usual);
         spec.reschedules = self.reschedule.and_then(NonZeroU32::new);
-        let is_replaced = spec.kind == JobKind::Service && spec.on_loss == OnLoss::Replace;
-        if self.heal.as_ref().map_or(is_replaced && spec.may_leave_files(), |it| it == "original") {
-            spec.heal = Heal::Original;
-        }
+        let policy = |it| if it == "original" { Heal::Original } else { Heal::Replacement };
+        spec.heal = self.heal.as_deref().map(policy);
     }
 }
 

@@ -79,7 +79,7 @@ fn broken(core: &Core, ask: &Ask) -> Option<String> {
     match ask {
         Ask::Submit { job, spec } => {
             // Whoever took it named its witnesses.
-            let bare = |it: &JobSpec| it.unwitnessed().to_blob();
+            let bare = |it: &JobSpec| it.as_asked().to_blob();
             let hash = bare(spec).ok()?.0;
             let as_asked = |it: &JobSpec| bare(it).is_ok_and(|(of, _)| of == hash);
             let generations = known(job).into_iter().flat_map(|it| &it.generations);

@@ -229,14 +229,66 @@ fn nodes_that_are_drained_together_take_one_copy_down_at_a_time_and_none_that_fi
 fn a_drain_promises_the_same_room_to_one_copy_alone() {
     let mut cluster = Cluster::new(&[100, 1000]);
     cluster.tells_adverts = true;
-    for number in 1..=4 {
-        let mut spec = spec(100);
-        (spec.name, spec.groups[0].count) = (format!("job-{number}"), 1);
-        cluster.ask(0, Ask::Submit { job: JobId::new([number; 16]), spec: Box::new(spec) });
-    }
+    (1..=4).for_each(|number| cluster.ask(0, single(number, 100)));
     cluster.run(2000);
     cluster.starts_wait = true;
     cluster.ask(1, drain(20_000, false));
     cluster.run(5000);
     assert_eq!((on(&cluster, 0), on(&cluster, 1)), (1, 3));
+}
+
+/// One copy of a service of its own.
+fn single(number: u8, cpu_milli: u64) -> Ask {
+    let mut spec = spec(cpu_milli);
+    (spec.name, spec.groups[0].count) = (format!("job-{number}"), 1);
+    Ask::Submit { job: JobId::new([number; 16]), spec: Box::new(spec) }
+}
+
+#[test]
+fn a_copy_that_fits_nowhere_else_holds_up_no_drain() {
+    let mut cluster = Cluster::new(&[200, 1000]);
+    cluster.tells_adverts = true;
+    cluster.ask(0, single(1, 800));
+    cluster.ask(1, drain(0, false));
+    cluster.ask(0, cordon(true));
+    let mut small = spec(100);
+    (small.priority, small.groups[0].count) = (small.priority + 1, 3);
+    cluster.ask(0, Ask::Submit { job: job(), spec: Box::new(small) });
+    cluster.ask(1, cordon(false));
+    cluster.run(2000);
+    assert_eq!(on(&cluster, 1), 3, "the large one has lost its room");
+    cluster.ask(1, drain(60_000, false));
+    cluster.ask(0, cordon(false));
+    cluster.run(5000);
+    assert_eq!((on(&cluster, 0), on(&cluster, 1)), (2, 1));
+}
+
+#[test]
+fn a_drain_and_an_update_share_their_turns() {
+    let mut cluster = Cluster::new(&[1000, 1000, 1000]);
+    (cluster.tells_adverts, cluster.fetches_end) = (true, None);
+    cluster.ask(0, submit(100));
+    cluster.run(1100);
+    // Nothing shows that the first copy is about to stop, but its turn.
+    rolling::update(&mut cluster, 0, rolling::of_image(2));
+    let before = cluster.tasks.clone();
+    let (last, _) = cluster.places().into_iter().find(|(_, index)| *index == 3).expect("runs");
+    cluster.ask(last, drain(60_000, false));
+    cluster.run(2000);
+    assert_eq!(cluster.tasks, before);
+}
+
+#[test]
+fn what_is_on_each_node_leaves_a_drained_one_last() {
+    let mut cluster = Cluster::new(&[1000, 1000]);
+    cluster.tells_adverts = true;
+    cluster.ask(0, everywhere::everywhere());
+    cluster.ask(0, cordon(true));
+    cluster.ask(0, single(2, 100));
+    cluster.ask(1, drain(60_000, false));
+    cluster.run(2000);
+    assert_eq!(on(&cluster, 1), 2);
+    cluster.ask(0, cordon(false));
+    cluster.run(3000);
+    assert_eq!((on(&cluster, 0), on(&cluster, 1)), (2, 0));
 }

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use super::*;
 
-fn everywhere() -> Ask {
+pub(super) fn everywhere() -> Ask {
     let mut spec = JobSpec { global: true, ..spec(100) };
     spec.count_no_nodes();
     Ask::Submit { job: job(), spec: Box::new(spec) }

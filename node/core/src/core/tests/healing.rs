@@ -1,5 +1,6 @@
 //! Which of two copies stays.
 
+use gossip_core::health::{Concern, Health};
 use gossip_core::spec::Heal;
 
 use super::*;
@@ -7,7 +8,10 @@ use super::*;
 /// Three copies on three nodes, the last of which was cut off for so long that there are four.
 fn doubled(heal: Heal) -> Cluster {
     let mut cluster = Cluster::new(&[1000, 1000, 1000]);
-    cluster.ask(0, Ask::Submit { job: job(), spec: Box::new(JobSpec { heal, ..spec(100) }) });
+    cluster.ask(
+        0,
+        Ask::Submit { job: job(), spec: Box::new(JobSpec { heal: Some(heal), ..spec(100) }) },
+    );
     cluster.dead.push(2);
     cluster.run(9000);
     assert_eq!(cluster.tasks.len(), 4);
@@ -25,6 +29,8 @@ fn the_one_stays_that_the_job_says() {
         cluster.mend();
         cluster.run(3000);
         assert_eq!((cluster.tasks.len(), on_last(&cluster)), (3, stays), "{heal:?}");
+        let counted: Duration = cluster.cores.iter().map(|core| core.ran_twice()).sum();
+        assert!((2..5).contains(&counted.as_secs()), "{heal:?}: {counted:?}");
     }
 }
 
@@ -42,7 +48,7 @@ fn an_original_that_its_node_lost_is_not_started_for_the_other_to_go() {
 #[test]
 fn a_replacement_that_succeeds_while_its_agent_is_down_has_done_so_whatever_the_dead_one_claims() {
     let mut cluster = Cluster::new(&[1, 2000, 1000]);
-    let mut spec = JobSpec { kind: JobKind::Batch, heal: Heal::Original, ..spec(100) };
+    let mut spec = JobSpec { kind: JobKind::Batch, heal: Some(Heal::Original), ..spec(100) };
     spec.groups[0].count = 1;
     cluster.ask(0, Ask::Submit { job: job(), spec: Box::new(spec) });
     cluster.dead.push(1);
@@ -59,8 +65,8 @@ fn a_replacement_that_does_not_become_ready_is_given_up_for_an_original_that_is(
     let mut cluster = doubled(Heal::Replacement);
     let is_new = |(_, id): &&(usize, AllocationId)| id.epoch.counter > 1;
     let (at, id) = cluster.tasks.keys().find(is_new).expect("the replacement").clone();
-    let health = gossip_core::health::Health::starting();
-    cluster.mail.push_back((at, Input::Checked { id, health }));
+    let health = Health::starting();
+    cluster.mail.push_back((at, Input::Checked { id, concern: Concern::Health, health }));
     cluster.run(10);
     cluster.mend();
     cluster.run(14_000);
@@ -72,7 +78,7 @@ fn a_replacement_that_does_not_become_ready_is_given_up_for_an_original_that_is(
 #[test]
 fn a_copy_is_back_with_its_files_after_a_power_cut_however_long_it_takes_to_be_well() {
     let mut cluster = Cluster::new(&[1, 1000, 2000]);
-    let spec = JobSpec { heal: Heal::Original, ..keeping(true) };
+    let spec = keeping(true);
     cluster.ask(0, Ask::Submit { job: job(), spec: Box::new(spec) });
     assert_eq!(cluster.places(), [(2, 1)]);
     cluster.dead.push(2);
@@ -104,4 +110,31 @@ fn what_ran_twice_while_its_agent_was_down_is_counted() {
     cluster.mail.push_back((2, Input::Updates(vec![(cluster.logs[at], Update::Claim(claim))])));
     cluster.run(1000);
     assert!(both.as_secs() > 10 && cluster.cores[2].ran_twice() == both, "{both:?}");
+}
+
+#[test]
+fn a_node_that_died_long_ago_does_not_cost_its_replacement_the_files() {
+    let mut cluster = Cluster::new(&[1, 1000, 2000, 3000]);
+    cluster.ask(0, Ask::Submit { job: job(), spec: Box::new(keeping(true)) });
+    for dies in [3, 2] {
+        assert_eq!(cluster.places(), [(dies, 1)]);
+        cluster.dead.push(dies);
+        cluster.tasks.clear();
+        cluster.run(12_000);
+    }
+    cluster.dead.pop();
+    cluster.add(2, 2000, 2, cluster.past(), &BTreeMap::new());
+    cluster.run(20_000);
+    assert_eq!(cluster.places(), [(2, 1)]);
+}
+
+#[test]
+fn files_that_an_update_adds_bring_their_policy_unless_another_is_said() {
+    for heal in [None, Some(Heal::Replacement)] {
+        let mut cluster = Cluster::new(&[1000, 1000]);
+        cluster.ask(0, Ask::Submit { job: job(), spec: Box::new(keeping(false)) });
+        rolling::update(&mut cluster, 0, JobSpec { heal, ..keeping(true) });
+        let (_, written) = cluster.cores[1].state().spec_of(&job()).expect("known");
+        assert_eq!((written.heal, written.as_asked().heal), (heal.or(Some(Heal::Original)), heal));
+    }
 }

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use gossip_core::fact::TaskEnd;
-use gossip_core::health::{Health, HealthSpec, HealthState, HealthTest};
+use gossip_core::health::{Concern, Health, HealthSpec, HealthState, HealthTest};
 use gossip_core::id::JobId;
 use gossip_core::restart::Restart;
 use gossip_core::spec::{JobKind, JobSpec};
@@ -134,7 +134,9 @@ fn checked(kind: JobKind) -> (Cluster, AllocationId, impl Fn(&mut Cluster, Healt
     let of = id.clone();
     let say = move |cluster: &mut Cluster, state| {
         let health = Health { state, output: "said".into() };
-        cluster.mail.push_back((0, Input::Checked { id: of.clone(), health }));
+        cluster
+            .mail
+            .push_back((0, Input::Checked { id: of.clone(), concern: Concern::Health, health }));
         cluster.run(50);
     };
     (cluster, id, say)
@@ -169,7 +171,7 @@ fn of_a_batch_it_is_only_shown_and_nothing_is_written_twice() {
     assert_eq!((view.running, view.unhealthy), (1, 1));
     let mut out = Vec::new();
     let health = Health { state: HealthState::Unhealthy, output: "again".into() };
-    let input = Input::Checked { id, health };
+    let input = Input::Checked { id, concern: Concern::Health, health };
     let now = cluster.clock();
     cluster.cores[0].handle(now, &mut cluster.dice, input, &mut out);
     let writes = out.iter().filter(|effect| matches!(effect, Effect::Append { .. })).count();

@@ -120,7 +120,7 @@ fn two_nodes_are_too_few_to_tell_what_runs_so_a_copy_waits_for_its_own_whoever_j
     run(&mut cluster, 30_000);
     assert!((1..3).contains(&own) && cluster.places().len() == own, "none is stopped or moved");
     cluster.join(1000);
-    for said in [known.unwitnessed(), known.clone()] {
+    for said in [known.as_asked(), known.clone()] {
         assert_eq!(cluster.cores[0].vetted(&job(), &said).ok().as_ref(), Some(&known));
     }
 }

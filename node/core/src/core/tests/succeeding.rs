@@ -1,6 +1,6 @@
 //! Updates whose new copies start first, or fail and are taken back; and what ran twice.
 
-use gossip_core::health::{Health, HealthSpec, HealthState, HealthTest};
+use gossip_core::health::{Concern, Health, HealthSpec, HealthState, HealthTest};
 
 use super::rolling::{update, version, versions};
 use super::*;
@@ -58,9 +58,14 @@ fn a_copy_serves_until_the_check_of_its_successor_went_well() {
     cluster.run(5000);
     assert!(cluster.tasks.contains_key(&old));
     let ((at, id), state) = (newest(&cluster), HealthState::Healthy);
-    cluster
-        .mail
-        .push_back((at, Input::Checked { id, health: Health { state, output: String::new() } }));
+    cluster.mail.push_back((
+        at,
+        Input::Checked {
+            id,
+            concern: Concern::Health,
+            health: Health { state, output: String::new() },
+        },
+    ));
     cluster.run(1000);
     assert!(!cluster.tasks.contains_key(&old));
 }
@@ -164,16 +169,21 @@ fn copies_that_a_service_has_no_more_are_shown_with_those_that_ended() {
 
 #[test]
 fn a_clock_that_jumps_adds_nothing_to_the_time_that_two_copies_ran() {
-    let mut cluster = served();
-    let (at, id) = newest(&cluster);
-    let mut claim = cluster.cores[at].allocations()[&id].claim.clone();
-    claim.epoch.counter += 1;
-    let better = (cluster.logs[usize::from(at == 0)], Update::Claim(claim));
-    let now = crate::effect::Now { wall: WallTime(1 << 40), ..cluster.clock() };
-    for input in [Input::Updates(vec![better]), Input::Ended { id, end: TaskEnd::Stopped }] {
-        cluster.cores[at].handle(now, &mut cluster.dice, input, &mut Vec::new());
+    for is_adopted in [false, true] {
+        let mut cluster = served();
+        let (at, id) = newest(&cluster);
+        if is_adopted {
+            cluster.add(at, 1000, 2, cluster.past(), &[(id.clone(), (0, Found::Running))].into());
+        }
+        let mut claim = cluster.cores[at].allocations()[&id].claim.clone();
+        claim.epoch.counter += 1;
+        let better = (cluster.logs[usize::from(at == 0)], Update::Claim(claim));
+        let now = crate::effect::Now { wall: WallTime(1 << 40), ..cluster.clock() };
+        for input in [Input::Updates(vec![better]), Input::Ended { id, end: TaskEnd::Stopped }] {
+            cluster.cores[at].handle(now, &mut cluster.dice, input, &mut Vec::new());
+        }
+        assert!(cluster.cores[at].ran_twice() <= Duration::from_millis(cluster.now));
     }
-    assert!(cluster.cores[at].ran_twice() <= Duration::from_millis(cluster.now));
 }
 
 #[test]
@@ -233,10 +243,30 @@ fn an_update_waits_for_a_copy_that_is_not_ready_and_goes_back_only_if_it_never_w
         let (at, id) = newest(&cluster);
         for state in said {
             let health = Health { state: *state, output: String::new() };
-            cluster.mail.push_back((at, Input::Readied { id: id.clone(), health }));
+            cluster.mail.push_back((
+                at,
+                Input::Checked { id: id.clone(), concern: Concern::Readiness, health },
+            ));
             cluster.run(3000);
         }
         assert_eq!(versions(&cluster)[0], Some(first));
         assert_eq!(cluster.tasks.contains_key(&(at, id)), first == 2);
     }
+}
+
+#[test]
+fn a_copy_that_was_rescheduled_long_after_an_update_does_not_take_it_back() {
+    let mut cluster = served();
+    cluster.tells_adverts = true;
+    update(&mut cluster, 1, JobSpec { reschedules: 1.try_into().ok(), ..next(false, true) });
+    cluster.run(2000);
+    let (first, _) = newest(&cluster);
+    for _ in 0..3 {
+        cluster.run(3000);
+        fall_over(&mut cluster);
+    }
+    assert_ne!(newest(&cluster).0, first);
+    fall_over(&mut cluster);
+    cluster.run(3000);
+    assert_eq!(versions(&cluster), [Some(2); 3]);
 }
