@@ -33,7 +33,7 @@ fn running(mark: &str) -> usize {
 }
 
 #[test]
-fn a_copied_host_is_kept_out_and_says_why_and_the_first_one_works_on() {
+fn a_copied_host_is_kept_out_and_both_say_why_they_take_no_more_work() {
     let spaces = match Spaces::make("twins", &["h0", "h1", "h2"]) {
         Ok(spaces) => spaces,
         Err(reason) => return skipped(&reason),
@@ -63,7 +63,8 @@ fn a_copied_host_is_kept_out_and_says_why_and_the_first_one_works_on() {
     });
     let start = Instant::now();
     spaces.ok("h2", &["up"]);
-    for (host, what) in [("h1", "this host works on"), ("h2", "takes no work now")] {
+    for (host, what) in [("h1", "tasks go on, and it takes new ones"), ("h2", "takes no work now")]
+    {
         spaces.until("it says that there is another", |spaces| {
             let said = spaces.starling(host, &["status"]);
             String::from_utf8_lossy(&said.stderr).contains(what)
@@ -72,22 +73,25 @@ fn a_copied_host_is_kept_out_and_says_why_and_the_first_one_works_on() {
     assert!(start.elapsed() < NOTICED_WITHIN, "{:?}", start.elapsed());
     // A copy that is not told so in its first seconds starts what it held, and stops it then.
     spaces.until("nothing runs twice", |_| running(&mark) == 2);
-    let why = spaces.ok("h2", &["why", "web"]);
-    assert!(why.contains("another agent has its key"), "{why}");
+    for host in ["h1", "h2"] {
+        let why = spaces.ok(host, &["why", "web"]);
+        assert!(why.contains("another agent has its key"), "{why}");
+    }
 
-    // The copy starts nothing, and the first one's work counts as before.
+    // Neither starts anything, and the first one's work counts as before.
     let more = ["run", "-d", "--name", "more", "--replicas", "4", "--exec", "--", "sleep", &mark];
     spaces.ok("h0", &more);
     spaces.until("they run", |_| running(&mark) == 6);
     assert_eq!(tasks(&spaces), before);
     let told = spaces.ok("h0", &["ps"]);
-    assert!(told.contains("h1") && !told.contains("h2"), "{told}");
+    assert!(told.matches(" h1 ").count() == 1 && !told.contains("h2"), "{told}");
 
     // While the first one only starts again, the copy stays out.
     spaces.ok("h1", &["down"]);
     spaces.ok("h1", &["up"]);
     spaces.until("it is back", |spaces| {
-        spaces.ok("h1", &["node", "ls"]).matches("ready").count() == 2
+        let told = spaces.ok("h1", &["node", "ls"]);
+        told.contains("ready") && told.contains("declining")
     });
     assert_eq!(running(&mark), 6, "nothing was started twice");
 

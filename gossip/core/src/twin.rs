@@ -1,8 +1,8 @@
 //! Two agents with one key: a data directory that was copied, or restored elsewhere while its
 //! host lives.
 //!
-//! Who came first goes on. Every member that hears it turns the other one away; who is turned
-//! away takes no work, and what it runs goes on.
+//! Every member that hears who came first turns the other one away. Neither takes new work, for
+//! only people know which is the copy; what they run goes on.
 
 use crate::id::NodeId;
 

@@ -410,7 +410,7 @@ impl Core {
             Some("it is shutting down")
         } else if self.is_outcast() {
             Some("it was removed from its cluster")
-        } else if self.is_turned_away() {
+        } else if self.twin.is_some() {
             Some("another agent has its key")
         } else if self.is_rescued {
             Some("its journal was damaged, and others have yet to say what was in it")

@@ -119,7 +119,10 @@ fn doubled(core: &Core, twin: Twin, data: &Path) -> String {
     match twin {
         Twin::Outside(by) => {
             let by = core.node_name(&by);
-            format!("{what} {by} turned it away, and this host works on; `starling status` there")
+            format!(
+                "{what} {by} turned it away. This host's tasks go on, and it takes new ones a \
+                 minute after the other has gone; see `starling status` there"
+            )
         }
         Twin::Inside(by) => format!(
             "{what} {} hears it and turned this one away, which takes no work now; its tasks go \

@@ -46,3 +46,16 @@ fn a_host_that_was_in_company_keeps_its_tasks_when_a_copy_takes_its_place() {
     cluster.run(2000);
     assert_eq!(cluster.places(), started);
 }
+
+#[test]
+fn the_first_one_takes_no_work_until_the_copy_has_gone() {
+    let mut cluster = Cluster::new(&[1, 1000]);
+    cluster.tells_adverts = true;
+    cluster.mail.push_back((1, Input::Twin(Some(Twin::Outside(cluster.logs[0].node)))));
+    cluster.ask(0, submit(300));
+    cluster.run(2000);
+    assert_eq!(cluster.places(), []);
+    cluster.mail.push_back((1, Input::Twin(None)));
+    cluster.run(2000);
+    assert_eq!(cluster.places().len(), 3);
+}
