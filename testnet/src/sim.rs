@@ -62,8 +62,8 @@ pub const END_AT: u64 = STOP_AT + 15_000;
 /// How far a long run is, is said after so many seeds.
 const TOLD_EVERY: u64 = 1000;
 
-/// The most nodes of a run.
-pub const NODES_MAX: usize = 16;
+/// The most nodes of a run: enough for a shortlist that is widened twice.
+pub const NODES_MAX: usize = 24;
 
 /// What kind of run.
 #[derive(Clone, Debug, Default)]

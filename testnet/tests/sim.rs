@@ -62,6 +62,11 @@ fn clusters_of_other_sizes_hold_too() {
 }
 
 #[test]
+fn so_does_one_that_is_large_enough_for_shortlists() {
+    assert_eq!(sim::run_many(1, 1, &Options { nodes: 18, ..options(None) }).failed, []);
+}
+
+#[test]
 fn every_judge_catches_its_mutant() {
     for (name, mutant, judge) in MUTANTS {
         let weather = if judge == Judge::Bounds { trial() } else { Weather::Storm };
