@@ -141,6 +141,26 @@ fn what_one_host_loaded_any_host_runs_as_the_image_says() {
 }
 
 #[test]
+fn a_host_that_has_layers_of_another_image_bids_less() {
+    if !image::possible() {
+        return;
+    }
+    let old = Recipe { noise: 8 << 20, ..Recipe::small("app:1") };
+    let (founder, ..) = full_with(&Recipe { name: "app:2", says: r#"{"Cmd":["/bin/sh"]}"#, ..old });
+    let warm = joined(&founder, "h2");
+    load(&warm, &old.make(&beside(&warm, "image")).0);
+    let _cold = joined(&founder, "h3");
+    let [warm, cold] = ["h2", "h3"].map(|node| {
+        let there = format!("node.hostname=={node}");
+        run(&founder, &["--name", node, "--constraint", &there, "app:2"]).ok();
+        let price = || founder.json(&["why", node])["placed"]["round"]["bids"][0]["price"].as_u64();
+        until("its bid is on record", || price().is_some());
+        price()
+    });
+    assert!(warm < cold, "{warm:?} {cold:?}");
+}
+
+#[test]
 fn an_image_in_use_is_kept_and_one_that_is_not_goes_everywhere() {
     if !image::possible() {
         return;

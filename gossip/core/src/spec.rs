@@ -38,7 +38,7 @@ pub use update::UpdateSpec;
 /// The newest version of the spec format that this code reads and writes. A job is written in
 /// the oldest that has all it asks for, so that older nodes run what they can, and decline
 /// what they would run without half of it.
-pub const SPEC_VERSION: u32 = READY_VERSION;
+pub const SPEC_VERSION: u32 = LAYERS_VERSION;
 
 /// The first version, which every node reads.
 const FIRST_VERSION: u32 = 1;
@@ -97,6 +97,10 @@ const SIDECAR_VERSION: u32 = 17;
 /// The version that came with checks of readiness, with failures that are tried elsewhere, and with
 /// updates in which some copies start first and others stop first.
 const READY_VERSION: u32 = 18;
+
+/// The version that came with the layers of images, and with replacements that are said to stay: an
+/// older heir would call for another spec, without these words.
+const LAYERS_VERSION: u32 = 19;
 
 /// The namespace of jobs of which nobody said one.
 pub const DEFAULT_NAMESPACE: &str = "default";
@@ -369,6 +373,8 @@ impl JobSpec {
 
     /// The spec as the blob that its hash names.
     pub fn to_blob(&self) -> Result<(ContentHash, Vec<u8>), BadSpec> {
+        let tasks = self.groups.iter().flat_map(|group| &group.tasks);
+        let has_layers = tasks.filter_map(|it| it.run.image()).any(|it| !it.layers.is_empty());
         let words = [
             (self.on_loss == OnLoss::Wait, LOSS_VERSION),
             (self.schedule.is_some(), SCHEDULE_VERSION),
@@ -383,6 +389,7 @@ impl JobSpec {
             (self.reruns.is_some() || self.heal.is_some(), RERUN_VERSION),
             (self.max_concurrent.is_some(), RERUN_VERSION),
             (self.reschedules.is_some() || self.update.unavailable.is_some(), READY_VERSION),
+            (has_layers || self.heal == Some(Heal::Replacement), LAYERS_VERSION),
         ];
         let said = words.into_iter().filter(|(is_said, _)| *is_said).map(|(_, version)| version);
         let needed = self.groups.iter().map(GroupSpec::version).chain(said);

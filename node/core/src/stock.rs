@@ -29,6 +29,8 @@ const BYTES_UNKNOWN: u64 = 100_000_000;
 pub struct Stock {
     /// Ids of the images that are here, whole.
     pub held: BTreeSet<ContentHash>,
+    /// Digests of their layers.
+    pub layers: BTreeSet<ContentHash>,
     /// What fetching brought lately, in bytes a second; `None` before the first.
     pub link: Option<u64>,
     /// Where they are kept; `None` where it does not say how large it is.
@@ -37,8 +39,12 @@ pub struct Stock {
     pub volumes: BTreeSet<String>,
 }
 
-fn fetching<'a>(missing: impl Iterator<Item = &'a ImageSpec>, link: Option<u64>) -> u64 {
-    let bytes = missing.map(|it| it.bytes.unwrap_or(BYTES_UNKNOWN)).fold(0, u64::saturating_add);
+fn whole(image: &ImageSpec) -> u64 {
+    image.bytes.unwrap_or(BYTES_UNKNOWN)
+}
+
+fn fetching(bytes: impl Iterator<Item = u64>, link: Option<u64>) -> u64 {
+    let bytes = bytes.fold(0, u64::saturating_add);
     let link = link.unwrap_or(LINK_UNMEASURED).max(1);
     (bytes.saturating_mul(SECOND_PRICE) / link).min(FETCH_PRICE_MAX)
 }
@@ -46,14 +52,18 @@ fn fetching<'a>(missing: impl Iterator<Item = &'a ImageSpec>, link: Option<u64>)
 impl Stock {
     /// What the first copy of a group costs here for the images that it lacks.
     pub fn price(&self, group: &GroupSpec) -> u64 {
-        fetching(self.missing(group), self.link)
+        let lacking = |image: &ImageSpec| {
+            let here = image.layers.iter().filter(|(layer, _)| self.layers.contains(layer));
+            here.fold(whole(image), |left, (_, bytes)| left.saturating_sub(*bytes))
+        };
+        fetching(self.missing(group).map(lacking), self.link)
     }
 
-    /// The same for a node that says this of itself; no more than it would say itself.
+    /// The same for a node that says this of itself. Adverts name no layers: with some, it asks less.
     pub fn price_by(details: &Details, group: &GroupSpec) -> u64 {
         let images = group.tasks.iter().filter_map(|task| task.run.image());
         let missing = images.filter(|it| it.id.is_none_or(|id| !details.images.may_have(&id)));
-        fetching(missing, details.bandwidth)
+        fetching(missing.map(whole), details.bandwidth)
     }
 
     /// Whether anything must be fetched before a copy of a group starts here.
@@ -75,10 +85,11 @@ mod tests {
 
     #[test]
     fn fetching_costs_by_the_time_it_takes_and_less_than_a_second_copy() {
-        let id = ContentHash::of(b"config");
+        let (id, base) = (ContentHash::of(b"config"), ContentHash::of(b"base"));
         let group = |bytes| {
             let named = ImageSpec::named("app".to_owned());
-            let image = ImageSpec { id: Some(id), bytes, ..named };
+            let image =
+                ImageSpec { id: Some(id), bytes, layers: [(base, 100_000_000)].into(), ..named };
             let root = RootSpec::Image(image);
             let mut spec = crate::core::tests::spec(100);
             let container = ContainerSpec::new(root, Vec::new());
@@ -91,6 +102,8 @@ mod tests {
         assert!(stock.price(&group(None)) > 0);
         stock.link = Some(125_000_000);
         assert_eq!(stock.price(&group(Some(125_000_000))), 100, "a faster link");
+        stock.layers.insert(base);
+        assert_eq!(stock.price(&group(Some(125_000_000))), 20, "another image has its base");
         stock.held.insert(id);
         assert_eq!(stock.price(&group(Some(125_000_000))), 0, "it is here");
         assert_eq!(stock.price(&crate::core::tests::spec(100).groups[0]), 0, "no image");

@@ -2,7 +2,9 @@
 //!
 //! `ImageInfo`, `Progress` and `Removed` are the store's own words, passed on.
 
-use gossip_core::id::NodeId;
+use std::collections::BTreeMap;
+
+use gossip_core::id::{ContentHash, NodeId};
 use gossip_core::moment::WallTime;
 use runtime::image::{Digest, ImageInfo, LayerInfo, Origin, Progress, Reference, Removed};
 use serde::{Deserialize, Serialize};
@@ -42,6 +44,9 @@ pub(crate) enum ImageItem {
         id: Digest,
         /// Bytes of its uncompressed layers.
         bytes: u64,
+        /// Those of them that a job names, with their bytes; only where one is to be submitted.
+        #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+        layers: BTreeMap<ContentHash, u64>,
         /// What whoever asked should know.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         notice: Option<String>,

@@ -92,7 +92,7 @@ impl Recipe<'_> {
 
 fn tar(of: &Path, to: &Path, names: &[&str]) {
     let mut command = Command::new("tar");
-    command.arg("-C").arg(of).arg("-cf").arg(to).args(names);
+    command.args(["--mtime=@1", "-C"]).arg(of).arg("-cf").arg(to).args(names);
     assert!(command.status().expect("tar runs").success());
 }
 

@@ -1,5 +1,7 @@
 //! Where a container's files come from: a place on its node, or an image.
 
+use std::collections::BTreeMap;
+
 use serde::{Deserialize, Serialize};
 
 use super::bad::{BadContainer, plain};
@@ -32,6 +34,10 @@ pub struct ImageSpec {
     /// with the id.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub bytes: Option<u64>,
+    /// The largest of those layers by their digests, with their bytes: a node may have them of
+    /// another image.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub layers: BTreeMap<ContentHash, u64>,
     /// When it is asked for at its registry.
     #[serde(default, skip_serializing_if = "Pull::is_usual")]
     pub pull: Pull,
@@ -59,7 +65,7 @@ impl Pull {
 impl ImageSpec {
     /// The image that is called so, whichever that is when somebody takes the job.
     pub fn named(name: String) -> Self {
-        Self { name, id: None, bytes: None, pull: Pull::Missing }
+        Self { name, id: None, bytes: None, layers: BTreeMap::new(), pull: Pull::Missing }
     }
 
     /// What any name must be; its grammar is the isolator's to know.

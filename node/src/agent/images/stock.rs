@@ -22,11 +22,14 @@ pub(in crate::agent) async fn tell(doors: Doors, to: mpsc::Sender<Stock>) {
         let disk = found.filter(|it| before.is_none_or(|told| it.is_news_after(&told))).or(before);
         let images = doors.runtime.images().list().into_iter();
         // One of which some is damaged has to be fetched again.
-        let ids = images.filter(|info| info.damaged.is_empty());
-        let held = ids.map(|info| ContentHash::new(*info.id.as_bytes())).collect();
+        let whole: Vec<_> = images.filter(|info| info.damaged.is_empty()).collect();
+        let held = whole.iter().map(|info| ContentHash::new(*info.id.as_bytes())).collect();
+        let layers = whole.iter().flat_map(|info| &info.layers);
+        let layers = layers.map(|layer| ContentHash::new(*layer.diff_id.as_bytes())).collect();
+        drop(whole);
         let as_told = |_unread| told.as_ref().map(|it| it.volumes.clone()).unwrap_or_default();
         let volumes = doors.runtime.volumes().await.unwrap_or_else(as_told);
-        let stock = Stock { held, link: doors.shares.worth(), disk, volumes };
+        let stock = Stock { held, layers, link: doors.shares.worth(), disk, volumes };
         if told.as_ref() != Some(&stock) {
             told = Some(stock.clone());
             if to.send(stock).await.is_err() {

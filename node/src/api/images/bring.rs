@@ -37,7 +37,12 @@ pub(super) async fn bring(
     owner.spawn(async move {
         let Some(brought) = watched(&doors, &lines, &view, &name).await else { return };
         let item = match brought {
-            Ok(_held) => ImageItem::Meant { id: view.id, bytes: view.bytes, notice: differs },
+            Ok(_held) => ImageItem::Meant {
+                id: view.id,
+                bytes: view.bytes,
+                layers: [].into(),
+                notice: differs,
+            },
             Err(refused) => ImageItem::Failed { error: refused.complaint() },
         };
         // The reader left: nobody is there to be told.

@@ -34,6 +34,10 @@ const DIFFERING_WITHIN: Duration = Duration::from_millis(500);
 /// The most copies of one name that are listed where they differ.
 const DIFFERING_NAMED_MAX: usize = 5;
 
+/// The most layers that a job names of an image, and the least bytes of each: others hardly change a price.
+const LAYERS_PRICED_MAX: usize = 8;
+const LAYER_PRICED_BYTES_MIN: u64 = 4 << 20;
+
 /// An image that somebody may mean, and who has it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Candidate {
@@ -48,6 +52,8 @@ pub(super) struct Pinned {
     pub(super) id: Digest,
     /// Bytes of its uncompressed layers.
     pub(super) bytes: u64,
+    /// The largest of them.
+    layers: BTreeMap<ContentHash, u64>,
     /// Something that whoever asked should know.
     pub(super) notice: Option<String>,
     /// That other members have another image under the name.
@@ -59,7 +65,7 @@ impl Pinned {
     pub(super) fn item(self) -> ImageItem {
         let notices: Vec<_> = self.notices().cloned().collect();
         let notice = (!notices.is_empty()).then(|| notices.join("; "));
-        ImageItem::Meant { id: self.id, bytes: self.bytes, notice }
+        ImageItem::Meant { id: self.id, bytes: self.bytes, layers: self.layers, notice }
     }
 
     fn notices(&self) -> impl Iterator<Item = &String> {
@@ -93,6 +99,7 @@ pub(in crate::api) async fn pin(doors: &Doors, spec: &mut JobSpec) -> Result<Vec
         };
         image.id = Some(ContentHash::new(*pinned.id.as_bytes()));
         image.bytes = Some(pinned.bytes);
+        image.layers = pinned.layers;
     }
     Ok(notices)
 }
@@ -192,7 +199,12 @@ pub(super) fn pinned(info: &ImageInfo) -> Pinned {
     let bytes = info.layers.iter().fold(0, |sum: u64, layer| sum.saturating_add(layer.bytes));
     let strange = words::strange(&info.platform);
     let notice = strange.map(|why| format!("the image {}: {why}", info.id.short()));
-    Pinned { id: info.id, bytes, notice, differs: None }
+    let layers = info.layers.iter().filter(|it| it.bytes >= LAYER_PRICED_BYTES_MIN);
+    let mut layers: Vec<_> =
+        layers.map(|it| (ContentHash::new(*it.diff_id.as_bytes()), it.bytes)).collect();
+    layers.sort_by_key(|(_, bytes)| *bytes);
+    let layers = layers.into_iter().rev().take(LAYERS_PRICED_MAX).collect();
+    Pinned { id: info.id, bytes, layers, notice, differs: None }
 }
 
 /// Of those that a text may mean, the one that it does: loaded or pulled by somebody rather
@@ -342,7 +354,7 @@ mod tests {
         let new = || image("new", &["app:1"], 20);
         let of = |candidates: Vec<Candidate>| choose("app:1", Some(&name), candidates);
         let same = of(vec![at("h1", old()), at("h2", old())]).expect("one");
-        assert_eq!(same, Pinned { id: Digest::of(b"old"), bytes: 10, notice: None, differs: None });
+        assert_eq!((same.id, same.bytes, same.notices().count()), (Digest::of(b"old"), 10, 0));
         let newer = of(vec![at("h1", old()), at("h2", new())]).expect("one");
         assert_eq!(newer.id, Digest::of(b"new"));
         let notice = newer.differs.expect("they differ");

@@ -7,7 +7,6 @@
 use gossip_core::container::{ImageSpec, Pull};
 use gossip_core::id::ContentHash;
 use gossip_core::spec::JobSpec;
-use runtime::image::Digest;
 
 use super::gauge::Gauge;
 use super::query;
@@ -47,10 +46,7 @@ async fn one(image: &mut ImageSpec, client: &mut Client, out: Output) -> Result<
         Pull::Missing | Pull::Never => "missing",
     };
     let path = format!("/v1/images/ensure?name={}&pull={pull}", query(&image.name));
-    let (id, bytes) = meant(&path, client, out).await?;
-    image.id = Some(ContentHash::new(*id.as_bytes()));
-    image.bytes = Some(bytes);
-    Ok(())
+    meant(&path, image, client, out).await
 }
 
 /// Has an image of the cluster on the agent's node, and shows how far it is: what is done
@@ -61,15 +57,20 @@ pub(in crate::cli) async fn bring(
     out: Output,
 ) -> Result<(), Failed> {
     let path = format!("/v1/images/bring?name={}", query(name));
-    match meant(&path, client, out).await {
+    match meant(&path, &mut ImageSpec::named(name.to_owned()), client, out).await {
         // An agent of an older version fetches as it is asked for the rest.
         Err(failed) if failed.code() == Some("no_such_route") => Ok(()),
-        done => done.map(drop),
+        done => done,
     }
 }
 
-/// Shows how far it is until it is known which image is meant, and how many bytes it has.
-async fn meant(path: &str, client: &mut Client, out: Output) -> Result<(Digest, u64), Failed> {
+/// Shows how far it is until it is known which image is meant, and writes that into `image`.
+async fn meant(
+    path: &str,
+    image: &mut ImageSpec,
+    client: &mut Client,
+    out: Output,
+) -> Result<(), Failed> {
     let mut lines = client.watch(path).await?;
     let mut gauge = Gauge::new(out);
     // It says itself how far it is, and not layer by layer.
@@ -90,10 +91,12 @@ async fn meant(path: &str, client: &mut Client, out: Output) -> Result<(Digest, 
                 gauge.fetching(&node, &fetching);
             }
             ImageItem::Failed { error } => return Err(error.into()),
-            ImageItem::Meant { id, bytes, notice } => {
+            ImageItem::Meant { id, bytes, layers, notice } => {
                 gauge.clear();
                 notice.iter().for_each(|notice| out.note(&format!("note: {notice}")));
-                return Ok((id, bytes));
+                image.id = Some(ContentHash::new(*id.as_bytes()));
+                (image.bytes, image.layers) = (Some(bytes), layers);
+                return Ok(());
             }
             // Only other requests are answered so.
             ImageItem::Done { .. } => {}
