@@ -141,3 +141,8 @@ fn a_job_that_was_taken_twice_with_other_witnesses_gets_one_panel() {
 fn what_a_placer_ran_alone_before_it_was_lost_for_good_does_not_run_again() {
     assert_eq!(sim::run(8947, &options(None)).violations, []);
 }
+
+#[test]
+fn a_drain_goes_on_when_its_node_is_cordoned_as_well() {
+    assert_eq!(sim::run(2114, &options(None)).violations, []);
+}

@@ -244,10 +244,11 @@ impl Host {
     pub(super) fn describe(&mut self, air: &mut Air, said: Description) {
         if self.answers() {
             air.bench.reboots.disturbed(self.index);
-            match said.drain {
-                Some(_) => air.bench.emptied.insert(self.index),
-                None => air.bench.emptied.remove(&self.index),
-            };
+            if said.drain.is_some() {
+                air.bench.emptied.insert(self.index);
+            } else if said.cordoned == Some(false) {
+                air.bench.emptied.remove(&self.index);
+            }
             self.step(air, asked(u64::MAX, Ask::Describe(said)));
         }
     }
