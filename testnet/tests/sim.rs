@@ -146,3 +146,18 @@ fn what_a_placer_ran_alone_before_it_was_lost_for_good_does_not_run_again() {
 fn a_drain_goes_on_when_its_node_is_cordoned_as_well() {
     assert_eq!(sim::run(2114, &options(None)).violations, []);
 }
+
+#[test]
+fn a_newcomer_that_has_met_nobody_names_no_witnesses() {
+    assert_eq!(sim::run(19231, &options(None)).violations, []);
+}
+
+#[test]
+fn a_call_and_its_award_that_come_again_after_the_end_start_nothing() {
+    assert_eq!(sim::run(18450, &options(None)).violations, []);
+}
+
+#[test]
+fn a_copy_that_is_rescheduled_gets_the_room_of_what_matters_less() {
+    assert_eq!(sim::run(16806, &options(None)).violations, []);
+}

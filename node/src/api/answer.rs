@@ -171,7 +171,9 @@ pub(super) fn refusal(reply: &Reply) -> Refused {
         Reply::NoRoom { fate } => return no_room(*fate),
         Reply::Busy => (
             StatusCode::SERVICE_UNAVAILABLE,
-            Complaint::new("busy", "too many requests wait for their answer").hint("try again"),
+            Complaint::new("busy", "this host cannot take that now")
+                .because("too many requests wait, or it has yet to hear from the others")
+                .hint("try again, or ask another host"),
         ),
         Reply::Accepted { .. }
         | Reply::Described

@@ -71,7 +71,12 @@ impl World {
         let cards = &cards()[..count];
         let peers: Rc<Vec<NodeId>> = Rc::new(cards.iter().map(|(node, _)| *node).collect());
         let hosts = cards.iter().zip(&capacities).enumerate().map(|(index, ((_, card), has))| {
+            let is_late = acts.iter().any(|(_, it)| matches!(it, Act::Join(it) if *it == index));
             let card = NodeCard {
+                chain: is_late
+                    .then(|| invited(peers[index]))
+                    .flatten()
+                    .unwrap_or_else(|| card.chain.clone()),
                 capacity: *has,
                 pools: jobs::pools(),
                 trusts_jobs: true,
@@ -355,4 +360,11 @@ fn card(number: u8) -> (NodeId, NodeCard) {
     let key = Key::from_seed([number; 32]);
     let card = NodeCard::of(format!("h{number}"), Chain::found(&key, 0).1);
     (key.id(), card)
+}
+
+/// The grant of a node that joins, from a member that takes no part in the run.
+fn invited(node: NodeId) -> Option<Chain> {
+    let key = Key::from_seed([0; 32]);
+    let (cluster, chain) = Chain::found(&key, 0);
+    chain.extend(&key, &cluster, node, chain.links().first()?.role, 0).ok()
 }

@@ -34,6 +34,13 @@ impl Core {
         self.allocations.range(first..).map(|(_, it)| it).take_while(move |it| it.id.slot == slot)
     }
 
+    /// Whether this node's log knows of it. A call and its award may both come twice, and after the end.
+    fn was_here(&self, id: &AllocationId) -> bool {
+        let claims = self.state.claims(&id.slot).map(|(node, it)| (*node, it.epoch));
+        let ends = self.state.outcomes(&id.slot).map(|(rank, _)| (rank.node, rank.epoch));
+        claims.chain(ends).any(|it| it == (self.me, id.epoch))
+    }
+
     pub(super) fn awarded(
         &mut self,
         now: Now,
@@ -73,7 +80,7 @@ impl Core {
             let slot = SlotId { job: hold.job, group: hold.group.clone(), index };
             let id = AllocationId { slot: slot.clone(), epoch };
             // A claim is a register of (node, slot): a second one would hide the first.
-            let is_here = self.of_slot(&slot).next().is_some();
+            let is_here = self.of_slot(&slot).next().is_some() || self.was_here(&id);
             let is_apart = self.is_apart(&spec, &hold.group, index);
             let gpus = if is_here || is_apart { None } else { self.bidder.ledger.claim(&id) };
             let Some(gpus) = gpus else {

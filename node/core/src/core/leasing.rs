@@ -85,6 +85,8 @@ impl Core {
             if is_leased {
                 spec.witnessed_by(before.witnesses.clone());
             }
+        } else if is_leased && self.has_met_nobody() {
+            return Err(Reply::Busy);
         } else if is_leased {
             let members: BTreeSet<_> = self.others().chain([self.me]).collect();
             let mut ranked: Vec<_> = members.iter().copied().collect();
@@ -93,6 +95,14 @@ impl Core {
             spec.witnessed_by(ranked);
         }
         Ok(spec)
+    }
+
+    /// Whether this node was admitted and has yet to hear who else there is: it would take itself
+    /// for the whole cluster, and a job that runs there for a new one.
+    fn has_met_nobody(&self) -> bool {
+        let grantor = self.card.chain.links().last().map(|it| it.grantor);
+        self.others().next().is_none()
+            && grantor.is_some_and(|it| it != self.me && !self.state.is_out(&it))
     }
 
     /// Asks for what is due, and tells those to end that are not let go on.

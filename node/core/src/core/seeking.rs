@@ -70,13 +70,13 @@ impl Core {
     }
 
     /// Those that lack room, and nothing else: what a node took and could not start has more
-    /// against it.
+    /// against it. What was restarted there could start.
     fn may_start(&self, now: Now, call: &Call) -> Vec<u32> {
         let is_late = |at: WallTime| now.wall.0.saturating_sub(at.0) > GIVEN_BACK_FOR_MS;
         let may_start = |index: &u32| {
             let slot = SlotId { job: call.job, group: call.group.clone(), index: *index };
             !self.state.outcomes(&slot).any(|(rank, it)| {
-                let is_given_back = matches!(it.end, TaskEnd::GivenBack { .. });
+                let is_given_back = matches!(it.end, TaskEnd::GivenBack { .. }) && it.restarts == 0;
                 is_given_back && rank.generation == call.generation && !is_late(it.at)
             })
         };
