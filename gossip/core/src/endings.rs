@@ -70,7 +70,7 @@ mod tests {
             3 => TaskEnd::Exited { code: 0 },
             5 => TaskEnd::Exited { code: 1 },
             7 => TaskEnd::Stopped,
-            _ => TaskEnd::GivenBack { reason: String::new() },
+            _ => TaskEnd::unstarted(String::new()),
         };
         (1..200).map(|counter| ended(counter, end(counter))).collect()
     }

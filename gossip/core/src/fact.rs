@@ -217,10 +217,23 @@ pub enum TaskEnd {
     GivenBack {
         /// What, in words.
         reason: String,
+        /// Whether it is the latter; an earlier version does not say.
+        #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+        rescheduled: bool,
     },
 }
 
 impl TaskEnd {
+    /// Of a task that its node took and did not start.
+    pub fn unstarted(reason: String) -> Self {
+        Self::GivenBack { reason, rescheduled: false }
+    }
+
+    /// Whether it is such an end.
+    pub fn is_unstarted(&self) -> bool {
+        matches!(self, Self::GivenBack { rescheduled: false, .. })
+    }
+
     /// The exit code that `run` and `wait` report: 128 and the signal for signals.
     pub fn exit_code(&self) -> i32 {
         match self {
@@ -272,7 +285,7 @@ impl std::fmt::Display for TaskEnd {
             TaskEnd::Stopped => f.write_str("stopped"),
             TaskEnd::Superseded => f.write_str("given up to a better claim"),
             TaskEnd::Lost { reason } => write!(f, "lost: {reason}"),
-            TaskEnd::GivenBack { reason } => write!(f, "given back to the others: {reason}"),
+            TaskEnd::GivenBack { reason, .. } => write!(f, "given back to the others: {reason}"),
         }
     }
 }

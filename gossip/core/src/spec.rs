@@ -431,9 +431,10 @@ impl JobSpec {
         self.kind == JobKind::Batch && self.groups.len() == 1
     }
 
-    /// Whether their tasks are the same, however many there are and wherever.
+    /// [`GroupSpec::runs_like`] of all their groups.
     pub fn runs_like(&self, other: &Self) -> bool {
-        self.groups.iter().map(|it| &it.tasks).eq(other.groups.iter().map(|it| &it.tasks))
+        self.groups.len() == other.groups.len()
+            && self.groups.iter().zip(&other.groups).all(|(own, other)| own.runs_like(other))
     }
 
     /// Whether a copy may run on a second node beside the first, and does the same there.

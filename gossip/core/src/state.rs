@@ -14,7 +14,6 @@ use std::sync::Arc;
 
 use crate::apart::Apart;
 use crate::by_node::ByNode;
-use crate::constraint::Place;
 use crate::endings::Endings;
 use crate::fact::{Claim, NodeCard, Outcome, Update};
 use crate::id::{ContentHash, JobId, NodeId};
@@ -206,15 +205,8 @@ impl State {
     /// be told why.
     fn on_each_node(&self, spec: &JobSpec) -> JobSpec {
         let mut spec = spec.clone();
-        let place = |(id, card): (&NodeId, &NodeCard)| Place {
-            id: *id,
-            name: card.name.clone(),
-            labels: card.labels.clone(),
-        };
-        let places: Vec<_> = self.nodes().map(place).collect();
         for group in &mut spec.groups {
-            let fits = |place: &&Place| group.constraints.iter().all(|it| it.may_fit(place));
-            let count = places.iter().filter(fits).count().max(1);
+            let count = self.nodes().filter(|(id, card)| group.may_be_on(id, card)).count().max(1);
             group.count = u32::try_from(count).unwrap_or(u32::MAX);
         }
         spec
@@ -528,8 +520,20 @@ impl State {
     /// The epochs of all claims for a slot that are known, those of former members too: a higher one
     /// outranks them, and they may be back.
     pub fn epochs(&self, slot: &SlotId) -> impl Iterator<Item = Epoch> {
-        let claims = self.claims.get(slot).into_iter().flat_map(BTreeMap::values);
-        claims.map(|claim| claim.epoch).chain(self.outcomes(slot).map(|(rank, _)| rank.epoch))
+        self.ranks(slot).map(|rank| rank.epoch)
+    }
+
+    /// The ranks of the same claims.
+    pub fn ranks(&self, slot: &SlotId) -> impl Iterator<Item = ClaimRank> {
+        let claims = self.claims.get(slot).into_iter().flatten().map(|(node, it)| it.rank(*node));
+        claims.chain(self.outcomes(slot).map(|(rank, _)| *rank))
+    }
+
+    /// Whether no generation from that one on, of those that are known, has scaled a slot away.
+    pub fn is_wanted_since(&self, slot: &SlotId, since: Generation) -> bool {
+        let all = self.job(&slot.job).into_iter().flat_map(|it| it.generations.range(since..));
+        let specs = all.filter_map(|it| self.spec(&it.spec)).filter(|it| !it.global);
+        specs.filter_map(|it| it.group(&slot.group)).all(|group| slot.index <= group.count)
     }
 
     /// The slots that users want of a job right now; a batch slot that ended is wanted no more.

@@ -34,6 +34,10 @@ pub const RESTART_MAX: Duration = Duration::from_secs(30);
 /// A task that ran this long is forgiven its earlier restarts.
 pub const RESTART_FORGIVEN: Duration = Duration::from_secs(60);
 
+/// A task that was started again so often will hardly ever be ready by itself: the last
+/// start came some two seconds after the first.
+pub const STUCK_AFTER: u32 = 3;
+
 /// What is said of a copy that shared a network.
 pub const PARTED: &str = "the copy whose network it shared is not there any more";
 

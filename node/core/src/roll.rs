@@ -32,12 +32,14 @@ pub struct Roll {
     older: BTreeMap<SlotId, Generation>,
     /// Slots whose copy stops first, where others wait for their successors.
     going: BTreeSet<SlotId>,
+    /// Of a service on each node: slots that are left over, for some node is lost, drained or full.
+    vacant: BTreeSet<SlotId>,
 }
 
 /// Where one slot stands.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Stage {
-    /// Nothing ever ran there.
+    /// Nothing ran there since it is wanted.
     Fresh,
     /// It runs well what it is to run, or never ran anything else: it keeps nobody waiting.
     Settled(Generation),
@@ -52,7 +54,8 @@ impl Roll {
     pub fn of(state: &State, job: &JobId, is_lost: impl Fn(&NodeId) -> bool) -> Option<Self> {
         let intent = state.job(job)?;
         let (newest, spec) = state.spec_of(job)?;
-        let mut roll = Self { newest, older: BTreeMap::new(), going: BTreeSet::new() };
+        let (older, going, vacant) = Default::default();
+        let mut roll = Self { newest, older, going, vacant };
         // Most jobs are never changed, and a batch has no copies that serve anybody.
         if spec.kind != JobKind::Service || intent.generations.len() < 2 {
             return Some(roll);
@@ -63,23 +66,54 @@ impl Roll {
             roll.older.extend(generation.map(|generation| (slot.clone(), generation)));
         }
         for group in &spec.groups {
-            roll.give_turns(state, (job, group), &spec.update, &is_lost);
+            let staged = |slot| (stage(state, &slot, &newest, &is_lost), slot);
+            let mut stages: Vec<_> = slots(job, group).map(staged).collect();
+            if spec.global {
+                let changing = changing_nodes(state, (job, group), &is_lost);
+                roll.go_by_nodes(state, &mut stages, changing, &is_lost);
+            }
+            roll.give_turns(state, stages, &spec.update, &is_lost);
         }
         Some(roll)
+    }
+
+    /// Where each node has a copy, one that stops its own may get any open slot: so what was in a slot
+    /// says nothing, and as many open ones have their turn as nodes are `changing`.
+    fn go_by_nodes(
+        &mut self,
+        state: &State,
+        stages: &mut [(Stage, SlotId)],
+        mut changing: usize,
+        is_lost: impl Fn(&NodeId) -> bool,
+    ) {
+        for (stage, slot) in stages {
+            let living = state.claims(slot).filter(|(node, _)| !is_lost(node));
+            *stage = match (living.map(|(_, it)| it.is_ready()).max(), *stage) {
+                (Some(false), Stage::Settled(generation)) => Stage::Between(generation),
+                (Some(_), stage) => stage,
+                (None, _) if changing > 0 => {
+                    changing -= 1;
+                    Stage::Between(self.newest)
+                }
+                (None, _) => {
+                    self.vacant.insert(slot.clone());
+                    Stage::Fresh
+                }
+            };
+        }
     }
 
     fn give_turns(
         &mut self,
         state: &State,
-        (job, group): (&JobId, &GroupSpec),
+        stages: Vec<(Stage, SlotId)>,
         update: &UpdateSpec,
         is_lost: impl Fn(&NodeId) -> bool,
     ) {
         let (newest, mut between, mut come) = (self.newest, Vec::new(), 0);
         let (mut fresh, mut older) = (Vec::new(), Vec::new());
-        for index in 1..=group.count {
-            let slot = SlotId { job: *job, group: group.name.clone(), index };
-            let stays = match stage(state, &slot, &newest, &is_lost) {
+        for (stage, slot) in stages {
+            let stays = match stage {
                 Stage::Fresh => {
                     fresh.push(slot);
                     continue;
@@ -130,6 +164,11 @@ impl Roll {
         self.going.contains(slot)
     }
 
+    /// Whether no node is there to take a slot, and no update waits for it.
+    pub fn is_vacant(&self, slot: &SlotId) -> bool {
+        self.vacant.contains(slot)
+    }
+
     /// What a slot is to run now.
     pub fn generation(&self, slot: &SlotId) -> Generation {
         self.older.get(slot).copied().unwrap_or(self.newest)
@@ -151,10 +190,30 @@ pub fn does_the_same(
 ) -> bool {
     let of = |generation: &Generation| {
         let spec = state.spec(&generation.spec)?;
-        let group = spec.group(group)?;
-        Some((spec.update.anew, &group.tasks, &group.constraints, &group.near, &group.avoid))
+        Some((spec.update.anew, spec.group(group)?))
     };
-    one == other || of(one).is_some_and(|it| Some(it) == of(other))
+    one == other || of(one).zip(of(other)).is_some_and(|(a, b)| a.0 == b.0 && a.1.runs_like(b.1))
+}
+
+/// Of a group with a copy on each node: how many nodes have stopped theirs, and are to take the next.
+fn changing_nodes(
+    state: &State,
+    (job, group): (&JobId, &GroupSpec),
+    is_lost: impl Fn(&NodeId) -> bool,
+) -> usize {
+    let slots: Vec<_> = slots(job, group).collect();
+    let mut ends: Vec<_> = slots.iter().flat_map(|slot| state.outcomes(slot)).collect();
+    ends.sort_by_key(|(rank, it)| (rank.generation, it.at));
+    let mut last: BTreeMap<_, _> = ends.iter().map(|(rank, it)| (rank.node, &it.end)).collect();
+    state.claims_in(*job, &group.name).for_each(|(node, _)| _ = last.remove(node));
+    let takes = |node| state.node(node).is_some_and(|it| !it.cordoned && group.may_be_on(node, it));
+    // A successor that could not start keeps its turn.
+    let has_turn = |end: &TaskEnd| matches!(end, TaskEnd::Stopped | TaskEnd::GivenBack { .. });
+    last.iter().filter(|(node, end)| has_turn(end) && !is_lost(node) && takes(node)).count()
+}
+
+fn slots(job: &JobId, group: &GroupSpec) -> impl Iterator<Item = SlotId> {
+    (1..=group.count).map(|index| SlotId { job: *job, group: group.name.clone(), index })
 }
 
 fn stage(
@@ -178,6 +237,9 @@ fn stage(
     let there =
         state.claims(slot).filter(|(node, _)| !is_lost(node)).map(|(node, it)| it.rank(*node));
     let Some(last) = there.max().or(ranks.iter().max().copied()) else { return Stage::Fresh };
+    if living().next().is_none() && !state.is_wanted_since(slot, last.generation) {
+        return Stage::Fresh;
+    }
     let is_told = living().next().is_none()
         && state.outcomes(slot).any(|(rank, it)| {
             // A service's copy ends so only where it was told to: its turn has come already.

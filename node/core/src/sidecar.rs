@@ -11,11 +11,14 @@ use gossip_core::fact::TaskEnd;
 use gossip_core::moment::Moment;
 use gossip_core::spec::{STOP_GRACE_MS, TaskSpec};
 
-use crate::allocation::{RESTART_FORGIVEN, pause_after};
+use crate::allocation::{RESTART_FORGIVEN, STUCK_AFTER, pause_after};
 
 /// One that ended is well again once it has run for so long: so one that falls over again and again
 /// holds an update up.
 const STEADY_AFTER: Duration = Duration::from_secs(5);
+
+/// What a claim says of one that ended [`STUCK_AFTER`] times in a row: an update has failed by that.
+pub const KEEPS_ENDING: &str = "it does not stay up";
 
 /// One of them.
 #[derive(Clone, Debug, Default)]
@@ -120,6 +123,7 @@ impl Sidecar {
     /// Why it is not well, if it is not.
     pub fn ailment(&self) -> Option<String> {
         match (&self.last, self.life) {
+            (Some(end), _) if self.streak >= STUCK_AFTER => Some(format!("{KEEPS_ENDING}: {end}")),
             (Some(end), _) => Some(end.to_string()),
             (None, Life::Running(_)) => None,
             (None, _) => Some("starting".to_owned()),

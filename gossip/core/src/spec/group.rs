@@ -1,5 +1,6 @@
-//! A group: what is placed together, and where it may be. Nothing here looks at a node.
+//! A group: what is placed together, and where it may be. Nothing here looks at what a node has free.
 
+use std::cell::LazyCell;
 use std::collections::BTreeSet;
 use std::num::NonZeroU32;
 
@@ -10,9 +11,11 @@ use super::{
     JOIN_VERSION, LEASE_VERSION, LIFE_VERSION, Program, READY_VERSION, RERUN_VERSION,
     SIDECAR_VERSION, TaskSpec, Unknown,
 };
-use crate::constraint::{CONSTRAINTS_MAX, Constraint};
+use crate::constraint::{CONSTRAINTS_MAX, Constraint, Place};
 use crate::container::MountSpec;
+use crate::fact::NodeCard;
 use crate::gpus::GpuSpec;
+use crate::id::NodeId;
 use crate::limits::LimitKind;
 use crate::resources::Resources;
 use crate::slot::{GroupName, check_job_name};
@@ -57,6 +60,26 @@ pub struct GroupSpec {
 }
 
 impl GroupSpec {
+    /// Whether its constraints allow a node, as far as a card tells.
+    pub fn may_be_on(&self, node: &NodeId, card: &NodeCard) -> bool {
+        let (id, NodeCard { name, labels, .. }) = (*node, card);
+        let place = LazyCell::new(|| Place { id, name: name.clone(), labels: labels.clone() });
+        self.constraints.iter().all(|it| it.may_fit(&place))
+    }
+
+    /// Whether a copy of the one is as good as one of the other: the same tasks, allowed in the same places.
+    pub fn runs_like(&self, other: &Self) -> bool {
+        let [own, other] =
+            [self, other].map(|it| (&it.tasks, &it.constraints, &it.near, &it.avoid));
+        own == other
+    }
+
+    /// Whether they agree in what counts only at the moment when a copy is placed.
+    pub fn is_placed_like(&self, other: &Self) -> bool {
+        let [own, other] = [self, other].map(|it| (&it.spread, it.max_per_node, it.packs));
+        own == other
+    }
+
     /// The oldest format that has all it asks for.
     pub(super) fn version(&self) -> u32 {
         let has_clocks = |it: &TaskSpec| matches!(&it.run, Program::Container(it) if it.own_clocks);

@@ -17,7 +17,7 @@ use gossip_core::id::JobId;
 use gossip_core::market::{Call, Decline};
 use gossip_core::quota::{Quota, Usage};
 use gossip_core::resources::Resources;
-use gossip_core::slot::{Generation, GroupName, SlotId};
+use gossip_core::slot::{GroupName, SlotId};
 use gossip_core::spec::{GroupSpec, JobKind, JobSpec};
 
 use super::Core;
@@ -80,16 +80,8 @@ impl Core {
 
     /// Whether a slot was claimed once, and is wanted since then.
     fn had(&self, slot: &SlotId) -> bool {
-        let claimed = self.state.claims(slot).map(|(_, claim)| claim.generation);
-        let ended = self.state.outcomes(slot).map(|(rank, _)| rank.generation);
-        let Some(last) = claimed.chain(ended).max() else { return false };
-        let later =
-            self.state.job(&slot.job).into_iter().flat_map(|it| it.generations.range(last..));
-        let has_it = |it: &Generation| {
-            let group = self.state.spec(&it.spec).and_then(|spec| spec.group(&slot.group));
-            group.is_none_or(|group| slot.index <= group.count)
-        };
-        later.into_iter().all(has_it)
+        let last = self.state.ranks(slot).max();
+        last.is_some_and(|last| self.state.is_wanted_since(slot, last.generation))
     }
 
     /// What one copy counts for. Of who wants all GPUs it is not known how many that will be.
@@ -133,7 +125,7 @@ impl Core {
             fits
         };
         let mut indices: Vec<_> = these.iter().copied().filter(fits).collect();
-        if spec.gang && indices.len() < these.len() {
+        if indices.len() < these.len() && self.gathers(job, spec) {
             indices.clear();
         }
         Some(Left { quota, used, ask, indices })

@@ -157,7 +157,7 @@ impl Core {
         let takes = |node: &NodeId| {
             self.free(node).fits(&all)
                 && self.would_take(node, slot, group)
-                && self.unclaimed(node).fits(&all)
+                && self.unclaimed(node, |_| false).fits(&all)
         };
         group.joins().is_none() && self.alive().iter().any(takes)
     }

@@ -26,9 +26,7 @@ impl Core {
     }
 
     fn has_begun(&self, job: &JobId, spec: &JobSpec) -> bool {
-        spec.slots(job).any(|slot| {
-            self.state.claims(&slot).next().is_some() || self.state.outcomes(&slot).next().is_some()
-        })
+        spec.slots(job).any(|slot| self.state.ranks(&slot).next().is_some())
     }
 
     /// The last job of a name, of those that were not stopped if there is one.

@@ -12,8 +12,10 @@
 
 use std::time::Duration;
 
-use gossip_core::fact::TaskEnd;
+use gossip_core::fact::{ClaimState, TaskEnd};
 use gossip_core::id::JobId;
+use gossip_core::slot::SlotId;
+use gossip_core::spec::JobSpec;
 
 use super::Core;
 use crate::allocation::Phase;
@@ -25,6 +27,17 @@ use crate::ledger::AllocationId;
 const GATHER_FOR: Duration = Duration::from_secs(10);
 
 impl Core {
+    /// Whether the open slots of a job are placed all or none: it is a gang, of which nothing runs
+    /// and nothing has come to its end.
+    pub(super) fn gathers(&self, job: &JobId, spec: &JobSpec) -> bool {
+        let has_begun = |slot: SlotId| {
+            let mut claims = self.state.claims(&slot);
+            claims.any(|(node, it)| it.state == ClaimState::Running && !self.is_lost(node))
+                || self.state.outcomes(&slot).any(|(_, it)| it.end.is_final())
+        };
+        spec.gang && !spec.slots(job).any(has_begun)
+    }
+
     /// Whether a task must not start yet, for want of others.
     pub(super) fn waits_for_gang(&mut self, now: Now, id: &AllocationId) -> bool {
         let lacks = self.allocations.get(id).is_some_and(|it| it.gathers)
@@ -56,7 +69,7 @@ impl Core {
                 let reason = "not all that start with it found room".to_owned();
                 // It never ran, and must not count as a loss where those are counted.
                 let end = match self.allocations.get(&id).map(|it| it.generation) {
-                    Some(of) if self.counts_losses(&of) => TaskEnd::GivenBack { reason },
+                    Some(of) if self.counts_losses(&of) => TaskEnd::unstarted(reason),
                     _ => TaskEnd::Lost { reason },
                 };
                 self.finish(now, &id, end, out);

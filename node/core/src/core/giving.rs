@@ -134,7 +134,7 @@ impl Core {
         };
         let of = (id.slot.job, id.slot.group.clone(), generation);
         self.given_back.note(now.moment, of, reason.clone());
-        self.finish(now, id, TaskEnd::GivenBack { reason }, out);
+        self.finish(now, id, TaskEnd::unstarted(reason), out);
     }
 
     /// Whether a living member may have what is lacking here: one that has not tried it yet.

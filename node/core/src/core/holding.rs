@@ -128,6 +128,7 @@ impl Core {
     ) {
         let records = claims.iter().map(|(_, claim, _)| Entry::Fact(Record::Claim(claim.clone())));
         let ticket = self.append(blob.into_iter().chain(records).collect(), out);
+        let gathers = claims.first().is_some_and(|(id, ..)| self.gathers(&id.slot.job, spec));
         for (id, claim, task) in claims {
             out.push(Effect::Tell(What::of_claim(self.me, &claim)));
             let allocation = Allocation {
@@ -145,7 +146,7 @@ impl Core {
                 has_run: false,
                 launched: false,
                 lease: lease_for(spec),
-                gathers: spec.gang,
+                gathers,
                 joined: None,
                 parted: false,
                 unproven: true,
@@ -311,7 +312,7 @@ impl Core {
         }
         if self.is_rescheduled(id, &end, is_last) {
             let reason = format!("it failed here: {end}");
-            return self.finish(now, id, TaskEnd::GivenBack { reason }, out);
+            return self.finish(now, id, TaskEnd::GivenBack { reason, rescheduled: true }, out);
         }
         let goes_on = |it: &&mut Allocation| !is_last && it.stop.is_none();
         let Some(it) = self.allocations.get_mut(id).filter(goes_on) else {

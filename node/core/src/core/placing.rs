@@ -185,7 +185,9 @@ impl Core {
         let is_any = self.is_service(&newest) || waits || is_leased;
         let only = Some(&newest).filter(|_| !is_any);
         let counts = self.counted_on(job);
-        let runs = |slot: &SlotId| self.best_runnable(job, slot, roll.generation(slot));
+        let runs = |slot: &SlotId| {
+            self.best_runnable(job, slot, self.as_placed_now(slot, roll.generation(slot)))
+        };
         let starts_first = self.state.spec_of(job).is_some_and(|(_, it)| it.update.starts_first)
             && !waits
             && !is_leased;
@@ -214,7 +216,7 @@ impl Core {
         open.retain(|(slot, generation)| self.partner_home(slot, generation) != Some(None));
         if open.len() < all {
             self.look_again(*job, now.moment + joining::LOOK_EVERY);
-            if self.state.spec_of(job).is_some_and(|(_, spec)| spec.gang) {
+            if self.state.spec_of(job).is_some_and(|(_, spec)| self.gathers(job, spec)) {
                 open.clear();
             }
         }
@@ -339,7 +341,7 @@ impl Core {
             job: *job,
             generation,
             spec: blob,
-            all_or_none: spec.gang,
+            all_or_none: self.gathers(job, spec),
             heeds_older: self.stops_first(job),
             is_unsure: self.drives.get(job).is_none_or(|drive| !drive.is_sure),
             group,

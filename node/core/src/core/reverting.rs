@@ -7,7 +7,6 @@
 
 use std::collections::BTreeMap;
 
-use gossip_core::fact::TaskEnd;
 use gossip_core::id::JobId;
 use gossip_core::slot::Generation;
 use gossip_core::spec::{JobSpec, UpdateSpec};
@@ -59,9 +58,8 @@ impl Core {
             .or_else(others)
             .filter(|old| !is_new(old) && is_new(&it.generation))?;
         // Not what ran before the last change: of a mere restart that is some older version.
-        let tasks = |it: &Generation| Some(&self.state.spec(&it.spec)?.group(&slot.group)?.tasks);
-        let mut back = self.before(&slot.job).filter(|_| tasks(&replaced) != tasks(&newest))?;
-        let anew = self.state.spec(&replaced.spec)?.update.anew;
+        let old = self.state.spec(&replaced.spec).filter(|old| !old.runs_like(spec))?;
+        let (mut back, anew) = (self.before(&slot.job)?, old.update.anew);
         back.update =
             UpdateSpec { anew, canaries: None, went_back: Some(newest.counter), ..spec.update };
         back.update.starts_first &= back.may_run_twice();
@@ -74,17 +72,14 @@ impl Core {
         let others = || self.state.claims(slot).filter(|(_, claim)| claim.epoch != id.epoch);
         let beside = others().filter(|(node, _)| !self.is_lost(node)).map(|(_, it)| it.generation);
         let ends = self.state.outcomes(slot).map(|(_, outcome)| outcome);
-        // One that was rescheduled has run, perhaps for weeks.
-        let ran = ends.filter(|it| it.restarts > 0 || !matches!(it.end, TaskEnd::GivenBack { .. }));
+        // One that could not start once more has run, perhaps for weeks.
+        let ran = ends.filter(|it| it.restarts > 0 || !it.end.is_unstarted());
         let all = ran.map(|it| it.generation).chain(others().map(|(_, it)| it.generation));
-        let replaced = beside.max().or_else(|| all.max())?;
-        let since = self.state.job(&slot.job)?.generations.range(replaced..);
-        let mut groups = since.filter_map(|it| self.state.spec(&it.spec)?.group(&slot.group));
-        groups.all(|group| slot.index <= group.count).then_some(replaced)
+        beside.max().or_else(|| all.max()).filter(|it| self.state.is_wanted_since(slot, *it))
     }
 
     /// What a job can go back to: what most of its other copies run, while an update is under way or
-    /// held; else the last version whose tasks do something else.
+    /// held; else the last version whose tasks do something else, or elsewhere.
     pub fn before(&self, job: &JobId) -> Option<JobSpec> {
         let (newest, now) = self.state.spec_of(job)?;
         if now.update.went_back.is_some_and(|failed| failed > 0) {

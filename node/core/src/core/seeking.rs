@@ -14,7 +14,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use gossip_core::fact::{ClaimState, TaskEnd};
+use gossip_core::fact::ClaimState;
 use gossip_core::id::{JobId, NodeId};
 use gossip_core::market::{Call, Message};
 use gossip_core::moment::WallTime;
@@ -54,12 +54,11 @@ impl Core {
         }
         let Some((_, spec)) = self.state.spec_of(&call.job) else { return };
         let Some(group) = spec.group(&call.group) else { return };
-        let indices = self.may_start(now, call);
-        if indices.is_empty() || (spec.gang && indices.len() < call.indices.len()) {
+        let (indices, gang) = (self.may_start(now, call), self.gathers(&call.job, spec));
+        if indices.is_empty() || (gang && indices.len() < call.indices.len()) {
             return;
         }
-        let (gang, offers) =
-            (spec.gang, self.offers(full, &call.job, (spec, group), indices.len()));
+        let offers = self.offers(full, &call.job, (spec, group), indices.len());
         let Some(drive) = self.drives.get_mut(&call.job) else { return };
         let asked = drive.seek.choose(now.moment, offers, indices.len(), gang);
         let mut left = indices.into_iter();
@@ -70,14 +69,13 @@ impl Core {
     }
 
     /// Those that lack room, and nothing else: what a node took and could not start has more
-    /// against it. What was restarted there could start.
+    /// against it.
     fn may_start(&self, now: Now, call: &Call) -> Vec<u32> {
         let is_late = |at: WallTime| now.wall.0.saturating_sub(at.0) > GIVEN_BACK_FOR_MS;
         let may_start = |index: &u32| {
             let slot = SlotId { job: call.job, group: call.group.clone(), index: *index };
             !self.state.outcomes(&slot).any(|(rank, it)| {
-                let is_given_back = matches!(it.end, TaskEnd::GivenBack { .. }) && it.restarts == 0;
-                is_given_back && rank.generation == call.generation && !is_late(it.at)
+                it.end.is_unstarted() && rank.generation == call.generation && !is_late(it.at)
             })
         };
         call.indices.iter().filter(may_start).collect()

@@ -6,15 +6,16 @@
 use std::cell::LazyCell;
 use std::time::Duration;
 
-use gossip_core::constraint::Place;
+use gossip_core::fact::Claim;
 use gossip_core::id::{JobId, NodeId};
 use gossip_core::resources::Resources;
-use gossip_core::slot::{Generation, SlotId};
-use gossip_core::spec::{GroupSpec, JobKind, JobSpec, PRIORITY};
+use gossip_core::slot::{ClaimRank, Generation, SlotId};
+use gossip_core::spec::{GroupSpec, Heal, JobKind, JobSpec};
 
 use super::Core;
 use crate::bidder;
 use crate::footprint::{Footprint, Ground};
+use crate::roll::does_the_same;
 use crate::stock::Stock;
 
 /// How often it is looked whether there is somebody by now.
@@ -53,8 +54,12 @@ impl Core {
 
     /// Whether ports, pools and the copies of other slots on a node leave it a place there.
     fn bears(&self, node: &NodeId, slot: &SlotId, group: &GroupSpec) -> bool {
+        let copies = self.state.claims_in(slot.job, &slot.group);
+        let others = copies.filter(|(at, it)| *at == node && it.slot != *slot);
         let spec = self.state.spec_of(&slot.job);
-        spec.is_some_and(|(_, spec)| self.bound_on(node, (spec, group), Some(slot)) != Some(0))
+        group.max_per_node.is_none_or(|most| others.count() < most.get() as usize)
+            && spec
+                .is_some_and(|(_, spec)| self.bound_on(node, (spec, group), Some(slot)) != Some(0))
     }
 
     /// How many more copies they leave a place for, once a slot's is gone; `None` for any number.
@@ -95,13 +100,8 @@ impl Core {
         if *node == self.me {
             return self.declines_all().is_none() && self.bidder.unfit(group).is_none();
         }
-        let place = LazyCell::new(|| Place {
-            id: *node,
-            name: card.name.clone(),
-            labels: card.labels.clone(),
-        });
         !card.cordoned
-            && group.constraints.iter().all(|it| it.may_fit(&place))
+            && group.may_be_on(node, card)
             && (card.trusts_jobs || group.needs_trust().is_none())
     }
 
@@ -128,19 +128,38 @@ impl Core {
         let is_there = left.fits(&next.ask())
             && self.could_run(holder, next)
             && self.bears(holder, slot, next);
-        let is_urgent = self.state.spec(&new.spec).is_some_and(|spec| spec.priority > PRIORITY);
+        let priority = self.state.spec(&new.spec).map_or(0, |spec| spec.priority);
+        let is_lesser = |it: &Claim| self.gives_way(it, priority, next).is_some();
+        let makes_way = |node: &NodeId| {
+            self.could_run(node, next)
+                && !self.declines(node)
+                && self.state.all_claims().any(|(at, it)| at == node && is_lesser(it))
+                && self.bears(node, slot, next)
+                && self.unclaimed(node, |it| it.slot == *slot || is_lesser(it)).fits(&next.ask())
+        };
         is_there
             || self.alive().iter().any(|node| node != holder && self.would_take(node, slot, next))
-            || (is_urgent
-                && self.is_runnable(slot, new)
-                && self.alive().iter().any(|node| self.bears(node, slot, next)))
+            || self.alive().iter().any(makes_way)
+    }
+
+    /// The newest generation in place of one that does the same and is placed by other rules. Not
+    /// where the original is to stay: it would yield to a later generation.
+    pub(super) fn as_placed_now(&self, slot: &SlotId, at: Generation) -> Generation {
+        let newest = || {
+            let (newest, now) = self.state.spec_of(&slot.job).filter(|(it, _)| *it != at)?;
+            let old = self.state.spec(&at.spec).filter(|it| it.heal != Some(Heal::Original))?;
+            let is_other = !old.group(&slot.group)?.is_placed_like(now.group(&slot.group)?);
+            (is_other && does_the_same(&self.state, &slot.group, &at, &newest)).then_some(newest)
+        };
+        newest().unwrap_or(at)
     }
 
     /// What an open slot of a service is to run: the last version before this one that some node
-    /// could run, where none could run this.
+    /// could run, where none could run this and none ever did.
     pub(super) fn best_runnable(&self, job: &JobId, slot: &SlotId, at: Generation) -> Generation {
         let is_service = self.state.spec(&at.spec).is_some_and(|it| it.kind == JobKind::Service);
-        if !is_service || self.is_runnable(slot, &at) {
+        let is_it = |ran: ClaimRank| does_the_same(&self.state, &slot.group, &ran.generation, &at);
+        if !is_service || self.is_runnable(slot, &at) || self.state.ranks(slot).any(is_it) {
             return at;
         }
         let known =
@@ -152,9 +171,9 @@ impl Core {
         known.rev().filter(has_slot).find(|it| self.is_runnable(slot, it)).copied().unwrap_or(at)
     }
 
-    /// What a node's claims leave of it: its advert may be older than the last of them.
-    pub(super) fn unclaimed(&self, node: &NodeId) -> Resources {
-        let claims = self.state.all_claims().filter(|(at, _)| *at == node);
+    /// What a node's claims leave of it, but for those that go: its advert may be older than the last of them.
+    pub(super) fn unclaimed(&self, node: &NodeId, goes: impl Fn(&Claim) -> bool) -> Resources {
+        let claims = self.state.all_claims().filter(|(at, it)| *at == node && !goes(it));
         let groups = claims
             .filter_map(|(_, it)| self.state.spec(&it.generation.spec)?.group(&it.slot.group));
         let capacity = self.state.node(node).map(|card| card.capacity).unwrap_or_default();

@@ -7,6 +7,7 @@ mod adverts;
 mod arrays;
 mod balancing;
 mod bounding;
+mod constraining;
 mod describing;
 mod drawing;
 mod everywhere;

@@ -84,8 +84,7 @@ impl Core {
         let is_able =
             self.hindrance().is_none() && self.clock_is_off().is_none() && self.has_caught_up(now);
         // Whoever begins a run places it, and no witness would keep a second one from doing so.
-        let is_single =
-            self.state.spec_of(job).is_some_and(|(_, it)| it.is_pinned() || it.runs_once());
+        let is_single = self.waits_for_lost(job);
         let is_its_turn = if is_single { !self.leaves_placing(job) } else { is_its_turn };
         is_its_turn && is_able && !self.runs_of(job).any(|(_, run)| !self.is_over(&run))
     }

@@ -59,7 +59,10 @@ impl Core {
             let is_overdue = self.is_overdue(now, &id, unsettled.contains(&id.slot));
             let is_late = self.is_late(now, &id);
             let Some(it) = self.allocations.get(&id) else { continue };
-            if is_overdue || !self.state.is_wanted(&id.slot, &it.generation) {
+            if is_overdue
+                || self.is_not_meant(&id.slot)
+                || !self.state.is_wanted(&id.slot, &it.generation)
+            {
                 self.stop(now, &id, Cause::Unwanted, out);
             } else if is_late {
                 self.stop(now, &id, Cause::Superseded, out);
@@ -81,6 +84,13 @@ impl Core {
                 }
             }
         }
+    }
+
+    /// Whether a service is on each node that its constraints allow, and this one is none of them.
+    fn is_not_meant(&self, slot: &SlotId) -> bool {
+        let spec = self.state.spec_of(&slot.job).filter(|(_, it)| it.global);
+        let group = spec.and_then(|(_, spec)| spec.group(&slot.group));
+        group.is_some_and(|group| !group.may_be_on(&self.me, &self.card))
     }
 
     /// Whether nobody settled in time what is to become of a copy.

@@ -8,11 +8,9 @@ use gossip_core::spec::{JobKind, TaskSpec};
 use serde::{Deserialize, Serialize};
 
 use crate::Core;
+use crate::allocation::STUCK_AFTER;
 use crate::roll::does_the_same;
-
-/// A new copy that was started again so often will hardly ever be ready by itself: the last
-/// start came some two seconds after the first.
-const STUCK_AFTER: u32 = 3;
+use crate::sidecar::KEEPS_ENDING;
 
 /// An update that is not over.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -55,7 +53,7 @@ impl Core {
         }
         let (mut told, mut all) = (Updating::default(), 0);
         told.held = spec.update.canaries.is_some();
-        for slot in spec.slots(job) {
+        for slot in spec.slots(job).filter(|slot| !roll.is_vacant(slot)) {
             let claims = self.state().claims(&slot).filter(|(node, _)| !self.is_lost(node));
             // Of several the one that is to stay.
             let best = claims.max_by_key(|(node, claim)| claim.rank(**node));
@@ -109,6 +107,7 @@ impl Core {
         let is_late = claim.readiness.as_ref().is_some_and(|it| it.state == HealthState::Unhealthy);
         let stuck = is_late
             || claim.restarts >= STUCK_AFTER
+            || claim.ailing.as_ref().is_some_and(|it| it.contains(KEEPS_ENDING))
             || (spares && health == Some(HealthState::Unhealthy));
         let what = match (&claim.state, health) {
             (ClaimState::Waiting { last }, _) => last.to_string(),

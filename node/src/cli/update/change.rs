@@ -47,7 +47,7 @@ pub(crate) struct ChangeArgs {
     /// Do not look at this label any more
     #[arg(long, value_name = "spread=LABEL")]
     placement_pref_rm: Vec<Spread>,
-    /// Have no more copies than this on one node; 0 is no bound
+    /// Place no more copies than this on one node; 0 is no bound. What runs stays
     #[arg(long, value_name = "N")]
     replicas_max_per_node: Option<u32>,
     #[command(flatten)]

@@ -11,12 +11,12 @@ fn cordon(cordoned: bool) -> Ask {
     Ask::Describe(Description { cordoned: Some(cordoned), ..Description::default() })
 }
 
-fn drain(deadline_ms: u64, leaves_files: bool) -> Ask {
+pub(super) fn drain(deadline_ms: u64, leaves_files: bool) -> Ask {
     let drain = Some(Drain { deadline_ms, leaves_files });
     Ask::Describe(Description { drain, ..Description::default() })
 }
 
-fn label(name: &str, value: &str) -> Ask {
+pub(super) fn label(name: &str, value: &str) -> Ask {
     let labels = BTreeMap::from([(name.to_owned(), Some(value.to_owned()))]);
     Ask::Describe(Description { labels, ..Description::default() })
 }

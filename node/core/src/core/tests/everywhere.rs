@@ -2,12 +2,18 @@
 
 use std::collections::BTreeMap;
 
+use super::describing::{drain, label};
+use super::rolling::{update, version};
 use super::*;
 
-pub(super) fn everywhere() -> Ask {
-    let mut spec = JobSpec { global: true, ..spec(100) };
+fn global(spec: JobSpec) -> JobSpec {
+    let mut spec = JobSpec { global: true, ..spec };
     spec.count_no_nodes();
-    Ask::Submit { job: job(), spec: Box::new(spec) }
+    spec
+}
+
+pub(super) fn everywhere() -> Ask {
+    Ask::Submit { job: job(), spec: Box::new(global(spec(100))) }
 }
 
 fn nodes(cluster: &Cluster) -> Vec<usize> {
@@ -53,4 +59,41 @@ fn a_node_that_is_full_keeps_nobody_else_from_its_copy() {
     assert_eq!(nodes(&cluster), [0, 2]);
     let view = cluster.cores[0].job_view(&job()).expect("known");
     assert_eq!((view.running, view.wanted), (2, 3));
+}
+
+#[test]
+fn a_node_that_is_lost_or_drained_keeps_no_update_from_the_others_nor_hurries_it() {
+    for (gone, is_lost) in (0..4).flat_map(|at| [(at, true), (at, false)]) {
+        let (mut cluster, at) = (Cluster::new(&[1000; 4]), (gone + 1) % 4);
+        cluster.ask(at, everywhere());
+        match is_lost {
+            true => cluster.dead.push(gone),
+            false => cluster.ask(gone, drain(0, false)),
+        }
+        cluster.run(10_000);
+        update(&mut cluster, at, global(version(2, 1000)));
+        let mut ready = Vec::new();
+        for _ in 0..400 {
+            cluster.run(50);
+            let claims = cluster.cores[at].state().all_claims();
+            let well =
+                claims.filter(|(node, it)| **node != cluster.logs[gone].node && it.is_ready());
+            ready = well.map(|(_, it)| it.generation.counter).collect();
+            assert!(ready.len() >= 2, "n{gone}, {is_lost}");
+        }
+        let updating = cluster.cores[at].job_view(&job()).expect("known").updating;
+        assert_eq!((ready, updating), (vec![2; 3], None), "n{gone}, {is_lost}");
+    }
+}
+
+#[test]
+fn the_copy_goes_whose_node_is_not_meant_any_more() {
+    for other in 0..3 {
+        let (mut cluster, mut spec) = (Cluster::new(&[1000; 3]), global(spec(100)));
+        spec.groups[0].constraints = vec!["node.labels.zone!=attic".parse().expect("one")];
+        cluster.ask(0, Ask::Submit { job: job(), spec: Box::new(spec) });
+        cluster.ask(other, label("zone", "attic"));
+        cluster.run(10_000);
+        assert_eq!(nodes(&cluster), Vec::from_iter((0..3).filter(|at| *at != other)));
+    }
 }

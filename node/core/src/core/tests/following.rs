@@ -1,6 +1,6 @@
 //! Jobs that start after others.
 
-use gossip_core::fact::TaskEnd;
+use gossip_core::fact::{Grants, TaskEnd};
 use gossip_core::spec::JobKind;
 
 use super::*;
@@ -55,4 +55,18 @@ fn a_job_starts_once_those_before_it_are_well_or_ended_well() {
     end(&mut cluster, web);
     cluster.run(2000);
     assert!(runs(&cluster, web));
+}
+
+#[test]
+fn a_job_has_begun_though_the_only_node_that_ran_it_was_removed() {
+    let mut cluster = Cluster::new(&[1000, 8000]);
+    let db = ask(&mut cluster, 2, named("db", JobKind::Service, &[]));
+    ask(&mut cluster, 4, named("web", JobKind::Service, &["db"]));
+    cluster.run(2000);
+    cluster.ask(0, Ask::Stop(db));
+    assert_eq!(cluster.places(), [(1, 1)]);
+    cluster.dead.push(1);
+    cluster.ask(0, Ask::RemoveNode { node: cluster.logs[1].node, grants: Grants::Keep });
+    cluster.run(10_000);
+    assert_eq!(cluster.places(), [(0, 1)]);
 }

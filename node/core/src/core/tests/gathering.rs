@@ -83,3 +83,14 @@ fn who_waits_for_others_in_vain_gives_its_room_back() {
     cluster.run(8000);
     assert_eq!((cluster.places().len(), cluster.cores[0].allocations().len()), (0, 0));
 }
+
+#[test]
+fn those_that_are_lost_later_come_back_as_far_as_there_is_room() {
+    let mut cluster = Cluster::new(&[500, 1500]);
+    cluster.ask(0, Ask::Submit { job: job(), spec: gang("gang", 4) });
+    cluster.dead.push(1);
+    let ((at, id), ()) = cluster.tasks.pop_first().expect("it runs");
+    cluster.mail.push_back((at, Input::Ended { id, end: TaskEnd::Exited { code: 0 } }));
+    cluster.run(15_000);
+    assert_eq!(cluster.places().len(), 1);
+}

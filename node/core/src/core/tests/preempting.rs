@@ -126,3 +126,20 @@ fn an_agent_that_starts_anew_takes_no_stop_for_an_end() {
         assert_eq!(cluster.places().len(), usize::from(runs_again), "{found:?}");
     }
 }
+
+#[test]
+fn room_is_made_for_a_task_that_is_rescheduled() {
+    let mut cluster = Cluster::new(&[500]);
+    let reschedules = 1.try_into().ok();
+    let spec = JobSpec { kind: JobKind::Batch, reschedules, ..of_priority("important", 80, 1) };
+    cluster.ask(0, Ask::Submit { job: IMPORTANT, spec: Box::new(spec) });
+    cluster.join(500);
+    cluster.ask(0, Ask::Submit { job: job(), spec: Box::new(of_priority("lesser", 20, 1)) });
+    cluster.ask(0, super::describing::drain(3_600_000, false));
+    cluster.run(5000);
+    assert_eq!(count(&cluster, job()), 1);
+    let ((at, id), ()) = cluster.tasks.pop_first().expect("it runs");
+    cluster.mail.push_back((at, Input::Ended { id, end: TaskEnd::Exited { code: 3 } }));
+    cluster.run(10_000);
+    assert_eq!([count(&cluster, job()), count(&cluster, IMPORTANT)], [0, 1]);
+}

@@ -83,3 +83,20 @@ fn a_restarted_agent_keeps_those_that_run_starts_the_missing_and_stops_what_serv
         assert_eq!(cluster.cores[0].allocations().len(), left);
     }
 }
+
+#[test]
+fn one_that_never_stays_up_fails_an_update() {
+    let (mut cluster, _) = beside(JobKind::Service);
+    let mut next = cluster.cores[0].state().spec_of(&job()).expect("known").1.clone();
+    next.update.anew += 1;
+    super::rolling::update(&mut cluster, 0, next);
+    let_sidecars_end(&mut cluster, 1000);
+    for is_stuck in [false, false, true] {
+        let ((at, id, name), start) = cluster.sidecars.pop_last().expect("it runs");
+        let end = Some(TaskEnd::Exited { code: 3 });
+        cluster.mail.push_back((at, Input::Sidecar { id, name, start, end }));
+        cluster.run(1500);
+        let updating = cluster.cores[0].job_view(&job()).and_then(|it| it.updating);
+        assert_eq!(updating.map(|it| it.stuck), Some(is_stuck));
+    }
+}

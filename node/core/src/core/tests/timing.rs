@@ -91,7 +91,9 @@ fn whoever_would_begin_it_may_be_gone() {
 
 #[test]
 fn what_has_no_witnesses_and_must_not_run_twice_is_begun_on_one_side_of_a_cut() {
-    for (on_loss, reruns) in [(OnLoss::NeverTwice, None), (OnLoss::Wait, Some(0))] {
+    for (on_loss, reruns) in
+        [(OnLoss::NeverTwice, None), (OnLoss::Wait, Some(0)), (OnLoss::Wait, None)]
+    {
         let begun = |dead| {
             let mut cluster = Cluster::new(&[1000, 1000]);
             let spec = Box::new(JobSpec { on_loss, reruns, ..each_ten() });
