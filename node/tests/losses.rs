@@ -64,3 +64,16 @@ fn a_host_that_joins_gets_its_share_of_a_service_that_asks_for_it() {
     other.join(&hosts[0].invite(1));
     until("one has moved", || hosts[0].places("web") == ["h1", "h2"]);
 }
+
+#[test]
+fn a_task_that_ends_well_because_its_host_is_shut_down_is_not_done() {
+    let hosts = cluster(1);
+    let script = "trap 'exit 0' TERM; echo $PPID; sleep 1000 & wait";
+    run(&hosts[0], "--name long", &["sh", "-c", script]);
+    let supervisor = || hosts[0].run(&["logs", "long"]).out.trim().parse().ok();
+    until("it runs", || supervisor().is_some());
+    kill(supervisor().expect("it said so"), "TERM");
+    until("it runs anew", || {
+        hosts[0].json(&["ps"])["items"][0]["restarts"] == 1 && hosts[0].running("long") == 1
+    });
+}

@@ -212,6 +212,9 @@ pub struct Launch {
     /// How long it may run, agent or no agent.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub time_limit: Option<TimeLimit>,
+    /// Whether it has work to finish. Told to stop before that, it ends as [`End::Stopped`].
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_batch: bool,
     /// When its program begins.
     #[serde(default, skip_serializing_if = "Start::is_at_once")]
     pub start: Start,
@@ -261,6 +264,7 @@ impl Launch {
             log: LogLimits::default(),
             deadline_boot_ns: None,
             time_limit: None,
+            is_batch: false,
             start: Start::AtOnce,
             place: Place::Process(Process::default()),
         }
@@ -402,6 +406,8 @@ pub enum End {
     Expired,
     /// It was stopped at its time limit, whatever it said of itself then.
     TimedOut,
+    /// It [had work to finish](Launch::is_batch) and was told to stop, whatever it said of itself then.
+    Stopped,
     /// It never ran.
     NotStarted {
         /// The kind of failure.
@@ -426,6 +432,7 @@ impl End {
             Self::Signalled { signal } => 128 + signal,
             Self::OutOfMemory => 128 + libc::SIGKILL,
             Self::Expired | Self::TimedOut => 124,
+            Self::Stopped => 128 + libc::SIGTERM,
             Self::NotStarted { fault: StartFault::NotFound, .. } => 127,
             Self::NotStarted {
                 fault: StartFault::NotExecutable | StartFault::UnknownFormat,

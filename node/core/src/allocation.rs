@@ -213,6 +213,7 @@ impl Allocation {
             generation: self.generation,
             count: group.map_or(1, |group| group.count),
             job_name: spec.map(|spec| spec.name.clone()).unwrap_or_default(),
+            is_batch: spec.is_some_and(|spec| spec.kind == JobKind::Batch),
             restarts: self.restarts,
             gpus: self.claim.gpus.clone(),
             until,
@@ -225,6 +226,22 @@ impl Allocation {
     pub fn wants_sidecars(&self) -> bool {
         let goes_on = self.stop.is_none() && self.over.is_none() && !self.is_outweighed();
         matches!(self.phase, Phase::Running(_)) && goes_on
+    }
+
+    /// Its task has ended: what is said in place of that end, where the task is not to blame for it.
+    /// A batch's that succeeded did so before it heard of any stop, which is void then. Of one that
+    /// was found running that is not known: its supervisor may be of an earlier version.
+    pub fn excuse(&mut self, kind: JobKind, end: &TaskEnd) -> Option<TaskEnd> {
+        let lost = |reason: &str| TaskEnd::Lost { reason: reason.to_owned() };
+        let unheard = self.lease.as_mut().and_then(|lease| lease.ended(end));
+        let parted = std::mem::take(&mut self.parted).then(|| lost(PARTED));
+        if kind == JobKind::Batch && self.launched && end.is_success() {
+            self.stop = None;
+            return None;
+        }
+        // By an earlier start of the agent, or because the host is shut down.
+        let stopped = (*end == TaskEnd::Stopped).then(|| lost("it was stopped before its end"));
+        unheard.or(parted).or(stopped)
     }
 
     /// The end that its outcome records, given how the task went.

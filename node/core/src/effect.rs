@@ -401,6 +401,8 @@ pub struct Launch {
     pub count: u32,
     /// The job's name.
     pub job_name: String,
+    /// Whether it is to end as [`TaskEnd::Stopped`] if it is told to before it has by itself.
+    pub is_batch: bool,
     /// How often it was started before under this claim.
     pub restarts: u32,
     /// Which of this node's GPUs are its own.

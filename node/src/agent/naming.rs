@@ -119,6 +119,7 @@ pub(super) fn task_end(end: &End) -> TaskEnd {
         End::OutOfMemory => TaskEnd::OutOfMemory,
         End::Expired => TaskEnd::Expired,
         End::TimedOut => TaskEnd::TimedOut,
+        End::Stopped => TaskEnd::Stopped,
         // The agent or the machine died, which is not the task's doing: it may run again.
         End::NotStarted { fault: StartFault::Interrupted, reason } => {
             TaskEnd::Lost { reason: short(words::without_step(reason)) }

@@ -107,6 +107,7 @@ fn trial(spec: &JobSpec, group: &GroupSpec, task: &TaskSpec) -> Launch {
         generation: Generation { counter: 1, spec: ContentHash::new([0; 32]) },
         count: group.count,
         job_name: spec.name.clone(),
+        is_batch: false,
         restarts: 0,
         gpus: Vec::new(),
         until: None,
@@ -144,6 +145,7 @@ fn draft(launch: &Launch, node: &str, id: TaskId, image: &ImageConfig) -> runtim
     request.oom_score_adj = task.oom_score_adj;
     let limit = |after_ms| runtime::TimeLimit { after_ms, grace_ms: task.stop_grace_ms };
     request.time_limit = task.time_limit_ms.map(limit);
+    request.is_batch = launch.is_batch;
     request.streams = match task.streams {
         Streams::Closed => runtime::Streams::Logged,
         Streams::Input => runtime::Streams::Input,

@@ -6,7 +6,8 @@ use std::time::{Duration, Instant};
 
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use rustix::process::{
-    Pid, Signal, WaitOptions, WaitStatus, kill_process, kill_process_group, wait,
+    Pid, Signal, WaitId, WaitIdOptions, WaitOptions, WaitStatus, kill_process, kill_process_group,
+    wait, waitid,
 };
 
 use super::Pace;
@@ -17,7 +18,7 @@ use super::input::Input;
 use super::kin;
 use super::pump::Pump;
 use super::signals::Signals;
-use crate::launch::{End, Hold, TimeLimit};
+use crate::launch::{End, Hold, Launch};
 use crate::order::{self, Command, Done, Recipient, Report, shorten};
 use crate::proc::ProcessMark;
 use crate::sandbox::{Held, NotStarted};
@@ -118,6 +119,9 @@ pub(super) struct Fate {
     stop_at: Option<(Instant, Duration)>,
     /// It was told so for that.
     is_timed_out: bool,
+    /// Its end is to say whether it was told to stop.
+    is_batch: bool,
+    was_stopped: bool,
     /// We killed it.
     was_killed: bool,
     is_paused: bool,
@@ -150,12 +154,12 @@ enum Source {
 }
 
 impl Fate {
-    pub(super) fn new(limit: Option<TimeLimit>) -> Self {
-        let stop_at = limit.and_then(|limit| {
+    pub(super) fn new(launch: &Launch) -> Self {
+        let stop_at = launch.time_limit.and_then(|limit| {
             let at = Instant::now().checked_add(Duration::from_millis(limit.after_ms))?;
             Some((at, Duration::from_millis(limit.grace_ms)))
         });
-        Self { stop_at, ..Self::default() }
+        Self { stop_at, is_batch: launch.is_batch, ..Self::default() }
     }
 }
 
@@ -192,6 +196,7 @@ impl Running<'_> {
         match (status.exit_status(), status.terminating_signal()) {
             _ if self.fate.is_timed_out => End::TimedOut,
             _ if killed && self.alarm.has_rung() => End::Expired,
+            _ if self.fate.is_batch && self.fate.was_stopped => End::Stopped,
             _ if killed && !self.fate.was_killed && self.group.ran_out_of_memory() => {
                 End::OutOfMemory
             }
@@ -209,6 +214,12 @@ impl Running<'_> {
             }
         }
         None
+    }
+
+    /// Whether the main process waits to be reaped.
+    fn has_ended(&self) -> bool {
+        let look = WaitIdOptions::EXITED | WaitIdOptions::NOHANG | WaitIdOptions::NOWAIT;
+        matches!(waitid(WaitId::Pid(self.task), look), Ok(Some(_)))
     }
 
     /// Waits for something and deals with all that is there.
@@ -317,6 +328,7 @@ impl Running<'_> {
 
     fn obey(&mut self, command: Command) -> Result<(), String> {
         match command {
+            Command::Stop { .. } if self.has_ended() => {}
             Command::Stop { grace_ms } => self.stop(Duration::from_millis(grace_ms)),
             Command::Signal { signal, to } => {
                 let signal = sys::signal(signal).ok_or("no such signal")?;
@@ -367,7 +379,7 @@ impl Running<'_> {
 
     /// Obeys an order to stop. A second one can only shorten the grace.
     fn stop(&mut self, grace: Duration) {
-        self.fate.stop_at = None;
+        (self.fate.stop_at, self.fate.was_stopped) = (None, true);
         if self.held.is_some() {
             // There is no program yet that could end by itself.
             return self.kill();

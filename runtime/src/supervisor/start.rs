@@ -313,7 +313,7 @@ impl Supervisor {
                 pump,
                 input: ours.input,
                 desk: Desk::default(),
-                fate: Fate::new(launch.time_limit),
+                fate: Fate::new(&launch),
                 alarm: &alarm,
                 held,
             };

@@ -169,7 +169,11 @@ async fn judge(
             End::Exited { code } => *code == 3,
             End::Signalled { signal } => [9, 15].contains(signal),
             End::Lost { .. } => true,
-            End::NotStarted { .. } | End::OutOfMemory | End::Expired | End::TimedOut => false,
+            End::NotStarted { .. }
+            | End::OutOfMemory
+            | End::Expired
+            | End::TimedOut
+            | End::Stopped => false,
         };
         assert!(sound, "seed {seed}: {id} ended with {end:?}");
     }

@@ -17,7 +17,7 @@ use gossip_core::spec::{JobKind, JobSpec, TaskSpec};
 use super::joining::Joins;
 use super::leasing::lease_for;
 use super::{Called, Core, checking, doubling};
-use crate::allocation::{Allocation, Cause, Over, PARTED, Phase, RESTART_FORGIVEN};
+use crate::allocation::{Allocation, Cause, Over, Phase, RESTART_FORGIVEN};
 use crate::effect::{Effect, Now, Ticket};
 use crate::event::What;
 use crate::lease::Lease;
@@ -275,10 +275,7 @@ impl Core {
         it.unproven &= !it.claim.is_ready();
         self.doubles.close(it, self.me, doubling::signed(now.moment), out);
         let kind = self.state.spec(&it.generation.spec).map_or(JobKind::Batch, |spec| spec.kind);
-        let unheard = it.lease.as_mut().and_then(|lease| lease.ended(&end));
-        let parted =
-            std::mem::take(&mut it.parted).then(|| TaskEnd::Lost { reason: PARTED.into() });
-        let excuse = unheard.or(parted);
+        let excuse = it.excuse(kind, &end);
         let is_to_blame = excuse.is_none();
         let end = excuse.unwrap_or(end);
         let is_counted = counts && matches!(end, TaskEnd::Lost { .. });

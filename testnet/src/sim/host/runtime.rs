@@ -119,6 +119,7 @@ impl Host {
         let heeds = air.dice.chance(800);
         let after = if heeds { air.dice.range(5, 200) } else { grace_ms.min(STOP_GRACE_MS) };
         let end = match (heeds, air.dice.chance(100)) {
+            _ if !air.bench.sight.is_service(&name.0.slot.job) => TaskEnd::Stopped,
             (true, true) => TaskEnd::Exited { code: 0 },
             (true, false) => TaskEnd::Signalled { signal: 15 },
             (false, _) => TaskEnd::Signalled { signal: 9 },
@@ -136,6 +137,9 @@ impl Host {
         end: TaskEnd,
     ) {
         let state = self.tasks.get_mut(&name).map(|task| task.state.clone());
+        let is_batch = !air.bench.sight.is_service(&name.0.slot.job);
+        let end =
+            if is_batch && state == Some(State::Running(true)) { TaskEnd::Stopped } else { end };
         match state {
             Some(State::Running(_)) if boot == self.boot => self.end(air, &name, end),
             // Told to stop before it was there: it is told again.

@@ -292,3 +292,18 @@ fn what_is_on_each_node_leaves_a_drained_one_last() {
     cluster.run(3000);
     assert_eq!((on(&cluster, 0), on(&cluster, 1)), (2, 0));
 }
+
+#[test]
+fn a_task_that_succeeded_before_it_heard_of_its_stop_does_not_run_again() {
+    for (end, again) in [(TaskEnd::Exited { code: 0 }, 0), (TaskEnd::Stopped, 1)] {
+        let mut cluster = Cluster::new(&[1000, 8000]);
+        let mut spec = JobSpec { kind: JobKind::Batch, ..spec(100) };
+        spec.groups[0].count = 1;
+        cluster.ask(0, Ask::Submit { job: job(), spec: Box::new(spec) });
+        let ((at, id), ()) = cluster.tasks.pop_first().expect("it runs");
+        let drained = Input::Asked { request: 0, ask: drain(0, false), ack: Ack::default() };
+        cluster.mail.extend([(at, drained), (at, Input::Ended { id, end })]);
+        cluster.run(5000);
+        assert_eq!(cluster.places().len(), again);
+    }
+}
