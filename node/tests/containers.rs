@@ -10,6 +10,9 @@ mod archive;
 #[allow(dead_code, reason = "each test file uses a part of it")]
 #[path = "support/image.rs"]
 mod image;
+#[allow(dead_code, reason = "each test file uses a part of it")]
+#[path = "support/spaces.rs"]
+mod spaces;
 
 use std::fs;
 use std::os::unix::fs::symlink;
@@ -364,5 +367,28 @@ fn a_job_goes_to_the_host_that_has_its_volume_whatever_that_agent_remembers() {
     support::crash_each_agent(&hosts);
     for volume in ["a:/data:ro", "b:/data:ro"] {
         assert_eq!(run(&["-v", volume], "cat /data/file"), "kept\n");
+    }
+}
+
+#[test]
+fn copies_on_one_host_each_get_a_port_of_its_choice() {
+    let pair = match spaces::Spaces::pair("ports", "10.84.1") {
+        Ok(pair) => pair,
+        Err(reason) => return spaces::skipped(&reason),
+    };
+    let root = pair.data("root");
+    image::make(&root);
+    pair.ok("h0", &["up"]);
+    let words = ["run", "-d", "--name", "web", "--replicas", "2", "--stop-timeout", "1s"];
+    let rest = ["-p", "80", "--rootfs", text(&root), "--", "sleep", "1000"];
+    pair.ok("h0", &[&words[..], &rest].concat());
+    pair.until("both run", |pair| pair.ok("h0", &["ps"]).matches("running").count() == 2);
+    let listed = pair.ok("h0", &["ps"]);
+    let ports = listed.split_whitespace().filter_map(|it| it.strip_suffix("->80")?.parse().ok());
+    let ports: Vec<u16> = ports.collect();
+    assert!(matches!(ports[..], [one @ 31_000..32_000, other] if one != other), "{listed}");
+    for port in ports {
+        let is_held = || std::net::TcpListener::bind(("0.0.0.0", port)).is_err();
+        assert!(pair.within("h0", is_held), "{port}");
     }
 }

@@ -111,7 +111,7 @@ pub struct PortSpec {
     /// At this address of the node; at all where none is given.
     #[serde(default)]
     pub host_ip: Option<IpAddr>,
-    /// The node's port.
+    /// The node's port; with 0 it chooses one of its pool `port`.
     pub host: u16,
     /// The container's port.
     pub container: u16,
@@ -177,7 +177,7 @@ impl ContainerSpec {
                 return Err(BadContainer::Many { field, count });
             }
         }
-        if let Some(port) = self.ports.iter().find(|port| port.host == 0 || port.container == 0) {
+        if let Some(port) = self.ports.iter().find(|port| port.container == 0) {
             return Err(BadContainer::Port { host: port.host, container: port.container });
         }
         self.names.check()?;
@@ -238,7 +238,7 @@ mod tests {
                 "names.hosts",
             ),
             (
-                |c| c.ports = vec![PortSpec { host_ip: None, host: 0, container: 1, udp: false }],
+                |c| c.ports = vec![PortSpec { host_ip: None, host: 1, container: 0, udp: false }],
                 "ports",
             ),
             (

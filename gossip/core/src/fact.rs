@@ -23,7 +23,7 @@ use crate::round::Round;
 use crate::slot::{ClaimRank, Epoch, Generation, SlotId};
 
 /// Which rules this version knows of those that all must follow alike.
-pub const LEVEL: u32 = WIDE_CALLS;
+pub const LEVEL: u32 = PORTS;
 
 /// From this level on witnesses vote.
 pub const VOTES: u32 = 1;
@@ -33,6 +33,9 @@ pub const WIDE_CALLS: u32 = 2;
 
 /// From this one rounds of bids are written down.
 pub const ROUNDS: u32 = 2;
+
+/// From this one a node has ports to choose from.
+const PORTS: u32 = 3;
 
 /// The longest that a claim says of its sidecars, in bytes.
 pub const AILING_BYTES_MAX: usize = 120;
@@ -103,10 +106,11 @@ impl NodeCard {
         }
     }
 
-    /// Its pools, and its disk as one where nobody said how much of that there is.
+    /// Its pools, with its disk and its ports where nobody said what there is of those.
     pub fn offered(&self) -> Pools {
         let disk = (self.disk_bytes > 0).then(|| pool::disk(self.disk_bytes));
-        disk.into_iter().chain(self.pools.clone()).collect()
+        let ports = (self.level >= PORTS).then(pool::ports);
+        disk.into_iter().chain(ports).chain(self.pools.clone()).collect()
     }
 }
 

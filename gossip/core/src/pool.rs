@@ -106,6 +106,11 @@ pub fn disk(bytes: u64) -> (PoolName, Pool) {
     (PoolName(DISK.to_owned()), Pool(Kind::Scalar(bytes)))
 }
 
+/// The other one, from which it chooses ports: Mesos's range, below the kernel's own.
+pub fn ports() -> (PoolName, Pool) {
+    (PoolName("port".to_owned()), Pool(Kind::Range(31_000, 31_999)))
+}
+
 /// An amount as it is read, in the largest unit of which it is a whole number, from `m` on.
 pub fn show_amount(amount: u64) -> String {
     let mut units = [(40, "t"), (30, "g"), (20, "m")].into_iter();

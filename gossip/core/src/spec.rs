@@ -38,7 +38,7 @@ pub use update::UpdateSpec;
 /// The newest version of the spec format that this code reads and writes. A job is written in
 /// the oldest that has all it asks for, so that older nodes run what they can, and decline
 /// what they would run without half of it.
-pub const SPEC_VERSION: u32 = LAYERS_VERSION;
+pub const SPEC_VERSION: u32 = PORTS_VERSION;
 
 /// The first version, which every node reads.
 const FIRST_VERSION: u32 = 1;
@@ -101,6 +101,9 @@ const READY_VERSION: u32 = 18;
 /// The version that came with the layers of images, and with replacements that are said to stay: an
 /// older heir would call for another spec, without these words.
 const LAYERS_VERSION: u32 = 19;
+
+/// The version that came with ports that the node chooses.
+const PORTS_VERSION: u32 = 20;
 
 /// The namespace of jobs of which nobody said one.
 pub const DEFAULT_NAMESPACE: &str = "default";

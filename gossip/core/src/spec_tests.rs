@@ -160,7 +160,7 @@ fn fields_of_a_newer_version_are_kept() {
 fn what_cannot_run_is_refused_with_a_reason() {
     type Breakage = fn(&mut JobSpec);
     let broken: [(&str, Breakage); 14] = [
-        ("format 20", |s| s.version = SPEC_VERSION + 1),
+        ("format 21", |s| s.version = SPEC_VERSION + 1),
         ("cannot be a name", |s| s.name = "Web!".into()),
         ("0 to", |s| s.groups.clear()),
         ("two groups", |s| s.groups.push(s.groups[0].clone())),

@@ -9,8 +9,11 @@ use std::sync::Arc;
 
 use gossip_core::container::PortSpec;
 use gossip_core::market::Decline;
-use gossip_core::pool::{Amounts, ITEMS_MAX, Items, Pool, PoolName, Pools, show_amount};
-use gossip_core::spec::{GroupSpec, JobSpec, Program, reference};
+use gossip_core::pool::{self, Amounts, ITEMS_MAX, Items, Pool, PoolName, Pools, show_amount};
+use gossip_core::spec::{GroupSpec, JobSpec, TaskSpec, reference};
+
+/// Of so many ports at the beginning of a pool any may be the first that is tried.
+const FIRST_PORTS: u64 = 1024;
 
 /// Of one copy of a group. Jobs are named with their namespace.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -50,16 +53,13 @@ impl Footprint {
     pub fn of(spec: &JobSpec, group: &GroupSpec) -> Self {
         let jobs =
             |names: &[String]| names.iter().map(|it| reference(&spec.namespace, it)).collect();
-        let ports = group.tasks.iter().flat_map(|task| match &task.run {
-            Program::Container(container) => container.ports.as_slice(),
-            Program::Process { .. } => &[],
-        });
+        let ports = group.tasks.iter().flat_map(TaskSpec::ports).filter(|it| it.host != 0);
         Self {
             job: reference(&spec.namespace, spec.known_as()),
             near: jobs(&group.near),
             avoid: jobs(&group.avoid),
             ports: ports.cloned().collect(),
-            amounts: group.tasks.first().map(|task| task.amounts.clone()).unwrap_or_default(),
+            amounts: group.tasks.first().map(TaskSpec::takes).unwrap_or_default(),
         }
     }
 
@@ -76,16 +76,27 @@ impl Footprint {
         format!("{:?}", (&self.near, &self.avoid, &self.ports, &self.amounts))
     }
 
-    /// The first items that none of the others has.
+    /// The first items that none of the others has. Ports are tried from where `luck` says, for
+    /// some other program may have the first for good; those that a task names come last.
     pub fn pick<'a>(
         &self,
         pools: &Pools,
-        others: impl Iterator<Item = &'a Items> + Clone,
+        others: impl Iterator<Item = &'a Tenant> + Clone,
+        luck: u64,
     ) -> Items {
         let pick = |(name, amount): (&PoolName, &u64)| {
+            let (pool, are_ports) = (pools.get(name)?, *name == pool::ports().0);
             let taken: BTreeSet<_> =
-                others.clone().filter_map(|it| it.get(name)).flatten().collect();
-            let free = pools.get(name)?.items()?.filter(|item| !taken.contains(item));
+                others.clone().filter_map(|it| it.items.get(name)).flatten().collect();
+            let named = others.clone().flat_map(|it| &it.footprint.ports).map(|it| it.host);
+            let named = named.chain(self.ports.iter().map(|it| it.host)).filter(|_| are_ports);
+            let named: BTreeSet<_> = named.map(|it| it.to_string()).collect();
+            let first = if are_ports { luck % pool.size().clamp(1, FIRST_PORTS) } else { 0 };
+            let first = usize::try_from(first).ok()?;
+            let all = pool.items()?.skip(first).chain(pool.items()?.take(first));
+            let last = pool.items()?.filter(|it| named.contains(it));
+            let all = all.filter(|it| !named.contains(it)).chain(last);
+            let free = all.filter(|item| !taken.contains(item));
             Some((name.clone(), free.take(usize::try_from(*amount).ok()?).collect()))
         };
         self.amounts.iter().filter_map(pick).collect()
@@ -168,6 +179,17 @@ mod tests {
     fn publishing(ip: &str, udp: bool) -> Footprint {
         let port = PortSpec { host_ip: ip.parse().ok(), host: 80, container: 8080, udp };
         Footprint { job: "web".into(), ports: vec![port], ..Footprint::default() }
+    }
+
+    #[test]
+    fn a_port_is_chosen_that_no_other_task_has_or_names() {
+        let name = pool::ports().0;
+        let pools = [(name.clone(), "80-83".parse().expect("a range"))].into();
+        let items = [(name.clone(), vec!["82".to_owned()])].into();
+        let other = [Tenant { footprint: publishing("", false).into(), items }];
+        let it = Footprint { amounts: [(name.clone(), 1)].into(), ..Footprint::default() };
+        let chosen = [0, 1, 2, 3].map(|luck| it.pick(&pools, other.iter(), luck)[&name].concat());
+        assert_eq!(chosen, ["81", "81", "83", "83"]);
     }
 
     #[test]

@@ -255,7 +255,7 @@ impl Ledger {
         let kept = hold.gpus.len().saturating_sub(usize::try_from(each.gpus).unwrap_or(usize::MAX));
         let gpus = hold.gpus.split_off(kept);
         let footprint = Arc::clone(&hold.it.footprint);
-        let items = footprint.pick(&self.pools, self.tenants.values().map(|it| &it.items));
+        let items = footprint.pick(&self.pools, self.tenants.values(), id.epoch.tender);
         self.tenants.insert(id.clone(), Tenant { footprint, items });
         if hold.it.count == 0 {
             self.holds.remove(&id.epoch);

@@ -11,6 +11,7 @@ mod updating;
 use std::collections::BTreeMap;
 
 use gossip_core::advert::Details;
+use gossip_core::container::PortSpec;
 use gossip_core::fact::{Claim, ClaimState, NodeCard, TaskEnd};
 use gossip_core::health::{Health, HealthState};
 use gossip_core::id::{JobId, NodeId};
@@ -203,6 +204,9 @@ pub struct TaskView {
     /// The same of its node's ranges and sets.
     #[serde(default, skip_serializing_if = "Items::is_empty")]
     pub items: Items,
+    /// The ports of its node that lead into it.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub ports: Vec<PortSpec>,
 }
 
 /// One node.
@@ -445,6 +449,9 @@ impl Core {
         view.health.clone_from(&claim.health);
         view.gpus.clone_from(&claim.gpus);
         view.items.clone_from(&claim.items);
+        let own = self.state().spec(&claim.generation.spec);
+        let task = own.and_then(|spec| spec.group(&slot.group)?.tasks.first());
+        view.ports = task.map(|it| it.ports_with(&claim.items)).unwrap_or_default();
         let (state, detail) = match &claim.state {
             ClaimState::Starting => {
                 ("starting", self.lacks_witnesses(&slot.job).unwrap_or_default())
@@ -501,6 +508,7 @@ impl Core {
             older: false,
             gpus: Vec::new(),
             items: Items::new(),
+            ports: Vec::new(),
         }
     }
 }

@@ -102,6 +102,11 @@ fn unknown() -> ImageConfig {
 /// A task as it would be launched first.
 fn trial(spec: &JobSpec, group: &GroupSpec, task: &TaskSpec) -> Launch {
     let slot = SlotId { job: JobId::new([0; 16]), group: group.name.clone(), index: 1 };
+    let (mut task, (name, ports)) = (task.clone(), gossip_core::pool::ports());
+    let is_free = |port: &String| task.ports().iter().all(|it| it.host.to_string() != *port);
+    let chosen = ports.items().into_iter().flatten().filter(is_free).take(task.open_ports());
+    let items = [(name, chosen.collect())].into();
+    task.give(&items);
     Launch {
         id: AllocationId { slot, epoch: Epoch { counter: 1, tender: 0 } },
         generation: Generation { counter: 1, spec: ContentHash::new([0; 32]) },
@@ -112,7 +117,7 @@ fn trial(spec: &JobSpec, group: &GroupSpec, task: &TaskSpec) -> Launch {
         gpus: Vec::new(),
         until: None,
         joins: None,
-        task: task.clone(),
+        task,
     }
 }
 

@@ -33,7 +33,8 @@ pub(crate) struct ContainerArgs {
     /// job's copy with the same number, on the node where it runs
     #[arg(long, alias = "net", value_parser = network, help_heading = "Container")]
     network: Option<NetworkSpec>,
-    /// Lead ports of the node into it: [IP:]HOST:CONTAINER[/udp], or ranges of them
+    /// Lead ports of the node into it: [IP:][HOST:]CONTAINER[/udp], or ranges of them. Without HOST
+    /// the node chooses one, which `starling ps` shows
     #[arg(short, long, value_name = "PORTS", value_parser = ports,
         help_heading = "Container")]
     publish: Vec<Ports>,
@@ -212,7 +213,9 @@ impl ContainerArgs {
         spec.read_only |= new.read_only;
         spec.init |= new.init;
         spec.own_clocks |= new.own_clocks;
-        put(&mut spec.ports, new.ports, |port| (port.host_ip, port.host, port.udp));
+        put(&mut spec.ports, new.ports, |port| {
+            (port.host_ip, port.host, port.udp, (port.host == 0).then_some(port.container))
+        });
         put(&mut spec.mounts, new.mounts, |mount| mount.target().to_owned());
         put(&mut spec.devices, new.devices, |it| {
             it.target.clone().unwrap_or_else(|| it.source.clone())
@@ -372,10 +375,8 @@ fn ports(text: &str) -> Result<Ports, String> {
     let host_ip = ip.map(bare).transpose().map_err(|_not_an_address| bad())?;
     let inner = range(container).ok_or_else(bad)?;
     if matches!(host, "" | "0") {
-        return Err(format!(
-            "{text:?} asks for any free port of the node, and nodes do not choose one yet; \
-             {container}:{container} is the same port of the node"
-        ));
+        let open = inner.map(|container| PortSpec { host_ip, host: 0, container, udp });
+        return Ok(Ports(open.collect()));
     }
     let outer = range(host).ok_or_else(bad)?;
     if outer.len() != inner.len() {
@@ -408,16 +409,14 @@ mod tests {
         for (text, led) in [
             ("8080:80", vec![port(None, 8080, 80, false)]),
             ("127.0.0.1:53:53/udp", vec![port(Some("127.0.0.1"), 53, 53, true)]),
+            ("80", vec![port(None, 0, 80, false)]),
+            ("127.0.0.1::80/udp", vec![port(Some("127.0.0.1"), 0, 80, true)]),
             ("[::1]:53:53", vec![port(Some("::1"), 53, 53, false)]),
             ("82-83:80-81", vec![port(None, 82, 80, false), port(None, 83, 81, false)]),
         ] {
             assert_eq!(ports(text), Ok(Ports(led)), "{text}");
         }
         for (text, why) in [
-            ("80", "80:80 is the same port"),
-            ("0:80", "do not choose"),
-            ("127.0.0.1::80/udp", "do not choose"),
-            ("80-82", "80-82:80-82 is the same"),
             ("8000-8002:80", "3 ports for 1"),
             ("82-81:80-81", "no port"),
             ("", "no port"),

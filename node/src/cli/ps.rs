@@ -17,6 +17,9 @@ use crate::cli::times::age;
 /// Of how many tasks it is said why they end.
 const NOTES_MAX: usize = 5;
 
+/// More ports of one task would leave no room for its command; `--json` has all.
+const PORTS_SHOWN_MAX: usize = 3;
+
 /// The flags of `ps`.
 #[derive(Args, Clone, Debug)]
 pub(crate) struct PsArgs {
@@ -121,7 +124,8 @@ fn stuck(list: &Listing<JobView>) -> Vec<String> {
 }
 
 fn tasks(list: &Listing<TaskView>) -> Table {
-    let mut table = Table::new(["TASK", "NODE", "STATE", "AGE", "EXIT", "RESTARTS", "COMMAND"]);
+    let mut table =
+        Table::new(["TASK", "NODE", "STATE", "AGE", "EXIT", "RESTARTS", "PORTS", "COMMAND"]);
     for task in &list.items {
         table.row([
             task.task.clone(),
@@ -130,10 +134,22 @@ fn tasks(list: &Listing<TaskView>) -> Table {
             age(list.as_of, task.since),
             task.exit_code.map(|code| code.to_string()).unwrap_or_default(),
             task.restarts.to_string(),
+            ports(task),
             task.command.clone(),
         ]);
     }
-    table
+    table.without_empty("PORTS")
+}
+
+/// `31017->80,53->53/udp`; of many the first.
+fn ports(task: &TaskView) -> String {
+    let shown = task
+        .ports
+        .iter()
+        .take(PORTS_SHOWN_MAX)
+        .map(|it| format!("{}->{}{}", it.host, it.container, if it.udp { "/udp" } else { "" }));
+    let more = (task.ports.len() > PORTS_SHOWN_MAX).then(|| "...".to_owned());
+    shown.chain(more).collect::<Vec<_>>().join(",")
 }
 
 /// `running (healthy)`, in Docker's words; `starting: fetching app:1, 43 % of 120MiB`.

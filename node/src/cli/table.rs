@@ -30,6 +30,16 @@ impl Table {
         self.rows.push(cells.into_iter().map(shown).collect());
     }
 
+    /// The same without that column, unless some row has something in it.
+    pub(crate) fn without_empty(mut self, header: &str) -> Self {
+        let at = self.headers.iter().position(|it| *it == header);
+        if let Some(at) = at.filter(|at| self.rows.iter().all(|row| row[*at] == "-")) {
+            self.headers.remove(at);
+            self.rows.iter_mut().for_each(|row| _ = row.remove(at));
+        }
+        self
+    }
+
     /// Whether it has no rows.
     pub(crate) fn is_empty(&self) -> bool {
         self.rows.is_empty()

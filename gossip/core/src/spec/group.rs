@@ -8,8 +8,8 @@ use serde::{Deserialize, Serialize};
 
 use super::{
     BadSpec, CLOCKS_VERSION, CONSTRAINT_VERSION, COUNT_MAX, FIRST_VERSION, GPU_VERSION,
-    JOIN_VERSION, LEASE_VERSION, LIFE_VERSION, Program, READY_VERSION, RERUN_VERSION,
-    SIDECAR_VERSION, TaskSpec, Unknown,
+    JOIN_VERSION, LEASE_VERSION, LIFE_VERSION, PORTS_VERSION, Program, READY_VERSION,
+    RERUN_VERSION, SIDECAR_VERSION, TaskSpec, Unknown,
 };
 use crate::constraint::{CONSTRAINTS_MAX, Constraint, Place};
 use crate::container::MountSpec;
@@ -84,6 +84,7 @@ impl GroupSpec {
     pub(super) fn version(&self) -> u32 {
         let has_clocks = |it: &TaskSpec| matches!(&it.run, Program::Container(it) if it.own_clocks);
         match self {
+            _ if self.tasks.iter().any(|it| it.open_ports() > 0) => PORTS_VERSION,
             _ if self.tasks.iter().any(|it| it.readiness.is_some()) => READY_VERSION,
             _ if self.tasks.len() > 1 => SIDECAR_VERSION,
             _ if self.rebalances => RERUN_VERSION,

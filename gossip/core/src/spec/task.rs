@@ -5,11 +5,11 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize};
 
 use super::{BadSpec, Program, Unknown};
-use crate::container::ImageSpec;
+use crate::container::{ImageSpec, PortSpec};
 use crate::gpus::GpuSpec;
 use crate::health::{HealthSpec, HealthTest};
 use crate::limits::{OOM_SCORES, TaskLimits};
-use crate::pool::{ASKED_MAX, Amounts};
+use crate::pool::{self, ASKED_MAX, Amounts, Items};
 use crate::resources::{DEFAULT_ASK, Resources};
 use crate::restart::Restart;
 use crate::signal::{SIGTERM, signal_number};
@@ -136,6 +136,51 @@ impl TaskSpec {
             Some((name.as_str(), rlimit(soft)?, rlimit(hard)?))
                 .filter(|(_, soft, hard)| soft <= hard)
         })
+    }
+
+    /// The ports of its node that lead into it.
+    pub fn ports(&self) -> &[PortSpec] {
+        match &self.run {
+            Program::Container(container) => &container.ports,
+            Program::Process { .. } => &[],
+        }
+    }
+
+    /// How many of those its node is to choose.
+    pub fn open_ports(&self) -> usize {
+        self.ports().iter().filter(|it| it.host == 0).count()
+    }
+
+    /// What it takes of its node's pools, those ports too.
+    pub fn takes(&self) -> Amounts {
+        let mut all = self.amounts.clone();
+        if self.open_ports() > 0 {
+            let ports = all.entry(pool::ports().0).or_default();
+            *ports = ports.saturating_add(self.open_ports() as u64);
+        }
+        all
+    }
+
+    /// Its ports where these `items` are its own: the last ones are for those that it left open.
+    pub fn ports_with(&self, items: &Items) -> Vec<PortSpec> {
+        let mut ports = self.ports().to_vec();
+        let chosen = items.get(&pool::ports().0).into_iter().flatten().rev();
+        for (port, item) in ports.iter_mut().rev().filter(|it| it.host == 0).zip(chosen) {
+            port.host = item.parse().unwrap_or(0);
+        }
+        ports
+    }
+
+    /// Makes it what is launched where these `items` are its own.
+    pub fn give(&mut self, items: &Items) {
+        for (name, amount) in self.takes() {
+            let items = items.get(&name).map(|items| items.join(","));
+            self.env.insert(name.variable(), items.unwrap_or(amount.to_string()));
+        }
+        let ports = self.ports_with(items);
+        if let Program::Container(container) = &mut self.run {
+            container.ports = ports;
+        }
     }
 
     /// Whether it goes on when its checks fail.

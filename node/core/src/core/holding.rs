@@ -212,10 +212,7 @@ impl Core {
         }
         it.phase = Phase::Starting;
         it.task = Some(task.clone());
-        for (name, amount) in &task.amounts {
-            let items = it.claim.items.get(name).map(|items| items.join(","));
-            task.env.insert(name.variable(), items.unwrap_or(amount.to_string()));
-        }
+        task.give(&it.claim.items);
         (it.joined, it.launched) = (joins, true);
         spec.into_iter().for_each(|spec| it.learn_sidecars(spec));
         out.push(Effect::Launch(Box::new(it.launch(spec, task, until))));

@@ -10,7 +10,7 @@ use gossip_core::fact::Claim;
 use gossip_core::id::{JobId, NodeId};
 use gossip_core::resources::Resources;
 use gossip_core::slot::{ClaimRank, Generation, SlotId};
-use gossip_core::spec::{GroupSpec, Heal, JobKind, JobSpec};
+use gossip_core::spec::{GroupSpec, Heal, JobKind, JobSpec, TaskSpec};
 
 use super::Core;
 use crate::bidder;
@@ -92,9 +92,8 @@ impl Core {
             return false;
         };
         let pools = LazyCell::new(|| card.offered());
-        let has =
-            |(name, amount): (_, &u64)| pools.get(name).is_some_and(|it| it.size() >= *amount);
-        if !group.tasks.iter().flat_map(|task| &task.amounts).all(has) {
+        let has = |(name, amount)| pools.get(&name).is_some_and(|it| it.size() >= amount);
+        if !group.tasks.iter().flat_map(TaskSpec::takes).all(has) {
             return false;
         }
         if *node == self.me {
