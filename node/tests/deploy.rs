@@ -50,8 +50,7 @@ fn a_file_s_jobs_run_as_it_says_and_nothing_runs_twice_for_it() {
     let other = SHOP.replace("info", "debug").replace("replicas = 2", "replicas = 1");
     fs::write(&path, other).expect("written");
     let told = deploy(&["--dry-run"]).ok();
-    let changes =
-        "web would be updated\n  replicas: 2 -> 1\n  env.LEVEL: info -> debug\n  if a node";
+    let changes = "web would be updated\n  replicas: 2 -> 1\n  env.LEVEL: info -> debug\n  the next version could run on h";
     assert!(told.contains(changes), "{told}");
     let told = deploy(&[]).ok();
     assert_eq!(told, "import is so already\nweb is updated, copy by copy\n");
@@ -60,6 +59,12 @@ fn a_file_s_jobs_run_as_it_says_and_nothing_runs_twice_for_it() {
     });
     assert_eq!(hosts[1].run(&["scale", "web=3"]).ok(), "web is to have 3 copies\n");
     until("three run", || hosts[0].running("web") == 3);
+    fs::write(&path, SHOP.replace("replicas = 2", "replicas = 3\ncpus = 900")).expect("written");
+    let told = hosts[0].run(&["plan", file]).ok();
+    assert!(
+        told.contains("no node could run the next") && told.contains("h2: too large"),
+        "{told}"
+    );
     // A job for which there is no room, and one that a cluster of two can only pin.
     let large = "[large]\nexec = true\nreplicas = 3\ncpus = 0.95\ncommand = [\"true\"]";
     fs::write(&path, large).expect("written");

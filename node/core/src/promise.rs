@@ -10,7 +10,7 @@
 
 use std::time::Duration;
 
-use gossip_core::spec::{GroupSpec, JobKind, JobSpec, OnLoss};
+use gossip_core::spec::{GroupSpec, Heal, JobKind, JobSpec, OnLoss};
 use serde::{Deserialize, Serialize};
 
 use crate::core::leading::SILENT_AFTER;
@@ -30,6 +30,12 @@ const MOVED_WITHIN: Duration = SILENT_AFTER
 /// holds the market to it.
 pub const HEALED_WITHIN: Duration = Duration::from_secs(15);
 
+/// The start deadline: for so long a better claim may try to become ready beside a copy that is.
+pub(crate) const READY_BY: Duration = Duration::from_secs(15);
+
+/// The same for the one that has the files, which may take long to be put in order after a crash.
+pub(crate) const READY_WITH_FILES_BY: Duration = Duration::from_secs(3600);
+
 /// What a job may count on.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Promise {
@@ -39,6 +45,9 @@ pub struct Promise {
     /// The longest that two of a copy run on after a split of the network is over, in
     /// milliseconds; while it lasts each side may run one. Without one there are never two.
     pub overlap_ms: Option<u64>,
+    /// What is added to that where the copy that is to stay does not become ready, in milliseconds.
+    #[serde(default)]
+    pub unready_ms: u64,
 }
 
 impl Promise {
@@ -48,17 +57,19 @@ impl Promise {
         let grace = spec.groups.iter().map(GroupSpec::grace_ms);
         // A copy that is told to stop runs on for its grace.
         let overlap = ms(HEALED_WITHIN).saturating_add(grace.max().unwrap_or(0));
-        match spec.on_loss {
+        let (gap, overlap_ms) = match spec.on_loss {
             // There is one on each node, and none for two.
-            _ if spec.global => Self { gap_ms: None, overlap_ms: None },
-            OnLoss::Wait => Self { gap_ms: None, overlap_ms: None },
-            OnLoss::NeverTwice => {
-                Self { gap_ms: Some(ms(LEASE_FOR + MARGIN * 2 + MOVED_WITHIN)), overlap_ms: None }
-            }
-            OnLoss::Replace => {
-                Self { gap_ms: Some(ms(LOST_AFTER + MOVED_WITHIN)), overlap_ms: Some(overlap) }
-            }
-        }
+            _ if spec.global => (None, None),
+            OnLoss::Wait => (None, None),
+            OnLoss::NeverTwice => (Some(LEASE_FOR + MARGIN * 2 + MOVED_WITHIN), None),
+            OnLoss::Replace => (Some(LOST_AFTER + MOVED_WITHIN), Some(overlap)),
+        };
+        let unready = match spec.heal.or(spec.implied_heal()) {
+            _ if overlap_ms.is_none() || spec.kind == JobKind::Batch => Duration::ZERO,
+            Some(Heal::Original) if spec.may_leave_files() => READY_WITH_FILES_BY,
+            _ => READY_BY,
+        };
+        Self { gap_ms: gap.map(ms), overlap_ms, unready_ms: ms(unready) }
     }
 
     /// The same for people.
@@ -94,7 +105,11 @@ impl Promise {
         } else {
             ""
         };
-        format!("if a node is lost, {lost}{away}{often}{files}; {split}")
+        let unready = match seconds(self.unready_ms) {
+            0 => String::new(),
+            more => format!(" ({more} s more if the one that is to stay does not become ready)"),
+        };
+        format!("if a node is lost, {lost}{away}{often}{files}; {split}{unready}")
     }
 }
 
@@ -112,7 +127,10 @@ mod tests {
         };
         let (gap, overlap, told) = of(OnLoss::Replace);
         assert_eq!((gap, overlap), (Some(12_200), Some(25_000)));
-        assert!(told.contains("elsewhere within 13 s") && told.contains("25 s longer"), "{told}");
+        assert!(
+            told.contains("elsewhere within 13 s") && told.contains("25 s longer (15 s more"),
+            "{told}"
+        );
         let (gap, overlap, told) = of(OnLoss::NeverTwice);
         assert!(gap > Some(12_200) && overlap.is_none(), "{gap:?}");
         assert!(told.ends_with("none ever runs twice"), "{told}");

@@ -13,7 +13,7 @@ use axum::extract::rejection::JsonRejection;
 use futures::future::join_all;
 use gossip_core::id::{JobId, NodeId};
 use gossip_core::market::{Answer, Decline};
-use gossip_core::spec::{GroupSpec, JobSpec};
+use gossip_core::spec::{GroupSpec, JobKind, JobSpec};
 use hyper::StatusCode;
 use serde::{Deserialize, Serialize};
 use starling_core::Core;
@@ -42,12 +42,27 @@ pub(crate) struct Forecast {
     pub(crate) places: BTreeMap<String, u32>,
     /// Copies that no node has room for now.
     pub(crate) open: u32,
+    /// Where the copies that there are would be replaced: who could run their successors.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) successors: Option<Successors>,
     /// Who would take no more, and why.
     pub(crate) declines: Vec<(String, String)>,
     /// Who did not answer, and why.
     pub(crate) unknown: Vec<(String, String)>,
     /// What its copies may count on when a node is lost.
     pub(crate) promise: Promise,
+}
+
+/// Who could run the next version of a service, by their names. Which of them gets a copy is decided
+/// when its turn comes, by what is free then.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+pub(crate) struct Successors {
+    /// Those that have room for one beside all that runs.
+    pub(crate) now: Vec<String>,
+    /// Those where something has to go first, as an older copy may.
+    pub(crate) later: Vec<String>,
+    /// The others, and why.
+    pub(crate) never: Vec<(String, String)>,
 }
 
 /// `POST /v1/plan`.
@@ -69,9 +84,16 @@ pub(super) async fn plan(
         .await?;
     let promise = Promise::of(&vetted.map_err(|reply| refusal(&reply))?);
     let (declines, unknown) = (Vec::new(), Vec::new());
-    let mut forecast = Forecast { places: BTreeMap::new(), open: 0, declines, unknown, promise };
+    let mut forecast =
+        Forecast { places: BTreeMap::new(), open: 0, successors: None, declines, unknown, promise };
     for group in &spec.groups {
         let present = before.as_ref().and_then(|spec| spec.group(&group.name));
+        let is_replaced = |old: &GroupSpec| old.count.min(group.count) > 0 && !old.runs_like(group);
+        if spec.kind == JobKind::Service && present.is_some_and(is_replaced) {
+            let (spec, group) = (spec.clone(), group.name.clone());
+            let question = Question { job, spec, group, present: 0, more: NonZeroU32::MIN };
+            forecast.successors.get_or_insert_default().add(&doors, &nodes, &question).await;
+        }
         if let Some((present, more)) = missing(&spec, group, present, &nodes) {
             let (spec, group) = (spec.clone(), group.name.clone());
             forecast.add(&doors, &nodes, Question { job, spec, group, present, more }).await?;
@@ -95,6 +117,24 @@ fn missing(
     let present = before.map_or(0, |group| group.count);
     let more = NonZeroU32::new(group.count.saturating_sub(present))?;
     Some((present, spec.max_concurrent.map_or(more, |most| most.min(more))))
+}
+
+impl Successors {
+    /// Asks all members for one copy.
+    async fn add(&mut self, doors: &Doors, nodes: &[NodeView], question: &Question) {
+        let answers = join_all(nodes.iter().map(|node| estimate(doors, node, question))).await;
+        for (node, answer) in nodes.iter().zip(answers) {
+            let name = node.name.clone();
+            match answer.map(|it| it.decline) {
+                Ok(None) => self.now.push(name),
+                Ok(Some(Decline::Full { .. } | Decline::NotBidding { .. })) if !node.cordoned => {
+                    self.later.push(name);
+                }
+                Ok(Some(why)) => self.never.push((name, why.to_string())),
+                Err(why) => self.never.push((name, why)),
+            }
+        }
+    }
 }
 
 impl Forecast {

@@ -18,6 +18,9 @@ enum Cause {
     Full,
     NoPool,
     PortTaken,
+    Quota,
+    Company,
+    HasItsMost,
 }
 
 impl Cause {
@@ -33,6 +36,10 @@ impl Cause {
             () if reason.contains("starling node uncordon") => Some(Self::Cordoned),
             () if reason.contains("it has no resource") => Some(Self::NoPool),
             () if reason.contains(" is taken by ") => Some(Self::PortTaken),
+            () if reason.contains("the quota of ") => Some(Self::Quota),
+            () if reason.contains("the two share no node") => Some(Self::Company),
+            () if reason.contains("it is to be near ") => Some(Self::Company),
+            () if reason.contains("as one node may have") => Some(Self::HasItsMost),
             () if reason.starts_with("too large for this node") => Some(Self::TooLarge),
             () if reason.starts_with("no room now") => Some(Self::Full),
             () => None,
@@ -47,6 +54,11 @@ impl Cause {
             Self::Cordoned => "have a node take work again: starling node uncordon NODE",
             Self::NoPool => "say which node has it: starling node resource NODE NAME=AMOUNT",
             Self::PortTaken => "publish another port, or stop what has this one: starling ps",
+            Self::Quota => "stop something of its namespace, or allow more: starling quota set",
+            Self::Company => "leave out --near or --avoid, or see where that job runs: starling ps",
+            Self::HasItsMost => {
+                "raise --replicas-max-per-node, or let a node join: starling invite"
+            }
             Self::Distrust => {
                 "leave out what needs trust, or, on a node that jobs may take over: starling \
                  down && starling up --trust-jobs"

@@ -20,6 +20,7 @@ use crate::allocation::{Allocation, Cause, Phase};
 use crate::effect::{Dice, Effect, Now};
 use crate::event::What;
 use crate::ledger::AllocationId;
+use crate::promise::{READY_BY, READY_WITH_FILES_BY};
 use crate::roll::Roll;
 
 /// How long an answer to a probe is waited for before it is sent again.
@@ -27,12 +28,6 @@ pub(super) const PROBE_EVERY: Duration = Duration::from_millis(500);
 
 /// How long a winner's word counts after it was asked for.
 const READY_FOR: Duration = Duration::from_secs(1);
-
-/// The start deadline: for so long a better claim may try to become ready beside a copy that is.
-const READY_BY: Duration = Duration::from_secs(15);
-
-/// The same for the one that has the files, which may take long to be put in order after a crash.
-const READY_WITH_FILES_BY: Duration = Duration::from_secs(3600);
 
 /// What the log says of a node that was silent for longer may be over: it may be starting anew.
 const HEARD_WITHIN: Duration = Duration::from_millis(1500);

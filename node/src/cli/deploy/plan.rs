@@ -8,7 +8,7 @@ use gossip_core::spec::{GroupSpec, JobKind, JobSpec};
 
 use super::difference::{Difference, between};
 use super::{Done, Job, bare, look, outcome, read_jobs};
-use crate::api::forecast::{Forecast, Proposal};
+use crate::api::forecast::{Forecast, Proposal, Successors};
 use crate::cli::client::{Client, Patience};
 use crate::cli::errors::Failed;
 use crate::cli::output::{Format, Output};
@@ -67,6 +67,24 @@ async fn one(job: Job, client: &mut Client, out: Output) -> Result<(), Failed> {
     }
 }
 
+impl Successors {
+    fn say(&self) -> Vec<String> {
+        if self.now.is_empty() && self.later.is_empty() {
+            let whys = self.never.iter().map(|(node, why)| format!("  {node}: {why}"));
+            return ["no node could run the next version".to_owned()]
+                .into_iter()
+                .chain(whys)
+                .collect();
+        }
+        let all = [(&self.now, ""), (&self.later, " once there is room")].into_iter();
+        all.filter(|(nodes, _)| !nodes.is_empty())
+            .map(|(nodes, when)| {
+                format!("the next version could run{when} on {}", nodes.join(", "))
+            })
+            .collect()
+    }
+}
+
 impl Forecast {
     /// The same for people, a line each.
     fn say(&self, spec: &JobSpec) -> Vec<String> {
@@ -83,6 +101,7 @@ impl Forecast {
             lines.push(format!("each copy runs where that of {name} does"));
             return lines;
         }
+        lines.extend(self.successors.iter().flat_map(Successors::say));
         if !self.places.is_empty() {
             let each = self.places.iter().map(|(node, copies)| format!("{copies} on {node}"));
             lines.push(format!("would run now: {}", each.collect::<Vec<_>>().join(", ")));
@@ -117,6 +136,7 @@ mod tests {
         let forecast = |open| Forecast {
             places: BTreeMap::from([("h1".to_owned(), 2), ("h2".to_owned(), 1)]),
             open,
+            successors: None,
             declines: vec![("h3".to_owned(), "cpu 1 < 4".to_owned())],
             unknown: vec![("h4".to_owned(), "silent for 9s".to_owned())],
             promise: Promise::of(&spec),
