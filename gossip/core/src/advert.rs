@@ -67,6 +67,10 @@ pub struct Details {
     /// The way to those that it watches and back, in microseconds: the median.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub round_trip_us: Option<u64>,
+    /// For how much of the last minutes something there waited for a processor, memory or a disk,
+    /// in percent; only where that is much.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub pressure: Option<u8>,
 }
 
 /// A file system, in bytes.

@@ -152,6 +152,7 @@ mod tests {
             images: Images::of(&ids),
             bandwidth: most,
             round_trip_us: most,
+            pressure: Some(u8::MAX),
         }));
         (said.hears, said.seeks) = (vec![key.id(); NAMED_MAX], vec![key.id(); NAMED_MAX]);
         assert_eq!(said.seal(&key, &CLUSTER).expect("seals").open(&CLUSTER), Some(said));

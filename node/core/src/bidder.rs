@@ -18,7 +18,7 @@ use gossip_core::spec::{COUNT_MAX, GroupSpec, JobSpec};
 
 use crate::footprint::{Bound, Footprint};
 use crate::ledger::{Hold, Ledger};
-use crate::stock::Stock;
+use crate::stock::{Stock, pressure_price};
 
 /// The longest hold a driver may ask for.
 pub const HOLD_MAX: Duration = Duration::from_secs(10);
@@ -126,11 +126,12 @@ impl Bidder {
         let capacity = self.ledger.capacity();
         // What is fetched for one copy is there for the next.
         let fetching = self.stock.price(group);
+        let pressed = pressure_price(self.stock.pressure);
         let prices = (1..=count)
             .map(|taken| {
                 let used = used_before.saturating_add(&each.times(taken));
                 let once = if taken == 1 { fetching } else { 0 };
-                price(group, (&used, &capacity), copies + u64::from(taken) - 1) + once
+                price(group, (&used, &capacity), copies + u64::from(taken) - 1) + once + pressed
             })
             .collect();
         let short = u64::from(count) < open as u64;

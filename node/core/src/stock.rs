@@ -4,6 +4,8 @@
 //! it lacks over the link it measured. The price is bounded below that of a second copy on
 //! one node: copies spread over the cluster even where only one node has their image, for
 //! the others fetch it from there.
+//!
+//! Pressure is priced here too: it is what a ledger does not see, as programs that are no tasks.
 
 use std::collections::BTreeSet;
 
@@ -24,7 +26,18 @@ const LINK_UNMEASURED: u64 = 12_500_000;
 /// Taken for an image whose size its job does not say.
 const BYTES_UNKNOWN: u64 = 100_000_000;
 
-/// What a node has of images and volumes.
+/// Up to this pressure, in percent, a machine is merely in use.
+pub const PRESSURE_USUAL: u8 = 20;
+
+/// What each percent beyond that adds: all of them weigh as a node does that is two fifths full.
+const PERCENT_PRICE: u64 = 5;
+
+/// What each copy costs more on a node with that [`Details::pressure`].
+pub fn pressure_price(pressure: Option<u8>) -> u64 {
+    pressure.map_or(0, |it| u64::from(it.min(100).saturating_sub(PRESSURE_USUAL)) * PERCENT_PRICE)
+}
+
+/// What a node has of images and volumes, and how its machine is.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Stock {
     /// Ids of the images that are here, whole.
@@ -37,6 +50,8 @@ pub struct Stock {
     pub disk: Option<Disk>,
     /// The names of the volumes in which something lies.
     pub volumes: BTreeSet<String>,
+    /// See [`Details::pressure`].
+    pub pressure: Option<u8>,
 }
 
 fn whole(image: &ImageSpec) -> u64 {

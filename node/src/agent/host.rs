@@ -11,6 +11,7 @@ use runtime::doctor::{self, Finding, Ground, State};
 use runtime::gpu::{self, Gpus};
 use starling_core::bidder::Lacks;
 use starling_core::gpus::Gpu;
+use starling_core::stock::PRESSURE_USUAL;
 
 /// Kept back for the host itself, as a part of its memory.
 const MEMORY_KEPT_PERCENT: u64 = 10;
@@ -141,9 +142,26 @@ fn user_in(text: &str, passwd: &str, groups: &str) -> Option<runtime::User> {
     (uid != u32::MAX && gid != u32::MAX).then_some(runtime::User { uid, gid })
 }
 
+/// The worst of the kernel's pressure stall information, in percent, where it has that and it is much.
+pub(super) fn pressure() -> Option<u8> {
+    let of = |kind| stalled(&std::fs::read_to_string(format!("/proc/pressure/{kind}")).ok()?);
+    ["cpu", "memory", "io"].into_iter().filter_map(of).max().filter(|it| *it > PRESSURE_USUAL)
+}
+
+/// `some avg10=1.67 avg60=6.01 avg300=13.12 …`: the last, for a burst is no reason to go elsewhere.
+fn stalled(text: &str) -> Option<u8> {
+    text.split_once("avg300=")?.1.split_once('.')?.0.parse().ok()
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn pressure_is_that_of_some_over_five_minutes() {
+        let text = "some avg10=1.67 avg60=6.01 avg300=13.12 total=8\nfull avg10=0.00 avg300=2.00";
+        assert_eq!([text, ""].map(stalled), [Some(13), None]);
+    }
 
     #[test]
     fn users_are_named_or_numbered_and_never_guessed() {

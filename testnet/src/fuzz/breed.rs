@@ -119,6 +119,7 @@ fn advert(log: LogId) -> Advert {
         images: Images::of(&[ContentHash::of(b"image")].into()),
         bandwidth: Some(3),
         round_trip_us: Some(4),
+        pressure: Some(50),
     }));
     Advert {
         log,

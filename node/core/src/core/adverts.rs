@@ -30,6 +30,7 @@ impl Core {
             images: Images::of(&stock.held),
             bandwidth: stock.link,
             round_trip_us: None,
+            pressure: stock.pressure,
         }
     }
 

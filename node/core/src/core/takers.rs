@@ -16,7 +16,7 @@ use super::Core;
 use crate::bidder;
 use crate::footprint::{Footprint, Ground};
 use crate::roll::does_the_same;
-use crate::stock::Stock;
+use crate::stock::{Stock, pressure_price};
 
 /// How often it is looked whether there is somebody by now.
 pub(super) const LOOK_EVERY: Duration = Duration::from_secs(5);
@@ -37,15 +37,21 @@ impl Core {
         let least = |node: &NodeId| {
             let (capacity, ask) = (self.state.node(node)?.capacity, group.ask());
             let details = self.adverts.get(node).map(|it| it.details.as_deref());
-            let fetching = match details {
+            let (fetching, pressure) = match details {
                 _ if !self.could_run(node, group) => return None,
-                _ if *node == self.me => self.bidder.stock.price(group),
-                Some(details) => details.map_or(0, |it| Stock::price_by(it, group)),
+                _ if *node == self.me => {
+                    (self.bidder.stock.price(group), self.bidder.stock.pressure)
+                }
+                Some(details) => {
+                    details.map_or((0, None), |it| (Stock::price_by(it, group), it.pressure))
+                }
                 None => return Some(0),
             };
             let used = capacity.saturating_sub(&self.free(node)).saturating_add(&ask);
             let takes = capacity.fits(&used) && !self.declines(node);
-            takes.then(|| bidder::price(group, (&used, &capacity), 0) + fetching)
+            takes.then(|| {
+                bidder::price(group, (&used, &capacity), 0) + fetching + pressure_price(pressure)
+            })
         };
         let alive = self.alive();
         let from_me = alive.range(self.me..).chain(alive.range(..self.me));

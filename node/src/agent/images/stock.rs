@@ -1,5 +1,5 @@
 //! What this node has of images, as its bids and adverts must know it: ids, how fast others come,
-//! and how much room there is; and which volumes.
+//! and how much room there is; which volumes; and how pressed its machine is.
 
 use std::path::Path;
 use std::time::Duration;
@@ -9,7 +9,7 @@ use gossip_core::id::ContentHash;
 use starling_core::stock::Stock;
 use tokio::sync::mpsc;
 
-use crate::agent::Doors;
+use crate::agent::{Doors, host};
 
 /// Between two looks at the disk: tasks and other programs fill it without a word.
 const LOOK_EVERY: Duration = Duration::from_secs(30);
@@ -29,7 +29,14 @@ pub(in crate::agent) async fn tell(doors: Doors, to: mpsc::Sender<Stock>) {
         drop(whole);
         let as_told = |_unread| told.as_ref().map(|it| it.volumes.clone()).unwrap_or_default();
         let volumes = doors.runtime.volumes().await.unwrap_or_else(as_told);
-        let stock = Stock { held, layers, link: doors.shares.worth(), disk, volumes };
+        let stock = Stock {
+            held,
+            layers,
+            link: doors.shares.worth(),
+            disk,
+            volumes,
+            pressure: host::pressure(),
+        };
         if told.as_ref() != Some(&stock) {
             told = Some(stock.clone());
             if to.send(stock).await.is_err() {

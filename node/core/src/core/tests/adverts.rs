@@ -39,3 +39,15 @@ fn what_its_link_carried_is_said_once_something_was_fetched() {
     cluster.cores[0].handle(now, &mut cluster.dice, Input::Stock(stock), &mut Vec::new());
     assert_eq!(cluster.cores[0].details().bandwidth, Some(7));
 }
+
+#[test]
+fn a_machine_under_pressure_gets_a_copy_last_and_copies_spread_all_the_same() {
+    for pressed in 0..2 {
+        let mut cluster = Cluster::new(&[1000, 1000]);
+        let stock = Stock { pressure: Some(90), ..Stock::default() };
+        cluster.mail.push_back((pressed, Input::Stock(stock)));
+        cluster.ask(0, super::submit(100));
+        let there = cluster.places().iter().filter(|(at, _)| *at == pressed).count();
+        assert_eq!((there, cluster.cores[pressed].details().pressure), (1, Some(90)));
+    }
+}
