@@ -50,6 +50,9 @@ pub(crate) use handle::{Doors, Gone, How, wall_now};
 pub(crate) use naming::task_name;
 pub(crate) use request::{Here, preview, vet};
 
+/// An empty file in a data directory that came from a backup, until its agent has met all members.
+pub(crate) const RESTORED: &str = "restored";
+
 use crate::api::types::{Complaint, Failure};
 use crate::{api, remote};
 
@@ -261,6 +264,7 @@ async fn start_behind(
         lacks: host::lacks(),
         gpus: gpus.all.iter().map(host::gpu).collect(),
         is_rescued: gossip.is_rescued,
+        is_restored: options.data.join(RESTORED).exists(),
     };
     let damage = gossip::damaged_journal(&options.data).map(|copy| {
         let copy = copy.display();

@@ -32,8 +32,11 @@ fn a_restored_host_is_the_one_it_was_and_hears_what_it_did_since() {
     let told = again.run(&["restore", "/dev/null"]);
     assert!(told.code != 0 && told.err.contains("it is cut off"), "{told:?}");
     again.run(&["restore", path]).ok();
+    let is_marked = || again.data().join("restored").exists();
+    assert!(is_marked());
     again.up();
     assert_eq!(again.json(&["status"])["node"], was);
     let both = || ["before", "after"].iter().all(|name| again.running(name) == 1);
     until("both run, one since the backup", both);
+    until("it has met all, and may be a witness again", || !is_marked());
 }

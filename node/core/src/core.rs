@@ -43,6 +43,7 @@ mod placing;
 mod preempting;
 mod recording;
 mod reseating;
+mod restoring;
 mod returning;
 mod reverting;
 mod rolling;
@@ -115,6 +116,8 @@ pub struct Identity {
     /// Whether it does not know what it wrote, and is to hear that from others before it starts
     /// once more. Until then it takes and places nothing: it would be placed twice.
     pub is_rescued: bool,
+    /// Whether it came from a backup, and no start since has met all members.
+    pub is_restored: bool,
 }
 
 /// What was found of a task after a restart.
@@ -179,6 +182,7 @@ pub struct Core {
     room: Room,
     twin: Option<Twin>,
     is_rescued: bool,
+    restored: Option<restoring::Restored>,
     started: Moment,
     settle_until: Moment,
 }
@@ -253,6 +257,7 @@ impl Core {
             room: Room::default(),
             twin: None,
             is_rescued: identity.is_rescued,
+            restored: identity.is_restored.then(Default::default),
             started: now.moment,
             settle_until: now.moment + SETTLE_FOR,
             state,
@@ -511,6 +516,7 @@ impl Core {
             return;
         }
         self.heard_since.get_or_insert(now.moment);
+        self.restored.iter_mut().for_each(|it| it.hear(node, now.moment));
         if let Some(verdict) = self.liveness.hear(node, now.moment) {
             self.opinion(now, verdict, out);
         }
@@ -524,6 +530,7 @@ impl Core {
         self.tick_leases(now, dice, out);
         self.tick_tenders(now, out);
         self.tick_silent(now);
+        self.tick_restored();
         self.tick_asks(now, out);
         self.empty(now, out);
         self.tick_remains(now, out);

@@ -287,7 +287,12 @@ impl Running {
                 }
                 () = self.alarm.at(wake) => vec![Input::Tick],
             };
+            let was_restored = self.core.is_restored();
             self.step(inputs);
+            if was_restored && !self.core.is_restored() {
+                // If it stays, the next start waits for the others once more.
+                let _ = std::fs::remove_file(self.doors.facts.data.join(super::RESTORED));
+            }
         };
         self.close(ended.is_ok()).await;
         ended

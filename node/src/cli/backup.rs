@@ -144,6 +144,7 @@ pub(crate) fn restore(args: &RestoreArgs, places: &Places, out: Output) -> Resul
         Complaint::new("output", format!("{} cannot be made", data.display()))
             .because(without_number(&error))
     })?;
+    Target::open(Some(data.join(crate::agent::RESTORED)))?.finish()?;
     // The key comes last: without it nothing starts.
     for (name, file) in &files {
         let content = entry::content(file);

@@ -92,6 +92,7 @@ impl Mind {
             lacks: Default::default(),
             gpus: Vec::new(),
             is_rescued: false,
+            is_restored: false,
         };
         let now = Now { moment: Moment(0), wall: WallTime(0) };
         let mut out = Vec::new();

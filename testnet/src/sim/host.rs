@@ -155,6 +155,7 @@ impl Host {
             lacks: Lacks::new(),
             gpus: gpus(self.card.capacity.gpus),
             is_rescued: false,
+            is_restored: false,
         };
         let names = found.iter().map(|(id, (start, _))| (id.clone(), *start)).collect();
         let now = Now { moment: Moment(0), wall: self.wall(air.now) };

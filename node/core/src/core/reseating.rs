@@ -69,7 +69,7 @@ impl Core {
         members.map(|node| self.node_name(node)).collect()
     }
 
-    fn members_of<'a>(&'a self, panel: &'a Panel) -> impl Iterator<Item = &'a NodeId> {
+    pub(super) fn members_of<'a>(&'a self, panel: &'a Panel) -> impl Iterator<Item = &'a NodeId> {
         panel.witnesses.iter().filter(|node| !self.state.is_out(node))
     }
 
@@ -82,7 +82,7 @@ impl Core {
             None => !self.card.votes.is_empty(),
         };
         let seated = self.panels.later(&self.state, job).map(|(panel, _)| panel);
-        !may_have_closed && !self.is_rescued && seated == panel
+        !may_have_closed && !self.is_rescued && self.is_taken_in(job) && seated == panel
     }
 
     pub(super) fn is_stopped_for_good(&self, job: &JobId) -> bool {

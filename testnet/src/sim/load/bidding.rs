@@ -108,7 +108,15 @@ pub(in crate::sim) fn member(node: usize) -> (Key, Identity) {
     let capacity = DEFAULT_ASK.times(CORES as u32);
     let card = NodeCard { capacity, ..NodeCard::of(format!("h{node}"), chain) };
     let (lacks, gpus) = (Lacks::new(), Vec::new());
-    let identity = Identity { node: key.id(), cluster, card, lacks, gpus, is_rescued: false };
+    let identity = Identity {
+        node: key.id(),
+        cluster,
+        card,
+        lacks,
+        gpus,
+        is_rescued: false,
+        is_restored: false,
+    };
     (key, identity)
 }
 

@@ -123,3 +123,17 @@ fn the_runs_of_a_schedule_have_its_witnesses_as_they_are_by_then() {
     run(&mut cluster, 30_000);
     assert!(!cluster.places().is_empty());
 }
+
+#[test]
+fn a_restored_witness_counts_once_most_have_met_it_beside_itself() {
+    for (meets_both, copies) in [(false, 0), (true, 3)] {
+        let mut cluster = running(3);
+        cluster.cores[1].restored = Some(Default::default());
+        if meets_both {
+            run(&mut cluster, 8000);
+        }
+        cluster.dead.push(2);
+        run(&mut cluster, 30_000);
+        assert_eq!((cluster.places().len(), cluster.cores[1].is_restored()), (copies, !meets_both));
+    }
+}

@@ -124,6 +124,7 @@ impl Cluster {
             lacks: Lacks::new(),
             gpus: Vec::new(),
             is_rescued: false,
+            is_restored: false,
         };
         let mut out = Vec::new();
         let mut sidecars = SidecarFinds::new();
