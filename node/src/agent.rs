@@ -50,7 +50,7 @@ pub(crate) use handle::{Doors, Gone, How, wall_now};
 pub(crate) use naming::task_name;
 pub(crate) use request::{Here, preview, vet};
 
-/// An empty file in a data directory that came from a backup, until its agent has met all members.
+/// An empty file in a data directory that came from a backup, until the others have taken its agent in.
 pub(crate) const RESTORED: &str = "restored";
 
 use crate::api::types::{Complaint, Failure};

@@ -24,7 +24,7 @@ use crate::quota::Quota;
 use crate::removal::{Removal, Removals, Standing};
 use crate::round::Round;
 use crate::slot::{ClaimRank, Epoch, Generation, GroupName, SlotId};
-use crate::spec::{JobKind, JobSpec};
+use crate::spec::{GroupSpec, JobKind, JobSpec};
 
 /// What is known of a job that was removed a while ago.
 static BURIED: JobIntent = JobIntent::REMOVED;
@@ -569,7 +569,10 @@ impl State {
             return is_live;
         };
         let is_service = spec.kind == JobKind::Service;
+        let is_nowhere = |it: &GroupSpec| !self.nodes().any(|(id, card)| it.may_be_on(id, card));
         let count = match self.apart.get(&slot.job) {
+            // No copy goes for an update that no node is allowed to run.
+            _ if spec.global && spec.group(&slot.group).is_some_and(is_nowhere) => u32::MAX,
             Some(Some(apart)) if !spec.global => apart.most(&slot.group),
             _ => spec.group(&slot.group).map_or(0, |group| group.count),
         };

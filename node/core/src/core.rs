@@ -116,7 +116,7 @@ pub struct Identity {
     /// Whether it does not know what it wrote, and is to hear that from others before it starts
     /// once more. Until then it takes and places nothing: it would be placed twice.
     pub is_rescued: bool,
-    /// Whether it came from a backup, and no start since has met all members.
+    /// Whether it came from a backup, and no start since was taken in by the others.
     pub is_restored: bool,
 }
 

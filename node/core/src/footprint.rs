@@ -34,6 +34,17 @@ pub struct Tenant {
     pub items: Items,
 }
 
+impl Tenant {
+    /// Who asked for that, and got these.
+    pub fn new(asked: Arc<Footprint>, items: Items) -> Self {
+        let footprint = match items.is_empty() {
+            true => asked,
+            false => Arc::unwrap_or_clone(asked).with(&items).into(),
+        };
+        Self { footprint, items }
+    }
+}
+
 /// A node, as far as footprints go.
 #[derive(Debug)]
 pub struct Ground<'a> {
@@ -61,6 +72,16 @@ impl Footprint {
             ports: ports.cloned().collect(),
             amounts: group.tasks.first().map(TaskSpec::takes).unwrap_or_default(),
         }
+    }
+
+    /// Of a copy that got these items: the ports among them are taken as if it had named them.
+    #[must_use]
+    pub fn with(mut self, items: &Items) -> Self {
+        for host in items.get(&pool::ports().0).into_iter().flatten().flat_map(|it| it.parse()) {
+            let port = |udp| PortSpec { host_ip: None, host, container: host, udp };
+            self.ports.extend([false, true].map(port));
+        }
+        self
     }
 
     /// Whether it asks for nothing.
@@ -186,10 +207,14 @@ mod tests {
         let name = pool::ports().0;
         let pools = [(name.clone(), "80-83".parse().expect("a range"))].into();
         let items = [(name.clone(), vec!["82".to_owned()])].into();
-        let other = [Tenant { footprint: publishing("", false).into(), items }];
+        let other = [Tenant::new(publishing("", false).into(), items)];
         let it = Footprint { amounts: [(name.clone(), 1)].into(), ..Footprint::default() };
         let chosen = [0, 1, 2, 3].map(|luck| it.pick(&pools, other.iter(), luck)[&name].concat());
         assert_eq!(chosen, ["81", "81", "83", "83"]);
+        let ground = Ground { pools: &pools, claimed: vec![&other[0].footprint], held: vec![] };
+        let mut late = publishing("", false);
+        late.ports[0].host = 82;
+        assert_eq!(ground.bound(&late).expect("one").0, 0, "nobody names one that was chosen");
     }
 
     #[test]

@@ -256,7 +256,7 @@ impl Ledger {
         let gpus = hold.gpus.split_off(kept);
         let footprint = Arc::clone(&hold.it.footprint);
         let items = footprint.pick(&self.pools, self.tenants.values(), id.epoch.tender);
-        self.tenants.insert(id.clone(), Tenant { footprint, items });
+        self.tenants.insert(id.clone(), Tenant::new(footprint, items));
         if hold.it.count == 0 {
             self.holds.remove(&id.epoch);
         }

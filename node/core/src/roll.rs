@@ -86,11 +86,23 @@ impl Roll {
         mut changing: usize,
         is_lost: impl Fn(&NodeId) -> bool,
     ) {
+        let older = stages.iter().filter_map(|(stage, _)| match stage {
+            Stage::Older { generation, .. } => Some(*generation),
+            _ => None,
+        });
+        let left = older.max();
         for (stage, slot) in stages {
             let living = state.claims(slot).filter(|(node, _)| !is_lost(node));
             *stage = match (living.map(|(_, it)| it.is_ready()).max(), *stage) {
                 (Some(false), Stage::Settled(generation)) => Stage::Between(generation),
                 (Some(_), stage) => stage,
+                // Its node was lost with the new version, and perhaps by it; not long before an undo.
+                (None, Stage::Settled(generation) | Stage::Between(generation))
+                    if state.claims(slot).next().is_some()
+                        && left.is_some_and(|it| it < generation) =>
+                {
+                    Stage::Between(generation)
+                }
                 (None, _) if changing > 0 => {
                     changing -= 1;
                     Stage::Between(self.newest)

@@ -31,14 +31,20 @@ impl Restored {
 }
 
 impl Core {
-    /// Whether this node came from a backup, and has yet to meet some member.
+    /// Whether this node came from a backup, and has yet to be taken in.
     pub fn is_restored(&self) -> bool {
         self.restored.is_some()
     }
 
+    /// That is over once half of the others have told it of their jobs, and none of those lacks a word.
     pub(super) fn tick_restored(&mut self) {
-        let is_over = |it: &Restored| self.others().all(|node| it.has_met(&node));
-        if self.twin.is_none() && self.restored.as_ref().is_some_and(is_over) {
+        let Some(restored) = self.restored.as_ref().filter(|_| self.twin.is_none()) else { return };
+        let met = self.others().filter(|node| restored.has_met(node)).count();
+        let sits = |job: &&JobId| self.panel(job).is_some_and(|it| it.witnesses.contains(&self.me));
+        let mut jobs = self.state.jobs().map(|(job, _)| job).filter(sits);
+        if met * 2 >= self.others().count()
+            && jobs.all(|it| self.is_over(it) || self.is_taken_in(it))
+        {
             self.restored = None;
         }
     }

@@ -203,8 +203,7 @@ impl Core {
 fn adopt(ledger: &mut Ledger, it: &Allocation, spec: Option<&JobSpec>) {
     let group = spec.and_then(|spec| spec.group(&it.id.slot.group));
     let footprint = spec.zip(group).map(|(spec, group)| Footprint::of(spec, group));
-    let tenant =
-        Tenant { footprint: footprint.unwrap_or_default().into(), items: it.claim.items.clone() };
+    let tenant = Tenant::new(footprint.unwrap_or_default().into(), it.claim.items.clone());
     let ask = group.map_or(DEFAULT_ASK, |group| group.ask());
     ledger.adopt(it.id.clone(), ask, it.claim.gpus.clone(), tenant);
 }

@@ -63,9 +63,10 @@ impl Core {
         let copies = self.state.claims_in(slot.job, &slot.group);
         let others = copies.filter(|(at, it)| *at == node && it.slot != *slot);
         let spec = self.state.spec_of(&slot.job);
-        group.max_per_node.is_none_or(|most| others.count() < most.get() as usize)
-            && spec
-                .is_some_and(|(_, spec)| self.bound_on(node, (spec, group), Some(slot)) != Some(0))
+        spec.is_some_and(|(_, spec)| {
+            spec.most_per_node(group).is_none_or(|most| others.count() < most)
+                && self.bound_on(node, (spec, group), Some(slot)) != Some(0)
+        })
     }
 
     /// How many more copies they leave a place for, once a slot's is gone; `None` for any number.
@@ -83,7 +84,7 @@ impl Core {
             self.state.all_claims().filter(|(at, it)| *at == node && Some(&it.slot) != without);
         let others = others.filter_map(|(_, claim)| {
             let spec = self.state.spec(&claim.generation.spec)?;
-            Some(Footprint::of(spec, spec.group(&claim.slot.group)?))
+            Some(Footprint::of(spec, spec.group(&claim.slot.group)?).with(&claim.items))
         });
         let others: Vec<_> = others.collect();
         let pools = card.offered();

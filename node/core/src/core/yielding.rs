@@ -55,7 +55,7 @@ impl Core {
             let is_late = self.is_late(now, &id);
             let Some(it) = self.allocations.get(&id) else { continue };
             if is_overdue
-                || self.is_not_meant(&id.slot)
+                || self.is_not_meant(it)
                 || !self.state.is_wanted(&id.slot, &it.generation)
             {
                 self.stop(now, &id, Cause::Unwanted, out);
@@ -82,10 +82,15 @@ impl Core {
     }
 
     /// Whether a service is on each node that its constraints allow, and this one is none of them.
-    fn is_not_meant(&self, slot: &SlotId) -> bool {
+    /// An update that allows none at all is taken for a slip.
+    fn is_not_meant(&self, it: &Allocation) -> bool {
+        let slot = &it.id.slot;
         let spec = self.state.spec_of(&slot.job).filter(|(_, it)| it.global);
-        let group = spec.and_then(|(_, spec)| spec.group(&slot.group));
-        group.is_some_and(|group| !group.may_be_on(&self.me, &self.card))
+        let Some(group) = spec.and_then(|(_, spec)| spec.group(&slot.group)) else { return false };
+        let own = self.state.spec(&it.generation.spec).and_then(|spec| spec.group(&slot.group));
+        !group.may_be_on(&self.me, &self.card)
+            && (own.is_some_and(|own| !own.may_be_on(&self.me, &self.card))
+                || self.state.nodes().any(|(node, card)| group.may_be_on(node, card)))
     }
 
     /// Whether nobody settled in time what is to become of a copy.

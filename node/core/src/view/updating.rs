@@ -53,7 +53,8 @@ impl Core {
         }
         let (mut told, mut all) = (Updating::default(), 0);
         told.held = spec.update.canaries.is_some();
-        for slot in spec.slots(job).filter(|slot| !roll.is_vacant(slot)) {
+        let runs_nowhere = spec.slots(job).all(|slot| roll.is_vacant(&slot));
+        for slot in spec.slots(job).filter(|slot| runs_nowhere || !roll.is_vacant(slot)) {
             let claims = self.state().claims(&slot).filter(|(node, _)| !self.is_lost(node));
             // Of several the one that is to stay.
             let best = claims.max_by_key(|(node, claim)| claim.rank(**node));

@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use super::describing::{drain, label};
 use super::rolling::{update, version};
 use super::*;
+use crate::Core;
 
 fn global(spec: JobSpec) -> JobSpec {
     let mut spec = JobSpec { global: true, ..spec };
@@ -95,5 +96,32 @@ fn the_copy_goes_whose_node_is_not_meant_any_more() {
         cluster.ask(other, label("zone", "attic"));
         cluster.run(10_000);
         assert_eq!(nodes(&cluster), Vec::from_iter((0..3).filter(|at| *at != other)));
+    }
+}
+
+#[test]
+fn an_update_that_takes_its_node_down_goes_no_further() {
+    let mut cluster = Cluster::new(&[1000; 3]);
+    cluster.ask(0, everywhere());
+    update(&mut cluster, 0, global(version(2, 5000)));
+    cluster.run(1000);
+    let is_new = |core: &Core| core.allocations().values().any(|it| it.generation.counter == 2);
+    cluster.dead.extend(cluster.cores.iter().position(is_new));
+    cluster.run(30_000);
+    assert_eq!(cluster.cores.iter().filter(|it| is_new(it)).count(), 1);
+}
+
+#[test]
+fn no_copy_goes_for_one_that_its_own_node_cannot_run() {
+    let mut slip = global(spec(100));
+    slip.groups[0].constraints = vec!["node.labels.zone==atic".parse().expect("one")];
+    for next in [slip, global(spec(2000))] {
+        let mut cluster = Cluster::new(&[1000, 8000, 8000]);
+        cluster.tells_adverts = true;
+        cluster.ask(0, everywhere());
+        update(&mut cluster, 0, next);
+        cluster.run(30_000);
+        let updating = cluster.cores[0].job_view(&job()).and_then(|it| it.updating);
+        assert_eq!((nodes(&cluster), updating.map(|it| it.stuck)), (vec![0, 1, 2], Some(true)));
     }
 }
