@@ -87,3 +87,18 @@ fn a_file_s_jobs_run_as_it_says_and_nothing_runs_twice_for_it() {
     let bad = deploy(&[]);
     assert!(bad.code != 0 && bad.err.contains("web") && bad.err.contains("--replica"), "{bad:?}");
 }
+
+#[test]
+fn a_pause_outlasts_a_deployment_and_ends_with_its_job() {
+    let hosts = cluster(1);
+    let path = hosts[0].data().with_file_name("web.toml");
+    let file = path.to_str().expect("UTF-8");
+    fs::write(&path, SHOP.split("[import]").next().expect("web")).expect("written");
+    let is_held = || hosts[0].json(&["plan", file])["spec"]["update"]["canaries"] == 1;
+    hosts[0].run(&["deploy", file]).ok();
+    until("both run", || hosts[0].running("web") == 2);
+    hosts[0].run(&["update", "web", "-e", "LEVEL=new", "--canary", "1"]).ok();
+    assert!(is_held());
+    hosts[0].run(&["stop", "web"]).ok();
+    assert!(!is_held());
+}

@@ -15,6 +15,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use gossip_core::fact::{Claim, ClaimState, TaskEnd};
+use gossip_core::health::{Concern, HealthState};
 use gossip_core::id::ContentHash;
 use gossip_core::moment::{Moment, WallTime};
 use gossip_core::slot::{ClaimRank, Generation};
@@ -184,6 +185,15 @@ impl Allocation {
             // The machine lost it, and the task is not to blame.
             JobKind::Batch if matches!(end, TaskEnd::Lost { .. }) => true,
             JobKind::Batch => rule.is_some_and(|rule| rule.again(end, self.restarts)),
+        }
+    }
+
+    /// Forgets its restarts in a row, if its task has run for long and is not known to be unwell.
+    pub fn forgive(&mut self, now: Moment) {
+        let is_long =
+            matches!(self.phase, Phase::Running(since) if now.since(since) >= RESTART_FORGIVEN);
+        if is_long && self.claim.checked(Concern::Health) != Some(HealthState::Unhealthy) {
+            self.streak = 0;
         }
     }
 

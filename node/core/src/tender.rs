@@ -51,6 +51,8 @@ pub struct Lot {
     pub indices: Vec<u32>,
     /// Which of them have files on a node, and where: it gets them if it bids at all.
     pub homes: BTreeMap<u32, NodeId>,
+    /// Which of those go elsewhere only if that node says that it has no room, or cannot run them.
+    pub homebound: BTreeSet<u32>,
     /// Who may have which of them, where that must never be doubled: it is given to nobody unless
     /// they answer.
     pub doubted: BTreeMap<u32, BTreeSet<NodeId>>,
@@ -358,6 +360,11 @@ impl Tender {
             let price = answers.get(&node)?.prices.get(taken)?;
             Some(Reverse((*price, node)))
         };
+        let lets_go = |home: &NodeId| {
+            answers.get(home).is_some_and(|it| {
+                !matches!(it.decline, Some(Decline::Outdated { .. } | Decline::NotBidding { .. }))
+            })
+        };
         let (mut others, mut sharing) = (Vec::new(), self.lot.sharing.clone());
         for index in self.lot.indices.iter().filter(|index| !held.contains_key(index)) {
             if closed.doubted.contains(index) {
@@ -369,6 +376,9 @@ impl Tender {
                 Some(home) => {
                     sharing.take(home);
                     awards.entry(*home).or_default().push(*index);
+                }
+                None if self.lot.homebound.contains(index) && !home.is_some_and(lets_go) => {
+                    closed.open.push(*index);
                 }
                 None => others.push(*index),
             }

@@ -19,6 +19,7 @@ fn lot(indices: &[u32]) -> Lot {
         group: GroupName::main(),
         indices: indices.to_vec(),
         homes: BTreeMap::new(),
+        homebound: [].into(),
         doubted: BTreeMap::new(),
         sharing: Sharing::default(),
         all_or_none: false,

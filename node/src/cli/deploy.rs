@@ -279,6 +279,7 @@ async fn deploy(job: Ready, client: &mut Client, out: Output) -> Result<u8, Fail
 /// With what no file says: neither that all copies were once replaced for nothing nor a pause is
 /// a word of it.
 fn as_it_stands(spec: JobSpec, known: Option<&JobDetail>) -> JobSpec {
+    let known = known.filter(|known| known.view.state != JobState::Stopped);
     let Some(before) = known.and_then(|known| known.spec.as_ref()) else { return spec };
     let UpdateSpec { anew, canaries, .. } = before.update;
     JobSpec { update: UpdateSpec { anew, canaries, ..spec.update }, ..spec }

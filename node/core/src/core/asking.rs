@@ -106,7 +106,7 @@ impl Core {
             Ask::Update { .. } | Ask::Stop(_) | Ask::Remove(_) => None,
             Ask::RemoveNode { .. } | Ask::Describe(_) | Ask::Note(..) => None,
         };
-        let (job, entries) = match ask {
+        let (job, mut entries) = match ask {
             Ask::Submit { job, spec } => match self.submission(now, job, &spec, out) {
                 Ok(entries) => (job, entries),
                 Err(reply) => return out.push(Effect::Reply { request, reply }),
@@ -159,6 +159,9 @@ impl Core {
         if !submits && self.state.job(&job).is_none() {
             let reply = Reply::NoSuchJob { job };
             return out.push(Effect::Reply { request, reply });
+        }
+        if !submits {
+            entries.extend(self.call_off_runs(&job));
         }
         self.wait_for(now, (request, ack), (About::Job(job), label), entries, out);
     }

@@ -75,7 +75,13 @@ impl Core {
             let ask = self.weight(spec.group(&slot.group)?);
             Some((slot, (spec.namespace.as_str(), ask)))
         });
-        all.collect()
+        // In an update it is the most of both versions.
+        let mut taken = BTreeMap::new();
+        for (slot, (namespace, ask)) in all {
+            let (_, most) = taken.entry(slot).or_insert((namespace, ask));
+            *most = most.saturating_add(&ask.saturating_sub(most));
+        }
+        taken
     }
 
     /// Whether a slot was claimed once, and is wanted since then.
@@ -163,16 +169,18 @@ impl Core {
     }
 
     /// Why a service must not become so: its copies would ask for more than before, and for more
-    /// than its namespace may have.
+    /// than its namespace may have. An update that failed, or is not through, may always go back.
     pub(super) fn outgrows(&self, job: &JobId, spec: &JobSpec) -> Option<String> {
         let quota = self.state.quota(&spec.namespace)?;
-        let (_, before) = self.state.spec_of(job)?;
+        let newest = self.state.spec_of(job);
+        let (_, before) = newest.filter(|(it, _)| spec.update.went_back != Some(it.counter))?;
         let taken = self.taken(|it| it.namespace == spec.namespace).into_iter();
-        let others = taken.filter(|(slot, _)| slot.job != *job).map(|(_, (_, ask))| ask);
-        let others = others.fold(Usage::default(), |used, ask| used.with(&ask, 1));
+        let (own, others): (Vec<_>, Vec<_>) = taken.partition(|(slot, _)| slot.job == *job);
+        let others = others.iter().fold(Usage::default(), |used, (_, (_, ask))| used.with(ask, 1));
         spec.groups.iter().find_map(|group| {
             let (ask, old) = (self.weight(group), before.group(&group.name)?);
-            let grows = !self.weight(old).fits(&ask);
+            let has = own.iter().any(|(slot, (_, it))| slot.group == group.name && it.fits(&ask));
+            let grows = !has && !self.weight(old).fits(&ask);
             let fits = quota.left(&others, &ask) >= group.count.min(old.count) as usize;
             let quota = format!("for which the quota of {} has no room", spec.namespace);
             (grows && !fits).then(|| format!("resources: its copies would ask for more, {quota}"))

@@ -47,6 +47,9 @@ impl Core {
         if it.claim.checked(concern) == Some(state) {
             return;
         }
+        if it.claim.checked(Concern::Health) == Some(HealthState::Healthy) {
+            it.forgive(now.moment);
+        }
         it.unproven &= state == HealthState::Starting || !it.claim.is_ready();
         if state == HealthState::Healthy {
             (it.trial, it.claim.on_trial) = (None, false);

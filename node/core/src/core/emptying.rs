@@ -23,6 +23,7 @@ use gossip_core::spec::{GroupSpec, JobKind, JobSpec};
 use super::Core;
 use crate::allocation::{Allocation, Cause};
 use crate::effect::{Effect, Now};
+use crate::roll::Roll;
 
 /// How this node is being emptied, by the clock of this start.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -59,7 +60,14 @@ impl Core {
                 return is_last;
             }
             let turns = turns.entry((slot.job, slot.group.clone()));
-            let turns = turns.or_insert_with(|| self.turns_to_leave(slot, spec, group));
+            let (turns, roll) = turns.or_insert_with(|| {
+                let roll = self.roll(&slot.job);
+                (self.turns_to_leave(slot, (spec, group), roll.as_ref()), roll)
+            });
+            // While an update is held it is placed anew as it was.
+            let next = roll.as_ref().map(|roll| self.as_placed_now(slot, roll.generation(slot)));
+            let next = next.and_then(|it| self.state.spec(&it.spec)?.group(&slot.group));
+            let group = next.unwrap_or(group);
             let goes = turns.contains(&slot.index) && self.has_taker(slot, group, &promised);
             if goes {
                 promised = promised.saturating_add(&group.ask());
@@ -159,19 +167,25 @@ impl Core {
                 && self.would_take(node, slot, group)
                 && self.unclaimed(node, |_| false).fits(&all)
         };
-        group.joins().is_none() && self.alive().iter().any(takes)
+        group.joins().is_none()
+            && self.lacks_placer(&slot.job).is_none()
+            && self.alive().iter().any(takes)
     }
 
     /// The indices of that slot's group whose copies may stop now: those that are down anyway or about
     /// to be for an update, and then the lowest.
-    fn turns_to_leave(&self, of: &SlotId, spec: &JobSpec, group: &GroupSpec) -> BTreeSet<u32> {
+    fn turns_to_leave(
+        &self,
+        of: &SlotId,
+        (spec, group): (&JobSpec, &GroupSpec),
+        roll: Option<&Roll>,
+    ) -> BTreeSet<u32> {
         let claims = self.state.claims_in(of.job, &of.group);
         let (mut down, mut leaving) = (BTreeSet::from_iter(1..=group.count), BTreeSet::new());
-        let roll = self.roll(&of.job);
         let serves = |(node, claim): &(&NodeId, &Claim)| {
             claim.is_ready()
                 && !self.is_lost(node)
-                && !roll.as_ref().is_some_and(|roll| self.is_to_make_way(node, claim, roll))
+                && !roll.is_some_and(|roll| self.is_to_make_way(node, claim, roll))
         };
         for (node, claim) in claims.filter(serves) {
             down.remove(&claim.slot.index);

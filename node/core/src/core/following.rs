@@ -25,7 +25,7 @@ impl Core {
         spec.after.iter().find_map(|name| self.lacks(&spec.namespace, name))
     }
 
-    fn has_begun(&self, job: &JobId, spec: &JobSpec) -> bool {
+    pub(super) fn has_begun(&self, job: &JobId, spec: &JobSpec) -> bool {
         spec.slots(job).any(|slot| self.state.ranks(&slot).next().is_some())
     }
 

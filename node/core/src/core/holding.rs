@@ -17,7 +17,7 @@ use gossip_core::spec::{JobKind, JobSpec, TaskSpec};
 use super::joining::Joins;
 use super::leasing::lease_for;
 use super::{Called, Core, checking, doubling};
-use crate::allocation::{Allocation, Cause, Over, Phase, RESTART_FORGIVEN};
+use crate::allocation::{Allocation, Cause, Over, Phase};
 use crate::effect::{Effect, Now, Ticket};
 use crate::event::What;
 use crate::lease::Lease;
@@ -299,11 +299,7 @@ impl Core {
             // What it came to is not undone by what was decided while its sidecars stopped.
             it.stop = stop;
         }
-        if let Phase::Running(since) = it.phase
-            && now.moment.since(since) >= RESTART_FORGIVEN
-        {
-            it.streak = 0;
-        }
+        it.forgive(now.moment);
         if self.is_rescheduled(id, &end, is_last) {
             let reason = format!("it failed here: {end}");
             return self.finish(now, id, TaskEnd::GivenBack { reason, rescheduled: true }, out);

@@ -7,6 +7,7 @@
 //! Any other job that names a volume is drawn to where that is by the prices: a backup, the next run
 //! of a schedule, a service that was stopped and is run anew.
 
+use gossip_core::fact::TaskEnd;
 use gossip_core::id::NodeId;
 use gossip_core::market::Call;
 use gossip_core::slot::{Generation, SlotId};
@@ -52,6 +53,25 @@ impl Core {
             self.state.spec(&it.generation.spec).and_then(|spec| spec.group(&it.id.slot.group));
         let all = group.into_iter().flat_map(GroupSpec::volumes);
         all.filter_map(|(name, is_written)| is_written.then_some(name))
+    }
+
+    /// The node that stopped a service's copy for an update, has its files, and is not lost: it is
+    /// waited for while it is slow to answer or takes no work.
+    pub(super) fn awaited_home(&self, slot: &SlotId) -> Option<NodeId> {
+        let (_, spec) = self.state.spec_of(&slot.job)?;
+        let has_own =
+            |it: &&GroupSpec| spec.kind == JobKind::Service && !spec.global && it.keeps_files();
+        let group = spec.group(&slot.group).filter(has_own)?;
+        let (last, outcome) = self.state.outcomes(slot).last()?;
+        let card = self.state.node(&last.node).filter(|_| !self.is_lost(&last.node))?;
+        let is_awaited = outcome.end == TaskEnd::Stopped
+            && self.state.ranks(slot).max() == Some(*last)
+            && self.state.is_wanted_since(slot, last.generation)
+            && self.keeps(slot, &last.generation)
+            && card.emptied.is_none_or(|it| !it.leaves_files)
+            && group.may_be_on(&last.node, card)
+            && self.bears(&last.node, slot, group);
+        is_awaited.then_some(last.node)
     }
 
     /// The node that has what the last copy of a slot kept; `None` where nothing is kept.

@@ -322,6 +322,8 @@ impl Core {
             Some((slot.index, home.or_else(|| self.untried(slot, &generation))?))
         };
         let homes = lot.iter().filter_map(home).collect();
+        let homebound = lot.iter().filter(|slot| self.awaited_home(slot).is_some());
+        let homebound = homebound.map(|slot| slot.index).collect();
         let doubted = if self.waits_for_lost(job) {
             lot.iter().map(|slot| (slot.index, self.doubted(slot))).collect()
         } else if self.is_leased(job) {
@@ -347,6 +349,7 @@ impl Core {
             group,
             indices,
             homes,
+            homebound,
             doubted,
             sharing,
         };

@@ -80,6 +80,13 @@ impl Core {
         self.waits_for_lost(job) && self.placer(job) != Some(self.me)
     }
 
+    /// Why nothing of a job can be placed, where that is one node's to do and it is lost.
+    pub(crate) fn lacks_placer(&self, job: &JobId) -> Option<String> {
+        let placer = self.waits_for_lost(job).then(|| self.placer(job))??;
+        self.is_lost(&placer)
+            .then(|| format!("{} alone places it, and is silent", self.node_name(&placer)))
+    }
+
     /// Notes to whom a tender of such a job gave what. One that was opened before the job was to
     /// wait says nothing of what others have.
     pub(super) fn note_seats(&mut self, job: &JobId, closed: &Closed) {
@@ -125,15 +132,19 @@ impl Core {
 
     /// For whom an open slot waits, where that keeps it from being placed.
     pub(crate) fn waits_for(&self, slot: &SlotId) -> Option<String> {
+        if let Some(home) = self.awaited_home(slot).filter(|it| self.declines(it)) {
+            return Some(format!(
+                "its files are on {}, which takes no work now",
+                self.node_name(&home)
+            ));
+        }
         if !self.waits_for_lost(&slot.job) {
             let starts_together = self.state.spec_of(&slot.job).is_some_and(|(_, spec)| spec.gang);
             let for_all = || "there is no room yet for all that start together".to_owned();
             return self.lacks_witnesses(&slot.job).or(starts_together.then(for_all));
         }
-        let placer = self.placer(&slot.job)?;
-        if placer != self.me {
-            let name = self.node_name(&placer);
-            return self.is_lost(&placer).then(|| format!("{name} alone places it, and is silent"));
+        if self.leaves_placing(&slot.job) {
+            return self.lacks_placer(&slot.job);
         }
         let lost = self.doubted(slot).into_iter().filter(|node| self.is_lost(node));
         let names: Vec<_> = lost.map(|node| self.node_name(&node)).collect();

@@ -59,7 +59,7 @@ impl Core {
     }
 
     /// Whether ports, pools and the copies of other slots on a node leave it a place there.
-    fn bears(&self, node: &NodeId, slot: &SlotId, group: &GroupSpec) -> bool {
+    pub(super) fn bears(&self, node: &NodeId, slot: &SlotId, group: &GroupSpec) -> bool {
         let copies = self.state.claims_in(slot.job, &slot.group);
         let others = copies.filter(|(at, it)| *at == node && it.slot != *slot);
         let spec = self.state.spec_of(&slot.job);
@@ -93,7 +93,7 @@ impl Core {
     }
 
     /// Whether it could run one if nothing else ran there.
-    fn could_run(&self, node: &NodeId, group: &GroupSpec) -> bool {
+    pub(super) fn could_run(&self, node: &NodeId, group: &GroupSpec) -> bool {
         let Some(card) = self.state.node(node).filter(|card| card.capacity.fits(&group.ask()))
         else {
             return false;
@@ -128,6 +128,9 @@ impl Core {
         slot: &SlotId,
         (old, new): (&Generation, &Generation),
     ) -> bool {
+        if self.lacks_placer(&slot.job).is_some() {
+            return false;
+        }
         let group = |it: &Generation| self.state.spec(&it.spec)?.group(&slot.group);
         let (Some(old), Some(next)) = (group(old), group(new)) else { return true };
         let left = self.free(holder).saturating_add(&old.ask());

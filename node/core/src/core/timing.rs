@@ -66,7 +66,8 @@ impl Core {
         if let Some(due) = schedule.last(now.wall) {
             let run = JobId::of_run(job, due);
             if self.state.job(&run).is_none() && !self.drives.contains_key(&run) {
-                if self.begins(now, job, due) {
+                let is_void = |run: &JobId| self.is_over(run) || self.is_outdated(run, spec);
+                if self.begins(now, job, due) && self.runs_of(job).all(|(_, run)| is_void(&run)) {
                     let spec = schedule.run(*job, spec, due);
                     self.begin_run(now, (job, run), &spec, out);
                 } else {
@@ -86,7 +87,28 @@ impl Core {
         // Whoever begins a run places it, and no witness would keep a second one from doing so.
         let is_single = self.waits_for_lost(job);
         let is_its_turn = if is_single { !self.leaves_placing(job) } else { is_its_turn };
-        is_its_turn && is_able && !self.runs_of(job).any(|(_, run)| !self.is_over(&run))
+        is_its_turn && is_able
+    }
+
+    /// Whether a run waits for a node that no member is, and its job says something else by `now`.
+    fn is_outdated(&self, run: &JobId, now: &JobSpec) -> bool {
+        let is_runnable = |group| self.state.nodes().any(|(node, _)| self.could_run(node, group));
+        self.state.spec_of(run).is_some_and(|(_, its)| {
+            !its.runs_like(now) && !self.has_begun(run, its) && !its.groups.iter().all(is_runnable)
+        })
+    }
+
+    /// Stops those runs of a job with a schedule that no node has taken yet.
+    pub(super) fn call_off_runs(&self, job: &JobId) -> Vec<Entry> {
+        if self.state.spec_of(job).is_none_or(|(_, it)| it.schedule.is_none()) {
+            return Vec::new();
+        }
+        let waits = |run: &JobId| {
+            !self.is_over(run)
+                && self.state.spec_of(run).is_some_and(|(_, it)| !self.has_begun(run, it))
+        };
+        let waiting = self.runs_of(job).map(|(_, run)| run).filter(waits);
+        waiting.map(|job| Entry::Edit { job, edit: Edit::Stop }).collect()
     }
 
     fn has_caught_up(&self, now: Now) -> bool {
@@ -110,6 +132,7 @@ impl Core {
         over.sort_unstable();
         let old = over.len().saturating_sub(RUNS_KEPT - 1).min(REMOVED_MAX);
         let mut entries = self.go_to(now, run, Generation { counter: 1, spec: hash }, blob);
+        entries.extend(self.call_off_runs(job));
         let removed = over.into_iter().take(old);
         entries.extend(removed.map(|(_, job)| Entry::Edit { job, edit: Edit::Remove }));
         out.push(Effect::Tell(What::JobSubmitted { job: run, name: spec.name.clone() }));

@@ -102,6 +102,7 @@ impl Core {
             group: call.group,
             indices,
             homes: BTreeMap::new(),
+            homebound: [].into(),
             doubted: BTreeMap::new(),
             sharing: self.sharing(&question.job, group, &[]),
             all_or_none: question.spec.gang,

@@ -91,6 +91,9 @@ impl Core {
                 let waits = "which goes on until another node has its successor (start-first)";
                 return (format!("{copy}, {waits}"), false);
             }
+            if let Some(why) = self.lacks_placer(&slot.job) {
+                return (format!("{copy}, which goes on: {why}"), true);
+            }
             let is_told = self.state().node(node).is_some_and(|card| card.cordoned);
             let gives_way = is_told && self.is_left(node, slot, &claim.generation);
             let declines = self.declines(node) && !gives_way;

@@ -83,6 +83,7 @@ fn call(nodes: u32, slots: u32) -> Option<Duration> {
         group: GroupName::main(),
         indices: (1..=slots).collect(),
         homes: Default::default(),
+        homebound: [].into(),
         doubted: Default::default(),
         sharing: Default::default(),
         all_or_none: false,

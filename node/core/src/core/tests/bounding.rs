@@ -109,3 +109,20 @@ fn what_a_service_had_nobody_else_gets_while_it_moves() {
     let Some(Reply::BadSpec { reason }) = cluster.replies.last() else { panic!("taken") };
     assert!(reason.contains("the quota of team has no room"), "{reason}");
 }
+
+#[test]
+fn older_copies_count_as_large_as_they_are_and_leave_a_way_back() {
+    let mut cluster = Cluster::new(&[1000]);
+    let of = |cpu_milli| JobSpec { namespace: "team".to_owned(), ..spec(cpu_milli) };
+    let quota = Quota { cpu_milli: Some(600), ..Quota::default() };
+    let quota = Box::new(JobSpec::of_quota("team".to_owned(), quota));
+    cluster.ask(0, Ask::Submit { job: JobId::of_quota("team"), spec: quota });
+    cluster.ask(0, Ask::Submit { job: job(), spec: Box::new(of(200)) });
+    cluster.ask(0, in_team(8, 3));
+    let mut smaller = of(100);
+    smaller.update.canaries = Some(1);
+    super::rolling::update(&mut cluster, 0, smaller);
+    cluster.run(15_000);
+    assert_eq!(cluster.cores[0].ledger().used().cpu_milli, 600);
+    assert!(cluster.cores[0].vetted(&job(), &of(200)).is_ok());
+}

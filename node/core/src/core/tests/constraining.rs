@@ -1,5 +1,7 @@
 //! Updates, drains and losses of services that cannot run just anywhere.
 
+use gossip_core::spec::OnLoss;
+
 use super::describing::{drain, label};
 use super::rolling::{update, version, versions};
 use super::*;
@@ -86,4 +88,50 @@ fn copies_that_were_scaled_away_come_back_as_no_canaries() {
     }
     let new = cluster.cores[0].state().all_claims().filter(|(_, it)| it.generation.counter > 3);
     assert_eq!((new.count(), cluster.places().len()), (1, 6));
+}
+
+#[test]
+fn a_successor_waits_for_the_node_with_its_files_until_that_is_lost() {
+    let mut spec = keeping(true);
+    let mut cluster = running(2, spec.clone());
+    let (home, _) = cluster.places()[0];
+    let id = cluster.tasks.pop_first().expect("it runs").0.1;
+    // So it hears of no stop, and takes its time.
+    cluster.late.push((home, Input::Started(id.clone())));
+    spec.update.anew = 1;
+    update(&mut cluster, 1 - home, spec);
+    cluster.run(1000);
+    cluster.ask(home, drain(3_600_000, false));
+    cluster.mail.push_back((home, Input::Ended { id, end: TaskEnd::Exited { code: 0 } }));
+    cluster.run(20_000);
+    assert_eq!(cluster.places(), []);
+    cluster.dead.push(home);
+    cluster.run(12_000);
+    assert_eq!(cluster.places(), [(1 - home, 1)]);
+}
+
+#[test]
+fn no_copy_goes_while_the_only_node_that_places_it_is_silent() {
+    let waits = |spec| JobSpec { on_loss: OnLoss::Wait, ..spec };
+    let mut cluster = running(3, waits(spec(100)));
+    let placer = super::seating::placer();
+    cluster.dead.push(placer);
+    cluster.run(10_000);
+    let before = cluster.tasks.clone();
+    let mut next = waits(version(2, 100));
+    next.update.parallelism = 3;
+    cluster.ask((placer + 2) % 3, drain(3_600_000, false));
+    update(&mut cluster, (placer + 1) % 3, next);
+    cluster.run(10_000);
+    assert_eq!(cluster.tasks, before);
+}
+
+#[test]
+fn a_drain_looks_for_room_for_the_version_that_is_to_run() {
+    let (mut cluster, mut held) = (running(3, spec(600)), spec(100));
+    held.update.canaries = Some(0);
+    update(&mut cluster, 0, held);
+    cluster.ask(2, drain(3_600_000, false));
+    cluster.run(10_000);
+    assert_eq!(cluster.places().len(), 3);
 }

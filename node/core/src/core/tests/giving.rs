@@ -192,3 +192,22 @@ fn a_copy_that_fails_is_tried_on_other_nodes_as_often_as_its_job_says() {
         assert_eq!(code, (kind == Batch).then_some(3));
     }
 }
+
+#[test]
+fn a_copy_that_is_never_well_is_rescheduled_however_long_its_checks_take() {
+    use gossip_core::health::{Concern, Health, HealthState::*};
+    for (states, then) in [(&[Unhealthy][..], 1), (&[Healthy, Unhealthy], 0)] {
+        let (mut cluster, mut spec) = (Cluster::new(&[4000, 1000]), spec(100));
+        cluster.tells_adverts = true;
+        (spec.reschedules, spec.groups[0].count) = (1.try_into().ok(), 1);
+        cluster.ask(0, Ask::Submit { job: job(), spec: Box::new(spec) });
+        for state in states.repeat(3) {
+            cluster.run(65_000);
+            let (at, id) = cluster.tasks.keys().next().expect("it runs").clone();
+            let health = Health { state, output: String::new() };
+            cluster.mail.push_back((at, Input::Checked { id, concern: Concern::Health, health }));
+        }
+        cluster.run(5000);
+        assert_eq!(cluster.places(), [(then, 1)]);
+    }
+}

@@ -10,7 +10,7 @@ fn single() -> Ask {
 }
 
 /// Who of three places it.
-fn placer() -> usize {
+pub(super) fn placer() -> usize {
     let mut cluster = Cluster::new(&[1000, 1000, 1000]);
     cluster.ask(0, single());
     let placer = cluster.cores[0].placer(&job());

@@ -167,3 +167,23 @@ fn a_node_that_was_off_begins_no_run_before_it_could_hear_of_it() {
     cluster.run(3000);
     assert_eq!(cluster.places(), [(1, 1)], "it is an island");
 }
+
+#[test]
+fn a_run_that_no_node_takes_goes_when_its_job_is_mended_or_stopped() {
+    for is_mended in [true, false] {
+        let (mut cluster, mut spec) = (Cluster::new(&[1000]), each_ten());
+        spec.groups[0].tasks[0].resources.cpu_milli = 4000;
+        cluster.ask(0, Ask::Submit { job: job(), spec: Box::new(spec) });
+        cluster.run(12_000);
+        let first = cluster.cores[0].last_run(&job()).expect("it was due");
+        match is_mended {
+            true => super::rolling::update(&mut cluster, 0, each_ten()),
+            false => cluster.ask(0, Ask::Stop(job())),
+        }
+        cluster.run(12_000);
+        assert_eq!(
+            (cluster.cores[0].is_over(&first), cluster.tasks.len()),
+            (true, is_mended.into())
+        );
+    }
+}
