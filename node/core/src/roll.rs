@@ -86,8 +86,10 @@ impl Roll {
         mut changing: usize,
         is_lost: impl Fn(&NodeId) -> bool,
     ) {
-        let older = stages.iter().filter_map(|(stage, _)| match stage {
-            Stage::Older { generation, .. } => Some(*generation),
+        let older = stages.iter().filter_map(|(stage, slot)| match stage {
+            Stage::Older { generation, .. } if state.claims(slot).any(|(it, _)| !is_lost(it)) => {
+                Some(*generation)
+            }
             _ => None,
         });
         let left = older.max();
@@ -98,7 +100,7 @@ impl Roll {
                 (Some(_), stage) => stage,
                 // Its node was lost with the new version, and perhaps by it; not long before an undo.
                 (None, Stage::Settled(generation) | Stage::Between(generation))
-                    if state.claims(slot).next().is_some()
+                    if state.claims(slot).any(|(_, it)| it.generation == generation)
                         && left.is_some_and(|it| it < generation) =>
                 {
                     Stage::Between(generation)

@@ -101,6 +101,8 @@ pub struct Closed {
     pub open: Vec<u32>,
     /// Those of them that somebody may have who did not answer.
     pub doubted: BTreeSet<u32>,
+    /// Those of them that wait for the node with their files.
+    pub homebound: BTreeSet<u32>,
     /// Who would have taken more, had it had room.
     pub full: BTreeSet<NodeId>,
     /// Some held room for it in vain, for there was not enough for all.
@@ -378,6 +380,7 @@ impl Tender {
                     awards.entry(*home).or_default().push(*index);
                 }
                 None if self.lot.homebound.contains(index) && !home.is_some_and(lets_go) => {
+                    closed.homebound.insert(*index);
                     closed.open.push(*index);
                 }
                 None => others.push(*index),

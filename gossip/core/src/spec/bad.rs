@@ -176,6 +176,9 @@ pub enum BadSpec {
     /// None of something, or too many things.
     #[error("resources: a task asks for at least 1 of each, of at most {most}", most = crate::pool::ASKED_MAX)]
     Amounts,
+    /// More than a claim has room for.
+    #[error("ports: a node chooses at most {most} for a task; name the others, as in 80:80", most = crate::pool::ITEMS_MAX)]
+    OpenPorts,
     /// More bytes than a record carries.
     #[error("the job takes {0} bytes, and at most {SPEC_BYTES_MAX} are possible")]
     Large(usize),

@@ -230,6 +230,9 @@ impl TaskSpec {
         if self.amounts.len() > ASKED_MAX || self.amounts.values().any(|amount| *amount == 0) {
             return Err(BadSpec::Amounts);
         }
+        if self.open_ports() as u64 > pool::ITEMS_MAX {
+            return Err(BadSpec::OpenPorts);
+        }
         self.limits.check()?;
         self.gpus.check(self.resources.gpus)?;
         self.health.as_ref().map_or(Ok(()), HealthSpec::check)?;

@@ -23,7 +23,6 @@ use gossip_core::spec::{GroupSpec, JobKind, JobSpec};
 use super::Core;
 use crate::allocation::{Allocation, Cause};
 use crate::effect::{Effect, Now};
-use crate::roll::Roll;
 
 /// How this node is being emptied, by the clock of this start.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -60,15 +59,10 @@ impl Core {
                 return is_last;
             }
             let turns = turns.entry((slot.job, slot.group.clone()));
-            let (turns, roll) = turns.or_insert_with(|| {
-                let roll = self.roll(&slot.job);
-                (self.turns_to_leave(slot, (spec, group), roll.as_ref()), roll)
-            });
-            // While an update is held it is placed anew as it was.
-            let next = roll.as_ref().map(|roll| self.as_placed_now(slot, roll.generation(slot)));
-            let next = next.and_then(|it| self.state.spec(&it.spec)?.group(&slot.group));
-            let group = next.unwrap_or(group);
-            let goes = turns.contains(&slot.index) && self.has_taker(slot, group, &promised);
+            let turns = turns.or_insert_with(|| self.turns_to_leave(slot, spec, group));
+            let next = turns.contains(&slot.index).then(|| self.next_in(slot));
+            let Some(group) = next.flatten() else { return false };
+            let goes = self.has_taker(slot, group, &promised);
             if goes {
                 promised = promised.saturating_add(&group.ask());
             }
@@ -98,7 +92,7 @@ impl Core {
 
     /// Why a service's copy is still on a node that is drained, for people.
     pub(crate) fn lingers(&self, node: &NodeId, claim: &Claim) -> Option<&'static str> {
-        let (_, group) = self.service_of(&claim.slot).filter(|_| self.is_to_leave(node, claim))?;
+        let group = self.is_to_leave(node, claim).then(|| self.next_in(&claim.slot))??;
         Some(
             match group.joins().is_some()
                 || self.has_taker(&claim.slot, group, &Resources::default())
@@ -136,6 +130,17 @@ impl Core {
         Some((spec, spec.group(&slot.group)?))
     }
 
+    /// What a service's slot is placed as once its copy has left: the newest version, for one that is
+    /// down has the next turn, unless the update is held.
+    fn next_in(&self, slot: &SlotId) -> Option<&GroupSpec> {
+        let (spec, newest) = self.service_of(slot)?;
+        let held = spec.update.canaries.and_then(|_| {
+            let generation = self.as_placed_now(slot, self.roll(&slot.job)?.generation(slot));
+            self.state.spec(&generation.spec)?.group(&slot.group)
+        });
+        held.or(Some(newest))
+    }
+
     /// What copies ask for that leave this node, or have left it and run nowhere yet: adverts may show
     /// their room as free still. What fits nowhere is on no way.
     fn under_way(&self) -> Resources {
@@ -152,7 +157,7 @@ impl Core {
         let moving = self.state.services().filter(|(_, spec)| !spec.global);
         let slots = moving.flat_map(|(job, spec)| spec.slots(job)).filter(has_left);
         let asks = slots.filter_map(|slot| {
-            let (_, group) = self.service_of(&slot)?;
+            let group = self.next_in(&slot)?;
             let is_claimed = self.state.claims(&slot).next().is_some();
             (is_claimed || self.has_taker(&slot, group, &Resources::default())).then(|| group.ask())
         });
@@ -174,18 +179,14 @@ impl Core {
 
     /// The indices of that slot's group whose copies may stop now: those that are down anyway or about
     /// to be for an update, and then the lowest.
-    fn turns_to_leave(
-        &self,
-        of: &SlotId,
-        (spec, group): (&JobSpec, &GroupSpec),
-        roll: Option<&Roll>,
-    ) -> BTreeSet<u32> {
+    fn turns_to_leave(&self, of: &SlotId, spec: &JobSpec, group: &GroupSpec) -> BTreeSet<u32> {
         let claims = self.state.claims_in(of.job, &of.group);
         let (mut down, mut leaving) = (BTreeSet::from_iter(1..=group.count), BTreeSet::new());
+        let roll = self.roll(&of.job);
         let serves = |(node, claim): &(&NodeId, &Claim)| {
             claim.is_ready()
                 && !self.is_lost(node)
-                && !roll.is_some_and(|roll| self.is_to_make_way(node, claim, roll))
+                && !roll.as_ref().is_some_and(|roll| self.is_to_make_way(node, claim, roll))
         };
         for (node, claim) in claims.filter(serves) {
             down.remove(&claim.slot.index);

@@ -496,7 +496,8 @@ impl Core {
             self.lines.hold_back(now.moment, job);
         }
         if told != Told::Nothing && !closed.full.is_empty() {
-            let open = closed.open.iter().filter(|index| !closed.doubted.contains(index));
+            let waits = |index| closed.doubted.contains(index) || closed.homebound.contains(index);
+            let open = closed.open.iter().filter(|index| !waits(*index));
             self.seek_way(now, &tender.call(open.copied().collect()), &closed.full, out);
             self.offer(&tender, &closed, out);
         }

@@ -24,8 +24,8 @@ impl Core {
         let waits_for_other = self.waits_for_other(job).or_else(|| is_full.then(others));
         let mut views = Vec::new();
         let beyond = match all {
-            Ended::Shown => self.former_slots(job),
-            Ended::Hidden => self.state().unsettled(job).cloned().collect(),
+            Ended::Hidden if !spec.global => self.state().unsettled(job).cloned().collect(),
+            Ended::Hidden | Ended::Shown => self.former_slots(job),
         };
         for slot in spec.slots(job).chain(beyond.iter().cloned()) {
             let before = views.len();
@@ -93,6 +93,11 @@ impl Core {
                 index,
             })
         });
-        beyond.collect()
+        // Of a service on each node no version says how many there were.
+        let claimed = now.groups.iter().filter(|_| now.global).flat_map(|group| {
+            let slots = self.state().claims_in(*job, &group.name).map(|(_, it)| it.slot.clone());
+            slots.filter(|slot| slot.index > group.count)
+        });
+        beyond.chain(claimed).collect()
     }
 }

@@ -70,7 +70,9 @@ impl Rollout {
                 match self.out.format {
                     Format::Json => self.out.json(answer.bytes())?,
                     Format::Quiet => self.out.line(&self.name)?,
-                    Format::Human => self.tell_end(view.updating.as_ref(), view.wanted)?,
+                    Format::Human => {
+                        self.tell_end(view.updating.as_ref(), (view.running, view.wanted))?
+                    }
                 }
                 return Ok(());
             };
@@ -90,10 +92,10 @@ impl Rollout {
             .hint(format!("starling logs {}, starling events   how it failed", self.name))
     }
 
-    fn tell_end(&self, held: Option<&Updating>, of: u32) -> Result<(), Failed> {
+    fn tell_end(&self, held: Option<&Updating>, (running, of): (u32, u32)) -> Result<(), Failed> {
         let name = &self.name;
         let Some(Updating { updated, .. }) = held else {
-            return self.out.line(&format!("{name} is up to date: {of} of {of}"));
+            return self.out.line(&format!("{name} is up to date: {} of {of}", running.min(of)));
         };
         self.out.line(&format!("{name} is held: {updated} of {of} updated"))?;
         self.out.note(&format!("starling rollout resume {name}   replaces the others"));

@@ -128,10 +128,14 @@ fn no_copy_goes_while_the_only_node_that_places_it_is_silent() {
 
 #[test]
 fn a_drain_looks_for_room_for_the_version_that_is_to_run() {
-    let (mut cluster, mut held) = (running(3, spec(600)), spec(100));
-    held.update.canaries = Some(0);
-    update(&mut cluster, 0, held);
-    cluster.ask(2, drain(3_600_000, false));
-    cluster.run(10_000);
-    assert_eq!(cluster.places().len(), 3);
+    for (old, new, canaries) in [(600, 100, Some(0)), (300, 800, None)] {
+        let (mut cluster, mut next) = (running(3, spec(old)), spec(new));
+        let other = JobSpec { name: "other".into(), ..spec(300) };
+        cluster.ask(0, Ask::Submit { job: JobId::new([8; 16]), spec: Box::new(other) });
+        next.update.canaries = canaries;
+        update(&mut cluster, 0, next);
+        cluster.ask(2, drain(3_600_000, false));
+        cluster.run(10_000);
+        assert_eq!(cluster.places().len(), 6, "{old} to {new}");
+    }
 }

@@ -6,6 +6,7 @@ use super::describing::{drain, label};
 use super::rolling::{update, version};
 use super::*;
 use crate::Core;
+use crate::view::Ended;
 
 fn global(spec: JobSpec) -> JobSpec {
     let mut spec = JobSpec { global: true, ..spec };
@@ -123,5 +124,6 @@ fn no_copy_goes_for_one_that_its_own_node_cannot_run() {
         cluster.run(30_000);
         let updating = cluster.cores[0].job_view(&job()).and_then(|it| it.updating);
         assert_eq!((nodes(&cluster), updating.map(|it| it.stuck)), (vec![0, 1, 2], Some(true)));
+        assert_eq!(cluster.cores[0].task_views(&job(), Ended::Hidden).len(), 3);
     }
 }
