@@ -171,7 +171,7 @@ fn spoil(dice: &mut Dice, job: &mut Value) -> &'static str {
         }
         22 => {
             let port =
-                dice.of(&[json!({"host": 0, "container": 80}), json!({"host": 1, "container": 0})]);
+                dice.of(&[json!({"host": 0, "container": 0}), json!({"host": 1, "container": 0})]);
             container("ports", json!([port]), task);
             "ports"
         }

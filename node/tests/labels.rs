@@ -133,7 +133,12 @@ fn a_node_that_is_away_hears_from_anybody_what_was_said_of_it_and_heeds_it_once(
 fn all_hear_what_a_node_has_left_until_it_is_lost() {
     let hosts = cluster(2);
     hosts[0].run(&["node", "resource", "h2", "port=31000-31009"]).ok();
-    serve(&hosts[0], "door", "1", &["--generic-resource", "port=3"]);
+    serve(
+        &hosts[0],
+        "door",
+        "1",
+        &["--generic-resource", "port=3", "--constraint", "node.hostname==h2"],
+    );
     let seen = || hosts[0].json(&["node", "inspect", "h2"]);
     until("the other one knows what is left, and how far it is", || {
         let said = seen()["details"].take();
