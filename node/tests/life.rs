@@ -65,16 +65,16 @@ fn a_task_is_asked_at_its_port_and_may_be_spared() {
 #[test]
 fn each_task_is_told_its_own_part_of_what_a_node_is_said_to_have() {
     let hosts = cluster(2);
-    let run = "run -d --name web --replicas 3 --generic-resource port=1 --exec";
-    shell(&hosts[0], run, "echo at $STARLING_RESOURCE_PORT; sleep 1000").ok();
-    assert!(hosts[0].run(&["why", "web"]).ok().contains("it has no resource port"));
-    let said = hosts[0].run(&["node", "resource", "h2", "port=31000-31001", "disk=2g"]).ok();
-    assert_eq!(said, "h2: disk=2g  port=31000-31001\n");
+    let run = "run -d --name web --replicas 3 --generic-resource vlan=1 --exec";
+    shell(&hosts[0], run, "echo at $STARLING_RESOURCE_VLAN; sleep 1000").ok();
+    assert!(hosts[0].run(&["why", "web"]).ok().contains("it has no resource vlan"));
+    let said = hosts[0].run(&["node", "resource", "h2", "vlan=3100-3101", "disk=2g"]).ok();
+    assert_eq!(said, "h2: disk=2g  vlan=3100-3101\n");
     until("two have one each", || {
         let logs = hosts[0].run(&["logs", "web"]).out;
-        logs.contains("at 31000") && logs.contains("at 31001")
+        logs.contains("at 3100") && logs.contains("at 3101")
     });
-    until("the third waits", || hosts[0].run(&["why", "web"]).out.contains("port 0 < 1"));
+    until("the third waits", || hosts[0].run(&["why", "web"]).out.contains("vlan 0 < 1"));
     assert_eq!(shell(&hosts[0], "run --near web --exec", "echo $STARLING_NODE").ok(), "h2\n");
     assert_eq!(shell(&hosts[1], "run --avoid web --exec", "echo $STARLING_NODE").ok(), "h1\n");
 }
