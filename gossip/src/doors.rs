@@ -1,8 +1,7 @@
 //! Streams for requests: one byte of greeting says that the other side took it.
 //!
-//! The stream library drops inbound streams silently when many come at once,
-//! so an opener counts a stream as open only when it was greeted, and tries
-//! again where it was not. A node that cannot take more greets nobody.
+//! A node that cannot take more greets nobody, so an opener counts a stream as
+//! open only when it was greeted, and tries again where it was not.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -12,13 +11,14 @@ use std::time::Duration;
 use futures::StreamExt as _;
 use gossip_core::id::NodeId;
 use libp2p::PeerId;
-use libp2p_stream::{Control, IncomingStreams};
+use libp2p_stream::Control;
 use rand::RngExt as _;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::sync::{Semaphore, mpsc};
 use tokio::task::JoinSet;
 use tokio::time::timeout;
 
+use crate::backlog::Incoming;
 use crate::names;
 use crate::stream::PeerStream;
 use crate::swarm::HTTP_PROTOCOL;
@@ -36,11 +36,8 @@ const PATIENCE: Duration = Duration::from_secs(5);
 const PAUSE_MIN: Duration = Duration::from_millis(5);
 const PAUSE_MAX: Duration = Duration::from_millis(200);
 
-/// Accepts and greets; does nothing else in its own task, so that none is missed.
-pub(crate) async fn accept(
-    mut incoming: IncomingStreams,
-    streams: mpsc::Sender<(NodeId, PeerStream)>,
-) {
+/// Accepts and greets; does nothing else in its own task, so that none waits.
+pub(crate) async fn accept(mut incoming: Incoming, streams: mpsc::Sender<(NodeId, PeerStream)>) {
     let mut places = BTreeMap::<NodeId, Arc<Semaphore>>::new();
     let mut greeters = JoinSet::new();
     loop {

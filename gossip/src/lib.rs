@@ -19,6 +19,7 @@
 mod address;
 mod alarm;
 mod api;
+mod backlog;
 mod book;
 mod budget;
 mod copy;

@@ -21,11 +21,12 @@ use gossip_core::id::{ClusterId, NodeId};
 use gossip_core::log::LogId;
 use gossip_core::wire::{Frame, HEADER_BYTES, Header};
 use libp2p::PeerId;
-use libp2p_stream::{Control, IncomingStreams};
+use libp2p_stream::Control;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::sync::{Semaphore, mpsc};
 use tokio::task::JoinSet;
 
+use crate::backlog::Incoming;
 use crate::budget::{Budget, Rate};
 use crate::names;
 use crate::scribe::Order;
@@ -180,7 +181,7 @@ pub(crate) struct Intake {
 }
 
 /// Accepts frame streams; does nothing but hand them to readers of its own.
-pub(crate) async fn accept(mut incoming: IncomingStreams, intake: Intake) {
+pub(crate) async fn accept(mut incoming: Incoming, intake: Intake) {
     let mut voices = BTreeMap::<PeerId, Arc<Voice>>::new();
     let mut readers = JoinSet::new();
     loop {

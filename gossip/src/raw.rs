@@ -20,9 +20,10 @@ use libp2p::core::muxing::{StreamMuxerBox, StreamMuxerExt as _, SubstreamBox};
 use libp2p::core::transport::{DialOpts, PortUse};
 use libp2p::core::{Endpoint, Transport as _};
 use libp2p::swarm::{SwarmEvent, dial_opts};
-use libp2p_stream::{Control, IncomingStreams};
+use libp2p_stream::Control;
 use tokio::task::JoinSet;
 
+use crate::backlog::Incoming;
 use crate::gatekeeper::Gatekeeper;
 use crate::names;
 use crate::stream::PeerStream;
@@ -35,7 +36,7 @@ const PATIENCE: Duration = Duration::from_secs(10);
 pub struct Raw {
     peer: PeerId,
     control: Control,
-    incoming: IncomingStreams,
+    incoming: Incoming,
     _running: JoinSet<()>,
 }
 
@@ -55,9 +56,8 @@ impl Raw {
         let gatekeeper = Arc::new(Gatekeeper::new(key));
         gatekeeper.settle(cluster, chain);
         let keypair = names::keypair(key).map_err(io::Error::other)?;
-        let mut swarm = swarm::build(&keypair, gatekeeper, Door::new().0, false)?;
-        let mut control = swarm.behaviour().streams.new_control();
-        let incoming = control.accept(PEER_PROTOCOL).map_err(io::Error::other)?;
+        let (mut swarm, inbound) = swarm::build(&keypair, gatekeeper, Door::new().0, false)?;
+        let control = swarm.behaviour().streams.new_control();
         let address = address.parse().map_err(io::Error::other)?;
         let dial =
             dial_opts::DialOpts::unknown_peer_id().address(address).allocate_new_port().build();
@@ -78,7 +78,7 @@ impl Raw {
             .map_err(|_elapsed| io::Error::from(io::ErrorKind::TimedOut))??;
         let mut running = JoinSet::new();
         running.spawn(swarm.for_each(|_event| std::future::ready(())));
-        Ok(Self { peer, control, incoming, _running: running })
+        Ok(Self { peer, control, incoming: inbound.frames, _running: running })
     }
 
     /// Who answered.

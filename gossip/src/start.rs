@@ -42,7 +42,7 @@ use crate::listen::listen;
 use crate::names;
 use crate::scribe::{self, Author, Scribe};
 use crate::suspects::Suspects;
-use crate::swarm::{self, Behaviour, BehaviourEvent, HTTP_PROTOCOL, PEER_PROTOCOL};
+use crate::swarm::{self, Behaviour, BehaviourEvent, Inbound};
 use crate::sync::Sync;
 use crate::watch::{Door, Watcher};
 
@@ -181,7 +181,8 @@ pub async fn start(config: Config, key: Key, purpose: Purpose) -> Result<Started
     let keypair = names::keypair(&key).map_err(std::io::Error::other)?;
     let (door, watchers) = Door::new();
     let on_lan = config.mdns && config.listen.iter().any(|socket| !socket.ip().is_loopback());
-    let mut swarm = swarm::build(&keypair, Arc::clone(&gatekeeper), Arc::clone(&door), on_lan)?;
+    let (mut swarm, inbound) =
+        swarm::build(&keypair, Arc::clone(&gatekeeper), Arc::clone(&door), on_lan)?;
     let mut early = Vec::new();
     let listening = listen(&mut swarm, &config.listen, &mut early).await?;
 
@@ -238,7 +239,7 @@ pub async fn start(config: Config, key: Key, purpose: Purpose) -> Result<Started
     let author = Author { key, cluster: membership.cluster, chain: membership.chain.clone(), log };
     let scribe = Scribe::new(author.clone(), journal, knowledge, notice, config.tombstones);
     gatekeeper.settle(membership.cluster, membership.chain.clone());
-    let parts = Parts { swarm, early, gatekeeper, scribe, author, synced, door, watchers };
+    let parts = Parts { swarm, inbound, early, gatekeeper, scribe, author, synced, door, watchers };
     let (gossip, events) = assemble(parts, &membership, &past, reach)?;
     if let Some(addresses) = leads {
         gossip.seek(addresses).await;
@@ -317,6 +318,7 @@ pub(crate) fn learn(
 
 struct Parts {
     swarm: Swarm<Behaviour>,
+    inbound: Inbound,
     early: Vec<SwarmEvent<BehaviourEvent>>,
     gatekeeper: Arc<Gatekeeper>,
     scribe: Scribe,
@@ -333,7 +335,8 @@ fn assemble(
     past: &[(LogId, Update)],
     reach: Reach,
 ) -> Result<(Gossip, mpsc::Receiver<Event>), StartError> {
-    let Parts { mut swarm, early, gatekeeper, scribe, author, synced, door, watchers } = parts;
+    let Parts { mut swarm, inbound, early, gatekeeper, scribe, author, synced, door, watchers } =
+        parts;
     let (orders, orders_taken) = mpsc::channel(scribe::ORDERS_MAX);
     let (reports_made, reports) = mpsc::channel(scribe::REPORTS_MAX);
     let (commands_made, commands) = mpsc::channel(feed::COMMANDS_MAX);
@@ -344,9 +347,7 @@ fn assemble(
 
     // Members that relay tell these to whom they relay.
     reach.own().for_each(|address| swarm.add_external_address(address.clone()));
-    let mut control = swarm.behaviour().streams.new_control();
-    let frames = control.accept(PEER_PROTOCOL).map_err(std::io::Error::other)?;
-    let requests = control.accept(HTTP_PROTOCOL).map_err(std::io::Error::other)?;
+    let control = swarm.behaviour().streams.new_control();
     let intake = Intake {
         cluster: author.cluster,
         heard: heard_made,
@@ -355,8 +356,8 @@ fn assemble(
         verified: Arc::default(),
     };
     let mut tasks = JoinSet::new();
-    tasks.spawn(link::accept(frames, intake));
-    tasks.spawn(doors::accept(requests, streams_made));
+    tasks.spawn(link::accept(inbound.frames, intake));
+    tasks.spawn(doors::accept(inbound.requests, streams_made));
 
     let now = Instant::now();
     let bootstrap = membership.bootstrap.iter().filter_map(|text| text.parse().ok()).collect();

@@ -19,6 +19,7 @@ use libp2p::identity::Keypair;
 use libp2p::swarm::{self, NetworkBehaviour, Swarm};
 use libp2p::{PeerId, StreamProtocol, noise, quic, relay, tcp, yamux};
 
+use crate::backlog::{Backlog, Incoming};
 use crate::curt::Curt;
 use crate::gate;
 use crate::gatekeeper::Gatekeeper;
@@ -64,7 +65,16 @@ pub(crate) struct Behaviour {
     relay: relay::Behaviour,
     relayed: relay::client::Behaviour,
     lan: Lan,
+    frames: Backlog,
+    requests: Backlog,
+    /// Only opens streams.
     pub(crate) streams: libp2p_stream::Behaviour,
+}
+
+/// The streams that members open to a swarm.
+pub(crate) struct Inbound {
+    pub(crate) frames: Incoming,
+    pub(crate) requests: Incoming,
 }
 
 /// Makes a swarm whose every connection passed the gate; watches leave it by the `door`. On a `lan`
@@ -74,7 +84,7 @@ pub(crate) fn build(
     gatekeeper: Arc<Gatekeeper>,
     door: Arc<Door>,
     lan: bool,
-) -> Result<Swarm<Behaviour>, io::Error> {
+) -> Result<(Swarm<Behaviour>, Inbound), io::Error> {
     let me = keypair.public().to_peer_id();
     let (through_others, relayed) = relay::client::new(me);
     let transport = secure(through_others, keypair)?
@@ -85,8 +95,8 @@ pub(crate) fn build(
     let config = swarm::Config::with_tokio_executor()
         .with_idle_connection_timeout(IDLE)
         .with_dial_concurrency_factor(NonZeroU8::MIN.saturating_add(3));
-    let behaviour = behaviour(me, relayed, Lan::new(me, lan));
-    Ok(Swarm::new(transport, behaviour, me, config))
+    let (behaviour, inbound) = behaviour(me, relayed, Lan::new(me, lan));
+    Ok((Swarm::new(transport, behaviour, me, config), inbound))
 }
 
 /// Connections whose keys are proven, and nothing else: what lies before the gate.
@@ -138,7 +148,7 @@ fn relay_config() -> relay::Config {
     }
 }
 
-fn behaviour(me: PeerId, relayed: relay::client::Behaviour, lan: Lan) -> Behaviour {
+fn behaviour(me: PeerId, relayed: relay::client::Behaviour, lan: Lan) -> (Behaviour, Inbound) {
     let limits = ConnectionLimits::default()
         .with_max_established_per_peer(Some(CONNECTIONS_PER_PEER_MAX))
         .with_max_established(Some(CONNECTIONS_MAX))
@@ -148,14 +158,19 @@ fn behaviour(me: PeerId, relayed: relay::client::Behaviour, lan: Lan) -> Behavio
     // Said once: left to itself it tells all connections whenever this node comes to an address
     // or loses the last, and those that go through a third panic at that.
     relay.set_status(Some(relay::Status::Enable));
-    Behaviour {
+    let (of_frames, frames) = Backlog::of(PEER_PROTOCOL);
+    let (of_requests, requests) = Backlog::of(HTTP_PROTOCOL);
+    let behaviour = Behaviour {
         limits: connection_limits::Behaviour::new(limits),
         threshold: Threshold::default(),
         relay,
         relayed,
         lan,
+        frames: of_frames,
+        requests: of_requests,
         streams: libp2p_stream::Behaviour::new(),
-    }
+    };
+    (behaviour, Inbound { frames, requests })
 }
 
 #[cfg(test)]

@@ -1,7 +1,7 @@
 //! Swarms alone, over real sockets: whom they take, and how often.
 
-use futures::StreamExt as _;
 use futures::future::select_all;
+use futures::{FutureExt as _, StreamExt as _};
 use gossip_core::grant::{Chain, Role};
 use gossip_core::sign::Key;
 use libp2p::Multiaddr;
@@ -10,6 +10,7 @@ use libp2p::swarm::dial_opts::DialOpts;
 use libp2p::swarm::{ListenError, SwarmEvent};
 
 use super::*;
+use crate::backlog::WAITING_MAX;
 use crate::names;
 
 type Said = SwarmEvent<BehaviourEvent>;
@@ -25,11 +26,13 @@ fn admit(gatekeeper: &Gatekeeper, number: u8, founder: u8) {
     gatekeeper.settle(cluster, chain.expect("a short chain"));
 }
 
-fn member(number: u8, founder: u8) -> (Swarm<Behaviour>, Arc<Gatekeeper>) {
+fn member(number: u8, founder: u8) -> (Swarm<Behaviour>, Arc<Gatekeeper>, Inbound) {
     let gatekeeper = Arc::new(Gatekeeper::new(&key(number)));
     admit(&gatekeeper, number, founder);
     let keypair = names::keypair(&key(number)).expect("a key");
-    (build(&keypair, Arc::clone(&gatekeeper), Door::new().0, false).expect("built"), gatekeeper)
+    let (swarm, inbound) =
+        build(&keypair, Arc::clone(&gatekeeper), Door::new().0, false).expect("built");
+    (swarm, gatekeeper, inbound)
 }
 
 /// Runs all until one of them says what is looked for.
@@ -80,7 +83,7 @@ fn anywhere() -> Multiaddr {
 
 #[tokio::test]
 async fn a_relay_that_lets_a_stranger_in_does_not_bring_it_past_the_gate() {
-    let (relay, gate_of_relay) = member(1, 100);
+    let (relay, gate_of_relay, _) = member(1, 100);
     let mut all = [relay, member(2, 100).0, member(3, 100).0, member(4, 200).0];
     let relay = listen(&mut all, 0, anywhere()).await;
     all[0].add_external_address(relay.clone());
@@ -106,4 +109,30 @@ async fn one_member_gets_so_many_connections_and_others_get_theirs_all_the_same(
     let refused = dial(&mut all, (1, 0), &at).await;
     assert!(matches!(refused, Err(ListenError::Denied { .. })), "{refused:?}");
     dial(&mut all, (2, 0), &at).await.expect("another member");
+}
+
+#[tokio::test]
+async fn streams_wait_for_a_task_that_is_late_and_one_who_opens_too_many_loses_only_its_own() {
+    let (late, _, mut inbound) = member(1, 100);
+    let mut all = [late, member(2, 100).0, member(3, 100).0];
+    let at = listen(&mut all, 0, anywhere()).await;
+    let [to, greedy, modest] = all.each_ref().map(|it| *it.local_peer_id());
+    let mut open = Vec::new();
+    for (who, count) in [(1, WAITING_MAX + 10), (2, 1)] {
+        let options = DialOpts::unknown_peer_id().address(at.clone()).build();
+        all[who].dial(options).expect("dials");
+        until(&mut all, who, |it| matches!(it, Said::ConnectionEstablished { .. }).then_some(()))
+            .await;
+        let mut control = all[who].behaviour().streams.new_control();
+        for _ in 0..count {
+            tokio::select! {
+                stream = control.open_stream(to, PEER_PROTOCOL) => open.push(stream.expect("opens")),
+                () = until(&mut all, 0, |_| None) => {}
+            }
+        }
+    }
+    let waiting = std::iter::from_fn(|| inbound.frames.next().now_or_never()?);
+    let from: Vec<_> = waiting.map(|(peer, _)| peer).collect();
+    let counts = [greedy, modest].map(|peer| from.iter().filter(|it| **it == peer).count());
+    assert_eq!(counts, [WAITING_MAX + 1, 1]);
 }
