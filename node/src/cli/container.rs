@@ -410,6 +410,8 @@ mod tests {
             ("8080:80", vec![port(None, 8080, 80, false)]),
             ("127.0.0.1:53:53/udp", vec![port(Some("127.0.0.1"), 53, 53, true)]),
             ("80", vec![port(None, 0, 80, false)]),
+            ("0:80", vec![port(None, 0, 80, false)]),
+            ("80-81", vec![port(None, 0, 80, false), port(None, 0, 81, false)]),
             ("127.0.0.1::80/udp", vec![port(Some("127.0.0.1"), 0, 80, true)]),
             ("[::1]:53:53", vec![port(Some("::1"), 53, 53, false)]),
             ("82-83:80-81", vec![port(None, 82, 80, false), port(None, 83, 81, false)]),
