@@ -46,6 +46,7 @@ use crate::watch::Watcher;
 mod adverts;
 mod beating;
 mod bulletins;
+mod doubting;
 mod echoes;
 mod errands;
 mod meeting;
@@ -143,6 +144,7 @@ struct Connection {
     /// When it last did not have to speak by itself; and since when it owes an answer then.
     quiet: Instant,
     awaited: Option<Instant>,
+    doubting: doubting::Doubting,
     /// What it was told that this node needs it for.
     need: Need,
     /// How often it was told what this node has free now.
@@ -154,6 +156,11 @@ struct Connection {
 }
 
 impl Connection {
+    /// Whether a way to its peer has just been made.
+    fn is_new(&self, now: Instant) -> bool {
+        self.ways.values().any(|way| now < way.since + SIMULTANEOUS)
+    }
+
     /// Whether its peer is reached through other members alone.
     fn is_far(&self) -> bool {
         self.ways.values().all(Way::is_far)

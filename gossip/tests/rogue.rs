@@ -4,8 +4,8 @@ mod support;
 
 use gossip::raw::Raw;
 use gossip::{Event, Purpose};
-use gossip_core::fact::Record;
-use gossip_core::grant::Chain;
+use gossip_core::fact::{NodeCard, Record};
+use gossip_core::grant::{Chain, Role};
 use gossip_core::id::{ContentHash, JobId};
 use gossip_core::intent::Edit;
 use gossip_core::log::{Batch, LogId};
@@ -18,21 +18,19 @@ use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 
 const JOB: JobId = JobId::new([3; 16]);
 
-/// A member's key, chain and card; the member itself is gone.
+/// A member's key, chain and card. No agent ever had them, so none is thought to have ended.
 struct Rogue {
     key: Key,
     chain: Chain,
-    card: gossip_core::fact::NodeCard,
+    card: NodeCard,
 }
 
 async fn cluster_with_rogue() -> (Node, Rogue) {
-    let mut a = Node::new(Purpose::Found).await;
-    let b = Node::join(a.invite(1).await).await;
-    let (id, chain, card) = (b.id(), b.chain.clone(), b.card());
-    a.sees(id).await;
-    let dir = b.stop().await;
-    a.until(|event| matches!(event, Event::PeerDown(_))).await;
-    let key = gossip::load_identity(dir.path()).expect("identity");
+    let a = Node::new(Purpose::Found).await;
+    let founder = gossip::load_identity(a.dir.as_ref().expect("its own").path()).expect("identity");
+    let key = Key::from_seed([33; 32]);
+    let chain = a.chain.extend(&founder, &a.cluster, key.id(), Role::Member, 1).expect("short");
+    let card = NodeCard::of("rogue".to_owned(), chain.clone());
     (a, Rogue { key, chain, card })
 }
 
@@ -207,5 +205,34 @@ async fn a_stranger_is_turned_away_at_the_gate() {
     let events = a.quiet().await;
     assert!(!events.iter().any(|event| matches!(event, Event::PeerUp(_))), "{events:?}");
     assert!(a.gossip.peers().is_empty());
+    a.stop().await;
+}
+
+/// No watch is open on a rogue, as on an agent that ends just after it was met, or behind a NAT.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_next_agent_is_let_in_at_its_first_try_where_nobody_saw_the_last_one_end() {
+    let (mut a, rogue) = cluster_with_rogue().await;
+    let mut last = rogue.connect(&mut a).await;
+    still_works(&mut a, &mut last, 1).await;
+    let mut next = rogue.connect(&mut a).await;
+    still_works(&mut a, &mut next, 2).await;
+    a.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn an_agent_that_is_heard_keeps_its_place_however_late_it_answers() {
+    let (mut a, rogue) = cluster_with_rogue().await;
+    let mut first = rogue.connect(&mut a).await;
+    let (member, address) = ((a.cluster, rogue.chain.clone()), a.addresses[0].clone());
+    let mut second = std::pin::pin!(Raw::connect(&rogue.key, member, &address));
+    let mut beat = tokio::time::interval(gossip_core::watch::TICK);
+    let second = loop {
+        tokio::select! {
+            second = &mut second => break second,
+            _ = beat.tick() => still_works(&mut a, &mut first, 1).await,
+        }
+    };
+    assert!(second.is_err(), "both are let in");
+    still_works(&mut a, &mut first, 2).await;
     a.stop().await;
 }

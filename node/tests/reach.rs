@@ -16,6 +16,9 @@ use spaces::{Spaces, skipped};
 /// How long a move may be felt: a lost connection is not found out sooner where it must be.
 const NOTICED_WITHIN: Duration = Duration::from_secs(10);
 
+/// Longer than it takes for a silent member's work to run elsewhere.
+const MOVED_WITHIN: Duration = Duration::from_secs(8);
+
 /// What a gateway does with the ports of those behind it.
 #[derive(Clone, Copy)]
 enum Ports {
@@ -138,6 +141,49 @@ fn two_that_cannot_reach_each_other_work_through_a_third_and_outlive_a_move() {
         let log = std::fs::read_to_string(spaces.data(host).join("agent.log")).expect("a log");
         assert!(!log.contains("panicked"), "{host}: {log}");
     }
+}
+
+/// Crashes and starts one agent after the other, of which most cannot dial or watch each other.
+fn crashes_move_nothing(test: &str, ports: Ports, over: &str) {
+    let spaces = match homes(test, ports) {
+        Ok(spaces) => spaces,
+        Err(reason) => return skipped(&reason),
+    };
+    spaces.ok("open", &["up"]);
+    for home in ["home1", "home2"] {
+        spaces.join(home, "open");
+    }
+    let way = ("home2".to_owned(), over.to_owned());
+    let are_connected = |spaces: &Spaces| ways(spaces, "home1").contains(&way);
+    spaces.until("they are connected", are_connected);
+    spaces.ok("open", &["run", "-d", "--replicas", "3", "--exec", "--", "sleep", "1d"]);
+    let tasks = |spaces: &Spaces| spaces.ok("open", &["ps", "--all"]);
+    spaces.until("all run", |spaces| tasks(spaces).matches("running").count() == 3);
+    for host in ["open", "home1"] {
+        let status: Value =
+            serde_json::from_str(&spaces.ok(host, &["--json", "status"])).expect("JSON");
+        spaces.exec(host, &["sh", "-c", &format!("kill -9 {}", status["pid"])]).expect("killed");
+        spaces.until("it is gone", |spaces| !spaces.starling(host, &["ps"]).status.success());
+        spaces.ok(host, &["up"]);
+        let back = Instant::now();
+        spaces.until("all had time to take it amiss", |spaces| {
+            let tasks = tasks(spaces);
+            assert_eq!(tasks.lines().count(), 4, "after a crash of {host}: {tasks}");
+            back.elapsed() > MOVED_WITHIN
+        });
+        spaces.until("they are connected again", are_connected);
+        assert_eq!(tasks(&spaces).matches("running").count(), 3, "{}", tasks(&spaces));
+    }
+}
+
+#[test]
+fn a_crash_of_an_agent_moves_no_work_among_those_who_met_outside() {
+    crashes_move_nothing("crash-met", Ports::Kept, "quic");
+}
+
+#[test]
+fn a_crash_of_an_agent_moves_no_work_among_those_who_are_relayed_to() {
+    crashes_move_nothing("crash-far", Ports::Random, "relay");
 }
 
 /// Whether the first host of a pair is connected with the other itself.

@@ -33,8 +33,8 @@ use vitals::{address, answers, log, rss_kib};
 /// How long others are kept busy.
 const FLOOD: Duration = Duration::from_secs(5);
 
-/// How often a member says that it is there, at least.
-const BEAT: Duration = Duration::from_millis(500);
+/// How often a rogue says that it is there: as one that answers when it is doubted.
+const BEAT: Duration = gossip_core::watch::TICK;
 
 /// How long a test watches that something does not happen.
 const A_WHILE: Duration = Duration::from_secs(2);

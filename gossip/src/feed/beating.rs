@@ -50,7 +50,7 @@ impl Feed {
             let nodes: Vec<_> = self.connections.keys().copied().collect();
             nodes.into_iter().for_each(|node| self.watch(Input::Heard(node)));
         }
-        self.ticked = now;
+        let before = std::mem::replace(&mut self.ticked, now);
         self.tick_watch(now);
         let is_quiet =
             self.watching.watch.has_skimmed() && !self.is_stirred() && !self.is_short_of_peers;
@@ -59,6 +59,7 @@ impl Feed {
             self.look_where(now, swarm);
             self.tick_errands(now);
             self.tell_needs(now, swarm);
+            self.settle_doubts(before..now, swarm);
             self.publish_if_due(now);
         }
         let is_beat = self.watching.second(now) != self.watching.second(self.beat);

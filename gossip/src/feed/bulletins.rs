@@ -290,9 +290,11 @@ impl Feed {
             true => !(watch.is_near(node) && watch.vouches_for(node)),
             false => self.watching.thinks_gone(node),
         };
+        let is_reached =
+            |node: &_| self.connections.get(node).is_some_and(|it| !it.doubting.is_open());
         if watch.is_unheard() {
             UNHEARD
-        } else if self.book.is_apart(now, |it| self.connections.contains_key(it) || is_spared(it)) {
+        } else if self.book.is_apart(now, |it| is_reached(it) || is_spared(it)) {
             PASSED_ON
         } else {
             times(EACH_ITS_TURN, self.bulletins.board.members().max(1))

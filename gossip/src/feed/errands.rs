@@ -20,7 +20,7 @@ use gossip_core::wire::Frame;
 use libp2p::swarm::Swarm;
 use tokio::sync::oneshot;
 
-use super::{Connection, Feed, SIMULTANEOUS, peers};
+use super::{Connection, Feed, peers};
 use crate::swarm::Behaviour;
 
 /// A connection is kept for so long after its last use: who placed work once mostly does again.
@@ -172,14 +172,13 @@ impl Feed {
     pub(super) fn tell_needs(&mut self, now: Instant, swarm: &mut Swarm<Behaviour>) {
         let (watch, mut changed) = (&self.watching.watch, Vec::new());
         for (node, peer) in &mut self.connections {
-            let is_new = peer.ways.values().any(|way| now < way.since + SIMULTANEOUS);
+            let is_new = peer.is_new(now);
             let is_used = is_new || self.reach.is_relay(node) || self.errands.needs(node);
             let need = watch.need_of(node).max(if is_used { Need::Work } else { Need::Nothing });
             if std::mem::replace(&mut peer.need, need) != need {
                 changed.push((*node, need));
             }
-            // Neighbours are dialed by one that starts again; for the others nothing tells that
-            // their connection leads nowhere.
+            // Work would be sent where it leads nowhere. Neighbours are asked first (`doubting`).
             let is_stale = !is_new && need < Need::News && self.watching.has_restarted(node);
             if is_stale || need.max(watch.need_at(node)) == Need::Nothing {
                 peers::disconnect(node, swarm);

@@ -23,6 +23,7 @@ use crate::names;
 use crate::nuisance::Line;
 use crate::swarm::{Behaviour, BehaviourEvent};
 
+use super::doubting::Doubting;
 use super::echoes::Echoes;
 use super::serving::Serving;
 use super::{Connection, Feed, Inlets, SIMULTANEOUS, Way};
@@ -123,6 +124,7 @@ impl Feed {
                 heard: now,
                 quiet: now,
                 awaited,
+                doubting: Doubting::default(),
                 need,
                 adverts: 0,
                 serving,
@@ -146,6 +148,7 @@ impl Feed {
         let (dialed, seen_at) = (endpoint.is_dialer(), address::ip_of(&remote));
         let way = Way { life, dialed, address: remote, transport, since: now, is_dead: false };
         connection.ways.insert(id, way);
+        connection.doubting = Doubting::default();
         self.note(&node);
         if is_new {
             self.book.reset(&node, transport, now, &mut rand::rng());

@@ -25,6 +25,10 @@ impl Feed {
         match doubt {
             Doubt::Ask(node, number) if self.connections.contains_key(&node) => {
                 self.send(&node, &Frame::Doubted(number));
+                // A copy that knocks without end would meet a silent second one day.
+                if !self.gatekeeper.has_twin(&node) {
+                    self.doubt(&node, Instant::now());
+                }
             }
             // It passed the gate, and nothing came of it.
             Doubt::Ask(node, _) => self.gatekeeper.left(&node),

@@ -13,7 +13,7 @@ use gossip_core::id::{ContentHash, NodeId};
 use gossip_core::log::LogId;
 use gossip_core::moment::Moment;
 use gossip_core::watch::statement::Signed;
-use gossip_core::watch::{Effect, Input, Opinion, Seen, Watch};
+use gossip_core::watch::{Cause, Effect, Input, Opinion, Seen, Watch};
 use gossip_core::wire::{Frame, Pass};
 use tokio::task::{AbortHandle, JoinSet};
 
@@ -83,6 +83,13 @@ impl Watching {
     /// Whether a later start of a member is known than the last one that was connected.
     pub(super) fn has_restarted(&self, node: &NodeId) -> bool {
         self.passes.get(node).is_some_and(|pass| Some(pass.log) < self.watch.life_of(node))
+    }
+
+    /// Whether the agent of a member that was connected last is thought to have ended.
+    pub(super) fn thinks_ended(&self, node: &NodeId) -> bool {
+        let opinion = self.watch.opinion(node);
+        matches!(opinion, Some(Opinion::Suspect(Cause::Ended) | Opinion::Dead(Cause::Ended)))
+            || self.has_restarted(node)
     }
 
     /// When the ring, or those who watch this node, want a tick.
@@ -202,6 +209,7 @@ impl Feed {
                 && let Some(there) = self.watching.opened.remove(&node)
             {
                 self.gatekeeper.ended(&node, there);
+                self.doubt(&node, now);
             }
             self.watch_at(at, Input::Watch(node, number, seen));
         }

@@ -5,7 +5,7 @@
 //!     ─▶ the one that is connected is asked whether it is there
 //!          ├─ it says so: who came is turned away
 //!          ├─ it is gone, or is known to have ended: who came is its next life
-//!          └─ silence: who came may try again, until either is clear
+//!          └─ no answer: who came may try again; the loop disconnects one that says nothing at all
 //! ```
 //!
 //! Who was turned away stays out for a while: the other one may only be starting again, and its
@@ -86,6 +86,11 @@ impl Gatekeeper {
         }
         let out = lock(&self.twins.out).get(node).copied();
         out.is_some_and(|(out, until)| !out.is_anothers(life) && Instant::now() < until)
+    }
+
+    /// Whether a second agent with that key was turned away lately.
+    pub(crate) fn has_twin(&self, node: &NodeId) -> bool {
+        lock(&self.twins.out).get(node).is_some_and(|(_, until)| Instant::now() < *until)
     }
 
     /// Asks a member that is connected whether it is there.

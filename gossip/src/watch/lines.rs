@@ -79,6 +79,10 @@ impl Lines {
         Ok(())
     }
 
+    pub(crate) fn is_open(&self, node: &NodeId) -> bool {
+        self.open.contains_key(node)
+    }
+
     pub(crate) fn hang(&mut self, node: &NodeId) {
         self.open.remove(node);
     }
