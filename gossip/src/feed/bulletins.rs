@@ -290,8 +290,10 @@ impl Feed {
             true => !(watch.is_near(node) && watch.vouches_for(node)),
             false => self.watching.thinks_gone(node),
         };
-        let is_reached =
-            |node: &_| self.connections.get(node).is_some_and(|it| !it.doubting.is_open());
+        // Among few nobody vouches for this node to the next agent of one that is doubted.
+        let is_reached = |node: &_| {
+            self.connections.get(node).is_some_and(|it| watch.is_sparse() || !it.doubting.is_open())
+        };
         if watch.is_unheard() {
             UNHEARD
         } else if self.book.is_apart(now, |it| is_reached(it) || is_spared(it)) {
