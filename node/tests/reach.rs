@@ -41,7 +41,7 @@ fn rules(ports: Ports) -> String {
     )
 }
 
-/// A host in the open, and two behind gateways of their own, which have the same address there.
+/// A member in the open, and two behind gateways of their own, which have the same address there.
 fn homes(test: &str, ports: Ports) -> Result<Spaces, String> {
     let spaces = Spaces::make(test, &["open", "gate1", "gate2", "home1", "home2"])?;
     for (gate, home, net) in [("gate1", "home1", 91), ("gate2", "home2", 92)] {
@@ -52,6 +52,10 @@ fn homes(test: &str, ports: Ports) -> Result<Spaces, String> {
         spaces.ip(gate, &format!("route add default via 10.{net}.0.1"))?;
         spaces.exec(gate, &["sh", "-c", "echo 1 > /proc/sys/net/ipv4/ip_forward"])?;
         spaces.exec(gate, &["nft", &rules(ports)])?;
+    }
+    spaces.ok("open", &["up"]);
+    for home in ["home1", "home2"] {
+        spaces.join(home, "open");
     }
     Ok(spaces)
 }
@@ -72,10 +76,6 @@ fn two_behind_gateways_that_keep_ports_meet_outside_and_need_no_third() {
         Ok(spaces) => spaces,
         Err(reason) => return skipped(&reason),
     };
-    spaces.ok("open", &["up"]);
-    for home in ["home1", "home2"] {
-        spaces.join(home, "open");
-    }
     let is_met = |spaces: &Spaces| {
         let met = |(from, to): (&str, &str)| {
             ways(spaces, from).contains(&(to.to_owned(), "quic".to_owned()))
@@ -95,10 +95,6 @@ fn two_that_cannot_reach_each_other_work_through_a_third_and_outlive_a_move() {
         Ok(spaces) => spaces,
         Err(reason) => return skipped(&reason),
     };
-    spaces.ok("open", &["up"]);
-    for home in ["home1", "home2"] {
-        spaces.join(home, "open");
-    }
     for (from, to) in [("home1", "home2"), ("home2", "home1")] {
         spaces.until("they are connected through the one in the open", |spaces| {
             ways(spaces, from).contains(&(to.to_owned(), "relay".to_owned()))
@@ -149,10 +145,6 @@ fn crashes_move_nothing(test: &str, ports: Ports, over: &str) {
         Ok(spaces) => spaces,
         Err(reason) => return skipped(&reason),
     };
-    spaces.ok("open", &["up"]);
-    for home in ["home1", "home2"] {
-        spaces.join(home, "open");
-    }
     let way = ("home2".to_owned(), over.to_owned());
     let are_connected = |spaces: &Spaces| ways(spaces, "home1").contains(&way);
     spaces.until("they are connected", are_connected);
