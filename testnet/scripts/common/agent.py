@@ -1,0 +1,71 @@
+"""A Starling agent with its own data directory and socket."""
+
+import json
+import sys
+from collections.abc import Sequence
+from pathlib import Path
+from typing import Any, Self
+
+from .command import Arg, Result, run
+from .images import image_archive, image_name
+
+
+class Agent:
+    """`with Agent(...) as agent` starts a one-node cluster, and stops it and its tasks on exit.
+
+    `flags` go to `starling up`. `prefix` wraps every command, for example in `ip netns exec`.
+    """
+
+    def __init__(
+        self,
+        binary: Path,
+        directory: Path,
+        name: str = "node",
+        flags: Sequence[str] = (),
+        prefix: Sequence[Arg] = (),
+    ) -> None:
+        directory.mkdir(parents=True, exist_ok=True)
+        self.binary = binary
+        self.name = name
+        self.flags = flags
+        self.prefix = prefix
+        self.data = directory / "data"
+        self.socket = directory / "api.sock"
+        self.env = {
+            "HOME": str(directory),
+            "STARLING_DATA": str(self.data),
+            "STARLING_SOCKET": str(self.socket),
+        }
+
+    def __enter__(self) -> Self:
+        self.up()
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        result = self.cli("down", "--stop-tasks", check=False)
+        if result.returncode != 0:
+            print(f"warning: cannot stop agent {self.name}: {result.stderr}", file=sys.stderr)
+
+    def up(self) -> None:
+        self.cli("up", "--name", self.name, "--mdns=false", *self.flags)
+
+    def cli(
+        self,
+        *args: Arg,
+        check: bool = True,
+        timeout: float = 120,
+        stdin: str = "",
+        cwd: Path | None = None,
+    ) -> Result:
+        """Run `starling ARGS` against this agent."""
+        argv = [*self.prefix, self.binary, *args]
+        return run(*argv, check=check, timeout=timeout, stdin=stdin, env=self.env, cwd=cwd)
+
+    def json(self, *args: Arg) -> Any:
+        """Run `starling ARGS --json` and parse its output."""
+        return json.loads(self.cli(*args, "--json").stdout)
+
+    def load(self, application: str) -> str:
+        """Load an application's image and return the image name."""
+        self.cli("image", "load", "-i", image_archive(application), timeout=600)
+        return image_name(application)
