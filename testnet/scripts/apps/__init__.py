@@ -1,0 +1,1 @@
+"""Runs real applications and uses each through its own client."""
