@@ -1,16 +1,14 @@
 //! Who gets in and who does not, over real sockets.
 
-mod support;
-
 use std::net::Ipv4Addr;
 
+use crate::support::{Node, in_an_hour, now, try_start};
 use gossip::{Event, JoinError, JournalError, Purpose, StartError};
 use gossip_core::grant::{Chain, Role};
 use gossip_core::invite::{Refused, Token};
 use gossip_core::moment::WallTime;
 use gossip_core::sign::Key;
 use gossip_core::wire::gate::Refusal;
-use support::{Node, in_an_hour, now, try_start};
 use tokio::io::copy_bidirectional;
 use tokio::net::{TcpListener, TcpStream};
 

@@ -1,17 +1,15 @@
 //! Some members on one host: what is appended on one is known to all, and
 //! merges whatever the order; what is gone is not lost.
 
-mod support;
-
 use std::collections::BTreeSet;
 
+use crate::support::{Node, SOON, now};
 use gossip::{Entry, Event, Purpose, Transport};
 use gossip_core::fact::Record;
 use gossip_core::id::{ContentHash, JobId};
 use gossip_core::intent::{Edit, JobIntent};
 use gossip_core::market;
 use gossip_core::slot::Generation;
-use support::{Node, SOON, now};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 
 const JOB: JobId = JobId::new([3; 16]);

@@ -1,10 +1,9 @@
 //! A member that is killed, in a process of its own, and one that falls silent.
 
-mod support;
-
 use std::io::{BufRead as _, BufReader};
 use std::process::{Child, Command, Stdio};
 
+use crate::support::{Node, now};
 use gossip::raw::Raw;
 use gossip::{Event, Purpose};
 use gossip_core::id::{ContentHash, JobId};
@@ -12,7 +11,6 @@ use gossip_core::intent::Edit;
 use gossip_core::invite::Token;
 use gossip_core::market;
 use gossip_core::slot::Generation;
-use support::{Node, now};
 
 const JOB: JobId = JobId::new([3; 16]);
 
@@ -53,7 +51,7 @@ async fn who_was_killed_comes_back_with_all_it_acknowledged() {
     let dir = tempfile::tempdir().expect("tempdir");
     let token = a.invite(1).await.to_text().expect("text");
     let mut child = Command::new(std::env::current_exe().expect("this test"))
-        .args(["--exact", "the_victim", "--ignored", "--nocapture"])
+        .args(["--exact", "crash::the_victim", "--ignored", "--nocapture"])
         .env("GOSSIP_TEST_TOKEN", token)
         .env("GOSSIP_TEST_DATA", dir.path())
         .stdout(Stdio::piped())

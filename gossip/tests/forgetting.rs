@@ -1,13 +1,12 @@
 //! What nobody needs any more goes, everywhere, and does not come back.
 
-mod support;
-
+use crate::support;
+use crate::support::{Node, now};
 use gossip::{Entry, Purpose};
 use gossip_core::fact::{Claim, Record};
 use gossip_core::id::{ContentHash, JobId};
 use gossip_core::intent::Edit;
 use gossip_core::slot::Generation;
-use support::{Node, now};
 
 const GONE: JobId = JobId::new([1; 16]);
 const LEFT: JobId = JobId::new([2; 16]);

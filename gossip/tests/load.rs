@@ -1,17 +1,16 @@
 //! Much at once, and slow or missing ways: bounded, and whole in the end.
 
-mod support;
-
 use std::collections::BTreeMap;
 use std::net::UdpSocket;
 
+use crate::support;
+use crate::support::Node;
 use gossip::{Entry, Event, Purpose, StartError, Transport};
 use gossip_core::fact::{OPEN_CLAIMS_MAX, Record};
 use gossip_core::id::{ContentHash, JobId};
 use gossip_core::intent::Edit;
 use gossip_core::slot::Generation;
 use gossip_core::spec::{JobKind, JobSpec, Program, TaskSpec};
-use support::Node;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 
 /// A job's spec of about `bytes` bytes.

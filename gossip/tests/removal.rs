@@ -1,7 +1,7 @@
 //! Members that are removed, over real sockets: gone at once, everywhere, for good.
 
-mod support;
-
+use crate::support;
+use crate::support::{Node, in_an_hour, try_start};
 use gossip::{Entry, Event, JoinError, Purpose, StartError};
 use gossip_core::fact::Grants;
 use gossip_core::grant::Role;
@@ -9,7 +9,6 @@ use gossip_core::id::NodeId;
 use gossip_core::invite::Refused;
 use gossip_core::moment::WallTime;
 use gossip_core::wire::gate::Refusal;
-use support::{Node, in_an_hour, try_start};
 
 fn removal(node: NodeId, grants: Grants) -> Vec<Entry> {
     vec![Entry::Remove { node, grants, at: WallTime(1) }]

@@ -1,7 +1,7 @@
 //! A member that does not behave, and a stranger: neither hurts the others.
 
-mod support;
-
+use crate::support;
+use crate::support::{Node, now};
 use gossip::raw::Raw;
 use gossip::{Event, Purpose};
 use gossip_core::fact::{NodeCard, Record};
@@ -13,7 +13,6 @@ use gossip_core::market;
 use gossip_core::sign::Key;
 use gossip_core::slot::Generation;
 use gossip_core::wire::Frame;
-use support::{Node, now};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 
 const JOB: JobId = JobId::new([3; 16]);

@@ -1,9 +1,6 @@
 //! Who belongs to a cluster, through the shipped binary: invited, revoked, removed.
 
-#[allow(dead_code, reason = "each test file uses a part of it")]
-mod support;
-
-use support::{Host, Told, cluster, is_alive, kill, processes_of, reaches, until};
+use crate::support::{Host, Told, cluster, is_alive, kill, processes_of, reaches, until};
 
 /// The states that a host gives the nodes it lists, former ones too: `h1 ready, h2 removed`.
 fn states(host: &Host) -> String {

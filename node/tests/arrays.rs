@@ -1,12 +1,9 @@
 //! Arrays with more tasks than run at once, with real agents.
 
-#[allow(dead_code, reason = "each test file uses a part of it")]
-mod support;
-
 use std::fs;
 use std::os::unix::fs::PermissionsExt as _;
 
-use support::{Host, cluster, until};
+use crate::support::{Host, cluster, until};
 
 fn run(host: &Host, flags: &str, command: &[&str]) {
     let flags: Vec<_> = flags.split(' ').collect();

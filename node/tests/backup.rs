@@ -1,11 +1,8 @@
 //! A host that is lost and comes back from a backup, through the shipped binary.
 
-#[allow(dead_code, reason = "each test file uses a part of it")]
-mod support;
-
 use std::os::unix::fs::PermissionsExt as _;
 
-use support::{Host, cluster, until};
+use crate::support::{Host, cluster, until};
 
 #[test]
 fn a_restored_host_is_the_one_it_was_and_hears_what_it_did_since() {

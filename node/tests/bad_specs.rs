@@ -5,11 +5,8 @@
 //! as JSON to a running agent, and as words to the command. The generator has a seed, so that
 //! every run tries the same jobs.
 
-#[allow(dead_code, reason = "each test file uses a part of it")]
-mod support;
-
+use crate::support::{Host, cluster, post};
 use serde_json::{Value, json};
-use support::{Host, cluster, post};
 
 /// How many jobs are tried as JSON.
 const JOBS: usize = 1000;

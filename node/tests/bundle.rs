@@ -1,17 +1,12 @@
 //! Bundles between clusters that never met, as users carry them: the shipped binary, a file,
 //! and nothing else in common.
 
-#[allow(dead_code, reason = "each test file uses a part of it")]
-#[path = "support/image.rs"]
-mod image;
-#[allow(dead_code, reason = "each test file uses a part of it")]
-mod support;
-
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
-use support::{Host, Told, until};
+use crate::support::image;
+use crate::support::{Host, Told, until};
 
 /// Two clusters of one host each, and a place for what is carried.
 struct Pair {

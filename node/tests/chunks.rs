@@ -1,21 +1,9 @@
 //! Images between real agents, in chunks: two that lack one take it from each other too, what
 //! is alike is not sent again, and a fetch outlives the agent that began it.
 
-#[allow(dead_code, reason = "each test file uses a part of it")]
-mod support;
-
-#[allow(dead_code, reason = "each test file uses a part of it")]
-#[path = "support/archive.rs"]
-mod archive;
-#[allow(dead_code, reason = "each test file uses a part of it")]
-#[path = "support/image.rs"]
-mod image;
-#[allow(dead_code, reason = "each test file uses a part of it")]
-#[path = "support/layers.rs"]
-mod layers;
-
-use layers::{counted, fetch, fetched, load};
-use support::{cluster, kill, until};
+use crate::support::image;
+use crate::support::layers::{counted, fetch, fetched, load};
+use crate::support::{cluster, kill, until};
 
 /// Noise in a layer: a few hundred chunks.
 const NOISE: usize = 12 << 20;

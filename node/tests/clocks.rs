@@ -1,12 +1,10 @@
 //! Hosts whose clocks are years off: a board without a battery says 1970, a typing error 2036.
 //! Nothing that hosts agree on may depend on what time it is.
 
-#[allow(dead_code, reason = "each test file uses a part of it")]
-mod support;
-
 use std::path::Path;
 
-use support::{Host, until};
+use crate::support;
+use crate::support::{Host, until};
 use testnet::fabric::clock::Clock;
 
 /// Ten years.

@@ -1,13 +1,11 @@
 //! The shipped binary on several hosts of this machine, through its command line.
 
-#[allow(dead_code, reason = "each test file uses a part of it")]
-mod support;
-
 use std::io::Read as _;
 use std::os::unix::fs::PermissionsExt as _;
 use std::process::Stdio;
 
-use support::{Host, cluster, is_alive, kill, until};
+use crate::support;
+use crate::support::{Host, cluster, is_alive, kill, until};
 
 #[test]
 fn a_command_runs_somewhere_and_gives_its_output_and_exit_code_back() {

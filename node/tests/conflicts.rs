@@ -1,9 +1,6 @@
 //! A job that is changed on two hosts which do not hear each other, through the shipped binary.
 
-#[allow(dead_code, reason = "each test file uses a part of it")]
-mod support;
-
-use support::{Host, cluster, kill, until};
+use crate::support::{Host, cluster, kill, until};
 
 #[test]
 fn changes_made_apart_are_both_shown_until_the_next_one() {

@@ -1,25 +1,16 @@
 //! Containers as users run them, with real agents: isolated, limited, refused with a
 //! reason where a node does not trust its jobs.
 
-#[allow(dead_code, reason = "each test file uses a part of it")]
-mod support;
-
-#[allow(dead_code, reason = "each test file uses a part of it")]
-#[path = "support/archive.rs"]
-mod archive;
-#[allow(dead_code, reason = "each test file uses a part of it")]
-#[path = "support/image.rs"]
-mod image;
-#[allow(dead_code, reason = "each test file uses a part of it")]
-#[path = "support/spaces.rs"]
-mod spaces;
-
 use std::fs;
 use std::os::unix::fs::symlink;
 use std::path::PathBuf;
 
-use image::text;
-use support::{Host, cluster, until};
+use crate::support;
+use crate::support::archive;
+use crate::support::image;
+use crate::support::image::text;
+use crate::support::spaces;
+use crate::support::{Host, cluster, until};
 
 /// A host and a root file system beside its data.
 fn host_with_image() -> (Vec<Host>, PathBuf) {

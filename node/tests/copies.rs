@@ -1,15 +1,12 @@
 //! `starling cp` that is broken off or refused: no part of a file stays, on either side.
 
-#[allow(dead_code, reason = "each test file uses a part of it")]
-mod support;
-
 use std::fs;
 use std::io::{Read as _, Write as _};
 use std::path::Path;
 use std::process::{Child, Command, Stdio};
 
+use crate::support::{Host, Told, send, until};
 use rustix::process::Signal;
-use support::{Host, Told, send, until};
 
 /// More than comes before a test has seen in a directory that it comes.
 const LARGE: u64 = 8 << 30;

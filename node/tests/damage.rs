@@ -1,11 +1,8 @@
 //! A host whose journal is damaged, through the shipped binary.
 
-#[allow(dead_code, reason = "each test file uses a part of it")]
-mod support;
-
 use std::fs;
 
-use support::{Host, cluster, until};
+use crate::support::{Host, cluster, until};
 
 fn damage(host: &Host) {
     let journal = host.data().join("journal.redb");

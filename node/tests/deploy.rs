@@ -1,11 +1,8 @@
 //! Jobs from a file, and how many copies there are, with the shipped binary.
 
-#[allow(dead_code, reason = "each test file uses a part of it")]
-mod support;
-
 use std::fs;
 
-use support::{cluster, until};
+use crate::support::{cluster, until};
 
 const SHOP: &str = r#"
     [web]

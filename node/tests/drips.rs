@@ -1,23 +1,11 @@
 //! Registries that give a byte now and then: pulls from them hold nobody else up for long.
 
-#[allow(dead_code, reason = "each test file uses a part of it")]
-mod support;
-
-#[path = "support/archive.rs"]
-mod archive;
-#[allow(dead_code, reason = "each test file uses a part of it")]
-#[path = "support/image.rs"]
-mod image;
-#[allow(dead_code, reason = "each test file uses a part of it")]
-#[path = "support/registry.rs"]
-mod registry;
-
 use std::process::{Child, Stdio};
 
-use archive::Recipe;
-use image::{beside, text};
-use registry::Registry;
-use support::{Host, Told, until};
+use crate::support::archive::Recipe;
+use crate::support::image::{beside, text};
+use crate::support::registry::Registry;
+use crate::support::{Host, Told, until};
 
 /// Much more than the image's own programs pack to, so that only this drips.
 const LARGE: usize = 24 << 20;

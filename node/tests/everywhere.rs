@@ -1,11 +1,8 @@
 //! Services with a copy on each node, through the shipped binary.
 
-#[allow(dead_code, reason = "each test file uses a part of it")]
-mod support;
-
 use std::fs;
 
-use support::{Host, cluster, until};
+use crate::support::{Host, cluster, until};
 
 #[test]
 fn a_global_service_runs_on_each_node_that_is_there_and_that_joins() {

@@ -1,17 +1,11 @@
 //! The shipped agent on a disk that somebody else fills: it lives, says so, keeps what runs
 //! and what it promised, and is back by itself once there is room.
 
-#[allow(dead_code, reason = "each test file uses a part of it")]
-#[path = "support/disk.rs"]
-mod disk;
-#[allow(dead_code, reason = "each test file uses a part of it")]
-mod support;
-
 use std::fs;
 use std::process::Command;
 
-use disk::SmallDisk;
-use support::{Host, Told, post, until};
+use crate::support::disk::SmallDisk;
+use crate::support::{Host, Told, post, until};
 
 /// The warnings of `status`, as one text.
 fn warnings(host: &Host) -> String {

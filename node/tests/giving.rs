@@ -1,23 +1,10 @@
 //! A host without room for what it won, between real agents: another runs it, and nothing of
 //! it has failed.
 
-#[allow(dead_code, reason = "each test file uses a part of it")]
-#[path = "support/archive.rs"]
-mod archive;
-#[allow(dead_code, reason = "each test file uses a part of it")]
-#[path = "support/disk.rs"]
-mod disk;
-#[allow(dead_code, reason = "each test file uses a part of it")]
-#[path = "support/image.rs"]
-mod image;
-#[allow(dead_code, reason = "each test file uses a part of it")]
-#[path = "support/layers.rs"]
-mod layers;
-#[allow(dead_code, reason = "each test file uses a part of it")]
-mod support;
-
-use disk::SmallDisk;
-use support::{Host, until};
+use crate::support::disk::SmallDisk;
+use crate::support::image;
+use crate::support::layers;
+use crate::support::{Host, until};
 
 /// More than the small disk has.
 const LONG: usize = 96 << 20;

@@ -3,21 +3,15 @@
 //! The GPUs are harmless devices that a description calls so, as vendors' tools describe
 //! theirs. Which one a task has is seen by what reading it yields.
 
-#[allow(dead_code, reason = "each test file uses a part of it")]
-mod support;
-
-#[allow(dead_code, reason = "each test file uses a part of it")]
-#[path = "support/image.rs"]
-mod image;
-
 use std::collections::BTreeSet;
 use std::fs;
 use std::path::{Path, PathBuf};
 
-use image::{beside, text};
+use crate::support::image;
+use crate::support::image::{beside, text};
+use crate::support::{Host, Told, until};
 use rustix::fs::{CWD, FileType, Mode, makedev, mknodat};
 use serde_json::json;
-use support::{Host, Told, until};
 
 /// Ends at once, and never: the kernel's `null` and `zero`.
 const NUMBERS: [u32; 2] = [3, 5];

@@ -1,18 +1,12 @@
 //! Checks of tasks through the shipped binary: what `ps` shows on every host, what makes a
 //! service start again, and what a check may never do.
 
-#[allow(dead_code, reason = "each test file uses a part of it")]
-mod support;
-
-#[path = "support/archive.rs"]
-mod archive;
-#[allow(dead_code, reason = "each test file uses a part of it")]
-#[path = "support/image.rs"]
-mod image;
-
 use std::path::{Path, PathBuf};
 
-use support::{Host, cluster, until};
+use crate::support;
+use crate::support::archive;
+use crate::support::image;
+use crate::support::{Host, cluster, until};
 
 /// A file that tasks, which run as somebody else, may write.
 fn open_file(host: &Host, name: &str) -> PathBuf {

@@ -1,21 +1,8 @@
 //! Images as users handle them, with real agents: loaded on one host and run on another,
 //! listed, removed; and what happens when archives, hosts or users break off.
 
-#[path = "images/names.rs"]
 mod names;
-#[allow(dead_code, reason = "each test file uses a part of it")]
-mod support;
-#[path = "images/transfers.rs"]
 mod transfers;
-
-#[path = "support/archive.rs"]
-mod archive;
-#[allow(dead_code, reason = "each test file uses a part of it")]
-#[path = "support/disk.rs"]
-mod disk;
-#[allow(dead_code, reason = "each test file uses a part of it")]
-#[path = "support/image.rs"]
-mod image;
 
 use std::fs;
 use std::io::{Read as _, Write as _};
@@ -25,11 +12,12 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
 
-use archive::Recipe;
-use disk::SmallDisk;
-use image::{beside, text};
-use support::terminal::Terminal;
-use support::{Host, Told, kill, until};
+use crate::support::archive::Recipe;
+use crate::support::disk::SmallDisk;
+use crate::support::image;
+use crate::support::image::{beside, text};
+use crate::support::terminal::Terminal;
+use crate::support::{Host, Told, kill, until};
 
 /// Long enough to be met in the midst of, by whoever looks every few milliseconds.
 const LONG: usize = 192 << 20;

@@ -1,14 +1,11 @@
 //! Running tasks as users reach into them: `exec`, `attach`, `cp`, `kill`, `pause`,
 //! `stats` and `top`, with real agents.
 
-#[allow(dead_code, reason = "each test file uses a part of it")]
-mod support;
-
 use std::fs;
 use std::io::Write as _;
 use std::process::Stdio;
 
-use support::{Host, cluster, is_alive, until};
+use crate::support::{Host, cluster, is_alive, until};
 
 /// A host with a task `t` that does nothing.
 fn idle(host: &Host) {

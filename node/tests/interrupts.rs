@@ -1,12 +1,10 @@
 //! What Ctrl-C leaves of a job in the foreground, however hurried it is: nothing that runs.
 
-#[allow(dead_code, reason = "each test file uses a part of it")]
-mod support;
-
 use std::process::Stdio;
 
+use crate::support;
+use crate::support::{Host, until};
 use rustix::process::{Pid, Signal, kill_process};
-use support::{Host, until};
 
 #[test]
 fn a_second_interrupt_at_once_leaves_no_job_behind() {

@@ -1,10 +1,7 @@
 //! Where jobs may run: what people say of nodes, and nodes that take no new work, between real
 //! agents.
 
-#[allow(dead_code, reason = "each test file uses a part of it")]
-mod support;
-
-use support::{Host, cluster, until};
+use crate::support::{Host, cluster, until};
 
 fn serve(host: &Host, name: &str, copies: &str, words: &[&str]) {
     let run = ["run", "-d", "--name", name, "--replicas", copies, "--stop-timeout", "1s"];

@@ -1,13 +1,10 @@
 //! Copies that must never run twice, and yet run elsewhere when their host is lost.
 
-#[allow(dead_code, reason = "each test file uses a part of it")]
-mod support;
-
 use std::fs;
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::Path;
 
-use support::{Host, cluster, crash_each_agent, kill, until};
+use crate::support::{Host, cluster, crash_each_agent, kill, until};
 
 /// Writes its fencing token down again and again, until it is killed.
 const WRITER: &str = "while :; do echo $STARLING_FENCING_TOKEN >> \"$0\"; sleep 0.02; done";

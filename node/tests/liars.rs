@@ -4,24 +4,13 @@
 //! A member is made to lie by damage to its store: its layers are told again from files, and
 //! their lists of chunks are kept in one.
 
-#[allow(dead_code, reason = "each test file uses a part of it")]
-#[path = "support/archive.rs"]
-mod archive;
-#[allow(dead_code, reason = "each test file uses a part of it")]
-#[path = "support/image.rs"]
-mod image;
-#[allow(dead_code, reason = "each test file uses a part of it")]
-#[path = "support/layers.rs"]
-mod layers;
-#[allow(dead_code, reason = "each test file uses a part of it")]
-mod support;
-
 use std::fs;
 use std::os::unix::fs::FileExt as _;
 use std::path::PathBuf;
 
-use layers::{fetch, fetched, load};
-use support::{Host, Told, cluster, until};
+use crate::support::image;
+use crate::support::layers::{fetch, fetched, load};
+use crate::support::{Host, Told, cluster, until};
 
 /// Noise in a layer: some dozens of chunks.
 const NOISE: usize = 4 << 20;

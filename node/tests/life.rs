@@ -1,12 +1,10 @@
 //! Time limits, checks at ports, named resources and careful updates, through the shipped binary.
 
-#[allow(dead_code, reason = "each test file uses a part of it")]
-mod support;
-
 use std::io::{BufRead as _, BufReader, Write as _};
 use std::net::TcpListener;
 
-use support::{Host, Told, cluster, until};
+use crate::support;
+use crate::support::{Host, Told, cluster, until};
 
 /// `starling WORDS -- sh -c LINE`.
 fn shell(host: &Host, words: &str, line: &str) -> Told {

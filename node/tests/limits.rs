@@ -1,12 +1,9 @@
 //! Limits as a user asks for them, read back from the control groups of the task.
 
-#[allow(dead_code, reason = "each test file uses a part of it")]
-mod support;
-
 use std::fs;
 use std::path::PathBuf;
 
-use support::{Host, cluster, until};
+use crate::support::{Host, cluster, until};
 
 /// A task's group in the hierarchy of a controller: v1's, or v2's where it is there.
 struct Group {

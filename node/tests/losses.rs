@@ -1,12 +1,9 @@
 //! What jobs ask for where a host is lost or comes, with the shipped binary.
 
-#[allow(dead_code, reason = "each test file uses a part of it")]
-mod support;
-
 use std::fs;
 use std::os::unix::fs::PermissionsExt as _;
 
-use support::{Host, cluster, kill, until};
+use crate::support::{Host, cluster, kill, until};
 
 fn run(host: &Host, flags: &str, command: &[&str]) {
     let flags: Vec<_> = flags.split(' ').collect();

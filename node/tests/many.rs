@@ -2,16 +2,13 @@
 //!
 //! One cluster for all of it, for so many agents take a small machine whole.
 
-#[allow(dead_code, reason = "each test file uses a part of it")]
-mod support;
-
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
+use crate::support::{Host, cluster, kill, until};
 use gossip_core::id::{ContentHash, NodeId};
 use gossip_core::watch::{FULL_MAX, WATCHED};
 use serde_json::Value;
-use support::{Host, cluster, kill, until};
 
 /// Some more than are all connected.
 const HOSTS: usize = FULL_MAX + 3;

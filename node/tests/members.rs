@@ -1,11 +1,9 @@
 //! What a member may ask of another: no more than what only that one has.
 
-#[allow(dead_code, reason = "each test file uses a part of it")]
-mod support;
-
+use crate::support;
+use crate::support::cluster;
 use gossip::{Config, Event, PeerStream, Purpose, Started};
 use gossip_core::invite::Token;
-use support::cluster;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 
 async fn ask(mut stream: PeerStream, request: &str) -> String {

@@ -1,14 +1,11 @@
 //! The operators' door of the shipped binary: from afar, by key and grant.
 
-#[allow(dead_code, reason = "each test file uses a part of it")]
-mod support;
-
 use std::fs;
 use std::io::{BufRead as _, Write as _};
 use std::process::{Command, Stdio};
 
-use support::terminal::Terminal;
-use support::{Host, Told, cluster, until};
+use crate::support::terminal::Terminal;
+use crate::support::{Host, Told, cluster, until};
 
 /// Somebody with a configuration of their own, who is no host.
 struct Operator(tempfile::TempDir);

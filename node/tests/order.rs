@@ -1,11 +1,8 @@
 //! Jobs of one file that start one after the other, through the shipped binary.
 
-#[allow(dead_code, reason = "each test file uses a part of it")]
-mod support;
-
 use std::fs;
 
-use support::{cluster, until};
+use crate::support::{cluster, until};
 
 #[test]
 fn jobs_of_a_file_start_after_those_that_they_need() {

@@ -1,9 +1,6 @@
 //! Who gets the room where there is too little for all, between real agents.
 
-#[allow(dead_code, reason = "each test file uses a part of it")]
-mod support;
-
-use support::{Host, cluster, until};
+use crate::support::{Host, cluster, until};
 
 /// Copies of half a node each, which go when they are told to.
 const HALF: [&str; 6] = ["--cpus", "0.5", "--stop-timeout", "1s", "--exec", "--"];

@@ -1,9 +1,6 @@
 //! Namespaces with quotas, with the shipped binary.
 
-#[allow(dead_code, reason = "each test file uses a part of it")]
-mod support;
-
-use support::{cluster, until};
+use crate::support::{cluster, until};
 
 #[test]
 fn a_namespace_has_names_of_its_own_and_no_more_than_its_quota() {

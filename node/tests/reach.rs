@@ -3,15 +3,11 @@
 //! Real ones: namespaces with a gateway before them that masquerades, both of the same private
 //! network. Needs root, `ip` and `nft`; says SKIPPED where they are missing.
 
-#[allow(dead_code, reason = "each test file uses a part of it")]
-#[path = "support/spaces.rs"]
-mod spaces;
-
 use std::net::{Ipv4Addr, UdpSocket};
 use std::time::{Duration, Instant};
 
+use crate::support::spaces::{Spaces, skipped};
 use serde_json::Value;
-use spaces::{Spaces, skipped};
 
 /// How long a move may be felt: a lost connection is not found out sooner where it must be.
 const NOTICED_WITHIN: Duration = Duration::from_secs(10);

@@ -1,11 +1,8 @@
 //! Bad input at the shipped binary: one clear error each, a stable exit code, no panic.
 
-#[allow(dead_code, reason = "each test file uses a part of it")]
-mod support;
-
 use std::fs;
 
-use support::{Host, Told, cluster, until};
+use crate::support::{Host, Told, cluster, until};
 
 fn refused(told: &Told, code: i32, words: &[&str]) {
     assert_eq!(told.code, code, "{told:?}");

@@ -2,29 +2,18 @@
 //! under short names; what a user sees of a registry that refuses, redirects or is silent;
 //! and that a pull ends with the last one who waits for it.
 
-#[allow(dead_code, reason = "each test file uses a part of it")]
-mod support;
-
-#[path = "support/archive.rs"]
-mod archive;
-#[allow(dead_code, reason = "each test file uses a part of it")]
-#[path = "support/image.rs"]
-mod image;
-#[allow(dead_code, reason = "each test file uses a part of it")]
-#[path = "support/registry.rs"]
-mod registry;
-
 use std::fs;
 use std::io::{BufRead as _, BufReader, Read as _, Write as _};
 use std::net::TcpListener;
 use std::os::unix::net::UnixStream;
 use std::process::{Child, Command, Stdio};
 
-use archive::Recipe;
-use image::{beside, text};
-use registry::{Registry, Reply, Stub};
-use support::terminal::Terminal;
-use support::{Host, Told, until};
+use crate::support;
+use crate::support::archive::Recipe;
+use crate::support::image::{beside, text};
+use crate::support::registry::{Registry, Reply, Stub};
+use crate::support::terminal::Terminal;
+use crate::support::{Host, Told, until};
 
 /// Much more than the image's own programs pack to, so that only this is held back.
 const HELD: usize = 24 << 20;

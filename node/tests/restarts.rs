@@ -1,10 +1,7 @@
 //! What ended and is started again, what is removed when it is over, and what a job says of
 //! itself: `run --restart`, `--rm`, `--label`, through the shipped binary.
 
-#[allow(dead_code, reason = "each test file uses a part of it")]
-mod support;
-
-use support::{Host, cluster, until};
+use crate::support::{Host, cluster, until};
 
 /// What a batch's only task says of itself.
 fn task(host: &Host, job: &str) -> serde_json::Value {

@@ -1,15 +1,12 @@
 //! A member that does not behave, against the shipped binary: it says too much, speaks for
 //! others, and repeats what is long over. The others go on working, and say who it is.
 
-#[allow(dead_code, reason = "each test file uses a part of it")]
-mod support;
-#[allow(dead_code, reason = "each test file uses a part of it")]
-#[path = "support/vitals.rs"]
-mod vitals;
-
 use std::net::SocketAddr;
 use std::time::{Duration, Instant};
 
+use crate::support::vitals;
+use crate::support::vitals::{address, answers, log, rss_kib};
+use crate::support::{Host, PATIENCE, cluster, until};
 use gossip::raw::Raw;
 use gossip::{Config, PeerStream, Purpose};
 use gossip_core::advert::Advert;
@@ -25,10 +22,8 @@ use gossip_core::resources::Resources;
 use gossip_core::sign::Key;
 use gossip_core::watch::statement::{Signed, Statement, Word};
 use gossip_core::wire::{Age, Frame, HEADER_BYTES, Header};
-use support::{Host, PATIENCE, cluster, until};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::task::JoinSet;
-use vitals::{address, answers, log, rss_kib};
 
 /// How long others are kept busy.
 const FLOOD: Duration = Duration::from_secs(5);

@@ -1,11 +1,8 @@
 //! Jobs that run again and again, through the shipped binary.
 
-#[allow(dead_code, reason = "each test file uses a part of it")]
-mod support;
-
 use std::fs;
 
-use support::{Host, cluster, until};
+use crate::support::{Host, cluster, until};
 
 /// Names and states of all jobs whose names begin so.
 fn jobs(host: &Host, name: &str) -> Vec<(String, String)> {

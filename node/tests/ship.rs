@@ -1,14 +1,11 @@
 //! Files that a process brings along: they are on the machine of whoever submits it alone,
 //! and where it starts wherever that is.
 
-#[allow(dead_code, reason = "each test file uses a part of it")]
-mod support;
-
 use std::fs;
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::Path;
 
-use support::{Host, cluster, until};
+use crate::support::{Host, cluster, until};
 
 /// A program that needs a file beside it.
 fn program(dir: &Path, says: &str) {

@@ -1,15 +1,9 @@
 //! Groups of several tasks, with real agents: placed as one, in one network, each with its own life.
 
-#[allow(dead_code, reason = "each test file uses a part of it")]
-mod support;
-
-#[allow(dead_code, reason = "each test file uses a part of it")]
-#[path = "support/image.rs"]
-mod image;
-
 use std::fs;
 
-use support::{Host, Told, cluster, crash_each_agent, is_alive, until};
+use crate::support::image;
+use crate::support::{Host, Told, cluster, crash_each_agent, is_alive, until};
 
 fn deploy(host: &Host, text: &str) -> Told {
     let path = host.data().with_file_name("jobs.toml");

@@ -1,23 +1,17 @@
 //! Whoever is no member, at the gate of the shipped binary: turned away, named, and no
 //! trouble to anybody else.
 
-#[allow(dead_code, reason = "each test file uses a part of it")]
-mod support;
-#[allow(dead_code, reason = "each test file uses a part of it")]
-#[path = "support/vitals.rs"]
-mod vitals;
-
 use std::net::SocketAddr;
 use std::time::{Duration, Instant};
 
+use crate::support::vitals::{SOON, address, answers, log, rss_kib, tcp};
+use crate::support::{Host, until};
 use gossip::raw::{Knock, Raw};
 use gossip_core::grant::Chain;
 use gossip_core::sign::Key;
-use support::{Host, until};
 use tokio::io::AsyncWriteExt as _;
 use tokio::net::TcpSocket;
 use tokio::task::JoinSet;
-use vitals::{SOON, address, answers, log, rss_kib, tcp};
 
 /// Far more than one connection costs, far less than many do.
 const GROWTH_MAX_KIB: u64 = 48 * 1024;

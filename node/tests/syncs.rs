@@ -1,13 +1,11 @@
 //! The shipped agent, killed at each of its syncs in turn, and on a disk that fails at one: what
 //! it confirmed before is true afterwards.
 
-#[allow(dead_code, reason = "each test file uses a part of it")]
-mod support;
-
 use std::process::{Child, Stdio};
 use std::time::Duration;
 
-use support::{Host, until};
+use crate::support;
+use crate::support::{Host, until};
 use testnet::sys::syncs::{Fault, Syncs, Watch};
 
 /// Far more syncs than the life below has.

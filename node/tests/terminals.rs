@@ -1,10 +1,7 @@
 //! `exec -it`, `run -it` and `attach` at a real terminal, as people use them.
 
-#[allow(dead_code, reason = "each test file uses a part of it")]
-mod support;
-
-use support::terminal::Terminal;
-use support::{Host, cluster, until};
+use crate::support::terminal::Terminal;
+use crate::support::{Host, cluster, until};
 
 /// Ctrl-C.
 const INTERRUPT: &[u8] = &[3];

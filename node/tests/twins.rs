@@ -3,14 +3,10 @@
 //! Three hosts of a network namespace each. Needs root and `ip`; says SKIPPED where they are
 //! missing.
 
-#[allow(dead_code, reason = "each test file uses a part of it")]
-#[path = "support/spaces.rs"]
-mod spaces;
-
 use std::path::Path;
 use std::time::{Duration, Instant};
 
-use spaces::{Spaces, skipped};
+use crate::support::spaces::{Spaces, skipped};
 
 const NOTICED_WITHIN: Duration = Duration::from_secs(10);
 

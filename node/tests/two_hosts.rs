@@ -3,11 +3,7 @@
 //! Each host has an address of its own and the default ports, as two machines
 //! would. Needs root and `ip`; says SKIPPED where they are missing.
 
-#[allow(dead_code, reason = "each test file uses a part of it")]
-#[path = "support/spaces.rs"]
-mod spaces;
-
-use spaces::{Spaces, skipped};
+use crate::support::spaces::{Spaces, skipped};
 
 #[test]
 fn the_first_five_minutes_on_two_hosts() {

@@ -2,26 +2,16 @@
 //! misses one at most, whatever becomes of who took the update, of the image, or of the new
 //! version itself.
 
-#[allow(dead_code, reason = "each test file uses a part of it")]
-#[path = "support/archive.rs"]
-mod archive;
-#[allow(dead_code, reason = "each test file uses a part of it")]
-#[path = "support/image.rs"]
-mod image;
-#[allow(dead_code, reason = "each test file uses a part of it")]
-#[path = "support/layers.rs"]
-mod layers;
-#[allow(dead_code, reason = "each test file uses a part of it")]
-mod support;
-
 use std::collections::BTreeMap;
 use std::fs;
 use std::process::Stdio;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
+use crate::support;
+use crate::support::{Host, Told, cluster, send, until};
+use crate::support::{image, layers};
 use rustix::process::Signal;
-use support::{Host, Told, cluster, send, until};
 
 /// Comes over a link of [`RATE`] in some seconds: nobody who looks every few milliseconds can
 /// miss that it is under way.

@@ -1,17 +1,13 @@
 //! Who is dead, and how soon the others know: the watch ring of the shipped binary.
 
-#[allow(dead_code, reason = "each test file uses a part of it")]
-mod support;
-#[allow(dead_code, reason = "each test file uses a part of it")]
-#[path = "support/vitals.rs"]
-mod vitals;
-
 use std::io::{Read as _, Write as _};
 use std::net::TcpStream;
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
+use crate::support;
+use crate::support::vitals;
+use crate::support::{Host, cluster, kill, until};
 use serde_json::Value;
-use support::{Host, cluster, kill, until};
 
 /// Far more than it takes, and far less than silence would.
 const EVIDENCE_MAX_MS: u64 = 2_500;

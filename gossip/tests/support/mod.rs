@@ -1,7 +1,5 @@
 //! Nodes on loopback, each on a data directory of its own.
 
-#![allow(dead_code, reason = "each test file uses its own part of this")]
-
 use std::net::SocketAddr;
 use std::path::Path;
 use std::sync::atomic::{AtomicU64, Ordering};

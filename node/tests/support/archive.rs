@@ -6,7 +6,7 @@ use std::process::Command;
 
 use gossip_core::id::ContentHash;
 
-use crate::image;
+use super::image;
 
 /// What an image says of itself, and how large it is.
 pub(crate) struct Recipe<'a> {

@@ -3,8 +3,8 @@
 use std::fs;
 use std::process::Stdio;
 
-use crate::archive::Recipe;
-use crate::image::{beside, text};
+use super::archive::Recipe;
+use super::image::{beside, text};
 use crate::support::Host;
 
 /// Loads an image of that much noise, and says how many bytes its archive has.

@@ -4,7 +4,14 @@
 //! dropped everything of it is killed and its directory removed, whatever
 //! state the test left it in.
 
+pub(crate) mod archive;
+pub(crate) mod disk;
+pub(crate) mod image;
+pub(crate) mod layers;
+pub(crate) mod registry;
+pub(crate) mod spaces;
 pub(crate) mod terminal;
+pub(crate) mod vitals;
 
 use std::collections::BTreeSet;
 use std::fs;
