@@ -4,7 +4,7 @@
 //! everybody's rules: ours too, and with them the way out and the published ports of
 //! containers that go on running.
 //!
-//! Must never do more than put back: who changes the rest knows why.
+//! The same check adds the bridge's accept rules to a firewall that starts or reloads later.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -18,13 +18,17 @@ use crate::watch::{Shared, blocking};
 /// right after, and ours are to come last. Also the most often that we look.
 const CALM: Duration = Duration::from_millis(300);
 
+/// The interval of checks without a notification. iptables-legacy, sysctls and new bridges
+/// send none on this socket.
+const POLL_INTERVAL: Duration = Duration::from_secs(10);
+
 /// Looks after the rules for as long as it is polled; returns where that cannot be done.
 pub(crate) async fn mend(shared: Arc<Shared>) {
     let watch = match RuleWatch::open() {
         Ok(watch) => watch,
         Err(error) => return warn!(%error, "flushed packet rules will not be put back"),
     };
-    while watch.changed().await.is_ok() {
+    while tokio::time::timeout(POLL_INTERVAL, watch.changed()).await.unwrap_or(Ok(())).is_ok() {
         tokio::time::sleep(CALM).await;
         let work = Arc::clone(&shared);
         match blocking(move || work.loans.repair()).await {

@@ -9,24 +9,15 @@ use std::fmt;
 use std::net::{Ipv4Addr, Ipv6Addr};
 use std::str::FromStr;
 
-/// Where containers live if the host has no route there yet, in order. The first is
-/// what people who know container hosts expect; then some far from it, for hosts
-/// whose company routes all of 10.0.0.0/8; the last is for those that route all private
-/// ranges: it is set apart for measuring networks (RFC 2544), which nobody reaches.
-const CANDIDATES: [Subnet; 14] = [
-    candidate([10, 88]),
-    candidate([10, 89]),
-    candidate([10, 90]),
-    candidate([10, 91]),
-    candidate([10, 92]),
-    candidate([10, 93]),
-    candidate([10, 94]),
-    candidate([10, 95]),
-    candidate([172, 28]),
-    candidate([172, 29]),
-    candidate([172, 30]),
-    candidate([172, 31]),
-    candidate([192, 168]),
+/// The preferred subnets, in order. They avoid the defaults of Docker (172.17 to 172.31 and
+/// 192.168), Podman (10.88 and above), CRI-O (10.85) and Tailscale (100.64/10), which may start
+/// later. The last two serve hosts that route all of 10/8; 198.19 is reserved by RFC 2544.
+const CANDIDATES: [Subnet; 6] = [
+    candidate([10, 81]),
+    candidate([10, 82]),
+    candidate([10, 86]),
+    candidate([10, 87]),
+    candidate([172, 16]),
     candidate([198, 19]),
 ];
 
@@ -49,7 +40,7 @@ pub struct Subnet {
 /// Text that is no subnet for containers.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error(
-    "{given:?} is no subnet for containers: write it like 10.88.0.0/16, with a prefix length \
+    "{given:?} is no subnet for containers: write it like 10.81.0.0/16, with a prefix length \
          of {PREFIX_MIN} to {PREFIX_MAX} and no address bits behind it"
 )]
 pub struct BadSubnet {
@@ -120,9 +111,10 @@ impl Subnet {
 }
 
 /// The first candidate that covers nothing of what the host reaches already; behind the
-/// candidates any part of 10.0.0.0/8.
+/// candidates other private ranges, but never the fixed subnet of another engine.
 pub(super) fn choose(routes: &[Subnet]) -> Option<Subnet> {
-    let rest = (0..=u8::MAX).map(|part| candidate([10, part]));
+    let tens = (0..=80).rev().chain(89..=u8::MAX).map(|part| [10, part]);
+    let rest = tens.chain((28..=31).map(|part| [172, part])).chain([[192, 168]]).map(candidate);
     let free = |subnet: &Subnet| !routes.iter().any(|route| route.overlaps(*subnet));
     CANDIDATES.into_iter().chain(rest).find(free)
 }
@@ -250,13 +242,13 @@ mod tests {
 
     #[test]
     fn the_subnet_chosen_hides_nothing_the_host_reaches() {
-        assert_eq!(choose(&[]), Some(subnet("10.88.0.0/16")));
-        assert_eq!(choose(&[subnet("10.88.4.0/24")]), Some(subnet("10.89.0.0/16")));
+        assert_eq!(choose(&[]), Some(subnet("10.81.0.0/16")));
+        assert_eq!(choose(&[subnet("10.81.4.0/24")]), Some(subnet("10.82.0.0/16")));
         let all_of_ten = Subnet::around(Ipv4Addr::new(10, 0, 0, 0), 8);
-        assert_eq!(choose(&[all_of_ten]), Some(subnet("172.28.0.0/16")));
+        assert_eq!(choose(&[all_of_ten]), Some(subnet("172.16.0.0/16")));
         let private = [all_of_ten, subnet("172.16.0.0/12"), subnet("192.168.0.0/16")];
         assert_eq!(choose(&private), Some(subnet("198.19.0.0/16")));
-        assert_eq!(choose(&CANDIDATES), Some(subnet("10.0.0.0/16")));
+        assert_eq!(choose(&CANDIDATES), Some(subnet("10.80.0.0/16")));
         assert_eq!(choose(&[Subnet::around(Ipv4Addr::UNSPECIFIED, 0)]), None);
     }
 

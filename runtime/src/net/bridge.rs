@@ -24,7 +24,10 @@ use crate::container::{Protocol, Publish};
 use super::addresses::{Mac, Prefix6, Subnet};
 use super::executor::{Hands, StepError, alias_task, unplug};
 use super::facts::{NetworkFacts, NoBridge};
+use super::firewall;
+use super::forwarding::Guard;
 use super::home;
+use super::host_rules::HostRules;
 use super::nft;
 use super::plan::{self, BadTag, Family, Names, PlanError, Step};
 use super::publish::{PublishError, check};
@@ -150,6 +153,7 @@ pub struct Bridge {
     subnet: Subnet,
     prefix: Option<Prefix6>,
     mtu: u32,
+    host_rules: HostRules,
     state: Mutex<State>,
     /// Told whenever a task is off the bridge, or could not be taken off it.
     left: Condvar,
@@ -161,7 +165,8 @@ impl Bridge {
     /// # Errors
     /// If the tag cannot be part of names.
     pub fn facts(tag: &str) -> Result<NetworkFacts, BridgeError> {
-        Ok(NetworkFacts::look(&Names::new(tag)?.bridge))
+        Names::new(tag)?;
+        Ok(NetworkFacts::look())
     }
 
     /// Makes the bridge and its rules, or takes over what an earlier agent of this tag
@@ -172,13 +177,16 @@ impl Bridge {
     /// before it remain, and another open or [`Bridge::close`] deals with them.
     pub fn open(config: &BridgeConfig) -> Result<Self, BridgeError> {
         let names = Names::new(&config.tag)?;
-        let facts = NetworkFacts::look(&names.bridge);
+        // Taken first, because an agent that closes its bridge may disable forwarding.
+        let turn = home::turn();
+        let facts = NetworkFacts::look();
         facts.bridge()?;
         let mut hands = Hands::open(&names.table, &names.bridge)?;
-        let _turn = home::turn();
         let host = without_deserted(&mut hands)?;
         let alias = home::alias(&config.home);
         let base = plan::base(&names, &alias, config.subnet, &host, facts.forwards())?;
+        let mut guard = Guard::default();
+        guard.claim(&mut hands.rules, Family::V4, &host.links)?;
         for step in &base.steps {
             if *step == Step::Forward {
                 tracing::info!("containers need the host to pass packets on: {step}");
@@ -186,16 +194,21 @@ impl Bridge {
             hands.perform(step, None)?;
         }
         let prefix = match facts.forwards6() {
-            Some(forwards) => six(&mut hands, &names, &host, forwards),
+            Some(forwards) => six(&mut hands, &mut guard, &names, &host, forwards),
             None => None,
         };
-        for warning in facts.warnings(&names.bridge) {
-            tracing::warn!("{warning}");
-        }
+        drop(turn);
+        let host_rules = HostRules::install(names.clone(), guard);
         let mut state = State { hands, held: BTreeMap::new(), last: 0, closed: false };
         state.take_over(&names, base.subnet)?;
         let (subnet, mtu) = (base.subnet, base.mtu);
-        Ok(Self { names, subnet, prefix, mtu, state: Mutex::new(state), left: Condvar::new() })
+        let (state, left) = (Mutex::new(state), Condvar::new());
+        Ok(Self { names, subnet, prefix, mtu, host_rules, state, left })
+    }
+
+    /// What blocked the containers' traffic at the last [`Bridge::repair`]. Does not block.
+    pub fn warnings(&self) -> Vec<String> {
+        self.host_rules.warnings()
     }
 
     /// Where the containers live.
@@ -328,11 +341,18 @@ impl Bridge {
 
     /// Puts back what somebody removed of our rules, as `nft flush ruleset` does with
     /// everybody's: the table's own, and those of the ports that these tasks publish.
-    /// Says how many were put back, the table counting as one.
+    /// Says how many were put back, the table counting as one. Also restores the forwarding
+    /// guard and the accept rules in other firewalls, which are not counted.
     ///
     /// # Errors
     /// If the kernel cannot be read or a step fails; another try may do better.
     pub fn repair(&self, wanted: &BTreeMap<String, Vec<Publish>>) -> Result<usize, BridgeError> {
+        let restored = self.repair_table(wanted);
+        self.host_rules.restore();
+        restored
+    }
+
+    fn repair_table(&self, wanted: &BTreeMap<String, Vec<Publish>>) -> Result<usize, BridgeError> {
         let mut state = self.state();
         if state.closed {
             return Ok(0);
@@ -366,7 +386,7 @@ impl Bridge {
     }
 
     /// Removes the bridge and the rules if no task is on it, and attaches nobody from
-    /// then on. The host's forwarding stays on: others may count on it by now.
+    /// then on. Disables forwarding if Starling enabled it and no other engine needs it.
     ///
     /// # Errors
     /// If a step fails.
@@ -379,6 +399,8 @@ impl Bridge {
         for step in plan::close(&self.names) {
             state.hands.perform(&step, None)?;
         }
+        drop(state);
+        self.host_rules.remove()?;
         Ok(Closed::Gone)
     }
 
@@ -429,6 +451,7 @@ fn without_deserted(hands: &mut Hands) -> Result<Host, BridgeError> {
     if deserted.is_empty() {
         return Ok(host);
     }
+    deserted.iter().for_each(firewall::revoke);
     for step in deserted.iter().flat_map(plan::close) {
         tracing::info!("the network of an agent whose directory is gone: {step}");
         if let Err(error) = hands.perform(&step, None) {
@@ -441,7 +464,17 @@ fn without_deserted(hands: &mut Hands) -> Result<Host, BridgeError> {
 
 /// Gives the bridge IPv6, by the range it has or one that is this machine's; none if that
 /// fails, since IPv4 goes on without.
-fn six(hands: &mut Hands, names: &Names, host: &Host, forwards: bool) -> Option<Prefix6> {
+fn six(
+    hands: &mut Hands,
+    guard: &mut Guard,
+    names: &Names,
+    host: &Host,
+    forwards: bool,
+) -> Option<Prefix6> {
+    if let Err(error) = guard.claim(&mut hands.rules, Family::V6, &host.links) {
+        tracing::warn!(error = crate::order::chain(&error), "containers have IPv4 only");
+        return None;
+    }
     let bridge = host.link(&names.bridge).map(|link| link.index);
     let present = host.addresses6.iter().filter(|(index, _)| Some(*index) == bridge);
     let machine = std::fs::read_to_string(MACHINE_ID).unwrap_or_default();

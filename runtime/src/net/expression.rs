@@ -78,6 +78,11 @@ impl Rule {
         self.load_meta(MetaKey::Iifname).compare(must, padded(name))
     }
 
+    /// The name of the input interface starts with this prefix.
+    pub(super) fn input_prefix(self, prefix: &str) -> Self {
+        self.load_meta(MetaKey::Iifname).compare(Must::Be, prefix.as_bytes().to_vec())
+    }
+
     /// The interface it leaves by.
     pub(super) fn leaves_by(self, must: Must, name: &str) -> Self {
         self.load_meta(MetaKey::Oifname).compare(must, padded(name))

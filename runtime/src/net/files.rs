@@ -26,9 +26,8 @@ pub const UPSTREAM_RESOLV_CONF: &str = "/run/systemd/resolve/resolv.conf";
 /// What `names` says comes in place of the host's, and of resolvers that were chosen none is
 /// dropped.
 pub fn resolv_conf(host: &str, upstream: Option<&str>, names: &Names) -> String {
-    let named = |text: &str| text.lines().any(|line| nameserver(line).is_some_and(reachable));
     let source = match upstream {
-        Some(upstream) if !named(host) && named(upstream) => upstream,
+        Some(upstream) if !has_reachable_server(host) && has_reachable_server(upstream) => upstream,
         _ => host,
     };
     let mut text = String::new();
@@ -74,6 +73,11 @@ fn nameserver(line: &str) -> Option<&str> {
     (words.next() == Some("nameserver")).then(|| words.next().unwrap_or_default())
 }
 
+/// Whether a resolv.conf lists a name server that a container on the bridge can reach.
+pub(super) fn has_reachable_server(text: &str) -> bool {
+    text.lines().any(|line| nameserver(line).is_some_and(reachable))
+}
+
 fn reachable(resolver: &str) -> bool {
     resolver.parse::<IpAddr>().is_ok_and(|address| {
         let mapped = address.to_canonical();
@@ -92,6 +96,20 @@ pub fn hosts(hostname: &str, address: Option<Ipv4Addr>, extra: &[(String, IpAddr
     let own = address.unwrap_or(Ipv4Addr::LOCALHOST);
     let _ = writeln!(text, "{own}\t{hostname}");
     with_hosts(text, extra)
+}
+
+/// The hosts file of a container on the host's network: the host's entries, the job's, and the
+/// container's own host name unless one of those defines it.
+pub fn host_network_hosts(host: String, hostname: &str, extra: &[(String, IpAddr)]) -> String {
+    let mut text = with_hosts(host, extra);
+    let is_defined = text.lines().any(|line| {
+        let entry = line.split('#').next().unwrap_or_default();
+        entry.split_whitespace().skip(1).any(|name| name.eq_ignore_ascii_case(hostname))
+    });
+    if !is_defined {
+        let _ = writeln!(text, "{}\t{hostname}", Ipv4Addr::LOCALHOST);
+    }
+    text
 }
 
 /// A hosts file with more hosts.
@@ -169,6 +187,13 @@ mod tests {
         assert_eq!(resolv_conf("", None, &names), all);
         let nowhere = Names { search: vec![".".into()], ..Names::default() };
         assert_eq!(chosen("domain lan\nsearch lan\n", &nowhere), "");
+    }
+
+    #[test]
+    fn a_host_network_container_gets_its_host_name_once() {
+        let host = "192.0.2.1 node # web\n";
+        assert_eq!(host_network_hosts(host.into(), "node", &[]), host);
+        assert_eq!(host_network_hosts(host.into(), "web", &[]), format!("{host}127.0.0.1\tweb\n"));
     }
 
     #[test]

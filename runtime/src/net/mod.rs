@@ -1,12 +1,12 @@
 //! The network of containers on one host.
 //!
 //! ```text
-//! outside ── host's interface ──┬── star-TAG (bridge, 10.88.0.1/16)
+//! outside ── host's interface ──┬── star-TAG (bridge, 10.81.0.1/16)
 //!                  table        │      │            │
 //!               starling-TAG ───┘    vTAG-2       vTAG-3
 //!             (publish, masquerade)    │            │
 //!                                    eth0         eth0     in network namespaces
-//!                                  10.88.0.2    10.88.0.3  of the containers
+//!                                  10.81.0.2    10.81.0.3  of the containers
 //! ```
 //!
 //! Three modes. *host*: the task keeps the host's network; nothing to do here.
@@ -30,6 +30,9 @@
 //! do. A host that passes packets on is a router, and a Linux router no longer takes its
 //! own address from its neighbours: so interfaces that did are told to go on.
 //!
+//! `forwarding` limits that forwarding to container traffic. `firewall` adds tagged accept rules
+//! for the bridge to the chains of Docker, ufw and other firewalls.
+//!
 //! Invariants: nothing outside what carries the tag is changed, except the host's
 //! forwarding switches, what keeps its own IPv6 as it is beside them, and idle networks of
 //! agents whose directory is gone; nothing is left of a task that was detached or swept;
@@ -41,12 +44,16 @@ mod executor;
 mod expression;
 mod facts;
 mod files;
+mod firewall;
 mod flows;
+mod forwarding;
 mod home;
+mod host_rules;
 mod loopback;
 mod nft;
 mod plan;
 mod publish;
+mod resolvers;
 mod route;
 mod watch;
 mod wire;
@@ -55,9 +62,14 @@ pub use addresses::{BadSubnet, Mac, Subnet};
 pub use bridge::{Attached, Bridge, BridgeConfig, BridgeError, Closed};
 pub use executor::StepError;
 pub use facts::{NetworkFacts, NoBridge};
-pub use files::{RESOLV_CONF, UPSTREAM_RESOLV_CONF, chosen, hosts, resolv_conf, with_hosts};
+pub use files::{
+    RESOLV_CONF, UPSTREAM_RESOLV_CONF, chosen, host_network_hosts, hosts, resolv_conf, with_hosts,
+};
+pub use firewall::{InputRules, PortAccess};
+pub use forwarding::GUARD_TABLE;
 pub(crate) use loopback::raise_loopback;
 pub use plan::{BadTag, PlanError};
 pub use publish::{Ports, PublishError};
+pub use resolvers::{bridge_resolv_conf, resolver_warning};
 pub(crate) use watch::RuleWatch;
 pub use wire::WireError;

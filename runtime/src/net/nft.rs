@@ -47,6 +47,8 @@ const NFNL_SUBSYS_NFTABLES: u16 = 10;
 const HEADER_BYTES: usize = 4;
 /// Comments are an attribute of user data: kind 0, one byte of length, text and NUL.
 const COMMENT: u8 = 0;
+/// `NFTA_RULE_EXPRESSIONS`, the attribute that is slow to decode.
+const RULE_EXPRESSIONS: u16 = 4;
 
 const PREROUTING: &str = "prerouting";
 const OUTPUT: &str = "output";
@@ -66,9 +68,7 @@ const SRCNAT: i32 = 100;
 const OWN_RULES: usize = 9;
 const OWN_RULES6: usize = 8;
 
-const FAMILIES: [Family; 2] = [Family::V4, Family::V6];
-
-type Batch = Vec<(u16, NetfilterMessage)>;
+pub(super) type Batch = Vec<(u16, NetfilterMessage)>;
 
 /// A rule of a task, as the kernel lists it.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -89,15 +89,6 @@ impl Published {
         let own = (self.family, self.protocol, self.at, self.host_port);
         own == (wanted.family(), protocol, at, host_port)
     }
-}
-
-/// A base chain of somebody's on the way of forwarded packets.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct ForwardChain {
-    pub(super) family: u8,
-    pub(super) table: String,
-    pub(super) chain: String,
-    pub(super) drops: bool,
 }
 
 /// What of a table is its own, and no task's.
@@ -149,7 +140,7 @@ pub(super) fn make_table(
     commit(wire, batch)
 }
 
-type Expressions = Vec<ListAttribute<ExpressionAttribute>>;
+pub(super) type Expressions = Vec<ListAttribute<ExpressionAttribute>>;
 
 /// All rules that do not belong to a task, each with its chain.
 fn own_rules(bridge: &str, subnet: Subnet) -> [(&'static str, Expressions); OWN_RULES] {
@@ -224,15 +215,21 @@ fn rules(
 
 /// Removes the tables of both kinds with all that is in them; fine if there are none.
 pub(super) fn remove_table(wire: &mut Wire, table: &str) -> Result<(), WireError> {
-    for family in FAMILIES {
-        let name = TableAttribute::Name(table.to_owned());
-        let message = NfTablesMessage::DeleteTable(TableMessage { attributes: vec![name] });
-        match commit(wire, vec![(0, of(family, message))]) {
-            Err(error) if error.is(&[libc::ENOENT, libc::EAFNOSUPPORT, libc::EOPNOTSUPP]) => {}
-            done => done?,
-        }
+    Family::ALL.into_iter().try_for_each(|family| remove_table_of(wire, table, family))
+}
+
+/// Removes the table of one IP version, if it exists.
+pub(super) fn remove_table_of(
+    wire: &mut Wire,
+    table: &str,
+    family: Family,
+) -> Result<(), WireError> {
+    let name = TableAttribute::Name(table.to_owned());
+    let message = NfTablesMessage::DeleteTable(TableMessage { attributes: vec![name] });
+    match commit(wire, vec![(0, of(family, message))]) {
+        Err(error) if error.is(&[libc::ENOENT, libc::EAFNOSUPPORT, libc::EOPNOTSUPP]) => Ok(()),
+        done => done,
     }
-    Ok(())
 }
 
 /// Opens a port into a container.
@@ -271,7 +268,7 @@ pub(super) fn withdraw(wire: &mut Wire, table: &str, rules: &[Published]) -> Res
 /// What is published, and by which task. Nothing if there is no table.
 pub(super) fn published(wire: &mut Wire, table: &str) -> Result<Vec<Published>, WireError> {
     let mut found = Vec::new();
-    for family in FAMILIES {
+    for family in Family::ALL {
         let attributes =
             vec![RuleAttribute::Table(table.to_owned()), RuleAttribute::Chain(PUBLISH.to_owned())];
         let listed = rules(wire, family, attributes)?;
@@ -290,17 +287,49 @@ pub(super) fn tables(wire: &mut Wire) -> Result<BTreeSet<String>, WireError> {
         })
     };
     let mut names = BTreeSet::new();
-    for family in FAMILIES {
+    for family in Family::ALL {
         names.extend(wire.dump(&of(family, all.clone()))?.iter().filter_map(name));
     }
     Ok(names)
 }
 
-/// All chains that see forwarded packets and may let them fall, ours included.
-pub(super) fn forward_chains(wire: &mut Wire) -> Result<Vec<ForwardChain>, WireError> {
-    let all = NfTablesMessage::GetChain(ChainMessage { attributes: Vec::new() });
-    let listed = wire.dump(&message(NetfilterProtoFamily::Unspec, all))?;
-    Ok(listed.iter().filter_map(forward_chain).collect())
+/// The comments of a table's rules; empty if the table does not exist.
+pub(super) fn comments(
+    wire: &mut Wire,
+    table: &str,
+    family: Family,
+) -> Result<BTreeSet<String>, WireError> {
+    let name = RuleAttribute::Table(table.to_owned());
+    let mut found = BTreeSet::new();
+    for heard in rules(wire, family, vec![name.clone()])? {
+        let wanted = attributes(&heard).filter(|one| one.kind() != RULE_EXPRESSIONS);
+        let parts: Vec<_> = wanted.filter_map(|one| RuleAttribute::parse(&one).ok()).collect();
+        for part in &parts {
+            if let RuleAttribute::UserData(data) = part
+                && parts.contains(&name)
+            {
+                found.extend(comment(data));
+            }
+        }
+    }
+    Ok(found)
+}
+
+/// Creates a table with one forward chain, or atomically replaces that chain's rules.
+pub(super) fn replace_forward_chain(
+    wire: &mut Wire,
+    table: &str,
+    family: Family,
+    rules: Vec<(String, Expressions)>,
+) -> Result<(), WireError> {
+    let to = Table { family, name: table };
+    let mut batch = vec![
+        (NLM_F_CREATE, to.creation()),
+        to.chain(FORWARD, Some(("filter", InetHookNumber::Forward, FILTER))),
+        (0, to.rules_of(FORWARD, None)),
+    ];
+    batch.extend(rules.into_iter().map(|(text, rule)| to.rule(FORWARD, rule, Some(&text))));
+    commit(wire, batch)
 }
 
 /// Whether a rule anywhere in a table speaks of this text, such as an interface.
@@ -317,7 +346,7 @@ pub(super) fn mentions(
     Ok(listed.iter().any(|heard| heard.body.windows(text.len()).any(|part| part == text)))
 }
 
-fn commit(wire: &mut Wire, batch: Batch) -> Result<(), WireError> {
+pub(super) fn commit(wire: &mut Wire, batch: Batch) -> Result<(), WireError> {
     let mark = |which| {
         let header = NetfilterHeader::new(NetfilterProtoFamily::Unspec, 0, NFNL_SUBSYS_NFTABLES);
         NetfilterMessage::new(header, NetfilterMessageInner::None(which))
@@ -325,7 +354,7 @@ fn commit(wire: &mut Wire, batch: Batch) -> Result<(), WireError> {
     wire.ask_together(mark(ControlMessage::BatchBegin), batch, mark(ControlMessage::BatchEnd))
 }
 
-fn message(family: NetfilterProtoFamily, inner: NfTablesMessage) -> NetfilterMessage {
+pub(super) fn message(family: NetfilterProtoFamily, inner: NfTablesMessage) -> NetfilterMessage {
     NetfilterMessage::new(NetfilterHeader::new(family, 0, 0), inner)
 }
 
@@ -400,7 +429,7 @@ impl Table<'_> {
 
 /// User data as `nft` writes comments. It lists them up to 127 bytes: of task ids that
 /// have 100 a port of an IPv6 address is longer, which the kernel does not mind.
-fn commented(text: &str) -> Vec<u8> {
+pub(super) fn commented(text: &str) -> Vec<u8> {
     let length = u8::try_from(text.len() + 1).unwrap_or(0);
     [&[COMMENT, length], text.as_bytes(), &[0]].concat()
 }
@@ -410,7 +439,7 @@ fn comment(data: &[u8]) -> Option<String> {
     String::from_utf8(text.to_vec()).ok()
 }
 
-fn attributes(heard: &Heard) -> impl Iterator<Item = NlaBuffer<&[u8]>> {
+pub(super) fn attributes(heard: &Heard) -> impl Iterator<Item = NlaBuffer<&[u8]>> {
     NlasIterator::new(heard.body.get(HEADER_BYTES..).unwrap_or_default()).filter_map(Result::ok)
 }
 
@@ -442,36 +471,6 @@ fn parsed(comment: &str, family: Family, handle: u64) -> Option<Published> {
     };
     let at = Some(at.parse().ok()?).filter(|at: &IpAddr| !at.is_unspecified());
     Some(Published { task, protocol, family, at, host_port: host_port.parse().ok()?, handle })
-}
-
-/// A filtering chain on the way of forwarded packets.
-fn forward_chain(heard: &Heard) -> Option<ForwardChain> {
-    let family = *heard.body.first()?;
-    let parsed = ChainMessage::parse(heard.body.get(HEADER_BYTES..)?).ok()?;
-    let (mut table, mut chain, mut drops, mut hooked, mut filters) =
-        (String::new(), String::new(), false, false, false);
-    for one in parsed.attributes {
-        match one {
-            ChainAttribute::Table(name) => table = name,
-            ChainAttribute::Name(name) => chain = name,
-            ChainAttribute::Policy(policy) => drops = policy == 0,
-            ChainAttribute::Type(kind) => filters = kind == "filter",
-            ChainAttribute::Hook(hook) => {
-                let number = Hook::Number(HookNumber::Inet(InetHookNumber::Forward));
-                hooked = hook.contains(&number);
-            }
-            _ => {}
-        }
-    }
-    let families =
-        [NetfilterProtoFamily::IPv4, NetfilterProtoFamily::IPv6, NetfilterProtoFamily::Inet];
-    let families = families.map(u8::from);
-    (hooked && filters && families.contains(&family)).then_some(ForwardChain {
-        family,
-        table,
-        chain,
-        drops,
-    })
 }
 
 #[cfg(test)]

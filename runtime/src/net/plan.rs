@@ -59,6 +59,11 @@ impl Names {
         })
     }
 
+    /// The names that belong to an interface, if it is a Starling bridge.
+    pub(super) fn of_bridge(interface: &str) -> Option<Self> {
+        Self::new(interface.strip_prefix(BRIDGE)?).ok()
+    }
+
     /// The host's end of the cable to a container.
     pub(super) fn cable(&self, subnet: Subnet, address: Ipv4Addr) -> String {
         format!("v{}-{:x}", self.tag, subnet.number(address))
@@ -76,6 +81,10 @@ impl Names {
 pub(super) enum Family {
     V4,
     V6,
+}
+
+impl Family {
+    pub(super) const ALL: [Self; 2] = [Self::V4, Self::V6];
 }
 
 /// A published port as the rules know it. Its kind of IP is that of `address`.
@@ -383,8 +392,7 @@ pub(super) fn detach(
 pub(super) fn deserted(host: &Host, is_gone: impl Fn(&str) -> bool) -> Vec<Names> {
     let busy = |bridge: &Link| host.links.iter().any(|link| link.on == Some(bridge.index));
     let idle = host.links.iter().filter(|link| !busy(link) && is_gone(&link.alias));
-    let names = idle.filter_map(|link| link.name.strip_prefix(BRIDGE));
-    names.filter_map(|tag| Names::new(tag).ok()).collect()
+    idle.filter_map(|link| Names::of_bridge(&link.name)).collect()
 }
 
 /// Plans the end of the network.

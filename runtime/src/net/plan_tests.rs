@@ -29,7 +29,7 @@ fn a_fresh_host_gets_a_bridge_that_fits_its_way_out() {
         links: vec![link(1, "lo", 65536), link(2, "ens4", 1460)],
         addresses: Vec::new(),
         addresses6: Vec::new(),
-        routes: vec![default_by(2), Route { to: subnet("10.88.3.0/24"), by: Some(2) }],
+        routes: vec![default_by(2), Route { to: subnet("10.81.3.0/24"), by: Some(2) }],
     };
     let base = base(&names(), "", None, &host, false).expect("done");
     assert_eq!(base.mtu, 1460);
@@ -38,10 +38,10 @@ fn a_fresh_host_gets_a_bridge_that_fits_its_way_out() {
         [
             "switch on net.ipv4.ip_forward",
             "make bridge star-t1 mtu 1460",
-            "start star-t1 as 02:53:0a:59:00:01",
-            "give star-t1 10.89.0.1/16",
+            "start star-t1 as 02:53:0a:52:00:01",
+            "give star-t1 10.82.0.1/16",
             "switch on net.ipv4.conf.star-t1.route_localnet",
-            "make table starling-t1, which masquerades 10.89.0.0/16",
+            "make table starling-t1, which masquerades 10.82.0.0/16",
         ]
     );
 }

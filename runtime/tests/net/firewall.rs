@@ -1,13 +1,10 @@
-//! Somebody else's firewall, as Docker and ufw leave it: written with the codecs and not
-//! with `nft`, which need not be installed.
+//! Flushes rules over netlink, as a firewall reload does.
 
 use netlink_packet_core::{
     NLM_F_ACK, NLM_F_CREATE, NLM_F_REQUEST, NetlinkHeader, NetlinkMessage, NetlinkPayload,
 };
 use netlink_packet_netfilter::nftables::{
-    ChainAttribute, ChainMessage, Cmp, DataAttribute, Expressions, Hook, HookNumber,
-    InetHookNumber, ListAttribute, Meta, MetaKey, NfTablesMessage, Operator, Register,
-    RuleAttribute, RuleMessage, TableAttribute, TableMessage,
+    NfTablesMessage, RuleAttribute, RuleMessage, TableMessage,
 };
 use netlink_packet_netfilter::none::ControlMessage;
 use netlink_packet_netfilter::{
@@ -16,46 +13,8 @@ use netlink_packet_netfilter::{
 use netlink_sys::protocols::NETLINK_NETFILTER;
 use netlink_sys::{Socket, SocketAddr};
 
-const TABLE: &str = "filter";
-const CHAIN: &str = "FORWARD";
 /// Batches are addressed to the nftables subsystem by its number.
 const NFTABLES: u16 = 10;
-
-/// A chain on the way of forwarded packets that drops them all.
-pub(crate) fn drop_forwarded() {
-    let table = TableMessage { attributes: vec![TableAttribute::Name(TABLE.to_owned())] };
-    let hook = Hook::Number(HookNumber::Inet(InetHookNumber::Forward));
-    let attributes = vec![
-        ChainAttribute::Table(TABLE.to_owned()),
-        ChainAttribute::Name(CHAIN.to_owned()),
-        ChainAttribute::Hook(vec![hook, Hook::Priority(0)]),
-        ChainAttribute::Type("filter".to_owned()),
-        ChainAttribute::Policy(0),
-    ];
-    let chain = NfTablesMessage::NewChain(ChainMessage { attributes });
-    write(vec![NfTablesMessage::NewTable(table), chain]);
-}
-
-/// A rule in it that speaks of an interface.
-pub(crate) fn accept_from(interface: &str) {
-    let mut name = interface.as_bytes().to_vec();
-    name.resize(16, 0);
-    let register = Meta::DestinationRegister(Register::Reg1);
-    let expressions = [
-        Expressions::Meta(vec![register, Meta::Key(MetaKey::Iifname)]),
-        Expressions::Cmp(vec![
-            Cmp::SourceRegister(Register::Reg1),
-            Cmp::Op(Operator::Equal),
-            Cmp::Data(DataAttribute::Value(name)),
-        ]),
-    ];
-    let attributes = vec![
-        RuleAttribute::Table(TABLE.to_owned()),
-        RuleAttribute::Chain(CHAIN.to_owned()),
-        RuleAttribute::Expressions(expressions.map(ListAttribute::from).to_vec()),
-    ];
-    write(vec![NfTablesMessage::NewRule(RuleMessage { attributes })]);
-}
 
 /// Removes all rules for IPv4.
 pub(crate) fn flush() {

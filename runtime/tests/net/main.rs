@@ -4,9 +4,11 @@
 //! machine's own network is never touched. They need root (or rather CAP_NET_ADMIN
 //! and CAP_SYS_ADMIN) and `ip`; without, they say so.
 
+mod coexistence;
 mod comings;
 mod crashes;
 mod firewall;
+mod input;
 mod reach;
 mod refusals;
 mod repairs;

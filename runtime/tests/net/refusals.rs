@@ -6,7 +6,6 @@ use runtime::Publish;
 use runtime::net::{Bridge, BridgeError, Ports};
 use rustix::thread::{CapabilitySet, capabilities, set_capabilities};
 
-use crate::firewall;
 use crate::stage::{Netns, config, ip, network, on_a_host, tcp, udp};
 
 #[test]
@@ -86,17 +85,17 @@ fn without_the_right_to_it_there_is_no_bridge_but_a_sentence() {
 fn a_subnet_or_an_address_that_is_not_the_hosts_to_give_is_refused() {
     on_a_host(|| {
         ip("link add dummy0 type veth peer name dummy1");
-        ip("addr add 10.88.7.1/24 dev dummy0");
+        ip("addr add 10.81.7.1/24 dev dummy0");
         ip("link set dummy0 up");
-        assert_eq!(network("e").subnet().to_string(), "10.89.0.0/16");
+        assert_eq!(network("e").subnet().to_string(), "10.82.0.0/16");
         let wanted = |tag: &str, subnet: &str| {
             let subnet = Some(subnet.parse().expect("it parses"));
             Bridge::open(&config(tag, subnet))
         };
-        let collides = wanted("f", "10.88.0.0/16").expect_err("refused").to_string();
-        assert!(collides.contains("overlaps the host's route to 10.88.7.0/24"), "{collides}");
+        let collides = wanted("f", "10.81.0.0/16").expect_err("refused").to_string();
+        assert!(collides.contains("overlaps the host's route to 10.81.7.0/24"), "{collides}");
         let differs = wanted("e", "10.70.0.0/16").expect_err("refused").to_string();
-        assert!(differs.contains("star-e has the subnet 10.89.0.0/16"), "{differs}");
+        assert!(differs.contains("star-e has the subnet 10.82.0.0/16"), "{differs}");
         let small = wanted("f", "10.70.0.0/28").expect("done");
         let many: Vec<Netns> = (0..14).map(|_| Netns::new()).collect();
         let given = many.iter().enumerate().map(|(number, netns)| {
@@ -109,18 +108,5 @@ fn a_subnet_or_an_address_that_is_not_the_hosts_to_give_is_refused() {
         small.detach("3").expect("done");
         let refused = Ports::hold(&[foreign]).expect_err("refused").to_string();
         assert_eq!(refused, "cannot publish 192.0.2.9:1/tcp: this host does not have that address");
-    });
-}
-
-#[test]
-fn a_firewall_that_drops_what_it_does_not_know_is_found_and_named() {
-    on_a_host(|| {
-        firewall::drop_forwarded();
-        let network = network("e");
-        let warned = Bridge::facts("e").expect("done").warnings(network.name());
-        assert_eq!(warned.len(), 1, "{warned:?}");
-        assert!(warned[0].contains("chain FORWARD of table filter drops"), "{warned:?}");
-        firewall::accept_from("star-e");
-        assert_eq!(Bridge::facts("e").expect("done").warnings("star-e"), Vec::<String>::new());
     });
 }

@@ -80,7 +80,7 @@ impl Netns {
     }
 
     /// A path that `ip` takes for a namespace.
-    fn path(&self) -> String {
+    pub(crate) fn path(&self) -> String {
         format!("/proc/{}/fd/{}", std::process::id(), self.0.as_raw_fd())
     }
 }
@@ -111,6 +111,13 @@ pub(crate) fn ip(arguments: &str) -> String {
     let output = Command::new("ip").args(arguments.split_whitespace()).output().expect("done");
     assert!(output.status.success(), "ip {arguments}: {output:?}");
     String::from_utf8(output.stdout).expect("done")
+}
+
+/// Runs a shell script in the calling thread's namespace, and returns its output.
+pub(crate) fn sh(script: &str) -> String {
+    let output = Command::new("sh").args(["-ec", script]).output().expect("sh runs");
+    assert!(output.status.success(), "{script}: {output:?}");
+    String::from_utf8(output.stdout).expect("UTF-8")
 }
 
 /// What a host has, as far as one can see it from outside.
