@@ -5,11 +5,14 @@
 //!
 //! Must never: change the host, or say more of an agent than its status does.
 
+use std::collections::BTreeSet;
 use std::io::{self, ErrorKind};
-use std::net::{Ipv4Addr, TcpListener, UdpSocket};
+use std::net::{Ipv4Addr, SocketAddr, TcpListener, UdpSocket};
 
+use runtime::Protocol;
 use runtime::doctor::{Finding, Host, State, Trials, diagnose, worst};
 use runtime::gpu::Gpus;
+use runtime::net::{InputRules, PortAccess};
 use serde_json::json;
 
 use crate::api::types::Status;
@@ -33,7 +36,7 @@ pub(crate) fn run(places: &Places, out: Output) -> Result<u8, Failed> {
     let mut findings = diagnose(&host);
     let gpus = Gpus::find(&settings::descriptions(places)?);
     findings.extend(runtime::gpu::findings(&gpus, host.ground.uid));
-    findings.extend(ports(status.as_ref(), &free));
+    findings.extend(with_firewall(ports(status.as_ref(), &free), &sockets(status.as_ref())));
     findings.extend(agent(status.as_ref(), places, &findings));
     let state = worst(&findings);
     match out.format {
@@ -140,6 +143,67 @@ fn ports(status: Option<&Status>, free: Port<'_>) -> Vec<Finding> {
     found
 }
 
+/// The sockets that other hosts must reach: the agent's, or the default ones.
+fn sockets(status: Option<&Status>) -> Vec<(Protocol, SocketAddr)> {
+    let Some(status) = status else {
+        let any = |port: u16| SocketAddr::from((Ipv4Addr::UNSPECIFIED, port));
+        let (members, operators) = (any(MEMBERS), any(MEMBERS + 1));
+        return vec![
+            (Protocol::Tcp, members),
+            (Protocol::Udp, members),
+            (Protocol::Udp, operators),
+        ];
+    };
+    let members = status.addresses.iter().filter_map(|address| {
+        let mut parts = address.split('/').skip(2);
+        let (ip, protocol, port) = (parts.next()?, parts.next()?, parts.next()?);
+        let protocol = if protocol == "tcp" { Protocol::Tcp } else { Protocol::Udp };
+        Some((protocol, SocketAddr::new(ip.parse().ok()?, port.parse().ok()?)))
+    });
+    let operators = status.operator_addresses.iter().filter_map(|it| it.parse::<SocketAddr>().ok());
+    let all = members.chain(operators.map(|socket| (Protocol::Udp, socket)));
+    all.filter(|(_, socket)| !socket.ip().is_loopback()).collect()
+}
+
+/// Adds what the host's firewall does with the sockets to the findings about ports.
+fn with_firewall(mut found: Vec<Finding>, sockets: &[(Protocol, SocketAddr)]) -> Vec<Finding> {
+    if sockets.is_empty() {
+        return found;
+    }
+    let (mut blocked, mut notes) = (BTreeSet::new(), BTreeSet::new());
+    match InputRules::read() {
+        Ok(rules) => {
+            for &(protocol, socket) in sockets {
+                let port = format!("{}/{protocol}", socket.port());
+                match rules.access(protocol, socket) {
+                    PortAccess::Open => {}
+                    PortAccess::Restricted { chain } => {
+                        notes
+                            .insert(format!("{chain} denies {port} except where a rule allows it"));
+                    }
+                    PortAccess::Blocked { chain, fix } => {
+                        blocked.insert((fix, format!("the firewall chain {chain} blocks {port}")));
+                    }
+                }
+            }
+        }
+        Err(error) => {
+            notes.insert(format!("firewall not checked, which needs root and nf_tables ({error})"));
+        }
+    }
+    if InputRules::has_legacy_rules() {
+        notes.insert("the rules of iptables-legacy were not checked".to_owned());
+    }
+    if !blocked.is_empty() {
+        found.retain(|finding| finding.state != State::Ok);
+    }
+    found.extend(blocked.into_iter().map(|(fix, what)| Finding::warn("ports", what, fix)));
+    if let Some(last) = found.last_mut() {
+        last.what.extend(notes.iter().flat_map(|note| ["; ", note.as_str()]));
+    }
+    found
+}
+
 /// What the agent says of itself, as far as nothing above says it already.
 fn agent(status: Option<&Status>, places: &Places, said: &[Finding]) -> Vec<Finding> {
     const NAME: &str = "agent";
@@ -150,8 +214,12 @@ fn agent(status: Option<&Status>, places: &Places, said: &[Finding]) -> Vec<Find
     let runs =
         format!("{} runs as process {}, version {}", status.name, status.pid, status.version);
     let mut found = vec![Finding::ok(NAME, runs)];
-    let news = status.warnings.iter().filter(|news| said.iter().all(|told| told.what != **news));
+    let news =
+        status.warnings.iter().filter(|news| said.iter().all(|told| !news.starts_with(&told.what)));
     found.extend(news.map(|news| {
+        if let Some((what, fix)) = news.split_once("; fix: ") {
+            return Finding::warn(NAME, what, fix);
+        }
         let what = format!("it says of where it was started: {news}");
         let fix = "starling down && starling up   from where the limits above are enforced";
         Finding::warn(NAME, what, fix)
