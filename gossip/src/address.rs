@@ -5,7 +5,7 @@
 //! Those are told only where nothing better exists or they were asked for.
 
 use std::fs;
-use std::net::{IpAddr, Ipv4Addr, SocketAddr};
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 
 use libp2p::Multiaddr;
 use libp2p::multiaddr::Protocol;
@@ -15,6 +15,26 @@ use crate::api::Transport;
 /// Interfaces that lead into containers on this host.
 const INNER_INTERFACES: [&str; 9] =
     ["docker", "veth", "br-", "virbr", "star-", "podman", "cni", "lxcbr", "lxdbr"];
+
+/// IPv6 multiaddrs are announced up to this total. Peers reject a card with more than 32, and
+/// relays add theirs.
+const ANNOUNCED_MAX: usize = 24;
+
+/// `IFA_F_TEMPORARY`: a privacy address, which the kernel replaces regularly.
+const TEMPORARY: u32 = 1;
+
+/// Whether any interface has an IPv6 address.
+pub(crate) fn has_ipv6() -> bool {
+    !Interfaces::read().v6.is_empty()
+}
+
+pub(crate) fn is_ipv6(address: &Multiaddr) -> bool {
+    matches!(ip_of(address), Some(IpAddr::V6(_)))
+}
+
+pub(crate) fn is_ipv6_link_local(address: &Multiaddr) -> bool {
+    matches!(ip_of(address), Some(IpAddr::V6(ip)) if ip.is_unicast_link_local())
+}
 
 /// The multiaddrs to listen on for one socket address.
 pub(crate) fn listen_addresses(socket: SocketAddr) -> [Multiaddr; 2] {
@@ -65,11 +85,16 @@ pub(crate) fn announceable(listening: &[Multiaddr], asked: &[SocketAddr]) -> Vec
         Some(ip) if ip.is_loopback() => 2,
         Some(IpAddr::V6(ip)) if ip.is_unicast_link_local() => 3,
         Some(ip) if routes.name_of(ip).is_some_and(|name| is_inner(&name)) => 2,
+        Some(IpAddr::V6(ip)) if routes.is_temporary(ip) => 1,
         Some(_) => 0,
         None => 3,
     };
     let best = listening.iter().map(rank).min().unwrap_or_default();
-    listening.iter().filter(|address| rank(address) == best && best < 3).cloned().collect()
+    let chosen = listening.iter().filter(|address| rank(address) == best && best < 3);
+    // IPv4 comes first, because tokens and relays keep only the first addresses.
+    let (mut ipv6, ipv4): (Vec<Multiaddr>, Vec<Multiaddr>) = chosen.cloned().partition(is_ipv6);
+    ipv6.truncate(ANNOUNCED_MAX.saturating_sub(ipv4.len()));
+    [ipv4, ipv6].concat()
 }
 
 fn is_inner(name: &str) -> bool {
@@ -80,7 +105,8 @@ fn is_inner(name: &str) -> bool {
 #[derive(Debug, Default)]
 struct Interfaces {
     v4: Vec<(String, u32, u32)>,
-    v6: Vec<(String, u128)>,
+    /// Interface, address and flags.
+    v6: Vec<(String, u128, u32)>,
 }
 
 impl Interfaces {
@@ -100,9 +126,14 @@ impl Interfaces {
         let v6 = inet6.lines().filter_map(|line| {
             let columns: Vec<_> = line.split_whitespace().collect();
             let ip = u128::from_str_radix(columns.first()?, 16).ok()?;
-            Some(((*columns.get(5)?).to_owned(), ip))
+            let flags = u32::from_str_radix(columns.get(4)?, 16).ok()?;
+            Some(((*columns.get(5)?).to_owned(), ip, flags))
         });
         Self { v4: v4.collect(), v6: v6.collect() }
+    }
+
+    fn is_temporary(&self, ip: Ipv6Addr) -> bool {
+        self.v6.iter().any(|(_, own, flags)| *own == ip.to_bits() && flags & TEMPORARY != 0)
     }
 
     fn name_of(&self, ip: IpAddr) -> Option<String> {
@@ -114,7 +145,7 @@ impl Interfaces {
             }
             IpAddr::V6(ip) => {
                 let ip = ip.to_bits();
-                self.v6.iter().find(|(_, own)| *own == ip).map(|(name, _)| name.clone())
+                self.v6.iter().find(|(_, own, _)| *own == ip).map(|(name, ..)| name.clone())
             }
         }
     }
@@ -136,6 +167,15 @@ mod tests {
         assert_eq!(announceable(&both, &[any, local]), both);
         let alone = std::slice::from_ref(&loopback);
         assert_eq!(announceable(alone, &[any]), alone);
+    }
+
+    #[test]
+    fn many_ipv6_addresses_neither_displace_ipv4_nor_overflow_the_card() {
+        let texts = (1..=40).map(|host| format!("/ip6/2001:db8::{host}/tcp/1"));
+        let texts = texts.chain(["/ip4/203.0.113.7/tcp/1".to_owned()]);
+        let listening: Vec<Multiaddr> = texts.map(|it| it.parse().expect("multiaddr")).collect();
+        let announced = announceable(&listening, &[]);
+        assert_eq!((announced.len(), announced.first()), (ANNOUNCED_MAX, listening.last()));
     }
 
     #[test]

@@ -88,6 +88,10 @@ impl NetworkBehaviour for Lan {
     }
 
     fn on_swarm_event(&mut self, event: FromSwarm<'_>) {
+        // mDNS runs over IPv4, and receivers replace each address with the sender's.
+        if matches!(&event, FromSwarm::NewListenAddr(new) if address::is_ipv6(new.addr)) {
+            return;
+        }
         if let Some(mdns) = &mut self.mdns {
             mdns.on_swarm_event(event);
         }

@@ -1,6 +1,6 @@
 //! Opening the sockets: QUIC and TCP on each address, and at least one of the two.
 
-use std::net::SocketAddr;
+use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::time::Duration;
 
 use futures::StreamExt as _;
@@ -26,25 +26,37 @@ pub(crate) async fn listen(
     early: &mut Vec<SwarmEvent<BehaviourEvent>>,
 ) -> Result<Vec<Multiaddr>, StartError> {
     let mut silent: Vec<ListenerId> = Vec::new();
-    for &socket in sockets {
+    // Checked before any listener exists: the trial on `[::]` would collide with our `0.0.0.0`.
+    let trials: Vec<_> =
+        sockets.iter().map(|socket| is_free(*socket).map_err(|error| error.to_string())).collect();
+    let has_ipv4_wildcard = sockets.iter().any(|socket| socket.ip() == Ipv4Addr::UNSPECIFIED);
+    for (&socket, trial) in sockets.iter().zip(&trials) {
+        // The default has both wildcards, and must work on a host without IPv6.
+        let is_optional = has_ipv4_wildcard && socket.ip() == Ipv6Addr::UNSPECIFIED;
         let mut failures = Vec::new();
         let addresses = address::listen_addresses(socket);
         for address in &addresses {
             let free = match address::transport_of(address) {
-                Some(Transport::Tcp) => is_free(socket),
+                Some(Transport::Tcp) => trial.clone(),
                 _ => Ok(()),
             };
             let listens = match free {
                 Ok(()) => swarm.listen_on(address.clone()).map_err(|error| error.to_string()),
-                Err(error) => Err(error.to_string()),
+                Err(error) => Err(error),
             };
             match listens {
+                // It reports no address until IPv6 is enabled, so do not wait for one.
+                Ok(_) if is_optional && !address::has_ipv6() => {}
                 Ok(listener) => silent.push(listener),
                 Err(error) => failures.push(format!("{address}: {error}")),
             }
         }
         let reason = failures.join("; ");
         if failures.len() == addresses.len() {
+            if is_optional {
+                tracing::warn!(reason, "listening on IPv4 only");
+                continue;
+            }
             return Err(StartError::Listen { socket, reason });
         }
         if !reason.is_empty() {

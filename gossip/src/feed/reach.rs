@@ -141,6 +141,10 @@ impl Reach {
     /// Takes what a listener says.
     pub(super) fn on_swarm(&mut self, event: SwarmEvent<BehaviourEvent>, now: Instant) {
         match event {
+            // Every container of another engine adds one, and none is ever announced.
+            SwarmEvent::NewListenAddr { address, .. } if address::is_ipv6_link_local(&address) => {
+                return;
+            }
             SwarmEvent::NewListenAddr { listener_id, address } => {
                 match self.relays.iter_mut().find(|relay| relay.listener == listener_id) {
                     Some(relay) => relay.take(address),

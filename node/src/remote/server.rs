@@ -1,12 +1,15 @@
 //! The agent's side of the operators' door.
 
-use std::net::SocketAddr;
+use std::io;
+use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket};
 use std::sync::Arc;
 use std::time::Duration;
 
 use gossip_core::grant::Chain;
 use gossip_core::sign::Key;
 use gossip_core::wire::gate::{Claim, Hello, Reply};
+use rustix::io::Errno;
+use rustix::net::{AddressFamily, SocketFlags, SocketType, socket_with, sockopt};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 use super::{hello, tls};
@@ -31,6 +34,35 @@ const NOT_AUTHORISED: (u32, &[u8]) = (1, b"not authorised");
 /// Given to an operator that comes when all places are taken.
 const FULL: (u32, &[u8]) = (2, b"too many operators are connected");
 
+/// The operators' address if none is configured: one port above the members' first address.
+/// It is dual-stack if members listen on the wildcard of both IP versions.
+pub(crate) fn default_address(members: &[SocketAddr]) -> SocketAddr {
+    let Some(first) = members.first() else { return (Ipv6Addr::UNSPECIFIED, super::PORT).into() };
+    let port = if first.port() == 0 { 0 } else { first.port().saturating_add(1) };
+    if first.ip().is_unspecified() && members.iter().any(|it| it.ip() == Ipv6Addr::UNSPECIFIED) {
+        return (Ipv6Addr::UNSPECIFIED, port).into();
+    }
+    SocketAddr::new(first.ip(), port)
+}
+
+/// Binds a socket. `[::]` accepts IPv4 too, also on a kernel without IPv6.
+fn udp_socket(address: SocketAddr) -> io::Result<UdpSocket> {
+    if address.ip() != Ipv6Addr::UNSPECIFIED {
+        return UdpSocket::bind(address);
+    }
+    let socket =
+        match socket_with(AddressFamily::INET6, SocketType::DGRAM, SocketFlags::CLOEXEC, None) {
+            Err(Errno::AFNOSUPPORT) => {
+                return UdpSocket::bind((Ipv4Addr::UNSPECIFIED, address.port()));
+            }
+            socket => socket?,
+        };
+    // The default depends on net.ipv6.bindv6only.
+    sockopt::set_ipv6_v6only(&socket, false)?;
+    rustix::net::bind(&socket, &address)?;
+    Ok(socket.into())
+}
+
 /// Opens the door.
 pub(crate) fn bind(address: SocketAddr, key: &Key) -> Result<quinn::Endpoint, Complaint> {
     let failed = |why: String| {
@@ -39,7 +71,10 @@ pub(crate) fn bind(address: SocketAddr, key: &Key) -> Result<quinn::Endpoint, Co
             .hint("choose another with --operator-listen")
     };
     let config = tls::server(key).map_err(|e| failed(e.to_string()))?;
-    quinn::Endpoint::server(config, address).map_err(|e| failed(e.to_string()))
+    let socket = udp_socket(address).map_err(|e| failed(e.to_string()))?;
+    let runtime = Arc::new(quinn::TokioRuntime);
+    quinn::Endpoint::new(quinn::EndpointConfig::default(), Some(config), socket, runtime)
+        .map_err(|e| failed(e.to_string()))
 }
 
 /// Serves operators until the agent goes down.
