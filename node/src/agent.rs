@@ -92,20 +92,17 @@ pub(crate) struct Options {
 impl Options {
     /// Where operators are awaited: beside the members, one port further, unless said otherwise.
     fn operator_address(&self) -> SocketAddr {
-        self.operator_listen.unwrap_or_else(|| match self.listen.first() {
-            Some(members) => {
-                let port = members.port();
-                SocketAddr::new(members.ip(), if port == 0 { 0 } else { port.saturating_add(1) })
-            }
-            None => SocketAddr::new(std::net::Ipv4Addr::UNSPECIFIED.into(), remote::PORT),
-        })
+        self.operator_listen.unwrap_or_else(|| remote::server::default_address(&self.listen))
     }
 
     /// Waits until the last start of this process has left its ports.
     async fn wait_for_ports(&self) {
         let all: Vec<_> = self.listen.iter().copied().chain([self.operator_address()]).collect();
         let late = Instant::now() + PORTS_KEPT_FOR;
-        while all.iter().any(|at| UdpSocket::bind(at).is_err()) && Instant::now() < late {
+        let is_taken = |at: &SocketAddr| {
+            UdpSocket::bind(at).is_err_and(|error| error.kind() == std::io::ErrorKind::AddrInUse)
+        };
+        while all.iter().any(is_taken) && Instant::now() < late {
             tokio::time::sleep(PORTS_TRIED_EVERY).await;
         }
     }
@@ -126,6 +123,7 @@ fn operator_addresses(operators: &quinn::Endpoint, members: &[String]) -> Vec<St
     let hosts = members.iter().filter_map(|address| {
         let mut parts = address.split('/').skip(1);
         match (parts.next()?, parts.next()?) {
+            ("ip6", _) if bound.is_ipv4() => None,
             ("ip6", host) => Some(format!("[{host}]:{}", bound.port())),
             (_, host) => Some(format!("{host}:{}", bound.port())),
         }

@@ -333,6 +333,11 @@ impl Runtime {
         }
     }
 
+    /// Firewall and DNS problems that affect containers on the bridge.
+    pub fn network_warnings(&self) -> Vec<String> {
+        self.0.shared.loans.network_warnings()
+    }
+
     /// Stops watching and gives the directory free. Tasks go on; a bridge that none of
     /// them is on goes, and without a keeper so do control groups that hold none.
     pub async fn shut_down(&self) {

@@ -333,6 +333,17 @@ impl Loans {
         bridge.repair(&wanted).map_err(|error| chain(&error))
     }
 
+    /// What keeps containers on the bridge from using the network.
+    pub(crate) fn network_warnings(&self) -> Vec<String> {
+        // The lock is held for long only while the bridge is created or removed.
+        let bridge = self.bridge.try_lock().ok().and_then(|bridge| bridge.clone());
+        let mut warnings = bridge.map(|bridge| bridge.warnings()).unwrap_or_default();
+        if self.may_bridge() {
+            warnings.extend(net::resolver_warning());
+        }
+        warnings
+    }
+
     /// Whether there may be rules of ours to look after.
     pub(crate) fn may_bridge(&self) -> bool {
         self.is_root

@@ -25,6 +25,7 @@ use crate::agent::{Doors, Flaw, How};
 pub(super) async fn status(State(doors): State<Doors>) -> Result<Json<Status>, Refused> {
     let (facts, flaws) = (doors.facts.clone(), doors.flaws.all());
     let paths = super::nodes::paths(&doors.gossip.peers());
+    let network = doors.runtime.network_warnings();
     let status = doors
         .agent
         .look(move |core, now| {
@@ -34,6 +35,7 @@ pub(super) async fn status(State(doors): State<Doors>) -> Result<Json<Status>, R
             let count = |n: usize| u32::try_from(n).unwrap_or(u32::MAX);
             let removed = core.own_removal().map(|removal| removed_by(core, removal));
             let mut warnings = facts.warnings.clone();
+            warnings.extend(network);
             let last_word = removed.as_ref().map(|removed| farewell(removed, facts.node));
             warnings.extend(last_word);
             warnings.extend(short(core.room(), &facts.data));

@@ -21,8 +21,10 @@ use crate::cli::paths::Places;
 const FILE: &str = "settings.json";
 
 /// Where members reach an agent that was told nothing.
-const LISTEN: SocketAddr =
-    SocketAddr::new(std::net::IpAddr::V4(std::net::Ipv4Addr::UNSPECIFIED), 7827);
+const LISTEN: [SocketAddr; 2] = [
+    SocketAddr::new(std::net::IpAddr::V4(std::net::Ipv4Addr::UNSPECIFIED), 7827),
+    SocketAddr::new(std::net::IpAddr::V6(std::net::Ipv6Addr::UNSPECIFIED), 7827),
+];
 
 /// What is called a host whose own name has no letter that a name may hold.
 const NAMELESS: &str = "node";
@@ -103,7 +105,7 @@ impl Settings {
             data: places.data.clone(),
             socket: places.socket.clone(),
             name: self.name.unwrap_or_else(host_name),
-            listen: if self.listen.is_empty() { vec![LISTEN] } else { self.listen },
+            listen: if self.listen.is_empty() { LISTEN.to_vec() } else { self.listen },
             operator_listen: self.operator_listen,
             capacity_cpu_milli: self.cpu_milli,
             capacity_memory: self.memory_bytes,

@@ -43,7 +43,7 @@ pub(crate) struct HostArgs {
     /// What to call this host; its hostname if not said
     #[arg(long, env = "STARLING_NAME", value_parser = node_name, help_heading = "This host")]
     name: Option<String>,
-    /// Where members reach it: IP[:PORT], several times or comma-separated [default: 0.0.0.0:7827]
+    /// Where members reach it: IP[:PORT], several times or comma-separated [default: port 7827, IPv4 and IPv6]
     #[arg(long, value_name = "ADDR", env = "STARLING_LISTEN", value_delimiter = ',',
         value_parser = member_address, help_heading = "This host")]
     listen: Vec<SocketAddr>,

@@ -57,6 +57,10 @@ pub struct Bridging {
     pub refused: Option<String>,
     /// Whether the host passes packets on.
     pub forwards: bool,
+    /// Whether Starling limits forwarding to container traffic.
+    pub guarded: bool,
+    /// Set if containers on the bridge get no name server.
+    pub resolver_warning: Option<String>,
     /// What may keep containers from being reached, as [`crate::net`] says it.
     pub warnings: Vec<String>,
 }

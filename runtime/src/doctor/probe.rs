@@ -8,9 +8,8 @@ use rustix::fs::{Access, StatVfsMountFlags, access, statfs, statvfs};
 use rustix::process::geteuid;
 
 use super::service::read_unit;
-use super::{Bridging, Ground, Host, Room, Storage, Switches, Trials, Unit};
+use super::{Ground, Host, Room, Storage, Switches, Trials, Unit};
 use crate::cgroup::{Controller, Layout};
-use crate::net::Bridge;
 use crate::plan::Facts;
 
 /// The agent's unit where nobody says which it is.
@@ -24,10 +23,6 @@ const ENGINES: [(&str, &str); 5] = [
     ("cri-o", "/run/crio/crio.sock"),
     ("k3s", "/run/k3s/containerd/containerd.sock"),
 ];
-
-/// What stands for any bridge of ours in other people's rules: iptables' and
-/// firewalld's "all that begins so".
-const ANY_BRIDGE: &str = "star-+";
 
 impl Ground {
     /// Looks.
@@ -87,7 +82,7 @@ impl Host {
             },
             modules: text("/sys/kernel/security/lsm").trim().to_owned(),
             next_grant: next_grant(&text("/etc/subuid"), &text("/etc/subgid")),
-            bridging: bridging(),
+            bridging: super::network::probe(),
             room: room(&process, &layout, &ground),
             storage: storage(dir),
             clock: SystemTime::now()
@@ -121,22 +116,6 @@ pub(super) fn next_grant(subuid: &str, subgid: &str) -> u32 {
         first.checked_add(fields.next()?.parse().ok()?)
     };
     subuid.lines().chain(subgid.lines()).filter_map(end).fold(FIRST, u32::max)
-}
-
-fn bridging() -> Bridging {
-    // The bridge's own name matters only to rules that already name it.
-    let tag = fs::read_dir("/sys/class/net").into_iter().flatten().flatten().find_map(|link| {
-        let name = link.file_name().into_string().ok()?;
-        name.strip_prefix("star-").map(str::to_owned)
-    });
-    match Bridge::facts(tag.as_deref().unwrap_or("0")) {
-        Ok(facts) => Bridging {
-            refused: facts.bridge().err().map(|no| no.reason),
-            forwards: facts.forwards(),
-            warnings: facts.warnings(ANY_BRIDGE),
-        },
-        Err(error) => Bridging { refused: Some(error.to_string()), ..Bridging::default() },
-    }
 }
 
 fn room(process: &str, layout: &Layout, ground: &Ground) -> Room {

@@ -352,7 +352,7 @@ fn a_unit_that_would_kill_its_tasks_is_told_what_to_add() {
 fn a_firewall_is_told_with_its_cure_apart() {
     let mut host = server();
     host.bridging.warnings = vec![
-        "the chain FORWARD drops; the cure: iptables -I FORWARD -i star-+ -j ACCEPT".to_owned(),
+        "the chain FORWARD drops; fix: iptables -I FORWARD -i star-+ -j ACCEPT".to_owned(),
         "see `iptables-legacy -S FORWARD`".to_owned(),
     ];
     assert_eq!(

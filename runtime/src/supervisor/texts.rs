@@ -1,9 +1,8 @@
 //! The three files that name a container and its neighbours: `/etc/hostname`,
 //! `/etc/hosts`, `/etc/resolv.conf`.
 //!
-//! Made in the task's directory before its root is built, which shows them inside. A
-//! container without a network gets none, unless its job names hosts or resolvers: it sees
-//! what its root says. What the bridge knows, its address, the agent writes into them later. Who shares another
+//! Made in the task's directory before its root is built, which shows them inside.
+//! What the bridge knows, its address, the agent writes into them later. Who shares another
 //! task's network has what that one knows of it.
 //!
 //! Invariant: the host's own files are read, bounded, and never shown themselves.
@@ -18,7 +17,7 @@ use rustix::io::Errno;
 
 use crate::container::{Container, Network};
 use crate::launch::TaskId;
-use crate::net::{self, RESOLV_CONF, UPSTREAM_RESOLV_CONF};
+use crate::net::{self, RESOLV_CONF};
 use crate::order;
 use crate::spare;
 
@@ -28,7 +27,7 @@ pub(crate) const ETC: &str = "etc";
 /// The most that is read of a host's file.
 const TEXT_BYTES: u64 = 64 << 10;
 
-/// Makes the files of a container that has a network; `tasks` is where the others are.
+/// Makes the files of a container; `tasks` is where the others are.
 pub(super) fn make(
     dir: BorrowedFd<'_>,
     tasks: &OwnedFd,
@@ -40,7 +39,6 @@ pub(super) fn make(
     let names = &container.names;
     let own = names.hosts(Ipv4Addr::LOCALHOST.into());
     let (hosts, resolv) = match &container.network {
-        Network::None if names.is_empty() => return Ok(()),
         Network::None => (net::hosts(hostname, None, &own), net::resolv_conf("", None, names)),
         Network::Of(other) => match shared(tasks, other)? {
             Some(texts) => texts,
@@ -48,12 +46,10 @@ pub(super) fn make(
         },
         Network::Host => {
             let resolv = net::chosen(&host(RESOLV_CONF), names);
-            (net::with_hosts(host("/etc/hosts"), &own), resolv)
+            (net::host_network_hosts(host("/etc/hosts"), hostname, &own), resolv)
         }
         Network::Bridge { .. } => {
-            let upstream = read(UPSTREAM_RESOLV_CONF).ok();
-            let resolv = net::resolv_conf(&host(RESOLV_CONF), upstream.as_deref(), names);
-            (net::hosts(hostname, None, &own), resolv)
+            (net::hosts(hostname, None, &own), net::bridge_resolv_conf(names))
         }
     };
     match rustix::fs::mkdirat(dir, ETC, Mode::RWXU) {
