@@ -29,6 +29,12 @@ const PIECE_BYTES: usize = 256 * 1024;
 /// Of a mode, what gives nobody the rights of its owner.
 const PERMISSIONS: u32 = 0o777;
 
+/// The highest user or group id that a container's user namespace maps.
+const CONTAINER_ID_MAX: u32 = 65_535;
+
+/// The id of `nobody` and `nogroup`.
+const NOBODY: u32 = 65_534;
+
 #[derive(Debug)]
 pub(super) struct Applier<'a> {
     tree: Tree,
@@ -274,7 +280,7 @@ impl<'a> Applier<'a> {
         let given = self.tree.parent(parent)?.gives_group();
         let owner = match self.options.owners {
             Owners::Given { uid, gid } => (uid, gid),
-            Owners::Keep | Owners::Mine => (entry.uid, entry.gid),
+            Owners::Keep | Owners::Mine => (self.usable(entry.uid), self.usable(entry.gid)),
         };
         Ok(given || owner != (self.uid, self.gid))
     }
@@ -287,11 +293,19 @@ impl<'a> Applier<'a> {
         }
     }
 
+    /// Replaces an id of a layer that containers cannot map: not even their root could read or
+    /// chown such a file. The layer's recipe keeps the original header for `save` and `push`.
+    fn usable(&self, id: u32) -> u32 {
+        if self.options.form == Form::Layer && id > CONTAINER_ID_MAX { NOBODY } else { id }
+    }
+
     /// Whom an entry is given to, if not to the caller.
     fn owner(&self, entry: &Entry) -> Option<(Uid, Gid)> {
         match self.options.owners {
             Owners::Mine => None,
-            Owners::Keep => Some((Uid::from_raw(entry.uid), Gid::from_raw(entry.gid))),
+            Owners::Keep => {
+                Some((Uid::from_raw(self.usable(entry.uid)), Gid::from_raw(self.usable(entry.gid))))
+            }
             Owners::Given { uid, gid } => Some((Uid::from_raw(uid), Gid::from_raw(gid))),
         }
     }

@@ -56,6 +56,12 @@ pub enum UnpackError {
         /// The bound of the caller.
         limit: u64,
     },
+    /// Decompressing it would take too much memory.
+    #[error("the zstd window exceeds {} MiB; compress without --long and --ultra", limit >> 20)]
+    ZstdWindow {
+        /// The largest window that is accepted, in bytes.
+        limit: u64,
+    },
     /// Compressed more than any honest archive.
     #[error("the archive unpacks to more than {limit} times its compressed size")]
     Bomb {

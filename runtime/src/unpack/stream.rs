@@ -30,6 +30,9 @@ const RATIO_FREE_BYTES: u64 = 64 << 20;
 /// eight images of three layers took 3.4 GB.
 const WINDOW_LOG_MAX: u32 = 25;
 
+/// How libzstd reports a larger window.
+const WINDOW_TOO_LARGE: &str = "Frame requires too much memory";
+
 /// First bytes of what we know but do not read.
 const FOREIGN: [(&[u8], &str); 3] =
     [(b"\xfd7zXZ", "xz"), (b"BZh", "bzip2"), (b"\x04\x22\x4d\x18", "lz4")];
@@ -193,6 +196,9 @@ impl<R: Read> Stream<R> {
                 Err(error) if error.kind() == ErrorKind::Interrupted => {}
                 Err(error) if error.kind() == ErrorKind::UnexpectedEof => {
                     return Err(UnpackError::CutOff { at: self.at });
+                }
+                Err(error) if error.to_string().contains(WINDOW_TOO_LARGE) => {
+                    return Err(UnpackError::ZstdWindow { limit: 1 << WINDOW_LOG_MAX });
                 }
                 Err(source) => return Err(UnpackError::Read { source }),
                 Ok(length) => break length,

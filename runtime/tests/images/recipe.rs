@@ -185,7 +185,10 @@ fn zstd_is_read_in_frames_and_past_what_is_to_be_skipped() {
     packer.window_log(28).unwrap();
     std::io::Write::write_all(&mut packer, &whole).unwrap();
     let error = stage(&images, &packer.finish().unwrap()).unwrap_err();
-    assert!(matches!(error, ImageError::Layer { .. }), "{error:?}");
+    assert!(
+        matches!(error, ImageError::Layer { source: UnpackError::ZstdWindow { .. }, .. }),
+        "{error:?}"
+    );
     let bomb = zstd(&vec![0; 300 << 20]);
     let error = stage(&images, &bomb).unwrap_err();
     let ImageError::Layer { source: UnpackError::Bomb { .. }, .. } = error else {

@@ -220,3 +220,19 @@ fn long_names_of_both_dialects_are_read() {
     assert_eq!(stage.read("l"), "pax");
     assert!(!stage.exists("x"));
 }
+
+#[test]
+fn layer_owners_that_containers_cannot_map_become_nobody() {
+    if !is_root() {
+        return;
+    }
+    let stage = Stage::new();
+    let tar = Tarball::new()
+        .add(head("d", b'5').owner(1_500_000_000, 7), b"")
+        .add(head("f", b'0').owner(65_535, 65_536), b"x")
+        .add(head("l", b'2').link("f").owner(65_536, 0), b"")
+        .end();
+    stage.layer(&tar).unwrap();
+    let owners = ["d", "f", "l"].map(|path| (stage.stat(path).uid(), stage.stat(path).gid()));
+    assert_eq!(owners, [(65_534, 7), (65_535, 65_534), (65_534, 0)]);
+}
