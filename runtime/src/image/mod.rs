@@ -25,6 +25,7 @@ mod progress;
 mod reference;
 mod registry;
 mod save;
+mod source;
 mod store;
 
 pub use archive::{Changes, LoadOptions, Loaded, import, load, pack_layout};
@@ -38,8 +39,10 @@ pub use error::ImageError;
 pub use progress::{Progress, Stage, Watcher};
 pub use reference::{BadReference, Reference};
 pub use registry::{
-    Credential, Patience, PullOptions, PushOptions, RegistryError, RegistryOptions, SharedWatcher,
-    Speak, pull, push, read_docker_config,
+    Credential, CredentialHelpers, DockerConfig, Patience, PinnedImage, Proxies, PullOptions,
+    PushOptions, RegistryError, RegistryOptions, SharedWatcher, Speak, pull, push,
+    read_docker_config,
 };
 pub use save::save;
+pub use source::{ImageSource, Sibling, SourceDocuments};
 pub use store::{Held, ImageInfo, Images, LayerInfo, LayerReader, Origin, Removed, Staged};

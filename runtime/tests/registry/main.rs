@@ -9,7 +9,9 @@
 mod breaks;
 mod image;
 mod lies;
+mod nss;
 mod passes;
+mod pins;
 mod pulls;
 mod pushes;
 mod redirects;

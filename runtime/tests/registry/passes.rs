@@ -231,3 +231,37 @@ async fn a_mirror_is_not_shown_who_we_are_to_the_registry() {
     assert_eq!(mirror.seen().len(), 1);
     assert!(mirror.seen().iter().all(|request| request.header("authorization").is_none()));
 }
+
+/// A registry, and the server on another port that issues its anonymous tokens.
+fn public_registry() -> (Stub, Stub) {
+    let tokens = Stub::start(|_| Reply::new(200, r#"{"token":"t"}"#));
+    let challenge = format!("Bearer realm=\"http://{}/\"", tokens.host());
+    let shelf = Shelf::of("latest", &Image::usual());
+    let stub = Stub::start(move |request| match request.header("authorization") {
+        Some("Bearer t") => shelf.answer(request),
+        _ => unauthorised(&challenge),
+    });
+    (stub, tokens)
+}
+
+#[tokio::test]
+async fn a_registry_whose_name_resolves_to_loopback_may_use_a_local_token_server() {
+    let (stub, tokens) = public_registry();
+    // Only the resolver reads this as 127.0.0.1, so it behaves like a name in /etc/hosts.
+    let host = stub.host().replace("127.0.0.1", "0x7f000001");
+    let mut options = options();
+    options.registry.speak.insert(host.clone(), runtime::image::Speak::Plain);
+    Stage::new().pull_with(&format!("{host}/app"), &options).await.unwrap();
+    assert_eq!(tokens.seen().len(), 1);
+}
+
+#[tokio::test]
+async fn a_missing_credential_helper_fails_only_pulls_that_need_credentials() {
+    let mut options = options();
+    options.registry.helpers.default = Some("not-installed".to_owned());
+    let (public, _tokens) = public_registry();
+    Stage::new().pull_with(&format!("{}/app", public.host()), &options).await.unwrap();
+    let private = Stub::start(|_| unauthorised("Basic realm=\"here\""));
+    let error = registry(Stage::new().refused(&format!("{}/app", private.host()), &options).await);
+    assert!(matches!(error, RegistryError::CredentialHelper { .. }), "{error:?}");
+}

@@ -89,14 +89,14 @@ async fn two_pulls_at_once_fetch_each_layer_once() {
     }
 }
 
-fn entry(image: &Image, platform: Value) -> Value {
+pub(crate) fn entry(image: &Image, platform: Value) -> Value {
     let size = image.manifest.len();
     json!({
         "mediaType": OCI_MANIFEST, "digest": image.digest(), "size": size, "platform": platform,
     })
 }
 
-fn index(entries: Vec<Value>) -> Vec<u8> {
+pub(crate) fn index(entries: Vec<Value>) -> Vec<u8> {
     let index = json!({ "schemaVersion": 2, "mediaType": OCI_INDEX, "manifests": entries });
     index.to_string().into_bytes()
 }

@@ -5,7 +5,10 @@ use std::net::TcpStream;
 use std::path::PathBuf;
 use std::sync::Arc;
 
-use rcgen::{CertifiedKey, generate_simple_self_signed};
+use rcgen::{
+    BasicConstraints, CertificateParams, CertifiedKey, IsCa, KeyPair, date_time_ymd,
+    generate_simple_self_signed,
+};
 use runtime::image::{PullOptions, RegistryError, Speak};
 use rustls::pki_types::PrivateKeyDer;
 use rustls::{ServerConfig, ServerConnection, StreamOwned};
@@ -25,7 +28,14 @@ struct Secure {
 impl Secure {
     fn start(answer: impl Fn(&Request) -> Reply + Send + Sync + 'static) -> Self {
         let names = ["127.0.0.1".to_owned()];
-        let CertifiedKey { cert, key_pair: key } = generate_simple_self_signed(names).unwrap();
+        Self::with(generate_simple_self_signed(names).unwrap(), answer)
+    }
+
+    fn with(
+        identity: CertifiedKey,
+        answer: impl Fn(&Request) -> Reply + Send + Sync + 'static,
+    ) -> Self {
+        let CertifiedKey { cert, key_pair: key } = identity;
         let dir = tempfile::tempdir().unwrap();
         let certificate = dir.path().join("ca.crt");
         std::fs::write(&certificate, cert.pem()).unwrap();
@@ -129,5 +139,26 @@ async fn a_file_without_certificates_is_an_error() {
             matches!(&error, RegistryError::Authorities { path: said, .. } if *said == path),
             "{error:?}"
         );
+    }
+}
+
+#[tokio::test]
+async fn a_self_signed_ca_certificate_must_be_listed_current_and_for_the_host() {
+    let start = |host: &str, expires: i32| {
+        let mut params = CertificateParams::new([host.to_owned()]).unwrap();
+        params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
+        params.not_after = date_time_ymd(expires, 1, 1);
+        let key_pair = KeyPair::generate().unwrap();
+        let cert = params.self_signed(&key_pair).unwrap();
+        let shelf = Shelf::of("latest", &Image::usual());
+        Secure::with(CertifiedKey { cert, key_pair }, move |request| shelf.answer(request))
+    };
+    let good = start("127.0.0.1", 4000);
+    Stage::new().pull_with(&good.name(), &good.options()).await.unwrap();
+    let mut unlisted = start("127.0.0.1", 4000);
+    unlisted.certificate.clone_from(&good.certificate);
+    for bad in [unlisted, start("127.0.0.1", 2001), start("other.test", 4000)] {
+        let error = registry(Stage::new().refused(&bad.name(), &bad.options()).await);
+        assert!(matches!(error, RegistryError::Tls { .. }), "{error:?}");
     }
 }

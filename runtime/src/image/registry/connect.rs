@@ -3,15 +3,16 @@
 //! Addresses are tried one after the other, each next one a little after the one before it,
 //! so that a machine whose IPv6 leads nowhere does not wait for it.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::net::SocketAddr;
 use std::path::PathBuf;
-use std::sync::Arc;
+use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use rustls::ClientConfig;
 use rustls::RootCertStore;
+use rustls::client::WebPkiServerVerifier;
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, ServerName};
 use tokio::io::{AsyncRead, AsyncWrite};
@@ -21,7 +22,9 @@ use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 use tokio_rustls::TlsConnector;
 
-use super::url::{Allowed, Server};
+use super::proxy::{self, Proxies, Proxy};
+use super::url::{Allowed, Reach, Server, reach};
+use super::verifier::Verifier;
 use super::{RegistryError, RegistryOptions, Speak};
 
 /// Addresses of one name that are tried.
@@ -29,6 +32,9 @@ const ADDRESSES_MAX: usize = 16;
 
 /// How long one address is ahead of the next.
 const AHEAD: Duration = Duration::from_millis(250);
+
+/// How long to resolve a name that the proxy will resolve too. Behind one, DNS may not answer.
+const PROXIED_LOOKUP: Duration = Duration::from_secs(2);
 
 /// What both kinds of connection are.
 pub(super) trait Wire: AsyncRead + AsyncWrite + Send + Unpin {}
@@ -39,6 +45,9 @@ impl<T: AsyncRead + AsyncWrite + Send + Unpin> Wire for T {}
 pub(super) struct Connector {
     within: Duration,
     authorities: Vec<PathBuf>,
+    pub(super) proxies: Proxies,
+    /// Where each server was at its first connection. Later DNS answers cannot change this.
+    reached: Mutex<BTreeMap<Server, Reach>>,
     /// Read when the first TLS connection is made, once.
     tls: OnceCell<Arc<ClientConfig>>,
 }
@@ -46,7 +55,18 @@ pub(super) struct Connector {
 impl Connector {
     pub(super) fn new(options: &RegistryOptions) -> Self {
         let authorities = options.authorities.clone();
-        Self { within: options.patience.connect, authorities, tls: OnceCell::new() }
+        Self {
+            within: options.patience.connect,
+            authorities,
+            proxies: options.proxies.clone(),
+            reached: Mutex::default(),
+            tls: OnceCell::new(),
+        }
+    }
+
+    /// The reach of the address at which a server was first connected to directly.
+    pub(super) fn reach_of(&self, server: &Server) -> Option<Reach> {
+        self.reached.lock().unwrap_or_else(PoisonError::into_inner).get(server).copied()
     }
 
     /// A connection, over TLS if the server is to be spoken with so. Addresses that are not
@@ -56,21 +76,66 @@ impl Connector {
         server: &Server,
         allowed: Allowed,
     ) -> Result<Box<dyn Wire>, RegistryError> {
-        let late = |what| {
-            let (host, after) = (server.authority(), self.within);
-            move |_| RegistryError::TimedOut { host, what, after }
+        let wire = match self.proxies.select(server)? {
+            None => self.direct(server, allowed).await?,
+            Some(proxy) => {
+                check_proxied(server, allowed).await?;
+                self.through(&proxy, server).await?
+            }
         };
-        let stream = timeout(self.within, dial(server, allowed));
-        let stream = stream.await.map_err(late("take a connection"))??;
+        self.secure(wire, server).await
+    }
+
+    fn timed_out(&self, server: &Server, what: &'static str) -> RegistryError {
+        RegistryError::TimedOut { host: server.authority(), what, after: self.within }
+    }
+
+    async fn direct(
+        &self,
+        server: &Server,
+        allowed: Allowed,
+    ) -> Result<Box<dyn Wire>, RegistryError> {
+        let stream = timeout(self.within, dial(server, allowed)).await;
+        let stream = stream.map_err(|_elapsed| self.timed_out(server, "take a connection"))??;
+        let found = stream.peer_addr().map_or(Reach::Wide, |address| reach(address.ip()));
+        let mut reached = self.reached.lock().unwrap_or_else(PoisonError::into_inner);
+        reached.entry(server.clone()).or_insert(found);
+        Ok(Box::new(stream))
+    }
+
+    async fn through(
+        &self,
+        proxy: &Proxy,
+        server: &Server,
+    ) -> Result<Box<dyn Wire>, RegistryError> {
+        let failed = |error: RegistryError| proxy::failed(server, error);
+        let wire = self.direct(&proxy.server, Allowed::Any).await.map_err(failed)?;
+        let wire = self.secure(wire, &proxy.server).await.map_err(failed)?;
         if server.speak == Speak::Plain {
-            return Ok(Box::new(stream));
+            return Ok(wire);
+        }
+        match timeout(self.within, proxy.tunnel(wire, server)).await {
+            Ok(tunnel) => tunnel.map_err(|error| proxy::failed(server, error)),
+            Err(_elapsed) => Err(failed(self.timed_out(&proxy.server, "answer CONNECT"))),
+        }
+    }
+
+    /// Adds TLS, unless the server uses plain HTTP.
+    async fn secure(
+        &self,
+        stream: Box<dyn Wire>,
+        server: &Server,
+    ) -> Result<Box<dyn Wire>, RegistryError> {
+        if server.speak == Speak::Plain {
+            return Ok(stream);
         }
         let config = self.tls.get_or_try_init(|| self.trusted(server)).await?;
         let bad = |source: io::Error| refused_tls(server, source);
         let name = ServerName::try_from(server.host.clone());
         let name = name.map_err(|error| bad(io::Error::other(error)))?;
         let shaking = TlsConnector::from(Arc::clone(config)).connect(name, stream);
-        let shaken = timeout(self.within, shaking).await.map_err(late("speak TLS"))?;
+        let shaken = timeout(self.within, shaking).await;
+        let shaken = shaken.map_err(|_elapsed| self.timed_out(server, "speak TLS"))?;
         Ok(Box::new(shaken.map_err(bad)?))
     }
 
@@ -87,14 +152,15 @@ impl Connector {
 /// Whom to trust: the system's authorities, and those in these files. Blocks.
 fn read_trusted(files: &[PathBuf], host: &str) -> Result<Arc<ClientConfig>, RegistryError> {
     let mut roots = RootCertStore::empty();
-    let system = rustls_native_certs::load_native_certs();
+    let mut trusted = rustls_native_certs::load_native_certs().certs;
     // A system may keep certificates that nobody can read; those that can be are enough.
-    roots.add_parsable_certificates(system.certs);
+    roots.add_parsable_certificates(trusted.iter().cloned());
     for path in files {
         let bad = |source| RegistryError::Authorities { path: path.clone(), source };
         let certificates = CertificateDer::pem_file_iter(path)
             .and_then(Iterator::collect::<Result<Vec<_>, _>>)
             .map_err(|error| bad(io::Error::other(error)))?;
+        trusted.extend_from_slice(&certificates);
         let (added, _) = roots.add_parsable_certificates(certificates);
         if added == 0 {
             return Err(bad(io::Error::other("it holds no certificate")));
@@ -104,13 +170,22 @@ fn read_trusted(files: &[PathBuf], host: &str) -> Result<Arc<ClientConfig>, Regi
         return Err(RegistryError::NoAuthorities { host: host.to_owned() });
     }
     let provider = Arc::new(rustls::crypto::aws_lc_rs::default_provider());
+    let standard =
+        WebPkiServerVerifier::builder_with_provider(Arc::new(roots), Arc::clone(&provider))
+            .build()
+            .map_err(|error| RegistryError::Tls {
+                host: host.to_owned(),
+                source: io::Error::other(error),
+            })?;
+    let verifier = Arc::new(Verifier { standard, trusted });
     let config = ClientConfig::builder_with_provider(provider)
         .with_safe_default_protocol_versions()
         .map_err(|error| RegistryError::Tls {
             host: host.to_owned(),
             source: io::Error::other(error),
         })?;
-    let mut config = config.with_root_certificates(roots).with_no_client_auth();
+    let mut config =
+        config.dangerous().with_custom_certificate_verifier(verifier).with_no_client_auth();
     config.alpn_protocols = vec![b"http/1.1".to_vec()];
     Ok(Arc::new(config))
 }
@@ -121,6 +196,28 @@ fn refused_tls(server: &Server, source: io::Error) -> RegistryError {
     match cause {
         Some(rustls::Error::InvalidMessage(_)) => RegistryError::NoTls { host },
         _ => RegistryError::Tls { host, source },
+    }
+}
+
+fn forbidden_address(server: &Server) -> RegistryError {
+    RegistryError::Forbidden {
+        host: server.host.clone(),
+        to: server.authority(),
+        why: "which only this machine or its own link reaches",
+    }
+}
+
+/// Applies the address rules to a proxied server, as far as its name resolves here.
+async fn check_proxied(server: &Server, allowed: Allowed) -> Result<(), RegistryError> {
+    if allowed == Allowed::Any {
+        return Ok(());
+    }
+    let lookup = tokio::net::lookup_host((server.host.as_str(), server.port));
+    let Ok(Ok(mut found)) = timeout(PROXIED_LOOKUP, lookup).await else { return Ok(()) };
+    if found.all(|address| allowed.has(address.ip())) {
+        Ok(())
+    } else {
+        Err(forbidden_address(server))
     }
 }
 
@@ -160,11 +257,7 @@ async fn dial(server: &Server, allowed: Allowed) -> Result<TcpStream, RegistryEr
         }
     }
     Err(match last {
-        None if forbidden => RegistryError::Forbidden {
-            host: host.clone(),
-            to: server.authority(),
-            why: "which only this machine or its own link reaches",
-        },
+        None if forbidden => forbidden_address(server),
         last => RegistryError::Unreachable {
             host: server.authority(),
             source: last.unwrap_or_else(|| io::ErrorKind::AddrNotAvailable.into()),

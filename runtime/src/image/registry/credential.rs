@@ -1,7 +1,6 @@
 //! Who we are to a registry, and where people keep that: Docker's `config.json`.
 //!
-//! Never shown: not in an error, not in a log, not by `Debug`. Helpers that a config names are
-//! programs of strangers and are not run.
+//! Never shown: not in an error, not in a log, not by `Debug`.
 
 use std::fmt;
 use std::io::{self, Read};
@@ -11,14 +10,14 @@ use data_encoding::BASE64;
 use serde::Deserialize;
 use std::collections::BTreeMap;
 
-use super::RegistryError;
+use super::{CredentialHelpers, RegistryError};
 use crate::image::reference::HUB;
 
 /// A config with more is not one; with every registry of the world it has less.
 const FILE_BYTES_MAX: u64 = 1 << 20;
 
 /// Docker Hub's key in everybody's config.
-const HUB_KEY: &str = "https://index.docker.io/v1/";
+pub(super) const HUB_KEY: &str = "https://index.docker.io/v1/";
 
 /// Who we are to one registry.
 #[derive(Clone, PartialEq, Eq)]
@@ -56,8 +55,31 @@ impl Credential {
     }
 }
 
+/// The authentication settings of a Docker `config.json`.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct DockerConfig {
+    /// Inline credentials, by host.
+    pub credentials: BTreeMap<String, Credential>,
+    /// Credential helpers.
+    pub helpers: CredentialHelpers,
+}
+
+impl DockerConfig {
+    /// Applies another file on top. Its inline credentials also override this file's helpers.
+    pub fn merge(&mut self, over: Self) {
+        let inline = over.credentials.keys().map(|host| (host.clone(), String::new()));
+        self.helpers.by_host.extend(inline.chain(over.helpers.by_host));
+        self.helpers.default = over.helpers.default.or(self.helpers.default.take());
+        self.credentials.extend(over.credentials);
+    }
+}
+
 #[derive(Deserialize)]
 struct File {
+    #[serde(default, rename = "credsStore")]
+    store: Option<String>,
+    #[serde(default, rename = "credHelpers")]
+    helpers: Option<BTreeMap<String, String>>,
     #[serde(default)]
     auths: BTreeMap<String, Entry>,
 }
@@ -80,12 +102,12 @@ struct Entry {
 /// # Errors
 ///
 /// If it cannot be read, is too long, or is not what it should be.
-pub fn read_docker_config(path: &Path) -> Result<BTreeMap<String, Credential>, RegistryError> {
+pub fn read_docker_config(path: &Path) -> Result<DockerConfig, RegistryError> {
     let bad = |source| RegistryError::Credentials { path: path.to_owned(), source };
     let mut bytes = Vec::new();
     match std::fs::File::open(path) {
         Ok(file) => file.take(FILE_BYTES_MAX + 1).read_to_end(&mut bytes).map_err(bad)?,
-        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(BTreeMap::new()),
+        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(DockerConfig::default()),
         Err(error) => return Err(bad(error)),
     };
     if bytes.len() as u64 > FILE_BYTES_MAX {
@@ -94,7 +116,7 @@ pub fn read_docker_config(path: &Path) -> Result<BTreeMap<String, Credential>, R
     parse(&bytes).map_err(bad)
 }
 
-fn parse(bytes: &[u8]) -> io::Result<BTreeMap<String, Credential>> {
+fn parse(bytes: &[u8]) -> io::Result<DockerConfig> {
     // Its error would quote the file, whose lines are secrets.
     let bad = |error: serde_json::Error| {
         io::Error::other(format!("line {} is not as it should be", error.line()))
@@ -110,7 +132,12 @@ fn parse(bytes: &[u8]) -> io::Result<BTreeMap<String, Credential>> {
             }
         }
     }
-    Ok(found)
+    let helpers = file.helpers.into_iter().flatten();
+    let by_host = helpers.map(|(key, helper)| (host_of(&key).to_owned(), helper)).collect();
+    Ok(DockerConfig {
+        credentials: found,
+        helpers: CredentialHelpers { by_host, default: file.store },
+    })
 }
 
 fn host_of(key: &str) -> &str {
@@ -168,8 +195,18 @@ mod tests {
             ("ghcr.io".to_owned(), Credential::Identity("abc".to_owned())),
             ("old:5000".to_owned(), password("u", "p")),
         ]);
-        assert_eq!(found, wanted);
+        assert_eq!(found.credentials, wanted);
         assert_eq!(wanted["docker.io"].basic().as_deref(), Some("Basic YW46bWU6eA=="));
+    }
+
+    #[test]
+    fn the_most_specific_helper_applies() {
+        let docker = br#"{"credsStore": "pass", "credHelpers": {"index.docker.io": "hub"}}"#;
+        let mut config = parse(docker).expect("a config");
+        config.merge(parse(br#"{"auths": {"a.test": {"auth": "dTpw"}}}"#).expect("a config"));
+        assert_eq!(config.helpers.for_host("docker.io").as_deref(), Some("hub"));
+        assert_eq!(config.helpers.for_host("b.test").as_deref(), Some("pass"));
+        assert_eq!(config.helpers.for_host("a.test"), None);
     }
 
     #[test]
@@ -188,6 +225,6 @@ mod tests {
     #[test]
     fn a_config_that_is_not_there_has_no_credentials() {
         let none = read_docker_config(Path::new("/nonexistent/config.json"));
-        assert!(none.is_ok_and(|found| found.is_empty()));
+        assert!(none.is_ok_and(|found| found == DockerConfig::default()));
     }
 }

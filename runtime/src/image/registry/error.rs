@@ -27,6 +27,32 @@ pub enum RegistryError {
         /// What the kernel said of the last address.
         source: io::Error,
     },
+    /// The proxy is misconfigured or unreachable, or refused the connection.
+    #[error("cannot reach {host} through the proxy")]
+    Proxy {
+        /// The registry.
+        host: String,
+        /// The cause. It never contains the proxy's password.
+        source: io::Error,
+    },
+    /// The registry requires credentials, and the helper failed to supply them.
+    #[error("docker-credential-{helper} returned no credentials for {host}: {why}")]
+    CredentialHelper {
+        /// The registry.
+        host: String,
+        /// The helper's name in Docker's config.
+        helper: String,
+        /// The cause.
+        why: String,
+    },
+    /// The pinned image is not available by digest, and its tag has moved.
+    #[error("{name} now refers to another image, {found}")]
+    TagMoved {
+        /// The image's name.
+        name: String,
+        /// The short id of the other image.
+        found: String,
+    },
     /// TLS did not come about.
     #[error("no TLS with {host}")]
     Tls {
@@ -213,7 +239,9 @@ impl RegistryError {
     /// Whether credentials, or other ones, may help.
     pub fn wants_credentials(&self) -> bool {
         match self {
-            Self::NeedsCredentials { .. } | Self::WrongCredentials { .. } => true,
+            Self::NeedsCredentials { .. }
+            | Self::WrongCredentials { .. }
+            | Self::CredentialHelper { .. } => true,
             Self::Denied { with_credentials, .. } => !with_credentials,
             _ => false,
         }

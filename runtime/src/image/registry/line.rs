@@ -25,8 +25,8 @@ use tokio::sync::mpsc;
 use tokio::time::timeout;
 
 use super::connect::{Connector, Wire};
-use super::url::{Allowed, Server};
-use super::{RegistryError, RegistryOptions};
+use super::url::{Allowed, Reach, Server};
+use super::{RegistryError, RegistryOptions, Speak};
 
 /// Idle lines that are kept: as many as one pull has in use at a time, and one.
 const IDLE_MAX: usize = 4;
@@ -147,6 +147,11 @@ impl Lines {
         }
     }
 
+    /// See [`Connector::reach_of`].
+    pub(super) fn reach_of(&self, server: &Server) -> Option<Reach> {
+        self.connector.reach_of(server)
+    }
+
     /// Asks `server` and waits for the head of its answer. `make` makes the request; a second
     /// one, if a line that was idle turns out to be closed.
     pub(super) async fn ask(
@@ -156,7 +161,12 @@ impl Lines {
         mut make: impl FnMut() -> Result<Request<Content>, RegistryError>,
     ) -> Result<Response<Body>, RegistryError> {
         loop {
-            let request = make()?;
+            let mut request = make()?;
+            if server.speak == Speak::Plain
+                && let Some(proxy) = self.connector.proxies.select(server)?
+            {
+                proxy.forward(server, &mut request)?;
+            }
             let sent = match request.body() {
                 Content::Whole(_) => None,
                 Content::Stream(pieces) => Some(Arc::clone(&pieces.sent)),

@@ -3,14 +3,17 @@
 //! Both are read whole, so both have bounds, whatever their length is said to be. What a
 //! digest names is checked against it before anything in it is believed.
 
+use std::collections::BTreeMap;
+
 use hyper::Method;
 use hyper::header::{ACCEPT, CONTENT_TYPE, HeaderName};
 
-use super::RegistryError;
 use super::session::{Answer, Ask, Session};
+use super::{PinnedImage, RegistryError};
+use crate::image::source::NODE_ARCHITECTURES;
 use crate::image::{
     ACCEPTED, CONFIG_BYTES, Descriptor, Digest, Document, INDEX_DEPTH, ImageConfig, ImageError,
-    Images, MANIFEST_BYTES, Manifest, Platform, Reference,
+    Images, Index, MANIFEST_BYTES, Manifest, Platform, Reference, SourceDocuments,
 };
 
 /// What a registry says that a manifest's digest is.
@@ -23,29 +26,125 @@ pub(super) struct Found {
     pub(super) manifest_bytes: Vec<u8>,
     pub(super) config: ImageConfig,
     pub(super) config_bytes: Vec<u8>,
+    pub(super) source: Option<SourceDocuments>,
 }
 
-/// Looks a name up.
-pub(super) async fn find(
-    session: &Session,
-    reference: &Reference,
-    here: &Platform,
-    images: &Images,
-) -> Result<Found, ImageError> {
-    let mut digest = reference.digest().copied();
-    for _ in 0..=INDEX_DEPTH {
-        let (bytes, declared) = manifest(session, reference, digest).await?;
-        match Document::parse(&bytes, declared.as_deref())? {
-            Document::Index(index) => digest = Some(index.choose(here)?.digest),
-            Document::Manifest(manifest) => {
-                let config_bytes = config(session, &manifest.config, images).await?;
-                let config = ImageConfig::parse(&config_bytes)?;
-                check(&manifest, &config, here)?;
-                return Ok(Found { manifest, manifest_bytes: bytes, config, config_bytes });
+/// Stored indexes and manifests that need not be fetched again.
+type Cache = BTreeMap<Digest, Vec<u8>>;
+
+/// What to look up.
+pub(super) struct Lookup<'a> {
+    pub(super) reference: &'a Reference,
+    pub(super) platform: &'a Platform,
+    pub(super) pinned: Option<PinnedImage>,
+    pub(super) images: &'a Images,
+}
+
+impl Lookup<'_> {
+    /// Looks up the pinned digests first, and the name if the registry has none of them.
+    pub(super) async fn find(&self, session: &Session) -> Result<Found, ImageError> {
+        let root = self.pinned.and_then(|it| it.digest);
+        let own = self.pinned.and_then(|it| it.manifest).filter(|it| Some(*it) != root);
+        for digest in [root, own] {
+            if digest.is_none() {
+                continue;
+            }
+            match self.descend(session, digest, &Cache::new()).await {
+                Err(ImageError::Registry(RegistryError::NotFound { .. })) => {}
+                // One platform's manifest does not show what the name resolved to.
+                Ok(found) if digest != root => return Ok(Found { source: None, ..found }),
+                done => return done,
             }
         }
+        match self.unchanged(session).await? {
+            Some((digest, cache)) => self.descend(session, Some(digest), &cache).await,
+            None => self.descend(session, self.reference.digest().copied(), &Cache::new()).await,
+        }
     }
-    Err(document("the image's manifest", "it is in indexes within indexes"))
+
+    /// The stored documents of the tag, if a HEAD request shows that it has not moved. Docker
+    /// Hub's rate limit counts only GET requests.
+    async fn unchanged(&self, session: &Session) -> Result<Option<(Digest, Cache)>, ImageError> {
+        let tag = self.reference.tag().filter(|_| self.reference.digest().is_none());
+        let Some((tag, info)) = tag.zip(self.images.named(self.reference)) else { return Ok(None) };
+        let Some(known) = info.source(self.reference) else { return Ok(None) };
+        let ask = Ask::new(Method::HEAD, session.at(&format!("manifests/{tag}")));
+        let answer = match session.follow(&ask.with(ACCEPT, ACCEPTED.join(", "))).await {
+            Ok(answer) if answer.status.is_success() => answer,
+            Err(error @ RegistryError::TimedOut { .. }) => return Err(error.into()),
+            // The GET that follows retries, and its response explains a refusal.
+            _ => return Ok(None),
+        };
+        let current = answer.header(&CONTENT_DIGEST).and_then(|it| it.parse::<Digest>().ok());
+        if current != Some(known.digest) {
+            return Ok(None);
+        }
+        let stored = self.images.source_documents(&info.id);
+        Ok(Some((known.digest, stored.iter().flat_map(SourceDocuments::by_digest).collect())))
+    }
+
+    /// Follows indexes from `digest`, or from the tag, down to a manifest.
+    async fn descend(
+        &self,
+        session: &Session,
+        mut digest: Option<Digest>,
+        cache: &Cache,
+    ) -> Result<Found, ImageError> {
+        let mut documents = Vec::new();
+        let mut parent = None;
+        for _ in 0..=INDEX_DEPTH {
+            let (bytes, declared) = manifest(session, self.reference, digest, cache).await?;
+            documents.push(bytes.clone());
+            let manifest = match Document::parse(&bytes, declared.as_deref())? {
+                Document::Manifest(manifest) => manifest,
+                Document::Index(index) => {
+                    digest = Some(self.choose(&index)?);
+                    parent = Some(index);
+                    continue;
+                }
+            };
+            if self.pinned.is_some_and(|pinned| pinned.id != manifest.config.digest) {
+                let (name, found) = (self.reference.familiar(), manifest.config.digest.short());
+                return Err(RegistryError::TagMoved { name, found }.into());
+            }
+            let config_bytes = config(session, &manifest.config, self.images).await?;
+            let config = ImageConfig::parse(&config_bytes)?;
+            check(&manifest, &config, self.platform)?;
+            if let Some(index) = &parent {
+                documents.extend(self.siblings(session, index, cache).await);
+            }
+            let source = SourceDocuments::new(self.reference, documents);
+            return Ok(Found { manifest, manifest_bytes: bytes, config, config_bytes, source });
+        }
+        Err(document("the image's manifest", "it is in indexes within indexes"))
+    }
+
+    fn choose(&self, index: &Index) -> Result<Digest, ImageError> {
+        match self.pinned.and_then(|pinned| pinned.manifest) {
+            Some(pinned) if index.entries.iter().any(|entry| entry.digest == pinned) => Ok(pinned),
+            _ => Ok(index.choose(self.platform)?.digest),
+        }
+    }
+
+    /// The manifests for nodes of other architectures. A partial mirror may lack them; such
+    /// nodes then decline the job.
+    async fn siblings(&self, session: &Session, index: &Index, cache: &Cache) -> Vec<Vec<u8>> {
+        let mut found = Vec::new();
+        for architecture in NODE_ARCHITECTURES {
+            let Ok(entry) = index.choose(&Platform::new("linux", architecture, "")) else {
+                continue;
+            };
+            if architecture == self.platform.architecture() || entry.platform.is_none() {
+                continue;
+            }
+            let fetched = manifest(session, self.reference, Some(entry.digest), cache).await;
+            match fetched.and_then(|(bytes, _)| Document::parse(&bytes, None).map(|_| bytes)) {
+                Ok(bytes) => found.push(bytes),
+                Err(error) => tracing::warn!(architecture, %error, "cannot fetch a manifest"),
+            }
+        }
+        found
+    }
 }
 
 /// A manifest or index, and what type it is said to be: that with this digest, or else that
@@ -54,7 +153,11 @@ async fn manifest(
     session: &Session,
     reference: &Reference,
     digest: Option<Digest>,
+    cache: &Cache,
 ) -> Result<(Vec<u8>, Option<String>), ImageError> {
+    if let Some(bytes) = digest.and_then(|digest| cache.get(&digest)) {
+        return Ok((bytes.clone(), None));
+    }
     let tag = || reference.tag().unwrap_or("latest").to_owned();
     let wanted = digest.map_or_else(tag, |digest| digest.to_string());
     let ask = Ask::new(Method::GET, session.at(&format!("manifests/{wanted}")));

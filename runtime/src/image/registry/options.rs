@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::time::Duration;
 
-use super::Credential;
-use crate::image::{Origin, Packing, Platform};
+use super::{Credential, CredentialHelpers, Proxies};
+use crate::image::{Digest, Origin, Packing, Platform};
 use crate::unpack::Bounds;
 
 /// Longest time until one of a host's addresses has taken the connection and TLS stands.
@@ -37,6 +37,10 @@ pub struct RegistryOptions {
     /// Who we are, by host as it stands in images' names (`docker.io`, `localhost:5000`).
     /// Sent to that host alone, and to where it says that tokens are given.
     pub credentials: BTreeMap<String, Credential>,
+    /// Programs that supply credentials. Their answer takes precedence over `credentials`.
+    pub helpers: CredentialHelpers,
+    /// HTTP proxies.
+    pub proxies: Proxies,
     /// Hosts that are asked first, in that order, in place of the one in an image's name.
     pub mirrors: BTreeMap<String, Vec<String>>,
     /// How to speak with a host, where that is not what its name says.
@@ -91,6 +95,17 @@ impl Default for Patience {
     }
 }
 
+/// The exact image that a job was pinned to, wherever its tag points now.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct PinnedImage {
+    /// The digest of its config.
+    pub id: Digest,
+    /// The digest of the index or manifest that the name resolved to.
+    pub digest: Option<Digest>,
+    /// The digest of its own manifest.
+    pub manifest: Option<Digest>,
+}
+
 /// What a pull is to do.
 #[derive(Clone, Debug)]
 pub struct PullOptions {
@@ -98,6 +113,8 @@ pub struct PullOptions {
     pub registry: RegistryOptions,
     /// For which machine; `None` is this one.
     pub platform: Option<Platform>,
+    /// Pull this image and no other.
+    pub pinned: Option<PinnedImage>,
     /// On whose behalf.
     pub origin: Origin,
     /// How much each layer may ask of this machine.
@@ -109,6 +126,7 @@ impl Default for PullOptions {
         Self {
             registry: RegistryOptions::default(),
             platform: None,
+            pinned: None,
             origin: Origin::Asked,
             bounds: Bounds::default(),
         }

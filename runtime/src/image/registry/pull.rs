@@ -16,12 +16,13 @@ use std::sync::Arc;
 use super::blob::pipe;
 use super::crew::{all, blocking};
 use super::line::Lines;
-use super::manifest::{Found, find};
+use super::manifest::{Found, Lookup};
 use super::session::{Session, Wish};
 use super::watch::{SharedWatcher, Watch};
 use super::{PullOptions, RegistryError};
 use crate::image::{
-    Descriptor, Digest, ImageError, ImageInfo, Images, Platform, Progress, Reference, Stage, Staged,
+    Descriptor, Digest, ImageError, ImageInfo, Images, Origin, Platform, Progress, Reference,
+    Stage, Staged,
 };
 use crate::unpack::Bounds;
 
@@ -45,7 +46,8 @@ pub async fn pull(
         let lines = Arc::new(Lines::new(&options.registry));
         let sources = sources(&lines, reference, options)?;
         let here = options.platform.clone().unwrap_or_else(Platform::here);
-        let looking = look_up(&sources, reference, &here, images);
+        let lookup = Lookup { reference, platform: &here, pinned: options.pinned, images };
+        let looking = look_up(&sources, &lookup);
         let (from, found) = watch.unless_off(looking).await??;
         let sources = sources.into_iter().skip(from).collect();
         let staged = layers(images, sources, &found, &options.bounds, &watch).await?;
@@ -53,9 +55,16 @@ pub async fn pull(
             return Err(ImageError::CalledOff);
         }
         let (images, name, origin) = (images.clone(), reference.clone(), options.origin);
+        let is_pinned = options.pinned.is_some();
         blocking(move || {
-            let Found { config_bytes, manifest_bytes, .. } = &found;
-            images.commit(config_bytes, Some(manifest_bytes), staged, &[name], origin)
+            let Found { config_bytes, manifest_bytes, source, .. } = found;
+            // A job's image may be outdated, so it takes no name from one that a user asked for.
+            let is_taken = images.named(&name).is_some_and(|it| it.origin == Origin::Asked);
+            let names = if is_pinned && is_taken { Vec::new() } else { vec![name] };
+            let info =
+                images.commit(&config_bytes, Some(&manifest_bytes), staged, &names, origin)?;
+            images.add_sources(&info.id, source.into_iter().collect());
+            Ok(images.get(&info.id).unwrap_or(info))
         })
         .await
     };
@@ -91,20 +100,18 @@ fn sources(
 /// The first source that knows the image, and the image.
 async fn look_up(
     sources: &[Arc<Session>],
-    reference: &Reference,
-    here: &Platform,
-    images: &Images,
+    lookup: &Lookup<'_>,
 ) -> Result<(usize, Found), ImageError> {
     let mut rest = sources.len();
     for (at, session) in sources.iter().enumerate() {
         rest -= 1;
-        match find(session, reference, here, images).await {
+        match lookup.find(session).await {
             Ok(found) => return Ok((at, found)),
             Err(error) if rest == 0 => return Err(error),
             Err(error) => tracing::warn!(mirror = session.host, %error, "a mirror is passed over"),
         }
     }
-    Err(ImageError::Unknown { wanted: reference.to_string() })
+    Err(ImageError::Unknown { wanted: lookup.reference.to_string() })
 }
 
 /// Stages all layers, each once.

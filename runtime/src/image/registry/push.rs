@@ -13,14 +13,14 @@ use hyper::Method;
 use hyper::header::CONTENT_TYPE;
 use serde_json::{Value, json};
 
-use super::crew::all;
+use super::crew::{all, blocking};
 use super::line::Lines;
 use super::session::{Ask, Session, Wish};
 use super::watch::{SharedWatcher, Watch};
 use super::{PushOptions, upload};
 use crate::image::{
     ACCEPTED, Descriptor, Digest, Document, ImageConfig, ImageError, Images, Packing, Progress,
-    Reference, Stage,
+    Reference, SourceDocuments, Stage,
 };
 
 const OCI_MANIFEST: &str = "application/vnd.oci.image.manifest.v1+json";
@@ -49,7 +49,15 @@ pub async fn push(
         let source = Source::read(images, id)?;
         let session = Arc::new(session);
         let layers = layers(images, &session, &source, options.packing, &watch).await?;
-        watch.unless_off(finish(&session, &source, reference, &layers)).await?
+        let pushed = watch.unless_off(finish(&session, &source, reference, &layers)).await??;
+        let digest = Digest::of(&pushed);
+        let documents = SourceDocuments::new(reference, vec![pushed]);
+        let (images, id) = (images.clone(), *id);
+        blocking(move || {
+            images.add_sources(&id, documents.into_iter().collect());
+            Ok(digest)
+        })
+        .await
     };
     watch.over(work).await
 }
@@ -146,7 +154,7 @@ async fn finish(
     source: &Source,
     reference: &Reference,
     layers: &BTreeMap<Digest, Layer>,
-) -> Result<Digest, ImageError> {
+) -> Result<Vec<u8>, ImageError> {
     let config = Digest::of(&source.config_bytes);
     upload::bytes(session, &source.config_bytes, &config).await?;
     let came =
@@ -162,9 +170,9 @@ async fn finish(
     }
     let name = reference.tag().map_or_else(|| found.to_string(), str::to_owned);
     let mut ask = Ask::new(Method::PUT, session.at(&format!("manifests/{name}")));
-    ask.content = Some(Bytes::from(bytes));
+    ask.content = Some(Bytes::copy_from_slice(&bytes));
     session.persist(&ask.with(CONTENT_TYPE, media_type), &name).await?;
-    Ok(found)
+    Ok(bytes)
 }
 
 /// The type that a manifest says it has.

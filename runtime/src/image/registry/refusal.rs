@@ -34,7 +34,7 @@ impl Session {
         match status {
             StatusCode::UNAUTHORIZED if ours => self.unauthorised(),
             StatusCode::FORBIDDEN if ours => {
-                let with_credentials = self.credential.is_some();
+                let with_credentials = self.credential().is_some();
                 RegistryError::Denied { host, repository, with_credentials, said }
             }
             StatusCode::NOT_FOUND if code == "NAME_UNKNOWN" => {

@@ -64,6 +64,7 @@ fn may_pass(error: &RegistryError, met: Met) -> bool {
         RegistryError::Status { status, .. } => matches!(status, 408 | 425 | 500 | 502 | 504),
         RegistryError::NoHost { .. }
         | RegistryError::Unreachable { .. }
+        | RegistryError::Proxy { .. }
         | RegistryError::TimedOut { .. } => met == Met::Before,
         _ => false,
     }

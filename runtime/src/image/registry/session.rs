@@ -18,7 +18,7 @@ use std::time::SystemTime;
 use bytes::Bytes;
 use hyper::header::{AUTHORIZATION, HOST, HeaderMap, HeaderName, LOCATION, USER_AGENT};
 use hyper::{Method, Request, StatusCode};
-use tokio::sync::Mutex;
+use tokio::sync::{Mutex, OnceCell};
 
 use super::line::{Body, Content, Lines, Pieces};
 use super::refusal::{REFUSAL_BYTES_MAX, plain};
@@ -47,7 +47,10 @@ pub(super) struct Session {
     pub(super) server: Server,
     pub(super) repository: String,
     pub(super) wish: Wish,
-    pub(super) credential: Option<Credential>,
+    inline: Option<Credential>,
+    /// The credential helper of this host, and its answer once it has run.
+    pub(super) helper: Option<String>,
+    pub(super) from_helper: OnceCell<std::io::Result<Option<Credential>>>,
     pub(super) patience: Patience,
     /// The header that shows who we are, once that was asked for.
     pub(super) pass: Mutex<Option<String>>,
@@ -116,11 +119,21 @@ impl Session {
             server,
             repository: repository.to_owned(),
             wish,
-            credential: options.credentials.get(host).cloned(),
+            inline: options.credentials.get(host).cloned(),
+            helper: options.helpers.for_host(host),
+            from_helper: OnceCell::new(),
             patience: options.patience.clone(),
             pass: Mutex::default(),
             met: AtomicBool::new(false),
         })
+    }
+
+    /// The helper's credentials if it supplied any, or else the inline ones.
+    pub(super) fn credential(&self) -> Option<&Credential> {
+        match self.from_helper.get() {
+            Some(Ok(Some(credential))) => Some(credential),
+            _ => self.inline.as_ref(),
+        }
     }
 
     /// Something of this repository: `manifests/latest`.
@@ -269,6 +282,7 @@ impl Session {
         }
         let here = name == "localhost" || name.ends_with(".localhost");
         let own = if here { Some(Reach::Machine) } else { name.parse().ok().map(reach) };
+        let own = own.or_else(|| self.lines.reach_of(&self.server));
         Allowed::As(own.unwrap_or(Reach::Wide))
     }
 
@@ -292,7 +306,7 @@ impl Session {
             request = request.header(AUTHORIZATION, pass);
         }
         // Of all that goes in, only credentials and tokens can hold what no header may.
-        request.body(content).map_err(|_unfit| match &self.credential {
+        request.body(content).map_err(|_unfit| match self.credential() {
             Some(_) => self.unauthorised(),
             None => self.nonsense("gives a token that cannot be shown"),
         })

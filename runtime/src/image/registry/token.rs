@@ -14,7 +14,7 @@ use super::line::Content;
 use super::refusal::REFUSAL_BYTES_MAX;
 use super::session::{Answer, Session, Wish};
 use super::url::{Url, escape};
-use super::{Credential, RegistryError};
+use super::{Credential, RegistryError, credential_helper};
 
 /// Longest token and what comes with it; those of large clouds have some 10 KiB.
 const TOKEN_BYTES_MAX: usize = 256 << 10;
@@ -33,9 +33,17 @@ impl Session {
         let challenges = answer.headers.get_all(WWW_AUTHENTICATE).iter();
         let challenge = Challenge::choose(challenges.filter_map(|header| header.to_str().ok()));
         answer.body.little(REFUSAL_BYTES_MAX).await;
+        if let Some(helper) = &self.helper {
+            let answer =
+                self.from_helper.get_or_init(|| credential_helper::get(helper, &self.host));
+            // Not fatal yet: a public image needs only an anonymous token.
+            if let Err(error) = answer.await {
+                tracing::warn!(%helper, host = self.host, %error, "credential helper failed");
+            }
+        }
         let new = match challenge {
             None => return Err(self.unauthorised()),
-            Some(Challenge::Basic) => self.credential.as_ref().and_then(Credential::basic),
+            Some(Challenge::Basic) => self.credential().and_then(Credential::basic),
             Some(Challenge::Bearer { realm, service }) => {
                 Some(format!("Bearer {}", self.token(&realm, service.as_deref()).await?))
             }
@@ -53,7 +61,7 @@ impl Session {
         let url = self.check(url)?;
         let actions = if self.wish == Wish::Pull { "pull" } else { "pull,push" };
         let scope = format!("repository:{}:{actions}", self.repository);
-        let (url, form) = match &self.credential {
+        let (url, form) = match self.credential() {
             Some(Credential::Identity(token)) => (url, Some(form(token, service, &scope))),
             _ => {
                 let url = service.map_or(url.clone(), |service| url.with("service", service));
@@ -63,7 +71,7 @@ impl Session {
         let method = if form.is_some() { Method::POST } else { Method::GET };
         let kind = "application/x-www-form-urlencoded".to_owned();
         let headers: Vec<_> = form.iter().map(|_| (CONTENT_TYPE, kind.clone())).collect();
-        let basic = self.credential.as_ref().and_then(Credential::basic);
+        let basic = self.credential().and_then(Credential::basic);
         let make = || {
             let content = Content::Whole(form.clone().map(Bytes::from));
             self.request(&method, &url, &headers, basic.as_deref(), content)
@@ -89,7 +97,11 @@ impl Session {
 
     pub(super) fn unauthorised(&self) -> RegistryError {
         let (host, repository) = (self.host.clone(), self.repository.clone());
-        match &self.credential {
+        if let (Some(helper), Some(Err(error))) = (&self.helper, self.from_helper.get()) {
+            let (helper, why) = (helper.clone(), error.to_string());
+            return RegistryError::CredentialHelper { host, helper, why };
+        }
+        match self.credential() {
             Some(_) => RegistryError::WrongCredentials { host, repository },
             None => RegistryError::NeedsCredentials { host, repository },
         }

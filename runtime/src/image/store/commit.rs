@@ -65,6 +65,7 @@ impl Images {
         let record = ImageRecord {
             version: VERSION,
             manifest: manifest.map(Digest::of),
+            sources: Vec::new(),
             created: said.created.clone(),
             platform: said.platform(),
             came_ms: now_ms(),

@@ -6,6 +6,7 @@
 //! DIR/layers/HEX/damaged           that its files are not what they were
 //! DIR/replaced/HEX-…               what was damaged and came again, while a task runs from it
 //! DIR/images/HEX/{config,manifest,info}    an image; HEX is the digest of its config
+//! DIR/images/HEX/sources           its registry index and manifests, if any
 //! DIR/names                        what people call them
 //! DIR/used                         when each was used last
 //! DIR/parts/part-PID-N             being made or removed; its maker holds a lock on it

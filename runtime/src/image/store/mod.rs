@@ -21,6 +21,7 @@ mod reader;
 mod record;
 mod removal;
 mod sharing;
+mod sources;
 mod stage;
 mod state;
 mod taken;
@@ -32,7 +33,7 @@ use std::time::{SystemTime, UNIX_EPOCH};
 use serde::{Deserialize, Serialize};
 
 use super::archive::Budget;
-use super::{Digest, ImageConfig, ImageError, Reference};
+use super::{Digest, ImageConfig, ImageError, ImageSource, Reference};
 use crate::unpack::Owners;
 use disk::Disk;
 use record::{CONFIG, LayerRecord, MANIFEST};
@@ -73,6 +74,9 @@ pub struct ImageInfo {
     /// The digest of the manifest it came with, if it came with one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub manifest: Option<Digest>,
+    /// The registry names that it was pulled from or pushed to, newest first.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub sources: Vec<ImageSource>,
     /// What people call it.
     pub names: Vec<Reference>,
     /// Lowest first.
@@ -95,6 +99,13 @@ pub struct ImageInfo {
     /// again.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub damaged: Vec<Digest>,
+}
+
+impl ImageInfo {
+    /// The source that a name refers to.
+    pub fn source(&self, name: &Reference) -> Option<&ImageSource> {
+        self.sources.iter().find(|source| source.matches(name))
+    }
 }
 
 /// What a removal came to.

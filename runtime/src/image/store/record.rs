@@ -14,7 +14,7 @@ use serde::{Deserialize, Serialize};
 use tracing::warn;
 
 use super::super::documents::CONFIG_BYTES;
-use super::super::{Digest, ImageError, Reference};
+use super::super::{Digest, ImageError, ImageSource, Reference};
 use super::disk::{self, Disk, INFO, RECORD_BYTES_MAX, TREE, VERSION};
 use super::state::State;
 use super::{LayerInfo, Origin};
@@ -56,6 +56,8 @@ impl LayerRecord {
 pub(super) struct ImageRecord {
     pub(super) version: u32,
     pub(super) manifest: Option<Digest>,
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub(super) sources: Vec<ImageSource>,
     pub(super) created: Option<String>,
     pub(super) platform: String,
     pub(super) came_ms: u64,

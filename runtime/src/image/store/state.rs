@@ -57,6 +57,7 @@ impl State {
         Some(ImageInfo {
             id: *id,
             manifest: record.manifest,
+            sources: record.sources.clone(),
             names: self.names_of(id),
             layers: record.layers.clone(),
             created: record.created.clone(),
@@ -105,7 +106,10 @@ impl State {
     pub(super) fn named(&self, name: &Reference) -> Option<Digest> {
         self.names.get(name).copied().or_else(|| {
             let manifest = name.digest()?;
-            let has = |record: &ImageRecord| record.manifest.as_ref() == Some(manifest);
+            let has = |record: &ImageRecord| {
+                record.manifest.as_ref() == Some(manifest)
+                    || record.sources.iter().any(|source| source.matches(name))
+            };
             self.images.iter().find(|(_, record)| has(record)).map(|(id, _)| *id)
         })
     }
@@ -254,6 +258,7 @@ mod tests {
         ImageRecord {
             version: 1,
             manifest: None,
+            sources: Vec::new(),
             created: None,
             platform: String::new(),
             came_ms,

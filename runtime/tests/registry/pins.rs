@@ -1,0 +1,87 @@
+//! Stored indexes, and pulls of an image whose tag has moved.
+
+use std::sync::Arc;
+
+use runtime::image::{Digest, PinnedImage, Platform, PullOptions, RegistryError};
+use serde_json::json;
+
+use super::image::{Image, Layer, OCI_INDEX};
+use super::pulls::{entry, index};
+use super::shelf::Shelf;
+use super::stage::{Stage, options, registry};
+use super::stub::Stub;
+
+const FOREIGN: &str = if cfg!(target_arch = "aarch64") { "amd64" } else { "arm64" };
+
+fn serve() -> (Arc<Shelf>, Stub, String) {
+    let shelf = Arc::new(Shelf::new());
+    let served = Arc::clone(&shelf);
+    let stub = Stub::start(move |request| served.answer(request));
+    let name = format!("{}/app", stub.host());
+    (shelf, stub, name)
+}
+
+/// Points `latest` at a new index. Returns its digest, the native image and the foreign one.
+fn publish(shelf: &Shelf, version: &str) -> (Digest, Image, Image) {
+    let native = Image::new(vec![Layer::gzip("native", version.as_bytes())]);
+    let foreign = Image::new(vec![Layer::gzip("foreign", version.as_bytes())]);
+    shelf.put("native", &native);
+    shelf.put("foreign", &foreign);
+    let here = Platform::here();
+    let index = index(vec![
+        entry(&native, json!({ "os": "linux", "architecture": here.architecture() })),
+        entry(&foreign, json!({ "os": "linux", "architecture": FOREIGN })),
+    ]);
+    shelf.put_manifest("latest", OCI_INDEX, &index);
+    (Digest::of(&index), native, foreign)
+}
+
+#[tokio::test]
+async fn the_stored_index_proves_the_image_of_each_platform() {
+    let (shelf, _stub, name) = serve();
+    let (digest, native, foreign) = publish(&shelf, "1");
+    let stage = Stage::new();
+    let info = stage.pull(&name).await.unwrap();
+    assert_eq!(info.sources[0].siblings[FOREIGN].id, foreign.id());
+    assert_eq!(stage.images.find(&format!("{name}@{digest}")).unwrap().id, native.id());
+    let stored = stage.images.source_documents(&info.id).remove(0);
+    assert_eq!(stored.verify(&Digest::of(b"another image")), None);
+    for document in 0..stored.documents.len() {
+        let mut altered = stored.clone();
+        altered.documents[document].push(' ');
+        assert_ne!(altered.verify(&info.id).as_ref(), info.sources.first(), "{document}");
+    }
+}
+
+#[tokio::test]
+async fn an_unchanged_tag_costs_no_get_request() {
+    let (shelf, stub, name) = serve();
+    publish(&shelf, "1");
+    let stage = Stage::new();
+    let first = stage.pull(&name).await.unwrap();
+    let gets = stub.count("GET", "/");
+    assert_eq!(stage.pull(&name).await.unwrap().sources, first.sources);
+    assert_eq!((stub.count("HEAD", "/"), stub.count("GET", "/")), (1, gets));
+    let (_, newer, _) = publish(&shelf, "2");
+    assert_eq!(stage.pull(&name).await.unwrap().id, newer.id());
+}
+
+#[tokio::test]
+async fn a_pinned_image_is_pulled_by_digest_and_the_moved_tag_is_never_downloaded() {
+    let (shelf, stub, name) = serve();
+    let (index, old, _) = publish(&shelf, "1");
+    let (_, new, _) = publish(&shelf, "2");
+    let pinned = |digest, manifest| PullOptions {
+        pinned: Some(PinnedImage { id: old.id(), digest, manifest }),
+        ..options()
+    };
+    let deleted = Some(Digest::of(b"deleted"));
+    for digest in [Some(index), deleted, None] {
+        let stage = Stage::new();
+        stage.pull_with(&name, &pinned(digest, Some(old.digest()))).await.unwrap();
+        stage.holds(&old);
+    }
+    let error = registry(Stage::new().refused(&name, &pinned(deleted, None)).await);
+    assert!(matches!(error, RegistryError::TagMoved { .. }), "{error:?}");
+    assert_eq!(stub.count("GET", &new.layers[0].digest().to_string()), 0);
+}
