@@ -1,0 +1,212 @@
+"""Upgrades a three-node cluster from an earlier commit, one node at a time.
+
+No task may restart, old and new nodes must run each other's jobs, and containers that the old
+version started must keep their data. The checks also run before the first upgrade, as a control.
+"""
+
+import os
+import signal
+import subprocess
+from collections.abc import Iterator
+from contextlib import contextmanager
+from itertools import product
+from pathlib import Path
+
+from .common import (
+    Report,
+    apt_install,
+    argument_parser,
+    enter_private_namespaces,
+    expect,
+    image_name,
+    run,
+    run_main,
+    scratch_dir,
+    wait_until,
+)
+from .common.images import busybox_layer, write_archive
+from .common.recipes import BUSYBOX_CONFIG
+from .upgrade_build import build_commit, resolve_commit
+from .upgrade_cluster import GATEWAY, Node, cluster, wait_for_members
+
+IMAGE = ["--pull", "never", image_name("store")]
+PROCESS = ["--exec", "--"]
+PORT = 8080
+# Directories below the container's /www, which it serves over HTTP.
+VOLUMES = ["named-volume", "image-volume"]
+DIRECTORIES = [*VOLUMES, "writable-layer"]
+OUTSIDE_PAGE = "served from outside the cluster"
+# Prints a line at start and on each SIGUSR1, so that a check can ask for new output.
+SERVICE = """
+trap 'n=$((n + 1)); echo "signal $n"' USR1
+trap exit TERM
+echo started
+{server} &
+while kill -0 $!; do wait; done
+"""
+
+
+def main() -> int:
+    parser = argument_parser("upgrade", __doc__)
+    parser.add_argument(
+        "--from", dest="commit", required=True, metavar="COMMIT", help="the version to start with"
+    )
+    parser.add_argument(
+        "--old", type=Path, metavar="BINARY", help="an existing build of COMMIT; skips the build"
+    )
+    args = parser.parse_args()
+    if args.old and not (args.old.is_file() and os.access(args.old, os.X_OK)):
+        parser.error(f"{args.old} is not an executable file; omit --old to build the commit")
+    commit = resolve_commit(args.commit)
+    old = args.old or build_commit(commit)
+    apt_install("busybox-static", "curl", "iproute2", "nftables")
+    layer = busybox_layer("mkdir -p " + " ".join(f"www/{name}" for name in DIRECTORIES))
+    config = {**BUSYBOX_CONFIG, "Volumes": {"/www/image-volume": {}}}
+    archive = write_archive("store", [layer], config)
+    enter_private_namespaces()
+
+    report = Report()
+    with scratch_dir() as scratch, cluster(old, 3, scratch) as nodes, outside_server(scratch):
+        nodes[0].cli("image", "load", "-i", archive)
+        for node in nodes:
+            start_services(node)
+        pids = service_pids(nodes)
+        check_stage(report, nodes, 0, pids)
+        for upgraded, node in enumerate(nodes, start=1):
+            node.upgrade(args.starling)
+            wait_for_members(nodes)
+            check_stage(report, nodes, upgraded, pids)
+        # Either action can be the first one that the new agent applies to an old container.
+        orders = [("kill", "restart"), ("restart", "kill"), ("kill", "kill")]
+        for node, actions in zip(nodes, orders, strict=True):
+            with report.test(f"{node.name}: volumes survive {', then '.join(actions)}"):
+                for action in actions:
+                    replace_container(node, action)
+                    check_data(node, VOLUMES)
+    return report.finish()
+
+
+@contextmanager
+def outside_server(scratch: Path) -> Iterator[None]:
+    pages = scratch / "www"
+    pages.mkdir()
+    (pages / "index.html").write_text(OUTSIDE_PAGE)
+    with subprocess.Popen(["busybox", "httpd", "-f", "-p", f"{GATEWAY}:80", "-h", pages]) as server:
+        try:
+            yield
+        finally:
+            server.kill()
+
+
+def pinned_to(node: Node) -> list[str]:
+    return ["--constraint", f"node.hostname=={node.name}"]
+
+
+def services(node: Node) -> tuple[str, str]:
+    """Return the names of the node's process service and container service."""
+    return f"process-{node.name}", f"container-{node.name}"
+
+
+def start_services(node: Node) -> None:
+    process, container = services(node)
+    start = ["run", "-d", "--replicas", "1", *pinned_to(node), "--name"]
+    node.cli(*start, process, *PROCESS, "sh", "-c", SERVICE.format(server="sleep 1h"))
+    flags = ["-p", f"{PORT}:80", "-v", "data:/www/named-volume", "-m", "64m"]
+    node.cli(*start, container, *flags, *IMAGE, "sh", "-c", SERVICE.format(server="httpd -fh /www"))
+    for job in (process, container):
+        wait_for_log(node, job, ["started"])
+    # Written from outside, so that a restarted container cannot recreate the data.
+    for name in DIRECTORIES:
+        node.cli("exec", f"{container}.1", "sh", "-c", f"echo {node.name} {name} >/www/{name}/data")
+    wait_until("the published port", lambda: get(node, DIRECTORIES[0]))
+
+
+def check_stage(report: Report, nodes: list[Node], upgraded: int, pids: dict[str, int]) -> None:
+    stage = f"{upgraded} of {len(nodes)} upgraded"
+    with report.test(f"{stage}: logs and exec work between all nodes"):
+        check_logs_and_exec(nodes, signals=upgraded + 1)
+    for source, target in product(nodes, repeat=2):
+        with report.test(f"{stage}: jobs submitted at {source.name} run on {target.name}"):
+            check_new_jobs(source, target)
+    with report.test(f"{stage}: old containers keep their ports, data and outbound traffic"):
+        for node in nodes:
+            check_data(node, DIRECTORIES)
+            page = node.cli("exec", f"{services(node)[1]}.1", "wget", "-qO-", GATEWAY).stdout
+            expect(f"outside page on {node.name}", page, OUTSIDE_PAGE)
+    with report.test(f"{stage}: state hashes are equal"):
+        wait_until("equal state hashes", lambda: common_state_hash(nodes))
+    with report.test(f"{stage}: tasks keep their pids"):
+        expect("pids", service_pids(nodes), pids)
+
+
+def check_logs_and_exec(nodes: list[Node], signals: int) -> None:
+    for pid in service_pids(nodes).values():
+        os.kill(pid, signal.SIGUSR1)
+    lines = ["started", *(f"signal {n}" for n in range(1, signals + 1))]
+    for client, target in product(nodes, repeat=2):
+        for job in services(target):
+            wait_for_log(client, job, lines)
+            command = ["exec", "-i", f"{job}.1", "sh", "-c", "cat; exit 7"]
+            result = client.cli(*command, stdin=job, check=False)
+            what = f"exec in {job} from {client.name} ({result.stderr})"
+            expect(what, (result.returncode, result.stdout), (7, job))
+
+
+def check_new_jobs(source: Node, target: Node) -> None:
+    script = f"echo $STARLING_NODE; busybox wget -qO- {GATEWAY}; exit 7"
+    for kind in (PROCESS, IMAGE):
+        command = ["run", *pinned_to(target), *kind, "sh", "-c", script]
+        result = source.cli(*command, check=False, timeout=60)
+        what = f"run {' '.join(kind)} ({result.stderr})"
+        expect(what, (result.returncode, result.stdout), (7, f"{target.name}\n{OUTSIDE_PAGE}"))
+
+
+def check_data(node: Node, directories: list[str]) -> None:
+    for name in directories:
+        expect(f"{name} on {node.name}", get(node, name), f"{node.name} {name}\n")
+
+
+def replace_container(node: Node, action: str) -> None:
+    _, job = services(node)
+    before = main_pid(node, job)
+    if action == "kill":
+        os.kill(before, signal.SIGKILL)
+    else:
+        node.cli("restart", job)
+    wait_until(f"a new container after {action}", lambda: main_pid(node, job) != before)
+    wait_until(f"the published port after {action}", lambda: get(node, DIRECTORIES[0]))
+
+
+def wait_for_log(client: Node, job: str, lines: list[str]) -> None:
+    def complete() -> bool:
+        expect("log", client.cli("logs", f"{job}.1").stdout.splitlines(), lines)
+        return True
+
+    wait_until(f"the log of {job} at {client.name}", complete)
+
+
+def common_state_hash(nodes: list[Node]) -> str | None:
+    hashes = [node.state_hash() for node in nodes]
+    expect("hashes", hashes, hashes[:1] * len(nodes))
+    return hashes[0]
+
+
+def service_pids(nodes: list[Node]) -> dict[str, int]:
+    return {job: main_pid(node, job) for node in nodes for job in services(node)}
+
+
+def main_pid(node: Node, job: str) -> int:
+    """Return the pid, on this machine, of the shell that runs `SERVICE`."""
+    rows = node.json("top", f"{job}.1")["items"]
+    pids = [int(row["pid"]) for row in rows if row["command"].startswith("sh -c")]
+    expect(f"number of shells in {job}", len(pids), 1)
+    return pids[0]
+
+
+def get(node: Node, directory: str) -> str:
+    url = f"http://{node.address}:{PORT}/{directory}/data"
+    return run("curl", "-fsSm", "10", url).stdout
+
+
+if __name__ == "__main__":
+    run_main(main)
