@@ -27,7 +27,8 @@ use std::time::Instant;
 
 use futures::FutureExt as _;
 use futures::future::{BoxFuture, WeakShared};
-use gossip_core::id::NodeId;
+use gossip_core::container::{ImageSpec, local_architecture};
+use gossip_core::id::{ContentHash, NodeId};
 use runtime::image::{Digest, Held, ImageError, Images, Reference};
 use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore};
 
@@ -54,9 +55,32 @@ pub(crate) struct Wanted {
     pub(crate) id: Digest,
     /// What whoever submitted the job calls it: a name, or digits of the id.
     pub(crate) name: String,
+    /// The registry's digest for the name at submission.
+    digest: Option<Digest>,
+    /// The digest of its manifest.
+    manifest: Option<Digest>,
+    architecture: Option<String>,
 }
 
 impl Wanted {
+    /// An image of which no registry digest is known.
+    pub(crate) fn new(id: Digest, name: String) -> Self {
+        Self { id, name, digest: None, manifest: None, architecture: None }
+    }
+
+    /// The image that this node runs for a job; `None` if the job is not pinned.
+    pub(crate) fn of(image: &ImageSpec) -> Option<Self> {
+        let digest = |hash: ContentHash| Digest::new(*hash.as_bytes());
+        let pin = image.pin_for(local_architecture());
+        Some(Self {
+            id: digest(image.local_id()?),
+            name: image.name.clone(),
+            digest: image.current_pins().and_then(|pins| pins.digest).map(digest),
+            manifest: pin.and_then(|(_, pin)| pin.manifest).map(digest),
+            architecture: pin.map(|(architecture, _)| architecture.clone()),
+        })
+    }
+
     /// Its name, where it is one.
     fn reference(&self) -> Option<Reference> {
         self.name.parse().ok()

@@ -14,7 +14,7 @@ use runtime::image::{
 
 use super::images::{Outlet, in_store};
 use super::{Doors, chain};
-pub(crate) use pulls::{Pull, Pulled, Pulls, pull};
+pub(crate) use pulls::{Pull, PullRequest, Pulled, Pulls, pull};
 
 /// Takes an archive of `docker save` or an OCI layout in. Blocks.
 pub(crate) fn load(

@@ -12,6 +12,7 @@ mod census;
 mod local;
 mod near;
 mod pin;
+mod platforms;
 mod registry;
 mod transfer;
 mod verify;
@@ -151,7 +152,8 @@ pub(super) fn failed(error: &ImageError) -> Refused {
             "the registry does not let this node in",
             Some(
                 "write \"auths\", as in Docker's config.json, into registries.json in the node's \
-                  data directory; or docker login, as its agent's user",
+                  data directory; or docker login, as its agent's user. Nodes do not share \
+                  credentials: if another node has them, run starling --peer NODE pull IMAGE first",
             ),
         ),
         ImageError::Registry(
@@ -162,13 +164,33 @@ pub(super) fn failed(error: &ImageError) -> Refused {
             "the registry does not have it",
             Some("look at its name and tag; starling image ls   what is here"),
         ),
+        ImageError::Registry(RegistryError::Busy { .. }) => (
+            StatusCode::BAD_GATEWAY,
+            "registry",
+            "the registry is overloaded or is rate-limiting this node",
+            Some(
+                "try again later, log in for a higher limit (docker login, as the agent's user), \
+                 or set \"mirrors\" in registries.json in the node's data directory",
+            ),
+        ),
+        ImageError::Registry(
+            RegistryError::Proxy { .. } | RegistryError::Status { status: 407, .. },
+        ) => (
+            StatusCode::BAD_GATEWAY,
+            "registry",
+            "the registry cannot be reached through the proxy",
+            Some(
+                "check HTTPS_PROXY, HTTP_PROXY and NO_PROXY in the agent's environment, and \
+                 \"proxies\" in registries.json in the node's data directory",
+            ),
+        ),
         ImageError::Registry(_) => (
             StatusCode::BAD_GATEWAY,
             "registry",
             "the registry cannot be used",
             Some(
                 "registries.json in the node's data directory says how one is reached: \
-                  \"mirrors\", \"plain\", \"authorities\"",
+                  \"mirrors\", \"plain\", \"proxies\", \"authorities\"",
             ),
         ),
         ImageError::CalledOff => (StatusCode::CONFLICT, "called_off", "it was called off", None),
@@ -344,7 +366,14 @@ async fn remove(
     if having.is_empty() {
         return Err(near::hinted(&doors, &name, unknown(&name, census.unheard)).await);
     }
-    if versions.len() > 1 && !all_versions {
+    // The images of one index are one version.
+    let held = census.held.iter().flat_map(|(_, _, images)| images);
+    let digests: std::collections::BTreeSet<_> = held
+        .map(|info| {
+            reference.as_ref().and_then(|it| info.source(it)).map_or(info.id, |it| it.digest)
+        })
+        .collect();
+    if versions.len() > 1 && digests.len() > 1 && !all_versions {
         return Err(several(&name, &versions));
     }
     if ids.len() > 1 {

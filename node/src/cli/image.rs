@@ -10,6 +10,7 @@ pub(super) mod save;
 pub(super) mod transfer;
 
 use clap::{Args, Subcommand};
+use gossip_core::container::architecture_of;
 use gossip_core::moment::WallTime;
 use gossip_core::resources::show_bytes;
 use runtime::image::{Origin, Reference};
@@ -23,6 +24,17 @@ use crate::cli::times;
 pub(crate) use remove::{PruneArgs, RmArgs};
 pub(crate) use save::SaveArgs;
 pub(crate) use transfer::{ImportArgs, LoadArgs, PullArgs, PushArgs};
+
+/// Validates the value of `--platform`.
+pub(crate) fn parse_platform(text: &str) -> Result<String, &'static str> {
+    let valid = architecture_of(text).map(|_| text.to_owned());
+    valid.ok_or("expected a Linux platform such as linux/amd64, linux/arm64 or linux/arm/v7")
+}
+
+/// The query parameter for `--platform`, to append to others.
+fn platform_query(platform: Option<&str>) -> String {
+    platform.map(|it| format!("&platform={}", query(it))).unwrap_or_default()
+}
 
 /// What can be done with images.
 #[derive(Clone, Debug, Subcommand)]

@@ -4,7 +4,7 @@
 //! Must never: take a config that is not the one which the image's id names.
 
 use data_encoding::BASE64;
-use runtime::image::{Digest, LayerInfo};
+use runtime::image::{Digest, LayerInfo, SourceDocuments};
 use serde::Deserialize;
 
 use super::fetch::{Holder, Tried};
@@ -20,6 +20,8 @@ pub(crate) const DOCUMENTS_BYTES_MAX: usize = 24 << 20;
 pub(super) struct Verified {
     pub(super) config: Vec<u8>,
     pub(super) manifest: Option<Vec<u8>>,
+    /// The store verifies these.
+    pub(super) sources: Vec<SourceDocuments>,
     /// How long they are is the member's word, and only shown.
     pub(super) layers: Vec<LayerInfo>,
 }
@@ -38,7 +40,8 @@ pub(super) async fn documents(
         match answer {
             Ok(documents) => match verified(&documents, id) {
                 Some((config, manifest)) => {
-                    return Ok(Verified { config, manifest, layers: documents.layers });
+                    let Documents { sources, layers, .. } = documents;
+                    return Ok(Verified { config, manifest, sources, layers });
                 }
                 None => tried.note(&holder.name, "sent a config that is not the image's"),
             },
@@ -79,6 +82,7 @@ mod tests {
         Documents {
             config: BASE64.encode(config.as_bytes()),
             manifest: manifest.map(|text| BASE64.encode(text.as_bytes())),
+            sources: Vec::new(),
             layers: Vec::new(),
         }
     }
@@ -96,7 +100,7 @@ mod tests {
             let (_, none) = verified(&documents("{}", Some(&other)), &id).expect("true");
             assert_eq!(none, None, "{other}");
         }
-        let garbage = Documents { config: "?".into(), manifest: None, layers: Vec::new() };
+        let garbage = Documents { config: "?".into(), ..documents("", None) };
         assert!(verified(&garbage, &id).is_none());
     }
 }

@@ -8,7 +8,7 @@ use std::time::Duration;
 use futures::future::join_all;
 use futures::{StreamExt as _, stream};
 use gossip_core::id::NodeId;
-use runtime::image::{Digest, ImageConfig, ImageError, Origin, Reference};
+use runtime::image::{Digest, ImageConfig, ImageError, Origin, PinnedImage, Reference};
 
 use super::documents::{Verified, documents};
 use super::layer::{self, Stuck, Way};
@@ -208,13 +208,14 @@ impl Order<'_> {
         let (name, id) = (wanted.reference(), wanted.id);
         let (staged, rests): (Vec<_>, Vec<_>) =
             std::mem::take(brought).into_iter().map(|layer| (layer.staged, layer.rest)).unzip();
-        let Verified { config, manifest, .. } = documents;
+        let Verified { config, manifest, sources, .. } = documents;
         change_store(doors, move |images| {
             let names = name.filter(|name| is_free(images.named(name), &id));
             let names: Vec<Reference> = names.into_iter().collect();
             let manifest = manifest.as_deref();
             let committed = images.commit(&config, manifest, staged, &names, Origin::Needed);
             if committed.is_ok() {
+                images.add_sources(&id, sources);
                 rests.into_iter().flatten().for_each(Rest::remove);
             }
             committed
@@ -281,13 +282,13 @@ async fn from_registry(
 ) -> Result<(), Missing> {
     let Some(name) = wanted.reference() else { return Err(tried.missing()) };
     let host = name.host().to_owned();
-    let pull = sources::pull(doors, name, Origin::Needed);
+    let pinned =
+        Some(PinnedImage { id: wanted.id, digest: wanted.digest, manifest: wanted.manifest });
+    let platforms = wanted.architecture.iter().cloned().collect();
+    let pull = sources::pull(doors, sources::PullRequest { name, platforms, pinned });
     meter.through(pull.meter.clone());
     match pull.done().await {
-        Ok(info) if info.id == wanted.id => return Ok(()),
-        Ok(info) => {
-            tried.note(&host, format!("has another image by this name now: {}", info.id.short()));
-        }
+        Ok(_) => return Ok(()),
         // Whoever gives it, it cannot be kept here.
         Err(error) if error.is_full() => return Err((&*error).into()),
         Err(error) => tried.note(&host, format!("did not give it: {}", chain(&error))),

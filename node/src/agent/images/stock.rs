@@ -1,11 +1,14 @@
 //! What this node has of images, as its bids and adverts must know it: ids, how fast others come,
 //! and how much room there is; which volumes; and how pressed its machine is.
 
+use std::collections::BTreeSet;
 use std::path::Path;
 use std::time::Duration;
 
 use gossip_core::advert::Disk;
+use gossip_core::container::architecture_of;
 use gossip_core::id::ContentHash;
+use rustix::fs::{FsWord, Mode, OFlags};
 use starling_core::stock::Stock;
 use tokio::sync::mpsc;
 
@@ -13,6 +16,9 @@ use crate::agent::{Doors, host};
 
 /// Between two looks at the disk: tasks and other programs fill it without a word.
 const LOOK_EVERY: Duration = Duration::from_secs(30);
+
+/// From `<linux/magic.h>`.
+const BINFMTFS_MAGIC: FsWord = 0x4249_4e4d;
 
 /// Tells the loop what is here, now and whenever that changed, until the agent goes down.
 pub(in crate::agent) async fn tell(doors: Doors, to: mpsc::Sender<Stock>) {
@@ -32,6 +38,7 @@ pub(in crate::agent) async fn tell(doors: Doors, to: mpsc::Sender<Stock>) {
         let stock = Stock {
             held,
             layers,
+            emulated: emulated(),
             link: doors.shares.worth(),
             disk,
             volumes,
@@ -49,6 +56,26 @@ pub(in crate::agent) async fn tell(doors: Doors, to: mpsc::Sender<Stock>) {
             () = doors.stop.cancelled() => return,
         }
     }
+}
+
+/// The architectures with a QEMU or Rosetta handler in binfmt_misc.
+fn emulated() -> BTreeSet<&'static str> {
+    const HANDLERS: &str = "/proc/sys/fs/binfmt_misc";
+    // Unlike listing the directory, statfs on an O_PATH handle does not trigger an automount.
+    let handle = rustix::fs::open(HANDLERS, OFlags::PATH | OFlags::CLOEXEC, Mode::empty());
+    let found = handle.and_then(rustix::fs::fstatfs);
+    if !found.is_ok_and(|it| it.f_type == BINFMTFS_MAGIC) {
+        return BTreeSet::new();
+    }
+    let handlers = std::fs::read_dir(HANDLERS).into_iter().flatten().flatten();
+    let architectures = handlers.filter_map(|handler| {
+        let architecture = match handler.file_name().to_str()? {
+            "rosetta" => "amd64",
+            name => architecture_of(name.strip_prefix("qemu-")?)?,
+        };
+        std::fs::read_to_string(handler.path()).ok()?.starts_with("enabled").then_some(architecture)
+    });
+    architectures.collect()
 }
 
 /// What tasks may set aside of the disk under a directory, in whole MiB. As with Mesos it goes by the

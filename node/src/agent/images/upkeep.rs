@@ -108,9 +108,9 @@ pub(crate) async fn needed(doors: &Doors, need: Need) -> Result<Vec<Digest>, Gon
             let tasks = spec.groups.iter().flat_map(|group| &group.tasks);
             let ids = tasks.filter_map(move |task| match &task.run {
                 Program::Container(_) if need == Need::Files => None,
-                run => run.image()?.id,
+                run => Some(run.image()?.ids()),
             });
-            ids.map(move |id| (job, Digest::new(*id.as_bytes())))
+            ids.flatten().map(move |id| (job, Digest::new(*id.as_bytes())))
         });
         ids.filter(|(job, _)| !core.is_over(job)).map(|(_, id)| id).collect()
     };

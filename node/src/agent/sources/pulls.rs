@@ -14,7 +14,9 @@ use std::sync::{Arc, Mutex, PoisonError};
 
 use futures::FutureExt as _;
 use futures::future::{BoxFuture, Shared, WeakShared};
-use runtime::image::{self, ImageError, ImageInfo, Origin, PullOptions, Reference};
+use runtime::image::{
+    self, ImageError, ImageInfo, Origin, PinnedImage, Platform, PullOptions, Reference,
+};
 
 use crate::agent::Doors;
 use crate::agent::images::{Giver, Meter, WeakMeter};
@@ -24,12 +26,19 @@ pub(crate) type Pulled = Result<ImageInfo, Arc<ImageError>>;
 
 type Pulling = BoxFuture<'static, Pulled>;
 
-/// A pull is another one if somebody asked for the image itself: it stays then.
-type Key = (String, bool);
+/// What to pull. Equal requests share one pull.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct PullRequest {
+    pub(crate) name: Reference,
+    /// Acceptable platforms as `[linux/]ARCH[/VARIANT]`, best first. Empty means this node's.
+    pub(crate) platforms: Vec<String>,
+    /// Set if a task needs the image. Otherwise a user asked for it, and it stays until removed.
+    pub(crate) pinned: Option<PinnedImage>,
+}
 
 /// All that are under way.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Pulls(Arc<Mutex<BTreeMap<Key, Underway>>>);
+pub(crate) struct Pulls(Arc<Mutex<BTreeMap<PullRequest, Underway>>>);
 
 #[derive(Debug)]
 struct Underway {
@@ -53,35 +62,48 @@ impl Pull {
 }
 
 /// Joins the pull of an image from its registry into this node's store, or begins it.
-pub(crate) fn pull(doors: &Doors, name: Reference, origin: Origin) -> Pull {
-    let key = (name.to_string(), origin == Origin::Asked);
+pub(crate) fn pull(doors: &Doors, request: PullRequest) -> Pull {
     let mut all = doors.supply.pulls().0.lock().unwrap_or_else(PoisonError::into_inner);
     all.retain(|_, underway| underway.pulling.upgrade().is_some());
-    if let Some(underway) = all.get(&key)
+    if let Some(underway) = all.get(&request)
         && let Some(pulling) = underway.pulling.upgrade()
         && let Some(meter) = underway.meter.upgrade()
     {
         return Pull { pulling, meter };
     }
-    let meter = doors.supply.meters().begin(None, &name.familiar());
-    let begun: Pulling = make(doors.clone(), name, origin, meter.clone()).boxed();
+    let meter = doors.supply.meters().begin(None, &request.name.familiar());
+    let begun: Pulling = make(doors.clone(), request.clone(), meter.clone()).boxed();
     let pulling = begun.shared();
     if let Some(weak) = pulling.downgrade() {
-        all.insert(key, Underway { pulling: weak, meter: meter.downgrade() });
+        all.insert(request, Underway { pulling: weak, meter: meter.downgrade() });
     }
     Pull { pulling, meter }
 }
 
-async fn make(doors: Doors, name: Reference, origin: Origin, meter: Meter) -> Pulled {
+async fn make(doors: Doors, request: PullRequest, meter: Meter) -> Pulled {
+    let PullRequest { name, platforms, pinned } = request;
+    let origin = if pinned.is_some() { Origin::Needed } else { Origin::Asked };
     let registry = super::options(&doors).await?;
-    let options = PullOptions { registry, origin, ..Default::default() };
+    let mut options = PullOptions { registry, origin, pinned, ..Default::default() };
     meter.from(Giver::Host(name.host().to_owned()));
     let watcher = Arc::new(move |progress| {
         meter.tell(progress);
         // Nobody is asked whether to go on: without anybody who waits this future is gone.
         true
     });
-    let pulled = image::pull(doors.runtime.images(), &name, &options, watcher).await;
+    let mut platforms = platforms.into_iter();
+    let pulled = loop {
+        options.platform = platforms.next().and_then(|text| parse_platform(&text));
+        match image::pull(doors.runtime.images(), &name, &options, watcher.clone()).await {
+            Err(ImageError::Platform { .. }) if !platforms.as_slice().is_empty() => {}
+            pulled => break pulled,
+        }
+    };
     doors.supply.touch();
     Ok(pulled?)
+}
+
+/// Without a variant this is the baseline, which every node of the architecture can run.
+fn parse_platform(text: &str) -> Option<Platform> {
+    Platform::said(&format!("linux/{}", text.trim_start_matches("linux/")))
 }

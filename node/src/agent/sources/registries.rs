@@ -2,7 +2,8 @@
 //! directory, and what `docker login` left for the agent's user.
 //!
 //! ```text
-//! { "auths": …            as in Docker's config.json
+//! { "auths": …, "credHelpers": …, "credsStore": …     as in Docker's config.json
+//!   "proxies": { "https-proxy": "http://proxy.lan:3128", "no-proxy": ".lan" },
 //!   "mirrors": { "docker.io": ["mirror.lan:5000"] },
 //!   "plain": ["mirror.lan:5000"],
 //!   "authorities": ["/etc/ssl/lan.pem"] }
@@ -14,7 +15,9 @@ use std::collections::BTreeMap;
 use std::io::{self, Read as _};
 use std::path::{Path, PathBuf};
 
-use runtime::image::{RegistryError, RegistryOptions, Speak, read_docker_config};
+use runtime::image::{
+    DockerConfig, Proxies, RegistryError, RegistryOptions, Speak, read_docker_config,
+};
 use serde::de::DeserializeOwned;
 use serde_json::Value;
 
@@ -32,6 +35,7 @@ const KEY_SHOWN_MAX: usize = 40;
 struct Settings {
     mirrors: BTreeMap<String, Vec<String>>,
     plain: Vec<String>,
+    proxies: Proxies,
     authorities: Vec<PathBuf>,
 }
 
@@ -48,18 +52,32 @@ pub(super) fn options(data: &Path) -> Result<RegistryOptions, RegistryError> {
         Err(error) if error.kind() == io::ErrorKind::NotFound => Settings::default(),
         Err(error) => return Err(bad(error)),
     };
-    let home = std::env::var_os("HOME").map(PathBuf::from).filter(|home| home.is_absolute());
-    // What is not for this node cannot be read by its agent, or is of no use to it.
-    let docker = home.map(|home| read_docker_config(&home.join(".docker/config.json")));
-    let mut credentials = docker.and_then(Result::ok).unwrap_or_default();
-    credentials.extend(read_docker_config(&path)?);
+    let mut config = docker_config();
+    config.merge(read_docker_config(&path)?);
     let plain = settings.plain.into_iter().map(|host| (host, Speak::Plain));
     Ok(RegistryOptions {
-        credentials,
+        credentials: config.credentials,
+        helpers: config.helpers,
+        proxies: settings.proxies.or_environment(),
         mirrors: settings.mirrors,
         speak: plain.collect(),
         authorities: settings.authorities,
         ..RegistryOptions::default()
+    })
+}
+
+/// What `docker login` stored for the agent's user. Without HOME, as under systemd, the home
+/// directory comes from the user database.
+fn docker_config() -> DockerConfig {
+    let named = std::env::var_os("DOCKER_CONFIG").filter(|it| !it.is_empty()).map(PathBuf::from);
+    let home = || std::env::home_dir().filter(|home| home.is_absolute());
+    let Some(directory) = named.or_else(|| Some(home()?.join(".docker"))) else {
+        return DockerConfig::default();
+    };
+    // Another program's broken file must not stop pulls that need no credentials.
+    read_docker_config(&directory.join("config.json")).unwrap_or_else(|error| {
+        tracing::warn!(error = crate::agent::chain(&error), "ignoring Docker's configuration");
+        DockerConfig::default()
     })
 }
 
@@ -70,14 +88,16 @@ fn parse(bytes: &[u8]) -> io::Result<Settings> {
     })?;
     let settings = Settings {
         mirrors: take(&mut all, "mirrors", r#"{"docker.io": ["mirror.lan:5000"]}"#)?,
+        proxies: take(&mut all, "proxies", r#"{"https-proxy": "http://proxy.lan:3128"}"#)?,
         plain: take(&mut all, "plain", r#"["mirror.lan:5000"]"#)?,
         authorities: take(&mut all, "authorities", r#"["/etc/ssl/lan.pem"]"#)?,
     };
-    match all.keys().find(|key| *key != "auths") {
+    match all.keys().find(|key| !["auths", "credHelpers", "credsStore"].contains(&key.as_str())) {
         None => Ok(settings),
         Some(odd) => {
             let odd: String = odd.chars().take(KEY_SHOWN_MAX).collect();
-            let known = "there are auths, mirrors, plain and authorities";
+            let known =
+                "there are auths, credHelpers, credsStore, mirrors, plain, proxies and authorities";
             Err(io::Error::other(format!("{odd:?} means nothing there; {known}")))
         }
     }

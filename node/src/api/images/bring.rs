@@ -41,6 +41,7 @@ pub(super) async fn bring(
                 id: view.id,
                 bytes: view.bytes,
                 layers: [].into(),
+                pins: None,
                 notice: differs,
             },
             Err(refused) => ImageItem::Failed { error: refused.complaint() },
@@ -91,7 +92,7 @@ async fn reading(doors: &Doors, view: &ImageView, name: &str) -> Option<Fetching
 
 /// Has an image of the cluster on this node, and in hand.
 pub(super) async fn here(doors: &Doors, id: Digest, name: &str) -> Result<Held, Refused> {
-    let wanted = Wanted { id, name: name.to_owned() };
+    let wanted = Wanted::new(id, name.to_owned());
     doors.supply.bring(doors, &wanted).await.map_err(|missing| {
         let (status, code) = match missing.is_full {
             true => (StatusCode::INSUFFICIENT_STORAGE, "disk_full"),

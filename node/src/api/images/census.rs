@@ -147,6 +147,7 @@ pub(super) mod tests {
         ImageInfo {
             id: Digest::of(config.as_bytes()),
             manifest: None,
+            sources: Vec::new(),
             names: names.iter().map(|name| name.parse().expect("a name")).collect(),
             layers: vec![LayerInfo { diff_id: Digest::of(b"layer"), bytes: 10 }],
             created: None,

@@ -77,6 +77,7 @@ pub(in crate::api) async fn documents(
         Ok(Documents {
             config: BASE64.encode(&images.config_bytes(&id)?),
             manifest: images.manifest_bytes(&id)?.map(|bytes| BASE64.encode(&bytes)),
+            sources: images.source_documents(&id),
             layers: info.layers,
         })
     })

@@ -12,20 +12,23 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use axum::http::StatusCode;
-use gossip_core::container::Pull;
+use gossip_core::container::{ImagePins, Pull, architecture_of, local_architecture};
 use gossip_core::id::{ContentHash, NodeId};
 use gossip_core::spec::{JobSpec, Program};
-use runtime::image::{Digest, ImageError, ImageInfo, Origin, Reference, RegistryError};
+use runtime::image::{
+    Digest, ImageConfig, ImageError, ImageInfo, Origin, Reference, RegistryError,
+};
 
 use super::super::answer::Refused;
-use super::super::image_types::ImageItem;
+use super::super::image_types::{Documents, ImageItem};
 use super::super::peer;
 use super::super::types::Complaint;
 use super::census::{self, Census, Whom};
+use super::platforms::{self, Targets, hash};
 use super::transfer::turn;
 use super::{failed, near};
 use crate::agent::images::{DOCUMENTS_BYTES_MAX, in_store, verified};
-use crate::agent::{Doors, chain, sources, words};
+use crate::agent::{Doors, chain, sources};
 
 /// How long the others may take to say whether they call another image so: they are waited
 /// for only to tell of that.
@@ -54,6 +57,8 @@ pub(super) struct Pinned {
     pub(super) bytes: u64,
     /// The largest of them.
     layers: BTreeMap<ContentHash, u64>,
+    /// The image for each architecture.
+    pins: Option<ImagePins>,
     /// Something that whoever asked should know.
     pub(super) notice: Option<String>,
     /// That other members have another image under the name.
@@ -65,7 +70,40 @@ impl Pinned {
     pub(super) fn item(self) -> ImageItem {
         let notices: Vec<_> = self.notices().cloned().collect();
         let notice = (!notices.is_empty()).then(|| notices.join("; "));
-        ImageItem::Meant { id: self.id, bytes: self.bytes, layers: self.layers, notice }
+        ImageItem::Meant {
+            id: self.id,
+            bytes: self.bytes,
+            layers: self.layers,
+            pins: self.pins.map(Box::new),
+            notice,
+        }
+    }
+
+    /// Narrows it to the requested platform, and makes `id` this node's image if there is one:
+    /// older agents run `id`.
+    pub(super) fn for_job(mut self, text: &str, targets: &Targets) -> Result<Self, ImageError> {
+        if let Some(requested) = targets.requested() {
+            // An id with a platform overrides a config that names the wrong architecture.
+            let is_id = self.id.hex().starts_with(text.trim_start_matches("sha256:"));
+            let pins = self.pins.take().filter(|_| !is_id);
+            let mut pins = pins.unwrap_or_else(|| platforms::forced(requested, hash(self.id)));
+            if !pins.images.contains_key(requested) {
+                let (wanted, has) = (format!("linux/{requested}"), vec![pins.platforms()]);
+                return Err(ImageError::Platform { wanted, has });
+            }
+            pins.images.retain(|architecture, _| architecture == requested);
+            self.pins = Some(pins);
+        }
+        if let Some(pins) = &self.pins {
+            self.notice = targets.warning(text, pins);
+            let preferred = pins.native(targets.requested().unwrap_or(local_architecture()));
+            if let Some((_, pin)) = preferred.filter(|(_, pin)| pin.id != hash(self.id)) {
+                // The other image's size remains as an estimate.
+                self.id = Digest::new(*pin.id.as_bytes());
+                self.layers.clear();
+            }
+        }
+        Ok(self)
     }
 
     fn notices(&self) -> impl Iterator<Item = &String> {
@@ -75,7 +113,7 @@ impl Pinned {
 
 /// Writes the content of each image into a job. Answers what its submitter should know.
 pub(in crate::api) async fn pin(doors: &Doors, spec: &mut JobSpec) -> Result<Vec<String>, Refused> {
-    let mut known: BTreeMap<String, Pinned> = BTreeMap::new();
+    let mut known: BTreeMap<(String, Option<String>), Pinned> = BTreeMap::new();
     let mut notices = Vec::new();
     for task in spec.groups.iter_mut().flat_map(|group| &mut group.tasks) {
         let is_process = matches!(task.run, Program::Process { .. });
@@ -84,34 +122,49 @@ pub(in crate::api) async fn pin(doors: &Doors, spec: &mut JobSpec) -> Result<Vec
             // Files have no registry: if they are not here by now they never will be.
             if is_process {
                 let id = Digest::new(*id.as_bytes());
-                image.bytes = Some(find(doors, &id.to_string(), Pull::Never).await?.bytes);
+                image.bytes = Some(find(doors, &id.to_string(), Pull::Never, None).await?.bytes);
+            } else if let Some(requested) = image.platform.as_deref().and_then(architecture_of) {
+                let known = image.current_pins().filter(|it| it.images.contains_key(requested));
+                let mut pins = known.cloned().unwrap_or_else(|| platforms::forced(requested, id));
+                pins.images.retain(|architecture, _| architecture == requested);
+                image.id = pins.images.get(requested).map(|pin| pin.id);
+                image.pins = Some(Box::new(pins));
             }
             continue;
         }
-        let pinned = match known.get(&image.name) {
+        let key = (image.name.clone(), image.platform.clone());
+        let pinned = match known.get(&key) {
             Some(pinned) => pinned.clone(),
             None => {
-                let pinned = find(doors, &image.name, image.pull).await?;
+                let pinned = find(doors, &image.name, image.pull, image.platform.clone()).await?;
                 notices.extend(pinned.notices().cloned());
-                known.insert(image.name.clone(), pinned.clone());
+                known.insert(key, pinned.clone());
                 pinned
             }
         };
         image.id = Some(ContentHash::new(*pinned.id.as_bytes()));
         image.bytes = Some(pinned.bytes);
         image.layers = pinned.layers;
+        // Shipped files are not built for a platform.
+        image.pins = pinned.pins.filter(|_| !is_process).map(Box::new);
     }
     Ok(notices)
 }
 
 /// What a name of a job stands for, asked for at its registry when the job says so.
-async fn find(doors: &Doors, text: &str, pull: Pull) -> Result<Pinned, Refused> {
-    match known(doors, text, pull).await? {
+async fn find(
+    doors: &Doors,
+    text: &str,
+    pull: Pull,
+    platform: Option<String>,
+) -> Result<Pinned, Refused> {
+    let targets = Targets::new(doors, platform).await?;
+    match known(doors, text, pull, &targets).await? {
         Ok(pinned) => Ok(pinned),
         Err(unheard) if pull == Pull::Never => {
             Err(near::hinted(doors, text, unknown(text, unheard)).await)
         }
-        Err(unheard) => from_registry(doors, text, pull, unheard).await,
+        Err(unheard) => from_registry(doors, text, pull, &targets, unheard).await,
     }
 }
 
@@ -120,10 +173,22 @@ pub(super) async fn known(
     doors: &Doors,
     text: &str,
     pull: Pull,
+    targets: &Targets,
 ) -> Result<Result<Pinned, Unheard>, Refused> {
-    match pull {
-        Pull::Missing | Pull::Never => resolve(doors, text, Others::Unasked).await,
-        Pull::Always => Ok(Err(Vec::new())),
+    if pull == Pull::Always {
+        return Ok(Err(Vec::new()));
+    }
+    let mut pinned = match resolve(doors, text, Others::Unasked).await? {
+        Ok(pinned) => pinned,
+        Err(unheard) => return Ok(Err(unheard)),
+    };
+    if pinned.pins.as_ref().is_some_and(|it| it.digest.is_none() && !targets.are_covered_by(it)) {
+        pinned = resolve(doors, text, Others::Awaited).await?.unwrap_or(pinned);
+    }
+    match pinned.for_job(text, targets) {
+        Ok(pinned) => Ok(Ok(pinned)),
+        Err(error) if pull == Pull::Never => Err(failed(&error)),
+        Err(_other_platform) => Ok(Err(Vec::new())),
     }
 }
 
@@ -135,6 +200,8 @@ pub(super) type Unheard = Vec<(String, String)>;
 pub(super) enum Others {
     /// They are, and whoever looks is told if it is something else.
     Asked,
+    /// They are, however long they take: they may have it for other architectures.
+    Awaited,
     /// Whoever starts something does not wait for them.
     Unasked,
 }
@@ -159,12 +226,17 @@ pub(super) async fn resolve(
     if let Some(own) = own.as_ref().filter(|own| own.info.origin == Origin::Asked) {
         let is_named = |info: &ImageInfo| names(reference.as_ref(), info);
         if others == Others::Unasked || !is_named(&own.info) {
-            return Ok(Ok(pinned(&own.info)));
+            return Ok(Ok(pinned(&own.info, reference.as_ref())));
         }
         // What was brought here by somebody is meant here, whatever others call so.
-        let answered = tokio::time::timeout(DIFFERING_WITHIN, census).await;
-        let theirs =
+        let answered = if others == Others::Awaited {
+            Ok(census.await)
+        } else {
+            tokio::time::timeout(DIFFERING_WITHIN, census).await
+        };
+        let mut theirs =
             answered.map_or_else(|_late| Ok(Vec::new()), |census| census.map(candidates))?;
+        theirs.sort_by_key(|it| std::cmp::Reverse(it.info.came_ms));
         let meant = |it: &Candidate| it.info.origin == Origin::Asked && is_named(&it.info);
         return Ok(Ok(taken(text, own, theirs.iter().filter(|it| meant(it)))));
     }
@@ -195,16 +267,21 @@ fn names(name: Option<&Reference>, info: &ImageInfo) -> bool {
     name.is_some_and(|name| info.names.contains(name))
 }
 
-pub(super) fn pinned(info: &ImageInfo) -> Pinned {
+pub(super) fn pinned(info: &ImageInfo, name: Option<&Reference>) -> Pinned {
     let bytes = info.layers.iter().fold(0, |sum: u64, layer| sum.saturating_add(layer.bytes));
-    let strange = words::strange(&info.platform);
-    let notice = strange.map(|why| format!("the image {}: {why}", info.id.short()));
     let layers = info.layers.iter().filter(|it| it.bytes >= LAYER_PRICED_BYTES_MIN);
     let mut layers: Vec<_> =
         layers.map(|it| (ContentHash::new(*it.diff_id.as_bytes()), it.bytes)).collect();
     layers.sort_by_key(|(_, bytes)| *bytes);
     let layers = layers.into_iter().rev().take(LAYERS_PRICED_MAX).collect();
-    Pinned { id: info.id, bytes, layers, notice, differs: None }
+    Pinned {
+        id: info.id,
+        bytes,
+        layers,
+        pins: platforms::pins_of(info, name),
+        notice: None,
+        differs: None,
+    }
 }
 
 /// Of those that a text may mean, the one that it does: loaded or pulled by somebody rather
@@ -233,8 +310,20 @@ fn choose(
 /// The one that is taken, and who has another under its name.
 fn taken<'a>(text: &str, best: &Candidate, all: impl Iterator<Item = &'a Candidate>) -> Pinned {
     let id = best.info.id;
-    let others: Vec<_> = all
-        .filter(|it| it.info.id != id)
+    let name: Option<Reference> = text.parse().ok();
+    let mut chosen = pinned(&best.info, name.as_ref());
+    let mut others: Vec<_> = all.filter(|it| it.info.id != id).collect();
+    if let Some(pins) = &mut chosen.pins {
+        if pins.digest.is_none() {
+            let theirs = others.iter().filter_map(|it| platforms::pins_of(&it.info, None));
+            for (architecture, pin) in theirs.flat_map(|it| it.images) {
+                pins.images.entry(architecture).or_insert(pin);
+            }
+        }
+        others.retain(|it| pins.images.values().all(|pin| pin.id != hash(it.info.id)));
+    }
+    let others: Vec<_> = others
+        .into_iter()
         .take(DIFFERING_NAMED_MAX)
         .map(|it| format!("{} has {}", it.node_name, it.info.id.short()))
         .collect();
@@ -243,26 +332,32 @@ fn taken<'a>(text: &str, best: &Candidate, all: impl Iterator<Item = &'a Candida
         let others = others.join(", ");
         format!("{text} is not the same everywhere: {short} of {node} is taken, {others}")
     });
-    Pinned { differs, ..pinned(&best.info) }
+    Pinned { differs, ..chosen }
 }
 
-/// Those whose manifest has this digest, as its bytes say and not only whoever has it.
+/// Those whose manifest or index has this digest, as its bytes say and not only whoever has it.
 async fn proven(doors: &Doors, candidates: Vec<Candidate>, digest: &Digest) -> Vec<Candidate> {
     let mut proven: Vec<Candidate> = Vec::new();
-    for candidate in candidates {
-        let id = candidate.info.id;
-        if candidate.info.manifest != Some(*digest) || proven.iter().any(|it| it.info.id == id) {
+    for mut candidate in candidates {
+        let (id, info) = (candidate.info.id, &mut candidate.info);
+        let has_source = |info: &ImageInfo| info.sources.iter().any(|it| it.digest == *digest);
+        let is_claimed = info.manifest == Some(*digest) || has_source(info);
+        if !is_claimed || proven.iter().any(|it| it.info.id == id) {
             continue;
         }
-        let manifest = if candidate.node == doors.facts.node {
-            in_store(doors, move |images| images.manifest_bytes(&id)).await.ok().flatten()
-        } else {
+        // This node's store has verified its own images.
+        if candidate.node != doors.facts.node {
             let path = format!("/v1/local/images/{id}");
-            let documents =
-                peer::document(doors, candidate.node, &path, DOCUMENTS_BYTES_MAX).await.ok();
-            documents.and_then(|documents| verified(&documents, &id)?.1)
-        };
-        if manifest.is_some_and(|bytes| Digest::of(&bytes) == *digest) {
+            let answer =
+                peer::document::<Documents>(doors, candidate.node, &path, DOCUMENTS_BYTES_MAX);
+            let Ok(documents) = answer.await else { continue };
+            let Some((config, manifest)) = verified(&documents, &id) else { continue };
+            let Ok(config) = ImageConfig::parse(&config) else { continue };
+            info.platform = config.platform();
+            info.manifest = manifest.as_deref().map(Digest::of);
+            info.sources = documents.sources.iter().filter_map(|it| it.verify(&id)).collect();
+        }
+        if info.manifest == Some(*digest) || has_source(info) {
             proven.push(candidate);
         }
     }
@@ -274,14 +369,19 @@ async fn from_registry(
     doors: &Doors,
     text: &str,
     pull: Pull,
+    targets: &Targets,
     unheard: Unheard,
 ) -> Result<Pinned, Refused> {
     let refused = match text.parse::<Reference>() {
         Err(_no_name) => unknown(text, unheard),
         Ok(name) => {
             let _turn = turn(doors).await?;
-            match sources::pull(doors, name.clone(), Origin::Asked).done().await {
-                Ok(info) => return Ok(pinned(&info)),
+            match sources::pull(doors, targets.pull_request(name.clone())).done().await {
+                Ok(info) => {
+                    return pinned(&info, Some(&name))
+                        .for_job(text, targets)
+                        .map_err(|it| failed(&it));
+                }
                 Err(error) => not_pulled(text, &name, pull, unheard, &error),
             }
         }

@@ -15,7 +15,7 @@ use axum::response::Response;
 use futures::FutureExt as _;
 use futures::future::BoxFuture;
 use gossip_core::container;
-use runtime::image::{ImageInfo, Origin, Reference};
+use runtime::image::{ImageInfo, Reference};
 use serde::Deserialize;
 use tokio::sync::OwnedSemaphorePermit;
 
@@ -24,6 +24,7 @@ use super::super::image_types::ImageItem;
 use super::super::logs::Lines;
 use super::near;
 use super::pin;
+use super::platforms::Targets;
 use super::transfer::{TOLD_EVERY, Teller, reference, streamed, tell_end, turn};
 use super::{here, one};
 use crate::agent::Doors;
@@ -34,22 +35,30 @@ pub(super) struct Named {
     name: String,
 }
 
+#[derive(Debug, Deserialize)]
+pub(super) struct PullQuery {
+    name: String,
+    platform: Option<String>,
+}
+
 /// Which image a job wants, and when it is to be pulled.
 #[derive(Debug, Deserialize)]
 pub(super) struct Wish {
     name: String,
     #[serde(default)]
     pull: container::Pull,
+    platform: Option<String>,
 }
 
-/// `POST /v1/images/pull?name=…`.
+/// `POST /v1/images/pull?name=…&platform=…`.
 pub(super) async fn pull(
     State(doors): State<Doors>,
-    Query(Named { name }): Query<Named>,
+    Query(PullQuery { name, platform }): Query<PullQuery>,
 ) -> Result<Response, Refused> {
     let name = reference(&name)?;
+    let targets = Targets::new(&doors, platform).await?;
     let turn = turn(&doors).await?;
-    let pull = sources::pull(&doors, name.clone(), Origin::Asked);
+    let pull = sources::pull(&doors, targets.pull_request(name.clone()));
     Ok(tell(doors, turn, pull, |pulled| {
         let told = match pulled {
             // Its other names were not asked for.
@@ -66,9 +75,10 @@ pub(super) async fn pull(
 /// is pulled first, for whoever waits: if they leave, there is neither the image nor a job.
 pub(super) async fn ensure(
     State(doors): State<Doors>,
-    Query(Wish { name, pull }): Query<Wish>,
+    Query(Wish { name, pull, platform }): Query<Wish>,
 ) -> Result<Response, Refused> {
-    let unheard = match pin::known(&doors, &name, pull).await? {
+    let targets = Targets::new(&doors, platform).await?;
+    let unheard = match pin::known(&doors, &name, pull, &targets).await? {
         Ok(pinned) => {
             let (lines, answer) = Lines::new();
             lines.item_if_room(&pinned.item());
@@ -80,12 +90,15 @@ pub(super) async fn ensure(
         return Err(near::hinted(&doors, &name, pin::unknown(&name, unheard)).await);
     };
     let turn = turn(&doors).await?;
-    let pulling = sources::pull(&doors, from.clone(), Origin::Asked);
+    let pulling = sources::pull(&doors, targets.pull_request(from.clone()));
     let asked = doors.clone();
     Ok(tell(doors, turn, pulling, move |pulled| {
         let last = async move {
             Told::Item(match pulled {
-                Ok(info) => pin::pinned(&info).item(),
+                Ok(info) => match pin::pinned(&info, Some(&from)).for_job(&name, &targets) {
+                    Ok(pinned) => pinned.item(),
+                    Err(error) => ImageItem::Failed { error: super::failed(&error).complaint() },
+                },
                 Err(error) => {
                     let refused = pin::not_pulled(&name, &from, pull, unheard, &error);
                     let refused = near::hinted(&asked, &name, refused).await;

@@ -8,6 +8,7 @@ use std::io::{self, IsTerminal as _};
 use std::path::{Path, PathBuf};
 
 use clap::Args;
+use gossip_core::container::ImageSpec;
 use gossip_core::id::ContentHash;
 use gossip_core::resources::show_bytes;
 use runtime::image::{Digest, Reference};
@@ -51,7 +52,7 @@ pub(super) async fn run(args: ExportArgs, client: &mut Client, out: Output) -> R
     let status: Status = client.get("/v1/status").await?.parse()?;
     let mut found = Found::default();
     let names = if args.all { live(client).await? } else { args.jobs };
-    let jobs = jobs(&names, client, &mut found).await?;
+    let jobs = jobs(&names, client, &mut found, out).await?;
     for name in &args.image {
         found.named(name, None, client).await?;
     }
@@ -112,6 +113,7 @@ async fn jobs(
     names: &[String],
     client: &mut Client,
     found: &mut Found,
+    out: Output,
 ) -> Result<Vec<BundledJob>, Failed> {
     let mut jobs: Vec<BundledJob> = Vec::new();
     for name in names {
@@ -127,6 +129,7 @@ async fn jobs(
         };
         let mut job = BundledJob::of(id, spec);
         for image in images_mut(&mut job.spec) {
+            found.add_platforms(image, client, out).await?;
             let pinned = head::digest(image);
             let digest = found.named(&image.name, pinned, client).await?;
             // One that was submitted before images were pinned means what its name means now.
@@ -151,6 +154,37 @@ struct Found {
 }
 
 impl Found {
+    /// Adds the image of every platform that a member has, and unpins the other platforms: the
+    /// importing cluster may have no registry to pull them from.
+    async fn add_platforms(
+        &mut self,
+        image: &mut ImageSpec,
+        client: &mut Client,
+        out: Output,
+    ) -> Result<(), Failed> {
+        let Some(mut pins) = image.current_pins().filter(|it| it.images.len() > 1).cloned() else {
+            return Ok(());
+        };
+        let name = &image.name;
+        for (architecture, pin) in std::mem::take(&mut pins.images) {
+            let id = Digest::new(*pin.id.as_bytes());
+            if look(&id.to_string(), client).await?.is_some() {
+                self.named(name, Some(id), client).await?;
+                pins.images.insert(architecture, pin);
+            } else {
+                out.note(&format!(
+                    "note: the bundle omits {name} for linux/{architecture}; to include it, run \
+                     `starling pull --platform linux/{architecture} {name}` first"
+                ));
+            }
+        }
+        if pins.images.values().all(|pin| Some(pin.id) != image.id) {
+            image.id = pins.images.values().next().map(|pin| pin.id).or(image.id);
+        }
+        image.pins = Some(Box::new(pins));
+        Ok(())
+    }
+
     /// Finds an image: that of the id, where one is given, whatever the name means now.
     async fn named(
         &mut self,

@@ -45,8 +45,13 @@ async fn one(image: &mut ImageSpec, client: &mut Client, out: Output) -> Result<
         Pull::Always => "always",
         Pull::Missing | Pull::Never => "missing",
     };
-    let path = format!("/v1/images/ensure?name={}&pull={pull}", query(&image.name));
-    meant(&path, image, client, out).await
+    let platform = super::platform_query(image.platform.as_deref());
+    let path = format!("/v1/images/ensure?name={}&pull={pull}{platform}", query(&image.name));
+    meant(&path, image, client, out).await?;
+    if image.platform.is_some() && image.pins.is_none() {
+        out.note("warning: this agent is too old to apply --platform; upgrade it");
+    }
+    Ok(())
 }
 
 /// Has an image of the cluster on the agent's node, and shows how far it is: what is done
@@ -91,11 +96,11 @@ async fn meant(
                 gauge.fetching(&node, &fetching);
             }
             ImageItem::Failed { error } => return Err(error.into()),
-            ImageItem::Meant { id, bytes, layers, notice } => {
+            ImageItem::Meant { id, bytes, layers, pins, notice } => {
                 gauge.clear();
                 notice.iter().for_each(|notice| out.note(&format!("note: {notice}")));
                 image.id = Some(ContentHash::new(*id.as_bytes()));
-                (image.bytes, image.layers) = (Some(bytes), layers);
+                (image.bytes, image.layers, image.pins) = (Some(bytes), layers, pins);
                 return Ok(());
             }
             // Only other requests are answered so.

@@ -64,6 +64,9 @@ pub(crate) struct ImportArgs {
 /// The words of `image pull`.
 #[derive(Args, Clone, Debug)]
 pub(crate) struct PullArgs {
+    /// Pull the image for this platform, such as linux/arm64, instead of the node's own
+    #[arg(long, value_parser = super::parse_platform)]
+    platform: Option<String>,
     /// Like nginx:1.27 or ghcr.io/owner/app:2.1
     #[arg(value_name = "NAME")]
     name: String,
@@ -104,7 +107,8 @@ pub(super) async fn import(
 
 /// `starling image pull`.
 pub(super) async fn pull(args: PullArgs, client: &mut Client, out: Output) -> Result<u8, Failed> {
-    let path = format!("/v1/images/pull?name={}", query(&args.name));
+    let platform = super::platform_query(args.platform.as_deref());
+    let path = format!("/v1/images/pull?name={}{platform}", query(&args.name));
     watched(client.watch(&path), None, out).await?.tell("pulled", out)
 }
 

@@ -1,0 +1,106 @@
+//! The platforms that a job's image is pinned for.
+//!
+//! A registry's index decides which images belong together. Images that were loaded from
+//! archives have no index, and belong together if members hold them under the same name.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use axum::http::StatusCode;
+use gossip_core::container::{ImagePin, ImagePins, architecture_of, local_architecture};
+use gossip_core::id::ContentHash;
+use runtime::image::{Digest, ImageInfo, Platform, Reference};
+
+use super::super::answer::Refused;
+use super::super::types::Complaint;
+use crate::agent::Doors;
+use crate::agent::sources::PullRequest;
+
+/// Where a job may run.
+#[derive(Clone, Debug)]
+pub(super) struct Targets {
+    /// The value of `--platform`, validated.
+    platform: Option<String>,
+    /// The architectures of the members.
+    members: BTreeSet<&'static str>,
+}
+
+impl Targets {
+    pub(super) async fn new(doors: &Doors, platform: Option<String>) -> Result<Self, Refused> {
+        if let Some(bad) = platform.as_deref().filter(|it| architecture_of(it).is_none()) {
+            let complaint = Complaint::new("bad_request", "the platform is not supported")
+                .because(format!("{bad:?} is not a Linux platform"))
+                .hint("write it like linux/arm64");
+            return Err(Refused::new(StatusCode::BAD_REQUEST, complaint));
+        }
+        let nodes = doors.agent.look(|core, now| core.node_views(now.moment)).await?;
+        let platforms = nodes.into_iter().filter_map(|node| node.details?.platform);
+        Ok(Self { platform, members: platforms.filter_map(|it| architecture_of(&it)).collect() })
+    }
+
+    /// The architecture that `--platform` names.
+    pub(super) fn requested(&self) -> Option<&'static str> {
+        self.platform.as_deref().and_then(architecture_of)
+    }
+
+    /// Whether there is an image for the requested architecture, or else for every member.
+    pub(super) fn are_covered_by(&self, pins: &ImagePins) -> bool {
+        match self.requested() {
+            Some(requested) => pins.images.contains_key(requested),
+            None => self.members.iter().all(|it| pins.native(it).is_some()),
+        }
+    }
+
+    /// A warning if no member runs any of the images without an emulator.
+    pub(super) fn warning(&self, name: &str, pins: &ImagePins) -> Option<String> {
+        self.members.iter().all(|it| pins.native(it).is_none()).then(|| {
+            format!(
+                "{name} is for {}, and no node has that platform; add such a node or an emulator \
+                 (qemu-user-static), or look for other platforms with --pull always",
+                pins.platforms()
+            )
+        })
+    }
+
+    /// A pull for the requested platform, or else for this node's, or else for any member's.
+    pub(super) fn pull_request(&self, name: Reference) -> PullRequest {
+        let here = local_architecture();
+        let first = self.platform.as_deref().unwrap_or(here);
+        let mut platforms = vec![first.to_owned()];
+        // Some indexes have no baseline image, only one for newer processors.
+        let exact = Platform::here();
+        if first.trim_start_matches("linux/") == here && !exact.variant().is_empty() {
+            platforms.push(exact.to_string());
+        }
+        if self.platform.is_none() {
+            let others = self.members.iter().copied().filter(|it| *it != here);
+            platforms.extend(others.map(str::to_owned));
+        }
+        PullRequest { name, platforms, pinned: None }
+    }
+}
+
+pub(super) fn hash(digest: Digest) -> ContentHash {
+    ContentHash::new(*digest.as_bytes())
+}
+
+/// Pins one image for one architecture, whatever its config says.
+pub(super) fn forced(architecture: &str, id: ContentHash) -> ImagePins {
+    let images = [(architecture.to_owned(), ImagePin { id, manifest: None })].into();
+    ImagePins { digest: None, images }
+}
+
+/// Pins an image and the others of its index. `None` if its config names no known platform.
+pub(super) fn pins_of(info: &ImageInfo, name: Option<&Reference>) -> Option<ImagePins> {
+    let architecture = architecture_of(&info.platform)?;
+    let source = name.and_then(|name| info.source(name));
+    let siblings = source.into_iter().flat_map(|source| &source.siblings);
+    let mut images: BTreeMap<_, _> = siblings
+        .filter_map(|(architecture, it)| {
+            let pin = ImagePin { id: hash(it.id), manifest: Some(hash(it.manifest)) };
+            Some((architecture_of(architecture)?.to_owned(), pin))
+        })
+        .collect();
+    let manifest = source.map(|source| source.manifest).or(info.manifest).map(hash);
+    images.insert(architecture.to_owned(), ImagePin { id: hash(info.id), manifest });
+    Some(ImagePins { digest: source.map(|source| hash(source.digest)), images })
+}
