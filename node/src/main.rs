@@ -18,6 +18,7 @@ use std::path::Path;
 use std::process::ExitCode;
 
 fn main() -> ExitCode {
+    runtime::use_builtin_nss();
     let mut args = std::env::args_os().skip(1);
     if args.next().is_some_and(|word| word == "keeper") {
         let Some(dir) = args.next() else {

@@ -412,14 +412,14 @@ fn an_image_for_other_machines_is_told_of_and_judged_by_what_starts() {
     host.up();
     let dir = beside(&host, "image");
     let strange = Recipe { architecture: Some("s390x"), ..Recipe::small("app:1") };
-    let (archive, _) = strange.make(&dir);
+    let (archive, id) = strange.make(&dir);
     let told = host.run(&["image", "load", text(&archive)]);
     assert!(told.err.contains("warning: app:1: it is made for linux/s390x"), "{told:?}");
     let listed = host.json(&["image", "ls"]);
     assert_eq!(listed["items"][0]["platform"], "linux/s390x");
     // Whatever it says, these programs are this machine's.
-    let told = run(&host, &["app:1"]);
-    assert!(told.err.contains("made for linux/s390x, and this node is linux/"), "{told:?}");
+    let here = std::env::consts::ARCH;
+    let told = run(&host, &["--platform", here, &id]);
     assert_eq!(told.ok(), "of the image\n");
     // This one is not: the head of a program for such a machine.
     let program = dir.join("program");
@@ -428,7 +428,7 @@ fn an_image_for_other_machines_is_told_of_and_judged_by_what_starts() {
     fs::write(&program, head).expect("written");
     fs::set_permissions(&program, fs::Permissions::from_mode(0o755)).expect("permissions");
     let volume = format!("{}:/program:ro", text(&program));
-    let told = run(&host, &["-v", &volume, "app:1", "/program"]);
+    let told = run(&host, &["-v", &volume, "--platform", here, &id, "/program"]);
     if told.err.contains("made for") && told.code == 126 {
         assert!(told.err.contains("binfmt_misc") && !told.err.contains("step"), "{told:?}");
     } else {

@@ -51,3 +51,5 @@ mod twins;
 mod two_hosts;
 mod updates;
 mod watch;
+mod distribution;
+mod host_network;

@@ -102,4 +102,4 @@ pub use refusal::{ControlError, LaunchError, RemoveError};
 pub use session::{
     Exec, Piece, ProcessRow, Session, SessionInput, SessionOutput, SessionOver, Typed,
 };
-pub use sys::{give_start_back, share_heaps};
+pub use sys::{give_start_back, share_heaps, use_builtin_nss};

@@ -19,7 +19,9 @@ use crate::names::{BadNames, HostSpec, NamesSpec};
 pub use bad::BadContainer;
 use bad::{absolute, plain};
 pub use mount::{DeviceSpec, MountSpec};
-pub use root::{ImageSpec, Pull, RootSpec};
+pub use root::{
+    ImagePin, ImagePins, ImageSpec, Pull, RootSpec, architecture_of, local_architecture,
+};
 pub use trust::{Trust, Use, is_guarded};
 
 /// The most mounts, ports, devices or sysctls of one container: far more than anybody has,

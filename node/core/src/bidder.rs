@@ -173,6 +173,7 @@ impl Bidder {
     /// Why this node never runs a group that others might.
     pub fn unfit(&self, group: &GroupSpec) -> Option<Decline> {
         let elsewhere = group.constraints.iter().find_map(|it| it.against(&self.place));
+        let elsewhere = elsewhere.or_else(|| self.stock.platform_mismatch(group));
         let distrust = group.needs_trust().filter(|_| self.trust == Trust::Withheld);
         let distrust = distrust.map(|asks| format!("{asks}, and this node has no --trust-jobs"));
         let lack = || {

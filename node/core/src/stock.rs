@@ -10,7 +10,7 @@
 use std::collections::BTreeSet;
 
 use gossip_core::advert::{Details, Disk};
-use gossip_core::container::ImageSpec;
+use gossip_core::container::{ImageSpec, architecture_of, local_architecture};
 use gossip_core::id::ContentHash;
 use gossip_core::spec::GroupSpec;
 
@@ -44,6 +44,8 @@ pub struct Stock {
     pub held: BTreeSet<ContentHash>,
     /// Digests of their layers.
     pub layers: BTreeSet<ContentHash>,
+    /// The architectures for which the kernel has an emulator.
+    pub emulated: BTreeSet<&'static str>,
     /// What fetching brought lately, in bytes a second; `None` before the first.
     pub link: Option<u64>,
     /// Where they are kept; `None` where it does not say how large it is.
@@ -52,6 +54,10 @@ pub struct Stock {
     pub volumes: BTreeSet<String>,
     /// See [`Details::pressure`].
     pub pressure: Option<u8>,
+}
+
+fn architecture(details: &Details) -> Option<&'static str> {
+    architecture_of(details.platform.as_deref()?)
 }
 
 fn whole(image: &ImageSpec) -> u64 {
@@ -77,8 +83,28 @@ impl Stock {
     /// The same for a node that says this of itself. Adverts name no layers: with some, it asks less.
     pub fn price_by(details: &Details, group: &GroupSpec) -> u64 {
         let images = group.tasks.iter().filter_map(|task| task.run.image());
-        let missing = images.filter(|it| it.id.is_none_or(|id| !details.images.may_have(&id)));
+        let architecture = architecture(details).unwrap_or_default();
+        let missing = images
+            .filter(|it| it.id_for(architecture).is_none_or(|id| !details.images.may_have(&id)));
         fetching(missing.map(whole), details.bandwidth)
+    }
+
+    /// Why this node cannot run one of a group's images, if it cannot.
+    pub fn platform_mismatch(&self, group: &GroupSpec) -> Option<String> {
+        let here = local_architecture();
+        let images = group.tasks.iter().filter_map(|task| task.run.image());
+        images.filter(|image| !image.runs_on(here)).find_map(|image| {
+            let ((needed, _), pins) = image.pin_for(here).zip(image.current_pins())?;
+            let (name, platforms) = (&image.name, pins.platforms());
+            let reason = format!("this node is linux/{here}, and {name} is for {platforms}");
+            (!self.emulated.contains(needed.as_str())).then_some(reason)
+        })
+    }
+
+    /// Whether the node with this advert runs a group's images without an emulator.
+    pub fn platform_matches(details: &Details, group: &GroupSpec) -> bool {
+        let mut images = group.tasks.iter().filter_map(|task| task.run.image());
+        architecture(details).is_none_or(|it| images.all(|image| image.runs_on(it)))
     }
 
     /// Whether anything must be fetched before a copy of a group starts here.
@@ -88,7 +114,7 @@ impl Stock {
 
     fn missing<'a>(&'a self, group: &'a GroupSpec) -> impl Iterator<Item = &'a ImageSpec> {
         let images = group.tasks.iter().filter_map(|task| task.run.image());
-        images.filter(|image| image.id.is_none_or(|id| !self.held.contains(&id)))
+        images.filter(|image| image.local_id().is_none_or(|id| !self.held.contains(&id)))
     }
 }
 

@@ -23,7 +23,7 @@ use super::words;
 pub(super) async fn check_of(runtime: &Runtime, task: &TaskSpec) -> Option<Check> {
     let own = task.health.clone().unwrap_or_default();
     let image = match &task.run {
-        Program::Container(container) => container.image().and_then(|image| image.id),
+        Program::Container(container) => container.image().and_then(|image| image.local_id()),
         Program::Process { .. } => None,
     };
     let Some(id) = image else { return own.over(None) };

@@ -10,7 +10,7 @@ use std::time::Duration;
 use gossip_core::container::ImageSpec;
 use gossip_core::fact::TaskEnd;
 use gossip_core::spec::Program;
-use runtime::image::{Digest, Held, ImageConfig};
+use runtime::image::{Held, ImageConfig};
 use runtime::{ControlError, LaunchError, Runtime, StartFault, TaskId};
 use starling_core::effect::{Input, Launch};
 use starling_core::ledger::AllocationId;
@@ -165,11 +165,10 @@ async fn bring(doors: &Doors, launch: &Launch) -> Result<(Arc<ImageConfig>, Opti
         };
         words::not_started(125, words::word(field), what, hint)
     };
-    let Some(id) = image.id else {
+    let Some(wanted) = Wanted::of(image) else {
         let what = "the job does not say which content its name stands for";
         return Err(Fault::Tasks(failed(what, None)));
     };
-    let wanted = Wanted { id: Digest::new(*id.as_bytes()), name: image.name.clone() };
     let held = doors.supply.bring(doors, &wanted).await.map_err(|missing| {
         let why = missing.why.join("; ");
         let what = format!("{} cannot be had here: {why}", image.name);
@@ -189,8 +188,7 @@ async fn bring(doors: &Doors, launch: &Launch) -> Result<(Arc<ImageConfig>, Opti
 
 /// Has an image here before a copy makes way for one that needs it; whether it came.
 pub(super) async fn fetch_ahead(doors: &Doors, image: &ImageSpec) -> bool {
-    let Some(id) = image.id else { return false };
-    let wanted = Wanted { id: Digest::new(*id.as_bytes()), name: image.name.clone() };
+    let Some(wanted) = Wanted::of(image) else { return false };
     for _ in 0..AHEAD_TRIES {
         let Err(missing) = doors.supply.bring(doors, &wanted).await else { return true };
         let why = missing.why.join("; ");

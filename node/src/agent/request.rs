@@ -287,7 +287,7 @@ fn container(spec: &ContainerSpec, launch: &Launch) -> Container {
 
 /// The image by its content; all zeros until that is known.
 fn digest(image: &ImageSpec) -> Digest {
-    Digest::new(image.id.map_or([0; 32], |id| *id.as_bytes()))
+    Digest::new(image.local_id().map_or([0; 32], |id| *id.as_bytes()))
 }
 
 /// `JOB-INDEX`, which is what people look for in a prompt. No host's name has a `_`.

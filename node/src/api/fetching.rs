@@ -86,9 +86,9 @@ pub(super) async fn fill(doors: &Doors, tasks: &mut [TaskView]) -> Result<(), Go
     let nodes: BTreeSet<NodeId> = starting.iter().zip(&images).filter_map(waits).collect();
     let told = ask(doors, nodes).await?;
     for (task, image) in starting.iter_mut().zip(images) {
-        let (Some((id, name)), Some(node)) = (image, task.node) else { continue };
+        let (Some((ids, name)), Some(node)) = (image, task.node) else { continue };
         let fetches = told.get(&node).into_iter().flatten();
-        let mut fetches = fetches.filter(|fetch| fetch.id == Some(id));
+        let mut fetches = fetches.filter(|fetch| fetch.id.is_some_and(|id| ids.contains(&id)));
         if let Some(fetch) = fetches.next() {
             task.fetching = Some(shown(&fetch.fetching, name));
         }
@@ -103,11 +103,12 @@ fn shown(told: &Fetching, image: String) -> Fetching {
 }
 
 /// The image of each slot's task, and what its job calls it.
-fn images(core: &Core, slots: &[SlotId]) -> Vec<Option<(Digest, String)>> {
+fn images(core: &Core, slots: &[SlotId]) -> Vec<Option<(Vec<Digest>, String)>> {
     let image = |slot: &SlotId| {
         let (_, spec) = core.state().spec_of(&slot.job)?;
         let image = spec.group(&slot.group)?.tasks.first()?.run.image()?;
-        Some((Digest::new(*image.id?.as_bytes()), image.name.clone()))
+        let ids = image.ids().into_iter().map(|id| Digest::new(*id.as_bytes()));
+        Some((ids.collect::<Vec<_>>(), image.name.clone()))
     };
     slots.iter().map(image).collect()
 }

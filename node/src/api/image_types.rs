@@ -4,9 +4,12 @@
 
 use std::collections::BTreeMap;
 
+use gossip_core::container::ImagePins;
 use gossip_core::id::{ContentHash, NodeId};
 use gossip_core::moment::WallTime;
-use runtime::image::{Digest, ImageInfo, LayerInfo, Origin, Progress, Reference, Removed};
+use runtime::image::{
+    Digest, ImageInfo, LayerInfo, Origin, Progress, Reference, Removed, SourceDocuments,
+};
 use serde::{Deserialize, Serialize};
 use starling_core::fetch::Fetching;
 use starling_core::view::Freshness;
@@ -47,6 +50,9 @@ pub(crate) enum ImageItem {
         /// Those of them that a job names, with their bytes; only where one is to be submitted.
         #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
         layers: BTreeMap<ContentHash, u64>,
+        /// The image for each architecture; only where a job is to be submitted.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        pins: Option<Box<ImagePins>>,
         /// What whoever asked should know.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         notice: Option<String>,
@@ -91,6 +97,9 @@ pub(crate) struct Documents {
     /// The manifest that it came with, base64.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) manifest: Option<String>,
+    /// Its registry indexes and manifests.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub(crate) sources: Vec<SourceDocuments>,
     /// Its layers, lowest first.
     pub(crate) layers: Vec<LayerInfo>,
 }

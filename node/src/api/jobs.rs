@@ -189,7 +189,9 @@ fn keep_pulls(spec: &mut JobSpec, old: &JobSpec) {
     let old = images(old);
     let tasks = spec.groups.iter_mut().flat_map(|group| &mut group.tasks);
     for image in tasks.filter_map(|task| task.run.image_mut()) {
-        if let Some(same) = old.iter().find(|it| it.id == image.id && it.name == image.name) {
+        if let Some(same) =
+            old.iter().find(|it| it.has_same_content(image) && it.name == image.name)
+        {
             image.clone_from(same);
         }
     }

@@ -89,8 +89,8 @@ pub(crate) struct ContainerArgs {
     /// When its image is asked for at its registry
     #[arg(long, value_enum, value_name = "WHEN", help_heading = "Container")]
     pull: Option<PullWord>,
-    /// What its image must be made for: what nodes run anyway, like linux/amd64
-    #[arg(long, value_parser = platform, help_heading = "Container")]
+    /// Use the image for this platform, such as linux/arm64, on nodes that can run it
+    #[arg(long, value_parser = crate::cli::image::parse_platform, help_heading = "Container")]
     platform: Option<String>,
 }
 
@@ -162,7 +162,7 @@ impl ContainerArgs {
             Some(PullWord::Always) => Pull::Always,
             Some(PullWord::Never) => Pull::Never,
         };
-        ImageSpec { pull, ..ImageSpec::named(name) }
+        ImageSpec { pull, platform: self.platform.clone(), ..ImageSpec::named(name) }
     }
 
     /// Refuses ports beside a network through which none is led: Docker lets them go with a
@@ -194,11 +194,14 @@ impl ContainerArgs {
     ) {
         match (&mut spec.root, &self.rootfs, image) {
             (root, Some(path), _) => *root = RootSpec::Path(path.clone()),
-            (root, None, Some(name)) => *root = RootSpec::Image(self.image(name)),
-            // The same name, which may stand for another image by now.
-            (RootSpec::Image(old), None, None) if self.pull.is_some() => {
-                *old = self.image(std::mem::take(&mut old.name));
+            (RootSpec::Image(old), None, name)
+                if name.is_some() || self.pull.is_some() || self.platform.is_some() =>
+            {
+                // The same name may refer to another image by now.
+                let new = self.image(name.unwrap_or_else(|| old.name.clone()));
+                *old = ImageSpec { platform: new.platform.or(old.platform.take()), ..new };
             }
+            (root, None, Some(name)) => *root = RootSpec::Image(self.image(name)),
             _ => {}
         }
         let network = self.network.clone().unwrap_or_else(|| spec.network.clone());
@@ -314,20 +317,6 @@ fn network(text: &str) -> Result<NetworkSpec, String> {
                 .to_owned()),
         },
     }
-}
-
-/// What this program runs on, in Go's words, which are Docker's.
-fn platform(text: &str) -> Result<String, String> {
-    let here = match std::env::consts::ARCH {
-        "x86_64" => "amd64",
-        "aarch64" => "arm64",
-        other => other,
-    };
-    let said = text.strip_prefix("linux/").unwrap_or(text);
-    if said == here || (here == "arm64" && said == "arm64/v8") {
-        return Ok(text.to_owned());
-    }
-    Err(format!("nodes run what they are made for, like linux/{here}; nothing is emulated"))
 }
 
 fn pair(text: &str) -> Result<(String, String), String> {

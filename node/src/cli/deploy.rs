@@ -351,7 +351,7 @@ fn bare(spec: &JobSpec, version: u32, dry_run: bool) -> JobSpec {
     for task in spec.groups.iter_mut().flat_map(|group| &mut group.tasks) {
         let is_shipped = matches!(task.run, Program::Process { .. });
         if let Some(image) = task.run.image_mut().filter(|_| dry_run || !is_shipped) {
-            (image.id, image.bytes, image.layers) = Default::default();
+            (image.id, image.bytes, image.layers, image.pins) = Default::default();
         }
     }
     spec

@@ -17,6 +17,7 @@ pub(crate) mod forked;
 pub(crate) mod guest;
 pub(crate) mod landlock;
 pub(crate) mod mount;
+mod nss;
 mod readable;
 mod seats;
 pub(crate) mod seccomp;
@@ -24,6 +25,7 @@ mod title;
 mod unmap;
 mod vfork;
 
+pub use nss::use_builtin_nss;
 pub(crate) use readable::Readable;
 pub(crate) use seats::{Seat, Seats};
 pub(crate) use title::set_title;

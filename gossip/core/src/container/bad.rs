@@ -54,6 +54,12 @@ pub enum BadContainer {
         /// The name.
         name: String,
     },
+    /// Not a Linux platform.
+    #[error("image: {platform:?} is not a supported platform; write it like linux/arm64")]
+    Platform {
+        /// As it was given.
+        platform: String,
+    },
     /// A volume's name is a file name.
     #[error(
         "mounts: {name:?} is no name for a volume: 1 to 64 of A-Z a-z 0-9 . _ - and no leading dot"

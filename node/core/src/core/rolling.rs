@@ -138,7 +138,7 @@ impl Core {
         out: &mut Vec<Effect>,
     ) -> bool {
         let is_missing =
-            |it: &ImageSpec| it.id.is_some_and(|id| !self.bidder.stock.held.contains(&id));
+            |it: &ImageSpec| it.local_id().is_some_and(|id| !self.bidder.stock.held.contains(&id));
         let Some(image) = self.images_of(&id.slot, &newest).into_iter().find(is_missing) else {
             return true;
         };
@@ -146,7 +146,7 @@ impl Core {
         match it.ahead {
             Some((of, ahead)) if of == newest => ahead == Ahead::InVain,
             _ => {
-                it.ahead = Some((newest, Ahead::Coming(image.id)));
+                it.ahead = Some((newest, Ahead::Coming(image.local_id())));
                 out.push(Effect::Fetch { id: id.clone(), of: newest, image });
                 false
             }

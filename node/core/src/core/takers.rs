@@ -106,7 +106,9 @@ impl Core {
         if *node == self.me {
             return self.declines_all().is_none() && self.bidder.unfit(group).is_none();
         }
+        let details = self.adverts.get(node).and_then(|it| it.details.as_deref());
         !card.cordoned
+            && details.is_none_or(|it| Stock::platform_matches(it, group))
             && group.may_be_on(node, card)
             && (card.trusts_jobs || group.needs_trust().is_none())
     }
