@@ -45,6 +45,11 @@ class Report:
     def __init__(self) -> None:
         self.passed = 0
         self.failed = 0
+        self.skipped = 0
+
+    def skip(self, name: str, reason: str) -> None:
+        self.skipped += 1
+        print(f"skip {name}: {reason}", flush=True)
 
     @contextmanager
     def test(self, name: str) -> Iterator[None]:
@@ -61,7 +66,8 @@ class Report:
 
     def finish(self) -> int:
         """Print the totals and return the exit code."""
-        print(f"{self.passed} passed, {self.failed} failed")
+        skipped = f", {self.skipped} skipped" if self.skipped else ""
+        print(f"{self.passed} passed, {self.failed} failed{skipped}")
         return 1 if self.failed else 0
 
 

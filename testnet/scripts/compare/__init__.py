@@ -1,0 +1,1 @@
+"""Compares `starling run` with `docker run`, flag by flag."""

@@ -1,0 +1,86 @@
+"""The intended differences between Starling and Docker. Any other difference fails the run."""
+
+import re
+from dataclasses import dataclass
+
+
+@dataclass(frozen=True)
+class Known:
+    # Regular expressions for the whole key, and for the whole value under Starling.
+    key: str
+    starling: str
+    reason: str
+    # A regular expression that is searched for in the name of the case.
+    case: str = ""
+
+    def covers(self, case: str, key: str, starling: str) -> bool:
+        return bool(
+            re.search(self.case, case)
+            and re.fullmatch(self.key, key)
+            and re.fullmatch(self.starling, starling, re.DOTALL)
+        )
+
+
+# Flags that both programs accept and that no case uses.
+NOT_COMPARED = {
+    "--gpus": "Docker needs a GPU and NVIDIA's container toolkit",
+    "--help": "it starts no container",
+}
+
+# Matches the cases in which the container has a user namespace of its own.
+USERNS = "^(?!.*(--userns host|--privileged))"
+# The value of the key `exit` when Starling refuses to run the container and prints an error.
+REFUSED = "(2|125) .+"
+
+KNOWN = [
+    Known("host-user", "no", "a container has its own user namespace by default", USERNS),
+    Known("chown-high", "no", "the user namespace maps ids 0 to 65535", USERNS),
+    Known("exit", REFUSED, "--user must be a mapped id", "--user 100000"),
+    Known("net.ipv4.ping_group_range", "0 65535", "ping_group_range covers only mapped ids"),
+    Known(
+        "net.ipv4.ping_group_range",
+        "65534 65534",
+        "the host's ping groups are not mapped",
+        "--network host",
+    ),
+    Known("mknod", "no", "the kernel forbids creating devices in a user namespace", USERNS),
+    Known("nodev./.*", "yes", "mounts are nodev; devices come only from --device"),
+    Known(
+        "owner./dev/(full|null|u?random|tty|zero|disk|serial/port|mqueue)",
+        "65534:65534",
+        "device nodes and /dev/mqueue belong to the host's root, which is not mapped",
+        USERNS,
+    ),
+    Known("renice", "no", "capabilities over the host need --userns host", "SYS_NICE"),
+    Known(
+        "low-port|ping",
+        "no",
+        "low ports and raw sockets of the host's network need --userns host",
+        f"{USERNS}--network host",
+    ),
+    Known("noexec./sys", "no", "on the host's network /sys is a bind mount", "--network host"),
+    Known("ro./sys/fs/cgroup", "yes", "the directory of the cgroup v1 mounts is read-only too"),
+    Known(r"env.STARLING_\w+", ".*", "STARLING_* variables identify the job, task and node"),
+    Known("dockerenv", "no", "/.dockerenv identifies Docker"),
+    Known("/dev/core", "/proc/kcore", "/dev/core exists even if the kernel has no /proc/kcore"),
+    Known("ipv6-loopback", "yes", "::1 works; Docker 20.10 disables IPv6 in containers"),
+    Known(
+        "resolves-itself", "yes", "the host name resolves in every mode", "--network (none|host)"
+    ),
+    Known("cgroup.pids", "2048", "the default process limit is 2048", "^(?!.*--pids-limit)"),
+    Known(
+        "cgroup.swap",
+        f"0|{64 << 20}|{512 << 20}",
+        "--memory allows no swap without --memory-swap",
+        r"--memory \S+ plain",
+    ),
+    Known(
+        "size./data",
+        r"\d+",
+        "the default tmpfs size follows the node's capacity",
+        "--tmpfs(?!.*size)",
+    ),
+    Known("exit", REFUSED, "a name has no dot, because web.2 names a task", "--name My_app.v1"),
+    Known("exit", "125 .+", "an I/O weight that the kernel lacks is an error", "--blkio-weight"),
+    Known("exit", "125 .+", "a missing device exits with 125, not 127", "no-such-device"),
+]
