@@ -1,7 +1,7 @@
 //! What a job says of a container.
 //!
 //! The words are Docker's. A field that is not said has Docker's default, or a
-//! stricter one: there is always a user namespace and never a new privilege,
+//! stricter one: there is always a user namespace,
 //! unless the job says so and the node allows it.
 
 mod bad;
@@ -18,7 +18,7 @@ use crate::names::{BadNames, HostSpec, NamesSpec};
 
 pub use bad::BadContainer;
 use bad::{absolute, plain};
-pub use mount::{DeviceSpec, MountSpec};
+pub use mount::{DeviceSpec, MountOptions, MountSpec, normalize_path};
 pub use root::{
     ImagePin, ImagePins, ImageSpec, Pull, RootSpec, architecture_of, local_architecture,
 };
@@ -89,6 +89,15 @@ pub struct ContainerSpec {
     /// What only a node that allows it grants.
     #[serde(default)]
     pub trust: BTreeSet<Trust>,
+    /// Supplementary groups, by name or number.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub group_add: BTreeSet<String>,
+    /// Whether setuid programs gain nothing. See [`Self::allows_setuid`] for the default.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub no_new_privileges: Option<bool>,
+    /// Whether the ports that its image exposes are added to `ports` at submission.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub publish_all: bool,
 }
 
 /// Which network a container has.
@@ -145,6 +154,9 @@ impl ContainerSpec {
             own_clocks: false,
             shm_bytes: None,
             trust: BTreeSet::new(),
+            group_add: BTreeSet::new(),
+            no_new_privileges: None,
+            publish_all: false,
         }
     }
 
@@ -171,6 +183,7 @@ impl ContainerSpec {
             ("ports", self.ports.len()),
             ("mounts", self.mounts.len()),
             ("devices", self.devices.len()),
+            ("group-add", self.group_add.len()),
             ("sysctls", self.sysctls.len()),
             ("cap-add", self.cap_add.len()),
             ("cap-drop", self.cap_drop.len()),
@@ -197,8 +210,24 @@ impl ContainerSpec {
         }
         let sysctls = self.sysctls.iter().flat_map(|(name, value)| [name, value]);
         sysctls.into_iter().try_for_each(|text| plain("sysctls", text))?;
+        self.group_add.iter().try_for_each(|name| plain("group-add", name))?;
         self.cap_add.iter().try_for_each(|name| plain("cap-add", name))?;
         self.cap_drop.iter().try_for_each(|name| plain("cap-drop", name))
+    }
+
+    /// Whether a mount has this target.
+    pub fn has_mount_at(&self, target: &str) -> bool {
+        let target = normalize_path(target);
+        self.mounts.iter().any(|mount| normalize_path(mount.target()) == target)
+    }
+
+    /// Whether it uses a feature that format 20 lacks.
+    pub(crate) fn has_docker_options(&self) -> bool {
+        !self.group_add.is_empty()
+            || self.no_new_privileges.is_some()
+            || self.publish_all
+            || self.trust.iter().any(|it| *it > Trust::SystemPaths)
+            || self.mounts.iter().any(|it| it.is_anonymous() || !it.options().is_default())
     }
 
     /// The image that it runs from, if it does.
@@ -219,7 +248,12 @@ mod tests {
     }
 
     fn bind(source: &str, read_only: bool) -> MountSpec {
-        MountSpec::Bind { source: source.into(), target: "/data".into(), read_only }
+        MountSpec::Bind {
+            source: source.into(),
+            target: "/data".into(),
+            read_only,
+            options: Default::default(),
+        }
     }
 
     #[test]

@@ -5,6 +5,7 @@
 //! that an older node relays a newer node's jobs unharmed.
 
 mod bad;
+mod extension;
 mod group;
 mod loss;
 mod program;
@@ -32,13 +33,13 @@ pub use group::{GroupSpec, NEIGHBOURS_MAX};
 pub use loss::{Heal, OnLoss, RERUNS_MAX};
 pub use program::Program;
 pub use sidecar::{MAIN, SIDECARS_MAX, is_sidecar_name};
-pub use task::{STOP_GRACE_MS, STOP_GRACE_MS_MAX, Streams, TaskSpec};
+pub use task::{LogSpec, STOP_GRACE_MS, STOP_GRACE_MS_MAX, Streams, TaskSpec};
 pub use update::UpdateSpec;
 
 /// The newest version of the spec format that this code reads and writes. A job is written in
 /// the oldest that has all it asks for, so that older nodes run what they can, and decline
 /// what they would run without half of it.
-pub const SPEC_VERSION: u32 = PORTS_VERSION;
+pub const SPEC_VERSION: u32 = DOCKER_VERSION;
 
 /// The first version, which every node reads.
 const FIRST_VERSION: u32 = 1;
@@ -104,6 +105,10 @@ const LAYERS_VERSION: u32 = 19;
 
 /// The version that came with ports that the node chooses.
 const PORTS_VERSION: u32 = 20;
+
+/// The version that added mount options, anonymous volumes, host namespaces, supplementary groups,
+/// log limits and resumed jobs.
+const DOCKER_VERSION: u32 = 21;
 
 /// The namespace of jobs of which nobody said one.
 pub const DEFAULT_NAMESPACE: &str = "default";
@@ -200,6 +205,9 @@ pub struct JobSpec {
     /// How much its namespace may have. Then it runs nothing, and has no name.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub quota: Option<Quota>,
+    /// The first job of the stopped ones that `start` continues with this job.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub resumes: Option<JobId>,
     /// What a newer version wrote.
     #[serde(flatten)]
     pub unknown: Unknown,
@@ -288,6 +296,7 @@ impl JobSpec {
             gang: false,
             max_concurrent: None,
             quota: None,
+            resumes: None,
             unknown: Unknown::new(),
         }
     }
@@ -387,6 +396,7 @@ impl JobSpec {
             (self.update.canaries.is_some(), CANARY_VERSION),
             (self.schedule.as_ref().is_some_and(|it| it.is_never()), NEVER_VERSION),
             (self.gang, GANG_VERSION),
+            (self.resumes.is_some(), DOCKER_VERSION),
             (self.quota.is_some(), QUOTA_VERSION),
             (self.update.starts_first || self.update.rolls_back, LIFE_VERSION),
             (self.reruns.is_some() || self.heal.is_some(), RERUN_VERSION),
@@ -397,11 +407,9 @@ impl JobSpec {
         let said = words.into_iter().filter(|(is_said, _)| *is_said).map(|(_, version)| version);
         let needed = self.groups.iter().map(GroupSpec::version).chain(said);
         let needed = needed.max().unwrap_or(FIRST_VERSION);
-        let bytes = if self.version < needed {
-            codec::to_cbor(&Self { version: needed, ..self.clone() })?
-        } else {
-            codec::to_cbor(self)?
-        };
+        let mut stored = Self { version: needed.max(self.version), ..self.clone() };
+        stored.tasks_mut().for_each(extension::store_pins);
+        let bytes = codec::to_cbor(&stored)?;
         if bytes.len() > SPEC_BYTES_MAX {
             return Err(BadSpec::Large(bytes.len()));
         }
@@ -413,15 +421,26 @@ impl JobSpec {
         if bytes.len() > SPEC_BYTES_MAX {
             return Err(BadSpec::Large(bytes.len()));
         }
-        let spec: Self = codec::from_cbor(bytes).map_err(|error| {
+        let mut spec: Self = codec::from_cbor(bytes).map_err(|error| {
             // A newer one may have words that cannot be read here, but for this.
             match codec::from_cbor(bytes) {
                 Ok(Format { version }) if version > SPEC_VERSION => BadSpec::Newer(version),
                 _ => error.into(),
             }
         })?;
+        spec.tasks_mut().for_each(extension::load_pins);
         spec.check()?;
         Ok(spec)
+    }
+
+    /// The first job of those that it continues. A run copies its schedule's spec, but continues nothing.
+    pub fn origin(&self) -> Option<JobId> {
+        self.resumes.filter(|_| self.run_of.is_none())
+    }
+
+    /// The tasks of all groups.
+    pub fn tasks_mut(&mut self) -> impl Iterator<Item = &mut TaskSpec> {
+        self.groups.iter_mut().flat_map(|group| &mut group.tasks)
     }
 
     /// As people refer to it.

@@ -6,6 +6,7 @@
 //! decides anything, and it knows nothing of who is alive.
 
 mod hash;
+mod lineage;
 mod rounds;
 mod settling;
 

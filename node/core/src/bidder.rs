@@ -8,6 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use gossip_core::constraint::Place;
+use gossip_core::container;
 use gossip_core::id::{JobId, NodeId};
 use gossip_core::limits::LimitKind;
 use gossip_core::market::{Answer, CALL_SLOTS_MAX, Call, Decline};
@@ -52,8 +53,32 @@ pub enum Trust {
     Withheld,
 }
 
-/// The kinds of limits that a node cannot enforce, each with the reason.
-pub type Lacks = BTreeMap<LimitKind, String>;
+/// What a node cannot do.
+#[derive(Clone, Debug, Default)]
+pub struct Lacks {
+    /// The limits that it cannot enforce, each with the reason.
+    pub limits: BTreeMap<LimitKind, String>,
+    /// Why it cannot run any container.
+    pub containers: Option<String>,
+    /// Why it cannot run containers that have their own user ids.
+    pub user_namespaces: Option<String>,
+}
+
+impl Lacks {
+    fn against(&self, group: &GroupSpec) -> Option<String> {
+        let mut containers = group.tasks.iter().filter_map(|task| task.run.container());
+        let unsupported = containers.find_map(|it| {
+            let needs_ids = !it.has_trust(container::Trust::HostIds);
+            self.containers.as_ref().or(self.user_namespaces.as_ref().filter(|_| needs_ids))
+        });
+        if let Some(why) = unsupported {
+            return Some(format!("cannot run this container: {why}; run `starling doctor` there"));
+        }
+        let kinds = group.limit_kinds();
+        let (kind, why) = self.limits.iter().find(|(kind, _)| kinds.contains(kind))?;
+        Some(format!("it asks for {}, which this node cannot enforce: {why}", kind.field()))
+    }
+}
 
 /// Answers calls.
 #[derive(Clone, Debug)]
@@ -176,11 +201,7 @@ impl Bidder {
         let elsewhere = elsewhere.or_else(|| self.stock.platform_mismatch(group));
         let distrust = group.needs_trust().filter(|_| self.trust == Trust::Withheld);
         let distrust = distrust.map(|asks| format!("{asks}, and this node has no --trust-jobs"));
-        let lack = || {
-            let kinds = group.limit_kinds();
-            let (kind, why) = self.lacks.iter().find(|(kind, _)| kinds.contains(kind))?;
-            Some(format!("it asks for {}, which this node cannot enforce: {why}", kind.field()))
-        };
+        let lack = || self.lacks.against(group);
         Some(Decline::Unfit { reason: elsewhere.or(distrust).or_else(lack)? })
     }
 
@@ -226,7 +247,7 @@ mod tests {
     fn bidder() -> Bidder {
         let ledger = Ledger::new(Resources::new(1000, 1 << 30), Vec::new());
         let place = Place { id: DRIVER, name: "h1".to_owned(), labels: Labels::new() };
-        Bidder::new(ledger, Trust::Withheld, Lacks::new(), place)
+        Bidder::new(ledger, Trust::Withheld, Lacks::default(), place)
     }
 
     #[test]
@@ -247,7 +268,7 @@ mod tests {
     #[test]
     fn a_limit_that_this_node_lacks_is_declined_and_the_others_are_not() {
         let mut bidder = bidder();
-        bidder.lacks.insert(LimitKind::Cpuset, "no such controller".to_owned());
+        bidder.lacks.limits.insert(LimitKind::Cpuset, "no such controller".to_owned());
         let mut spec = spec(100);
         spec.groups[0].tasks[0].limits.io_weight = Some(100);
         let answer = bidder.answer(Moment(0), DRIVER, &call(1, 1, &[1], 100), &spec, vec![]);

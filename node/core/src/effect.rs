@@ -401,6 +401,10 @@ pub struct Launch {
     pub count: u32,
     /// The job's name.
     pub job_name: String,
+    /// The job that owns its containers' storage: its own, or the one that `start` continued.
+    pub origin: JobId,
+    /// How often `restart` or `update --force` replaced the job's replicas.
+    pub forced_updates: u32,
     /// Whether it is to end as [`TaskEnd::Stopped`] if it is told to before it has by itself.
     pub is_batch: bool,
     /// How often it was started before under this claim.

@@ -362,11 +362,7 @@ impl Tender {
             let price = answers.get(&node)?.prices.get(taken)?;
             Some(Reverse((*price, node)))
         };
-        let lets_go = |home: &NodeId| {
-            answers.get(home).is_some_and(|it| {
-                !matches!(it.decline, Some(Decline::Outdated { .. } | Decline::NotBidding { .. }))
-            })
-        };
+
         let (mut others, mut sharing) = (Vec::new(), self.lot.sharing.clone());
         for index in self.lot.indices.iter().filter(|index| !held.contains_key(index)) {
             if closed.doubted.contains(index) {
@@ -379,7 +375,7 @@ impl Tender {
                     sharing.take(home);
                     awards.entry(*home).or_default().push(*index);
                 }
-                None if self.lot.homebound.contains(index) && !home.is_some_and(lets_go) => {
+                None if self.lot.homebound.contains(index) => {
                     closed.homebound.insert(*index);
                     closed.open.push(*index);
                 }

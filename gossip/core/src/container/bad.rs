@@ -60,6 +60,14 @@ pub enum BadContainer {
         /// As it was given.
         platform: String,
     },
+    /// An option on the wrong kind of mount.
+    #[error("mounts: {option} applies only to {kind} mounts")]
+    MountOption {
+        /// The option.
+        option: &'static str,
+        /// The kind of mount that accepts it.
+        kind: &'static str,
+    },
     /// A volume's name is a file name.
     #[error(
         "mounts: {name:?} is no name for a volume: 1 to 64 of A-Z a-z 0-9 . _ - and no leading dot"

@@ -17,6 +17,14 @@ pub enum Trust {
     AllCalls,
     /// All of `/proc` and `/sys`.
     SystemPaths,
+    /// The node's process namespace, and its user ids.
+    HostPid,
+    /// The node's IPC namespace and `/dev/shm`, and its user ids.
+    HostIpc,
+    /// The node's host name.
+    HostUts,
+    /// The node's user ids and devices, all capabilities and system calls, and a writable `/sys`.
+    Privileged,
 }
 
 /// What may be done with a path of a node without the node's trust.
@@ -48,6 +56,24 @@ const READABLE: [&str; 12] = [
 const OPEN: [&str; 4] = ["/var/opt", "/var/tmp", "/var/www", "/var/lib/machines"];
 
 impl ContainerSpec {
+    /// Whether it requests this, directly or through something that includes it.
+    pub fn has_trust(&self, wanted: Trust) -> bool {
+        self.trust.iter().any(|given| match (given, wanted) {
+            (Trust::Privileged, Trust::HostIds | Trust::AllCalls | Trust::SystemPaths)
+            | (Trust::HostPid | Trust::HostIpc, Trust::HostIds) => true,
+            _ => *given == wanted,
+        })
+    }
+
+    /// Whether setuid programs work. With the node's user ids they would become its real root, so
+    /// that takes an explicit request.
+    pub fn allows_setuid(&self) -> bool {
+        match self.no_new_privileges {
+            Some(forbidden) => !forbidden,
+            None => !self.has_trust(Trust::HostIds) || self.has_trust(Trust::Privileged),
+        }
+    }
+
     /// Why only a node that trusts its jobs with itself runs this; `None` if any does.
     pub fn needs_trust(&self) -> Option<String> {
         if let Some(trust) = self.trust.first() {
@@ -55,6 +81,10 @@ impl ContainerSpec {
                 Trust::HostIds => "it asks for the node's own user ids".to_owned(),
                 Trust::AllCalls => "it asks for all system calls".to_owned(),
                 Trust::SystemPaths => "it asks for all of /proc and /sys".to_owned(),
+                Trust::HostPid => "it uses --pid host".to_owned(),
+                Trust::HostIpc => "it uses --ipc host".to_owned(),
+                Trust::HostUts => "it uses --uts host".to_owned(),
+                Trust::Privileged => "it uses --privileged".to_owned(),
             });
         }
         if let RootSpec::Path(root) = &self.root
@@ -113,7 +143,12 @@ mod tests {
     }
 
     fn bind(source: &str, read_only: bool) -> MountSpec {
-        MountSpec::Bind { source: source.into(), target: "/data".into(), read_only }
+        MountSpec::Bind {
+            source: source.into(),
+            target: "/data".into(),
+            read_only,
+            options: Default::default(),
+        }
     }
 
     #[test]

@@ -7,8 +7,8 @@ use std::num::NonZeroU32;
 use serde::{Deserialize, Serialize};
 
 use super::{
-    BadSpec, CLOCKS_VERSION, CONSTRAINT_VERSION, COUNT_MAX, FIRST_VERSION, GPU_VERSION,
-    JOIN_VERSION, LEASE_VERSION, LIFE_VERSION, PORTS_VERSION, Program, READY_VERSION,
+    BadSpec, CLOCKS_VERSION, CONSTRAINT_VERSION, COUNT_MAX, DOCKER_VERSION, FIRST_VERSION,
+    GPU_VERSION, JOIN_VERSION, LEASE_VERSION, LIFE_VERSION, PORTS_VERSION, Program, READY_VERSION,
     RERUN_VERSION, SIDECAR_VERSION, TaskSpec, Unknown,
 };
 use crate::constraint::{CONSTRAINTS_MAX, Constraint, Place};
@@ -84,6 +84,7 @@ impl GroupSpec {
     pub(super) fn version(&self) -> u32 {
         let has_clocks = |it: &TaskSpec| matches!(&it.run, Program::Container(it) if it.own_clocks);
         match self {
+            _ if self.tasks.iter().any(TaskSpec::has_docker_options) => DOCKER_VERSION,
             _ if self.tasks.iter().any(|it| it.open_ports() > 0) => PORTS_VERSION,
             _ if self.tasks.iter().any(|it| it.readiness.is_some()) => READY_VERSION,
             _ if self.tasks.len() > 1 => SIDECAR_VERSION,
@@ -146,12 +147,13 @@ impl GroupSpec {
 
     /// Whether a copy leaves files on its node for the next one.
     pub fn keeps_files(&self) -> bool {
-        self.mounts().any(MountSpec::is_kept)
+        self.mounts().any(MountSpec::is_kept) || self.tasks.iter().any(|it| it.has_image_volumes)
     }
 
     /// The names of its volumes, each with whether it may be written to.
     pub fn volumes(&self) -> impl Iterator<Item = (&str, bool)> {
         self.mounts().filter_map(|it| match it {
+            MountSpec::Volume { name, .. } if name.is_empty() => None,
             MountSpec::Volume { name, read_only, .. } => Some((name.as_str(), !read_only)),
             MountSpec::Bind { .. } | MountSpec::Tmpfs { .. } => None,
         })

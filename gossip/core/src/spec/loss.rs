@@ -63,12 +63,19 @@ impl JobSpec {
     pub fn as_asked(&self) -> Self {
         let on_loss = if self.is_pinned() { OnLoss::NeverTwice } else { self.on_loss };
         let heal = self.heal.filter(|it| *it != self.implied_heal().unwrap_or_default());
-        Self { on_loss, heal, witnesses: Vec::new(), ..self.clone() }
+        Self { on_loss, heal, witnesses: Vec::new(), resumes: None, ..self.clone() }
     }
 
     /// Whether it is waited for only because it had too few witnesses.
     pub fn is_pinned(&self) -> bool {
         self.on_loss == OnLoss::Wait && !self.witnesses.is_empty()
+    }
+
+    /// Whether the user chose a policy that moves replicas off healthy nodes.
+    pub fn asks_to_move(&self) -> bool {
+        self.update.starts_first
+            || self.reschedules.is_some()
+            || self.groups.iter().any(|it| it.rebalances)
     }
 
     /// Whether no task of it is ever placed a second time.

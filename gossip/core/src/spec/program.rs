@@ -62,6 +62,14 @@ impl Program {
         }
     }
 
+    /// The container, unless it is a plain process.
+    pub fn container(&self) -> Option<&ContainerSpec> {
+        match self {
+            Self::Container(container) => Some(container),
+            Self::Process { .. } => None,
+        }
+    }
+
     /// The job whose copies' network it shares.
     pub fn joins(&self) -> Option<&str> {
         match self {

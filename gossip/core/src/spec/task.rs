@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize};
 
 use super::{BadSpec, Program, Unknown};
-use crate::container::{ImageSpec, PortSpec};
+use crate::container::{ContainerSpec, ImageSpec, PortSpec};
 use crate::gpus::GpuSpec;
 use crate::health::{HealthSpec, HealthTest};
 use crate::limits::{OOM_SCORES, TaskLimits};
@@ -74,9 +74,28 @@ pub struct TaskSpec {
     /// as its node's agent where none is given. Below 0 only for nodes that trust their jobs.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub oom_score_adj: Option<i32>,
+    /// How much of its output is kept; two files of 8 MiB by default.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub log: Option<LogSpec>,
+    // The next two stay last and in this order: see `extension`.
+    /// Whether a client reads all of its output. The task then blocks when that client is slow.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub attached: bool,
+    /// Whether its image declares a volume that no mount covers. Set at submission.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub has_image_volumes: bool,
     /// What a newer version wrote.
     #[serde(flatten)]
     pub unknown: Unknown,
+}
+
+/// Log rotation limits.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct LogSpec {
+    /// The size at which a new file begins.
+    pub file_bytes: u64,
+    /// The number of files kept.
+    pub files: u32,
 }
 
 /// What a task's standard input is.
@@ -120,6 +139,9 @@ impl TaskSpec {
             health: None,
             readiness: None,
             oom_score_adj: None,
+            log: None,
+            attached: false,
+            has_image_volumes: false,
             unknown: Unknown::new(),
         }
     }
@@ -181,6 +203,11 @@ impl TaskSpec {
         if let Program::Container(container) = &mut self.run {
             container.ports = ports;
         }
+    }
+
+    /// Whether it uses a feature of [`DOCKER_VERSION`](super::DOCKER_VERSION).
+    pub(super) fn has_docker_options(&self) -> bool {
+        self.log.is_some() || self.run.container().is_some_and(ContainerSpec::has_docker_options)
     }
 
     /// Whether it goes on when its checks fail.

@@ -45,7 +45,7 @@ impl Core {
             .state
             .jobs()
             .filter(|(job, intent)| !intent.removed && (!intent.is_live() || self.is_over(job)))
-            .filter(|(job, _)| !self.state.is_quota(job));
+            .filter(|(job, _)| !self.state.is_quota(job) && !self.has_stopped_data(job));
         let sized = over.map(|(job, intent)| {
             let groups = self.state.spec_of(job).map(|(_, spec)| &spec.groups);
             let tasks: usize = groups.into_iter().flatten().map(|it| it.count as usize).sum();
@@ -58,6 +58,15 @@ impl Core {
         if !edits.is_empty() {
             self.append(edits, out);
         }
+    }
+
+    /// Whether the user stopped a job that has volumes. Only the user may remove it.
+    fn has_stopped_data(&self, job: &JobId) -> bool {
+        self.state.job(job).is_some_and(|intent| intent.stopped)
+            && self
+                .state
+                .spec_of(job)
+                .is_some_and(|(_, spec)| spec.groups.iter().any(|it| it.keeps_files()))
     }
 
     /// Whether it goes when it is stopped, too.

@@ -1,8 +1,8 @@
 //! Homing: a copy that keeps files on its node is started there again.
 //!
 //! What the last copy of a slot left in its volumes only the node that ran it has. Where that
-//! one bids, the slot is its own, whatever others would take for it. Where it is gone or has no
-//! room, to run without those files is what people expect of a service.
+//! one bids, the slot is its own, whatever others would take for it. A replica that was stopped
+//! for an update or by the user waits for that node, even if it has no capacity.
 //!
 //! Any other job that names a volume is drawn to where that is by the prices: a backup, the next run
 //! of a schedule, a service that was stopped and is run anew.
@@ -59,6 +59,11 @@ impl Core {
     /// waited for while it is slow to answer or takes no work.
     pub(super) fn awaited_home(&self, slot: &SlotId) -> Option<NodeId> {
         let (_, spec) = self.state.spec_of(&slot.job)?;
+        if let Some(home) = self.resumed_home(slot) {
+            let has_data = spec.group(&slot.group)?.keeps_files() && !self.state.is_out(&home);
+            let is_abandoned = self.state.node(&home)?.emptied.is_some_and(|it| it.leaves_files);
+            return (has_data && !is_abandoned).then_some(home);
+        }
         let has_own =
             |it: &&GroupSpec| spec.kind == JobKind::Service && !spec.global && it.keeps_files();
         let group = spec.group(&slot.group).filter(has_own)?;
@@ -78,9 +83,18 @@ impl Core {
     pub(super) fn home(&self, slot: &SlotId, generation: &Generation) -> Option<NodeId> {
         let spec = self.state.spec(&generation.spec)?;
         if !spec.group(&slot.group)?.keeps_files() {
-            return self.home_of_joined(slot, spec);
+            return self.home_of_joined(slot, spec).or_else(|| self.resumed_home(slot));
         }
-        let copies = self.state.outcomes(slot).filter(|(_, outcome)| outcome.end.has_run());
-        copies.last().map(|(rank, _)| rank.node)
+        self.state.last_run(slot).map(|(node, _)| node)
+    }
+
+    /// The node with the writable layer of a slot that has not run since `start`.
+    fn resumed_home(&self, slot: &SlotId) -> Option<NodeId> {
+        let (_, spec) = self.state.spec_of(&slot.job)?;
+        if spec.resumes.is_none() || spec.global || self.state.claims(slot).next().is_some() {
+            return None;
+        }
+        let (node, outcome) = self.state.last_run(slot)?;
+        (outcome.slot.job != slot.job).then_some(node)
     }
 }

@@ -138,6 +138,9 @@ impl Core {
                 self.node_name(&home)
             ));
         }
+        if let Some(home) = self.awaited_home(slot) {
+            return Some(format!("waiting for node {}, which has its data", self.node_name(&home)));
+        }
         if !self.waits_for_lost(&slot.job) {
             let starts_together = self.state.spec_of(&slot.job).is_some_and(|(_, spec)| spec.gang);
             let for_all = || "there is no room yet for all that start together".to_owned();

@@ -69,7 +69,8 @@ pub(crate) fn keeping(keeps: bool) -> JobSpec {
     let image = ImageSpec::named("app".to_owned());
     let mut container = ContainerSpec::new(RootSpec::Image(image), Vec::new());
     let (name, target) = ("data".to_owned(), "/data".to_owned());
-    container.mounts = vec![MountSpec::Volume { name, target, read_only: !keeps }];
+    container.mounts =
+        vec![MountSpec::Volume { name, target, read_only: !keeps, options: Default::default() }];
     let mut spec = spec(100);
     spec.groups[0].count = 1;
     spec.groups[0].tasks[0].run = Program::Container(Box::new(container));

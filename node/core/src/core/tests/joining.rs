@@ -85,7 +85,8 @@ fn a_copy_stays_where_the_one_keeps_files_that_would_follow_it() {
     };
     let (name, target) = ("data".to_owned(), "/data".to_owned());
     if let Program::Container(container) = &mut spec.groups[0].tasks[0].run {
-        container.mounts = vec![MountSpec::Volume { name, target, read_only: false }];
+        container.mounts =
+            vec![MountSpec::Volume { name, target, read_only: false, options: Default::default() }];
     }
     cluster.ask(0, Ask::Submit { job, spec: spec.clone() });
     cluster.run(1000);

@@ -121,7 +121,7 @@ impl Cluster {
             node: key.id(),
             cluster: ClusterId::new([0; 32]),
             card,
-            lacks: Lacks::new(),
+            lacks: Lacks::default(),
             gpus: Vec::new(),
             is_rescued: false,
             is_restored: false,
