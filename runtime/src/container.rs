@@ -1,7 +1,7 @@
 //! What a container is made of, as its launch asks for it.
 //!
 //! The defaults are Docker's where Docker has one, and stricter where that costs
-//! a user nothing: a user namespace always, no new privileges always.
+//! a user nothing: a user namespace always, no new privileges unless requested.
 //!
 //! Invariant: nothing here comes from an image. What an image says of itself is
 //! data; what a task may do is said by whoever launches it.
@@ -15,6 +15,7 @@ use crate::exact::Exact;
 use crate::image::Digest;
 use crate::launch::TaskId;
 use crate::names::Names;
+use crate::storage::Layer;
 
 /// Ids in the range that a container has of its own: all that a 16 bit system knows.
 pub const IDS: u32 = 65_536;
@@ -43,7 +44,7 @@ pub struct Container {
     /// Names and resolvers of its own.
     #[serde(default, skip_serializing_if = "Names::is_empty")]
     pub names: Names,
-    /// In this order, after the root and the system's own file systems.
+    /// Mounted after the root and the system's own file systems, parents before children.
     pub mounts: Vec<Mount>,
     /// Beside the usual harmless ones.
     pub devices: Vec<Device>,
@@ -63,6 +64,24 @@ pub struct Container {
     pub clocks: Clocks,
     /// Size of `/dev/shm`.
     pub shm_bytes: u64,
+    /// Options of `mounts`, by target.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub mount_options: BTreeMap<PathBuf, MountOptions>,
+    /// Supplementary groups, by name or number.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub groups: Vec<String>,
+    /// Whether setuid programs and file capabilities take effect.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub setuid: bool,
+    /// What it shares with the host.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub shares: BTreeSet<Sharing>,
+    /// Where [`Changes::Disk`] are kept beyond this task, if anywhere.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub layer: Option<Layer>,
+    /// Whether `root` is a copy that already has this container's host ids. Set by the runtime.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_root_shifted: bool,
     /// All of it, by somebody else's description, instead of what is said above.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub exact: Option<Box<Exact>>,
@@ -90,9 +109,45 @@ impl Container {
             init: Init::Program,
             clocks: Clocks::Host,
             shm_bytes: SHM_BYTES,
+            mount_options: BTreeMap::new(),
+            groups: Vec::new(),
+            setuid: false,
+            shares: BTreeSet::new(),
+            layer: None,
+            is_root_shifted: false,
             exact: None,
         }
     }
+}
+
+/// A part of the host that a container uses instead of its own.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Sharing {
+    /// The process namespace. Needs [`Ids::Host`].
+    Pid,
+    /// The IPC namespace and `/dev/shm`. Needs [`Ids::Host`].
+    Ipc,
+    /// The host name.
+    Uts,
+    /// All devices, and write access to `/sys`. Needs [`Ids::Host`].
+    Hardware,
+}
+
+/// Options of one [`Mount`].
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct MountOptions {
+    /// Programs on it cannot be executed.
+    pub no_exec: bool,
+    /// A bind mount receives what the host mounts below it later.
+    pub propagate: bool,
+    /// An empty volume stays empty.
+    pub no_copy: bool,
+    /// Device nodes on it can be opened.
+    pub devices: bool,
+    /// The user and group of a tmpfs's root directory.
+    pub owner: (u32, u32),
 }
 
 /// Where a container's files come from.
@@ -109,13 +164,24 @@ pub enum Root {
     Image(Digest),
 }
 
-/// Where a container's changes to its root go. They end with the task's directory.
+impl Root {
+    /// Its layers, lowest first. An image has none until it is launched.
+    pub(crate) fn directories(&self) -> &[PathBuf] {
+        match self {
+            Self::Directory(path) | Self::Tar(path) => std::slice::from_ref(path),
+            Self::Layers(layers) => layers,
+            Self::Image(_) => &[],
+        }
+    }
+}
+
+/// Where a container's changes to its root go.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Changes {
     /// Nowhere: the root is read-only.
     Refused,
-    /// Into the task's directory.
+    /// Into its [`Layer`], or else the task's directory.
     Disk,
     /// Into memory, which counts as the task's.
     Memory {

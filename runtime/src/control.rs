@@ -6,6 +6,7 @@
 //! Invariant: one open runtime per directory (`agent.lock`), and every tokio
 //! task it spawns is in its `JoinSet`.
 
+use std::collections::BTreeSet;
 use std::fs::{File, OpenOptions};
 use std::io;
 use std::os::fd::AsFd;
@@ -28,7 +29,7 @@ use crate::cgroup::{Tree, Usage};
 use crate::image::Images;
 use crate::keeper;
 use crate::launch::{Event, Found, FoundState, Hold, Launch, StartFault, TaskId};
-use crate::loans::Loans;
+use crate::loans::{LoanError, Loans};
 use crate::log::{LogError, LogReader, LogRequest};
 use crate::mend::mend;
 use crate::order::{self, AGENT_LOCK, Command, Recipient, TASKS};
@@ -36,7 +37,9 @@ use crate::record;
 use crate::refusal::{ControlError, LaunchError, RemoveError};
 use crate::removal;
 use crate::spare;
+use crate::storage;
 use crate::supervisor;
+use crate::support::{self, Support};
 use crate::underway::{Launches, Underway};
 use crate::usage;
 use crate::watch::{self, Asked, Shared, blocking};
@@ -169,8 +172,8 @@ impl Runtime {
     /// nothing, and its id is free; what is stopped, as soon as the work ends.
     async fn lend(&self, mut launch: Launch, underway: &Underway) -> Result<Launch, LaunchError> {
         let (shared, id) = (Arc::clone(&self.0.shared), launch.id.clone());
-        let takes_time = Loans::takes_time(&launch);
-        let lend = move || shared.loans.lend(&mut launch).map(|()| launch);
+        let takes_time = shared.loans.takes_time(&launch);
+        let lend = move || shared.loans.lend(&mut launch, &shared.caller).map(|()| launch);
         let shared = &self.0.shared;
         let lent = if takes_time {
             let mut lending = tokio::task::spawn_blocking(lend);
@@ -194,7 +197,10 @@ impl Runtime {
         };
         let lent = match lent {
             Ok(lent) => lent.map_err(|error| LaunchError::NotStarted {
-                fault: StartFault::System,
+                fault: match error {
+                    LoanError::LayerBusy => StartFault::Interrupted,
+                    _ => StartFault::System,
+                },
                 reason: error.to_string(),
             }),
             Err(source) => Err(LaunchError::Io { id: id.clone(), source }),
@@ -285,9 +291,32 @@ impl Runtime {
     }
 
     /// The names of the volumes in which something lies.
-    pub async fn volumes(&self) -> std::io::Result<std::collections::BTreeSet<String>> {
+    pub async fn volumes(&self) -> io::Result<BTreeSet<String>> {
         let shared = Arc::clone(&self.0.shared);
         blocking(move || crate::volume::filled(&shared.tasks)).await?
+    }
+
+    /// The owners of the writable layers and anonymous volumes on this machine.
+    pub async fn storage_owners(&self) -> io::Result<BTreeSet<String>> {
+        let shared = Arc::clone(&self.0.shared);
+        blocking(move || storage::owners(shared.caller.path())).await?
+    }
+
+    /// Deletes the writable layers and anonymous volumes of owners that have no task any more.
+    pub async fn remove_storage(&self, owners: BTreeSet<String>) -> io::Result<()> {
+        let shared = Arc::clone(&self.0.shared);
+        blocking(move || storage::remove(&shared.caller, &owners)).await?
+    }
+
+    /// Tries which containers this machine can run.
+    pub async fn support(&self) -> io::Result<Support> {
+        let shared = Arc::clone(&self.0.shared);
+        blocking(move || support::probe(&shared.caller)).await?
+    }
+
+    /// Enables the fallback for [`Support::needs_layer_copies`].
+    pub fn use_layer_copies(&self) {
+        self.0.shared.loans.use_copies();
     }
 
     /// What all handles share.

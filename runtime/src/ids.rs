@@ -68,6 +68,12 @@ pub(crate) fn pick(
     free.map(|range| FIRST + range * IDS).find(|base| !granted.touches(*base))
 }
 
+/// A tag for [`pick`] that depends only on a name.
+pub(crate) fn tag_of(name: &str) -> u64 {
+    let digest = crate::image::Digest::of(name.as_bytes());
+    u64::from_le_bytes(digest.as_bytes().first_chunk().copied().unwrap_or_default())
+}
+
 #[cfg(test)]
 mod tests {
     use std::collections::BTreeSet;

@@ -101,7 +101,7 @@ pub fn keeper_main(dir: &Path) -> ExitCode {
 /// The same, of a keeper that looks that often whether it has an agent: tests have less
 /// patience than a host.
 pub fn keeper_main_looking_every(dir: &Path, every: Duration) -> ExitCode {
-    if let Some(done) = removal::serve(dir) {
+    if let Some(done) = removal::serve(dir).or_else(|| crate::support::serve(dir)) {
         return done;
     }
     match prepare(dir, every).and_then(|keeper| keeper.map_or(Ok(()), detach_and_serve)) {

@@ -41,6 +41,11 @@ pub struct BadTaskId {
 }
 
 impl TaskId {
+    /// The task's scratch directory below a runtime's directory.
+    pub fn scratch(&self, runtime: &std::path::Path) -> PathBuf {
+        runtime.join(crate::order::TASKS).join(&self.0).join(crate::record::SCRATCH)
+    }
+
     /// The id as text.
     pub fn as_str(&self) -> &str {
         &self.0
@@ -168,6 +173,19 @@ pub struct Process {
     /// without any rights that they would give. It has one layer.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub files: Option<Digest>,
+    /// How a process of a root runtime reaches its scratch directory by path.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub home: Option<Home>,
+}
+
+/// A mount namespace in which a plain process finds what an ordinary user would.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Home {
+    /// The directory above its scratch directory that its user may not search. It is replaced by
+    /// one that contains only the path to the scratch directory.
+    pub closed: PathBuf,
+    /// A name to add for its user to `/etc/passwd` and `/etc/group`.
+    pub account: Option<String>,
 }
 
 /// Where a task runs.
@@ -207,6 +225,9 @@ pub struct Launch {
     pub streams: Streams,
     /// How much of what it writes is kept.
     pub log: LogLimits,
+    /// Whether log rotation waits for a reader; see [`LogReader::attach`](crate::LogReader::attach).
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub attached: bool,
     /// When its supervisor kills it, agent or no agent: nanoseconds of `CLOCK_BOOTTIME`.
     pub deadline_boot_ns: Option<u64>,
     /// How long it may run, agent or no agent.
@@ -262,6 +283,7 @@ impl Launch {
             oom_score_adj: None,
             streams: Streams::Logged,
             log: LogLimits::default(),
+            attached: false,
             deadline_boot_ns: None,
             time_limit: None,
             is_batch: false,

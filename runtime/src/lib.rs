@@ -5,7 +5,7 @@
 //!                keeper ──forks a few that wait──▶ supervisor ──clone──▶ task
 //!              (one, small,                        ▲ (one per task)        │
 //!               no threads)                        │   ◀── pipes, exit ────┘
-//! agent ──launch, over keeper-4.sock───────────────┘
+//! agent ──launch, over keeper-5.sock───────────────┘
 //!   ▲ ◀──started, ended───────────────────────────┘│
 //!   └── when it was away: files of the task directory
 //! ```
@@ -61,7 +61,9 @@ mod seccomp;
 mod session;
 mod shipped;
 mod spare;
+mod storage;
 mod supervisor;
+mod support;
 mod sys;
 mod underway;
 pub mod unpack;
@@ -76,8 +78,8 @@ pub use call::KeeperError;
 pub use capability::{Capability, CapabilitySet, UnknownCapability};
 pub use cgroup::{Limits, Usage};
 pub use container::{
-    Access, Changes, Clocks, Container, Device, IDS, Ids, Init, Mount, Network, Protocol, Publish,
-    Root, SHM_BYTES, Seccomp, SystemPaths,
+    Access, Changes, Clocks, Container, Device, IDS, Ids, Init, Mount, MountOptions, Network,
+    Protocol, Publish, Root, SHM_BYTES, Seccomp, Sharing, SystemPaths,
 };
 pub use control::{Config, Opened, Runtime};
 pub use exact::{
@@ -87,8 +89,8 @@ pub use exact::{
 pub use inside::{COPIED_IN_PART, ExecError, pack, pack_plain};
 pub use keeper::{keeper_main, keeper_main_looking_every};
 pub use launch::{
-    BadTaskId, End, Event, Found, FoundState, Hold, Launch, LaunchFlaw, Place, Process, Rlimit,
-    Start, StartFault, Streams, TaskId, TimeLimit, User,
+    BadTaskId, End, Event, Found, FoundState, Hold, Home, Launch, LaunchFlaw, Place, Process,
+    Rlimit, Start, StartFault, Streams, TaskId, TimeLimit, User,
 };
 pub use log::{LogError, LogLimits, LogReader, LogRecord, LogRequest, LogStream};
 pub use names::Names;
@@ -102,4 +104,6 @@ pub use refusal::{ControlError, LaunchError, RemoveError};
 pub use session::{
     Exec, Piece, ProcessRow, Session, SessionInput, SessionOutput, SessionOver, Typed,
 };
+pub use storage::Layer;
+pub use support::Support;
 pub use sys::{give_start_back, share_heaps, use_builtin_nss};

@@ -20,11 +20,13 @@ use std::io::{self, Write};
 use std::os::fd::{AsFd, OwnedFd};
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 
 use sha2::{Digest as _, Sha256};
 use tracing::{info, warn};
 
+use crate::call::Caller;
 use crate::container::{Container, Ids, Network, Publish, Root};
 use crate::ids::{self, Granted};
 use crate::image::{Digest, Held, ImageError, Images};
@@ -33,6 +35,7 @@ use crate::names::Names;
 use crate::net::{self, Bridge, BridgeConfig, Closed};
 use crate::order::chain;
 use crate::shipped::{self, Shipped};
+use crate::storage::{Copies, Mutability, ShiftedCopy};
 use crate::unpack::{Bounds, Kept, Owners, Store};
 
 /// Where unpacked roots are kept.
@@ -47,6 +50,12 @@ pub(crate) enum LoanError {
     /// Every range is in use.
     #[error("all ranges of ids for containers are in use")]
     Ids,
+    /// An earlier task of the same replica is still running.
+    #[error("its writable layer is still in use")]
+    LayerBusy,
+    /// The writable layer or a copy of the image cannot be prepared.
+    #[error("cannot prepare its root file system: {0}")]
+    Storage(#[from] io::Error),
     /// An archive that is no root.
     #[error("container.root: {reason}")]
     Root {
@@ -71,6 +80,8 @@ struct Loan {
     root: Option<Lent>,
     bridge: Option<Wanted>,
     shipped: Option<Shipped>,
+    layer: Option<TaskId>,
+    copies: Vec<ShiftedCopy>,
 }
 
 /// Whose files are kept from being swept.
@@ -99,6 +110,8 @@ pub(crate) struct Loans {
     is_root: bool,
     images: Images,
     roots: OnceLock<Store>,
+    copies: Copies,
+    uses_copies: AtomicBool,
     bridge: Mutex<Option<Arc<Bridge>>>,
     lent: Mutex<BTreeMap<TaskId, Loan>>,
 }
@@ -115,6 +128,8 @@ impl Loans {
             is_root,
             images,
             roots: OnceLock::new(),
+            copies: Copies::new(dir),
+            uses_copies: AtomicBool::new(false),
             bridge: Mutex::new(None),
             lent: Mutex::default(),
         })
@@ -125,10 +140,23 @@ impl Loans {
         &self.images
     }
 
+    /// Makes containers run from copies of their layers instead of idmapped mounts.
+    pub(crate) fn use_copies(&self) {
+        self.uses_copies.store(true, Ordering::Relaxed);
+    }
+
+    fn needs_copies(&self, container: &Container) -> bool {
+        self.is_root && container.ids == Ids::Own && self.uses_copies.load(Ordering::Relaxed)
+    }
+
     /// Whether a launch needs something of us that takes time.
-    pub(crate) fn takes_time(launch: &Launch) -> bool {
+    pub(crate) fn takes_time(&self, launch: &Launch) -> bool {
         match &launch.place {
-            Place::Container(container) => matches!(container.root, Root::Tar(_)),
+            Place::Container(container) => {
+                matches!(container.root, Root::Tar(_))
+                    || container.layer.is_some()
+                    || self.needs_copies(container)
+            }
             Place::Process(process) => process.files.is_some(),
         }
     }
@@ -136,7 +164,7 @@ impl Loans {
     /// Gives a launch what it needs before its supervisor can begin. Blocks where that
     /// [takes time](Self::takes_time), for long when an archive is unpacked for the first
     /// time.
-    pub(crate) fn lend(&self, launch: &mut Launch) -> Result<(), LoanError> {
+    pub(crate) fn lend(&self, launch: &mut Launch, caller: &Caller) -> Result<(), LoanError> {
         let id = launch.id.clone();
         let container = match &mut launch.place {
             Place::Container(container) => container,
@@ -148,15 +176,53 @@ impl Loans {
         let root = self.files(container)?;
         let bridge = wanted(&id, container);
         let mut lent = self.lent.lock().unwrap_or_else(PoisonError::into_inner);
-        let mut loan = Loan { root, bridge, ..Loan::default() };
+        let layer = container.layer.as_ref().map(|it| it.name.clone());
+        if layer.is_some() && lent.values().any(|loan| loan.layer == layer) {
+            return Err(LoanError::LayerBusy);
+        }
         if self.is_root && container.ids == Ids::Own && container.id_base.is_none() {
             let taken = lent.values().filter_map(|loan| loan.id_base);
-            let base = ids::pick(self.tag, taken, &self.granted).ok_or(LoanError::Ids)?;
-            container.id_base = Some(base);
+            let base = match &layer {
+                _ if self.needs_copies(container) => ids::pick(self.tag, [], &self.granted),
+                // The same range at every start, so that the layer rarely needs new owners.
+                Some(name) => ids::pick(ids::tag_of(name.as_str()), taken, &self.granted),
+                None => ids::pick(self.tag, taken, &self.granted),
+            };
+            container.id_base = Some(base.ok_or(LoanError::Ids)?);
         }
-        loan.id_base = container.id_base;
-        lent.insert(id, loan);
+        let mutability = if root.is_some() { Mutability::Fixed } else { Mutability::Changing };
+        lent.insert(
+            id.clone(),
+            Loan { id_base: container.id_base, root, bridge, layer, ..Loan::default() },
+        );
+        drop(lent);
+
+        let prepared = self.prepare_root(container, mutability, caller);
+        let mut lent = self.lent.lock().unwrap_or_else(PoisonError::into_inner);
+        let copies = prepared.inspect_err(|_| drop(lent.remove(&id)))?;
+        lent.entry(id).and_modify(|loan| loan.copies = copies);
         Ok(())
+    }
+
+    /// Gives the writable layer, and copies of the others where needed, the container's ids.
+    fn prepare_root(
+        &self,
+        container: &mut Container,
+        mutability: Mutability,
+        caller: &Caller,
+    ) -> io::Result<Vec<ShiftedCopy>> {
+        if let Some(layer) = &container.layer {
+            layer.prepare(caller, container.id_base.or(self.is_root.then_some(0)))?;
+        }
+        let Some(base) = container.id_base.filter(|_| self.needs_copies(container)) else {
+            return Ok(Vec::new());
+        };
+        let copies =
+            container.root.directories().iter().map(|it| self.copies.get(it, mutability, base));
+        let copies = copies.collect::<io::Result<Vec<_>>>()?;
+        container.root = Root::Layers(copies.iter().map(|it| it.to_path_buf()).collect());
+        container.is_root_shifted = true;
+        Ok(copies)
     }
 
     /// Unpacks the files that come with a process, and keeps their image for its next start.
@@ -232,7 +298,10 @@ impl Loans {
             Root::Layers(paths) => self.hold_layers(paths),
             Root::Directory(_) | Root::Tar(_) | Root::Image(_) => None,
         };
-        let loan = Loan { id_base: container.id_base, root, bridge, shipped: None };
+        let layer = container.layer.as_ref().map(|it| it.name.clone());
+        let shifted = container.root.directories().iter().filter(|_| container.is_root_shifted);
+        let copies = shifted.map(|it| self.copies.hold(it.clone())).collect();
+        let loan = Loan { id_base: container.id_base, root, bridge, shipped: None, layer, copies };
         let mut lent = self.lent.lock().unwrap_or_else(PoisonError::into_inner);
         lent.insert(launch.id.clone(), loan);
     }
@@ -241,6 +310,9 @@ impl Loans {
     pub(crate) fn sweep(&self) {
         self.images.sweep();
         shipped::sweep(&self.dir);
+        if let Err(error) = self.copies.sweep() {
+            warn!(%error, "cannot remove unused copies of image layers");
+        }
         let tag = self.bridge_tag();
         match Bridge::remains(&tag) {
             Ok(remains) if remains.is_empty() => {}

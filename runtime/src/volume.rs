@@ -14,7 +14,7 @@ use rustix::io::Errno;
 use crate::order::open_below;
 use crate::spare;
 
-const VOLUMES: &str = "volumes";
+pub(crate) const VOLUMES: &str = "volumes";
 
 /// The directory of all volumes of a runtime, made if it is not there yet.
 pub(crate) fn directory(runtime: &OwnedFd) -> io::Result<OwnedFd> {

@@ -56,10 +56,10 @@ fn kernel(host: &Host) -> Finding {
             newer(if host.ground.is_root() { MAPPED_LAYERS } else { CONTAINERS }),
         );
     }
-    if host.ground.is_root() && !at_least(MAPPED_LAYERS) {
+    if host.trials.mapped_mount == Trial::Works && host.trials.mapped_overlay.refusal().is_some() {
         let what = format!(
-            "Linux {release} gives containers no ids of their own under an agent of root: that \
-             needs 5.19, and only jobs with --trust host-ids run in containers"
+            "Linux {release} has no idmapped overlay layers: containers share one id range, and \
+             each image layer takes twice its disk space"
         );
         return Finding::warn(NAME, what, newer(MAPPED_LAYERS));
     }

@@ -16,6 +16,7 @@ fn works() -> Trials {
         overlay_in_user_namespace: Trial::Works,
         overlay: Trial::Works,
         mapped_mount: Trial::Works,
+        mapped_overlay: Trial::Works,
         device_programs: Trial::Works,
     }
 }
@@ -42,6 +43,7 @@ fn server() -> Host {
             user_namespaces: true,
             own_mounts: false,
             overlay: true,
+            legacy_hierarchies: Vec::new(),
             seccomp: true,
             landlock: 6,
             subuids: Vec::new(),
@@ -236,6 +238,7 @@ fn in_an_ordinary_docker_container_the_fix_is_outside() {
         user_namespace: fails("make a user namespace", denied),
         overlay_in_user_namespace: Trial::Untried("user namespaces come first"),
         overlay: fails("make a mount namespace", denied),
+        mapped_overlay: fails("clone a mount of the data directory", denied),
         mapped_mount: fails("clone a mount of the data directory", denied),
         device_programs: Trial::Works,
     };

@@ -14,7 +14,8 @@ use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use rustix::fs::{CWD, Mode, OFlags};
 use rustix::io::Errno;
 use rustix::mount::{
-    MountFlags, MountPropagationFlags, OpenTreeFlags, mount, mount_change, open_tree,
+    MountFlags, MountPropagationFlags, MoveMountFlags, OpenTreeFlags, mount, mount_change,
+    move_mount, open_tree,
 };
 use rustix::pipe::{PipeFlags, pipe_with};
 use rustix::process::{Pid, Signal, WaitOptions, getegid, geteuid, kill_process, waitpid};
@@ -62,11 +63,21 @@ pub struct Trials {
     pub overlay: Trial,
     /// The data directory's file system, shown with other owners.
     pub mapped_mount: Trial,
+    /// An overlay with such a mount as a layer.
+    pub mapped_overlay: Trial,
     /// A program of root's that decides on devices, for groups of version 2.
     pub device_programs: Trial,
 }
 
 impl Trial {
+    /// What the kernel refused. A trial that timed out proves nothing.
+    pub(crate) fn refusal(&self) -> Option<String> {
+        match self {
+            Self::Fails { at, why } if *at != REPORT => Some(format!("failed to {at}: {why}")),
+            _ => None,
+        }
+    }
+
     /// Whether the kernel takes a program that decides on devices.
     pub(super) fn of_device_programs() -> Self {
         match cgroup::try_program() {
@@ -96,7 +107,8 @@ impl Trials {
             user_namespace,
             overlay_in_user_namespace,
             overlay: if root { attempt(as_root) } else { ordinary.clone() },
-            mapped_mount: if root { attempt(move || mapped(&dir)) } else { ordinary },
+            mapped_mount: if root { attempt(|| mapped(&dir).map(drop)) } else { ordinary.clone() },
+            mapped_overlay: if root { attempt(|| overlay(Some(mapped(&dir)?))) } else { ordinary },
             device_programs: Trial::of_device_programs(),
         }
     }
@@ -109,6 +121,7 @@ impl Trials {
             overlay_in_user_namespace: untried.clone(),
             overlay: untried.clone(),
             mapped_mount: untried.clone(),
+            mapped_overlay: untried.clone(),
             device_programs: untried,
         }
     }
@@ -141,6 +154,10 @@ fn in_user_namespace() -> Outcome {
 }
 
 fn as_root() -> Outcome {
+    overlay(None)
+}
+
+fn overlay(layer: Option<OwnedFd>) -> Outcome {
     sys::clone::unshare(UnshareFlags::NEWNS).map_err(|errno| (MOUNTS, errno))?;
     let private = MountPropagationFlags::PRIVATE | MountPropagationFlags::REC;
     mount_change("/", private).map_err(|errno| (MOUNTS, errno))?;
@@ -151,6 +168,10 @@ fn as_root() -> Outcome {
         let mode = Mode::from_raw_mode(0o700);
         rustix::fs::mkdir(place(name), mode).map_err(|errno| (MEMORY, errno))?;
     }
+    if let Some(layer) = layer {
+        let flags = MoveMountFlags::MOVE_MOUNT_F_EMPTY_PATH;
+        move_mount(layer, c"", CWD, place("layer"), flags).map_err(|errno| (OVERLAY, errno))?;
+    }
     // As a container's root is mounted.
     let options =
         c"userxattr,volatile,lowerdir=/proc/layer,upperdir=/proc/upper,workdir=/proc/work";
@@ -158,13 +179,14 @@ fn as_root() -> Outcome {
 }
 
 /// The namespace's process ends with this one: it waits for the end of a pipe.
-fn mapped(dir: &Path) -> Outcome {
+fn mapped(dir: &Path) -> Result<OwnedFd, (&'static str, Errno)> {
     let clone = |errno| (CLONE, errno);
     let flags = OpenTreeFlags::OPEN_TREE_CLONE | OpenTreeFlags::OPEN_TREE_CLOEXEC;
     let tree = open_tree(CWD, dir, flags).map_err(clone)?;
     let ids = ids().map_err(|error| (NAMESPACE, code(&error)))?;
     set_attributes(tree.as_fd(), MountAttributes::NONE, Some(ids.as_fd()), Reach::This)
-        .map_err(|error| (SHOW, code(&error)))
+        .map_err(|error| (SHOW, code(&error)))?;
+    Ok(tree)
 }
 
 /// A user namespace with ids of a container.

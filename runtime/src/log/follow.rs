@@ -66,6 +66,19 @@ impl LogReader {
         Ok(Self { cursor, looking: None, records: VecDeque::new(), ended: false, wake })
     }
 
+    /// Makes an [attached](crate::Launch::attached) task block rather than lose output that this
+    /// reader has not read. Call it before the first read.
+    pub fn attach(&mut self) -> Result<(), LogError> {
+        Ok(self.cursor.as_mut().map_or(Ok(()), Cursor::attach)?)
+    }
+
+    /// Waits until no attached reader needs this log.
+    pub async fn wait_until_read(self) {
+        while self.cursor.as_ref().is_some_and(Cursor::has_attached_reader) {
+            tokio::time::sleep(super::POLL_INTERVAL).await;
+        }
+    }
+
     /// The next piece; none at the end. Dropping the future loses nothing.
     pub async fn next(&mut self) -> Result<Option<LogRecord>, LogError> {
         loop {

@@ -12,14 +12,16 @@
 //! loses nothing to a rotation, and one that comes late sees from the first
 //! number whether older output is gone.
 //!
-//! Invariant: only the supervisor writes, only whole records count, and nothing
-//! the reader does can slow the writer down.
+//! Invariant: only the supervisor writes, only whole records count, and only
+//! an attached reader can slow the writer down.
 
+mod backpressure;
 mod follow;
 mod read;
 mod wake;
 mod write;
 
+pub(crate) use backpressure::POLL_INTERVAL;
 pub use follow::LogReader;
 pub(crate) use write::LogWriter;
 

@@ -12,6 +12,7 @@ use std::os::unix::fs::FileExt;
 use rustix::fs::{Dir, Mode, OFlags};
 use rustix::io::Errno;
 
+use super::backpressure::is_locked;
 use super::{
     CHUNK_BYTES, HEAD_BYTES, Head, Kind, LogError, LogRecord, MAGIC, file_name, file_number,
 };
@@ -37,6 +38,8 @@ pub(crate) struct Cursor {
     gap: bool,
     /// The file and the place in it where reading ends, though more may be written.
     end: Option<(u64, u64)>,
+    /// Whether it locks the file that it reads.
+    is_attached: bool,
 }
 
 /// What a step found.
@@ -66,6 +69,7 @@ impl Cursor {
             skip: 0,
             gap: false,
             end: None,
+            is_attached: false,
         };
         start.next_file()?;
         let Some(tail) = tail else { return Ok(start) };
@@ -127,6 +131,17 @@ impl Cursor {
             bytes += output.len() as u64;
         }
         Ok(most)
+    }
+
+    /// From now on the writer keeps what this cursor has not read.
+    pub(crate) fn attach(&mut self) -> io::Result<()> {
+        self.is_attached = true;
+        self.file.as_ref().map_or(Ok(()), File::lock_shared)
+    }
+
+    /// Whether another cursor is attached.
+    pub(crate) fn has_attached_reader(&self) -> bool {
+        self.numbers().is_ok_and(|all| all.into_iter().any(|number| is_locked(&self.dir, number)))
     }
 
     /// The task's directory.
@@ -242,6 +257,9 @@ impl Cursor {
         // The oldest may be removed between being seen and being opened.
         while let Some(number) = self.oldest(wanted)? {
             let Some(file) = self.open_file(number)? else { continue };
+            if self.is_attached {
+                file.lock_shared()?;
+            }
             self.gap |= number > wanted;
             self.number = number;
             self.file = Some(file);

@@ -14,6 +14,7 @@ use std::os::unix::fs::FileExt;
 
 use rustix::fs::{AtFlags, Mode, OFlags};
 
+use super::backpressure::Backpressure;
 use super::{CHUNK_BYTES, HEAD_BYTES, Head, Kind, LogLimits, LogStream, MAGIC, file_name};
 use crate::record::unix_ns;
 
@@ -31,6 +32,7 @@ pub(crate) struct LogWriter {
     pending: Vec<u8>,
     /// Output bytes that were dropped and not yet marked.
     dropped: u64,
+    backpressure: Option<Backpressure>,
 }
 
 impl LogWriter {
@@ -45,6 +47,24 @@ impl LogWriter {
             end: 0,
             pending: Vec::new(),
             dropped: 0,
+            backpressure: None,
+        }
+    }
+
+    /// Makes rotation wait for an attached reader.
+    pub(crate) fn expect_reader(&mut self) {
+        self.backpressure = Some(Backpressure::default());
+    }
+
+    /// Whether the log is full of unread output. More is still stored, beyond the size limit.
+    pub(crate) fn is_blocked(&mut self) -> bool {
+        self.end >= self.limits.file_bytes && !self.may_rotate()
+    }
+
+    fn may_rotate(&mut self) -> bool {
+        match (&mut self.backpressure, self.next.checked_sub(self.limits.files.into())) {
+            (Some(reader), Some(oldest)) => !reader.needs_oldest(&self.dir, oldest..self.next),
+            _ => true,
         }
     }
 
@@ -95,7 +115,7 @@ impl LogWriter {
 
     /// Writes as many whole records as fit; returns their length.
     fn write(&mut self, text: &[u8]) -> usize {
-        let full = self.end + text.len() as u64 > self.limits.file_bytes;
+        let full = self.end + text.len() as u64 > self.limits.file_bytes && self.may_rotate();
         let file = match &mut self.file {
             Some(file) if !full => file,
             slot => {

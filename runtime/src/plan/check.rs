@@ -8,7 +8,7 @@ use std::path::{Component, Path, PathBuf};
 
 use super::flaw::{PlanFlaw, Problem};
 use crate::capability::CapabilitySet;
-use crate::container::{Changes, Container, Device, IDS, Ids, Mount, Network, Root};
+use crate::container::{Changes, Container, Device, IDS, Ids, Mount, Network, Root, Sharing};
 use crate::launch::{Launch, LaunchFlaw, Place, Process, Rlimit, Streams};
 use crate::names::Names;
 
@@ -123,7 +123,12 @@ fn check_container(container: &Container) -> Checked {
     in_range("container.shm_bytes", container.shm_bytes, TMPFS_LEAST, i64::MAX as u64)?;
     at_most("container.mounts", container.mounts.len(), MOUNTS)?;
     at_most("container.devices", container.devices.len(), MOUNTS)?;
-    let mut targets = BTreeSet::new();
+    if container.ids == Ids::Own && container.shares.iter().any(|it| *it != Sharing::Uts) {
+        return flawed("container.ids", Problem::Launch("sharing needs the host's ids".to_owned()));
+    }
+    at_most("container.groups", container.groups.len(), MOUNTS)?;
+    let is_privileged = container.shares.contains(&Sharing::Hardware);
+    let mut targets = Targets { taken: BTreeSet::new(), is_privileged };
     for (at, mount) in container.mounts.iter().enumerate() {
         check_mount(&format!("container.mounts[{at}]"), mount, &mut targets)?;
     }
@@ -136,6 +141,11 @@ fn check_container(container: &Container) -> Checked {
     at_most("container.sysctls", container.sysctls.len(), SETTINGS)?;
     for (name, value) in &container.sysctls {
         check_sysctl(name, value, &container.network)?;
+        if container.shares.contains(&Sharing::Ipc) && !name.starts_with("net.") {
+            let problem =
+                Problem::Launch(format!("{name} would change the host; remove --ipc host"));
+            return flawed("container.sysctls", problem);
+        }
     }
     if let Network::Bridge { publish } = &container.network {
         for (at, port) in publish.iter().enumerate() {
@@ -231,7 +241,13 @@ fn check_names(names: &Names) -> Checked {
     }
 }
 
-fn check_mount(field: &str, mount: &Mount, targets: &mut BTreeSet<PathBuf>) -> Checked {
+/// The mount targets of one container.
+struct Targets {
+    taken: BTreeSet<PathBuf>,
+    is_privileged: bool,
+}
+
+fn check_mount(field: &str, mount: &Mount, targets: &mut Targets) -> Checked {
     match mount {
         Mount::Bind { source, target, .. } => {
             path(&format!("{field}.source"), source)?;
@@ -262,17 +278,21 @@ pub(crate) fn is_volume_name(name: &str) -> bool {
 
 /// A place that a launch wants something at. Not the root, and nothing in `/proc`:
 /// what we hide and set there must stay what it is.
-fn check_target(field: &str, target: &Path, targets: &mut BTreeSet<PathBuf>) -> Checked {
+fn check_target(field: &str, target: &Path, targets: &mut Targets) -> Checked {
     path(field, target)?;
     let target: PathBuf = target.components().collect();
-    let own = ["/", "/sys", "/dev", "/dev/pts", "/dev/console"];
+    let own: &[&str] = if targets.is_privileged {
+        &["/"]
+    } else {
+        &["/", "/sys", "/dev", "/dev/pts", "/dev/console"]
+    };
     if target.starts_with("/proc") || own.iter().any(|own| target == Path::new(own)) {
         return flawed(field, Problem::Reserved { path: target });
     }
-    if targets.contains(&target) {
+    if targets.taken.contains(&target) {
         return flawed(field, Problem::Taken { path: target });
     }
-    targets.insert(target);
+    targets.taken.insert(target);
     Ok(())
 }
 

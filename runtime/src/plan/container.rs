@@ -6,9 +6,13 @@ use super::flaw::{PlanFlaw, Problem};
 use super::namespaces::Namespaces;
 use super::step::{Cover, IdMap, MapWriter, Owners, Source, Special, Step, Tree};
 use super::{LANDLOCK_SCOPES, execute, terminal};
+use crate::capability::CapabilitySet;
+use crate::cgroup::Limits;
 use crate::container::{
-    Access, Changes, Clocks, Container, IDS, Ids, Init, Mount, Network, Root, Seccomp, SystemPaths,
+    Access, Changes, Clocks, Container, IDS, Ids, Init, Mount, MountOptions, Network, Root,
+    Seccomp, Sharing, SystemPaths,
 };
+use crate::exact::NamespaceKind;
 use crate::launch::{Launch, Start, User};
 
 /// Longest host name; a task's id may be longer.
@@ -78,10 +82,14 @@ pub(super) fn steps(
     }
     let mut planner =
         Planner { launch, container, facts, trees: 0, supervisor: Vec::new(), process: Vec::new() };
+    if matches!(container.network, Network::Of(_)) {
+        planner.supervisor.push(Step::JoinNetwork);
+    }
     planner.begin();
     planner.root(id_base);
     planner.system();
     planner.mounts();
+    planner.sysctls(id_base);
     planner.cover();
     planner.enter();
     planner.keep_to_own_sockets();
@@ -103,7 +111,7 @@ pub(super) fn entry(
     let caps = check::capabilities(container)?;
     let mut planner =
         Planner { launch, container, facts, trees: 0, supervisor: Vec::new(), process: Vec::new() };
-    let mut inside = Namespaces::CONTAINER.and(Namespaces::CGROUP);
+    let mut inside = planner.unshared().and(Namespaces::CGROUP);
     if planner.own_ids() {
         inside = inside.and(Namespaces::USER);
     }
@@ -156,17 +164,11 @@ fn possible(container: &Container, facts: &Facts) -> Result<(), PlanFlaw> {
         Ids::Own if !facts.user_namespaces => {
             return flaw(
                 "container.ids",
-                "user namespaces are off: see sysctl user.max_user_namespaces",
+                "user namespaces are off: see sysctl user.max_user_namespaces and `starling doctor`",
             );
         }
-        Ids::Own if facts.uid == 0 && !facts.mapped_layers() => {
-            return flaw(
-                "container.ids",
-                "mapped layers need CAP_SYS_ADMIN and Linux 5.19; ids of the host would run",
-            );
-        }
-        Ids::Own if !facts.kernel.at_least(5, 11) => {
-            return flaw("container.ids", "overlayfs for ordinary users came with Linux 5.11");
+        Ids::Own if facts.uid == 0 && !facts.privileged() => {
+            return flaw("container.ids", "a runtime of root needs CAP_SYS_ADMIN");
         }
         _ => {}
     }
@@ -189,6 +191,21 @@ impl Planner<'_> {
         self.container.ids == Ids::Own
     }
 
+    fn shares(&self, part: Sharing) -> bool {
+        self.container.shares.contains(&part)
+    }
+
+    /// The namespaces of every container, without those that this one shares with the host.
+    fn unshared(&self) -> Namespaces {
+        let all = [
+            (Sharing::Pid, NamespaceKind::Pid),
+            (Sharing::Ipc, NamespaceKind::Ipc),
+            (Sharing::Uts, NamespaceKind::Uts),
+        ];
+        let shared = all.into_iter().filter(|(part, _)| self.shares(*part));
+        shared.fold(Namespaces::CONTAINER, |own, (_, kind)| own.without(Namespaces::of(kind)))
+    }
+
     /// Whether its network namespace is made for it.
     fn own_network(&self) -> bool {
         matches!(self.container.network, Network::None | Network::Bridge { .. })
@@ -196,9 +213,19 @@ impl Planner<'_> {
 
     /// Opens something of the host; says by which number it is known then.
     fn open(&mut self, source: Source, access: Access, owners: Owners) -> usize {
+        self.open_with(source, access, owners, MountOptions::default())
+    }
+
+    fn open_with(
+        &mut self,
+        source: Source,
+        access: Access,
+        owners: Owners,
+        options: MountOptions,
+    ) -> usize {
         let mapped = self.own_ids() && self.facts.privileged();
         let owners = if mapped { owners } else { Owners::Disk };
-        self.supervisor.push(Step::Open(Tree { source, access, owners }));
+        self.supervisor.push(Step::Open(Tree { source, access, owners, options }));
         if !self.facts.privileged() {
             self.then(Step::Reopen { tree: self.trees, access });
         }
@@ -219,7 +246,9 @@ impl Planner<'_> {
             let id = self.launch.id.as_str();
             id.get(..HOSTNAME_BYTES).unwrap_or(id).trim_start_matches(['-', '.']).to_owned()
         });
-        self.then(Step::Hostname(name));
+        if !self.shares(Sharing::Uts) {
+            self.then(Step::Hostname(name));
+        }
         if self.own_network() {
             self.then(Step::Loopback);
         }
@@ -228,15 +257,11 @@ impl Planner<'_> {
     }
 
     fn root(&mut self, id_base: u32) {
-        let layers = match &self.container.root {
-            Root::Directory(path) | Root::Tar(path) => vec![path.clone()],
-            Root::Layers(layers) => layers.clone(),
-            // Refused at the beginning.
-            Root::Image(_) => Vec::new(),
-        };
+        let layers = self.container.root.directories();
+        let owners = if self.container.is_root_shifted { Owners::Disk } else { Owners::Mapped };
         let count = layers.len();
         for layer in layers {
-            self.open(Source::Layer(layer), Access::Read, Owners::Mapped);
+            self.open(Source::Layer(layer.clone()), Access::Read, owners);
         }
         let changes = self.container.changes;
         let upper = (changes == Changes::Disk).then(|| {
@@ -244,7 +269,11 @@ impl Planner<'_> {
             self.supervisor.push(Step::PrepareChanges { owner });
             self.open(Source::Changes, Access::Write, Owners::Disk)
         });
-        if !self.own_network() {
+        if !self.own_network() && self.facts.privileged() {
+            // A copy of the host's would bring its cgroup mounts along, which the JVM then reads.
+            let tree = self.open(Source::Sysfs, Access::Read, Owners::Disk);
+            self.then(Step::TakeSys(tree));
+        } else if !self.own_network() {
             self.then(Step::KeepHostSys);
         }
         self.then(Step::Root { layers: count, upper, changes });
@@ -263,7 +292,13 @@ impl Planner<'_> {
         self.then(Step::Special(Special::Proc));
         let sys = if self.own_network() { Special::Sys } else { Special::HostSys };
         self.then(Step::Special(sys));
-        self.then(Step::Special(Special::Cgroup));
+        let legacy = &self.facts.legacy_hierarchies;
+        if legacy.is_empty() || !self.facts.privileged() || self.launch.limits == Limits::default()
+        {
+            self.then(Step::Special(Special::Cgroup));
+        } else {
+            self.then(Step::LegacyGroups(legacy.clone()));
+        }
         self.then(Step::Special(Special::Dev));
         for name in DEVICES {
             self.then(Step::Device(name.to_owned()));
@@ -271,37 +306,64 @@ impl Planner<'_> {
         self.then(Step::DeviceLinks);
         self.then(Step::Special(Special::Terminals));
         self.then(Step::Special(Special::Queues));
-        let bytes = self.container.shm_bytes;
-        let shm = Step::Tmpfs { target: "/dev/shm".into(), bytes, mode: 0o1777 };
+        if self.shares(Sharing::Hardware) {
+            self.then(Step::Hardware);
+        }
         // A launch may put something else there.
-        if !self.container.mounts.iter().any(|mount| mount.target() == "/dev/shm") {
-            self.then(shm);
+        if self.container.mounts.iter().any(|mount| mount.target() == "/dev/shm") {
+            return;
+        }
+        let target = "/dev/shm".into();
+        if self.shares(Sharing::Ipc) {
+            let tree = self.open(Source::Host("/dev/shm".into()), Access::Write, Owners::Disk);
+            self.then(Step::Attach { tree, target });
+        } else {
+            let (bytes, options) = (self.container.shm_bytes, MountOptions::default());
+            self.then(Step::Tmpfs { target, bytes, mode: 0o1777, options });
         }
     }
 
+    /// Opens a mount's source and fills it if it is a volume. Returns the step that mounts it.
+    fn prepare_mount(&mut self, mount: &Mount) -> Step {
+        let mut options =
+            self.container.mount_options.get(mount.target()).copied().unwrap_or_default();
+        options.devices = self.shares(Sharing::Hardware);
+        match mount.clone() {
+            Mount::Bind { source, target, access } => {
+                let tree =
+                    self.open_with(Source::Host(source), access, Owners::MappedIfPossible, options);
+                Step::Attach { tree, target }
+            }
+            Mount::Volume { name, target, access } => {
+                let source = Source::Volume(name);
+                let tree = self.open_with(source.clone(), access, Owners::Mapped, options);
+                if !options.no_copy {
+                    let tree = match access {
+                        Access::Write => tree,
+                        Access::Read => self.open(source, Access::Write, Owners::Mapped),
+                    };
+                    self.then(Step::Fill { tree, target: target.clone() });
+                }
+                Step::Attach { tree, target }
+            }
+            Mount::Tmpfs { target, bytes, mode } => Step::Tmpfs { target, bytes, mode, options },
+        }
+    }
+
+    /// Volumes are filled before anything covers the image's files; parents are mounted first.
     fn mounts(&mut self) {
+        let mut steps = Vec::new();
         for name in TEXTS {
             let tree = self.open(Source::Text(name.to_owned()), Access::Write, Owners::Mapped);
-            let target = format!("/etc/{name}").into();
-            self.then(Step::Attach { tree, target });
+            let target = std::path::Path::new("/etc").join(name);
+            // A mount of /etc itself hides these: it may be read-only and lack them.
+            steps.push((0, Step::Attach { tree, target }));
         }
         for mount in &self.container.mounts {
-            let step = match mount.clone() {
-                Mount::Bind { source, target, access } => {
-                    let tree = self.open(Source::Host(source), access, Owners::MappedIfPossible);
-                    Step::Attach { tree, target }
-                }
-                Mount::Volume { name, target, access } => {
-                    let tree = self.open(Source::Volume(name), access, Owners::Mapped);
-                    if access == Access::Write {
-                        self.then(Step::Fill { tree, target: target.clone() });
-                    }
-                    Step::Attach { tree, target }
-                }
-                Mount::Tmpfs { target, bytes, mode } => Step::Tmpfs { target, bytes, mode },
-            };
-            self.then(step);
+            steps.push((mount.target().components().count(), self.prepare_mount(mount)));
         }
+        steps.sort_by_key(|(depth, _)| *depth);
+        self.process.extend(steps.into_iter().map(|(_, step)| step));
         for device in &self.container.devices {
             let source = Source::Device(device.source.clone());
             let tree = self.open(source, device.access, Owners::Disk);
@@ -309,10 +371,20 @@ impl Planner<'_> {
         }
     }
 
-    fn cover(&mut self) {
-        for (name, value) in &self.container.sysctls {
-            self.then(Step::Sysctl { name: name.clone(), value: value.clone() });
+    /// As under Docker, any user may bind a low port and send pings in the container's own network.
+    fn sysctls(&mut self, id_base: u32) {
+        let mut all = self.container.sysctls.clone();
+        if self.own_network() {
+            // The kernel stores the range as host ids, so it must lie within one line of the map.
+            let mapped = id_map(self.facts, id_base).gids.first().map_or(1, |[_, _, count]| *count);
+            let last = if self.own_ids() { mapped - 1 } else { i32::MAX.unsigned_abs() };
+            all.entry("net.ipv4.ip_unprivileged_port_start".into()).or_insert_with(|| "0".into());
+            all.entry("net.ipv4.ping_group_range".into()).or_insert_with(|| format!("0 {last}"));
         }
+        self.process.extend(all.into_iter().map(|(name, value)| Step::Sysctl { name, value }));
+    }
+
+    fn cover(&mut self) {
         if self.container.system_paths == SystemPaths::Confined {
             let texts = |paths: &[&str]| paths.iter().map(|path| (*path).to_owned()).collect();
             self.then(Step::Cover { how: Cover::Hidden, paths: texts(&HIDDEN) });
@@ -349,35 +421,43 @@ impl Planner<'_> {
         }
     }
 
-    fn renounce(&mut self, caps: crate::capability::CapabilitySet) {
+    fn renounce(&mut self, mut caps: CapabilitySet) {
+        if self.shares(Sharing::Hardware) {
+            // All capabilities means all that the host's root has.
+            caps = caps.intersection(CapabilitySet::from_bits(self.facts.capabilities));
+        }
         for limit in &self.launch.rlimits {
             self.then(Step::Limit(limit.clone()));
         }
+        let mut filter =
+            (self.container.seccomp == Seccomp::Default).then_some(Step::FilterCalls(caps));
+        if self.container.setuid {
+            // Without no_new_privs, installing a filter needs CAP_SYS_ADMIN.
+            self.process.extend(filter.take());
+        }
         self.then(Step::BecomeFound(caps));
-        self.then(Step::NoNewPrivileges);
+        if !self.container.setuid {
+            self.then(Step::NoNewPrivileges);
+        }
         // The filter comes last, so that it need not allow what waiting takes.
         if self.launch.start == Start::Held {
             self.then(Step::Hold);
         }
-        if self.container.seccomp == Seccomp::Default {
-            self.then(Step::FilterCalls(caps));
-        }
+        self.process.extend(filter);
         self.then(execute(self.launch));
     }
 
     /// The supervisor's steps from the clone on.
     fn clone_and_map(&self, id_base: u32) -> Vec<Step> {
         let mut steps = Vec::new();
-        let mut namespaces = Namespaces::CONTAINER;
+        let mut namespaces = self.unshared();
         if self.own_ids() {
             namespaces = namespaces.and(Namespaces::USER);
         }
         if self.own_network() {
             namespaces = namespaces.and(Namespaces::NET);
         }
-        if matches!(self.container.network, Network::Of(_)) {
-            steps.push(Step::JoinNetwork);
-        }
+
         steps.push(Step::Clone(namespaces));
         if self.own_ids() {
             steps.push(Step::MapIds(id_map(self.facts, id_base)));

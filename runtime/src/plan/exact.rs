@@ -213,7 +213,12 @@ impl Planner<'_> {
     }
 
     fn open(&mut self, source: Source) -> usize {
-        let tree = Tree { source, access: Access::Write, owners: Owners::Disk };
+        let tree = Tree {
+            source,
+            access: Access::Write,
+            owners: Owners::Disk,
+            options: Default::default(),
+        };
         self.opened.push(Step::Open(tree));
         self.opened.len() - 1
     }

@@ -6,6 +6,7 @@
 
 use std::fs;
 
+use rustix::mount::{FsOpenFlags, fsopen};
 use rustix::process::{getegid, geteuid};
 use serde::{Deserialize, Serialize};
 
@@ -67,6 +68,9 @@ pub struct Facts {
     pub own_mounts: bool,
     /// Whether the kernel knows overlayfs.
     pub overlay: bool,
+    /// The cgroup v1 hierarchies that hold limits, each as its list of controllers.
+    #[serde(default)]
+    pub legacy_hierarchies: Vec<String>,
     /// Whether it filters system calls.
     pub seccomp: bool,
     /// Version of landlock; 0 where there is none.
@@ -84,6 +88,8 @@ impl Facts {
     pub fn probe() -> Self {
         let uid = geteuid().as_raw();
         let release = rustix::system::uname();
+        let user_namespaces =
+            if uid == 0 { veil::succeeds_in_child(|| true) } else { veil::is_possible() };
         let capabilities =
             rustix::thread::capabilities(None).map_or(0, |sets| sets.effective.bits());
         let grants = if uid == 0 { None } else { user_names(uid) };
@@ -101,9 +107,10 @@ impl Facts {
             gid: getegid().as_raw(),
             capabilities,
             namespaces: namespaces(),
-            user_namespaces: may_make_user_namespaces(uid),
-            own_mounts: uid != 0 && veil::is_possible(),
-            overlay: text("/proc/filesystems").lines().any(|line| line.ends_with("\toverlay")),
+            user_namespaces,
+            own_mounts: uid != 0 && user_namespaces,
+            overlay: has_overlay(),
+            legacy_hierarchies: legacy_hierarchies(),
             seccomp: text("/proc/sys/kernel/seccomp/actions_avail").contains("errno"),
             landlock: crate::sys::landlock::abi().unwrap_or(0),
             subuids: granted("/etc/subuid"),
@@ -117,11 +124,6 @@ impl Facts {
         /// `CAP_SYS_ADMIN` of `linux/capability.h`.
         const SYS_ADMIN: u32 = 21;
         self.uid == 0 && self.capabilities & (1 << SYS_ADMIN) != 0
-    }
-
-    /// Whether overlayfs shows layers whose owners are mapped: Linux 5.19.
-    pub fn mapped_layers(&self) -> bool {
-        self.privileged() && self.kernel.at_least(5, 19)
     }
 }
 
@@ -138,13 +140,19 @@ fn namespaces() -> Vec<String> {
     names
 }
 
-fn may_make_user_namespaces(uid: u32) -> bool {
-    let number = |path: &str| text(path).trim().parse::<u64>().ok();
-    let some = number("/proc/sys/user/max_user_namespaces").is_some_and(|most| most > 0);
-    // Debian's and Ubuntu's switches, which bind only ordinary users.
-    let open = number("/proc/sys/kernel/unprivileged_userns_clone") != Some(0)
-        && number("/proc/sys/kernel/apparmor_restrict_unprivileged_userns") != Some(1);
-    some && (uid == 0 || open)
+/// Opening the file system loads its module, which a host that has just booted may lack.
+fn has_overlay() -> bool {
+    let is_loaded = || text("/proc/filesystems").lines().any(|line| line.ends_with("\toverlay"));
+    let load = || fsopen(c"overlay", FsOpenFlags::FSOPEN_CLOEXEC).is_ok();
+    is_loaded() || load() || veil::succeeds_in_child(load)
+}
+
+/// The cgroup v1 hierarchies in which programs look for their limits, such as `cpu,cpuacct`.
+fn legacy_hierarchies() -> Vec<String> {
+    let is_read = |name: &str| ["memory", "cpu", "cpuacct", "cpuset", "pids"].contains(&name);
+    let groups = text("/proc/self/cgroup");
+    let all = groups.lines().filter_map(|line| line.split(':').nth(1));
+    all.filter(|names| names.split(',').any(is_read)).map(str::to_owned).collect()
 }
 
 /// What `/etc/subuid` may call a user: its number, and its name if it has one.

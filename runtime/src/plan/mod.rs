@@ -120,6 +120,7 @@ fn of_process(launch: &Launch, process: &Process, facts: &Facts) -> Result<Vec<S
         steps.push(Step::TakeTerminal);
     }
     steps.push(Step::Streams);
+    let veil = veil.or(process.home.clone().filter(|_| facts.privileged()).map(Step::Home));
     let is_veiled = veil.is_some();
     steps.extend(veil);
     if launch.directory.is_none() && !is_veiled {

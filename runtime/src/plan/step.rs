@@ -10,9 +10,9 @@ use std::path::PathBuf;
 use super::exact::ExactStep;
 use super::namespaces::Namespaces;
 use crate::capability::CapabilitySet;
-use crate::container::{Access, Changes, Clocks};
+use crate::container::{Access, Changes, Clocks, MountOptions};
 use crate::exact::Depth;
-use crate::launch::{Rlimit, User};
+use crate::launch::{Home, Rlimit, User};
 
 /// Something of the host that is mounted in a container, opened once by the
 /// supervisor; later steps name it by its number, counted from 0.
@@ -37,6 +37,8 @@ pub enum Source {
     Procs(PathBuf),
     /// A file of the task's directory, which the runtime wrote for the container.
     Text(String),
+    /// A new sysfs of the network that the supervisor is in.
+    Sysfs,
 }
 
 /// How it is mounted.
@@ -49,6 +51,8 @@ pub struct Tree {
     /// Whether the container's user N is shown as, and has the rights of, the
     /// owner N on disk.
     pub owners: Owners,
+    /// Further options.
+    pub options: MountOptions,
 }
 
 /// How the owners of mounted files are shown.
@@ -202,6 +206,14 @@ pub enum Step {
     },
     /// Takes a copy of the host's `/sys`, which the root's making covers.
     KeepHostSys,
+    /// Uses a tree as the host's `/sys`.
+    TakeSys(usize),
+    /// Mounts its groups of these cgroup v1 hierarchies below `/sys/fs/cgroup`.
+    LegacyGroups(Vec<String>),
+    /// Adds all of the host's devices to `/dev`, and makes `/sys` writable.
+    Hardware,
+    /// Makes its scratch directory reachable by path, and enters it.
+    Home(Home),
     /// Mounts the root.
     Root {
         /// How many trees are its layers: the first ones.
@@ -225,6 +237,8 @@ pub enum Step {
         bytes: u64,
         /// Permissions of its root directory.
         mode: u32,
+        /// Further options.
+        options: MountOptions,
     },
     /// Gives a volume in which nothing lies what the root has at its place.
     Fill {
@@ -346,6 +360,7 @@ impl fmt::Display for Source {
             Self::Host(path) | Self::Device(path) | Self::Plain(path, _) => {
                 write!(f, "{} of the host", path.display())
             }
+            Self::Sysfs => f.write_str("a sysfs"),
             Self::Volume(name) => write!(f, "the volume {name}"),
             Self::Text(name) => write!(f, "the runtime's {name}"),
         }
@@ -402,6 +417,10 @@ impl fmt::Display for Step {
             Self::Hostname(name) => write!(f, "set the hostname {name}"),
             Self::Loopback => f.write_str("bring the loopback device up"),
             Self::Reopen { tree, .. } => write!(f, "open tree {tree} in its own mount namespace"),
+            Self::TakeSys(tree) => write!(f, "take tree {tree} for /sys"),
+            Self::LegacyGroups(all) => write!(f, "mount cgroup v1 hierarchies {}", all.join(" ")),
+            Self::Hardware => f.write_str("add the host's devices and make /sys writable"),
+            Self::Home(home) => write!(f, "cover {} and enter scratch", home.closed.display()),
             Self::KeepHostSys => f.write_str("copy the mounts of the host's /sys"),
             Self::Root { layers, changes, .. } => {
                 write!(f, "mount overlay at / ({layers} layers, changes ")?;
@@ -418,7 +437,7 @@ impl fmt::Display for Step {
             Self::DeviceLinks => {
                 f.write_str("link fd, stdin, stdout, stderr, core and ptmx in /dev")
             }
-            Self::Tmpfs { target, bytes, mode } => {
+            Self::Tmpfs { target, bytes, mode, .. } => {
                 write!(f, "mount tmpfs at {} ({bytes} bytes, mode {mode:o})", target.display())
             }
             Self::Fill { tree, target } => {

@@ -22,6 +22,7 @@ fn facts() -> Facts {
         user_namespaces: true,
         own_mounts: false,
         overlay: true,
+        legacy_hierarchies: Vec::new(),
         seccomp: true,
         landlock: 3,
         subuids: Vec::new(),

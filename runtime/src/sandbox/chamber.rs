@@ -12,7 +12,7 @@ use std::path::Path;
 
 use rustix::fs::{Gid, Mode, OFlags, Uid};
 use rustix::io::Errno;
-use rustix::mount::{MountPropagationFlags, mount_change};
+use rustix::mount::{MountAttrFlags, MountPropagationFlags, mount_change};
 use rustix::process::{
     Signal, fchdir, getcwd, getpid, set_parent_process_death_signal, setpgid, setsid, umask,
 };
@@ -29,6 +29,7 @@ use super::special::System;
 use super::terminal::Terminal;
 use super::user::Found;
 use super::{IGNORED, Order, clocks, exact, fill, reaper, rlimit, root, special};
+use crate::container::{MountOptions, Sharing};
 use crate::plan::{ExactStep, MapWriter, Namespaces, Plan, Step};
 use crate::sys::clone::{self, Birth};
 use crate::sys::mount::{MountAttributes, Reach, set_attributes};
@@ -130,11 +131,19 @@ impl<'a> Chamber<'a> {
                 Ok(mount_change(c"/", flags)?)
             }
             Step::Reopen { tree, .. } => self.reopen(*tree),
+            Step::TakeSys(tree) => {
+                let sys = self.trees.get(*tree).and_then(Option::as_ref).ok_or(Errno::INVAL)?;
+                self.system.set_host_sys(sys.try_clone()?);
+                Ok(())
+            }
+            Step::LegacyGroups(hierarchies) => self.system.legacy_groups(hierarchies),
+            Step::Hardware => self.system.expose_hardware(),
             Step::KeepHostSys => self.system.keep_host_sys(),
-            Step::Root { layers, upper, changes } => {
+            Step::Root { layers, upper, .. } => {
                 let layers = self.trees.get(..*layers).unwrap_or_default();
                 let upper = upper.and_then(|upper| self.trees.get(upper)).and_then(Option::as_ref);
-                self.root = Some(root::mount(layers, upper, *changes)?);
+                self.root =
+                    Some(root::mount(layers, upper, self.order.container().ok_or(Errno::INVAL)?)?);
                 Ok(())
             }
             Step::Special(kind) => {
@@ -143,7 +152,9 @@ impl<'a> Chamber<'a> {
             }
             Step::Device(name) => self.system.device(name),
             Step::DeviceLinks => self.system.device_links(),
-            Step::Tmpfs { target, bytes, mode } => self.tmpfs(target, *bytes, *mode),
+            Step::Tmpfs { target, bytes, mode, options } => {
+                self.tmpfs(target, *bytes, *mode, *options)
+            }
             Step::Fill { tree, target } => self.fill(*tree, target),
             Step::Attach { tree, target } => self.attach(*tree, target),
             Step::HostDevice { tree, target } => self.attach(*tree, target),
@@ -162,7 +173,8 @@ impl<'a> Chamber<'a> {
                 Ok(())
             }
             Step::FindUser(user) => {
-                let found = Found::look_up(user, root_of(&self.root)?)?;
+                let groups = self.order.container().map_or(&[][..], |it| &it.groups);
+                let found = Found::look_up(user, groups, root_of(&self.root)?)?;
                 self.env.entry("HOME".to_owned()).or_insert_with(|| found.home.clone());
                 self.user = Some(found);
                 Ok(())
@@ -264,12 +276,23 @@ impl<'a> Chamber<'a> {
         Ok(())
     }
 
-    fn tmpfs(&self, target: &Path, bytes: u64, mode: u32) -> Result<(), Failure> {
+    fn tmpfs(
+        &self,
+        target: &Path,
+        bytes: u64,
+        mode: u32,
+        more: MountOptions,
+    ) -> Result<(), Failure> {
         let root = root_of(&self.root)?;
         let place = place::make(root, target, Kind::Directory)?;
         place::not_the_kernels(place.as_fd())?;
-        let options = [("size", bytes.to_string()), ("mode", format!("{mode:o}"))];
-        let mount = special::make("tmpfs", &options, special::QUIET)?;
+        let mut options = vec![("size", bytes.to_string()), ("mode", format!("{mode:o}"))];
+        let owner =
+            [("uid", more.owner.0), ("gid", more.owner.1)].into_iter().filter(|(_, id)| *id != 0);
+        options.extend(owner.map(|(key, id)| (key, id.to_string())));
+        let mut attributes = special::QUIET;
+        attributes.set(MountAttrFlags::MOUNT_ATTR_NOEXEC, more.no_exec);
+        let mount = special::make("tmpfs", &options, attributes)?;
         Ok(place::attach(mount.as_fd(), place.as_fd())?)
     }
 
@@ -290,7 +313,9 @@ impl<'a> Chamber<'a> {
     fn attach(&self, tree: usize, target: &Path) -> Result<(), Failure> {
         let Some(Some(mount)) = self.trees.get(tree) else { return Ok(()) };
         let place = place::make(root_of(&self.root)?, target, place::kind(mount)?)?;
-        place::not_the_kernels(place.as_fd())?;
+        if !self.order.container().is_some_and(|it| it.shares.contains(&Sharing::Hardware)) {
+            place::not_the_kernels(place.as_fd())?;
+        }
         Ok(place::attach(mount.as_fd(), place.as_fd())?)
     }
 

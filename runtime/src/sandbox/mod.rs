@@ -19,11 +19,14 @@
 //! leaves none; no descriptor stays open in the supervisor but those it returns, and two
 //! for the next standby (`sys::give_memory_back` closes these).
 
+mod account;
 mod chamber;
+mod changes;
 mod clocks;
 mod entry;
 mod exact;
 mod fill;
+mod hardware;
 mod held;
 mod outside;
 mod place;
@@ -44,11 +47,10 @@ mod work;
 
 use std::os::fd::{BorrowedFd, OwnedFd};
 
+pub(crate) use changes::{CHANGES, forget_changes, make_changes, unmake_changes};
 pub(crate) use entry::enter;
 pub(crate) use held::Held;
-pub(crate) use outside::{
-    CHANGES, end, forget_changes, make_changes, map_by_helpers, unmake_changes,
-};
+pub(crate) use outside::{end, map_by_helpers};
 pub(crate) use special::sealed_null;
 pub(crate) use standby::{Ahead, Standby};
 pub(crate) use work::{Host, work_inside, work_outside};
@@ -57,6 +59,7 @@ use rustix::io::Errno;
 use rustix::process::{Pid, Signal};
 
 use crate::cgroup::Joining;
+use crate::container::Container;
 use crate::launch::{Launch, Place, StartFault};
 pub(crate) use crate::plan::Facts;
 use crate::plan::{self, PlanFlaw};
@@ -96,6 +99,13 @@ pub(crate) struct Order<'a> {
 }
 
 impl Order<'_> {
+    fn container(&self) -> Option<&Container> {
+        match &self.launch.place {
+            Place::Container(container) => Some(container),
+            Place::Process(_) => None,
+        }
+    }
+
     /// The control group of version 2 in which the process can be born.
     fn birthplace(&self) -> Option<BorrowedFd<'_>> {
         self.join.as_ref().and_then(|join| join.into)

@@ -14,24 +14,22 @@ use rustix::process::{Pid, Signal, WaitOptions, kill_process, umask, waitpid};
 use rustix::thread::{LinkNameSpaceType, move_into_link_name_space};
 
 use super::chamber::Chamber;
+use super::changes::{CHANGES, prepare_changes};
 use super::exact;
 use super::held::Held;
 use super::place::is_procfs;
 use super::program::Program;
 use super::report::{self, Failure, Heard, Outcome};
 use super::standby::{self, Standby};
-use super::{Connect, NotStarted, Order, Spawned, rlimit};
+use super::{Connect, NotStarted, Order, Spawned, rlimit, special};
 use crate::container::Access;
 use crate::exact::Depth;
-use crate::launch::User;
+
 use crate::plan::{ExactStep, IdMap, MapWriter, Namespaces, Owners, Plan, Source, Step, Tree};
 use crate::sys::clone;
 use crate::sys::mount::{MountAttributes, Reach, set_attributes};
 use crate::sys::{self, Fork};
-use crate::unpack::remove_tree;
 
-/// Where changes to the root go, below the task's directory.
-pub(crate) const CHANGES: &str = "root";
 /// Files that the runtime wrote for the container, below the task's directory.
 const TEXTS: &str = "etc";
 
@@ -180,7 +178,7 @@ impl Outside<'_> {
                 self.trees.push(opened);
                 Ok(())
             }
-            Step::PrepareChanges { owner } => prepare_changes(self.order.dir, *owner),
+            Step::PrepareChanges { owner } => prepare_changes(self.layer()?.as_fd(), *owner),
             Step::JoinNetwork => {
                 let other = self.order.network_of;
                 let other = other.ok_or_else(|| Failure::because("the other task does not run"))?;
@@ -268,7 +266,10 @@ impl Outside<'_> {
             Source::Host(source) => open_host(source, path)?,
             Source::Device(source) => self.own_device(open_device(source, path)?)?,
             Source::Volume(name) => self.open_volume(name)?,
-            Source::Changes => below(self.order.dir, CHANGES, path | OFlags::DIRECTORY)?,
+            Source::Changes => below(self.layer()?.as_fd(), CHANGES, path | OFlags::DIRECTORY)?,
+            Source::Sysfs => {
+                return Ok(Some(special::make("sysfs", &[], special::STILL_READ_ONLY)?));
+            }
             Source::Plain(source, _) => open_host(source, path)?,
             Source::Namespace(file) => {
                 let flags = OFlags::RDONLY | OFlags::CLOEXEC;
@@ -297,6 +298,14 @@ impl Outside<'_> {
         Ok(Some(clone))
     }
 
+    /// The directory that contains the writable layer.
+    fn layer(&self) -> std::io::Result<OwnedFd> {
+        match self.order.container().and_then(|it| it.layer.as_ref()) {
+            Some(layer) => layer.open(self.order.dir),
+            None => self.order.dir.try_clone_to_owned(),
+        }
+    }
+
     fn open_volume(&self, name: &str) -> Result<OwnedFd, Failure> {
         let none = || Failure::because("this runtime keeps no volumes");
         let volumes = self.order.volumes.ok_or_else(none)?;
@@ -317,6 +326,17 @@ impl Outside<'_> {
                 let refused = [libc::EINVAL, libc::EPERM].map(Some);
                 if !refused.contains(&error.raw_os_error()) {
                     return Err(error.into());
+                }
+                if opened.access == Access::Write {
+                    let warning = format!(
+                        "starling: warning: {} does not support idmapped mounts, so its files \
+                         appear to belong to nobody; use --userns host to keep their owners\n",
+                        opened.source
+                    );
+                    // The pipe is not read yet, and must not fill up.
+                    if rustix::io::ioctl_fionread(&self.order.ends.stderr) == Ok(0) {
+                        let _ = rustix::io::write(&self.order.ends.stderr, warning.as_bytes());
+                    }
                 }
                 Ok(set_attributes(mount.as_fd(), attributes, None, reach)?)
             }
@@ -413,7 +433,7 @@ fn open_text(dir: BorrowedFd<'_>, name: &str) -> Result<OwnedFd, Errno> {
     below(texts.as_fd(), name, OFlags::PATH)
 }
 
-fn below(dir: BorrowedFd<'_>, name: &str, flags: OFlags) -> Result<OwnedFd, Errno> {
+pub(super) fn below(dir: BorrowedFd<'_>, name: &str, flags: OFlags) -> Result<OwnedFd, Errno> {
     let flags = flags | OFlags::CLOEXEC | OFlags::NOFOLLOW;
     rustix::fs::openat(dir, name, flags, Mode::empty())
 }
@@ -438,100 +458,19 @@ pub(super) fn reach(source: &Source) -> Reach {
 }
 
 pub(super) fn attributes(tree: &Tree) -> MountAttributes {
-    let devices = match &tree.source {
-        Source::Device(_) => MountAttributes::NONE,
-        _ => MountAttributes::NO_DEVICES,
-    };
-    let write = match tree.access {
-        Access::Read => MountAttributes::READ_ONLY,
-        Access::Write => MountAttributes::NONE,
-    };
-    MountAttributes::NO_SETUID.and(devices).and(write)
-}
-
-/// What overlayfs wants in `root/`.
-const PARTS: [(&str, u32); 2] = [("upper", 0o755), ("work", 0o700)];
-
-/// What the kernel leaves below `root/` of a volatile mount, the innermost first.
-const LEFT: [(&str, AtFlags); 4] = [
-    ("work/work/incompat/volatile/dirty", AtFlags::empty()),
-    ("work/work/incompat/volatile", AtFlags::REMOVEDIR),
-    ("work/work/incompat", AtFlags::REMOVEDIR),
-    ("work/work", AtFlags::REMOVEDIR),
-];
-
-/// Makes `root/` of a task's directory, with what overlayfs wants in it: ahead of the
-/// launch, since new directories are what takes longest on a disk.
-pub(crate) fn make_changes(dir: BorrowedFd<'_>) -> Result<OwnedFd, Errno> {
-    make_directory(dir, CHANGES, 0o711)?;
-    let root = below(dir, CHANGES, OFlags::RDONLY | OFlags::DIRECTORY)?;
-    PARTS
-        .iter()
-        .try_for_each(|(name, mode)| make_directory(root.as_fd(), name, *mode).map(drop))?;
-    Ok(root)
-}
-
-/// Removes what that made and nobody used.
-pub(crate) fn unmake_changes(dir: BorrowedFd<'_>) {
-    let Ok(root) = below(dir, CHANGES, OFlags::RDONLY | OFlags::DIRECTORY) else { return };
-    for (name, _) in PARTS {
-        let _ = rustix::fs::unlinkat(&root, name, AtFlags::REMOVEDIR);
-    }
-    let _ = rustix::fs::unlinkat(dir, CHANGES, AtFlags::REMOVEDIR);
-}
-
-/// Makes the `root/` of a task that is removed fit for another; false if it has changes.
-///
-/// What took the changes goes even when empty: a container may have handed a way into
-/// it to another that lives.
-pub(crate) fn forget_changes(dir: BorrowedFd<'_>) -> std::io::Result<bool> {
-    let root = below(dir, CHANGES, OFlags::RDONLY | OFlags::DIRECTORY)?;
-    let [(upper, _), (work, _)] = PARTS;
-    match rustix::fs::unlinkat(&root, upper, AtFlags::REMOVEDIR) {
-        Ok(()) | Err(Errno::NOENT) => {}
-        Err(_) => return Ok(false),
-    }
-    // The kernel makes its own below, and refuses what a volatile mount left: most often that
-    // is all there is.
-    if LEFT.iter().all(|(path, flags)| rustix::fs::unlinkat(&root, *path, *flags).is_ok()) {
-        return Ok(true);
-    }
-    match below(root.as_fd(), work, OFlags::RDONLY | OFlags::DIRECTORY) {
-        Ok(work) => remove_tree(work.as_fd(), b"work")?,
-        Err(Errno::NOENT) => {}
-        Err(error) => return Err(error.into()),
-    }
-    Ok(true)
-}
-
-/// Makes `root/` the task's that begins.
-fn prepare_changes(dir: BorrowedFd<'_>, owner: User) -> Result<(), Failure> {
-    let (uid, gid) = (Uid::from_raw(owner.uid), Gid::from_raw(owner.gid));
-    let give = |root: &OwnedFd| {
-        PARTS.iter().try_for_each(|(name, _)| {
-            let flags = AtFlags::SYMLINK_NOFOLLOW;
-            rustix::fs::chownat(root, *name, Some(uid), Some(gid), flags)
-        })
-    };
-    // Most often it was made ahead.
-    let made = below(dir, CHANGES, OFlags::RDONLY | OFlags::DIRECTORY);
-    let root = match made.and_then(|root| give(&root).map(|()| root)) {
-        Err(Errno::NOENT) => {
-            let root = make_changes(dir)?;
-            give(&root)?;
-            root
-        }
-        root => root?,
-    };
-    // A volatile mount leaves its mark, and the next one would refuse it.
-    if rustix::fs::unlinkat(&root, "work/work/incompat/volatile/dirty", AtFlags::empty()).is_ok() {
-        let _ = rustix::fs::unlinkat(&root, "work/work/incompat/volatile", AtFlags::REMOVEDIR);
-    }
-    Ok(())
+    let has_devices = tree.options.devices || matches!(tree.source, Source::Device(_));
+    let optional = [
+        (!has_devices, MountAttributes::NO_DEVICES),
+        (tree.access == Access::Read, MountAttributes::READ_ONLY),
+        (tree.options.no_exec, MountAttributes::NO_EXEC),
+        (tree.options.propagate, MountAttributes::SLAVE),
+    ];
+    let wanted = optional.into_iter().filter_map(|(is_set, it)| is_set.then_some(it));
+    wanted.fold(MountAttributes::NO_SETUID, MountAttributes::and)
 }
 
 /// Whether the directory is new. Then it has these permissions, whatever the mask is.
-fn make_directory(dir: BorrowedFd<'_>, name: &str, mode: u32) -> Result<bool, Errno> {
+pub(super) fn make_directory(dir: BorrowedFd<'_>, name: &str, mode: u32) -> Result<bool, Errno> {
     let mask = umask(Mode::empty());
     let made = rustix::fs::mkdirat(dir, name, Mode::from_raw_mode(mode));
     umask(mask);

@@ -7,7 +7,9 @@
 //!
 //! Invariant: nothing in this crate resolves a container's path in another way.
 
+use std::ffi::OsStr;
 use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
+use std::os::unix::ffi::OsStrExt;
 use std::path::Path;
 
 use rustix::fs::{FileType, Mode, OFlags, ResolveFlags, openat2};
@@ -23,6 +25,10 @@ const TRIES: usize = 64;
 /// Deepest path that is made: the kernel's longest path of one-letter names is
 /// deeper, and nobody needs it.
 const DEPTH: usize = 255;
+
+/// The most dangling links followed for one path, and the deepest target of one.
+const LINKS: u8 = 4;
+const LINK_DEPTH: usize = 16;
 
 /// What is at a place.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -62,10 +68,16 @@ pub(super) fn make(root: BorrowedFd<'_>, path: &Path, kind: Kind) -> Result<Owne
     if path.components().count() > DEPTH {
         return Err(Failure::at("the path is too deep")(Errno::NAMETOOLONG));
     }
-    make_below(root, path, kind).map_err(Failure::at(path.display()))
+    let mut links = LINKS;
+    make_below(root, path, kind, &mut links).map_err(Failure::at(path.display()))
 }
 
-fn make_below(root: BorrowedFd<'_>, path: &Path, kind: Kind) -> Result<OwnedFd, Errno> {
+fn make_below(
+    root: BorrowedFd<'_>,
+    path: &Path,
+    kind: Kind,
+    links: &mut u8,
+) -> Result<OwnedFd, Errno> {
     match open(root, path, OFlags::PATH) {
         Err(Errno::NOENT) => {}
         found => return found,
@@ -73,7 +85,16 @@ fn make_below(root: BorrowedFd<'_>, path: &Path, kind: Kind) -> Result<OwnedFd, 
     let (Some(parent), Some(name)) = (path.parent(), path.file_name()) else {
         return Err(Errno::NOENT);
     };
-    let parent = make_below(root, parent, Kind::Directory)?;
+    let (above, parent) = (parent, make_below(root, parent, Kind::Directory, links)?);
+    // Images have dangling links at /etc/resolv.conf or /var/run: the target is created, in the root.
+    if let Ok(target) = rustix::fs::readlinkat(&parent, name, Vec::new()) {
+        *links = links.checked_sub(1).ok_or(Errno::LOOP)?;
+        let target = above.join(OsStr::from_bytes(target.as_bytes()));
+        if target.components().count() > LINK_DEPTH {
+            return Err(Errno::NAMETOOLONG);
+        }
+        return make_below(root, &target, kind, links);
+    }
     let made = match kind {
         Kind::Directory => rustix::fs::mkdirat(&parent, name, Mode::from_raw_mode(0o755)),
         Kind::File => {
@@ -82,7 +103,7 @@ fn make_below(root: BorrowedFd<'_>, path: &Path, kind: Kind) -> Result<OwnedFd, 
         }
     };
     match made {
-        // Somebody was faster, or there is a link that leads nowhere: the lookup tells.
+        // Somebody was faster: the lookup tells.
         Ok(()) | Err(Errno::EXIST) => open(root, path, OFlags::PATH),
         Err(error) => Err(error),
     }
@@ -118,7 +139,9 @@ pub(super) fn not_the_kernels(place: BorrowedFd<'_>) -> Result<(), Failure> {
     const OTHERS: [u64; 2] = [0x6265_6572, 0x6367_7270];
     let magic = rustix::fs::fstatfs(place)?.f_type as u64;
     if magic == PROC_MAGIC || OTHERS.contains(&magic) {
-        return Err(Failure::because("it leads into a file system of the kernel's"));
+        return Err(Failure::because(
+            "it leads into a file system of the kernel's, which needs --privileged",
+        ));
     }
     Ok(())
 }

@@ -107,6 +107,7 @@ fn prepare(step: &Step, order: &Order<'_>) -> Result<Act, Failure> {
         Step::TakeTerminal => Act::TakeTerminal,
         Step::Streams => Act::Streams,
         Step::Scratch => Act::Scratch(open_below(order.dir, SCRATCH)?),
+        Step::Home(home) => Act::Veil(Veil::for_home(home, order.launch.user(), order.dir)?),
         Step::Veil(paths) => Act::Veil(Veil::new(paths, order.dir)?),
         Step::Directory(path) => {
             let path = path.to_str().and_then(|path| CString::new(path).ok());

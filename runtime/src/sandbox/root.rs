@@ -18,7 +18,7 @@ use rustix::process::{chdir, fchdir, pivot_root};
 
 use super::report::Failure;
 use super::special::{self, descriptor};
-use crate::container::Changes;
+use crate::container::{Changes, Container};
 
 /// Room for mount points in a root that takes no changes: directories and empty files.
 const MOUNT_POINTS_BYTES: u64 = 1 << 20;
@@ -30,7 +30,7 @@ const STACK: &CStr = c"/sys";
 pub(super) fn mount(
     layers: &[Option<OwnedFd>],
     upper: Option<&OwnedFd>,
-    changes: Changes,
+    container: &Container,
 ) -> Result<OwnedFd, Failure> {
     let memory;
     let upper = match upper {
@@ -39,12 +39,14 @@ pub(super) fn mount(
             upper
         }
         None => {
-            memory = in_memory(changes)?;
+            memory = in_memory(container.changes)?;
             &memory
         }
     };
     // An index would refuse a place for changes whose last container is just being unmounted.
-    let mut options = String::from("userxattr,volatile,index=off,lowerdir=");
+    // A volatile overlay ignores fsync, so a layer that must survive a power cut cannot be one.
+    let volatile = if container.layer.is_some() { "" } else { "volatile," };
+    let mut options = format!("userxattr,{volatile}index=off,lowerdir=");
     // The highest comes first here, and the lowest in a launch.
     for (at, layer) in layers.iter().rev().enumerate() {
         let layer = layer.as_ref().ok_or_else(|| Failure::because("a layer is missing"))?;
@@ -55,7 +57,8 @@ pub(super) fn mount(
     let above = descriptor(upper.as_fd());
     let _ = write!(options, ",upperdir={above}/upper,workdir={above}/work");
     let options = CString::new(options).unwrap_or_default();
-    let flags = MountFlags::NODEV | MountFlags::NOSUID;
+    let mut flags = MountFlags::NODEV;
+    flags.set(MountFlags::NOSUID, !container.setuid);
     mount_at(c"overlay", STACK, c"overlay", flags, &*options)
         .map_err(|error| refused(error, layers))?;
     let flags = OFlags::PATH | OFlags::DIRECTORY | OFlags::CLOEXEC;

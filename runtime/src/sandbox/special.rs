@@ -11,8 +11,8 @@ use std::path::Path;
 use rustix::fs::{CWD, FileType, Mode, OFlags, major, minor};
 use rustix::io::Errno;
 use rustix::mount::{
-    FsMountFlags, FsOpenFlags, MountAttrFlags, OpenTreeFlags, fsconfig_create, fsconfig_set_string,
-    fsmount, fsopen, open_tree,
+    FsMountFlags, FsOpenFlags, MountAttrFlags, OpenTreeFlags, fsconfig_create, fsconfig_set_flag,
+    fsconfig_set_string, fsmount, fsopen, open_tree,
 };
 
 use super::outside::clone_tree;
@@ -32,7 +32,7 @@ pub(super) const QUIET: MountAttrFlags =
     MountAttrFlags::MOUNT_ATTR_NOSUID.union(MountAttrFlags::MOUNT_ATTR_NODEV);
 /// Nor is executed.
 pub(super) const STILL: MountAttrFlags = QUIET.union(MountAttrFlags::MOUNT_ATTR_NOEXEC);
-const STILL_READ_ONLY: MountAttrFlags = STILL.union(MountAttrFlags::MOUNT_ATTR_RDONLY);
+pub(super) const STILL_READ_ONLY: MountAttrFlags = STILL.union(MountAttrFlags::MOUNT_ATTR_RDONLY);
 
 /// Device numbers of the harmless devices: `Documentation/admin-guide/devices.txt`.
 const NUMBERS: [(&str, (u32, u32)); 6] = [
@@ -94,6 +94,39 @@ impl System {
     pub(super) fn keep_host_sys(&mut self) -> Result<(), Failure> {
         self.host_sys = Some(host_sys()?);
         Ok(())
+    }
+
+    /// Uses this mount as the host's `/sys`.
+    pub(super) fn set_host_sys(&mut self, mount: OwnedFd) {
+        self.host_sys = Some(mount);
+    }
+
+    /// See [`super::hardware`].
+    pub(super) fn expose_hardware(&self) -> Result<(), Failure> {
+        Ok(super::hardware::expose(
+            dev(&self.dev)?,
+            self.sys.as_ref().ok_or(Errno::INVAL)?.as_fd(),
+        )?)
+    }
+
+    /// Its own groups in these cgroup v1 hierarchies, read-only and laid out as on a host.
+    pub(super) fn legacy_groups(&self, hierarchies: &[String]) -> Result<(), Failure> {
+        let sys = self.sys.as_ref().ok_or(Errno::INVAL)?;
+        let top = make("tmpfs", &[("size", "4096".to_owned()), ("mode", "755".to_owned())], STILL)?;
+        attach(top.as_fd(), open_plain(sys.as_fd(), "fs/cgroup", OFlags::PATH)?.as_fd())?;
+        for hierarchy in hierarchies {
+            let context = fsopen("cgroup", FsOpenFlags::FSOPEN_CLOEXEC)?;
+            for controller in hierarchy.split(',') {
+                fsconfig_set_flag(&context, controller)?;
+                if controller != hierarchy {
+                    rustix::fs::symlinkat(hierarchy, &top, controller)?;
+                }
+            }
+            fsconfig_create(&context).map_err(Failure::at(hierarchy))?;
+            let mount = fsmount(&context, FsMountFlags::FSMOUNT_CLOEXEC, STILL_READ_ONLY)?;
+            attach(mount.as_fd(), directory(top.as_fd(), hierarchy)?.as_fd())?;
+        }
+        Ok(set_attributes(top.as_fd(), MountAttributes::READ_ONLY, None, Reach::This)?)
     }
 
     pub(super) fn mount(

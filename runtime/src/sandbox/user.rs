@@ -45,11 +45,24 @@ pub(super) enum NoUser {
 }
 
 impl Found {
-    /// Looks up `USER[:GROUP]` below a root.
-    pub(super) fn look_up(user: &str, root: BorrowedFd<'_>) -> Result<Self, Failure> {
+    /// Looks up `USER[:GROUP]` and further groups below a root.
+    pub(super) fn look_up(
+        user: &str,
+        groups: &[String],
+        root: BorrowedFd<'_>,
+    ) -> Result<Self, Failure> {
         let passwd = read(root, "/etc/passwd").map_err(Failure::at("/etc/passwd"))?;
         let group = read(root, "/etc/group").map_err(Failure::at("/etc/group"))?;
-        resolve(user, &passwd, &group).map_err(|error| Failure::because(error.to_string()))
+        let failed = |error: NoUser| Failure::because(error.to_string());
+        let mut found = resolve(user, &passwd, &group).map_err(failed)?;
+        // A setgid program must not shed the primary group (CVE-2022-36109).
+        found.groups.push(found.gid);
+        for name in groups {
+            found.groups.push(find_group(name, &group).map_err(failed)?);
+        }
+        found.groups.sort_unstable();
+        found.groups.dedup();
+        Ok(found)
     }
 }
 

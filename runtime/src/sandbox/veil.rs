@@ -4,7 +4,7 @@
 //! ```text
 //! before                                     behind the veil
 //! ~/.local/share/starling/node.key           ~/.local/share/starling   empty, read-only
-//! ~/.local/share/starling/run/keeper-4.sock    └ run/tasks/ID/scratch  its own
+//! ~/.local/share/starling/run/keeper-5.sock    └ run/tasks/ID/scratch  its own
 //! ~/notes, /tmp, /usr …                      as ever
 //! ```
 //!
@@ -36,12 +36,16 @@ use std::path::{Path, PathBuf};
 
 use rustix::fs::{AtFlags, CWD, Mode, OFlags, fstat, mkdirat, open, openat, readlinkat};
 use rustix::io::Errno;
+use rustix::mount::{MountPropagationFlags, mount_change};
 use rustix::process::{WaitOptions, getegid, geteuid, waitpid};
+use rustix::thread::UnshareFlags;
 
+use super::account::Account;
 use super::outside::clone_tree;
 use super::place::attach;
 use super::report::Failure;
 use super::special::{STILL, descriptor, make};
+use crate::launch::{Home, User};
 use crate::order::open_below;
 use crate::plan::Namespaces;
 use crate::record::SCRATCH;
@@ -59,7 +63,9 @@ type Identity = (u64, u64);
 /// Everything that is needed to draw it, without memory.
 #[derive(Debug)]
 pub(super) struct Veil {
-    ids: Ids,
+    /// None for a process of root, which needs no user namespace.
+    ids: Option<Ids>,
+    account: Account,
     covers: Vec<Cover>,
     scratch: Place,
     /// Options of the memory that covers.
@@ -104,7 +110,29 @@ impl Veil {
                 scratch_path.display()
             )));
         }
-        Ok(Self { ids: Ids::own()?, covers, scratch, options: options() })
+        Ok(Self {
+            ids: Some(Ids::own()?),
+            account: Account::default(),
+            covers,
+            scratch,
+            options: options(),
+        })
+    }
+
+    /// For a process that root starts as another user: it opens the way to the scratch directory.
+    pub(super) fn for_home(
+        home: &Home,
+        user: Option<User>,
+        dir: BorrowedFd<'_>,
+    ) -> Result<Self, Failure> {
+        let veil = Self::new(std::slice::from_ref(&home.closed), dir)?;
+        let account = home
+            .account
+            .as_ref()
+            .zip(user)
+            .map(|(name, user)| Account::new(name, user, &veil.scratch().to_string_lossy()));
+        let options = [("mode", "0711".to_owned())];
+        Ok(Self { ids: None, account: account.unwrap_or_default(), options, ..veil })
     }
 
     /// The way to the scratch directory, behind the veil as before it.
@@ -115,7 +143,12 @@ impl Veil {
     /// Hides all that is hidden from this process, which is in namespaces of its own and
     /// has not mapped its user. Allocates nothing.
     pub(super) fn draw(&self) -> Result<(), Errno> {
-        self.ids.map()?;
+        if let Some(ids) = &self.ids {
+            ids.map()?;
+        } else {
+            clone::unshare(UnshareFlags::NEWNS)?;
+            mount_change(c"/", MountPropagationFlags::DOWNSTREAM | MountPropagationFlags::REC)?;
+        }
         let scratch = clone_tree(self.scratch.open()?.as_fd(), Reach::This)?;
         for Cover { place, way } in &self.covers {
             let place = place.open()?;
@@ -127,6 +160,7 @@ impl Veil {
             if let Some(last) = way.last() {
                 let place = openat(&memory, last.as_c_str(), PLACE, Mode::empty())?;
                 attach(scratch.as_fd(), place.as_fd())?;
+                self.account.mount(memory.as_fd())?;
             }
             read_only(memory.as_fd(), Reach::This)?;
         }
@@ -217,15 +251,20 @@ pub(crate) fn is_possible() -> bool {
     let attempt = || -> Result<(), Errno> {
         ids.map()?;
         let place = open(c"/proc", PLACE, Mode::empty())?;
-        let copy = clone_tree(place.as_fd(), Reach::This)?;
+        // Mounts below it, such as systemd's binfmt_misc, are locked and must come along.
+        let copy = clone_tree(place.as_fd(), Reach::All)?;
         let memory = make("tmpfs", &options, STILL)?;
         attach(memory.as_fd(), place.as_fd())?;
         read_only(memory.as_fd(), Reach::This)?;
         drop(copy);
         rustix::fs::statat(&memory, c"", AtFlags::EMPTY_PATH).map(drop)
     };
-    let spawned =
-        clone::spawn_sharing(None, Namespaces::PRIVATE.bits(), || i32::from(attempt().is_err()));
+    succeeds_in_child(|| attempt().is_ok())
+}
+
+/// Runs `attempt` in a child with its own user and mount namespaces. It must not allocate.
+pub(crate) fn succeeds_in_child(attempt: impl Fn() -> bool) -> bool {
+    let spawned = clone::spawn_sharing(None, Namespaces::PRIVATE.bits(), || i32::from(!attempt()));
     let ended = spawned.ok().and_then(|pid| {
         rustix::io::retry_on_intr(|| waitpid(Some(pid), WaitOptions::empty())).ok()
     });

@@ -14,7 +14,7 @@ use rustix::io::Errno;
 
 use super::group::Group;
 use crate::cgroup::{Access as DeviceAccess, DeviceKind, DeviceRule};
-use crate::container::{Access, Container, Ids};
+use crate::container::{Access, Container, Ids, Sharing};
 use crate::launch::{Launch, Place};
 use crate::order;
 
@@ -39,7 +39,8 @@ fn rules(launch: &Launch) -> Result<Option<Vec<DeviceRule>>, String> {
     if let Some(exact) = &container.exact {
         return Ok(exact.devices.clone());
     }
-    if container.devices.is_empty() && container.ids == Ids::Own {
+    let has_all = container.shares.contains(&Sharing::Hardware);
+    if has_all || (container.devices.is_empty() && container.ids == Ids::Own) {
         return Ok(None);
     }
     let mut rules: Vec<DeviceRule> = [DeviceKind::Char, DeviceKind::Block]

@@ -11,7 +11,7 @@ use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use rustix::io::Errno;
 
 use super::signals::Signals;
-use crate::log::{CHUNK_BYTES, LogStream, LogWriter};
+use crate::log::{CHUNK_BYTES, LogStream, LogWriter, POLL_INTERVAL};
 
 /// Reads of one pipe before signals are looked at again.
 const READS_PER_TURN: usize = 4;
@@ -26,15 +26,23 @@ pub(super) struct Pump {
     outputs: Vec<(LogStream, OwnedFd)>,
     log: LogWriter,
     chunk: Vec<u8>,
+    /// The outputs are not read until an attached reader catches up.
+    is_blocked: bool,
 }
 
 impl Pump {
     pub(super) fn new(log: LogWriter, outputs: Vec<(LogStream, OwnedFd)>) -> Self {
-        Self { outputs, log, chunk: Vec::new() }
+        Self { outputs, log, chunk: Vec::new(), is_blocked: false }
     }
 
     pub(super) fn outputs(&self) -> impl Iterator<Item = BorrowedFd<'_>> {
-        self.outputs.iter().map(|(_, output)| output.as_fd())
+        self.outputs.iter().filter(|_| !self.is_blocked).map(|(_, output)| output.as_fd())
+    }
+
+    /// Pauses or resumes reading; returns when to call again while it is paused.
+    pub(super) fn apply_backpressure(&mut self) -> Option<Duration> {
+        self.is_blocked = self.log.is_blocked();
+        self.is_blocked.then_some(POLL_INTERVAL)
     }
 
     /// Waits for a signal, for output or for the time to pass, and logs the output.
@@ -64,7 +72,7 @@ impl Pump {
     }
 
     fn drain(&mut self, reads: usize) {
-        let Self { outputs, log, chunk } = self;
+        let Self { outputs, log, chunk, .. } = self;
         // Not filled: most tasks say nothing, and its pages stay untouched.
         chunk.clear();
         chunk.reserve_exact(CHUNK_BYTES);

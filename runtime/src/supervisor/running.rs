@@ -254,11 +254,13 @@ impl Running<'_> {
         }
     }
 
-    fn wait(&self) -> Vec<Source> {
+    fn wait(&mut self) -> Vec<Source> {
+        let blocked = self.pump.apply_backpressure();
         let due = self.fate.kill_at.or(self.fate.stop_at.map(|(at, _)| at));
         let timeout = due.map(|at| at.saturating_duration_since(Instant::now()));
         let settles = (!self.fate.is_settled).then_some(SETTLED_AFTER);
-        let timeout = timeout.into_iter().chain(settles).chain(self.news.wait()).min();
+        let timeout =
+            timeout.into_iter().chain(settles).chain(blocked).chain(self.news.wait()).min();
         let timeout = timeout.and_then(|timeout| Timespec::try_from(timeout).ok());
         let (is, takes) = (PollFlags::IN, PollFlags::OUT);
         let outputs = self.pump.outputs().map(|fd| (Source::Output, fd, is));

@@ -208,7 +208,7 @@ impl Supervisor {
         let log = fcntl_dupfd_cloexec(&prepared.dir, 3).map_err(failed)?;
         let facts = Rc::clone(&self.post.facts);
         let mut volumes = None;
-        let changes = matches!(&launch.place, Place::Container(it) if it.changes == Changes::Disk);
+        let changes = matches!(&launch.place, Place::Container(it) if it.changes == Changes::Disk && it.layer.is_none());
         self.post.seats.expect_changes(changes);
         self.expects = None;
         if let Place::Process(process) = &launch.place
@@ -283,7 +283,11 @@ impl Supervisor {
         begun: Begun,
     ) -> (End, Report, Pump) {
         let Begun { task, mark, ours, log, ports, held, .. } = begun;
-        let mut pump = Pump::new(LogWriter::new(log, launch.log), ours.outputs);
+        let mut log = LogWriter::new(log, launch.log);
+        if launch.attached {
+            log.expect_reader();
+        }
+        let mut pump = Pump::new(log, ours.outputs);
         let (pid, alarm) = (task.as_raw_nonzero().get().unsigned_abs(), Alarm::default());
         // Only a process that never had a second thread is sure to have none.
         self.leaves |= launch.deadline_boot_ns.is_some();

@@ -2,7 +2,7 @@
 
 use std::os::fd::OwnedFd;
 
-use rustix::fs::OFlags;
+use rustix::fs::{Mode, OFlags};
 use rustix::io::{Errno, fcntl_dupfd_cloexec};
 use rustix::pipe::{PipeFlags, pipe_with};
 use rustix::process::{Pid, PidfdFlags, PidfdGetfdFlags, pidfd_getfd, pidfd_open};
@@ -48,7 +48,7 @@ pub(crate) fn open(
         }
         (Streams::Input, _) => {
             let (stdout, stderr, outputs) = outputs()?;
-            let (stdin, typed) = pipe_with(PipeFlags::CLOEXEC)?;
+            let (stdin, typed) = stream_pipe()?;
             rustix::fs::fcntl_setfl(&typed, OFlags::NONBLOCK)?;
             Ok((Ends { stdin, stdout, stderr }, Ours { outputs, input: Input::pipe(typed) }))
         }
@@ -95,10 +95,18 @@ pub(crate) fn of_terminal(terminal: OwnedFd) -> Result<Ours, Errno> {
 pub(crate) type Outputs = (OwnedFd, OwnedFd, Vec<(LogStream, OwnedFd)>);
 
 pub(super) fn outputs() -> Result<Outputs, Errno> {
-    let (out, stdout) = pipe_with(PipeFlags::CLOEXEC)?;
-    let (err, stderr) = pipe_with(PipeFlags::CLOEXEC)?;
+    let (out, stdout) = stream_pipe()?;
+    let (err, stderr) = stream_pipe()?;
     for pipe in [&out, &err] {
         rustix::fs::fcntl_setfl(pipe, OFlags::NONBLOCK)?;
     }
     Ok((stdout, stderr, vec![(LogStream::Stdout, out), (LogStream::Stderr, err)]))
+}
+
+/// A pipe that any user of the task can reopen as `/dev/stdout` and the like. Other processes
+/// cannot: `/proc/PID/fd` is only open to those who may trace the task.
+fn stream_pipe() -> Result<(OwnedFd, OwnedFd), Errno> {
+    let (read, write) = pipe_with(PipeFlags::CLOEXEC)?;
+    rustix::fs::fchmod(&read, Mode::from_raw_mode(0o666))?;
+    Ok((read, write))
 }

@@ -15,6 +15,9 @@ impl MountAttributes {
     pub(crate) const READ_ONLY: Self = Self(0x1);
     pub(crate) const NO_SETUID: Self = Self(0x2);
     pub(crate) const NO_DEVICES: Self = Self(0x4);
+    pub(crate) const NO_EXEC: Self = Self(0x8);
+    /// Not a kernel attribute: the mount becomes a slave instead of private.
+    pub(crate) const SLAVE: Self = Self(1 << 63);
 
     pub(crate) const fn and(self, other: Self) -> Self {
         Self(self.0 | other.0)
@@ -55,8 +58,13 @@ pub(crate) fn set_attributes(
 ) -> io::Result<()> {
     let namespace = ids.map_or(0, |fd| u64::from(fd.as_raw_fd().unsigned_abs()));
     let map = if ids.is_some() { IDMAP } else { 0 };
-    let propagation = libc::MS_PRIVATE;
-    change(mount, Attributes { set: attributes.0 | map, clear: 0, propagation, namespace }, reach)
+    let slave = attributes.0 & MountAttributes::SLAVE.0;
+    let propagation = if slave == 0 { libc::MS_PRIVATE } else { libc::MS_SLAVE };
+    change(
+        mount,
+        Attributes { set: (attributes.0 ^ slave) | map, clear: 0, propagation, namespace },
+        reach,
+    )
 }
 
 /// Sets some attributes, given as `MOUNT_ATTR_*`, and clears others; changes how a mount
