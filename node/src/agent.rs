@@ -26,6 +26,7 @@ mod settling;
 mod signals;
 pub(crate) mod sources;
 mod steps;
+mod storage;
 mod unsent;
 pub(crate) mod words;
 
@@ -41,6 +42,7 @@ use gossip_core::fact::{NodeCard, Update};
 use gossip_core::invite::Token;
 use gossip_core::moment::WallTime;
 use gossip_core::resources::Resources;
+use starling_core::bidder::Lacks;
 use starling_core::core::Identity;
 use tokio::task::JoinError;
 use tokio_util::sync::CancellationToken;
@@ -49,6 +51,7 @@ pub(crate) use flaws::Flaw;
 pub(crate) use handle::{Doors, Gone, How, wall_now};
 pub(crate) use naming::task_name;
 pub(crate) use request::{Here, preview, vet};
+pub(crate) use storage::image_volumes;
 
 /// An empty file in a data directory that came from a backup, until the others have taken its agent in.
 pub(crate) const RESTORED: &str = "restored";
@@ -239,6 +242,7 @@ async fn start_behind(
     let gossip = gossip::start(config, key, purpose).await.map_err(|e| complain(&e))?;
     let (known, over) = known_tasks(&gossip, node);
     let (runtime, over) = open_runtime(&options.data, over).await?;
+    let support = probe(&runtime.runtime).await;
     let gpus = host::gpus(options.cdi.clone()).await;
     let capacity = Resources {
         cpu_milli: options.capacity_cpu_milli.unwrap_or_else(host::cpu_milli),
@@ -259,7 +263,11 @@ async fn start_behind(
         node,
         cluster: gossip.cluster,
         card,
-        lacks: host::lacks(),
+        lacks: Lacks {
+            limits: host::lacks(),
+            containers: support.no_containers,
+            user_namespaces: support.no_user_namespaces,
+        },
         gpus: gpus.all.iter().map(host::gpu).collect(),
         is_rescued: gossip.is_rescued,
         is_restored: options.data.join(RESTORED).exists(),
@@ -307,6 +315,19 @@ async fn start_behind(
     let socket_path = options.socket.clone();
     let listeners = steps::Listeners { socket, socket_path, operators };
     Ok(steps::Running::new(parts, facts, listeners, stop))
+}
+
+/// Tries which containers this host can run, and enables the fallback that it needs.
+async fn probe(runtime: &runtime::Runtime) -> runtime::Support {
+    let support = runtime.support().await.unwrap_or_else(|error| {
+        tracing::warn!(%error, "cannot probe the kernel; assuming that it runs containers");
+        runtime::Support::default()
+    });
+    if support.needs_layer_copies || std::env::var_os("STARLING_COPY_LAYERS").is_some() {
+        tracing::info!("containers run from copies of image layers and share one id range");
+        runtime.use_layer_copies();
+    }
+    support
 }
 
 fn not_anew(error: &dyn std::error::Error) -> Complaint {

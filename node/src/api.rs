@@ -24,6 +24,7 @@ pub(crate) mod image_types;
 mod images;
 mod invitations;
 mod jobs;
+mod lifecycle;
 mod local;
 mod logs;
 pub(crate) mod member_types;
@@ -68,8 +69,10 @@ fn router(doors: Doors) -> Router {
         .route("/v1/seek", post(invitations::seek))
         .route("/v1/down", post(cluster::down))
         .route("/v1/backup", post(cluster::back_up))
-        .route("/v1/jobs/{job}", get(jobs::show).delete(jobs::remove))
-        .route("/v1/jobs/{job}/stop", post(jobs::stop))
+        .route("/v1/jobs/{job}", get(jobs::show).delete(lifecycle::remove))
+        .route("/v1/jobs/{job}/stop", post(lifecycle::stop))
+        .route("/v1/jobs/{job}/start", post(lifecycle::start))
+        .route("/v1/jobs/{job}/launch", get(lifecycle::launch))
         .route("/v1/jobs/{job}/wait", get(jobs::wait))
         .route("/v1/jobs/{job}/why", get(why::why))
         .route("/v1/jobs/{job}/logs", get(logs::logs))

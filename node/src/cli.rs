@@ -32,12 +32,14 @@ mod help;
 mod id_file;
 mod image;
 mod inside;
+mod inspect;
 mod interrupt;
 mod invite;
 mod job;
 mod job_name;
 mod lines;
 mod listed;
+mod log_options;
 mod login;
 mod logs;
 mod mounts;
@@ -55,6 +57,7 @@ mod run;
 mod security;
 mod settings;
 mod ship;
+mod start;
 mod status;
 mod stop;
 mod table;
@@ -243,9 +246,19 @@ enum Command {
     #[command(after_help = "Examples:\n  starling wait train\n  \
         starling wait --timeout 10m train && starling logs train")]
     Wait(wait::WaitArgs),
-    /// Stop jobs; their names and logs stay
+    /// Stop jobs and wait; their data and logs are kept
     #[command(after_help = "Examples:\n  starling stop web\n  starling stop web worker")]
-    Stop(stop::JobsNamed),
+    Stop(stop::StopArgs),
+    /// Start stopped or finished jobs again, with their data
+    #[command(after_help = "Examples:\n  starling start db\n  starling start web worker")]
+    Start(stop::JobsNamed),
+    /// Print the spec, status and tasks of jobs as JSON
+    #[command(after_help = "Examples:\n  starling inspect web\n  starling inspect web db")]
+    Inspect {
+        /// Names, ids or id prefixes
+        #[arg(value_name = "JOB", required = true)]
+        jobs: Vec<String>,
+    },
     /// Stop jobs if they still run, and forget them
     #[command(after_help = "It waits until their tasks are gone, half a minute each at most.\n\n\
         Examples:\n  starling rm web\n  starling rm train-1 train-2\n  starling rm -d web")]
@@ -521,6 +534,8 @@ async fn ask(command: Command, client: &mut Client, out: Output) -> Result<u8, F
         Command::Top { task } => tasks::top(&task, client, out).await,
         Command::Wait(args) => wait::run(args, client, out).await,
         Command::Stop(args) => stop::stop(args, client, out).await,
+        Command::Start(args) => start::run(args, client, out).await,
+        Command::Inspect { jobs } => inspect::run(&jobs, client, out).await,
         Command::Rm(args) => stop::rm(args, client, out).await,
         Command::Image { command } => image::run(command, client, out).await,
         Command::Images(args) => image::run(ImageCommand::Ls(args), client, out).await,

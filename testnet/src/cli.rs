@@ -6,6 +6,7 @@
 mod fabric;
 mod proofs;
 
+use crate::commands::script::Script;
 use std::path::PathBuf;
 
 use clap::error::{ContextKind, ContextValue};
@@ -145,6 +146,22 @@ pub(crate) enum Command {
     #[command(after_help = "Example:\n  testnet soak 15\n\n\
         Plots target/testnet/soak.html. Exits with 1 if anything grew. After Ctrl-C: testnet down.")]
     Soak(Soak),
+    /// Run real applications and use them through their own clients
+    #[command(disable_help_flag = true)]
+    Apps(Script),
+    /// Compare every `run` flag with Docker
+    #[command(disable_help_flag = true)]
+    Compare(Script),
+    /// Build the Debian package
+    #[command(disable_help_flag = true)]
+    Deb(Script),
+    /// Install the package in a Debian guest, then restart the unit and reboot
+    #[command(disable_help_flag = true)]
+    Host(Script),
+    /// Upgrade a cluster node by node from an earlier commit
+    #[command(disable_help_flag = true)]
+    Upgrade(Script),
+
     /// Measure what a node costs among 10 to 10,000
     #[command(after_help = "Examples:\n  \
         testnet scale                                   half an hour, and 7 GiB\n  \

@@ -25,6 +25,7 @@ pub(crate) mod play;
 pub(crate) mod restart;
 pub(crate) mod resume;
 pub(crate) mod scale;
+pub(crate) mod script;
 pub(crate) mod sim;
 pub(crate) mod soak;
 pub(crate) mod switch;
@@ -95,6 +96,12 @@ pub(crate) fn dispatch(dir: &Path, command: &Command) -> Result<Report, Complain
         Command::Play(args) => play::run(dir, args),
         Command::Chaos(args) => chaos::run(dir, args),
         Command::Soak(args) => soak::run(dir, args),
+        Command::Apps(args) => script::run("apps", args),
+        Command::Compare(args) => script::run("compare", args),
+        Command::Deb(args) => script::run("deb", args),
+        Command::Host(args) => script::run("host", args),
+        Command::Upgrade(args) => script::run("upgrade", args),
+
         Command::Scale(args) => scale::run(args),
         Command::Crowd(args) => Ok(scale::crowd(args)),
         Command::Escape(args) => escape::run(args),

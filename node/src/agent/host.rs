@@ -1,5 +1,6 @@
 //! What this host has, as far as it can be told without asking anybody.
 
+use std::collections::BTreeMap;
 use std::fs;
 use std::path::PathBuf;
 use std::sync::LazyLock;
@@ -9,7 +10,7 @@ use gossip_core::limits::LimitKind;
 use runtime::cgroup::Layout;
 use runtime::doctor::{self, Finding, Ground, State};
 use runtime::gpu::{self, Gpus};
-use starling_core::bidder::Lacks;
+
 use starling_core::gpus::Gpu;
 use starling_core::stock::PRESSURE_USUAL;
 
@@ -70,7 +71,7 @@ pub(super) fn processors() -> Vec<u32> {
 
 /// What of the finer limits this host has no controller for, each with the reason. Whether
 /// the kernel has each file is seen when a task starts.
-pub(super) fn lacks() -> Lacks {
+pub(super) fn lacks() -> BTreeMap<LimitKind, String> {
     let held = LAYOUT.enforces();
     let kinds = [
         (LimitKind::High, held.memory_high()),

@@ -19,6 +19,7 @@ use tokio_util::sync::CancellationToken;
 
 use super::images::{Wanted, in_store};
 use super::request::Here;
+use super::storage::Storage;
 use super::{Doors, naming, request, words};
 
 /// How many earlier starts of a service keep their logs.
@@ -65,6 +66,7 @@ pub(super) async fn launch(
     here: Here,
     launch: Launch,
     (sidecar, start): (Option<&str>, u32),
+    storage: Storage,
     under_way: UnderWay,
 ) -> Input {
     let id = launch.id.clone();
@@ -74,7 +76,7 @@ pub(super) async fn launch(
         let end = not_started(125, "it cannot be named".to_owned());
         return Input::Ended { id, end };
     };
-    forget_old_start(&runtime, &id, sidecar, start).await;
+    under_way.stop.run_until_cancelled(forget_old_start(&runtime, &id, sidecar, start)).await;
     let brought = tokio::select! {
         brought = bring(&doors, &launch) => brought,
         () = under_way.stop.cancelled() => {
@@ -87,7 +89,14 @@ pub(super) async fn launch(
         Ok(brought) => brought,
         Err(fault) => return fault.input(id),
     };
-    let mut request = match request::of(&launch, &here, task, &config).await {
+    let request = async {
+        // After a move, an empty directory would silently stand in for the data left behind.
+        if !storage.has_moved {
+            request::create_sources(&launch.task, &here).await?;
+        }
+        request::of(&launch, &here, task, &config).await
+    };
+    let mut request = match request.await {
         Ok(request) => request,
         Err(flaw) => {
             let end = words::not_started(125, flaw.word, &flaw.what, flaw.hint.as_deref());
@@ -95,6 +104,7 @@ pub(super) async fn launch(
             return fault.input(id);
         }
     };
+    storage.apply(&mut request, &launch.task, &config);
     // It may have been prolonged while its image came.
     request.deadline_boot_ns = under_way.ends();
     match runtime.launch(request).await {
@@ -203,9 +213,11 @@ pub(super) async fn fetch_ahead(doors: &Doors, image: &ImageSpec) -> bool {
 
 async fn forget_old_start(runtime: &Runtime, id: &AllocationId, sidecar: Option<&str>, start: u32) {
     let Some(old) = start.checked_sub(STARTS_KEPT + 1) else { return };
-    if let Some(task) = naming::part_id(id, sidecar, old)
-        && let Err(error) = runtime.remove(&task).await
-    {
+    let Some(task) = naming::part_id(id, sidecar, old) else { return };
+    if let Ok(log) = runtime.logs(&task, runtime::LogRequest::default()).await {
+        log.wait_until_read().await;
+    }
+    if let Err(error) = runtime.remove(&task).await {
         tracing::debug!(%task, %error, "an old start was not there to remove");
     }
 }

@@ -9,8 +9,10 @@
 //! pure; only [`here`] looks at what a path of this host is, and who its users are. What runs
 //! over an image is put together in [`image`].
 
+mod account;
 mod here;
 mod image;
+mod sources;
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -22,12 +24,13 @@ use gossip_core::id::{ContentHash, JobId};
 use gossip_core::limits::IoSpec;
 use gossip_core::names::NamesSpec;
 use gossip_core::slot::{Epoch, Generation, SlotId};
-use gossip_core::spec::{GroupSpec, JobSpec, Program, Streams, TaskSpec};
+use gossip_core::spec::{GroupSpec, JobSpec, LogSpec, Program, Streams, TaskSpec};
 use runtime::cgroup::{self, IoLimit};
 use runtime::image::{Digest, ImageConfig};
 use runtime::{
-    Access, Changes, Clocks, Container, Device, Ids, Init, Limits, Mount, Names, Network, Place,
-    Process, Protocol, Publish, Rlimit, Root, SHM_BYTES, Seccomp, SystemPaths, TaskId,
+    Access, Changes, Clocks, Container, Device, Ids, Init, Limits, Mount, MountOptions, Names,
+    Network, Place, Process, Protocol, Publish, Rlimit, Root, SHM_BYTES, Seccomp, Sharing,
+    SystemPaths, TaskId,
 };
 use starling_core::effect::Launch;
 use starling_core::ledger::AllocationId;
@@ -35,6 +38,7 @@ use starling_core::ledger::AllocationId;
 use super::naming;
 use super::words::Fault;
 pub(crate) use here::{Flaw, Here};
+pub(super) use sources::create_sources;
 
 /// What a process finds programs with, unless its job says otherwise.
 const PATH: &str = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin";
@@ -51,6 +55,14 @@ const TMPFS_BYTES: u64 = 256 << 20;
 
 /// What everybody's share is called in the kernel's scale, for one core asked.
 const WEIGHT_PER_CORE: u64 = 100;
+
+/// What each kind of trust shares with the host.
+const SHARES: [(Trust, Sharing); 4] = [
+    (Trust::HostPid, Sharing::Pid),
+    (Trust::HostIpc, Sharing::Ipc),
+    (Trust::HostUts, Sharing::Uts),
+    (Trust::Privileged, Sharing::Hardware),
+];
 
 /// The longest hostname of Linux.
 const HOSTNAME_BYTES: usize = 63;
@@ -108,6 +120,8 @@ fn trial(spec: &JobSpec, group: &GroupSpec, task: &TaskSpec) -> Launch {
     let items = [(name, chosen.collect())].into();
     task.give(&items);
     Launch {
+        origin: slot.job,
+        forced_updates: 0,
         id: AllocationId { slot, epoch: Epoch { counter: 1, tender: 0 } },
         generation: Generation { counter: 1, spec: ContentHash::new([0; 32]) },
         count: group.count,
@@ -151,6 +165,10 @@ fn draft(launch: &Launch, node: &str, id: TaskId, image: &ImageConfig) -> runtim
     let limit = |after_ms| runtime::TimeLimit { after_ms, grace_ms: task.stop_grace_ms };
     request.time_limit = task.time_limit_ms.map(limit);
     request.is_batch = launch.is_batch;
+    request.attached = task.attached;
+    if let Some(LogSpec { file_bytes, files }) = task.log {
+        request.log = runtime::LogLimits { file_bytes, files };
+    }
     request.streams = match task.streams {
         Streams::Closed => runtime::Streams::Logged,
         Streams::Input => runtime::Streams::Input,
@@ -259,20 +277,38 @@ fn container(spec: &ContainerSpec, launch: &Launch) -> Container {
     });
     Container {
         changes: if spec.read_only { Changes::Refused } else { Changes::Disk },
-        ids: if spec.trust.contains(&Trust::HostIds) { Ids::Host } else { Ids::Own },
+        ids: if spec.has_trust(Trust::HostIds) { Ids::Host } else { Ids::Own },
         network: network(spec, launch),
-        hostname: Some(spec.hostname.clone().unwrap_or_else(|| hostname(launch))),
+        hostname: Some(match &spec.hostname {
+            _ if spec.has_trust(Trust::HostUts) => {
+                rustix::system::uname().nodename().to_string_lossy().into_owned()
+            }
+            Some(name) => name.clone(),
+            None => hostname(launch),
+        }),
         names: names(&spec.names),
         mounts: spec.mounts.iter().map(mount).collect(),
         devices: spec.devices.iter().map(device).collect(),
-        cap_add: spec.cap_add.clone(),
+        mount_options: spec.mounts.iter().filter_map(mount_options).collect(),
+        groups: spec.group_add.iter().cloned().collect(),
+        setuid: spec.allows_setuid(),
+        shares: SHARES
+            .into_iter()
+            .filter(|(trust, _)| spec.has_trust(*trust))
+            .map(|(_, it)| it)
+            .collect(),
+        cap_add: if spec.has_trust(Trust::Privileged) {
+            ["ALL".to_owned()].into()
+        } else {
+            spec.cap_add.clone()
+        },
         cap_drop: spec.cap_drop.clone(),
-        seccomp: if spec.trust.contains(&Trust::AllCalls) {
+        seccomp: if spec.has_trust(Trust::AllCalls) {
             Seccomp::Unconfined
         } else {
             Seccomp::Default
         },
-        system_paths: if spec.trust.contains(&Trust::SystemPaths) {
+        system_paths: if spec.has_trust(Trust::SystemPaths) {
             SystemPaths::Unconfined
         } else {
             SystemPaths::Confined
@@ -338,18 +374,36 @@ fn access(read_only: bool) -> Access {
 
 fn mount(mount: &MountSpec) -> Mount {
     match mount {
-        MountSpec::Bind { source, target, read_only } => {
+        MountSpec::Bind { source, target, read_only, .. } => {
             Mount::Bind { source: source.into(), target: target.into(), access: access(*read_only) }
         }
-        MountSpec::Volume { name, target, read_only } => {
-            Mount::Volume { name: name.clone(), target: target.into(), access: access(*read_only) }
+        MountSpec::Volume { name, target, read_only, .. } => {
+            // `Storage` names anonymous volumes at launch.
+            let name = if mount.is_anonymous() { "anonymous" } else { name };
+            Mount::Volume {
+                name: name.to_owned(),
+                target: target.into(),
+                access: access(*read_only),
+            }
         }
-        MountSpec::Tmpfs { target, bytes, mode } => Mount::Tmpfs {
+        MountSpec::Tmpfs { target, bytes, mode, .. } => Mount::Tmpfs {
             target: target.into(),
             bytes: bytes.unwrap_or(TMPFS_BYTES),
             mode: mode.unwrap_or(0o1777),
         },
     }
+}
+
+fn mount_options(mount: &MountSpec) -> Option<(PathBuf, MountOptions)> {
+    let it = Some(mount.options()).filter(|it| !it.is_default())?;
+    let options = MountOptions {
+        no_exec: it.no_exec,
+        propagate: it.propagate,
+        no_copy: it.no_copy,
+        owner: (it.uid, it.gid),
+        devices: false,
+    };
+    Some((mount.target().into(), options))
 }
 
 fn device(device: &DeviceSpec) -> Device {

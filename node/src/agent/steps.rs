@@ -46,6 +46,7 @@ use super::remains::{Remains, Spare};
 use super::reports::Reports;
 use super::request::Here;
 use super::signals::Signals;
+use super::storage::{self, Storage};
 use super::unsent::Unsent;
 use super::{Ready, machine, naming};
 use crate::api::types::Complaint;
@@ -235,6 +236,7 @@ impl Running {
         doors.tasks.spawn(api::serve::unix(socket, running.routes.clone()));
         doors.tasks.spawn(remote::server::serve(operators, doors.clone()));
         doors.tasks.spawn(super::settling::settle(doors.clone()));
+        doors.tasks.spawn(storage::collect(doors.clone()));
         doors.tasks.spawn(images::keep(doors.clone()));
         doors.tasks.spawn(images::tell_stock(doors.clone(), stock));
         running.forget_tasks(running.over_by(&effects), &BTreeSet::new());
@@ -373,11 +375,20 @@ impl Running {
                     let (doors, here) = (self.doors.clone(), self.here.clone());
                     let ends = launch.until.map(|until| self.asleep.boot_ns(self.now(), until));
                     let under_way = UnderWay::new(ends);
+                    let storage =
+                        Storage::of(self.core.state(), doors.facts.node, &launch, (None, start));
                     self.launching.insert(launch.id.clone(), under_way.clone());
                     self.work.spawn(async move {
                         let id = launch.id.clone();
-                        let input =
-                            machine::launch(doors, here, *launch, (None, start), under_way).await;
+                        let input = machine::launch(
+                            doors,
+                            here,
+                            *launch,
+                            (None, start),
+                            storage,
+                            under_way,
+                        )
+                        .await;
                         Done::Launched(Box::new((id, input)))
                     });
                 }

@@ -401,7 +401,9 @@ pub(crate) fn in_words(fault: StartFault, reason: &str) -> String {
 /// a port that is free, or whatever no word of the job names.
 pub(crate) fn blames_the_machine(fault: StartFault, reason: &str) -> bool {
     let reason = without_step(reason);
-    fault == StartFault::System && (reason.contains(TAKEN) || named(reason).is_none())
+    let is_unsupported = reason.contains(&runtime::Problem::Machine { lacks: "" }.to_string());
+    fault == StartFault::System
+        && (is_unsupported || reason.contains(TAKEN) || named(reason).is_none())
 }
 
 /// Between a port that is taken and what helps.

@@ -126,7 +126,7 @@ impl Follower {
 
     fn source(&self, task: &TaskView) -> Source {
         let (which, label) = Which::of(task, self.part.as_ref());
-        Source { which, label, tail: self.tail }
+        Source { which, label, tail: self.tail, attached: self.wish == Wish::Everything }
     }
 
     /// Everything there is, without waiting for more.
@@ -153,7 +153,7 @@ impl Follower {
             let mut passed = Passed::default();
             if let Err(e) = relay::send(doors, node, &source, false, &mut passed, lines).await {
                 let message = format!("{}: its node {e}", source.label);
-                self.lines.item(&LogItem::Notice { message }).await?;
+                self.lines.item(&LogItem::notice(message)).await?;
             }
         }
         Ok(())
@@ -200,7 +200,9 @@ impl Follower {
         let now = if runs { Progress::Broken(passed, Instant::now()) } else { Progress::Over };
         self.progress.insert(which, now);
         let message = format!("{label}: its node {why}");
-        self.lines.item(&LogItem::Notice { message }).await
+        // A task that was lost with its node runs again and writes its output again.
+        let lost = tasks.iter().any(|task| place(task) == Some(which) && task.exit_code == Some(0));
+        self.lines.item(&LogItem::Notice { message, lost }).await
     }
 
     async fn read_new(&mut self, tasks: &[TaskView]) -> Result<(), Left> {
@@ -261,7 +263,7 @@ impl Follower {
                 "of the tasks that run on other nodes {FOLLOWED_MAX} are followed at once; the \
                  output of the others comes as those end"
             );
-            self.lines.item(&LogItem::Notice { message }).await?;
+            self.lines.item(&LogItem::notice(message)).await?;
         }
         Ok(())
     }
@@ -287,7 +289,7 @@ impl Follower {
                 let what = task.detail.split(HINT).next().unwrap_or_default();
                 let (name, node, times) = (&task.task, &task.node_name, task.restarts);
                 let message = format!("{name} on {node}: {what}; it is started again ({times})");
-                self.lines.item(&LogItem::Notice { message }).await?;
+                self.lines.item(&LogItem::notice(message)).await?;
             }
         }
         Ok(())

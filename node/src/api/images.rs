@@ -9,6 +9,7 @@
 
 mod bring;
 mod census;
+mod config;
 mod local;
 mod near;
 mod pin;
@@ -30,6 +31,7 @@ use runtime::image::{Digest, ImageError, Reference, RegistryError, Removed};
 use runtime::unpack::UnpackError;
 use serde::Deserialize;
 
+pub(super) use self::config::apply_config;
 use super::answer::{Query, Refused};
 use super::image_types::{
     ImageDetail, ImageList, ImageView, RemovedImages, RemovedOn, TaggedImage,

@@ -1,6 +1,6 @@
 //! Jobs and tasks: submit, update, list, stop, remove, wait.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use axum::extract::State;
@@ -32,10 +32,6 @@ const PINNED: &str = "of fewer than three nodes none may fail for the others to 
 
 /// The longest idempotency key.
 const KEY_LENGTH_MAX: usize = 256;
-
-/// The longest that a removal waits for the job's tasks: it is done to its end, whether
-/// anybody waits or not.
-const GONE_WITHIN_MAX: Duration = Duration::from_secs(120);
 
 /// The longest that one request waits for a job.
 const WAIT_MAX: Duration = Duration::from_secs(24 * 3600);
@@ -89,6 +85,10 @@ pub(super) fn check(spec: &JobSpec) -> Result<(), Refused> {
 pub(super) fn take(spec: &mut JobSpec, old: Option<&JobSpec>) {
     spec.count_no_nodes();
     (spec.run_of, spec.quota) = (None, None);
+    spec.resumes = old.and_then(|old| old.resumes);
+    if spec.asks_to_move() {
+        spec.tasks_mut().for_each(|task| task.has_image_volumes = false);
+    }
     if let Some(schedule) = &mut spec.schedule {
         let before = old.and_then(|old| old.schedule.as_ref()).filter(|it| it.is_like(schedule));
         schedule.since = before.map_or_else(wall_now, |before| before.since);
@@ -118,7 +118,9 @@ pub(super) async fn submit(
         vec![format!("{} was submitted with this key before, and stays as it is", spec.reference())]
     } else {
         // From here on the job means content, whatever its images' names come to mean.
-        images::pin(&doors, &mut spec).await?
+        let mut notices = images::pin(&doors, &mut spec).await?;
+        notices.extend(images::apply_config(&doors, &mut spec).await?);
+        notices
     };
     let name = spec.reference();
     if spec.on_loss == OnLoss::NeverTwice || spec.is_pinned() {
@@ -158,9 +160,11 @@ pub(super) async fn update(
     }
     take(&mut spec, Some(&old));
     check(&spec)?;
-    let notices = images::pin(&doors, &mut spec).await?;
+    let mut notices = images::pin(&doors, &mut spec).await?;
+    notices.extend(images::apply_config(&doors, &mut spec).await?);
     spec.owner.clone_from(&old.owner);
     keep_pulls(&mut spec, &old);
+    keep_volume_marks(&mut spec, &old);
     // A way back stays one until it runs something else.
     if spec.runs_like(&old) {
         spec.update.went_back = old.update.went_back;
@@ -178,6 +182,16 @@ pub(super) async fn update(
     let reply = doors.agent.ask(Ask::Update { job, spec: Box::new(spec), over }, ack).await?;
     let accepted = accepted(&doors, reply, name).await?;
     Ok((StatusCode::ACCEPTED, Json(Accepted { notices, ..accepted })))
+}
+
+/// A job stored by a format 20 agent lacks `has_image_volumes`. Adding it must not replace replicas
+/// that would otherwise keep running.
+fn keep_volume_marks(spec: &mut JobSpec, old: &JobSpec) {
+    let mut unmarked = spec.clone();
+    unmarked.tasks_mut().for_each(|task| task.has_image_volumes = false);
+    if unmarked.runs_like(old) && spec.update.anew == old.update.anew {
+        *spec = unmarked;
+    }
 }
 
 /// When an image was to be asked for at its registry makes no other copies of it.
@@ -217,78 +231,6 @@ pub(super) async fn kept_on(doors: &Doors, kept: Kept) -> Result<(Durable, Vec<S
     let named = move |core: &Core, _| kept.by.iter().map(|it| core.node_name(it)).collect();
     let others: Vec<_> = doors.agent.look(named).await?;
     Ok((durable, [vec![doors.facts.name.clone()], others].concat()))
-}
-
-/// `POST /v1/jobs/{job}/stop`.
-pub(super) async fn stop(
-    State(doors): State<Doors>,
-    Path(text): Path<String>,
-    Query(AckQuery { ack }): Query<AckQuery>,
-) -> Result<(StatusCode, Json<Accepted>), Refused> {
-    let job = find::job(&doors, &text).await?;
-    change(&doors, job, Ask::Stop(job), ack).await
-}
-
-#[derive(Debug, Deserialize)]
-pub(super) struct RemoveQuery {
-    /// How long to wait until no member has a task of it any more.
-    #[serde(default)]
-    wait_s: u64,
-}
-
-/// `DELETE /v1/jobs/{job}`.
-pub(super) async fn remove(
-    State(doors): State<Doors>,
-    Path(text): Path<String>,
-    Query(RemoveQuery { wait_s }): Query<RemoveQuery>,
-    Query(AckQuery { ack }): Query<AckQuery>,
-) -> Result<(StatusCode, Json<Accepted>), Refused> {
-    let job = find::job(&doors, &text).await?;
-    let (status, Json(mut accepted)) = change(&doors, job, Ask::Remove(job), ack).await?;
-    if wait_s > 0 {
-        let limit = Duration::from_secs(wait_s).min(GONE_WITHIN_MAX);
-        let left = left(&doors, job, limit).await?;
-        if !left.is_empty() {
-            let nodes: Vec<_> = left.into_iter().collect();
-            let notice = format!("tasks of {} still end on {}", accepted.name, nodes.join(", "));
-            accepted.notices.push(notice);
-        }
-    }
-    Ok((status, Json(accepted)))
-}
-
-/// Waits until no member has a task of a job any more; the names of those that still have one
-/// when the time is over. One that is lost is not waited for.
-async fn left(doors: &Doors, job: JobId, limit: Duration) -> Result<BTreeSet<String>, Refused> {
-    let deadline = tokio::time::Instant::now() + limit;
-    let mut pulse = Pulse::new(doors);
-    loop {
-        pulse.turn().await;
-        let having = move |core: &Core, _| {
-            let views = core.task_views(&job, Ended::Hidden).into_iter();
-            let held = views.filter(|task| task.node.is_some_and(|node| !core.is_lost(&node)));
-            held.map(|task| task.node_name).collect::<BTreeSet<_>>()
-        };
-        let left = doors.agent.look(having).await?;
-        if left.is_empty() {
-            return Ok(left);
-        }
-        let changed = tokio::time::timeout_at(deadline, pulse.changed()).await;
-        if !matches!(changed, Ok(Ok(()))) {
-            return Ok(left);
-        }
-    }
-}
-
-async fn change(
-    doors: &Doors,
-    job: JobId,
-    ask: Ask,
-    ack: Ack,
-) -> Result<(StatusCode, Json<Accepted>), Refused> {
-    let name = view(doors, job).await?.reference();
-    let reply = doors.agent.ask(ask, ack).await?;
-    accepted(doors, reply, name).await.map(|accepted| (StatusCode::ACCEPTED, Json(accepted)))
 }
 
 /// One job as it is now.

@@ -21,6 +21,8 @@ pub(super) struct LogQuery {
     pub(super) tail: Option<usize>,
     #[serde(default)]
     pub(super) label: String,
+    #[serde(default)]
+    attached: bool,
 }
 
 /// `GET /v1/local/opinion/{job}`.
@@ -43,7 +45,8 @@ pub(super) async fn logs(
     let (lines, body) = Lines::new();
     let owner = doors.tasks.clone();
     owner.spawn(async move {
-        let source = Source { which, label: query.label, tail: query.tail };
+        let source =
+            Source { which, label: query.label, tail: query.tail, attached: query.attached };
         starts::send(&doors, &source, query.follow, &lines).await;
     });
     Ok(Body::from_stream(body).into_response())

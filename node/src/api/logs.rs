@@ -91,6 +91,8 @@ pub(super) struct Source {
     pub(super) label: String,
     /// Only its last lines.
     pub(super) tail: Option<usize>,
+    /// Whether the task waits for this reader.
+    pub(super) attached: bool,
 }
 
 /// `GET /v1/jobs/{job}/logs`.

@@ -77,11 +77,14 @@ async fn read(
     passed: &mut Passed,
     lines: &Lines,
 ) -> Result<(), PeerError> {
-    let Source { which, label, tail } = source;
+    let Source { which, label, tail, attached } = source;
     // The last lines are others by now: those that are known already are skipped instead.
     let tail = tail.filter(|_| passed.0.is_none());
     let tail = tail.map_or(String::new(), |tail| format!("&tail={tail}"));
-    let path = format!("/v1/local/logs/{}?follow={follow}&label={label}{tail}", which.path());
+    let path = format!(
+        "/v1/local/logs/{}?follow={follow}&attached={attached}&label={label}{tail}",
+        which.path()
+    );
     let mut body = peer::get(doors, node, &path).await?.into_body();
     let mut skip_to = passed.0;
     let mut partial = Vec::new();
@@ -100,6 +103,11 @@ async fn read(
             let mut whole = std::mem::replace(&mut partial, rest);
             if let Some(mark) = skip_to {
                 let (fresh, more) = behind(mark, &whole);
+                let has_gap =
+                    !more && !whole.split(|byte| *byte == b'\n').any(|it| time(it) == Some(mark));
+                if has_gap && lines.item(&LogItem::dropped(label, None)).await.is_err() {
+                    return Ok(());
+                }
                 (whole, skip_to) = (fresh, more.then_some(mark));
             }
             let last = last_piece(&whole);
@@ -149,7 +157,7 @@ mod tests {
             let (task, node) = ("a.1".to_owned(), "h1".to_owned());
             let item =
                 LogItem::Output { task, node, at_ns: *at_ns, stream: 1, data: "eA==".into() };
-            let notice = LogItem::Notice { message: "x".to_owned() };
+            let notice = LogItem::notice("x".to_owned());
             let json = |item| serde_json::to_string(item).expect("JSON");
             format!("{}\n{}\n", json(&item), json(&notice))
         };

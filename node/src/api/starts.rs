@@ -61,7 +61,7 @@ pub(super) async fn send(doors: &Doors, source: &Source, follow: bool, lines: &L
     if let Err(Stopped::Log(error)) = sent {
         let message = format!("{}: {error}", source.label);
         // The reader left: nobody is there to be told.
-        let _ = lines.item(&LogItem::Notice { message }).await;
+        let _ = lines.item(&LogItem::Notice { message, lost: true }).await;
     }
 }
 
@@ -114,7 +114,7 @@ impl Starts<'_> {
                 let label = &self.source.label;
                 let message =
                     format!("{label} was started before; what it wrote then is not kept any more");
-                self.lines.item(&LogItem::Notice { message }).await
+                self.lines.item(&LogItem::Notice { message, lost: true }).await
             }
             _ => Ok(()),
         }
@@ -203,6 +203,9 @@ impl Starts<'_> {
             Err(LogError::Unknown { .. }) => return Ok(()),
             opened => opened?,
         };
+        if self.source.attached {
+            reader.attach()?;
+        }
         while let Some(record) = reader.next().await? {
             self.lines.item(&self.item(record)).await?;
         }
@@ -219,10 +222,7 @@ impl Starts<'_> {
                 stream: if stream == LogStream::Stdout { 1 } else { 2 },
                 data: data_encoding::BASE64.encode(&bytes),
             },
-            LogRecord::Missing { bytes } => {
-                let much = bytes.map_or("some".to_owned(), |bytes| format!("{bytes} bytes of"));
-                LogItem::Notice { message: format!("{task}: {much} output was dropped here") }
-            }
+            LogRecord::Missing { bytes } => LogItem::dropped(task, bytes),
         }
     }
 

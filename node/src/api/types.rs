@@ -285,6 +285,9 @@ pub(crate) enum LogItem {
     Notice {
         /// In a sentence.
         message: String,
+        /// Whether output is missing for good.
+        #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+        lost: bool,
     },
     /// The job is over; always the last line of `/follow`.
     Done {
@@ -293,6 +296,40 @@ pub(crate) enum LogItem {
         /// Succeeded, failed or stopped.
         state: String,
     },
+}
+
+impl LogItem {
+    /// How the notice of dropped output ends. Format 20 agents mark it in no other way.
+    const DROPPED: &str = "output was dropped here";
+
+    pub(crate) fn notice(message: String) -> Self {
+        Self::Notice { message, lost: false }
+    }
+
+    /// Reports a gap in a task's output.
+    pub(crate) fn dropped(task: &str, bytes: Option<u64>) -> Self {
+        let amount = bytes.map_or("some".to_owned(), |bytes| format!("{bytes} bytes of"));
+        Self::Notice { message: format!("{task}: {amount} {}", Self::DROPPED), lost: true }
+    }
+
+    /// Whether it reports lost output.
+    pub(crate) fn is_loss(&self) -> bool {
+        matches!(self, Self::Notice { message, lost } if *lost || message.ends_with(Self::DROPPED))
+    }
+}
+
+/// `GET /v1/jobs/{job}/launch`: the result of a job's first start.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+#[serde(tag = "state", rename_all = "kebab-case")]
+pub(crate) enum Launched {
+    /// A task's program was started, or the job needs none now.
+    Started,
+    /// No node has taken a task.
+    Pending,
+    /// A node is still preparing a task.
+    Starting { node: String },
+    /// A task's program could not be started.
+    Failed { node: String, exit_code: i32, reason: String, will_retry: bool },
 }
 
 /// `GET /v1/tasks/{task}/stats`.

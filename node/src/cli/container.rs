@@ -38,6 +38,37 @@ pub(crate) struct ContainerArgs {
     #[arg(short, long, value_name = "PORTS", value_parser = ports,
         help_heading = "Container")]
     publish: Vec<Ports>,
+    /// Publish all exposed ports on ports that the node chooses
+    #[arg(short = 'P', long, help_heading = "Container")]
+    publish_all: bool,
+    /// Add ports to those that -P publishes: PORT[-PORT][/udp]
+    #[arg(long, value_name = "PORTS", value_parser = exposed, help_heading = "Container")]
+    expose: Vec<Ports>,
+    /// Add a supplementary group, by name or number
+    #[arg(long, value_name = "GROUP", help_heading = "Container")]
+    group_add: Vec<String>,
+    /// Give it the node's devices, user ids and all capabilities; needs --trust-jobs
+    #[arg(long, help_heading = "Container")]
+    privileged: bool,
+    /// Process namespace; host needs --trust-jobs
+    #[arg(long, value_enum, value_name = "MODE", help_heading = "Container")]
+    pid: Option<NamespaceMode>,
+    /// IPC namespace; host needs --trust-jobs
+    #[arg(long, value_enum, value_name = "MODE", help_heading = "Container")]
+    ipc: Option<NamespaceMode>,
+    /// Host name namespace; host needs --trust-jobs
+    #[arg(
+        long,
+        conflicts_with = "hostname",
+        value_enum,
+        value_name = "MODE",
+        help_heading = "Container"
+    )]
+    uts: Option<NamespaceMode>,
+    /// User namespace; host needs --trust-jobs
+    #[arg(long, value_enum, value_name = "MODE", help_heading = "Container")]
+    userns: Option<NamespaceMode>,
+
     /// Show a directory of the node, or a volume by name: SOURCE:TARGET[:ro]; ./DIR is the node's
     /// directory of the path that it has here
     #[arg(short, long, value_parser = mounts::volume, help_heading = "Container")]
@@ -82,7 +113,7 @@ pub(crate) struct ContainerArgs {
     /// What only nodes with --trust-jobs grant
     #[arg(long, value_enum, help_heading = "Container")]
     trust: Vec<TrustWord>,
-    /// Docker's words for that: seccomp=unconfined, systempaths=unconfined
+    /// no-new-privileges, seccomp=unconfined or systempaths=unconfined
     #[arg(long, value_name = "OPTION", value_parser = security::option,
         help_heading = "Container")]
     security_opt: Vec<SecurityWord>,
@@ -92,6 +123,13 @@ pub(crate) struct ContainerArgs {
     /// Use the image for this platform, such as linux/arm64, on nodes that can run it
     #[arg(long, value_parser = crate::cli::image::parse_platform, help_heading = "Container")]
     platform: Option<String>,
+}
+
+/// Whose namespace a container uses.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
+enum NamespaceMode {
+    Private,
+    Host,
 }
 
 /// When an image is pulled, by name.
@@ -168,14 +206,15 @@ impl ContainerArgs {
     /// Refuses ports beside a network through which none is led: Docker lets them go with a
     /// warning, and somebody waits at a port that is not there.
     pub(crate) fn check_ports(&self) -> Result<(), Complaint> {
+        let publishes = self.publish_all || !self.publish.is_empty();
         let why = match &self.network {
-            Some(NetworkSpec::Host) if !self.publish.is_empty() => {
+            Some(NetworkSpec::Host) if publishes => {
                 "--publish: with --network host its ports are the node's already"
             }
-            Some(NetworkSpec::None) if !self.publish.is_empty() => {
+            Some(NetworkSpec::None) if publishes => {
                 "--publish: with --network none nothing leads there"
             }
-            Some(NetworkSpec::Job(_)) if !self.publish.is_empty() => {
+            Some(NetworkSpec::Job(_)) if publishes => {
                 "--publish: ports of a shared network are published by whose it is"
             }
             _ => return Ok(()),
@@ -205,6 +244,11 @@ impl ContainerArgs {
             _ => {}
         }
         let network = self.network.clone().unwrap_or_else(|| spec.network.clone());
+        for (mode, trust) in self.namespaces() {
+            if mode == Some(NamespaceMode::Private) {
+                spec.trust.remove(&trust);
+            }
+        }
         let new = self.spec(spec.root.clone(), argv, directory, user);
         spec.network = network;
         spec.entrypoint = new.entrypoint.or(spec.entrypoint.take());
@@ -233,6 +277,18 @@ impl ContainerArgs {
         spec.cap_drop.extend(new.cap_drop);
         spec.sysctls.extend(new.sysctls);
         spec.trust.extend(new.trust);
+        spec.group_add.extend(new.group_add);
+        spec.publish_all |= new.publish_all;
+        spec.no_new_privileges = new.no_new_privileges.or(spec.no_new_privileges);
+    }
+
+    fn namespaces(&self) -> [(Option<NamespaceMode>, Trust); 4] {
+        [
+            (self.pid, Trust::HostPid),
+            (self.ipc, Trust::HostIpc),
+            (self.uts, Trust::HostUts),
+            (self.userns, Trust::HostIds),
+        ]
     }
 
     /// The container over these files that runs this.
@@ -243,13 +299,22 @@ impl ContainerArgs {
         directory: Option<String>,
         user: Option<String>,
     ) -> ContainerSpec {
+        let shared =
+            self.namespaces().into_iter().filter(|(mode, _)| *mode == Some(NamespaceMode::Host));
+        let shared =
+            shared.map(|(_, trust)| trust).chain(self.privileged.then_some(Trust::Privileged));
+        let exposed = self.expose.into_iter().filter(|_| self.publish_all);
+        let no_new_privileges = self.security_opt.iter().rev().find_map(|word| match word {
+            SecurityWord::NoNewPrivileges(forbidden) => Some(*forbidden),
+            SecurityWord::Usual | SecurityWord::Trusted(_) => None,
+        });
         let trust = self.trust.into_iter().map(|word| match word {
             TrustWord::HostIds => Trust::HostIds,
             TrustWord::AllCalls => Trust::AllCalls,
             TrustWord::SystemPaths => Trust::SystemPaths,
         });
         let asked = self.security_opt.into_iter().filter_map(|word| match word {
-            SecurityWord::Usual => None,
+            SecurityWord::Usual | SecurityWord::NoNewPrivileges(_) => None,
             SecurityWord::Trusted(trust) => Some(trust),
         });
         // An empty one is Docker's way to say that the image's is not wanted.
@@ -266,7 +331,7 @@ impl ContainerArgs {
             hostname: self.hostname,
             names: self.names.spec(),
             network: self.network.unwrap_or_default(),
-            ports: self.publish.into_iter().flat_map(|ports| ports.0).collect(),
+            ports: self.publish.into_iter().chain(exposed).flat_map(|ports| ports.0).collect(),
             read_only: self.read_only,
             mounts: self.volume.into_iter().chain(self.mount).chain(self.tmpfs).collect(),
             devices: self.device,
@@ -276,7 +341,10 @@ impl ContainerArgs {
             init: self.init,
             own_clocks: self.own_clocks,
             shm_bytes: self.shm_size,
-            trust: trust.chain(asked).collect(),
+            trust: trust.chain(asked).chain(shared).collect(),
+            group_add: self.group_add.into_iter().collect(),
+            no_new_privileges,
+            publish_all: self.publish_all,
             ..ContainerSpec::new(root, argv)
         }
     }
@@ -327,9 +395,9 @@ fn pair(text: &str) -> Result<(String, String), String> {
 }
 
 fn device(text: &str) -> Result<DeviceSpec, String> {
-    let mut parts = text.split(':');
+    let mut parts = text.split(':').peekable();
     let source = absolute(parts.next().unwrap_or_default())?;
-    let target = parts.next().map(target).transpose()?;
+    let target = parts.next_if(|it| !matches!(*it, "r" | "rw" | "rwm")).map(target).transpose()?;
     let read_only = match (parts.next(), parts.next()) {
         (None | Some("rw" | "rwm"), None) => false,
         (Some("r"), None) => true,
@@ -373,6 +441,13 @@ fn ports(text: &str) -> Result<Ports, String> {
     }
     let pairs = outer.zip(inner);
     Ok(Ports(pairs.map(|(host, container)| PortSpec { host_ip, host, container, udp }).collect()))
+}
+
+fn exposed(text: &str) -> Result<Ports, String> {
+    if text.contains(':') {
+        return Err("give only the container's port; -p maps a port of the node".to_owned());
+    }
+    ports(text)
 }
 
 /// `80`, or `80-82`.

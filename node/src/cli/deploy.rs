@@ -349,6 +349,12 @@ fn bare(spec: &JobSpec, version: u32, dry_run: bool) -> JobSpec {
     spec.update.went_back = None;
     spec.schedule.iter_mut().for_each(|schedule| schedule.since = WallTime::default());
     for task in spec.groups.iter_mut().flat_map(|group| &mut group.tasks) {
+        (task.attached, task.has_image_volumes) = (false, false);
+        if let Program::Container(it) = &mut task.run
+            && it.publish_all
+        {
+            it.ports.retain(|port| port.host != 0);
+        }
         let is_shipped = matches!(task.run, Program::Process { .. });
         if let Some(image) = task.run.image_mut().filter(|_| dry_run || !is_shipped) {
             (image.id, image.bytes, image.layers, image.pins) = Default::default();

@@ -6,7 +6,7 @@
 use clap::error::{ContextKind, ContextValue, ErrorKind};
 
 /// Flags of `docker run` and its kin, and of `podman run` where people know those better.
-const FLAGS: [(&str, &str); 58] = [
+const FLAGS: [(&str, &str); 47] = [
     ("--annotation", LABELS),
     ("--attach", FOREGROUND),
     ("-a", FOREGROUND),
@@ -26,40 +26,26 @@ const FLAGS: [(&str, &str); 58] = [
     ("--device-cgroup-rule", "--device /dev/… shows one device of the node"),
     ("--disable-content-trust", "signatures of images are not looked at; NAME@sha256:… pins one"),
     ("--domainname", "--hostname NAME is all it calls itself"),
-    ("--expose", "ports of a container need no leave; -p HOST:CONTAINER leads there"),
-    ("--group-add", "-u USER:GROUP is one group; more cannot be said yet"),
     ("--health-start-interval", "--health-interval is kept in the start period, too"),
     ("--ip", "addresses are given out by the node; -p leads into a container"),
     ("--ip6", "addresses are given out by the node; -p leads into a container"),
     ("--link-local-ip", "addresses are given out by the node; -p leads into a container"),
     ("--mac-address", "addresses are given out by the node; -p leads into a container"),
-    ("--ipc", "shared memory is a container's own; --shm-size says how much"),
     ("--isolation", "a container has namespaces, ids and a seccomp filter of its own"),
     ("--kernel-memory", "-m counts the kernel's memory of a task with its own"),
     ("--link", "--network bridge: containers of one node reach each other by address"),
     ("--network-alias", "--network bridge: containers of one node reach each other by address"),
     ("--net-alias", "--network bridge: containers of one node reach each other by address"),
-    ("--log-driver", LOGS),
-    ("--log-opt", LOGS),
     ("--memory-swappiness", "--memory-swap says how much swap it may use"),
     ("--no-trunc", "columns are cut on a terminal alone; --json has all"),
     ("--oom-kill-disable", "--oom-score-adj N says how willingly it is killed; a limit stays one"),
-    ("--pid", "a container sees its own processes; starling top TASK lists them"),
     ("--pod", "one job for each; --network container:JOB puts it into the network of another"),
-    (
-        "--privileged",
-        "--cap-add ALL, --device /dev/…, --trust host-ids, all-calls, system-paths: what it needs",
-    ),
-    ("-P", PORTS),
-    ("--publish-all", PORTS),
     ("--runtime", "containers run by the node's own runtime; starling doctor says what it can"),
     ("--sig-proxy", "in the foreground Ctrl-C stops the job; starling kill sends other signals"),
     ("--storage-opt", "changes to a root are kept on the node's disk; --tmpfs and -v have sizes"),
     ("--use-api-socket", "-v PATH:PATH shows a socket of the node, on nodes with --trust-jobs"),
-    ("--userns", "a container has ids of its own; --trust host-ids gives it the node's"),
     ("--uidmap", "a container has ids of its own; --trust host-ids gives it the node's"),
     ("--gidmap", "a container has ids of its own; --trust host-ids gives it the node's"),
-    ("--uts", "--hostname NAME is what it calls itself"),
     ("--volume-driver", VOLUMES),
     ("--volumes-from", VOLUMES),
     ("--env-host", "-e NAME takes one variable from here, --env-file FILE several"),
@@ -77,16 +63,12 @@ const CGROUPS: &str = "control groups are made by the node; -m, --cpus and their
 const CORES: &str = "--cpus CORES holds it to them, like 0.5";
 const REAL_TIME: &str =
     "real-time scheduling is not given; --cpuset-cpus LIST keeps processors apart";
-const LOGS: &str = "starling logs JOB   keeps the last 8 to 16 MiB of each start";
-const PORTS: &str = "-p HOST:CONTAINER leads one port of the node into it";
 const VOLUMES: &str = "-v NAME:TARGET is the same volume for every task of that node that names it";
 
 /// Commands of `docker`.
-const COMMANDS: [(&str, &str); 9] = [
+const COMMANDS: [(&str, &str); 7] = [
     ("build", "docker build or podman build, then docker save NAME | starling image load"),
     ("history", "starling image inspect IMAGE"),
-    ("inspect", "starling ps -a JOB --json, starling why JOB; starling image inspect IMAGE"),
-    ("start", "starling run …; what was stopped stays so"),
     ("create", "starling run -d …"),
     ("info", "starling status, and starling doctor for this host"),
     ("volume", "-v NAME:TARGET makes a volume where its task runs"),

@@ -2,7 +2,7 @@
 //!
 //! A single task's bytes are passed on as they are. Of several tasks, whole
 //! lines are shown, each with its task before it; a line that is not finished
-//! yet waits for its end, up to a bound. Writing is done off the one thread, so
+//! yet waits for its end; a very long one is streamed, and broken only by another line. Writing is done off the one thread, so
 //! that a reader that stands still does not make Ctrl-C stand still.
 
 use std::collections::BTreeMap;
@@ -58,6 +58,8 @@ pub(crate) struct Printer {
     style: Style,
     /// Unfinished lines, by task and stream.
     partial: BTreeMap<(String, u8), Vec<u8>>,
+    /// By stream, the task whose long line is partly written.
+    open: BTreeMap<u8, String>,
 }
 
 /// What must be told of a task's end.
@@ -88,7 +90,7 @@ pub(crate) type Piece = (To, Vec<u8>);
 impl Printer {
     /// Shows items in this style.
     pub(crate) fn new(style: Style) -> Self {
-        Self { style, partial: BTreeMap::new() }
+        Self { style, partial: BTreeMap::new(), open: BTreeMap::new() }
     }
 
     /// What an item adds.
@@ -119,7 +121,7 @@ impl Printer {
                 }
                 Ok(pieces)
             }
-            LogItem::Notice { message } if self.style.format != Format::Quiet => {
+            LogItem::Notice { message, .. } if self.style.format != Format::Quiet => {
                 Ok(vec![note(&format!("note: {message}"))])
             }
             LogItem::Notice { .. } | LogItem::Placed { .. } | LogItem::Starting { .. } => {
@@ -144,15 +146,20 @@ impl Printer {
         let waiting = self.partial.entry((task.to_owned(), stream)).or_default();
         let mut shown = Vec::new();
         for piece in data.split_inclusive(|&byte| byte == b'\n') {
-            if waiting.is_empty() {
+            let is_open = self.open.get(&stream).is_some_and(|it| it == task);
+            if waiting.is_empty() && !is_open {
                 waiting.extend_from_slice(&prefix);
             }
             waiting.extend_from_slice(piece);
-            if waiting.len() > PARTIAL_BYTES_MAX && !waiting.ends_with(b"\n") {
-                waiting.push(b'\n');
-            }
-            if waiting.ends_with(b"\n") {
+            let is_complete = waiting.ends_with(b"\n");
+            if is_open || is_complete || waiting.len() > PARTIAL_BYTES_MAX {
+                if self.open.remove(&stream).is_some() && !is_open {
+                    shown.push(b'\n');
+                }
                 shown.append(waiting);
+                if !is_complete {
+                    self.open.insert(stream, task.to_owned());
+                }
             }
         }
         if shown.is_empty() { Vec::new() } else { vec![(to, shown)] }
@@ -174,10 +181,12 @@ impl Printer {
     fn rest_of(&mut self, task: &str) -> Vec<Piece> {
         let mut pieces = Vec::new();
         for stream in [1, 2] {
-            let waiting = self.partial.remove(&(task.to_owned(), stream)).unwrap_or_default();
-            if !waiting.is_empty() {
-                pieces.push((stream_of(stream), [waiting, b"\n".to_vec()].concat()));
+            let key = (task.to_owned(), stream);
+            let is_open = self.open.get(&stream).is_some_and(|it| it == task);
+            if is_open || self.partial.get(&key).is_some_and(|it| !it.is_empty()) {
+                pieces.extend(self.output(task, stream, 0, b"\n".to_vec()));
             }
+            self.partial.remove(&key);
         }
         pieces
     }

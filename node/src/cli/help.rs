@@ -12,7 +12,7 @@ const GROUPS: [(&str, &[&str]); 5] = [
         "Jobs",
         &[
             "run", "dispatch", "plan", "deploy", "update", "rollout", "scale", "ps", "jobs", "why",
-            "logs", "wait", "stop", "rm",
+            "inspect", "logs", "wait", "stop", "start", "rm",
         ],
     ),
     ("Running tasks", &["exec", "cp", "attach", "kill", "pause", "stats", "top"]),

@@ -28,6 +28,7 @@ use crate::cli::container::ContainerArgs;
 use crate::cli::health::{HealthArgs, ReadyArgs};
 use crate::cli::job_name::{image_label, name_for};
 use crate::cli::listed::{self, Pair};
+use crate::cli::log_options::LogArgs;
 use crate::cli::resources::ResourceArgs;
 use crate::cli::restart::{self, RestartWord};
 use crate::cli::ship::Shipment;
@@ -161,6 +162,8 @@ pub(crate) struct JobArgs {
     )]
     ship: Vec<PathBuf>,
     #[command(flatten)]
+    log: LogArgs,
+    #[command(flatten)]
     health: HealthArgs,
     #[command(flatten)]
     ready: ReadyArgs,
@@ -261,6 +264,7 @@ impl JobArgs {
             },
             stop_signal: self.stop_signal,
             stop_grace_ms: grace,
+            log: self.log.over(None),
             ..TaskSpec::of(run)
         };
         let mut spec = JobSpec::of_task(name, kind, count, task);

@@ -11,47 +11,63 @@
 
 use std::path::{Component, Path, PathBuf};
 
-use gossip_core::container::MountSpec;
+use gossip_core::container::{MountOptions, MountSpec, normalize_path};
 use gossip_core::resources::parse_bytes;
 
 /// A path of the container.
 pub(crate) fn target(text: &str) -> Result<String, String> {
     if text.starts_with('/') {
-        return Ok(text.to_owned());
+        return Ok(clean(text));
     }
     Err(format!("{text:?} must begin with /: it is a path in the container"))
 }
 
-/// `/srv/data:/data:ro` is a directory of the node, `data:/data` a volume.
-pub(crate) fn volume(text: &str) -> Result<MountSpec, String> {
-    let mut parts = text.split(':');
-    let (source, target) = match (parts.next(), parts.next()) {
-        (Some(source), Some(target)) if !source.is_empty() => (source, self::target(target)?),
-        (Some(target), None) if target.starts_with('/') => return Err(NAMELESS.to_owned()),
-        _ => return Err("write it like /srv/data:/data, or data:/data for a volume".to_owned()),
-    };
-    let options = parts.next().unwrap_or_default();
-    if parts.next().is_some() {
-        return Err("behind the target only :ro or :rw may stand".to_owned());
+/// Removes `.`, `..` and doubled slashes from an absolute path. One that has at most a trailing
+/// slash is kept as written, so that deployed jobs do not change.
+fn clean(path: &str) -> String {
+    let normal = normalize_path(path);
+    if !path.starts_with('/') || path.trim_end_matches('/') == normal {
+        path.to_owned()
+    } else {
+        normal
     }
-    let mut read_only = false;
-    for option in options.split(',').filter(|option| !option.is_empty()) {
-        match option {
-            "ro" => read_only = true,
-            "rw" => read_only = false,
-            // What is done anyway, or means nothing on Linux.
-            "private" | "rprivate" | "cached" | "delegated" | "consistent" => {}
-            // Labels of SELinux, which are not set here.
-            "z" | "Z" => {}
-            "nocopy" => return Err(NO_COPY.to_owned()),
-            _ => return Err("behind the target only :ro or :rw may stand".to_owned()),
-        }
-    }
-    of_source(source, target, read_only)
 }
 
-const NAMELESS: &str = "a volume needs a name, like data:/data: nobody could find it again. What \
-                        a container writes elsewhere is kept until its job is removed";
+/// `/srv/data:/data:ro` is a bind mount, `data:/data` a volume, `/data` an anonymous volume.
+pub(crate) fn volume(text: &str) -> Result<MountSpec, String> {
+    let (source, at, flags) = match text.split(':').collect::<Vec<_>>()[..] {
+        [at] => ("", at, ""),
+        [source, at] if !source.is_empty() => (source, at, ""),
+        [source, at, flags] if !source.is_empty() => (source, at, flags),
+        _ => return Err("write it like /srv/data:/data, or data:/data for a volume".to_owned()),
+    };
+    let (mut read_only, mut options) = (false, MountOptions::default());
+    for flag in flags.split(',').filter(|flag| !flag.is_empty()) {
+        match flag {
+            "ro" | "rw" => read_only = flag == "ro",
+            "exec" | "noexec" => options.no_exec = flag == "noexec",
+            "nocopy" => options.no_copy = true,
+            // As under Docker on Linux without SELinux, these have no effect.
+            "cached" | "delegated" | "consistent" | "z" | "Z" => {}
+            other => options.propagate = propagation(other)?,
+        }
+    }
+    of_source(source, target(at)?, read_only, options)
+}
+
+/// Whether a propagation mode passes the node's mounts on to the container.
+fn propagation(mode: &str) -> Result<bool, String> {
+    match mode {
+        "private" | "rprivate" => Ok(false),
+        "slave" | "rslave" => Ok(true),
+        "shared" | "rshared" => {
+            Err("mounts cannot propagate from a container to the node; use rslave".to_owned())
+        }
+        _ => {
+            Err(format!("unknown option {mode:?}; use ro, rw, noexec, nocopy, rslave or rprivate"))
+        }
+    }
+}
 
 /// Whether it is written from where somebody stands.
 fn is_relative(source: &str) -> bool {
@@ -71,37 +87,43 @@ pub(crate) fn in_full(here: &Path, source: &str) -> PathBuf {
     full
 }
 
-const NO_COPY: &str = "an empty volume always gets the files that the image has there";
-
-fn of_source(source: &str, target: String, read_only: bool) -> Result<MountSpec, String> {
+fn of_source(
+    source: &str,
+    target: String,
+    read_only: bool,
+    options: MountOptions,
+) -> Result<MountSpec, String> {
     if source.starts_with('/') || is_relative(source) {
-        return Ok(MountSpec::Bind { source: source.to_owned(), target, read_only });
+        return Ok(MountSpec::Bind { source: clean(source), target, read_only, options });
     }
     if source.contains('/') {
         return Err(format!("{source:?} is no volume's name; a path begins with / or ./"));
     }
-    Ok(MountSpec::Volume { name: source.to_owned(), target, read_only })
+    Ok(MountSpec::Volume { name: source.to_owned(), target, read_only, options })
 }
 
 /// `/tmp:size=64m,mode=1777`.
 pub(crate) fn tmpfs(text: &str) -> Result<MountSpec, String> {
     let (at, options) = text.split_once(':').unwrap_or((text, ""));
-    let (mut bytes, mut mode) = (None, None);
+    let (mut bytes, mut mode, mut more) = (None, None, MountOptions::default());
+    let id = |text: &str| text.parse().map_err(|_bad| format!("{text:?} is not a numeric id"));
     for option in options.split(',').filter(|option| !option.is_empty()) {
         match option.split_once('=') {
             Some(("size", size)) => bytes = Some(parse_bytes(size).map_err(|bad| bad.to_string())?),
             Some(("mode", octal)) => mode = Some(octal_mode(octal)?),
             // A container's tmpfs has these anyway.
-            _ if matches!(option, "rw" | "nosuid" | "nodev" | "noexec" | "exec") => {}
-            Some(("uid" | "gid", _)) => {
+            _ if matches!(option, "rw" | "nosuid" | "nodev") => {}
+            _ if matches!(option, "exec" | "noexec") => more.no_exec = option == "noexec",
+            Some(("uid", uid)) => more.uid = id(uid)?,
+            Some(("gid", gid)) => more.gid = id(gid)?,
+            _ => {
                 return Err(format!(
-                    "{option}: it is root's; mode=1777, which is usual, lets all write"
+                    "unknown option {option:?}; use size, mode, uid, gid or noexec"
                 ));
             }
-            _ => return Err(format!("{option:?} is not known; write size=64m or mode=1777")),
         }
     }
-    Ok(MountSpec::Tmpfs { target: target(at)?, bytes, mode })
+    Ok(MountSpec::Tmpfs { target: target(at)?, bytes, mode, options: more })
 }
 
 fn octal_mode(octal: &str) -> Result<u32, String> {
@@ -118,6 +140,8 @@ struct Words<'a> {
     read_only: bool,
     bytes: Option<u64>,
     mode: Option<u32>,
+    create_source: bool,
+    options: MountOptions,
 }
 
 /// `type=bind,source=/srv/data,target=/data,readonly`.
@@ -149,16 +173,11 @@ impl<'a> Words<'a> {
                 self.bytes = Some(parse_bytes(said()?).map_err(|bad| bad.to_string())?);
             }
             "tmpfs-mode" => self.mode = Some(octal_mode(said()?)?),
-            "bind-propagation" if matches!(said()?, "private" | "rprivate") => {}
-            "bind-propagation" => {
-                return Err("mounts do not propagate: a task's are its own, private and \
-                            rprivate"
-                    .to_owned());
-            }
-            // What is done anyway, or means nothing on Linux.
-            "volume-nocopy" if !truth(key, value)? => {}
+            "bind-propagation" => self.options.propagate = propagation(said()?)?,
+            "bind-create-src" => self.create_source = truth(key, value)?,
+            "volume-nocopy" => self.options.no_copy = truth(key, value)?,
+            // As under Docker on Linux without SELinux, these have no effect.
             "consistency" | "relabel" | "z" | "Z" => {}
-            "volume-nocopy" => return Err(NO_COPY.to_owned()),
             _ => return Err(unknown(key)),
         }
         Ok(())
@@ -170,12 +189,16 @@ impl<'a> Words<'a> {
         if kind != "tmpfs" && (self.bytes.is_some() || self.mode.is_some()) {
             return Err("tmpfs-size and tmpfs-mode are for type=tmpfs".to_owned());
         }
+        let options =
+            MountOptions { must_exist: kind == "bind" && !self.create_source, ..self.options };
         match (kind, self.source) {
             ("tmpfs", Some(_)) => Err("type=tmpfs has no source: it is memory".to_owned()),
             ("tmpfs", None) if self.read_only => {
                 Err("type=tmpfs is empty, and of no use if it is read-only".to_owned())
             }
-            ("tmpfs", None) => Ok(MountSpec::Tmpfs { target, bytes: self.bytes, mode: self.mode }),
+            ("tmpfs", None) => {
+                Ok(MountSpec::Tmpfs { target, bytes: self.bytes, mode: self.mode, options })
+            }
             ("bind", Some(source)) if !source.starts_with('/') && !is_relative(source) => {
                 Err(format!("{source:?} must begin with /: it is a path of whichever node runs it"))
             }
@@ -183,8 +206,9 @@ impl<'a> Words<'a> {
             ("volume", Some(source)) if source.contains('/') => {
                 Err(format!("{source:?} is no volume's name; a path of the node is type=bind"))
             }
-            ("volume", None) => Err(format!("source=NAME: {NAMELESS}")),
-            ("bind" | "volume", Some(source)) => of_source(source, target, self.read_only),
+            ("bind" | "volume", source) => {
+                of_source(source.unwrap_or_default(), target, self.read_only, options)
+            }
             _ => Err(format!("type={kind} is not known; there are bind, volume and tmpfs")),
         }
     }
@@ -208,7 +232,7 @@ fn unknown(key: &str) -> String {
         "bind-nonrecursive" | "bind-recursive" => {
             "a directory is shown with what is mounted below it"
         }
-        "bind-create-src" => "a directory of the node must be there",
+
         "U" | "chown" | "idmap" => "owners are not changed; -u says as whom the task runs",
         "image-subpath" => "an image is not mounted into another",
         _ => "it is not known; write type, source, target, readonly, tmpfs-size or tmpfs-mode",
@@ -221,11 +245,21 @@ mod tests {
     use super::*;
 
     fn bind(source: &str, read_only: bool) -> MountSpec {
-        MountSpec::Bind { source: source.into(), target: "/data".into(), read_only }
+        MountSpec::Bind {
+            source: source.into(),
+            target: "/data".into(),
+            read_only,
+            options: MountOptions::default(),
+        }
     }
 
     fn named(read_only: bool) -> MountSpec {
-        MountSpec::Volume { name: "db".into(), target: "/data".into(), read_only }
+        MountSpec::Volume {
+            name: "db".into(),
+            target: "/data".into(),
+            read_only,
+            options: MountOptions::default(),
+        }
     }
 
     #[test]
@@ -237,17 +271,11 @@ mod tests {
         assert_eq!(volume("/srv:/data:Z"), Ok(bind("/srv", false)));
         assert_eq!(volume("./srv:/data"), Ok(bind("./srv", false)));
         assert_eq!(volume("db:/data:rw"), Ok(named(false)));
-        assert!(volume("/data").is_err_and(|told| told.contains("needs a name")));
-        for bad in [
-            "",
-            "/data",
-            ":/data",
-            "/srv:data",
-            "a/b:/data",
-            "/srv:/data:x",
-            "/a:/b:ro:z",
-            "/a:/b:rshared",
-        ] {
+        assert_eq!(volume("/x/..//srv/.:/a/../data"), Ok(bind("/srv", false)));
+        assert!(volume("/data").is_ok_and(|it| it.is_anonymous()));
+        for bad in
+            ["", ":/data", "/srv:data", "a/b:/data", "/srv:/data:x", "/a:/b:ro:z", "/a:/b:rshared"]
+        {
             assert!(volume(bad).is_err(), "{bad}");
         }
     }
@@ -263,6 +291,13 @@ mod tests {
 
     #[test]
     fn mounts_are_read_as_docker_and_podman_read_them() {
+        let options = MountOptions { must_exist: true, ..MountOptions::default() };
+        let bind = |source: &str, read_only| MountSpec::Bind {
+            source: source.into(),
+            target: "/data".into(),
+            read_only,
+            options,
+        };
         for (text, mount) in [
             ("type=bind,source=/srv,target=/data", bind("/srv", false)),
             ("type=bind,src=/srv,dst=/data,ro", bind("/srv", true)),
@@ -279,6 +314,7 @@ mod tests {
                     target: "/data".into(),
                     bytes: Some(64 << 20),
                     mode: Some(0o700),
+                    options: MountOptions::default(),
                 },
             ),
         ] {
@@ -289,7 +325,6 @@ mod tests {
             ("type=bind,target=/data", "source=/PATH"),
             ("type=bind,source=srv,target=/data", "begin with /"),
             ("type=bind,source=/srv,target=data", "begin with /"),
-            ("type=volume,target=/data", "source=NAME"),
             ("type=volume,source=/srv,target=/data", "type=bind"),
             ("type=tmpfs,source=x,target=/data", "no source"),
             ("type=tmpfs,target=/data,readonly", "read-only"),
@@ -297,7 +332,6 @@ mod tests {
             ("type=bind,source=/srv,target=/data,tmpfs-size=1m", "type=tmpfs"),
             ("type=bind,source=/srv,target=/data,bind-propagation=shared", "propagate"),
             ("source=db,target=/data,volume-driver=nfs", "drivers"),
-            ("source=db,target=/data,volume-nocopy", "always gets"),
             ("source=db,target=/data,readonly=maybe", "neither true nor false"),
             ("source=,target=/data", "needs a value"),
             ("source=db,target=/data,frob=1", "frob"),
@@ -313,9 +347,13 @@ mod tests {
     #[test]
     fn memory_is_read_as_docker_reads_it() {
         let memory = tmpfs("/tmp:rw,size=64m,mode=1777");
-        let wanted =
-            MountSpec::Tmpfs { target: "/tmp".into(), bytes: Some(64 << 20), mode: Some(0o1777) };
+        let wanted = MountSpec::Tmpfs {
+            target: "/tmp".into(),
+            bytes: Some(64 << 20),
+            mode: Some(0o1777),
+            options: MountOptions::default(),
+        };
         assert_eq!(memory, Ok(wanted));
-        assert!(tmpfs("tmp").is_err() && tmpfs("/tmp:uid=0").is_err());
+        assert!(tmpfs("tmp").is_err() && tmpfs("/tmp:uid=app").is_err());
     }
 }

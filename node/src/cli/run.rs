@@ -4,7 +4,7 @@
 //!        │          │
 //!        │          ├─ Ctrl-C: stop the job, follow to its end; once more: leave
 //!        │          └─ stdout closed, or not placed in time: stop the job, leave
-//!        └─ -d: print its name, leave
+//!        └─ -d: print its name, report a failed start, leave
 //!
 //! What its image is is found out before that, and pulled where no member has it; a Ctrl-C
 //! then ends the pull, and there is no job. With --rm the job is removed behind all that: here,
@@ -20,6 +20,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use clap::Args;
+use gossip_core::container::{NetworkSpec, Trust};
 use gossip_core::spec::{JobSpec, TaskSpec};
 use tokio::time::{Instant, sleep_until};
 
@@ -40,6 +41,7 @@ use crate::cli::lines::Lines;
 use crate::cli::listed::FILE_BYTES_MAX;
 use crate::cli::output::{Format, Output};
 use crate::cli::ship::Shipment;
+use crate::cli::start;
 use crate::cli::times;
 use crate::cli::typing::Typing;
 use crate::cli::waiting::Waiting;
@@ -49,6 +51,9 @@ use crate::cli::waiting::Waiting;
 const STOP_HEARD_WITHIN: Duration = Duration::from_secs(5);
 
 const UNPLACED: &str = "unplaced";
+
+const LOW_PORTS: &str = "note: on the host network, ports below 1024 and raw sockets need \
+    --trust host-ids and a node with --trust-jobs";
 
 /// The flags of `run`.
 #[derive(Args, Clone, Debug)]
@@ -98,12 +103,23 @@ pub(crate) async fn run(mut args: RunArgs, client: &mut Client, out: Output) -> 
     if let Some(shipment) = shipment {
         ship(shipment, &mut spec, client, out).await.map_err(Failed::before_start)?;
     }
+    let has_no_low_ports = spec
+        .tasks_mut()
+        .filter_map(|task| task.run.container())
+        .any(|it| it.network == NetworkSpec::Host && !it.has_trust(Trust::HostIds));
     if is_left {
+        if has_no_low_ports {
+            out.note(LOW_PORTS);
+        }
         return leave(spec, args.idempotency_key, id_file, client, out).await;
     }
     let after = if args.rm { After::Removed } else { After::Kept };
     let wish = Wish { timeout: args.timeout, keyboard, after, id_file };
-    foreground(spec, wish, client, out).await
+    let exit = foreground(spec, wish, client, out).await?;
+    if has_no_low_ports && (1..NOT_STARTED).contains(&exit) {
+        out.note(LOW_PORTS);
+    }
+    Ok(exit)
 }
 
 /// Leaves a job to the cluster, and says what it is called.
@@ -121,7 +137,8 @@ pub(crate) async fn leave(
     tell_id(id_file, &answer.parse()?, out);
     let next = submission.spec.schedule.and_then(|it| Some(it.show(it.next(wall_now())?)));
     next.iter().for_each(|next| out.note(&format!("note: it runs next at {next}")));
-    detached(&answer, out)
+    let durable = detached(&answer, out)?;
+    start::confirm(&answer.parse()?, client, out).await.map(|()| durable)
 }
 
 /// Sends what the job brings along, and says in it what that is.
@@ -186,6 +203,9 @@ pub(crate) async fn foreground(
     let is_one = spec.groups.iter().map(|group| group.count).sum::<u32>() <= 1;
     let names = if is_one { Names::Hidden } else { Names::Shown };
     let mut submission = Submission::new(spec, None);
+    for task in submission.spec.groups.iter_mut().filter_map(|group| group.tasks.first_mut()) {
+        task.attached = true;
+    }
     let mut interrupts = Interrupts::catch()?;
     tokio::select! {
         known = ensure(&mut submission.spec, client, out) => known.map_err(Failed::before_start)?,
@@ -206,6 +226,7 @@ pub(crate) async fn foreground(
         gauge: Gauge::new(out),
         name: accepted.name.clone(),
         placed: false,
+        has_lost_output: false,
         waiting: Waiting::new(client.door().clone(), accepted.name.clone(), path.clone()),
         give_up: timeout.map(|limit| (Instant::now() + limit, limit)),
         keyboard,
@@ -356,6 +377,7 @@ struct Watch {
     gauge: Gauge,
     name: String,
     placed: bool,
+    has_lost_output: bool,
     waiting: Waiting,
     give_up: Option<(Instant, Duration)>,
     keyboard: Keyboard,
@@ -386,6 +408,7 @@ impl Watch {
                 _ => self.gauge.clear(),
             }
             self.placed |= !matches!(item, LogItem::Notice { .. });
+            self.has_lost_output |= item.is_loss();
             self.type_into(&item);
             if self.out.format == Format::Json {
                 follow::write(vec![(To::Stdout, [&line[..], b"\n"].concat())]).await?;
@@ -393,7 +416,10 @@ impl Watch {
                 follow::write(self.printer.show(&item)?).await?;
             }
             if let LogItem::Done { exit_code, state } = item {
-                return Ok(End::Over(exit_of(exit_code, &state)));
+                return match exit_of(exit_code, &state) {
+                    0 if self.has_lost_output => Err(output_lost(&self.name).into()),
+                    exit => Ok(End::Over(exit)),
+                };
             }
         }
     }
@@ -448,6 +474,12 @@ pub(crate) fn exit_of(code: i32, state: &str) -> u8 {
         (0, "stopped") => STOPPED,
         (code, _) => u8::try_from(code).unwrap_or(1),
     }
+}
+
+fn output_lost(name: &str) -> Complaint {
+    Complaint::new("output_lost", format!("{name} succeeded, but its output is incomplete"))
+        .because("its node was unreachable, had a full disk or runs an older version")
+        .hint("check `starling node ls`, then run it again")
 }
 
 fn cut_short(name: &str) -> Complaint {

@@ -13,6 +13,8 @@ pub(crate) enum SecurityWord {
     Usual,
     /// What only a node that trusts its jobs grants.
     Trusted(Trust),
+    /// Whether setuid programs gain nothing.
+    NoNewPrivileges(bool),
 }
 
 /// Reads `seccomp=unconfined`, `no-new-privileges`, `label:disable` and their kin.
@@ -21,10 +23,8 @@ pub(crate) fn option(text: &str) -> Result<SecurityWord, String> {
     let (name, value) = at.map_or((text, ""), |at| (&text[..at], &text[at + 1..]));
     let refused = |why: &str| Err(why.to_owned());
     match (name, value) {
-        ("no-new-privileges", "" | "true" | "1") => Ok(SecurityWord::Usual),
-        ("no-new-privileges", "false" | "0") => {
-            refused("it is always on: nothing in a task gets more privileges than it began with")
-        }
+        ("no-new-privileges", "" | "true" | "1") => Ok(SecurityWord::NoNewPrivileges(true)),
+        ("no-new-privileges", "false" | "0") => Ok(SecurityWord::NoNewPrivileges(false)),
         ("seccomp", "unconfined") => Ok(SecurityWord::Trusted(Trust::AllCalls)),
         ("seccomp", "builtin" | "default") => Ok(SecurityWord::Usual),
         ("seccomp", _) => {
@@ -59,11 +59,12 @@ mod tests {
 
     #[test]
     fn what_is_asked_for_is_granted_by_name_or_refused() {
-        use SecurityWord::{Trusted, Usual};
+        use SecurityWord::{NoNewPrivileges, Trusted, Usual};
         for (text, word) in [
-            ("no-new-privileges", Usual),
-            ("no-new-privileges:true", Usual),
-            ("no-new-privileges=true", Usual),
+            ("no-new-privileges", NoNewPrivileges(true)),
+            ("no-new-privileges=false", NoNewPrivileges(false)),
+            ("no-new-privileges:true", NoNewPrivileges(true)),
+            ("no-new-privileges=true", NoNewPrivileges(true)),
             ("seccomp=unconfined", Trusted(Trust::AllCalls)),
             ("seccomp:unconfined", Trusted(Trust::AllCalls)),
             ("seccomp=builtin", Usual),
@@ -76,7 +77,6 @@ mod tests {
             assert_eq!(option(text), Ok(word), "{text}");
         }
         for (text, why) in [
-            ("no-new-privileges=false", "always on"),
             ("seccomp=/etc/profile.json", "builtin and unconfined"),
             ("apparmor=docker-default", "AppArmor"),
             ("label=type:svirt_t", "SELinux"),

@@ -20,9 +20,9 @@ const GONE_WITHIN_S: u64 = 30;
 pub(crate) struct JobsNamed {
     /// Names, ids, or beginnings of ids
     #[arg(value_name = "JOB", required = true)]
-    jobs: Vec<String>,
+    pub(crate) jobs: Vec<String>,
     #[command(flatten)]
-    ack: AckArgs,
+    pub(crate) ack: AckArgs,
 }
 
 /// The flags of `rm`.
@@ -38,12 +38,23 @@ pub(crate) struct RmArgs {
     named: JobsNamed,
 }
 
+/// The flags of `stop`.
+#[derive(Args, Clone, Debug)]
+pub(crate) struct StopArgs {
+    /// Do not wait until the tasks have ended
+    #[arg(short, long)]
+    detach: bool,
+    #[command(flatten)]
+    named: JobsNamed,
+}
+
 /// `starling stop`.
-pub(crate) async fn stop(args: JobsNamed, client: &mut Client, out: Output) -> Result<u8, Failed> {
-    client.wait_for_disks(args.ack);
+pub(crate) async fn stop(args: StopArgs, client: &mut Client, out: Output) -> Result<u8, Failed> {
+    client.wait_for_disks(args.named.ack);
     let mut exit = 0;
-    for job in &args.jobs {
-        let answer = client.post_empty(&format!("{}/stop", job_path(job))).await;
+    for job in &args.named.jobs {
+        let answer =
+            client.post_slowly(&format!("{}/stop?wait={}", job_path(job), !args.detach)).await;
         exit = first(exit, tell(answer, out)?);
     }
     Ok(exit)
@@ -61,7 +72,7 @@ pub(crate) async fn rm(args: RmArgs, client: &mut Client, out: Output) -> Result
     Ok(exit)
 }
 
-fn tell(answer: Result<Answer, Failed>, out: Output) -> Result<u8, Failed> {
+pub(crate) fn tell(answer: Result<Answer, Failed>, out: Output) -> Result<u8, Failed> {
     let answer = match answer {
         Ok(answer) => answer,
         Err(failed) => return failed.report_one(out.format.failures()),

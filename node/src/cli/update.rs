@@ -196,8 +196,8 @@ fn check(detail: &JobDetail) -> Result<(), Complaint> {
             .hint("starling run   submits another"));
     }
     if view.state == JobState::Stopped {
-        return Err(refused("it was stopped, and a job that was stopped never comes back")
-            .hint("starling run   submits another"));
+        return Err(refused("it is stopped")
+            .hint(format!("run `starling start {}` first", view.reference())));
     }
     Ok(())
 }

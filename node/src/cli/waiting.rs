@@ -76,7 +76,7 @@ fn held(why: &Why) -> Option<String> {
 }
 
 /// Why each node does not take it. How long one is silent is no news.
-fn reasons(why: &Why) -> Vec<String> {
+pub(crate) fn reasons(why: &Why) -> Vec<String> {
     if let Some(held) = held(why) {
         return vec![held];
     }

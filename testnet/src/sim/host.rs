@@ -152,7 +152,7 @@ impl Host {
             node: me,
             cluster: ClusterId::new([0; 32]),
             card,
-            lacks: Lacks::new(),
+            lacks: Lacks::default(),
             gpus: gpus(self.card.capacity.gpus),
             is_rescued: false,
             is_restored: false,

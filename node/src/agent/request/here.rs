@@ -27,7 +27,7 @@ pub(crate) struct Here {
     /// What people call it.
     pub(crate) name: String,
     /// The agent's own directory, which even a task of root has no business in.
-    data: PathBuf,
+    pub(super) data: PathBuf,
     /// Where its user's session is reached, if that is an ordinary user: this agent, and
     /// a service manager that starts what it is asked to outside of any task.
     session: Option<PathBuf>,
@@ -88,11 +88,11 @@ pub(crate) struct Flaw {
 }
 
 impl Flaw {
-    fn new(field: &str, what: impl Into<String>) -> Self {
+    pub(super) fn new(field: &str, what: impl Into<String>) -> Self {
         Self { word: word(field), what: what.into(), hint: None, is_hosts: false }
     }
 
-    fn hint(mut self, hint: impl Into<String>) -> Self {
+    pub(super) fn hint(mut self, hint: impl Into<String>) -> Self {
         self.hint = Some(hint.into());
         self
     }
@@ -110,7 +110,7 @@ impl Flaw {
     }
 
     /// A path that cannot be used.
-    fn path(field: &str, path: &str, error: &io::Error) -> Self {
+    pub(super) fn path(field: &str, path: &str, error: &io::Error) -> Self {
         if error.kind() == io::ErrorKind::NotFound {
             return Self::new(field, format!("there is no {path} on this node"))
                 .hint("paths are those of whichever node runs it: put it on each that may");
@@ -148,6 +148,7 @@ pub(super) async fn settle(
         }
         (Place::Container(_), Program::Process { .. }) => {}
     }
+    super::account::give(launch, &here.data);
     gpus(launch, of, here).await
 }
 
@@ -187,6 +188,9 @@ async fn of_container(
             (MountSpec::Bind { source: path, read_only, .. }, Mount::Bind { source, .. }) => {
                 let how = if *read_only { Use::Read } else { Use::Write };
                 *source = resolve("container.mounts", path, how, here).await?.0;
+                if wanted.options().propagate {
+                    super::sources::check_shared(source).await?;
+                }
             }
             (MountSpec::Tmpfs { bytes: None, .. }, Mount::Tmpfs { bytes, .. }) => {
                 *bytes = host::memory_bytes() / 2;
@@ -197,11 +201,11 @@ async fn of_container(
     let mut devices = Vec::new();
     for (wanted, device) in spec.devices.iter().zip(std::mem::take(&mut container.devices)) {
         for below in below(&wanted.source).await? {
-            let source = Path::new(&wanted.source).join(&below);
-            let source = open_to_jobs(&source, here).await?;
             // Joined with nothing, a path would end with a slash.
-            let at_top = below.as_os_str().is_empty();
-            let target = if at_top { device.target.clone() } else { device.target.join(&below) };
+            let join =
+                |path: &Path| path.components().chain(below.components()).collect::<PathBuf>();
+            let source = open_to_jobs(&join(&device.source), here).await?;
+            let target = join(&device.target);
             devices.push(Device { source, target, ..device });
         }
     }
@@ -253,10 +257,21 @@ async fn resolve(
 ) -> Result<(PathBuf, Metadata), Flaw> {
     let failed = |error| Flaw::path(field, path, &error);
     let (leads_to, found) = follow(path.into()).await.map_err(failed)?;
-    let own = here.private().any(|dir| leads_to.starts_with(dir) || dir.starts_with(&leads_to));
+    let how = (!found.file_type().is_socket()).then_some(how);
+    authorize((field, path), &leads_to, how, here)?;
+    Ok((leads_to, found))
+}
+
+/// Refuses a resolved path that needs `--trust-jobs`. `how` is none for a socket, which always does.
+pub(super) fn authorize(
+    (field, path): (&str, &str),
+    leads_to: &Path,
+    how: Option<Use>,
+    here: &Here,
+) -> Result<(), Flaw> {
+    let own = here.private().any(|dir| leads_to.starts_with(dir) || dir.starts_with(leads_to));
     // Whoever listens there takes orders from whoever may open it: Docker's, or this agent's.
-    let guarded =
-        leads_to.to_str().is_none_or(|text| is_guarded(text, how)) || found.file_type().is_socket();
+    let guarded = leads_to.to_str().zip(how).is_none_or(|(text, how)| is_guarded(text, how));
     if (own || guarded) && !here.trusts_jobs {
         return Err(if own {
             Flaw::guarded(field, path, "where this node keeps its own")
@@ -265,7 +280,7 @@ async fn resolve(
             Flaw::guarded(field, path, &what)
         });
     }
-    Ok((leads_to, found))
+    Ok(())
 }
 
 /// Where a path leads, and what is there.

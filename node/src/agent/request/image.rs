@@ -26,9 +26,7 @@ pub(super) struct Call {
     pub(super) stop_signal: Option<i32>,
 }
 
-/// What a job and its image say together. A directory that an image calls a volume is one of
-/// the container's own: what is written there goes with its other changes when it ends, as in
-/// a volume without a name that `docker run --rm` makes.
+/// What a job and its image say together.
 pub(super) fn call(task: &TaskSpec, spec: &ContainerSpec, image: &ImageConfig) -> Call {
     let or = |said: &Option<String>, images: &String| {
         said.clone().or_else(|| Some(images.clone()).filter(|text| !text.is_empty()))

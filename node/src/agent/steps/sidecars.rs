@@ -13,6 +13,7 @@ use starling_core::ledger::AllocationId;
 
 use super::super::machine::{self, UnderWay};
 use super::super::naming;
+use super::super::storage::Storage;
 use super::{Done, Running};
 
 /// The last start of each, by copy and name.
@@ -37,14 +38,24 @@ impl Running {
             .or_default()
             .insert(name.clone(), (start, under_way.clone()));
         let (doors, here) = (self.doors.clone(), self.here.clone());
+        let storage =
+            Storage::of(self.core.state(), doors.facts.node, &launch, (Some(&name), start));
         self.work.spawn(async move {
-            let end =
-                match machine::launch(doors, here, launch, (Some(&name), start), under_way).await {
-                    Input::Ended { end, .. } => Some(end),
-                    // This machine's fault: it is tried again here, where its copy is.
-                    Input::NotHere { end, .. } => Some(TaskEnd::Lost { reason: end.to_string() }),
-                    _started => None,
-                };
+            let end = match machine::launch(
+                doors,
+                here,
+                launch,
+                (Some(&name), start),
+                storage,
+                under_way,
+            )
+            .await
+            {
+                Input::Ended { end, .. } => Some(end),
+                // This machine's fault: it is tried again here, where its copy is.
+                Input::NotHere { end, .. } => Some(TaskEnd::Lost { reason: end.to_string() }),
+                _started => None,
+            };
             Done::Told(Box::new(Input::Sidecar { id, name, start, end }))
         });
     }

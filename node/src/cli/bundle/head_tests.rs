@@ -107,9 +107,24 @@ fn what_a_job_uses_of_its_node_is_known_to_be_left_behind() {
     assert!(process("a").left_behind().is_empty());
     let mut container = ContainerSpec::new(RootSpec::Path("/srv/root".into()), vec!["x".into()]);
     container.mounts = vec![
-        MountSpec::Bind { source: "/srv/data".into(), target: "/d".into(), read_only: true },
-        MountSpec::Volume { name: "v".into(), target: "/v".into(), read_only: false },
-        MountSpec::Tmpfs { target: "/t".into(), bytes: None, mode: None },
+        MountSpec::Bind {
+            source: "/srv/data".into(),
+            target: "/d".into(),
+            read_only: true,
+            options: Default::default(),
+        },
+        MountSpec::Volume {
+            name: "v".into(),
+            target: "/v".into(),
+            read_only: false,
+            options: Default::default(),
+        },
+        MountSpec::Tmpfs {
+            target: "/t".into(),
+            bytes: None,
+            mode: None,
+            options: Default::default(),
+        },
     ];
     let job = job("a", Program::Container(Box::new(container)));
     assert_eq!(job.left_behind(), ["/srv/data", "/srv/root", "volume v"]);

@@ -23,6 +23,7 @@ use crate::cli::container::ContainerArgs;
 use crate::cli::health::{HealthArgs, ReadyArgs};
 use crate::cli::job::{Outside, PlacementArgs, directory, priorities, ulimit, variable, variables};
 use crate::cli::listed::{self, Pair};
+use crate::cli::log_options::LogArgs;
 use crate::cli::resources::ResourceArgs;
 use crate::cli::times;
 
@@ -92,6 +93,8 @@ pub(crate) struct ChangeArgs {
     /// What asks it to end, like SIGINT
     #[arg(long, value_name = "SIGNAL", help_heading = "Process")]
     stop_signal: Option<String>,
+    #[command(flatten)]
+    log: LogArgs,
     /// Time between the stop signal and SIGKILL, like 10, 30s or 5m
     #[arg(long, alias = "stop-grace-period", value_name = "TIME", value_parser = times::parse,
         help_heading = "Process")]
@@ -145,6 +148,9 @@ impl ChangeArgs {
         task.env.extend(variables(env, outside.variable));
         self.resources.change(task)?;
         task.ulimits.extend(self.ulimit);
+        task.log = self.log.over(task.log);
+        // The agent finds this out again.
+        task.has_image_volumes = false;
         if let Some(signal) = self.stop_signal {
             task.stop_signal = Some(signal);
         }

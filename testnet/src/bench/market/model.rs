@@ -99,7 +99,7 @@ fn bidder(number: u32) -> Bidder {
     key[..4].copy_from_slice(&number.to_be_bytes());
     let place = Place { id: NodeId::new(key), name: String::new(), labels: Labels::new() };
     let ledger = Ledger::new(DEFAULT_ASK.times(ROOM), Vec::new());
-    Bidder::new(ledger, Trust::Withheld, Lacks::new(), place)
+    Bidder::new(ledger, Trust::Withheld, Lacks::default(), place)
 }
 
 /// One tender among bidders in the order of their keys; how many slots were claimed.

@@ -107,7 +107,7 @@ pub(in crate::sim) fn member(node: usize) -> (Key, Identity) {
     let (cluster, chain) = Chain::found(&key, 0);
     let capacity = DEFAULT_ASK.times(CORES as u32);
     let card = NodeCard { capacity, ..NodeCard::of(format!("h{node}"), chain) };
-    let (lacks, gpus) = (Lacks::new(), Vec::new());
+    let (lacks, gpus) = (Lacks::default(), Vec::new());
     let identity = Identity {
         node: key.id(),
         cluster,

@@ -1,0 +1,169 @@
+//! A replica's writable layer and anonymous volumes: their names and their lifetime.
+//!
+//! Both belong to the job's origin, so they survive `stop` and `start`. The layer is replaced when
+//! the task changes or on `restart`. Volumes are never deleted before the job is removed.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use gossip_core::codec;
+use gossip_core::container::{RootSpec, normalize_path};
+use gossip_core::id::{ContentHash, JobId, NodeId};
+use gossip_core::spec::TaskSpec;
+use gossip_core::state::State;
+use runtime::image::ImageConfig;
+use runtime::{Access, Changes, Layer, Mount, Place, TaskId};
+use starling_core::Core;
+use starling_core::effect::Launch;
+
+use super::{Doors, naming};
+
+/// The least time between two searches for storage of removed jobs.
+const COLLECT_INTERVAL: Duration = Duration::from_secs(2);
+
+/// What the cluster state says about the storage of one task.
+#[derive(Debug, Default)]
+pub(super) struct Storage {
+    owner: String,
+    replica: String,
+    /// None where the layer ends with the task.
+    revision: Option<TaskId>,
+    /// The replica's last task on this node. Format 20 agents kept the layer in its directory.
+    previous: Option<TaskId>,
+    /// Whether that task ran the same revision.
+    is_continued: bool,
+    /// Whether the replica ran on another node before.
+    pub(super) has_moved: bool,
+}
+
+impl Storage {
+    pub(super) fn of(
+        state: &State,
+        me: NodeId,
+        launch: &Launch,
+        (sidecar, start): (Option<&str>, u32),
+    ) -> Self {
+        if launch.task.run.container().is_none() {
+            return Self::default();
+        }
+        let slot = &launch.id.slot;
+        let last = state.last_run(slot);
+        let last_here = last.filter(|(node, _)| *node == me).map(|(_, outcome)| outcome);
+        let previous = match start.checked_sub(1) {
+            Some(before) => naming::part_id(&launch.id, sidecar, before),
+            None => last_here.and_then(|it| {
+                naming::task_name((it.epoch.tender, slot.index), sidecar, it.restarts)
+            }),
+        };
+        let elsewhere = state.claims(slot).any(|(node, _)| *node != me);
+        Self {
+            owner: launch.origin.to_string(),
+            replica: format!("{} {} {}", slot.group, slot.index, sidecar.unwrap_or_default()),
+            revision: revision(launch),
+            previous,
+            is_continued: start > 0 || last_here.is_some_and(|it| it.slot.job != slot.job),
+            has_moved: elsewhere || last.is_some_and(|(node, _)| node != me),
+        }
+    }
+
+    /// Adds the layer and the image's volumes to a launch, and names its anonymous volumes.
+    pub(super) fn apply(self, request: &mut runtime::Launch, task: &TaskSpec, image: &ImageConfig) {
+        let (Place::Container(container), Some(spec)) = (&mut request.place, task.run.container())
+        else {
+            return;
+        };
+        for (wanted, mount) in spec.mounts.iter().zip(&mut container.mounts) {
+            if let Mount::Volume { name, .. } = mount
+                && wanted.is_anonymous()
+            {
+                *name = self.name(&normalize_path(wanted.target()));
+            }
+        }
+        let declared = image_volumes(task, image);
+        container.mounts.extend(declared.iter().map(|target| Mount::Volume {
+            name: self.name(target),
+            target: target.into(),
+            access: Access::Write,
+        }));
+        let name = self.name("").parse().ok().filter(|_| container.changes == Changes::Disk);
+        // An inherited layer holds the data that now moves into the image's volumes.
+        let inherit = self.previous.filter(|_| self.is_continued || !declared.is_empty());
+        container.layer =
+            name.zip(self.revision).map(|(name, revision)| Layer { name, revision, inherit });
+    }
+
+    fn name(&self, target: &str) -> String {
+        format!("{}-{}", self.owner, short_hash(format!("{} {target}", self.replica).as_bytes()))
+    }
+}
+
+/// The volumes that an image declares and that none of the task's mounts replaces.
+pub(crate) fn image_volumes(task: &TaskSpec, image: &ImageConfig) -> BTreeSet<String> {
+    let is_kernels =
+        |path: &str| matches!(path.split('/').nth(1), Some("" | "proc" | "sys" | "dev"));
+    let is_open = |path: &str| task.run.container().is_some_and(|it| !it.has_mount_at(path));
+    image
+        .volumes
+        .iter()
+        .map(|it| normalize_path(it))
+        .filter(|it| is_open(it) && !is_kernels(it))
+        .collect()
+}
+
+/// Changes with what the container runs. Tasks of an array that never restart have none: their
+/// layers would pile up by the thousand.
+fn revision(launch: &Launch) -> Option<TaskId> {
+    let task = &launch.task;
+    if launch.is_batch && launch.count > 1 && task.restart.is_none() {
+        return None;
+    }
+    let it = task.run.container()?;
+    let root = match &it.root {
+        RootSpec::Image(image) => image.local_id()?.to_string(),
+        RootSpec::Path(path) => path.clone(),
+    };
+    // The node adds these for the ports and resources that it assigns.
+    let env: Vec<_> = task.env.iter().filter(|(name, _)| !name.starts_with("STARLING_")).collect();
+    let content = (root, &it.entrypoint, &it.argv, &it.user, env, launch.forced_updates);
+    short_hash(&codec::to_cbor(&content).ok()?).parse().ok()
+}
+
+fn short_hash(bytes: &[u8]) -> String {
+    ContentHash::of(bytes).to_string().chars().take(32).collect()
+}
+
+/// Deletes the storage of removed jobs until the agent stops.
+pub(super) async fn collect(doors: Doors) {
+    let mut changes = doors.agent.changes();
+    let forever = async {
+        loop {
+            if let Err(error) = collect_once(&doors).await {
+                tracing::warn!(%error, "cannot delete the storage of removed jobs");
+            }
+            tokio::time::sleep(COLLECT_INTERVAL).await;
+            if changes.changed().await.is_err() {
+                return;
+            }
+        }
+    };
+    doors.stop.run_until_cancelled(forever).await;
+}
+
+async fn collect_once(doors: &Doors) -> std::io::Result<()> {
+    let mut owners = doors.runtime.storage_owners().await?;
+    if owners.is_empty() {
+        return Ok(());
+    }
+    let removed = move |core: &Core, _| {
+        let active: BTreeSet<JobId> = core.allocations().keys().map(|id| id.slot.job).collect();
+        // An unknown job is not a removed one: the journal may still be catching up.
+        let is_removed = |job: &JobId| {
+            !active.contains(job) && core.state().job(job).is_some_and(|it| it.removed)
+        };
+        owners.retain(|owner| {
+            owner.parse().is_ok_and(|job| core.state().lineage(&job).iter().all(is_removed))
+        });
+        owners
+    };
+    doors.runtime.remove_storage(doors.agent.look(removed).await.unwrap_or_default()).await
+}
