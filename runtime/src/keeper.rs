@@ -41,6 +41,7 @@ use rustix::thread::set_name;
 
 use crate::adopt::Host;
 use crate::alone::{Alone, LOOK_EVERY};
+use crate::cgroup::Tree;
 use crate::order::{self, LOCK, SOCKET, TASKS};
 use crate::sandbox::Facts;
 use crate::supervisor::{self, Post, TAKEN, WAITING, supervise};
@@ -126,7 +127,10 @@ fn prepare(dir: &Path, every: Duration) -> io::Result<Option<Keeper>> {
     let signals = sys::signal_fd(&TAKEN)?;
     unlink_socket(&dir)?;
     supervisor::sweep(&tasks)?;
-    let tree = supervisor::tree(&dir);
+    let tree = Tree::for_keeper(dir.as_fd());
+    if let Some(Err(error)) = tree.as_ref().map(Tree::leave_systemd_unit) {
+        complain!("starling keeper: cannot leave the agent's cgroup: {}", order::chain(&error));
+    }
     if let Some(tree) = &tree
         && let Err(error) = supervisor::sweep_slots(tree)
     {

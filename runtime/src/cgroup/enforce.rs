@@ -90,7 +90,7 @@ impl Layout {
         self.unified.as_ref().filter(|v2| !matches!(v2.standing, Standing::Refused { .. }))
     }
 
-    fn limited(&self, controller: Controller) -> Enforcement {
+    pub(super) fn limited(&self, controller: Controller) -> Enforcement {
         let name = controller.name();
         let yes = |by, why| Enforcement { by: Some(by), why };
         let no = |why| Enforcement { by: None, why };

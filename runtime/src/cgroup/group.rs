@@ -125,6 +125,11 @@ impl Group {
         openat(&self.fd, file, flags | OFlags::CLOEXEC, Mode::empty())
     }
 
+    /// Whether the control file exists. A removed cgroup has none.
+    pub(super) fn has_file(&self, file: &str) -> bool {
+        rustix::fs::statat(&self.fd, file, AtFlags::empty()).is_ok()
+    }
+
     /// Writes one value.
     pub(super) fn write(&self, file: &str, value: &str) -> Result<(), CgroupError> {
         self.try_write(file, value).map_err(|errno| self.unwritten(file, value, errno))

@@ -1,13 +1,14 @@
 //! Which hierarchies this machine has, and where in them we may work.
 //!
-//! Probed once, by the keeper: whoever comes later must use the same answer, since
-//! v1 groups lie below the group that the keeper was started in, and a restarted
-//! agent may be started in another. So this is plain data that can be kept on disk.
+//! The agent probes it at start and saves it for the keeper; see `saved`.
 //!
 //! The rule for the base. v1: below our own group of each controller. v2: our own
 //! group when it was delegated to us, else, as root, `/starling` at the top. A
 //! group that is not ours to divide (a login session, another service) is left
 //! alone: its manager would not know of our groups and could undo them.
+//!
+//! Root never uses the cgroup of a systemd service, even a delegated one: systemd cannot
+//! restart a service whose cgroup still has controllers enabled for running tasks.
 //!
 //! The decision is a pure function of two texts and of what the directories say.
 
@@ -213,8 +214,9 @@ pub(super) fn plan(
     let mut legacy: Vec<Legacy> = Vec::new();
     for mount in mounts.iter().filter(|mount| mount.version == Version::V1) {
         let own = mount.controllers.first().and_then(|first| mounts::own_legacy(cgroup, *first));
-        let base = own.and_then(|own| mount.directory(own));
-        let base = base.filter(|base| look(base).is_some_and(|look| look.writable));
+        let top = own.filter(|own| root && is_service(own)).map(|_| "/");
+        let mut bases = top.into_iter().chain(own).filter_map(|group| mount.directory(group));
+        let base = bases.find(|base| look(base).is_some_and(|look| look.writable));
         let found =
             Legacy { controllers: mount.controllers.clone(), mount: mount.point.clone(), base };
         match legacy.iter_mut().find(|other| other.controllers == found.controllers) {
@@ -237,7 +239,11 @@ fn unified_at(
         standing,
         controllers: Controller::from_unified(controllers),
     };
+    let top = look(&mount.point).unwrap_or_default();
     for group in own.into_iter().flat_map(candidates) {
+        if root && top.writable && is_service(group) {
+            break;
+        }
         let Some(base) = mount.directory(group) else { continue };
         let Some(seen) = look(&base) else { continue };
         // The root of our cgroup namespace is all that we are shown of the machine.
@@ -246,7 +252,6 @@ fn unified_at(
             return found(Standing::Delegated { base }, &seen.controllers);
         }
     }
-    let top = look(&mount.point).unwrap_or_default();
     if root && top.writable {
         return found(Standing::Top, &top.controllers);
     }
@@ -257,6 +262,10 @@ fn unified_at(
          `systemd-run --user --scope -p Delegate=yes`, or as a service with Delegate=yes"
     };
     found(Standing::Refused { why: why.to_owned() }, "")
+}
+
+fn is_service(group: &str) -> bool {
+    group.ends_with(".service")
 }
 
 /// Groups that may be the base: above the leaf that an earlier start moved us to, or

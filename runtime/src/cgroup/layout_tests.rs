@@ -60,20 +60,24 @@ fn pure_v2() -> Machine {
 }
 
 #[test]
-fn on_a_v2_machine_root_works_in_a_delegated_service_or_at_the_top() {
+fn root_uses_a_delegated_scope_but_never_a_service() {
     let mut machine = pure_v2();
     let found = machine.layout().unified.expect("v2");
     assert_eq!(found.standing, Standing::Top);
     assert_eq!(machine.holds(), "cpu=2 memory=2 pids=2 io=2 cpuset=2 devices=2 tracked=2");
 
     machine.dirs.insert("/sys/fs/cgroup/system.slice/starling.service", ("wodi", ALL));
-    let base = PathBuf::from("/sys/fs/cgroup/system.slice/starling.service");
-    let delegated = Standing::Delegated { base };
-    assert_eq!(machine.layout().unified.expect("v2").standing, delegated);
-    // And again when an earlier start has moved us to the leaf.
-    machine.dirs.insert("/sys/fs/cgroup/system.slice/starling.service/agent", ("woi", ALL));
-    machine.cgroup = "0::/system.slice/starling.service/agent\n";
-    assert_eq!(machine.layout().unified.expect("v2").standing, delegated);
+    machine.dirs.insert("/sys/fs/cgroup/a.scope", ("wodi", ALL));
+    let scope = Standing::Delegated { base: "/sys/fs/cgroup/a.scope".into() };
+    for (cgroup, expected) in [
+        ("0::/system.slice/starling.service\n", &Standing::Top),
+        ("0::/system.slice/starling.service/agent\n", &Standing::Top),
+        ("0::/a.scope\n", &scope),
+        ("0::/a.scope/agent\n", &scope),
+    ] {
+        machine.cgroup = cgroup;
+        assert_eq!(machine.layout().unified.expect("v2").standing, *expected, "{cgroup}");
+    }
 }
 
 #[test]
@@ -171,6 +175,15 @@ fn on_a_v1_machine_groups_lie_below_our_own_of_each_controller() {
     machine.root = false;
     machine.dirs.values_mut().for_each(|dir| dir.0 = "");
     assert_eq!(machine.holds(), "");
+}
+
+#[test]
+fn root_leaves_a_v1_service_if_the_hierarchy_root_is_writable() {
+    let mut machine = systemd_v1();
+    machine.dirs.insert("/sys/fs/cgroup/memory", ("wo", ""));
+    let mut hierarchies = machine.layout().legacy.into_iter();
+    let memory = hierarchies.find(|v1| v1.controllers == [Controller::Memory]).expect("mounted");
+    assert_eq!(memory.base, Some(memory.mount));
 }
 
 const HYBRID: &str = "\

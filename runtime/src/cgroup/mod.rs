@@ -1,7 +1,7 @@
 //! Limits, measures and kills tasks through control groups, of either version.
 //!
 //! ```text
-//! Layout (probed once) ─▶ Tree `starling-TAG` ─▶ Slot ─▶ limit, usage, freeze, kill
+//! Layout (per start)   ─▶ Tree `starling-TAG` ─▶ Slot ─▶ limit, usage, freeze, kill
 //!   which hierarchies       one per runtime        one group in every
 //!   exist, what is ours     directory              hierarchy that is needed
 //! ```
@@ -22,6 +22,7 @@
 
 mod delegate;
 mod deserted;
+mod detach;
 mod enforce;
 mod group;
 mod kill;
@@ -29,6 +30,7 @@ mod layout;
 mod limits;
 mod mounts;
 mod rules;
+mod saved;
 mod settings;
 mod slot;
 mod tree;
@@ -113,6 +115,15 @@ pub enum CgroupError {
     /// There is no group to work with.
     #[error("there is no group of ours here; see Layout::enforces for the reason")]
     NoGroup,
+    /// A controller that the node advertises is no longer available.
+    #[error(
+        "cannot enforce {limit}: its cgroup controller became unavailable after the agent \
+         started; run `starling doctor` on this node"
+    )]
+    Unenforced {
+        /// The field of [`Limits`].
+        limit: &'static str,
+    },
     /// This machine has nothing to freeze a group with.
     #[error("neither a v2 group nor the v1 freezer is there to freeze {slot}")]
     NoFreezer {

@@ -125,6 +125,11 @@ impl Slot {
         Ok(slot)
     }
 
+    /// Whether another process has removed one of its cgroups.
+    pub(crate) fn was_removed(&self) -> bool {
+        self.members.iter().flatten().any(|member| !member.group.has_file("cgroup.procs"))
+    }
+
     /// Makes what tracks and measures; whether all of it is new.
     fn make_groups(&mut self) -> Result<bool, CgroupError> {
         let tracker = self.trunk.tracker().ok_or(CgroupError::NoGroup)?;

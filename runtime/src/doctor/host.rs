@@ -110,6 +110,10 @@ pub struct Unit {
     pub kill_mode: Option<String>,
     /// `Delegate=`, if it says so.
     pub delegate: Option<String>,
+    /// `DelegateSubgroup=`, if set.
+    pub delegate_subgroup: Option<String>,
+    /// Whether it starts at boot.
+    pub enabled: bool,
 }
 
 /// What was seen of a machine.

@@ -37,6 +37,7 @@ use serde::Serialize;
 pub use host::{Bridging, Ground, Host, Room, Storage, Switches, Unit};
 pub use limits::limits;
 pub use processes::processes;
+pub use service::logout_warning;
 pub use trials::{Trial, Trials};
 
 /// How something stands.

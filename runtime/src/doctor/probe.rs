@@ -25,6 +25,11 @@ const ENGINES: [(&str, &str); 5] = [
 ];
 
 impl Ground {
+    /// Whether the user's systemd instance keeps running after the last logout.
+    pub fn lingers(&self) -> bool {
+        Path::new("/var/lib/systemd/linger").join(&self.user).exists()
+    }
+
     /// Looks.
     pub fn probe() -> Self {
         let uid = geteuid().as_raw();
@@ -68,7 +73,9 @@ impl Host {
     /// need not exist; `agent` is the agent's process, if one runs here.
     pub fn probe(dir: &Path, agent: Option<u32>, trials: Trials) -> Self {
         let process = agent.map_or_else(|| "self".to_owned(), |pid| pid.to_string());
-        let layout = Layout::probe().unwrap_or_default();
+        // A running agent may have other cgroups than the shell that runs this check.
+        let in_use = agent.and_then(|_| Layout::in_use(&dir.join("run")));
+        let layout = in_use.unwrap_or_else(|| Layout::probe().unwrap_or_default());
         let ground = Ground::probe();
         Self {
             // Behind the trials, which may have had the kernel load what it has.
@@ -89,7 +96,7 @@ impl Host {
                 .duration_since(SystemTime::UNIX_EPOCH)
                 .map_or(0, |since| since.as_secs()),
             unit: unit(&process, &ground),
-            lingers: Path::new("/var/lib/systemd/linger").join(&ground.user).exists(),
+            lingers: ground.lingers(),
             engines: engines(&ground),
             layout,
             trials,
@@ -244,8 +251,12 @@ fn unit(process: &str, ground: &Ground) -> Option<Unit> {
         (!last.starts_with("user@")).then(|| last.to_owned())
     });
     let named = of_agent.unwrap_or_else(|| UNIT.to_owned());
-    let texts = unit_files(&named, &unit_dirs(ground));
-    (!texts.is_empty()).then(|| read_unit(&named, &texts))
+    let dirs = unit_dirs(ground);
+    let texts = unit_files(&named, &dirs);
+    // `systemctl enable` links the unit into a directory such as multi-user.target.wants.
+    let mut entries = dirs.iter().filter_map(|dir| fs::read_dir(dir).ok()).flatten().flatten();
+    let enabled = entries.any(|entry| entry.path().join(&named).is_symlink());
+    (!texts.is_empty()).then(|| Unit { enabled, ..read_unit(&named, &texts) })
 }
 
 fn unit_dirs(ground: &Ground) -> Vec<PathBuf> {

@@ -82,7 +82,7 @@ fn server() -> Host {
             writable: true,
         }),
         clock: 1_800_000_000,
-        unit: None,
+        unit: Some(Unit { name: "starling.service".to_owned(), enabled: true, ..Unit::default() }),
         lingers: false,
         engines: Vec::new(),
     }
@@ -108,6 +108,7 @@ fn desktop() -> Host {
     host.trials.mapped_mount = Trial::Untried("only an agent of root mounts so");
     host.bridging.refused = Some("the agent has no CAP_NET_ADMIN".to_owned());
     host.lingers = true;
+    host.unit = None;
     host
 }
 
@@ -336,19 +337,39 @@ fn places_that_lose_data_or_refuse_changes_are_named() {
 }
 
 #[test]
-fn a_unit_that_would_kill_its_tasks_is_told_what_to_add() {
-    let main = "[Unit]\nKillMode=none\n[Service]\n KillMode = control-group\nDelegate=yes\n";
-    let unit = service::read_unit("starling.service", &[main.to_owned()]);
-    assert_eq!(unit.kill_mode.as_deref(), Some("control-group"));
-    let mut host = server();
-    host.unit = Some(unit);
-    let found = said(&host, "systemd unit");
-    assert_eq!(found.state, State::Warn);
-    assert!(found.what.contains("a restart of the agent kills its tasks"), "{}", found.what);
-    let extra = "[Service]\nKillMode=process\n";
-    let both = [main.to_owned(), extra.to_owned()];
-    host.unit = Some(service::read_unit("starling.service", &both));
-    assert_eq!(said(&host, "systemd unit").state, State::Ok);
+fn a_users_unit_needs_settings_that_roots_does_not() {
+    let files = [
+        "[Unit]\nKillMode=process\n[Service]\n KillMode = control-group\n",
+        "[Service]\nKillMode=process\n",
+        "[Service]\nDelegate=yes\n",
+        "[Service]\nDelegateSubgroup=agent\n",
+    ]
+    .map(str::to_owned);
+    let finding = |host: Host, count: usize| {
+        let unit = Unit { enabled: true, ..service::read_unit("a.service", &files[..count]) };
+        said(&Host { unit: Some(unit), ..host }, "systemd unit")
+    };
+    for (count, setting) in [(1, "KillMode="), (2, "Delegate="), (3, "DelegateSubgroup=")] {
+        assert!(finding(desktop(), count).fix.is_some_and(|fix| fix.contains(setting)));
+        assert_eq!(finding(server(), count).state, State::Ok);
+    }
+    assert_eq!(finding(desktop(), 4).state, State::Ok);
+}
+
+#[test]
+fn a_missing_or_disabled_unit_is_a_warning() {
+    for unit in [None, Some(Unit::default())] {
+        assert_eq!(said(&Host { unit, ..server() }, "systemd unit").state, State::Warn);
+    }
+}
+
+#[test]
+fn logout_stops_only_an_agent_under_the_users_systemd() {
+    let mut host = desktop();
+    assert_eq!(logout_warning(&host.layout, &host.ground), None);
+    let base = "/sys/fs/cgroup/user.slice/user-1000.slice/user@1000.service/a.scope".into();
+    host.layout.unified = v2(Standing::Delegated { base }, &ALL);
+    assert!(logout_warning(&host.layout, &host.ground).is_some());
 }
 
 #[test]

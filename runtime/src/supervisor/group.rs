@@ -4,16 +4,15 @@
 //! Where the machine has none for us there is no slot, and all this does nothing.
 
 use std::collections::BTreeSet;
-use std::fs::File;
-use std::io::{self, Read, Write};
-use std::os::fd::{AsFd, BorrowedFd};
+use std::io;
+use std::os::fd::AsFd;
 
-use rustix::fs::{Mode, OFlags};
 use rustix::io::retry_on_intr;
 use rustix::process::{WaitOptions, waitpid};
-use serde::{Deserialize, Serialize};
 
-use crate::cgroup::{CgroupError, DeviceRule, Joining, Layout, Limits, Measure, Slot, Tree, Usage};
+use crate::cgroup::{
+    CgroupError, Controller, DeviceRule, Joining, Limits, Measure, Slot, Tree, Usage,
+};
 use crate::proc::{self, ProcessMark};
 use crate::sys::clone::{self, Birth};
 use crate::sys::{self, Fork};
@@ -22,60 +21,12 @@ use crate::sys::{self, Fork};
 /// may be a step ahead in each of its groups, of which v1 has most.
 const BURIALS: u32 = 16;
 
-/// Where the layout that all processes of a runtime use is kept.
-const LAYOUT: &str = "groups.json";
-
-/// Longest layout read: a dozen paths.
-const LAYOUT_BYTES: u64 = 64 << 10;
-
 /// Attempts to remove a group that somebody else may still come into.
 const REMOVALS: usize = 3;
 
-/// What this machine offered when it was first looked at in this boot.
-#[derive(Debug, Serialize, Deserialize)]
-struct Seen {
-    boot: String,
-    layout: Layout,
-}
-
-/// What the slots of a runtime's directory are below, if this machine has control
-/// groups for us. The tag is the directory's own number, and its file system's.
-///
-/// Whoever comes first in a boot decides where that is, for all who come later: some
-/// bases depend on where a process was started, and an agent may be started elsewhere.
+/// The cgroup tree of a runtime directory for an agent that is starting, if cgroups are usable.
 pub(crate) fn tree(dir: impl AsFd) -> Option<Tree> {
-    let stat = rustix::fs::fstat(&dir).ok()?;
-    let tag = format!("{:x}-{:x}", stat.st_dev, stat.st_ino);
-    let tree = Tree::open(&layout(dir.as_fd()).ok()?, &tag).ok()?;
-    (!tree.is_bare()).then_some(tree)
-}
-
-/// The layout that a runtime's processes use.
-pub(crate) fn layout(dir: BorrowedFd<'_>) -> io::Result<Layout> {
-    let boot = proc::boot_id()?;
-    if let Some(seen) = recall(dir).filter(|seen| seen.boot == boot) {
-        return Ok(seen.layout);
-    }
-    let layout = Layout::probe()?;
-    if let Err(error) = layout.settle() {
-        complain!("starling: our own processes stay where they are: {}", error);
-    }
-    let seen = Seen { boot, layout };
-    let text = serde_json::to_vec(&seen)?;
-    let unfinished = format!(".{LAYOUT}");
-    let flags = OFlags::WRONLY | OFlags::CREATE | OFlags::TRUNC | OFlags::CLOEXEC;
-    let file = rustix::fs::openat(dir, &unfinished, flags, Mode::RUSR | Mode::WUSR)?;
-    File::from(file).write_all(&text)?;
-    rustix::fs::renameat(dir, &unfinished, dir, LAYOUT)?;
-    Ok(seen.layout)
-}
-
-fn recall(dir: BorrowedFd<'_>) -> Option<Seen> {
-    let flags = OFlags::RDONLY | OFlags::CLOEXEC | OFlags::NOFOLLOW;
-    let file = rustix::fs::openat(dir, LAYOUT, flags, Mode::empty()).ok()?;
-    let mut text = Vec::new();
-    File::from(file).take(LAYOUT_BYTES).read_to_end(&mut text).ok()?;
-    serde_json::from_slice(&text).ok()
+    Tree::for_agent(dir.as_fd())
 }
 
 /// The name of a supervisor's slot.
@@ -143,6 +94,7 @@ pub(crate) fn try_birth(tree: &Tree) -> bool {
 #[derive(Debug, Default)]
 pub(super) struct Group {
     slot: Option<Slot>,
+    slot_name: String,
     /// What it is made of.
     tree: Option<Tree>,
     /// Whether processes can be born in one that is new.
@@ -154,12 +106,20 @@ pub(super) struct Group {
 impl Group {
     /// Makes the slot of a supervisor. `births` says whether [`try_birth`] went well.
     pub(super) fn new(tree: Option<&Tree>, births: bool, own: ProcessMark) -> Self {
-        let mut group = Self { slot: None, tree: tree.cloned(), births, is_stale: true };
-        group.make(&slot_name(own));
+        let mut group = Self {
+            slot: None,
+            slot_name: slot_name(own),
+            tree: tree.cloned(),
+            births,
+            is_stale: true,
+        };
+        group.make();
         group
     }
 
-    fn make(&mut self, name: &str) {
+    fn make(&mut self) {
+        self.slot = None;
+        let name = self.slot_name.as_str();
         let Some(tree) = &self.tree else { return };
         let mut made = Slot::make(tree, name);
         if made.is_err()
@@ -187,9 +147,7 @@ impl Group {
         if let Some(slot) = killed
             && slot.remove().is_ok_and(|removed| removed)
         {
-            let name = slot.name().to_owned();
-            self.slot = None;
-            self.make(&name);
+            self.make();
         }
         if let Some(slot) = &mut self.slot
             && self.is_stale
@@ -217,13 +175,32 @@ impl Group {
 
     /// Limits the next task.
     pub(super) fn fit(&mut self, limits: &Limits, measure: Measure) -> Result<(), CgroupError> {
+        // systemd removes the empty cgroups of a unit when the unit stops.
+        if self.slot.as_ref().is_none_or(Slot::was_removed) {
+            self.make();
+        }
         self.renew();
         self.is_stale = true;
-        let lacking = |source| CgroupError::Limits { source };
-        let Some(slot) = &mut self.slot else { return limits.insist(None).map_err(lacking) };
-        slot.measure(measure);
-        let missing = slot.limit(limits)?;
-        limits.insist(Some(&missing)).map_err(lacking)
+        let missing = match &mut self.slot {
+            Some(slot) => {
+                slot.measure(measure);
+                Some(slot.limit(limits)?)
+            }
+            None => None,
+        };
+        for (limit, is_set, controller) in [
+            ("memory_max", limits.memory_max.is_some(), Controller::Memory),
+            ("cpu_quota_milli", limits.cpu_quota_milli.is_some(), Controller::Cpu),
+            ("pids_max", limits.pids_max.is_some(), Controller::Pids),
+        ] {
+            if is_set
+                && missing.as_ref().is_none_or(|missing| missing.contains(&limit))
+                && self.tree.as_ref().is_some_and(|tree| tree.advertises(controller))
+            {
+                return Err(CgroupError::Unenforced { limit });
+            }
+        }
+        limits.insist(missing.as_deref()).map_err(|source| CgroupError::Limits { source })
     }
 
     /// What a later agent finds it by.
@@ -287,5 +264,42 @@ impl Group {
         }
         complain!("starling supervisor: a control group stays: something lives in it");
         false
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::cgroup::{Layout, Legacy};
+
+    fn fit_memory_limit(group: &mut Group) -> Result<(), CgroupError> {
+        group.fit(&Limits { memory_max: Some(32 << 20), ..Limits::default() }, Measure::Limited)
+    }
+
+    #[test]
+    fn an_advertised_limit_that_cannot_be_set_fails_the_start() {
+        let home = tempfile::tempdir().expect("a directory");
+        let (mount, base) = (home.path().to_owned(), Some(home.path().join("gone")));
+        let legacy = vec![Legacy { controllers: vec![Controller::Memory], mount, base }];
+        let tree = Tree::open(&Layout { legacy, ..Layout::default() }, "test").expect("a tree");
+        let own = ProcessMark::own().expect("this process");
+        let result = fit_memory_limit(&mut Group::new(Some(&tree), false, own));
+        assert!(matches!(result, Err(CgroupError::Unenforced { limit: "memory_max" })));
+        assert!(fit_memory_limit(&mut Group::new(None, false, own)).is_ok());
+    }
+
+    #[test]
+    fn a_slot_that_was_removed_while_idle_is_created_again() {
+        let home = tempfile::tempdir().expect("a directory");
+        let Some(tree) = tree(std::fs::File::open(home.path()).expect("opened")) else {
+            eprintln!("SKIPPED: this user has no cgroups");
+            return;
+        };
+        let own = ProcessMark::own().expect("this process");
+        let mut group = Group::new(Some(&tree), false, own);
+        assert!(bury(&tree, &slot_name(own)).expect("removed"));
+        fit_memory_limit(&mut group).expect("limited");
+        assert!(tree.slots().expect("listed").contains(&slot_name(own)));
+        assert!(group.remove() && tree.remove_if_empty().expect("removed"));
     }
 }
