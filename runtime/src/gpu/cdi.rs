@@ -174,6 +174,7 @@ fn gpus(mut devices: Devices) -> Vec<Gpu> {
         parts.device_nodes.extend(said.own.device_nodes.iter().cloned());
         parts.mounts.extend(said.own.mounts.iter().cloned());
         parts.hooks.extend(said.own.hooks.iter().cloned());
+        parts.additional_gids.extend(&said.own.additional_gids);
         let names = names.iter().flat_map(|name| [name.clone(), full(name)]).collect();
         let vendor = vendor.split('.').next().unwrap_or_default().to_owned();
         Gpu { id, names, vendor, parts }

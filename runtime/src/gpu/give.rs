@@ -2,21 +2,22 @@
 //! sees all of the machine's, the word which are its own.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 
 use super::parts::{Errand, File, Node, target_of};
 use super::soname::soname;
 use super::{Gpu, Gpus};
-use crate::container::{Access, Container, Device, Mount};
+use crate::container::{Access, Container, Device, IDS, Mount};
 use crate::launch::{Launch, Place};
 
 /// Where a container finds its driver's libraries by the names that programs know: NVIDIA's
 /// own images look there, too. A directory of its own, lest the path to it changes where
 /// anything else is found.
-const LIBRARIES: &str = "/usr/local/nvidia/lib64";
+pub(super) const LIBRARIES: &str = "/usr/local/nvidia/lib64";
 
 /// What says where libraries are.
-const LIBRARY_PATH: &str = "LD_LIBRARY_PATH";
+pub(super) const LIBRARY_PATH: &str = "LD_LIBRARY_PATH";
 
 /// What Docker tells a container of NVIDIA's GPUs; a description may say something else.
 const NVIDIA_VISIBLE: &str = "NVIDIA_VISIBLE_DEVICES";
@@ -55,9 +56,23 @@ impl Gpus {
             own.push(self.all.iter().find(|gpu| gpu.id == *id).ok_or_else(gone)?);
         }
         let variables = match &mut launch.place {
-            Place::Process(_) => self.visible(&own),
+            Place::Process(process) => {
+                process.groups.extend(device_groups(&own));
+                self.visible(&own)
+            }
             Place::Container(container) => {
                 let variables = to_container(&own, container)?;
+                // Larger ids do not exist in the container's user namespace.
+                let groups = device_groups(&own).into_iter().filter(|gid| *gid < IDS);
+                container.groups.extend(groups.map(|gid| gid.to_string()));
+                // A job that sets the search path chooses its CUDA driver itself.
+                if !said.contains_key(LIBRARY_PATH) {
+                    let mut hooks = own.iter().flat_map(|gpu| &gpu.parts.hooks);
+                    container.cuda_compat = hooks.find_map(|hook| match hook.errand() {
+                        Errand::CudaCompat(compat) => Some(compat),
+                        _ => None,
+                    });
+                }
                 if container.mounts.iter().any(|mount| mount.target().starts_with(LIBRARIES)) {
                     find_libraries(&mut launch.env);
                 }
@@ -83,6 +98,17 @@ impl Gpus {
         }
         variables
     }
+}
+
+/// The groups that give access to these GPUs: CDI's `additionalGids`, and the group of each device
+/// node that other users cannot open. Never root's group.
+fn device_groups(gpus: &[&Gpu]) -> BTreeSet<u32> {
+    let listed = gpus.iter().flat_map(|gpu| &gpu.parts.additional_gids).copied();
+    let owners = gpus.iter().flat_map(|gpu| &gpu.parts.device_nodes).filter_map(|node| {
+        let metadata = node.source().metadata().ok()?;
+        (metadata.mode() & 0o066 == 0o060).then_some(metadata.gid())
+    });
+    listed.chain(owners).filter(|gid| (1..u32::MAX).contains(gid)).collect()
 }
 
 /// What its driver calls it: by its UUID if that is known, else by its number.

@@ -29,6 +29,7 @@ fn machine(dir: &Path) -> Gpus {
         names: [at.to_string(), format!("GPU-{at}")].into(),
         vendor: "nvidia".to_owned(),
         parts: Parts {
+            additional_gids: vec![0, 44],
             env: vec!["NVIDIA_VISIBLE_DEVICES=void".to_owned(), "A=b=c".to_owned()],
             device_nodes: vec![node(&format!("gpu{at}")), node("ctl")],
             mounts: vec![
@@ -131,4 +132,17 @@ fn a_process_is_told_which_are_its_own_and_that_none_are() {
     assert_eq!(visible(&gpus, &ids).as_deref(), Some("GPU-1,GPU-0"));
     assert_eq!(visible(&gpus, &[]).as_deref(), Some(""));
     assert_eq!(visible(&Gpus::default(), &[]), None, "nothing is said where there is none");
+}
+
+#[test]
+fn tasks_join_the_groups_of_their_gpus_but_never_roots() {
+    let dir = tempfile::tempdir().expect("a directory");
+    let gpus = machine(dir.path());
+    for mut launch in [container(), Launch::new("t".parse().expect("an id"), ["true"])] {
+        gpus.give(&["/dev/gpu0".to_owned()], &mut launch, &BTreeMap::new()).expect("given");
+        match launch.place {
+            Place::Process(process) => assert_eq!(process.groups, [44]),
+            Place::Container(container) => assert_eq!(container.groups, ["44"]),
+        }
+    }
 }

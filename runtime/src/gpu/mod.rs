@@ -14,6 +14,7 @@
 //! by mounts (`parts`); others are left out, which the doctor says.
 
 mod cdi;
+mod compat;
 mod findings;
 mod give;
 mod nodes;
@@ -23,6 +24,7 @@ mod soname;
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 
+pub use compat::CudaCompat;
 pub use findings::findings;
 pub use give::Missing;
 use parts::Parts;

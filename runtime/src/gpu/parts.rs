@@ -4,7 +4,9 @@ use std::path::{Component, Path, PathBuf};
 
 use serde::Deserialize;
 
-/// Variables, nodes, files and hooks. What else there may be concerns no GPU.
+use super::CudaCompat;
+
+/// Variables, nodes, files, hooks and supplementary groups.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 pub(super) struct Parts {
@@ -13,6 +15,7 @@ pub(super) struct Parts {
     pub(super) device_nodes: Vec<Node>,
     pub(super) mounts: Vec<File>,
     pub(super) hooks: Vec<Hook>,
+    pub(super) additional_gids: Vec<u32>,
 }
 
 /// A device node.
@@ -53,6 +56,8 @@ pub(super) enum Errand<'a> {
     Links(Vec<(&'a str, &'a Path)>),
     /// Programs find the libraries that lie in these directories.
     Libraries(Vec<&'a Path>),
+    /// The image's CUDA driver replaces the host's if it is newer and compatible.
+    CudaCompat(CudaCompat),
     /// Nothing that a container of ours needs.
     Needless,
     /// Unknown.
@@ -86,9 +91,16 @@ impl Hook {
             "update-ldcache" | "create-soname-symlinks" => {
                 Errand::Libraries(values("--folder").into_iter().map(Path::new).collect())
             }
-            // Our directories are open already, no container makes device nodes, and images
-            // that bring a newer CUDA say themselves where it is.
-            "chmod" | "disable-device-node-modification" | "enable-cuda-compat" => Errand::Needless,
+            "enable-cuda-compat" => Errand::CudaCompat(CudaCompat::new(
+                values("--cuda-compat-container-root").pop(),
+                values("--host-driver-version").pop(),
+                values("--host-cuda-version").pop(),
+            )),
+            // Our directories are open already, and no container makes device nodes. The profile
+            // only hides GPUs from EGL and Vulkan whose device nodes the container lacks anyway.
+            "chmod" | "disable-device-node-modification" | "update-application-profile" => {
+                Errand::Needless
+            }
             _ => Errand::Strange,
         }
     }
@@ -146,6 +158,11 @@ mod tests {
             ),
             ("nvidia-cdi-hook chmod --mode 755 --path /dev/dri", Errand::Needless),
             ("nvidia-ctk hook make-coffee", Errand::Strange),
+            ("nvidia-cdi-hook update-application-profile", Errand::Needless),
+            (
+                "nvidia-cdi-hook enable-cuda-compat --host-driver-version=535.54.03",
+                Errand::CudaCompat(CudaCompat::new(None, Some("535.54.03"), None)),
+            ),
             ("x", Errand::Strange),
         ] {
             assert_eq!(hook(words).errand(), errand, "{words}");
