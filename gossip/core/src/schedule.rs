@@ -6,7 +6,8 @@
 //! Must never: ask this machine for the time or its time zones. The zones are compiled in.
 
 use croner::Cron;
-use croner::parser::{CronParser, Seconds, Year};
+use croner::errors::CronError;
+use croner::parser::{CronParser, FixedTimeRule, Seconds, Year};
 use jiff::tz::{TimeZone, TimeZoneDatabase};
 use jiff::{Timestamp, ZonedDateTime};
 use serde::{Deserialize, Serialize};
@@ -41,6 +42,10 @@ pub struct Schedule {
     /// Since when it holds, by the clock of the node that took it: nothing was due before.
     #[serde(default)]
     pub since: WallTime,
+    /// Whether the fields follow Vixie cron instead of croner's defaults. Schedules stored without
+    /// this flag keep their run times, on which old and new agents must agree.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub vixie: bool,
 }
 
 fn utc() -> String {
@@ -59,12 +64,15 @@ pub struct RunOf {
 impl Schedule {
     /// That rule, from whenever it is taken on.
     pub fn new(cron: String, time_zone: Option<String>) -> Self {
-        Self { cron, time_zone: time_zone.unwrap_or_else(utc), since: WallTime(0) }
+        let time_zone = time_zone.unwrap_or_else(utc);
+        // Older agents decline a job with the flag, so it is set only where it matters.
+        let vixie = cron.len() <= TEXT_MAX && dialects_differ(&cron, &time_zone);
+        Self { cron, time_zone, since: WallTime(0), vixie }
     }
 
     /// Whether it comes due at the same moments.
     pub fn is_like(&self, other: &Self) -> bool {
-        (&self.cron, &self.time_zone) == (&other.cron, &other.time_zone)
+        (&self.cron, &self.time_zone, self.vixie) == (&other.cron, &other.time_zone, other.vixie)
     }
 
     /// Whether it never comes due, as it should.
@@ -76,8 +84,7 @@ impl Schedule {
         if self.cron.len() > TEXT_MAX || self.time_zone.len() > TEXT_MAX {
             return Err("it is too long".to_owned());
         }
-        let parser = CronParser::builder().seconds(Seconds::Optional).year(Year::Disallowed);
-        let cron = parser.build().parse(&self.cron);
+        let cron = if self.vixie { parse_vixie(&self.cron) } else { parse_legacy(&self.cron) };
         let cron = cron.map_err(|bad| format!("{:?} is no schedule: {bad}", self.cron))?;
         let zone = TimeZoneDatabase::bundled().get(&self.time_zone);
         let zone =
@@ -135,6 +142,36 @@ impl JobSpec {
         let stamp = if self.run_of.is_some() { STAMP_LENGTH } else { 0 };
         self.name.get(..self.name.len().saturating_sub(stamp)).unwrap_or(&self.name)
     }
+}
+
+fn parse_legacy(text: &str) -> Result<Cron, CronError> {
+    CronParser::builder().seconds(Seconds::Optional).year(Year::Disallowed).build().parse(text)
+}
+
+/// Vixie cron treats a field as a wildcard if it starts with `*`. A wildcard day field means that
+/// both day fields must match. A time without wildcards runs exactly once when the clocks change.
+fn parse_vixie(text: &str) -> Result<Cron, CronError> {
+    let wildcards: Vec<_> = text.split_whitespace().map(|it| it.starts_with(['*', '/'])).collect();
+    // A nickname such as `@daily` is the same in both dialects.
+    let [time @ .., day, _month, weekday] = wildcards.as_slice() else { return parse_legacy(text) };
+    let rule = if time.contains(&true) { FixedTimeRule::NoWildcard } else { FixedTimeRule::All };
+    CronParser::builder()
+        .seconds(Seconds::Optional)
+        .year(Year::Disallowed)
+        .sloppy_ranges(true)
+        .dom_and_dow(*day || *weekday)
+        .fixed_time_rule(rule)
+        .build()
+        .parse(text)
+}
+
+fn dialects_differ(text: &str, time_zone: &str) -> bool {
+    let Ok(vixie) = parse_vixie(text) else { return false };
+    let Ok(legacy) = parse_legacy(text) else { return true };
+    let mut day_fields = text.split_whitespace().rev().step_by(2).take(2);
+    let days_differ = day_fields.all(|field| field != "*" && field != "?")
+        && vixie.pattern.matches_dom_and_dow() != legacy.pattern.matches_dom_and_dow();
+    days_differ || (time_zone != "UTC" && vixie.determine_job_type() != legacy.determine_job_type())
 }
 
 fn zoned(at: WallTime, zone: TimeZone) -> Option<ZonedDateTime> {
@@ -249,5 +286,48 @@ mod tests {
         spec.name = "x".repeat(NAME_LENGTH_MAX);
         assert!(schedule.run(job, &spec, at("2026-12-24T03:00:00Z")).check().is_ok());
         assert_eq!(schedule.last(at("2026-12-23T12:00:00Z")), None, "that was before it");
+    }
+
+    #[test]
+    fn new_schedules_follow_vixie_cron() {
+        for (cron, zone, from, next) in [
+            // 02:30 does not exist in spring, and exists twice in autumn.
+            ("30 2,14 28 3 *", "Europe/Berlin", "2027-03-28T00:00:00Z", "2027-03-28T01:00:00Z"),
+            ("30 2,14 * * *", "Europe/Berlin", "2027-10-31T00:30:00Z", "2027-10-31T13:30:00Z"),
+            ("0 0 1-7 * */7", "UTC", "2026-12-28T00:00:00Z", "2027-01-03T00:00:00Z"),
+            ("0 0 1-7 * 0", "UTC", "2026-12-28T00:00:00Z", "2027-01-01T00:00:00Z"),
+            ("0/15 * * * *", "UTC", "2026-12-28T00:01:00Z", "2026-12-28T00:15:00Z"),
+        ] {
+            let (schedule, next) = (of(cron, zone), at(next));
+            assert_eq!(schedule.next(at(from)), Some(next), "{cron}");
+            assert_eq!(schedule.last(WallTime(next.0 + 5000)), Some(next), "{cron}");
+        }
+        let autumn = of("30 2,14 * * *", "Europe/Berlin");
+        assert_eq!(autumn.last(at("2027-10-31T01:31:00Z")), Some(at("2027-10-31T00:30:00Z")));
+    }
+
+    #[test]
+    fn stored_schedules_keep_their_run_times() {
+        let fields = std::collections::BTreeMap::from([("cron", "0 0 1-7 * */7")]);
+        let bytes = crate::codec::to_cbor(&fields).expect("encoded");
+        let stored: Schedule = crate::codec::from_cbor(&bytes).expect("decoded");
+        assert_eq!(stored.next(at("2026-12-28T00:00:00Z")), Some(at("2027-01-01T00:00:00Z")));
+    }
+
+    #[test]
+    fn only_schedules_that_older_agents_would_misread_raise_the_spec_version() {
+        let version = |cron: &str, zone: &str| {
+            let task = TaskSpec::of(Program::process(vec!["true".to_owned()], None));
+            let mut spec = JobSpec::of_task("backup".to_owned(), JobKind::Batch, 1, task);
+            spec.schedule = Some(Box::new(of(cron, zone)));
+            JobSpec::from_blob(&spec.to_blob().expect("encoded").1).expect("decoded").version
+        };
+        for cron in ["@daily", "30 2 * * *", "*/5 * * * *", "0 0 */2 * *", "0 9 * * MON-FRI"] {
+            assert!(version(cron, "Europe/Berlin") <= 20, "{cron}");
+        }
+        assert!(version("30 2,14 * * *", "UTC") <= 20);
+        for cron in ["30 2,14 * * *", "0 0 1-7 * */7", "0/15 * * * *"] {
+            assert!(version(cron, "Europe/Berlin") > 20, "{cron}");
+        }
     }
 }
