@@ -4,10 +4,11 @@
 //! it needs.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use axum::body::Body;
 use axum::extract::State;
-use axum::http::header;
+use axum::http::{HeaderMap, StatusCode, header};
 use axum::response::{IntoResponse, Response};
 use bytes::Bytes;
 use futures::stream;
@@ -17,8 +18,13 @@ use tokio::sync::broadcast::Receiver;
 use tokio::sync::broadcast::error::RecvError;
 use tokio_util::sync::CancellationToken;
 
-use super::answer::Query;
+use super::answer::{Query, Refused};
+use super::types::Complaint;
 use crate::agent::Doors;
+
+/// An idle stream gets a comment this often, so that proxies keep the connection open.
+const KEEP_ALIVE_INTERVAL: Duration = Duration::from_secs(15);
+const KEEP_ALIVE: &[u8] = b": keep-alive\n\n";
 
 #[derive(Debug, Deserialize)]
 pub(super) struct EventQuery {
@@ -30,15 +36,36 @@ pub(super) struct EventQuery {
 /// `GET /v1/events`.
 pub(super) async fn events(
     State(doors): State<Doors>,
-    Query(query): Query<EventQuery>,
-) -> Response {
-    let body = feed(doors.events.follow(), &query, doors.stop.clone());
-    ([(header::CONTENT_TYPE, "text/event-stream")], body).into_response()
+    Query(mut query): Query<EventQuery>,
+    headers: HeaderMap,
+) -> Result<Response, Refused> {
+    let (past, live) = doors.events.follow();
+    let newest = past.last().map_or(0, |event| event.number);
+    // A client reconnects with its original URL, so the header overrides `since`.
+    query.since = resume_after(&headers, newest)?.or(query.since);
+    let body = feed((past, live), &query, KEEP_ALIVE_INTERVAL, doors.stop.clone());
+    let headers =
+        [(header::CONTENT_TYPE, "text/event-stream"), (header::CACHE_CONTROL, "no-cache")];
+    Ok((headers, body).into_response())
+}
+
+/// Reads `Last-Event-ID`. An id above `newest` predates an agent restart, so all events are new.
+fn resume_after(headers: &HeaderMap, newest: u64) -> Result<Option<u64>, Refused> {
+    let Some(value) = headers.get("last-event-id").filter(|value| !value.is_empty()) else {
+        return Ok(None);
+    };
+    let id = value.to_str().ok().and_then(|text| text.parse::<u64>().ok()).ok_or_else(|| {
+        let complaint = Complaint::new("bad_request", "Last-Event-ID is not an event number")
+            .hint("send the `id` of the last event received, or omit the header");
+        Refused::new(StatusCode::BAD_REQUEST, complaint)
+    })?;
+    Ok(Some(if id > newest { 0 } else { id }))
 }
 
 fn feed(
     (past, live): (Vec<Arc<Event>>, Receiver<Arc<Event>>),
     query: &EventQuery,
+    keep_alive: Duration,
     stop: CancellationToken,
 ) -> Body {
     let since = query.since.unwrap_or(0);
@@ -49,13 +76,14 @@ fn feed(
     let lines = gone.into_iter().chain(past.map(|event| line(&event)));
     let first = stream::iter(lines.map(|line| Ok::<_, std::io::Error>(Bytes::from(line))));
     if query.follow {
-        let rest = stream::unfold((live, stop), |(mut live, stop)| async move {
+        let rest = stream::unfold((live, stop), move |(mut live, stop)| async move {
             let bytes = tokio::select! {
                 event = live.recv() => match event {
                     Ok(event) => Bytes::from(line(&event)),
                     Err(RecvError::Lagged(count)) => Bytes::from(missed(count)),
                     Err(RecvError::Closed) => return None,
                 },
+                () = tokio::time::sleep(keep_alive) => Bytes::from_static(KEEP_ALIVE),
                 () = stop.cancelled() => return None,
             };
             Some((Ok(bytes), (live, stop)))
@@ -88,9 +116,19 @@ mod tests {
         let event = |number| Arc::new(Event { number, at: Default::default(), what: what() });
         let (writer, live) = tokio::sync::broadcast::channel(1);
         let query = EventQuery { follow: true, since: Some(2) };
-        let body = feed((vec![event(5)], live), &query, CancellationToken::new());
+        let body =
+            feed((vec![event(5)], live), &query, KEEP_ALIVE_INTERVAL, CancellationToken::new());
         (6..=9).for_each(move |number| _ = writer.send(event(number)));
         let read = axum::body::to_bytes(body, 4096).await.expect("ends");
         assert_eq!(read, [missed(2), line(&event(5)), missed(3), line(&event(9))].concat());
+    }
+
+    #[tokio::test]
+    async fn an_idle_stream_gets_comments() {
+        let (_writer, live) = tokio::sync::broadcast::channel(1);
+        let query = EventQuery { follow: true, since: None };
+        let body = feed((Vec::new(), live), &query, Duration::ZERO, CancellationToken::new());
+        let first = futures::StreamExt::next(&mut body.into_data_stream()).await;
+        assert!(first.expect("still open").expect("readable").starts_with(b":"));
     }
 }
