@@ -2,9 +2,10 @@
 
 use std::collections::BTreeMap;
 use std::fs;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::LazyLock;
 use std::thread;
+use std::time::{Duration, Instant};
 
 use gossip_core::limits::LimitKind;
 use runtime::cgroup::Layout;
@@ -14,14 +15,24 @@ use runtime::gpu::{self, Gpus};
 use starling_core::gpus::Gpu;
 use starling_core::stock::PRESSURE_USUAL;
 
+use crate::systemd;
+
 /// Kept back for the host itself, as a part of its memory.
 const MEMORY_KEPT_PERCENT: u64 = 10;
 
 /// What is offered where the host does not say how much memory it has.
 const MEMORY_UNKNOWN: u64 = 512 << 20;
 
-/// A start asks for these three times, and each look takes milliseconds.
-static LAYOUT: LazyLock<Layout> = LazyLock::new(|| Layout::probe().unwrap_or_default());
+/// NVIDIA's unit that writes the CDI file at boot, and how long a starting agent waits for it.
+const CDI_UNIT: &str = "nvidia-cdi-refresh.service";
+const CDI_TIMEOUT: Duration = Duration::from_secs(15);
+const CDI_POLL_INTERVAL: Duration = Duration::from_millis(250);
+
+/// How often, and for how long after its start, the agent looks for more GPUs.
+const GPU_SCAN_INTERVAL: Duration = Duration::from_secs(5);
+const GPU_SCAN_PERIOD: Duration = Duration::from_secs(600);
+
+/// Probed once, because a start needs it several times.
 static GROUND: LazyLock<Ground> = LazyLock::new(Ground::probe);
 
 /// All cores this process may use, in thousandths.
@@ -41,8 +52,43 @@ pub(super) fn memory_bytes() -> u64 {
     total / 100 * (100 - MEMORY_KEPT_PERCENT)
 }
 
-/// The GPUs to offer: none where this is no agent of root, which alone gives out devices.
+/// The GPUs to offer at start. Waits for a pending CDI file, so that tasks that restart after a
+/// boot get the driver's libraries.
 pub(super) async fn gpus(directories: Vec<PathBuf>) -> Gpus {
+    if systemd::is_booted() && Path::new("/usr/bin/nvidia-ctk").exists() {
+        let written = async {
+            while systemd::property(Some(CDI_UNIT), "Job").await.is_ok_and(|job| !job.is_empty()) {
+                tokio::time::sleep(CDI_POLL_INTERVAL).await;
+            }
+        };
+        if tokio::time::timeout(CDI_TIMEOUT, written).await.is_err() {
+            tracing::warn!(unit = CDI_UNIT, "starting before the CDI file has been refreshed");
+        }
+    }
+    scan_gpus(directories).await
+}
+
+/// Returns true as soon as a GPU appears or gets new names, and false after the scan period.
+pub(super) async fn gpus_added(known: &Gpus, directories: &[PathBuf]) -> bool {
+    let deadline = Instant::now() + GPU_SCAN_PERIOD;
+    while Instant::now() < deadline {
+        tokio::time::sleep(GPU_SCAN_INTERVAL).await;
+        let found = scan_gpus(directories.to_vec()).await;
+        // While a CDI file is being replaced, the scan falls back to the device nodes.
+        if known.described && !found.described {
+            continue;
+        }
+        for new in &found.all {
+            if !known.all.iter().any(|old| old.id == new.id && old.names == new.names) {
+                return true;
+            }
+        }
+    }
+    false
+}
+
+/// The GPUs to offer: none where this is no agent of root, which alone gives out devices.
+async fn scan_gpus(directories: Vec<PathBuf>) -> Gpus {
     let look = move || {
         let mut gpus = Gpus::find(&directories);
         if !rustix::process::geteuid().is_root() {
@@ -69,10 +115,15 @@ pub(super) fn processors() -> Vec<u32> {
     runtime::cgroup::processors(&show_processors()).collect()
 }
 
+/// The cgroup layout that applies to tasks. Call it after opening the runtime.
+pub(super) fn cgroup_layout(data: &Path) -> Layout {
+    Layout::in_use(&data.join("run")).unwrap_or_else(|| Layout::probe().unwrap_or_default())
+}
+
 /// What of the finer limits this host has no controller for, each with the reason. Whether
 /// the kernel has each file is seen when a task starts.
-pub(super) fn lacks() -> BTreeMap<LimitKind, String> {
-    let held = LAYOUT.enforces();
+pub(super) fn lacks(layout: &Layout) -> BTreeMap<LimitKind, String> {
+    let held = layout.enforces();
     let kinds = [
         (LimitKind::High, held.memory_high()),
         (LimitKind::Cpuset, held.cpuset),
@@ -93,19 +144,30 @@ const LIMITS: [&str; 4] = ["cpu limit", "memory limit", "pids limit", "tracking"
 
 /// What this host cannot enforce of a job's limits, and what its tasks can do to the
 /// agent, each in a sentence.
-pub(super) fn warnings() -> Vec<String> {
+pub(super) fn warnings(layout: &Layout) -> Vec<String> {
     let open = doctor::processes(&runtime::Facts::probe(), &GROUND);
     let open = open.into_iter().filter(|finding| finding.state != State::Ok);
-    unenforced().into_iter().chain(open).map(|finding| finding.what).collect()
+    let mut warnings: Vec<_> =
+        unenforced(layout).into_iter().chain(open).map(|finding| finding.what).collect();
+    let is_limited = |layout: &Layout| layout.enforces().memory.holds();
+    if !is_limited(layout) && Layout::probe().is_ok_and(|probed| is_limited(&probed)) {
+        warnings.push(
+            "tasks do not use the cgroups available to this agent; run `starling down \
+             --stop-tasks` and start it again to switch"
+                .to_owned(),
+        );
+    }
+    warnings.extend(doctor::logout_warning(layout, &GROUND).filter(|_| !GROUND.lingers()));
+    warnings
 }
 
 /// Whether CPU, memory and number of processes of each task are held to their limits.
-pub(super) fn enforces_limits() -> bool {
-    unenforced().iter().all(|finding| finding.name == "tracking")
+pub(super) fn enforces_limits(layout: &Layout) -> bool {
+    unenforced(layout).iter().all(|finding| finding.name == "tracking")
 }
 
-fn unenforced() -> Vec<Finding> {
-    let mut found = doctor::limits(&LAYOUT, &GROUND);
+fn unenforced(layout: &Layout) -> Vec<Finding> {
+    let mut found = doctor::limits(layout, &GROUND);
     found.retain(|finding| finding.state != State::Ok && LIMITS.contains(&finding.name));
     found
 }

@@ -17,6 +17,7 @@ use crate::api::types::{Complaint, DownRequest, Status};
 use crate::cli::client::{Client, Patience};
 use crate::cli::errors::Failed;
 use crate::cli::output::{Format, Output};
+use crate::cli::service;
 
 /// How long the process may take to end after it said that all is done.
 const END_TIME_MAX: Duration = Duration::from_secs(15);
@@ -41,9 +42,16 @@ pub(crate) async fn run(
     data: Option<&Path>,
     out: Output,
 ) -> Result<u8, Failed> {
+    let has_service = data
+        .zip(client.door().local())
+        .is_some_and(|(data, socket)| service::check_supported(data, socket).is_ok());
     let answer = match client.get("/v1/status").await {
         Ok(answer) => answer,
         Err(failed) if failed.code() == Some("unreachable") && gone(client) => {
+            if has_service {
+                // systemd may be about to restart an agent that failed.
+                service::stop().await?;
+            }
             if args.stop_tasks && data.is_some_and(keeper_lives) {
                 return Err(Complaint::new("tasks_left", "the agent is gone, but not its tasks")
                     .because("without it nobody can stop them; their keeper still runs")
@@ -60,10 +68,31 @@ pub(crate) async fn run(
         Err(failed) => return Err(failed),
     };
     let status: Status = answer.parse()?;
+    stop_agent(client, &status, DownRequest { stop_tasks: args.stop_tasks }).await?;
+    if has_service {
+        service::stop().await?;
+        if service::is_enabled().await {
+            out.note("the agent starts again at boot; `starling service uninstall` prevents that");
+        }
+    }
+    let tasks = if args.stop_tasks { "its tasks ended" } else { "its tasks go on" };
+    match out.format {
+        Format::Json => out.json(br#"{"running":false}"#)?,
+        Format::Quiet => {}
+        Format::Human => out.line(&format!("{} is down; {tasks}", status.name))?,
+    }
+    Ok(0)
+}
+
+/// Asks the agent to exit, and waits for its process if that is on this host.
+pub(super) async fn stop_agent(
+    client: &mut Client,
+    status: &Status,
+    request: DownRequest,
+) -> Result<(), Failed> {
     // Another host's process cannot be watched from here: its word has to do.
     let is_here = client.door().local().is_some();
     let process = if is_here { Process::of(status.pid) } else { Process::Gone };
-    let request = DownRequest { stop_tasks: args.stop_tasks };
     match client.post("/v1/down", &request, Patience::Unlimited).await {
         Ok(_done) => {}
         // It may be gone before its answer was read.
@@ -83,13 +112,7 @@ pub(crate) async fn run(
         .hint(format!("kill {}   its tasks go on", status.pid))
         .into());
     }
-    let tasks = if args.stop_tasks { "its tasks ended" } else { "its tasks go on" };
-    match out.format {
-        Format::Json => out.json(br#"{"running":false}"#)?,
-        Format::Quiet => {}
-        Format::Human => out.line(&format!("{} is down; {tasks}", status.name))?,
-    }
-    Ok(0)
+    Ok(())
 }
 
 /// Whether a keeper of this data directory holds its lock; it outlives the agent with the tasks.

@@ -103,6 +103,11 @@ impl Places {
     }
 }
 
+/// Whether these are root's default locations, which the systemd service uses.
+pub(super) fn are_system_defaults(data: &Path, socket: &Path) -> bool {
+    data == Path::new(SYSTEM_DATA) && socket == Path::new(SYSTEM_SOCKET)
+}
+
 fn absolute(path: &Path) -> Result<PathBuf, Complaint> {
     std::path::absolute(path).map_err(|error| {
         Complaint::new("usage", format!("{:?} cannot be a path", path.display().to_string()))

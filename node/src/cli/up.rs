@@ -23,7 +23,8 @@ use crate::cli::errors::Failed;
 use crate::cli::output::{Format, Output};
 use crate::cli::paths::Places;
 use crate::cli::settings::Settings;
-use crate::cli::{block_on, daemon, token};
+use crate::cli::{block_on, daemon, service, token};
+use crate::systemd;
 
 /// What the agent logs if nothing else is said. What looks for members on the network names each
 /// that it finds, and each interface that it cannot look on; and what relays warns of members that
@@ -92,6 +93,9 @@ pub(crate) struct UpArgs {
     /// Stay in the foreground instead of starting a daemon
     #[arg(long)]
     foreground: bool,
+    /// Start a plain daemon instead of installing and starting the systemd service
+    #[arg(long)]
+    no_service: bool,
 }
 
 /// The flags of `join`.
@@ -108,6 +112,9 @@ pub(crate) struct JoinArgs {
     /// Stay in the foreground instead of starting a daemon
     #[arg(long)]
     foreground: bool,
+    /// Start a plain daemon instead of installing and starting the systemd service
+    #[arg(long)]
+    no_service: bool,
 }
 
 /// The flags of the hidden `agent-start`, which `daemon` runs.
@@ -169,8 +176,8 @@ impl HostArgs {
 
 /// `starling up`.
 pub(crate) fn up(args: UpArgs, places: &Places, out: Output) -> Result<u8, Failed> {
-    let UpArgs { host, new, foreground } = args;
-    let start = Start { host, new, foreground, purpose: Purpose::Found };
+    let UpArgs { host, new, foreground, no_service } = args;
+    let start = Start { host, new, foreground, no_service, purpose: Purpose::Found };
     start.run(places, out, |_status| Ok("already runs"))
 }
 
@@ -185,7 +192,13 @@ pub(crate) fn join(args: JoinArgs, places: &Places, out: Output) -> Result<u8, F
     }
     let cluster = token.invitation.cluster;
     let purpose = Purpose::Join(text);
-    let start = Start { host: args.host, new: args.new, foreground: args.foreground, purpose };
+    let start = Start {
+        host: args.host,
+        new: args.new,
+        foreground: args.foreground,
+        no_service: args.no_service,
+        purpose,
+    };
     start.run(places, out, |status| {
         if let Some(removed) = &status.removed {
             let new = if removed.whom.id == status.node { "--new " } else { "" };
@@ -223,6 +236,7 @@ struct Start {
     host: HostArgs,
     new: bool,
     foreground: bool,
+    no_service: bool,
     purpose: Purpose,
 }
 
@@ -235,6 +249,8 @@ impl Start {
     ) -> Result<u8, Failed> {
         let said = self.host.settings();
         let some_said = !said.is_empty();
+        let mut use_service =
+            !self.no_service && service::check_supported(&places.data, &places.socket).is_ok();
         if let Some((answer, status)) = block_on(running(places))? {
             let word = runs_already(&status)?;
             if self.foreground || self.new {
@@ -246,6 +262,9 @@ impl Start {
             if let Purpose::Join(token) = &self.purpose {
                 seek(token, places, out);
             }
+            if use_service && block_on(async { Ok(service::is_missing().await) })? {
+                out.note("the agent will not start at boot; run `starling service install`");
+            }
             return tell(out, &answer, &status, word).map(|()| 0);
         }
         let settings = said.or(Settings::load(&places.data)?);
@@ -254,9 +273,25 @@ impl Start {
         if self.foreground {
             return foreground(options, some_said.then_some(settings));
         }
-        daemon::start(&options, places)?;
-        if some_said && let Err(error) = settings.save(&places.data) {
-            out.warn(&format!("the settings are not remembered for the next start: {error}"));
+        let unchanged = !some_said && !self.new && matches!(options.purpose, Purpose::Found);
+        if !(use_service && unchanged && block_on(service::resume(places, out))?) {
+            if use_service {
+                // A unit that is waiting to restart would compete for the data directory.
+                block_on(async { Ok(service::stop().await?) })?;
+            }
+            daemon::start(&options, places)?;
+            if some_said && let Err(error) = settings.save(&places.data) {
+                out.warn(&format!("the settings are not remembered for the next start: {error}"));
+                // The service would run with the previous settings.
+                use_service = false;
+            }
+            if use_service && let Err(failed) = block_on(service::install(places, out)) {
+                if block_on(running(places))?.is_none() {
+                    return Err(failed);
+                }
+                out.warn("warning: the agent runs as a plain daemon, not as starling.service:");
+                failed.report(Format::Human.failures());
+            }
         }
         let Some((answer, status)) = block_on(running(places))? else {
             return Err(Complaint::new("start", "the agent was ready, and is gone")
@@ -265,6 +300,9 @@ impl Start {
         };
         let joined = matches!(options.purpose, Purpose::Join(_));
         tell(out, &answer, &status, if joined { "joined" } else { "is up" })?;
+        if !use_service && systemd::is_booted() {
+            out.note("note: this agent is not a systemd service and will not survive a reboot");
+        }
         if !joined && status.view.known <= 1 {
             out.note("next: starling invite   makes a token, with which other hosts join");
         }
@@ -300,7 +338,7 @@ pub(crate) fn agent_start(args: StartArgs, places: &Places) -> Result<u8, Failed
     foreground(options, None)
 }
 
-fn foreground(options: Options, remember: Option<Settings>) -> Result<u8, Failed> {
+fn foreground(mut options: Options, remember: Option<Settings>) -> Result<u8, Failed> {
     let filter = tracing_subscriber::EnvFilter::try_from_env("STARLING_LOG")
         .unwrap_or_else(|_unset| tracing_subscriber::EnvFilter::new(FILTER));
     // Refused only if somebody else set the logger up already.
@@ -319,6 +357,11 @@ fn foreground(options: Options, remember: Option<Settings>) -> Result<u8, Failed
         }
     }
     runtime::share_heaps();
+    if options.ready.is_none() {
+        options.ready = systemd::readiness_pipe().map_err(|error| {
+            Complaint::new("start", "cannot set up the notification to systemd").because(error)
+        })?;
+    }
     // A second one even on a single core: gossip goes on beside a long step of the agent's.
     let workers = std::thread::available_parallelism().map_or(2, |cores| cores.get().max(2));
     let runtime =
@@ -333,7 +376,7 @@ fn foreground(options: Options, remember: Option<Settings>) -> Result<u8, Failed
 }
 
 /// The agent that answers in these places, if one does.
-async fn running(places: &Places) -> Result<Option<(Answer, Status)>, Failed> {
+pub(super) async fn running(places: &Places) -> Result<Option<(Answer, Status)>, Failed> {
     let until = Instant::now() + DYING_FOR;
     loop {
         match look(places).await {

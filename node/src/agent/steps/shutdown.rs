@@ -1,0 +1,80 @@
+//! Stops the tasks when the host shuts down, each with its own stop signal and grace period.
+//!
+//! This is not a drain, which would move services away from their volumes. The node keeps its
+//! allocations. After the boot the agent finds that the tasks have exited, and restarts them.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use runtime::{ControlError, Event, Runtime, TaskId};
+use tokio::sync::mpsc::Receiver;
+
+use super::Running;
+use crate::agent::naming;
+use crate::systemd;
+
+/// Time for a task to exit after the SIGKILL that ends its grace period.
+const KILL_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// Time for the agent to exit after the last task.
+const EXIT_TIMEOUT: Duration = Duration::from_secs(30);
+
+/// The tasks to stop, with their grace periods.
+#[derive(Debug, Default)]
+pub(super) struct Shutdown {
+    main: Vec<(TaskId, Duration)>,
+    sidecars: Vec<(TaskId, Duration)>,
+}
+
+impl Shutdown {
+    pub(super) fn plan(agent: &Running) -> Self {
+        let mut plan = Self::default();
+        for (id, allocation) in agent.core.allocations() {
+            let task = agent.starts.get(id).and_then(|start| naming::task_id(id, *start));
+            plan.main.extend(task.map(|task| (task, Duration::from_millis(allocation.grace_ms()))));
+            plan.sidecars.extend(allocation.sidecars.iter().filter_map(|(name, sidecar)| {
+                let (start, _) = agent.sidecars.get(id)?.get(name)?;
+                let task = naming::part_id(id, Some(name.as_str()), *start)?;
+                Some((task, Duration::from_millis(sidecar.grace_ms())))
+            }));
+        }
+        plan
+    }
+
+    /// Stops the main tasks, then the sidecars, and waits for them.
+    pub(super) async fn run(self, runtime: &Runtime, mut events: Receiver<Event>) {
+        for tasks in [self.main, self.sidecars] {
+            let Some(grace) = tasks.iter().map(|(_, grace)| *grace).max() else { continue };
+            tracing::info!(count = tasks.len(), "the host is shutting down; stopping tasks");
+            systemd::extend_stop_timeout(grace + KILL_TIMEOUT + EXIT_TIMEOUT);
+            let stopped = stop_and_wait(tasks, runtime, &mut events);
+            if tokio::time::timeout(grace + KILL_TIMEOUT, stopped).await.is_err() {
+                tracing::warn!("some tasks are still running after their grace period");
+            }
+        }
+    }
+}
+
+async fn stop_and_wait(
+    tasks: Vec<(TaskId, Duration)>,
+    runtime: &Runtime,
+    events: &mut Receiver<Event>,
+) {
+    let mut pending = BTreeSet::new();
+    for (task, grace) in tasks {
+        match runtime.stop(&task, grace).await {
+            Ok(()) => {
+                pending.insert(task);
+            }
+            Err(ControlError::Unknown { .. } | ControlError::NotRunning { .. }) => {}
+            Err(error) => tracing::warn!(%task, %error, "cannot stop the task"),
+        }
+    }
+    while !pending.is_empty()
+        && let Some(event) = events.recv().await
+    {
+        if let Event::Ended { id, .. } = event {
+            pending.remove(&id);
+        }
+    }
+}
