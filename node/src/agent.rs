@@ -243,6 +243,7 @@ async fn start_behind(
     let (known, over) = known_tasks(&gossip, node);
     let (runtime, over) = open_runtime(&options.data, over).await?;
     let support = probe(&runtime.runtime).await;
+    let cgroups = host::cgroup_layout(&options.data);
     let gpus = host::gpus(options.cdi.clone()).await;
     let capacity = Resources {
         cpu_milli: options.capacity_cpu_milli.unwrap_or_else(host::cpu_milli),
@@ -253,7 +254,7 @@ async fn start_behind(
         addresses: gossip.addresses.clone(),
         capacity,
         version: env!("CARGO_PKG_VERSION").to_owned(),
-        enforces_limits: host::enforces_limits(),
+        enforces_limits: host::enforces_limits(&cgroups),
         trusts_jobs: options.trust_jobs,
         disk_bytes: images::offered_disk(&options.data),
         // The core goes on with the labels that it had, and all else that was said of it.
@@ -264,7 +265,7 @@ async fn start_behind(
         cluster: gossip.cluster,
         card,
         lacks: Lacks {
-            limits: host::lacks(),
+            limits: host::lacks(&cgroups),
             containers: support.no_containers,
             user_namespaces: support.no_user_namespaces,
         },
@@ -276,7 +277,8 @@ async fn start_behind(
         let copy = copy.display();
         format!("its journal was damaged; other members said what was in it. {copy} can go")
     });
-    let warnings = host::warnings().into_iter().chain(gpus.flaws.iter().cloned()).chain(damage);
+    let warnings =
+        host::warnings(&cgroups).into_iter().chain(gpus.flaws.iter().cloned()).chain(damage);
     let warnings = warnings.collect();
     // Whose they are is known only once others have said what this host wrote.
     let in_sight = if gossip.is_rescued { &[][..] } else { &runtime.found };

@@ -13,6 +13,7 @@ mod cli;
 mod demo;
 mod remote;
 mod session;
+mod systemd;
 
 use std::path::Path;
 use std::process::ExitCode;

@@ -216,3 +216,34 @@ fn a_description_that_cannot_be_read_is_named_and_stops_nothing() {
     assert!(told.code == 125 && told.err.contains("driver is not there"), "{told:?}");
     assert!(told.err.contains("\n hint: "), "{told:?}");
 }
+
+#[test]
+fn a_process_can_open_a_gpu_that_only_its_group_may_open() {
+    use std::os::unix::fs::{PermissionsExt as _, chown};
+    if !image::possible() {
+        return;
+    }
+    let host = Host::new("h1");
+    let cdi = describe(&host, 1);
+    let device = cdi.join("gpu0");
+    chown(&device, None, Some(4242)).expect("group changed");
+    fs::set_permissions(&device, fs::Permissions::from_mode(0o660)).expect("mode changed");
+    with(&host, &cdi, &["up"]).ok();
+    host.run(&["run", "--gpus", "1", "--exec", "--", "cat", text(&device)]).ok();
+    assert_eq!(host.run(&["run", "--exec", "--", "cat", text(&device)]).code, 1);
+}
+
+#[test]
+fn gpus_that_are_described_after_the_agent_started_are_offered() {
+    if !image::possible() {
+        return;
+    }
+    let host = Host::new("h1");
+    with(&host, &describe(&host, 0), &["up"]).ok();
+    describe(&host, 2);
+    until("the node offers both GPUs", || {
+        // The API is unavailable for a moment while the agent reloads.
+        serde_json::from_str::<serde_json::Value>(&host.run(&["status", "--json"]).out)
+            .is_ok_and(|status| status["capacity"]["gpus"] == 2)
+    });
+}

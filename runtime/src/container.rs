@@ -62,6 +62,9 @@ pub struct Container {
     pub init: Init,
     /// Which clocks it has.
     pub clocks: Clocks,
+    /// Set with NVIDIA GPUs. The agent applies it once the image's layers are known.
+    #[serde(skip)]
+    pub cuda_compat: Option<crate::gpu::CudaCompat>,
     /// Size of `/dev/shm`.
     pub shm_bytes: u64,
     /// Options of `mounts`, by target.
@@ -108,6 +111,7 @@ impl Container {
             sysctls: BTreeMap::new(),
             init: Init::Program,
             clocks: Clocks::Host,
+            cuda_compat: None,
             shm_bytes: SHM_BYTES,
             mount_options: BTreeMap::new(),
             groups: Vec::new(),

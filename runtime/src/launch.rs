@@ -166,6 +166,9 @@ pub enum Hold {
 pub struct Process {
     /// Whom it runs as; the agent's own user when none is given.
     pub user: Option<User>,
+    /// Supplementary groups. They apply only together with `user`.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub groups: Vec<u32>,
     /// Directories of the host it must not see into, whatever its user may. Its own
     /// scratch directory stays open to it.
     pub hidden: Vec<PathBuf>,

@@ -155,6 +155,7 @@ impl Loans {
             Place::Container(container) => {
                 matches!(container.root, Root::Tar(_))
                     || container.layer.is_some()
+                    || container.cuda_compat.is_some()
                     || self.needs_copies(container)
             }
             Place::Process(process) => process.files.is_some(),
@@ -174,6 +175,9 @@ impl Loans {
             },
         };
         let root = self.files(container)?;
+        if let Some(compat) = container.cuda_compat.take() {
+            compat.apply(&container.root, &mut launch.env);
+        }
         let bridge = wanted(&id, container);
         let mut lent = self.lent.lock().unwrap_or_else(PoisonError::into_inner);
         let layer = container.layer.as_ref().map(|it| it.name.clone());

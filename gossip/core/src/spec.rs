@@ -395,6 +395,7 @@ impl JobSpec {
             (self.on_loss == OnLoss::NeverTwice, LEASE_VERSION),
             (self.update.canaries.is_some(), CANARY_VERSION),
             (self.schedule.as_ref().is_some_and(|it| it.is_never()), NEVER_VERSION),
+            (self.schedule.as_ref().is_some_and(|it| it.vixie), DOCKER_VERSION),
             (self.gang, GANG_VERSION),
             (self.resumes.is_some(), DOCKER_VERSION),
             (self.quota.is_some(), QUOTA_VERSION),

@@ -8,6 +8,7 @@
 mod appends;
 mod checks;
 mod hearing;
+mod shutdown;
 mod sidecars;
 mod tasks;
 
@@ -36,6 +37,7 @@ use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
+use self::shutdown::Shutdown;
 use super::clock::Asleep;
 use super::fetch::Shares;
 use super::flaws::Flaws;
@@ -50,7 +52,7 @@ use super::storage::{self, Storage};
 use super::unsent::Unsent;
 use super::{Ready, machine, naming};
 use crate::api::types::Complaint;
-use crate::{api, remote};
+use crate::{api, remote, systemd};
 
 /// How soon a full queue is tried again.
 const BUSY_RETRY: Duration = Duration::from_millis(5);
@@ -150,6 +152,8 @@ enum Done {
     Checked(checks::Asked, Answer),
     /// An ended task's output is gone.
     Removed,
+    /// The host has GPUs that the ledger lacks.
+    GpusAdded,
     /// Nothing more.
     Nothing,
 }
@@ -239,6 +243,10 @@ impl Running {
         doors.tasks.spawn(storage::collect(doors.clone()));
         doors.tasks.spawn(images::keep(doors.clone()));
         doors.tasks.spawn(images::tell_stock(doors.clone(), stock));
+        let here = running.here.clone();
+        running.work.spawn(async move {
+            if here.gpus_added().await { Done::GpusAdded } else { Done::Nothing }
+        });
         running.forget_tasks(running.over_by(&effects), &BTreeSet::new());
         running.perform(effects);
         running
@@ -296,7 +304,8 @@ impl Running {
                 let _ = std::fs::remove_file(self.doors.facts.data.join(super::RESTORED));
             }
         };
-        self.close(ended.is_ok()).await;
+        let shutdown = systemd::is_shutting_down().await.then(|| Shutdown::plan(&self));
+        self.close(ended.is_ok(), shutdown).await;
         ended
     }
 
@@ -447,7 +456,12 @@ impl Running {
                 self.removals -= 1;
                 Vec::new()
             }
-            Ok(Done::Nothing) => Vec::new(),
+            Ok(Done::GpusAdded) if self.down.is_none() => {
+                tracing::info!("found new GPUs; reloading the agent");
+                self.begins_anew = true;
+                self.question(Question::Down(How::TasksStay, oneshot::channel().0))
+            }
+            Ok(Done::GpusAdded | Done::Nothing) => Vec::new(),
             // A check of a task that ended.
             Err(error) if error.is_cancelled() => Vec::new(),
             Err(error) => {
@@ -505,7 +519,7 @@ impl Running {
     }
 
     /// Closes the doors, then everything behind them.
-    async fn close(self, orderly: bool) {
+    async fn close(self, orderly: bool, shutdown: Option<Shutdown>) {
         let Self { gossip, runtime, doors, work, down, down_too, socket_path, .. } = self;
         // The local door goes first, so that whoever waits for it to vanish sees it vanish.
         if let Err(error) = std::fs::remove_file(&socket_path) {
@@ -513,6 +527,9 @@ impl Running {
         }
         drop(work);
         gossip.shut_down().await;
+        if let Some(shutdown) = shutdown {
+            shutdown.run(&runtime, self.runtime_events).await;
+        }
         // It stays as long as a task does, and is started again when it is needed.
         runtime.stop_keeper();
         if let Some((_, done, _)) = down {

@@ -8,6 +8,7 @@ use axum::extract::rejection::JsonRejection;
 use axum::http::StatusCode;
 use axum::{Extension, Json};
 use gossip_core::id::JobId;
+use gossip_core::limits::TaskLimits;
 use gossip_core::moment::WallTime;
 use gossip_core::spec::{JobKind, JobSpec, OnLoss};
 use serde::Deserialize;
@@ -129,6 +130,7 @@ pub(super) async fn submit(
             move |core: &Core, _| core.vetted(&job, &said).is_ok_and(|it| it.is_pinned());
         notices.extend(doors.agent.look(is_pinned).await?.then(|| PINNED.to_owned()));
     }
+    notices.extend(unenforced_limits(&doors, &spec).await?);
     let ask = Ask::SubmitOnce { job, spec: Box::new(spec), nowhere_else };
     let reply = doors.agent.ask(ask, ack).await?;
     let accepted = accepted(&doors, reply, name).await?;
@@ -179,9 +181,34 @@ pub(super) async fn update(
         let (durable, on) = (Durable::Local, vec![doors.facts.name.clone()]);
         return Ok((StatusCode::OK, Json(Accepted { job, name, durable, on, notices })));
     }
+    notices.extend(unenforced_limits(&doors, &spec).await?);
     let reply = doors.agent.ask(Ask::Update { job, spec: Box::new(spec), over }, ack).await?;
     let accepted = accepted(&doors, reply, name).await?;
     Ok((StatusCode::ACCEPTED, Json(Accepted { notices, ..accepted })))
+}
+
+/// Names the eligible nodes that would run the job without its CPU, memory or process limit.
+async fn unenforced_limits(doors: &Doors, spec: &JobSpec) -> Result<Option<String>, Refused> {
+    let is_limited =
+        |it: &TaskLimits| it.cpu_milli.is_some() || it.memory_bytes.is_some() || it.pids.is_some();
+    let groups: Vec<_> = spec
+        .groups
+        .iter()
+        .filter(|group| group.tasks.iter().any(|it| is_limited(&it.limits)))
+        .cloned()
+        .collect();
+    if groups.is_empty() {
+        return Ok(None);
+    }
+    let names = move |core: &Core, _| {
+        let nodes = core.state().nodes().filter(|(node, card)| {
+            !card.enforces_limits && groups.iter().any(|it| it.may_be_on(node, card))
+        });
+        nodes.map(|(_, card)| card.name.as_str()).collect::<Vec<_>>().join(", ")
+    };
+    let names = doors.agent.look(names).await?;
+    Ok((!names.is_empty())
+        .then(|| format!("limits are not fully enforced on {names}; run `starling doctor` there")))
 }
 
 /// A job stored by a format 20 agent lacks `has_image_volumes`. Adding it must not replace replicas

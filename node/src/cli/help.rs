@@ -18,7 +18,21 @@ const GROUPS: [(&str, &[&str]); 5] = [
     ("Running tasks", &["exec", "cp", "attach", "kill", "pause", "stats", "top"]),
     ("Images", &["image", "bundle"]),
     ("Cluster", &["status", "events", "quota", "invite", "login", "node"]),
-    ("This host", &["up", "join", "down", "backup", "restore", "agent", "doctor", "demo"]),
+    (
+        "This host",
+        &[
+            "up",
+            "join",
+            "down",
+            "service",
+            "backup",
+            "restore",
+            "agent",
+            "doctor",
+            "demo",
+            "completions",
+        ],
+    ),
 ];
 
 /// Gives the command its help.
@@ -37,7 +51,7 @@ fn text(command: &Command) -> String {
         for name in names {
             let about = command.find_subcommand(name).and_then(Command::get_about);
             let about = about.map(ToString::to_string).unwrap_or_default();
-            let _infallible = writeln!(text, "  {name:<10}{about}");
+            let _infallible = writeln!(text, "  {name:<13}{about}");
         }
     }
     text
@@ -69,7 +83,7 @@ mod tests {
     #[test]
     fn the_top_help_fits_one_screen() {
         let help = command().render_help().to_string();
-        assert!(help.lines().count() <= 56, "{} lines\n{help}", help.lines().count());
+        assert!(help.lines().count() <= 58, "{} lines\n{help}", help.lines().count());
         assert!(help.lines().all(|line| line.chars().count() <= 100), "{help}");
     }
 }

@@ -31,6 +31,11 @@ impl Recipe<'_> {
 
     /// Writes the archive into a directory that it makes; answers the archive and the id.
     pub(crate) fn make(&self, dir: &Path) -> (PathBuf, String) {
+        self.make_over(dir, &image::make)
+    }
+
+    /// The same with another lowest layer.
+    pub(crate) fn make_over(&self, dir: &Path, base: &dyn Fn(&Path)) -> (PathBuf, String) {
         let stage = dir.join("stage");
         fs::create_dir_all(&stage).expect("a directory");
         let mut layers = Vec::new();
@@ -42,7 +47,7 @@ impl Recipe<'_> {
             fs::remove_dir_all(&tree).expect("removed");
             layers.push(name);
         };
-        layer(&image::make);
+        layer(base);
         layer(&|tree| {
             fs::create_dir_all(tree.join("srv")).expect("a directory");
             fs::write(tree.join("srv/noise"), noise(self.motd, self.noise)).expect("written");

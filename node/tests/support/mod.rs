@@ -5,6 +5,7 @@
 //! state the test left it in.
 
 pub(crate) mod archive;
+pub(crate) mod busybox;
 pub(crate) mod disk;
 pub(crate) mod image;
 pub(crate) mod layers;
@@ -95,6 +96,16 @@ impl Host {
     /// Runs it to its end.
     pub(crate) fn run(&self, words: &[&str]) -> Told {
         self.command(words).output().expect("the binary runs").into()
+    }
+
+    /// Runs a command line whose words contain no spaces.
+    pub(crate) fn line(&self, words: &str) -> Told {
+        self.run(&words.split_whitespace().collect::<Vec<_>>())
+    }
+
+    /// The same, followed by `sh -c SCRIPT`.
+    pub(crate) fn sh(&self, words: &str, script: &str) -> Told {
+        self.run(&words.split_whitespace().chain(["sh", "-c", script]).collect::<Vec<_>>())
     }
 
     /// Founds a cluster, or comes back.

@@ -135,7 +135,7 @@ fn of_process(launch: &Launch, process: &Process, facts: &Facts) -> Result<Vec<S
             let lacks = "only a runtime of root runs tasks of other users";
             return Err(PlanFlaw::new("process.user", Problem::Machine { lacks }));
         }
-        steps.push(Step::Become(user));
+        steps.push(Step::Become(user, process.groups.clone()));
     }
     steps.push(Step::NoNewPrivileges);
     if facts.uid != 0 {

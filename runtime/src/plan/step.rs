@@ -304,8 +304,8 @@ pub enum Step {
     FindUser(String),
     /// Becomes that user of a container, with at most these powers.
     BecomeFound(CapabilitySet),
-    /// Becomes a user of the host, with no groups but its own.
-    Become(User),
+    /// Becomes a user of the host, with these supplementary groups.
+    Become(User, Vec<u32>),
     /// Cannot gain privileges by executing a file.
     NoNewPrivileges,
     /// Cannot see into these directories of the host.
@@ -465,7 +465,10 @@ impl fmt::Display for Step {
             Self::Reaper => f.write_str("leave a reaper as the first process"),
             Self::FindUser(user) => write!(f, "find the user {user:?}"),
             Self::BecomeFound(caps) => write!(f, "become that user with {caps}"),
-            Self::Become(user) => write!(f, "run as {}:{}", user.uid, user.gid),
+            Self::Become(user, groups) => {
+                write!(f, "run as {}:{}", user.uid, user.gid)?;
+                groups.iter().try_for_each(|gid| write!(f, ",{gid}"))
+            }
             Self::NoNewPrivileges => f.write_str("renounce new privileges"),
             Self::Hide(paths) => {
                 f.write_str("renounce")?;

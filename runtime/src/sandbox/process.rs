@@ -41,7 +41,7 @@ enum Act {
     Directory(CString),
     Limit(Resource, u64, u64),
     Score(String),
-    Become(User),
+    Become(User, Vec<Gid>),
     NoNewPrivileges,
     Hide(Fence),
     Execute(Program),
@@ -118,7 +118,9 @@ fn prepare(step: &Step, order: &Order<'_>) -> Result<Act, Failure> {
             Act::Limit(resource, limit.soft, limit.hard)
         }
         Step::Score(score) => Act::Score(score.to_string()),
-        Step::Become(user) => Act::Become(*user),
+        Step::Become(user, groups) => {
+            Act::Become(*user, groups.iter().copied().map(Gid::from_raw).collect())
+        }
         Step::NoNewPrivileges => Act::NoNewPrivileges,
         Step::Apart => Act::Hide(Fence::around(&[]).map_err(unfenced)?),
         Step::Hide(paths) => {
@@ -171,7 +173,7 @@ fn perform(order: &Order<'_>, act: &Act, birth: Birth) -> Result<(), Errno> {
             let file = rustix::fs::open(c"/proc/self/oom_score_adj", flags, Mode::empty())?;
             rustix::io::write(file, score.as_bytes()).map(drop)
         }
-        Act::Become(user) => become_user(*user),
+        Act::Become(user, groups) => become_user(*user, groups),
         Act::NoNewPrivileges => set_no_new_privs(true),
         Act::Hide(fence) => fence.restrict(),
         Act::Execute(program) => Err(program.execute()),
@@ -190,13 +192,13 @@ pub(super) fn begin_session() -> Result<(), Errno> {
     Ok(())
 }
 
-fn become_user(user: User) -> Result<(), Errno> {
+fn become_user(user: User, groups: &[Gid]) -> Result<(), Errno> {
     // -1 means "leave as it is" to the kernel; nobody may ask for that.
     if user.uid == u32::MAX || user.gid == u32::MAX {
         return Err(Errno::INVAL);
     }
     let (uid, gid) = (Uid::from_raw(user.uid), Gid::from_raw(user.gid));
-    set_thread_groups(&[])?;
+    set_thread_groups(groups)?;
     set_thread_res_gid(gid, gid, gid)?;
     set_thread_res_uid(uid, uid, uid)
 }

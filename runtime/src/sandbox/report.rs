@@ -97,7 +97,7 @@ fn fault(step: &Step, errno: i32) -> StartFault {
             _ => StartFault::NotExecutable,
         },
         Step::Scratch | Step::Directory(_) => StartFault::Directory,
-        Step::FindUser(_) | Step::BecomeFound(_) | Step::Become(_) => StartFault::User,
+        Step::FindUser(_) | Step::BecomeFound(_) | Step::Become(..) => StartFault::User,
         _ => StartFault::System,
     }
 }

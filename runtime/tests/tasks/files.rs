@@ -39,7 +39,7 @@ fn pack(dir: &Path) -> Vec<u8> {
 }
 
 fn with_files(launch: Launch, files: Digest, user: Option<User>) -> Launch {
-    let place = Place::Process(Process { user, hidden: Vec::new(), files: Some(files) });
+    let place = Place::Process(Process { user, files: Some(files), ..Process::default() });
     Launch { place, ..launch }
 }
 

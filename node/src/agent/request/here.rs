@@ -57,6 +57,11 @@ impl Here {
         Self { gpus: Arc::new(gpus), cdi, ..self }
     }
 
+    /// Waits for GPUs that were missing when the agent started. False if none appear.
+    pub(crate) async fn gpus_added(&self) -> bool {
+        host::gpus_added(&self.gpus, &self.cdi).await
+    }
+
     /// Those that a job would get if nobody else had any.
     pub(super) fn gpus_for(&self, group: &GroupSpec) -> Result<Vec<String>, Flaw> {
         let (each, which) = (group.ask(), group.gpus());

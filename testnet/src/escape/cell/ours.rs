@@ -204,7 +204,7 @@ fn launch(ask: &Ask, id: TaskId) -> Launch {
         None => Place::Process(Process {
             user: is_root().then_some(User { uid: NOBODY, gid: NOBODY }),
             hidden: ask.hidden.clone(),
-            files: None,
+            ..Process::default()
         }),
     };
     let mut launch = Launch { place, ..Launch::new(id, ask.argv.iter().cloned()) };

@@ -1,0 +1,188 @@
+//! Opens the data directory, backup and bundle that a released binary wrote.
+//!
+//! `cargo testnet fixtures` wrote them, and recorded how that release reported each job. If a test
+//! here fails, fix the reader: users have such files, so the fixtures must not be regenerated.
+
+use std::collections::BTreeSet;
+use std::fs::{self, File};
+use std::io::{Read as _, Write as _};
+use std::os::unix::net::UnixStream;
+use std::path::{Path, PathBuf};
+use std::process::Command;
+
+use serde_json::{Value, json};
+
+use crate::support::image::{possible, text};
+use crate::support::{Host, PATIENCE, until};
+
+/// The node's name in the fixtures.
+const NODE: &str = "released";
+
+/// A quota is stored as a spec of this format, but is not listed as a job.
+const QUOTA_FORMAT: u64 = 12;
+
+#[test]
+fn the_fixtures_have_every_spec_format_of_the_release() {
+    let jobs = released_jobs();
+    let formats = jobs.iter().filter_map(|job| job["spec"]["version"].as_u64());
+    let formats: BTreeSet<u64> = formats.chain([QUOTA_FORMAT]).collect();
+    assert_eq!(formats, (1..=20).collect::<BTreeSet<u64>>());
+}
+
+#[test]
+fn a_released_data_directory_keeps_jobs_logs_images_and_volumes() {
+    if !possible() {
+        return;
+    }
+    let host = Host::new(NODE);
+    fs::create_dir_all(host.data()).expect("a data directory");
+    let unpacked = Command::new("tar")
+        .args(["--numeric-owner", "--xattrs", "--xattrs-include=*", "-xf"])
+        .arg(decompress(&host, "data.tar"))
+        .current_dir(host.data())
+        .status();
+    assert!(unpacked.expect("tar runs").success());
+    host.up();
+    assert_cluster_state(&host, &[]);
+
+    let logs = host.run(&["logs", "succeeded"]);
+    assert_eq!((logs.out.as_str(), logs.err.as_str()), ("to stdout\n", "to stderr\n"));
+    assert_eq!(host.run(&["logs", "array.2"]).ok(), "index 2\n");
+    let logs = host.run(&["logs", "service.1"]).ok();
+    assert!(logs.starts_with("level info\nlevel debug\n"), "{logs}");
+    assert_images_and_volume(&host);
+
+    host.run(&["rollout", "undo", "service"]).ok();
+    assert_eq!(exec(&host, &["service.2", "printenv", "LEVEL"]), "info\n");
+
+    // The container was running when the directory was archived. /state is its image's VOLUME.
+    let files = exec(&host, &["container.1", "/busybox", "cat", "/greeting", "/state/row"]);
+    assert_eq!(files, "from the image\nkept\n");
+}
+
+#[test]
+fn a_released_backup_restores_the_node_and_its_jobs() {
+    let host = Host::new(NODE);
+    host.run(&["restore", text(&decompress(&host, "backup.tar"))]).ok();
+    host.up();
+    // This job was submitted after the backup.
+    assert_cluster_state(&host, &["container"]);
+}
+
+#[test]
+fn a_released_bundle_runs_in_a_new_cluster() {
+    if !possible() {
+        return;
+    }
+    let host = Host::new("importer");
+    host.up();
+    host.run(&["bundle", "import", text(&decompress(&host, "jobs.bundle"))]).ok();
+    let released = released_jobs();
+    for name in ["service", "scheduled", "shipped", "writer"] {
+        let job = released.iter().find(|job| job["name"] == name).expect("a recorded job");
+        let mut spec = job["spec"].clone();
+        // An import is a new submission: its schedule starts now.
+        if let Some(schedule) = spec.get_mut("schedule").and_then(Value::as_object_mut) {
+            schedule.remove("since");
+        }
+        assert_contains(&get_job(&host, name)["spec"], &spec, name);
+        until(name, || get_job(&host, name)["state"] == job["state"]);
+    }
+    assert_eq!(exec(&host, &["service.2", "printenv", "LEVEL"]), "debug\n");
+    assert_images_and_volume(&host);
+}
+
+/// Checks what the key and the journal hold. Skips the jobs named in `absent`.
+fn assert_cluster_state(host: &Host, absent: &[&str]) {
+    let identity = fs::read(fixture("identity.json")).expect("the fixture");
+    let identity: Value = serde_json::from_slice(&identity).expect("JSON");
+    assert_contains(&host.json(&["status"]), &identity, "status");
+    assert_eq!(host.json(&["node", "inspect", NODE])["labels"]["zone"], "attic");
+
+    let quotas = host.json(&["quota", "ls"]);
+    let quotas = quotas["items"].as_array().expect("a list");
+    let team = quotas.iter().find(|item| item["namespace"] == "team").expect("the quota");
+    let limits = json!({"cpu_milli": 2000, "memory_bytes": 1_073_741_824, "tasks": 5});
+    assert_contains(&team["quota"], &limits, "quota");
+
+    assert_eq!(exec(host, &["service.2", "printenv", "LEVEL"]), "debug\n");
+    assert_eq!(exec(host, &["sidecar.1/metrics", "printenv", "STARLING_JOB"]), "sidecar\n");
+    for job in released_jobs() {
+        let id = job["id"].as_str().expect("an id");
+        let name = job["name"].as_str().expect("a name");
+        if !absent.contains(&name) {
+            until(name, || get_job(host, id)["state"] == job["state"]);
+            let found = get_job(host, id);
+            assert_contains(&found["spec"], &job["spec"], name);
+            assert_eq!(found["exit_code"], job["exit_code"], "{name}");
+        }
+    }
+    let jobs = host.json(&["jobs", "-a"]);
+    assert!(jobs["items"].as_array().expect("a list").iter().all(|job| job["name"] != "removed"));
+    assert_eq!(host.run(&["dispatch", "on-demand"]).ok(), "dispatched\n");
+}
+
+/// The image holds only text, so the container runs the host's static busybox.
+fn assert_images_and_volume(host: &Host) {
+    host.run(&["image", "verify"]).ok();
+    let mut run = vec!["run", "--rm", "--pull", "never", "--network", "none"];
+    run.extend(["-v", "/bin/busybox:/busybox:ro", "-v", "notes:/notes", "notes:latest"]);
+    run.extend(["/busybox", "sh", "-c", "/busybox cat /greeting /notes/note; echo $ORIGIN"]);
+    assert_eq!(host.run(&run).ok(), "from the image\nfrom the volume\nimage\n");
+    assert_eq!(host.run(&["dispatch", "shipped"]).ok(), "from the shipped file\n");
+}
+
+/// Asserts equality, except that objects in `actual` may have additional fields.
+fn assert_contains(actual: &Value, expected: &Value, path: &str) {
+    match (actual, expected) {
+        (Value::Object(actual), Value::Object(expected)) => {
+            for (key, value) in expected {
+                let found = actual.get(key).unwrap_or_else(|| panic!("{path}.{key} is missing"));
+                assert_contains(found, value, &format!("{path}.{key}"));
+            }
+        }
+        (Value::Array(actual), Value::Array(expected)) if actual.len() == expected.len() => {
+            for (index, (found, value)) in actual.iter().zip(expected).enumerate() {
+                assert_contains(found, value, &format!("{path}[{index}]"));
+            }
+        }
+        _ => assert_eq!(actual, expected, "{path}"),
+    }
+}
+
+/// Waits until the task `args[0]` has processes, and returns the output of a command in it.
+fn exec(host: &Host, args: &[&str]) -> String {
+    until(args[0], || host.run(&["top", args[0]]).code == 0);
+    let mut command = vec!["exec"];
+    command.extend_from_slice(args);
+    host.run(&command).ok()
+}
+
+fn get_job(host: &Host, job: &str) -> Value {
+    let mut stream = UnixStream::connect(host.data().join("api.sock")).expect("the API socket");
+    stream.set_read_timeout(Some(PATIENCE)).expect("a timeout");
+    write!(stream, "GET /v1/jobs/{job} HTTP/1.1\r\nhost: x\r\nconnection: close\r\n\r\n")
+        .expect("the request is sent");
+    let mut response = String::new();
+    stream.read_to_string(&mut response).expect("a response");
+    assert!(response.starts_with("HTTP/1.1 200"), "{job}: {response}");
+    serde_json::from_str(response.split_once("\r\n\r\n").expect("a body").1).expect("JSON")
+}
+
+/// Each job's id, name, state, exit code and spec, as the release reported them.
+fn released_jobs() -> Vec<Value> {
+    let lines = fs::read_to_string(fixture("jobs.jsonl")).expect("the fixture");
+    lines.lines().map(|line| serde_json::from_str(line).expect("JSON")).collect()
+}
+
+/// Decompresses the fixture `NAME.zst` next to the host's data directory.
+fn decompress(host: &Host, name: &str) -> PathBuf {
+    let path = host.data().with_file_name(name);
+    let source = File::open(fixture(&format!("{name}.zst"))).expect("the fixture");
+    zstd::stream::copy_decode(source, File::create(&path).expect("a file")).expect("valid zstd");
+    path
+}
+
+fn fixture(name: &str) -> PathBuf {
+    Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/fixtures/f015c8c").join(name)
+}
