@@ -52,6 +52,8 @@ fn mounts_are_ordered_and_their_options_enforced() {
             (&format!("-v {at}//x/..:/a/./b/ -v outer:/a"), "cat /a/b/file", "inner"),
             (&format!("-v {at}/new/dir:/a"), "stat -c %a /a", "755"),
             ("--tmpfs /t", execute, "0"),
+            ("-v /dev/null:/data/seed", "wc -c </data/seed", "0"),
+            ("--read-only", "touch /etc/hosts; echo $?", "1"),
             ("--tmpfs /t:noexec", execute, "126"),
             ("-v programs:/t:noexec", execute, "126"),
             ("--tmpfs /t:uid=7,gid=8,mode=700", "stat -c '%u %g %a' /t", "7 8 700"),
@@ -97,6 +99,7 @@ fn host_namespaces_and_privileges_need_a_trusting_node() {
 fn publish_all_publishes_exposed_ports() {
     let Some(host) = busybox::host("", r#"{"ExposedPorts":{"80/tcp":{}}}"#) else { return };
     host.line("run -d --name web -P --expose 53/udp box sleep 60").ok();
+    assert_eq!(host.sh("exec web.1", "umask").ok(), "0022\n");
     let ports = &host.json(&["inspect", "web"])[0]["tasks"][0]["ports"];
     assert_eq!(
         (&ports[0]["container"], &ports[1]["container"]),

@@ -103,6 +103,11 @@ pub(crate) async fn run(mut args: RunArgs, client: &mut Client, out: Output) -> 
     if let Some(shipment) = shipment {
         ship(shipment, &mut spec, client, out).await.map_err(Failed::before_start)?;
     }
+    for container in spec.tasks_mut().filter_map(|task| task.run.container()) {
+        for name in container.ineffective_capabilities() {
+            out.note(&format!("note: {name} has no effect in a user namespace; add --userns host"));
+        }
+    }
     let has_no_low_ports = spec
         .tasks_mut()
         .filter_map(|task| task.run.container())

@@ -94,7 +94,8 @@ pub fn hosts(hostname: &str, address: Option<Ipv4Addr>, extra: &[(String, IpAddr
                     ::1\tlocalhost ip6-localhost ip6-loopback\n"
         .to_owned();
     let own = address.unwrap_or(Ipv4Addr::LOCALHOST);
-    let _ = writeln!(text, "{own}\t{hostname}");
+    let alias = hostname.split_once('.').map(|(short, _)| format!(" {short}")).unwrap_or_default();
+    let _ = writeln!(text, "{own}\t{hostname}{alias}");
     with_hosts(text, extra)
 }
 

@@ -1,5 +1,7 @@
 //! The steps of a container, in the order in which they must be done.
 
+use std::path::Path;
+
 use super::check;
 use super::facts::Facts;
 use super::flaw::{PlanFlaw, Problem};
@@ -329,6 +331,14 @@ impl Planner<'_> {
             self.container.mount_options.get(mount.target()).copied().unwrap_or_default();
         options.devices = self.shares(Sharing::Hardware);
         match mount.clone() {
+            Mount::Bind { source, target, .. } if source == Path::new("/dev/null") => {
+                // The usual way to hide a file. A read-only mount protects the host's node.
+                options.devices = true;
+                Step::Attach {
+                    tree: self.open_with(Source::Host(source), Access::Read, Owners::Disk, options),
+                    target,
+                }
+            }
             Mount::Bind { source, target, access } => {
                 let tree =
                     self.open_with(Source::Host(source), access, Owners::MappedIfPossible, options);
@@ -353,9 +363,11 @@ impl Planner<'_> {
     /// Volumes are filled before anything covers the image's files; parents are mounted first.
     fn mounts(&mut self) {
         let mut steps = Vec::new();
+        let access =
+            if self.container.changes == Changes::Refused { Access::Read } else { Access::Write };
         for name in TEXTS {
-            let tree = self.open(Source::Text(name.to_owned()), Access::Write, Owners::Mapped);
-            let target = std::path::Path::new("/etc").join(name);
+            let tree = self.open(Source::Text(name.to_owned()), access, Owners::Mapped);
+            let target = Path::new("/etc").join(name);
             // A mount of /etc itself hides these: it may be read-only and lack them.
             steps.push((0, Step::Attach { tree, target }));
         }
@@ -379,7 +391,12 @@ impl Planner<'_> {
             let mapped = id_map(self.facts, id_base).gids.first().map_or(1, |[_, _, count]| *count);
             let last = if self.own_ids() { mapped - 1 } else { i32::MAX.unsigned_abs() };
             all.entry("net.ipv4.ip_unprivileged_port_start".into()).or_insert_with(|| "0".into());
-            all.entry("net.ipv4.ping_group_range".into()).or_insert_with(|| format!("0 {last}"));
+            // The usual spelling of "every group" names ids that the container does not have.
+            let everyone = format!("0 {}", i32::MAX);
+            let range = all.entry("net.ipv4.ping_group_range".into()).or_insert(everyone.clone());
+            if *range == everyone {
+                *range = format!("0 {last}");
+            }
         }
         self.process.extend(all.into_iter().map(|(name, value)| Step::Sysctl { name, value }));
     }

@@ -173,6 +173,8 @@ impl<'a> Chamber<'a> {
                 Ok(())
             }
             Step::FindUser(user) => {
+                // A program that enters a running container has no pivot step.
+                umask(Mode::WGRP | Mode::WOTH);
                 let groups = self.order.container().map_or(&[][..], |it| &it.groups);
                 let found = Found::look_up(user, groups, root_of(&self.root)?)?;
                 self.env.entry("HOME".to_owned()).or_insert_with(|| found.home.clone());

@@ -13,7 +13,7 @@ use rustix::process::{WaitOptions, waitpid};
 use crate::cgroup::{
     CgroupError, Controller, DeviceRule, Joining, Limits, Measure, Slot, Tree, Usage,
 };
-use crate::proc::{self, ProcessMark};
+use crate::proc::ProcessMark;
 use crate::sys::clone::{self, Birth};
 use crate::sys::{self, Fork};
 

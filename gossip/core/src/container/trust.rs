@@ -53,7 +53,7 @@ const READABLE: [&str; 12] = [
 ];
 
 /// What of those belongs to applications.
-const OPEN: [&str; 4] = ["/var/opt", "/var/tmp", "/var/www", "/var/lib/machines"];
+const OPEN: [&str; 5] = ["/dev/null", "/var/opt", "/var/tmp", "/var/www", "/var/lib/machines"];
 
 impl ContainerSpec {
     /// Whether it requests this, directly or through something that includes it.
@@ -62,6 +62,25 @@ impl ContainerSpec {
             (Trust::Privileged, Trust::HostIds | Trust::AllCalls | Trust::SystemPaths)
             | (Trust::HostPid | Trust::HostIpc, Trust::HostIds) => true,
             _ => *given == wanted,
+        })
+    }
+
+    /// The added capabilities that the kernel honours only with the node's own user ids.
+    pub fn ineffective_capabilities(&self) -> impl Iterator<Item = &String> {
+        const GLOBAL: [&str; 9] = [
+            "BPF",
+            "IPC_LOCK",
+            "PERFMON",
+            "SYSLOG",
+            "SYS_MODULE",
+            "SYS_NICE",
+            "SYS_RAWIO",
+            "SYS_RESOURCE",
+            "SYS_TIME",
+        ];
+        self.cap_add.iter().filter(|name| {
+            !self.has_trust(Trust::HostIds)
+                && GLOBAL.contains(&name.to_uppercase().trim_start_matches("CAP_"))
         })
     }
 

@@ -7,7 +7,7 @@
 
 use std::path::PathBuf;
 
-use gossip_core::container::ContainerSpec;
+use gossip_core::container::{ContainerSpec, normalize_path};
 use gossip_core::spec::{TaskSpec, signal_number};
 use runtime::image::ImageConfig;
 
@@ -58,7 +58,7 @@ fn argv(spec: &ContainerSpec, image: &ImageConfig) -> Vec<String> {
 
 /// Builders write it whole; one that did not meant it from the root.
 fn absolute(directory: String) -> PathBuf {
-    if directory.starts_with('/') { directory.into() } else { format!("/{directory}").into() }
+    normalize_path(&directory).into()
 }
 
 #[cfg(test)]
