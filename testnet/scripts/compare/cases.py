@@ -152,11 +152,12 @@ RESOURCES = [
     Case("--blkio-weight 300", "cgroup weight io.bfq.weight blkio/blkio.bfq.weight"),
     *(
         Case(
-            f"--device-{way}-{unit} {{disk}}:{rate}",
-            f"cgroup io io.max blkio/blkio.throttle.{way}_{unit}_device",
+            f"--device-{way}-{unit} {{disk}}:{rate} --device {{disk}}:/dev/disk",
+            "throttling",
+            trusted=True,
         )
         for way in ["read", "write"]
-        for unit, rate in [("bps", "1mb"), ("iops", "100")]
+        for unit, rate in [("bps", "40kb"), ("iops", "10")]
     ),
 ]
 

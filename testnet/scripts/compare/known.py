@@ -29,6 +29,7 @@ NOT_COMPARED = {
 
 # Matches the cases in which the container has a user namespace of its own.
 USERNS = "^(?!.*(--userns host|--privileged))"
+TMPFS = "tmpfs(?!.*noexec)"
 # The value of the key `exit` when Starling refuses to run the container and prints an error.
 REFUSED = "(2|125) .+"
 
@@ -58,7 +59,36 @@ KNOWN = [
         "low ports and raw sockets of the host's network need --userns host",
         f"{USERNS}--network host",
     ),
-    Known("noexec./sys", "no", "on the host's network /sys is a bind mount", "--network host"),
+    Known("nosuid./.+", "yes", "bind mounts and volumes are nosuid"),
+    Known(
+        "NoNewPrivs|nosuid./", "1|yes", "setuid is off by default with host ids", "--userns host"
+    ),
+    Known("noexec./dev/shm", "no", "/dev/shm allows execution, as in earlier releases"),
+    Known("noexec./.+", "no", "a tmpfs is noexec only on request, as in earlier releases", TMPFS),
+    Known("execute", "yes", "programs on a default tmpfs can therefore run", TMPFS),
+    Known("owner./(run|seeded)", "0:0 1777", "a tmpfs does not take the image's mode", TMPFS),
+    Known("env.FROM_IMAGE", "1", "-e with an unset name keeps the image's value", "--env FROM_"),
+    Known("address.ip6-allnodes", "", "/etc/hosts has no IPv6 multicast names"),
+    Known(r"resolver.\w+", "", "without a network no name server is reachable", "--network none"),
+    Known(
+        "env.HOSTNAME|hostname-file|resolves-itself",
+        r"yes|\(host name\)",
+        "with --uts host, HOSTNAME and /etc have the actual host name",
+        "--uts host",
+    ),
+    Known("cgroup.swap", r"\d{19}", "unlimited swap is written as 4 EiB", "--memory-swap -1"),
+    Known("cgroup.pids", "4194304", "no process limit is the kernel's maximum", "--pids-limit -1"),
+    Known("exit", REFUSED, "mounts do not propagate from a container to the host", ":rshared"),
+    Known(
+        "exit",
+        REFUSED,
+        "tmpfs options ro, suid, noatime and size=N% are not implemented",
+        "--tmpfs /data:(ro|suid|noatime|size=10%) ",
+    ),
+    Known("exit", REFUSED, "--memory-reservation needs cgroup v2", "--memory-reservation"),
+    Known("exit", REFUSED, "sizes are whole numbers; write 512m", "--memory 0.5G"),
+    Known("exit", REFUSED, "--user needs a user; write 0:44", "--user :44"),
+    Known("exit", REFUSED, "--platform needs an architecture", "--platform linux "),
     Known("ro./sys/fs/cgroup", "yes", "the directory of the cgroup v1 mounts is read-only too"),
     Known(r"env.STARLING_\w+", ".*", "STARLING_* variables identify the job, task and node"),
     Known("dockerenv", "no", "/.dockerenv identifies Docker"),

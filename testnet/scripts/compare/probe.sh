@@ -82,6 +82,12 @@ limits() {
     show processors nproc
 }
 
+# Each transfer takes 10 s at the limits that the cases set.
+throttling() {
+    can fast-read timeout 3 dd if=/dev/disk of=/dev/null iflag=direct bs=4k count=100
+    can fast-write timeout 3 dd if=/dev/zero of=/dev/disk oflag=direct bs=4k count=100
+}
+
 devices() {
     for path in /dev/*; do
         if [ -L "$path" ]; then show "$path" readlink "$path"; else node "$path"; fi
