@@ -25,8 +25,8 @@ use gossip_core::watch::Verdict;
 use serde::{Deserialize, Serialize};
 
 use crate::event::What;
-use crate::ledger::AllocationId;
-use crate::stock::Stock;
+use crate::worker::ledger::AllocationId;
+use crate::worker::stock::Stock;
 
 /// This node's two clocks, read once a step.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

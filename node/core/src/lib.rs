@@ -8,29 +8,21 @@
 //!
 //! *Invariant:* no clock, no randomness of its own, no I/O, no async.
 
-pub mod allocation;
-pub mod bidder;
+pub mod cluster;
 pub mod core;
-pub mod driver;
 pub mod effect;
 pub mod event;
 pub mod fetch;
-pub mod footprint;
-pub mod gpus;
-pub mod health;
-pub mod hurry;
-pub mod lease;
-pub mod ledger;
-pub mod lines;
-pub mod liveness;
-pub mod preemption;
-pub mod promise;
-pub mod roll;
-pub mod sharing;
-pub mod sidecar;
-pub mod stock;
-pub mod tender;
-pub mod verdicts;
+mod jobs;
+pub mod leases;
+mod outbox;
+pub mod policy;
+pub mod scheduler;
 pub mod view;
+pub mod worker;
 
+pub use crate::cluster::{liveness, verdicts};
 pub use crate::core::Core;
+pub use crate::policy::promise;
+pub use crate::scheduler::tender;
+pub use crate::worker::{allocation, bidder, gpus, health, ledger, stock};

@@ -4,6 +4,7 @@
 //! agent wrote. A view never guesses: what was not heard is said to be so.
 
 mod forecast;
+mod nodes;
 mod opinion;
 mod tasks;
 mod updating;
@@ -12,24 +13,29 @@ use std::collections::BTreeMap;
 
 use gossip_core::advert::Details;
 use gossip_core::container::PortSpec;
-use gossip_core::fact::{Claim, ClaimState, NodeCard, TaskEnd};
+use gossip_core::fact::{Claim, ClaimState, TaskEnd};
 use gossip_core::health::{Health, HealthState};
 use gossip_core::id::{JobId, NodeId};
 use gossip_core::labels::Labels;
-use gossip_core::moment::{Moment, WallTime};
+use gossip_core::moment::WallTime;
 use gossip_core::pool::{Items, Pools};
-use gossip_core::removal::Standing;
 use gossip_core::resources::Resources;
 use gossip_core::schedule::Schedule;
 use gossip_core::slot::SlotId;
 use gossip_core::spec::{JobKind, JobSpec, PRIORITY, reference};
 use serde::{Deserialize, Serialize};
 
+use crate::cluster::Cluster;
+use crate::cluster::verdicts::Judged;
+use crate::fetch::Fetching;
+use crate::leases::Leases;
+use crate::policy::placer;
+use crate::scheduler::Scheduler;
+use crate::worker::allocations::{Allocations, drain};
+use crate::worker::bidding::Bidding;
+
 pub use self::forecast::Question;
 pub use self::opinion::Opinion;
-use crate::Core;
-use crate::fetch::Fetching;
-use crate::verdicts::{self, Judged};
 pub use updating::Updating;
 
 /// A list, and how fresh the view behind it is.
@@ -264,100 +270,38 @@ pub struct NodeView {
     pub judged: Option<Judged>,
 }
 
-impl Core {
-    /// How fresh this node's view is.
-    pub fn freshness(&self, now: Moment) -> Freshness {
-        let nodes: Vec<_> = self.state().nodes().collect();
-        let silent = nodes.iter().filter(|(id, _)| self.is_lost(id));
-        let silent: Vec<_> = silent
-            .map(|(id, card)| {
-                let seconds = self.silence(id, now).map_or(0, |silence| silence.as_secs());
-                (card.name.clone(), seconds)
-            })
-            .collect();
-        let count = |n: usize| u32::try_from(n).unwrap_or(u32::MAX);
-        let known = count(nodes.len());
-        let peer = self.node_name(&self.me());
-        Freshness { peer, heard: known.saturating_sub(count(silent.len())), known, silent }
-    }
+/// Whether a list shows what ended.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Ended {
+    /// It does.
+    Shown,
+    /// Only what is open or lives.
+    Hidden,
+}
 
-    /// A node's name, or its id's first digits.
-    pub fn node_name(&self, node: &NodeId) -> String {
-        self.state().node(node).map_or_else(|| node.short(), |card| card.name.clone())
-    }
+/// Read-only access to the owners, for listings and policy functions.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct View<'a> {
+    pub(crate) cluster: &'a Cluster,
+    pub(crate) scheduler: &'a Scheduler,
+    pub(crate) bidding: &'a Bidding,
+    pub(crate) allocations: &'a Allocations,
+    pub(crate) leases: &'a Leases,
+}
 
-    /// All nodes, by name.
-    pub fn node_views(&self, now: Moment) -> Vec<NodeView> {
-        let nodes = self.state().nodes();
-        let mut views: Vec<_> = nodes.map(|(id, card)| self.node_view(now, id, card)).collect();
-        views.sort_by(|a, b| (&a.name, a.id).cmp(&(&b.name, b.id)));
-        views
-    }
-
-    /// All that are no members any more, by name.
-    pub fn former_node_views(&self, now: Moment) -> Vec<NodeView> {
-        let nodes = self.state().former_nodes();
-        let mut views: Vec<_> = nodes.map(|(id, card)| self.node_view(now, id, card)).collect();
-        views.sort_by(|a, b| (&a.name, a.id).cmp(&(&b.name, b.id)));
-        views
-    }
-
-    fn node_view(&self, now: Moment, id: &NodeId, card: &NodeCard) -> NodeView {
-        let me = *id == self.me();
-        let (free, details) = match self.advert_of(id).filter(|_| !self.is_lost(id)) {
-            _ if me => (Some(self.ledger().free()), Some(self.details().into())),
-            Some(advert) => (Some(advert.free), advert.details.clone()),
-            None => (None, None),
-        };
-        let declines = self.declines(id);
-        let judged = self.judged_of(id);
-        let state = match self.state().standing_of(id) {
-            Standing::Removed(_) => "removed",
-            Standing::Orphaned(_) => "ungranted",
-            Standing::Good => match &judged {
-                Some(judged) => verdicts::word(judged.opinion),
-                None if self.is_lost(id) => "silent",
-                None => "ready",
-            },
-        };
-        NodeView {
-            id: *id,
-            name: card.name.clone(),
-            me,
-            state: state.to_owned(),
-            declines,
-            cordoned: card.cordoned,
-            labels: card.labels.clone(),
-            pools: card.offered(),
-            capacity: card.capacity,
-            free,
-            details,
-            tasks: u32::try_from(self.state().holdings(id).len()).unwrap_or(u32::MAX),
-            heard_ms: self
-                .silence(id, now)
-                .map(|silence| u64::try_from(silence.as_millis()).unwrap_or(u64::MAX)),
-            addresses: card.addresses.clone(),
-            version: card.version.clone(),
-            enforces_limits: card.enforces_limits,
-            rank: card.chain.rank(),
-            over: None,
-            round_trip_us: None,
-            judged,
-        }
-    }
-
+impl View<'_> {
     /// All jobs that were not removed, newest last.
-    pub fn job_views(&self) -> Vec<JobView> {
-        let jobs = self.state().jobs().filter(|(_, intent)| !intent.removed);
-        let jobs = jobs.filter(|(job, _)| !self.state().is_quota(job));
+    pub(crate) fn job_views(self) -> Vec<JobView> {
+        let jobs = self.cluster.state().jobs().filter(|(_, intent)| !intent.removed);
+        let jobs = jobs.filter(|(job, _)| !self.cluster.state().is_quota(job));
         let mut views: Vec<_> = jobs.filter_map(|(job, _)| self.job_view(job)).collect();
         views.sort_by_key(|view| (view.submitted, view.id));
         views
     }
 
     /// One job.
-    pub fn job_view(&self, job: &JobId) -> Option<JobView> {
-        let intent = self.state().job(job)?;
+    pub(crate) fn job_view(self, job: &JobId) -> Option<JobView> {
+        let intent = self.cluster.state().job(job)?;
         let mut view = JobView {
             id: *job,
             name: job.short(),
@@ -380,7 +324,7 @@ impl Core {
             next_run: None,
             updating: None,
         };
-        let Some((generation, spec)) = self.state().spec_of(job) else {
+        let Some((generation, spec)) = self.cluster.state().spec_of(job) else {
             if !intent.is_live() {
                 view.state = JobState::Stopped;
             }
@@ -401,8 +345,11 @@ impl Core {
         let is_service = spec.kind == JobKind::Service;
         for slot in spec.slots(job) {
             view.wanted += 1;
-            if let Some(outcome) =
-                self.state().settled(&slot, &generation).filter(|_| spec.kind == JobKind::Batch)
+            if let Some(outcome) = self
+                .cluster
+                .state()
+                .settled(&slot, &generation)
+                .filter(|_| spec.kind == JobKind::Batch)
             {
                 let code = outcome.end.exit_code();
                 view.succeeded += u32::from(code == 0);
@@ -413,12 +360,12 @@ impl Core {
                 continue;
             }
             let mine = |(node, claim): &(&NodeId, &Claim)| {
-                (is_service || claim.generation == generation) && !self.is_lost(node)
+                (is_service || claim.generation == generation) && !self.cluster.is_lost(node)
             };
             let waits = |claim: &Claim| matches!(claim.state, ClaimState::Waiting { .. });
-            let mut claims = self.state().claims(&slot).filter(mine);
+            let mut claims = self.cluster.state().claims(&slot).filter(mine);
             view.restarting += u32::from(claims.any(|(_, claim)| waits(claim)));
-            let claims = self.state().claims(&slot).filter(mine);
+            let claims = self.cluster.state().claims(&slot).filter(mine);
             let mut running = claims.filter(|(_, claim)| claim.state == ClaimState::Running);
             let first = running.next();
             view.running += u32::from(first.is_some());
@@ -438,10 +385,10 @@ impl Core {
         Some(view)
     }
 
-    fn claim_view(&self, spec: &JobSpec, slot: &SlotId, node: NodeId, claim: &Claim) -> TaskView {
+    fn claim_view(self, spec: &JobSpec, slot: &SlotId, node: NodeId, claim: &Claim) -> TaskView {
         let mut view = self.blank_view(spec, slot);
         view.node = Some(node);
-        view.node_name = self.node_name(&node);
+        view.node_name = self.cluster.node_name(&node);
         view.since = claim.since;
         view.restarts = claim.restarts;
         view.epoch = claim.epoch.counter;
@@ -449,17 +396,19 @@ impl Core {
         view.health.clone_from(&claim.health);
         view.gpus.clone_from(&claim.gpus);
         view.items.clone_from(&claim.items);
-        let own = self.state().spec(&claim.generation.spec);
+        let own = self.cluster.state().spec(&claim.generation.spec);
         let task = own.and_then(|spec| spec.group(&slot.group)?.tasks.first());
         view.ports = task.map(|it| it.ports_with(&claim.items)).unwrap_or_default();
         let (state, detail) = match &claim.state {
-            ClaimState::Starting => {
-                ("starting", self.lacks_witnesses(&slot.job).unwrap_or_default())
-            }
+            ClaimState::Starting => (
+                "starting",
+                self.leases.lacks_witnesses(self.cluster, &slot.job).unwrap_or_default(),
+            ),
             ClaimState::Running if claim.paused => ("paused", String::new()),
             ClaimState::Running => {
                 let detail = updating::unready(claim);
-                let detail = detail.or_else(|| self.lingers(&node, claim).map(str::to_owned));
+                let detail =
+                    detail.or_else(|| drain::lingers(self, &node, claim).map(str::to_owned));
                 ("running", detail.unwrap_or_default())
             }
             ClaimState::Waiting { last } => {
@@ -470,16 +419,20 @@ impl Core {
         };
         view.state = state.to_owned();
         view.detail = detail;
-        if self.is_lost(&node) {
+        if self.cluster.is_lost(&node) {
             view.state = "lost".to_owned();
-            let waits = if self.waits_for_lost(&slot.job) { ", and waited for" } else { "" };
+            let waits = if placer::waits_for_lost(self.cluster, &slot.job) {
+                ", and waited for"
+            } else {
+                ""
+            };
             view.detail = format!("{} is silent{waits}", view.node_name);
             view.health = None;
         }
         view
     }
 
-    fn blank_view(&self, spec: &JobSpec, slot: &SlotId) -> TaskView {
+    fn blank_view(self, spec: &JobSpec, slot: &SlotId) -> TaskView {
         let label = match spec.groups.as_slice() {
             [_only] => format!("{}.{}", spec.reference(), slot.index),
             _ => format!("{}.{}.{}", spec.reference(), slot.group, slot.index),
@@ -511,15 +464,6 @@ impl Core {
             ports: Vec::new(),
         }
     }
-}
-
-/// Whether a list shows what ended.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Ended {
-    /// It does.
-    Shown,
-    /// Only what is open or lives.
-    Hidden,
 }
 
 fn job_state(live: bool, view: &JobView) -> JobState {

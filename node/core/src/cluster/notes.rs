@@ -1,4 +1,4 @@
-//! Noting: what is said of a node that is away waits on the card of whoever was told.
+//! What is said of a node that is away waits on the card of whoever was told.
 //!
 //! Must never: heed a note twice. What was said since would be undone.
 
@@ -7,19 +7,15 @@ use gossip_core::description::{Description, Note};
 use gossip_core::fact::{Entry, Record};
 use gossip_core::id::NodeId;
 
-use super::Core;
-use super::describing::described;
-use crate::effect::{Effect, Now};
+use super::Cluster;
+use super::card::described;
 
 /// The most bytes of all notes on a card, which goes with every opening and checkpoint.
 const NOTES_BYTES_MAX: usize = 32 * 1024;
 
-/// A word to the node itself outranks so many notes that it has not heard of yet.
-pub(super) const SAID_DIRECTLY: u64 = 1 << 16;
-
-impl Core {
+impl Cluster {
     /// Answers what is to be written of it.
-    pub(super) fn leave_note(
+    pub(crate) fn leave_note(
         &mut self,
         to: NodeId,
         said: Description,
@@ -50,15 +46,16 @@ impl Core {
         self.card.notes.left.iter().filter(waits).cloned().collect()
     }
 
-    /// Heeds what others' cards have for this node, and drops own notes that were heeded.
-    pub(super) fn read_notes(&mut self, now: Now, out: &mut Vec<Effect>) {
+    /// Drops delivered notes. Returns the unread ones in order, and the number below which a
+    /// cordon or drain is obsolete. Returns `None` if the card needs no change.
+    pub(crate) fn collect_notes(&mut self) -> Option<(Vec<(NodeId, Note)>, u64)> {
         let all =
             self.state.nodes().flat_map(|(by, card)| card.notes.left.iter().map(|it| (*by, it)));
         let new = all.filter(|(by, it)| it.to == self.me && it.number > self.card.notes.heeded(by));
         let (mut new, left) =
             (Vec::from_iter(new.map(|(by, it)| (by, it.clone()))), self.unheeded());
         if self.is_rescued || (new.is_empty() && left.len() == self.card.notes.left.len()) {
-            return;
+            return None;
         }
         new.sort_by_key(|(_, it)| it.number);
         // Who was drained and then let work again must not stop anything.
@@ -66,14 +63,12 @@ impl Core {
         let void_before =
             let_work.map(|(_, it)| it.number).fold(self.card.notes.last_word, u64::max);
         self.card.notes.left = left;
-        for (by, Note { mut said, number, .. }) in new {
-            self.card.notes.heeded.insert(by, number);
-            if number < void_before {
-                (said.cordoned, said.drain) = (None, None);
-            }
-            self.card.notes.outrank(&mut said, number);
-            let _left_out_where_it_fits_no_more = self.describe(now, (said, Some(number)), out);
-        }
-        self.append(vec![Entry::Fact(Record::Card(self.card.clone()))], out);
+        Some((new, void_before))
+    }
+
+    /// Marks a note as read and removes the parts that later edits override.
+    pub(crate) fn accept_note(&mut self, by: NodeId, number: u64, said: &mut Description) {
+        self.card.notes.heeded.insert(by, number);
+        self.card.notes.outrank(said, number);
     }
 }

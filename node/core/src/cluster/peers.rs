@@ -1,33 +1,54 @@
-//! Judging: what follows from a verdict of the watch ring, which is little.
+//! Tracks each peer's liveness, watch verdicts and removal.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
 
 use gossip_core::id::NodeId;
-use gossip_core::watch::{Opinion, Verdict};
+use gossip_core::moment::Moment;
+use gossip_core::removal::Removal;
+use gossip_core::watch::Verdict;
 
-use super::Core;
+use super::Cluster;
+use super::verdicts::Judged;
 use crate::effect::{Effect, Now};
 use crate::event::What;
-use crate::verdicts::Judged;
+use crate::outbox::Outbox;
 
-impl Core {
+impl Cluster {
     /// What the watch ring has against a node.
-    pub fn judged_of(&self, node: &NodeId) -> Option<Judged> {
+    pub(crate) fn judged_of(&self, node: &NodeId) -> Option<Judged> {
         self.verdicts.of(node, |by| self.node_name(by))
     }
 
-    pub(super) fn judged(&mut self, now: Now, verdict: Verdict, out: &mut Vec<Effect>) {
-        let Verdict { node, opinion, by } = verdict.clone();
-        if node == self.me || self.state.is_out(&node) {
-            return;
-        }
+    /// Records an announced absence. Returns whether it was accepted.
+    pub(crate) fn excuse(&mut self, node: NodeId, now: Moment, absence: Duration) -> bool {
+        self.liveness.excuse(node, now, absence)
+    }
+
+    /// Starts failure detection for a member.
+    pub(crate) fn welcome(&mut self, node: NodeId, now: Moment) {
+        self.liveness.welcome(node, now);
+    }
+
+    pub(crate) fn record_verdict(&mut self, now: Now, verdict: Verdict) {
         self.verdicts.take(verdict, now.wall);
-        out.push(Effect::Tell(What::NodeJudged { node, opinion, by }));
-        if opinion.is_gone() {
-            self.wait_no_more(now, &node, out);
-            self.leaves_off(now, &node);
-        }
-        if opinion == Opinion::Alive {
-            // What fitted nowhere may fit there.
-            self.poke(now);
+    }
+
+    /// Forgets a removed member and reports the removal.
+    pub(crate) fn remove_peer(&mut self, node: &NodeId, out: &mut Outbox) {
+        self.liveness.forget(node);
+        self.verdicts.forget(node);
+        self.adverts.remove(node);
+        let by = self.state.standing_of(node).against().and_then(Removal::issuer);
+        let name = self.node_name(node);
+        out.push(Effect::Tell(What::NodeRemoved { node: *node, name, by }));
+    }
+
+    /// Resumes failure detection for members whose removal was undone.
+    pub(crate) fn readmit_peers(&mut self, now: Now, back: &BTreeSet<NodeId>, out: &mut Outbox) {
+        for node in back.iter().filter(|node| **node != self.me) {
+            self.liveness.watch(*node, now.moment);
+            out.push(Effect::Tell(What::NodeBack { node: *node }));
         }
     }
 }

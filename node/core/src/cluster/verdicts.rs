@@ -2,7 +2,7 @@
 //!
 //! A dead agent is not a dead host: its tasks go on, and it may be back before
 //! anybody misses it. So a verdict never makes a node lost, which would run its
-//! work twice: only [`crate::liveness`] does that, after the same silence as ever.
+//! work twice: only [`crate::cluster::liveness`] does that, after the same silence as ever.
 //! What it changes is that nobody waits for an answer that cannot come.
 
 use std::collections::BTreeMap;

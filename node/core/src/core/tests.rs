@@ -3,37 +3,13 @@
 //! Faults belong to the simulator; here every message arrives at once, so that
 //! what is said can be read line by line.
 
-mod adverts;
-mod arrays;
-mod balancing;
-mod bounding;
-mod constraining;
-mod describing;
-mod drawing;
-mod everywhere;
-mod following;
-mod forecasting;
-mod gathering;
-mod giving;
-mod healing;
-mod homing;
-mod hurrying;
-mod joining;
-mod keeping;
-mod leasing;
-mod losing;
-mod neighbours;
-mod parting;
-mod preempting;
-mod reseating;
-mod rolling;
-mod room;
-mod seating;
-mod sidecars;
-mod succeeding;
-mod timing;
-mod twins;
+mod cluster;
+mod cron;
+mod leases;
+mod policy;
+mod scheduler;
 mod wires;
+mod worker;
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -49,9 +25,9 @@ use gossip_core::slot::{Epoch, Generation, GroupName, SlotId};
 use gossip_core::spec::{JobKind, JobSpec, Program, TaskSpec};
 
 use super::Found;
-use crate::allocation::{Allocation, Phase};
 use crate::effect::{Ack, Ask, Effect, Input, Kept, Now, Reply};
-use crate::ledger::AllocationId;
+use crate::worker::allocation::{Allocation, Phase};
+use crate::worker::ledger::AllocationId;
 
 use wires::{Cluster, Count};
 
@@ -414,7 +390,12 @@ fn a_winners_word_counts_only_for_a_while() {
         let late = Now { moment: now.moment + Duration::from_millis(ms), ..now };
         // The node was away since it asked: this is the first thing that it sees.
         let mut out = Vec::new();
-        cluster.cores[at].winner_ready(late, other, &id.slot, rank, nonce, &mut out);
+        cluster.cores[at].market(
+            late,
+            other,
+            Message::Ready { slot: id.slot.clone(), rank, nonce },
+        );
+        cluster.cores[at].outbox.flush(&mut out);
         let stops = out.iter().any(|effect| matches!(effect, Effect::Stop { .. }));
         assert_eq!(stops, heeded, "after {ms} ms");
     }

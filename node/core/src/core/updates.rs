@@ -1,4 +1,4 @@
-//! Learning: a record is merged into the state, and whatever it touches is looked at again.
+//! A record is merged into the state, and whatever it touches is looked at again.
 //!
 //! Nothing is decided here: what is to be done follows from the state, never from one record.
 
@@ -14,66 +14,61 @@ use crate::effect::{Effect, Now};
 use crate::event::What;
 
 impl Core {
-    pub(super) fn learn_all(
-        &mut self,
-        now: Now,
-        updates: Vec<(LogId, Update)>,
-        out: &mut Vec<Effect>,
-    ) {
+    pub(super) fn learn_all(&mut self, now: Now, updates: Vec<(LogId, Update)>) {
         let mut has_notes = false;
         for (log, update) in updates {
             has_notes |= matches!(&update, Update::Card(card) | Update::Opened { card, .. } if !card.notes.is_empty());
-            self.learn(now, log, update, out);
+            self.learn(now, log, update);
         }
         if has_notes {
-            self.read_notes(now, out);
+            self.read_notes(now);
         }
     }
 
-    fn learn(&mut self, now: Now, log: LogId, update: Update, out: &mut Vec<Effect>) {
-        let known = self.state.node(&log.node).is_some();
+    fn learn(&mut self, now: Now, log: LogId, update: Update) {
+        let known = self.cluster.state().node(&log.node).is_some();
         // It may be now what some job asks for.
         let is_other = !known || matches!(update, Update::Card(_));
-        let was_out = self.state.is_out(&log.node);
+        let was_out = self.cluster.state().is_out(&log.node);
         let starts_anew = matches!(update, Update::Opened { .. })
-            && self.state.log_of(&log.node).is_some_and(|before| before < log);
-        if log.node != self.me {
-            self.tell_update(log.node, &update, out);
-            self.note_doubles(now, log.node, &update, out);
+            && self.cluster.state().log_of(&log.node).is_some_and(|before| before < log);
+        if log.node != self.cluster.me() {
+            self.tell_update(log.node, &update);
+            self.allocations.note_doubles(&self.cluster, now, log.node, &update, &mut self.outbox);
         }
         if let Update::Intent { job, intent } = &update
             && !intent.is_live()
-            && self.state.job(job).is_some_and(gossip_core::intent::JobIntent::is_live)
+            && self.cluster.state().job(job).is_some_and(gossip_core::intent::JobIntent::is_live)
         {
-            out.push(Effect::Tell(What::JobStopped { job: *job }));
+            self.outbox.push(Effect::Tell(What::JobStopped { job: *job }));
         }
         // Its room is free before that is written, and adverts say so later.
         if matches!(update, Update::Outcome(_)) {
-            self.lines.poke(now.moment);
+            self.scheduler.retry_queued(now.moment);
         }
-        let touched = self.state.apply(log, update);
+        let touched = self.cluster.apply(log, update);
         if matches!(touched, Touched::Node(..) | Touched::Members { .. }) {
-            let jobs: Vec<_> = self.state.global_jobs().copied().collect();
+            let jobs: Vec<_> = self.cluster.state().global_jobs().copied().collect();
             self.mark(now, jobs);
         }
         match touched {
             Touched::Node(node, jobs) => {
-                let is_out = self.state.is_out(&node);
-                if node != self.me && !is_out {
-                    self.liveness.welcome(node, now.moment);
+                let is_out = self.cluster.state().is_out(&node);
+                if node != self.cluster.me() && !is_out {
+                    self.cluster.welcome(node, now.moment);
                 }
                 if known && is_out != was_out {
                     // It shows another grant than before.
                     let (it, nobody) = (BTreeSet::from([node]), BTreeSet::new());
                     let changed = if is_out { (&it, &nobody) } else { (&nobody, &it) };
-                    self.parted(now, changed, out);
+                    self.parted(now, changed);
                 }
                 if starts_anew {
-                    self.leaves_off(now, &node);
+                    self.scheduler.leaves_off(now, &node, &mut self.outbox);
                 }
                 if !known {
-                    let name = self.state.node(&node).map(|card| card.name.clone());
-                    out.push(Effect::Tell(What::NodeJoined {
+                    let name = self.cluster.state().node(&node).map(|card| card.name.clone());
+                    self.outbox.push(Effect::Tell(What::NodeJoined {
                         node,
                         name: name.unwrap_or_default(),
                     }));
@@ -86,28 +81,30 @@ impl Core {
             }
             Touched::Job(job) => self.mark(now, [job]),
             Touched::Buried(jobs) => self.mark(now, jobs),
-            Touched::Members { gone, back } => self.parted(now, (&gone, &back), out),
+            Touched::Members { gone, back } => self.parted(now, (&gone, &back)),
             Touched::Spec(hash) => {
-                self.adopt_spec(&hash);
-                let waiting: Vec<_> = self.state.jobs_of_spec(&hash).copied().collect();
+                self.with_allocations(|it, cx, _| it.adopt_spec(cx, &hash));
+                let waiting: Vec<_> = self.cluster.state().jobs_of_spec(&hash).copied().collect();
                 self.mark(now, waiting);
             }
             Touched::Nothing => {}
         }
     }
 
-    fn tell_update(&self, node: NodeId, update: &Update, out: &mut Vec<Effect>) {
+    fn tell_update(&mut self, node: NodeId, update: &Update) {
         match update {
-            Update::Claim(claim) => out.push(Effect::Tell(What::of_claim(node, claim))),
+            Update::Claim(claim) => self.outbox.push(Effect::Tell(What::of_claim(node, claim))),
             Update::Outcome(outcome) => {
                 let (slot, end) = (outcome.slot.clone(), outcome.end.clone());
-                out.push(Effect::Tell(What::Ended { slot, node, end }));
+                self.outbox.push(Effect::Tell(What::Ended { slot, node, end }));
             }
-            Update::Intent { job, intent } if intent.is_live() && self.state.job(job).is_none() => {
-                let spec = intent.generation().and_then(|it| self.state.spec(&it.spec));
+            Update::Intent { job, intent }
+                if intent.is_live() && self.cluster.state().job(job).is_none() =>
+            {
+                let spec = intent.generation().and_then(|it| self.cluster.state().spec(&it.spec));
                 if spec.is_none_or(|spec| spec.quota.is_none()) {
                     let name = spec.map(|spec| spec.name.clone()).unwrap_or_default();
-                    out.push(Effect::Tell(What::JobSubmitted { job: *job, name }));
+                    self.outbox.push(Effect::Tell(What::JobSubmitted { job: *job, name }));
                 }
             }
             _ => {}

@@ -1,4 +1,4 @@
-//! Clearing: removes jobs that said so, once they are over, and those that ended long ago.
+//! Removes jobs that said so, once they are over, and those that ended long ago.
 //!
 //! Docker's `--rm`, for jobs that nobody waits for. Whoever is first in the job's order and
 //! whoever ran a task of it do it: one of them is there, and a removal twice is one.
@@ -13,8 +13,11 @@ use gossip_core::id::JobId;
 use gossip_core::intent::Edit;
 use gossip_core::rendezvous;
 
-use super::Core;
-use crate::effect::{Effect, Now};
+use super::Jobs;
+use crate::cluster::Cluster;
+use crate::effect::Now;
+use crate::outbox::Outbox;
+use crate::policy::job_status;
 
 /// The most tasks of jobs that are over of which all nodes keep what became of them.
 const KEPT: usize = 100_000;
@@ -28,65 +31,68 @@ const LOOK_EVERY: Duration = Duration::from_secs(30);
 /// The most jobs that one node removes at a time: each is an edit on its disk.
 const REMOVED_MAX: usize = 500;
 
-impl Core {
-    pub(super) fn look_at_remains(&mut self, job: &JobId, out: &mut Vec<Effect>) {
-        if self.is_to_be_cleared(job) {
-            self.append(vec![Entry::Edit { job: *job, edit: Edit::Remove }], out);
-        }
-    }
-
+impl Jobs {
     /// Removes the oldest of the jobs that are over, where there are too many.
-    pub(super) fn tick_remains(&mut self, now: Now, out: &mut Vec<Effect>) {
+    pub(crate) fn tick_remains(&mut self, cluster: &Cluster, now: Now, out: &mut Outbox) {
         if now.moment < self.cleared + LOOK_EVERY {
             return;
         }
         self.cleared = now.moment;
-        let over = self
-            .state
+        let over = cluster
+            .state()
             .jobs()
-            .filter(|(job, intent)| !intent.removed && (!intent.is_live() || self.is_over(job)))
-            .filter(|(job, _)| !self.state.is_quota(job) && !self.has_stopped_data(job));
+            .filter(|(job, intent)| {
+                !intent.removed && (!intent.is_live() || job_status::is_over(cluster, job))
+            })
+            .filter(|(job, _)| !cluster.state().is_quota(job) && !has_stopped_data(cluster, job));
         let sized = over.map(|(job, intent)| {
-            let groups = self.state.spec_of(job).map(|(_, spec)| &spec.groups);
+            let groups = cluster.state().spec_of(job).map(|(_, spec)| &spec.groups);
             let tasks: usize = groups.into_iter().flatten().map(|it| it.count as usize).sum();
             ((intent.submitted, *job), tasks + JOB_WEIGHT)
         });
-        let (old, alive) = (beyond(KEPT, sized.collect()), self.alive());
-        let is_mine = |job: &JobId| rendezvous::rank(job.as_bytes(), &self.me, &alive) == 0;
+        let (old, alive) = (beyond(KEPT, sized.collect()), cluster.alive());
+        let is_mine = |job: &JobId| rendezvous::rank(job.as_bytes(), &cluster.me(), &alive) == 0;
         let mine = old.into_iter().map(|(_, job)| job).filter(is_mine).take(REMOVED_MAX);
         let edits: Vec<_> = mine.map(|job| Entry::Edit { job, edit: Edit::Remove }).collect();
         if !edits.is_empty() {
-            self.append(edits, out);
+            out.append(edits);
         }
     }
+}
 
-    /// Whether the user stopped a job that has volumes. Only the user may remove it.
-    fn has_stopped_data(&self, job: &JobId) -> bool {
-        self.state.job(job).is_some_and(|intent| intent.stopped)
-            && self
-                .state
-                .spec_of(job)
-                .is_some_and(|(_, spec)| spec.groups.iter().any(|it| it.keeps_files()))
+pub(crate) fn look_at_remains(cluster: &Cluster, job: &JobId, out: &mut Outbox) {
+    if is_to_be_cleared(cluster, job) {
+        out.append(vec![Entry::Edit { job: *job, edit: Edit::Remove }]);
     }
+}
 
-    /// Whether it goes when it is stopped, too.
-    pub(super) fn is_removed_at_its_end(&self, job: &JobId) -> bool {
-        self.state.spec_of(job).is_some_and(|(_, spec)| spec.remove)
-    }
+/// Whether the user stopped a job that has volumes. Only the user may remove it.
+fn has_stopped_data(cluster: &Cluster, job: &JobId) -> bool {
+    cluster.state().job(job).is_some_and(|intent| intent.stopped)
+        && cluster
+            .state()
+            .spec_of(job)
+            .is_some_and(|(_, spec)| spec.groups.iter().any(|it| it.keeps_files()))
+}
 
-    fn is_to_be_cleared(&self, job: &JobId) -> bool {
-        let is_there = self.state.job(job).is_some_and(|intent| !intent.removed);
-        // Of a job that is wanted no more nothing is wanted, be it over or stopped.
-        if !is_there || !self.is_removed_at_its_end(job) || !self.is_over(job) {
-            return false;
-        }
-        rendezvous::rank(job.as_bytes(), &self.me, &self.alive()) == 0 || self.has_run(job)
-    }
+/// Whether it goes when it is stopped, too.
+pub(crate) fn is_removed_at_its_end(cluster: &Cluster, job: &JobId) -> bool {
+    cluster.state().spec_of(job).is_some_and(|(_, spec)| spec.remove)
+}
 
-    fn has_run(&self, job: &JobId) -> bool {
-        let Some((_, spec)) = self.state.spec_of(job) else { return false };
-        spec.slots(job).any(|slot| self.state.outcomes(&slot).any(|(rank, _)| rank.node == self.me))
+fn is_to_be_cleared(cluster: &Cluster, job: &JobId) -> bool {
+    let is_there = cluster.state().job(job).is_some_and(|intent| !intent.removed);
+    // Of a job that is wanted no more nothing is wanted, be it over or stopped.
+    if !is_there || !is_removed_at_its_end(cluster, job) || !job_status::is_over(cluster, job) {
+        return false;
     }
+    rendezvous::rank(job.as_bytes(), &cluster.me(), &cluster.alive()) == 0 || has_run(cluster, job)
+}
+
+fn has_run(cluster: &Cluster, job: &JobId) -> bool {
+    let Some((_, spec)) = cluster.state().spec_of(job) else { return false };
+    spec.slots(job)
+        .any(|slot| cluster.state().outcomes(&slot).any(|(rank, _)| rank.node == cluster.me()))
 }
 
 /// Those before which there are as many as `most` together, the greatest taken first.

@@ -11,14 +11,17 @@ use gossip_core::fact::{Entry, Record};
 use gossip_core::id::{JobId, NodeId};
 use gossip_core::intent::{Edit, JobIntent};
 use gossip_core::moment::Moment;
-use gossip_core::room::Room;
 use gossip_core::slot::Generation;
-use gossip_core::spec::{JobKind, JobSpec, OnLoss};
+use gossip_core::spec::{JobSpec, OnLoss};
 
-use super::Core;
-use crate::effect::{Ack, Ask, Effect, Fate, Kept, Now, Reply, Ticket};
+use super::Jobs;
+use crate::cluster::Cluster;
+use crate::effect::{Ack, Effect, Fate, Kept, Now, Reply, Ticket};
 use crate::event::What;
-use crate::hurry::HURRY_FOR;
+use crate::outbox::{Change, Outbox};
+use crate::policy::{admission, job_status};
+use crate::scheduler::fast_path::HURRY_FOR;
+use crate::view::View;
 
 /// How long an answer waits for other members' fsync.
 const REPLICATE_FOR: Duration = Duration::from_secs(2);
@@ -45,7 +48,7 @@ struct Waiting {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum About {
+pub(crate) enum About {
     Job(JobId),
     Node(NodeId),
     /// What is said of this node: whoever asks it hears it, so its own disk is enough.
@@ -64,7 +67,7 @@ impl About {
         }
     }
 
-    fn refused(self, reason: String) -> Reply {
+    pub(crate) fn refused(self, reason: String) -> Reply {
         match self {
             About::Job(_) => Reply::BadSpec { reason },
             About::Node(_) => Reply::NotRemoved { reason },
@@ -79,189 +82,58 @@ impl Asks {
     }
 }
 
-impl Core {
-    pub(super) fn asked(
-        &mut self,
-        now: Now,
-        (request, ack): (u64, Ack),
-        ask: Ask,
-        out: &mut Vec<Effect>,
-    ) {
-        if self.asks.waiting.len() >= ASKS_MAX || self.is_rescued {
-            return out.push(Effect::Reply { request, reply: Reply::Busy });
-        }
-        if self.is_outcast() {
-            return out.push(Effect::Reply { request, reply: Reply::Outcast });
-        }
-        // To stop something makes room, and to have no more come, and the reserve is for that too.
-        let makes_room = matches!(&ask, Ask::Stop(_) | Ask::Remove(_) | Ask::Describe(_));
-        if self.room == Room::Nothing || (self.room == Room::Reserve && !makes_room) {
-            let reply = Reply::NoRoom { fate: Fate::Dropped };
-            return out.push(Effect::Reply { request, reply });
-        }
-        let label = match &ask {
-            Ask::Submit { spec, .. } | Ask::SubmitOnce { spec, .. } => {
-                Some((spec.namespace.clone(), spec.name.clone()))
-            }
-            Ask::Update { .. } | Ask::Stop(_) | Ask::Remove(_) => None,
-            Ask::RemoveNode { .. } | Ask::Describe(_) | Ask::Note(..) => None,
-        };
-        let (job, mut entries) = match ask {
-            Ask::Submit { job, spec } => match self.submission(now, job, &spec, out) {
-                Ok(entries) => (job, entries),
-                Err(reply) => return out.push(Effect::Reply { request, reply }),
-            },
-            Ask::SubmitOnce { job, spec, nowhere_else } => {
-                let known = self.state.job(&job).and_then(JobIntent::generation);
-                let known = known.and_then(|it| self.state.spec(&it.spec)).cloned();
-                let ask = Ask::Submit { job, spec: known.map_or(spec, Box::new) };
-                self.asked(now, (request, ack), ask, out);
-                if !nowhere_else {
-                    self.drives.entry(job).and_modify(|drive| drive.end_hurry(now.moment));
-                }
-                return;
-            }
-            Ask::Update { job, spec, over } => match self.update(now, job, &spec, over) {
-                Ok(entries) => (job, entries),
-                Err(reply) => return out.push(Effect::Reply { request, reply }),
-            },
-            Ask::Stop(job) if self.is_removed_at_its_end(&job) => {
-                (job, vec![Entry::Edit { job, edit: Edit::Remove }])
-            }
-            Ask::Stop(job) => (job, vec![Entry::Edit { job, edit: Edit::Stop }]),
-            Ask::Remove(job) => (job, vec![Entry::Edit { job, edit: Edit::Remove }]),
-            Ask::RemoveNode { node, grants } => {
-                let entries = vec![Entry::Remove { node, grants, at: now.wall }];
-                let about = (About::Node(node), None);
-                return self.wait_for(now, (request, ack), about, entries, out);
-            }
-            Ask::Note(to, said) => {
-                return match self.leave_note(to, said) {
-                    Ok(card) => self.wait_for(now, (request, ack), (About::Note, None), card, out),
-                    Err(why) => {
-                        out.push(Effect::Reply { request, reply: About::Note.refused(why) })
-                    }
-                };
-            }
-            Ask::Describe(said) => {
-                let reply = match self.describe(now, (said, None), out) {
-                    Ok(entries) if entries.is_empty() => Reply::Described,
-                    Ok(entries) => {
-                        let (own, about) = ((request, Ack::Local), (About::Card, None));
-                        return self.wait_for(now, own, about, entries, out);
-                    }
-                    Err(reason) => Reply::NotDescribed { reason },
-                };
-                return out.push(Effect::Reply { request, reply });
-            }
-        };
-        let submits = entries.iter().any(|entry| matches!(entry, Entry::Fact(_)));
-        if !submits && self.state.job(&job).is_none() {
-            let reply = Reply::NoSuchJob { job };
-            return out.push(Effect::Reply { request, reply });
-        }
-        if !submits {
-            entries.extend(self.call_off_runs(&job));
-        }
-        self.wait_for(now, (request, ack), (About::Job(job), label), entries, out);
-    }
-
-    fn wait_for(
+impl Jobs {
+    pub(crate) fn wait_for(
         &mut self,
         now: Now,
         (request, ack): (u64, Ack),
         (about, label): (About, Option<(String, String)>),
         entries: Vec<Entry>,
-        out: &mut Vec<Effect>,
+        out: &mut Outbox,
     ) {
-        let ticket = self.append(entries, out);
+        let ticket = out.append(entries);
         let until = now.moment + REPLICATE_FOR;
         let (durable, persisted) = (false, BTreeSet::new());
         let waiting = Waiting { request, about, label, durable, ack, persisted, until };
         self.asks.waiting.insert(ticket, waiting);
     }
 
-    fn submission(
+    pub(crate) fn submission(
         &mut self,
+        view: View<'_>,
         now: Now,
         job: JobId,
         spec: &JobSpec,
-        out: &mut Vec<Effect>,
+        out: &mut Outbox,
     ) -> Result<Vec<Entry>, Reply> {
         let bad = |reason: String| Reply::BadSpec { reason };
-        if self.state.job(&job).is_some_and(|intent| !intent.is_live()) {
+        if view.cluster.state().job(&job).is_some_and(|intent| !intent.is_live()) {
             return Err(Reply::StoppedBefore { job });
         }
-        let spec = &self.as_written(&job, spec)?;
+        let spec = &admission::as_written(view.cluster, &job, spec)?;
         spec.check().map_err(|e| bad(e.to_string()))?;
         let (hash, blob) = spec.to_blob().map_err(|e| bad(e.to_string()))?;
         let label = (spec.namespace.clone(), spec.name.clone());
-        if self.state.job(&job).is_none()
-            && let Some(other) =
-                self.live_job_named(&spec.namespace, &spec.name).or(self.waiting_job(&job, &label))
+        if view.cluster.state().job(&job).is_none()
+            && let Some(other) = live_job_named(view.cluster, &spec.namespace, &spec.name)
+                .or(self.waiting_job(&job, &label))
         {
             return Err(Reply::NameTaken { job: other });
         }
-        if spec.on_loss == OnLoss::Wait && self.state.job(&job).is_none() {
-            self.seats.take(job);
+        if spec.on_loss == OnLoss::Wait && view.cluster.state().job(&job).is_none() {
+            out.request(Change::Pin(job));
         }
-        let counter = self.state.job(&job).and_then(JobIntent::generation);
+        let counter = view.cluster.state().job(&job).and_then(JobIntent::generation);
         let again = counter.filter(|generation| generation.spec == hash);
         let counter = counter.map_or(1, |generation| generation.counter.saturating_add(1));
         let generation = again.unwrap_or(Generation { counter, spec: hash });
         if again.is_none() && spec.quota.is_none() {
             out.push(Effect::Tell(What::JobSubmitted { job, name: spec.name.clone() }));
         }
-        if self.state.job(&job).is_none() && !self.drives.contains_key(&job) {
-            self.drives.entry(job).or_default().hurries_until = Some(now.moment + HURRY_FOR);
+        if view.cluster.state().job(&job).is_none() && !view.scheduler.drives().contains_key(&job) {
+            out.request(Change::StartFastPath(job, now.moment + HURRY_FOR));
         }
-        Ok(self.go_to(now, job, generation, blob))
-    }
-
-    /// A live job goes on with another spec, or with the same anew.
-    pub(super) fn update(
-        &mut self,
-        now: Now,
-        job: JobId,
-        spec: &JobSpec,
-        over: Generation,
-    ) -> Result<Vec<Entry>, Reply> {
-        let bad = |reason: String| Reply::BadSpec { reason };
-        let Some(intent) = self.state.job(&job) else { return Err(Reply::NoSuchJob { job }) };
-        if !intent.is_live() {
-            return Err(Reply::StoppedBefore { job });
-        }
-        if intent.generation() != Some(over) {
-            return Err(Reply::ChangedBefore { job });
-        }
-        let spec = self.vetted(&job, spec)?;
-        let (spec, blob) = spec.to_blob().map_err(|e| bad(e.to_string()))?;
-        let generation = Generation { counter: over.counter.saturating_add(1), spec };
-        Ok(self.go_to(now, job, generation, blob))
-    }
-
-    /// What a job would be as it is written, or why it cannot be so, whoever has room for it.
-    pub fn vetted(&self, job: &JobId, spec: &JobSpec) -> Result<JobSpec, Reply> {
-        let bad = |reason: String| Reply::BadSpec { reason };
-        let spec = self.as_written(job, spec)?;
-        spec.check().map_err(|e| bad(e.to_string()))?;
-        self.outgrows(job, &spec).map_or(Ok(spec), |flaw| Err(bad(flaw)))
-    }
-
-    /// This node drives what it took.
-    pub(super) fn go_to(
-        &mut self,
-        now: Now,
-        job: JobId,
-        generation: Generation,
-        blob: Vec<u8>,
-    ) -> Vec<Entry> {
-        self.drives.entry(job).or_default().take(generation);
-        // What is asked for again settles nothing.
-        let before = self.state.job(&job).filter(|it| !it.generations.contains(&generation));
-        let over = before.into_iter().flat_map(JobIntent::latest).copied().collect();
-        let edit = Edit::Submit { generation, over, at: now.wall };
-        vec![Entry::Fact(Record::Spec(blob)), Entry::Edit { job, edit }]
+        Ok(go_to(view.cluster, now, job, generation, blob, out))
     }
 
     /// Another job of that label whose submission is not durable yet.
@@ -274,41 +146,21 @@ impl Core {
         same.find_map(other)
     }
 
-    fn live_job_named(&self, namespace: &str, name: &str) -> Option<JobId> {
-        let is_live = |job: &JobId| self.state.job(job).is_some_and(JobIntent::is_live);
-        let is_there = |job: &JobId| {
-            let spec = self.state.spec_of(job).map(|(_, spec)| spec);
-            spec.is_some_and(|it| it.namespace == namespace && it.quota.is_none())
-        };
-        let mut named = self.state.jobs_named(name);
-        named.find(|job| is_live(job) && is_there(job) && !self.is_over(job)).copied()
-    }
-
-    /// Whether nothing of a job is wanted any more: all slots of a batch have ended, or it was
-    /// stopped.
-    pub fn is_over(&self, job: &JobId) -> bool {
-        let Some((_, spec)) = self.state.spec_of(job) else { return false };
-        // A service may be scaled to nothing for a while.
-        let runs_again = (spec.schedule.is_some() || spec.kind == JobKind::Service)
-            && self.state.job(job).is_some_and(JobIntent::is_live);
-        !runs_again && !self.state.wants_any(job)
-    }
-
-    pub(super) fn ask_durable(&mut self, ticket: Ticket, out: &mut Vec<Effect>) {
+    pub(crate) fn ask_durable(&mut self, cluster: &Cluster, ticket: Ticket, out: &mut Outbox) {
         if let Some(ask) = self.asks.waiting.get_mut(&ticket) {
             ask.durable = true;
-            self.answer_if_kept(ticket, out);
+            self.answer_if_kept(cluster, ticket, out);
         }
     }
 
-    pub(super) fn ask_refused(&mut self, ticket: Ticket, reason: String, out: &mut Vec<Effect>) {
+    pub(crate) fn ask_refused(&mut self, ticket: Ticket, reason: String, out: &mut Outbox) {
         if let Some(ask) = self.asks.waiting.remove(&ticket) {
             out.push(Effect::Reply { request: ask.request, reply: ask.about.refused(reason) });
         }
     }
 
     /// Nothing can be written any more: whoever waits for it is told.
-    pub(super) fn asks_stuck(&mut self, out: &mut Vec<Effect>) {
+    pub(crate) fn asks_stuck(&mut self, out: &mut Outbox) {
         let (done, stuck) =
             std::mem::take(&mut self.asks.waiting).into_iter().partition(|(_, ask)| ask.durable);
         self.asks.waiting = done;
@@ -319,51 +171,112 @@ impl Core {
         }
     }
 
-    pub(super) fn ask_persisted(&mut self, ticket: Ticket, by: NodeId, out: &mut Vec<Effect>) {
+    pub(crate) fn ask_persisted(
+        &mut self,
+        cluster: &Cluster,
+        ticket: Ticket,
+        by: NodeId,
+        out: &mut Outbox,
+    ) {
         if let Some(ask) = self.asks.waiting.get_mut(&ticket) {
             ask.persisted.insert(by);
-            self.answer_if_kept(ticket, out);
+            self.answer_if_kept(cluster, ticket, out);
         }
     }
 
     /// Answers an ask that is on as many disks as it asks for.
-    fn answer_if_kept(&mut self, ticket: Ticket, out: &mut Vec<Effect>) {
+    fn answer_if_kept(&mut self, cluster: &Cluster, ticket: Ticket, out: &mut Outbox) {
         let Some(ask) = self.asks.waiting.get(&ticket).filter(|ask| ask.durable) else { return };
-        let others = || self.others().count();
+        let others = || cluster.others().count();
         let needed = match ask.ack {
             Ack::Local => 0,
             Ack::Replicated => others().min(1),
             // Half of the others and this node are more than half of all.
             Ack::Majority => others().div_ceil(2),
         };
-        if self.keepers(ask).count() >= needed {
-            self.answer(ticket, true, out);
+        if keepers(cluster, ask).count() >= needed {
+            self.answer(cluster, ticket, true, out);
         }
     }
 
-    /// The members that have it on their disks. One that is removed may still confirm its own
-    /// removal, but nobody will hear anything from it again.
-    fn keepers(&self, ask: &Waiting) -> impl Iterator<Item = NodeId> {
-        ask.persisted.iter().copied().filter(|node| !self.state.is_out(node))
-    }
-
-    fn answer(&mut self, ticket: Ticket, is_enough: bool, out: &mut Vec<Effect>) {
+    fn answer(&mut self, cluster: &Cluster, ticket: Ticket, is_enough: bool, out: &mut Outbox) {
         if let Some(ask) = self.asks.waiting.remove(&ticket) {
-            let kept = Kept { by: self.keepers(&ask).collect(), is_enough };
+            let kept = Kept { by: keepers(cluster, &ask).collect(), is_enough };
             out.push(Effect::Reply { request: ask.request, reply: ask.about.done(kept) });
         }
     }
 
-    pub(super) fn tick_asks(&mut self, now: Now, out: &mut Vec<Effect>) {
+    pub(crate) fn tick_asks(&mut self, cluster: &Cluster, now: Now, out: &mut Outbox) {
         let due = |ask: &Waiting| ask.until <= now.moment && ask.durable;
         let late: Vec<_> =
             self.asks.waiting.iter().filter(|(_, ask)| due(ask)).map(|(t, _)| *t).collect();
         for ticket in late {
-            self.answer(ticket, false, out);
+            self.answer(cluster, ticket, false, out);
         }
         for ask in self.asks.waiting.values_mut().filter(|ask| ask.until <= now.moment) {
             // Not even durable here: a slow disk. Nothing may be answered yet.
             ask.until = now.moment + REPLICATE_FOR;
         }
     }
+
+    /// Whether too many requests await replication to accept another.
+    pub(crate) fn is_busy(&self) -> bool {
+        self.asks.waiting.len() >= ASKS_MAX
+    }
+}
+
+/// A live job goes on with another spec, or with the same anew.
+pub(crate) fn update(
+    view: View<'_>,
+    now: Now,
+    job: JobId,
+    spec: &JobSpec,
+    over: Generation,
+    out: &mut Outbox,
+) -> Result<Vec<Entry>, Reply> {
+    let bad = |reason: String| Reply::BadSpec { reason };
+    let Some(intent) = view.cluster.state().job(&job) else { return Err(Reply::NoSuchJob { job }) };
+    if !intent.is_live() {
+        return Err(Reply::StoppedBefore { job });
+    }
+    if intent.generation() != Some(over) {
+        return Err(Reply::ChangedBefore { job });
+    }
+    let spec = admission::vetted(view, &job, spec)?;
+    let (spec, blob) = spec.to_blob().map_err(|e| bad(e.to_string()))?;
+    let generation = Generation { counter: over.counter.saturating_add(1), spec };
+    Ok(go_to(view.cluster, now, job, generation, blob, out))
+}
+
+/// This node drives what it took.
+pub(super) fn go_to(
+    cluster: &Cluster,
+    now: Now,
+    job: JobId,
+    generation: Generation,
+    blob: Vec<u8>,
+    out: &mut Outbox,
+) -> Vec<Entry> {
+    out.request(Change::Schedule(job, generation));
+    // What is asked for again settles nothing.
+    let before = cluster.state().job(&job).filter(|it| !it.generations.contains(&generation));
+    let over = before.into_iter().flat_map(JobIntent::latest).copied().collect();
+    let edit = Edit::Submit { generation, over, at: now.wall };
+    vec![Entry::Fact(Record::Spec(blob)), Entry::Edit { job, edit }]
+}
+
+fn live_job_named(cluster: &Cluster, namespace: &str, name: &str) -> Option<JobId> {
+    let is_live = |job: &JobId| cluster.state().job(job).is_some_and(JobIntent::is_live);
+    let is_there = |job: &JobId| {
+        let spec = cluster.state().spec_of(job).map(|(_, spec)| spec);
+        spec.is_some_and(|it| it.namespace == namespace && it.quota.is_none())
+    };
+    let mut named = cluster.state().jobs_named(name);
+    named.find(|job| is_live(job) && is_there(job) && !job_status::is_over(cluster, job)).copied()
+}
+
+/// The members that have it on their disks. One that is removed may still confirm its own
+/// removal, but nobody will hear anything from it again.
+fn keepers(cluster: &Cluster, ask: &Waiting) -> impl Iterator<Item = NodeId> {
+    ask.persisted.iter().copied().filter(|node| !cluster.state().is_out(node))
 }

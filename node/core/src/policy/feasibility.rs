@@ -1,4 +1,4 @@
-//! Takers: who could run a copy of a group, as far as can be seen from here.
+//! Who could run a copy of a group, as far as can be seen from here.
 //!
 //! Asked before a copy that works is given up: for one on another node, or for its successor in an
 //! update. Only a bid is sure, and the old copy has to go before there is one.
@@ -6,196 +6,247 @@
 use std::cell::LazyCell;
 use std::time::Duration;
 
-use gossip_core::fact::Claim;
+use gossip_core::fact::{Claim, TaskEnd};
 use gossip_core::id::{JobId, NodeId};
 use gossip_core::resources::Resources;
 use gossip_core::slot::{ClaimRank, Generation, SlotId};
 use gossip_core::spec::{GroupSpec, Heal, JobKind, JobSpec, TaskSpec};
 
-use super::Core;
-use crate::bidder;
-use crate::footprint::{Footprint, Ground};
-use crate::roll::does_the_same;
-use crate::stock::{Stock, pressure_price};
+use super::rollout::does_the_same;
+use super::{placer, priority, volumes};
+use crate::cluster::Cluster;
+use crate::view::View;
+use crate::worker::bidder;
+use crate::worker::footprint::{Footprint, Ground};
+use crate::worker::stock::{Stock, pressure_price};
 
 /// How often it is looked whether there is somebody by now.
-pub(super) const LOOK_EVERY: Duration = Duration::from_secs(5);
+pub(crate) const LOOK_EVERY: Duration = Duration::from_secs(5);
 
-impl Core {
-    /// Whether a node would take a copy of a group beside what it has.
-    pub(super) fn would_take(&self, node: &NodeId, slot: &SlotId, group: &GroupSpec) -> bool {
-        let is_bidding = *node == self.me || self.adverts.get(node).is_some_and(|it| it.bidding);
-        is_bidding
-            && self.free(node).fits(&group.ask())
-            && self.could_run(node, group)
-            && self.bears(node, slot, group)
-    }
+/// Whether a cordoned node leaves a copy to others when its successor's turn comes: not with
+/// files that nobody else has, nor where nobody would take it.
+pub(crate) fn is_left(view: View<'_>, by: &NodeId, slot: &SlotId, generation: &Generation) -> bool {
+    let newest =
+        view.cluster.state().spec_of(&slot.job).and_then(|(_, spec)| spec.group(&slot.group));
+    // What shares a network runs where that is, and nowhere else.
+    let may_go = |group: &&GroupSpec| {
+        group.joins().is_none() && !volumes::keeps(view.cluster, slot, generation)
+    };
+    let Some(group) = newest.filter(may_go) else { return false };
+    view.cluster.alive().iter().any(|node| node != by && would_take(view, node, slot, group))
+}
 
-    /// All who live, with the least that each would take for a job's first copy. The order is this
-    /// node's own, and stays: so it asks the same again, and others ask others.
-    pub(super) fn least_prices(&self, group: &GroupSpec) -> Vec<(NodeId, u64)> {
-        let least = |node: &NodeId| {
-            let (capacity, ask) = (self.state.node(node)?.capacity, group.ask());
-            let details = self.adverts.get(node).map(|it| it.details.as_deref());
-            let (fetching, pressure) = match details {
-                _ if !self.could_run(node, group) => return None,
-                _ if *node == self.me => {
-                    (self.bidder.stock.price(group), self.bidder.stock.pressure)
-                }
-                Some(details) => {
-                    details.map_or((0, None), |it| (Stock::price_by(it, group), it.pressure))
-                }
-                None => return Some(0),
-            };
-            let used = capacity.saturating_sub(&self.free(node)).saturating_add(&ask);
-            let takes = capacity.fits(&used) && !self.declines(node);
-            takes.then(|| {
-                bidder::price(group, (&used, &capacity), 0) + fetching + pressure_price(pressure)
-            })
+/// Who gave a slot back, the last one last.
+pub(crate) fn givers(cluster: &Cluster, slot: &SlotId, generation: &Generation) -> Vec<NodeId> {
+    let ends = cluster.state().outcomes(slot).filter(|(rank, _)| rank.generation == *generation);
+    let given = ends.filter(|(_, it)| matches!(it.end, TaskEnd::GivenBack { .. }));
+    given.map(|(rank, _)| rank.node).collect()
+}
+
+/// Of those with room for a slot that is rescheduled, the one that had it longest ago, or never.
+pub(crate) fn untried(view: View<'_>, slot: &SlotId, generation: &Generation) -> Option<NodeId> {
+    view.cluster.state().spec_of(&slot.job)?.1.reschedules?;
+    let by = Some(givers(view.cluster, slot, generation)).filter(|by| !by.is_empty())?;
+    let group = view.cluster.state().spec(&generation.spec)?.group(&slot.group)?;
+    let takers = least_prices(view, group)
+        .into_iter()
+        .filter(|(node, _)| would_take(view, node, slot, group));
+    let best = takers.min_by_key(|(node, price)| (by.iter().rposition(|it| it == node), *price));
+    best.map(|(node, _)| node)
+}
+
+/// Whether a node would take a copy of a group beside what it has.
+pub(crate) fn would_take(view: View<'_>, node: &NodeId, slot: &SlotId, group: &GroupSpec) -> bool {
+    let is_bidding =
+        *node == view.cluster.me() || view.cluster.adverts().get(node).is_some_and(|it| it.bidding);
+    is_bidding
+        && free(view, node).fits(&group.ask())
+        && could_run(view, node, group)
+        && bears(view.cluster, node, slot, group)
+}
+
+/// All who live, with the least that each would take for a job's first copy. The order is this
+/// node's own, and stays: so it asks the same again, and others ask others.
+pub(crate) fn least_prices(view: View<'_>, group: &GroupSpec) -> Vec<(NodeId, u64)> {
+    let least = |node: &NodeId| {
+        let (capacity, ask) = (view.cluster.state().node(node)?.capacity, group.ask());
+        let details = view.cluster.adverts().get(node).map(|it| it.details.as_deref());
+        let (fetching, pressure) = match details {
+            _ if !could_run(view, node, group) => return None,
+            _ if *node == view.cluster.me() => {
+                (view.bidding.bidder().stock.price(group), view.bidding.bidder().stock.pressure)
+            }
+            Some(details) => {
+                details.map_or((0, None), |it| (Stock::price_by(it, group), it.pressure))
+            }
+            None => return Some(0),
         };
-        let alive = self.alive();
-        let from_me = alive.range(self.me..).chain(alive.range(..self.me));
-        from_me.map(|node| (*node, least(node).unwrap_or(u64::MAX))).collect()
-    }
-
-    /// Whether ports, pools and the copies of other slots on a node leave it a place there.
-    pub(super) fn bears(&self, node: &NodeId, slot: &SlotId, group: &GroupSpec) -> bool {
-        let copies = self.state.claims_in(slot.job, &slot.group);
-        let others = copies.filter(|(at, it)| *at == node && it.slot != *slot);
-        let spec = self.state.spec_of(&slot.job);
-        spec.is_some_and(|(_, spec)| {
-            spec.most_per_node(group).is_none_or(|most| others.count() < most)
-                && self.bound_on(node, (spec, group), Some(slot)) != Some(0)
+        let used = capacity.saturating_sub(&free(view, node)).saturating_add(&ask);
+        let takes = capacity.fits(&used) && !view.cluster.declines(node);
+        takes.then(|| {
+            bidder::price(group, (&used, &capacity), 0) + fetching + pressure_price(pressure)
         })
-    }
+    };
+    let alive = view.cluster.alive();
+    let from_me = alive.range(view.cluster.me()..).chain(alive.range(..view.cluster.me()));
+    from_me.map(|node| (*node, least(node).unwrap_or(u64::MAX))).collect()
+}
 
-    /// How many more copies they leave a place for, once a slot's is gone; `None` for any number.
-    pub(super) fn bound_on(
-        &self,
-        node: &NodeId,
-        (spec, group): (&JobSpec, &GroupSpec),
-        without: Option<&SlotId>,
-    ) -> Option<u64> {
-        let (it, card) = (Footprint::of(spec, group), self.state.node(node)?);
-        if it.is_plain() && !self.state.is_avoided(spec.known_as()) {
-            return None;
-        }
-        let others =
-            self.state.all_claims().filter(|(at, it)| *at == node && Some(&it.slot) != without);
-        let others = others.filter_map(|(_, claim)| {
-            let spec = self.state.spec(&claim.generation.spec)?;
-            Some(Footprint::of(spec, spec.group(&claim.slot.group)?).with(&claim.items))
-        });
-        let others: Vec<_> = others.collect();
-        let pools = card.offered();
-        let ground = Ground { pools: &pools, claimed: others.iter().collect(), held: Vec::new() };
-        ground.bound(&it).map(|(most, _)| most)
-    }
+/// Whether ports, pools and the copies of other slots on a node leave it a place there.
+pub(super) fn bears(cluster: &Cluster, node: &NodeId, slot: &SlotId, group: &GroupSpec) -> bool {
+    let copies = cluster.state().claims_in(slot.job, &slot.group);
+    let others = copies.filter(|(at, it)| *at == node && it.slot != *slot);
+    let spec = cluster.state().spec_of(&slot.job);
+    spec.is_some_and(|(_, spec)| {
+        spec.most_per_node(group).is_none_or(|most| others.count() < most)
+            && bound_on(cluster, node, (spec, group), Some(slot)) != Some(0)
+    })
+}
 
-    /// Whether it could run one if nothing else ran there.
-    pub(super) fn could_run(&self, node: &NodeId, group: &GroupSpec) -> bool {
-        let Some(card) = self.state.node(node).filter(|card| card.capacity.fits(&group.ask()))
-        else {
-            return false;
-        };
-        let pools = LazyCell::new(|| card.offered());
-        let has = |(name, amount)| pools.get(&name).is_some_and(|it| it.size() >= amount);
-        if !group.tasks.iter().flat_map(TaskSpec::takes).all(has) {
-            return false;
-        }
-        if *node == self.me {
-            return self.declines_all().is_none() && self.bidder.unfit(group).is_none();
-        }
-        let details = self.adverts.get(node).and_then(|it| it.details.as_deref());
-        !card.cordoned
-            && details.is_none_or(|it| Stock::platform_matches(it, group))
-            && group.may_be_on(node, card)
-            && (card.trusts_jobs || group.needs_trust().is_none())
+/// How many more copies they leave a place for, once a slot's is gone; `None` for any number.
+pub(crate) fn bound_on(
+    cluster: &Cluster,
+    node: &NodeId,
+    (spec, group): (&JobSpec, &GroupSpec),
+    without: Option<&SlotId>,
+) -> Option<u64> {
+    let (it, card) = (Footprint::of(spec, group), cluster.state().node(node)?);
+    if it.is_plain() && !cluster.state().is_avoided(spec.known_as()) {
+        return None;
     }
+    let others =
+        cluster.state().all_claims().filter(|(at, it)| *at == node && Some(&it.slot) != without);
+    let others = others.filter_map(|(_, claim)| {
+        let spec = cluster.state().spec(&claim.generation.spec)?;
+        Some(Footprint::of(spec, spec.group(&claim.slot.group)?).with(&claim.items))
+    });
+    let others: Vec<_> = others.collect();
+    let pools = card.offered();
+    let ground = Ground { pools: &pools, claimed: others.iter().collect(), held: Vec::new() };
+    ground.bound(&it).map(|(most, _)| most)
+}
 
-    /// Whether some node could run a slot at a generation if nothing else ran there.
-    fn is_runnable(&self, slot: &SlotId, generation: &Generation) -> bool {
-        let spec = self.state.spec(&generation.spec);
-        let Some(group) = spec.and_then(|spec| spec.group(&slot.group)) else { return false };
-        // Each node has its own, and knows itself whether it is to have one.
-        spec.is_some_and(|spec| spec.global)
-            || self.alive().iter().any(|node| self.could_run(node, group))
+/// Whether it could run one if nothing else ran there.
+pub(crate) fn could_run(view: View<'_>, node: &NodeId, group: &GroupSpec) -> bool {
+    let Some(card) =
+        view.cluster.state().node(node).filter(|card| card.capacity.fits(&group.ask()))
+    else {
+        return false;
+    };
+    let pools = LazyCell::new(|| card.offered());
+    let has = |(name, amount)| pools.get(&name).is_some_and(|it| it.size() >= amount);
+    if !group.tasks.iter().flat_map(TaskSpec::takes).all(has) {
+        return false;
     }
+    if *node == view.cluster.me() {
+        return view.cluster.declines_all().is_none()
+            && view.bidding.bidder().unfit(group).is_none();
+    }
+    let details = view.cluster.adverts().get(node).and_then(|it| it.details.as_deref());
+    !card.cordoned
+        && details.is_none_or(|it| Stock::platform_matches(it, group))
+        && group.may_be_on(node, card)
+        && (card.trusts_jobs || group.needs_trust().is_none())
+}
 
-    /// Whether somebody has room for the successor of a service's copy, once that is gone. What
-    /// matters more than others may have theirs.
-    pub(crate) fn has_successor(
-        &self,
-        holder: &NodeId,
-        slot: &SlotId,
-        (old, new): (&Generation, &Generation),
-    ) -> bool {
-        if self.lacks_placer(&slot.job).is_some() {
-            return false;
-        }
-        let group = |it: &Generation| self.state.spec(&it.spec)?.group(&slot.group);
-        let (Some(old), Some(next)) = (group(old), group(new)) else { return true };
-        let left = self.free(holder).saturating_add(&old.ask());
-        let is_there = left.fits(&next.ask())
-            && self.could_run(holder, next)
-            && self.bears(holder, slot, next);
-        let priority = self.state.spec(&new.spec).map_or(0, |spec| spec.priority);
-        let is_lesser = |it: &Claim| self.gives_way(it, priority, next).is_some();
-        let makes_way = |node: &NodeId| {
-            self.could_run(node, next)
-                && !self.declines(node)
-                && self.state.all_claims().any(|(at, it)| at == node && is_lesser(it))
-                && self.bears(node, slot, next)
-                && self.unclaimed(node, |it| it.slot == *slot || is_lesser(it)).fits(&next.ask())
-        };
-        is_there
-            || self.alive().iter().any(|node| node != holder && self.would_take(node, slot, next))
-            || self.alive().iter().any(makes_way)
-    }
+/// Whether some node could run a slot at a generation if nothing else ran there.
+fn is_runnable(view: View<'_>, slot: &SlotId, generation: &Generation) -> bool {
+    let spec = view.cluster.state().spec(&generation.spec);
+    let Some(group) = spec.and_then(|spec| spec.group(&slot.group)) else { return false };
+    // Each node has its own, and knows itself whether it is to have one.
+    spec.is_some_and(|spec| spec.global)
+        || view.cluster.alive().iter().any(|node| could_run(view, node, group))
+}
 
-    /// The newest generation in place of one that does the same and is placed by other rules. Not
-    /// where the original is to stay: it would yield to a later generation.
-    pub(super) fn as_placed_now(&self, slot: &SlotId, at: Generation) -> Generation {
-        let newest = || {
-            let (newest, now) = self.state.spec_of(&slot.job).filter(|(it, _)| *it != at)?;
-            let old = self.state.spec(&at.spec).filter(|it| it.heal != Some(Heal::Original))?;
-            let is_other = !old.group(&slot.group)?.is_placed_like(now.group(&slot.group)?);
-            (is_other && does_the_same(&self.state, &slot.group, &at, &newest)).then_some(newest)
-        };
-        newest().unwrap_or(at)
+/// Whether somebody has room for the successor of a service's copy, once that is gone. What
+/// matters more than others may have theirs.
+pub(crate) fn has_successor(
+    view: View<'_>,
+    holder: &NodeId,
+    slot: &SlotId,
+    (old, new): (&Generation, &Generation),
+) -> bool {
+    if placer::lacks_placer(view.cluster, &slot.job).is_some() {
+        return false;
     }
+    let group = |it: &Generation| view.cluster.state().spec(&it.spec)?.group(&slot.group);
+    let (Some(old), Some(next)) = (group(old), group(new)) else { return true };
+    let left = free(view, holder).saturating_add(&old.ask());
+    let is_there = left.fits(&next.ask())
+        && could_run(view, holder, next)
+        && bears(view.cluster, holder, slot, next);
+    let priority = view.cluster.state().spec(&new.spec).map_or(0, |spec| spec.priority);
+    let is_lesser = |it: &Claim| priority::gives_way(view.cluster, it, priority, next).is_some();
+    let makes_way = |node: &NodeId| {
+        could_run(view, node, next)
+            && !view.cluster.declines(node)
+            && view.cluster.state().all_claims().any(|(at, it)| at == node && is_lesser(it))
+            && bears(view.cluster, node, slot, next)
+            && unclaimed(view.cluster, node, |it| it.slot == *slot || is_lesser(it))
+                .fits(&next.ask())
+    };
+    is_there
+        || view
+            .cluster
+            .alive()
+            .iter()
+            .any(|node| node != holder && would_take(view, node, slot, next))
+        || view.cluster.alive().iter().any(makes_way)
+}
 
-    /// What an open slot of a service is to run: the last version before this one that some node
-    /// could run, where none could run this and none ever did.
-    pub(super) fn best_runnable(&self, job: &JobId, slot: &SlotId, at: Generation) -> Generation {
-        let is_service = self.state.spec(&at.spec).is_some_and(|it| it.kind == JobKind::Service);
-        let is_it = |ran: ClaimRank| does_the_same(&self.state, &slot.group, &ran.generation, &at);
-        if !is_service || self.is_runnable(slot, &at) || self.state.ranks(slot).any(is_it) {
-            return at;
-        }
-        let known =
-            self.state.job(job).into_iter().flat_map(|intent| intent.generations.range(..at));
-        let has_slot = |it: &&Generation| {
-            let group = self.state.spec(&it.spec).and_then(|spec| spec.group(&slot.group));
-            group.is_some_and(|group| slot.index <= group.count)
-        };
-        known.rev().filter(has_slot).find(|it| self.is_runnable(slot, it)).copied().unwrap_or(at)
-    }
+/// The newest generation in place of one that does the same and is placed by other rules. Not
+/// where the original is to stay: it would yield to a later generation.
+pub(crate) fn as_placed_now(cluster: &Cluster, slot: &SlotId, at: Generation) -> Generation {
+    let newest = || {
+        let (newest, now) = cluster.state().spec_of(&slot.job).filter(|(it, _)| *it != at)?;
+        let old = cluster.state().spec(&at.spec).filter(|it| it.heal != Some(Heal::Original))?;
+        let is_other = !old.group(&slot.group)?.is_placed_like(now.group(&slot.group)?);
+        (is_other && does_the_same(cluster.state(), &slot.group, &at, &newest)).then_some(newest)
+    };
+    newest().unwrap_or(at)
+}
 
-    /// What a node's claims leave of it, but for those that go: its advert may be older than the last of them.
-    pub(super) fn unclaimed(&self, node: &NodeId, goes: impl Fn(&Claim) -> bool) -> Resources {
-        let claims = self.state.all_claims().filter(|(at, it)| *at == node && !goes(it));
-        let groups = claims
-            .filter_map(|(_, it)| self.state.spec(&it.generation.spec)?.group(&it.slot.group));
-        let capacity = self.state.node(node).map(|card| card.capacity).unwrap_or_default();
-        groups.fold(capacity, |left, group| left.saturating_sub(&group.ask()))
+/// What an open slot of a service is to run: the last version before this one that some node
+/// could run, where none could run this and none ever did.
+pub(crate) fn best_runnable(
+    view: View<'_>,
+    job: &JobId,
+    slot: &SlotId,
+    at: Generation,
+) -> Generation {
+    let is_service =
+        view.cluster.state().spec(&at.spec).is_some_and(|it| it.kind == JobKind::Service);
+    let is_it =
+        |ran: ClaimRank| does_the_same(view.cluster.state(), &slot.group, &ran.generation, &at);
+    if !is_service || is_runnable(view, slot, &at) || view.cluster.state().ranks(slot).any(is_it) {
+        return at;
     }
+    let known =
+        view.cluster.state().job(job).into_iter().flat_map(|intent| intent.generations.range(..at));
+    let has_slot = |it: &&Generation| {
+        let group = view.cluster.state().spec(&it.spec).and_then(|spec| spec.group(&slot.group));
+        group.is_some_and(|group| slot.index <= group.count)
+    };
+    known.rev().filter(has_slot).find(|it| is_runnable(view, slot, it)).copied().unwrap_or(at)
+}
 
-    /// What is free on a node, as it last said.
-    pub(super) fn free(&self, node: &NodeId) -> Resources {
-        if *node == self.me {
-            return self.bidder.ledger.free();
-        }
-        self.adverts.get(node).map(|advert| advert.free).unwrap_or_default()
+/// What a node's claims leave of it, but for those that go: its advert may be older than the last of them.
+pub(crate) fn unclaimed(
+    cluster: &Cluster,
+    node: &NodeId,
+    goes: impl Fn(&Claim) -> bool,
+) -> Resources {
+    let claims = cluster.state().all_claims().filter(|(at, it)| *at == node && !goes(it));
+    let groups = claims
+        .filter_map(|(_, it)| cluster.state().spec(&it.generation.spec)?.group(&it.slot.group));
+    let capacity = cluster.state().node(node).map(|card| card.capacity).unwrap_or_default();
+    groups.fold(capacity, |left, group| left.saturating_sub(&group.ask()))
+}
+
+/// What is free on a node, as it last said.
+pub(crate) fn free(view: View<'_>, node: &NodeId) -> Resources {
+    if *node == view.cluster.me() {
+        return view.bidding.bidder().ledger.free();
     }
+    view.cluster.adverts().get(node).map(|advert| advert.free).unwrap_or_default()
 }

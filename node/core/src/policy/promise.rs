@@ -13,11 +13,11 @@ use std::time::Duration;
 use gossip_core::spec::{GroupSpec, Heal, JobKind, JobSpec, OnLoss};
 use serde::{Deserialize, Serialize};
 
-use crate::core::leading::SILENT_AFTER;
-use crate::driver::HEIR_DELAY;
-use crate::lease::{LEASE_FOR, MARGIN};
-use crate::liveness::{AWAY_MAX, LOST_AFTER};
-use crate::tender::{AWARD_TIMEOUT, UNSURE_TIMEOUT};
+use crate::cluster::liveness::{AWAY_MAX, LOST_AFTER};
+use crate::leases::lease::{LEASE_FOR, MARGIN};
+use crate::scheduler::driver::HEIR_DELAY;
+use crate::scheduler::election::SILENT_AFTER;
+use crate::scheduler::tender::{AWARD_TIMEOUT, UNSURE_TIMEOUT};
 
 /// From when a slot is open to its start elsewhere: whoever drove the job may be lost too, and one
 /// of those who are asked may answer nothing.

@@ -1,4 +1,4 @@
-//! Bounding: a namespace gets no more than its quota.
+//! A namespace gets no more than its quota.
 //!
 //! ```text
 //! driver: calls for no more than is left ─▶ bidder: takes no more than is left, as it knows it
@@ -20,7 +20,9 @@ use gossip_core::resources::Resources;
 use gossip_core::slot::{GroupName, SlotId};
 use gossip_core::spec::{GroupSpec, JobKind, JobSpec};
 
-use super::Core;
+use super::job_status;
+use crate::cluster::Cluster;
+use crate::view::View;
 
 /// What a quota leaves of some slots of a job.
 struct Left {
@@ -41,149 +43,152 @@ impl Left {
     }
 }
 
-impl Core {
-    /// What the jobs of each namespace have, as far as it is known here.
-    pub fn usage(&self) -> BTreeMap<String, Usage> {
-        let mut all: BTreeMap<String, Usage> = BTreeMap::new();
-        for (namespace, ask) in self.taken(|_| true).into_values() {
-            let usage = all.entry(namespace.to_owned()).or_default();
-            *usage = usage.with(&ask, 1);
-        }
-        all
+/// What the jobs of each namespace have, as far as it is known here.
+pub(crate) fn usage(view: View<'_>) -> BTreeMap<String, Usage> {
+    let mut all: BTreeMap<String, Usage> = BTreeMap::new();
+    for (namespace, ask) in taken(view, |_| true).into_values() {
+        let usage = all.entry(namespace.to_owned()).or_default();
+        *usage = usage.with(&ask, 1);
     }
+    all
+}
 
-    /// The slots that somebody has, had or is about to, each with its namespace and what it asks.
-    fn taken(&self, counts: impl Fn(&JobSpec) -> bool) -> BTreeMap<SlotId, (&str, Resources)> {
-        let services = self.state.services().filter(|(_, spec)| counts(spec));
-        let had = services.flat_map(|(job, spec)| {
-            spec.slots(job).filter(|slot| self.had(slot)).map(move |slot| (slot, Some(spec)))
-        });
-        let claims = self.state.all_claims().filter(|(node, _)| !self.is_lost(node));
-        let claims = claims.map(|(_, claim)| (claim.slot.clone(), &claim.generation));
-        let own = self.allocations.values().map(|it| (it.id.slot.clone(), &it.generation));
-        let claimed = claims.chain(own).map(|(slot, it)| (slot, self.state.spec(&it.spec)));
-        let awarded = self.drives.values().flat_map(|drive| {
-            let called = drive.tender.iter().flat_map(|tender| tender.slots());
-            drive.pending.keys().cloned().chain(called)
-        });
-        let awarded = awarded.map(|slot| {
-            let spec = self.state.spec_of(&slot.job).map(|(_, spec)| spec);
-            (slot, spec)
-        });
-        let all = claimed.chain(awarded).chain(had).filter_map(|(slot, spec)| {
-            let spec = spec.filter(|spec| counts(spec))?;
-            let ask = self.weight(spec.group(&slot.group)?);
-            Some((slot, (spec.namespace.as_str(), ask)))
-        });
-        // In an update it is the most of both versions.
-        let mut taken = BTreeMap::new();
-        for (slot, (namespace, ask)) in all {
-            let (_, most) = taken.entry(slot).or_insert((namespace, ask));
-            *most = most.saturating_add(&ask.saturating_sub(most));
-        }
-        taken
+/// The slots that somebody has, had or is about to, each with its namespace and what it asks.
+fn taken(view: View<'_>, counts: impl Fn(&JobSpec) -> bool) -> BTreeMap<SlotId, (&str, Resources)> {
+    let services = view.cluster.state().services().filter(|(_, spec)| counts(spec));
+    let had = services.flat_map(|(job, spec)| {
+        spec.slots(job).filter(|slot| had(view.cluster, slot)).map(move |slot| (slot, Some(spec)))
+    });
+    let claims = view.cluster.state().all_claims().filter(|(node, _)| !view.cluster.is_lost(node));
+    let claims = claims.map(|(_, claim)| (claim.slot.clone(), &claim.generation));
+    let own = view.allocations.all().values().map(|it| (it.id.slot.clone(), &it.generation));
+    let claimed = claims.chain(own).map(|(slot, it)| (slot, view.cluster.state().spec(&it.spec)));
+    let awarded = view.scheduler.drives().values().flat_map(|drive| {
+        let called = drive.tender.iter().flat_map(|tender| tender.slots());
+        drive.pending.keys().cloned().chain(called)
+    });
+    let awarded = awarded.map(|slot| {
+        let spec = view.cluster.state().spec_of(&slot.job).map(|(_, spec)| spec);
+        (slot, spec)
+    });
+    let all = claimed.chain(awarded).chain(had).filter_map(|(slot, spec)| {
+        let spec = spec.filter(|spec| counts(spec))?;
+        let ask = weight(view.cluster, spec.group(&slot.group)?);
+        Some((slot, (spec.namespace.as_str(), ask)))
+    });
+    // In an update it is the most of both versions.
+    let mut taken = BTreeMap::new();
+    for (slot, (namespace, ask)) in all {
+        let (_, most) = taken.entry(slot).or_insert((namespace, ask));
+        *most = most.saturating_add(&ask.saturating_sub(most));
     }
+    taken
+}
 
-    /// Whether a slot was claimed once, and is wanted since then.
-    fn had(&self, slot: &SlotId) -> bool {
-        let last = self.state.ranks(slot).max();
-        last.is_some_and(|last| self.state.is_wanted_since(slot, last.generation))
+/// Whether a slot was claimed once, and is wanted since then.
+fn had(cluster: &Cluster, slot: &SlotId) -> bool {
+    let last = cluster.state().ranks(slot).max();
+    last.is_some_and(|last| cluster.state().is_wanted_since(slot, last.generation))
+}
+
+/// What one copy counts for. Of who wants all GPUs it is not known how many that will be.
+fn weight(cluster: &Cluster, group: &GroupSpec) -> Resources {
+    let ask = group.ask();
+    if group.gpus().which != Which::All {
+        return ask;
     }
+    let most = cluster.state().nodes().map(|(_, card)| card.capacity.gpus).max().unwrap_or(0);
+    Resources { gpus: most.max(ask.gpus), ..ask }
+}
 
-    /// What one copy counts for. Of who wants all GPUs it is not known how many that will be.
-    fn weight(&self, group: &GroupSpec) -> Resources {
-        let ask = group.ask();
-        if group.gpus().which != Which::All {
-            return ask;
-        }
-        let most = self.state.nodes().map(|(_, card)| card.capacity.gpus).max().unwrap_or(0);
-        Resources { gpus: most.max(ask.gpus), ..ask }
-    }
-
-    /// What the quota of a job's namespace leaves of these slots of it; `None` where there is none.
-    fn left(&self, job: &JobId, spec: &JobSpec, group: &GroupName, these: &[u32]) -> Option<Left> {
-        let quota = *self.state.quota(&spec.namespace)?;
-        let ask = self.weight(spec.group(group)?);
-        let asked: BTreeSet<_> = these.iter().collect();
-        let is_asked =
-            |slot: &SlotId| slot.job == *job && slot.group == *group && asked.contains(&slot.index);
-        let stays = |slot: &SlotId| spec.kind == JobKind::Service && self.had(slot);
-        let (mut used, mut stay) = (Usage::default(), BTreeSet::new());
-        for (slot, (_, ask)) in self.taken(|it| it.namespace == spec.namespace) {
-            if is_asked(&slot) {
-                if !stays(&slot) {
-                    continue;
-                }
-                stay.insert(slot.index);
+/// What the quota of a job's namespace leaves of these slots of it; `None` where there is none.
+fn left(
+    view: View<'_>,
+    job: &JobId,
+    spec: &JobSpec,
+    group: &GroupName,
+    these: &[u32],
+) -> Option<Left> {
+    let quota = *view.cluster.state().quota(&spec.namespace)?;
+    let ask = weight(view.cluster, spec.group(group)?);
+    let asked: BTreeSet<_> = these.iter().collect();
+    let is_asked =
+        |slot: &SlotId| slot.job == *job && slot.group == *group && asked.contains(&slot.index);
+    let stays = |slot: &SlotId| spec.kind == JobKind::Service && had(view.cluster, slot);
+    let (mut used, mut stay) = (Usage::default(), BTreeSet::new());
+    for (slot, (_, ask)) in taken(view, |it| it.namespace == spec.namespace) {
+        if is_asked(&slot) {
+            if !stays(&slot) {
+                continue;
             }
-            used = used.with(&ask, 1);
+            stay.insert(slot.index);
         }
-        // What this node holds for others of them.
-        let called = self.called.iter().filter(|(_, it)| it.spec.namespace == spec.namespace);
-        let held = called.filter_map(|(epoch, _)| self.bidder.ledger.held(epoch));
-        let held = held.filter(|hold| hold.job != *job);
-        let used = held.fold(used, |used, hold| used.with(&hold.each, hold.count));
-        let mut fresh = quota.left(&used, &ask);
-        let fits = |index: &u32| {
-            let is_new = !stay.contains(index);
-            let fits = !is_new || fresh > 0;
-            fresh -= usize::from(is_new && fits);
-            fits
-        };
-        let mut indices: Vec<_> = these.iter().copied().filter(fits).collect();
-        if indices.len() < these.len() && self.gathers(job, spec) {
-            indices.clear();
-        }
-        Some(Left { quota, used, ask, indices })
+        used = used.with(&ask, 1);
     }
+    // What this node holds for others of them.
+    let held = view.bidding.holds_in(&spec.namespace);
+    let held = held.filter(|hold| hold.job != *job);
+    let used = held.fold(used, |used, hold| used.with(&hold.each, hold.count));
+    let mut fresh = quota.left(&used, &ask);
+    let fits = |index: &u32| {
+        let is_new = !stay.contains(index);
+        let fits = !is_new || fresh > 0;
+        fresh -= usize::from(is_new && fits);
+        fits
+    };
+    let mut indices: Vec<_> = these.iter().copied().filter(fits).collect();
+    if indices.len() < these.len() && job_status::gathers(view.cluster, job, spec) {
+        indices.clear();
+    }
+    Some(Left { quota, used, ask, indices })
+}
 
-    /// Those of these slots of a job that its namespace may have. Of a gang it is all or none.
-    pub(crate) fn within_quota(
-        &self,
-        job: &JobId,
-        spec: &JobSpec,
-        group: &GroupName,
-        these: Vec<u32>,
-    ) -> Vec<u32> {
-        self.left(job, spec, group, &these).map_or(these, |left| left.indices)
-    }
+/// Those of these slots of a job that its namespace may have. Of a gang it is all or none.
+pub(crate) fn within_quota(
+    view: View<'_>,
+    job: &JobId,
+    spec: &JobSpec,
+    group: &GroupName,
+    these: Vec<u32>,
+) -> Vec<u32> {
+    left(view, job, spec, group, &these).map_or(these, |left| left.indices)
+}
 
-    /// Leaves no more slots in a call than its namespace may have; says why that is none.
-    pub(crate) fn heed_quota(&self, call: &mut Call, spec: &JobSpec) -> Option<Decline> {
-        self.state.quota(&spec.namespace)?;
-        let called: Vec<_> = call.indices.iter().collect();
-        let mut left = self.left(&call.job, spec, &call.group, &called)?;
-        call.indices = std::mem::take(&mut left.indices).into();
-        call.indices.is_empty().then(|| left.decline(&spec.namespace))
-    }
+/// Leaves no more slots in a call than its namespace may have; says why that is none.
+pub(crate) fn heed_quota(view: View<'_>, call: &mut Call, spec: &JobSpec) -> Option<Decline> {
+    view.cluster.state().quota(&spec.namespace)?;
+    let called: Vec<_> = call.indices.iter().collect();
+    let mut left = self::left(view, &call.job, spec, &call.group, &called)?;
+    call.indices = std::mem::take(&mut left.indices).into();
+    call.indices.is_empty().then(|| left.decline(&spec.namespace))
+}
 
-    /// Why a namespace may have no more of a group.
-    pub(crate) fn over_quota(
-        &self,
-        job: &JobId,
-        spec: &JobSpec,
-        group: &GroupName,
-    ) -> Option<Decline> {
-        let left = self.left(job, spec, group, &[])?;
-        (left.quota.left(&left.used, &left.ask) == 0).then(|| left.decline(&spec.namespace))
-    }
+/// Why a namespace may have no more of a group.
+pub(crate) fn over_quota(
+    view: View<'_>,
+    job: &JobId,
+    spec: &JobSpec,
+    group: &GroupName,
+) -> Option<Decline> {
+    let left = left(view, job, spec, group, &[])?;
+    (left.quota.left(&left.used, &left.ask) == 0).then(|| left.decline(&spec.namespace))
+}
 
-    /// Why a service must not become so: its copies would ask for more than before, and for more
-    /// than its namespace may have. An update that failed, or is not through, may always go back.
-    pub(super) fn outgrows(&self, job: &JobId, spec: &JobSpec) -> Option<String> {
-        let quota = self.state.quota(&spec.namespace)?;
-        let newest = self.state.spec_of(job);
-        let (_, before) = newest.filter(|(it, _)| spec.update.went_back != Some(it.counter))?;
-        let taken = self.taken(|it| it.namespace == spec.namespace).into_iter();
-        let (own, others): (Vec<_>, Vec<_>) = taken.partition(|(slot, _)| slot.job == *job);
-        let others = others.iter().fold(Usage::default(), |used, (_, (_, ask))| used.with(ask, 1));
-        spec.groups.iter().find_map(|group| {
-            let (ask, old) = (self.weight(group), before.group(&group.name)?);
-            let has = own.iter().any(|(slot, (_, it))| slot.group == group.name && it.fits(&ask));
-            let grows = !has && !self.weight(old).fits(&ask);
-            let fits = quota.left(&others, &ask) >= group.count.min(old.count) as usize;
-            let quota = format!("for which the quota of {} has no room", spec.namespace);
-            (grows && !fits).then(|| format!("resources: its copies would ask for more, {quota}"))
-        })
-    }
+/// Why a service must not become so: its copies would ask for more than before, and for more
+/// than its namespace may have. An update that failed, or is not through, may always go back.
+pub(super) fn outgrows(view: View<'_>, job: &JobId, spec: &JobSpec) -> Option<String> {
+    let quota = view.cluster.state().quota(&spec.namespace)?;
+    let newest = view.cluster.state().spec_of(job);
+    let (_, before) = newest.filter(|(it, _)| spec.update.went_back != Some(it.counter))?;
+    let taken = taken(view, |it| it.namespace == spec.namespace).into_iter();
+    let (own, others): (Vec<_>, Vec<_>) = taken.partition(|(slot, _)| slot.job == *job);
+    let others = others.iter().fold(Usage::default(), |used, (_, (_, ask))| used.with(ask, 1));
+    spec.groups.iter().find_map(|group| {
+        let (ask, old) = (weight(view.cluster, group), before.group(&group.name)?);
+        let has = own.iter().any(|(slot, (_, it))| slot.group == group.name && it.fits(&ask));
+        let grows = !has && !weight(view.cluster, old).fits(&ask);
+        let fits = quota.left(&others, &ask) >= group.count.min(old.count) as usize;
+        let quota = format!("for which the quota of {} has no room", spec.namespace);
+        (grows && !fits).then(|| format!("resources: its copies would ask for more, {quota}"))
+    })
 }

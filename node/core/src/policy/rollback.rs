@@ -1,4 +1,4 @@
-//! Reverting: a service goes back to what it ran before, when asked to or when its update fails.
+//! A service goes back to what it ran before, when asked to or when its update fails.
 //!
 //! Nobody leads an update, so whoever has the new copy that fails writes the way back. It is made
 //! of the state alone: two who write it at once write the same.
@@ -11,108 +11,90 @@ use gossip_core::id::JobId;
 use gossip_core::slot::Generation;
 use gossip_core::spec::{JobSpec, UpdateSpec};
 
-use super::Core;
-use crate::allocation::Allocation;
-use crate::effect::{Effect, Now};
-use crate::event::What;
-use crate::ledger::AllocationId;
-use crate::roll::does_the_same;
+use super::rollout::does_the_same;
+use crate::cluster::Cluster;
+use crate::worker::allocation::Allocation;
+use crate::worker::ledger::AllocationId;
 
-impl Core {
-    /// A copy of a service ended by itself, or is not well.
-    pub(super) fn fails(&mut self, now: Now, id: &AllocationId, how: &str, out: &mut Vec<Effect>) {
-        let back = self.allocations.get(id).and_then(|it| self.way_back(it));
-        let Some((spec, over)) = back else { return };
-        let job = id.slot.job;
-        // Where it cannot be written the update stands still, as any other.
-        let Ok(entries) = self.update(now, job, &spec, over) else { return };
-        let own = self.allocations.values_mut().filter(|it| it.id.slot.job == job);
-        own.for_each(|it| it.unproven = false);
-        out.push(Effect::Tell(What::RolledBack { slot: id.slot.clone(), reason: how.to_owned() }));
-        self.append(entries, out);
+/// What its job is to be if this copy fails, and in place of what.
+pub(crate) fn way_back(cluster: &Cluster, it: &Allocation) -> Option<(JobSpec, Generation)> {
+    let slot = &it.id.slot;
+    let (newest, spec) = cluster.state().spec_of(&slot.job)?;
+    if !it.unproven || !spec.update.rolls_back || spec.update.went_back.is_some() {
+        return None;
     }
+    // To write another generation would settle what is for people to settle.
+    if cluster.state().job(&slot.job)?.latest().count() > 1 {
+        return None;
+    }
+    let is_new = |it: &Generation| does_the_same(cluster.state(), &slot.group, it, &newest);
+    // One that the update added replaces none, and comes while others are still as they were.
+    let others = || {
+        let all = cluster
+            .state()
+            .all_claims()
+            .filter(|(node, it)| it.slot.job == slot.job && !cluster.is_lost(node));
+        all.map(|(_, it)| it.generation).filter(|it| !is_new(it)).max()
+    };
+    // One that merely moved here, perhaps weeks later, says nothing of the update.
+    let replaced = replaced_by(cluster, &it.id)
+        .or_else(others)
+        .filter(|old| !is_new(old) && is_new(&it.generation))?;
+    // Not what ran before the last change: of a mere restart that is some older version.
+    let old = cluster.state().spec(&replaced.spec).filter(|old| !old.runs_like(spec))?;
+    let (mut back, anew) = (before(cluster, &slot.job)?, old.update.anew);
+    back.update =
+        UpdateSpec { anew, canaries: None, went_back: Some(newest.counter), ..spec.update };
+    back.update.starts_first &= back.may_run_twice();
+    Some((back, newest))
+}
 
-    /// What its job is to be if this copy fails, and in place of what.
-    fn way_back(&self, it: &Allocation) -> Option<(JobSpec, Generation)> {
-        let slot = &it.id.slot;
-        let (newest, spec) = self.state.spec_of(&slot.job)?;
-        if !it.unproven || !spec.update.rolls_back || spec.update.went_back.is_some() {
-            return None;
+/// What ran in the slot of a copy before it, if that slot was wanted ever since.
+fn replaced_by(cluster: &Cluster, id: &AllocationId) -> Option<Generation> {
+    let slot = &id.slot;
+    let others = || cluster.state().claims(slot).filter(|(_, claim)| claim.epoch != id.epoch);
+    let beside = others().filter(|(node, _)| !cluster.is_lost(node)).map(|(_, it)| it.generation);
+    let ends = cluster.state().outcomes(slot).map(|(_, outcome)| outcome);
+    // One that could not start once more has run, perhaps for weeks.
+    let ran = ends.filter(|it| it.restarts > 0 || !it.end.is_unstarted());
+    let all = ran.map(|it| it.generation).chain(others().map(|(_, it)| it.generation));
+    beside.max().or_else(|| all.max()).filter(|it| cluster.state().is_wanted_since(slot, *it))
+}
+
+/// What a job can go back to: what most of its other copies run, while an update is under way or
+/// held; else the last version whose tasks do something else, or elsewhere.
+pub(crate) fn before(cluster: &Cluster, job: &JobId) -> Option<JobSpec> {
+    let (newest, now) = cluster.state().spec_of(job)?;
+    if now.update.went_back.is_some_and(|failed| failed > 0) {
+        // It is back already, and what was before that is what failed.
+        return Some(now.clone());
+    }
+    let mut older: BTreeMap<Generation, usize> = BTreeMap::new();
+    for (node, claim) in cluster.state().all_claims().filter(|(_, it)| it.slot.job == *job) {
+        let (group, runs) = (&claim.slot.group, &claim.generation);
+        if !cluster.is_lost(node) && !does_the_same(cluster.state(), group, runs, &newest) {
+            *older.entry(*runs).or_default() += 1;
         }
-        // To write another generation would settle what is for people to settle.
-        if self.state.job(&slot.job)?.latest().count() > 1 {
-            return None;
-        }
-        let is_new = |it: &Generation| does_the_same(&self.state, &slot.group, it, &newest);
-        // One that the update added replaces none, and comes while others are still as they were.
-        let others = || {
-            let all = self
-                .state
-                .all_claims()
-                .filter(|(node, it)| it.slot.job == slot.job && !self.is_lost(node));
-            all.map(|(_, it)| it.generation).filter(|it| !is_new(it)).max()
+    }
+    let most = older.into_iter().max_by_key(|(generation, copies)| (*copies, *generation));
+    // The last version of which that is true: none is replaced for what is said beside its tasks.
+    let most = most.and_then(|(runs, _)| {
+        let is_same = |other: &&Generation| {
+            let mut groups = now.groups.iter();
+            groups.all(|group| does_the_same(cluster.state(), &group.name, other, &runs))
         };
-        // One that merely moved here, perhaps weeks later, says nothing of the update.
-        let replaced = self
-            .replaced_by(&it.id)
-            .or_else(others)
-            .filter(|old| !is_new(old) && is_new(&it.generation))?;
-        // Not what ran before the last change: of a mere restart that is some older version.
-        let old = self.state.spec(&replaced.spec).filter(|old| !old.runs_like(spec))?;
-        let (mut back, anew) = (self.before(&slot.job)?, old.update.anew);
-        back.update =
-            UpdateSpec { anew, canaries: None, went_back: Some(newest.counter), ..spec.update };
-        back.update.starts_first &= back.may_run_twice();
-        Some((back, newest))
+        let last = cluster.state().job(job)?.generations.iter().rev().find(is_same)?;
+        cluster.state().spec(&last.spec)
+    });
+    let generations = cluster.state().job(job)?.generations.iter().rev();
+    let mut specs = generations.filter_map(|generation| cluster.state().spec(&generation.spec));
+    let mut before = most.or_else(|| specs.find(|spec| !spec.runs_like(now)))?.clone();
+    for group in &mut before.groups {
+        group.count = now.group(&group.name).map_or(group.count, |group| group.count);
     }
-
-    /// What ran in the slot of a copy before it, if that slot was wanted ever since.
-    fn replaced_by(&self, id: &AllocationId) -> Option<Generation> {
-        let slot = &id.slot;
-        let others = || self.state.claims(slot).filter(|(_, claim)| claim.epoch != id.epoch);
-        let beside = others().filter(|(node, _)| !self.is_lost(node)).map(|(_, it)| it.generation);
-        let ends = self.state.outcomes(slot).map(|(_, outcome)| outcome);
-        // One that could not start once more has run, perhaps for weeks.
-        let ran = ends.filter(|it| it.restarts > 0 || !it.end.is_unstarted());
-        let all = ran.map(|it| it.generation).chain(others().map(|(_, it)| it.generation));
-        beside.max().or_else(|| all.max()).filter(|it| self.state.is_wanted_since(slot, *it))
-    }
-
-    /// What a job can go back to: what most of its other copies run, while an update is under way or
-    /// held; else the last version whose tasks do something else, or elsewhere.
-    pub fn before(&self, job: &JobId) -> Option<JobSpec> {
-        let (newest, now) = self.state.spec_of(job)?;
-        if now.update.went_back.is_some_and(|failed| failed > 0) {
-            // It is back already, and what was before that is what failed.
-            return Some(now.clone());
-        }
-        let mut older: BTreeMap<Generation, usize> = BTreeMap::new();
-        for (node, claim) in self.state.all_claims().filter(|(_, it)| it.slot.job == *job) {
-            let (group, runs) = (&claim.slot.group, &claim.generation);
-            if !self.is_lost(node) && !does_the_same(&self.state, group, runs, &newest) {
-                *older.entry(*runs).or_default() += 1;
-            }
-        }
-        let most = older.into_iter().max_by_key(|(generation, copies)| (*copies, *generation));
-        // The last version of which that is true: none is replaced for what is said beside its tasks.
-        let most = most.and_then(|(runs, _)| {
-            let is_same = |other: &&Generation| {
-                let mut groups = now.groups.iter();
-                groups.all(|group| does_the_same(&self.state, &group.name, other, &runs))
-            };
-            let last = self.state.job(job)?.generations.iter().rev().find(is_same)?;
-            self.state.spec(&last.spec)
-        });
-        let generations = self.state.job(job)?.generations.iter().rev();
-        let mut specs = generations.filter_map(|generation| self.state.spec(&generation.spec));
-        let mut before = most.or_else(|| specs.find(|spec| !spec.runs_like(now)))?.clone();
-        for group in &mut before.groups {
-            group.count = now.group(&group.name).map_or(group.count, |group| group.count);
-        }
-        // Copies were replaced for nothing as often as that.
-        before.update.anew = now.update.anew;
-        // That is about the job, and not about what it runs.
-        before.priority = now.priority;
-        Some(before)
-    }
+    // Copies were replaced for nothing as often as that.
+    before.update.anew = now.update.anew;
+    // That is about the job, and not about what it runs.
+    before.priority = now.priority;
+    Some(before)
 }

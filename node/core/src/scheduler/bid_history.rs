@@ -1,4 +1,4 @@
-//! Recording: who bid what goes into the log of whoever called, a moment later and many at once.
+//! Who bid what goes into the log of whoever called, a moment later and many at once.
 //!
 //! Must never put a commit into the way of a job that is being placed, nor use a full disk's reserve.
 
@@ -11,8 +11,10 @@ use gossip_core::moment::{Moment, WallTime};
 use gossip_core::room::Room;
 use gossip_core::round::Round;
 
-use super::Core;
-use crate::effect::{Effect, Now};
+use super::Scheduler;
+use crate::cluster::Cluster;
+use crate::effect::Now;
+use crate::outbox::Outbox;
 
 /// They gather for so long, and until the next tick.
 const GATHER_FOR: Duration = Duration::from_millis(500);
@@ -29,15 +31,20 @@ pub(super) struct Rounds {
     due: Option<Moment>,
 }
 
-impl Core {
+impl Scheduler {
     /// Who placed something of a job last, and who bid what then.
-    pub fn round(&self, job: &JobId) -> Option<(&Round, NodeId)> {
+    pub(crate) fn round<'a>(
+        &'a self,
+        cluster: &'a Cluster,
+        job: &JobId,
+    ) -> Option<(&'a Round, NodeId)> {
         let own = self.rounds.unwritten.get(job).or_else(|| self.rounds.written.get(job));
-        own.map(|it| (it, self.me)).max(self.state.round(job))
+        own.map(|it| (it, cluster.me())).max(cluster.state().round(job))
     }
 
-    pub(super) fn keep_round(&mut self, now: Now, round: Round) {
-        let after = self.round(&round.job).map_or(0, |(last, _)| last.at.0.saturating_add(1));
+    pub(super) fn keep_round(&mut self, cluster: &Cluster, now: Now, round: Round) {
+        let after =
+            self.round(cluster, &round.job).map_or(0, |(last, _)| last.at.0.saturating_add(1));
         if self.rounds.unwritten.len() < UNWRITTEN_MAX {
             let at = now.wall.max(WallTime(after));
             self.rounds.unwritten.insert(round.job, Round { at, ..round });
@@ -45,21 +52,21 @@ impl Core {
         }
     }
 
-    pub(super) fn tick_rounds(&mut self, now: Now, out: &mut Vec<Effect>) {
+    pub(crate) fn tick_rounds(&mut self, cluster: &Cluster, now: Now, out: &mut Outbox) {
         if self.rounds.due.is_some_and(|due| due <= now.moment) {
-            self.write_rounds(out);
+            self.write_rounds(cluster, out);
         }
     }
 
-    pub(super) fn write_rounds(&mut self, out: &mut Vec<Effect>) {
-        if self.room != Room::Enough || self.rounds.due.take().is_none() {
+    pub(crate) fn write_rounds(&mut self, cluster: &Cluster, out: &mut Outbox) {
+        if cluster.room() != Room::Enough || self.rounds.due.take().is_none() {
             return;
         }
         let mut all = std::mem::take(&mut self.rounds.unwritten);
-        all.retain(|job, _| self.state.job(job).is_some_and(|it| !it.removed));
+        all.retain(|job, _| cluster.state().job(job).is_some_and(|it| !it.removed));
         // Who cannot read all of a checkpoint does not learn from it which jobs are gone.
-        if !all.is_empty() && self.state.nodes().all(|(_, card)| card.level >= ROUNDS) {
-            self.append(all.values().cloned().map(Record::Round).map(Entry::Fact).collect(), out);
+        if !all.is_empty() && cluster.state().nodes().all(|(_, card)| card.level >= ROUNDS) {
+            out.append(all.values().cloned().map(Record::Round).map(Entry::Fact).collect());
         }
         self.rounds.written = all;
     }

@@ -17,8 +17,8 @@ use gossip_core::moment::Moment;
 use gossip_core::slot::{Epoch, Generation, GroupName, SlotId};
 
 use crate::effect::Dice;
-use crate::preemption::Seek;
-use crate::tender::Tender;
+use crate::policy::preemption::Seek;
+use crate::scheduler::tender::Tender;
 
 /// How often a driver says that it drives, while it may not be known.
 pub const ANNOUNCE_EVERY: Duration = Duration::from_millis(300);

@@ -1,4 +1,4 @@
-//! Leading: what follows from who drives a job, and from a driver that is there no more.
+//! What follows from who drives a job, and from a driver that is there no more.
 
 use std::time::Duration;
 
@@ -6,30 +6,34 @@ use gossip_core::id::{JobId, NodeId};
 use gossip_core::market::Message;
 use gossip_core::rendezvous;
 
-use super::Core;
+use super::{Scheduler, SchedulerContext};
+use crate::cluster::Cluster;
 use crate::effect::{Effect, Now};
+use crate::outbox::Outbox;
+use crate::policy::placer;
 
 /// A node that says nothing for so long leaves its jobs to their heirs: two signs of life may be
 /// lost. What runs there is left alone for longer.
 pub(crate) const SILENT_AFTER: Duration = Duration::from_secs(2);
 
-impl Core {
+impl Scheduler {
     /// Another node says that it drives a job, or calls for bids for it.
-    pub(super) fn other_drives(
+    pub(crate) fn other_drives(
         &mut self,
+        cx: SchedulerContext<'_>,
         now: Now,
         from: NodeId,
         job: JobId,
-        out: &mut Vec<Effect>,
+        out: &mut Outbox,
     ) {
-        if from == self.me || self.state.job(&job).is_none() {
+        if from == cx.cluster.me() || cx.cluster.state().job(&job).is_none() {
             return;
         }
         let drive = self.drives.entry(job).or_default();
         drive.is_sure = false;
         drive.end_hurry(now.moment);
         let drives = self.lines.has(&job);
-        if drives && self.rank(&job, &self.me) < self.rank(&job, &from) {
+        if drives && rank(cx.cluster, &job, &cx.cluster.me()) < rank(cx.cluster, &job, &from) {
             // It did not hear of this one, and stands down.
             return out.push(Effect::Send { to: from, message: Message::Driving { job } });
         }
@@ -43,52 +47,41 @@ impl Core {
             drive.tender = None;
             self.lines.leave(&job);
         }
-        self.follow(now, &job, steps, out);
-    }
-
-    /// A node's place among those who may drive a job: first whoever took it, as long as that one
-    /// lives, so that those who wait for the same stand in one line.
-    pub(super) fn rank(&self, job: &JobId, node: &NodeId) -> usize {
-        if self.waits_for_lost(job) {
-            return usize::from(self.placer(job) != Some(*node));
-        }
-        let intent = self.state.job(job);
-        let taker = intent.and_then(|it| it.authors.get(&it.generation()?));
-        if taker == Some(node) && *node == self.me {
-            return 0;
-        }
-        let alive = self.alive();
-        match taker.filter(|taker| alive.contains(taker)) {
-            Some(taker) if taker == node => 0,
-            taker => rendezvous::rank(job.as_bytes(), node, &alive) + usize::from(taker.is_some()),
-        }
+        self.follow(cx, now, &job, steps, out);
     }
 
     /// The other driver that was heard, where it comes before `rank`.
-    pub(super) fn better_driver(&self, job: &JobId, rank: usize) -> Option<NodeId> {
+    pub(super) fn better_driver(
+        &self,
+        cluster: &Cluster,
+        job: &JobId,
+        rank: usize,
+    ) -> Option<NodeId> {
         let (other, _) = self.drives.get(job)?.other?;
-        (self.rank(job, &other) < rank).then_some(other)
+        (self::rank(cluster, job, &other) < rank).then_some(other)
     }
 
     /// Whether nobody can count on a node to drive a job.
-    pub(super) fn has_left_off(&self, node: &NodeId) -> bool {
-        self.is_lost(node) || self.verdicts.cannot_answer(node) || self.silent.contains(node)
+    pub(crate) fn has_left_off(&self, cluster: &Cluster, node: &NodeId) -> bool {
+        cluster.is_lost(node)
+            || cluster.verdicts().cannot_answer(node)
+            || self.silent.contains(node)
     }
 
     /// Heirs look after the jobs of those that fell silent.
-    pub(super) fn tick_silent(&mut self, now: Now) {
+    pub(super) fn tick_silent(&mut self, cluster: &Cluster, now: Now, out: &mut Outbox) {
         let is_silent = |node: &NodeId| {
-            self.liveness.silence(node, now.moment).is_some_and(|it| it > SILENT_AFTER)
+            cluster.liveness().silence(node, now.moment).is_some_and(|it| it > SILENT_AFTER)
         };
-        let silent = self.others().filter(is_silent).collect();
+        let silent = cluster.others().filter(is_silent).collect();
         let before = std::mem::replace(&mut self.silent, silent);
         for node in self.silent.difference(&before).copied().collect::<Vec<_>>() {
-            self.leaves_off(now, &node);
+            self.leaves_off(now, &node, out);
         }
     }
 
     /// A node drives nothing any more of what it said it does.
-    pub(super) fn leaves_off(&mut self, now: Now, node: &NodeId) {
+    pub(crate) fn leaves_off(&mut self, now: Now, node: &NodeId, out: &mut Outbox) {
         let mut left = Vec::new();
         for (job, drive) in &mut self.drives {
             if drive.other.is_some_and(|(other, _)| other == *node) {
@@ -96,6 +89,24 @@ impl Core {
                 left.push(*job);
             }
         }
-        left.into_iter().for_each(|job| self.look_again(job, now.moment));
+        left.into_iter().for_each(|job| out.look_again(job, now.moment));
+    }
+}
+
+/// A node's place among those who may drive a job: first whoever took it, as long as that one
+/// lives, so that those who wait for the same stand in one line.
+pub(super) fn rank(cluster: &Cluster, job: &JobId, node: &NodeId) -> usize {
+    if placer::waits_for_lost(cluster, job) {
+        return usize::from(placer::placer(cluster, job) != Some(*node));
+    }
+    let intent = cluster.state().job(job);
+    let taker = intent.and_then(|it| it.authors.get(&it.generation()?));
+    if taker == Some(node) && *node == cluster.me() {
+        return 0;
+    }
+    let alive = cluster.alive();
+    match taker.filter(|taker| alive.contains(taker)) {
+        Some(taker) if taker == node => 0,
+        taker => rendezvous::rank(job.as_bytes(), node, &alive) + usize::from(taker.is_some()),
     }
 }

@@ -19,7 +19,7 @@ use gossip_core::market::{Answer, Decline};
 use gossip_core::moment::Moment;
 use gossip_core::watch::FULL_MAX;
 
-use crate::driver::HEIR_DELAY;
+use crate::scheduler::driver::HEIR_DELAY;
 
 /// From when a job is taken. No heir's turn comes so soon, and there is time to tell them then.
 pub const HURRY_FOR: Duration = HEIR_DELAY.saturating_sub(Duration::from_millis(200));

@@ -2,7 +2,7 @@
 //!
 //!     Calling ──all answered, or time──▶ Awarded ──all confirmed, or time──▶ closed
 //!
-//! A job's first call may be awarded sooner, and ask fewer: see [`crate::hurry`].
+//! A job's first call may be awarded sooner, and ask fewer: see [`crate::scheduler::fast_path`].
 //!
 //! Bids are backed by holds that lapse by themselves, so a driver that dies
 //! here costs nobody more than one hold. An award that is not answered counts
@@ -20,8 +20,8 @@ use gossip_core::round::Round;
 use gossip_core::slot::{ClaimRank, Epoch, Generation, GroupName, SlotId};
 
 use crate::event::What;
-use crate::hurry::{Hurry, Next};
-use crate::sharing::Sharing;
+use crate::scheduler::fast_path::{Hurry, Next};
+use crate::scheduler::spread::Sharing;
 
 /// How long a driver waits for bids: many round trips of a slow link.
 pub const CALL_TIMEOUT: Duration = Duration::from_millis(600);
@@ -466,5 +466,4 @@ impl Lot {
 }
 
 #[cfg(test)]
-#[path = "tender_tests.rs"]
 mod tests;

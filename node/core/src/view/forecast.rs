@@ -17,8 +17,10 @@ use gossip_core::slot::{Epoch, Generation, GroupName};
 use gossip_core::spec::JobSpec;
 use serde::{Deserialize, Serialize};
 
-use crate::Core;
-use crate::tender::{Heard, Lot, Step, Tender};
+use super::View;
+use crate::policy::{network, quota};
+use crate::scheduler::auction;
+use crate::scheduler::tender::{Heard, Lot, Step, Tender};
 
 /// What is asked of each node.
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -51,32 +53,33 @@ impl Question {
     }
 }
 
-impl Core {
+impl View<'_> {
     /// What this node would bid.
-    pub fn estimate(&self, now: Moment, question: &Question) -> Answer {
+    pub(crate) fn estimate(self, now: Moment, question: &Question) -> Answer {
         let mut call = question.call();
         let not_bidding = |reason: &str| Decline::NotBidding { reason: reason.to_owned() };
         let declined = |decline| {
             let (epoch, prices, held) = (Epoch { counter: 1, tender: 0 }, Vec::new(), Vec::new());
             Answer { epoch, prices, decline: Some(decline), held }
         };
-        if let Some(reason) = self.declines_all() {
+        if let Some(reason) = self.cluster.declines_all() {
             return declined(not_bidding(reason));
         }
-        if let Some(apart) = self.keep_joined(&mut call, &question.spec) {
+        if let Some(apart) = network::keep_joined(self, &mut call, &question.spec) {
             return declined(apart);
         }
         let asked = call.indices.len();
-        if let Some(over) = self.heed_quota(&mut call, &question.spec) {
+        if let Some(over) = quota::heed_quota(self, &mut call, &question.spec) {
             return declined(over);
         }
         let left = call.indices.len();
-        match self.fits_beside_kept(now, &call, &question.spec) {
+        match self.bidding.fits_beside_kept(self, now, &call, &question.spec) {
             Some(0) => return declined(not_bidding("it keeps its room for what comes first")),
             most => call.indices.truncate(most.unwrap_or(usize::MAX)),
         }
-        let mut answer = self.bidder().estimate(now, self.me(), &call, &question.spec);
-        self.price_volumes(&call, &question.spec, &mut answer.prices);
+        let mut answer =
+            self.bidding.bidder().estimate(now, self.cluster.me(), &call, &question.spec);
+        self.bidding.price_volumes(self, &call, &question.spec, &mut answer.prices);
         if answer.decline.is_none() && left < asked {
             let namespace = &question.spec.namespace;
             answer.decline = Some(not_bidding(&format!("the quota of {namespace} leaves {left}")));
@@ -85,8 +88,8 @@ impl Core {
     }
 
     /// How many copies each node would get, by what all of them answered. The others find no room.
-    pub fn forecast(
-        &self,
+    pub(crate) fn forecast(
+        self,
         now: Moment,
         question: &Question,
         answers: BTreeMap<NodeId, Answer>,
@@ -94,7 +97,7 @@ impl Core {
         let Some(group) = question.spec.group(&question.group) else { return BTreeMap::new() };
         let call = question.call();
         let (job, spec) = (&question.job, &question.spec);
-        let indices = self.within_quota(job, spec, &question.group, call.indices.into());
+        let indices = quota::within_quota(self, job, spec, &question.group, call.indices.into());
         let lot = Lot {
             job: call.job,
             generation: call.generation,
@@ -104,7 +107,7 @@ impl Core {
             homes: BTreeMap::new(),
             homebound: [].into(),
             doubted: BTreeMap::new(),
-            sharing: self.sharing(&question.job, group, &[]),
+            sharing: auction::sharing(self.cluster, &question.job, group, &[]),
             all_or_none: question.spec.gang,
             heeds_older: false,
             is_unsure: false,

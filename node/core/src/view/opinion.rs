@@ -6,7 +6,8 @@ use gossip_core::moment::{Moment, WallTime};
 use gossip_core::round::Round;
 use serde::{Deserialize, Serialize};
 
-use crate::Core;
+use super::View;
+use crate::policy::{network, quota};
 
 /// What one node says to a job's open slots, if it were asked now.
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -24,27 +25,27 @@ pub struct Opinion {
     pub called: Option<(WallTime, Round)>,
 }
 
-impl Core {
+impl View<'_> {
     /// What this node says to one more copy of each group of a job.
-    pub fn opinion_on(&self, now: Moment, job: &JobId) -> Option<Opinion> {
-        let (generation, spec) = self.state().spec_of(job)?;
-        let (node, name) = (self.me(), self.node_name(&self.me()));
-        let ledger = self.ledger();
+    pub(crate) fn opinion_on(self, now: Moment, job: &JobId) -> Option<Opinion> {
+        let (generation, spec) = self.cluster.state().spec_of(job)?;
+        let (node, name) = (self.cluster.me(), self.cluster.node_name(&self.cluster.me()));
+        let ledger = &self.bidding.bidder().ledger;
         let at_all =
-            self.declines_all().map(|reason| Decline::NotBidding { reason: reason.into() });
+            self.cluster.declines_all().map(|reason| Decline::NotBidding { reason: reason.into() });
         let decline = at_all.or_else(|| {
             spec.groups.iter().find_map(|group| {
-                let away = || self.away(now, job, &group.name, &generation);
-                if let Some(unfit) = self.bidder().unfit(group).or_else(away) {
+                let away = || self.bidding.away(now, job, &group.name, &generation);
+                if let Some(unfit) = self.bidding.bidder().unfit(group).or_else(away) {
                     return Some(unfit);
                 }
-                if let Some((0, why)) = self.bidder().bound(spec, job, group) {
+                if let Some((0, why)) = self.bidding.bidder().bound(spec, job, group) {
                     return Some(why);
                 }
-                if let Some(apart) = self.apart(spec, group) {
+                if let Some(apart) = network::apart(self, spec, group) {
                     return Some(apart);
                 }
-                let over = self.over_quota(job, spec, &group.name);
+                let over = quota::over_quota(self, job, spec, &group.name);
                 over.or_else(|| ledger.decline(&group.ask(), &group.gpus()))
             })
         });

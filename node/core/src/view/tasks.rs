@@ -6,39 +6,77 @@ use gossip_core::id::JobId;
 use gossip_core::slot::SlotId;
 use gossip_core::spec::JobKind;
 
-use super::{Ended, TaskView, end_word};
-use crate::Core;
-use crate::roll::does_the_same;
+use super::{Ended, TaskView, View, end_word};
+use crate::policy::rollout::does_the_same;
+use crate::policy::{dependencies, network, placer, volumes};
 
-impl Core {
+impl View<'_> {
+    /// For whom an open slot waits, where that keeps it from being placed.
+    fn waits_for(self, slot: &SlotId) -> Option<String> {
+        if let Some(home) =
+            volumes::awaited_home(self.cluster, slot).filter(|it| self.cluster.declines(it))
+        {
+            return Some(format!(
+                "its files are on {}, which takes no work now",
+                self.cluster.node_name(&home)
+            ));
+        }
+        if let Some(home) = volumes::awaited_home(self.cluster, slot) {
+            return Some(format!(
+                "waiting for node {}, which has its data",
+                self.cluster.node_name(&home)
+            ));
+        }
+        if !placer::waits_for_lost(self.cluster, &slot.job) {
+            let starts_together =
+                self.cluster.state().spec_of(&slot.job).is_some_and(|(_, spec)| spec.gang);
+            let for_all = || "there is no room yet for all that start together".to_owned();
+            return self
+                .leases
+                .lacks_witnesses(self.cluster, &slot.job)
+                .or(starts_together.then(for_all));
+        }
+        if placer::leaves_placing(self.cluster, &slot.job) {
+            return placer::lacks_placer(self.cluster, &slot.job);
+        }
+        let lost = self
+            .scheduler
+            .doubted(self.cluster, slot)
+            .into_iter()
+            .filter(|node| self.cluster.is_lost(node));
+        let names: Vec<_> = lost.map(|node| self.cluster.node_name(&node)).collect();
+        (!names.is_empty()).then(|| format!("it may run on {}, silent now", names.join(", ")))
+    }
+
     /// The tasks of one job: open slots, live claims and, if `all`, outcomes too.
-    pub fn task_views(&self, job: &JobId, all: Ended) -> Vec<TaskView> {
-        let Some((generation, spec)) = self.state().spec_of(job) else { return Vec::new() };
-        let Some(intent) = self.state().job(job) else { return Vec::new() };
+    pub(crate) fn task_views(self, job: &JobId, all: Ended) -> Vec<TaskView> {
+        let Some((generation, spec)) = self.cluster.state().spec_of(job) else { return Vec::new() };
+        let Some(intent) = self.cluster.state().job(job) else { return Vec::new() };
         if spec.schedule.is_some() {
             return Vec::new();
         }
         let is_service = spec.kind == JobKind::Service;
-        let is_full = self.places_left(job) == Some(0);
+        let is_full = self.scheduler.places_left(self, job) == Some(0);
         let others = || "as many run as --max-concurrent allows".to_owned();
-        let waits_for_other = self.waits_for_other(job).or_else(|| is_full.then(others));
+        let waits_for_other =
+            dependencies::waits_for_other(self, job).or_else(|| is_full.then(others));
         let mut views = Vec::new();
         let beyond = match all {
-            Ended::Hidden if !spec.global => self.state().unsettled(job).cloned().collect(),
+            Ended::Hidden if !spec.global => self.cluster.state().unsettled(job).cloned().collect(),
             Ended::Hidden | Ended::Shown => self.former_slots(job),
         };
         for slot in spec.slots(job).chain(beyond.iter().cloned()) {
             let before = views.len();
-            let settled =
-                spec.kind == JobKind::Batch && self.state().settled(&slot, &generation).is_some();
-            for (node, claim) in self.state().claims(&slot) {
+            let settled = spec.kind == JobKind::Batch
+                && self.cluster.state().settled(&slot, &generation).is_some();
+            for (node, claim) in self.cluster.state().claims(&slot) {
                 // What a lost host once claimed is no news of a slot that ended elsewhere.
-                if !settled || !self.is_lost(node) {
-                    let own = self.state().spec(&claim.generation.spec).unwrap_or(spec);
+                if !settled || !self.cluster.is_lost(node) {
+                    let own = self.cluster.state().spec(&claim.generation.spec).unwrap_or(spec);
                     let mut view = self.claim_view(own, &slot, *node, claim);
                     view.older = is_service
                         && !does_the_same(
-                            self.state(),
+                            self.cluster.state(),
                             &slot.group,
                             &claim.generation,
                             &generation,
@@ -48,14 +86,14 @@ impl Core {
             }
             let open = views.len() == before && intent.is_live() && !beyond.contains(&slot);
             if all == Ended::Shown {
-                for (rank, outcome) in self.state().outcomes(&slot) {
-                    let own = self.state().spec(&rank.generation.spec).unwrap_or(spec);
+                for (rank, outcome) in self.cluster.state().outcomes(&slot) {
+                    let own = self.cluster.state().spec(&rank.generation.spec).unwrap_or(spec);
                     let mut view = self.blank_view(own, &slot);
                     // Of a node that is gone another one says that it lost its task.
                     let holder =
-                        self.state().claimants(&slot, &rank.generation).remove(&rank.epoch);
+                        self.cluster.state().claimants(&slot, &rank.generation).remove(&rank.epoch);
                     view.node = holder.or(Some(rank.node));
-                    view.node_name = self.node_name(&holder.unwrap_or(rank.node));
+                    view.node_name = self.cluster.node_name(&holder.unwrap_or(rank.node));
                     view.state = end_word(&outcome.end).to_owned();
                     view.detail = outcome.end.to_string();
                     view.exit_code = Some(outcome.end.exit_code());
@@ -70,7 +108,9 @@ impl Core {
             if open && !settled {
                 let mut view = self.blank_view(spec, &slot);
                 view.state = "pending".to_owned();
-                let other = waits_for_other.clone().or_else(|| self.alone(&slot, &generation));
+                let other = waits_for_other
+                    .clone()
+                    .or_else(|| network::alone(self.cluster, &slot, &generation));
                 view.detail = other.or_else(|| self.waits_for(&slot)).unwrap_or_default();
                 view.since = intent.submitted;
                 views.push(view);
@@ -80,11 +120,14 @@ impl Core {
     }
 
     /// Those that other versions of a job have, and this one has not: their logs are still there.
-    pub fn former_slots(&self, job: &JobId) -> BTreeSet<SlotId> {
-        let Some((intent, (_, now))) = self.state().job(job).zip(self.state().spec_of(job)) else {
+    pub(crate) fn former_slots(self, job: &JobId) -> BTreeSet<SlotId> {
+        let Some((intent, (_, now))) =
+            self.cluster.state().job(job).zip(self.cluster.state().spec_of(job))
+        else {
             return BTreeSet::new();
         };
-        let versions = intent.generations.iter().filter_map(|it| self.state().spec(&it.spec));
+        let versions =
+            intent.generations.iter().filter_map(|it| self.cluster.state().spec(&it.spec));
         let beyond = versions.flat_map(|spec| &spec.groups).flat_map(|group| {
             let kept = now.group(&group.name).map_or(0, |it| it.count);
             (kept + 1..=group.count).map(|index| SlotId {
@@ -95,7 +138,8 @@ impl Core {
         });
         // Of a service on each node no version says how many there were.
         let claimed = now.groups.iter().filter(|_| now.global).flat_map(|group| {
-            let slots = self.state().claims_in(*job, &group.name).map(|(_, it)| it.slot.clone());
+            let slots =
+                self.cluster.state().claims_in(*job, &group.name).map(|(_, it)| it.slot.clone());
             slots.filter(|slot| slot.index > group.count)
         });
         beyond.chain(claimed).collect()

@@ -7,10 +7,11 @@ use gossip_core::slot::{Generation, SlotId};
 use gossip_core::spec::{JobKind, TaskSpec};
 use serde::{Deserialize, Serialize};
 
-use crate::Core;
-use crate::allocation::STUCK_AFTER;
-use crate::roll::does_the_same;
-use crate::sidecar::KEEPS_ENDING;
+use super::View;
+use crate::policy::rollout::does_the_same;
+use crate::policy::{feasibility, placer, replacement};
+use crate::worker::allocation::STUCK_AFTER;
+use crate::worker::sidecar::KEEPS_ENDING;
 
 /// An update that is not over.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -31,23 +32,12 @@ pub struct Updating {
     pub held: bool,
 }
 
-/// What keeps a copy that runs from being ready, beside its health.
-pub(super) fn unready(claim: &Claim) -> Option<String> {
-    match claim.readiness.as_deref() {
-        Some(Health { state: HealthState::Starting, .. }) => Some("not ready yet".to_owned()),
-        Some(Health { state: HealthState::Unhealthy, output }) => {
-            Some(format!("not ready: {output}"))
-        }
-        _ => claim.ailing.as_deref().map(str::to_owned),
-    }
-}
-
-impl Core {
+impl View<'_> {
     /// How far the update of a service is; `None` once it is over, and where there was none.
-    pub(super) fn updating(&self, job: &JobId) -> Option<Updating> {
-        let intent = self.state().job(job).filter(|intent| intent.is_live())?;
-        let roll = self.roll(job)?;
-        let (newest, spec) = self.state().spec_of(job)?;
+    pub(super) fn updating(self, job: &JobId) -> Option<Updating> {
+        let intent = self.cluster.state().job(job).filter(|intent| intent.is_live())?;
+        let roll = replacement::roll(self.cluster, job)?;
+        let (newest, spec) = self.cluster.state().spec_of(job)?;
         if spec.kind != JobKind::Service || intent.generations.len() < 2 {
             return None;
         }
@@ -55,11 +45,13 @@ impl Core {
         told.held = spec.update.canaries.is_some();
         let runs_nowhere = spec.slots(job).all(|slot| roll.is_vacant(&slot));
         for slot in spec.slots(job).filter(|slot| runs_nowhere || !roll.is_vacant(slot)) {
-            let claims = self.state().claims(&slot).filter(|(node, _)| !self.is_lost(node));
+            let claims =
+                self.cluster.state().claims(&slot).filter(|(node, _)| !self.cluster.is_lost(node));
             // Of several the one that is to stay.
             let best = claims.max_by_key(|(node, claim)| claim.rank(**node));
             all += 1;
-            let is_new = |it: &Generation| does_the_same(self.state(), &slot.group, it, &newest);
+            let is_new =
+                |it: &Generation| does_the_same(self.cluster.state(), &slot.group, it, &newest);
             if best.is_some_and(|(_, claim)| is_new(&claim.generation) && claim.is_ready()) {
                 told.updated += 1;
             } else if is_new(&roll.generation(&slot)) {
@@ -67,7 +59,8 @@ impl Core {
                 let (waits_for, stuck) = self.what_keeps(&slot, best, &newest);
                 if !told.stuck && (stuck || told.waits_for.is_empty()) {
                     (told.waits_for, told.stuck) = (waits_for, stuck);
-                    told.unplaced = best.is_none_or(|(_, claim)| self.serves_on(claim));
+                    told.unplaced =
+                        best.is_none_or(|(_, claim)| replacement::serves_on(self.cluster, claim));
                 }
             }
         }
@@ -76,7 +69,7 @@ impl Core {
 
     /// Why a slot whose turn it is does not run the newest version, and whether that will last.
     fn what_keeps(
-        &self,
+        self,
         slot: &SlotId,
         best: Option<(&NodeId, &Claim)>,
         newest: &Generation,
@@ -85,19 +78,20 @@ impl Core {
         let Some((node, claim)) = best else {
             return (format!("copy {index}, which no node has taken yet"), false);
         };
-        let copy = format!("copy {index} on {}", self.node_name(node));
-        if !does_the_same(self.state(), &slot.group, &claim.generation, newest) {
-            if self.serves_on(claim) {
+        let copy = format!("copy {index} on {}", self.cluster.node_name(node));
+        if !does_the_same(self.cluster.state(), &slot.group, &claim.generation, newest) {
+            if replacement::serves_on(self.cluster, claim) {
                 let waits = "which goes on until another node has its successor (start-first)";
                 return (format!("{copy}, {waits}"), false);
             }
-            if let Some(why) = self.lacks_placer(&slot.job) {
+            if let Some(why) = placer::lacks_placer(self.cluster, &slot.job) {
                 return (format!("{copy}, which goes on: {why}"), true);
             }
-            let is_told = self.state().node(node).is_some_and(|card| card.cordoned);
-            let gives_way = is_told && self.is_left(node, slot, &claim.generation);
-            let declines = self.declines(node) && !gives_way;
-            let is_in_vain = !self.has_successor(node, slot, (&claim.generation, newest));
+            let is_told = self.cluster.state().node(node).is_some_and(|card| card.cordoned);
+            let gives_way = is_told && feasibility::is_left(self, node, slot, &claim.generation);
+            let declines = self.cluster.declines(node) && !gives_way;
+            let is_in_vain =
+                !feasibility::has_successor(self, node, slot, (&claim.generation, newest));
             let waits = match (is_in_vain, declines) {
                 (_, true) => "which takes no new work now: `starling node ls` says why",
                 (true, _) => "which goes on, for no node has room for its successor",
@@ -106,7 +100,8 @@ impl Core {
             return (format!("{copy}, {waits}"), declines || is_in_vain);
         }
         let health = claim.health.as_ref().map(|health| health.state);
-        let group = self.state().spec(&newest.spec).and_then(|spec| spec.group(&slot.group));
+        let group =
+            self.cluster.state().spec(&newest.spec).and_then(|spec| spec.group(&slot.group));
         let spares = group.iter().flat_map(|group| &group.tasks).any(TaskSpec::is_spared);
         let is_late = claim.readiness.as_ref().is_some_and(|it| it.state == HealthState::Unhealthy);
         let stuck = is_late
@@ -127,5 +122,16 @@ impl Core {
             times => format!(", started again {times} times"),
         };
         (format!("{copy}: {what}{again}"), stuck)
+    }
+}
+
+/// What keeps a copy that runs from being ready, beside its health.
+pub(super) fn unready(claim: &Claim) -> Option<String> {
+    match claim.readiness.as_deref() {
+        Some(Health { state: HealthState::Starting, .. }) => Some("not ready yet".to_owned()),
+        Some(Health { state: HealthState::Unhealthy, output }) => {
+            Some(format!("not ready: {output}"))
+        }
+        _ => claim.ailing.as_deref().map(str::to_owned),
     }
 }

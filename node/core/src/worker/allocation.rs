@@ -22,9 +22,9 @@ use gossip_core::slot::{ClaimRank, Generation};
 use gossip_core::spec::{JobKind, JobSpec, STOP_GRACE_MS, TaskSpec};
 
 use crate::effect::{Launch, Ticket};
-use crate::lease::Lease;
-use crate::ledger::AllocationId;
-use crate::sidecar::Sidecar;
+use crate::leases::lease::Lease;
+use crate::worker::ledger::AllocationId;
+use crate::worker::sidecar::Sidecar;
 
 /// The first pause before a service's task is started again; it doubles.
 pub const RESTART_FIRST: Duration = Duration::from_millis(250);

@@ -17,9 +17,9 @@ use gossip_core::resources::Resources;
 use gossip_core::slot::{COUNTER_MAX, ClaimRank, Epoch, GroupName};
 use gossip_core::spec::{COUNT_MAX, GroupSpec, JobSpec};
 
-use crate::footprint::{Bound, Footprint};
-use crate::ledger::{Hold, Ledger};
-use crate::stock::{Stock, pressure_price};
+use crate::worker::footprint::{Bound, Footprint};
+use crate::worker::ledger::{Hold, Ledger};
+use crate::worker::stock::{Stock, pressure_price};
 
 /// The longest hold a driver may ask for.
 pub const HOLD_MAX: Duration = Duration::from_secs(10);

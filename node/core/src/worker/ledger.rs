@@ -20,8 +20,8 @@ use gossip_core::pool::{Items, Pools};
 use gossip_core::resources::Resources;
 use gossip_core::slot::{Epoch, GroupName, SlotId};
 
-use crate::footprint::{Footprint, Ground, Tenant};
-use crate::gpus::{self, Gpu};
+use crate::worker::footprint::{Footprint, Ground, Tenant};
+use crate::worker::gpus::{self, Gpu};
 
 /// The most tenders whose holds are kept at once; more calls are declined.
 pub const HOLDS_MAX: usize = 1024;

@@ -11,7 +11,7 @@ use gossip_core::fact::TaskEnd;
 use gossip_core::moment::Moment;
 use gossip_core::spec::{STOP_GRACE_MS, TaskSpec};
 
-use crate::allocation::{RESTART_FORGIVEN, STUCK_AFTER, pause_after};
+use crate::worker::allocation::{RESTART_FORGIVEN, STUCK_AFTER, pause_after};
 
 /// One that ended is well again once it has run for so long: so one that falls over again and again
 /// holds an update up.

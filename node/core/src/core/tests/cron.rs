@@ -4,11 +4,11 @@ use gossip_core::fact::TaskEnd;
 use gossip_core::schedule::Schedule;
 use gossip_core::spec::{JobKind, OnLoss};
 
-use super::*;
+use crate::core::tests::*;
 use crate::view::JobState;
 
 /// Every ten seconds.
-pub(super) fn each_ten() -> JobSpec {
+pub(in crate::core::tests) fn each_ten() -> JobSpec {
     let schedule = Some(Box::new(Schedule::new("*/10 * * * * *".to_owned(), None)));
     let mut spec = JobSpec { kind: JobKind::Batch, schedule, ..spec(100) };
     spec.groups[0].count = 1;
@@ -177,7 +177,7 @@ fn a_run_that_no_node_takes_goes_when_its_job_is_mended_or_stopped() {
         cluster.run(12_000);
         let first = cluster.cores[0].last_run(&job()).expect("it was due");
         match is_mended {
-            true => super::rolling::update(&mut cluster, 0, each_ten()),
+            true => crate::core::tests::worker::rolling_update::update(&mut cluster, 0, each_ten()),
             false => cluster.ask(0, Ask::Stop(job())),
         }
         cluster.run(12_000);

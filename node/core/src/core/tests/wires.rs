@@ -15,10 +15,10 @@ use gossip_core::sign::Key;
 use gossip_core::spec::JobSpec;
 
 use super::super::{Core, Finds, Identity, SidecarFinds};
-use crate::bidder::Lacks;
 use crate::effect::{Ack, Ask, Dice, Effect, Input, Now, Reply};
 use crate::event::What;
-use crate::ledger::AllocationId;
+use crate::worker::bidder::Lacks;
+use crate::worker::ledger::AllocationId;
 
 pub(super) struct Count(pub(super) u64);
 impl Dice for Count {

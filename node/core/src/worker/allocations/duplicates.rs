@@ -1,4 +1,4 @@
-//! Doubling: for how long two copies of one slot ran, which a cut in the network may bring about.
+//! For how long two copies of one slot ran, which a cut in the network may bring about.
 //!
 //! Whoever has the lesser claim counts, so a sum over all nodes has each such time once. It begins
 //! when the better claim's log says that it runs, by a clock that adverts let this node compare
@@ -12,11 +12,14 @@ use gossip_core::id::NodeId;
 use gossip_core::moment::{Moment, WallTime};
 use gossip_core::slot::{ClaimRank, SlotId};
 
-use super::Core;
-use crate::allocation::{Allocation, Phase};
+use super::Allocations;
+use crate::cluster::Cluster;
 use crate::effect::{Effect, Now};
 use crate::event::What;
-use crate::ledger::AllocationId;
+use crate::outbox::Outbox;
+use crate::policy::replacement;
+use crate::worker::allocation::{Allocation, Phase};
+use crate::worker::ledger::AllocationId;
 
 /// What was counted in this start.
 #[derive(Debug)]
@@ -26,30 +29,13 @@ pub(super) struct Doubles {
     ms: u64,
 }
 
-/// When a clock showed that, which is so many milliseconds `ahead` of this node's: as a moment, which
-/// may be before the first one of this start.
-fn moment_of(now: Now, at: WallTime, ahead: i64) -> i64 {
-    signed(now.moment)
-        .saturating_sub_unsigned(now.wall.0.saturating_add_signed(ahead).saturating_sub(at.0))
-}
-
-pub(super) fn signed(at: Moment) -> i64 {
-    at.0.cast_signed()
-}
-
 impl Doubles {
     pub(super) fn new(start: Now) -> Self {
         Self { start, ms: 0 }
     }
 
     /// One of the two has ended.
-    pub(super) fn close(
-        &mut self,
-        it: &mut Allocation,
-        me: NodeId,
-        until: i64,
-        out: &mut Vec<Effect>,
-    ) {
+    pub(super) fn close(&mut self, it: &mut Allocation, me: NodeId, until: i64, out: &mut Outbox) {
         if let Some((better, since)) = it.doubled.take() {
             self.count(&it.id.slot, [me, better.node], (since, until), out);
         }
@@ -60,7 +46,7 @@ impl Doubles {
         slot: &SlotId,
         nodes: [NodeId; 2],
         (since, until): (i64, i64),
-        out: &mut Vec<Effect>,
+        out: &mut Outbox,
     ) {
         if since < until {
             let for_ms = until.abs_diff(since);
@@ -70,25 +56,27 @@ impl Doubles {
     }
 }
 
-impl Core {
+impl Allocations {
     /// For how long tasks of this node ran beside a better claim's, as far as this start found that out.
-    pub fn ran_twice(&self) -> Duration {
+    pub(crate) fn ran_twice(&self) -> Duration {
         Duration::from_millis(self.doubles.ms)
     }
 
     /// Another node's record, before it is merged.
-    pub(super) fn note_doubles(
+    pub(crate) fn note_doubles(
         &mut self,
+        cluster: &Cluster,
         now: Now,
         node: NodeId,
         update: &Update,
-        out: &mut Vec<Effect>,
+        out: &mut Outbox,
     ) {
         let (slot, rank, until) = match update {
             Update::Claim(claim) if claim.state == ClaimState::Running => {
-                let (rank, since) = (claim.rank(node), self.by_clock_of(&node, now, claim.since));
-                self.runs_beside(&claim.slot, rank, since);
-                return self.ended_beside(now, rank, claim, since, out);
+                let (rank, since) =
+                    (claim.rank(node), by_clock_of(cluster, &node, now, claim.since));
+                self.runs_beside(cluster, &claim.slot, rank, since);
+                return self.ended_beside(cluster, now, rank, claim, since, out);
             }
             Update::Claim(claim @ Claim { state: ClaimState::Waiting { .. }, .. }) => {
                 (&claim.slot, claim.rank(node), claim.since)
@@ -99,40 +87,39 @@ impl Core {
         if self.of_slot(slot).next().is_none() {
             return;
         }
-        self.has_run_beside(now, slot, rank);
-        let until = self.by_clock_of(&node, now, until);
-        if let Some((_, it)) = self.allocations.range_mut(AllocationId::first(slot)..).next()
+        self.has_run_beside(cluster, now, slot, rank);
+        let until = by_clock_of(cluster, &node, now, until);
+        if let Some((_, it)) = self.by_id.range_mut(AllocationId::first(slot)..).next()
             && it.doubled.is_some_and(|(better, _)| better == rank)
         {
-            self.doubles.close(it, self.me, until, out);
+            self.doubles.close(it, cluster.me(), until, out);
         }
     }
 
     /// A claim is seen to have run until now. That it began to may be old news: it is, where the
     /// original stays, or where an earlier start heard it.
-    pub(super) fn has_run_beside(&mut self, now: Now, slot: &SlotId, rank: ClaimRank) {
-        if let Some(since) = self.runs_since(slot, rank) {
-            self.runs_beside(slot, rank, self.by_clock_of(&rank.node, now, since));
+    pub(super) fn has_run_beside(
+        &mut self,
+        cluster: &Cluster,
+        now: Now,
+        slot: &SlotId,
+        rank: ClaimRank,
+    ) {
+        if let Some(since) = runs_since(cluster, slot, rank) {
+            self.runs_beside(cluster, slot, rank, by_clock_of(cluster, &rank.node, now, since));
         }
     }
 
-    fn runs_since(&self, slot: &SlotId, rank: ClaimRank) -> Option<WallTime> {
-        let (_, claim) = self.state.claims(slot).find(|(node, it)| it.rank(**node) == rank)?;
-        (claim.state == ClaimState::Running).then_some(claim.since)
-    }
-
-    fn by_clock_of(&self, node: &NodeId, now: Now, at: WallTime) -> i64 {
-        moment_of(now, at, self.clocks.get(node).map_or(0, |(ahead, _)| *ahead))
-    }
-
-    fn runs_beside(&mut self, slot: &SlotId, rank: ClaimRank, since: i64) {
-        let Some(own) = self.of_slot(slot).next().map(|it| it.claim.rank(self.me)) else { return };
+    fn runs_beside(&mut self, cluster: &Cluster, slot: &SlotId, rank: ClaimRank, since: i64) {
+        let Some(own) = self.of_slot(slot).next().map(|it| it.claim.rank(cluster.me())) else {
+            return;
+        };
         // A successor that was to start first is no double.
         let is_planned = own.generation < rank.generation
-            && self.state.spec(&rank.generation.spec).is_some_and(|it| it.update.starts_first);
-        if self.outranks(&rank, &own)
+            && cluster.state().spec(&rank.generation.spec).is_some_and(|it| it.update.starts_first);
+        if replacement::outranks(cluster, &rank, &own)
             && !is_planned
-            && let Some((_, it)) = self.allocations.range_mut(AllocationId::first(slot)..).next()
+            && let Some((_, it)) = self.by_id.range_mut(AllocationId::first(slot)..).next()
             && let Phase::Running(launched) = it.phase
         {
             let found = moment_of(self.doubles.start, it.claim.since, 0);
@@ -144,21 +131,45 @@ impl Core {
     /// A task of a batch may have come to its end here before the two heard of each other.
     fn ended_beside(
         &mut self,
+        cluster: &Cluster,
         now: Now,
         rank: ClaimRank,
         Claim { slot, restarts, .. }: &Claim,
         since: i64,
-        out: &mut Vec<Effect>,
+        out: &mut Outbox,
     ) {
         let is_own = |own: &ClaimRank| {
-            own.node == self.me && own.generation == rank.generation && self.outranks(&rank, own)
+            own.node == cluster.me()
+                && own.generation == rank.generation
+                && replacement::outranks(cluster, &rank, own)
         };
-        let ended = self.state.outcomes(slot).find(|(own, it)| is_own(own) && it.end.is_final());
-        let is_news = |_: &_| *restarts == 0 && self.runs_since(slot, rank).is_none();
+        let ended =
+            cluster.state().outcomes(slot).find(|(own, it)| is_own(own) && it.end.is_final());
+        let is_news = |_: &_| *restarts == 0 && runs_since(cluster, slot, rank).is_none();
         if let Some((_, outcome)) = ended.filter(is_news) {
             // When it began is not kept.
-            let both = (since.max(signed(self.started)), moment_of(now, outcome.at, 0));
-            self.doubles.count(slot, [self.me, rank.node], both, out);
+            let both = (since.max(signed(cluster.started())), moment_of(now, outcome.at, 0));
+            self.doubles.count(slot, [cluster.me(), rank.node], both, out);
         }
     }
+}
+
+fn runs_since(cluster: &Cluster, slot: &SlotId, rank: ClaimRank) -> Option<WallTime> {
+    let (_, claim) = cluster.state().claims(slot).find(|(node, it)| it.rank(**node) == rank)?;
+    (claim.state == ClaimState::Running).then_some(claim.since)
+}
+
+fn by_clock_of(cluster: &Cluster, node: &NodeId, now: Now, at: WallTime) -> i64 {
+    moment_of(now, at, cluster.clocks().get(node).map_or(0, |(ahead, _)| *ahead))
+}
+
+/// When a clock showed that, which is so many milliseconds `ahead` of this node's: as a moment, which
+/// may be before the first one of this start.
+fn moment_of(now: Now, at: WallTime, ahead: i64) -> i64 {
+    signed(now.moment)
+        .saturating_sub_unsigned(now.wall.0.saturating_add_signed(ahead).saturating_sub(at.0))
+}
+
+pub(super) fn signed(at: Moment) -> i64 {
+    at.0.cast_signed()
 }

@@ -1,4 +1,4 @@
-//! Checking: what is heard of a task while it runs: that it is held still, well, or ready.
+//! What is heard of a task while it runs: that it is held still, well, or ready.
 //!
 //! Must never write what is no change, nor stop a task for not being ready.
 
@@ -6,43 +6,37 @@ use gossip_core::fact::{Entry, Record};
 use gossip_core::health::{Concern, Health, HealthState, READY_OUTPUT_BYTES_MAX};
 use gossip_core::spec::TaskSpec;
 
-use super::Core;
-use crate::allocation::{Allocation, Phase};
+use super::{Allocations, AllocationsContext};
 use crate::effect::{Effect, Now};
 use crate::event::What;
-use crate::ledger::AllocationId;
+use crate::outbox::Outbox;
+use crate::policy::job_status;
+use crate::worker::allocation::{Allocation, Phase};
+use crate::worker::ledger::AllocationId;
 
-/// What a claim says of a task's readiness before it was asked.
-pub(super) fn unasked(task: &TaskSpec) -> Option<Box<Health>> {
-    task.readiness.as_ref().map(|_| Health::starting().into())
-}
-
-fn runs(it: &&mut Allocation) -> bool {
-    it.stop.is_none() && matches!(it.phase, Phase::Running(_))
-}
-
-impl Core {
+impl Allocations {
     /// A task that runs was held still, or goes on. It is as much claimed as before.
-    pub(super) fn held(&mut self, id: &AllocationId, paused: bool, out: &mut Vec<Effect>) {
-        let Some(it) = self.allocations.get_mut(id).filter(runs) else { return };
+    pub(crate) fn held(&mut self, id: &AllocationId, paused: bool, out: &mut Outbox) {
+        let Some(it) = self.by_id.get_mut(id).filter(runs) else { return };
         if it.claim.paused != paused {
             it.claim.paused = paused;
             let claim = it.claim.clone();
-            self.append(vec![Entry::Fact(Record::Claim(claim))], out);
+            out.append(vec![Entry::Fact(Record::Claim(claim))]);
         }
     }
 
     /// The checks of a task that runs came to something else. A service's that is not well is started
     /// again, as if it had ended by itself, unless its job spares it; one that is not ready goes on.
     /// With either its update has failed. Of a batch's it is only told.
-    pub(super) fn checked(
+    pub(crate) fn checked(
         &mut self,
+        cx: &mut AllocationsContext<'_>,
         now: Now,
         id: &AllocationId,
         (concern, health): (Concern, Health),
-        out: &mut Vec<Effect>,
+        out: &mut Outbox,
     ) {
-        let Some(it) = self.allocations.get_mut(id).filter(runs) else { return };
+        let Some(it) = self.by_id.get_mut(id).filter(runs) else { return };
         let state = health.state;
         if it.claim.checked(concern) == Some(state) {
             return;
@@ -57,7 +51,7 @@ impl Core {
         let (failure, goes_on) = match concern {
             Concern::Health => {
                 it.claim.health = Some(health);
-                out.push(Effect::Tell(What::of_claim(self.me, &it.claim)));
+                out.push(Effect::Tell(What::of_claim(cx.cluster.me(), &it.claim)));
                 ("its check failed", it.task.as_ref().is_some_and(TaskSpec::is_spared))
             }
             Concern::Readiness => {
@@ -70,11 +64,21 @@ impl Core {
             }
         };
         let (claim, grace_ms) = (it.claim.clone(), it.grace_ms());
-        let has_failed = state == HealthState::Unhealthy && self.is_service(&claim.generation);
-        self.append(vec![Entry::Fact(Record::Claim(claim))], out);
+        let has_failed = state == HealthState::Unhealthy
+            && job_status::is_service(cx.cluster, &claim.generation);
+        out.append(vec![Entry::Fact(Record::Claim(claim))]);
         if has_failed {
-            self.fails(now, id, failure, out);
+            self.fails(cx, now, id, failure, out);
             out.extend((!goes_on).then(|| Effect::Stop { id: id.clone(), grace_ms }));
         }
     }
+}
+
+/// What a claim says of a task's readiness before it was asked.
+pub(super) fn unasked(task: &TaskSpec) -> Option<Box<Health>> {
+    task.readiness.as_ref().map(|_| Health::starting().into())
+}
+
+fn runs(it: &&mut Allocation) -> bool {
+    it.stop.is_none() && matches!(it.phase, Phase::Running(_))
 }

@@ -1,8 +1,8 @@
-//! Holding: claims what was awarded, and looks after it.
+//! Claims what was awarded, and looks after it.
 //!
 //! A claim is journaled before it is confirmed or launched, and its room is free
 //! again only once its task is gone. What a restart makes of claims is in
-//! `returning`, what makes a node give them up in `yielding`.
+//! `recovery`, what makes a node give them up in `stop`.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -10,67 +10,63 @@ use std::time::Duration;
 use gossip_core::fact::{Claim, ClaimState, Entry, Outcome, Record, TaskEnd};
 use gossip_core::health::{Health, HealthSpec};
 use gossip_core::id::NodeId;
-use gossip_core::market::Message;
+use gossip_core::market::{DrawId, Message};
 use gossip_core::slot::{Epoch, Generation, SlotId};
 use gossip_core::spec::{JobKind, JobSpec, TaskSpec};
 
-use super::joining::Joins;
-use super::leasing::lease_for;
-use super::{Called, Core, checking, doubling};
-use crate::allocation::{Allocation, Cause, Over, Phase};
+use super::lease_renewal::lease_for;
+use super::shared_network::Joins;
+use super::{
+    Allocations, AllocationsContext, duplicates, health_checks, lease_renewal, recovery, stop,
+};
+use crate::cluster::Cluster;
 use crate::effect::{Effect, Now, Ticket};
 use crate::event::What;
-use crate::lease::Lease;
-use crate::ledger::AllocationId;
-use crate::sidecar::Sidecar;
+use crate::leases::lease::Lease;
+use crate::outbox::{Change, Outbox};
+use crate::policy::{job_status, network, replacement, volumes};
+use crate::worker::allocation::{Allocation, Cause, Over, Phase};
+use crate::worker::bidding::Called;
+use crate::worker::ledger::AllocationId;
+use crate::worker::sidecar::Sidecar;
 
 /// What an award brings: its name here, the claim to it, and what runs.
 type Won = (AllocationId, Claim, Option<TaskSpec>);
 
-impl Core {
-    pub(super) fn of_slot(&self, slot: &SlotId) -> impl Iterator<Item = &Allocation> + use<'_> {
-        let first = AllocationId::first(slot);
-        let slot = slot.clone();
-        self.allocations.range(first..).map(|(_, it)| it).take_while(move |it| it.id.slot == slot)
-    }
-
-    /// Whether this node's log knows of it. A call and its award may both come twice, and after the end.
-    fn was_here(&self, id: &AllocationId) -> bool {
-        let claims = self.state.claims(&id.slot).map(|(node, it)| (*node, it.epoch));
-        let ends = self.state.outcomes(&id.slot).map(|(rank, _)| (rank.node, rank.epoch));
-        claims.chain(ends).any(|it| it == (self.me, id.epoch))
-    }
-
-    pub(super) fn awarded(
+impl Allocations {
+    pub(crate) fn awarded(
         &mut self,
+        cx: &mut AllocationsContext<'_>,
         now: Now,
         from: NodeId,
         epoch: Epoch,
         indices: &[u32],
-        out: &mut Vec<Effect>,
+        out: &mut Outbox,
     ) {
         let mine = |index: &u32| {
             let of = |id: &AllocationId| id.epoch == epoch && id.slot.index == *index;
-            self.allocations
-                .iter()
-                .any(|(id, it)| of(id) && !matches!(it.phase, Phase::Claiming(_)))
+            self.by_id.iter().any(|(id, it)| of(id) && !matches!(it.phase, Phase::Claiming(_)))
         };
         let (known, fresh): (Vec<u32>, Vec<u32>) = indices.iter().partition(|index| mine(index));
         if !known.is_empty() {
             // The confirmation was lost: say it again.
-            self.send(from, Message::Claimed { epoch, indices: known }, out);
+            out.send(from, Message::Claimed { epoch, indices: known });
         }
-        let hold =
-            self.bidder.awardable(&from, &epoch).cloned().filter(|_| self.declines_all().is_none());
+        let hold = cx
+            .bidding
+            .bidder()
+            .awardable(&from, &epoch)
+            .cloned()
+            .filter(|_| cx.cluster.declines_all().is_none());
         // An award that holds nothing must not take the spec from the one that does.
-        let called = hold.as_ref().and_then(|_| self.called.remove(&epoch));
+        let called = hold.as_ref().and_then(|_| cx.bidding.take_call(&epoch));
         let (Some(hold), Some(Called { generation, spec, blob })) = (hold, called) else {
             let claiming = |index: &u32| {
-                self.allocations.keys().any(|id| id.epoch == epoch && id.slot.index == *index)
+                self.by_id.keys().any(|id| id.epoch == epoch && id.slot.index == *index)
             };
             let refused: Vec<_> = fresh.into_iter().filter(|index| !claiming(index)).collect();
             if !refused.is_empty() {
-                self.send(from, Message::Refused { epoch, indices: refused }, out);
+                out.send(from, Message::Refused { epoch, indices: refused });
             }
             return;
         };
@@ -80,9 +76,9 @@ impl Core {
             let slot = SlotId { job: hold.job, group: hold.group.clone(), index };
             let id = AllocationId { slot: slot.clone(), epoch };
             // A claim is a register of (node, slot): a second one would hide the first.
-            let is_here = self.of_slot(&slot).next().is_some() || self.was_here(&id);
-            let is_apart = self.is_apart(&spec, &hold.group, index);
-            let gpus = if is_here || is_apart { None } else { self.bidder.ledger.claim(&id) };
+            let is_here = self.of_slot(&slot).next().is_some() || was_here(cx.cluster, &id);
+            let is_apart = network::is_apart(cx.view(self), &spec, &hold.group, index);
+            let gpus = if is_here || is_apart { None } else { cx.bidding.claim(&id) };
             let Some(gpus) = gpus else {
                 refused.push(index);
                 continue;
@@ -100,37 +96,39 @@ impl Core {
                 health: None,
                 on_trial: false,
                 gpus,
-                items: self.bidder.ledger.items(&id),
+                items: cx.bidding.bidder().ledger.items(&id),
                 ailing: None,
                 readiness: None,
             };
             claims.push((id, claim, task.clone()));
         }
-        self.bidder.release(&from, &epoch);
-        self.ways.taken(&hold.job, claims.len());
+        cx.bidding.release_hold(&from, &epoch);
+        cx.bidding.use_reservation(&hold.job, claims.len());
         if !claims.is_empty() {
             self.drivers_waiting.insert(epoch, from);
             // The log may bring the spec later than this, and a restart needs it.
             let blob = (!blob.is_empty()).then_some(Entry::Fact(Record::Spec(blob)));
-            self.claim_all(generation, blob, (claims, &spec), out);
+            self.claim_all(cx.cluster, generation, blob, (claims, &spec), out);
         }
         if !refused.is_empty() {
-            self.send(from, Message::Refused { epoch, indices: refused }, out);
+            out.send(from, Message::Refused { epoch, indices: refused });
         }
     }
 
     fn claim_all(
         &mut self,
+        cluster: &Cluster,
         generation: Generation,
         blob: Option<Entry>,
         (claims, spec): (Vec<Won>, &JobSpec),
-        out: &mut Vec<Effect>,
+        out: &mut Outbox,
     ) {
         let records = claims.iter().map(|(_, claim, _)| Entry::Fact(Record::Claim(claim.clone())));
-        let ticket = self.append(blob.into_iter().chain(records).collect(), out);
-        let gathers = claims.first().is_some_and(|(id, ..)| self.gathers(&id.slot.job, spec));
+        let ticket = out.append(blob.into_iter().chain(records).collect());
+        let gathers =
+            claims.first().is_some_and(|(id, ..)| job_status::gathers(cluster, &id.slot.job, spec));
         for (id, claim, task) in claims {
-            out.push(Effect::Tell(What::of_claim(self.me, &claim)));
+            out.push(Effect::Tell(What::of_claim(cluster.me(), &claim)));
             let allocation = Allocation {
                 id: id.clone(),
                 generation,
@@ -156,13 +154,19 @@ impl Core {
                 sidecars: BTreeMap::new(),
                 over: None,
             };
-            self.allocations.insert(id, allocation);
+            self.by_id.insert(id, allocation);
         }
     }
 
-    pub(super) fn claims_durable(&mut self, now: Now, ticket: Ticket, out: &mut Vec<Effect>) {
+    pub(crate) fn claims_durable(
+        &mut self,
+        cx: &mut AllocationsContext<'_>,
+        now: Now,
+        ticket: Ticket,
+        out: &mut Outbox,
+    ) {
         let ready: Vec<_> = self
-            .allocations
+            .by_id
             .values()
             .filter(|it| it.phase == Phase::Claiming(ticket))
             .map(|it| it.id.clone())
@@ -173,30 +177,36 @@ impl Core {
         }
         for (epoch, indices) in by_epoch {
             if let Some(driver) = self.drivers_waiting.remove(&epoch) {
-                self.send(driver, Message::Claimed { epoch, indices }, out);
+                out.send(driver, Message::Claimed { epoch, indices });
             }
         }
         for id in ready {
-            self.launch(now, &id, out);
+            self.launch(cx, now, &id, out);
         }
     }
 
-    pub(super) fn launch(&mut self, now: Now, id: &AllocationId, out: &mut Vec<Effect>) {
-        let Some(it) = self.allocations.get(id) else { return };
+    pub(super) fn launch(
+        &mut self,
+        cx: &mut AllocationsContext<'_>,
+        now: Now,
+        id: &AllocationId,
+        out: &mut Outbox,
+    ) {
+        let Some(it) = self.by_id.get(id) else { return };
         if it.stop.is_some() {
-            return self.finish(now, id, TaskEnd::Stopped, out);
+            return self.finish(cx, now, id, TaskEnd::Stopped, out);
         }
-        if self.waits_for_gang(now, id) {
+        if self.waits_for_gang(cx, now, id, out) {
             return;
         }
-        let joins = match self.joins(id) {
+        let joins = match self.joins(cx.cluster, id) {
             Joins::Nobody => None,
             Joins::Start(other, start) => Some((other, start)),
             Joins::Later(_) => return self.wait_for_network(now, id),
-            Joins::Parted => return self.follow_network(now, id, out),
+            Joins::Parted => return self.follow_network(cx, now, id, out),
         };
-        let Some(it) = self.allocations.get_mut(id) else { return };
-        let spec = self.state.spec(&it.generation.spec);
+        let Some(it) = self.by_id.get_mut(id) else { return };
+        let spec = cx.cluster.state().spec(&it.generation.spec);
         let group = spec.and_then(|spec| spec.group(&id.slot.group));
         let task = it.task.clone().or_else(|| group.and_then(|group| group.tasks.first()).cloned());
         let Some(mut task) = task else {
@@ -218,18 +228,25 @@ impl Core {
         out.push(Effect::Launch(Box::new(it.launch(spec, task, until))));
     }
 
-    pub(super) fn started(&mut self, now: Now, id: &AllocationId, out: &mut Vec<Effect>) {
-        let trial = self.allocations.get(id).and_then(|it| self.trial_of(&it.generation));
-        let Some(it) = self.allocations.get_mut(id).filter(|it| it.phase == Phase::Starting) else {
+    pub(crate) fn started(
+        &mut self,
+        cx: &mut AllocationsContext<'_>,
+        now: Now,
+        id: &AllocationId,
+        out: &mut Outbox,
+    ) {
+        let trial =
+            self.by_id.get(id).and_then(|it| replacement::trial_of(cx.cluster, &it.generation));
+        let Some(it) = self.by_id.get_mut(id).filter(|it| it.phase == Phase::Starting) else {
             return;
         };
         it.phase = Phase::Running(now.moment);
         it.has_run = true;
         let start = it.restarts;
-        self.part(id, Some(start), out);
-        self.note_volumes(id);
-        let Some(it) = self.allocations.get_mut(id) else { return };
-        self.given_back.forgive(&id.slot, &it.generation);
+        self.part(cx.cluster, id, Some(start), out);
+        self.note_volumes(cx, id);
+        let Some(it) = self.by_id.get_mut(id) else { return };
+        cx.bidding.clear_backoff(&id.slot, &it.generation);
         let grace_ms = it.grace_ms();
         if it.stop.is_some() {
             // No claim is written any more: this node may have claimed the slot anew meanwhile.
@@ -245,33 +262,38 @@ impl Core {
         it.trial = trial.map(|watched| now.moment + watched);
         it.claim.on_trial = trial.is_some();
         it.claim.health = is_checked.then(Health::starting);
-        it.claim.readiness = it.task.as_ref().and_then(checking::unasked);
+        it.claim.readiness = it.task.as_ref().and_then(health_checks::unasked);
         it.claim.ailing = it.ailing();
         let claim = it.claim.clone();
         if let Some(until) = it.lease.as_ref().and_then(Lease::until) {
             // It was prolonged while nobody could be told.
             out.push(Effect::Prolong { id: id.clone(), until });
         }
-        out.push(Effect::Tell(What::of_claim(self.me, &claim)));
-        self.append(vec![Entry::Fact(Record::Claim(claim))], out);
-        self.tend_sidecars(now, id, out);
+        out.push(Effect::Tell(What::of_claim(cx.cluster.me(), &claim)));
+        out.append(vec![Entry::Fact(Record::Claim(claim))]);
+        self.tend_sidecars(cx.cluster, now, id, out);
     }
 
-    pub(super) fn ended(
+    pub(crate) fn ended(
         &mut self,
+        cx: &mut AllocationsContext<'_>,
         now: Now,
         id: &AllocationId,
         end: TaskEnd,
-        out: &mut Vec<Effect>,
+        out: &mut Outbox,
     ) {
-        let counts = self.allocations.get(id).is_some_and(|it| self.counts_losses(&it.generation));
-        let Some(it) = self.allocations.get_mut(id).filter(|it| it.has_task() && it.over.is_none())
+        let counts = self
+            .by_id
+            .get(id)
+            .is_some_and(|it| job_status::counts_losses(cx.cluster, &it.generation));
+        let Some(it) = self.by_id.get_mut(id).filter(|it| it.has_task() && it.over.is_none())
         else {
             return;
         };
         it.unproven &= !it.claim.is_ready();
-        self.doubles.close(it, self.me, doubling::signed(now.moment), out);
-        let kind = self.state.spec(&it.generation.spec).map_or(JobKind::Batch, |spec| spec.kind);
+        self.doubles.close(it, cx.cluster.me(), duplicates::signed(now.moment), out);
+        let kind =
+            cx.cluster.state().spec(&it.generation.spec).map_or(JobKind::Batch, |spec| spec.kind);
         let excuse = it.excuse(kind, &end);
         let is_to_blame = excuse.is_none();
         let end = excuse.unwrap_or(end);
@@ -281,32 +303,33 @@ impl Core {
         if it.sidecars.values().any(Sidecar::has_task) {
             self.stop_sidecars(id, over, out);
         } else {
-            self.all_ended(now, id, over, out);
+            self.all_ended(cx, now, id, over, out);
         }
     }
 
     /// No task of it is left.
     pub(super) fn all_ended(
         &mut self,
+        cx: &mut AllocationsContext<'_>,
         now: Now,
         id: &AllocationId,
         over: Over,
-        out: &mut Vec<Effect>,
+        out: &mut Outbox,
     ) {
         let Over { end, is_to_blame, is_last, stop } = over;
-        let Some(it) = self.allocations.get_mut(id) else { return };
+        let Some(it) = self.by_id.get_mut(id) else { return };
         if is_last {
             // What it came to is not undone by what was decided while its sidecars stopped.
             it.stop = stop;
         }
         it.forgive(now.moment);
-        if self.is_rescheduled(id, &end, is_last) {
+        if self.is_rescheduled(cx.cluster, id, &end, is_last) {
             let reason = format!("it failed here: {end}");
-            return self.finish(now, id, TaskEnd::GivenBack { reason, rescheduled: true }, out);
+            return self.finish(cx, now, id, TaskEnd::GivenBack { reason, rescheduled: true }, out);
         }
         let goes_on = |it: &&mut Allocation| !is_last && it.stop.is_none();
-        let Some(it) = self.allocations.get_mut(id).filter(goes_on) else {
-            return self.finish(now, id, end, out);
+        let Some(it) = self.by_id.get_mut(id).filter(goes_on) else {
+            return self.finish(cx, now, id, end, out);
         };
         // Whoever lacks leave waits for that, and for nothing else.
         let pause = if is_to_blame { it.pause() } else { Duration::ZERO };
@@ -314,30 +337,31 @@ impl Core {
         it.streak = it.streak.saturating_add(is_to_blame.into());
         it.restarts = it.restarts.saturating_add(1);
         let claim = it.say(ClaimState::Waiting { last: end.clone() }, now.wall);
-        out.push(Effect::Tell(What::of_claim(self.me, &claim)));
-        self.append(vec![Entry::Fact(Record::Claim(claim))], out);
+        out.push(Effect::Tell(What::of_claim(cx.cluster.me(), &claim)));
+        out.append(vec![Entry::Fact(Record::Claim(claim))]);
         if end.is_final() {
-            self.fails(now, id, &end.to_string(), out);
+            self.fails(cx, now, id, &end.to_string(), out);
         }
     }
 
     /// The allocation is over: its room is free, its outcome goes into the log.
     pub(super) fn finish(
         &mut self,
+        cx: &mut AllocationsContext<'_>,
         now: Now,
         id: &AllocationId,
         end: TaskEnd,
-        out: &mut Vec<Effect>,
+        out: &mut Outbox,
     ) {
-        let Some(it) = self.allocations.remove(id) else { return };
-        self.bidder.ledger.free_claim(id);
-        self.keep_for_next(now.moment, id);
-        self.end_lease(&it, out);
+        let Some(it) = self.by_id.remove(id) else { return };
+        cx.bidding.free_claim(id);
+        cx.bidding.keep_for_next(cx.cluster, now.moment, id);
+        lease_renewal::end_lease(&it, out);
         if it.stop == Some(Cause::Moved) {
             let of = (id.slot.job, id.slot.group.clone(), it.generation);
-            self.stand_aside(now.moment, of);
+            cx.bidding.stand_aside(cx.cluster, now.moment, of);
         }
-        self.part(id, None, out);
+        self.part(cx.cluster, id, None, out);
         let end = it.end(end);
         let outcome = Outcome {
             slot: id.slot.clone(),
@@ -347,57 +371,97 @@ impl Core {
             at: now.wall,
             restarts: it.restarts,
         };
-        let (slot, node) = (id.slot.clone(), self.me);
+        let (slot, node) = (id.slot.clone(), cx.cluster.me());
         out.push(Effect::Tell(What::Ended { slot, node, end }));
-        self.append(vec![Entry::Fact(Record::Outcome(outcome))], out);
-        self.mark(now, [id.slot.job]);
-        self.poke(now);
+        out.append(vec![Entry::Fact(Record::Outcome(outcome))]);
+        out.mark(cx.cluster, cx.scheduler, now, [id.slot.job]);
+        if cx.cluster.card().cordoned {
+            out.mark(cx.cluster, cx.scheduler, now, self.job_ids());
+        }
+        out.request(Change::RetryQueued(now.moment));
     }
 
     /// An append was not taken: what was to be claimed with it is not held.
-    pub(super) fn claims_refused(&mut self, ticket: Ticket, out: &mut Vec<Effect>) {
+    pub(crate) fn claims_refused(
+        &mut self,
+        cx: &mut AllocationsContext<'_>,
+        ticket: Ticket,
+        out: &mut Outbox,
+    ) {
         let of_ticket = |it: &&Allocation| it.phase == Phase::Claiming(ticket);
-        let ids: Vec<_> =
-            self.allocations.values().filter(of_ticket).map(|it| it.id.clone()).collect();
+        let ids: Vec<_> = self.by_id.values().filter(of_ticket).map(|it| it.id.clone()).collect();
         let mut by_epoch: BTreeMap<Epoch, Vec<u32>> = BTreeMap::new();
         for id in ids {
-            self.allocations.remove(&id);
-            self.bidder.ledger.free_claim(&id);
+            self.by_id.remove(&id);
+            cx.bidding.free_claim(&id);
             by_epoch.entry(id.epoch).or_default().push(id.slot.index);
         }
         for (epoch, indices) in by_epoch {
             if let Some(driver) = self.drivers_waiting.remove(&epoch) {
-                self.send(driver, Message::Refused { epoch, indices }, out);
+                out.send(driver, Message::Refused { epoch, indices });
             }
         }
     }
 
-    pub(super) fn tick_holdings(&mut self, now: Now, out: &mut Vec<Effect>) {
-        let settled = self.is_settled(now);
+    pub(super) fn tick_holdings(
+        &mut self,
+        cx: &mut AllocationsContext<'_>,
+        now: Now,
+        out: &mut Outbox,
+    ) {
+        let settled = self.is_settled(cx.cluster, now);
         let due = |it: &Allocation| match it.phase {
             Phase::Waiting(until) => until <= now.moment,
-            Phase::Stranded => settled && self.is_startable(it),
+            Phase::Stranded => settled && recovery::is_startable(cx.cluster, it),
             _ => false,
         };
-        let is_lost =
-            |it: &Allocation| it.phase == Phase::Stranded && self.counts_losses(&it.generation);
-        let all = self.allocations.values().filter(|it| due(it));
+        let is_lost = |it: &Allocation| {
+            it.phase == Phase::Stranded && job_status::counts_losses(cx.cluster, &it.generation)
+        };
+        let all = self.by_id.values().filter(|it| due(it));
         for (id, is_lost) in all.map(|it| (it.id.clone(), is_lost(it))).collect::<Vec<_>>() {
             if is_lost {
                 let reason = "its node started anew, and it was gone".to_owned();
-                self.finish(now, &id, TaskEnd::Lost { reason }, out);
+                self.finish(cx, now, &id, TaskEnd::Lost { reason }, out);
             } else {
-                self.launch(now, &id, out);
+                self.launch(cx, now, &id, out);
             }
         }
         let probing: Vec<_> = self
-            .allocations
+            .by_id
             .values()
-            .filter(|it| {
-                it.probe.is_some_and(|(_, _, at)| at + super::yielding::PROBE_EVERY <= now.moment)
-            })
+            .filter(|it| it.probe.is_some_and(|(_, _, at)| at + stop::PROBE_EVERY <= now.moment))
             .map(|it| it.id.slot.job)
             .collect();
-        self.mark(now, probing);
+        out.mark(cx.cluster, cx.scheduler, now, probing);
     }
+
+    /// A task runs: its volumes are here, long before anybody looks at the disk.
+    fn note_volumes(&mut self, cx: &mut AllocationsContext<'_>, id: &AllocationId) {
+        let names =
+            self.by_id.get(id).into_iter().flat_map(|it| volumes::written_by(cx.cluster, it));
+        let names: Vec<_> = names.map(str::to_owned).collect();
+        cx.bidding.add_volumes(names);
+    }
+
+    /// Claims the array tasks that this node pulled.
+    pub(crate) fn claim_pulled(
+        &mut self,
+        cx: &mut AllocationsContext<'_>,
+        now: Now,
+        from: NodeId,
+        of: DrawId,
+        won: &[u32],
+        out: &mut Outbox,
+    ) {
+        self.awarded(cx, now, from, of.epoch, won, out);
+        self.drivers_waiting.remove(&of.epoch);
+    }
+}
+
+/// Whether this node's log knows of it. A call and its award may both come twice, and after the end.
+fn was_here(cluster: &Cluster, id: &AllocationId) -> bool {
+    let claims = cluster.state().claims(&id.slot).map(|(node, it)| (*node, it.epoch));
+    let ends = cluster.state().outcomes(&id.slot).map(|(rank, _)| (rank.node, rank.epoch));
+    claims.chain(ends).any(|it| it == (cluster.me(), id.epoch))
 }

@@ -1,4 +1,4 @@
-//! Balancing: copies of a service that asks for it move from the node that has most to one that
+//! Copies of a service that asks for it move from the node that has most to one that
 //! has two fewer, as after a join.
 //!
 //! ```text
@@ -17,10 +17,13 @@ use gossip_core::moment::Moment;
 use gossip_core::slot::SlotId;
 use gossip_core::spec::GroupSpec;
 
-use super::{Core, takers};
-use crate::allocation::Cause;
-use crate::effect::{Effect, Now};
-use crate::roll::does_the_same;
+use super::{Allocations, AllocationsContext};
+use crate::effect::Now;
+use crate::outbox::Outbox;
+use crate::policy::feasibility;
+use crate::policy::rollout::does_the_same;
+use crate::view::View;
+use crate::worker::allocation::Cause;
 
 /// For so long a move must have been due: a node that comes and goes is not moved to.
 const STEADY_FOR: Duration = Duration::from_secs(5);
@@ -42,19 +45,29 @@ struct Move {
     last: Option<(usize, u32)>,
 }
 
-impl Core {
-    pub(super) fn look_at_balance(&mut self, now: Now, job: &JobId, out: &mut Vec<Effect>) {
-        let wanted =
-            self.state.spec_of(job).filter(|_| self.state.job(job).is_some_and(JobIntent::is_live));
+impl Allocations {
+    pub(crate) fn look_at_balance(
+        &mut self,
+        cx: &mut AllocationsContext<'_>,
+        now: Now,
+        job: &JobId,
+        out: &mut Outbox,
+    ) {
+        let wanted = cx
+            .cluster
+            .state()
+            .spec_of(job)
+            .filter(|_| cx.cluster.state().job(job).is_some_and(JobIntent::is_live));
         let groups = wanted.into_iter().flat_map(|(_, it)| &it.groups).filter(|it| it.rebalances);
         let groups: Vec<_> = groups.collect();
         if groups.is_empty() {
             self.moves.0.remove(job);
             return;
         }
-        let spreads: Option<Vec<_>> = groups.iter().map(|it| self.spread_of(job, it)).collect();
+        let spreads: Option<Vec<_>> =
+            groups.iter().map(|it| self.spread_of(cx.view(self), job, it)).collect();
         let mut each = groups.iter().zip(spreads.iter().flatten());
-        let spare = each.find_map(|(group, held)| self.spare_copy(group, held));
+        let spare = each.find_map(|(group, held)| spare_copy(cx.view(self), group, held));
         let uneven =
             spreads.iter().flatten().flat_map(Held::values).map(|it| it.len().pow(2)).sum();
         let it = self.moves.0.entry(*job).or_default();
@@ -62,41 +75,49 @@ impl Core {
         it.due_since = it.due_since.or(Some(now.moment)).filter(|_| spare.is_some());
         let (Some(slot), Some(since)) = (spare, it.due_since) else {
             // Nothing marks it when a node joins, is back, or has room.
-            return self.look_again(*job, now.moment + takers::LOOK_EVERY);
+            return out.look_again(*job, now.moment + feasibility::LOOK_EVERY);
         };
         let in_vain = it.last.map_or(0, |(_, before)| before + 1);
         let due = since + STEADY_FOR * (1 << in_vain.min(DOUBLED_MAX));
         if now.moment < due {
-            return self.look_again(*job, due.min(now.moment + takers::LOOK_EVERY));
+            return out.look_again(*job, due.min(now.moment + feasibility::LOOK_EVERY));
         }
         *it = Move { due_since: None, last: Some((uneven, in_vain)) };
         let id = self.of_slot(&slot).next().map(|it| it.id.clone());
-        id.iter().for_each(|id| self.stop(now, id, Cause::Moved, out));
+        id.iter().for_each(|id| self.stop(cx, now, id, Cause::Moved, out));
     }
 
     /// Where the copies of a group are, if each is there once, and well.
-    fn spread_of(&self, job: &JobId, group: &GroupSpec) -> Option<Held> {
-        let (mut held, (newest, _)) = (Held::new(), self.state.spec_of(job)?);
+    fn spread_of(&self, view: View<'_>, job: &JobId, group: &GroupSpec) -> Option<Held> {
+        let (mut held, (newest, _)) = (Held::new(), view.cluster.state().spec_of(job)?);
         for index in 1..=group.count {
             let slot = SlotId { job: *job, group: group.name.clone(), index };
-            let mut claims = self.state.claims(&slot).filter(|(node, _)| !self.is_lost(node));
+            let mut claims =
+                view.cluster.state().claims(&slot).filter(|(node, _)| !view.cluster.is_lost(node));
             let (node, claim) = claims.next().filter(|_| claims.next().is_none())?;
-            let is_new = does_the_same(&self.state, &group.name, &claim.generation, &newest);
-            let stays = !self.has_left_off(node) && self.of_slot(&slot).all(|it| it.stop.is_none());
+            let is_new =
+                does_the_same(view.cluster.state(), &group.name, &claim.generation, &newest);
+            let stays = !view.scheduler.has_left_off(view.cluster, node)
+                && self.of_slot(&slot).all(|it| it.stop.is_none());
             (claim.is_ready() && is_new && stays).then_some(())?;
             held.entry(*node).or_default().push(slot.clone());
         }
         Some(held)
     }
+}
 
-    /// The copy that this node is to give up.
-    fn spare_copy(&self, group: &GroupSpec, held: &Held) -> Option<SlotId> {
-        let (fullest, own) = held.iter().max_by_key(|(_, slots)| slots.len())?;
-        let slot = own.last().filter(|_| *fullest == self.me)?;
-        let is_emptier = |node: &NodeId| held.get(node).map_or(0, Vec::len) + 2 <= own.len();
-        let takes = |node: &NodeId| !self.has_left_off(node) && self.would_take(node, slot, group);
-        let is_followed = self.state.joining(self.state.spec_of(&slot.job)?.1).next().is_some();
-        let is_wanted = !is_followed && self.alive().iter().any(|it| is_emptier(it) && takes(it));
-        is_wanted.then(|| slot.clone())
-    }
+/// The copy that this node is to give up.
+fn spare_copy(view: View<'_>, group: &GroupSpec, held: &Held) -> Option<SlotId> {
+    let (fullest, own) = held.iter().max_by_key(|(_, slots)| slots.len())?;
+    let slot = own.last().filter(|_| *fullest == view.cluster.me())?;
+    let is_emptier = |node: &NodeId| held.get(node).map_or(0, Vec::len) + 2 <= own.len();
+    let takes = |node: &NodeId| {
+        !view.scheduler.has_left_off(view.cluster, node)
+            && feasibility::would_take(view, node, slot, group)
+    };
+    let is_followed =
+        view.cluster.state().joining(view.cluster.state().spec_of(&slot.job)?.1).next().is_some();
+    let is_wanted =
+        !is_followed && view.cluster.alive().iter().any(|it| is_emptier(it) && takes(it));
+    is_wanted.then(|| slot.clone())
 }

@@ -12,12 +12,14 @@ use std::collections::BTreeMap;
 use gossip_core::fact::{AILING_BYTES_MAX, Entry, Record, TaskEnd};
 use gossip_core::spec::JobSpec;
 
-use super::Core;
-use crate::allocation::{Allocation, Over};
+use super::{Allocations, AllocationsContext};
+use crate::cluster::Cluster;
 use crate::effect::{Effect, Launch, Now};
-use crate::lease::Lease;
-use crate::ledger::AllocationId;
-use crate::sidecar::Sidecar;
+use crate::leases::lease::Lease;
+use crate::outbox::Outbox;
+use crate::worker::allocation::{Allocation, Over};
+use crate::worker::ledger::AllocationId;
+use crate::worker::sidecar::Sidecar;
 
 /// What was found of sidecars after a restart, by copy and name: the last start, and whether it runs.
 pub type SidecarFinds = BTreeMap<AllocationId, BTreeMap<String, (u32, bool)>>;
@@ -42,32 +44,34 @@ impl Allocation {
     }
 }
 
-fn stop(id: &AllocationId, name: &str, it: &Sidecar) -> Effect {
-    Effect::StopSidecar { id: id.clone(), name: name.to_owned(), grace_ms: it.grace_ms() }
-}
-
-impl Core {
-    pub(super) fn restore_sidecars(&mut self, now: Now, found: &SidecarFinds) {
-        for it in self.allocations.values_mut() {
+impl Allocations {
+    pub(crate) fn restore_sidecars(&mut self, cluster: &Cluster, now: Now, found: &SidecarFinds) {
+        for it in self.by_id.values_mut() {
             for (name, (start, runs)) in found.get(&it.id).into_iter().flatten() {
                 it.sidecars.insert(name.clone(), Sidecar::found(now.moment, *start, *runs));
             }
-            if let Some(spec) = self.state.spec(&it.generation.spec) {
+            if let Some(spec) = cluster.state().spec(&it.generation.spec) {
                 it.learn_sidecars(spec);
             }
         }
     }
 
-    pub(super) fn tick_sidecars(&mut self, now: Now, out: &mut Vec<Effect>) {
-        let all = self.allocations.values().filter(|it| !it.sidecars.is_empty());
+    pub(super) fn tick_sidecars(&mut self, cluster: &Cluster, now: Now, out: &mut Outbox) {
+        let all = self.by_id.values().filter(|it| !it.sidecars.is_empty());
         for id in all.map(|it| it.id.clone()).collect::<Vec<_>>() {
-            self.tend_sidecars(now, &id, out);
+            self.tend_sidecars(cluster, now, &id, out);
         }
     }
 
     /// Starts those that are due, and says how they are.
-    pub(super) fn tend_sidecars(&mut self, now: Now, id: &AllocationId, out: &mut Vec<Effect>) {
-        let Some(it) = self.allocations.get_mut(id).filter(|it| it.wants_sidecars()) else {
+    pub(super) fn tend_sidecars(
+        &mut self,
+        cluster: &Cluster,
+        now: Now,
+        id: &AllocationId,
+        out: &mut Outbox,
+    ) {
+        let Some(it) = self.by_id.get_mut(id).filter(|it| it.wants_sidecars()) else {
             return;
         };
         let until = it.lease.as_ref().and_then(|lease| lease.begins(now.moment));
@@ -75,7 +79,7 @@ impl Core {
         let due: Vec<_> =
             it.sidecars.values_mut().filter_map(|it| it.step(now.moment, may)).collect();
         for (task, restarts) in due {
-            let launch = it.launch(self.state.spec(&it.generation.spec), task, until);
+            let launch = it.launch(cluster.state().spec(&it.generation.spec), task, until);
             out.push(Effect::LaunchSidecar(Box::new(Launch {
                 restarts,
                 gpus: Vec::new(),
@@ -87,19 +91,20 @@ impl Core {
             it.unproven &= !it.claim.is_ready();
             it.claim.ailing = ailing;
             let claim = it.claim.clone();
-            self.append(vec![Entry::Fact(Record::Claim(claim))], out);
+            out.append(vec![Entry::Fact(Record::Claim(claim))]);
         }
     }
 
     /// A start of one runs, or has come to its `end`.
-    pub(super) fn sidecar(
+    pub(crate) fn sidecar(
         &mut self,
+        cx: &mut AllocationsContext<'_>,
         now: Now,
         (id, name, start): (&AllocationId, &str, u32),
         end: Option<TaskEnd>,
-        out: &mut Vec<Effect>,
+        out: &mut Outbox,
     ) {
-        let Some(it) = self.allocations.get_mut(id) else { return };
+        let Some(it) = self.by_id.get_mut(id) else { return };
         let Some(sidecar) = it.sidecars.get_mut(name) else { return };
         let has_failed = match end {
             Some(end) => {
@@ -120,16 +125,16 @@ impl Core {
             // It may have been told to end once more meanwhile.
             it.lease.iter_mut().for_each(|lease| drop(lease.ended(&over.end)));
             it.parted = false;
-            return self.all_ended(now, id, over, out);
+            return self.all_ended(cx, now, id, over, out);
         }
         let how = it.ailing().filter(|_| has_failed && it.wants_sidecars());
-        self.tend_sidecars(now, id, out);
-        how.into_iter().for_each(|how| self.fails(now, id, &how, out));
+        self.tend_sidecars(cx.cluster, now, id, out);
+        how.into_iter().for_each(|how| self.fails(cx, now, id, &how, out));
     }
 
     /// A copy's first task has ended, and some of them have not.
-    pub(super) fn stop_sidecars(&mut self, id: &AllocationId, over: Over, out: &mut Vec<Effect>) {
-        let Some(it) = self.allocations.get_mut(id) else { return };
+    pub(super) fn stop_sidecars(&mut self, id: &AllocationId, over: Over, out: &mut Outbox) {
+        let Some(it) = self.by_id.get_mut(id) else { return };
         for (name, sidecar) in &mut it.sidecars {
             out.extend(sidecar.stop().then(|| stop(id, name, sidecar)));
         }
@@ -137,7 +142,11 @@ impl Core {
         it.claim.ailing = Some("it has ended; its sidecars stop".into());
         if it.stop.is_none() {
             let claim = it.claim.clone();
-            self.append(vec![Entry::Fact(Record::Claim(claim))], out);
+            out.append(vec![Entry::Fact(Record::Claim(claim))]);
         }
     }
+}
+
+fn stop(id: &AllocationId, name: &str, it: &Sidecar) -> Effect {
+    Effect::StopSidecar { id: id.clone(), name: name.to_owned(), grace_ms: it.grace_ms() }
 }

@@ -1,5 +1,5 @@
-//! Drawing: a node that was too full for an array takes its next tasks as its own end, and nobody
-//! else is asked or waited for. The driver's side is `offering`.
+//! A node that was too full for an array takes its next tasks as its own end, and nobody
+//! else is asked or waited for. The driver's side is `array_offers`.
 //!
 //! ```text
 //! call ─▶ full ─▶ offer ─▶ room is free ─▶ hold, ask ─▶ given ─▶ claim ─┐
@@ -17,11 +17,13 @@ use gossip_core::market::{Call, Draw, DrawId, Message};
 use gossip_core::moment::Moment;
 use gossip_core::slot::Epoch;
 
-use super::Core;
-use super::answering::Had;
-use crate::allocation::Phase;
-use crate::effect::{Effect, Now};
-use crate::lines::RETRY_MAX;
+use super::calls::Had;
+use super::{Bidding, BiddingContext, calls};
+use crate::effect::Now;
+use crate::outbox::Outbox;
+use crate::scheduler::queue::RETRY_MAX;
+use crate::view::View;
+use crate::worker::allocation::Phase;
 
 /// Who was declined and still waits has called again by then.
 const WAITS_FOR: Duration = RETRY_MAX.saturating_mul(2);
@@ -77,16 +79,8 @@ impl Draws {
     }
 }
 
-impl Core {
-    pub(super) fn about_draw(&mut self, now: Now, from: NodeId, word: Draw, out: &mut Vec<Effect>) {
-        match word {
-            Draw::Offer(call) => self.offered(now.moment, from, call),
-            Draw::Ask { of, count } => self.hand_out(now, from, (of, count), out),
-            Draw::Given { of, indices } => self.drawn(now, from, of, &indices, out),
-        }
-    }
-
-    fn offered(&mut self, now: Moment, driver: NodeId, call: Call) {
+impl Bidding {
+    pub(crate) fn offered(&mut self, now: Moment, driver: NodeId, call: Call) {
         let draws = &mut self.draws;
         let last = draws.declined.get(&call.job).filter(|it| it.epoch == call.epoch);
         if let Some(&Declined { priority, .. }) = last
@@ -106,37 +100,39 @@ impl Core {
     }
 
     /// Asks for as many as there is room for, if it is time to.
-    pub(super) fn draw(&mut self, now: Now, out: &mut Vec<Effect>) {
-        let Some(source) = self.draws.source.as_ref().filter(|it| self.is_to_draw(it)) else {
+    pub(crate) fn draw(&mut self, cx: BiddingContext<'_>, now: Now, out: &mut Outbox) {
+        let Some(source) =
+            self.draws.source.as_ref().filter(|it| self.is_to_draw(cx.view(self), it))
+        else {
             return;
         };
         let (driver, call) = (source.driver, source.call.clone());
         let of = DrawId { job: call.job, epoch: call.epoch, number: self.draws.number + 1 };
         // Where one is still asked, its hold has lapsed without an answer.
         let is_over = source.asked.is_some()
-            || self.has_left_off(&driver)
+            || cx.scheduler.has_left_off(cx.cluster, &driver)
             || self.draws.has_rival(now.moment, &call.job, source.priority);
         let count = if is_over {
             0
         } else {
-            let spec = self.called_spec(&call);
-            self.answer_call(now, driver, call, spec, Had::default()).prices.len()
+            let spec = calls::called_spec(cx.cluster, &call);
+            self.answer_call(cx, now, driver, call, spec, Had::default()).prices.len()
         };
         self.draws.number = of.number;
         self.draws.source.take_if(|_| count == 0);
         self.draws.source.iter_mut().for_each(|it| it.asked = Some(of));
         let count = u32::try_from(count).unwrap_or(u32::MAX);
-        self.send(driver, Message::Draw(Draw::Ask { of, count }), out);
+        out.send(driver, Message::Draw(Draw::Ask { of, count }));
     }
 
     /// Each draw is a commit on every member. So while more of its tasks are about to begin than
     /// would be drawn, it waits for more room: those keep this node busy.
-    fn is_to_draw(&self, Source { call, .. }: &Source) -> bool {
-        let Some(spec) = self.state.spec(&call.generation.spec) else { return false };
+    fn is_to_draw(&self, view: View<'_>, Source { call, .. }: &Source) -> bool {
+        let Some(spec) = view.cluster.state().spec(&call.generation.spec) else { return false };
         let Some(group) = spec.group(&call.group) else { return false };
         let ledger = &self.bidder.ledger;
         let room = ledger.room(&group.ask(), &group.gpus(), u32::MAX) as usize;
-        let own = self.allocations.values().filter(|it| it.id.slot.job == call.job);
+        let own = view.allocations.all().values().filter(|it| it.id.slot.job == call.job);
         let beginning = own.filter(|it| matches!(it.phase, Phase::Claiming(_) | Phase::Starting));
         room > 0
             && ledger.held(&call.epoch).is_none()
@@ -144,16 +140,22 @@ impl Core {
             && self.bidder.bound(spec, &call.job, group).is_none_or(|(most, _)| most > 0)
     }
 
-    fn drawn(&mut self, now: Now, from: NodeId, of: DrawId, won: &[u32], out: &mut Vec<Effect>) {
+    /// Returns whether the tasks are to be claimed.
+    pub(crate) fn drawn(&mut self, from: NodeId, of: DrawId, won: &[u32]) -> bool {
         let is_asked = |it: &&mut Source| it.driver == from && it.asked == Some(of);
-        let Some(source) = self.draws.source.as_mut().filter(is_asked) else { return };
+        let Some(source) = self.draws.source.as_mut().filter(is_asked) else { return false };
         if won.is_empty() {
             // If it has more it calls.
             self.draws.declined.remove(&of.job);
-            return self.stop_drawing(&of.job);
+            self.stop_drawing(&of.job);
+            return false;
         }
         source.asked = None;
-        self.awarded(now, from, of.epoch, won, out);
-        self.drivers_waiting.remove(&of.epoch);
+        true
+    }
+
+    /// Whether the hold of this epoch belongs to a pending pull.
+    pub(crate) fn is_pulling(&self, epoch: &Epoch) -> bool {
+        self.draws.holds_for(epoch)
     }
 }

@@ -1,6 +1,6 @@
-//! Preempting: what matters more gets the room of what matters less.
+//! What matters more gets the room of what matters less.
 //!
-//! Somebody who `seeking` room found that the least would have to go here: those tasks are told to
+//! Somebody who `preempt` room found that the least would have to go here: those tasks are told to
 //! end, and the room is kept until the job has it. What was stopped is placed anew, as if its node
 //! had been lost.
 //!
@@ -10,20 +10,22 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use gossip_core::fact::{Claim, ClaimState, Entry, Record};
 use gossip_core::id::JobId;
 use gossip_core::market::Call;
 use gossip_core::moment::Moment;
 use gossip_core::resources::Resources;
 use gossip_core::slot::GroupName;
-use gossip_core::spec::{GroupSpec, JobKind, JobSpec, OnLoss};
+use gossip_core::spec::{JobKind, JobSpec};
 
-use super::Core;
-use crate::allocation::{Allocation, Cause};
-use crate::effect::{Effect, Now, Ticket};
-use crate::footprint::Footprint;
-use crate::ledger::{AllocationId, Ledger};
-use crate::preemption::{Crowd, GOES_WITHIN, Lesser};
+use super::{Bidding, BiddingContext, calls};
+use crate::cluster::Cluster;
+use crate::effect::Now;
+use crate::policy::preemption::{Crowd, GOES_WITHIN, Lesser};
+use crate::policy::{job_status, priority};
+use crate::view::View;
+use crate::worker::allocation::Allocation;
+use crate::worker::footprint::Footprint;
+use crate::worker::ledger::{AllocationId, Ledger};
 
 /// How long room is kept once whatever made way is gone: the next tender takes a tenth of that.
 const KEPT_FOR: Duration = Duration::from_secs(2);
@@ -65,7 +67,6 @@ impl Kept {
 #[derive(Clone, Debug, Default)]
 pub(super) struct Ways {
     kept: BTreeMap<JobId, Kept>,
-    to_go: BTreeMap<Ticket, AllocationId>,
 }
 
 impl Ways {
@@ -99,50 +100,38 @@ impl Ways {
     }
 }
 
-impl Core {
-    /// How much a copy matters, where it makes way for a group that matters so much.
-    pub(super) fn gives_way(&self, claim: &Claim, to: u8, comes: &GroupSpec) -> Option<u8> {
-        let job = &claim.slot.job;
-        let (_, spec) = self.state.spec_of(job).filter(|(_, it)| it.priority < to)?;
-        if comes.near.iter().any(|name| name == spec.known_as()) {
-            return None;
-        }
-        let group = self.state.spec(&claim.generation.spec)?.group(&claim.slot.group)?;
-        let goes_anywhere =
-            spec.on_loss == OnLoss::Replace && !self.waits_for_lost(job) && !group.keeps_files();
-        (goes_anywhere && self.all_give_way(spec, to)).then_some(spec.priority)
-    }
-
-    /// How much a job matters, of which somebody calls: perhaps for a copy of an older version.
-    pub(super) fn priority(&self, job: &JobId, called: &JobSpec) -> u8 {
-        self.state.spec_of(job).map_or(called.priority, |(_, spec)| spec.priority)
-    }
-
+impl Bidding {
     /// Somebody has no room for these slots, and finds that there is less to lose here than
     /// elsewhere.
-    pub(super) fn give_way(&mut self, now: Now, call: &Call, out: &mut Vec<Effect>) {
-        let Ok(spec) = self.called_spec(call) else { return };
-        let Some(group) = spec.group(&call.group) else { return };
-        let priority = self.priority(&call.job, &spec);
+    /// Returns the allocations to preempt.
+    pub(crate) fn give_way(
+        &mut self,
+        cx: BiddingContext<'_>,
+        now: Now,
+        call: &Call,
+    ) -> BTreeSet<AllocationId> {
+        let Ok(spec) = calls::called_spec(cx.cluster, call) else { return BTreeSet::new() };
+        let Some(group) = spec.group(&call.group) else { return BTreeSet::new() };
+        let priority = priority::priority(cx.cluster, &call.job, &spec);
         // What is kept for the next of its tasks is no answer to this.
         let is_old = self.ways.of(now.moment, &call.job).is_some_and(|kept| kept.below > priority);
-        let is_able = self.declines_all().is_none()
+        let is_able = cx.cluster.declines_all().is_none()
             && self.bidder.unfit(group).is_none()
             && self.away(now.moment, &call.job, &call.group, &call.generation).is_none();
-        if is_old || !is_able || !self.lacks_copies(&call.job, &call.group) {
-            return;
+        if is_old || !is_able || !job_status::lacks_copies(cx.view(self), &call.job, &call.group) {
+            return BTreeSet::new();
         }
         // Others may have bid with it, and are told that it is gone.
         let mut ledger = self.bidder.ledger.clone();
         ledger.release_all();
         let which = group.gpus();
         let each = ledger.whole(&group.ask(), &which);
-        let lesser = self.allocations.values().filter(|it| !goes(it)).filter_map(|it| {
-            let priority = self.gives_way(&it.claim, priority, group)?;
+        let lesser = cx.allocations.all().values().filter(|it| !goes(it)).filter_map(|it| {
+            let priority = priority::gives_way(cx.cluster, &it.claim, priority, group)?;
             let takes = ledger.claimed_for(&it.id, &which);
             Some(Lesser { it: it.id.clone(), priority, since: it.claim.since, takes })
         });
-        let free = self.spare(&ledger, now.moment, call, priority);
+        let free = self.spare(cx.view(self), &ledger, now.moment, call, priority);
         let gpus = free.gpus.min(ledger.free_for(&which).gpus);
         let mut crowd = Crowd::new(Resources { gpus, ..free }, lesser.collect());
         let most = self.bidder.bound(&spec, &call.job, group).map_or(u64::MAX, |(most, _)| most);
@@ -150,7 +139,7 @@ impl Core {
         let ways: Vec<_> = ways.collect();
         let count = u32::try_from(ways.len()).unwrap_or(u32::MAX);
         if count == 0 {
-            return;
+            return BTreeSet::new();
         }
         self.bidder.ledger = ledger;
         let going: BTreeSet<_> = ways.into_iter().flatten().map(|it| it.it).collect();
@@ -166,52 +155,18 @@ impl Core {
             lasts,
         };
         self.ways.keep(now.moment, call.job, kept);
-        going.iter().for_each(|id| self.outweigh(now, id, out));
-    }
-
-    /// Stops a copy for one that matters more. It is written down first: an agent that starts anew
-    /// must not take that for its end.
-    fn outweigh(&mut self, now: Now, id: &AllocationId, out: &mut Vec<Effect>) {
-        let Some(it) = self.allocations.get_mut(id).filter(|it| it.has_task()) else {
-            return self.stop(now, id, Cause::Outweighed, out);
-        };
-        let claim = it.say(ClaimState::Stopping, now.wall);
-        let ticket = self.append(vec![Entry::Fact(Record::Claim(claim))], out);
-        self.ways.to_go.insert(ticket, id.clone());
-    }
-
-    /// That is on disk.
-    pub(super) fn outweighed(&mut self, now: Now, ticket: Ticket, out: &mut Vec<Effect>) {
-        if let Some(id) = self.ways.to_go.remove(&ticket) {
-            self.stop(now, &id, Cause::Outweighed, out);
-        }
-    }
-
-    /// It does not get there: the copy goes on.
-    pub(super) fn not_outweighed(&mut self, ticket: Ticket) {
-        let id = self.ways.to_go.remove(&ticket);
-        if let Some(it) = id.and_then(|id| self.allocations.get_mut(&id)) {
-            it.claim.state = ClaimState::Running;
-        }
-    }
-
-    /// What was told to make way before this start goes on doing so.
-    pub(super) fn go_on_making_way(&mut self, now: Now, out: &mut Vec<Effect>) {
-        let is_stopping = self.allocations.values().filter(|it| it.is_outweighed());
-        for id in is_stopping.map(|it| it.id.clone()).collect::<Vec<_>>() {
-            self.stop(now, &id, Cause::Outweighed, out);
-        }
+        going
     }
 
     /// A task is gone. What matters less does not get its room before the next one of its job, nor
     /// does a copy that had no place before the successor of one that made way for an update.
-    pub(super) fn keep_for_next(&mut self, now: Moment, id: &AllocationId) {
+    pub(crate) fn keep_for_next(&mut self, cluster: &Cluster, now: Moment, id: &AllocationId) {
         self.ways.ended(now, id);
         let (job, index) = (id.slot.job, id.slot.index);
-        let Some((_, spec)) = self.state.spec_of(&job) else { return };
+        let Some((_, spec)) = cluster.state().spec_of(&job) else { return };
         let Some(group) = spec.group(&id.slot.group) else { return };
         let (has_next, only) = match spec.kind {
-            JobKind::Service => (self.state.wants_any(&job), Some(index)),
+            JobKind::Service => (cluster.state().wants_any(&job), Some(index)),
             // Those before it ended, or run.
             JobKind::Batch => (index < group.count, None),
         };
@@ -234,29 +189,36 @@ impl Core {
     /// nothing is.
     pub(crate) fn fits_beside_kept(
         &self,
+        view: View<'_>,
         now: Moment,
         call: &Call,
         spec: &JobSpec,
     ) -> Option<usize> {
-        let priority = self.priority(&call.job, spec);
+        let priority = priority::priority(view.cluster, &call.job, spec);
         let group = spec.group(&call.group)?;
         // Whatever is free now, though more may be in a moment: who just made way is back soon.
         let left = |kept| self.bidder.ledger.free().saturating_sub(&kept).holds(&group.ask());
         let bounds = [
-            self.kept_from(now, call, priority).map(left),
-            self.beside_successors(now, call, spec),
+            self.kept_from(view, now, call, priority).map(left),
+            self.beside_successors(view.cluster, now, call, spec),
         ];
         bounds.into_iter().flatten().min().map(|most| usize::try_from(most).unwrap_or(usize::MAX))
     }
 
     /// The same of the ports and pools of copies that just made way for their successors, whoever
     /// asks: nothing could take those back.
-    fn beside_successors(&self, now: Moment, call: &Call, spec: &JobSpec) -> Option<u64> {
+    fn beside_successors(
+        &self,
+        cluster: &Cluster,
+        now: Moment,
+        call: &Call,
+        spec: &JobSpec,
+    ) -> Option<u64> {
         let awaited = self.ways.kept.iter().filter(|(job, kept)| {
             let is_called = |only| **job == call.job && call.indices.contains(&only);
             kept.counts(now) && kept.only.is_some_and(|only| !is_called(only))
         });
-        let specs = awaited.filter_map(|(job, _)| Some(self.state.spec_of(job)?.1));
+        let specs = awaited.filter_map(|(job, _)| Some(cluster.state().spec_of(job)?.1));
         let next: Vec<_> =
             specs.filter_map(|it| Some(Footprint::of(it, it.groups.first()?))).collect();
         next.first()?;
@@ -267,34 +229,43 @@ impl Core {
 
     /// What will be free for a job once all that was told to stop is gone, and others have what is
     /// kept for them.
-    fn spare(&self, ledger: &Ledger, now: Moment, call: &Call, priority: u8) -> Resources {
-        let going = self.allocations.values().filter(|it| goes(it));
+    fn spare(
+        &self,
+        view: View<'_>,
+        ledger: &Ledger,
+        now: Moment,
+        call: &Call,
+        priority: u8,
+    ) -> Resources {
+        let going = view.allocations.all().values().filter(|it| goes(it));
         let free = going.fold(ledger.free(), |sum, it| sum.saturating_add(&ledger.claimed(&it.id)));
-        free.saturating_sub(&self.kept_from(now, call, priority).unwrap_or_default())
+        free.saturating_sub(&self.kept_from(view, now, call, priority).unwrap_or_default())
     }
 
     /// The room that those who are called do not get here though it is free; `None` where all of it
     /// is for anybody.
-    fn kept_from(&self, now: Moment, call: &Call, priority: u8) -> Option<Resources> {
+    fn kept_from(
+        &self,
+        view: View<'_>,
+        now: Moment,
+        call: &Call,
+        priority: u8,
+    ) -> Option<Resources> {
         let others = self.ways.kept.iter().filter(|(job, kept)| {
             let is_for_others = match **job == call.job {
                 true => kept.only.is_some_and(|only| !call.indices.contains(&only)),
                 false => kept.below > priority,
             };
-            let lacks = |group| self.lacks_copies(job, group);
+            let lacks = |group| job_status::lacks_copies(view, job, group);
             is_for_others && kept.counts(now) && kept.group.as_ref().is_none_or(lacks)
         });
         let room = others.map(|(_, kept)| kept.each.times(kept.count));
         room.reduce(|sum, kept| sum.saturating_add(&kept))
     }
 
-    /// Whether copies of a group are wanted that nobody has, as far as is known here.
-    pub(super) fn lacks_copies(&self, job: &JobId, group: &GroupName) -> bool {
-        let done = self.drives.get(job).map_or(0, |drive| drive.done);
-        let is_open = |slot| !self.is_claimed(&slot, None, |node| !self.is_lost(node));
-        // The log may not have brought it yet.
-        self.state.spec_of(job).is_none()
-            || self.state.wanted_after(job, done).filter(|it| it.group == *group).any(is_open)
+    /// Deducts claimed slots from the job's reservation.
+    pub(crate) fn use_reservation(&mut self, job: &JobId, count: usize) {
+        self.ways.taken(job, count);
     }
 }
 

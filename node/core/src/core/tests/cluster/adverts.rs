@@ -1,8 +1,8 @@
 //! How often a node says what it has free.
 
-use super::*;
 use crate::core::ADVERT_MIN_GAP;
-use crate::stock::Stock;
+use crate::core::tests::*;
+use crate::worker::stock::Stock;
 
 #[test]
 fn changes_that_follow_each_other_closely_are_said_once_and_the_last_is_not_lost() {
@@ -46,7 +46,7 @@ fn a_machine_under_pressure_gets_a_copy_last_and_copies_spread_all_the_same() {
         let mut cluster = Cluster::new(&[1000, 1000]);
         let stock = Stock { pressure: Some(90), ..Stock::default() };
         cluster.mail.push_back((pressed, Input::Stock(stock)));
-        cluster.ask(0, super::submit(100));
+        cluster.ask(0, crate::core::tests::submit(100));
         let there = cluster.places().iter().filter(|(at, _)| *at == pressed).count();
         assert_eq!((there, cluster.cores[pressed].details().pressure), (1, Some(90)));
     }

@@ -2,21 +2,21 @@
 
 use gossip_core::spec::JobKind;
 
-use super::super::Found;
-use super::wires::Cluster;
-use super::*;
+use crate::core::Found;
+use crate::core::tests::wires::Cluster;
+use crate::core::tests::*;
 use crate::effect::{Description, Drain};
 
 fn cordon(cordoned: bool) -> Ask {
     Ask::Describe(Description { cordoned: Some(cordoned), ..Description::default() })
 }
 
-pub(super) fn drain(deadline_ms: u64, leaves_files: bool) -> Ask {
+pub(in crate::core::tests) fn drain(deadline_ms: u64, leaves_files: bool) -> Ask {
     let drain = Some(Drain { deadline_ms, leaves_files });
     Ask::Describe(Description { drain, ..Description::default() })
 }
 
-pub(super) fn label(name: &str, value: &str) -> Ask {
+pub(in crate::core::tests) fn label(name: &str, value: &str) -> Ask {
     let labels = BTreeMap::from([(name.to_owned(), Some(value.to_owned()))]);
     Ask::Describe(Description { labels, ..Description::default() })
 }
@@ -165,14 +165,15 @@ fn a_drain_that_a_node_was_not_there_to_hear_is_void_once_anybody_took_it_back()
             let Ask::Describe(said) = ask else { panic!("{ask:?}") };
             cluster.dead = if at == 2 { vec![] } else { vec![2] };
             cluster.ask(at, if at == 2 { Ask::Describe(said) } else { Ask::Note(away, said) });
-            unheard.push((cluster.logs[at], Update::Card(cluster.cores[at].card.clone())));
+            unheard
+                .push((cluster.logs[at], Update::Card(cluster.cores[at].cluster.card().clone())));
         }
         cluster.dead.clear();
         let before = cluster.tasks.clone();
         cluster.mail.push_back((2, Input::Updates(unheard)));
         cluster.run(2000);
         assert_eq!(cluster.tasks == before, taken_back_at.is_some(), "{taken_back_at:?}");
-        assert!(cluster.cores.iter().all(|core| core.card.notes.left.is_empty()));
+        assert!(cluster.cores.iter().all(|core| core.cluster.card().notes.left.is_empty()));
     }
 }
 
@@ -187,12 +188,12 @@ fn a_label_in_a_late_note_does_not_undo_what_was_said_of_that_label_since() {
             cluster.ask(0, Ask::Note(away, said));
         }
         cluster.dead.clear();
-        vec![(cluster.logs[0], Update::Card(cluster.cores[0].card.clone()))]
+        vec![(cluster.logs[0], Update::Card(cluster.cores[0].cluster.card().clone()))]
     };
     let hear = |cluster: &mut Cluster, unheard| {
         cluster.mail.push_back((2, Input::Updates(unheard)));
         cluster.run(2000);
-        ["zone", "rack"].map(|name| cluster.cores[2].card.labels.get(name).cloned())
+        ["zone", "rack"].map(|name| cluster.cores[2].cluster.card().labels.get(name).cloned())
     };
     let unheard = leave(&mut cluster, &[("zone", "attic"), ("rack", "7")]);
     cluster.ask(2, label("zone", "cellar"));
@@ -270,7 +271,7 @@ fn a_drain_and_an_update_share_their_turns() {
     cluster.ask(0, submit(100));
     cluster.run(1100);
     // Nothing shows that the first copy is about to stop, but its turn.
-    rolling::update(&mut cluster, 0, rolling::of_image(2));
+    worker::rolling_update::update(&mut cluster, 0, worker::rolling_update::of_image(2));
     let before = cluster.tasks.clone();
     let (last, _) = cluster.places().into_iter().find(|(_, index)| *index == 3).expect("runs");
     cluster.ask(last, drain(60_000, false));
@@ -282,7 +283,7 @@ fn a_drain_and_an_update_share_their_turns() {
 fn what_is_on_each_node_leaves_a_drained_one_last() {
     let mut cluster = Cluster::new(&[1000, 1000]);
     cluster.tells_adverts = true;
-    cluster.ask(0, everywhere::everywhere());
+    cluster.ask(0, scheduler::global::everywhere());
     cluster.ask(0, cordon(true));
     cluster.ask(0, single(2, 100));
     cluster.ask(1, drain(60_000, false));

@@ -3,7 +3,7 @@
 use gossip_core::fact::Grants;
 use gossip_core::room::Room;
 
-use super::*;
+use crate::core::tests::*;
 use crate::effect::Fate;
 
 #[test]

@@ -2,7 +2,7 @@
 
 use gossip_core::twin::Twin;
 
-use super::*;
+use crate::core::tests::*;
 
 #[test]
 fn a_copy_that_is_turned_away_runs_nothing_of_what_the_first_one_runs() {

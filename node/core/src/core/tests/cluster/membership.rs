@@ -3,7 +3,7 @@
 use gossip_core::fact::Grants;
 use gossip_core::id::NodeId;
 
-use super::*;
+use crate::core::tests::*;
 
 fn removal(node: NodeId) -> Ask {
     Ask::RemoveNode { node, grants: Grants::Keep }

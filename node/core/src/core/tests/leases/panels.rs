@@ -4,8 +4,8 @@ use gossip_core::fact::Grants;
 use gossip_core::lease::{Refusal, Word};
 use gossip_core::spec::OnLoss;
 
-use super::leasing::{never_twice, run};
-use super::*;
+use crate::core::tests::leases::witness::{never_twice, run};
+use crate::core::tests::*;
 
 fn running(nodes: usize) -> Cluster {
     let mut cluster = Cluster::new(&vec![1000; nodes]);
@@ -21,7 +21,8 @@ fn remove(cluster: &mut Cluster, by: usize, at: usize) {
 
 /// The term and the places of the witnesses, as that node sees them.
 fn panel(cluster: &Cluster, at: usize) -> (u32, Vec<usize>) {
-    let panel = cluster.cores[at].panel(&job()).expect("it has one");
+    let core = &cluster.cores[at];
+    let panel = core.leases.panel(&core.cluster, &job()).expect("it has one");
     let sits = |at: &usize| panel.witnesses.contains(&cluster.logs[*at].node);
     (panel.term, (0..cluster.logs.len()).filter(sits).collect())
 }
@@ -100,7 +101,7 @@ fn a_removal_alone_changes_nothing_until_most_are_removed() {
 fn nobody_closes_a_panel_while_a_member_could_not_follow() {
     let mut cluster = running(4);
     let (_, first) = panel(&cluster, 0);
-    cluster.cores[first[1]].card.level = 0;
+    cluster.cores[first[1]].cluster.card_mut().level = 0;
     cluster.mail.push_back((first[1], Input::Listening(vec!["elsewhere".to_owned()])));
     remove(&mut cluster, first[0], first[2]);
     run(&mut cluster, 30_000);
@@ -110,7 +111,7 @@ fn nobody_closes_a_panel_while_a_member_could_not_follow() {
 #[test]
 fn the_runs_of_a_schedule_have_its_witnesses_as_they_are_by_then() {
     let mut cluster = Cluster::new(&[1000; 3]);
-    let spec = JobSpec { on_loss: OnLoss::NeverTwice, ..super::timing::each_ten() };
+    let spec = JobSpec { on_loss: OnLoss::NeverTwice, ..crate::core::tests::cron::each_ten() };
     cluster.ask(0, Ask::Submit { job: job(), spec: Box::new(spec) });
     for old in [1, 2] {
         cluster.join(1000);
@@ -128,7 +129,7 @@ fn the_runs_of_a_schedule_have_its_witnesses_as_they_are_by_then() {
 fn a_restored_witness_counts_once_most_have_met_it_beside_itself() {
     for (meets_both, copies) in [(false, 0), (true, 3)] {
         let mut cluster = running(3);
-        cluster.cores[1].restored = Some(Default::default());
+        cluster.cores[1].cluster.begin_restore();
         if meets_both {
             run(&mut cluster, 8000);
         }

@@ -4,15 +4,15 @@ use std::collections::BTreeSet;
 
 use gossip_core::spec::OnLoss;
 
-use super::*;
+use crate::core::tests::*;
 
-pub(super) fn never_twice() -> Ask {
+pub(in crate::core::tests) fn never_twice() -> Ask {
     let spec = JobSpec { on_loss: OnLoss::NeverTwice, ..spec(100) };
     Ask::Submit { job: job(), spec: Box::new(spec) }
 }
 
 /// Lets time pass, and looks at every moment that no slot has two tasks anywhere.
-pub(super) fn run(cluster: &mut Cluster, ms: u64) {
+pub(in crate::core::tests) fn run(cluster: &mut Cluster, ms: u64) {
     for _ in 0..ms / 10 {
         cluster.run(10);
         let slots: BTreeSet<_> = cluster.tasks.keys().map(|(_, id)| &id.slot).collect();

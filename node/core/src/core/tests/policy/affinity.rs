@@ -2,8 +2,8 @@
 
 use gossip_core::spec::GroupSpec;
 
-use super::rolling::{update, version, versions};
-use super::*;
+use crate::core::tests::worker::rolling_update::{update, version, versions};
+use crate::core::tests::*;
 use crate::effect::Description;
 
 fn named(id: u8, name: &str, count: u32, say: impl Fn(&mut GroupSpec)) -> Ask {

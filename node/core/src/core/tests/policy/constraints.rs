@@ -2,9 +2,9 @@
 
 use gossip_core::spec::OnLoss;
 
-use super::describing::{drain, label};
-use super::rolling::{update, version, versions};
-use super::*;
+use crate::core::tests::cluster::card::{drain, label};
+use crate::core::tests::worker::rolling_update::{update, version, versions};
+use crate::core::tests::*;
 
 fn running(nodes: usize, spec: JobSpec) -> Cluster {
     let mut cluster = Cluster::new(&vec![1000; nodes]);
@@ -114,7 +114,7 @@ fn a_successor_waits_for_the_node_with_its_files_until_that_is_lost() {
 fn no_copy_goes_while_the_only_node_that_places_it_is_silent() {
     let waits = |spec| JobSpec { on_loss: OnLoss::Wait, ..spec };
     let mut cluster = running(3, waits(spec(100)));
-    let placer = super::seating::placer();
+    let placer = crate::core::tests::scheduler::pinned::placer();
     cluster.dead.push(placer);
     cluster.run(10_000);
     let before = cluster.tasks.clone();

@@ -3,7 +3,7 @@
 use gossip_core::fact::{Grants, TaskEnd};
 use gossip_core::spec::JobKind;
 
-use super::*;
+use crate::core::tests::*;
 use crate::view::Ended;
 
 fn named(name: &str, kind: JobKind, after: &[&str]) -> JobSpec {

@@ -2,7 +2,7 @@
 
 use gossip_core::quota::Quota;
 
-use super::*;
+use crate::core::tests::*;
 
 fn in_team(id: u8, count: u32) -> Ask {
     let mut spec = spec(100);
@@ -121,7 +121,7 @@ fn older_copies_count_as_large_as_they_are_and_leave_a_way_back() {
     cluster.ask(0, in_team(8, 3));
     let mut smaller = of(100);
     smaller.update.canaries = Some(1);
-    super::rolling::update(&mut cluster, 0, smaller);
+    crate::core::tests::worker::rolling_update::update(&mut cluster, 0, smaller);
     cluster.run(15_000);
     assert_eq!(cluster.cores[0].ledger().used().cpu_milli, 600);
     assert!(cluster.cores[0].vetted(&job(), &of(200)).is_ok());

@@ -2,7 +2,7 @@
 
 use gossip_core::market::{Draw, DrawId, Message};
 
-use super::*;
+use crate::core::tests::*;
 use crate::event::What;
 
 fn array(name: &str, count: u32) -> Box<JobSpec> {
@@ -126,7 +126,7 @@ fn an_array_that_lacks_a_named_resource_waits_in_peace() {
     let (mut cluster, mut spec) = (Cluster::new(&[1, 1000]), array("long", 100));
     let (name, pool) = gossip_core::pool::disk(2);
     spec.groups[0].tasks[0].amounts.insert(name.clone(), 1);
-    cluster.cores[1].bidder.ledger.set_pools(&[(name, pool)].into());
+    cluster.cores[1].bidding.bidder_mut().ledger.set_pools(&[(name, pool)].into());
     cluster.ask(0, Ask::Submit { job: job(), spec });
     cluster.run(5000);
     assert!(cluster.tasks.len() == 2 && calls(&cluster).len() < 10, "{:?}", calls(&cluster));
@@ -136,7 +136,7 @@ fn an_array_that_lacks_a_named_resource_waits_in_peace() {
 fn one_call_names_a_whole_array_unless_a_member_could_not_read_it() {
     for (level, slots) in [(gossip_core::fact::WIDE_CALLS, 5000), (1, 4096)] {
         let mut cluster = Cluster::new(&[1, 100]);
-        let mut card = cluster.cores[1].card.clone();
+        let mut card = cluster.cores[1].cluster.card().clone();
         (card.level, card.capacity) = (level, card.capacity.times(9000));
         cluster.mail.push_back((0, Input::Updates(vec![(cluster.logs[1], Update::Card(card))])));
         cluster.ask(0, Ask::Submit { job: job(), spec: array("long", 5000) });

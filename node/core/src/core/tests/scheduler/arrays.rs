@@ -1,6 +1,6 @@
 //! Arrays of which only some may run at a time.
 
-use super::*;
+use crate::core::tests::*;
 
 #[test]
 fn of_an_array_no_more_run_at_a_time_than_it_says_whoever_places_them() {

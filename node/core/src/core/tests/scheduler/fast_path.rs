@@ -1,6 +1,6 @@
 //! The first call for a job: whom it asks, and for whom it waits.
 
-use super::*;
+use crate::core::tests::*;
 
 fn cluster(capacities: &[u64]) -> Cluster {
     let mut cluster = Cluster::new(capacities);

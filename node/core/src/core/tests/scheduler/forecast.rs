@@ -6,7 +6,7 @@ use std::num::NonZeroU32;
 use gossip_core::moment::Moment;
 use gossip_core::spec::OnLoss;
 
-use super::*;
+use crate::core::tests::*;
 use crate::view::Question;
 
 fn question(spec: JobSpec, present: u32) -> Question {

@@ -2,10 +2,10 @@
 
 use std::collections::BTreeMap;
 
-use super::describing::{drain, label};
-use super::rolling::{update, version};
-use super::*;
 use crate::Core;
+use crate::core::tests::cluster::card::{drain, label};
+use crate::core::tests::worker::rolling_update::{update, version};
+use crate::core::tests::*;
 use crate::view::Ended;
 
 fn global(spec: JobSpec) -> JobSpec {
@@ -14,7 +14,7 @@ fn global(spec: JobSpec) -> JobSpec {
     spec
 }
 
-pub(super) fn everywhere() -> Ask {
+pub(in crate::core::tests) fn everywhere() -> Ask {
     Ask::Submit { job: job(), spec: Box::new(global(spec(100))) }
 }
 

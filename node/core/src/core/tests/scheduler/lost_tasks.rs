@@ -3,7 +3,7 @@
 use gossip_core::fact::Grants;
 use gossip_core::spec::OnLoss;
 
-use super::*;
+use crate::core::tests::*;
 
 /// One task, on another node than the first, which took it; and that node.
 fn started(reruns: u32) -> (Cluster, usize) {

@@ -2,7 +2,7 @@
 
 use gossip_core::spec::OnLoss;
 
-use super::*;
+use crate::core::tests::*;
 use crate::view::Ended;
 
 fn single() -> Ask {
@@ -10,10 +10,10 @@ fn single() -> Ask {
 }
 
 /// Who of three places it.
-pub(super) fn placer() -> usize {
+pub(in crate::core::tests) fn placer() -> usize {
     let mut cluster = Cluster::new(&[1000, 1000, 1000]);
     cluster.ask(0, single());
-    let placer = cluster.cores[0].placer(&job());
+    let placer = crate::policy::placer::placer(&cluster.cores[0].cluster, &job());
     (0..3).find(|at| placer == Some(cluster.logs[*at].node)).expect("somebody does")
 }
 

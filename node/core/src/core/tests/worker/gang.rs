@@ -2,8 +2,8 @@
 
 use gossip_core::spec::JobKind;
 
-use super::wires::Cluster;
-use super::*;
+use crate::core::tests::wires::Cluster;
+use crate::core::tests::*;
 
 const OTHER: JobId = JobId::new([8; 16]);
 

@@ -8,11 +8,11 @@ use gossip_core::id::JobId;
 use gossip_core::restart::Restart;
 use gossip_core::spec::{JobKind, JobSpec};
 
-use super::super::Found;
-use super::wires::Cluster;
-use super::{job, spec};
+use crate::core::Found;
+use crate::core::tests::wires::Cluster;
+use crate::core::tests::{job, spec};
 use crate::effect::{Ask, Effect, Input};
-use crate::ledger::AllocationId;
+use crate::worker::ledger::AllocationId;
 
 /// A batch of one task that is started again when it failed.
 fn retried(most: Option<u32>) -> JobSpec {
@@ -100,8 +100,7 @@ fn a_job_that_says_so_is_removed_once_it_is_over_or_stopped() {
         Ask::Submit { job: job(), spec: Box::new(spec) }
     };
     let is_removed = |cluster: &Cluster, job: &JobId| {
-        let removed =
-            |core: &super::super::Core| core.state().job(job).is_some_and(|it| it.removed);
+        let removed = |core: &crate::core::Core| core.state().job(job).is_some_and(|it| it.removed);
         cluster.cores.iter().all(removed)
     };
     let mut cluster = Cluster::new(&[1000, 1000, 1000]);

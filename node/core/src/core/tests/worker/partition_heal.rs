@@ -3,7 +3,7 @@
 use gossip_core::health::{Concern, Health};
 use gossip_core::spec::Heal;
 
-use super::*;
+use crate::core::tests::*;
 
 /// Three copies on three nodes, the last of which was cut off for so long that there are four.
 fn doubled(heal: Heal) -> Cluster {
@@ -133,7 +133,7 @@ fn files_that_an_update_adds_bring_their_policy_unless_another_is_said() {
     for heal in [None, Some(Heal::Replacement)] {
         let mut cluster = Cluster::new(&[1000, 1000]);
         cluster.ask(0, Ask::Submit { job: job(), spec: Box::new(keeping(false)) });
-        rolling::update(&mut cluster, 0, JobSpec { heal, ..keeping(true) });
+        worker::rolling_update::update(&mut cluster, 0, JobSpec { heal, ..keeping(true) });
         let (_, written) = cluster.cores[1].state().spec_of(&job()).expect("known");
         assert_eq!((written.heal, written.as_asked().heal), (heal.or(Some(Heal::Original)), heal));
     }

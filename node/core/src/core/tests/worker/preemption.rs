@@ -2,8 +2,8 @@
 
 use gossip_core::spec::{JobKind, OnLoss};
 
-use super::wires::Cluster;
-use super::*;
+use crate::core::tests::wires::Cluster;
+use crate::core::tests::*;
 
 const IMPORTANT: JobId = JobId::new([8; 16]);
 
@@ -135,7 +135,7 @@ fn room_is_made_for_a_task_that_is_rescheduled() {
     cluster.ask(0, Ask::Submit { job: IMPORTANT, spec: Box::new(spec) });
     cluster.join(500);
     cluster.ask(0, Ask::Submit { job: job(), spec: Box::new(of_priority("lesser", 20, 1)) });
-    cluster.ask(0, super::describing::drain(3_600_000, false));
+    cluster.ask(0, crate::core::tests::cluster::card::drain(3_600_000, false));
     cluster.run(5000);
     assert_eq!(count(&cluster, job()), 1);
     let ((at, id), ()) = cluster.tasks.pop_first().expect("it runs");

@@ -1,6 +1,6 @@
 //! Copies that move to nodes that have fewer.
 
-use super::*;
+use crate::core::tests::*;
 
 /// Six copies on one node, and then two more nodes of that size.
 fn grown(rebalances: bool, size: u64) -> Cluster {
@@ -75,7 +75,7 @@ fn one_that_joins_after_an_update_gets_its_share_though_it_lacks_the_image() {
     let mut cluster = Cluster::new(&[1000, 1000]);
     cluster.tells_adverts = true;
     let [first, spec] = [1, 2].map(|number| {
-        let mut spec = super::rolling::of_image(number);
+        let mut spec = crate::core::tests::worker::rolling_update::of_image(number);
         (spec.groups[0].count, spec.groups[0].rebalances) = (6, true);
         Box::new(spec)
     });

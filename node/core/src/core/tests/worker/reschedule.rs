@@ -6,11 +6,11 @@ use gossip_core::fact::TaskEnd;
 use gossip_core::slot::SlotId;
 use gossip_core::spec::{JobKind, JobSpec};
 
-use super::wires::Cluster;
-use super::{job, keeping, spec};
+use crate::core::tests::wires::Cluster;
+use crate::core::tests::{job, keeping, spec};
 use crate::effect::{Ask, Input};
-use crate::ledger::AllocationId;
 use crate::view::{Ended, JobState};
+use crate::worker::ledger::AllocationId;
 
 fn full() -> TaskEnd {
     TaskEnd::NotStarted { code: 125, reason: "the disk is full".into() }
@@ -138,10 +138,13 @@ fn a_machine_without_room_fails_nothing_of_a_batch_that_others_run_by_and_by() {
     let view = cluster.cores[0].job_view(&job()).expect("known");
     assert_eq!((view.succeeded, view.failed), (12, 0));
     let most = (1..=12).map(|index| {
-        let slot = SlotId { job: job(), group: super::GroupName::main(), index };
+        let slot = SlotId { job: job(), group: crate::core::tests::GroupName::main(), index };
         cluster.cores[0].state().outcomes(&slot).count()
     });
-    assert!(most.clone().all(|count| count <= super::super::giving::TIMES_MAX), "{most:?}");
+    assert!(
+        most.clone().all(|count| count <= crate::worker::allocations::reschedule::TIMES_MAX),
+        "{most:?}"
+    );
 }
 
 #[test]
@@ -151,13 +154,14 @@ fn room_that_was_made_is_used_again() {
     assert_eq!(fail_on(&mut cluster, 0), 1);
     assert_eq!(beginning(&cluster), []);
     assert_eq!(cluster.cores[1].job_view(&job()).expect("known").state, JobState::Pending);
-    let away = u64::try_from(super::super::giving::AWAY_FIRST.as_millis()).expect("small");
-    let retry = u64::try_from(crate::lines::RETRY_MAX.as_millis()).expect("small");
+    let away =
+        u64::try_from(crate::worker::bidding::backoff::AWAY_FIRST.as_millis()).expect("small");
+    let retry = u64::try_from(crate::scheduler::queue::RETRY_MAX.as_millis()).expect("small");
     cluster.run(away + retry);
     assert_eq!(beginning(&cluster).len(), 1, "it is tried again");
     succeed(&mut cluster);
     assert_eq!(cluster.cores[1].job_view(&job()).expect("known").state, JobState::Succeeded);
-    assert!(Duration::from_millis(away) < crate::liveness::LOST_AFTER);
+    assert!(Duration::from_millis(away) < crate::cluster::liveness::LOST_AFTER);
 }
 
 #[test]
@@ -169,7 +173,7 @@ fn a_slot_is_given_back_only_so_often() {
         cluster.run(1000);
         assert!(cluster.now < 3_600_000, "it never ends");
     }
-    assert_eq!(times, super::super::giving::TIMES_MAX + 1);
+    assert_eq!(times, crate::worker::allocations::reschedule::TIMES_MAX + 1);
 }
 
 #[test]

@@ -11,14 +11,14 @@ use gossip_core::room::Room;
 use gossip_core::slot::CHAPTER_GENERATIONS;
 use gossip_core::spec::{JobSpec, Program};
 
-use super::super::Found;
-use super::wires::Cluster;
-use super::{job, keeping, spec, submit};
+use crate::core::Found;
+use crate::core::tests::wires::Cluster;
+use crate::core::tests::{job, keeping, spec, submit};
 use crate::effect::{Ack, Ask, Input, Reply};
 use crate::view::Ended;
 
 /// The next version of the usual service, of which a copy is good after that many milliseconds.
-pub(super) fn version(number: u32, monitor_ms: u64) -> JobSpec {
+pub(in crate::core::tests) fn version(number: u32, monitor_ms: u64) -> JobSpec {
     let mut spec = spec(100);
     spec.groups[0].tasks[0].env.insert("VERSION".into(), number.to_string());
     spec.update.monitor_ms = monitor_ms;
@@ -26,7 +26,7 @@ pub(super) fn version(number: u32, monitor_ms: u64) -> JobSpec {
 }
 
 /// The same from an image that nobody has yet.
-pub(super) fn of_image(number: u32) -> JobSpec {
+pub(in crate::core::tests) fn of_image(number: u32) -> JobSpec {
     let mut spec = version(number, 100);
     let image = ImageSpec { id: Some(ContentHash::of(b"next")), ..ImageSpec::named("app".into()) };
     let container = ContainerSpec::new(RootSpec::Image(image), Vec::new());
@@ -34,7 +34,7 @@ pub(super) fn of_image(number: u32) -> JobSpec {
     spec
 }
 
-pub(super) fn update(cluster: &mut Cluster, at: usize, spec: JobSpec) {
+pub(in crate::core::tests) fn update(cluster: &mut Cluster, at: usize, spec: JobSpec) {
     let over = cluster.cores[at].state().job(&job()).and_then(|it| it.generation());
     let over = over.expect("submitted");
     cluster.mail.push_back((
@@ -49,7 +49,7 @@ pub(super) fn update(cluster: &mut Cluster, at: usize, spec: JobSpec) {
 }
 
 /// Which version each copy is, by index; 0 for the first, `None` where none runs.
-pub(super) fn versions(cluster: &Cluster) -> Vec<Option<u64>> {
+pub(in crate::core::tests) fn versions(cluster: &Cluster) -> Vec<Option<u64>> {
     let core = (0..cluster.cores.len()).find(|at| !cluster.dead.contains(at)).expect("one lives");
     let core = &cluster.cores[core];
     let of = |index: u32| {
@@ -119,7 +119,7 @@ fn a_version_that_does_not_stay_up_costs_one_copy_and_the_next_one_mends_it() {
     cluster.ask(0, submit(100));
     update(&mut cluster, 0, version(2, 300));
     let fail = |cluster: &mut Cluster| {
-        let is_new = |at: usize, id: &crate::ledger::AllocationId| {
+        let is_new = |at: usize, id: &crate::worker::ledger::AllocationId| {
             cluster.cores[at].allocations().get(id).is_some_and(|it| it.generation.counter == 2)
         };
         let new = cluster.tasks.keys().find(|(at, id)| is_new(*at, id)).cloned();

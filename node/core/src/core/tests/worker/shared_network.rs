@@ -2,7 +2,7 @@
 
 use gossip_core::container::NetworkSpec;
 
-use super::*;
+use crate::core::tests::*;
 
 /// A service of containers, in the network of another job's or in their own.
 fn container(id: u8, name: &str, count: u32, joins: Option<&str>) -> Ask {

@@ -1,6 +1,6 @@
 //! Tasks beside a copy's first one.
 
-use super::*;
+use crate::core::tests::*;
 
 /// One copy with a sidecar, on a node that has room for no second.
 fn beside(kind: JobKind) -> (Cluster, AllocationId) {
@@ -89,7 +89,7 @@ fn one_that_never_stays_up_fails_an_update() {
     let (mut cluster, _) = beside(JobKind::Service);
     let mut next = cluster.cores[0].state().spec_of(&job()).expect("known").1.clone();
     next.update.anew += 1;
-    super::rolling::update(&mut cluster, 0, next);
+    crate::core::tests::worker::rolling_update::update(&mut cluster, 0, next);
     let_sidecars_end(&mut cluster, 1000);
     for is_stuck in [false, false, true] {
         let ((at, id, name), start) = cluster.sidecars.pop_last().expect("it runs");

@@ -2,8 +2,8 @@
 
 use gossip_core::health::{Concern, Health, HealthSpec, HealthState, HealthTest};
 
-use super::rolling::{update, version, versions};
-use super::*;
+use crate::core::tests::worker::rolling_update::{update, version, versions};
+use crate::core::tests::*;
 
 fn next(starts_first: bool, rolls_back: bool) -> JobSpec {
     let mut spec = version(2, 200);
@@ -139,7 +139,8 @@ fn the_time_that_two_copies_ran_is_counted_once() {
     cluster.run(12_000);
     cluster.dead.clear();
     let (other, _) = newest(&cluster);
-    let claim = cluster.cores[other].of_slot(&id.slot).next().expect("claimed").claim.clone();
+    let claim =
+        cluster.cores[other].allocations.of_slot(&id.slot).next().expect("claimed").claim.clone();
     let both = Duration::from_millis(cluster.now - claim.since.0);
     cluster
         .mail
@@ -204,7 +205,7 @@ fn copies_beyond_the_lower_of_two_numbers_stop_when_nobody_settles_it() {
     cluster.mail.extend((0..cluster.cores.len()).map(|to| (to, Input::Updates(updates.clone()))));
     cluster.run(10_000);
     assert_eq!(cluster.tasks.len(), 3);
-    cluster.now += super::super::yielding::SETTLE_AFTER.as_secs() * 1000;
+    cluster.now += crate::worker::allocations::stop::SETTLE_AFTER.as_secs() * 1000;
     cluster.run(10_000);
     assert_eq!(cluster.tasks.len(), 1);
 }

@@ -1,0 +1,281 @@
+//! What this node knows about the cluster, itself included.
+//!
+//! *Invariant:* `Cluster` reads no other owner.
+
+mod adverts;
+mod backup;
+mod card;
+mod clocks;
+pub mod liveness;
+mod notes;
+mod peers;
+pub mod verdicts;
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::Duration;
+
+use gossip_core::advert::Advert;
+use gossip_core::by_node::ByNode;
+use gossip_core::fact::{NodeCard, Update};
+use gossip_core::id::NodeId;
+use gossip_core::log::LogId;
+use gossip_core::moment::Moment;
+use gossip_core::removal::Removal;
+use gossip_core::resources::Resources;
+use gossip_core::room::Room;
+use gossip_core::state::{State, Touched};
+use gossip_core::twin::Twin;
+
+use self::backup::Restored;
+use self::liveness::{Liveness, Verdict};
+use self::verdicts::Verdicts;
+use crate::core::{ADVERT_MIN_GAP, Identity};
+use crate::effect::Now;
+
+/// Replicated state, peer liveness and this node's own status.
+#[derive(Debug)]
+pub(crate) struct Cluster {
+    me: NodeId,
+    card: NodeCard,
+    state: State,
+    liveness: Liveness,
+    verdicts: Verdicts,
+    adverts: ByNode<Arc<Advert>>,
+    /// How far each peer's clock is ahead, in milliseconds, and when that was measured.
+    clocks: ByNode<(i64, Moment)>,
+    /// The time, free resources and task count of the last advert.
+    published: Option<(Moment, Resources, u32)>,
+    heard_since: Option<Moment>,
+    started: Moment,
+    room: Room,
+    twin: Option<Twin>,
+    draining: bool,
+    is_rescued: bool,
+    restored: Option<Restored>,
+}
+
+impl Cluster {
+    pub(crate) fn new(now: Now, identity: &Identity, state: State) -> Self {
+        let mut cluster = Self {
+            me: identity.node,
+            card: identity.card.clone(),
+            liveness: Liveness::new(state.by_node()),
+            verdicts: Verdicts::default(),
+            adverts: state.by_node(),
+            clocks: state.by_node(),
+            published: None,
+            heard_since: None,
+            started: now.moment,
+            room: Room::default(),
+            twin: None,
+            draining: false,
+            is_rescued: identity.is_rescued,
+            restored: identity.is_restored.then(Default::default),
+            state,
+        };
+        for node in cluster.others().collect::<Vec<_>>() {
+            cluster.liveness.watch(node, now.moment);
+        }
+        cluster
+    }
+
+    pub(crate) fn me(&self) -> NodeId {
+        self.me
+    }
+
+    pub(crate) fn card(&self) -> &NodeCard {
+        &self.card
+    }
+
+    pub(crate) fn state(&self) -> &State {
+        &self.state
+    }
+
+    pub(crate) fn liveness(&self) -> &Liveness {
+        &self.liveness
+    }
+
+    pub(crate) fn verdicts(&self) -> &Verdicts {
+        &self.verdicts
+    }
+
+    pub(crate) fn adverts(&self) -> &ByNode<Arc<Advert>> {
+        &self.adverts
+    }
+
+    pub(crate) fn clocks(&self) -> &ByNode<(i64, Moment)> {
+        &self.clocks
+    }
+
+    pub(crate) fn published(&self) -> Option<(Moment, Resources, u32)> {
+        self.published
+    }
+
+    pub(crate) fn heard_since(&self) -> Option<Moment> {
+        self.heard_since
+    }
+
+    pub(crate) fn started(&self) -> Moment {
+        self.started
+    }
+
+    pub(crate) fn room(&self) -> Room {
+        self.room
+    }
+
+    pub(crate) fn twin(&self) -> Option<Twin> {
+        self.twin
+    }
+
+    pub(crate) fn draining(&self) -> bool {
+        self.draining
+    }
+
+    pub(crate) fn is_rescued(&self) -> bool {
+        self.is_rescued
+    }
+
+    pub(crate) fn restored(&self) -> Option<&Restored> {
+        self.restored.as_ref()
+    }
+
+    /// Whether this node was admitted and has yet to hear who else there is: it would take itself
+    /// for the whole cluster, and a job that runs there for a new one.
+    pub(crate) fn has_met_nobody(&self) -> bool {
+        let grantor = self.card.chain.links().last().map(|it| it.grantor);
+        self.others().next().is_none()
+            && grantor.is_some_and(|it| it != self.me && !self.state.is_out(&it))
+    }
+
+    /// The removal that ended this node's own membership.
+    pub(crate) fn own_removal(&self) -> Option<&Removal> {
+        self.state.standing_of(&self.me).against()
+    }
+
+    /// Whether this node may run and tender work at all.
+    pub(crate) fn is_outcast(&self) -> bool {
+        self.state.is_out(&self.me)
+    }
+
+    /// Whether members turn this node away because they hear another agent with its key.
+    pub(crate) fn is_turned_away(&self) -> bool {
+        matches!(self.twin, Some(Twin::Inside(_)))
+    }
+
+    /// Whether a node is thought to be gone.
+    pub(crate) fn is_lost(&self, node: &NodeId) -> bool {
+        *node != self.me && (self.liveness.is_lost(node) || self.state.is_out(node))
+    }
+
+    /// How long a node has been silent.
+    pub(crate) fn silence(&self, node: &NodeId, now: Moment) -> Option<Duration> {
+        if *node == self.me { Some(Duration::ZERO) } else { self.liveness.silence(node, now) }
+    }
+
+    /// Why no call at all is answered with bids, where that is so.
+    pub(crate) fn declines_all(&self) -> Option<&'static str> {
+        let told = "it was told to take none: `starling node uncordon` ends that";
+        self.hindrance().or(self.card.cordoned.then_some(told))
+    }
+
+    /// Why this node could not take work if it wanted to.
+    pub(crate) fn hindrance(&self) -> Option<&'static str> {
+        if self.draining {
+            Some("it is shutting down")
+        } else if self.is_outcast() {
+            Some("it was removed from its cluster")
+        } else if self.twin.is_some() {
+            Some("another agent has its key")
+        } else if self.is_rescued {
+            Some("its journal was damaged, and others have yet to say what was in it")
+        } else {
+            (self.room != Room::Enough).then_some("its disk is full")
+        }
+    }
+
+    /// Whether a node is known to take no work.
+    pub(crate) fn declines(&self, node: &NodeId) -> bool {
+        if *node == self.me {
+            return self.declines_all().is_some();
+        }
+        self.adverts.get(node).is_some_and(|advert| !advert.bidding)
+    }
+
+    pub(crate) fn others(&self) -> impl Iterator<Item = NodeId> + use<'_> {
+        self.state.nodes().map(|(node, _)| *node).filter(|node| *node != self.me)
+    }
+
+    /// Those who may answer: neither lost, nor known to be unable to.
+    pub(crate) fn alive(&self) -> BTreeSet<NodeId> {
+        let is_gone = |node: &NodeId| self.is_lost(node) || self.verdicts.cannot_answer(node);
+        let mut alive: BTreeSet<_> = self.others().filter(|node| !is_gone(node)).collect();
+        alive.insert(self.me);
+        alive
+    }
+
+    /// A node's name, or its id's first digits.
+    pub(crate) fn node_name(&self, node: &NodeId) -> String {
+        self.state.node(node).map_or_else(|| node.short(), |card| card.name.clone())
+    }
+
+    /// Records the free disk space and forces a new advert.
+    pub(crate) fn set_room(&mut self, room: Room) {
+        self.room = room;
+        // It is said with the next step.
+        self.published = None;
+    }
+
+    /// Advances failure detection. Also returns whether this node itself was paused.
+    pub(crate) fn step_liveness(&mut self, now: Now) -> (Vec<Verdict>, bool) {
+        let (mut verdicts, listened_since) = (Vec::new(), self.liveness.listens_since());
+        self.liveness.step(now.moment, &mut verdicts);
+        (verdicts, self.liveness.listens_since() != listened_since)
+    }
+
+    /// Records a sign of life. Returns a verdict if the peer was considered lost.
+    pub(crate) fn record_contact(&mut self, now: Now, node: NodeId) -> Option<Verdict> {
+        if node == self.me || self.state.is_out(&node) {
+            return None;
+        }
+        self.heard_since.get_or_insert(now.moment);
+        self.restored.iter_mut().for_each(|it| it.hear(node, now.moment));
+        self.liveness.hear(node, now.moment)
+    }
+
+    /// Merges a record into the replicated state.
+    pub(crate) fn apply(&mut self, log: LogId, update: Update) -> Touched {
+        self.state.apply(log, update)
+    }
+
+    pub(crate) fn set_twin(&mut self, twin: Option<Twin>) {
+        self.twin = twin;
+    }
+
+    pub(crate) fn begin_shutdown(&mut self) {
+        self.draining = true;
+    }
+
+    /// When a changed advert or a liveness verdict is next due.
+    pub(crate) fn deadline(&self, free: Resources, running: u32) -> Option<Moment> {
+        let changed = self
+            .published
+            .filter(|(_, last_free, last_running)| *last_free != free || *last_running != running);
+        changed
+            .map(|(at, ..)| at + ADVERT_MIN_GAP)
+            .into_iter()
+            .chain(self.liveness.deadline())
+            .min()
+    }
+}
+
+#[cfg(test)]
+impl Cluster {
+    pub(crate) fn card_mut(&mut self) -> &mut NodeCard {
+        &mut self.card
+    }
+
+    pub(crate) fn begin_restore(&mut self) {
+        self.restored = Some(Restored::default());
+    }
+}

@@ -1,0 +1,226 @@
+//! The public read-only interface of `Core`. Each query delegates to an owner or a view.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use gossip_core::advert::{Advert, Details};
+use gossip_core::id::{JobId, NodeId};
+use gossip_core::market::Answer;
+use gossip_core::moment::Moment;
+use gossip_core::quota::Usage;
+use gossip_core::removal::Removal;
+use gossip_core::room::Room;
+use gossip_core::round::Round;
+use gossip_core::slot::SlotId;
+use gossip_core::spec::JobSpec;
+use gossip_core::state::State;
+use gossip_core::twin::Twin;
+
+use super::Core;
+use crate::cluster::verdicts::Judged;
+use crate::effect::Reply;
+use crate::jobs::cron;
+use crate::policy::{admission, job_status, quota, rollback};
+use crate::view::{Ended, Freshness, JobView, NodeView, Opinion, Question, TaskView};
+use crate::worker::allocation::Allocation;
+use crate::worker::ledger::{AllocationId, Ledger};
+
+impl Core {
+    /// Another agent that has this node's key.
+    pub fn twin(&self) -> Option<Twin> {
+        self.cluster.twin()
+    }
+
+    /// The merged state, for views.
+    pub fn state(&self) -> &State {
+        self.cluster.state()
+    }
+
+    /// The node this is.
+    pub fn me(&self) -> NodeId {
+        self.cluster.me()
+    }
+
+    /// This node's resources, for views and judges.
+    pub fn ledger(&self) -> &Ledger {
+        &self.bidding.bidder().ledger
+    }
+
+    /// What is placed on this node.
+    pub fn allocations(&self) -> &BTreeMap<AllocationId, Allocation> {
+        self.allocations.all()
+    }
+
+    /// Whether nothing of this node's work is left after a drain.
+    pub fn is_drained(&self) -> bool {
+        self.cluster.draining() && self.allocations.all().is_empty()
+    }
+
+    /// What the disk has for this node's log.
+    pub fn room(&self) -> Room {
+        self.cluster.room()
+    }
+
+    /// Of how many others this node knows that they answer, and what they have free.
+    pub fn told_free(&self, now: Moment) -> usize {
+        self.cluster.told_free(now)
+    }
+
+    /// What this node's advert says beside [`crate::effect::Effect::Publish`].
+    pub fn details(&self) -> Details {
+        self.bidding.details()
+    }
+
+    /// What a job would be as it is written, or why it cannot be so, whoever has room for it.
+    pub fn vetted(&self, job: &JobId, spec: &JobSpec) -> Result<JobSpec, Reply> {
+        admission::vetted(self.view(), job, spec)
+    }
+
+    /// Whether nothing of a job is wanted any more: all slots of a batch have ended, or it was
+    /// stopped.
+    pub fn is_over(&self, job: &JobId) -> bool {
+        job_status::is_over(&self.cluster, job)
+    }
+
+    /// What the jobs of each namespace have, as far as it is known here.
+    pub fn usage(&self) -> BTreeMap<String, Usage> {
+        quota::usage(self.view())
+    }
+
+    /// Whether a copy leaves files here for the next one.
+    pub fn keeps_files(&self, it: &Allocation) -> bool {
+        self.allocations.keeps_files(&self.cluster, it)
+    }
+
+    /// For how long tasks of this node ran beside a better claim's, as far as this start found that out.
+    pub fn ran_twice(&self) -> Duration {
+        self.allocations.ran_twice()
+    }
+
+    /// What the watch ring has against a node.
+    pub fn judged_of(&self, node: &NodeId) -> Option<Judged> {
+        self.cluster.judged_of(node)
+    }
+
+    /// The removal that ended this node's own membership.
+    pub fn own_removal(&self) -> Option<&Removal> {
+        self.cluster.own_removal()
+    }
+
+    /// Who placed something of a job last, and who bid what then.
+    pub fn round(&self, job: &JobId) -> Option<(&Round, NodeId)> {
+        self.scheduler.round(&self.cluster, job)
+    }
+
+    /// The same for people: those that are members.
+    pub fn witness_names(&self, job: &JobId) -> Vec<String> {
+        self.leases.witness_names(&self.cluster, job)
+    }
+
+    /// Live jobs of which fewer witnesses would be most once that node is removed. Should it live
+    /// behind a cut, most of the others and most of these need not have one in common.
+    pub fn relying_on(&self, node: &NodeId) -> Vec<String> {
+        self.leases.relying_on(&self.cluster, node)
+    }
+
+    /// Whether this node came from a backup, and has yet to be taken in.
+    pub fn is_restored(&self) -> bool {
+        self.cluster.is_restored()
+    }
+
+    /// What a job can go back to: what most of its other copies run, while an update is under way or
+    /// held; else the last version whose tasks do something else, or elsewhere.
+    pub fn before(&self, job: &JobId) -> Option<JobSpec> {
+        rollback::before(&self.cluster, job)
+    }
+
+    /// The last run of a job with a schedule, whether it goes on or not.
+    pub fn last_run(&self, job: &JobId) -> Option<JobId> {
+        cron::last_run(&self.cluster, job)
+    }
+
+    /// How far most members' clocks are ahead of this one, in milliseconds, where that is odd.
+    pub fn clock_is_off(&self) -> Option<i64> {
+        self.cluster.clock_is_off()
+    }
+
+    /// Whether a node is thought to be gone.
+    pub fn is_lost(&self, node: &NodeId) -> bool {
+        self.cluster.is_lost(node)
+    }
+
+    /// How long a node has been silent.
+    pub fn silence(&self, node: &NodeId, now: Moment) -> Option<Duration> {
+        self.cluster.silence(node, now)
+    }
+
+    /// The newest advert of a node.
+    pub fn advert_of(&self, node: &NodeId) -> Option<&Advert> {
+        self.cluster.advert_of(node)
+    }
+
+    /// Why no call at all is answered with bids, where that is so.
+    pub fn declines_all(&self) -> Option<&'static str> {
+        self.cluster.declines_all()
+    }
+
+    /// How fresh this node's view is.
+    pub fn freshness(&self, now: Moment) -> Freshness {
+        self.view().freshness(now)
+    }
+
+    /// A node's name, or its id's first digits.
+    pub fn node_name(&self, node: &NodeId) -> String {
+        self.cluster.node_name(node)
+    }
+
+    /// All nodes, by name.
+    pub fn node_views(&self, now: Moment) -> Vec<NodeView> {
+        self.view().node_views(now)
+    }
+
+    /// All that are no members any more, by name.
+    pub fn former_node_views(&self, now: Moment) -> Vec<NodeView> {
+        self.view().former_node_views(now)
+    }
+
+    /// All jobs that were not removed, newest last.
+    pub fn job_views(&self) -> Vec<JobView> {
+        self.view().job_views()
+    }
+
+    /// One job.
+    pub fn job_view(&self, job: &JobId) -> Option<JobView> {
+        self.view().job_view(job)
+    }
+
+    /// What this node would bid.
+    pub fn estimate(&self, now: Moment, question: &Question) -> Answer {
+        self.view().estimate(now, question)
+    }
+
+    /// How many copies each node would get, by what all of them answered. The others find no room.
+    pub fn forecast(
+        &self,
+        now: Moment,
+        question: &Question,
+        answers: BTreeMap<NodeId, Answer>,
+    ) -> BTreeMap<NodeId, u32> {
+        self.view().forecast(now, question, answers)
+    }
+
+    /// What this node says to one more copy of each group of a job.
+    pub fn opinion_on(&self, now: Moment, job: &JobId) -> Option<Opinion> {
+        self.view().opinion_on(now, job)
+    }
+
+    /// The tasks of one job: open slots, live claims and, if `all`, outcomes too.
+    pub fn task_views(&self, job: &JobId, all: Ended) -> Vec<TaskView> {
+        self.view().task_views(job, all)
+    }
+
+    /// Those that other versions of a job have, and this one has not: their logs are still there.
+    pub fn former_slots(&self, job: &JobId) -> BTreeSet<SlotId> {
+        self.view().former_slots(job)
+    }
+}

@@ -1,0 +1,152 @@
+//! Routes user requests to the owners that they change.
+
+use gossip_core::description::Note;
+use gossip_core::fact::{Entry, Record};
+use gossip_core::intent::{Edit, JobIntent};
+use gossip_core::room::Room;
+
+use super::Core;
+use crate::effect::{Ack, Ask, Description, Effect, Fate, Now, Reply};
+use crate::jobs::requests::About;
+use crate::jobs::{cron, gc, requests};
+
+impl Core {
+    pub(super) fn asked(&mut self, now: Now, (request, ack): (u64, Ack), ask: Ask) {
+        if self.jobs.is_busy() || self.cluster.is_rescued() {
+            return self.outbox.push(Effect::Reply { request, reply: Reply::Busy });
+        }
+        if self.cluster.is_outcast() {
+            return self.outbox.push(Effect::Reply { request, reply: Reply::Outcast });
+        }
+        // To stop something makes room, and to have no more come, and the reserve is for that too.
+        let makes_room = matches!(&ask, Ask::Stop(_) | Ask::Remove(_) | Ask::Describe(_));
+        if self.cluster.room() == Room::Nothing
+            || (self.cluster.room() == Room::Reserve && !makes_room)
+        {
+            let reply = Reply::NoRoom { fate: Fate::Dropped };
+            return self.outbox.push(Effect::Reply { request, reply });
+        }
+        let label = match &ask {
+            Ask::Submit { spec, .. } | Ask::SubmitOnce { spec, .. } => {
+                Some((spec.namespace.clone(), spec.name.clone()))
+            }
+            Ask::Update { .. } | Ask::Stop(_) | Ask::Remove(_) => None,
+            Ask::RemoveNode { .. } | Ask::Describe(_) | Ask::Note(..) => None,
+        };
+        let (job, mut entries) = match ask {
+            Ask::Submit { job, spec } => {
+                match self.with_jobs(|it, view, out| it.submission(view, now, job, &spec, out)) {
+                    Ok(entries) => (job, entries),
+                    Err(reply) => return self.outbox.push(Effect::Reply { request, reply }),
+                }
+            }
+            Ask::SubmitOnce { job, spec, nowhere_else } => {
+                let known = self.cluster.state().job(&job).and_then(JobIntent::generation);
+                let known = known.and_then(|it| self.cluster.state().spec(&it.spec)).cloned();
+                let ask = Ask::Submit { job, spec: known.map_or(spec, Box::new) };
+                self.asked(now, (request, ack), ask);
+                if !nowhere_else {
+                    self.scheduler.end_fast_path(now, job);
+                }
+                return;
+            }
+            Ask::Update { job, spec, over } => match self
+                .with_jobs(|_, view, out| requests::update(view, now, job, &spec, over, out))
+            {
+                Ok(entries) => (job, entries),
+                Err(reply) => return self.outbox.push(Effect::Reply { request, reply }),
+            },
+            Ask::Stop(job) if gc::is_removed_at_its_end(&self.cluster, &job) => {
+                (job, vec![Entry::Edit { job, edit: Edit::Remove }])
+            }
+            Ask::Stop(job) => (job, vec![Entry::Edit { job, edit: Edit::Stop }]),
+            Ask::Remove(job) => (job, vec![Entry::Edit { job, edit: Edit::Remove }]),
+            Ask::RemoveNode { node, grants } => {
+                let entries = vec![Entry::Remove { node, grants, at: now.wall }];
+                let about = (About::Node(node), None);
+                return self.jobs.wait_for(now, (request, ack), about, entries, &mut self.outbox);
+            }
+            Ask::Note(to, said) => {
+                return match self.cluster.leave_note(to, said) {
+                    Ok(card) => self.jobs.wait_for(
+                        now,
+                        (request, ack),
+                        (About::Note, None),
+                        card,
+                        &mut self.outbox,
+                    ),
+                    Err(why) => {
+                        self.outbox.push(Effect::Reply { request, reply: About::Note.refused(why) })
+                    }
+                };
+            }
+            Ask::Describe(said) => {
+                let reply = match self.describe(now, (said, None)) {
+                    Ok(entries) if entries.is_empty() => Reply::Described,
+                    Ok(entries) => {
+                        let (own, about) = ((request, Ack::Local), (About::Card, None));
+                        return self.jobs.wait_for(now, own, about, entries, &mut self.outbox);
+                    }
+                    Err(reason) => Reply::NotDescribed { reason },
+                };
+                return self.outbox.push(Effect::Reply { request, reply });
+            }
+        };
+        let submits = entries.iter().any(|entry| matches!(entry, Entry::Fact(_)));
+        if !submits && self.cluster.state().job(&job).is_none() {
+            let reply = Reply::NoSuchJob { job };
+            return self.outbox.push(Effect::Reply { request, reply });
+        }
+        if !submits {
+            entries.extend(cron::call_off_runs(&self.cluster, &job));
+        }
+        self.jobs.wait_for(
+            now,
+            (request, ack),
+            (About::Job(job), label),
+            entries,
+            &mut self.outbox,
+        );
+    }
+
+    /// Does from now on as the card says.
+    pub(super) fn heed_card(&mut self, now: Now) {
+        self.allocations.apply_card(&self.cluster, now);
+        self.bidding.apply_card(&self.cluster);
+    }
+
+    /// Takes what is said of this node from now on, in a note of that number or to itself; answers
+    /// what is to be written of it.
+    fn describe(
+        &mut self,
+        now: Now,
+        (said, note): (Description, Option<u64>),
+    ) -> Result<Vec<Entry>, String> {
+        let is_news = self.cluster.edit_card(now, &said, note)?;
+        self.heed_card(now);
+        // It is said with the next step.
+        self.mark_own(now);
+        if said.drain.is_some() {
+            self.bidding.release_holds();
+            self.with_allocations(|it, cx, out| it.empty(cx, now, out));
+        }
+        Ok(if is_news {
+            vec![Entry::Fact(Record::Card(self.cluster.card().clone()))]
+        } else {
+            Vec::new()
+        })
+    }
+
+    /// Heeds what others' cards have for this node, and drops own notes that were heeded.
+    pub(super) fn read_notes(&mut self, now: Now) {
+        let Some((new, void_before)) = self.cluster.collect_notes() else { return };
+        for (by, Note { mut said, number, .. }) in new {
+            if number < void_before {
+                (said.cordoned, said.drain) = (None, None);
+            }
+            self.cluster.accept_note(by, number, &mut said);
+            let _left_out_where_it_fits_no_more = self.describe(now, (said, Some(number)));
+        }
+        self.outbox.append(vec![Entry::Fact(Record::Card(self.cluster.card().clone()))]);
+    }
+}

@@ -1,0 +1,116 @@
+//! Lends each owner what it needs for one step, then applies the changes that it requested.
+
+use gossip_core::id::JobId;
+
+use super::Core;
+use crate::cluster::Cluster;
+use crate::effect::Now;
+use crate::jobs::Jobs;
+use crate::leases::Leases;
+use crate::outbox::{Change, Outbox};
+use crate::scheduler::{Scheduler, SchedulerContext};
+use crate::view::View;
+use crate::worker::allocations::{Allocations, AllocationsContext};
+use crate::worker::bidding::{Bidding, BiddingContext};
+
+impl Core {
+    pub(super) fn view(&self) -> View<'_> {
+        View {
+            cluster: &self.cluster,
+            scheduler: &self.scheduler,
+            bidding: &self.bidding,
+            allocations: &self.allocations,
+            leases: &self.leases,
+        }
+    }
+
+    pub(super) fn with_jobs<T>(
+        &mut self,
+        step: impl FnOnce(&mut Jobs, View<'_>, &mut Outbox) -> T,
+    ) -> T {
+        let view = View {
+            cluster: &self.cluster,
+            scheduler: &self.scheduler,
+            bidding: &self.bidding,
+            allocations: &self.allocations,
+            leases: &self.leases,
+        };
+        let result = step(&mut self.jobs, view, &mut self.outbox);
+        self.apply_changes();
+        result
+    }
+
+    pub(super) fn with_scheduler<T>(
+        &mut self,
+        step: impl FnOnce(&mut Scheduler, SchedulerContext<'_>, &mut Outbox) -> T,
+    ) -> T {
+        let cx = SchedulerContext {
+            cluster: &self.cluster,
+            bidding: &self.bidding,
+            allocations: &self.allocations,
+            leases: &self.leases,
+        };
+        let result = step(&mut self.scheduler, cx, &mut self.outbox);
+        self.apply_changes();
+        result
+    }
+
+    pub(super) fn with_bidding<T>(
+        &mut self,
+        step: impl FnOnce(&mut Bidding, BiddingContext<'_>, &mut Outbox) -> T,
+    ) -> T {
+        let cx = BiddingContext {
+            cluster: &self.cluster,
+            scheduler: &self.scheduler,
+            allocations: &self.allocations,
+            leases: &self.leases,
+        };
+        let result = step(&mut self.bidding, cx, &mut self.outbox);
+        self.apply_changes();
+        result
+    }
+
+    pub(super) fn with_allocations<T>(
+        &mut self,
+        step: impl FnOnce(&mut Allocations, &mut AllocationsContext<'_>, &mut Outbox) -> T,
+    ) -> T {
+        let mut cx = AllocationsContext {
+            cluster: &self.cluster,
+            scheduler: &self.scheduler,
+            bidding: &mut self.bidding,
+            leases: &self.leases,
+        };
+        let result = step(&mut self.allocations, &mut cx, &mut self.outbox);
+        self.apply_changes();
+        result
+    }
+
+    pub(super) fn with_leases<T>(
+        &mut self,
+        step: impl FnOnce(&mut Leases, &Cluster, &mut Outbox) -> T,
+    ) -> T {
+        let result = step(&mut self.leases, &self.cluster, &mut self.outbox);
+        self.apply_changes();
+        result
+    }
+
+    /// Queues the jobs for reconciliation.
+    pub(super) fn mark(&mut self, now: Now, jobs: impl IntoIterator<Item = JobId>) {
+        self.outbox.mark(&self.cluster, &self.scheduler, now, jobs);
+    }
+
+    fn apply_changes(&mut self) {
+        for change in self.outbox.take_changes() {
+            match change {
+                Change::RetryQueued(now) => self.scheduler.retry_queued(now),
+                Change::Pin(job) => self.scheduler.pin(job),
+                Change::StartFastPath(job, until) => self.scheduler.start_fast_path(job, until),
+                Change::Schedule(job, generation) => self.scheduler.schedule(job, generation),
+                Change::SetPanel(job, panel) => {
+                    self.allocations.set_panel(&self.cluster, job, &panel)
+                }
+                Change::SetVote(job, vote) => self.cluster.set_vote(job, vote),
+            }
+        }
+    }
+}

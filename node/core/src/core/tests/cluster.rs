@@ -1,0 +1,7 @@
+//! Tests of `crate::cluster`, driven through whole cores.
+
+mod adverts;
+pub(super) mod card;
+mod disk_full;
+mod duplicate_key;
+mod membership;

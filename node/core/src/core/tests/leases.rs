@@ -1,0 +1,4 @@
+//! Tests of `crate::leases`, driven through whole cores.
+
+mod panels;
+mod witness;

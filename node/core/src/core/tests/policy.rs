@@ -1,0 +1,7 @@
+//! Tests of `crate::policy`, driven through whole cores.
+
+mod affinity;
+mod constraints;
+mod dependencies;
+mod quota;
+mod volumes;

@@ -1,0 +1,28 @@
+//! Writes job intent: user requests, scheduled runs and garbage collection.
+
+pub(crate) mod cron;
+pub(crate) mod gc;
+pub(crate) mod requests;
+
+use gossip_core::moment::Moment;
+
+use self::requests::Asks;
+use crate::effect::Now;
+
+/// Requests that await replication, and the garbage collection timer.
+#[derive(Debug)]
+pub(crate) struct Jobs {
+    asks: Asks,
+    /// When finished jobs were last collected.
+    cleared: Moment,
+}
+
+impl Jobs {
+    pub(crate) fn new(now: Now) -> Self {
+        Self { asks: Asks::default(), cleared: now.moment }
+    }
+
+    pub(crate) fn deadline(&self) -> Option<Moment> {
+        self.asks.deadline()
+    }
+}

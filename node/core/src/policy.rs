@@ -1,0 +1,18 @@
+//! Scheduling rules as functions of borrowed state.
+//!
+//! *Invariant:* nothing here changes an owner or emits an effect.
+
+pub(crate) mod admission;
+pub(crate) mod dependencies;
+pub(crate) mod feasibility;
+pub(crate) mod job_status;
+pub(crate) mod network;
+pub(crate) mod placer;
+pub mod preemption;
+pub(crate) mod priority;
+pub mod promise;
+pub(crate) mod quota;
+pub(crate) mod replacement;
+pub(crate) mod rollback;
+pub mod rollout;
+pub(crate) mod volumes;
