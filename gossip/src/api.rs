@@ -11,7 +11,7 @@ use gossip_core::room::Room;
 use gossip_core::twin::Twin;
 use gossip_core::watch::Verdict;
 
-use crate::stream::PeerStream;
+use crate::transport::stream::PeerStream;
 
 pub use gossip_core::fact::Entry;
 
@@ -202,7 +202,7 @@ pub enum CopyError {
     NoSnapshot,
     /// The copy cannot be written.
     #[error(transparent)]
-    Journal(#[from] crate::journal_error::JournalError),
+    Journal(#[from] crate::store::journal_error::JournalError),
 }
 
 /// Why no invitation was made.

@@ -26,21 +26,21 @@ use libp2p_stream::Control;
 use tokio::sync::{mpsc, oneshot};
 use tokio::task::{AbortHandle, JoinSet};
 
+use crate::admission::gatekeeper::{Doubt, Gatekeeper};
+use crate::admission::members::Notice;
+use crate::admission::refusal_log::Nuisance;
 use crate::alarm::{self, Alarm};
 use crate::api::{Event, Peer, Say, Transport};
-use crate::book::Book;
-use crate::budget::{Budget, Rate};
-use crate::gatekeeper::{Doubt, Gatekeeper};
-use crate::lazy::Lazy;
-use crate::link::{Heard, Link};
-use crate::members::Notice;
-use crate::names;
-use crate::nuisance::Nuisance;
-use crate::receipts::Receipts;
-use crate::scribe::{Order, Report, Untold};
-use crate::stream::{Hold, PeerStream};
-use crate::swarm::{Behaviour, BehaviourEvent};
-use crate::sync::Sync;
+use crate::replication::receipts::Receipts;
+use crate::replication::sync::Sync;
+use crate::store::writer::{Order, Report, Untold};
+use crate::transport::address_book::Book;
+use crate::transport::lazy_stream::Lazy;
+use crate::transport::link::{Heard, Link};
+use crate::transport::peer_ids;
+use crate::transport::rate_limit::{Budget, Rate};
+use crate::transport::stream::{Hold, PeerStream};
+use crate::transport::swarm::{Behaviour, BehaviourEvent};
 use crate::watch::Watcher;
 
 mod adverts;
@@ -356,7 +356,7 @@ impl Feed {
                 _unheard = swarm.said() => {}
             }
         }
-        let peers: Vec<_> = self.connections.keys().filter_map(names::peer_of).collect();
+        let peers: Vec<_> = self.connections.keys().filter_map(peer_ids::peer_of).collect();
         // Writers end when their link is gone and what was in it is read.
         self.connections.clear();
         let last_words = async {

@@ -20,14 +20,14 @@ use rand::RngExt as _;
 use tokio::sync::{Semaphore, mpsc, oneshot};
 use tokio::task::JoinHandle;
 
+use crate::admission::gatekeeper::Gatekeeper;
 use crate::api::{Busy, CopyError, Entry, InviteError, Invited, OpenStreamError, Peer, Say};
-use crate::copy;
-use crate::doors;
 use crate::feed::{Command, Roster};
-use crate::gatekeeper::Gatekeeper;
-use crate::names;
-use crate::scribe::{Author, Order};
-use crate::stream::PeerStream;
+use crate::store::backup;
+use crate::store::writer::{Author, Order};
+use crate::transport::peer_ids;
+use crate::transport::request_streams;
+use crate::transport::stream::PeerStream;
 
 /// The most streams that are being opened to one peer at a time; others wait their turn.
 const OPENING_MAX: usize = 2;
@@ -126,7 +126,7 @@ impl Gossip {
             let _or_given_up = is_done.await;
         }
         let (hold, peer) =
-            hold().zip(names::peer_of(&to)).ok_or(OpenStreamError::NotConnected(to))?;
+            hold().zip(peer_ids::peer_of(&to)).ok_or(OpenStreamError::NotConnected(to))?;
         let turns = {
             let mut turns = self.0.turns.lock().unwrap_or_else(PoisonError::into_inner);
             let fresh = || Arc::new(Semaphore::new(OPENING_MAX));
@@ -134,7 +134,8 @@ impl Gossip {
         };
         let _turn = turns.acquire().await;
         let mut control = self.0.control.clone();
-        let opened = doors::open(&mut control, peer).await.map(|stream| stream.holding(hold));
+        let opened =
+            request_streams::open(&mut control, peer).await.map(|stream| stream.holding(hold));
         opened.map_err(|source| OpenStreamError::Refused { node: to, source })
     }
 
@@ -226,7 +227,7 @@ impl Gossip {
         let snapshot = answered.await.map_err(|_none| CopyError::NoSnapshot)?;
         let copied = tokio::task::spawn_blocking(move || {
             let _one_at_a_time = turn;
-            copy::write(&snapshot, &to)
+            backup::write(&snapshot, &to)
         });
         let copied = copied.await;
         Ok(copied.map_err(|_broke| CopyError::NoSnapshot)??)

@@ -23,11 +23,11 @@ use libp2p::swarm::{SwarmEvent, dial_opts};
 use libp2p_stream::Control;
 use tokio::task::JoinSet;
 
-use crate::backlog::Incoming;
-use crate::gatekeeper::Gatekeeper;
-use crate::names;
-use crate::stream::PeerStream;
-use crate::swarm::{self, PEER_PROTOCOL};
+use crate::admission::gatekeeper::Gatekeeper;
+use crate::transport::backlog::Incoming;
+use crate::transport::peer_ids;
+use crate::transport::stream::PeerStream;
+use crate::transport::swarm::{self, PEER_PROTOCOL};
 use crate::watch::Door;
 
 const PATIENCE: Duration = Duration::from_secs(10);
@@ -55,7 +55,7 @@ impl Raw {
     ) -> io::Result<Self> {
         let gatekeeper = Arc::new(Gatekeeper::new(key));
         gatekeeper.settle(cluster, chain);
-        let keypair = names::keypair(key).map_err(io::Error::other)?;
+        let keypair = peer_ids::keypair(key).map_err(io::Error::other)?;
         let (mut swarm, inbound) = swarm::build(&keypair, gatekeeper, Door::new().0, false)?;
         let control = swarm.behaviour().streams.new_control();
         let address = address.parse().map_err(io::Error::other)?;
@@ -83,7 +83,7 @@ impl Raw {
 
     /// Who answered.
     pub fn node(&self) -> Option<NodeId> {
-        names::node_of(&self.peer)
+        peer_ids::node_of(&self.peer)
     }
 
     /// Opens a stream of frames.
@@ -114,7 +114,7 @@ impl std::fmt::Debug for Knock {
 impl Knock {
     /// Connects to `address`, and opens the stream on which admission is spoken.
     pub async fn at(key: &Key, address: &str) -> io::Result<Self> {
-        let keypair = names::keypair(key).map_err(io::Error::other)?;
+        let keypair = peer_ids::keypair(key).map_err(io::Error::other)?;
         let mut transport = swarm::plain(&keypair, Door::new().0)?;
         let address = address.parse().map_err(io::Error::other)?;
         let options = DialOpts { role: Endpoint::Dialer, port_use: PortUse::New };

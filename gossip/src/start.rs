@@ -25,25 +25,25 @@ use rand::RngExt as _;
 use tokio::sync::{Semaphore, mpsc};
 use tokio::task::JoinSet;
 
+use crate::admission::gatekeeper::{self, Gatekeeper};
+use crate::admission::join::{self, JoinError};
 use crate::alarm::Alarm;
 use crate::api::{Event, Flawed};
-use crate::book::Book;
-use crate::doors;
 use crate::feed::{self, Feed, Inlets, Reach, Roster, Watching};
-use crate::gatekeeper::{self, Gatekeeper};
 use crate::handle::Gossip;
-use crate::join::{self, JoinError};
-use crate::journal::{Contents, Journal, Membership};
-use crate::journal_error::JournalError;
-use crate::knowledge::{Knowledge, News};
-use crate::lazy::Lazy;
-use crate::link::{self, Intake};
-use crate::listen::listen;
-use crate::names;
-use crate::scribe::{self, Author, Scribe};
-use crate::suspects::Suspects;
-use crate::swarm::{self, Behaviour, BehaviourEvent, Inbound};
-use crate::sync::Sync;
+use crate::replication::crash_guard::Suspects;
+use crate::replication::log_state::{Knowledge, News};
+use crate::replication::sync::Sync;
+use crate::store::journal::{Contents, Journal, Membership};
+use crate::store::journal_error::JournalError;
+use crate::store::writer::{self, Author, Scribe};
+use crate::transport::address_book::Book;
+use crate::transport::lazy_stream::Lazy;
+use crate::transport::link::{self, Intake};
+use crate::transport::listen::listen;
+use crate::transport::peer_ids;
+use crate::transport::request_streams;
+use crate::transport::swarm::{self, Behaviour, BehaviourEvent, Inbound};
 use crate::watch::{Door, Watcher};
 
 /// Frames read that the loop has not handled.
@@ -178,7 +178,7 @@ pub async fn start(config: Config, key: Key, purpose: Purpose) -> Result<Started
         learned = Some(known);
         gatekeeper.settle(cluster, chain);
     }
-    let keypair = names::keypair(&key).map_err(std::io::Error::other)?;
+    let keypair = peer_ids::keypair(&key).map_err(std::io::Error::other)?;
     let (door, watchers) = Door::new();
     let on_lan = config.mdns && config.listen.iter().any(|socket| !socket.ip().is_loopback());
     let (mut swarm, inbound) =
@@ -337,12 +337,12 @@ fn assemble(
 ) -> Result<(Gossip, mpsc::Receiver<Event>), StartError> {
     let Parts { mut swarm, inbound, early, gatekeeper, scribe, author, synced, door, watchers } =
         parts;
-    let (orders, orders_taken) = mpsc::channel(scribe::ORDERS_MAX);
-    let (reports_made, reports) = mpsc::channel(scribe::REPORTS_MAX);
+    let (orders, orders_taken) = mpsc::channel(writer::ORDERS_MAX);
+    let (reports_made, reports) = mpsc::channel(writer::REPORTS_MAX);
     let (commands_made, commands) = mpsc::channel(feed::COMMANDS_MAX);
     let (events_made, events) = mpsc::channel(feed::EVENTS_MAX);
     let (heard_made, heard) = mpsc::channel(HEARD_MAX);
-    let (streams_made, streams) = mpsc::channel(doors::STREAMS_MAX);
+    let (streams_made, streams) = mpsc::channel(request_streams::STREAMS_MAX);
     let (doubts_made, doubts) = mpsc::channel(gatekeeper::DOUBTS_MAX);
 
     // Members that relay tell these to whom they relay.
@@ -357,7 +357,7 @@ fn assemble(
     };
     let mut tasks = JoinSet::new();
     tasks.spawn(link::accept(inbound.frames, intake));
-    tasks.spawn(doors::accept(inbound.requests, streams_made));
+    tasks.spawn(request_streams::accept(inbound.requests, streams_made));
 
     let now = Instant::now();
     let bootstrap = membership.bootstrap.iter().filter_map(|text| text.parse().ok()).collect();
@@ -387,7 +387,7 @@ fn assemble(
         Arc::clone(&gatekeeper),
         watching,
     );
-    let writer = scribe.spawn(orders_taken, reports_made, scribe::Shortcut::to(&events_made))?;
+    let writer = scribe.spawn(orders_taken, reports_made, writer::Shortcut::to(&events_made))?;
     gatekeeper.admit_through(orders.clone());
     gatekeeper.doubt_through(doubts_made);
     let (writers, shared) = (JoinSet::new(), control.clone());

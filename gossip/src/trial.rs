@@ -8,12 +8,13 @@ use gossip_core::intent::Edit;
 use gossip_core::log::{Batch, LogId};
 use gossip_core::sign::Key;
 
-use crate::document::{self, Chapter, Resting};
-use crate::journal::Contents;
-use crate::knowledge::{Admission, Knowledge, News};
-use crate::quarantine::{self, Verdict};
-use crate::suspects::Suspects;
-use crate::{start, stored};
+use crate::replication::crash_guard::Suspects;
+use crate::replication::document::{self, Chapter, Resting};
+use crate::replication::log_state::{Admission, Knowledge, News};
+use crate::replication::quarantine::{self, Verdict};
+use crate::start;
+use crate::store::encoding;
+use crate::store::journal::Contents;
 
 /// Takes `records` as the first log of who founded a cluster with `key` and nonce 1; whether they
 /// were admitted, or what is wrong: stored and read again as at a start, they must say the same.
@@ -25,8 +26,8 @@ pub fn log(key: &Key, records: Vec<Vec<u8>>) -> Result<bool, String> {
         return Ok(false);
     }
     knowledge.learn(&batch, |_| false, &mut news);
-    let read =
-        stored::encode(&batch).and_then(|value| stored::decode(&stored::key(&log, 0), &value));
+    let read = encoding::encode(&batch)
+        .and_then(|value| encoding::decode(&encoding::key(&log, 0), &value));
     let batches = vec![read.map_err(|error| format!("what was stored does not load: {error}"))?];
     let rejected =
         news.rejected.into_iter().map(|(log, number, why)| ((log, number), why)).collect();

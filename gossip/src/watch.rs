@@ -18,7 +18,7 @@ use gossip_core::id::{ContentHash, NodeId};
 use libp2p::Multiaddr;
 use libp2p::multiaddr::Protocol;
 
-use crate::address;
+use crate::transport::address;
 
 pub(crate) use beats::Beats;
 pub(crate) use dial::{Ask, Opened, open};

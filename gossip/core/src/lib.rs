@@ -8,48 +8,25 @@
 //! *Invariant:* no clock, no randomness, no I/O, no async, no iteration order
 //! of a hash map. Time and random numbers come in as arguments.
 
-pub mod advert;
-mod apart;
-pub mod bulletin;
 pub mod by_node;
-pub mod checkpoint;
 pub mod codec;
-pub mod constraint;
-pub mod container;
-pub mod description;
-pub mod endings;
-pub mod fact;
-pub mod gpus;
-pub mod grant;
-pub mod health;
 pub mod id;
-mod index;
-pub mod indices;
-pub mod intent;
-pub mod invite;
-pub mod labels;
-pub mod lease;
-pub mod limits;
-pub mod log;
-pub mod market;
+pub mod job;
+pub mod membership;
 pub mod moment;
-pub mod names;
-pub mod panel;
-pub mod pool;
-pub mod quota;
-pub mod removal;
+pub mod protocol;
 pub mod rendezvous;
-pub mod resources;
-pub mod restart;
-pub mod room;
-pub mod round;
-pub mod schedule;
+pub mod replica;
 pub mod sign;
-mod signal;
-pub mod slot;
-pub mod spec;
-pub mod spread;
-pub mod state;
-pub mod twin;
-pub mod watch;
-pub mod wire;
+
+// The short paths that other crates import.
+pub use job::{
+    constraint, container, dns as names, gpus, health, labels, limits, pool, quota, resources,
+    restart, schedule, slot, spec, spread,
+};
+pub use membership::{description, duplicate_key as twin, grant, invite, removal, watch};
+pub use protocol::{advert, bulletin, indices, lease, market, wire, witnesses as panel};
+pub use replica::{
+    bid_round as round, checkpoint, disk_space as room, fact, intent, log, outcomes as endings,
+    state,
+};

@@ -13,9 +13,9 @@ use gossip_core::watch::Input;
 use gossip_core::wire::{Age, Frame};
 
 use super::{Feed, OUTBOX_SOFT_MAX};
+use crate::admission::gatekeeper::wall_time;
 use crate::api::{Event, Say};
-use crate::budget::{Budget, Rate};
-use crate::gatekeeper::wall_time;
+use crate::transport::rate_limit::{Budget, Rate};
 
 /// Peers' newest adverts kept, one for each node.
 const ADVERTS_MAX: usize = 65_536;

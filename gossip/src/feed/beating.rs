@@ -14,8 +14,8 @@ use rand::seq::IteratorRandom as _;
 
 use super::{Feed, LATE, OUTBOX_MAX, TICK, peers};
 use crate::api::Event;
-use crate::lazy::Lazy;
-use crate::swarm::Behaviour;
+use crate::transport::lazy_stream::Lazy;
+use crate::transport::swarm::Behaviour;
 
 /// A sign of life. Of two members the lesser says it, and the other one answers at once: so the
 /// answer carries the receipt, and three packets do where four did.

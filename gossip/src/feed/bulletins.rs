@@ -23,7 +23,7 @@ use gossip_core::wire::{Age, Frame, VECTOR_LOGS_MAX};
 
 use super::Feed;
 use crate::api::{Event, Say};
-use crate::budget::{Budget, Rate};
+use crate::transport::rate_limit::{Budget, Rate};
 
 /// Where nothing changes, all together publish one in so long.
 const EACH_ITS_TURN: Duration = Duration::from_secs(60);

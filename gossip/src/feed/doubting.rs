@@ -19,7 +19,7 @@ use gossip_core::wire::Frame;
 use libp2p::swarm::Swarm;
 
 use super::{Feed, TICK, peers};
-use crate::swarm::Behaviour;
+use crate::transport::swarm::Behaviour;
 
 /// How long one that is doubted may say nothing, beside four round trips.
 const ANSWER: Duration = Duration::from_secs(1);

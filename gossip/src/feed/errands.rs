@@ -21,7 +21,7 @@ use libp2p::swarm::Swarm;
 use tokio::sync::oneshot;
 
 use super::{Connection, Feed, peers};
-use crate::swarm::Behaviour;
+use crate::transport::swarm::Behaviour;
 
 /// A connection is kept for so long after its last use: who placed work once mostly does again.
 const LINGER: Duration = Duration::from_secs(300);

@@ -22,9 +22,9 @@ use libp2p::swarm::dial_opts::{DialOpts, PeerCondition};
 use libp2p::swarm::{ConnectionId, Swarm};
 
 use super::{Connection, Feed};
-use crate::address;
-use crate::names;
-use crate::swarm::Behaviour;
+use crate::transport::address;
+use crate::transport::peer_ids;
+use crate::transport::swarm::Behaviour;
 
 /// Places that are tried of one member.
 const PLACES_MAX: usize = 8;
@@ -170,7 +170,7 @@ impl Feed {
             let Some(Meeting::Due(_, places)) = self.meetings.with.remove(&node) else { continue };
             let quic = |place: &SocketAddr| address::listen_addresses(*place)[0].clone();
             let addresses: Vec<_> = places.iter().map(quic).collect();
-            let Some(peer) = names::peer_of(&node).filter(|_| !addresses.is_empty()) else {
+            let Some(peer) = peer_ids::peer_of(&node).filter(|_| !addresses.is_empty()) else {
                 continue;
             };
             let options = DialOpts::peer_id(peer).condition(PeerCondition::Always);

@@ -15,13 +15,13 @@ use libp2p::core::ConnectedPoint;
 use libp2p::swarm::dial_opts::{DialOpts, PeerCondition};
 use libp2p::swarm::{ConnectionId, DialError, Swarm, SwarmEvent};
 
-use crate::address;
+use crate::admission::refusal_log::Line;
 use crate::api::{Event, Peer, Transport};
-use crate::budget::Budget;
-use crate::link::{self, Link};
-use crate::names;
-use crate::nuisance::Line;
-use crate::swarm::{Behaviour, BehaviourEvent};
+use crate::transport::address;
+use crate::transport::link::{self, Link};
+use crate::transport::peer_ids;
+use crate::transport::rate_limit::Budget;
+use crate::transport::swarm::{Behaviour, BehaviourEvent};
 
 use super::doubting::Doubting;
 use super::echoes::Echoes;
@@ -30,7 +30,7 @@ use super::{Connection, Feed, Inlets, SIMULTANEOUS, Way};
 
 /// Closes all connections with a member.
 pub(super) fn disconnect(node: &NodeId, swarm: &mut Swarm<Behaviour>) {
-    if let Some(peer) = names::peer_of(node) {
+    if let Some(peer) = peer_ids::peer_of(node) {
         let _is_gone_already = swarm.disconnect_peer_id(peer);
     }
 }
@@ -54,7 +54,7 @@ impl Feed {
             }
             SwarmEvent::ConnectionClosed { peer_id, connection_id, num_established, .. } => {
                 let was_dead = self.on_closed(&peer_id, connection_id, num_established);
-                if let Some(node) = names::node_of(&peer_id).filter(|_| was_dead) {
+                if let Some(node) = peer_ids::node_of(&peer_id).filter(|_| was_dead) {
                     self.greet(node);
                 }
             }
@@ -63,7 +63,7 @@ impl Feed {
                 let now = Instant::now();
                 if let Some(node) = self.meetings.was_for(connection_id) {
                     self.was_not_met(node, now);
-                } else if let Some(node) = names::node_of(&peer) {
+                } else if let Some(node) = peer_ids::node_of(&peer) {
                     self.book.failed(&node, now, &mut rand::rng());
                 }
             }
@@ -81,7 +81,7 @@ impl Feed {
                 }
             }
             SwarmEvent::Behaviour(BehaviourEvent::Lan(peers)) => {
-                let nodes = peers.iter().filter_map(names::node_of);
+                let nodes = peers.iter().filter_map(peer_ids::node_of);
                 nodes.for_each(|node| self.book.found(&node, Instant::now()));
             }
             other => self.reach.on_swarm(other, Instant::now()),
@@ -95,7 +95,7 @@ impl Feed {
         endpoint: &ConnectedPoint,
         inlets: &mut Inlets,
     ) {
-        let Some(node) = names::node_of(&peer) else { return };
+        let Some(node) = peer_ids::node_of(&peer) else { return };
         if !self.gatekeeper.still_admits(&node) {
             // Removed while it was at the gate.
             inlets.swarm.close_connection(id);
@@ -179,7 +179,7 @@ impl Feed {
 
     /// Answers whether its peer goes on without it, and may not know what was said to it then.
     fn on_closed(&mut self, peer: &PeerId, id: ConnectionId, left: u32) -> bool {
-        let Some(node) = names::node_of(peer) else { return false };
+        let Some(node) = peer_ids::node_of(peer) else { return false };
         let Some(connection) = self.connections.get_mut(&node) else { return false };
         let way = connection.ways.remove(&id);
         let over = way.as_ref().map_or(Transport::Quic, |way| way.transport);
@@ -249,7 +249,7 @@ impl Feed {
         let is_done = |node: &_| connections.contains_key(node) || gatekeeper.is_told(node);
         let dials = self.book.due(now, is_done, |node| wanted.contains(node), &mut rand::rng());
         for dial in dials {
-            let options = match dial.node.and_then(|node| names::peer_of(&node)) {
+            let options = match dial.node.and_then(|node| peer_ids::peer_of(&node)) {
                 // It may be on its way to a meeting that comes to nothing.
                 Some(peer) => DialOpts::peer_id(peer)
                     .condition(PeerCondition::Disconnected)

@@ -19,11 +19,11 @@ use libp2p::multiaddr::Protocol;
 use libp2p::swarm::dial_opts::{DialOpts, PeerCondition};
 use libp2p::swarm::{Swarm, SwarmEvent};
 
-use crate::address;
 use crate::api::{Event, Transport};
-use crate::lazy::Lazy;
-use crate::names;
-use crate::swarm::{Behaviour, BehaviourEvent};
+use crate::transport::address;
+use crate::transport::lazy_stream::Lazy;
+use crate::transport::peer_ids;
+use crate::transport::swarm::{Behaviour, BehaviourEvent};
 
 use super::Feed;
 
@@ -228,7 +228,7 @@ impl Feed {
             address::transport_of(address).is_some_and(|transport| over.contains(&transport))
         };
         let addresses: Vec<_> = self.book.addresses(node).filter(leads).cloned().collect();
-        let Some(peer) = names::peer_of(node).filter(|_| !addresses.is_empty()) else { return };
+        let Some(peer) = peer_ids::peer_of(node).filter(|_| !addresses.is_empty()) else { return };
         let options = DialOpts::peer_id(peer).condition(PeerCondition::Always);
         if let Err(error) = swarm.dial(options.addresses(addresses).allocate_new_port().build()) {
             tracing::debug!(node = %node.short(), %error, "cannot dial");
@@ -289,7 +289,7 @@ impl Feed {
             // Who was dialed can be by others. Whoever came by itself may be connected to them.
             let dialed = ways.clone().find(|way| way.dialed).map(|way| &way.address);
             let at = dialed.or(ways.next().and_then(|_| self.book.addresses(node).next()))?;
-            let at = at.clone().with_p2p(names::peer_of(node)?).ok()?;
+            let at = at.clone().with_p2p(peer_ids::peer_of(node)?).ok()?;
             let was_asked = Some(*node) <= self.reach.sought;
             Some(((dialed.is_none(), was_asked, *node), at.with(Protocol::P2pCircuit)))
         });

@@ -15,8 +15,8 @@ use gossip_core::watch::Input;
 use gossip_core::wire::Frame;
 
 use crate::api::{Event, Failure};
-use crate::link::Heard;
-use crate::scribe::{Committed, Order, Report};
+use crate::store::writer::{Committed, Order, Report};
+use crate::transport::link::Heard;
 
 use super::Feed;
 use super::beating::ALIVE;

@@ -11,8 +11,8 @@ use libp2p::swarm::dial_opts::DialOpts;
 use libp2p::swarm::{ConnectionId, Swarm};
 
 use super::Feed;
-use crate::leads::Leads;
-use crate::swarm::Behaviour;
+use crate::admission::seed_addresses::Leads;
+use crate::transport::swarm::Behaviour;
 
 /// After this the book goes on trying them, for as long as this node is alone.
 const LEFT_TO_LEADS: Duration = Duration::from_secs(4);

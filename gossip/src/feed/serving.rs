@@ -6,7 +6,7 @@
 
 use std::time::{Duration, Instant};
 
-use crate::budget::{Budget, Rate};
+use crate::transport::rate_limit::{Budget, Rate};
 
 /// What counts as one; an answer without records does too.
 const PAGE_BYTES: usize = 4096;

@@ -11,8 +11,8 @@ use gossip_core::twin::Twin;
 use gossip_core::wire::Frame;
 
 use super::Feed;
+use crate::admission::gatekeeper::Doubt;
 use crate::api::Event;
-use crate::gatekeeper::Doubt;
 
 /// After so long without a word of the other one there is none.
 const FORGOTTEN_AFTER: Duration = Duration::from_secs(60);

@@ -18,8 +18,8 @@ use gossip_core::wire::{Frame, Pass};
 use tokio::task::{AbortHandle, JoinSet};
 
 use super::Feed;
-use crate::address;
 use crate::api::Event;
+use crate::transport::address;
 use crate::watch::{self, Ask, Beats, Door, Found, Hello, Lines, Opened};
 
 /// The most statements that one member may bring between two heartbeats.

@@ -1,0 +1,18 @@
+//! The job spec and its parts.
+
+pub mod constraint;
+pub mod container;
+pub mod dns;
+pub mod gpus;
+pub mod health;
+pub mod labels;
+pub mod limits;
+pub mod pool;
+pub mod quota;
+pub mod resources;
+pub mod restart;
+pub mod schedule;
+pub(crate) mod signal;
+pub mod slot;
+pub mod spec;
+pub mod spread;

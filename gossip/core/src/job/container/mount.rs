@@ -1,0 +1,166 @@
+//! What else of its node a container sees: directories, volumes, memory, devices.
+
+use serde::{Deserialize, Serialize};
+
+use super::error::{BadContainer, absolute};
+
+/// Something else a container sees.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum MountSpec {
+    /// A file or directory of the node.
+    Bind {
+        /// On the node.
+        source: String,
+        /// In the container.
+        target: String,
+        /// Whether it may not be changed.
+        #[serde(default)]
+        read_only: bool,
+        /// Further options.
+        #[serde(default, skip_serializing_if = "MountOptions::is_default")]
+        options: MountOptions,
+    },
+    /// A directory that the node keeps under this name, for whichever task names it.
+    Volume {
+        /// Its name. Empty for an anonymous volume, which belongs to one replica.
+        name: String,
+        /// In the container.
+        target: String,
+        /// Whether it may not be changed.
+        #[serde(default)]
+        read_only: bool,
+        /// Further options.
+        #[serde(default, skip_serializing_if = "MountOptions::is_default")]
+        options: MountOptions,
+    },
+    /// Memory as files.
+    Tmpfs {
+        /// In the container.
+        target: String,
+        /// Most that fits; half of the node's memory where none is given.
+        #[serde(default)]
+        bytes: Option<u64>,
+        /// Permissions of its root; 1777 (octal) where none are given.
+        #[serde(default)]
+        mode: Option<u32>,
+        /// Further options.
+        #[serde(default, skip_serializing_if = "MountOptions::is_default")]
+        options: MountOptions,
+    },
+}
+
+/// Mount options. One that does not apply to its kind of mount is refused.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default, deny_unknown_fields)]
+pub struct MountOptions {
+    /// Bind: fail if the source is missing, instead of creating a directory.
+    pub must_exist: bool,
+    /// Bind: show what the node mounts below the source later.
+    pub propagate: bool,
+    /// Volume: do not copy the image's files into it when it is empty.
+    pub no_copy: bool,
+    /// Forbid running programs from it.
+    pub no_exec: bool,
+    /// Tmpfs: the owner of its root directory.
+    pub uid: u32,
+    /// Tmpfs: the group of its root directory.
+    pub gid: u32,
+}
+
+impl MountOptions {
+    /// Whether no option is set.
+    pub fn is_default(&self) -> bool {
+        *self == Self::default()
+    }
+}
+
+/// The absolute path without `.`, `..` and extra slashes. Links are not resolved.
+pub fn normalize_path(path: &str) -> String {
+    let mut parts = Vec::new();
+    for part in path.split('/') {
+        match part {
+            "" | "." => {}
+            ".." => _ = parts.pop(),
+            name => parts.push(name),
+        }
+    }
+    format!("/{}", parts.join("/"))
+}
+
+/// A device of the node that a container may use.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub struct DeviceSpec {
+    /// On the node.
+    pub source: String,
+    /// In the container; the same where none is given.
+    #[serde(default)]
+    pub target: Option<String>,
+    /// Whether it may not be written.
+    #[serde(default)]
+    pub read_only: bool,
+}
+
+impl MountSpec {
+    /// Where it is in the container: of two at one place the first would never be seen.
+    pub fn target(&self) -> &str {
+        match self {
+            Self::Bind { target, .. }
+            | Self::Volume { target, .. }
+            | Self::Tmpfs { target, .. } => target,
+        }
+    }
+
+    /// Whether what is written there is still there for the next container on its node.
+    pub fn is_kept(&self) -> bool {
+        matches!(self, Self::Bind { read_only: false, .. } | Self::Volume { read_only: false, .. })
+    }
+
+    /// Its options.
+    pub fn options(&self) -> MountOptions {
+        match self {
+            Self::Bind { options, .. }
+            | Self::Volume { options, .. }
+            | Self::Tmpfs { options, .. } => *options,
+        }
+    }
+
+    /// Whether it is a volume without a name.
+    pub fn is_anonymous(&self) -> bool {
+        matches!(self, Self::Volume { name, .. } if name.is_empty())
+    }
+
+    fn check_options(&self) -> Result<(), BadContainer> {
+        let MountOptions { must_exist, propagate, no_copy, uid, gid, no_exec: _ } = self.options();
+        let (option, kind) = match self {
+            Self::Volume { .. } | Self::Tmpfs { .. } if propagate => ("propagation", "bind"),
+            Self::Volume { .. } | Self::Tmpfs { .. } if must_exist => ("must_exist", "bind"),
+            Self::Bind { .. } | Self::Tmpfs { .. } if no_copy => ("nocopy", "volume"),
+            Self::Bind { .. } | Self::Volume { .. } if (uid, gid) != (0, 0) => {
+                ("an owner", "tmpfs")
+            }
+            _ => return Ok(()),
+        };
+        Err(BadContainer::MountOption { option, kind })
+    }
+
+    pub(super) fn check(&self) -> Result<(), BadContainer> {
+        self.check_options()?;
+        match self {
+            Self::Bind { source, target, .. } => {
+                absolute("mounts", source).and_then(|()| absolute("mounts", target))
+            }
+            Self::Volume { name, target, .. } => {
+                let sound = name.len() <= 64
+                    && !name.starts_with('.')
+                    && name.bytes().all(|b| b.is_ascii_alphanumeric() || b"._-".contains(&b));
+                if !sound {
+                    return Err(BadContainer::Volume { name: name.clone() });
+                }
+                absolute("mounts", target)
+            }
+            Self::Tmpfs { target, .. } => absolute("mounts", target),
+        }
+    }
+}

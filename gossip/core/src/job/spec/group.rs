@@ -1,0 +1,184 @@
+//! A group: what is placed together, and where it may be. Nothing here looks at what a node has free.
+
+use std::cell::LazyCell;
+use std::collections::BTreeSet;
+use std::num::NonZeroU32;
+
+use serde::{Deserialize, Serialize};
+
+use super::{
+    BadSpec, CLOCKS_VERSION, CONSTRAINT_VERSION, COUNT_MAX, DOCKER_VERSION, FIRST_VERSION,
+    GPU_VERSION, JOIN_VERSION, LEASE_VERSION, LIFE_VERSION, PORTS_VERSION, Program, READY_VERSION,
+    RERUN_VERSION, SIDECAR_VERSION, TaskSpec, Unknown,
+};
+use crate::id::NodeId;
+use crate::job::constraint::{CONSTRAINTS_MAX, Constraint, Place};
+use crate::job::container::MountSpec;
+use crate::job::gpus::GpuSpec;
+use crate::job::limits::LimitKind;
+use crate::job::resources::Resources;
+use crate::job::slot::{GroupName, check_job_name};
+use crate::job::spread::{SPREADS_MAX, Spread};
+use crate::replica::fact::NodeCard;
+
+/// The most jobs that a group is to be near to, and away from, together.
+pub const NEIGHBOURS_MAX: usize = 32;
+
+/// Tasks placed together on one node.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub struct GroupSpec {
+    /// Unique within the job.
+    pub name: GroupName,
+    /// Wanted copies at submission; later scales are intent, not spec.
+    pub count: u32,
+    /// What runs in each copy. The first is what it is for; the others are its sidecars.
+    pub tasks: Vec<TaskSpec>,
+    /// What its nodes must all be.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub constraints: Vec<Constraint>,
+    /// Over what its copies are spread, the largest places first.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub spread: Vec<Spread>,
+    /// The most copies that one node may have, where there is such a bound.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub max_per_node: Option<NonZeroU32>,
+    /// Jobs of its namespace of which a node must have a copy when it takes one of these.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub near: Vec<String>,
+    /// Jobs of its namespace with which it never shares a node, whichever comes first.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub avoid: Vec<String>,
+    /// Whether its copies go to the fullest node that has room, and not to the emptiest.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub packs: bool,
+    /// Whether copies that run are moved, one by one, to nodes that have two fewer.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub rebalances: bool,
+    /// What a newer version wrote.
+    #[serde(flatten)]
+    pub unknown: Unknown,
+}
+
+impl GroupSpec {
+    /// Whether its constraints allow a node, as far as a card tells.
+    pub fn may_be_on(&self, node: &NodeId, card: &NodeCard) -> bool {
+        let (id, NodeCard { name, labels, .. }) = (*node, card);
+        let place = LazyCell::new(|| Place { id, name: name.clone(), labels: labels.clone() });
+        self.constraints.iter().all(|it| it.may_fit(&place))
+    }
+
+    /// Whether a copy of the one is as good as one of the other: the same tasks, allowed in the same places.
+    pub fn runs_like(&self, other: &Self) -> bool {
+        let [own, other] =
+            [self, other].map(|it| (&it.tasks, &it.constraints, &it.near, &it.avoid));
+        own == other
+    }
+
+    /// Whether they agree in what counts only at the moment when a copy is placed.
+    pub fn is_placed_like(&self, other: &Self) -> bool {
+        let [own, other] = [self, other].map(|it| (&it.spread, it.max_per_node, it.packs));
+        own == other
+    }
+
+    /// The oldest format that has all it asks for.
+    pub(super) fn version(&self) -> u32 {
+        let has_clocks = |it: &TaskSpec| matches!(&it.run, Program::Container(it) if it.own_clocks);
+        match self {
+            _ if self.tasks.iter().any(TaskSpec::has_docker_options) => DOCKER_VERSION,
+            _ if self.tasks.iter().any(|it| it.open_ports() > 0) => PORTS_VERSION,
+            _ if self.tasks.iter().any(|it| it.readiness.is_some()) => READY_VERSION,
+            _ if self.tasks.len() > 1 => SIDECAR_VERSION,
+            _ if self.rebalances => RERUN_VERSION,
+            _ if self.tasks.iter().any(has_clocks) => CLOCKS_VERSION,
+            _ if self.limit_kinds().contains(&LimitKind::High) => CLOCKS_VERSION,
+            _ if self.packs || self.neighbours().next().is_some() => LIFE_VERSION,
+            _ if self.tasks.iter().any(TaskSpec::has_words_of_life) => LIFE_VERSION,
+            _ if self.joins().is_some() => JOIN_VERSION,
+            _ if self.max_per_node.is_some() => LEASE_VERSION,
+            _ if !self.constraints.is_empty() => CONSTRAINT_VERSION,
+            _ if self.ask().gpus > 0 => GPU_VERSION,
+            _ => FIRST_VERSION,
+        }
+    }
+
+    /// The jobs that it is to be near to, or away from.
+    pub fn neighbours(&self) -> impl Iterator<Item = &String> {
+        self.near.iter().chain(&self.avoid)
+    }
+
+    /// As a group of the job of that name.
+    pub(super) fn check(&self, job: &str) -> Result<(), BadSpec> {
+        if self.neighbours().count() > NEIGHBOURS_MAX
+            || self.neighbours().any(|name| name == job)
+            || self.avoid.iter().any(|name| self.near.contains(name) || self.joins() == Some(name))
+        {
+            return Err(BadSpec::Neighbours);
+        }
+        self.neighbours().try_for_each(|name| check_job_name(name))?;
+        if self.constraints.len() > CONSTRAINTS_MAX {
+            return Err(BadSpec::Constraints(self.constraints.len()));
+        }
+        if self.spread.len() > SPREADS_MAX {
+            return Err(BadSpec::Spreads(self.spread.len()));
+        }
+        if self.count > COUNT_MAX {
+            return Err(BadSpec::Count { group: self.name.clone(), count: self.count });
+        }
+        self.check_tasks()
+    }
+
+    /// The job whose copies' network its own share, each that of the one with its index.
+    pub fn joins(&self) -> Option<&str> {
+        self.tasks.first()?.run.joins()
+    }
+
+    /// Why only a node that trusts its jobs with itself runs this; `None` if any does.
+    pub fn needs_trust(&self) -> Option<String> {
+        self.tasks.iter().find_map(|task| match &task.run {
+            _ if task.oom_score_adj.is_some_and(|score| score < 0) => {
+                Some("it asks to be spared when the node runs out of memory".to_owned())
+            }
+            Program::Container(container) => container.needs_trust(),
+            Program::Process { user, .. } => {
+                user.as_ref().map(|user| format!("it asks to run as the node's user {user}"))
+            }
+        })
+    }
+
+    /// Whether a copy leaves files on its node for the next one.
+    pub fn keeps_files(&self) -> bool {
+        self.mounts().any(MountSpec::is_kept) || self.tasks.iter().any(|it| it.has_image_volumes)
+    }
+
+    /// The names of its volumes, each with whether it may be written to.
+    pub fn volumes(&self) -> impl Iterator<Item = (&str, bool)> {
+        self.mounts().filter_map(|it| match it {
+            MountSpec::Volume { name, .. } if name.is_empty() => None,
+            MountSpec::Volume { name, read_only, .. } => Some((name.as_str(), !read_only)),
+            MountSpec::Bind { .. } | MountSpec::Tmpfs { .. } => None,
+        })
+    }
+
+    fn mounts(&self) -> impl Iterator<Item = &MountSpec> {
+        self.tasks.iter().flat_map(|task| match &task.run {
+            Program::Container(container) => container.mounts.as_slice(),
+            Program::Process { .. } => &[],
+        })
+    }
+
+    /// The limits it asks for that not every node has the means for.
+    pub fn limit_kinds(&self) -> BTreeSet<LimitKind> {
+        self.tasks.iter().flat_map(|task| task.limits.kinds()).collect()
+    }
+
+    /// What one copy of the group takes.
+    pub fn ask(&self) -> Resources {
+        let each = self.tasks.iter().map(|task| &task.resources);
+        each.fold(Resources::default(), |sum, task| sum.saturating_add(task))
+    }
+
+    /// Which GPUs one copy of the group takes: its first task's.
+    pub fn gpus(&self) -> GpuSpec {
+        self.tasks.first().map(|task| task.gpus.clone()).unwrap_or_default()
+    }
+}

@@ -1,0 +1,9 @@
+//! Messages between peers and their framing.
+
+pub mod advert;
+pub mod bulletin;
+pub mod indices;
+pub mod lease;
+pub mod market;
+pub mod wire;
+pub mod witnesses;

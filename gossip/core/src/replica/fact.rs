@@ -1,0 +1,585 @@
+//! Facts: what a node did, said by that node alone.
+//!
+//! A claim is a register, (node, slot), and the newest wins. An outcome is
+//! final and never replaced. Claims of dead nodes are never edited by others:
+//! a higher epoch outranks them.
+
+use serde::{Deserialize, Serialize};
+
+use crate::codec::{self, CodecError};
+use crate::id::{ContentHash, JobId, NodeId};
+use crate::job::health::{Concern, Health, HealthState};
+use crate::job::labels::Labels;
+use crate::job::pool::{self, Items, Pools};
+use crate::job::resources::Resources;
+use crate::job::slot::{ClaimRank, Epoch, Generation, SlotId};
+use crate::membership::description::Notes;
+use crate::membership::grant::Chain;
+use crate::membership::invite::Invitation;
+use crate::membership::removal::Removal;
+use crate::moment::WallTime;
+use crate::protocol::witnesses::Votes;
+use crate::replica::bid_round::Round;
+use crate::replica::log::Coverage;
+
+/// Which rules this version knows of those that all must follow alike.
+pub const LEVEL: u32 = PORTS;
+
+/// From this level on witnesses vote.
+pub const VOTES: u32 = 1;
+
+/// From this one a call may cover a whole array.
+pub const WIDE_CALLS: u32 = 2;
+
+/// From this one rounds of bids are written down.
+pub const ROUNDS: u32 = 2;
+
+/// From this one a node has ports to choose from.
+const PORTS: u32 = 3;
+
+/// The longest that a claim says of its sidecars, in bytes.
+pub const AILING_BYTES_MAX: usize = 120;
+
+/// What a node says of itself, restated whenever it changes.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct NodeCard {
+    /// For people; not unique by any rule, so ids decide where two share it.
+    pub name: String,
+    /// Where it listens, as multiaddrs.
+    pub addresses: Vec<String>,
+    /// All it offers.
+    pub capacity: Resources,
+    /// Why it may speak.
+    pub chain: Chain,
+    /// Its program's version.
+    pub version: String,
+    /// Whether it holds tasks to what they asked for.
+    pub enforces_limits: bool,
+    /// Whether it trusts jobs with itself: its own ids, its system's files.
+    #[serde(default)]
+    pub trusts_jobs: bool,
+    /// What people say of it; jobs ask for it by that.
+    #[serde(default, skip_serializing_if = "Labels::is_empty")]
+    pub labels: Labels,
+    /// What it is said to have beside that.
+    #[serde(default, skip_serializing_if = "Pools::is_empty")]
+    pub pools: Pools,
+    /// Whether it was told to take no new work.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub cordoned: bool,
+    /// How it is being emptied, if it is.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub emptied: Option<Emptied>,
+    /// What was said to it of nodes that were away, and to others while it was.
+    #[serde(default, skip_serializing_if = "Notes::is_empty")]
+    pub notes: Box<Notes>,
+    /// What it offers of the disk under its data directory, in bytes.
+    #[serde(default, skip_serializing_if = "is_zero")]
+    pub disk_bytes: u64,
+    /// Its program's [`LEVEL`].
+    #[serde(default, skip_serializing_if = "is_zero")]
+    pub level: u32,
+    /// Whom it wants as witnesses, of jobs where it was one.
+    #[serde(default, skip_serializing_if = "Votes::is_empty")]
+    pub votes: Votes,
+}
+
+impl NodeCard {
+    /// A card that says no more than who it is.
+    pub fn of(name: String, chain: Chain) -> Self {
+        Self {
+            name,
+            addresses: Vec::new(),
+            capacity: Resources::default(),
+            chain,
+            version: String::new(),
+            enforces_limits: false,
+            trusts_jobs: false,
+            labels: Labels::new(),
+            pools: Pools::new(),
+            cordoned: false,
+            emptied: None,
+            notes: Box::default(),
+            disk_bytes: 0,
+            level: LEVEL,
+            votes: Votes::new(),
+        }
+    }
+
+    /// Its pools, with its disk and its ports where nobody said what there is of those.
+    pub fn offered(&self) -> Pools {
+        let disk = (self.disk_bytes > 0).then(|| pool::disk(self.disk_bytes));
+        let ports = (self.level >= PORTS).then(pool::ports);
+        disk.into_iter().chain(ports).chain(self.pools.clone()).collect()
+    }
+}
+
+/// How a node is emptied.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Emptied {
+    /// Until when tasks of batches may go on, by the node's own clock.
+    pub until: WallTime,
+    /// Whether copies go that keep files there.
+    #[serde(default)]
+    pub leaves_files: bool,
+}
+
+/// "I run slot S at epoch E."
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Claim {
+    /// What is claimed.
+    pub slot: SlotId,
+    /// Of which spec.
+    pub generation: Generation,
+    /// By which tender.
+    pub epoch: Epoch,
+    /// How far it is.
+    pub state: ClaimState,
+    /// Since when, by the claimant's clock.
+    pub since: WallTime,
+    /// How often the task was started again here.
+    pub restarts: u32,
+    /// Whether the task, which runs, is held still.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub paused: bool,
+    /// What its checks came to, while it runs and has some.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub health: Option<Health>,
+    /// Whether the task came with an update, and has not run for long enough to be called
+    /// good; or goes for one. An older version never says so: its copies count as soon as they run.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub on_trial: bool,
+    /// The GPUs of its node that are the task's alone, as long as it is claimed.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub gpus: Vec<String>,
+    /// The same of its node's ranges and sets.
+    #[serde(default, skip_serializing_if = "Items::is_empty")]
+    pub items: Items,
+    /// Why not all its tasks run: a sidecar does not, or they alone are left.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub ailing: Option<Box<str>>,
+    /// What its checks of readiness came to, while it runs and has some.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub readiness: Option<Box<Health>>,
+}
+
+/// How far a claimed slot is.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum ClaimState {
+    /// Set aside and being started.
+    Starting,
+    /// The task runs.
+    Running,
+    /// The task ended and will be started again.
+    Waiting {
+        /// How it ended last.
+        last: TaskEnd,
+    },
+    /// The task is being stopped for one that matters more: it is wanted elsewhere.
+    Stopping,
+}
+
+/// How a task ended.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum TaskEnd {
+    /// By itself, with this code.
+    Exited {
+        /// What the program returned.
+        code: i32,
+    },
+    /// By a signal that Starling did not send.
+    Signalled {
+        /// Its number.
+        signal: i32,
+    },
+    /// The kernel killed it: it, or what it is limited with, used all the memory it may.
+    OutOfMemory,
+    /// Its deadline passed, and it was killed.
+    Expired,
+    /// It ran for as long as its job allows, and was stopped.
+    TimedOut,
+    /// It could not be started.
+    NotStarted {
+        /// 127 not found, 126 not executable, 125 otherwise; as shells and Docker.
+        code: i32,
+        /// In words.
+        reason: String,
+    },
+    /// Stopped because nobody wants it any more.
+    Stopped,
+    /// Stopped because a better claim runs elsewhere.
+    Superseded,
+    /// It vanished, with its supervisor or its host, and left no status.
+    Lost {
+        /// In words.
+        reason: String,
+    },
+    /// Another machine is to try: it never ran here for want of something, or it failed here and its
+    /// job has it rescheduled.
+    GivenBack {
+        /// What, in words.
+        reason: String,
+        /// Whether it is the latter; an earlier version does not say.
+        #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+        rescheduled: bool,
+    },
+}
+
+impl TaskEnd {
+    /// Of a task that its node took and did not start.
+    pub fn unstarted(reason: String) -> Self {
+        Self::GivenBack { reason, rescheduled: false }
+    }
+
+    /// Whether it is such an end.
+    pub fn is_unstarted(&self) -> bool {
+        matches!(self, Self::GivenBack { rescheduled: false, .. })
+    }
+
+    /// The exit code that `run` and `wait` report: 128 and the signal for signals.
+    pub fn exit_code(&self) -> i32 {
+        match self {
+            TaskEnd::Exited { code } | TaskEnd::NotStarted { code, .. } => *code,
+            TaskEnd::Signalled { signal } => 128 + signal,
+            TaskEnd::OutOfMemory => 137,
+            TaskEnd::Expired | TaskEnd::TimedOut => 124,
+            TaskEnd::Stopped | TaskEnd::Superseded => 143,
+            TaskEnd::Lost { .. } | TaskEnd::GivenBack { .. } => 125,
+        }
+    }
+
+    /// Whether it did what it was for.
+    pub fn is_success(&self) -> bool {
+        matches!(self, TaskEnd::Exited { code: 0 })
+    }
+
+    /// Whether the task ran, for all that is known, and may have left files where it did.
+    pub fn has_run(&self) -> bool {
+        !matches!(
+            self,
+            TaskEnd::GivenBack { .. } | TaskEnd::NotStarted { .. } | TaskEnd::Superseded
+        )
+    }
+
+    /// Whether the task itself came to its end, well or not; a lost or stopped one may run again.
+    pub fn is_final(&self) -> bool {
+        matches!(
+            self,
+            TaskEnd::Exited { .. }
+                | TaskEnd::Signalled { .. }
+                | TaskEnd::OutOfMemory
+                | TaskEnd::Expired
+                | TaskEnd::TimedOut
+                | TaskEnd::NotStarted { .. }
+        )
+    }
+}
+
+impl std::fmt::Display for TaskEnd {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        match self {
+            TaskEnd::Exited { code } => write!(f, "exited with {code}"),
+            TaskEnd::Signalled { signal } => write!(f, "killed by signal {signal}"),
+            TaskEnd::OutOfMemory => f.write_str("killed: out of memory; more comes with --memory"),
+            TaskEnd::Expired => f.write_str("killed: its deadline passed"),
+            TaskEnd::TimedOut => f.write_str("stopped at its --time-limit"),
+            TaskEnd::NotStarted { reason, .. } => write!(f, "could not be started: {reason}"),
+            TaskEnd::Stopped => f.write_str("stopped"),
+            TaskEnd::Superseded => f.write_str("given up to a better claim"),
+            TaskEnd::Lost { reason } => write!(f, "lost: {reason}"),
+            TaskEnd::GivenBack { reason, .. } => write!(f, "given back to the others: {reason}"),
+        }
+    }
+}
+
+/// The result of one allocation; immutable.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Outcome {
+    /// Which slot.
+    pub slot: SlotId,
+    /// Of which spec.
+    pub generation: Generation,
+    /// Of which tender.
+    pub epoch: Epoch,
+    /// How it ended.
+    pub end: TaskEnd,
+    /// When, by the claimant's clock.
+    pub at: WallTime,
+    /// How often the task was started again before.
+    #[serde(default, skip_serializing_if = "is_zero")]
+    pub restarts: u32,
+}
+
+fn is_zero<T: Default + PartialEq>(number: &T) -> bool {
+    *number == T::default()
+}
+
+impl Claim {
+    /// What its checks of one kind came to.
+    pub fn checked(&self, concern: Concern) -> Option<HealthState> {
+        match concern {
+            Concern::Health => self.health.as_ref().map(|it| it.state),
+            Concern::Readiness => self.readiness.as_ref().map(|it| it.state),
+        }
+    }
+
+    /// Its place in the order of claims for its slot.
+    pub fn rank(&self, node: NodeId) -> ClaimRank {
+        ClaimRank { generation: self.generation, epoch: self.epoch, node }
+    }
+
+    /// Whether its task runs and, as far as can be told, does what it is for.
+    pub fn is_ready(&self) -> bool {
+        let mut checks = self.health.iter().chain(self.readiness.as_deref());
+        let is_well = checks.all(|it| it.state == HealthState::Healthy);
+        self.state == ClaimState::Running && is_well && !self.on_trial && self.ailing.is_none()
+    }
+}
+
+impl Outcome {
+    /// The place of the claim that it ends.
+    pub fn rank(&self, node: NodeId) -> ClaimRank {
+        ClaimRank { generation: self.generation, epoch: self.epoch, node }
+    }
+}
+
+/// One entry of a log. The CBOR form is a map with the kind as its only key,
+/// so a kind that this version does not know is kept, relayed and ignored.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum Record {
+    /// The first of every log: who writes it, and all that it holds now.
+    Open {
+        /// Who.
+        card: NodeCard,
+        /// Its live claims, the first [`OPEN_CLAIMS_MAX`] of them; the others follow in the
+        /// same append as claims. What is in neither is not held.
+        holdings: Vec<Claim>,
+    },
+    /// The card changed.
+    Card(NodeCard),
+    /// A claim is new or moved on.
+    Claim(Claim),
+    /// An allocation ended; its claim with it.
+    Outcome(Outcome),
+    /// Its writer called for bids, and these came.
+    Round(Round),
+    /// A spec blob, which intent refers to by hash.
+    Spec(#[serde(with = "blob")] Vec<u8>),
+    /// A change of one of a job's documents.
+    Intent {
+        /// Which job's.
+        job: JobId,
+        /// Which of them: see [`Generation::chapter`].
+        #[serde(default, skip_serializing_if = "is_zero")]
+        chapter: u64,
+        /// The Automerge change, uncompressed.
+        #[serde(with = "blob")]
+        change: Vec<u8>,
+    },
+    /// An invitation admitted somebody.
+    Redeemed {
+        /// Which invitation.
+        invitation: NodeId,
+        /// Who came in.
+        subject: NodeId,
+    },
+    /// An invitation was made; its secret is not in it.
+    Invited(Invitation),
+    /// An invitation admits nobody any more, for good.
+    Revoked {
+        /// Which.
+        invitation: NodeId,
+    },
+    /// A member was removed; in whoever's log it stands, its own signature counts.
+    Removal(Removal),
+    /// The first of a checkpoint, and of its batch: from here to its end the node says again all
+    /// that still counts of what it wrote before. A log can be read from here.
+    Checkpoint {
+        /// Who writes it.
+        card: NodeCard,
+        /// All that it holds, told as in an opening.
+        holdings: Vec<Claim>,
+        /// Its earlier logs that need not be kept beside this.
+        covers: Coverage,
+    },
+    /// Within a checkpoint: a change of a job's document that this log or an earlier one had first.
+    FormerIntent {
+        /// Which job's.
+        job: JobId,
+        /// Which of its documents.
+        #[serde(default, skip_serializing_if = "is_zero")]
+        chapter: u64,
+        /// The earlier log's start.
+        start: u64,
+        /// The earlier log's nonce.
+        nonce: u64,
+        /// Start, nonce and number of the first record known to have had it; earlier versions do
+        /// not say that.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        origin: Option<[u64; 3]>,
+        /// The Automerge change, in that log's name.
+        #[serde(with = "blob")]
+        change: Vec<u8>,
+    },
+    /// Jobs that were removed a while ago: that is all that is left to know of them.
+    Buried(Vec<JobId>),
+    /// The last of a checkpoint: what it covers may be dropped.
+    CheckpointEnd {
+        /// The number of its first record: everything before that in this log is covered, too.
+        first: u64,
+        /// How many bytes of records it has, for its writer to know when another is worth it.
+        bytes: u64,
+    },
+}
+
+const KINDS: [&str; 15] = [
+    "open",
+    "card",
+    "claim",
+    "outcome",
+    "round",
+    "spec",
+    "intent",
+    "redeemed",
+    "invited",
+    "revoked",
+    "removal",
+    "checkpoint",
+    "former-intent",
+    "buried",
+    "checkpoint-end",
+];
+
+/// The largest record: a spec with room for its frame.
+pub const RECORD_BYTES_MAX: usize = 1024 * 1024;
+
+/// The most claims that an opening carries: with names of every length they stay below
+/// [`RECORD_BYTES_MAX`], with room for a few hundred bytes of reason each. A node that holds
+/// more and put all into its opening could never open a log again.
+pub const OPEN_CLAIMS_MAX: usize = 1000;
+
+impl Record {
+    /// As stored, hashed and sent.
+    pub fn encode(&self) -> Result<Vec<u8>, CodecError> {
+        codec::to_cbor(self)
+    }
+
+    /// Reads a record; `None` for a kind that only newer versions know.
+    pub fn decode(bytes: &[u8]) -> Result<Option<Self>, CodecError> {
+        let failure = match codec::from_cbor(bytes) {
+            Ok(record) => return Ok(Some(record)),
+            Err(failure) => failure,
+        };
+        let value: ciborium::Value = codec::from_cbor(bytes)?;
+        match value.as_map().map(Vec::as_slice) {
+            Some([(ciborium::Value::Text(kind), _)]) if !KINDS.contains(&kind.as_str()) => Ok(None),
+            _ => Err(failure),
+        }
+    }
+}
+
+/// What a node asks its own log to take.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Entry {
+    /// A record as it is.
+    Fact(Record),
+    /// A change of one job's document, which becomes a [`Record::Intent`].
+    Edit {
+        /// Which job's.
+        job: JobId,
+        /// What changes.
+        edit: crate::replica::intent::Edit,
+    },
+    /// A removal of a member, which is signed on the way and becomes a [`Record::Removal`].
+    Remove {
+        /// Who.
+        node: NodeId,
+        /// What becomes of those that it admitted.
+        grants: Grants,
+        /// When, for people.
+        at: WallTime,
+    },
+}
+
+/// What becomes of those whom a removed member admitted.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum Grants {
+    /// They stay.
+    Keep,
+    /// They have to be admitted anew.
+    Drop,
+}
+
+/// What the rest of the program is told of a record, once it is verified and durable.
+#[derive(Clone, Debug, PartialEq)]
+pub enum Update {
+    /// A log opened: the node's holdings are these.
+    Opened {
+        /// Who it is.
+        card: NodeCard,
+        /// What it holds.
+        holdings: Vec<Claim>,
+    },
+    /// A card changed.
+    Card(NodeCard),
+    /// A claim is new or moved on.
+    Claim(Claim),
+    /// An allocation ended.
+    Outcome(Outcome),
+    /// Something of a job was placed.
+    Round(Round),
+    /// A spec became known.
+    Spec {
+        /// Its name.
+        hash: ContentHash,
+        /// What it says.
+        spec: crate::job::spec::JobSpec,
+    },
+    /// A job's document changed; this is all it says now.
+    Intent {
+        /// Which job.
+        job: JobId,
+        /// What is wanted.
+        intent: crate::replica::intent::JobIntent,
+    },
+    /// A member was removed, or was said to be in vain.
+    Removal(Removal),
+    /// These jobs were removed a while ago, and nothing else of them counts any more.
+    Buried(Vec<JobId>),
+    /// Of these buried jobs no log speaks any more.
+    Forgotten(Vec<JobId>),
+}
+
+mod blob {
+    //! Byte strings as CBOR byte strings, not as arrays of numbers.
+    use serde::de::{self, Visitor};
+    use serde::{Deserializer, Serializer};
+
+    pub(super) fn serialize<S: Serializer>(bytes: &[u8], to: S) -> Result<S::Ok, S::Error> {
+        to.serialize_bytes(bytes)
+    }
+
+    pub(super) fn deserialize<'de, D: Deserializer<'de>>(from: D) -> Result<Vec<u8>, D::Error> {
+        struct Bytes;
+        impl Visitor<'_> for Bytes {
+            type Value = Vec<u8>;
+            fn expecting(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+                f.write_str("a byte string")
+            }
+            fn visit_bytes<E: de::Error>(self, bytes: &[u8]) -> Result<Vec<u8>, E> {
+                Ok(bytes.to_vec())
+            }
+            fn visit_byte_buf<E: de::Error>(self, bytes: Vec<u8>) -> Result<Vec<u8>, E> {
+                Ok(bytes)
+            }
+        }
+        from.deserialize_byte_buf(Bytes)
+    }
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,44 @@
+//! Jobs that continue one another.
+//!
+//! A stop is final in a job's document, so `start` submits a new job that names the first one as
+//! its origin. All jobs of one origin share their containers' storage.
+
+use super::State;
+use crate::id::{ContentHash, JobId, NodeId};
+use crate::job::slot::SlotId;
+use crate::replica::fact::Outcome;
+
+impl State {
+    /// The first job of the lineage that this one belongs to.
+    pub fn origin(&self, job: &JobId) -> JobId {
+        self.spec_of(job).and_then(|(_, spec)| spec.origin()).unwrap_or(*job)
+    }
+
+    /// The jobs of the same origin, oldest first.
+    pub fn lineage(&self, job: &JobId) -> Vec<JobId> {
+        let first = self.origin(job);
+        let next = |job: &JobId| Some(Self::successor(job)).filter(|it| self.job(it).is_some());
+        let mut all: Vec<_> = std::iter::successors(Some(first), next).collect();
+        // A job in between may have been forgotten.
+        if !all.contains(job) {
+            all.extend(std::iter::successors(Some(*job), next));
+        }
+        all
+    }
+
+    /// The id of the job that continues this one. Every node derives the same id, so two
+    /// concurrent starts create one job.
+    pub fn successor(job: &JobId) -> JobId {
+        let hash = ContentHash::of(format!("start {job}").as_bytes());
+        JobId::new(hash.as_bytes().first_chunk().copied().unwrap_or_default())
+    }
+
+    /// Where and how a slot last ran, in its own job or in one that it continues.
+    pub fn last_run(&self, slot: &SlotId) -> Option<(NodeId, &Outcome)> {
+        self.lineage(&slot.job).into_iter().rev().find_map(|job| {
+            let slot = SlotId { job, ..slot.clone() };
+            let (rank, outcome) = self.outcomes(&slot).filter(|(_, it)| it.end.has_run()).last()?;
+            Some((rank.node, outcome))
+        })
+    }
+}

@@ -1,0 +1,151 @@
+//! This node's own checkpoints: written once what its logs say in vain weighs more than the rest.
+//!
+//! So the disk, the memory and the time of a start follow from what is there,
+//! not from how long it has been there, and on average a record is written
+//! twice at the most. A checkpoint is one commit with what it drops.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::{Duration, Instant};
+
+use gossip_core::checkpoint::{BURIED_MAX, Gathering};
+use gossip_core::fact::Record;
+use gossip_core::id::{ContentHash, JobId};
+use gossip_core::log::{Batch, logs_of};
+use gossip_core::room::Room;
+use gossip_core::spec::JobSpec;
+use tokio::sync::mpsc;
+
+use crate::admission::gatekeeper::wall_time;
+use crate::store::journal_error::JournalError;
+
+use super::draft::batches;
+use super::{Author, Report, Round, Scribe, orders};
+
+/// So many bytes of records are not worth a checkpoint, whatever they say: a service that changes
+/// each minute comes to that within a day.
+const SLACK_BYTES: u64 = 128 * 1024;
+
+/// An earlier log counts as so many bytes: every member keeps track of each of them.
+const LOG_BYTES: u64 = SLACK_BYTES / 2;
+
+/// A job that was removed so long ago is left out of a checkpoint. If each one said again all that
+/// was removed since the last, each would be larger and later than that.
+const OLD_AFTER: Duration = Duration::from_secs(10);
+
+impl Scribe {
+    fn age(&mut self, now: Instant) {
+        if now >= self.ageing.0 + OLD_AFTER {
+            let lately = (now, self.knowledge.documents().removed());
+            self.removed.extend(std::mem::replace(&mut self.ageing, lately).1);
+            self.removed.retain(|job| self.ageing.1.contains(job));
+        }
+    }
+
+    /// Whether what was written since the last checkpoint outweighs it.
+    fn is_heavy(&self) -> bool {
+        let Author { log, .. } = &self.author;
+        let (kept, said) = self.knowledge.weight(&log.node);
+        let logs = logs_of(&log.node, self.knowledge.held()).count() as u64;
+        let earlier = logs.saturating_sub(1).saturating_mul(LOG_BYTES);
+        kept.saturating_add(earlier) > said.saturating_mul(2).saturating_add(SLACK_BYTES)
+            && self.journal.room() == Room::Enough
+            && self.can_tell()
+    }
+
+    /// Whether it can be told what of this node's records counts. A change of its own that waits
+    /// for those of others may be all that names a spec.
+    fn can_tell(&self) -> bool {
+        self.is_open() && !self.knowledge.documents().has_waiting(&self.author.log.node)
+    }
+
+    /// Whether this start's log was opened, and no checkpoint of a later one covers it.
+    fn is_open(&self) -> bool {
+        self.knowledge.held().contains_key(&self.author.log)
+    }
+
+    /// Writes a checkpoint if one is worth it.
+    pub(super) fn lighten(
+        &mut self,
+        round: &mut Round,
+        reports: &mpsc::Sender<Report>,
+    ) -> Result<(), JournalError> {
+        self.age(Instant::now());
+        if !self.is_heavy() {
+            return Ok(());
+        }
+        self.held.release(reports);
+        match self.checkpoint(round) {
+            // The disk filled up meanwhile: nothing was begun.
+            Err(JournalError::Full { .. }) => Ok(()),
+            done => done,
+        }
+    }
+
+    /// Says which jobs were found to be gone, in the commit that drops what was known of them.
+    pub(super) fn bury_unsaid(&mut self, round: &mut Round) {
+        if self.is_open() {
+            for jobs in self.knowledge.unsaid().chunks(BURIED_MAX) {
+                tracing::info!(
+                    jobs = jobs.len(),
+                    "these were removed long ago, and are so here now"
+                );
+                self.note(Record::Buried(jobs.to_vec()), round);
+            }
+        }
+    }
+
+    /// The last run of each schedule, which would be due again without its tombstone.
+    fn last_runs(&mut self) -> Result<BTreeSet<JobId>, JournalError> {
+        let (mut due, now) = (BTreeMap::new(), wall_time());
+        for log in self.knowledge.held().keys() {
+            let batches = self.journal.read(log, 0, usize::MAX)?;
+            let records = batches.iter().flat_map(|batch| batch.records.iter().flatten());
+            for record in records.filter_map(|bytes| Record::decode(bytes).ok().flatten()) {
+                if let Record::Spec(blob) = record {
+                    let last = JobSpec::from_blob(&blob).ok().and_then(|it| it.schedule?.last(now));
+                    due.extend(last.map(|last| (ContentHash::of(&blob), last)));
+                }
+            }
+        }
+        let runs = self.knowledge.documents().intents().filter_map(|(job, intent)| {
+            Some(JobId::of_run(job, *due.get(&intent.generation()?.spec)?))
+        });
+        Ok(runs.collect())
+    }
+
+    /// Writes a checkpoint. All that was written before is on the disk.
+    fn checkpoint(&mut self, round: &mut Round) -> Result<(), JournalError> {
+        let Author { key, cluster, log: current, .. } = &self.author.clone();
+        let mut covers = self.knowledge.covered(&current.node).cloned().unwrap_or_default();
+        let mut gathering = Gathering::default();
+        for (log, _) in logs_of(&current.node, self.knowledge.held()) {
+            let batches = self.journal.read(log, 0, usize::MAX)?;
+            if log != current && !self.knowledge.lacks_some_of(log) {
+                covers.add(log, batches.last().map_or(0, Batch::end));
+            }
+            for batch in batches {
+                for (number, record) in (batch.first..).zip(batch.records.into_iter().flatten()) {
+                    gathering.add(log, number, record)?;
+                }
+            }
+        }
+        // All logs are read for it, so many go at a time.
+        if gathering.tombstones() > self.tombstones.saturating_add(self.tombstones / 4) {
+            let runs = self.last_runs()?;
+            gathering
+                .forget(self.tombstones, |job| self.knowledge.is_named(job) || runs.contains(job));
+        }
+        let jobs = self.knowledge.documents().fates(&self.removed);
+        let records = gathering.finish(self.next(), covers, &jobs)?;
+        for records in batches(records) {
+            let batch = Batch::sign(key, cluster, *current, self.next(), records);
+            self.knowledge.learn(&batch, |_| false, &mut round.news);
+            orders::keep(None, batch, round);
+        }
+        self.removed = self.knowledge.documents().removed();
+        Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests;
