@@ -122,8 +122,8 @@ pub enum Event {
 pub enum Failure {
     /// The journal could not be written: what the disk holds now is not known.
     #[error(
-        "the journal cannot be written ({reason}); free some room or replace the disk, \
-             then start the agent again"
+        "the journal cannot be written ({reason}); free some space or replace the disk, then \
+         start the agent again"
     )]
     Journal {
         /// As the system said it.
@@ -170,7 +170,7 @@ pub enum OpenStreamError {
     #[error("node {} is not connected", .0.short())]
     NotConnected(NodeId),
     /// It did not take the stream.
-    #[error("node {} does not take the stream", node.short())]
+    #[error("node {} refused the stream", node.short())]
     Refused {
         /// Who.
         node: NodeId,
@@ -209,18 +209,20 @@ pub enum CopyError {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum InviteError {
     /// It would admit nobody.
-    #[error("an invitation is for at least one use")]
+    #[error("an invitation must allow at least one use")]
     NoUses,
     /// The chain of grants cannot grow.
-    #[error("this node is too far from the founder to admit others; invite from another node")]
+    #[error(
+        "this node's chain of invitations is too long to admit others; invite from another node"
+    )]
     TooDeep,
     /// This node was removed, so nobody would let its guests in.
-    #[error("this node is no member of its cluster any more")]
+    #[error("this node was removed from its cluster")]
     Removed,
     /// It cannot be written down, and so cannot be taken back.
     #[error("the invitation cannot be written to this node's log")]
     NotWritten,
     /// Gossip has ended.
-    #[error("gossip has ended")]
+    #[error("gossip has shut down")]
     Ended,
 }

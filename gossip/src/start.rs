@@ -120,7 +120,7 @@ pub enum StartError {
     #[error(transparent)]
     Journal(#[from] JournalError),
     /// Nothing to resume.
-    #[error("this node belongs to no cluster; found one, or join one with a token")]
+    #[error("this node belongs to no cluster; create one, or join one with a token")]
     NotAMember,
     /// It can be in one cluster only.
     #[error("this node belongs to cluster {}, and the token is for {}; \

@@ -33,17 +33,17 @@ const VERDICTS_MAX: usize = 64;
 /// Why a connection does not pass.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum GateError {
-    #[error("the peer's key is of a kind that no node has")]
+    #[error("the peer's key type is not supported")]
     KeyKind,
-    #[error("not let in: {0}")]
+    #[error("refused by the peer: {0}")]
     Refused(Refusal),
-    #[error("turned away: {0}")]
+    #[error("refused by this node: {0}")]
     TurnedAway(Refusal),
-    #[error("the host asked proves nothing: {0}")]
+    #[error("the remote host did not prove its membership: {0}")]
     NoMember(#[from] BadChain),
-    #[error("the host asked is an operator's key, not a node's")]
+    #[error("the remote host presented an operator key instead of a node key")]
     NotANode,
-    #[error("the host asked answered out of turn")]
+    #[error("the remote host sent an unexpected reply")]
     OutOfTurn,
     #[error("this node belongs to no cluster")]
     Homeless,
@@ -51,13 +51,13 @@ pub(crate) enum GateError {
     Removed(NodeId, NodeId),
     #[error("another agent with its key is connected already")]
     Taken,
-    #[error("too many are connected")]
+    #[error("too many connections")]
     Full,
-    #[error("admission took too long")]
+    #[error("admission timed out")]
     Slow,
-    #[error("a message of {0} bytes")]
+    #[error("a message of {0} bytes exceeds the size limit")]
     Large(usize),
-    #[error("admission broke off")]
+    #[error("the connection failed during admission")]
     Io(#[from] std::io::Error),
     #[error(transparent)]
     Codec(#[from] gossip_core::codec::CodecError),

@@ -44,7 +44,7 @@ pub enum IdentityError {
         mode: u32,
     },
     /// Cut off, overwritten or of another format.
-    #[error("{} holds no key; restore it from a backup", path.display())]
+    #[error("{} does not contain a valid key; restore it from a backup", path.display())]
     Damaged {
         /// Which file.
         path: PathBuf,

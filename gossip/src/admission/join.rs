@@ -50,7 +50,7 @@ pub enum JoinError {
         last: String,
     },
     /// Somebody answered who is no member.
-    #[error("the host at the token's address is no member of its cluster: {0}")]
+    #[error("the host at the token's address is not a member of its cluster: {0}")]
     Impostor(String),
 }
 

@@ -27,7 +27,7 @@ pub(crate) const PENDING_PER_SOURCE_MAX: usize = 64;
 
 /// Its source has too many connections at the gate already.
 #[derive(Debug, thiserror::Error)]
-#[error("more than {PENDING_PER_SOURCE_MAX} connections at once that have not proven anything")]
+#[error("more than {PENDING_PER_SOURCE_MAX} unauthenticated connections from one source")]
 pub(crate) struct Crowded;
 
 /// Counts those who stand before the gate.

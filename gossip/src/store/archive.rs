@@ -33,7 +33,7 @@ pub enum SetAsideError {
     #[error(transparent)]
     Journal(#[from] JournalError),
     /// It cannot be moved.
-    #[error("cannot put {} aside", path.display())]
+    #[error("cannot archive {}", path.display())]
     Io {
         /// What.
         path: PathBuf,

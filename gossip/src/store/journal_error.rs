@@ -64,7 +64,7 @@ pub enum JournalError {
         source: Box<redb::Error>,
     },
     /// The disk has no room. Nothing of this was written, and what was there is unharmed.
-    #[error("the disk with {} is full; free some room there", path.display())]
+    #[error("the disk with {} is full; free some space there", path.display())]
     Full {
         /// Which file.
         path: PathBuf,
@@ -72,7 +72,7 @@ pub enum JournalError {
         source: Box<JournalError>,
     },
     /// What was to be stored has no encoding.
-    #[error("cannot store this")]
+    #[error("cannot encode a journal entry")]
     Codec(#[from] CodecError),
 }
 

@@ -56,13 +56,14 @@ pub struct Place {
 pub enum BadConstraint {
     /// Neither `==` nor `!=` is in it, or nothing is on one side.
     #[error(
-        "constraints: {0:?} is none; write it like node.labels.zone==attic or node.hostname!=h3"
+        "constraints: {0:?} is not a valid constraint; write it like node.labels.zone==attic or \
+         node.hostname!=h3"
     )]
     Form(String),
     /// Nothing of a node is called so.
     #[error(
-        "constraints: nodes have no {0:?}; they have node.labels.NAME, node.hostname, node.id, \
-         node.platform.arch and node.platform.os"
+        "constraints: unknown node attribute {0:?}; use node.labels.NAME, node.hostname, node.id, \
+         node.platform.arch or node.platform.os"
     )]
     About(String),
 }

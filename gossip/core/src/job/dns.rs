@@ -49,7 +49,7 @@ pub struct HostSpec {
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum BadNames {
     /// A word that those files have no place for.
-    #[error("{field}: {word:?} is no {wanted}")]
+    #[error("{field}: {word:?} is not a valid {wanted}")]
     Word {
         /// Which field.
         field: &'static str,
@@ -59,7 +59,7 @@ pub enum BadNames {
         wanted: &'static str,
     },
     /// More than anybody has.
-    #[error("{field}: {count}, and at most {PARTS_MAX} are possible")]
+    #[error("{field}: {count} entries given; at most {PARTS_MAX} are allowed")]
     Many {
         /// Which field.
         field: &'static str,
@@ -94,13 +94,13 @@ impl NamesSpec {
             Err(BadNames::Word { field, word, wanted })
         };
         if let Some(host) = self.hosts.iter().find(|host| !is_name(&host.name)) {
-            return wrong("names.hosts", &host.name, "name of a host");
+            return wrong("names.hosts", &host.name, "host name");
         }
         if let Some(odd) = self.search.iter().find(|name| *name != "." && !is_name(name)) {
-            return wrong("names.search", odd, "name of a domain");
+            return wrong("names.search", odd, "domain name");
         }
         if let Some(odd) = self.options.iter().find(|option| !is_option(option)) {
-            return wrong("names.options", odd, "option of a resolver");
+            return wrong("names.options", odd, "resolver option");
         }
         Ok(())
     }

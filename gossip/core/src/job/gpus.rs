@@ -59,7 +59,7 @@ impl GpuSpec {
     pub(crate) fn check(&self, count: u64) -> Result<(), BadGpus> {
         let bad = |why: String| Err(BadGpus(why));
         if count > GPUS_MAX {
-            return bad(format!("{count} of them, and at most {GPUS_MAX} are possible"));
+            return bad(format!("{count} requested; at most {GPUS_MAX} are allowed"));
         }
         let wanted = match &self.which {
             Which::Any if self.vendor.is_none() => return Ok(()),
@@ -68,7 +68,7 @@ impl GpuSpec {
             Which::Named(names) => {
                 let mut seen = BTreeSet::new();
                 if let Some(name) = names.iter().find(|name| !seen.insert(*name)) {
-                    return bad(format!("{name} is there twice"));
+                    return bad(format!("{name} is listed twice"));
                 }
                 u64::try_from(names.len()).unwrap_or(u64::MAX).max(1)
             }
@@ -80,7 +80,7 @@ impl GpuSpec {
         };
         if let Some(name) = names.iter().chain(&self.vendor).find(odd) {
             let shown: String = name.chars().take(NAME_BYTES_MAX).collect();
-            return bad(format!("{shown:?} is no name of a GPU"));
+            return bad(format!("{shown:?} is not a valid GPU name"));
         }
         if count == wanted {
             return Ok(());

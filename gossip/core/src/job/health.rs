@@ -189,7 +189,7 @@ impl HealthSpec {
 
     /// [`Self::check`] for that: no image says how it is asked.
     pub fn check_as_readiness(&self) -> Result<(), BadHealth> {
-        let why = "a check of readiness needs a command or a port";
+        let why = "a readiness check needs a command or a port";
         if self.has_test() { self.check() } else { Err(BadHealth(why.to_owned())) }
     }
 
@@ -203,22 +203,24 @@ impl HealthSpec {
         let bad = |why: String| Err(BadHealth(why));
         match &self.test {
             Some(HealthTest::Command(argv)) if argv.first().is_none_or(String::is_empty) => {
-                return bad("there is no command to check with".to_owned());
+                return bad("the check has no command".to_owned());
             }
             Some(HealthTest::Shell(line)) if line.trim().is_empty() => {
-                return bad("there is no command to check with".to_owned());
+                return bad("the check has no command".to_owned());
             }
             Some(HealthTest::Command(argv)) if argv.iter().any(|word| word.contains('\0')) => {
-                return bad("it holds a NUL byte".to_owned());
+                return bad("must not contain a NUL byte".to_owned());
             }
             Some(HealthTest::Shell(line)) if line.contains('\0') => {
-                return bad("it holds a NUL byte".to_owned());
+                return bad("must not contain a NUL byte".to_owned());
             }
-            Some(HealthTest::Port { port: 0, .. }) => return bad("0 is no port".to_owned()),
+            Some(HealthTest::Port { port: 0, .. }) => {
+                return bad("the port must be 1 to 65535".to_owned());
+            }
             Some(HealthTest::Port { path: Some(path), .. })
                 if !path.starts_with('/') || !path.bytes().all(|it| it.is_ascii_graphic()) =>
             {
-                return bad("a path begins with /, and has no blanks".to_owned());
+                return bad("the path must start with / and contain no spaces".to_owned());
             }
             _ => {}
         }
@@ -228,11 +230,11 @@ impl HealthSpec {
             ("start period", self.start_period_ms, 0),
         ] {
             if let Some(time) = time.filter(|time| !(least..=TIME_MS_MAX).contains(time)) {
-                return bad(format!("an {name} of {time} ms is not {least} ms to a day"));
+                return bad(format!("the {name} of {time} ms must be {least} ms to one day"));
             }
         }
         if let Some(retries) = self.retries.filter(|it| !(1..=RETRIES_MAX).contains(it)) {
-            return bad(format!("{retries} retries are not 1 to {RETRIES_MAX}"));
+            return bad(format!("{retries} retries given; use 1 to {RETRIES_MAX}"));
         }
         Ok(())
     }

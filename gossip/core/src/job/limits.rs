@@ -139,24 +139,24 @@ impl TaskLimits {
             ("memory-high", self.memory_high == Some(0)),
         ] {
             if is_none_left {
-                return bad(field, "a limit of 0 leaves nothing to run with");
+                return bad(field, "the limit must be more than 0");
             }
         }
         if self.swap_bytes.is_some() && self.memory_bytes.is_none() {
-            return bad("swap-bytes", "it needs a limit on memory beside it");
+            return bad("swap-bytes", "requires a memory limit");
         }
         for (field, bytes) in
             [("memory-reservation", self.memory_reservation), ("memory-high", self.memory_high)]
         {
             if bytes.zip(self.memory_bytes).is_some_and(|(bytes, most)| bytes > most) {
-                return bad(field, "it is more than the limit on memory");
+                return bad(field, "must not exceed the memory limit");
             }
         }
         if let Some(weight) = self.io_weight.filter(|weight| !IO_WEIGHTS.contains(weight)) {
             return bad("io-weight", &format!("{weight} is not between 10 and 1000"));
         }
         if self.io.len() > IO_DEVICES_MAX {
-            return bad("io", &format!("{} devices, and at most 64 are possible", self.io.len()));
+            return bad("io", &format!("{} devices given; at most 64 are allowed", self.io.len()));
         }
         self.io.iter().enumerate().try_for_each(|(at, io)| self.check_io(at, io))
     }
@@ -168,14 +168,14 @@ impl TaskLimits {
             return bad(format!("{device:?} is not an absolute path"));
         }
         if self.io.iter().take(at).any(|other| other.device == *device) {
-            return bad(format!("{device} is there twice"));
+            return bad(format!("{device} is listed twice"));
         }
         let rates = [read_bps, write_bps, read_iops, write_iops];
         if rates.iter().all(|rate| rate.is_none()) {
             return bad(format!("{device} has no rate"));
         }
         if rates.into_iter().any(|rate| *rate == Some(0)) {
-            return bad(format!("a rate of 0 for {device} would let nothing through"));
+            return bad(format!("the rate for {device} must be more than 0"));
         }
         Ok(())
     }

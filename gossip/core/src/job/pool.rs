@@ -61,12 +61,15 @@ enum Kind {
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum BadPool {
     /// Of its name.
-    #[error("{0:?} cannot name a resource: up to {WORD_BYTES_MAX} of a-z, 0-9 and _")]
+    #[error(
+        "{0:?} is not a valid resource name; use up to {WORD_BYTES_MAX} characters from a-z, 0-9 \
+         and _"
+    )]
     Name(String),
     /// Of what is in it.
     #[error(
-        "{0:?} is no whole amount (4, 500g), range (31000-31999) or set (a,b: up to {SET_MAX} \
-         words of up to {WORD_BYTES_MAX} bytes)"
+        "{0:?} is not an integer amount (4, 500g), a range (31000-31999) or a set (a,b: up to \
+         {SET_MAX} items of up to {WORD_BYTES_MAX} bytes)"
     )]
     Content(String),
 }

@@ -82,13 +82,12 @@ impl Schedule {
 
     fn read(&self) -> Result<(Cron, TimeZone), String> {
         if self.cron.len() > TEXT_MAX || self.time_zone.len() > TEXT_MAX {
-            return Err("it is too long".to_owned());
+            return Err("the cron expression or time zone is too long".to_owned());
         }
         let cron = if self.vixie { parse_vixie(&self.cron) } else { parse_legacy(&self.cron) };
-        let cron = cron.map_err(|bad| format!("{:?} is no schedule: {bad}", self.cron))?;
+        let cron = cron.map_err(|bad| format!("invalid cron expression {:?}: {bad}", self.cron))?;
         let zone = TimeZoneDatabase::bundled().get(&self.time_zone);
-        let zone =
-            zone.map_err(|_unknown| format!("no time zone is called {:?}", self.time_zone))?;
+        let zone = zone.map_err(|_unknown| format!("unknown time zone {:?}", self.time_zone))?;
         Ok((cron, zone))
     }
 
@@ -98,7 +97,9 @@ impl Schedule {
             return Ok(());
         }
         self.read()?;
-        self.next(ONCE).map(|_due| ()).ok_or_else(|| format!("{:?} never comes due", self.cron))
+        self.next(ONCE)
+            .map(|_due| ())
+            .ok_or_else(|| format!("{:?} never matches a date", self.cron))
     }
 
     /// When it comes due next after `at`; never, for one that does not check.
@@ -255,9 +256,9 @@ mod tests {
     #[test]
     fn what_never_comes_due_is_refused() {
         for (cron, zone, why) in [
-            ("0 3 * *", "UTC", "no schedule"),
-            ("61 3 * * *", "UTC", "no schedule"),
-            ("hourly-ish", "UTC", "no schedule"),
+            ("0 3 * *", "UTC", "cron expression"),
+            ("61 3 * * *", "UTC", "cron expression"),
+            ("hourly-ish", "UTC", "cron expression"),
             ("0 3 31 2 *", "UTC", "never"),
             ("0 3 * * *", "Mars/Olympus", "Mars/Olympus"),
             (&"1,".repeat(200), "UTC", "long"),

@@ -18,12 +18,12 @@ pub const NAME_LENGTH_MAX: usize = 63;
 const LABEL: &str = "a-z, 0-9 and '-', not starting or ending with '-'";
 
 /// What a job's name is made of.
-const JOB: &str = "A-Z, a-z, 0-9, '_' and '-', starting with a letter or digit; no dot, which parts \
-                   a job from the number of its task, as in web.2";
+const JOB: &str = "A-Z, a-z, 0-9, '_' and '-', starting with a letter or digit; no dot, which \
+                   separates the job name from the task number, as in web.2";
 
 /// The text given cannot be a name.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[error("{given:?} cannot be a name; use 1 to {NAME_LENGTH_MAX} of {of}")]
+#[error("{given:?} is not a valid name; use 1 to {NAME_LENGTH_MAX} characters from {of}")]
 pub struct BadName {
     given: String,
     of: &'static str,

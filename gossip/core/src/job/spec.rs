@@ -376,9 +376,9 @@ impl JobSpec {
         }
         match &self.schedule {
             None => Ok(()),
-            Some(_) if self.kind == JobKind::Service => Err(BadSpec::Schedule(
-                "a service always runs; a schedule is for a batch".to_owned(),
-            )),
+            Some(_) if self.kind == JobKind::Service => {
+                Err(BadSpec::Schedule("only a batch job can have a schedule".to_owned()))
+            }
             Some(schedule) => schedule.check().map_err(BadSpec::Schedule),
         }
     }

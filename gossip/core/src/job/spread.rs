@@ -23,7 +23,7 @@ pub struct Spread {
 
 /// Why a text says nothing of how to spread.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("spread: {0:?} names no label of nodes; write it like spread=node.labels.zone")]
+#[error("spread: {0:?} is not a node label; write it like spread=node.labels.zone")]
 pub struct BadSpread(String);
 
 impl Spread {

@@ -76,7 +76,7 @@ pub enum BadToken {
     #[error("a token starts with {TOKEN_PREFIX}")]
     Prefix,
     /// Cut off or mistyped.
-    #[error("the token is damaged; was it copied whole?")]
+    #[error("the token is damaged; check that it was copied completely")]
     Damaged,
     /// Encoded by somebody else's rules.
     #[error("the token cannot be read")]
@@ -90,10 +90,10 @@ pub enum Refused {
     #[error("the token is for another cluster")]
     OtherCluster,
     /// Not signed by its issuer, or the joiner does not hold its secret.
-    #[error("the token is not genuine")]
+    #[error("the token failed verification")]
     Forged,
     /// The issuer is no member that this one knows.
-    #[error("the token was issued by a host that is no member")]
+    #[error("the token was issued by a host that is not a cluster member")]
     UnknownIssuer,
     /// Too late.
     #[error("the token has expired")]

@@ -102,7 +102,7 @@ pub struct Header {
 
 /// A frame longer than [`FRAME_BYTES_MAX`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("a frame of {0} bytes; the most is {FRAME_BYTES_MAX}")]
+#[error("a frame of {0} bytes exceeds the limit of {FRAME_BYTES_MAX}")]
 pub struct TooLong(pub usize);
 
 impl Header {
@@ -343,16 +343,16 @@ pub mod gate {
         #[error("not a member of this cluster")]
         NotAMember,
         /// The listener belongs to no cluster yet.
-        #[error("the host asked belongs to no cluster itself")]
+        #[error("the remote host has not joined a cluster")]
         NotReady,
         /// The ring vouches for another agent with the dialer's key, which may have just ended.
-        #[error("another agent with this key is thought to live")]
+        #[error("another agent with this key appears to be running")]
         Elsewhere,
         /// The invitation does not hold.
         #[error(transparent)]
         Invitation(Refused),
         /// Another version of admission.
-        #[error("the host asked speaks admission version {0} only")]
+        #[error("the remote host supports only admission version {0}")]
         Version(u32),
         /// Another agent with the dialer's key is there, and alive.
         #[error(
@@ -361,7 +361,7 @@ pub mod gate {
         )]
         Taken,
         /// The member could not record the admission.
-        #[error("the host asked could not write the admission to its disk")]
+        #[error("the remote host could not write the admission to its disk")]
         Disk,
     }
 }

@@ -151,7 +151,7 @@ pub struct Batch {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum BadBatch {
     /// Empty, too long, or hashes and records do not pair up.
-    #[error("a batch of {hashes} hashes and {records} records")]
+    #[error("invalid batch of {hashes} hashes and {records} records")]
     Shape {
         /// How many hashes.
         hashes: usize,
@@ -159,16 +159,16 @@ pub enum BadBatch {
         records: usize,
     },
     /// A number that no honest node reaches.
-    #[error("an absurd number")]
+    #[error("the batch has a number that is out of range")]
     Number,
     /// A record too large.
-    #[error("a record of {0} bytes")]
+    #[error("a record of {0} bytes exceeds the size limit")]
     Large(usize),
     /// A record that is not the one that was signed.
-    #[error("record {0} is not what was signed")]
+    #[error("record {0} does not match its signed hash")]
     Content(u64),
     /// Not signed by the log's node.
-    #[error("the signature does not hold")]
+    #[error("the signature is invalid")]
     Signature,
 }
 

@@ -15,19 +15,19 @@ pub enum BadContainer {
         path: String,
     },
     /// A C string ends there.
-    #[error("{field}: a NUL byte")]
+    #[error("{field}: must not contain a NUL byte")]
     Nul {
         /// Which field.
         field: &'static str,
     },
     /// Nothing there.
-    #[error("{field}: empty")]
+    #[error("{field}: must not be empty")]
     Empty {
         /// Which field.
         field: &'static str,
     },
     /// More than can be set up.
-    #[error("{field}: {count}, and at most {PARTS_MAX} are possible")]
+    #[error("{field}: {count} entries given; at most {PARTS_MAX} are allowed")]
     Many {
         /// Which field.
         field: &'static str,
@@ -35,7 +35,7 @@ pub enum BadContainer {
         count: usize,
     },
     /// Zero leads nowhere.
-    #[error("ports: {host}:{container} has a port 0")]
+    #[error("ports: {host}:{container} uses port 0; use 1 to 65535")]
     Port {
         /// The node's.
         host: u16,
@@ -43,13 +43,13 @@ pub enum BadContainer {
         container: u16,
     },
     /// Ports of the node lead through the bridge only.
-    #[error("ports: they need the network `bridge`")]
+    #[error("ports: publishing a port requires the network `bridge`")]
     Unreachable,
     /// Names that lead nowhere.
     #[error(transparent)]
     Names(#[from] BadNames),
     /// Not what images are called.
-    #[error("image: {name:?} is no name of an image")]
+    #[error("image: {name:?} is not a valid image name")]
     Image {
         /// The name.
         name: String,
@@ -70,7 +70,8 @@ pub enum BadContainer {
     },
     /// A volume's name is a file name.
     #[error(
-        "mounts: {name:?} is no name for a volume: 1 to 64 of A-Z a-z 0-9 . _ - and no leading dot"
+        "mounts: {name:?} is not a valid volume name; use 1 to 64 characters from A-Z a-z 0-9 . _ \
+         - and no leading dot"
     )]
     Volume {
         /// The name.

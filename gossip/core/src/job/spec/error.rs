@@ -25,13 +25,16 @@ pub enum BadSpec {
     #[error(transparent)]
     Name(#[from] BadName),
     /// Nothing to run, or too much of it.
-    #[error("a job has 1 to {GROUPS_MAX} groups, this one has {0}")]
+    #[error("a job must have 1 to {GROUPS_MAX} groups; this one has {0}")]
     Groups(usize),
     /// Two groups with one name.
-    #[error("two groups are called {0}")]
+    #[error("two groups are named {0}; group names must be unique")]
     GroupTwice(GroupName),
     /// Nothing to run, or too much beside it.
-    #[error("group {group} has {tasks} tasks, and not one with up to {most} sidecars", most = super::SIDECARS_MAX)]
+    #[error(
+        "group {group} has {tasks} tasks; it must have one main task and at most {most} sidecars",
+        most = super::SIDECARS_MAX
+    )]
     Tasks {
         /// Which group.
         group: GroupName,
@@ -47,7 +50,7 @@ pub enum BadSpec {
         why: &'static str,
     },
     /// Too many copies.
-    #[error("group {group} wants {count} copies, and at most {COUNT_MAX} are possible")]
+    #[error("group {group} requests {count} replicas; at most {COUNT_MAX} are allowed")]
     Count {
         /// Which group.
         group: GroupName,
@@ -58,16 +61,16 @@ pub enum BadSpec {
     #[error("argv: there is no command to run")]
     NoCommand,
     /// An argument or variable that no process can be given.
-    #[error("{0}: it holds a NUL byte")]
+    #[error("{0}: must not contain a NUL byte")]
     Nul(&'static str),
     /// A container that cannot be.
     #[error(transparent)]
     Container(#[from] BadContainer),
     /// No signal is called so.
-    #[error("stop_signal: {0:?} names no signal that a task can be stopped with")]
+    #[error("stop_signal: {0:?} is not a valid stop signal")]
     StopSignal(String),
     /// Not a limit, or too many.
-    #[error("ulimits: {0:?} is no limit; write it like 1024, 1024:2048 or unlimited")]
+    #[error("ulimits: {0:?} is not a valid limit; write it like 1024, 1024:2048 or unlimited")]
     Ulimit(String),
     /// A check that cannot be.
     #[error(transparent)]
@@ -79,13 +82,16 @@ pub enum BadSpec {
     #[error(transparent)]
     Gpus(#[from] BadGpus),
     /// A variable name that cannot be one.
-    #[error("env: {0:?} cannot be the name of an environment variable")]
+    #[error("env: {0:?} is not a valid environment variable name")]
     Variable(String),
     /// Files where nobody would find them.
-    #[error("directory: a process starts where its files are, which is its scratch directory")]
+    #[error(
+        "directory: cannot be set for a process with shipped files, which starts in its scratch \
+         directory"
+    )]
     Elsewhere,
     /// A user that cannot be one.
-    #[error("user: it is empty or holds a NUL byte")]
+    #[error("user: must not be empty or contain a NUL byte")]
     User,
     /// A grace beyond reason.
     #[error("stop_grace_ms: {0} ms is more than a day")]
@@ -94,93 +100,107 @@ pub enum BadSpec {
     #[error("oom_score_adj: {0} is not between -1000 and 1000")]
     OomScore(i32),
     /// A label without a name, or with one that no screen can show.
-    #[error("labels: {0:?} cannot be the name of a label")]
+    #[error("labels: {0:?} is not a valid label name")]
     Label(String),
     /// More labels than anybody reads.
-    #[error("labels: {0} of them, and at most {LABELS_MAX} are possible")]
+    #[error("labels: {0} given; at most {LABELS_MAX} are allowed")]
     Labels(usize),
     /// More places within places than there are.
-    #[error("spread: {0} labels, and at most {SPREADS_MAX} are possible")]
+    #[error("spread: {0} labels given; at most {SPREADS_MAX} are allowed")]
     Spreads(usize),
     /// More witnesses than are ever chosen.
-    #[error("witnesses: {0} of them, and at most {WITNESSES_MAX} are possible")]
+    #[error("witnesses: {0} given; at most {WITNESSES_MAX} are allowed")]
     Witnesses(usize),
     /// More constraints than any placement needs.
-    #[error("constraints: {0} of them, and at most {CONSTRAINTS_MAX} are possible")]
+    #[error("constraints: {0} given; at most {CONSTRAINTS_MAX} are allowed")]
     Constraints(usize),
     /// A service with a rule that is a batch's.
-    #[error("restart: a service is started again however it ended; a rule is for a batch")]
+    #[error("restart: a restart policy applies only to batch jobs; a service always restarts")]
     Restart,
     /// A number of copies, or an end, where each node has one.
-    #[error("global: only a service has a copy on each node, and no number of them")]
+    #[error("global: applies only to a service without a replica count")]
     Global,
     /// After itself, or too many.
-    #[error("after: a job starts after others, at most {AFTER_MAX} of them")]
+    #[error("after: a job can depend on at most {AFTER_MAX} jobs, and not on itself")]
     After,
     /// No schedule, or no job that can have one.
     #[error("schedule: {0}")]
     Schedule(String),
     /// Watched for longer than anybody waits.
-    #[error("update: {0} ms to watch a new copy is more than a day")]
+    #[error("update: the monitor period of {0} ms is more than a day")]
     Monitor(u64),
     /// More or less than anything can matter.
     #[error("priority: {0} is not in {range:?}", range = PRIORITIES)]
     Priority(u8),
     /// Copies that come and go, or more than one tender gives away.
-    #[error("gang: tasks of a batch start together, at most {CALL_SLOTS_MAX} of them")]
+    #[error("gang: applies only to a batch job with one group of at most {CALL_SLOTS_MAX} tasks")]
     Gang,
     /// A few at a time of what is all there at once.
-    #[error("max_concurrent: it is for the tasks of an array that need not start together")]
+    #[error("max_concurrent: applies only to an array job without gang scheduling")]
     Concurrent,
     /// Something that runs, in what says how much may.
-    #[error("quota: it is a namespace's, and no job has one")]
+    #[error("quota: applies to a namespace and cannot be set on a job")]
     Quota,
     /// Its own copies' network.
-    #[error("network: a copy shares that of another job's, and not its own")]
+    #[error("network: a job cannot join its own network; name another job")]
     JoinsItself,
     /// Near to itself, or to what it avoids.
-    #[error("near, avoid: they name other jobs, none in both, and at most {most}", most = super::NEIGHBOURS_MAX)]
+    #[error(
+        "near, avoid: name at most {most} other jobs; a job cannot avoid one that it is near or \
+         shares a network with",
+        most = super::NEIGHBOURS_MAX
+    )]
     Neighbours,
     /// Two copies at once of what has one place, or must be single.
     #[error(
-        "update: with start-first a copy's successor runs beside it, on another node; that cannot be \
-         where it keeps files, shares a network, is on each node, or must never run twice"
+        "update: start-first runs the old and new replica at once on different nodes; use \
+         stop-first for a job that has a volume, shares a network, is global, or has on-loss wait \
+         or never-twice"
     )]
     StartsFirst,
     /// A choice between two copies, of which there are never two.
-    #[error("heal: it says which of two copies stays, and this job never has two")]
+    #[error(
+        "heal: chooses between duplicate replicas after a partition, and this job never has \
+         duplicates"
+    )]
     Heal,
     /// A limit for what is always kept running, or one that is never reached.
-    #[error("reruns: a limit is for a batch, and at most {RERUNS_MAX}")]
+    #[error("reruns: applies only to batch jobs and must be at most {RERUNS_MAX}")]
     Reruns,
     /// Never again, and elsewhere if its node is silent.
-    #[error(
-        "reruns: a task that never runs again waits for its node, and is not replaced or restarted"
-    )]
+    #[error("reruns: a task with no reruns must use on-loss wait and cannot have a restart policy")]
     RunsOnce,
     /// Copies that have their place.
     #[error(
-        "strategy: rebalance moves copies of a service; not those that keep files, share a network, \
-         are on each node, are spread over a label, or must never run twice"
+        "strategy: rebalance applies only to services, and not to one that has a volume, shares a \
+         network, is global, is spread over a label, or must never run twice"
     )]
     Rebalance,
     /// Too often, or what cannot run elsewhere.
     #[error(
-        "reschedule: at most {RERUNS_MAX} times, and not what keeps files, shares a network, is on \
-         each node, starts together, or is never to run again"
+        "reschedule: must be at most {RERUNS_MAX}, and cannot be set on a job that has a volume, \
+         shares a network, is global, is a gang, or allows no reruns"
     )]
     Reschedules,
     /// No time at all.
-    #[error("time limit: it must be more than 0")]
+    #[error("time limit: must be more than 0")]
     TimeLimit,
     /// None of something, or too many things.
-    #[error("resources: a task asks for at least 1 of each, of at most {most}", most = crate::job::pool::ASKED_MAX)]
+    #[error(
+        "resources: a task can request at most {most} named resources, and each amount must be at \
+         least 1",
+        most = crate::job::pool::ASKED_MAX
+    )]
     Amounts,
     /// More than a claim has room for.
-    #[error("ports: a node chooses at most {most} for a task; name the others, as in 80:80", most = crate::job::pool::ITEMS_MAX)]
+    #[error(
+        "ports: a task can have at most {most} dynamic host ports; set the others explicitly, as \
+         in 80:80",
+        most = crate::job::pool::ITEMS_MAX
+    )]
     OpenPorts,
     /// More bytes than a record carries.
-    #[error("the job takes {0} bytes, and at most {SPEC_BYTES_MAX} are possible")]
+    #[error("the job spec is {0} bytes; at most {SPEC_BYTES_MAX} are allowed")]
     Large(usize),
     /// Not a spec at all.
     #[error("the job cannot be read")]

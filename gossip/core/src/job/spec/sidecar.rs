@@ -50,7 +50,7 @@ impl GroupSpec {
         };
         let mut names = BTreeSet::new();
         for task in sidecars {
-            let flaw = flaw(task, main).or((!names.insert(&task.name)).then_some("there are two"));
+            let flaw = flaw(task, main).or((!names.insert(&task.name)).then_some("duplicate name"));
             if let Some(why) = flaw {
                 return Err(BadSpec::Sidecar { name: shown(&task.name), why });
             }
@@ -61,23 +61,25 @@ impl GroupSpec {
 
 fn flaw(task: &TaskSpec, main: &TaskSpec) -> Option<&'static str> {
     Some(match &task.run {
-        _ if !is_sidecar_name(&task.name) => "its name is up to 24 of a-z, 0-9 and -, and not main",
+        _ if !is_sidecar_name(&task.name) => {
+            "its name must be up to 24 characters from a-z, 0-9 and -, and not main"
+        }
         Program::Process { .. } if main.run.has_network() => {
             "a plain process cannot be in a container's network"
         }
         Program::Container(it) if it.network != NetworkSpec::default() || !it.ports.is_empty() => {
-            "it is in the network of the first task, which publishes ports for both"
+            "a sidecar shares the main task's network; set the network and ports there"
         }
         Program::Container(it) if main.run.has_network() && !it.names.is_empty() => {
-            "names mean to it what they do to the first task"
+            "DNS and host entries can be set only on the main task"
         }
         _ if task.resources.gpus > 0 || !task.amounts.is_empty() => {
-            "GPUs and named resources are the first task's"
+            "only the main task can request GPUs and named resources"
         }
         _ if task.health.is_some() || task.readiness.is_some() => {
-            "only the first task has a check; that one reaches it at localhost"
+            "only the main task can have a check, which can reach the sidecar at localhost"
         }
-        _ if task.restart.is_some() => "it is started again whenever it ends",
+        _ if task.restart.is_some() => "a sidecar always restarts; remove its restart policy",
         _ => return None,
     })
 }
@@ -109,7 +111,7 @@ mod tests {
             (None, "log", Some(Bridge), Ok(Some(Host))),
             (None, "log", None, Ok(None)),
             (Some(Bridge), "log", None, Err("a plain process")),
-            (Some(Bridge), "log", Some(Host), Err("network of the first")),
+            (Some(Bridge), "log", Some(Host), Err("network")),
             (None, "main", None, Err("its name")),
             (None, "../x", None, Err("its name")),
         ] {

@@ -160,8 +160,8 @@ fn fields_of_a_newer_version_are_kept() {
 fn what_cannot_run_is_refused_with_a_reason() {
     type Breakage = fn(&mut JobSpec);
     let broken: [(&str, Breakage); 14] = [
-        ("format 21", |s| s.version = SPEC_VERSION + 1),
-        ("cannot be a name", |s| s.name = "Web!".into()),
+        ("format", |s| s.version = SPEC_VERSION + 1),
+        ("Web!", |s| s.name = "Web!".into()),
         ("0 to", |s| s.groups.clear()),
         ("two groups", |s| s.groups.push(s.groups[0].clone())),
         ("at most", |s| s.groups[0].count = COUNT_MAX + 1),
@@ -179,7 +179,7 @@ fn what_cannot_run_is_refused_with_a_reason() {
             s.groups[0].tasks[0].run = Program::Container(Box::new(spec));
         }),
         ("0 is not in 1..=100", |s| s.priority = 0),
-        ("start together", |s| (s.kind, s.gang) = (JobKind::Service, true)),
+        ("gang:", |s| (s.kind, s.gang) = (JobKind::Service, true)),
         ("more than a day", |s| s.groups[0].tasks[0].stop_grace_ms = u64::MAX),
     ];
     for (word, breakage) in broken {
