@@ -42,6 +42,22 @@ fn an_older_spec_is_read_and_keeps_its_bytes() {
     assert_eq!(read.to_blob().expect("encodes").1, bytes, "its hash names it");
 }
 
+/// One spec per line for formats 1 to 20, taken from the journal of a format 20 agent.
+/// Never regenerate these: a call for bids re-encodes the spec, and bidders check its hash.
+const STORED_FORMATS: &str = include_str!("stored_formats.hex");
+
+#[test]
+fn stored_specs_of_every_released_format_reencode_to_the_same_bytes() {
+    assert_eq!(STORED_FORMATS.lines().count(), 20);
+    for (version, line) in (1_u32..).zip(STORED_FORMATS.lines()) {
+        let bytes = data_encoding::HEXLOWER.decode(line.as_bytes()).expect("hex");
+        let read = JobSpec::from_blob(&bytes).expect("decodes");
+        assert_eq!(read.version, version);
+        assert!(read.unknown.is_empty(), "format {version}: {:?}", read.unknown);
+        assert_eq!(read.to_blob().expect("encodes").1, bytes, "format {version}");
+    }
+}
+
 #[test]
 fn a_process_brings_files_to_where_it_starts_and_nowhere_else() {
     let mut spec = spec();
