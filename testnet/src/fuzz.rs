@@ -7,11 +7,13 @@
 //! ```
 //!
 //! The hunt runs in processes of its own, since what it looks for may end them: [`hunt`].
+//! `parsers` adds targets for job fields and host network configuration.
 
 mod breed;
 pub mod hunt;
 mod mind;
 mod odd;
+mod parsers;
 
 use std::mem::discriminant;
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -48,6 +50,16 @@ pub enum Kind {
     Frame,
     /// Whoever acts upon it: the bytes are the seed of an odd word.
     Core,
+    /// A path inside a container.
+    Path,
+    /// An image's platform.
+    Platform,
+    /// A cron expression.
+    Cron,
+    /// An iptables match extension.
+    Xtables,
+    /// A dnsmasq configuration.
+    Dnsmasq,
 }
 
 /// Something to be read.
@@ -78,7 +90,17 @@ impl Input {
 
     fn of_line(line: &str) -> Option<Self> {
         let (kind, digits) = line.split_once(' ')?;
-        let kinds = [Kind::Change, Kind::Record, Kind::Frame, Kind::Core];
+        let kinds = [
+            Kind::Change,
+            Kind::Record,
+            Kind::Frame,
+            Kind::Core,
+            Kind::Path,
+            Kind::Platform,
+            Kind::Cron,
+            Kind::Xtables,
+            Kind::Dnsmasq,
+        ];
         let kind = kinds.into_iter().find(|it| it.name() == kind)?;
         let pairs = (0..digits.len()).step_by(2).map(|at| digits.get(at..at + 2));
         let bytes = pairs.map(|pair| u8::from_str_radix(pair?, 16).ok()).collect::<Option<_>>()?;
@@ -93,6 +115,11 @@ impl Kind {
             Self::Record => "record",
             Self::Frame => "frame",
             Self::Core => "core",
+            Self::Path => "path",
+            Self::Platform => "platform",
+            Self::Cron => "cron",
+            Self::Xtables => "xtables",
+            Self::Dnsmasq => "dnsmasq",
         }
     }
 }
@@ -119,6 +146,11 @@ pub fn attempt(input: &Input) -> Result<Fate, String> {
         Kind::Record => record(bytes),
         Kind::Frame => frame(bytes),
         Kind::Core => core(bytes),
+        Kind::Path => parsers::path(&String::from_utf8_lossy(bytes)),
+        Kind::Platform => parsers::platform(&String::from_utf8_lossy(bytes)),
+        Kind::Cron => parsers::cron(&String::from_utf8_lossy(bytes)),
+        Kind::Xtables => parsers::xtables(bytes),
+        Kind::Dnsmasq => parsers::dnsmasq(&String::from_utf8_lossy(bytes)),
     };
     catch_unwind(AssertUnwindSafe(read)).unwrap_or_else(|_panic| Err("it panics".to_owned()))
 }

@@ -18,7 +18,7 @@ use std::time::{Duration, Instant};
 use serde::{Deserialize, Serialize};
 
 use super::breed::{breed, honest};
-use super::{Fate, attempt, corpus};
+use super::{Fate, attempt, corpus, parsers};
 use crate::sim::dice::Seeded;
 
 /// No input may take longer.
@@ -60,15 +60,17 @@ pub fn hunt(seed: u64, time: Duration, note: &Path) -> io::Result<Bag> {
     }));
     let note = File::create(note)?;
     let (dice, end) = (&mut Seeded::new(seed), Instant::now() + time);
-    let mut known = [corpus(), honest()].concat();
+    // The parsers accept many mutations, which would crowd peer messages out of a shared pool.
+    let mut pools = [[corpus(), honest()].concat(), parsers::seeds()];
     let (mut bag, mut places) = (Bag::default(), BTreeSet::new());
-    for input in &known {
+    for input in pools.iter().flatten() {
         if attempt(input) == Ok(Fate::Held) {
             places.insert(place());
         }
     }
     while bag.found.is_empty() && Instant::now() < end {
-        let Some(input) = breed(dice, &known) else { break };
+        let known = &mut pools[usize::from(dice.chance(500))];
+        let Some(input) = breed(dice, known) else { break };
         bag.tried += 1;
         let line = format!("{} {}\n", bag.tried, input.to_line());
         note.write_all_at(line.as_bytes(), 0)?;
