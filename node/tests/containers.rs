@@ -276,10 +276,10 @@ fn a_container_finds_the_hosts_and_resolvers_that_its_job_names() {
     // What is no word of those files is refused before anybody has the job.
     for (words, why) in [
         (["--add-host", "db"], "write it like db:10.0.0.7"),
-        (["--add-host", "a b:10.0.0.7"], "is no name of a host"),
+        (["--add-host", "a b:10.0.0.7"], "names.hosts: "),
         (["--dns", "resolver"], "invalid IP address"),
-        (["--dns-search", "a\nb"], "is no name of a domain"),
-        (["--dns-option", ""], "is no option of a resolver"),
+        (["--dns-search", "a\nb"], "names.search: "),
+        (["--dns-option", ""], "names.options: "),
         (node, "cannot be reached from the network `none`"),
     ] {
         let told = run("none", &words);

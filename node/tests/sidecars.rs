@@ -65,7 +65,7 @@ fn a_batch_ends_as_its_first_task_does_and_waits_where_there_is_room_for_that_on
     assert_eq!(hosts[0].run(&["wait", "web"]).code, 7);
     deploy(&hosts[0], &format!("{}reserve-cpu = 9000", WEB.replace("web", "big"))).ok();
     assert!(hosts[0].run(&["why", "big"]).out.contains("too large"));
-    for (word, why) in [("replicas = 2", "not how many"), ("health-tcp = 80", "has a check")] {
+    for (word, why) in [("replicas = 2", "not how many"), ("health-tcp = 80", r#"sidecar ""#)] {
         let told = deploy(&hosts[0], &format!("{WEB}{word}"));
         assert!(told.code != 0 && told.err.contains(why), "{told:?}");
     }

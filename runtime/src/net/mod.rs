@@ -65,11 +65,11 @@ pub use facts::{NetworkFacts, NoBridge};
 pub use files::{
     RESOLV_CONF, UPSTREAM_RESOLV_CONF, chosen, host_network_hosts, hosts, resolv_conf, with_hosts,
 };
-pub use firewall::{InputRules, PortAccess};
+pub use firewall::{InputRules, PortAccess, xtables_matches};
 pub use forwarding::GUARD_TABLE;
 pub(crate) use loopback::raise_loopback;
 pub use plan::{BadTag, PlanError};
 pub use publish::{Ports, PublishError};
-pub use resolvers::{bridge_resolv_conf, resolver_warning};
+pub use resolvers::{bridge_resolv_conf, dnsmasq_servers, resolver_warning};
 pub(crate) use watch::RuleWatch;
 pub use wire::WireError;

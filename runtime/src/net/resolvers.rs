@@ -45,14 +45,16 @@ fn upstream(host: &str) -> Option<String> {
         files.push(DNSMASQ_CONF.into());
         files.sort();
         let configs = files.iter().take(DNSMASQ_FILES_MAX).map(read);
-        let servers: String = configs.map(|config| dnsmasq_servers(&config)).collect();
+        let servers: String =
+            configs.map(|config| dnsmasq_servers(&config, |path| read(Path::new(path)))).collect();
         (!servers.is_empty()).then(|| format!("{host}\n{servers}"))
     })
 }
 
 /// The upstream servers of a dnsmasq configuration, as resolv.conf lines. Servers for one
 /// domain or on another port are left out, because resolv.conf cannot express them.
-fn dnsmasq_servers(config: &str) -> String {
+/// `read_file` returns the contents of a file named by `resolv-file`.
+pub fn dnsmasq_servers(config: &str, read_file: impl Fn(&str) -> String) -> String {
     let lines = config.lines().filter_map(|line| {
         let (key, value) = line.split_once('=')?;
         let value = value.split_whitespace().next()?;
@@ -61,7 +63,7 @@ fn dnsmasq_servers(config: &str) -> String {
                 let address: IpAddr = value.strip_suffix("#53").unwrap_or(value).parse().ok()?;
                 Some(format!("nameserver {address}\n"))
             }
-            "resolv-file" => Some(read(value) + "\n"),
+            "resolv-file" => Some(read_file(value) + "\n"),
             _ => None,
         }
     });
@@ -85,6 +87,9 @@ mod tests {
     fn only_general_dnsmasq_servers_on_port_53_are_used() {
         let config = "#server=192.0.2.1\nserver=/corp/192.0.2.2\nserver=192.0.2.3#5353\nserver=\n\
                       server = 192.0.2.4 # office\nserver=2001:db8::1#53\nno-resolv\n";
-        assert_eq!(dnsmasq_servers(config), "nameserver 192.0.2.4\nnameserver 2001:db8::1\n");
+        assert_eq!(
+            dnsmasq_servers(config, |_| String::new()),
+            "nameserver 192.0.2.4\nnameserver 2001:db8::1\n"
+        );
     }
 }

@@ -73,7 +73,7 @@ pub(crate) struct Fuzz {
 
 #[derive(Clone, Copy, Debug, clap::ValueEnum)]
 pub(crate) enum Reader {
-    /// Documents, logs and streams between members
+    /// Documents, logs and streams between members; parsers of job fields and network settings
     State,
 }
 

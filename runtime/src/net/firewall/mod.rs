@@ -26,6 +26,7 @@ use netlink_sys::protocols::NETLINK_NETFILTER;
 pub use self::input::{InputRules, PortAccess};
 use self::ruleset::{BaseChain, OWN_PREFIX};
 use self::trace::{Packet, Path, dropped};
+pub use self::xtables::xtables_matches;
 use super::expression::{Must, Rule};
 use super::nft::{self, Batch};
 use super::plan::{Family, Names};

@@ -4,6 +4,7 @@
 //! `linux/netfilter/xt_{conntrack,addrtype,tcpudp,multiport}.h`.
 
 use super::trace::{EPHEMERAL_PORT, Packet, Path, STATE_NEW, TCP_SYN};
+use crate::net::plan::Family;
 
 const CONNTRACK_STATE: u16 = 1;
 /// Set when the rule was written with `-m state`.
@@ -52,12 +53,16 @@ pub(super) fn matches(name: &str, info: &[u8], packet: &Packet<'_>) -> Option<bo
     }
 }
 
+/// Whether the extension matches a new inbound connection to `port`. The fuzzer's entry point.
+pub fn xtables_matches(name: &str, info: &[u8], port: u16) -> Option<bool> {
+    matches(name, info, &Packet { port, ..Packet::forwarded(Family::V4, Path::Input) })
+}
+
 #[cfg(test)]
 mod tests {
     use sha2::{Digest as _, Sha256};
 
     use super::*;
-    use crate::net::plan::Family;
 
     #[test]
     fn a_truncated_structure_gives_the_same_answer_or_none() {
