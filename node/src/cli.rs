@@ -7,90 +7,41 @@
 //!
 //! Must never: decide anything that the agent decides. It asks and shows.
 
-mod advice;
-mod backup;
 mod bundle;
-pub(crate) mod client;
+mod cluster;
 mod command;
-mod conflicts;
-mod container;
-mod cp;
-mod daemon;
-mod deploy;
-mod dispatch;
 mod docker;
-mod doctor;
-pub(crate) mod door;
-mod down;
 pub(crate) mod errors;
-mod events;
-mod exec;
 mod flags;
-mod follow;
-mod gpus;
-mod health;
 mod help;
-mod id_file;
+mod host;
 mod image;
-mod inside;
-mod inspect;
 mod interrupt;
-mod invite;
 mod job;
-mod job_name;
-mod lines;
-mod listed;
-mod log_options;
-mod login;
-mod logs;
 mod manual;
-mod mounts;
-mod names;
-mod node;
 mod output;
-mod paths;
-mod plan;
-mod progress;
-mod ps;
-mod quota;
-mod resources;
-mod restart;
-mod run;
-mod security;
-mod service;
-mod settings;
-mod ship;
-mod start;
-mod status;
-mod stop;
-mod table;
-mod tasks;
-mod terminal;
-mod times;
-mod token;
-mod typing;
-mod up;
-mod update;
+mod task;
 pub(crate) mod usage;
 mod version;
-mod wait;
-mod waiting;
-mod why;
 
 use std::path::PathBuf;
 use std::process::ExitCode;
 
 use clap::error::ErrorKind;
 use clap::{Args, CommandFactory, FromArgMatches, Parser};
+use starling_api::types::Complaint;
 
-use crate::api::types::Complaint;
-use crate::cli::client::Client;
+use self::cluster::{events, invite, login, node, quota, status, token};
+use self::host::paths::{Places, Surroundings};
+use self::host::{backup, doctor, down, plan, service, up};
+use self::job::{conflicts, deploy, dispatch, inspect, ps, run, start, stop, update, wait, why};
+use self::task::{cp, exec, logs, tasks};
 use crate::cli::command::Command;
-use crate::cli::door::Door;
 use crate::cli::errors::Failed;
 use crate::cli::image::ImageCommand;
 use crate::cli::output::{Format, Output};
-use crate::cli::paths::{Places, Surroundings};
+use crate::client::Client;
+use crate::client::door::Door;
 
 /// Turns a handful of machines into one computer: any peer takes a job, peers bid, the best one runs it
 #[derive(Debug, Parser)]

@@ -7,6 +7,12 @@
 //!
 //! Nothing here retries: a caller that may ask twice knows that it may.
 
+pub(crate) mod door;
+pub(crate) mod jobs;
+pub(crate) mod lines;
+mod login;
+pub(crate) mod remote;
+
 use std::io;
 use std::time::Duration;
 
@@ -22,14 +28,14 @@ use hyper::{Method, Request, Response, StatusCode, header};
 use hyper_util::rt::TokioIo;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
+use starling_api::session::PROTOCOL;
+use starling_api::types::{Complaint, Failure};
 use tokio::time::timeout;
 use tokio_util::task::AbortOnDropHandle;
 
-use crate::api::types::{Complaint, Failure};
-use crate::cli::door::Door;
+use self::door::Door;
+use self::lines::Lines;
 use crate::cli::errors::Failed;
-use crate::cli::lines::Lines;
-use crate::session::PROTOCOL;
 
 /// How long an agent may think about an ordinary request: far beyond the two seconds that
 /// it waits for another member's disk, and the time that all members take to be asked.
@@ -377,23 +383,10 @@ fn broken(error: impl std::fmt::Display) -> Failed {
         .into()
 }
 
-/// A job, task or id as one segment of a path.
-pub(crate) fn segment(reference: &str) -> String {
-    let mut encoded = String::with_capacity(reference.len());
-    for byte in reference.bytes() {
-        match byte {
-            b'a'..=b'z' | b'A'..=b'Z' | b'0'..=b'9' | b'-' | b'.' | b'_' | b'~' => {
-                encoded.push(char::from(byte));
-            }
-            _ => encoded.push_str(&format!("%{byte:02X}")),
-        }
-    }
-    // A segment of dots alone would be resolved as a path, not asked for.
-    if encoded.bytes().all(|byte| byte == b'.') { encoded.replace('.', "%2E") } else { encoded }
-}
-
 #[cfg(test)]
 mod tests {
+    use starling_api::text::segment;
+
     use super::*;
 
     #[test]

@@ -17,14 +17,14 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
 
 use gossip_core::resources::{Resources, show_bytes, show_cpu};
+use starling_api::types::Complaint;
 use starling_core::view::JobState;
 
-use crate::api::types::Complaint;
+use self::stage::Stage;
+use self::watch::Narrator;
 use crate::cli::errors::Failed;
-use stage::Stage;
-use watch::Narrator;
 
-pub(crate) use pi::slice as pi_slice;
+pub(crate) use self::pi::slice as pi_slice;
 
 /// Copies of the service.
 const COPIES: u32 = 3;

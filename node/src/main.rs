@@ -7,13 +7,9 @@
 //! Nothing here may allocate a thread, read configuration or print: that is
 //! for whoever is dispatched to.
 
-mod agent;
-mod api;
 mod cli;
+mod client;
 mod demo;
-mod remote;
-mod session;
-mod systemd;
 
 use std::path::Path;
 use std::process::ExitCode;

@@ -1,37 +1,27 @@
 //! The agent: one process that wires what is known, decided and done.
 //!
-//!     gossip ──events──▶ ┌──────┐ ──effects──▶ gossip, runtime
-//!     runtime ─events──▶ │ Core │
-//!     doors ───asks────▶ └──────┘ ──replies──▶ doors
+//! ```text
+//! gossip ──events──▶ ┌──────┐ ──effects──▶ gossip, runtime
+//! runtime ─events──▶ │ Core │
+//! doors ───asks────▶ └──────┘ ──replies──▶ doors
+//! ```
 //!
 //! One loop waits, one function changes (`steps`). The agent is no parent of
 //! any task, so it may be killed and started again at any time; what it must
 //! know then lies in the journal and in the runtime's directory.
 
-mod calls;
 mod clock;
-pub(crate) mod fetch;
-mod flaws;
-mod handle;
-mod health;
-mod host;
-pub(crate) mod images;
-pub(crate) mod inside;
-mod machine;
-mod naming;
-mod remains;
+pub(crate) mod flaws;
+pub mod handle;
+pub(crate) mod host;
 mod reports;
-mod request;
 mod settling;
 mod signals;
-pub(crate) mod sources;
 mod steps;
-mod storage;
 mod unsent;
-pub(crate) mod words;
 
 use std::collections::BTreeMap;
-use std::net::{SocketAddr, UdpSocket};
+use std::net::{Ipv6Addr, SocketAddr, UdpSocket};
 use std::os::fd::OwnedFd;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
@@ -42,60 +32,58 @@ use gossip_core::fact::{NodeCard, Update};
 use gossip_core::invite::Token;
 use gossip_core::moment::WallTime;
 use gossip_core::resources::Resources;
+use starling_api::types::{Complaint, Failure};
 use starling_core::bidder::Lacks;
 use starling_core::core::Identity;
 use tokio::task::JoinError;
 use tokio_util::sync::CancellationToken;
 
-pub(crate) use flaws::Flaw;
-pub(crate) use handle::{Doors, Gone, How, wall_now};
-pub(crate) use naming::task_name;
-pub(crate) use request::{Here, preview, vet};
-pub(crate) use storage::image_volumes;
+use self::handle::wall_now;
+use crate::images;
+use crate::service::Service;
+use crate::tasks::request::Here;
+use crate::tasks::{calls, naming};
 
 /// An empty file in a data directory that came from a backup, until the others have taken its agent in.
-pub(crate) const RESTORED: &str = "restored";
-
-use crate::api::types::{Complaint, Failure};
-use crate::{api, remote};
+pub const RESTORED: &str = "restored";
 
 /// Everything that a start is told.
 #[derive(Debug)]
-pub(crate) struct Options {
+pub struct Options {
     /// Where identity, journal and tasks live.
-    pub(crate) data: PathBuf,
+    pub data: PathBuf,
     /// The local door.
-    pub(crate) socket: PathBuf,
+    pub socket: PathBuf,
     /// What people call this host.
-    pub(crate) name: String,
+    pub name: String,
     /// Where members reach it.
-    pub(crate) listen: Vec<SocketAddr>,
+    pub listen: Vec<SocketAddr>,
     /// Where operators reach it from afar.
-    pub(crate) operator_listen: Option<SocketAddr>,
+    pub operator_listen: Option<SocketAddr>,
     /// Thousandths of a core to offer; all of them if not said.
-    pub(crate) capacity_cpu_milli: Option<u64>,
+    pub capacity_cpu_milli: Option<u64>,
     /// Bytes of memory to offer; most of it if not said.
-    pub(crate) capacity_memory: Option<u64>,
+    pub capacity_memory: Option<u64>,
     /// Take jobs that could take this host over.
-    pub(crate) trust_jobs: bool,
+    pub trust_jobs: bool,
     /// Look for members on this network by multicast DNS.
-    pub(crate) mdns: bool,
+    pub mdns: bool,
     /// Bytes a second to be sent of images; without a budget if not said.
-    pub(crate) image_rate: Option<u64>,
+    pub image_rate: Option<u64>,
     /// Where its GPUs are described.
-    pub(crate) cdi: Vec<PathBuf>,
+    pub cdi: Vec<PathBuf>,
     /// Found, join or resume.
-    pub(crate) purpose: Purpose,
+    pub purpose: Purpose,
     /// Become another host first, with a key of its own: this one was removed.
-    pub(crate) anew: bool,
+    pub anew: bool,
     /// Told once when the doors are open, or why they never will be.
-    pub(crate) ready: Option<OwnedFd>,
+    pub ready: Option<OwnedFd>,
 }
 
 impl Options {
     /// Where operators are awaited: beside the members, one port further, unless said otherwise.
     fn operator_address(&self) -> SocketAddr {
-        self.operator_listen.unwrap_or_else(|| remote::server::default_address(&self.listen))
+        self.operator_listen.unwrap_or_else(|| crate::event_loop::default_address(&self.listen))
     }
 
     /// Waits until the last start of this process has left its ports.
@@ -137,7 +125,7 @@ fn operator_addresses(operators: &quinn::Endpoint, members: &[String]) -> Vec<St
 
 /// What a start is for.
 #[derive(Debug)]
-pub(crate) enum Purpose {
+pub enum Purpose {
     /// This host is a member already.
     Resume,
     /// Found a cluster, unless this host is a member already.
@@ -147,13 +135,13 @@ pub(crate) enum Purpose {
 }
 
 /// Runs the agent until it is told to go down.
-pub(crate) async fn run(mut options: Options) -> Result<(), Complaint> {
+pub async fn run(mut options: Options, frontend: Frontend) -> Result<(), Complaint> {
     let mut terminate = signals::signals()?;
     let mut ready = options.ready.take().map(Ready);
     loop {
         // Whoever joined has arrived once it knows somebody else.
         let company = if matches!(options.purpose, Purpose::Join(_)) { 2 } else { 1 };
-        let running = match start(&options).await {
+        let running = match start(&options, frontend).await {
             Ok(running) => running,
             Err(complaint) => {
                 let failure = Failure { error: complaint.clone() };
@@ -192,11 +180,11 @@ impl Ready {
     }
 }
 
-async fn start(options: &Options) -> Result<steps::Running, Complaint> {
+async fn start(options: &Options, frontend: Frontend) -> Result<steps::Running, Complaint> {
     let path = options.socket.clone();
-    let socket = api::serve::bind(&path)?;
+    let socket = (frontend.bind_local)(&path)?;
     let own = std::fs::metadata(&path).map(|found| found.ino()).ok();
-    let started = start_behind(socket, options).await;
+    let started = start_behind(socket, options, frontend).await;
     if started.is_err() && std::fs::metadata(&path).map(|found| found.ino()).ok() == own {
         // A door that never opened is not left for others to knock at.
         let _ = std::fs::remove_file(&path);
@@ -207,6 +195,7 @@ async fn start(options: &Options) -> Result<steps::Running, Complaint> {
 async fn start_behind(
     socket: tokio::net::UnixListener,
     options: &Options,
+    frontend: Frontend,
 ) -> Result<steps::Running, Complaint> {
     let purpose = match &options.purpose {
         Purpose::Resume => gossip::Purpose::Resume,
@@ -238,7 +227,7 @@ async fn start_behind(
         mdns: options.mdns,
     };
     let node = key.id();
-    let operators = remote::server::bind(options.operator_address(), &key)?;
+    let operators = (frontend.bind_operators)(options.operator_address(), &key)?;
     let gossip = gossip::start(config, key, purpose).await.map_err(|e| complain(&e))?;
     let (known, over) = known_tasks(&gossip, node);
     let (runtime, over) = open_runtime(&options.data, over).await?;
@@ -315,7 +304,7 @@ async fn start_behind(
     };
     let stop = CancellationToken::new();
     let socket_path = options.socket.clone();
-    let listeners = steps::Listeners { socket, socket_path, operators };
+    let listeners = steps::Listeners { socket, socket_path, operators, frontend };
     Ok(steps::Running::new(parts, facts, listeners, stop))
 }
 
@@ -396,7 +385,7 @@ fn complain(error: &StartError) -> Complaint {
 }
 
 /// An error and its causes, in one line.
-pub(crate) fn chain(error: &dyn std::error::Error) -> String {
+pub fn chain(error: &dyn std::error::Error) -> String {
     let mut text = error.to_string();
     let mut source = error.source();
     while let Some(cause) = source {
@@ -410,7 +399,7 @@ pub(crate) fn chain(error: &dyn std::error::Error) -> String {
 }
 
 /// Milliseconds of this process's monotonic clock.
-fn moment(origin: Instant) -> gossip_core::moment::Moment {
+pub(crate) fn moment(origin: Instant) -> gossip_core::moment::Moment {
     gossip_core::moment::Moment(u64::try_from(origin.elapsed().as_millis()).unwrap_or(u64::MAX))
 }
 
@@ -418,4 +407,29 @@ fn moment(origin: Instant) -> gossip_core::moment::Moment {
 fn wall(now: std::time::SystemTime) -> WallTime {
     let since = now.duration_since(std::time::UNIX_EPOCH).unwrap_or_default();
     WallTime(u64::try_from(since.as_millis()).unwrap_or(u64::MAX))
+}
+
+/// The operators' address if none is configured: one port above the members' first address.
+/// It is dual-stack if members listen on the wildcard of both IP versions.
+pub(crate) fn default_address(members: &[SocketAddr]) -> SocketAddr {
+    let Some(first) = members.first() else {
+        return (Ipv6Addr::UNSPECIFIED, starling_api::types::PORT).into();
+    };
+    let port = if first.port() == 0 { 0 } else { first.port().saturating_add(1) };
+    if first.ip().is_unspecified() && members.iter().any(|it| it.ip() == Ipv6Addr::UNSPECIFIED) {
+        return (Ipv6Addr::UNSPECIFIED, port).into();
+    }
+    SocketAddr::new(first.ip(), port)
+}
+
+/// The listeners that the binary puts in front of the agent.
+///
+/// The agent binds them before it joins a cluster, so a busy port does not use up an invitation.
+#[derive(Clone, Copy, Debug)]
+pub struct Frontend {
+    pub bind_local: fn(&Path) -> Result<tokio::net::UnixListener, Complaint>,
+    pub bind_operators:
+        fn(SocketAddr, &gossip_core::sign::Key) -> Result<quinn::Endpoint, Complaint>,
+    /// Starts serving both listeners, and returns at once.
+    pub start: fn(&Service, tokio::net::UnixListener, quinn::Endpoint),
 }

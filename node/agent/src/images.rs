@@ -12,12 +12,18 @@
 //!
 //! Must never: trust who sends. All that is kept has the digest that the job named.
 
+pub(crate) mod chunks;
 mod documents;
+pub(crate) mod download;
 mod fetch;
+pub(crate) mod fetching;
 mod layer;
+pub mod manage;
 mod meter;
 mod pipe;
+pub mod sources;
 mod stock;
+pub(crate) mod stretches;
 mod trust;
 mod upkeep;
 
@@ -32,14 +38,15 @@ use gossip_core::id::{ContentHash, NodeId};
 use runtime::image::{Digest, Held, ImageError, Images, Reference};
 use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore};
 
-use super::sources::Pulls;
-use super::{Doors, chain};
-pub(crate) use documents::{DOCUMENTS_BYTES_MAX, verified};
-pub(crate) use meter::{Giver, Meter, Meters, Reading, WeakMeter};
-pub(crate) use pipe::{Inlet, Outlet, pipe};
-pub(super) use stock::{offered_disk, tell as tell_stock};
-pub(super) use upkeep::keep;
-pub(crate) use upkeep::{Need, hold, needed};
+use self::sources::Pulls;
+use crate::event_loop::chain;
+use crate::service::Service;
+
+pub(crate) use self::documents::{DOCUMENTS_BYTES_MAX, verified};
+pub(crate) use self::meter::{Giver, Meter, Meters, Reading, WeakMeter};
+pub(crate) use self::pipe::{Inlet, Outlet, pipe};
+pub(crate) use self::stock::{offered_disk, tell as tell_stock};
+pub(crate) use self::upkeep::{Need, hold, keep, needed};
 
 /// Archives that are read, written, pulled or pushed at a time for users: each takes a thread,
 /// and a disk is no faster for more of them.
@@ -128,7 +135,7 @@ struct Inner {
 }
 
 impl Supply {
-    pub(super) fn new() -> Self {
+    pub(crate) fn new() -> Self {
         let transfers = Arc::new(Semaphore::new(TRANSFERS_MAX));
         let (underway, pulls, meters, changed, liars) = Default::default();
         Self(Arc::new(Inner { underway, transfers, pulls, meters, changed, liars }))
@@ -152,7 +159,7 @@ impl Supply {
     }
 
     /// Pulls from registries.
-    pub(super) fn pulls(&self) -> &Pulls {
+    pub(crate) fn pulls(&self) -> &Pulls {
         &self.0.pulls
     }
 
@@ -168,11 +175,11 @@ impl Supply {
 
     /// Takes an image in hand that is here, or is here when this returns. Dropped before, it
     /// is called off unless others wait for it too.
-    pub(crate) async fn bring(&self, doors: &Doors, wanted: &Wanted) -> Result<Held, Missing> {
+    pub(crate) async fn bring(&self, service: &Service, wanted: &Wanted) -> Result<Held, Missing> {
         let mut gone = Missing::default();
         for _ in 0..HOLD_TRIES {
             // In memory alone: a start from an image that is here waits for no thread.
-            let is_damaged = match doors.runtime.images().hold(&wanted.id) {
+            let is_damaged = match service.runtime.images().hold(&wanted.id) {
                 Ok(held) => return Ok(held),
                 Err(error @ (ImageError::Unknown { .. } | ImageError::Damaged { .. })) => {
                     let is_damaged = matches!(error, ImageError::Damaged { .. });
@@ -181,24 +188,24 @@ impl Supply {
                 }
                 Err(error) => return Err((&error).into()),
             };
-            let fetched = self.fetched(doors, wanted).await;
+            let fetched = self.fetched(service, wanted).await;
             // Why it is not enough that it is here.
             fetched.map_err(|missing| if is_damaged { missing.behind(&gone) } else { missing })?;
         }
         Err(gone)
     }
 
-    async fn fetched(&self, doors: &Doors, wanted: &Wanted) -> Result<(), Missing> {
+    async fn fetched(&self, service: &Service, wanted: &Wanted) -> Result<(), Missing> {
         let fetching = {
             let mut underway = self.0.underway.lock().unwrap_or_else(PoisonError::into_inner);
             underway.retain(|_, fetching| fetching.upgrade().is_some());
             match underway.get(&wanted.id).and_then(WeakShared::upgrade) {
                 Some(fetching) => fetching,
                 None => {
-                    let (doors, wanted) = (doors.clone(), wanted.clone());
+                    let (service, wanted) = (service.clone(), wanted.clone());
                     let id = wanted.id;
                     let fetch: Fetching =
-                        async move { fetch::fetch(&doors, &wanted).await }.boxed();
+                        async move { fetch::fetch(&service, &wanted).await }.boxed();
                     let fetching = fetch.shared();
                     underway.extend(fetching.downgrade().map(|weak| (id, weak)));
                     fetching
@@ -211,21 +218,21 @@ impl Supply {
 
 /// Changes the store.
 pub(crate) async fn change_store<T: Send + 'static>(
-    doors: &Doors,
+    service: &Service,
     work: impl FnOnce(&Images) -> Result<T, ImageError> + Send + 'static,
 ) -> Result<T, ImageError> {
-    let done = in_store(doors, work).await;
-    doors.supply.touch();
+    let done = in_store(service, work).await;
+    service.supply.touch();
     done
 }
 
 /// Asks the store something that may touch the disk.
 pub(crate) async fn in_store<T: Send + 'static>(
-    doors: &Doors,
+    service: &Service,
     work: impl FnOnce(&Images) -> Result<T, ImageError> + Send + 'static,
 ) -> Result<T, ImageError> {
-    let images = doors.runtime.images().clone();
-    let done = doors.tasks.spawn_blocking(move || work(&images)).await;
+    let images = service.runtime.images().clone();
+    let done = service.tasks.spawn_blocking(move || work(&images)).await;
     done.unwrap_or_else(|died| {
         let source = std::io::Error::other(died);
         Err(ImageError::Read { what: "the images of this node".to_owned(), source })

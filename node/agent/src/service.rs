@@ -1,129 +1,131 @@
-//! The HTTP API: one router behind the users' doors, and a small one behind the members'.
+//! `Service`: every operation that a front end can request.
 //!
-//!     Unix socket ─┐
-//!     QUIC ────────┴──▶ /v1 ──▶ Agent (asks and looks)
-//!                         └──▶ another member ──▶ /v1/local, for what only it has
-//!
-//! A member decides for itself alone: it cannot make this node submit, stop,
-//! invite or go down, so nothing but `/v1/local` is served to it.
-//!
-//! Handlers translate; they decide nothing. `/v1/local` answers from this node
-//! alone and never asks further, so that questions cannot go in circles.
+//! Methods take a `Principal` and typed requests, and return `ServiceError`. Front ends never
+//! see the core, gossip or the runtime.
 
-mod answer;
-pub(crate) mod chunks;
 mod cluster;
-pub(crate) mod conflicts;
-mod describing;
-mod events;
-mod fetching;
-mod find;
-mod follower;
-pub(crate) mod forecast;
-pub(crate) mod image_types;
-mod images;
+pub(crate) mod describing;
+pub mod error;
 mod invitations;
-mod jobs;
-mod lifecycle;
-mod local;
-mod logs;
-pub(crate) mod member_types;
+pub(crate) mod jobs;
+pub(crate) mod logs;
 mod metrics;
 mod nodes;
-pub(crate) mod peer;
 mod pulse;
 pub(crate) mod quotas;
-mod relay;
-pub(crate) mod serve;
-mod sessions;
-mod spot;
-mod starting;
-mod starts;
-mod stretches;
-pub(crate) mod taking;
-mod tasks;
-pub(crate) mod types;
-mod why;
+pub(crate) mod sessions;
+pub(crate) mod spot;
+pub(crate) mod tasks;
 
-use axum::Router;
-use axum::middleware::from_fn_with_state;
-use axum::routing::{delete, get, post};
+use std::sync::Arc;
 
-use crate::agent::Doors;
+use gossip::Gossip;
+use gossip_core::grant::Chain;
+use gossip_core::id::NodeId;
+use gossip_core::wire::gate;
+use runtime::Runtime;
+use starling_core::event::Event;
+use tokio::sync::{broadcast, watch};
+use tokio_util::sync::CancellationToken;
+use tokio_util::task::TaskTracker;
 
-/// The largest request body: a spec with room for its wrapping.
-const BODY_BYTES_MAX: usize = 1024 * 1024;
+use crate::event_loop::flaws::Flaws;
+use crate::event_loop::handle::{Agent, Events, Facts};
+use crate::images::Supply;
+use crate::images::download::Shares;
+use crate::peer::http::Turns;
 
-/// All routes, for those who use the cluster.
-fn router(doors: Doors) -> Router {
-    let routes = Router::new()
-        .route("/v1/status", get(cluster::status))
-        .route("/v1/state", get(cluster::replica))
-        .route("/v1/nodes", get(nodes::list))
-        .route(
-            "/v1/nodes/{node}",
-            get(nodes::inspect).post(describing::describe).delete(nodes::remove),
-        )
-        .route("/v1/invitations", get(invitations::list).post(invitations::make))
-        .route("/v1/invitations/{id}", delete(invitations::revoke))
-        .route("/v1/seek", post(invitations::seek))
-        .route("/v1/down", post(cluster::down))
-        .route("/v1/backup", post(cluster::back_up))
-        .route("/v1/jobs/{job}", get(jobs::show).delete(lifecycle::remove))
-        .route("/v1/jobs/{job}/stop", post(lifecycle::stop))
-        .route("/v1/jobs/{job}/start", post(lifecycle::start))
-        .route("/v1/jobs/{job}/launch", get(lifecycle::launch))
-        .route("/v1/jobs/{job}/wait", get(jobs::wait))
-        .route("/v1/jobs/{job}/why", get(why::why))
-        .route("/v1/jobs/{job}/logs", get(logs::logs))
-        .route("/v1/jobs/{job}/follow", get(logs::follow))
-        .route("/v1/plan", post(forecast::plan))
-        .route("/v1/quotas", get(quotas::list))
-        .route("/v1/quotas/{namespace}", post(quotas::set))
-        .route("/v1/tasks", get(jobs::tasks))
-        .route("/v1/tasks/{task}/session", get(sessions::open))
-        .route("/v1/tasks/{task}/{verb}", get(tasks::look).post(tasks::act))
-        .route("/v1/conflicts", get(conflicts::list))
-        .route("/v1/events", get(events::events))
-        .route("/v1/metrics", get(metrics::metrics))
-        .merge(images::changes())
-        .merge(local_routes())
-        .layer(from_fn_with_state(doors.clone(), answer::finish));
-    Router::new()
-        // What these bring here comes for whoever waits for it, and for nobody else.
-        .route("/v1/jobs", get(jobs::list).post(jobs::submit))
-        .route("/v1/jobs/{job}/update", post(jobs::update))
-        .merge(images::routes())
-        .merge(routes)
-        .fallback(answer::no_such_route)
-        .method_not_allowed_fallback(answer::no_such_method)
-        .layer(axum::extract::DefaultBodyLimit::max(BODY_BYTES_MAX))
-        .with_state(doors)
+/// What every door is given.
+#[derive(Clone, Debug)]
+pub struct Service {
+    /// To ask the agent.
+    pub(crate) agent: Agent,
+    /// To reach other members.
+    pub(crate) gossip: Gossip,
+    /// To read logs.
+    pub(crate) runtime: Runtime,
+    /// What happened.
+    pub(crate) events: Events,
+    /// What members wrote that nobody heeds.
+    pub(crate) flaws: Flaws,
+    /// What does not change.
+    pub(crate) facts: Arc<Facts>,
+    /// Owns what outlives a request handler's return, such as a log being followed.
+    pub(crate) tasks: TaskTracker,
+    /// Images that are brought here.
+    pub(crate) supply: Supply,
+    /// What goes over the links of layers.
+    pub(crate) shares: Shares,
+    /// How much members may ask at once.
+    pub(crate) member_turns: Turns,
+    /// The agent is going down.
+    pub(crate) stop: CancellationToken,
 }
 
-/// What other members may ask.
-fn member_router(doors: Doors) -> Router {
-    local_routes()
-        .layer(from_fn_with_state(doors.clone(), answer::finish))
-        .fallback(answer::no_such_route)
-        .method_not_allowed_fallback(answer::no_such_method)
-        .layer(axum::extract::DefaultBodyLimit::max(BODY_BYTES_MAX))
-        .with_state(doors)
+impl Service {
+    /// Returns the retained events and a subscription to the later ones.
+    pub fn follow_events(
+        &self,
+        principal: &Principal,
+    ) -> (Vec<Arc<Event>>, broadcast::Receiver<Arc<Event>>) {
+        principal.log_call("follow_events");
+        self.events.follow()
+    }
+
+    /// Tracks background tasks. The agent waits for them before it exits.
+    pub fn tracker(&self) -> &TaskTracker {
+        &self.tasks
+    }
+
+    /// Cancelled when the agent shuts down.
+    pub fn shutdown(&self) -> &CancellationToken {
+        &self.stop
+    }
+
+    /// Signals each change of the cluster state.
+    pub fn changes(&self) -> watch::Receiver<u64> {
+        self.agent.changes()
+    }
+
+    /// Checks an operator's grant or invitation.
+    pub async fn admit_operator(&self, key: NodeId, hello: gate::Hello) -> gate::Reply {
+        self.gossip.admit_operator(key, hello).await
+    }
+
+    /// Whether an admitted operator's grant is still valid.
+    pub fn still_holds(&self, chain: &Chain) -> bool {
+        self.gossip.still_holds(chain)
+    }
 }
 
-fn local_routes() -> Router<Doors> {
-    Router::new()
-        .route("/v1/local/opinion/{job}", get(local::opinion))
-        .route("/v1/local/estimate", post(forecast::local))
-        .route("/v1/local/node", post(describing::local))
-        .route("/v1/local/fetches", get(fetching::local))
-        .route("/v1/local/logs/{tender}/{index}", get(local::logs))
-        .route("/v1/local/tasks/{tender}/{index}/session", get(sessions::local))
-        .route(
-            "/v1/local/tasks/{tender}/{index}/{verb}",
-            get(tasks::local_look).post(tasks::local_act),
-        )
-        .merge(images::local_routes())
-        .merge(chunks::local_routes())
-        .merge(stretches::local_routes())
+/// The authenticated caller. Its text form is stored as the owner of the jobs that it submits.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Principal(String);
+
+impl Principal {
+    /// A user of this host.
+    pub fn local(uid: Option<u32>) -> Self {
+        Self(uid.map_or("local".to_owned(), |uid| format!("uid:{uid}")))
+    }
+
+    /// A remote operator.
+    pub fn operator(key: &NodeId) -> Self {
+        Self(format!("operator:{key}"))
+    }
+
+    pub(crate) fn log_call(&self, operation: &str) {
+        tracing::debug!(principal = self.0.as_str(), operation, "service call");
+    }
 }
+
+/// Whether work continues after a method returns.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Completion {
+    /// The change is stored, and the cluster is carrying it out.
+    Accepted,
+    /// Nothing is left to do.
+    Done,
+}
+
+/// An archive or a sequence of records, produced as the reader consumes it.
+pub type ByteStream = futures::stream::BoxStream<'static, std::io::Result<bytes::Bytes>>;

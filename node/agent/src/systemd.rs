@@ -7,9 +7,8 @@ use std::process::Stdio;
 use std::time::Duration;
 
 use sd_notify::NotifyState;
+use starling_api::types::Complaint;
 use tokio::process::Command;
-
-use crate::api::types::Complaint;
 
 const QUERY_TIMEOUT: Duration = Duration::from_secs(20);
 
@@ -17,17 +16,17 @@ const QUERY_TIMEOUT: Duration = Duration::from_secs(20);
 const COMMAND_TIMEOUT: Duration = Duration::from_secs(420);
 
 /// Whether the host was booted with systemd; see sd_booted(3).
-pub(crate) fn is_booted() -> bool {
+pub fn is_booted() -> bool {
     Path::new("/run/systemd/system").is_dir()
 }
 
 /// Runs a `systemctl` command and waits for its job.
-pub(crate) async fn systemctl(args: &[&str]) -> Result<(), Complaint> {
+pub async fn systemctl(args: &[&str]) -> Result<(), Complaint> {
     run(args, COMMAND_TIMEOUT).await.map(drop)
 }
 
 /// A property of a unit, or of the manager if no unit is given.
-pub(crate) async fn property(unit: Option<&str>, name: &str) -> Result<String, Complaint> {
+pub async fn property(unit: Option<&str>, name: &str) -> Result<String, Complaint> {
     let mut args = vec!["show", "--value", "--property", name];
     args.extend(unit);
     run(&args, QUERY_TIMEOUT).await
@@ -68,7 +67,7 @@ pub(crate) async fn is_shutting_down() -> bool {
 }
 
 /// Under a `Type=notify` unit, returns a pipe that forwards the agent's ready line to systemd.
-pub(crate) fn readiness_pipe() -> io::Result<Option<OwnedFd>> {
+pub fn readiness_pipe() -> io::Result<Option<OwnedFd>> {
     if std::env::var_os("NOTIFY_SOCKET").is_none() {
         return Ok(None);
     }

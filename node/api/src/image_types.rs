@@ -10,17 +10,19 @@ use gossip_core::moment::WallTime;
 use runtime::image::{
     Digest, ImageInfo, LayerInfo, Origin, Progress, Reference, Removed, SourceDocuments,
 };
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
+use serde_json::{Map, Value};
 use starling_core::fetch::Fetching;
 use starling_core::view::Freshness;
 
-use super::types::Complaint;
+use crate::types::Complaint;
 
 /// One line of the answer to a load, import, pull, push, ensure or bring (newline-delimited JSON). The
 /// last one is `Done`, `Meant` or `Failed`; an answer that ends without either broke off.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 #[serde(tag = "type", rename_all = "kebab-case")]
-pub(crate) enum ImageItem {
+pub enum ImageItem {
     /// How far it is.
     Progress(Progress),
     /// How far it is on its way to a node (`bring` only).
@@ -66,146 +68,156 @@ pub(crate) enum ImageItem {
 
 /// `GET /v1/local/fetches`: what is on its way to one node.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
-pub(crate) struct Fetches {
+pub struct Fetches {
     /// In no order.
-    pub(crate) items: Vec<Fetch>,
+    pub items: Vec<Fetch>,
 }
 
 /// An image on its way to a node.
 #[derive(Clone, Debug, Serialize, Deserialize)]
-pub(crate) struct Fetch {
+pub struct Fetch {
     /// The digest of its config, where that is known.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub(crate) id: Option<Digest>,
+    pub id: Option<Digest>,
     /// How far it is.
     #[serde(flatten)]
-    pub(crate) fetching: Fetching,
+    pub fetching: Fetching,
 }
 
 /// `GET /v1/local/images`: what one node has.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
-pub(crate) struct HeldImages {
+pub struct HeldImages {
     /// The newest first.
-    pub(crate) items: Vec<ImageInfo>,
+    pub items: Vec<ImageInfo>,
 }
 
 /// `GET /v1/local/images/{id}`: what one needs to know to fetch it.
 #[derive(Clone, Debug, Serialize, Deserialize)]
-pub(crate) struct Documents {
+pub struct Documents {
     /// The config, byte by byte, base64: its digest is the image's id.
-    pub(crate) config: String,
+    pub config: String,
     /// The manifest that it came with, base64.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub(crate) manifest: Option<String>,
+    pub manifest: Option<String>,
     /// Its registry indexes and manifests.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub(crate) sources: Vec<SourceDocuments>,
+    pub sources: Vec<SourceDocuments>,
     /// Its layers, lowest first.
-    pub(crate) layers: Vec<LayerInfo>,
+    pub layers: Vec<LayerInfo>,
 }
 
 /// An image, wherever in the cluster it is.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct ImageView {
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct ImageView {
     /// The digest of its config.
-    pub(crate) id: Digest,
+    #[schemars(with = "String")]
+    pub id: Digest,
     /// What it is called on any node.
-    pub(crate) names: Vec<Reference>,
+    #[schemars(with = "Vec<String>")]
+    pub names: Vec<Reference>,
     /// The digest of its manifest, where one is known.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub(crate) manifest: Option<Digest>,
+    #[schemars(with = "Option<String>")]
+    pub manifest: Option<Digest>,
     /// Bytes of its uncompressed layers.
-    pub(crate) bytes: u64,
+    pub bytes: u64,
     /// Lowest first.
-    pub(crate) layers: Vec<LayerInfo>,
+    #[schemars(with = "Vec<Value>")]
+    pub layers: Vec<LayerInfo>,
     /// When it was made, as its config says.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub(crate) created: Option<String>,
+    pub created: Option<String>,
     /// `os/architecture[/variant]`.
-    pub(crate) platform: String,
+    pub platform: String,
     /// When it last came to a node, in milliseconds since 1970 by that node's clock.
-    pub(crate) came_ms: u64,
+    pub came_ms: u64,
     /// Who has it.
-    pub(crate) nodes: Vec<ImagePlace>,
+    pub nodes: Vec<ImagePlace>,
 }
 
 /// A node that has an image.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct ImagePlace {
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct ImagePlace {
     /// Its key.
-    pub(crate) node: NodeId,
+    #[schemars(with = "String")]
+    pub node: NodeId,
     /// Its name.
-    pub(crate) name: String,
+    pub name: String,
     /// How the image came there.
-    pub(crate) origin: Origin,
+    #[schemars(with = "Value")]
+    pub origin: Origin,
     /// When it came there, in milliseconds since 1970.
-    pub(crate) came_ms: u64,
+    pub came_ms: u64,
     /// When a task last ran from it there, in milliseconds since 1970.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub(crate) used_ms: Option<u64>,
+    pub used_ms: Option<u64>,
     /// Whether a task runs from it there now.
-    pub(crate) in_use: bool,
+    pub in_use: bool,
     /// Its layers that are damaged there: it starts no task there before they came again.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub(crate) damaged: Vec<Digest>,
+    #[schemars(with = "Vec<String>")]
+    pub damaged: Vec<Digest>,
 }
 
 /// `GET /v1/images`.
-#[derive(Clone, Debug, Serialize, Deserialize)]
-pub(crate) struct ImageList {
+#[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
+pub struct ImageList {
     /// The newest first.
-    pub(crate) items: Vec<ImageView>,
+    pub items: Vec<ImageView>,
     /// When, by the answering node's clock.
-    pub(crate) as_of: WallTime,
+    #[schemars(with = "u64")]
+    pub as_of: WallTime,
     /// Who answered, and from how much of the cluster.
-    pub(crate) view: Freshness,
+    #[schemars(with = "Map<String, Value>")]
+    pub view: Freshness,
     /// Members whose images are not known: name, and why.
     #[serde(default)]
-    pub(crate) unheard: Vec<(String, String)>,
+    pub unheard: Vec<(String, String)>,
 }
 
 /// `GET /v1/images/inspect`.
-#[derive(Clone, Debug, Serialize, Deserialize)]
-pub(crate) struct ImageDetail {
+#[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
+pub struct ImageDetail {
     /// The image, and where it is.
-    pub(crate) image: ImageView,
+    pub image: ImageView,
     /// Its config, as it is written.
-    pub(crate) config: serde_json::Value,
+    pub config: serde_json::Value,
     /// Members whose images are not known: name, and why.
     #[serde(default)]
-    pub(crate) unheard: Vec<(String, String)>,
+    pub unheard: Vec<(String, String)>,
     /// That other members have another image under the name that was asked for.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub(crate) differs: Option<String>,
+    pub differs: Option<String>,
 }
 
 /// `POST /v1/images/tag`.
-#[derive(Clone, Debug, Serialize, Deserialize)]
-pub(crate) struct TaggedImage {
+#[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
+pub struct TaggedImage {
     /// The image, and where it is.
     #[serde(flatten)]
-    pub(crate) image: ImageView,
+    pub image: ImageView,
     /// The node that calls it so now.
-    pub(crate) node: String,
+    pub node: String,
     /// That other members have another image under the new name.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub(crate) differs: Option<String>,
+    pub differs: Option<String>,
 }
 
 /// What a removal or a pruning came to, node by node.
-#[derive(Clone, Debug, Default, Serialize, Deserialize)]
-pub(crate) struct RemovedImages {
+#[derive(Clone, Debug, Default, Serialize, Deserialize, JsonSchema)]
+pub struct RemovedImages {
     /// Nodes that removed something.
-    pub(crate) on: Vec<RemovedOn>,
+    pub on: Vec<RemovedOn>,
     /// Nodes that did not do it: name, and why.
-    pub(crate) failed: Vec<(String, String)>,
+    pub failed: Vec<(String, String)>,
 }
 
 /// What one node removed.
-#[derive(Clone, Debug, Serialize, Deserialize)]
-pub(crate) struct RemovedOn {
+#[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
+pub struct RemovedOn {
     /// Its name.
-    pub(crate) node: String,
+    pub node: String,
     /// What.
-    pub(crate) removed: Removed,
+    #[schemars(with = "Value")]
+    pub removed: Removed,
 }

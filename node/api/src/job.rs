@@ -1,17 +1,23 @@
-//! From the words after `run` to a `JobSpec`.
-//!
-//! ```text
-//! --exec CMD…          a plain process
-//! --rootfs DIR CMD…    a container over files of the node
-//! IMAGE [CMD…]         a container from an image
-//! ```
-//!
-//! Pure: what a job is called, if nobody said, the value of a variable
-//! named alone (`-e HOME`) and what files say are handed in. Everything that can be known to be
-//! wrong is refused here, before an agent is asked; the agent checks again.
+//! `JobRequest`, and the function that turns it into a `JobSpec` and applies the defaults.
 
-mod loss;
-mod placement;
+pub mod change;
+pub mod container;
+pub mod gpus;
+pub mod health;
+pub mod job_name;
+pub mod json;
+pub mod listed;
+pub mod log_options;
+pub mod loss;
+pub mod mounts;
+pub mod names;
+pub mod options;
+pub mod placement;
+pub mod resources;
+pub mod restart;
+pub mod rollout;
+pub mod security;
+pub mod ship;
 
 use std::collections::BTreeMap;
 use std::io;
@@ -19,23 +25,6 @@ use std::num::NonZeroU32;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use self::loss::LossArgs;
-pub(crate) use self::placement::PlacementArgs;
-use crate::agent::vet;
-use crate::agent::words::{Fault, Reader};
-use crate::api::types::Complaint;
-use crate::cli::container::ContainerArgs;
-use crate::cli::health::{HealthArgs, ReadyArgs};
-use crate::cli::job_name::{image_label, name_for};
-use crate::cli::listed::{self, Pair};
-use crate::cli::log_options::LogArgs;
-use crate::cli::resources::ResourceArgs;
-use crate::cli::restart::{self, RestartWord};
-use crate::cli::ship::Shipment;
-use crate::cli::times;
-use crate::cli::update::RollArgs;
-use clap::Args;
-use clap::builder::RangedI64ValueParser;
 use gossip_core::constraint::Constraint;
 use gossip_core::container::RootSpec;
 use gossip_core::health::HealthSpec;
@@ -46,155 +35,115 @@ use gossip_core::spec::{
 };
 use gossip_core::spread::Spread;
 
+use self::container::ContainerOptions;
+use self::health::{HealthOptions, ReadyOptions};
+use self::job_name::{image_label, name_for};
+use self::listed::Pair;
+use self::log_options::LogOptions;
+use self::loss::LossOptions;
+use self::options::{parsed, within};
+use self::placement::PlacementOptions;
+use self::resources::ResourceOptions;
+use self::restart::RestartWord;
+use self::rollout::RollOptions;
+use self::ship::Shipment;
+use crate::times;
+use crate::types::Complaint;
+
 /// Says which parts of NVIDIA's driver a container uses, as Docker does.
 const DRIVER_PARTS: &str = "NVIDIA_DRIVER_CAPABILITIES";
 
-/// What should run, and how.
-#[derive(Args, Clone, Debug)]
-pub(crate) struct JobArgs {
-    /// What to call the job; a name is made up from the command if not said
-    #[arg(long, value_parser = job_name)]
-    name: Option<String>,
-    /// Run a plain process of whichever node, in no container
-    #[arg(long, conflicts_with = "rootfs")]
-    exec: bool,
-    /// Keep this many copies running: a service
-    #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(0..=i64::from(COUNT_MAX)),
-        conflicts_with = "array", help_heading = "Copies")]
-    replicas: Option<u32>,
-    /// Keep a copy running on each node that may run it, and on each that joins
-    #[arg(long, conflicts_with_all = ["replicas", "array", "cron", "interactive", "tty"],
-        help_heading = "Copies")]
-    global: bool,
-    /// Run this many tasks to their end: an array
-    #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..=i64::from(COUNT_MAX)),
-        help_heading = "Copies")]
-    array: Option<u32>,
-    /// Start none of them before there is room for all
-    #[arg(long, requires = "array", help_heading = "Copies")]
-    gang: bool,
-    /// Run no more of them than this at a time
-    #[arg(
-        long,
-        value_name = "N",
-        requires = "array",
-        conflicts_with = "gang",
-        help_heading = "Copies"
-    )]
-    max_concurrent: Option<NonZeroU32>,
-    /// When what ended is started again: no, on-failure[:MAX], always, unless-stopped
-    #[arg(long, value_name = "WHEN", value_parser = restart::word, help_heading = "Copies")]
-    restart: Option<RestartWord>,
-    #[command(flatten)]
-    loss: LossArgs,
-    /// Start once this job is well, or has ended well
-    #[arg(long, value_name = "JOB", value_parser = job_name, help_heading = "Copies")]
-    after: Vec<String>,
-    /// Run it again and again: minute, hour, day, month, weekday, as cron does, or @daily; or
-    /// @never, but for when it is dispatched
-    #[arg(long, value_name = "WHEN",
-        conflicts_with_all = ["replicas", "interactive", "tty"], help_heading = "Copies")]
-    cron: Option<String>,
-    /// The time zone of --cron, like Europe/Berlin [default: UTC]
-    #[arg(long, value_name = "ZONE", requires = "cron", help_heading = "Copies")]
-    time_zone: Option<String>,
-    /// Run on nodes alone that are so: node.labels.zone==attic, node.hostname!=h3
-    #[arg(long, value_name = "CONSTRAINT")]
-    constraint: Vec<Constraint>,
-    /// Share the copies out over what this label says of nodes: spread=node.labels.zone
-    #[arg(long, value_name = "spread=LABEL")]
-    placement_pref: Vec<Spread>,
-    /// Have no more copies than this on one node
-    #[arg(long, value_name = "N")]
-    replicas_max_per_node: Option<NonZeroU32>,
-    #[command(flatten)]
-    placement: PlacementArgs,
-    /// The namespace that it belongs to, which may have a quota [default: default]
-    #[arg(long, value_name = "NAME", value_parser = namespace)]
-    namespace: Option<String>,
-    /// How much it matters, 1 to 100: where there is no room, what matters less makes way for it
-    /// [default: 50]
-    #[arg(long, value_name = "N", value_parser = priorities())]
-    priority: Option<u8>,
-    /// Say something about the job: NAME[=VALUE]
-    #[arg(short, long, value_name = "NAME[=VALUE]", value_parser = variable)]
-    label: Vec<Pair>,
-    /// Take labels from a file, a line each
-    #[arg(long, value_name = "FILE")]
-    label_file: Vec<PathBuf>,
-    #[command(flatten)]
-    resources: ResourceArgs,
-    /// Limit each process: nofile=1024:2048, core=0, memlock=unlimited
-    #[arg(long, value_name = "NAME=SOFT[:HARD]", value_parser = ulimit, help_heading = "Resources")]
-    ulimit: Vec<(String, String)>,
-    /// Set a variable; NAME alone takes its value from here
-    #[arg(short, long, value_name = "NAME[=VALUE]", value_parser = variable, help_heading = "Process")]
-    env: Vec<Pair>,
-    /// Take variables from a file, a line each: NAME=VALUE, or NAME alone
-    #[arg(long, value_name = "FILE", help_heading = "Process")]
-    env_file: Vec<PathBuf>,
-    /// Start in this directory: of the container, or of the host for a process [default: / or scratch]
-    #[arg(short, long, value_name = "DIR", value_parser = directory, help_heading = "Process")]
-    workdir: Option<String>,
-    /// Run as USER[:GROUP], by name or number; a process needs a node with --trust-jobs for it
-    #[arg(short, long, help_heading = "Process")]
-    user: Option<String>,
-    /// What asks it to end, like SIGINT [default: SIGTERM]
-    #[arg(long, value_name = "SIGNAL", help_heading = "Process")]
-    stop_signal: Option<String>,
-    /// Time between the stop signal and SIGKILL, like 10, 30s or 5m [default: 10s]
-    #[arg(long, value_name = "TIME", value_parser = times::parse, help_heading = "Process")]
-    stop_timeout: Option<Duration>,
-    /// Keep its standard input open; in the foreground, type into it
-    #[arg(short, long, conflicts_with_all = ["replicas", "array"], help_heading = "Process")]
-    interactive: bool,
-    /// Give it a terminal
-    #[arg(short, long, conflicts_with_all = ["replicas", "array"], help_heading = "Process")]
-    tty: bool,
-    /// Bring a file or a directory (DIR/. for what is in it) to where a process starts, so
-    /// that ./NAME is there on whichever node
-    #[arg(
-        long,
-        value_name = "PATH",
-        requires = "exec",
-        conflicts_with = "workdir",
-        help_heading = "Process"
-    )]
-    ship: Vec<PathBuf>,
-    #[command(flatten)]
-    log: LogArgs,
-    #[command(flatten)]
-    health: HealthArgs,
-    #[command(flatten)]
-    ready: ReadyArgs,
-    #[command(flatten)]
-    roll: RollArgs,
-    #[command(flatten)]
-    container: ContainerArgs,
-    /// An image, and what runs in it where not its own program; behind --exec and --rootfs
-    /// the program and its arguments alone
-    #[arg(
-        value_name = "IMAGE|CMD",
-        help_heading = None,
-        trailing_var_arg = true,
-        required_unless_present = "entrypoint"
-    )]
-    command: Vec<String>,
+options::options! {
+    /// The public description of a job. Its fields are the flags of `starling run`.
+    #[derive(Clone, Debug, Default)]
+    pub struct JobRequest {
+        /// What to call the job; a name is made up from the command if not said
+        name: Option<String> = job_name,
+        /// Run a plain process of whichever node, in no container
+        exec: bool = parsed,
+        /// Keep this many copies running: a service
+        replicas: Option<u32> = within(0..=COUNT_MAX),
+        /// Keep a copy running on each node that may run it, and on each that joins
+        global: bool = parsed,
+        /// Run this many tasks to their end: an array
+        array: Option<u32> = within(1..=COUNT_MAX),
+        /// Start none of them before there is room for all
+        gang: bool = parsed,
+        /// Run no more of them than this at a time
+        max_concurrent: Option<NonZeroU32> = parsed,
+        /// When what ended is started again: no, on-failure[:MAX], always, unless-stopped
+        restart: Option<RestartWord> = restart::word,
+        /// Start once this job is well, or has ended well
+        after: Vec<String> = job_name,
+        /// Run it again and again: minute, hour, day, month, weekday, as cron does, or @daily; or
+        /// @never, but for when it is dispatched
+        cron: Option<String> = parsed,
+        /// The time zone of --cron, like Europe/Berlin [default: UTC]
+        time_zone: Option<String> = parsed,
+        /// Run on nodes alone that are so: node.labels.zone==attic, node.hostname!=h3
+        constraint: Vec<Constraint> = parsed,
+        /// Share the copies out over what this label says of nodes: spread=node.labels.zone
+        placement_pref: Vec<Spread> = parsed,
+        /// Have no more copies than this on one node
+        replicas_max_per_node: Option<NonZeroU32> = parsed,
+        /// The namespace that it belongs to, which may have a quota [default: default]
+        namespace: Option<String> = namespace,
+        /// How much it matters, 1 to 100: where there is no room, what matters less makes way for it
+        /// [default: 50]
+        priority: Option<u8> = within(PRIORITIES),
+        /// Say something about the job: NAME[=VALUE]
+        label: Vec<Pair> = variable,
+        /// Take labels from a file, a line each
+        label_file: Vec<PathBuf> = parsed,
+        /// Limit each process: nofile=1024:2048, core=0, memlock=unlimited
+        ulimit: Vec<(String, String)> = ulimit,
+        /// Set a variable; NAME alone takes its value from here
+        env: Vec<Pair> = variable,
+        /// Take variables from a file, a line each: NAME=VALUE, or NAME alone
+        env_file: Vec<PathBuf> = parsed,
+        /// Start in this directory: of the container, or of the host for a process [default: / or scratch]
+        workdir: Option<String> = directory,
+        /// Run as USER[:GROUP], by name or number; a process needs a node with --trust-jobs for it
+        user: Option<String> = parsed,
+        /// What asks it to end, like SIGINT [default: SIGTERM]
+        stop_signal: Option<String> = parsed,
+        /// Time between the stop signal and SIGKILL, like 10, 30s or 5m [default: 10s]
+        stop_timeout: Option<Duration> = times::parse,
+        /// Keep its standard input open; in the foreground, type into it
+        interactive: bool = parsed,
+        /// Give it a terminal
+        tty: bool = parsed,
+        /// Bring a file or a directory (DIR/. for what is in it) to where a process starts, so
+        /// that ./NAME is there on whichever node
+        ship: Vec<PathBuf> = parsed,
+        /// The image that a container runs from
+        image: Option<String> = parsed,
+        /// The program and its arguments; over an image, those of its entrypoint
+        command: Vec<String> = parsed,
+    }
+    flatten loss: LossOptions;
+    flatten placement: PlacementOptions;
+    flatten resources: ResourceOptions;
+    flatten log: LogOptions;
+    flatten health: HealthOptions;
+    flatten ready: ReadyOptions;
+    flatten roll: RollOptions;
+    flatten container: ContainerOptions;
 }
 
 /// What words alone do not say.
-pub(crate) struct Outside<'a> {
+pub struct Outside<'a> {
     /// How the name of a job without one ends.
-    pub(crate) made_up: &'a str,
+    pub made_up: &'a str,
     /// The value that a variable has here.
-    pub(crate) variable: &'a dyn Fn(&str) -> Option<String>,
+    pub variable: &'a dyn Fn(&str) -> Option<String>,
     /// What is in a file, up to [`listed::FILE_BYTES_MAX`] and a byte.
-    pub(crate) file: &'a dyn Fn(&Path) -> io::Result<Vec<u8>>,
+    pub file: &'a dyn Fn(&Path) -> io::Result<Vec<u8>>,
 }
 
 /// Where a keyboard goes.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(crate) enum Keyboard {
+pub enum Keyboard {
     /// Nowhere.
     #[default]
     Unused,
@@ -204,20 +153,20 @@ pub(crate) enum Keyboard {
     Terminal,
 }
 
-impl JobArgs {
+impl JobRequest {
     /// What it brings along.
-    pub(crate) fn shipment(&self) -> Result<Option<Shipment>, Complaint> {
+    pub fn shipment(&self) -> Result<Option<Shipment>, Complaint> {
         Shipment::of(&self.ship)
     }
 
     /// Writes directories in full that are said from here, for an agent of this machine; what to
     /// tell of that.
-    pub(crate) fn stand_in(&mut self, here: Option<&Path>) -> Result<Vec<String>, Complaint> {
+    pub fn stand_in(&mut self, here: Option<&Path>) -> Result<Vec<String>, Complaint> {
         self.container.stand_in(here)
     }
 
     /// Where the keyboard of whoever runs it in the foreground goes.
-    pub(crate) fn keyboard(&self) -> Keyboard {
+    pub fn keyboard(&self) -> Keyboard {
         match (self.interactive, self.tty) {
             (false, _) => Keyboard::Unused,
             (true, false) => Keyboard::Lines,
@@ -226,7 +175,7 @@ impl JobArgs {
     }
 
     /// The job, checked.
-    pub(crate) fn spec(mut self, outside: &Outside<'_>) -> Result<JobSpec, Complaint> {
+    pub fn spec(mut self, outside: &Outside<'_>, check: Check) -> Result<JobSpec, Complaint> {
         if self.exec && self.container.says_anything() {
             return Err(Complaint::new("bad_spec", "only a container has these")
                 .because("there is --exec, and some flag is for containers alone")
@@ -282,15 +231,14 @@ impl JobArgs {
         self.loss.change(&mut spec);
         spec.priority = self.priority.unwrap_or(spec.priority);
         spec.namespace = self.namespace.unwrap_or(spec.namespace);
-        let refused = |fault: Fault| fault.complaint("bad_spec", Reader::Flags);
-        spec.check().map_err(|bad| refused(Fault::of_spec(bad)))?;
-        vet(&spec).map_err(refused)?;
+        check(&spec)?;
         Ok(spec)
     }
 
     /// What runs, and what it is called after.
     fn program(&mut self) -> Result<(String, Program), Complaint> {
-        let mut words = std::mem::take(&mut self.command);
+        let mut words: Vec<_> =
+            self.image.take().into_iter().chain(self.command.drain(..)).collect();
         let (directory, user) = (self.workdir.take(), self.user.take());
         let container = std::mem::take(&mut self.container);
         let first = words.first().cloned();
@@ -344,28 +292,22 @@ fn check_health(health: Option<&HealthSpec>, run: &Program) -> Result<(), Compla
         .hint("--health-cmd LINE   says what is run to ask it; or --health-http, --health-tcp"))
 }
 
-/// What can be said of how much a job matters.
-pub(crate) fn priorities() -> RangedI64ValueParser<u8> {
-    let (least, most) = (i64::from(*PRIORITIES.start()), i64::from(*PRIORITIES.end()));
-    RangedI64ValueParser::new().range(least..=most)
-}
-
-pub(crate) fn job_name(text: &str) -> Result<String, String> {
+pub fn job_name(text: &str) -> Result<String, String> {
     check_job_name(text).map(|()| text.to_owned()).map_err(|bad| bad.to_string())
 }
 
-fn namespace(text: &str) -> Result<String, String> {
+pub fn namespace(text: &str) -> Result<String, String> {
     check_name(text).map(|()| text.to_owned()).map_err(|bad| bad.to_string())
 }
 
-pub(crate) fn directory(text: &str) -> Result<String, String> {
+pub fn directory(text: &str) -> Result<String, String> {
     if text.starts_with('/') {
         return Ok(text.to_owned());
     }
     Err("it must be absolute, like /srv/app: it is a directory of whichever host".to_owned())
 }
 
-pub(crate) fn ulimit(text: &str) -> Result<(String, String), String> {
+pub fn ulimit(text: &str) -> Result<(String, String), String> {
     match text.split_once('=') {
         Some((name, value)) if !name.is_empty() => Ok((name.to_owned(), value.to_owned())),
         _ => Err("write it like nofile=1024 or nofile=1024:2048".to_owned()),
@@ -373,7 +315,7 @@ pub(crate) fn ulimit(text: &str) -> Result<(String, String), String> {
 }
 
 /// `NAME=VALUE`, or `NAME` for the value that it has here.
-pub(crate) fn variable(text: &str) -> Result<Pair, String> {
+pub fn variable(text: &str) -> Result<Pair, String> {
     let (name, value) = match text.split_once('=') {
         Some((name, value)) => (name, Some(value.to_owned())),
         None => (text, None),
@@ -385,7 +327,7 @@ pub(crate) fn variable(text: &str) -> Result<Pair, String> {
 }
 
 /// As Docker: what is named alone and not set here is not set there.
-pub(crate) fn variables(
+pub fn variables(
     given: Vec<Pair>,
     here: impl Fn(&str) -> Option<String>,
 ) -> BTreeMap<String, String> {
@@ -396,6 +338,11 @@ pub(crate) fn variables(
     given.into_iter().filter_map(valued).collect()
 }
 
-#[cfg(test)]
-#[path = "job_tests.rs"]
-mod tests;
+/// Validates a finished spec. The caller supplies it, because the rules belong to the runtime.
+pub type Check = fn(&JobSpec) -> Result<(), Complaint>;
+
+impl std::fmt::Debug for Outside<'_> {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("Outside").field("made_up", &self.made_up).finish_non_exhaustive()
+    }
+}

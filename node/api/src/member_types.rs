@@ -9,140 +9,167 @@ use gossip_core::id::NodeId;
 use gossip_core::labels::Labels;
 use gossip_core::moment::WallTime;
 use gossip_core::pool::Pools;
+use gossip_core::quota::{Quota, Usage};
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
+use serde_json::{Map, Value};
 use starling_core::view::NodeView;
 
-use super::types::Durable;
+use crate::types::Durable;
 
 /// `GET /v1/nodes/{node}`.
-#[derive(Clone, Debug, Serialize, Deserialize)]
-pub(crate) struct NodeDetail {
+#[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
+pub struct NodeDetail {
     /// What lists say of it.
     #[serde(flatten)]
-    pub(crate) view: NodeView,
+    #[schemars(with = "Map<String, Value>")]
+    pub view: NodeView,
     /// Who admitted whom, from the founder down to it.
-    pub(crate) chain: Vec<NodeName>,
+    pub chain: Vec<NodeName>,
     /// Whether it trusts jobs with itself.
-    pub(crate) trusts_jobs: bool,
+    pub trusts_jobs: bool,
     /// Its end of the connection to the node that answers, as a multiaddr.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub(crate) connected_at: Option<String>,
+    pub connected_at: Option<String>,
     /// Microseconds until it took a stream, asked just now; `None` if it did not.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub(crate) answered_us: Option<u64>,
+    pub answered_us: Option<u64>,
     /// What ended its membership.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub(crate) removed: Option<RemovedBy>,
+    pub removed: Option<RemovedBy>,
 }
 
 /// The answer to `POST /v1/nodes/{node}`.
-#[derive(Clone, Debug, Serialize, Deserialize)]
-pub(crate) struct Described {
+#[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
+pub struct Described {
     /// Which.
-    pub(crate) node: NodeId,
+    #[schemars(with = "String")]
+    pub node: NodeId,
     /// Its name.
-    pub(crate) name: String,
+    pub name: String,
     /// All that is said of it now.
-    pub(crate) labels: Labels,
+    #[schemars(with = "Value")]
+    pub labels: Labels,
     /// What it is said to have.
     #[serde(default)]
-    pub(crate) pools: Pools,
+    #[schemars(with = "Value")]
+    pub pools: Pools,
     /// Whether it takes no new work.
-    pub(crate) cordoned: bool,
+    pub cordoned: bool,
     /// It cannot be reached, and is as it was until it hears of this.
     #[serde(default)]
-    pub(crate) pending: bool,
+    pub pending: bool,
     /// What whoever asked should know, each in a sentence.
     #[serde(default)]
-    pub(crate) notices: Vec<String>,
+    pub notices: Vec<String>,
 }
 
 /// A node, and what people call it.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct NodeName {
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct NodeName {
     /// Its key.
-    pub(crate) id: NodeId,
+    #[schemars(with = "String")]
+    pub id: NodeId,
     /// Its name, or its key's first digits.
-    pub(crate) name: String,
+    pub name: String,
 }
 
 /// What ended a membership.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct RemovedBy {
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct RemovedBy {
     /// Who was removed: the node itself, or one through whom it was admitted.
-    pub(crate) whom: NodeName,
+    pub whom: NodeName,
     /// By whom.
-    pub(crate) by: NodeName,
+    pub by: NodeName,
     /// When, by that one's clock.
-    pub(crate) at: WallTime,
+    #[schemars(with = "u64")]
+    pub at: WallTime,
 }
 
 /// The query of `DELETE /v1/nodes/{node}`.
-#[derive(Clone, Copy, Debug, Deserialize)]
-pub(crate) struct RemovalQuery {
+#[derive(Clone, Copy, Debug, Deserialize, JsonSchema)]
+pub struct RemovalQuery {
     /// What becomes of those whom it admitted; has to be said where there are some.
-    pub(crate) grants: Option<Grants>,
+    #[schemars(with = "Option<String>")]
+    pub grants: Option<Grants>,
     /// Although tasks run there.
     #[serde(default)]
-    pub(crate) force: bool,
+    pub force: bool,
 }
 
 /// Its answer.
-#[derive(Clone, Debug, Serialize, Deserialize)]
-pub(crate) struct RemovedNode {
+#[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
+pub struct RemovedNode {
     /// Which.
-    pub(crate) node: NodeId,
+    #[schemars(with = "String")]
+    pub node: NodeId,
     /// Its name.
-    pub(crate) name: String,
+    pub name: String,
     /// How safe that is.
-    pub(crate) durable: Durable,
+    pub durable: Durable,
     /// The names of the members that have it on disk, as far as known.
-    pub(crate) on: Vec<String>,
+    pub on: Vec<String>,
     /// What whoever asked should know, each in a sentence.
-    pub(crate) notices: Vec<String>,
+    pub notices: Vec<String>,
 }
 
 /// `POST /v1/seek`.
-#[derive(Clone, Debug, Serialize, Deserialize)]
-pub(crate) struct Seek {
+#[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
+pub struct Seek {
     /// Where members may be, as the multiaddrs of a token; no more count than a token has.
-    pub(crate) addresses: Vec<String>,
+    pub addresses: Vec<String>,
 }
 
 /// The answer to it.
-#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
-pub(crate) struct Sought {
+#[derive(Clone, Copy, Debug, Serialize, Deserialize, JsonSchema)]
+pub struct Sought {
     /// How many of them are tried: at the others a member is known to live.
-    pub(crate) dialed: usize,
+    pub dialed: usize,
 }
 
 /// One of `GET /v1/invitations`.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct InvitationView {
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct InvitationView {
     /// Its name; its secret is known to whoever holds the token only.
-    pub(crate) id: NodeId,
+    #[schemars(with = "String")]
+    pub id: NodeId,
     /// `open`, `used up`, `expired`, `revoked`, or `void` where its issuer was removed.
-    pub(crate) state: String,
+    pub state: String,
     /// Who made it; `None` where that is not known here.
-    pub(crate) issuer: Option<NodeName>,
+    pub issuer: Option<NodeName>,
     /// What the invited become.
-    pub(crate) role: Option<Role>,
+    #[schemars(with = "Option<String>")]
+    pub role: Option<Role>,
     /// How many may join with it.
-    pub(crate) uses: Option<u32>,
+    pub uses: Option<u32>,
     /// How many did.
-    pub(crate) used: u32,
+    pub used: u32,
     /// When it ends, by the clock of the member asked.
-    pub(crate) expires: Option<WallTime>,
+    #[schemars(with = "Option<u64>")]
+    pub expires: Option<WallTime>,
     /// Who took it back.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub(crate) revoked_by: Option<NodeName>,
+    pub revoked_by: Option<NodeName>,
 }
 
 /// The answer to `DELETE /v1/invitations/{id}`.
-#[derive(Clone, Debug, Serialize, Deserialize)]
-pub(crate) struct RevokedInvitation {
+#[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
+pub struct RevokedInvitation {
     /// Which.
-    pub(crate) id: NodeId,
+    #[schemars(with = "String")]
+    pub id: NodeId,
     /// How many had joined with it; they stay.
-    pub(crate) used: u32,
+    pub used: u32,
+}
+
+/// One namespace.
+#[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
+pub struct NamespaceView {
+    pub namespace: String,
+    /// What its jobs may have; nothing is bounded where none is given.
+    #[schemars(with = "Value")]
+    pub quota: Quota,
+    /// What they have, as far as it is known to whoever answers.
+    #[schemars(with = "Value")]
+    pub used: Usage,
 }

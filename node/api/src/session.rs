@@ -18,16 +18,16 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
 
-use crate::api::types::Complaint;
+use crate::types::Complaint;
 
 /// What the connection is asked to become; its number is the version of the frames.
-pub(crate) const PROTOCOL: &str = "starling-session/1";
+pub const PROTOCOL: &str = "starling-session/1";
 
 /// The longest frame: a command with its environment, far above any piece of output.
-pub(crate) const FRAME_BYTES_MAX: usize = 1 << 20;
+pub const FRAME_BYTES_MAX: usize = 1 << 20;
 
 /// The largest piece of input or output in one frame.
-pub(crate) const PIECE_BYTES: usize = 32 << 10;
+pub const PIECE_BYTES: usize = 32 << 10;
 
 /// How long an end that said its last word waits until the other one has left.
 const LEAVE_WITHIN: Duration = Duration::from_secs(5);
@@ -47,7 +47,7 @@ const UNREAD: u8 = 69;
 /// What is wanted inside the task: always the first frame.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
-pub(crate) enum Opening {
+pub enum Opening {
     /// Run another program there.
     Exec {
         /// It, and its arguments.
@@ -92,16 +92,16 @@ pub(crate) enum Opening {
 
 /// The size of a terminal in characters.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Size {
+pub struct Size {
     /// Lines.
-    pub(crate) rows: u16,
+    pub rows: u16,
     /// Columns.
-    pub(crate) columns: u16,
+    pub columns: u16,
 }
 
 /// Whatever one end says to the other.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) enum Frame {
+pub enum Frame {
     /// The first word of the user's end.
     Open(Opening),
     /// Bytes for standard input.
@@ -164,7 +164,7 @@ impl Frame {
 }
 
 /// Sends one frame. Not to be cancelled: half a frame ends the session.
-pub(crate) async fn send(to: &mut (impl AsyncWrite + Unpin), frame: Frame) -> io::Result<()> {
+pub async fn send(to: &mut (impl AsyncWrite + Unpin), frame: Frame) -> io::Result<()> {
     let (kind, body) = frame.encode()?;
     let length = u32::try_from(body.len()).ok().filter(|_| body.len() <= FRAME_BYTES_MAX);
     let length = length.ok_or_else(|| io::Error::other("a frame that is too long"))?;
@@ -178,7 +178,7 @@ pub(crate) async fn send(to: &mut (impl AsyncWrite + Unpin), frame: Frame) -> io
 
 /// Receives the next frame that this version knows; none at the end of the connection. Not
 /// to be cancelled, unless nothing is read afterwards.
-pub(crate) async fn receive(from: &mut (impl AsyncRead + Unpin)) -> io::Result<Option<Frame>> {
+pub async fn receive(from: &mut (impl AsyncRead + Unpin)) -> io::Result<Option<Frame>> {
     loop {
         let mut head = [0; 5];
         match from.read_exact(&mut head).await {
@@ -201,7 +201,7 @@ pub(crate) async fn receive(from: &mut (impl AsyncRead + Unpin)) -> io::Result<O
 
 /// Passes a session between the user's end and the task's node, until that one has said its
 /// last word. It may read nothing any more by then.
-pub(crate) async fn pass_on(
+pub async fn pass_on(
     user: impl AsyncRead + AsyncWrite + Unpin,
     node: impl AsyncRead + AsyncWrite + Unpin,
 ) {
@@ -222,7 +222,7 @@ pub(crate) async fn pass_on(
 
 /// Leaves behind the last word, once the other end has it: a connection that is closed while
 /// something in it is unread may take with it what was sent.
-pub(crate) async fn leave(mut from: impl AsyncRead + Unpin, mut to: impl AsyncWrite + Unpin) {
+pub async fn leave(mut from: impl AsyncRead + Unpin, mut to: impl AsyncWrite + Unpin) {
     let read_out = async {
         let _ = to.shutdown().await;
         let _ = tokio::io::copy(&mut from, &mut tokio::io::sink()).await;

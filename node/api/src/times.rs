@@ -9,7 +9,7 @@ use gossip_core::moment::WallTime;
 
 /// Reads `90`, `90s`, `15m`, `1h`, `2d`, `500ms` or `1m30s`; a bare number is in seconds, as
 /// Docker's.
-pub(crate) fn parse(text: &str) -> Result<Duration, String> {
+pub fn parse(text: &str) -> Result<Duration, String> {
     let bad = || format!("{text:?} is not a duration; write it like 30s, 15m, 1h or 2d");
     let mut sum: u64 = 0;
     let mut rest = text;
@@ -41,12 +41,12 @@ fn split(text: &str, of_first: impl Fn(u8) -> bool) -> (&str, &str) {
 }
 
 /// Seconds, rounded up: a wait of half a second is not a wait of none.
-pub(crate) fn seconds_up(duration: Duration) -> u64 {
+pub fn seconds_up(duration: Duration) -> u64 {
     duration.as_secs() + u64::from(duration.subsec_nanos() > 0)
 }
 
 /// A number of seconds in its largest unit: `42s`, `5m`, `3h`, `12d`.
-pub(crate) fn show(seconds: u64) -> String {
+pub fn show(seconds: u64) -> String {
     match seconds {
         0..120 => format!("{seconds}s"),
         120..7200 => format!("{}m", seconds / 60),
@@ -56,7 +56,7 @@ pub(crate) fn show(seconds: u64) -> String {
 }
 
 /// A round trip of so many microseconds.
-pub(crate) fn show_way(micros: u64) -> String {
+pub fn show_way(micros: u64) -> String {
     match micros {
         0..9950 => format!("{:.1}ms", micros as f64 / 1000.0),
         _ => format!("{}ms", micros.saturating_add(500) / 1000),
@@ -64,7 +64,7 @@ pub(crate) fn show_way(micros: u64) -> String {
 }
 
 /// A duration as it would be written, in the largest unit that says all of it.
-pub(crate) fn show_duration(duration: Duration) -> String {
+pub fn show_duration(duration: Duration) -> String {
     let millis = duration.as_millis();
     let units = [(86_400_000, "d"), (3_600_000, "h"), (60_000, "m"), (1000, "s"), (1, "ms")];
     let whole = units.iter().find(|(unit, _)| millis >= *unit && millis.is_multiple_of(*unit));
@@ -72,12 +72,12 @@ pub(crate) fn show_duration(duration: Duration) -> String {
 }
 
 /// How long before `now` something was.
-pub(crate) fn age(now: WallTime, then: WallTime) -> String {
+pub fn age(now: WallTime, then: WallTime) -> String {
     show(now.0.saturating_sub(then.0) / 1000)
 }
 
 /// A point in time as RFC 3339 in UTC, to the millisecond.
-pub(crate) fn timestamp(at: WallTime) -> String {
+pub fn timestamp(at: WallTime) -> String {
     let (days, in_day) = (at.0 / 86_400_000, at.0 % 86_400_000);
     let (year, month, day) = civil(days);
     let (hour, minute) = (in_day / 3_600_000, in_day / 60_000 % 60);

@@ -13,28 +13,31 @@ use gossip_core::resources::Resources;
 use gossip_core::round::Round;
 use gossip_core::slot::Generation;
 use gossip_core::spec::JobSpec;
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
+use serde_json::{Map, Value};
 use starling_core::fetch::Fetching;
 use starling_core::verdicts::Judged;
 use starling_core::view::{Freshness, JobView, Opinion, TaskView};
 
-use super::member_types::RemovedBy;
+use crate::member_types::RemovedBy;
 
 /// `POST /v1/jobs`.
-#[derive(Clone, Debug, Serialize, Deserialize)]
-pub(crate) struct Submission {
+#[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
+pub struct Submission {
     /// What to run.
-    pub(crate) spec: JobSpec,
+    #[schemars(with = "Map<String, Value>")]
+    pub spec: JobSpec,
     /// Made once by whoever submits: a retry with the same key is the same job.
-    pub(crate) key: String,
+    pub key: String,
     /// No other node is ever given this key. Then not all have to be asked whether they run the job.
     #[serde(default)]
-    pub(crate) nowhere_else: bool,
+    pub nowhere_else: bool,
 }
 
 impl Submission {
     /// Without a key it is what nobody asked for before, and is asked of one node.
-    pub(crate) fn new(spec: JobSpec, key: Option<String>) -> Self {
+    pub fn new(spec: JobSpec, key: Option<String>) -> Self {
         let nowhere_else = key.is_none();
         let key = key.unwrap_or_else(|| format!("{:032x}", rand::random::<u128>()));
         Self { spec, key, nowhere_else }
@@ -42,34 +45,37 @@ impl Submission {
 }
 
 /// `POST /v1/jobs/{job}/update`.
-#[derive(Clone, Debug, Serialize, Deserialize)]
-pub(crate) struct Change {
+#[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
+pub struct Change {
     /// What a service is from now on, whole.
-    pub(crate) spec: JobSpec,
+    #[schemars(with = "Map<String, Value>")]
+    pub spec: JobSpec,
     /// What it was when whoever changes it looked, as `GET /v1/jobs/{job}` says it.
-    pub(crate) over: Generation,
+    #[schemars(with = "Value")]
+    pub over: Generation,
 }
 
 /// The answer to everything that changes intent.
-#[derive(Clone, Debug, Serialize, Deserialize)]
-pub(crate) struct Accepted {
+#[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
+pub struct Accepted {
     /// Which job.
-    pub(crate) job: JobId,
+    #[schemars(with = "String")]
+    pub job: JobId,
     /// Its name.
-    pub(crate) name: String,
+    pub name: String,
     /// How safe it is.
-    pub(crate) durable: Durable,
+    pub durable: Durable,
     /// The names of the members that have it on disk, as far as known.
-    pub(crate) on: Vec<String>,
+    pub on: Vec<String>,
     /// What whoever submitted it should know, each in a sentence.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub(crate) notices: Vec<String>,
+    pub notices: Vec<String>,
 }
 
 /// How safe an accepted change is.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "kebab-case")]
-pub(crate) enum Durable {
+pub enum Durable {
     /// On this disk: there is no other member, or no more was asked for.
     Local,
     /// On this disk and as many others as were asked for.
@@ -79,166 +85,190 @@ pub(crate) enum Durable {
 }
 
 /// `GET /v1/status`.
-#[derive(Clone, Debug, Serialize, Deserialize)]
-pub(crate) struct Status {
+#[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
+pub struct Status {
     /// The node that answers.
-    pub(crate) node: NodeId,
+    #[schemars(with = "String")]
+    pub node: NodeId,
     /// Its name.
-    pub(crate) name: String,
+    pub name: String,
     /// Its cluster.
-    pub(crate) cluster: ClusterId,
+    #[schemars(with = "String")]
+    pub cluster: ClusterId,
     /// Its program's version.
-    pub(crate) version: String,
+    pub version: String,
     /// Its process.
-    pub(crate) pid: u32,
+    pub pid: u32,
     /// When it started.
-    pub(crate) started: WallTime,
+    #[schemars(with = "u64")]
+    pub started: WallTime,
     /// Where it listens for members.
-    pub(crate) addresses: Vec<String>,
+    pub addresses: Vec<String>,
     /// Where operators reach it, as `host:port`.
     #[serde(default)]
-    pub(crate) operator_addresses: Vec<String>,
+    pub operator_addresses: Vec<String>,
     /// What it offers.
-    pub(crate) capacity: Resources,
+    #[schemars(with = "Map<String, Value>")]
+    pub capacity: Resources,
     /// What is free of that.
-    pub(crate) free: Resources,
+    #[schemars(with = "Map<String, Value>")]
+    pub free: Resources,
     /// How fresh its view is.
-    pub(crate) view: Freshness,
+    #[schemars(with = "Map<String, Value>")]
+    pub view: Freshness,
     /// All members' capacity, the silent ones left out.
-    pub(crate) cluster_capacity: Resources,
+    #[schemars(with = "Map<String, Value>")]
+    pub cluster_capacity: Resources,
     /// What is free of that.
-    pub(crate) cluster_free: Resources,
+    #[schemars(with = "Map<String, Value>")]
+    pub cluster_free: Resources,
     /// Jobs that are wanted, and how many of them are not fully placed.
-    pub(crate) jobs_live: u32,
+    pub jobs_live: u32,
     /// Jobs with slots that nobody took.
-    pub(crate) jobs_pending: u32,
+    pub jobs_pending: u32,
     /// Tasks that run, anywhere.
-    pub(crate) tasks_running: u32,
+    pub tasks_running: u32,
     /// What this host cannot do, each in a sentence.
-    pub(crate) warnings: Vec<String>,
+    pub warnings: Vec<String>,
     /// What ended its membership.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub(crate) removed: Option<RemovedBy>,
+    pub removed: Option<RemovedBy>,
     /// Whom the watch ring doubts, by name.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
-    pub(crate) doubted: BTreeMap<String, Judged>,
+    #[schemars(with = "BTreeMap<String, Value>")]
+    pub doubted: BTreeMap<String, Judged>,
     /// How it is connected.
     #[serde(default)]
-    pub(crate) paths: Paths,
+    pub paths: Paths,
 }
 
 /// The members to which a node has a connection: among many, its neighbours.
-#[derive(Clone, Copy, Debug, Default, Serialize, Deserialize)]
-pub(crate) struct Paths {
+#[derive(Clone, Copy, Debug, Default, Serialize, Deserialize, JsonSchema)]
+pub struct Paths {
     /// So many it reaches itself.
-    pub(crate) direct: usize,
+    pub direct: usize,
     /// So many through another member.
-    pub(crate) relayed: usize,
+    pub relayed: usize,
     /// The median of the ways there and back, in microseconds; none until one was timed.
-    pub(crate) round_trip_us: Option<u64>,
+    pub round_trip_us: Option<u64>,
     /// The longest of them.
-    pub(crate) slowest_us: Option<u64>,
+    pub slowest_us: Option<u64>,
 }
 
 /// What a node holds of the cluster's state: the same on all that have exchanged everything.
-#[derive(Clone, Debug, Serialize)]
-pub(crate) struct Replica {
+#[derive(Clone, Debug, Serialize, JsonSchema)]
+pub struct Replica {
     /// Of what it all comes to.
-    pub(crate) hash: Option<ContentHash>,
+    #[schemars(with = "Option<String>")]
+    pub hash: Option<ContentHash>,
     /// How many records there are of each log, `NODE/START/NONCE`.
-    pub(crate) heads: BTreeMap<String, u64>,
+    pub heads: BTreeMap<String, u64>,
 }
 
 /// `GET /v1/jobs/{job}`.
-#[derive(Clone, Debug, Serialize, Deserialize)]
-pub(crate) struct JobDetail {
+#[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
+pub struct JobDetail {
     /// How it is now.
     #[serde(flatten)]
-    pub(crate) view: JobView,
+    #[schemars(with = "Map<String, Value>")]
+    pub view: JobView,
     /// All that its submitter said, where that is known to whoever answers.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub(crate) spec: Option<JobSpec>,
+    #[schemars(with = "Option<Map<String, Value>>")]
+    pub spec: Option<JobSpec>,
     /// Which version of it that is.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub(crate) generation: Option<Generation>,
+    #[schemars(with = "Option<Value>")]
+    pub generation: Option<Generation>,
     /// What it was before what its tasks do was changed last, with as many copies as now.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub(crate) before: Option<JobSpec>,
+    #[schemars(with = "Option<Map<String, Value>>")]
+    pub before: Option<JobSpec>,
 }
 
 /// `GET /v1/jobs/{job}/why`.
-#[derive(Clone, Debug, Serialize, Deserialize)]
-pub(crate) struct Why {
+#[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
+pub struct Why {
     /// The job.
-    pub(crate) job: JobView,
+    #[schemars(with = "Map<String, Value>")]
+    pub job: JobView,
     /// What one copy asks.
-    pub(crate) asks: Resources,
+    #[schemars(with = "Map<String, Value>")]
+    pub asks: Resources,
     /// Its tasks.
-    pub(crate) tasks: Vec<TaskView>,
+    #[schemars(with = "Vec<Map<String, Value>>")]
+    pub tasks: Vec<TaskView>,
     /// What each member that answered says to one more copy, fresh.
-    pub(crate) opinions: Vec<Opinion>,
+    #[schemars(with = "Vec<Value>")]
+    pub opinions: Vec<Opinion>,
     /// Members that did not answer: name, and why nothing is known.
-    pub(crate) unknown: Vec<(String, String)>,
+    pub unknown: Vec<(String, String)>,
     /// Whose leave its copies need, where they must never run twice.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub(crate) witnesses: Vec<String>,
+    pub witnesses: Vec<String>,
     /// The last call that placed something of it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub(crate) placed: Option<Placed>,
+    pub placed: Option<Placed>,
 }
 
 /// Who bid what.
-#[derive(Clone, Debug, Serialize, Deserialize)]
-pub(crate) struct Placed {
+#[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
+pub struct Placed {
     /// Who called.
-    pub(crate) by: NodeId,
+    #[schemars(with = "String")]
+    pub by: NodeId,
     /// What came of it.
-    pub(crate) round: Round,
+    #[schemars(with = "Value")]
+    pub round: Round,
     /// Of all nodes in it, be they here still or not.
-    pub(crate) names: BTreeMap<NodeId, String>,
+    #[schemars(with = "BTreeMap<String, String>")]
+    pub names: BTreeMap<NodeId, String>,
 }
 
 /// `POST /v1/invitations`.
-#[derive(Clone, Debug, Serialize, Deserialize)]
-pub(crate) struct InvitationRequest {
+#[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
+pub struct InvitationRequest {
     /// Member or operator.
-    pub(crate) role: Role,
+    #[schemars(with = "String")]
+    pub role: Role,
     /// How many may join with it.
-    pub(crate) uses: u32,
+    pub uses: u32,
     /// For how long, in seconds.
-    pub(crate) ttl_s: u64,
+    pub ttl_s: u64,
 }
 
 /// Its answer.
-#[derive(Clone, Debug, Serialize, Deserialize)]
-pub(crate) struct InvitationReply {
+#[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
+pub struct InvitationReply {
     /// What `join` or `login` takes.
-    pub(crate) token: String,
+    pub token: String,
     /// When it ends, by the answering node's clock.
-    pub(crate) expires: WallTime,
+    #[schemars(with = "u64")]
+    pub expires: WallTime,
     /// What to call it, to take it back.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub(crate) id: Option<NodeId>,
+    #[schemars(with = "Option<String>")]
+    pub id: Option<NodeId>,
 }
 
 /// Where a copy of the journal is.
-#[derive(Clone, Debug, Serialize, Deserialize)]
-pub(crate) struct Copied {
-    pub(crate) path: std::path::PathBuf,
+#[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
+pub struct Copied {
+    pub path: std::path::PathBuf,
 }
 
 /// `POST /v1/down`.
-#[derive(Clone, Debug, Default, Serialize, Deserialize)]
-pub(crate) struct DownRequest {
+#[derive(Clone, Debug, Default, Serialize, Deserialize, JsonSchema)]
+pub struct DownRequest {
     /// Stop this node's tasks too, and wait for their end.
     #[serde(default)]
-    pub(crate) stop_tasks: bool,
+    pub stop_tasks: bool,
 }
 
 /// One line of `GET /v1/jobs/{job}/logs` and `/follow` (newline-delimited JSON).
 #[derive(Clone, Debug, Serialize, Deserialize)]
 #[serde(tag = "type", rename_all = "kebab-case")]
-pub(crate) enum LogItem {
+pub enum LogItem {
     /// Output, byte for byte.
     Output {
         /// `JOB.INDEX`.
@@ -302,26 +332,26 @@ impl LogItem {
     /// How the notice of dropped output ends. Format 20 agents mark it in no other way.
     const DROPPED: &str = "output was dropped here";
 
-    pub(crate) fn notice(message: String) -> Self {
+    pub fn notice(message: String) -> Self {
         Self::Notice { message, lost: false }
     }
 
     /// Reports a gap in a task's output.
-    pub(crate) fn dropped(task: &str, bytes: Option<u64>) -> Self {
+    pub fn dropped(task: &str, bytes: Option<u64>) -> Self {
         let amount = bytes.map_or("some".to_owned(), |bytes| format!("{bytes} bytes of"));
         Self::Notice { message: format!("{task}: {amount} {}", Self::DROPPED), lost: true }
     }
 
     /// Whether it reports lost output.
-    pub(crate) fn is_loss(&self) -> bool {
+    pub fn is_loss(&self) -> bool {
         matches!(self, Self::Notice { message, lost } if *lost || message.ends_with(Self::DROPPED))
     }
 }
 
 /// `GET /v1/jobs/{job}/launch`: the result of a job's first start.
-#[derive(Clone, Debug, Serialize, Deserialize)]
+#[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
 #[serde(tag = "state", rename_all = "kebab-case")]
-pub(crate) enum Launched {
+pub enum Launched {
     /// A task's program was started, or the job needs none now.
     Started,
     /// No node has taken a task.
@@ -334,65 +364,92 @@ pub(crate) enum Launched {
 
 /// `GET /v1/tasks/{task}/stats`.
 #[derive(Clone, Debug, Serialize, Deserialize)]
-pub(crate) struct Usage {
+pub struct Usage {
     /// `JOB.INDEX`; empty where another member asked, which knows it.
-    pub(crate) task: String,
+    pub task: String,
     /// The name of the node where it runs.
-    pub(crate) node: String,
+    pub node: String,
     /// Whether it is held still.
     #[serde(default)]
-    pub(crate) paused: bool,
+    pub paused: bool,
     /// What it uses.
     #[serde(flatten)]
-    pub(crate) usage: runtime::Usage,
+    pub usage: runtime::Usage,
 }
 
 /// `GET /v1/tasks/{task}/processes`.
 #[derive(Clone, Debug, Serialize, Deserialize)]
-pub(crate) struct Processes {
+pub struct Processes {
     /// The name of the node where they run.
-    pub(crate) node: String,
+    pub node: String,
     /// All of the task, its first one first.
-    pub(crate) items: Vec<runtime::ProcessRow>,
+    pub items: Vec<runtime::ProcessRow>,
 }
 
 /// Why a request failed: the body of every answer that is not 2xx.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Failure {
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct Failure {
     /// What went wrong.
-    pub(crate) error: Complaint,
+    pub error: Complaint,
 }
 
 /// The three lines that people see.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Complaint {
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct Complaint {
     /// For programs; stable.
-    pub(crate) code: String,
+    pub code: String,
     /// What did not work.
-    pub(crate) message: String,
+    pub message: String,
     /// Why, one reason a line.
     #[serde(default)]
-    pub(crate) why: Vec<String>,
+    pub why: Vec<String>,
     /// What to do about it.
     #[serde(default)]
-    pub(crate) hint: Option<String>,
+    pub hint: Option<String>,
 }
 
 impl Complaint {
     /// A complaint with one reason and a hint.
-    pub(crate) fn new(code: &str, message: impl Into<String>) -> Self {
+    pub fn new(code: &str, message: impl Into<String>) -> Self {
         Self { code: code.to_owned(), message: message.into(), why: Vec::new(), hint: None }
     }
 
     /// Adds a reason.
-    pub(crate) fn because(mut self, why: impl ToString) -> Self {
+    pub fn because(mut self, why: impl ToString) -> Self {
         self.why.push(why.to_string());
         self
     }
 
     /// Says what to do.
-    pub(crate) fn hint(mut self, hint: impl Into<String>) -> Self {
+    pub fn hint(mut self, hint: impl Into<String>) -> Self {
         self.hint = Some(hint.into());
         self
     }
+}
+
+/// The UDP port that operators use where none is said.
+pub const PORT: u16 = 7828;
+
+/// One of several versions of a job that were asked for apart.
+#[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
+pub struct Side {
+    #[schemars(with = "String")]
+    pub job: JobId,
+    pub job_name: String,
+    /// Whether it is the one that all nodes go on with.
+    pub counts: bool,
+    /// The node that took it; none where it was taken by an earlier version of Starling.
+    pub by: Option<String>,
+    /// What the others say otherwise: fields of the spec with their values.
+    pub says: BTreeMap<String, Value>,
+}
+
+/// The reply to a submission or an update.
+#[derive(Clone, Debug, Serialize, JsonSchema)]
+pub struct Submitted {
+    #[serde(flatten)]
+    pub accepted: Accepted,
+    /// Unknown fields of the request, which have no effect.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub warnings: Vec<String>,
 }

@@ -23,15 +23,15 @@ use clap::{Args, Subcommand};
 use gossip_core::resources::show_bytes;
 use gossip_core::spec::JobKind;
 use runtime::image::Reference;
+use starling_api::times;
+use starling_api::types::Complaint;
 
-use crate::api::types::Complaint;
-use crate::cli::client::Client;
+use self::entry::NoEntry;
+use self::head::{BundledImage, BundledJob, Head};
 use crate::cli::errors::{Failed, without_number};
+use crate::cli::output::table::Table;
 use crate::cli::output::{Format, Output};
-use crate::cli::table::Table;
-use crate::cli::times;
-use entry::NoEntry;
-use head::{BundledImage, BundledJob, Head};
+use crate::client::Client;
 
 /// What can be done with bundles.
 #[derive(Clone, Debug, Subcommand)]

@@ -2,10 +2,11 @@
 
 use clap::Subcommand;
 
-use super::{
-    backup, bundle, cp, deploy, dispatch, down, events, exec, image, invite, login, logs, manual,
-    node, plan, ps, quota, run, service, stop, tasks, up, update, wait,
-};
+use super::{bundle, image, manual};
+use crate::cli::cluster::{events, invite, login, node, quota};
+use crate::cli::host::{backup, down, plan, service, up};
+use crate::cli::job::{deploy, dispatch, ps, run, stop, update, wait};
+use crate::cli::task::{cp, exec, logs, tasks};
 
 #[derive(Debug, Subcommand)]
 pub(super) enum Command {

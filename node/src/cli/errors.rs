@@ -11,7 +11,8 @@
 use std::fmt::Write as _;
 use std::io::{self, IsTerminal, Write as _};
 
-use crate::api::types::{Complaint, Failure};
+use starling_api::types::{Complaint, Failure};
+
 use crate::cli::output::plain;
 
 /// The operation failed, and nothing below says it better.
@@ -46,6 +47,11 @@ pub(crate) struct Failed {
 }
 
 impl Failed {
+    /// The error of one item among several, or `self` if no further item can succeed.
+    pub(crate) fn into_item_error(self) -> Result<Complaint, Self> {
+        self.complaint.clone().filter(|it| it.code != "unreachable").ok_or(self)
+    }
+
     /// Ends with this code and says nothing: who reads has left, or pressed Ctrl-C.
     pub(crate) fn silently(exit: u8) -> Self {
         Self { complaint: None, exit }

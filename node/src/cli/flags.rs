@@ -4,9 +4,24 @@
 //! The second form is read only where the first reading fails, so that no help is cluttered
 //! with it.
 
-use clap::builder::BoolishValueParser;
+pub(crate) mod change;
+mod container;
+mod health;
+pub(crate) mod job;
+mod log_options;
+mod loss;
+mod names;
+mod placement;
+mod resources;
+mod rollout;
+
+use clap::builder::{
+    BoolishValueParser, PossibleValue, PossibleValuesParser, RangedI64ValueParser, TypedValueParser,
+};
 use clap::error::ErrorKind;
 use clap::{Arg, ArgAction, ArgMatches, Args as _, Command, Error};
+use gossip_core::spec::PRIORITIES;
+use starling_api::job::options::{Choice, choice};
 
 /// Gives `run` Docker's `-h`; its help keeps `--help`.
 pub(super) fn hostname(command: Command) -> Command {
@@ -36,8 +51,8 @@ pub(super) fn read(
 /// commands takes half as long as to place and run a task.
 pub(super) fn read_run(words: &[std::ffi::OsString]) -> Option<ArgMatches> {
     words.iter().find(|word| *word == "run")?;
-    let run = super::run::RunArgs::augment_args(Command::new("run"));
-    let all = super::Global::augment_args(Command::new("starling")).subcommand_required(true);
+    let run = crate::cli::job::run::RunArgs::augment_args(Command::new("run"));
+    let all = crate::cli::Global::augment_args(Command::new("starling")).subcommand_required(true);
     hostname(all.subcommand(run)).try_get_matches_from(words).ok()
 }
 
@@ -55,6 +70,19 @@ fn said_or_not(command: Command) -> Command {
         _ => arg,
     };
     command.mut_args(change).mut_subcommands(said_or_not)
+}
+
+fn priorities() -> RangedI64ValueParser<u8> {
+    RangedI64ValueParser::new().range(i64::from(*PRIORITIES.start())..=i64::from(*PRIORITIES.end()))
+}
+
+/// A parser that lists the values of `T` in help and completions.
+fn choices<T: Choice>() -> impl TypedValueParser<Value = T> {
+    let values = T::VALUES.iter().map(|(name, help, _)| {
+        let value = PossibleValue::new(*name);
+        if help.is_empty() { value } else { value.help(*help) }
+    });
+    PossibleValuesParser::new(values).try_map(|name: String| choice::<T>(&name))
 }
 
 #[cfg(test)]

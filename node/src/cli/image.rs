@@ -10,26 +10,21 @@ pub(super) mod save;
 pub(super) mod transfer;
 
 use clap::{Args, Subcommand};
-use gossip_core::container::architecture_of;
 use gossip_core::moment::WallTime;
 use gossip_core::resources::show_bytes;
 use runtime::image::{Origin, Reference};
+use starling_api::image_types::{ImageDetail, ImageList, ImagePlace, ImageView, TaggedImage};
+use starling_api::text::segment;
+use starling_api::times;
 
-use crate::api::image_types::{ImageDetail, ImageList, ImagePlace, ImageView, TaggedImage};
-use crate::cli::client::{Client, segment};
 use crate::cli::errors::Failed;
+use crate::cli::output::table::Table;
 use crate::cli::output::{Format, Output};
-use crate::cli::table::Table;
-use crate::cli::times;
-pub(crate) use remove::{PruneArgs, RmArgs};
-pub(crate) use save::SaveArgs;
-pub(crate) use transfer::{ImportArgs, LoadArgs, PullArgs, PushArgs};
+use crate::client::Client;
 
-/// Validates the value of `--platform`.
-pub(crate) fn parse_platform(text: &str) -> Result<String, &'static str> {
-    let valid = architecture_of(text).map(|_| text.to_owned());
-    valid.ok_or("expected a Linux platform such as linux/amd64, linux/arm64 or linux/arm/v7")
-}
+pub(crate) use self::remove::{PruneArgs, RmArgs};
+pub(crate) use self::save::SaveArgs;
+pub(crate) use self::transfer::{ImportArgs, LoadArgs, PullArgs, PushArgs};
 
 /// The query parameter for `--platform`, to append to others.
 fn platform_query(platform: Option<&str>) -> String {
@@ -286,8 +281,9 @@ async fn tag(args: &TagArgs, client: &mut Client, out: Output) -> Result<u8, Fai
 
 #[cfg(test)]
 mod tests {
-    use super::*;
     use serde_json::json;
+
+    use super::*;
 
     #[test]
     fn an_image_has_a_line_for_each_of_its_names() {

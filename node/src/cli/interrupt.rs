@@ -6,11 +6,11 @@
 
 use std::os::fd::AsFd as _;
 
+use starling_api::types::Complaint;
 use tokio::io::Interest;
 use tokio::net::unix::pipe::Sender;
 use tokio::signal::unix::{Signal, SignalKind, signal};
 
-use crate::api::types::Complaint;
 use crate::cli::errors::{Failed, INTERRUPTED, READER_LEFT};
 
 /// The signals that mean "leave".

@@ -6,8 +6,8 @@ use std::path::{Path, PathBuf};
 
 use clap::{Arg, Command, Subcommand};
 use clap_complete::Shell;
+use starling_api::types::Complaint;
 
-use crate::api::types::Complaint;
 use crate::cli::errors::Failed;
 
 /// Commands that users never type. Other hidden commands are hidden only to keep `--help` short.
@@ -68,7 +68,7 @@ fn unwritable(path: &Path, error: &io::Error) -> Complaint {
 
 /// A copy of the command tree without the internal commands, which completions would offer.
 fn public_commands() -> Command {
-    let all = super::command();
+    let all = crate::cli::command();
     let public = all.get_subcommands().filter(|command| !INTERNAL.contains(&command.get_name()));
     Command::new("starling")
         .version(env!("CARGO_PKG_VERSION"))

@@ -6,15 +6,18 @@
 //! the cursor of whoever reads it. Only a program's own output, in `run` and
 //! `logs`, is passed on byte for byte, and that is not printed here.
 
+pub(crate) mod progress;
+pub(crate) mod table;
+
 use std::fmt::Write as _;
 use std::io::{self, IsTerminal, Write as _};
 
 use serde::de::DeserializeOwned;
 use starling_core::view::{Freshness, Listing};
 
-use crate::cli::client::Answer;
+use self::table::Table;
 use crate::cli::errors::{Failed, Json};
-use crate::cli::table::Table;
+use crate::client::Answer;
 
 /// In which form the user wants the answer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -122,7 +125,7 @@ fn partial(view: &Freshness) -> Option<String> {
     }
     let mut text = format!("view from {}: {} of {} peers heard", view.peer, view.heard, view.known);
     for (name, seconds) in view.silent.iter().take(SILENT_NAMED_MAX) {
-        let _infallible = write!(text, ", {name} silent {}", crate::cli::times::show(*seconds));
+        let _infallible = write!(text, ", {name} silent {}", starling_api::times::show(*seconds));
     }
     if let Some(more @ 1..) = view.silent.len().checked_sub(SILENT_NAMED_MAX) {
         let _infallible = write!(text, ", {more} more silent");

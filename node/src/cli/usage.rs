@@ -17,14 +17,12 @@ use std::io::Write as _;
 
 use clap::Command;
 use clap::error::{ContextKind, ContextValue, ErrorKind};
+use starling_agent::tasks::words;
+use starling_api::text::{TYPOS_MAX, typos};
+use starling_api::types::Complaint;
 
-use crate::agent::words;
-use crate::api::types::Complaint;
 use crate::cli::docker;
 use crate::cli::errors::{Failed, Json};
-
-/// How many letters may differ between what was typed and what is proposed.
-pub(crate) const TYPOS_MAX: usize = 2;
 
 /// Tells of a command line that cannot be read; the exit code.
 pub(super) fn told(command: &Command, error: &clap::Error, words: &[OsString]) -> u8 {
@@ -160,25 +158,6 @@ fn meant(error: &clap::Error) -> Option<&str> {
     let (typos, word) = close.min_by_key(|(typos, _)| *typos)?;
     // Of a short word two letters are most of it.
     (typos <= TYPOS_MAX && typos * 3 <= word.len()).then_some(word)
-}
-
-/// How many letters are to be changed, added, left out, or exchanged with the next.
-pub(crate) fn typos(typed: &str, meant: &str) -> usize {
-    let (typed, meant): (Vec<char>, Vec<char>) = (typed.chars().collect(), meant.chars().collect());
-    let mut rows: Vec<Vec<usize>> = vec![(0..=meant.len()).collect()];
-    for (i, a) in typed.iter().enumerate() {
-        let mut row = vec![i + 1];
-        for (j, b) in meant.iter().enumerate() {
-            let changed = rows[i][j] + usize::from(a != b);
-            let mut least = changed.min(rows[i][j + 1] + 1).min(row[j] + 1);
-            if i > 0 && j > 0 && *a == meant[j - 1] && typed[i - 1] == *b {
-                least = least.min(rows[i - 1][j - 1] + 1);
-            }
-            row.push(least);
-        }
-        rows.push(row);
-    }
-    rows[typed.len()][meant.len()]
 }
 
 /// The commands that have a flag which this one does not.

@@ -8,13 +8,13 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use starling_api::types::Complaint;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::UnixStream;
 use tokio::sync::OnceCell;
 
-use crate::api::types::Complaint;
 use crate::cli::errors::Failed;
-use crate::remote::client::Remote;
+use crate::client::remote::Remote;
 
 /// Both directions of one connection.
 pub(crate) trait Duplex: AsyncRead + AsyncWrite + Send + Unpin {}

@@ -7,10 +7,10 @@
 use bytes::{Bytes, BytesMut};
 use http_body_util::BodyExt;
 use hyper::body::{Body, Incoming};
+use starling_api::types::Complaint;
 
-use crate::api::types::Complaint;
-use crate::cli::client::Connection;
 use crate::cli::errors::Failed;
+use crate::client::Connection;
 
 /// The longest line that is read: a chunk of output in base64, with room to spare.
 pub(crate) const LINE_BYTES_MAX: usize = 1024 * 1024;
@@ -87,9 +87,10 @@ fn broken(error: &impl std::fmt::Display) -> Complaint {
 
 #[cfg(test)]
 mod tests {
-    use super::*;
     use http_body_util::StreamBody;
     use hyper::body::Frame;
+
+    use super::*;
 
     type Piece = Result<Frame<Bytes>, String>;
 

@@ -12,8 +12,7 @@ use gossip_core::grant::Chain;
 use gossip_core::id::{ClusterId, ContentHash};
 use gossip_core::sign::Key;
 use serde::{Deserialize, Serialize};
-
-use crate::api::types::Complaint;
+use starling_api::types::Complaint;
 
 /// The largest file that is looked at.
 const FILE_BYTES_MAX: u64 = 256 * 1024;

@@ -9,11 +9,11 @@ use gossip_core::invite::Token;
 use gossip_core::removal::Removal;
 use gossip_core::sign::Key;
 use gossip_core::wire::gate::{Claim, Hello, Life, Refusal, Reply, VERSION};
+use starling_api::types::{Complaint, PORT};
+use starling_server::auth::{hello, tls};
 use tokio::io::{AsyncRead, AsyncWrite};
 
-use super::login::Login;
-use super::{PORT, hello, tls};
-use crate::api::types::Complaint;
+use crate::client::login::Login;
 
 /// How long a peer may take to let an operator in.
 const CONNECT_FOR: Duration = Duration::from_secs(5);

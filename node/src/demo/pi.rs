@@ -8,11 +8,11 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
 use rustix::time::{ClockId, clock_gettime};
+use starling_api::types::LogItem;
 use tokio_util::task::AbortOnDropHandle;
 
-use crate::api::types::LogItem;
-use crate::cli::client::Client;
-use crate::cli::door::Door;
+use crate::client::Client;
+use crate::client::door::Door;
 
 /// How much CPU time a slice spends.
 const SLICE_CPU: Duration = Duration::from_millis(1000);

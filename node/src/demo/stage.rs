@@ -16,14 +16,14 @@ use gossip_core::spec::{JobKind, JobSpec, Program, TaskSpec};
 use rand::Rng as _;
 use rustix::process::Signal;
 use serde::de::DeserializeOwned;
+use starling_api::types::{LogItem, Status, Submission};
 use starling_core::view::{JobView, Listing, NodeView, TaskView};
 use tokio::process::Command;
 
 use super::{failed, process};
-use crate::api::types::{LogItem, Status, Submission};
-use crate::cli::client::{Client, Patience};
-use crate::cli::door::Door;
 use crate::cli::errors::Failed;
+use crate::client::door::Door;
+use crate::client::{Client, Patience};
 
 /// How often a condition is looked at.
 pub(super) const LOOK_EVERY: Duration = Duration::from_millis(50);

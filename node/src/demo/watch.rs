@@ -7,8 +7,8 @@ use gossip_core::id::{JobId, NodeId};
 use starling_core::event::{Event, What};
 use tokio_util::task::AbortOnDropHandle;
 
-use crate::cli::client::Client;
-use crate::cli::door::Door;
+use crate::client::Client;
+use crate::client::door::Door;
 
 /// How many of a large tender's rounds are told in full; the rest is counted.
 const ROUNDS_TOLD: u32 = 4;
@@ -98,6 +98,6 @@ impl Tale {
     }
 
     fn tell(&self, text: &str) {
-        super::say(self.began, text);
+        crate::demo::say(self.began, text);
     }
 }

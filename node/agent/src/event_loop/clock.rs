@@ -18,18 +18,18 @@ fn read(clock: ClockId) -> Duration {
 
 /// How long the host has slept since it was started.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Asleep(Duration);
+pub(crate) struct Asleep(Duration);
 
 impl Asleep {
     /// Until now.
-    pub(super) fn now() -> Self {
+    pub(crate) fn now() -> Self {
         // In this order a pause between them counts as less.
         let since_boot = read(ClockId::Boottime);
         Self(since_boot.saturating_sub(read(ClockId::Monotonic)))
     }
 
     /// How long it slept since this was asked last.
-    pub(super) fn since(&mut self) -> Option<Duration> {
+    pub(crate) fn since(&mut self) -> Option<Duration> {
         let Self(now) = Self::now();
         let slept = now.checked_sub(self.0).filter(|slept| *slept >= SLEPT_MIN)?;
         self.0 = now;
@@ -38,7 +38,7 @@ impl Asleep {
 
     /// A moment of the core's as nanoseconds of `CLOCK_BOOTTIME`, by which supervisors go. A
     /// sleep that the core has yet to hear of is not added: its time was over by then.
-    pub(super) fn boot_ns(&self, now: Now, until: Moment) -> u64 {
+    pub(crate) fn boot_ns(&self, now: Now, until: Moment) -> u64 {
         let at = read(ClockId::Monotonic) + until.since(now.moment) + self.0;
         u64::try_from(at.as_nanos()).unwrap_or(u64::MAX)
     }

@@ -23,7 +23,7 @@ pub(crate) struct Flaw {
 pub(crate) struct Flaws(Arc<Mutex<BTreeMap<NodeId, Flaw>>>);
 
 impl Flaws {
-    pub(super) fn note(&self, Flawed { author, reason }: Flawed) {
+    pub(crate) fn note(&self, Flawed { author, reason }: Flawed) {
         let mut flaws = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         if flaws.len() >= AUTHORS_MAX && !flaws.contains_key(&author) {
             return;

@@ -9,24 +9,15 @@ use std::path::PathBuf;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::SystemTime;
 
-use gossip::Gossip;
 use gossip_core::id::{ClusterId, NodeId};
 use gossip_core::moment::WallTime;
-use runtime::Runtime;
 use starling_core::Core;
 use starling_core::effect::{Ack, Ask, Now, Reply};
 use starling_core::event::{Event, What};
 use tokio::sync::{broadcast, mpsc, oneshot, watch};
-use tokio_util::sync::CancellationToken;
-use tokio_util::task::TaskTracker;
-
-use super::fetch::Shares;
-use super::flaws::Flaws;
-use super::images::Supply;
-use crate::api::serve::Turns;
 
 /// How many asks and questions may wait for the loop.
-pub(super) const QUESTIONS_MAX: usize = 1024;
+pub(crate) const QUESTIONS_MAX: usize = 1024;
 
 /// How many past events are kept for those who come later.
 const EVENTS_KEPT: usize = 4096;
@@ -38,7 +29,7 @@ const EVENTS_BEHIND: usize = 4096;
 type Look = Box<dyn FnOnce(&Core, Now) + Send>;
 
 /// What a door sends into the loop.
-pub(super) enum Question {
+pub(crate) enum Question {
     /// Change something.
     Ask(Ask, Ack, oneshot::Sender<Reply>),
     /// Look at something; must be quick and change nothing.
@@ -61,7 +52,7 @@ pub(crate) enum How {
 /// The agent does not answer any more.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("the agent is going down")]
-pub(crate) struct Gone;
+pub struct Gone;
 
 /// A way to ask the agent.
 #[derive(Clone, Debug)]
@@ -71,7 +62,7 @@ pub(crate) struct Agent {
 }
 
 impl Agent {
-    pub(super) fn new(questions: mpsc::Sender<Question>, changed: watch::Receiver<u64>) -> Self {
+    pub(crate) fn new(questions: mpsc::Sender<Question>, changed: watch::Receiver<u64>) -> Self {
         Self { questions, changed }
     }
 
@@ -135,33 +126,6 @@ pub(crate) struct Facts {
     pub(crate) warnings: Vec<String>,
 }
 
-/// What every door is given.
-#[derive(Clone, Debug)]
-pub(crate) struct Doors {
-    /// To ask the agent.
-    pub(crate) agent: Agent,
-    /// To reach other members.
-    pub(crate) gossip: Gossip,
-    /// To read logs.
-    pub(crate) runtime: Runtime,
-    /// What happened.
-    pub(crate) events: Events,
-    /// What members wrote that nobody heeds.
-    pub(crate) flaws: Flaws,
-    /// What does not change.
-    pub(crate) facts: Arc<Facts>,
-    /// Owns what outlives a request handler's return, such as a log being followed.
-    pub(crate) tasks: TaskTracker,
-    /// Images that are brought here.
-    pub(crate) supply: Supply,
-    /// What goes over the links of layers.
-    pub(crate) shares: Shares,
-    /// How much members may ask at once.
-    pub(crate) member_turns: Turns,
-    /// The agent is going down.
-    pub(crate) stop: CancellationToken,
-}
-
 /// Past events, and those to come.
 #[derive(Clone, Debug)]
 pub(crate) struct Events(Arc<Mutex<EventLog>>);
@@ -175,14 +139,14 @@ struct EventLog {
 }
 
 impl Events {
-    pub(super) fn new() -> Self {
+    pub(crate) fn new() -> Self {
         let (live, _) = broadcast::channel(EVENTS_BEHIND);
         let (past, counts) = (VecDeque::new(), BTreeMap::new());
         Self(Arc::new(Mutex::new(EventLog { next: 1, past, counts, live })))
     }
 
     /// Tells everybody.
-    pub(super) fn tell(&self, what: What) {
+    pub(crate) fn tell(&self, what: What) {
         let mut log = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         let event = Arc::new(Event { number: log.next, at: wall_now(), what });
         log.next += 1;
@@ -234,6 +198,6 @@ fn kind(what: &What) -> &'static str {
 }
 
 /// This host's wall clock, for people.
-pub(crate) fn wall_now() -> WallTime {
+pub fn wall_now() -> WallTime {
     super::wall(SystemTime::now())
 }

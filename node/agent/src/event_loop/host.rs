@@ -1,17 +1,15 @@
 //! What this host has, as far as it can be told without asking anybody.
 
 use std::collections::BTreeMap;
-use std::fs;
 use std::path::{Path, PathBuf};
 use std::sync::LazyLock;
-use std::thread;
 use std::time::{Duration, Instant};
+use std::{fs, thread};
 
 use gossip_core::limits::LimitKind;
 use runtime::cgroup::Layout;
 use runtime::doctor::{self, Finding, Ground, State};
-use runtime::gpu::{self, Gpus};
-
+use runtime::gpu::Gpus;
 use starling_core::gpus::Gpu;
 use starling_core::stock::PRESSURE_USUAL;
 
@@ -36,12 +34,12 @@ const GPU_SCAN_PERIOD: Duration = Duration::from_secs(600);
 static GROUND: LazyLock<Ground> = LazyLock::new(Ground::probe);
 
 /// All cores this process may use, in thousandths.
-pub(super) fn cpu_milli() -> u64 {
+pub(crate) fn cpu_milli() -> u64 {
     thread::available_parallelism().map_or(1000, |cores| cores.get() as u64 * 1000)
 }
 
 /// Memory to offer: all but a tenth.
-pub(super) fn memory_bytes() -> u64 {
+pub(crate) fn memory_bytes() -> u64 {
     let text = fs::read_to_string("/proc/meminfo").unwrap_or_default();
     let total = text
         .lines()
@@ -54,7 +52,7 @@ pub(super) fn memory_bytes() -> u64 {
 
 /// The GPUs to offer at start. Waits for a pending CDI file, so that tasks that restart after a
 /// boot get the driver's libraries.
-pub(super) async fn gpus(directories: Vec<PathBuf>) -> Gpus {
+pub(crate) async fn gpus(directories: Vec<PathBuf>) -> Gpus {
     if systemd::is_booted() && Path::new("/usr/bin/nvidia-ctk").exists() {
         let written = async {
             while systemd::property(Some(CDI_UNIT), "Job").await.is_ok_and(|job| !job.is_empty()) {
@@ -69,7 +67,7 @@ pub(super) async fn gpus(directories: Vec<PathBuf>) -> Gpus {
 }
 
 /// Returns true as soon as a GPU appears or gets new names, and false after the scan period.
-pub(super) async fn gpus_added(known: &Gpus, directories: &[PathBuf]) -> bool {
+pub(crate) async fn gpus_added(known: &Gpus, directories: &[PathBuf]) -> bool {
     let deadline = Instant::now() + GPU_SCAN_PERIOD;
     while Instant::now() < deadline {
         tokio::time::sleep(GPU_SCAN_INTERVAL).await;
@@ -100,29 +98,29 @@ async fn scan_gpus(directories: Vec<PathBuf>) -> Gpus {
 }
 
 /// A GPU as the ledger knows it.
-pub(super) fn gpu(gpu: &gpu::Gpu) -> Gpu {
+pub(crate) fn gpu(gpu: &gpu::Gpu) -> Gpu {
     Gpu { id: gpu.id.clone(), names: gpu.names.clone(), vendor: gpu.vendor.clone() }
 }
 
 /// The processors that are switched on, as the kernel lists them.
-pub(super) fn show_processors() -> String {
+pub(crate) fn show_processors() -> String {
     let text = fs::read_to_string("/sys/devices/system/cpu/online").unwrap_or_default();
     text.trim().to_owned()
 }
 
 /// The same, one by one.
-pub(super) fn processors() -> Vec<u32> {
+pub(crate) fn processors() -> Vec<u32> {
     runtime::cgroup::processors(&show_processors()).collect()
 }
 
 /// The cgroup layout that applies to tasks. Call it after opening the runtime.
-pub(super) fn cgroup_layout(data: &Path) -> Layout {
+pub(crate) fn cgroup_layout(data: &Path) -> Layout {
     Layout::in_use(&data.join("run")).unwrap_or_else(|| Layout::probe().unwrap_or_default())
 }
 
 /// What of the finer limits this host has no controller for, each with the reason. Whether
 /// the kernel has each file is seen when a task starts.
-pub(super) fn lacks(layout: &Layout) -> BTreeMap<LimitKind, String> {
+pub(crate) fn lacks(layout: &Layout) -> BTreeMap<LimitKind, String> {
     let held = layout.enforces();
     let kinds = [
         (LimitKind::High, held.memory_high()),
@@ -144,7 +142,7 @@ const LIMITS: [&str; 4] = ["cpu limit", "memory limit", "pids limit", "tracking"
 
 /// What this host cannot enforce of a job's limits, and what its tasks can do to the
 /// agent, each in a sentence.
-pub(super) fn warnings(layout: &Layout) -> Vec<String> {
+pub(crate) fn warnings(layout: &Layout) -> Vec<String> {
     let open = doctor::processes(&runtime::Facts::probe(), &GROUND);
     let open = open.into_iter().filter(|finding| finding.state != State::Ok);
     let mut warnings: Vec<_> =
@@ -162,7 +160,7 @@ pub(super) fn warnings(layout: &Layout) -> Vec<String> {
 }
 
 /// Whether CPU, memory and number of processes of each task are held to their limits.
-pub(super) fn enforces_limits(layout: &Layout) -> bool {
+pub(crate) fn enforces_limits(layout: &Layout) -> bool {
     unenforced(layout).iter().all(|finding| finding.name == "tracking")
 }
 
@@ -174,7 +172,7 @@ fn unenforced(layout: &Layout) -> Vec<Finding> {
 
 /// A user of this host, as `USER[:GROUP]` by name or number; the user's own group where none
 /// is said. None if there is no such user or group.
-pub(super) fn user(text: &str) -> Option<runtime::User> {
+pub(crate) fn user(text: &str) -> Option<runtime::User> {
     let passwd = fs::read_to_string("/etc/passwd").unwrap_or_default();
     let group = fs::read_to_string("/etc/group").unwrap_or_default();
     user_in(text, &passwd, &group)
@@ -206,7 +204,7 @@ fn user_in(text: &str, passwd: &str, groups: &str) -> Option<runtime::User> {
 }
 
 /// The worst of the kernel's pressure stall information, in percent, where it has that and it is much.
-pub(super) fn pressure() -> Option<u8> {
+pub(crate) fn pressure() -> Option<u8> {
     let of = |kind| stalled(&std::fs::read_to_string(format!("/proc/pressure/{kind}")).ok()?);
     ["cpu", "memory", "io"].into_iter().filter_map(of).max().filter(|it| *it > PRESSURE_USUAL)
 }

@@ -18,7 +18,7 @@ const REPORTS_MAX: usize = 128;
 
 /// Those that wait.
 #[derive(Debug, Default)]
-pub(super) struct Reports {
+pub(crate) struct Reports {
     entries: Vec<Entry>,
     /// The ticket of the first, which stands for all, and when that is due.
     first: Option<(u64, Instant)>,
@@ -26,7 +26,7 @@ pub(super) struct Reports {
 
 impl Reports {
     /// Keeps an append that is a report. Any other is given back, and goes behind those that wait.
-    pub(super) fn keep(
+    pub(crate) fn keep(
         &mut self,
         now: Instant,
         ticket: u64,
@@ -49,18 +49,18 @@ impl Reports {
     }
 
     /// When they are to go at the latest.
-    pub(super) fn deadline(&self) -> Option<Instant> {
+    pub(crate) fn deadline(&self) -> Option<Instant> {
         self.first.map(|(_, due)| due)
     }
 
     /// Whether they are to go now, while so many launches are under way.
-    pub(super) fn are_due(&self, now: Instant, launches: usize) -> bool {
+    pub(crate) fn are_due(&self, now: Instant, launches: usize) -> bool {
         let are_ends = self.entries.iter().all(|it| matches!(it, Entry::Fact(Record::Outcome(_))));
         self.deadline().is_some_and(|due| due <= now || (are_ends && launches == 0))
     }
 
     /// All of them as one append.
-    pub(super) fn take(&mut self) -> Option<(u64, Vec<Entry>)> {
+    pub(crate) fn take(&mut self) -> Option<(u64, Vec<Entry>)> {
         Some((self.first.take()?.0, std::mem::take(&mut self.entries)))
     }
 }
@@ -70,7 +70,7 @@ mod tests {
     use gossip_core::fact::{Claim, Outcome, TaskEnd};
 
     use super::*;
-    use crate::agent::unsent::tests::claim;
+    use crate::event_loop::unsent::tests::claim;
 
     fn runs(index: u32) -> Vec<Entry> {
         claim(index, 1, ClaimState::Running, 0)

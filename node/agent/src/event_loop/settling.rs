@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use tokio::time::{sleep, timeout};
 
-use super::Doors;
+use crate::service::Service;
 
 /// Nothing changed for so long: it has caught up.
 const QUIET: Duration = Duration::from_secs(8);
@@ -18,19 +18,19 @@ const SETTLED_BY: Duration = Duration::from_secs(300);
 /// Between two times.
 const AGAIN_AFTER: Duration = Duration::from_secs(300);
 
-pub(super) async fn settle(doors: Doors) {
+pub(crate) async fn settle(service: Service) {
     let settle = async {
-        let _never_quiet = timeout(SETTLED_BY, quiet(&doors)).await;
+        let _never_quiet = timeout(SETTLED_BY, quiet(&service)).await;
         loop {
             runtime::give_start_back();
             sleep(AGAIN_AFTER).await;
-            quiet(&doors).await;
+            quiet(&service).await;
         }
     };
-    doors.stop.run_until_cancelled(settle).await;
+    service.stop.run_until_cancelled(settle).await;
 }
 
-async fn quiet(doors: &Doors) {
-    let mut changes = doors.agent.changes();
+async fn quiet(service: &Service) {
+    let mut changes = service.agent.changes();
     while let Ok(Ok(())) = timeout(QUIET, changes.changed()).await {}
 }

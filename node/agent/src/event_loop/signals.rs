@@ -1,16 +1,16 @@
 //! The signals that end an agent, as a value to wait for.
 
-use crate::api::types::Complaint;
+use starling_api::types::Complaint;
 
 /// SIGTERM and SIGINT, as one.
 #[derive(Debug)]
-pub(super) struct Signals {
+pub(crate) struct Signals {
     terminate: tokio::signal::unix::Signal,
     interrupt: tokio::signal::unix::Signal,
 }
 
 impl Signals {
-    pub(super) async fn recv(&mut self) {
+    pub(crate) async fn recv(&mut self) {
         tokio::select! {
             _ = self.terminate.recv() => {}
             _ = self.interrupt.recv() => {}
@@ -18,7 +18,7 @@ impl Signals {
     }
 }
 
-pub(super) fn signals() -> Result<Signals, Complaint> {
+pub(crate) fn signals() -> Result<Signals, Complaint> {
     use tokio::signal::unix::{SignalKind, signal};
     let failed =
         |e: std::io::Error| Complaint::new("internal", "cannot listen for signals").because(e);

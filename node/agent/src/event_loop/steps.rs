@@ -23,6 +23,7 @@ use gossip_core::health::Check;
 use gossip_core::log::LogId;
 use rand::Rng as _;
 use runtime::{Runtime, TaskId};
+use starling_api::types::Complaint;
 use starling_core::Core;
 use starling_core::allocation::Allocation;
 use starling_core::core::{Found, Identity, SidecarFinds};
@@ -38,21 +39,22 @@ use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
 use self::shutdown::Shutdown;
+use super::Ready;
 use super::clock::Asleep;
-use super::fetch::Shares;
 use super::flaws::Flaws;
-use super::handle::{Agent, Doors, Events, Facts, How, QUESTIONS_MAX, Question, wall_now};
-use super::images::{self, Supply};
-use super::machine::UnderWay;
-use super::remains::{Remains, Spare};
+use super::handle::{Agent, Events, Facts, How, QUESTIONS_MAX, Question, wall_now};
 use super::reports::Reports;
-use super::request::Here;
 use super::signals::Signals;
-use super::storage::{self, Storage};
 use super::unsent::Unsent;
-use super::{Ready, machine, naming};
-use crate::api::types::Complaint;
-use crate::{api, remote, systemd};
+use crate::images::download::Shares;
+use crate::images::{self, Supply};
+use crate::service::Service;
+use crate::systemd;
+use crate::tasks::machine::{self, UnderWay};
+use crate::tasks::naming;
+use crate::tasks::remains::{Remains, Spare};
+use crate::tasks::request::Here;
+use crate::tasks::storage::{self, Storage};
 
 /// How soon a full queue is tried again.
 const BUSY_RETRY: Duration = Duration::from_millis(5);
@@ -67,34 +69,35 @@ const CLOSE_FOR: Duration = Duration::from_secs(2);
 const READY_BY: Duration = Duration::from_secs(3);
 
 /// What a loop is made of.
-pub(super) struct Parts {
-    pub(super) here: Here,
-    pub(super) identity: Identity,
-    pub(super) past: Vec<(LogId, Update)>,
-    pub(super) found: BTreeMap<AllocationId, (u32, Found)>,
-    pub(super) sidecars: SidecarFinds,
-    pub(super) orphans: Vec<TaskId>,
-    pub(super) ended: Vec<TaskId>,
-    pub(super) flaws: Flaws,
-    pub(super) gossip: Gossip,
-    pub(super) gossip_events: mpsc::Receiver<gossip::Event>,
-    pub(super) runtime: Runtime,
-    pub(super) runtime_events: mpsc::Receiver<runtime::Event>,
-    pub(super) origin: Instant,
-    pub(super) alarm: Alarm,
+pub(crate) struct Parts {
+    pub(crate) here: Here,
+    pub(crate) identity: Identity,
+    pub(crate) past: Vec<(LogId, Update)>,
+    pub(crate) found: BTreeMap<AllocationId, (u32, Found)>,
+    pub(crate) sidecars: SidecarFinds,
+    pub(crate) orphans: Vec<TaskId>,
+    pub(crate) ended: Vec<TaskId>,
+    pub(crate) flaws: Flaws,
+    pub(crate) gossip: Gossip,
+    pub(crate) gossip_events: mpsc::Receiver<gossip::Event>,
+    pub(crate) runtime: Runtime,
+    pub(crate) runtime_events: mpsc::Receiver<runtime::Event>,
+    pub(crate) origin: Instant,
+    pub(crate) alarm: Alarm,
     /// Bytes a second to be sent of images, to all members together.
-    pub(super) image_rate: Option<u64>,
+    pub(crate) image_rate: Option<u64>,
 }
 
 /// Where users are awaited.
-pub(super) struct Listeners {
-    pub(super) socket: UnixListener,
-    pub(super) socket_path: PathBuf,
-    pub(super) operators: quinn::Endpoint,
+pub(crate) struct Listeners {
+    pub(crate) socket: UnixListener,
+    pub(crate) socket_path: PathBuf,
+    pub(crate) operators: quinn::Endpoint,
+    pub(crate) frontend: super::Frontend,
 }
 
 /// An agent whose doors are open.
-pub(super) struct Running {
+pub(crate) struct Running {
     core: Core,
     origin: Instant,
     alarm: Alarm,
@@ -107,8 +110,8 @@ pub(super) struct Running {
     questions: mpsc::Receiver<Question>,
     stocks: mpsc::Receiver<Stock>,
     changed: watch::Sender<u64>,
-    doors: Doors,
-    routes: api::serve::Routes,
+    service: Service,
+    routes: crate::peer::http::Routes,
     work: JoinSet<Done>,
     replies: BTreeMap<u64, oneshot::Sender<Reply>>,
     requests: u64,
@@ -133,7 +136,7 @@ pub(super) struct Running {
 
 /// Why an agent ended that had no reason to complain.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Ended {
+pub(crate) enum Ended {
     /// It was told to.
     Down,
     /// It is to start again.
@@ -167,17 +170,17 @@ impl Dice for Thrown {
 }
 
 impl Running {
-    pub(super) fn new(
+    pub(crate) fn new(
         parts: Parts,
         facts: Facts,
         listeners: Listeners,
         stop: CancellationToken,
     ) -> Self {
-        let Listeners { socket, socket_path, operators } = listeners;
+        let Listeners { socket, socket_path, operators, frontend } = listeners;
         let (questions, asked) = mpsc::channel(QUESTIONS_MAX);
         let (changed, changes) = watch::channel(0);
         let (stock, stocks) = mpsc::channel(1);
-        let doors = Doors {
+        let service = Service {
             agent: Agent::new(questions, changes),
             gossip: parts.gossip.clone(),
             runtime: parts.runtime.clone(),
@@ -187,7 +190,7 @@ impl Running {
             tasks: TaskTracker::new(),
             supply: Supply::new(),
             shares: Shares::new(parts.origin, parts.image_rate),
-            member_turns: api::serve::Turns::default(),
+            member_turns: crate::peer::http::Turns::default(),
             stop,
         };
         let mut effects = Vec::new();
@@ -207,8 +210,8 @@ impl Running {
             questions: asked,
             stocks,
             changed,
-            doors: doors.clone(),
-            routes: api::serve::Routes::new(doors.clone()),
+            service: service.clone(),
+            routes: crate::peer::http::Routes::new(service.clone()),
             work: JoinSet::new(),
             replies: BTreeMap::new(),
             requests: 0,
@@ -237,12 +240,11 @@ impl Running {
             tracing::warn!(task = %orphan, "stopping a task that nobody claims");
             running.tell_to_stop(Some(orphan), Duration::from_secs(10));
         }
-        doors.tasks.spawn(api::serve::unix(socket, running.routes.clone()));
-        doors.tasks.spawn(remote::server::serve(operators, doors.clone()));
-        doors.tasks.spawn(super::settling::settle(doors.clone()));
-        doors.tasks.spawn(storage::collect(doors.clone()));
-        doors.tasks.spawn(images::keep(doors.clone()));
-        doors.tasks.spawn(images::tell_stock(doors.clone(), stock));
+        (frontend.start)(&service, socket, operators);
+        service.tasks.spawn(super::settling::settle(service.clone()));
+        service.tasks.spawn(storage::collect(service.clone()));
+        service.tasks.spawn(images::keep(service.clone()));
+        service.tasks.spawn(images::tell_stock(service.clone(), stock));
         let here = running.here.clone();
         running.work.spawn(async move {
             if here.gpus_added().await { Done::GpusAdded } else { Done::Nothing }
@@ -258,7 +260,7 @@ impl Running {
 
     /// Runs until told to go down, or until nothing can be stored any more. Says that it is
     /// ready once it knows of `company` nodes, itself included, or has waited long enough.
-    pub(super) async fn run(
+    pub(crate) async fn run(
         mut self,
         mut ready: Option<Ready>,
         company: usize,
@@ -301,7 +303,7 @@ impl Running {
             self.step(inputs);
             if was_restored && !self.core.is_restored() {
                 // If it stays, the next start waits for the others once more.
-                let _ = std::fs::remove_file(self.doors.facts.data.join(super::RESTORED));
+                let _ = std::fs::remove_file(self.service.facts.data.join(super::RESTORED));
             }
         };
         let shutdown = systemd::is_shutting_down().await.then(|| Shutdown::plan(&self));
@@ -381,16 +383,16 @@ impl Running {
                     let before = self.starts.get(&launch.id).map_or(0, |start| start + 1);
                     let start = launch.restarts.max(before);
                     self.name_task(&launch.id, start);
-                    let (doors, here) = (self.doors.clone(), self.here.clone());
+                    let (service, here) = (self.service.clone(), self.here.clone());
                     let ends = launch.until.map(|until| self.asleep.boot_ns(self.now(), until));
                     let under_way = UnderWay::new(ends);
                     let storage =
-                        Storage::of(self.core.state(), doors.facts.node, &launch, (None, start));
+                        Storage::of(self.core.state(), service.facts.node, &launch, (None, start));
                     self.launching.insert(launch.id.clone(), under_way.clone());
                     self.work.spawn(async move {
                         let id = launch.id.clone();
                         let input = machine::launch(
-                            doors,
+                            service,
                             here,
                             *launch,
                             (None, start),
@@ -402,9 +404,9 @@ impl Running {
                     });
                 }
                 Effect::Fetch { id, of, image } => {
-                    let doors = self.doors.clone();
+                    let service = self.service.clone();
                     self.work.spawn(async move {
-                        let is_here = machine::fetch_ahead(&doors, &image).await;
+                        let is_here = machine::fetch_ahead(&service, &image).await;
                         Done::Told(Box::new(Input::Fetched { id, of, is_here }))
                     });
                 }
@@ -422,7 +424,7 @@ impl Running {
                         let _ = waiting.send(reply);
                     }
                 }
-                Effect::Tell(what) => self.doors.events.tell(what),
+                Effect::Tell(what) => self.service.events.tell(what),
             }
         }
         self.send_appends();
@@ -520,7 +522,7 @@ impl Running {
 
     /// Closes the doors, then everything behind them.
     async fn close(self, orderly: bool, shutdown: Option<Shutdown>) {
-        let Self { gossip, runtime, doors, work, down, down_too, socket_path, .. } = self;
+        let Self { gossip, runtime, service, work, down, down_too, socket_path, .. } = self;
         // The local door goes first, so that whoever waits for it to vanish sees it vanish.
         if let Err(error) = std::fs::remove_file(&socket_path) {
             tracing::debug!(%error, "the socket was gone already");
@@ -539,9 +541,9 @@ impl Running {
             }
         }
         runtime.shut_down().await;
-        doors.stop.cancel();
-        doors.tasks.close();
-        if tokio::time::timeout(CLOSE_FOR, doors.tasks.wait()).await.is_err() {
+        service.stop.cancel();
+        service.tasks.close();
+        if tokio::time::timeout(CLOSE_FOR, service.tasks.wait()).await.is_err() {
             tracing::debug!("some requests were cut off");
         }
         tracing::info!(orderly, "agent down");

@@ -11,11 +11,11 @@ use gossip_core::slot::SlotId;
 
 /// Appends that wait, each with its ticket.
 #[derive(Debug, Default)]
-pub(super) struct Unsent(VecDeque<(u64, Vec<Entry>)>);
+pub(crate) struct Unsent(VecDeque<(u64, Vec<Entry>)>);
 
 impl Unsent {
     /// One more, in the place of an older one that says less of the same claim.
-    pub(super) fn push(&mut self, ticket: u64, entries: Vec<Entry>) {
+    pub(crate) fn push(&mut self, ticket: u64, entries: Vec<Entry>) {
         let older = only_claim(&entries).and_then(|claim| {
             // What was said of the slot last must stay the last.
             let last = self.0.iter_mut().rev().find(|(_, waiting)| is_about(waiting, &claim.slot));
@@ -28,7 +28,7 @@ impl Unsent {
     }
 
     /// Hands them over in their order, until one is not taken.
-    pub(super) fn send<E>(&mut self, mut send: impl FnMut(u64, Vec<Entry>) -> Result<(), E>) {
+    pub(crate) fn send<E>(&mut self, mut send: impl FnMut(u64, Vec<Entry>) -> Result<(), E>) {
         while let Some((ticket, entries)) = self.0.front() {
             if send(*ticket, entries.clone()).is_err() {
                 return;
@@ -37,7 +37,7 @@ impl Unsent {
         }
     }
 
-    pub(super) fn is_empty(&self) -> bool {
+    pub(crate) fn is_empty(&self) -> bool {
         self.0.is_empty()
     }
 }
@@ -65,12 +65,13 @@ fn is_outdated(older: &Claim, newer: &Claim) -> bool {
 }
 
 #[cfg(test)]
-pub(super) mod tests {
-    use super::*;
+pub(crate) mod tests {
     use gossip_core::fact::TaskEnd;
     use gossip_core::id::{ContentHash, JobId};
     use gossip_core::moment::WallTime;
     use gossip_core::slot::{Epoch, Generation};
+
+    use super::*;
 
     pub(crate) fn claim(index: u32, epoch: u64, state: ClaimState, restarts: u32) -> Vec<Entry> {
         let group = "g".parse().expect("a name");

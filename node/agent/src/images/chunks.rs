@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use axum::body::Body;
 use axum::extract::State;
-use axum::http::{HeaderName, StatusCode};
+use axum::http::HeaderName;
 use axum::response::{IntoResponse, Response};
 use axum::routing::get;
 use axum::{Extension, Json, Router};
@@ -20,13 +20,13 @@ use gossip_core::id::NodeId;
 use runtime::image::Digest;
 use runtime::image::chunks::{HEAD, KeptList, SpoolView, entry};
 use serde::{Deserialize, Serialize};
+use starling_api::types::Complaint;
 
-use super::answer::{Path, Query, Refused};
-use super::serve::Member;
-use super::taking::{Impatience, Impatient};
-use super::types::Complaint;
-use crate::agent::Doors;
-use crate::agent::fetch::Shares;
+use super::download::Shares;
+use crate::peer::http::{Member, Path, Query};
+use crate::peer::write_timeout::{Impatience, Impatient};
+use crate::service::Service;
+use crate::service::error::{ErrorKind, ServiceError};
 
 /// Says how long a layer is, beside its list.
 pub(crate) const LAYER_BYTES: HeaderName = HeaderName::from_static("x-layer-bytes");
@@ -62,53 +62,53 @@ struct Seen {
 }
 
 /// What members may ask.
-pub(super) fn local_routes() -> Router<Doors> {
+pub(crate) fn local_routes() -> Router<Service> {
     Router::new()
         .route("/v1/local/layers/{diff_id}/chunks", get(chunks))
         .route("/v1/local/layers/{diff_id}/news", get(news))
 }
 
-pub(super) fn missing() -> Refused {
+pub(crate) fn missing() -> ServiceError {
     let complaint = Complaint::new("no_such_layer", "this node does not have that");
-    Refused::new(StatusCode::NOT_FOUND, complaint)
+    ServiceError::new(ErrorKind::NotFound, complaint)
 }
 
-pub(super) fn bad(what: &str) -> Refused {
-    Refused::new(StatusCode::BAD_REQUEST, Complaint::new("bad_request", what))
+pub(crate) fn bad(what: &str) -> ServiceError {
+    ServiceError::new(ErrorKind::Malformed, Complaint::new("bad_request", what))
 }
 
 /// Which layer is meant. A member that asks is one that fetches it.
-pub(super) fn layer(
-    doors: &Doors,
+pub(crate) fn layer(
+    service: &Service,
     text: &str,
     member: Option<Extension<Member>>,
-) -> Result<Digest, Refused> {
+) -> Result<Digest, ServiceError> {
     let layer = text.parse().map_err(|_bad| bad("this is no digest of a layer"))?;
     if let Some(Extension(Member(node))) = member {
-        doors.shares.asks(&layer, node);
+        service.shares.asks(&layer, node);
     }
     Ok(layer)
 }
 
 /// `GET /v1/local/layers/{diff_id}/chunks`: the list from a chunk on, as it is made.
 async fn chunks(
-    State(doors): State<Doors>,
+    State(service): State<Service>,
     Extension(impatience): Extension<Impatience>,
     Path(diff_id): Path<String>,
     Query(FromChunk { from }): Query<FromChunk>,
     member: Option<Extension<Member>>,
-) -> Result<Response, Refused> {
-    let diff_id = layer(&doors, &diff_id, member)?;
-    let bytes = doors.runtime.images().layer_bytes(&diff_id).ok_or_else(missing)?;
-    let (list, making) = doors.shares.lists().get(&diff_id, bytes);
+) -> Result<Response, ServiceError> {
+    let diff_id = layer(&service, &diff_id, member)?;
+    let bytes = service.runtime.images().layer_bytes(&diff_id).ok_or_else(missing)?;
+    let (list, making) = service.shares.lists().get(&diff_id, bytes);
     if let Some(making) = making {
-        let images = doors.runtime.images().clone();
-        doors.tasks.spawn_blocking(move || images.list_chunks(&diff_id, making));
+        let images = service.runtime.images().clone();
+        service.tasks.spawn_blocking(move || images.list_chunks(&diff_id, making));
     }
     let listing = Listing {
         list,
         at: from,
-        shares: doors.shares.clone(),
+        shares: service.shares.clone(),
         is_last: false,
         _impatient: impatience.begin(),
     };
@@ -153,28 +153,28 @@ async fn listed(mut listing: Listing) -> io::Result<Option<(Bytes, Listing)>> {
 /// `GET /v1/local/layers/{diff_id}/news`: what is here of a layer, as soon as it is another
 /// than the asker has seen.
 async fn news(
-    State(doors): State<Doors>,
+    State(service): State<Service>,
     Path(diff_id): Path<String>,
     Query(Seen { seen }): Query<Seen>,
     member: Option<Extension<Member>>,
-) -> Result<Json<LayerNews>, Refused> {
+) -> Result<Json<LayerNews>, ServiceError> {
     let own = member.as_ref().map(|Extension(Member(node))| *node);
-    let diff_id = layer(&doors, &diff_id, member)?;
+    let diff_id = layer(&service, &diff_id, member)?;
     let until = tokio::time::Instant::now() + NEWS_WITHIN;
     loop {
-        let mut askers = doors.shares.askers_changes();
-        let coming = doors.shares.coming(&diff_id);
+        let mut askers = service.shares.askers_changes();
+        let coming = service.shares.coming(&diff_id);
         let mut came = coming.as_ref().map(SpoolView::changes);
-        let mut told = told(&doors, &diff_id, coming.as_ref())?;
+        let mut told = told(&service, &diff_id, coming.as_ref())?;
         let is_news = told.version != seen;
-        if is_news || tokio::time::Instant::now() >= until || doors.stop.is_cancelled() {
+        if is_news || tokio::time::Instant::now() >= until || service.stop.is_cancelled() {
             told.fetchers.retain(|node| Some(*node) != own);
             return Ok(Json(told));
         }
         tokio::select! {
             _ = askers.changed() => {}
             () = changed(&mut came) => {}
-            () = doors.stop.cancelled() => {}
+            () = service.stop.cancelled() => {}
             () = tokio::time::sleep_until(until) => {}
         }
     }
@@ -191,9 +191,13 @@ async fn changed(came: &mut Option<tokio::sync::watch::Receiver<u64>>) {
     }
 }
 
-fn told(doors: &Doors, diff_id: &Digest, coming: Option<&SpoolView>) -> Result<LayerNews, Refused> {
-    let fetchers: Vec<NodeId> = doors.shares.askers(diff_id).into_iter().collect();
-    let whole = doors.runtime.images().has_layer(diff_id);
+fn told(
+    service: &Service,
+    diff_id: &Digest,
+    coming: Option<&SpoolView>,
+) -> Result<LayerNews, ServiceError> {
+    let fetchers: Vec<NodeId> = service.shares.askers(diff_id).into_iter().collect();
+    let whole = service.runtime.images().has_layer(diff_id);
     let ranges = match coming {
         _ if whole => Vec::new(),
         Some(view) => view.ranges().encode(),

@@ -6,12 +6,12 @@
 use data_encoding::BASE64;
 use runtime::image::{Digest, LayerInfo, SourceDocuments};
 use serde::Deserialize;
+use starling_api::image_types::Documents;
 
 use super::fetch::{Holder, Tried};
 use super::layer::Stuck;
-use crate::agent::Doors;
-use crate::api::image_types::Documents;
-use crate::api::peer;
+use crate::peer;
+use crate::service::Service;
 
 /// The largest answer with an image's documents: both at their largest, in base64.
 pub(crate) const DOCUMENTS_BYTES_MAX: usize = 24 << 20;
@@ -28,7 +28,7 @@ pub(super) struct Verified {
 
 /// The documents, from the first member whose answer is true.
 pub(super) async fn documents(
-    doors: &Doors,
+    service: &Service,
     id: &Digest,
     holders: &[Holder],
     tried: &mut Tried,
@@ -36,7 +36,7 @@ pub(super) async fn documents(
     let path = format!("/v1/local/images/{id}");
     for holder in holders {
         let answer =
-            peer::document::<Documents>(doors, holder.node, &path, DOCUMENTS_BYTES_MAX).await;
+            peer::document::<Documents>(service, holder.node, &path, DOCUMENTS_BYTES_MAX).await;
         match answer {
             Ok(documents) => match verified(&documents, id) {
                 Some((config, manifest)) => {

@@ -35,14 +35,15 @@ use runtime::image::chunks::{Spool, SpoolError, Spools};
 use runtime::image::{Digest, ImageError, Staged};
 use runtime::unpack::Bounds;
 
-use super::Doors;
-use super::images::Meter;
-use blame::{Verdict, WRONG_CHUNK};
-pub(crate) use credit::Credit;
-pub(crate) use shares::Shares;
-pub(crate) use wire::{LEVEL_MAX, Packer, piece_bytes};
+use self::blame::{Verdict, WRONG_CHUNK};
+use super::Meter;
+use crate::service::Service;
 
-pub(super) use kin::{Kin, kin};
+pub(crate) use self::credit::Credit;
+pub(crate) use self::shares::Shares;
+pub(crate) use self::wire::{LEVEL_MAX, Packer, piece_bytes};
+
+pub(crate) use self::kin::{Kin, kin};
 
 /// The most bytes of a layer that are asked for at once.
 pub(crate) const ASK_BYTES_MAX: u64 = 8 << 20;
@@ -55,7 +56,7 @@ const IN_USE_PAUSE: Duration = Duration::from_millis(250);
 
 /// Why a layer did not come in chunks.
 #[derive(Debug)]
-pub(super) enum Fault {
+pub(crate) enum Fault {
     /// No member speaks of chunks, or the layer has too many: it may come as a whole.
     Whole,
     /// No member gave it: others may, or the same ones later.
@@ -65,26 +66,26 @@ pub(super) enum Fault {
 }
 
 /// Told what a member did wrong, by its key.
-pub(super) type Notes<'a> = &'a mut (dyn FnMut(NodeId, String) + Send);
+pub(crate) type Notes<'a> = &'a mut (dyn FnMut(NodeId, String) + Send);
 
 /// A layer that came.
 #[derive(Debug)]
-pub(super) struct Brought {
-    pub(super) staged: Staged,
+pub(crate) struct Brought {
+    pub(crate) staged: Staged,
     /// Given to others until the layer has its place in the store.
-    pub(super) rest: Option<Rest>,
+    pub(crate) rest: Option<Rest>,
 }
 
 /// The spool of a layer that is staged. Dropped, it stays on the disk.
 #[derive(Debug)]
-pub(super) struct Rest {
+pub(crate) struct Rest {
     spool: Arc<Spool>,
     _shown: shares::Shown,
 }
 
 impl Rest {
     /// The layer has its place. Blocks.
-    pub(super) fn remove(self) {
+    pub(crate) fn remove(self) {
         if let Err(error) = self.spool.remove() {
             tracing::warn!(%error, "the spool of a layer stays until it is old");
         }
@@ -93,19 +94,19 @@ impl Rest {
 
 /// What is to be brought.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Order<'a> {
-    pub(super) doors: &'a Doors,
-    pub(super) layer: Digest,
+pub(crate) struct Order<'a> {
+    pub(crate) service: &'a Service,
+    pub(crate) layer: Digest,
     /// Members that have it whole.
-    pub(super) holders: &'a [NodeId],
+    pub(crate) holders: &'a [NodeId],
     /// Own layers that may be like it.
-    pub(super) kin: &'a Kin,
+    pub(crate) kin: &'a Kin,
     /// Where it is seen how far it is.
-    pub(super) meter: &'a Meter,
+    pub(crate) meter: &'a Meter,
 }
 
 /// Brings a layer, or says why not.
-pub(super) async fn bring(order: Order<'_>, notes: Notes<'_>) -> Result<Brought, Fault> {
+pub(crate) async fn bring(order: Order<'_>, notes: Notes<'_>) -> Result<Brought, Fault> {
     let mut holders = order.holders.to_vec();
     let mut alone = None;
     for _ in 0..TRIES_MAX {
@@ -151,23 +152,23 @@ pub(super) async fn bring(order: Order<'_>, notes: Notes<'_>) -> Result<Brought,
 
 /// Begins a fetch, or gives what another one staged meanwhile.
 async fn begin(order: Order<'_>) -> Result<Result<run::Run, Staged>, Fault> {
-    let doors = order.doors;
-    let spools = spools(doors).await?;
+    let service = order.service;
+    let spools = spools(service).await?;
     let begun = spools.begun(&order.layer);
     let (bytes, listing) = match begun {
         Some(bytes) => (bytes, None),
         None => {
-            let listing = list::open(doors, &order.layer, order.holders, 0).await?;
+            let listing = list::open(service, &order.layer, order.holders, 0).await?;
             (listing.bytes, Some(listing))
         }
     };
     loop {
         let (spools, layer) = (spools.clone(), order.layer);
-        let begun = blocking(doors, move || spools.begin(&layer, bytes)).await?;
+        let begun = blocking(service, move || spools.begin(&layer, bytes)).await?;
         match begun {
             Ok(spool) => return Ok(Ok(run::Run::new(order, spool, listing))),
             Err(SpoolError::InUse(_)) => {
-                if let Some(staged) = staged_by_another(doors, layer).await? {
+                if let Some(staged) = staged_by_another(service, layer).await? {
                     return Ok(Err(staged));
                 }
                 tokio::time::sleep(IN_USE_PAUSE).await;
@@ -178,15 +179,15 @@ async fn begin(order: Order<'_>) -> Result<Result<run::Run, Staged>, Fault> {
 }
 
 /// The layer, if another fetch staged it or does now.
-async fn staged_by_another(doors: &Doors, layer: Digest) -> Result<Option<Staged>, Fault> {
+async fn staged_by_another(service: &Service, layer: Digest) -> Result<Option<Staged>, Fault> {
     struct Nothing;
     impl Read for Nothing {
         fn read(&mut self, _: &mut [u8]) -> io::Result<usize> {
             Err(io::ErrorKind::WouldBlock.into())
         }
     }
-    let images = doors.runtime.images().clone();
-    let staged = blocking(doors, move || {
+    let images = service.runtime.images().clone();
+    let staged = blocking(service, move || {
         images.stage(&mut Nothing, &layer.short(), Some(&layer), &Bounds::default(), &|_| true)
     });
     match staged.await? {
@@ -197,19 +198,19 @@ async fn staged_by_another(doors: &Doors, layer: Digest) -> Result<Option<Staged
 }
 
 /// The spools of this node's store.
-async fn spools(doors: &Doors) -> Result<Spools, Fault> {
+async fn spools(service: &Service) -> Result<Spools, Fault> {
     let open = || async {
-        let images = doors.runtime.images().clone();
-        blocking(doors, move || images.spools()).await?.map_err(|error| Fault::Here(error.into()))
+        let images = service.runtime.images().clone();
+        blocking(service, move || images.spools()).await?.map_err(|error| Fault::Here(error.into()))
     };
-    doors.shares.spools().get_or_try_init(open).await.cloned()
+    service.shares.spools().get_or_try_init(open).await.cloned()
 }
 
 async fn blocking<T: Send + 'static>(
-    doors: &Doors,
+    service: &Service,
     work: impl FnOnce() -> T + Send + 'static,
 ) -> Result<T, Fault> {
-    doors.tasks.spawn_blocking(work).await.map_err(|died| {
+    service.tasks.spawn_blocking(work).await.map_err(|died| {
         let source = io::Error::other(died);
         Fault::Here(ImageError::Read { what: "a layer's spool".to_owned(), source })
     })

@@ -16,15 +16,16 @@ use futures::future::join_all;
 use gossip_core::id::NodeId;
 use gossip_core::slot::SlotId;
 use runtime::image::Digest;
+use starling_api::image_types::{Fetch, Fetches};
 use starling_core::Core;
 use starling_core::fetch::Fetching;
 use starling_core::view::TaskView;
 
-use super::answer::Refused;
-use super::image_types::{Fetch, Fetches};
-use super::peer;
-use crate::agent::images::{Giver, Reading};
-use crate::agent::{Doors, Gone};
+use super::{Giver, Reading};
+use crate::event_loop::handle::Gone;
+use crate::peer;
+use crate::service::Service;
+use crate::service::error::ServiceError;
 
 /// Tasks of one list that are looked after: as many as people read.
 const TASKS_MAX: usize = 256;
@@ -45,13 +46,13 @@ const FETCHES_BYTES_MAX: usize = 256 * 1024;
 const GIVERS_MAX: usize = 8;
 
 /// `GET /v1/local/fetches`.
-pub(super) async fn local(State(doors): State<Doors>) -> Result<Json<Fetches>, Refused> {
-    Ok(Json(own(&doors).await?))
+pub(crate) async fn local(State(service): State<Service>) -> Result<Json<Fetches>, ServiceError> {
+    Ok(Json(own(&service).await?))
 }
 
 /// What is on its way to this node.
-pub(super) async fn own(doors: &Doors) -> Result<Fetches, Gone> {
-    let mut readings = doors.supply.meters().read();
+pub(crate) async fn own(service: &Service) -> Result<Fetches, Gone> {
+    let mut readings = service.supply.meters().read();
     readings.truncate(FETCHES_MAX);
     let name = |core: &Core, giver: Giver| match giver {
         Giver::Member(node) => core.node_name(&node),
@@ -69,22 +70,22 @@ pub(super) async fn own(doors: &Doors) -> Result<Fetches, Gone> {
         };
         Fetches { items: readings.into_iter().map(fetch).collect() }
     };
-    doors.agent.look(told).await
+    service.agent.look(told).await
 }
 
 /// Writes beside tasks that start how far the image is that they wait for, and beside those of
 /// an older version how far that of the next is.
-pub(super) async fn fill(doors: &Doors, tasks: &mut [TaskView]) -> Result<(), Gone> {
+pub(crate) async fn fill(service: &Service, tasks: &mut [TaskView]) -> Result<(), Gone> {
     let mut starting: Vec<&mut TaskView> =
         tasks.iter_mut().filter(|it| it.state == "starting" || it.older).take(TASKS_MAX).collect();
     let slots: Vec<SlotId> = starting.iter().map(|task| task.slot.clone()).collect();
     if slots.is_empty() {
         return Ok(());
     }
-    let images = doors.agent.look(move |core, _| images(core, &slots)).await?;
+    let images = service.agent.look(move |core, _| images(core, &slots)).await?;
     let waits = |(task, image): (&&mut TaskView, &Option<_>)| image.as_ref().and(task.node);
     let nodes: BTreeSet<NodeId> = starting.iter().zip(&images).filter_map(waits).collect();
-    let told = ask(doors, nodes).await?;
+    let told = ask(service, nodes).await?;
     for (task, image) in starting.iter_mut().zip(images) {
         let (Some((ids, name)), Some(node)) = (image, task.node) else { continue };
         let fetches = told.get(&node).into_iter().flatten();
@@ -113,18 +114,21 @@ fn images(core: &Core, slots: &[SlotId]) -> Vec<Option<(Vec<Digest>, String)>> {
     slots.iter().map(image).collect()
 }
 
-async fn ask(doors: &Doors, nodes: BTreeSet<NodeId>) -> Result<BTreeMap<NodeId, Vec<Fetch>>, Gone> {
-    let me = doors.facts.node;
+async fn ask(
+    service: &Service,
+    nodes: BTreeSet<NodeId>,
+) -> Result<BTreeMap<NodeId, Vec<Fetch>>, Gone> {
+    let me = service.facts.node;
     let others = nodes.iter().filter(|node| **node != me).take(NODES_MAX);
     let asked = others.map(|node| async move {
         let path = "/v1/local/fetches";
-        let answer = peer::document::<Fetches>(doors, *node, path, FETCHES_BYTES_MAX);
+        let answer = peer::document::<Fetches>(service, *node, path, FETCHES_BYTES_MAX);
         let fetches = tokio::time::timeout(ASKED_WITHIN, answer).await.ok()?.ok()?;
         Some((*node, fetches.items))
     });
     let mut told: BTreeMap<_, _> = join_all(asked).await.into_iter().flatten().collect();
     if nodes.contains(&me) {
-        told.insert(me, own(doors).await?.items);
+        told.insert(me, own(service).await?.items);
     }
     Ok(told)
 }

@@ -17,12 +17,13 @@ use hyper::Method;
 use runtime::image::{Digest, ImageError, Staged};
 use runtime::unpack::Bounds;
 
+use super::download::{self, Brought, Fault, Kin, Order};
 use super::fetch::{Holder, Tried};
 use super::meter::{Giver, Meter};
 use super::pipe::{Inlet, pipe};
-use crate::agent::fetch::{self, Brought, Fault, Kin, Order};
-use crate::agent::{Doors, chain};
-use crate::api::peer::{self, PeerError};
+use crate::event_loop::chain;
+use crate::peer::{self, PeerError};
+use crate::service::Service;
 
 /// How often in a row a stream may break without a byte having come on it.
 const BREAKS_MAX: u32 = 4;
@@ -52,7 +53,7 @@ pub(super) enum Stuck {
 /// By what means the layers of an image are brought.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Way<'a> {
-    pub(super) doors: &'a Doors,
+    pub(super) service: &'a Service,
     /// Own layers that may be like them.
     pub(super) kin: &'a Kin,
     pub(super) meter: &'a Meter,
@@ -67,18 +68,18 @@ pub(super) async fn bring(
     tried: &mut Tried,
 ) -> Result<Brought, Stuck> {
     let nodes: Vec<NodeId> = holders.iter().map(|holder| holder.node).collect();
-    let Way { doors, kin, meter } = way;
-    let order = Order { doors, layer: *diff_id, holders: &nodes, kin, meter };
+    let Way { service, kin, meter } = way;
+    let order = Order { service, layer: *diff_id, holders: &nodes, kin, meter };
     let mut liars = Vec::new();
     let mut note = |node: NodeId, what: String| liars.push((node, what));
-    let brought = fetch::bring(order, &mut note).await;
+    let brought = download::bring(order, &mut note).await;
     for (liar, what) in liars {
         let holder = holders.iter().find(|holder| holder.node == liar);
         let from = holder.map_or_else(|| liar.short(), |holder| holder.name.clone());
         tracing::warn!(from, layer = %diff_id, what, "a member sent something else than the layer");
         tried.note(&from, what);
         holders.retain(|holder| holder.node != liar);
-        doors.tasks.spawn(doubt(doors.clone(), *diff_id, liar));
+        service.tasks.spawn(doubt(service.clone(), *diff_id, liar));
     }
     let brought = match brought {
         Ok(brought) => Ok(brought),
@@ -94,15 +95,15 @@ pub(super) async fn bring(
 }
 
 /// Tells a member that it sent something wrong: its disk may have changed the layer.
-async fn doubt(doors: Doors, layer: Digest, node: NodeId) {
+async fn doubt(service: Service, layer: Digest, node: NodeId) {
     let path = format!("/v1/local/layers/{layer}/doubt");
     tokio::select! {
-        told = peer::ask(&doors, node, Method::POST, &path) => {
+        told = peer::ask(&service, node, Method::POST, &path) => {
             if let Err(error) = told {
                 tracing::debug!(%layer, %error, "a member was not told of a wrong chunk");
             }
         }
-        () = doors.stop.cancelled() => {}
+        () = service.stop.cancelled() => {}
     }
 }
 
@@ -147,10 +148,10 @@ async fn attempt(
     tried: &mut Tried,
 ) -> Result<Staged, ImageError> {
     let (inlet, mut outlet) = pipe();
-    let Way { doors, meter, .. } = way;
-    let (images, id, told) = (doors.runtime.images().clone(), *diff_id, meter.clone());
+    let Way { service, meter, .. } = way;
+    let (images, id, told) = (service.runtime.images().clone(), *diff_id, meter.clone());
     // If this is called off, the inlet goes, and with it whoever reads.
-    let mut staging = doors.tasks.spawn_blocking(move || {
+    let mut staging = service.tasks.spawn_blocking(move || {
         let tell = |progress| {
             told.tell(progress);
             true
@@ -176,13 +177,13 @@ async fn pass(
     inlet: Inlet,
     tried: &mut Tried,
 ) {
-    let Way { doors, meter, .. } = way;
+    let Way { service, meter, .. } = way;
     let mut at = 0;
     let mut breaks = 0;
     let mut pause = BREAK_PAUSE;
     for holder in holders.iter().cycle() {
         let before = at;
-        let read = read(doors, diff_id, holder, &mut at, &inlet).await;
+        let read = read(service, diff_id, holder, &mut at, &inlet).await;
         if at > before && !senders.contains(holder) {
             senders.push(holder.clone());
             meter.from(Giver::Member(holder.node));
@@ -208,14 +209,14 @@ async fn pass(
 
 /// Reads from one holder, from this byte on, to the end or as far as it goes.
 async fn read(
-    doors: &Doors,
+    service: &Service,
     diff_id: &Digest,
     holder: &Holder,
     at: &mut u64,
     inlet: &Inlet,
 ) -> Result<(), PeerError> {
     let path = format!("/v1/local/layers/{diff_id}?from={at}");
-    let mut body = peer::get(doors, holder.node, &path).await?.into_body();
+    let mut body = peer::get(service, holder.node, &path).await?.into_body();
     let mut silent = Duration::ZERO;
     loop {
         let frame = match tokio::time::timeout(LOOK_EVERY, body.frame()).await {
@@ -224,7 +225,7 @@ async fn read(
             Err(_elapsed) => {
                 silent += LOOK_EVERY;
                 let node = holder.node;
-                let lost = doors.agent.look(move |core, _| core.is_lost(&node)).await;
+                let lost = service.agent.look(move |core, _| core.is_lost(&node)).await;
                 if lost.unwrap_or(true) {
                     return Err(PeerError::Lost);
                 }
@@ -237,7 +238,7 @@ async fn read(
         silent = Duration::ZERO;
         let Ok(data) = frame.into_data() else { continue };
         let length = data.len() as u64;
-        doors.shares.came(length, length);
+        service.shares.came(length, length);
         if inlet.push(data).await.is_err() {
             // Whoever unpacks has failed or has it from elsewhere, and says so.
             return Ok(());

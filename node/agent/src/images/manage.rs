@@ -15,39 +15,38 @@ mod near;
 mod pin;
 mod platforms;
 mod registry;
-mod transfer;
+pub mod transfer;
 mod verify;
 
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use axum::extract::{DefaultBodyLimit, State};
+use axum::Router;
 use axum::http::{Method, StatusCode};
-use axum::routing::{delete, get, post};
-use axum::{Json, Router};
+use axum::routing::{get, post};
 use futures::future::join_all;
 use gossip_core::id::NodeId;
 use runtime::image::{Digest, ImageError, Reference, RegistryError, Removed};
 use runtime::unpack::UnpackError;
-use serde::Deserialize;
-
-pub(super) use self::config::apply_config;
-use super::answer::{Query, Refused};
-use super::image_types::{
+use starling_api::image_types::{
     ImageDetail, ImageList, ImageView, RemovedImages, RemovedOn, TaggedImage,
 };
-use super::peer;
-use super::types::{Complaint, Failure};
-use crate::agent::images::{
-    DOCUMENTS_BYTES_MAX, Need, change_store, hold, in_store, needed, verified,
-};
-use crate::agent::{Doors, chain, wall_now};
-use crate::cli::client::segment;
-use bring::here;
-use census::Whom;
-use local::Prune;
-pub(super) use pin::pin;
-use pin::{Others, unknown};
+use starling_api::query::{Named, Prune, RemoveImageQuery, TagQuery};
+use starling_api::text::segment;
+use starling_api::types::{Complaint, Failure};
+
+use self::bring::here;
+use self::census::Whom;
+use self::pin::{Others, unknown};
+use super::{DOCUMENTS_BYTES_MAX, Need, change_store, hold, in_store, needed, verified};
+use crate::event_loop::chain;
+use crate::event_loop::handle::wall_now;
+use crate::peer;
+use crate::service::error::{ErrorKind, ServiceError};
+use crate::service::{Principal, Service};
+
+pub(crate) use self::config::apply_config;
+pub(crate) use self::pin::pin;
 
 /// How long a node may take to remove images: the files of many are many.
 const REMOVE_FOR: Duration = Duration::from_secs(60);
@@ -59,33 +58,8 @@ const CHANGE: &str = "the change ";
 const PRUNE: &str = "starling image prune   (-a: named ones too) removes what nothing runs from; \
                      starling doctor   says how full the disk is";
 
-/// What users may ask.
-pub(super) fn routes() -> Router<Doors> {
-    // Archives are streams, bounded as they are read.
-    let streams = Router::new()
-        .route("/v1/images/load", post(transfer::load))
-        .route("/v1/images/import", post(transfer::import))
-        .layer(DefaultBodyLimit::disable());
-    Router::new()
-        .route("/v1/images", get(list))
-        .route("/v1/images/inspect", get(inspect))
-        .route("/v1/images/tag", post(tag))
-        .route("/v1/images/save", get(transfer::save))
-        .route("/v1/images/bring", post(bring::bring))
-        .route("/v1/images/pull", post(registry::pull))
-        .route("/v1/images/ensure", post(registry::ensure))
-        .route("/v1/images/push", post(registry::push))
-        .route("/v1/images/verify", post(verify::verify))
-        .merge(streams)
-}
-
-/// What they may ask that many nodes do, and that is done to its end.
-pub(super) fn changes() -> Router<Doors> {
-    Router::new().route("/v1/images", delete(remove)).route("/v1/images/prune", post(prune))
-}
-
 /// What members may ask.
-pub(super) fn local_routes() -> Router<Doors> {
+pub(crate) fn local_routes() -> Router<Service> {
     Router::new()
         .route("/v1/local/images", get(local::list))
         .route("/v1/local/images/{id}", get(local::documents))
@@ -96,22 +70,19 @@ pub(super) fn local_routes() -> Router<Doors> {
 }
 
 /// What the store says, for whoever asked.
-pub(super) fn failed(error: &ImageError) -> Refused {
+pub(crate) fn failed(error: &ImageError) -> ServiceError {
     let (status, code, message, hint) = match error {
-        error if error.is_full() => (
-            StatusCode::INSUFFICIENT_STORAGE,
-            "disk_full",
-            "the node's disk has no room for it",
-            Some(PRUNE),
-        ),
+        error if error.is_full() => {
+            (ErrorKind::DiskFull, "disk_full", "the node's disk has no room for it", Some(PRUNE))
+        }
         ImageError::Unknown { .. } => (
-            StatusCode::NOT_FOUND,
+            ErrorKind::NotFound,
             "no_such_image",
             "there is no such image here",
             Some("starling image ls   which there are"),
         ),
         ImageError::Damaged { .. } => (
-            StatusCode::NOT_FOUND,
+            ErrorKind::NotFound,
             "damaged_image",
             "the image is damaged on this node's disk",
             Some(
@@ -119,37 +90,37 @@ pub(super) fn failed(error: &ImageError) -> Refused {
             ),
         ),
         ImageError::Busy => (
-            StatusCode::SERVICE_UNAVAILABLE,
+            ErrorKind::Unavailable,
             "busy",
             "too much is loaded here just now",
             Some("try again when one of the others is done, or ask another node with --peer"),
         ),
         ImageError::Ambiguous { .. } => (
-            StatusCode::CONFLICT,
+            ErrorKind::Conflict,
             "ambiguous",
             "this means several images",
             Some("write more digits, or a name"),
         ),
         ImageError::InUse { .. } => (
-            StatusCode::CONFLICT,
+            ErrorKind::Conflict,
             "in_use",
             "the image is in use",
             Some("stop what runs from it, or take its names away with --force"),
         ),
         ImageError::Reference(_) => (
-            StatusCode::UNPROCESSABLE_ENTITY,
+            ErrorKind::Invalid,
             "bad_image",
             "an image cannot be called so",
             Some("write it like nginx:1.27 or ghcr.io/owner/app:2.1"),
         ),
         ImageError::Store { .. } | ImageError::Foreign { .. } => (
-            StatusCode::INTERNAL_SERVER_ERROR,
+            ErrorKind::Internal,
             "image_store",
             "the node cannot keep it",
             Some("starling doctor   whether its disk has room"),
         ),
         ImageError::Registry(error) if error.wants_credentials() => (
-            StatusCode::FORBIDDEN,
+            ErrorKind::Forbidden,
             "registry",
             "the registry does not let this node in",
             Some(
@@ -161,13 +132,13 @@ pub(super) fn failed(error: &ImageError) -> Refused {
         ImageError::Registry(
             RegistryError::NoRepository { .. } | RegistryError::NotFound { .. },
         ) => (
-            StatusCode::NOT_FOUND,
+            ErrorKind::NotFound,
             "no_such_image",
             "the registry does not have it",
             Some("look at its name and tag; starling image ls   what is here"),
         ),
         ImageError::Registry(RegistryError::Busy { .. }) => (
-            StatusCode::BAD_GATEWAY,
+            ErrorKind::Upstream,
             "registry",
             "the registry is overloaded or is rate-limiting this node",
             Some(
@@ -178,7 +149,7 @@ pub(super) fn failed(error: &ImageError) -> Refused {
         ImageError::Registry(
             RegistryError::Proxy { .. } | RegistryError::Status { status: 407, .. },
         ) => (
-            StatusCode::BAD_GATEWAY,
+            ErrorKind::Upstream,
             "registry",
             "the registry cannot be reached through the proxy",
             Some(
@@ -187,7 +158,7 @@ pub(super) fn failed(error: &ImageError) -> Refused {
             ),
         ),
         ImageError::Registry(_) => (
-            StatusCode::BAD_GATEWAY,
+            ErrorKind::Upstream,
             "registry",
             "the registry cannot be used",
             Some(
@@ -195,45 +166,45 @@ pub(super) fn failed(error: &ImageError) -> Refused {
                   \"mirrors\", \"plain\", \"proxies\", \"authorities\"",
             ),
         ),
-        ImageError::CalledOff => (StatusCode::CONFLICT, "called_off", "it was called off", None),
+        ImageError::CalledOff => (ErrorKind::Conflict, "called_off", "it was called off", None),
         ImageError::Newer { .. } => (
-            StatusCode::INTERNAL_SERVER_ERROR,
+            ErrorKind::Internal,
             "image_store",
             "the node cannot read its images",
             Some("start an agent there that is as new as the one that wrote them"),
         ),
         ImageError::Platform { .. } => (
-            StatusCode::UNPROCESSABLE_ENTITY,
+            ErrorKind::Invalid,
             "bad_image",
             "the image is for other machines",
             Some("docker buildx build --platform makes one for this; or ask a node that it is for"),
         ),
         ImageError::Mismatch { .. } => (
-            StatusCode::UNPROCESSABLE_ENTITY,
+            ErrorKind::Invalid,
             "bad_image",
             "the image cannot be used",
             Some("it was changed or damaged on its way: load or pull it again"),
         ),
         ImageError::Archive { source: UnpackError::Compression { .. } } => (
-            StatusCode::UNPROCESSABLE_ENTITY,
+            ErrorKind::Invalid,
             "bad_image",
             "the image cannot be used",
             Some("decompress it first: xz -dc FILE | starling image load   (bzip2 -dc, lz4 -dc)"),
         ),
         ImageError::Archive { .. } | ImageError::Read { .. } => (
-            StatusCode::UNPROCESSABLE_ENTITY,
+            ErrorKind::Invalid,
             "bad_image",
             "the image cannot be used",
             Some("look whether it is all of what docker save, or tar, wrote; then load it again"),
         ),
         ImageError::Document { what, .. } if what.starts_with(CHANGE) => (
-            StatusCode::UNPROCESSABLE_ENTITY,
+            ErrorKind::Invalid,
             "bad_image",
             "the image cannot be made so",
             Some("write --change like 'CMD [\"/bin/sh\"]', 'ENV A=1' or 'WORKDIR /srv'"),
         ),
         _ => (
-            StatusCode::UNPROCESSABLE_ENTITY,
+            ErrorKind::Invalid,
             "bad_image",
             "the image cannot be used",
             Some("make it anew where it comes from, or take another of its tags"),
@@ -245,30 +216,151 @@ pub(super) fn failed(error: &ImageError) -> Refused {
         _ => Complaint::new(code, message).because(chain(error)),
     };
     let complaint = hint.into_iter().fold(complaint, Complaint::hint);
-    Refused::new(status, complaint)
+    ServiceError::new(status, complaint)
 }
 
-/// `GET /v1/images`.
-async fn list(State(doors): State<Doors>) -> Result<Json<ImageList>, Refused> {
-    let census = census::take(&doors, Whom::All, None).await?;
-    let view = doors.agent.look(|core, now| core.freshness(now.moment)).await?;
-    let unheard = census.unheard.clone();
-    Ok(Json(ImageList { items: census.merged(), as_of: wall_now(), view, unheard }))
-}
+impl Service {
+    /// `GET /v1/images`.
+    pub async fn list_images(&self, principal: &Principal) -> Result<ImageList, ServiceError> {
+        principal.log_call("list_images");
+        let census = census::take(self, Whom::All, None).await?;
+        let view = self.agent.look(|core, now| core.freshness(now.moment)).await?;
+        let unheard = census.unheard.clone();
+        Ok(ImageList { items: census.merged(), as_of: wall_now(), view, unheard })
+    }
 
-#[derive(Debug, Deserialize)]
-struct Named {
-    name: String,
-}
+    /// `GET /v1/images/inspect`.
+    pub async fn inspect_image(
+        &self,
+        principal: &Principal,
+        Named { name }: Named,
+    ) -> Result<ImageDetail, ServiceError> {
+        principal.log_call("inspect_image");
+        let Meant { view: image, unheard, differs } = one(self, &name).await?;
+        let config = config(self, &image).await?;
+        Ok(ImageDetail { image, config, unheard, differs })
+    }
 
-/// `GET /v1/images/inspect`.
-async fn inspect(
-    State(doors): State<Doors>,
-    Query(Named { name }): Query<Named>,
-) -> Result<Json<ImageDetail>, Refused> {
-    let Meant { view: image, unheard, differs } = one(&doors, &name).await?;
-    let config = config(&doors, &image).await?;
-    Ok(Json(ImageDetail { image, config, unheard, differs }))
+    /// `DELETE /v1/images`: on all nodes that have it, or on none where a task runs from it or a
+    /// job may start one, or where the name stands for several images.
+    pub async fn remove_image(
+        &self,
+        principal: &Principal,
+        RemoveImageQuery { name, force, all_versions }: RemoveImageQuery,
+    ) -> Result<RemovedImages, ServiceError> {
+        principal.log_call("remove_image");
+        let census = census::take(self, Whom::All, Some(&name)).await?;
+        let reference: Option<Reference> = name.parse().ok();
+        let is_named =
+            |names: &[Reference]| reference.as_ref().is_some_and(|it| names.contains(it));
+        let mut having = Vec::new();
+        let mut ids = std::collections::BTreeSet::new();
+        let mut versions: BTreeMap<Digest, Vec<String>> = BTreeMap::new();
+        let live = needed(self, Need::All).await?;
+        let (mut used, mut is_needed) = (Vec::new(), false);
+        for (node, node_name, images) in &census.held {
+            for info in images {
+                // One of several names is only a name, and no task needs it.
+                let is_last = !is_named(&info.names) || info.names.len() == 1;
+                if info.in_use && is_last {
+                    used.push(node_name.clone());
+                }
+                is_needed |= is_last && live.contains(&info.id);
+                if is_named(&info.names) {
+                    versions.entry(info.id).or_default().push(node_name.clone());
+                } else {
+                    ids.insert(info.id);
+                }
+            }
+            if !images.is_empty() {
+                having.push((*node, node_name.clone()));
+            }
+        }
+        if having.is_empty() {
+            return Err(near::hinted(self, &name, unknown(&name, census.unheard)).await);
+        }
+        // The images of one index are one version.
+        let held = census.held.iter().flat_map(|(_, _, images)| images);
+        let digests: std::collections::BTreeSet<_> = held
+            .map(|info| {
+                reference.as_ref().and_then(|it| info.source(it)).map_or(info.id, |it| it.digest)
+            })
+            .collect();
+        if versions.len() > 1 && digests.len() > 1 && !all_versions {
+            return Err(several(&name, &versions));
+        }
+        if ids.len() > 1 {
+            let wanted = name;
+            return Err(failed(&ImageError::Ambiguous { wanted, count: ids.len() }));
+        }
+        if (is_needed || !used.is_empty()) && !force {
+            let why = match used.is_empty() {
+                true => "a job that is not over starts its tasks from it".to_owned(),
+                false => format!("tasks run from it on {}", used.join(", ")),
+            };
+            let complaint = Complaint::new("in_use", format!("{name} is in use"))
+                .because(why)
+                .hint("stop them first, or take its names away with --force: it goes with them");
+            return Err(ServiceError::new(ErrorKind::Conflict, complaint));
+        }
+        let path = format!("/v1/local/images/remove?name={}&force={force}", segment(&name));
+        let mut removed = everywhere(self, having, &path, {
+            let name = name.clone();
+            move |images| images.remove(&name, force)
+        })
+        .await;
+        removed.failed.extend(census.unheard);
+        Ok(removed)
+    }
+
+    /// `POST /v1/images/prune`.
+    pub async fn prune_images(
+        &self,
+        principal: &Principal,
+        wish: Prune,
+    ) -> Result<RemovedImages, ServiceError> {
+        principal.log_call("prune_images");
+        let nodes = self.agent.look(|core, now| core.node_views(now.moment)).await?;
+        let (ready, silent): (Vec<_>, Vec<_>) =
+            nodes.into_iter().partition(|node| node.me || node.state == "ready");
+        let unused = wish.unused_s.map_or(String::new(), |s| format!("&unused_s={s}"));
+        let path = format!("/v1/local/images/prune?all={}{unused}", wish.all);
+        let nodes = ready.into_iter().map(|node| (node.id, node.name)).collect();
+        let own = local::before(&wish);
+        let needed = needed(self, Need::All).await?;
+        let here = move |images: &runtime::image::Images| {
+            let _held = hold(images, &needed);
+            images.prune(wish.all, own)
+        };
+        let mut removed = everywhere(self, nodes, &path, here).await;
+        removed.failed.extend(silent.into_iter().map(|node| (node.name, "is silent".to_owned())));
+        Ok(removed)
+    }
+
+    /// `POST /v1/images/tag`: names are this node's own, so the image comes here too. What others
+    /// call so stays theirs, and is told.
+    pub async fn tag_image(
+        &self,
+        principal: &Principal,
+        TagQuery { name, to: text }: TagQuery,
+    ) -> Result<TaggedImage, ServiceError> {
+        principal.log_call("tag_image");
+        let to: Reference = text.parse().map_err(|bad| failed(&ImageError::Reference(bad)))?;
+        if to.digest().is_some() {
+            let complaint = Complaint::new("bad_image", "an image cannot be named by a digest")
+                .because("its digest follows from what it is")
+                .hint("write it like app:2.1");
+            return Err(ServiceError::new(ErrorKind::Invalid, complaint));
+        }
+        let view = one(self, &name).await?.view;
+        let _held = here(self, view.id, &name).await?;
+        let id = view.id;
+        in_store(self, move |images| images.tag(&id, &to)).await.map_err(|e| failed(&e))?;
+        let image = one(self, &id.to_string()).await?.view;
+        let named = pin::resolve(self, &text, Others::Asked).await?.ok();
+        let differs = named.and_then(|named| named.differs);
+        Ok(TaggedImage { image, node: self.facts.name.clone(), differs })
+    }
 }
 
 /// What a text means.
@@ -280,33 +372,33 @@ struct Meant {
 }
 
 /// The image that a text means, as it is in the cluster now.
-async fn one(doors: &Doors, text: &str) -> Result<Meant, Refused> {
-    let mut census = census::take(doors, Whom::All, Some(text)).await?;
+async fn one(service: &Service, text: &str) -> Result<Meant, ServiceError> {
+    let mut census = census::take(service, Whom::All, Some(text)).await?;
     let unheard = std::mem::take(&mut census.unheard);
     if census.held.iter().any(|(_, _, images)| !images.is_empty())
-        && let Ok(pinned) = pin::resolve(doors, text, Others::Asked).await?
+        && let Ok(pinned) = pin::resolve(service, text, Others::Asked).await?
     {
         let id = pinned.id;
         // Others may have it under no name.
-        let all = census::take(doors, Whom::All, Some(&id.to_string())).await?;
+        let all = census::take(service, Whom::All, Some(&id.to_string())).await?;
         let found = all.merged().into_iter().find(|view| view.id == id);
         if let Some(view) = found {
             return Ok(Meant { view, unheard, differs: pinned.differs });
         }
     }
-    Err(near::hinted(doors, text, unknown(text, unheard)).await)
+    Err(near::hinted(service, text, unknown(text, unheard)).await)
 }
 
 /// Its config, from whichever node gives it.
-async fn config(doors: &Doors, image: &ImageView) -> Result<serde_json::Value, Refused> {
+async fn config(service: &Service, image: &ImageView) -> Result<serde_json::Value, ServiceError> {
     let id = image.id;
     let mut complaint = Complaint::new("unreachable_node", "nobody gave the image's config");
     for place in &image.nodes {
-        let bytes = if place.node == doors.facts.node {
-            in_store(doors, move |images| images.config_bytes(&id)).await.map_err(|e| chain(&e))
+        let bytes = if place.node == service.facts.node {
+            in_store(service, move |images| images.config_bytes(&id)).await.map_err(|e| chain(&e))
         } else {
             let path = format!("/v1/local/images/{id}");
-            let read = peer::document(doors, place.node, &path, DOCUMENTS_BYTES_MAX).await;
+            let read = peer::document(service, place.node, &path, DOCUMENTS_BYTES_MAX).await;
             let checked = |documents| {
                 verified(&documents, &id).map(|it| it.0).ok_or_else(|| "sent another".to_owned())
             };
@@ -319,137 +411,35 @@ async fn config(doors: &Doors, image: &ImageView) -> Result<serde_json::Value, R
             Err(why) => complaint = complaint.because(format!("{}: {why}", place.name)),
         }
     }
-    Err(Refused::new(StatusCode::BAD_GATEWAY, complaint))
-}
-
-/// What to remove, on all nodes.
-#[derive(Debug, Deserialize)]
-struct Remove {
-    name: String,
-    #[serde(default)]
-    force: bool,
-    /// Whatever image the name stands for on each node.
-    #[serde(default)]
-    all_versions: bool,
-}
-
-/// `DELETE /v1/images`: on all nodes that have it, or on none where a task runs from it or a
-/// job may start one, or where the name stands for several images.
-async fn remove(
-    State(doors): State<Doors>,
-    Query(Remove { name, force, all_versions }): Query<Remove>,
-) -> Result<Json<RemovedImages>, Refused> {
-    let census = census::take(&doors, Whom::All, Some(&name)).await?;
-    let reference: Option<Reference> = name.parse().ok();
-    let is_named = |names: &[Reference]| reference.as_ref().is_some_and(|it| names.contains(it));
-    let mut having = Vec::new();
-    let mut ids = std::collections::BTreeSet::new();
-    let mut versions: BTreeMap<Digest, Vec<String>> = BTreeMap::new();
-    let live = needed(&doors, Need::All).await?;
-    let (mut used, mut is_needed) = (Vec::new(), false);
-    for (node, node_name, images) in &census.held {
-        for info in images {
-            // One of several names is only a name, and no task needs it.
-            let is_last = !is_named(&info.names) || info.names.len() == 1;
-            if info.in_use && is_last {
-                used.push(node_name.clone());
-            }
-            is_needed |= is_last && live.contains(&info.id);
-            if is_named(&info.names) {
-                versions.entry(info.id).or_default().push(node_name.clone());
-            } else {
-                ids.insert(info.id);
-            }
-        }
-        if !images.is_empty() {
-            having.push((*node, node_name.clone()));
-        }
-    }
-    if having.is_empty() {
-        return Err(near::hinted(&doors, &name, unknown(&name, census.unheard)).await);
-    }
-    // The images of one index are one version.
-    let held = census.held.iter().flat_map(|(_, _, images)| images);
-    let digests: std::collections::BTreeSet<_> = held
-        .map(|info| {
-            reference.as_ref().and_then(|it| info.source(it)).map_or(info.id, |it| it.digest)
-        })
-        .collect();
-    if versions.len() > 1 && digests.len() > 1 && !all_versions {
-        return Err(several(&name, &versions));
-    }
-    if ids.len() > 1 {
-        let wanted = name;
-        return Err(failed(&ImageError::Ambiguous { wanted, count: ids.len() }));
-    }
-    if (is_needed || !used.is_empty()) && !force {
-        let why = match used.is_empty() {
-            true => "a job that is not over starts its tasks from it".to_owned(),
-            false => format!("tasks run from it on {}", used.join(", ")),
-        };
-        let complaint = Complaint::new("in_use", format!("{name} is in use"))
-            .because(why)
-            .hint("stop them first, or take its names away with --force: it goes with them");
-        return Err(Refused::new(StatusCode::CONFLICT, complaint));
-    }
-    let path = format!("/v1/local/images/remove?name={}&force={force}", segment(&name));
-    let mut removed = everywhere(&doors, having, &path, {
-        let name = name.clone();
-        move |images| images.remove(&name, force)
-    })
-    .await;
-    removed.failed.extend(census.unheard);
-    Ok(Json(removed))
+    Err(ServiceError::new(ErrorKind::Upstream, complaint))
 }
 
 /// A name is to go that stands for several images: whoever means one of them must say which.
-fn several(name: &str, versions: &BTreeMap<Digest, Vec<String>>) -> Refused {
+fn several(name: &str, versions: &BTreeMap<Digest, Vec<String>>) -> ServiceError {
     let complaint = Complaint::new("ambiguous", format!("{name} stands for several images"));
     let complaint = versions.iter().fold(complaint, |complaint, (id, nodes)| {
         complaint.because(format!("{} on {}", id.short(), nodes.join(", ")))
     });
     let hint = "starling image rm ID   removes one of them; --all-versions   takes the name away \
                 from each";
-    Refused::new(StatusCode::CONFLICT, complaint.hint(hint))
-}
-
-/// `POST /v1/images/prune`.
-async fn prune(
-    State(doors): State<Doors>,
-    Query(wish): Query<Prune>,
-) -> Result<Json<RemovedImages>, Refused> {
-    let nodes = doors.agent.look(|core, now| core.node_views(now.moment)).await?;
-    let (ready, silent): (Vec<_>, Vec<_>) =
-        nodes.into_iter().partition(|node| node.me || node.state == "ready");
-    let unused = wish.unused_s.map_or(String::new(), |s| format!("&unused_s={s}"));
-    let path = format!("/v1/local/images/prune?all={}{unused}", wish.all);
-    let nodes = ready.into_iter().map(|node| (node.id, node.name)).collect();
-    let own = local::before(&wish);
-    let needed = needed(&doors, Need::All).await?;
-    let here = move |images: &runtime::image::Images| {
-        let _held = hold(images, &needed);
-        images.prune(wish.all, own)
-    };
-    let mut removed = everywhere(&doors, nodes, &path, here).await;
-    removed.failed.extend(silent.into_iter().map(|node| (node.name, "is silent".to_owned())));
-    Ok(Json(removed))
+    ServiceError::new(ErrorKind::Conflict, complaint.hint(hint))
 }
 
 /// Has the same done on each of these nodes, this one among them or not.
 async fn everywhere(
-    doors: &Doors,
+    service: &Service,
     nodes: Vec<(NodeId, String)>,
     path: &str,
     here: impl FnOnce(&runtime::image::Images) -> Result<Removed, ImageError> + Send + 'static,
 ) -> RemovedImages {
-    let others = nodes.iter().filter(|(node, _)| *node != doors.facts.node);
+    let others = nodes.iter().filter(|(node, _)| *node != service.facts.node);
     let asked = others.map(|(node, name)| async move {
-        let answer = peer::ask_within(doors, *node, Method::POST, path, REMOVE_FOR).await;
+        let answer = peer::ask_within(service, *node, Method::POST, path, REMOVE_FOR).await;
         (name.clone(), answer.map_err(|error| error.to_string()).and_then(read))
     });
     let own = async {
-        let me = nodes.iter().find(|(node, _)| *node == doors.facts.node)?;
-        let done = change_store(doors, here).await.map_err(|error| chain(&error));
+        let me = nodes.iter().find(|(node, _)| *node == service.facts.node)?;
+        let done = change_store(service, here).await.map_err(|error| chain(&error));
         Some((me.1.clone(), done))
     };
     let (own, others) = futures::join!(own, join_all(asked));
@@ -476,33 +466,4 @@ fn read((status, body): (StatusCode, bytes::Bytes)) -> Result<Removed, String> {
         || format!("answered with status {status}"),
         |it| it.why.into_iter().next().unwrap_or(it.message),
     ))
-}
-
-#[derive(Debug, Deserialize)]
-struct Tag {
-    name: String,
-    to: String,
-}
-
-/// `POST /v1/images/tag`: names are this node's own, so the image comes here too. What others
-/// call so stays theirs, and is told.
-async fn tag(
-    State(doors): State<Doors>,
-    Query(Tag { name, to: text }): Query<Tag>,
-) -> Result<Json<TaggedImage>, Refused> {
-    let to: Reference = text.parse().map_err(|bad| failed(&ImageError::Reference(bad)))?;
-    if to.digest().is_some() {
-        let complaint = Complaint::new("bad_image", "an image cannot be named by a digest")
-            .because("its digest follows from what it is")
-            .hint("write it like app:2.1");
-        return Err(Refused::new(StatusCode::UNPROCESSABLE_ENTITY, complaint));
-    }
-    let view = one(&doors, &name).await?.view;
-    let _held = here(&doors, view.id, &name).await?;
-    let id = view.id;
-    in_store(&doors, move |images| images.tag(&id, &to)).await.map_err(|e| failed(&e))?;
-    let image = one(&doors, &id.to_string()).await?.view;
-    let named = pin::resolve(&doors, &text, Others::Asked).await?.ok();
-    let differs = named.and_then(|named| named.differs);
-    Ok(Json(TaggedImage { image, node: doors.facts.name.clone(), differs }))
 }

@@ -12,9 +12,11 @@ use runtime::image::{
     Reference, RegistryOptions, SharedWatcher, Watcher,
 };
 
-use super::images::{Outlet, in_store};
-use super::{Doors, chain};
-pub(crate) use pulls::{Pull, PullRequest, Pulled, Pulls, pull};
+use super::{Outlet, in_store};
+use crate::event_loop::chain;
+use crate::service::Service;
+
+pub(crate) use self::pulls::{Pull, PullRequest, Pulled, Pulls, pull};
 
 /// Takes an archive of `docker save` or an OCI layout in. Blocks.
 pub(crate) fn load(
@@ -64,25 +66,25 @@ pub(crate) fn save(
 
 /// Writes a directory that holds an OCI layout, or what `docker save` packs, as an archive.
 /// Blocks.
-pub(crate) fn pack_directory(path: &Path, to: &mut dyn Write) -> io::Result<()> {
+pub fn pack_directory(path: &Path, to: &mut dyn Write) -> io::Result<()> {
     image::pack_layout(path, to).map_err(|error| io::Error::other(chain(&error)))
 }
 
 /// How registries are reached from this node.
-async fn options(doors: &Doors) -> Result<RegistryOptions, ImageError> {
-    let data = doors.facts.data.clone();
-    in_store(doors, move |_| Ok(registries::options(&data)?)).await
+async fn options(service: &Service) -> Result<RegistryOptions, ImageError> {
+    let data = service.facts.data.clone();
+    in_store(service, move |_| Ok(registries::options(&data)?)).await
 }
 
 /// Pushes an image of this node to a registry.
 pub(crate) async fn push(
-    doors: &Doors,
+    service: &Service,
     id: Digest,
     to: Reference,
     watcher: SharedWatcher,
 ) -> Result<ImageInfo, ImageError> {
-    let options = PushOptions { registry: options(doors).await?, ..Default::default() };
-    let images = doors.runtime.images();
+    let options = PushOptions { registry: options(service).await?, ..Default::default() };
+    let images = service.runtime.images();
     image::push(images, &id, &to, &options, watcher).await?;
     let info = images.get(&id);
     let info = info.ok_or_else(|| ImageError::Unknown { wanted: id.to_string() })?;

@@ -12,7 +12,8 @@ use rustix::fs::{FsWord, Mode, OFlags};
 use starling_core::stock::Stock;
 use tokio::sync::mpsc;
 
-use crate::agent::{Doors, host};
+use crate::event_loop::host;
+use crate::service::Service;
 
 /// Between two looks at the disk: tasks and other programs fill it without a word.
 const LOOK_EVERY: Duration = Duration::from_secs(30);
@@ -21,12 +22,12 @@ const LOOK_EVERY: Duration = Duration::from_secs(30);
 const BINFMTFS_MAGIC: FsWord = 0x4249_4e4d;
 
 /// Tells the loop what is here, now and whenever that changed, until the agent goes down.
-pub(in crate::agent) async fn tell(doors: Doors, to: mpsc::Sender<Stock>) {
+pub(crate) async fn tell(service: Service, to: mpsc::Sender<Stock>) {
     let mut told: Option<Stock> = None;
     loop {
-        let (before, found) = (told.as_ref().and_then(|it| it.disk), disk(&doors.facts.data));
+        let (before, found) = (told.as_ref().and_then(|it| it.disk), disk(&service.facts.data));
         let disk = found.filter(|it| before.is_none_or(|told| it.is_news_after(&told))).or(before);
-        let images = doors.runtime.images().list().into_iter();
+        let images = service.runtime.images().list().into_iter();
         // One of which some is damaged has to be fetched again.
         let whole: Vec<_> = images.filter(|info| info.damaged.is_empty()).collect();
         let held = whole.iter().map(|info| ContentHash::new(*info.id.as_bytes())).collect();
@@ -34,12 +35,12 @@ pub(in crate::agent) async fn tell(doors: Doors, to: mpsc::Sender<Stock>) {
         let layers = layers.map(|layer| ContentHash::new(*layer.diff_id.as_bytes())).collect();
         drop(whole);
         let as_told = |_unread| told.as_ref().map(|it| it.volumes.clone()).unwrap_or_default();
-        let volumes = doors.runtime.volumes().await.unwrap_or_else(as_told);
+        let volumes = service.runtime.volumes().await.unwrap_or_else(as_told);
         let stock = Stock {
             held,
             layers,
             emulated: emulated(),
-            link: doors.shares.worth(),
+            link: service.shares.worth(),
             disk,
             volumes,
             pressure: host::pressure(),
@@ -51,9 +52,9 @@ pub(in crate::agent) async fn tell(doors: Doors, to: mpsc::Sender<Stock>) {
             }
         }
         tokio::select! {
-            () = doors.supply.0.changed.notified() => {}
+            () = service.supply.0.changed.notified() => {}
             () = tokio::time::sleep(LOOK_EVERY) => {}
-            () = doors.stop.cancelled() => return,
+            () = service.stop.cancelled() => return,
         }
     }
 }
@@ -80,7 +81,7 @@ fn emulated() -> BTreeSet<&'static str> {
 
 /// What tasks may set aside of the disk under a directory, in whole MiB. As with Mesos it goes by the
 /// size and not by what is free, which their own files change: a tenth is for images, logs and the host.
-pub(in crate::agent) fn offered_disk(dir: &Path) -> u64 {
+pub(crate) fn offered_disk(dir: &Path) -> u64 {
     disk(dir).map_or(0, |it| (it.all / 10 * 9) >> 20 << 20)
 }
 

@@ -7,7 +7,6 @@ use std::io::{self, Read as _};
 
 use axum::body::Body;
 use axum::extract::State;
-use axum::http::StatusCode;
 use axum::response::{IntoResponse as _, Response};
 use axum::routing::get;
 use axum::{Extension, Router};
@@ -16,16 +15,16 @@ use futures::stream;
 use runtime::image::LayerReader;
 use runtime::image::chunks::SpoolView;
 use serde::Deserialize;
+use starling_api::types::Complaint;
 use tokio::sync::OwnedSemaphorePermit;
 
-use super::answer::{Path, Query, Refused};
 use super::chunks::{bad, layer, missing};
-use super::serve::Member;
-use super::taking::{Impatience, Impatient};
-use super::types::Complaint;
-use crate::agent::Doors;
-use crate::agent::fetch::{ASK_BYTES_MAX, Credit, LEVEL_MAX, Packer, piece_bytes};
-use crate::agent::images::in_store;
+use super::download::{ASK_BYTES_MAX, Credit, LEVEL_MAX, Packer, piece_bytes};
+use super::in_store;
+use crate::peer::http::{Member, Path, Query};
+use crate::peer::write_timeout::{Impatience, Impatient};
+use crate::service::Service;
+use crate::service::error::{ErrorKind, ServiceError};
 
 /// The most stretches of one request: bounds what is read of its words.
 const STRETCHES_MAX: usize = 256;
@@ -40,7 +39,7 @@ struct Stretches {
 }
 
 /// What members may ask.
-pub(super) fn local_routes() -> Router<Doors> {
+pub(crate) fn local_routes() -> Router<Service> {
     Router::new().route("/v1/local/layers/{diff_id}/bytes", get(bytes))
 }
 
@@ -69,7 +68,7 @@ impl Source {
 
 /// A request's bytes on their way.
 struct Sending {
-    doors: Doors,
+    service: Service,
     source: Source,
     packer: Packer,
     piece: usize,
@@ -84,17 +83,17 @@ struct Sending {
 
 /// `GET /v1/local/layers/{diff_id}/bytes`: stretches of a layer, one behind the other.
 async fn bytes(
-    State(doors): State<Doors>,
+    State(service): State<Service>,
     Extension(impatience): Extension<Impatience>,
     Path(diff_id): Path<String>,
     Query(Stretches { parts, level }): Query<Stretches>,
     member: Option<Extension<Member>>,
     request: Body,
-) -> Result<Response, Refused> {
-    let diff_id = layer(&doors, &diff_id, member)?;
+) -> Result<Response, ServiceError> {
+    let diff_id = layer(&service, &diff_id, member)?;
     let stretches = stretches(&parts).ok_or_else(|| bad("these are no stretches of a layer"))?;
-    let source = match doors.shares.coming(&diff_id) {
-        Some(view) if !doors.runtime.images().has_layer(&diff_id) => {
+    let source = match service.shares.coming(&diff_id) {
+        Some(view) if !service.runtime.images().has_layer(&diff_id) => {
             let here = view.ranges();
             if !stretches.iter().all(|(from, bytes)| here.covers(*from, from + bytes)) {
                 return Err(missing());
@@ -102,8 +101,8 @@ async fn bytes(
             Source::Coming(view)
         }
         _ => {
-            let opened = in_store(&doors, move |images| images.read_layer(&diff_id)).await;
-            let reader = opened.map_err(|error| super::images::failed(&error))?;
+            let opened = in_store(&service, move |images| images.read_layer(&diff_id)).await;
+            let reader = opened.map_err(|error| super::manage::failed(&error))?;
             let bytes = LayerReader::bytes(&reader);
             if stretches.iter().any(|(from, length)| from + length > bytes) {
                 return Err(bad("this is beyond the layer's end"));
@@ -114,14 +113,14 @@ async fn bytes(
     let level = level.clamp(0, LEVEL_MAX);
     let packer = Packer::new(level).map_err(|error| {
         let complaint = Complaint::new("packing", "the layer cannot be packed").because(error);
-        Refused::new(StatusCode::INTERNAL_SERVER_ERROR, complaint)
+        ServiceError::new(ErrorKind::Internal, complaint)
     })?;
     let piece = piece_bytes(level);
     let mut stretches = stretches.into_iter();
     let now = stretches.next().unwrap_or_default();
     let _impatient = impatience.begin();
     let sending = Sending {
-        doors,
+        service,
         source,
         packer,
         piece,
@@ -137,16 +136,16 @@ async fn bytes(
 
 /// What may be sent now of the next piece, when it is its turn and within the budget.
 async fn next(mut sending: Sending) -> io::Result<Option<(Bytes, Sending)>> {
-    let doors = sending.doors.clone();
-    if doors.stop.is_cancelled() {
+    let service = sending.service.clone();
+    if service.stop.is_cancelled() {
         return Err(io::ErrorKind::Interrupted.into());
     }
     if sending.turn.is_none() {
-        let turn = doors.shares.sending().acquire_owned().await;
+        let turn = service.shares.sending().acquire_owned().await;
         sending.turn = Some(turn.map_err(io::Error::other)?);
     }
     if sending.packed.is_empty() {
-        let read = doors.tasks.spawn_blocking(move || {
+        let read = service.tasks.spawn_blocking(move || {
             let piece = sending.read()?;
             let unpacked = piece.len();
             sending.packed = sending.packer.pack(piece)?.into();
@@ -157,7 +156,7 @@ async fn next(mut sending: Sending) -> io::Result<Option<(Bytes, Sending)>> {
         if unpacked == 0 {
             return Ok(None);
         }
-        tokio::time::sleep(doors.shares.sent(sending.packed.len(), unpacked)).await;
+        tokio::time::sleep(service.shares.sent(sending.packed.len(), unpacked)).await;
     }
     let now = sending.credit.spend(sending.packed.len()).await?;
     Ok(Some((sending.packed.split_to(now), sending)))

@@ -12,7 +12,9 @@ use starling_core::Core;
 use tokio::time::Instant;
 
 use super::{change_store, in_store};
-use crate::agent::{Doors, Gone, chain};
+use crate::event_loop::chain;
+use crate::event_loop::handle::Gone;
+use crate::service::Service;
 
 /// How long an image that no task runs from stays: over a long weekend, so that Monday's
 /// runs of a weekly job's image do not fetch it again.
@@ -34,31 +36,31 @@ const ROOM_EVERY: Duration = Duration::from_secs(60);
 const ROOM_BYTES_MAX: u64 = 20 << 30;
 
 /// Looks after the images of this node until the agent goes down.
-pub(in crate::agent) async fn keep(doors: Doors) {
+pub(crate) async fn keep(service: Service) {
     let mut old_at = Instant::now() + OLD_EVERY;
     loop {
         tokio::select! {
             () = tokio::time::sleep(ROOM_EVERY) => {}
-            () = doors.stop.cancelled() => return,
+            () = service.stop.cancelled() => return,
         }
-        if collect_shipped(&doors, SHIPPED_UNUSED_FOR).await.is_err() {
+        if collect_shipped(&service, SHIPPED_UNUSED_FOR).await.is_err() {
             return;
         }
         // What was found damaged since is no longer bid with.
-        doors.supply.touch();
-        let room = room(&doors.facts.data);
+        service.supply.touch();
+        let room = room(&service.facts.data);
         let is_short = room.is_some_and(|(free, wanted)| free < wanted);
         if !is_short && Instant::now() < old_at {
             continue;
         }
         old_at = Instant::now() + OLD_EVERY;
         let wanted = room.map_or(0, |(_, wanted)| wanted);
-        let Ok(needed) = needed(&doors, Need::Files).await else { return };
+        let Ok(needed) = needed(&service, Need::Files).await else { return };
         let collect = move |images: &Images| {
             let _held = hold(images, &needed);
             images.collect(UNUSED_FOR, wanted)
         };
-        tell(change_store(&doors, collect).await);
+        tell(change_store(&service, collect).await);
     }
 }
 
@@ -74,17 +76,17 @@ fn tell(removed: Result<Removed, ImageError>) {
 }
 
 /// Removes the files of processes whose job is over.
-async fn collect_shipped(doors: &Doors, age: Duration) -> Result<(), Gone> {
-    let old = match in_store(doors, move |images| Ok(images.shipped(age))).await {
+async fn collect_shipped(service: &Service, age: Duration) -> Result<(), Gone> {
+    let old = match in_store(service, move |images| Ok(images.shipped(age))).await {
         Ok(old) if !old.is_empty() => old,
         _ => return Ok(()),
     };
-    let needed = needed(doors, Need::Files).await?;
+    let needed = needed(service, Need::Files).await?;
     let collect = move |images: &Images| {
         let _held = hold(images, &needed);
         images.collect_shipped(&old, age)
     };
-    tell(change_store(doors, collect).await);
+    tell(change_store(service, collect).await);
     Ok(())
 }
 
@@ -99,7 +101,7 @@ pub(crate) enum Need {
 }
 
 /// What the live jobs of the cluster need of this.
-pub(crate) async fn needed(doors: &Doors, need: Need) -> Result<Vec<Digest>, Gone> {
+pub(crate) async fn needed(service: &Service, need: Need) -> Result<Vec<Digest>, Gone> {
     let look = move |core: &Core, _| {
         let state = core.state();
         let live = state.jobs().filter(|(_, intent)| intent.is_live());
@@ -114,7 +116,7 @@ pub(crate) async fn needed(doors: &Doors, need: Need) -> Result<Vec<Digest>, Gon
         });
         ids.filter(|(job, _)| !core.is_over(job)).map(|(_, id)| id).collect()
     };
-    doors.agent.look(look).await
+    service.agent.look(look).await
 }
 
 /// Keeps those of them that are here.

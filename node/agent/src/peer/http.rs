@@ -1,32 +1,41 @@
-//! Serves the routers on whatever carries bytes: the Unix socket, and streams of members.
+//! HTTP over any stream, and the routes that members call on each other.
+//!
+//! The public server reuses the connection loop, the extractors and the status codes.
 
 use std::collections::BTreeMap;
 use std::error::Error as _;
-use std::fs;
 use std::io;
-use std::os::unix::fs::PermissionsExt as _;
-use std::path::Path;
 use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 use std::time::Duration;
 
-use axum::Router;
+use axum::extract::{self, FromRequestParts, Request, State};
+use axum::http::request::Parts;
+use axum::http::{Method, StatusCode, Uri, header};
+use axum::middleware::{Next, from_fn_with_state};
+use axum::response::{IntoResponse, Response};
+use axum::routing::{get, post};
+use axum::{Json, Router};
 use gossip::PeerStream;
 use gossip_core::id::NodeId;
 use hyper::server::conn::http1;
 use hyper::service::{Service as _, service_fn};
+use hyper::upgrade::OnUpgrade;
 use hyper_util::rt::{TokioIo, TokioTimer};
 use hyper_util::service::TowerToHyperService;
+use serde::de::DeserializeOwned;
+use starling_api::session::PROTOCOL;
+use starling_api::types::{Complaint, Failure};
 use tokio::io::{AsyncRead, AsyncWrite};
-use tokio::net::UnixListener;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio_util::sync::CancellationToken;
+use tracing::Instrument as _;
 
-use super::taking::{Impatience, TAKES_WITHIN, Taking};
-use super::types::Complaint;
-use crate::agent::Doors;
-
-/// The most local connections at once.
-const CONNECTIONS_MAX: usize = 512;
+use super::local;
+use super::write_timeout::{Impatience, TAKES_WITHIN, Taking};
+use crate::images::{chunks, fetching, manage, stretches};
+use crate::service::error::{ErrorKind, ServiceError};
+use crate::service::jobs::forecast;
+use crate::service::{Service, describing, sessions, tasks};
 
 /// The most connections of one member at once: two of its users following the output of
 /// as many tasks here as one may.
@@ -47,147 +56,37 @@ impl Turns {
 /// The routers, each made when it is first needed: that takes longer than most requests do.
 #[derive(Clone, Debug)]
 pub(crate) struct Routes {
-    doors: Doors,
-    of_users: Arc<OnceLock<Router>>,
+    service: Service,
     of_members: Arc<OnceLock<Router>>,
 }
 
 impl Routes {
-    pub(crate) fn new(doors: Doors) -> Self {
-        Self { doors, of_users: Arc::default(), of_members: Arc::default() }
+    pub(crate) fn new(service: Service) -> Self {
+        Self { service, of_members: Arc::default() }
     }
 }
 
 /// How long a client may take to say what it wants.
 const HEADERS_FOR: Duration = Duration::from_secs(10);
 
-/// Who may use the local door: the owner and the group.
-const SOCKET_MODE: u32 = 0o660;
-
-/// Whose members may use a root agent's local door, where a host has such a group.
-const SOCKET_GROUP: &str = "starling";
-
-fn group_id(name: &str) -> Option<u32> {
-    let groups = fs::read_to_string("/etc/group").ok()?;
-    groups.lines().find_map(|line| {
-        let mut fields = line.split(':');
-        (fields.next() == Some(name)).then(|| fields.nth(1)?.parse().ok())?
-    })
-}
-
-/// Who asks, as the door that let them in knows them: the owner of what they submit.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Caller(pub(crate) String);
-
 /// The member whose stream it is.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Member(pub(super) NodeId);
-
-impl Caller {
-    fn local(stream: &tokio::net::UnixStream) -> Self {
-        let uid = stream.peer_cred().map(|peer| peer.uid());
-        Self(uid.map_or("local".to_owned(), |uid| format!("uid:{uid}")))
-    }
-
-    /// An operator, by key.
-    pub(crate) fn operator(key: &NodeId) -> Self {
-        Self(format!("operator:{key}"))
-    }
-}
-
-/// Opens the local door. A socket that nobody listens on is replaced; one that
-/// somebody does is another agent.
-pub(crate) fn bind(path: &Path) -> Result<UnixListener, Complaint> {
-    let failed = |why: io::Error| {
-        Complaint::new("socket", format!("cannot open the local door at {}", path.display()))
-            .because(why)
-            .hint("choose another place with --socket")
-    };
-    if let Some(parent) = path.parent() {
-        fs::create_dir_all(parent).map_err(failed)?;
-    }
-    if std::os::unix::net::UnixStream::connect(path).is_ok() {
-        let complaint = Complaint::new("socket_in_use", "an agent answers there already")
-            .because(format!("something listens on {}", path.display()))
-            .hint("`starling status` asks it; a second agent needs --data and --socket of its own");
-        return Err(complaint);
-    }
-    match fs::remove_file(path) {
-        Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(failed(error)),
-        _ => {}
-    }
-    let listener = UnixListener::bind(path).map_err(failed)?;
-    fs::set_permissions(path, fs::Permissions::from_mode(SOCKET_MODE)).map_err(failed)?;
-    if let Some(group) = group_id(SOCKET_GROUP).filter(|_| rustix::process::geteuid().is_root()) {
-        std::os::unix::fs::chown(path, None, Some(group)).map_err(failed)?;
-    }
-    Ok(listener)
-}
-
-/// Whether a task of an ordinary user's agent has found the door, wherever that is: it
-/// is of the same user, in a user namespace of its own. Who left since has no more to say.
-fn is_a_task(stream: &tokio::net::UnixStream) -> bool {
-    if rustix::process::geteuid().is_root() {
-        return false;
-    }
-    let space = |of: &str| fs::read_link(format!("/proc/{of}/ns/user")).ok();
-    let peer = stream.peer_cred().ok().and_then(|peer| peer.pid());
-    space("self").is_some_and(|own| peer.and_then(|pid| space(&pid.to_string())) != Some(own))
-}
-
-/// Serves the local door until the agent goes down.
-pub(crate) async fn unix(listener: UnixListener, routes: Routes) {
-    let doors = &routes.doors;
-    let room = Arc::new(Semaphore::new(CONNECTIONS_MAX));
-    loop {
-        let Ok(permit) = room.clone().acquire_owned().await else { return };
-        let accepted = tokio::select! {
-            accepted = listener.accept() => accepted,
-            () = doors.stop.cancelled() => return,
-        };
-        match accepted {
-            // A task has no say, whoever it runs as.
-            Ok((stream, _)) if is_a_task(&stream) => drop((stream, permit)),
-            Ok((stream, _)) => {
-                let connection = routes.clone();
-                let caller = Caller::local(&stream);
-                doors.tasks.spawn(async move {
-                    connect(stream, connection, caller).await;
-                    drop(permit);
-                });
-            }
-            Err(error) => {
-                tracing::warn!(%error, "a local connection failed");
-                tokio::time::sleep(Duration::from_millis(50)).await;
-            }
-        }
-    }
-}
+pub(crate) struct Member(pub(crate) NodeId);
 
 /// Serves one stream that a member opened: only what members may ask.
 pub(crate) async fn member(from: NodeId, stream: PeerStream, routes: Routes) {
-    let Routes { doors, of_members, .. } = routes;
-    let Some(_permit) = doors.member_turns.take(from) else {
+    let Routes { service, of_members } = routes;
+    let Some(_permit) = service.member_turns.take(from) else {
         tracing::warn!(peer = %from.short(), "a member asks too much at once");
         return;
     };
-    let stop = doors.stop.clone();
-    let router = of_members.get_or_init(|| super::member_router(doors));
+    let stop = service.stop.clone();
+    let router = of_members.get_or_init(|| member_router(service));
     serve(stream, router.clone(), Member(from), stop).await;
 }
 
-/// Serves one connection of a user to its end.
-pub(crate) async fn connect(
-    stream: impl AsyncRead + AsyncWrite + Unpin + Send + 'static,
-    Routes { doors, of_users, .. }: Routes,
-    caller: Caller,
-) {
-    let stop = doors.stop.clone();
-    serve(stream, of_users.get_or_init(|| super::router(doors)).clone(), caller, stop).await;
-}
-
 /// A client that ends its side has left, and what it asked for ends with it.
-async fn serve(
+pub async fn serve(
     stream: impl AsyncRead + AsyncWrite + Unpin + Send + 'static,
     router: Router,
     who: impl Clone + Send + Sync + 'static,
@@ -220,6 +119,169 @@ async fn serve(
             _ => tracing::debug!(%error, "a connection ended early"),
         }
     }
+}
+
+/// The largest request body: a spec with room for its wrapping.
+pub const BODY_BYTES_MAX: usize = 1024 * 1024;
+
+/// What other members may ask.
+fn member_router(service: Service) -> Router {
+    local_routes()
+        .layer(from_fn_with_state(service.clone(), finish))
+        .fallback(no_such_route)
+        .method_not_allowed_fallback(no_such_method)
+        .layer(axum::extract::DefaultBodyLimit::max(BODY_BYTES_MAX))
+        .with_state(service)
+}
+
+pub fn local_routes() -> Router<Service> {
+    Router::new()
+        .route("/v1/local/opinion/{job}", get(local::opinion))
+        .route("/v1/local/estimate", post(forecast::local))
+        .route("/v1/local/node", post(describing::local))
+        .route("/v1/local/fetches", get(fetching::local))
+        .route("/v1/local/logs/{tender}/{index}", get(local::logs))
+        .route("/v1/local/tasks/{tender}/{index}/session", get(sessions::local))
+        .route(
+            "/v1/local/tasks/{tender}/{index}/{verb}",
+            get(tasks::local_look).post(tasks::local_act),
+        )
+        .merge(manage::local_routes())
+        .merge(chunks::local_routes())
+        .merge(stretches::local_routes())
+}
+
+impl IntoResponse for ServiceError {
+    fn into_response(self) -> Response {
+        (status_of(self.kind()), Json(Failure { error: self.complaint() })).into_response()
+    }
+}
+
+/// What stands behind the `?` of a request; refused in the API's own words if it cannot be
+/// read.
+#[derive(Debug)]
+pub struct Query<T>(pub T);
+
+/// What stands between the slashes of a request; refused in the API's own words if it cannot
+/// be read.
+#[derive(Debug)]
+pub struct Path<T>(pub T);
+
+impl<S: Send + Sync, T: DeserializeOwned> FromRequestParts<S> for Query<T> {
+    type Rejection = ServiceError;
+
+    async fn from_request_parts(parts: &mut Parts, _: &S) -> Result<Self, ServiceError> {
+        let read = extract::Query::<T>::try_from_uri(&parts.uri);
+        read.map(|extract::Query(asked)| Self(asked)).map_err(|rejection| {
+            let path = parts.uri.path();
+            unreadable(path, rejection.body_text())
+                .hint(format!("write it like {path}?KEY=VALUE&KEY=VALUE"))
+        })
+    }
+}
+
+impl<S: Send + Sync, T: DeserializeOwned + Send> FromRequestParts<S> for Path<T> {
+    type Rejection = ServiceError;
+
+    async fn from_request_parts(parts: &mut Parts, state: &S) -> Result<Self, ServiceError> {
+        let read = extract::Path::<T>::from_request_parts(parts, state).await;
+        read.map(|extract::Path(asked)| Self(asked)).map_err(|rejection| {
+            unreadable(parts.uri.path(), rejection.body_text())
+                .hint("names stand there in UTF-8, with %XX for what is no letter or digit")
+        })
+    }
+}
+
+fn unreadable(path: &str, why: String) -> ServiceError {
+    let message = format!("what is asked of {path} cannot be read");
+    let complaint = Complaint::new("bad_request", message).because(why);
+    ServiceError::new(ErrorKind::Malformed, complaint)
+}
+
+/// Does what changes something to its end, though whoever asked may leave: half of a change
+/// is worse than all or nothing of it. What only looks ends with whoever looks.
+pub async fn finish(State(service): State<Service>, request: Request, next: Next) -> Response {
+    if request.method() == Method::GET {
+        return next.run(request).await;
+    }
+    let done = service.tasks.spawn(next.run(request).in_current_span()).await;
+    done.unwrap_or_else(|died| {
+        let complaint = Complaint::new("internal", "this was not done to its end").because(died);
+        ServiceError::new(ErrorKind::Internal, complaint).into_response()
+    })
+}
+
+/// The router's answer to a known path with another method than it knows; the answer's
+/// `Allow` says those.
+pub async fn no_such_method(method: Method, uri: Uri) -> ServiceError {
+    let message = format!("{} knows no {method}", uri.path());
+    let complaint = Complaint::new("no_such_method", message)
+        .because("the path is known, and takes other methods")
+        .hint("the answer's Allow header says which");
+    ServiceError::new(ErrorKind::Unsupported, complaint)
+}
+
+/// The router's answer to an unknown path.
+pub async fn no_such_route(uri: Uri) -> ServiceError {
+    let complaint = Complaint::new("no_such_route", format!("there is nothing at {}", uri.path()))
+        .hint("this version serves /v1/status, /v1/jobs, /v1/tasks, /v1/nodes, /v1/images, /v1/events \
+               and /v1/metrics");
+    ServiceError::new(ErrorKind::NotFound, complaint)
+}
+
+const STATUSES: [(ErrorKind, StatusCode); 12] = [
+    (ErrorKind::Malformed, StatusCode::BAD_REQUEST),
+    (ErrorKind::Forbidden, StatusCode::FORBIDDEN),
+    (ErrorKind::NotFound, StatusCode::NOT_FOUND),
+    (ErrorKind::Unsupported, StatusCode::METHOD_NOT_ALLOWED),
+    (ErrorKind::Timeout, StatusCode::REQUEST_TIMEOUT),
+    (ErrorKind::Conflict, StatusCode::CONFLICT),
+    (ErrorKind::Invalid, StatusCode::UNPROCESSABLE_ENTITY),
+    (ErrorKind::WrongProtocol, StatusCode::UPGRADE_REQUIRED),
+    (ErrorKind::Internal, StatusCode::INTERNAL_SERVER_ERROR),
+    (ErrorKind::Upstream, StatusCode::BAD_GATEWAY),
+    (ErrorKind::Unavailable, StatusCode::SERVICE_UNAVAILABLE),
+    (ErrorKind::DiskFull, StatusCode::INSUFFICIENT_STORAGE),
+];
+
+fn status_of(kind: ErrorKind) -> StatusCode {
+    STATUSES.iter().find(|it| it.0 == kind).map_or(StatusCode::INTERNAL_SERVER_ERROR, |it| it.1)
+}
+
+/// Converts another member's response into the result that it stands for.
+pub(crate) fn decode_reply<T: DeserializeOwned>(
+    status: StatusCode,
+    body: &[u8],
+) -> Result<T, ServiceError> {
+    let undecodable = |error: serde_json::Error| {
+        let complaint = Complaint::new("bad_answer", "cannot decode the other node's response");
+        ServiceError::new(ErrorKind::Upstream, complaint.because(error))
+    };
+    if status.is_success() {
+        return serde_json::from_slice(body).map_err(undecodable);
+    }
+    let failure: Failure = serde_json::from_slice(body).map_err(undecodable)?;
+    let kind = STATUSES.iter().find(|it| it.1 == status).map_or(ErrorKind::Upstream, |it| it.0);
+    Err(ServiceError::new(kind, failure.error))
+}
+
+pub fn upgrade(mut request: Request) -> Result<OnUpgrade, ServiceError> {
+    let asked = request.headers().get(header::UPGRADE).and_then(|name| name.to_str().ok());
+    if asked != Some(PROTOCOL) {
+        let complaint = Complaint::new("bad_request", "this is no ordinary request")
+            .because(format!("the connection must ask to become {PROTOCOL}"))
+            .hint("starling exec, starling attach and starling cp   ask so");
+        return Err(ServiceError::new(ErrorKind::WrongProtocol, complaint));
+    }
+    request.extensions_mut().remove::<OnUpgrade>().ok_or_else(|| {
+        let complaint = Complaint::new("bad_request", "this connection cannot be upgraded");
+        ServiceError::new(ErrorKind::Malformed, complaint)
+    })
+}
+
+pub fn switching() -> Response {
+    let headers = [(header::CONNECTION, "upgrade"), (header::UPGRADE, PROTOCOL)];
+    (StatusCode::SWITCHING_PROTOCOLS, headers).into_response()
 }
 
 #[cfg(test)]

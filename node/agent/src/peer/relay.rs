@@ -8,11 +8,12 @@ use std::time::Duration;
 use bytes::Bytes;
 use gossip_core::id::NodeId;
 use http_body_util::BodyExt as _;
+use starling_api::types::LogItem;
 
-use super::logs::{Lines, Source};
-use super::peer::{self, PeerError};
-use super::types::LogItem;
-use crate::agent::Doors;
+use super::PeerError;
+use crate::peer;
+use crate::service::Service;
+use crate::service::logs::{Lines, Source};
 
 /// The longest line that another member may send.
 const LINE_BYTES_MAX: usize = 1024 * 1024;
@@ -32,11 +33,11 @@ const LOOK_EVERY: Duration = Duration::from_secs(1);
 
 /// How far one allocation's output was passed on: the time of the last piece.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(super) struct Passed(Option<u64>);
+pub(crate) struct Passed(Option<u64>);
 
 /// Passes everything on, or answers why not.
-pub(super) async fn send(
-    doors: &Doors,
+pub(crate) async fn send(
+    service: &Service,
     node: NodeId,
     source: &Source,
     follow: bool,
@@ -47,11 +48,11 @@ pub(super) async fn send(
         let mut tries = 0;
         loop {
             let before = *passed;
-            let Err(error) = read(doors, node, source, follow, passed, lines).await else {
+            let Err(error) = read(service, node, source, follow, passed, lines).await else {
                 return Ok(());
             };
             tries = if *passed == before { tries + 1 } else { 1 };
-            if tries >= TRIES_MAX || is_lost(doors, node).await {
+            if tries >= TRIES_MAX || is_lost(service, node).await {
                 return Err(error);
             }
             let pause = PAUSE_FIRST.saturating_mul(1 << (tries - 1)).min(PAUSE_MAX);
@@ -65,12 +66,12 @@ pub(super) async fn send(
     }
 }
 
-async fn is_lost(doors: &Doors, node: NodeId) -> bool {
-    doors.agent.look(move |core, _| core.is_lost(&node)).await.unwrap_or(true)
+async fn is_lost(service: &Service, node: NodeId) -> bool {
+    service.agent.look(move |core, _| core.is_lost(&node)).await.unwrap_or(true)
 }
 
 async fn read(
-    doors: &Doors,
+    service: &Service,
     node: NodeId,
     source: &Source,
     follow: bool,
@@ -85,14 +86,14 @@ async fn read(
         "/v1/local/logs/{}?follow={follow}&attached={attached}&label={label}{tail}",
         which.path()
     );
-    let mut body = peer::get(doors, node, &path).await?.into_body();
+    let mut body = peer::get(service, node, &path).await?.into_body();
     let mut skip_to = passed.0;
     let mut partial = Vec::new();
     loop {
         let frame = match tokio::time::timeout(LOOK_EVERY, body.frame()).await {
             Ok(Some(frame)) => frame?,
             Ok(None) => return Ok(()),
-            Err(_elapsed) if is_lost(doors, node).await => return Err(PeerError::Lost),
+            Err(_elapsed) if is_lost(service, node).await => return Err(PeerError::Lost),
             Err(_elapsed) => continue,
         };
         let Ok(data) = frame.into_data() else { continue };

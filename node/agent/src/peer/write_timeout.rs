@@ -27,15 +27,15 @@ pub(crate) const TAKES_WITHIN: Duration = Duration::from_secs(30);
 
 /// The answers of one connection that do not wait for ever.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Impatience(Arc<AtomicUsize>);
+pub struct Impatience(Arc<AtomicUsize>);
 
 /// One such answer, for as long as this lives.
 #[derive(Debug)]
-pub(super) struct Impatient(Impatience);
+pub(crate) struct Impatient(Impatience);
 
 impl Impatience {
     /// From now on the connection's reader must take something now and then.
-    pub(super) fn begin(&self) -> Impatient {
+    pub(crate) fn begin(&self) -> Impatient {
         self.0.fetch_add(1, Ordering::Relaxed);
         Impatient(self.clone())
     }
@@ -53,7 +53,7 @@ impl Drop for Impatient {
 
 /// A connection whose reader may be given up.
 #[derive(Debug)]
-pub(super) struct Taking<S> {
+pub(crate) struct Taking<S> {
     stream: S,
     impatience: Impatience,
     within: Duration,
@@ -62,7 +62,7 @@ pub(super) struct Taking<S> {
 }
 
 impl<S> Taking<S> {
-    pub(super) fn new(stream: S, impatience: Impatience, within: Duration) -> Self {
+    pub(crate) fn new(stream: S, impatience: Impatience, within: Duration) -> Self {
         Self { stream, impatience, within, blocked: None }
     }
 

@@ -3,88 +3,118 @@
 use std::path::Path;
 use std::time::Duration;
 
-use axum::Json;
-use axum::extract::State;
-use axum::extract::rejection::JsonRejection;
-use axum::http::StatusCode;
 use gossip_core::id::NodeId;
 use gossip_core::resources::Resources;
 use gossip_core::room::Room;
 use gossip_core::twin::Twin;
+use starling_api::member_types::RemovedBy;
+use starling_api::types::{Complaint, Copied, DownRequest, Replica, Status};
 use starling_core::Core;
 use starling_core::view::JobState;
 
-use super::answer::Refused;
-use super::conflicts;
-use super::member_types::RemovedBy;
+use super::error::{ErrorKind, ServiceError};
+use super::jobs::conflicts;
 use super::nodes::removed_by;
-use super::types::{Complaint, Copied, DownRequest, Replica, Status};
-use crate::agent::{Doors, Flaw, How};
+use super::{Principal, Service};
+use crate::event_loop::flaws::Flaw;
+use crate::event_loop::handle::How;
 
-/// `GET /v1/status`.
-pub(super) async fn status(State(doors): State<Doors>) -> Result<Json<Status>, Refused> {
-    let (facts, flaws) = (doors.facts.clone(), doors.flaws.all());
-    let paths = super::nodes::paths(&doors.gossip.peers());
-    let network = doors.runtime.network_warnings();
-    let status = doors
-        .agent
-        .look(move |core, now| {
-            let nodes = core.node_views(now.moment);
-            let ready = || nodes.iter().filter(|node| node.state == "ready");
-            let jobs = core.job_views();
-            let count = |n: usize| u32::try_from(n).unwrap_or(u32::MAX);
-            let removed = core.own_removal().map(|removal| removed_by(core, removal));
-            let mut warnings = facts.warnings.clone();
-            warnings.extend(network);
-            let last_word = removed.as_ref().map(|removed| farewell(removed, facts.node));
-            warnings.extend(last_word);
-            warnings.extend(short(core.room(), &facts.data));
-            warnings.extend(core.clock_is_off().map(odd_clock));
-            warnings.extend(core.twin().map(|twin| doubled(core, twin, &facts.data)));
-            let unsettled = Some(conflicts::unsettled(core).count()).filter(|count| *count > 0);
-            warnings.extend(unsettled.map(|count| {
-                format!("{count} jobs were changed apart: `starling conflicts` shows how")
-            }));
-            let is_member = |author: &NodeId| core.state().node(author).is_some();
-            let flaws = flaws.into_iter().filter(|(author, _)| is_member(author));
-            warnings.extend(flaws.map(|(author, flaw)| refused(&core.node_name(&author), &flaw)));
-            let doubted = nodes.iter().filter_map(|it| Some((it.name.clone(), it.judged.clone()?)));
-            Status {
-                node: facts.node,
-                name: facts.name.clone(),
-                cluster: facts.cluster,
-                version: env!("CARGO_PKG_VERSION").to_owned(),
-                pid: std::process::id(),
-                started: facts.started,
-                addresses: facts.addresses.clone(),
-                operator_addresses: facts.operator_addresses.clone(),
-                capacity: core.ledger().capacity(),
-                free: core.ledger().free(),
-                view: core.freshness(now.moment),
-                cluster_capacity: sum(ready().map(|node| node.capacity)),
-                cluster_free: sum(ready().filter_map(|node| node.free)),
-                jobs_live: count(jobs.iter().filter(|job| job.state.is_live()).count()),
-                jobs_pending: count(
-                    jobs.iter().filter(|job| job.state == JobState::Pending).count(),
-                ),
-                tasks_running: jobs.iter().map(|job| job.running).sum(),
-                warnings,
-                removed,
-                doubted: doubted.collect(),
-                paths,
-            }
-        })
-        .await?;
-    Ok(Json(status))
-}
+impl Service {
+    /// `GET /v1/status`.
+    pub async fn status(&self, principal: &Principal) -> Result<Status, ServiceError> {
+        principal.log_call("status");
+        let (facts, flaws) = (self.facts.clone(), self.flaws.all());
+        let paths = super::nodes::paths(&self.gossip.peers());
+        let network = self.runtime.network_warnings();
+        let status = self
+            .agent
+            .look(move |core, now| {
+                let nodes = core.node_views(now.moment);
+                let ready = || nodes.iter().filter(|node| node.state == "ready");
+                let jobs = core.job_views();
+                let count = |n: usize| u32::try_from(n).unwrap_or(u32::MAX);
+                let removed = core.own_removal().map(|removal| removed_by(core, removal));
+                let mut warnings = facts.warnings.clone();
+                warnings.extend(network);
+                let last_word = removed.as_ref().map(|removed| farewell(removed, facts.node));
+                warnings.extend(last_word);
+                warnings.extend(short(core.room(), &facts.data));
+                warnings.extend(core.clock_is_off().map(odd_clock));
+                warnings.extend(core.twin().map(|twin| doubled(core, twin, &facts.data)));
+                let unsettled = Some(conflicts::unsettled(core).count()).filter(|count| *count > 0);
+                warnings.extend(unsettled.map(|count| {
+                    format!("{count} jobs were changed apart: `starling conflicts` shows how")
+                }));
+                let is_member = |author: &NodeId| core.state().node(author).is_some();
+                let flaws = flaws.into_iter().filter(|(author, _)| is_member(author));
+                warnings
+                    .extend(flaws.map(|(author, flaw)| refused(&core.node_name(&author), &flaw)));
+                let doubted =
+                    nodes.iter().filter_map(|it| Some((it.name.clone(), it.judged.clone()?)));
+                Status {
+                    node: facts.node,
+                    name: facts.name.clone(),
+                    cluster: facts.cluster,
+                    version: env!("CARGO_PKG_VERSION").to_owned(),
+                    pid: std::process::id(),
+                    started: facts.started,
+                    addresses: facts.addresses.clone(),
+                    operator_addresses: facts.operator_addresses.clone(),
+                    capacity: core.ledger().capacity(),
+                    free: core.ledger().free(),
+                    view: core.freshness(now.moment),
+                    cluster_capacity: sum(ready().map(|node| node.capacity)),
+                    cluster_free: sum(ready().filter_map(|node| node.free)),
+                    jobs_live: count(jobs.iter().filter(|job| job.state.is_live()).count()),
+                    jobs_pending: count(
+                        jobs.iter().filter(|job| job.state == JobState::Pending).count(),
+                    ),
+                    tasks_running: jobs.iter().map(|job| job.running).sum(),
+                    warnings,
+                    removed,
+                    doubted: doubted.collect(),
+                    paths,
+                }
+            })
+            .await?;
+        Ok(status)
+    }
 
-/// `GET /v1/state`.
-pub(super) async fn replica(State(doors): State<Doors>) -> Result<Json<Replica>, Refused> {
-    let heads = doors.gossip.heads().await.into_iter();
-    let heads =
-        heads.map(|(log, next)| (format!("{}/{}/{:x}", log.node, log.start, log.nonce), next));
-    let hash = doors.agent.look(|core, _| core.state().canonical_hash().ok()).await?;
-    Ok(Json(Replica { hash, heads: heads.collect() }))
+    /// `GET /v1/state`.
+    pub async fn replica_state(&self, principal: &Principal) -> Result<Replica, ServiceError> {
+        principal.log_call("replica_state");
+        let heads = self.gossip.heads().await.into_iter();
+        let heads =
+            heads.map(|(log, next)| (format!("{}/{}/{:x}", log.node, log.start, log.nonce), next));
+        let hash = self.agent.look(|core, _| core.state().canonical_hash().ok()).await?;
+        Ok(Replica { hash, heads: heads.collect() })
+    }
+
+    /// `POST /v1/backup`: makes a copy of the journal in the data directory, where only those can
+    /// read it who could read the journal. With the key beside it, it is this host.
+    pub async fn back_up(&self, principal: &Principal) -> Result<Copied, ServiceError> {
+        principal.log_call("back_up");
+        let path = self.facts.data.join("journal.copy");
+        self.gossip.copy_journal(path.clone()).await.map_err(|error| {
+            let complaint = Complaint::new("no_copy", "the journal cannot be copied")
+                .because(crate::event_loop::chain(&error))
+                .hint("make room on its disk; `starling status` says more");
+            ServiceError::new(ErrorKind::Internal, complaint)
+        })?;
+        Ok(Copied { path })
+    }
+
+    /// `POST /v1/down`.
+    pub async fn shut_down(
+        &self,
+        principal: &Principal,
+        request: DownRequest,
+    ) -> Result<(), ServiceError> {
+        principal.log_call("shut_down");
+        let how = if request.stop_tasks { How::TasksStop } else { How::TasksStay };
+        self.agent.down(how).await?;
+        Ok(())
+    }
 }
 
 /// What is to be known of a member whose records do not hold.
@@ -154,34 +184,4 @@ fn farewell(removed: &RemovedBy, me: NodeId) -> String {
 
 fn sum(parts: impl Iterator<Item = Resources>) -> Resources {
     parts.fold(Resources::default(), |sum, part| sum.checked_add(&part).unwrap_or(sum))
-}
-
-/// `POST /v1/backup`: makes a copy of the journal in the data directory, where only those can
-/// read it who could read the journal. With the key beside it, it is this host.
-pub(super) async fn back_up(State(doors): State<Doors>) -> Result<Json<Copied>, Refused> {
-    let path = doors.facts.data.join("journal.copy");
-    doors.gossip.copy_journal(path.clone()).await.map_err(|error| {
-        let complaint = Complaint::new("no_copy", "the journal cannot be copied")
-            .because(crate::agent::chain(&error))
-            .hint("make room on its disk; `starling status` says more");
-        Refused::new(StatusCode::INTERNAL_SERVER_ERROR, complaint)
-    })?;
-    Ok(Json(Copied { path }))
-}
-
-/// `POST /v1/down`.
-pub(super) async fn down(
-    State(doors): State<Doors>,
-    body: Result<Option<Json<DownRequest>>, JsonRejection>,
-) -> Result<StatusCode, Refused> {
-    let body = body.map_err(|bad| {
-        let complaint = Complaint::new("bad_request", "how to go down cannot be read")
-            .because(bad.body_text())
-            .hint("send {\"stop_tasks\": true} as application/json, or nothing");
-        Refused::new(StatusCode::BAD_REQUEST, complaint)
-    })?;
-    let request = body.map(|Json(request)| request).unwrap_or_default();
-    let how = if request.stop_tasks { How::TasksStop } else { How::TasksStay };
-    doors.agent.down(how).await?;
-    Ok(StatusCode::OK)
 }

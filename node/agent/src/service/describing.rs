@@ -1,6 +1,8 @@
 //! What people say of a node: its labels, and whether it takes new work.
 //!
-//!     POST /v1/nodes/{node} ──▶ that node: POST /v1/local/node ──▶ its card, on its disk
+//! ```text
+//! POST /v1/nodes/{node} ──▶ that node: POST /v1/local/node ──▶ its card, on its disk
+//! ```
 //!
 //! The node itself writes it down, so that nobody can be of another mind about it; one that
 //! cannot be reached finds a note when it is back.
@@ -9,70 +11,75 @@ use axum::Json;
 use axum::extract::State;
 use axum::extract::rejection::JsonRejection;
 use axum::http::StatusCode;
-use axum::response::{IntoResponse, Response};
 use gossip_core::id::NodeId;
 use gossip_core::spec::JobKind;
+use starling_api::member_types::Described;
+use starling_api::types::Complaint;
 use starling_core::Core;
 use starling_core::effect::{Ack, Ask, Description, Reply};
 
-use super::answer::{Path, Refused, passed_on, refusal};
-use super::member_types::Described;
+use super::error::{ErrorKind, ServiceError, refusal};
 use super::nodes::{self, few};
-use super::peer;
-use super::types::Complaint;
-use crate::agent::Doors;
+use super::{Completion, Principal, Service};
+use crate::peer;
+use crate::peer::http::decode_reply;
 
-fn said(body: Result<Json<Description>, JsonRejection>) -> Result<Description, Refused> {
+fn said(body: Result<Json<Description>, JsonRejection>) -> Result<Description, ServiceError> {
     body.map(|Json(said)| said).map_err(|error| {
         let complaint = Complaint::new("bad_request", "what is said of the node cannot be read");
-        Refused::new(StatusCode::BAD_REQUEST, complaint.because(error.body_text()))
+        ServiceError::new(ErrorKind::Malformed, complaint.because(error.body_text()))
     })
 }
 
-/// `POST /v1/nodes/{node}`.
-pub(super) async fn describe(
-    State(doors): State<Doors>,
-    Path(text): Path<String>,
-    body: Result<Json<Description>, JsonRejection>,
-) -> Result<Response, Refused> {
-    let said = said(body)?;
-    let view = doors.agent.look(move |core, now| nodes::find(core, now.moment, &text)).await??;
-    if view.me {
-        return own(&doors, said).await.map(|described| Json(described).into_response());
-    }
-    let unreachable = |why: &dyn std::fmt::Display| {
-        let message = format!("{} cannot be told", view.name);
-        let complaint = Complaint::new("unreachable_node", message).because(format!("it {why}"));
-        let hint = "a node writes down itself what is said of it: try again when it is back";
-        Refused::new(StatusCode::BAD_GATEWAY, complaint.hint(hint))
-    };
-    let asked = peer::tell(&doors, view.id, "/v1/local/node", &said).await;
-    let (status, body) = match asked {
-        Ok(answer) => answer,
-        Err(error) if said == Description::default() => return Err(unreachable(&error)),
-        Err(_) => {
-            return Ok(
-                (StatusCode::ACCEPTED, Json(noted(&doors, view.id, said).await?)).into_response()
-            );
+impl Service {
+    /// `POST /v1/nodes/{node}`.
+    pub async fn update_node(
+        &self,
+        principal: &Principal,
+        text: String,
+        said: Description,
+    ) -> Result<(Completion, Described), ServiceError> {
+        principal.log_call("update_node");
+        let view = self.agent.look(move |core, now| nodes::find(core, now.moment, &text)).await??;
+        if view.me {
+            return own(self, said).await.map(|described| (Completion::Done, described));
         }
-    };
-    if matches!(status, StatusCode::NOT_FOUND | StatusCode::METHOD_NOT_ALLOWED) {
-        return Err(unreachable(&format!("runs version {}, which has no labels", view.version)));
+        let unreachable = |why: &dyn std::fmt::Display| {
+            let message = format!("{} cannot be told", view.name);
+            let complaint =
+                Complaint::new("unreachable_node", message).because(format!("it {why}"));
+            let hint = "a node writes down itself what is said of it: try again when it is back";
+            ServiceError::new(ErrorKind::Upstream, complaint.hint(hint))
+        };
+        let asked = peer::tell(self, view.id, "/v1/local/node", &said).await;
+        let (status, body) = match asked {
+            Ok(answer) => answer,
+            Err(error) if said == Description::default() => return Err(unreachable(&error)),
+            Err(_) => {
+                return Ok((Completion::Accepted, noted(self, view.id, said).await?));
+            }
+        };
+        if matches!(status, StatusCode::NOT_FOUND | StatusCode::METHOD_NOT_ALLOWED) {
+            return Err(unreachable(&format!(
+                "runs version {}, which has no labels",
+                view.version
+            )));
+        }
+        Ok((Completion::Done, decode_reply(status, &body)?))
     }
-    Ok(passed_on(status, body))
 }
 
 /// `POST /v1/local/node`.
-pub(super) async fn local(
-    State(doors): State<Doors>,
+pub(crate) async fn local(
+    State(service): State<Service>,
     body: Result<Json<Description>, JsonRejection>,
-) -> Result<Json<Described>, Refused> {
-    own(&doors, said(body)?).await.map(Json)
+) -> Result<Json<Described>, ServiceError> {
+    own(&service, said(body)?).await.map(Json)
 }
 
-async fn own(doors: &Doors, said: Description) -> Result<Described, Refused> {
+async fn own(service: &Service, said: Description) -> Result<Described, ServiceError> {
     let drain = said.drain;
-    match doors.agent.ask(Ask::Describe(said), Ack::Local).await? {
+    match service.agent.ask(Ask::Describe(said), Ack::Local).await? {
         Reply::Described => {}
         other => return Err(refusal(&other)),
     }
@@ -80,16 +87,20 @@ async fn own(doors: &Doors, said: Description) -> Result<Described, Refused> {
         let notices = drain.map(|drain| staying(core, drain.leaves_files)).unwrap_or_default();
         Described { notices, ..as_known(core, core.me()) }
     };
-    Ok(doors.agent.look(described).await?)
+    Ok(service.agent.look(described).await?)
 }
 
-async fn noted(doors: &Doors, node: NodeId, said: Description) -> Result<Described, Refused> {
-    let kept = match doors.agent.ask(Ask::Note(node, said), Ack::Replicated).await? {
+async fn noted(
+    service: &Service,
+    node: NodeId,
+    said: Description,
+) -> Result<Described, ServiceError> {
+    let kept = match service.agent.ask(Ask::Note(node, said), Ack::Replicated).await? {
         Reply::Noted { kept } => kept,
         other => return Err(refusal(&other)),
     };
     let alone = || "not replicated: only the host that was asked knows of it".to_owned();
-    let known = doors.agent.look(move |core, _| as_known(core, node)).await?;
+    let known = service.agent.look(move |core, _| as_known(core, node)).await?;
     Ok(Described { pending: true, notices: Vec::from_iter((!kept.is_enough).then(alone)), ..known })
 }
 

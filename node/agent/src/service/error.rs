@@ -1,176 +1,117 @@
-//! How answers and failures become HTTP: JSON both ways, one failure shape.
+//! `ServiceError`: the kind of a failure, with its cause and the next step.
 
-use axum::Json;
-use axum::extract::{self, FromRequestParts, Request, State};
-use axum::http::request::Parts;
-use axum::http::{Method, StatusCode, Uri, header};
-use axum::middleware::Next;
-use axum::response::{IntoResponse, Response};
-use bytes::Bytes;
 use gossip_core::id::JobId;
 use gossip_core::room::Room;
-use serde::de::DeserializeOwned;
+use starling_api::types::Complaint;
 use starling_core::effect::{Fate, Reply};
 
-use super::types::{Complaint, Failure};
-use crate::agent::words::{Fault, Reader};
-use crate::agent::{Doors, Gone};
+use super::Service;
+use crate::event_loop::handle::Gone;
+use crate::tasks::words::{Fault, Reader};
 
 /// A failure with its status.
 #[derive(Debug)]
-pub(super) struct Refused {
-    status: StatusCode,
+pub struct ServiceError {
+    kind: ErrorKind,
     complaint: Complaint,
 }
 
-impl Refused {
-    pub(super) fn new(status: StatusCode, complaint: Complaint) -> Self {
-        Self { status, complaint }
+impl ServiceError {
+    pub fn kind(&self) -> ErrorKind {
+        self.kind
+    }
+
+    /// The request was understood, and its content is not acceptable.
+    pub fn invalid(complaint: Complaint) -> Self {
+        Self::new(ErrorKind::Invalid, complaint)
+    }
+
+    /// The current state does not allow the request.
+    pub fn conflict(complaint: Complaint) -> Self {
+        Self::new(ErrorKind::Conflict, complaint)
+    }
+
+    pub fn new(kind: ErrorKind, complaint: Complaint) -> Self {
+        Self { kind, complaint }
     }
 
     /// Adds a reason.
-    pub(super) fn because(self, why: impl ToString) -> Self {
+    pub fn because(self, why: impl ToString) -> Self {
         Self { complaint: self.complaint.because(why), ..self }
     }
 
     /// Says what to do.
-    pub(super) fn hint(self, hint: impl Into<String>) -> Self {
+    pub fn hint(self, hint: impl Into<String>) -> Self {
         Self { complaint: self.complaint.hint(hint), ..self }
     }
 
     /// Says what to do before anything else that helps.
-    pub(super) fn hint_first(self, hint: &str) -> Self {
+    pub fn hint_first(self, hint: &str) -> Self {
         let others = self.complaint.hint.as_ref().map_or(String::new(), |it| format!("\n{it}"));
         self.hint(format!("{hint}{others}"))
     }
 
     /// The same, told in other words.
-    pub(super) fn told(self, as_what: impl FnOnce(&str) -> String) -> Self {
+    pub fn told(self, as_what: impl FnOnce(&str) -> String) -> Self {
         let message = as_what(&self.complaint.message);
         Self { complaint: Complaint { message, ..self.complaint }, ..self }
     }
 
     /// What it says, for an answer that has begun already.
-    pub(super) fn complaint(self) -> Complaint {
+    pub fn complaint(self) -> Complaint {
         self.complaint
     }
 
-    pub(super) fn no_such_job(reference: &str) -> Self {
+    pub fn no_such_job(reference: &str) -> Self {
         let complaint = Complaint::new("no_such_job", format!("there is no job {reference:?}"))
             .hint("`starling jobs -a` lists all that are known here");
-        Self::new(StatusCode::NOT_FOUND, complaint)
+        Self::new(ErrorKind::NotFound, complaint)
     }
 }
 
-impl From<Gone> for Refused {
+impl From<Gone> for ServiceError {
     fn from(gone: Gone) -> Self {
         let complaint = Complaint::new("going_down", "the agent does not answer")
             .because(gone)
             .hint("start it again with `starling up`, or ask another peer");
-        Self::new(StatusCode::SERVICE_UNAVAILABLE, complaint)
+        Self::new(ErrorKind::Unavailable, complaint)
     }
-}
-
-impl IntoResponse for Refused {
-    fn into_response(self) -> Response {
-        (self.status, Json(Failure { error: self.complaint })).into_response()
-    }
-}
-
-/// What stands behind the `?` of a request; refused in the API's own words if it cannot be
-/// read.
-#[derive(Debug)]
-pub(super) struct Query<T>(pub(super) T);
-
-impl<S: Send + Sync, T: DeserializeOwned> FromRequestParts<S> for Query<T> {
-    type Rejection = Refused;
-
-    async fn from_request_parts(parts: &mut Parts, _: &S) -> Result<Self, Refused> {
-        let read = extract::Query::<T>::try_from_uri(&parts.uri);
-        read.map(|extract::Query(asked)| Self(asked)).map_err(|rejection| {
-            let path = parts.uri.path();
-            unreadable(path, rejection.body_text())
-                .hint(format!("write it like {path}?KEY=VALUE&KEY=VALUE"))
-        })
-    }
-}
-
-/// What stands between the slashes of a request; refused in the API's own words if it cannot
-/// be read.
-#[derive(Debug)]
-pub(super) struct Path<T>(pub(super) T);
-
-impl<S: Send + Sync, T: DeserializeOwned + Send> FromRequestParts<S> for Path<T> {
-    type Rejection = Refused;
-
-    async fn from_request_parts(parts: &mut Parts, state: &S) -> Result<Self, Refused> {
-        let read = extract::Path::<T>::from_request_parts(parts, state).await;
-        read.map(|extract::Path(asked)| Self(asked)).map_err(|rejection| {
-            unreadable(parts.uri.path(), rejection.body_text())
-                .hint("names stand there in UTF-8, with %XX for what is no letter or digit")
-        })
-    }
-}
-
-fn unreadable(path: &str, why: String) -> Refused {
-    let message = format!("what is asked of {path} cannot be read");
-    let complaint = Complaint::new("bad_request", message).because(why);
-    Refused::new(StatusCode::BAD_REQUEST, complaint)
-}
-
-/// Does what changes something to its end, though whoever asked may leave: half of a change
-/// is worse than all or nothing of it. What only looks ends with whoever looks.
-pub(super) async fn finish(State(doors): State<Doors>, request: Request, next: Next) -> Response {
-    if request.method() == Method::GET {
-        return next.run(request).await;
-    }
-    let done = doors.tasks.spawn(next.run(request)).await;
-    done.unwrap_or_else(|died| {
-        let complaint = Complaint::new("internal", "this was not done to its end").because(died);
-        Refused::new(StatusCode::INTERNAL_SERVER_ERROR, complaint).into_response()
-    })
-}
-
-/// Another member's answer, as it came.
-pub(super) fn passed_on(status: StatusCode, body: Bytes) -> Response {
-    (status, [(header::CONTENT_TYPE, "application/json")], body).into_response()
 }
 
 /// A reply that is no acceptance.
-pub(super) fn refusal(reply: &Reply) -> Refused {
-    let (status, complaint) = match reply {
-        Reply::NoSuchJob { job } => return Refused::no_such_job(&job.short()),
-        Reply::NameTaken { job } => (StatusCode::CONFLICT, name_taken(job)),
-        Reply::StoppedBefore { job } => (StatusCode::CONFLICT, stopped_before(job)),
+pub(crate) fn refusal(reply: &Reply) -> ServiceError {
+    let (kind, complaint) = match reply {
+        Reply::NoSuchJob { job } => return ServiceError::no_such_job(&job.short()),
+        Reply::NameTaken { job } => (ErrorKind::Conflict, name_taken(job)),
+        Reply::StoppedBefore { job } => (ErrorKind::Conflict, stopped_before(job)),
         Reply::ChangedBefore { job } => (
-            StatusCode::CONFLICT,
+            ErrorKind::Conflict,
             Complaint::new("changed_before", "somebody else changed this job meanwhile")
                 .because(format!("job {} is not any more what this change is of", job.short()))
                 .hint("look at it, and ask again"),
         ),
-        Reply::BadSpec { reason } => (
-            StatusCode::UNPROCESSABLE_ENTITY,
-            Fault::of_spec(reason).complaint("bad_job", Reader::Fields),
-        ),
+        Reply::BadSpec { reason } => {
+            (ErrorKind::Invalid, Fault::of_spec(reason).complaint("bad_job", Reader::Fields))
+        }
         Reply::NotRemoved { reason } => (
-            StatusCode::CONFLICT,
+            ErrorKind::Conflict,
             // It is the only entry of its append.
             Complaint::new("not_removed", "the node was not removed")
                 .because(reason.strip_prefix("entry 1: ").unwrap_or(reason)),
         ),
         Reply::NotDescribed { reason } => (
-            StatusCode::UNPROCESSABLE_ENTITY,
+            ErrorKind::Invalid,
             Complaint::new("bad_label", "this cannot be said of a node").because(reason),
         ),
         Reply::Outcast => (
-            StatusCode::CONFLICT,
+            ErrorKind::Conflict,
             Complaint::new("removed", "this host is no member of its cluster any more")
                 .because("nothing that is asked of it reaches the others")
                 .hint("ask a member; `starling status` here says what happened"),
         ),
         Reply::NoRoom { fate } => return no_room(*fate),
         Reply::Busy => (
-            StatusCode::SERVICE_UNAVAILABLE,
+            ErrorKind::Unavailable,
             Complaint::new("busy", "this host cannot take that now")
                 .because("too many requests wait, or it has yet to hear from the others")
                 .hint("try again, or ask another host"),
@@ -179,15 +120,15 @@ pub(super) fn refusal(reply: &Reply) -> Refused {
         | Reply::Described
         | Reply::Noted { .. }
         | Reply::NodeRemoved { .. } => (
-            StatusCode::INTERNAL_SERVER_ERROR,
+            ErrorKind::Internal,
             Complaint::new("internal", "an acceptance was taken for a refusal"),
         ),
     };
-    Refused::new(status, complaint)
+    ServiceError::new(kind, complaint)
 }
 
 /// What cannot be kept is not taken.
-pub(super) fn no_room(fate: Fate) -> Refused {
+pub(crate) fn no_room(fate: Fate) -> ServiceError {
     let why = match fate {
         Fate::Dropped => "the disk under its data directory is full; nothing of this was kept",
         Fate::Open => {
@@ -198,12 +139,12 @@ pub(super) fn no_room(fate: Fate) -> Refused {
     let complaint = Complaint::new("disk_full", "this node cannot store anything new")
         .because(why)
         .hint("make room there (starling image prune, starling rm), or ask another member");
-    Refused::new(StatusCode::INSUFFICIENT_STORAGE, complaint)
+    ServiceError::new(ErrorKind::DiskFull, complaint)
 }
 
 /// Refuses what would be written on a full disk.
-pub(super) async fn check_room(doors: &Doors) -> Result<(), Refused> {
-    match doors.agent.look(|core, _| core.room()).await? {
+pub(crate) async fn check_room(service: &Service) -> Result<(), ServiceError> {
+    match service.agent.look(|core, _| core.room()).await? {
         Room::Enough => Ok(()),
         Room::Reserve | Room::Nothing => Err(no_room(Fate::Dropped)),
     }
@@ -221,20 +162,19 @@ fn stopped_before(job: &JobId) -> Complaint {
         .hint("submit it with another key: a job that was stopped never comes back")
 }
 
-/// The router's answer to a known path with another method than it knows; the answer's
-/// `Allow` says those.
-pub(super) async fn no_such_method(method: Method, uri: Uri) -> Refused {
-    let message = format!("{} knows no {method}", uri.path());
-    let complaint = Complaint::new("no_such_method", message)
-        .because("the path is known, and takes other methods")
-        .hint("the answer's Allow header says which");
-    Refused::new(StatusCode::METHOD_NOT_ALLOWED, complaint)
-}
-
-/// The router's answer to an unknown path.
-pub(super) async fn no_such_route(uri: Uri) -> Refused {
-    let complaint = Complaint::new("no_such_route", format!("there is nothing at {}", uri.path()))
-        .hint("this version serves /v1/status, /v1/jobs, /v1/tasks, /v1/nodes, /v1/images, /v1/events \
-               and /v1/metrics");
-    Refused::new(StatusCode::NOT_FOUND, complaint)
+/// The class of a failure. Each front end maps it to a status of its own protocol.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum ErrorKind {
+    Malformed,
+    Forbidden,
+    NotFound,
+    Unsupported,
+    Timeout,
+    Conflict,
+    Invalid,
+    WrongProtocol,
+    Internal,
+    Upstream,
+    Unavailable,
+    DiskFull,
 }

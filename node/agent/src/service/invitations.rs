@@ -5,22 +5,19 @@
 
 use std::time::Duration;
 
-use axum::Json;
-use axum::extract::State;
-use axum::extract::rejection::JsonRejection;
-use axum::http::StatusCode;
 use gossip::Invited;
 use gossip_core::grant::Role;
 use gossip_core::id::NodeId;
 use gossip_core::moment::WallTime;
+use starling_api::member_types::{InvitationView, RevokedInvitation, Seek, Sought};
+use starling_api::types::{Complaint, InvitationReply, InvitationRequest};
 use starling_core::Core;
 use starling_core::view::Listing;
 
-use super::answer::{Path, Refused, check_room};
-use super::member_types::{InvitationView, RevokedInvitation, Seek, Sought};
+use super::error::{ErrorKind, ServiceError, check_room};
 use super::nodes::name;
-use super::types::{Complaint, InvitationReply, InvitationRequest};
-use crate::agent::{Doors, wall_now};
+use super::{Principal, Service};
+use crate::event_loop::handle::wall_now;
 
 /// The longest an invitation may last: a month.
 const TTL_MAX: Duration = Duration::from_secs(30 * 24 * 3600);
@@ -28,60 +25,90 @@ const TTL_MAX: Duration = Duration::from_secs(30 * 24 * 3600);
 /// The fewest digits of an id that are taken for one.
 const ID_DIGITS_MIN: usize = 4;
 
-/// `POST /v1/invitations`.
-pub(super) async fn make(
-    State(doors): State<Doors>,
-    body: Result<Json<InvitationRequest>, JsonRejection>,
-) -> Result<Json<InvitationReply>, Refused> {
-    let refused = |why: String| {
-        let complaint = Complaint::new("bad_invitation", "no invitation was made").because(why);
-        Refused::new(StatusCode::UNPROCESSABLE_ENTITY, complaint)
-    };
-    let Json(request) = body.map_err(|e| refused(e.body_text()))?;
-    let ttl = Duration::from_secs(request.ttl_s);
-    if ttl.is_zero() || ttl > TTL_MAX {
-        return Err(refused("it must last between a second and 30 days".to_owned()));
+impl Service {
+    /// `GET /v1/invitations`.
+    pub async fn list_invitations(
+        &self,
+        principal: &Principal,
+    ) -> Result<Listing<InvitationView>, ServiceError> {
+        principal.log_call("list_invitations");
+        let known = self.gossip.invitations().await;
+        let listing = self
+            .agent
+            .look(move |core, now| {
+                let as_of = wall_now();
+                let mut items: Vec<_> = known.iter().map(|it| view(core, it, as_of)).collect();
+                items.sort_by_key(|view| (view.expires, view.id));
+                Listing { items, as_of, view: core.freshness(now.moment) }
+            })
+            .await?;
+        Ok(listing)
     }
-    let expires = WallTime(wall_now().0.saturating_add(request.ttl_s.saturating_mul(1000)));
-    check_room(&doors).await?;
-    let token = doors.gossip.invite(request.role, request.uses, expires).await;
-    let mut token = token.map_err(|e| refused(crate::agent::chain(&e)))?;
-    if request.role == Role::Operator {
-        // Operators use a door of their own, and a token's addresses are only hints.
-        token.addresses.clone_from(&doors.facts.operator_addresses);
+
+    /// `POST /v1/invitations`.
+    pub async fn create_invitation(
+        &self,
+        principal: &Principal,
+        request: InvitationRequest,
+    ) -> Result<InvitationReply, ServiceError> {
+        principal.log_call("create_invitation");
+        let refused = |why: String| {
+            let complaint = Complaint::new("bad_invitation", "no invitation was made").because(why);
+            ServiceError::new(ErrorKind::Invalid, complaint)
+        };
+
+        let ttl = Duration::from_secs(request.ttl_s);
+        if ttl.is_zero() || ttl > TTL_MAX {
+            return Err(refused("it must last between a second and 30 days".to_owned()));
+        }
+        let expires = WallTime(wall_now().0.saturating_add(request.ttl_s.saturating_mul(1000)));
+        check_room(self).await?;
+        let token = self.gossip.invite(request.role, request.uses, expires).await;
+        let mut token = token.map_err(|e| refused(crate::event_loop::chain(&e)))?;
+        if request.role == Role::Operator {
+            // Operators use a door of their own, and a token's addresses are only hints.
+            token.addresses.clone_from(&self.facts.operator_addresses);
+        }
+        let id = Some(token.invitation.id);
+        let token = token.to_text().map_err(|e| refused(e.to_string()))?;
+        Ok(InvitationReply { token, expires, id })
     }
-    let id = Some(token.invitation.id);
-    let token = token.to_text().map_err(|e| refused(e.to_string()))?;
-    Ok(Json(InvitationReply { token, expires, id }))
-}
 
-/// `POST /v1/seek`.
-pub(super) async fn seek(
-    State(doors): State<Doors>,
-    body: Result<Json<Seek>, JsonRejection>,
-) -> Result<Json<Sought>, Refused> {
-    let Json(Seek { addresses }) = body.map_err(|e| {
-        let complaint = Complaint::new("bad_request", "nobody is looked for");
-        Refused::new(StatusCode::UNPROCESSABLE_ENTITY, complaint.because(e.body_text()))
-    })?;
-    Ok(Json(Sought { dialed: doors.gossip.seek(addresses).await }))
-}
+    /// `DELETE /v1/invitations/{id}`.
+    pub async fn revoke_invitation(
+        &self,
+        principal: &Principal,
+        text: String,
+    ) -> Result<RevokedInvitation, ServiceError> {
+        principal.log_call("revoke_invitation");
+        let known = self.gossip.invitations().await;
+        let is_meant = |it: &&Invited| {
+            text.len() >= ID_DIGITS_MIN && it.id.to_string().starts_with(text.as_str())
+        };
+        let meant: Vec<_> = known.iter().filter(is_meant).collect();
+        let [invitation] = meant.as_slice() else { return Err(no_such(&text, meant.len())) };
+        let id: NodeId = invitation.id;
+        if invitation.revoked.is_none() && !self.gossip.revoke(id).await {
+            check_room(self).await?;
+            let complaint = Complaint::new("not_revoked", "the invitation was not revoked")
+                .because("this node cannot write to its log now")
+                .hint("try again, or on another member");
+            return Err(ServiceError::new(ErrorKind::Unavailable, complaint));
+        }
+        tracing::info!(invitation = %id.short(), "revoked");
+        let used = u32::try_from(invitation.redeemed.len()).unwrap_or(u32::MAX);
+        Ok(RevokedInvitation { id, used })
+    }
 
-/// `GET /v1/invitations`.
-pub(super) async fn list(
-    State(doors): State<Doors>,
-) -> Result<Json<Listing<InvitationView>>, Refused> {
-    let known = doors.gossip.invitations().await;
-    let listing = doors
-        .agent
-        .look(move |core, now| {
-            let as_of = wall_now();
-            let mut items: Vec<_> = known.iter().map(|it| view(core, it, as_of)).collect();
-            items.sort_by_key(|view| (view.expires, view.id));
-            Listing { items, as_of, view: core.freshness(now.moment) }
-        })
-        .await?;
-    Ok(Json(listing))
+    /// `POST /v1/seek`.
+    pub async fn seek_members(
+        &self,
+        principal: &Principal,
+        Seek { addresses }: Seek,
+    ) -> Result<Sought, ServiceError> {
+        principal.log_call("seek_members");
+        Ok(Sought { dialed: self.gossip.seek(addresses).await })
+    }
 }
 
 fn view(core: &Core, known: &Invited, now: WallTime) -> InvitationView {
@@ -106,35 +133,12 @@ fn view(core: &Core, known: &Invited, now: WallTime) -> InvitationView {
     }
 }
 
-/// `DELETE /v1/invitations/{id}`.
-pub(super) async fn revoke(
-    State(doors): State<Doors>,
-    Path(text): Path<String>,
-) -> Result<Json<RevokedInvitation>, Refused> {
-    let known = doors.gossip.invitations().await;
-    let is_meant =
-        |it: &&Invited| text.len() >= ID_DIGITS_MIN && it.id.to_string().starts_with(text.as_str());
-    let meant: Vec<_> = known.iter().filter(is_meant).collect();
-    let [invitation] = meant.as_slice() else { return Err(no_such(&text, meant.len())) };
-    let id: NodeId = invitation.id;
-    if invitation.revoked.is_none() && !doors.gossip.revoke(id).await {
-        check_room(&doors).await?;
-        let complaint = Complaint::new("not_revoked", "the invitation was not revoked")
-            .because("this node cannot write to its log now")
-            .hint("try again, or on another member");
-        return Err(Refused::new(StatusCode::SERVICE_UNAVAILABLE, complaint));
-    }
-    tracing::info!(invitation = %id.short(), "revoked");
-    let used = u32::try_from(invitation.redeemed.len()).unwrap_or(u32::MAX);
-    Ok(Json(RevokedInvitation { id, used }))
-}
-
-fn no_such(text: &str, found: usize) -> Refused {
+fn no_such(text: &str, found: usize) -> ServiceError {
     let (status, code, why) = match found {
-        0 => (StatusCode::NOT_FOUND, "no_such_invitation", "there is no invitation"),
-        _ => (StatusCode::CONFLICT, "ambiguous", "several invitations begin with"),
+        0 => (ErrorKind::NotFound, "no_such_invitation", "there is no invitation"),
+        _ => (ErrorKind::Conflict, "ambiguous", "several invitations begin with"),
     };
     let complaint = Complaint::new(code, format!("{why} {text:?}"))
         .hint("`starling invite --list` shows their ids; four digits are the fewest");
-    Refused::new(status, complaint)
+    ServiceError::new(status, complaint)
 }

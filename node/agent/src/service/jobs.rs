@@ -1,28 +1,33 @@
 //! Jobs and tasks: submit, update, list, stop, remove, wait.
 
+mod actions;
+mod apply;
+pub(crate) mod conflicts;
+pub(crate) mod find;
+pub(crate) mod forecast;
+mod lifecycle;
+mod why;
+
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use axum::extract::State;
-use axum::extract::rejection::JsonRejection;
-use axum::http::StatusCode;
-use axum::{Extension, Json};
 use gossip_core::id::JobId;
 use gossip_core::limits::TaskLimits;
 use gossip_core::moment::WallTime;
 use gossip_core::spec::{JobKind, JobSpec, OnLoss};
-use serde::Deserialize;
+use starling_api::query::{ListQuery, WaitQuery};
+use starling_api::types::{Accepted, Change, Complaint, Durable, JobDetail, Submission};
 use starling_core::Core;
 use starling_core::effect::{Ack, Ask, Kept, Reply};
 use starling_core::view::{Ended, JobState, JobView, Listing, TaskView};
 
-use super::answer::{Path, Query, Refused, refusal};
+use super::error::{ErrorKind, ServiceError, refusal};
 use super::pulse::Pulse;
-use super::serve::Caller;
-use super::types::{Accepted, Change, Complaint, Durable, JobDetail, Submission};
-use super::{fetching, find, images};
-use crate::agent::words::{Fault, Reader};
-use crate::agent::{Doors, vet, wall_now};
+use super::{Completion, Principal, Service};
+use crate::event_loop::handle::wall_now;
+use crate::images::{fetching, manage};
+use crate::tasks::request::vet;
+use crate::tasks::words::{Fault, Reader};
 
 /// Finished jobs are listed this long without being asked for.
 const RECENT_MS: u64 = 3600 * 1000;
@@ -37,16 +42,6 @@ const KEY_LENGTH_MAX: usize = 256;
 /// The longest that one request waits for a job.
 const WAIT_MAX: Duration = Duration::from_secs(24 * 3600);
 
-#[derive(Debug, Deserialize)]
-pub(super) struct ListQuery {
-    #[serde(default)]
-    all: bool,
-    job: Option<String>,
-    /// Labels, a line each: `NAME`, or `NAME=VALUE`. All must be there.
-    #[serde(default)]
-    labels: String,
-}
-
 /// Whether these labels are all that is asked for.
 fn has_labels(labels: &BTreeMap<String, String>, asked: &str) -> bool {
     asked.lines().all(|line| match line.split_once('=') {
@@ -55,35 +50,22 @@ fn has_labels(labels: &BTreeMap<String, String>, asked: &str) -> bool {
     })
 }
 
-/// What every change of a job takes.
-#[derive(Debug, Deserialize)]
-pub(super) struct AckQuery {
-    /// On whose disks it must be before it is answered.
-    #[serde(default)]
-    pub(super) ack: Ack,
-}
-
-#[derive(Debug, Deserialize)]
-pub(super) struct WaitQuery {
-    timeout_s: Option<u64>,
-}
-
-pub(super) fn bad(why: String) -> Refused {
+pub(crate) fn bad(why: String) -> ServiceError {
     let complaint = Complaint::new("bad_job", "this cannot be a job").because(why);
-    Refused::new(StatusCode::UNPROCESSABLE_ENTITY, complaint)
+    ServiceError::new(ErrorKind::Invalid, complaint)
 }
 
 /// What no node could run is refused before it is anybody's.
-pub(super) fn check(spec: &JobSpec) -> Result<(), Refused> {
+pub(crate) fn check(spec: &JobSpec) -> Result<(), ServiceError> {
     let refused = |fault: Fault| {
-        Refused::new(StatusCode::UNPROCESSABLE_ENTITY, fault.complaint("bad_job", Reader::Fields))
+        ServiceError::new(ErrorKind::Invalid, fault.complaint("bad_job", Reader::Fields))
     };
     spec.check().map_err(|bad| refused(Fault::of_spec(bad)))?;
     vet(spec).map_err(refused)
 }
 
 /// Writes into a spec what its submitter has no say in; `old` is the one that it replaces.
-pub(super) fn take(spec: &mut JobSpec, old: Option<&JobSpec>) {
+pub(crate) fn take(spec: &mut JobSpec, old: Option<&JobSpec>) {
     spec.count_no_nodes();
     (spec.run_of, spec.quota) = (None, None);
     spec.resumes = old.and_then(|old| old.resumes);
@@ -96,99 +78,222 @@ pub(super) fn take(spec: &mut JobSpec, old: Option<&JobSpec>) {
     }
 }
 
-/// `POST /v1/jobs`.
-pub(super) async fn submit(
-    State(doors): State<Doors>,
-    Extension(Caller(owner)): Extension<Caller>,
-    Query(AckQuery { ack }): Query<AckQuery>,
-    body: Result<Json<Submission>, JsonRejection>,
-) -> Result<(StatusCode, Json<Accepted>), Refused> {
-    let Json(Submission { mut spec, key, nowhere_else }) = body.map_err(|e| bad(e.body_text()))?;
-    take(&mut spec, None);
-    if key.is_empty() || key.len() > KEY_LENGTH_MAX {
-        return Err(bad(format!("its key has {} bytes, not 1 to {KEY_LENGTH_MAX}", key.len())));
+impl Service {
+    /// `POST /v1/jobs`.
+    pub async fn submit_spec(
+        &self,
+        principal: &Principal,
+        ack: Ack,
+        submission: Submission,
+    ) -> Result<(Completion, Accepted), ServiceError> {
+        principal.log_call("submit_spec");
+        let owner = principal.0.clone();
+        let Submission { mut spec, key, nowhere_else } = submission;
+        take(&mut spec, None);
+        if key.is_empty() || key.len() > KEY_LENGTH_MAX {
+            return Err(bad(format!("its key has {} bytes, not 1 to {KEY_LENGTH_MAX}", key.len())));
+        }
+        check(&spec)?;
+        let job = JobId::derive(&self.facts.cluster, &owner, &key);
+        let known = move |core: &Core, _| {
+            core.state().spec(&core.state().job(&job)?.generation()?.spec).cloned()
+        };
+        find::trace(job);
+        spec.owner = owner;
+        let mut notices = if let Some(known) = self.agent.look(known).await? {
+            spec = known;
+            vec![format!(
+                "{} was submitted with this key before, and stays as it is",
+                spec.reference()
+            )]
+        } else {
+            // From here on the job means content, whatever its images' names come to mean.
+            let mut notices = manage::pin(self, &mut spec).await?;
+            notices.extend(manage::apply_config(self, &mut spec).await?);
+            notices
+        };
+        let name = spec.reference();
+        if spec.on_loss == OnLoss::NeverTwice || spec.is_pinned() {
+            let said = spec.clone();
+            let is_pinned =
+                move |core: &Core, _| core.vetted(&job, &said).is_ok_and(|it| it.is_pinned());
+            notices.extend(self.agent.look(is_pinned).await?.then(|| PINNED.to_owned()));
+        }
+        notices.extend(unenforced_limits(self, &spec).await?);
+        let ask = Ask::SubmitOnce { job, spec: Box::new(spec), nowhere_else };
+        let reply = self.agent.ask(ask, ack).await?;
+        let accepted = accepted(self, reply, name).await?;
+        Ok((Completion::Accepted, Accepted { notices, ..accepted }))
     }
-    check(&spec)?;
-    let job = JobId::derive(&doors.facts.cluster, &owner, &key);
-    let known = move |core: &Core, _| {
-        core.state().spec(&core.state().job(&job)?.generation()?.spec).cloned()
-    };
-    spec.owner = owner;
-    let mut notices = if let Some(known) = doors.agent.look(known).await? {
-        spec = known;
-        vec![format!("{} was submitted with this key before, and stays as it is", spec.reference())]
-    } else {
-        // From here on the job means content, whatever its images' names come to mean.
-        let mut notices = images::pin(&doors, &mut spec).await?;
-        notices.extend(images::apply_config(&doors, &mut spec).await?);
-        notices
-    };
-    let name = spec.reference();
-    if spec.on_loss == OnLoss::NeverTwice || spec.is_pinned() {
-        let said = spec.clone();
-        let is_pinned =
-            move |core: &Core, _| core.vetted(&job, &said).is_ok_and(|it| it.is_pinned());
-        notices.extend(doors.agent.look(is_pinned).await?.then(|| PINNED.to_owned()));
-    }
-    notices.extend(unenforced_limits(&doors, &spec).await?);
-    let ask = Ask::SubmitOnce { job, spec: Box::new(spec), nowhere_else };
-    let reply = doors.agent.ask(ask, ack).await?;
-    let accepted = accepted(&doors, reply, name).await?;
-    Ok((StatusCode::ACCEPTED, Json(Accepted { notices, ..accepted })))
-}
 
-/// `POST /v1/jobs/{job}/update`.
-pub(super) async fn update(
-    State(doors): State<Doors>,
-    Path(text): Path<String>,
-    Query(AckQuery { ack }): Query<AckQuery>,
-    body: Result<Json<Change>, JsonRejection>,
-) -> Result<(StatusCode, Json<Accepted>), Refused> {
-    let job = find::job(&doors, &text).await?;
-    let Json(Change { mut spec, over }) = body.map_err(|e| bad(e.body_text()))?;
-    let seen = move |core: &Core, _| {
-        let intent = core.state().job(&job)?;
-        let is_current = intent.generation() == Some(over);
-        let old = core.state().spec(&over.spec).filter(|_| is_current)?;
-        Some((old.clone(), intent.latest().count() > 1))
-    };
-    let Some((old, is_disputed)) = doors.agent.look(seen).await? else {
-        return Err(refusal(&Reply::ChangedBefore { job }));
-    };
-    let stays = [&old, &spec].map(|it| (it.name.clone(), it.namespace.clone(), it.kind));
-    let goes_on = |spec: &JobSpec| spec.kind == JobKind::Service || spec.schedule.is_some();
-    if !goes_on(&old) || !goes_on(&spec) || stays[0] != stays[1] {
-        return Err(bad("an update is of a service, which keeps its name".to_owned()));
+    /// `POST /v1/jobs/{job}/update`.
+    pub async fn update_job(
+        &self,
+        principal: &Principal,
+        text: String,
+        ack: Ack,
+        change: Change,
+    ) -> Result<(Completion, Accepted), ServiceError> {
+        principal.log_call("update_job");
+        let job = find::job(self, &text).await?;
+        let Change { mut spec, over } = change;
+        let seen = move |core: &Core, _| {
+            let intent = core.state().job(&job)?;
+            let is_current = intent.generation() == Some(over);
+            let old = core.state().spec(&over.spec).filter(|_| is_current)?;
+            Some((old.clone(), intent.latest().count() > 1))
+        };
+        let Some((old, is_disputed)) = self.agent.look(seen).await? else {
+            return Err(refusal(&Reply::ChangedBefore { job }));
+        };
+        let stays = [&old, &spec].map(|it| (it.name.clone(), it.namespace.clone(), it.kind));
+        let goes_on = |spec: &JobSpec| spec.kind == JobKind::Service || spec.schedule.is_some();
+        if !goes_on(&old) || !goes_on(&spec) || stays[0] != stays[1] {
+            return Err(bad("an update is of a service, which keeps its name".to_owned()));
+        }
+        take(&mut spec, Some(&old));
+        check(&spec)?;
+        let mut notices = manage::pin(self, &mut spec).await?;
+        notices.extend(manage::apply_config(self, &mut spec).await?);
+        spec.owner.clone_from(&old.owner);
+        keep_pulls(&mut spec, &old);
+        keep_volume_marks(&mut spec, &old);
+        // A way back stays one until it runs something else.
+        if spec.runs_like(&old) {
+            spec.update.went_back = old.update.went_back;
+        } else if spec.update.went_back == old.update.went_back {
+            spec.update.went_back = None;
+        }
+        let name = spec.reference();
+        // The format follows from what is asked for. Where the job was changed apart, the same once more
+        // settles it.
+        if !is_disputed && (JobSpec { version: old.version, ..spec.as_asked() }) == old.as_asked() {
+            let notices = vec![format!("{name} is so already: nothing is to be changed")];
+            let (durable, on) = (Durable::Local, vec![self.facts.name.clone()]);
+            return Ok((Completion::Done, Accepted { job, name, durable, on, notices }));
+        }
+        notices.extend(unenforced_limits(self, &spec).await?);
+        let reply = self.agent.ask(Ask::Update { job, spec: Box::new(spec), over }, ack).await?;
+        let accepted = accepted(self, reply, name).await?;
+        Ok((Completion::Accepted, Accepted { notices, ..accepted }))
     }
-    take(&mut spec, Some(&old));
-    check(&spec)?;
-    let mut notices = images::pin(&doors, &mut spec).await?;
-    notices.extend(images::apply_config(&doors, &mut spec).await?);
-    spec.owner.clone_from(&old.owner);
-    keep_pulls(&mut spec, &old);
-    keep_volume_marks(&mut spec, &old);
-    // A way back stays one until it runs something else.
-    if spec.runs_like(&old) {
-        spec.update.went_back = old.update.went_back;
-    } else if spec.update.went_back == old.update.went_back {
-        spec.update.went_back = None;
+
+    /// `GET /v1/jobs`.
+    pub async fn list_jobs(
+        &self,
+        principal: &Principal,
+        query: ListQuery,
+    ) -> Result<Listing<JobView>, ServiceError> {
+        principal.log_call("list_jobs");
+        let as_of = wall_now();
+        let listing = self
+            .agent
+            .look(move |core, now| {
+                let mut items = core.job_views();
+                items.retain(|view| query.all || is_recent(view, as_of));
+                items.retain(|view| has_labels(&view.labels, &query.labels));
+                for view in &mut items {
+                    view.next_run = view.schedule.as_ref().and_then(|it| it.next(as_of));
+                }
+                Listing { items, as_of, view: core.freshness(now.moment) }
+            })
+            .await?;
+        Ok(listing)
     }
-    let name = spec.reference();
-    // The format follows from what is asked for. Where the job was changed apart, the same once more
-    // settles it.
-    if !is_disputed && (JobSpec { version: old.version, ..spec.as_asked() }) == old.as_asked() {
-        let notices = vec![format!("{name} is so already: nothing is to be changed")];
-        let (durable, on) = (Durable::Local, vec![doors.facts.name.clone()]);
-        return Ok((StatusCode::OK, Json(Accepted { job, name, durable, on, notices })));
+
+    /// `GET /v1/jobs/{job}`.
+    pub async fn inspect_job(
+        &self,
+        principal: &Principal,
+        text: String,
+    ) -> Result<JobDetail, ServiceError> {
+        principal.log_call("inspect_job");
+        let job = find::job(self, &text).await?;
+        let detail = self.agent.look(move |core, _| job_detail(core, job)).await?;
+        detail.ok_or_else(|| ServiceError::no_such_job(&text))
     }
-    notices.extend(unenforced_limits(&doors, &spec).await?);
-    let reply = doors.agent.ask(Ask::Update { job, spec: Box::new(spec), over }, ack).await?;
-    let accepted = accepted(&doors, reply, name).await?;
-    Ok((StatusCode::ACCEPTED, Json(Accepted { notices, ..accepted })))
+
+    /// `GET /v1/jobs/{job}/wait`.
+    pub async fn wait_for_job(
+        &self,
+        principal: &Principal,
+        text: String,
+        query: WaitQuery,
+    ) -> Result<JobView, ServiceError> {
+        principal.log_call("wait_for_job");
+        let job = find::job(self, &text).await?;
+        let limit = query.timeout_s.map_or(WAIT_MAX, Duration::from_secs).min(WAIT_MAX);
+        let mut pulse = Pulse::new(self);
+        let over = async {
+            let mut done = 0;
+            loop {
+                pulse.turn().await;
+                // A view looks at every slot, and of an array most have ended long before the last.
+                let first_wanted =
+                    move |core: &Core, _| core.state().wanted_after(&job, done).next();
+                if let Some(slot) = self.agent.look(first_wanted).await? {
+                    done = slot.index - 1;
+                    pulse.changed().await?;
+                    continue;
+                }
+                let view = view(self, job).await?;
+                let live = view.state.is_live();
+                if !live && (view.state != JobState::Stopped || view.running == 0) {
+                    return Ok(view);
+                }
+                pulse.changed().await?;
+            }
+        };
+        match tokio::time::timeout(limit, over).await {
+            Ok(view) => view,
+            Err(_elapsed) => {
+                let complaint = Complaint::new("timeout", format!("{text} is not over yet"))
+                    .hint(format!("`starling ps {text}` shows where it stands"));
+                Err(ServiceError::new(ErrorKind::Timeout, complaint))
+            }
+        }
+    }
+
+    /// `GET /v1/tasks`.
+    pub async fn list_tasks(
+        &self,
+        principal: &Principal,
+        query: ListQuery,
+    ) -> Result<Listing<TaskView>, ServiceError> {
+        principal.log_call("list_tasks");
+        let only = match &query.job {
+            Some(text) => Some(find::job(self, text).await?),
+            None => None,
+        };
+        let ended = if query.all { Ended::Shown } else { Ended::Hidden };
+        let mut listing = self
+            .agent
+            .look(move |core, now| {
+                let wanted = |job: &JobId| only.is_none_or(|only| only == *job);
+                let labelled = |job: &JobId| {
+                    let spec = core.state().spec_of(job).map(|(_, spec)| &spec.labels);
+                    query.labels.is_empty() || spec.is_some_and(|it| has_labels(it, &query.labels))
+                };
+                let jobs = core.state().jobs();
+                let mut jobs: Vec<_> = jobs
+                    .filter(|(job, intent)| !intent.removed && wanted(job) && labelled(job))
+                    .map(|(job, intent)| (intent.submitted, *job))
+                    .collect();
+                jobs.sort_unstable();
+                let items = jobs.iter().flat_map(|(_, job)| core.task_views(job, ended)).collect();
+                Listing::<TaskView> { items, as_of: wall_now(), view: core.freshness(now.moment) }
+            })
+            .await?;
+        fetching::fill(self, &mut listing.items).await?;
+        Ok(listing)
+    }
 }
 
 /// Names the eligible nodes that would run the job without its CPU, memory or process limit.
-async fn unenforced_limits(doors: &Doors, spec: &JobSpec) -> Result<Option<String>, Refused> {
+async fn unenforced_limits(
+    service: &Service,
+    spec: &JobSpec,
+) -> Result<Option<String>, ServiceError> {
     let is_limited =
         |it: &TaskLimits| it.cpu_milli.is_some() || it.memory_bytes.is_some() || it.pids.is_some();
     let groups: Vec<_> = spec
@@ -206,7 +311,7 @@ async fn unenforced_limits(doors: &Doors, spec: &JobSpec) -> Result<Option<Strin
         });
         nodes.map(|(_, card)| card.name.as_str()).collect::<Vec<_>>().join(", ")
     };
-    let names = doors.agent.look(names).await?;
+    let names = service.agent.look(names).await?;
     Ok((!names.is_empty())
         .then(|| format!("limits are not fully enforced on {names}; run `starling doctor` there")))
 }
@@ -238,42 +343,45 @@ fn keep_pulls(spec: &mut JobSpec, old: &JobSpec) {
     }
 }
 
-pub(super) async fn accepted(
-    doors: &Doors,
+pub(crate) async fn accepted(
+    service: &Service,
     reply: Reply,
     name: String,
-) -> Result<Accepted, Refused> {
+) -> Result<Accepted, ServiceError> {
     let Reply::Accepted { job, kept } = reply else { return Err(refusal(&reply)) };
-    let (durable, on) = kept_on(doors, kept).await?;
+    let (durable, on) = kept_on(service, kept).await?;
     Ok(Accepted { job, name, durable, on, notices: Vec::new() })
 }
 
 /// How safe a change is, and the names of those who have it, this host's first.
-pub(super) async fn kept_on(doors: &Doors, kept: Kept) -> Result<(Durable, Vec<String>), Refused> {
+pub(crate) async fn kept_on(
+    service: &Service,
+    kept: Kept,
+) -> Result<(Durable, Vec<String>), ServiceError> {
     let durable = match kept {
         Kept { is_enough: false, .. } => Durable::NotReplicated,
         Kept { ref by, .. } if by.is_empty() => Durable::Local,
         Kept { .. } => Durable::Replicated,
     };
     let named = move |core: &Core, _| kept.by.iter().map(|it| core.node_name(it)).collect();
-    let others: Vec<_> = doors.agent.look(named).await?;
-    Ok((durable, [vec![doors.facts.name.clone()], others].concat()))
+    let others: Vec<_> = service.agent.look(named).await?;
+    Ok((durable, [vec![service.facts.name.clone()], others].concat()))
 }
 
 /// One job as it is now.
-pub(super) async fn view(doors: &Doors, job: JobId) -> Result<JobView, Refused> {
-    let view = doors.agent.look(move |core, _| core.job_view(&job)).await?;
-    view.ok_or_else(|| Refused::no_such_job(&job.short()))
+pub(crate) async fn view(service: &Service, job: JobId) -> Result<JobView, ServiceError> {
+    let view = service.agent.look(move |core, _| core.job_view(&job)).await?;
+    view.ok_or_else(|| ServiceError::no_such_job(&job.short()))
 }
 
 /// The job that has what a job wrote: of one with a schedule its last run.
-pub(super) async fn written_by(doors: &Doors, job: JobId) -> Result<JobId, Refused> {
+pub(crate) async fn written_by(service: &Service, job: JobId) -> Result<JobId, ServiceError> {
     let timed = move |core: &Core, _| {
         let (_, spec) = core.state().spec_of(&job)?;
         let schedule = spec.schedule.clone()?;
         Some((schedule, spec.name.clone(), core.last_run(&job)))
     };
-    let (schedule, name) = match doors.agent.look(timed).await? {
+    let (schedule, name) = match service.agent.look(timed).await? {
         None => return Ok(job),
         Some((.., Some(last))) => return Ok(last),
         Some((schedule, name, None)) => (schedule, name),
@@ -283,119 +391,19 @@ pub(super) async fn written_by(doors: &Doors, job: JobId) -> Result<JobId, Refus
         None => format!("starling dispatch {name}   runs it, as a job of its own"),
     };
     let complaint = Complaint::new("not_run_yet", format!("{name} has not run yet")).hint(hint);
-    Err(Refused::new(StatusCode::CONFLICT, complaint))
-}
-
-/// `GET /v1/jobs/{job}`.
-pub(super) async fn show(
-    State(doors): State<Doors>,
-    Path(text): Path<String>,
-) -> Result<Json<JobDetail>, Refused> {
-    let job = find::job(&doors, &text).await?;
-    let detail = move |core: &Core, _| {
-        let view = core.job_view(&job)?;
-        let known = core.state().spec_of(&job);
-        let (generation, spec) = known.map(|(it, spec)| (it, spec.clone())).unzip();
-        let before = core.before(&job);
-        Some(JobDetail { view, spec, generation, before })
-    };
-    let detail = doors.agent.look(detail).await?;
-    detail.map(Json).ok_or_else(|| Refused::no_such_job(&text))
-}
-
-/// `GET /v1/jobs`.
-pub(super) async fn list(
-    State(doors): State<Doors>,
-    Query(query): Query<ListQuery>,
-) -> Result<Json<Listing<JobView>>, Refused> {
-    let as_of = wall_now();
-    let listing = doors
-        .agent
-        .look(move |core, now| {
-            let mut items = core.job_views();
-            items.retain(|view| query.all || is_recent(view, as_of));
-            items.retain(|view| has_labels(&view.labels, &query.labels));
-            for view in &mut items {
-                view.next_run = view.schedule.as_ref().and_then(|it| it.next(as_of));
-            }
-            Listing { items, as_of, view: core.freshness(now.moment) }
-        })
-        .await?;
-    Ok(Json(listing))
+    Err(ServiceError::new(ErrorKind::Conflict, complaint))
 }
 
 fn is_recent(view: &JobView, now: WallTime) -> bool {
     view.state.is_live() || now.0.saturating_sub(view.submitted.0) < RECENT_MS
 }
 
-/// `GET /v1/tasks`.
-pub(super) async fn tasks(
-    State(doors): State<Doors>,
-    Query(query): Query<ListQuery>,
-) -> Result<Json<Listing<TaskView>>, Refused> {
-    let only = match &query.job {
-        Some(text) => Some(find::job(&doors, text).await?),
-        None => None,
-    };
-    let ended = if query.all { Ended::Shown } else { Ended::Hidden };
-    let mut listing = doors
-        .agent
-        .look(move |core, now| {
-            let wanted = |job: &JobId| only.is_none_or(|only| only == *job);
-            let labelled = |job: &JobId| {
-                let spec = core.state().spec_of(job).map(|(_, spec)| &spec.labels);
-                query.labels.is_empty() || spec.is_some_and(|it| has_labels(it, &query.labels))
-            };
-            let jobs = core.state().jobs();
-            let mut jobs: Vec<_> = jobs
-                .filter(|(job, intent)| !intent.removed && wanted(job) && labelled(job))
-                .map(|(job, intent)| (intent.submitted, *job))
-                .collect();
-            jobs.sort_unstable();
-            let items = jobs.iter().flat_map(|(_, job)| core.task_views(job, ended)).collect();
-            Listing::<TaskView> { items, as_of: wall_now(), view: core.freshness(now.moment) }
-        })
-        .await?;
-    fetching::fill(&doors, &mut listing.items).await?;
-    Ok(Json(listing))
-}
-
-/// `GET /v1/jobs/{job}/wait`.
-pub(super) async fn wait(
-    State(doors): State<Doors>,
-    Path(text): Path<String>,
-    Query(query): Query<WaitQuery>,
-) -> Result<Json<JobView>, Refused> {
-    let job = find::job(&doors, &text).await?;
-    let limit = query.timeout_s.map_or(WAIT_MAX, Duration::from_secs).min(WAIT_MAX);
-    let mut pulse = Pulse::new(&doors);
-    let over = async {
-        let mut done = 0;
-        loop {
-            pulse.turn().await;
-            // A view looks at every slot, and of an array most have ended long before the last.
-            let first_wanted = move |core: &Core, _| core.state().wanted_after(&job, done).next();
-            if let Some(slot) = doors.agent.look(first_wanted).await? {
-                done = slot.index - 1;
-                pulse.changed().await?;
-                continue;
-            }
-            let view = view(&doors, job).await?;
-            let live = view.state.is_live();
-            if !live && (view.state != JobState::Stopped || view.running == 0) {
-                return Ok(view);
-            }
-            pulse.changed().await?;
-        }
-    };
-    match tokio::time::timeout(limit, over).await {
-        Ok(view) => view.map(Json),
-        Err(_elapsed) => {
-            let complaint = Complaint::new("timeout", format!("{text} is not over yet"))
-                .hint(format!("`starling ps {text}` shows where it stands"));
-            Err(Refused::new(StatusCode::REQUEST_TIMEOUT, complaint))
-        }
-    }
+fn job_detail(core: &Core, job: JobId) -> Option<JobDetail> {
+    let view = core.job_view(&job)?;
+    let known = core.state().spec_of(&job);
+    let (generation, spec) = known.map(|(it, spec)| (it, spec.clone())).unzip();
+    let before = core.before(&job);
+    Some(JobDetail { view, spec, generation, before })
 }
 
 #[cfg(test)]

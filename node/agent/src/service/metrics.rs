@@ -1,87 +1,91 @@
-//! `/v1/metrics` in the Prometheus text format: gauges read on demand.
+//! The metrics of this node, in the OpenMetrics text format.
 
-use std::fmt::Write as _;
 use std::sync::atomic::Ordering;
 
-use axum::extract::State;
-use axum::http::header;
-use axum::response::{IntoResponse, Response};
+use prometheus_client::metrics::counter::{ConstCounter, Counter};
+use prometheus_client::metrics::family::Family;
+use prometheus_client::metrics::gauge::{ConstGauge, Gauge};
+use prometheus_client::registry::Registry;
 use starling_core::view::JobState;
 
-use super::answer::Refused;
-use crate::agent::Doors;
-use crate::agent::fetch::Shares;
+use super::error::ServiceError;
+use super::{Principal, Service};
+use crate::images::download::Shares;
 
-/// `GET /v1/metrics`.
-pub(super) async fn metrics(State(doors): State<Doors>) -> Result<Response, Refused> {
-    let peers = doors.gossip.peers().len();
-    let events = doors.events.counts();
-    let shares = doors.shares.clone();
-    let text = doors
-        .agent
-        .look(move |core, now| {
-            let mut page = Page::default();
-            let version = env!("CARGO_PKG_VERSION");
-            page.gauge("starling_build_info", "The program.", &format!("version=\"{version}\""), 1);
-            page.gauge("starling_peers_connected", "Members connected now.", "", peers as u64);
-            let view = core.freshness(now.moment);
-            page.gauge("starling_nodes_known", "Members known.", "", view.known.into());
-            page.gauge("starling_nodes_silent", "Members not heard.", "", view.silent.len() as u64);
-            let told = core.told_free(now.moment) as u64;
-            page.gauge(
-                "starling_nodes_current",
-                "Others heard just now, and what they have free.",
-                "",
-                told,
-            );
-            let (all, free) = (core.ledger().capacity(), core.ledger().free());
-            let cpu = "starling_node_cpu_milli";
-            page.gauge(cpu, "Thousandths of a core.", "kind=\"capacity\"", all.cpu_milli);
-            page.sample(cpu, "kind=\"free\"", free.cpu_milli);
-            let memory = "starling_node_memory_bytes";
-            page.gauge(memory, "Memory.", "kind=\"capacity\"", all.memory_bytes);
-            page.sample(memory, "kind=\"free\"", free.memory_bytes);
-            let gpus = "starling_node_gpus";
-            page.gauge(gpus, "GPUs.", "kind=\"capacity\"", all.gpus);
-            page.sample(gpus, "kind=\"free\"", free.gpus);
-            let held = core.allocations().len() as u64;
-            page.gauge("starling_node_allocations", "Slots claimed here.", "", held);
-            let twice = "starling_double_run_seconds_total";
-            page.head(
-                twice,
-                "Time that tasks ran here beside a later copy of their slot.",
-                "counter",
-            );
-            page.sample(twice, "", core.ran_twice().as_secs_f64());
-            let jobs = core.job_views();
-            page.head("starling_jobs", "Jobs, by state.", "gauge");
-            for state in [
-                JobState::Pending,
-                JobState::Running,
-                JobState::Succeeded,
-                JobState::Failed,
-                JobState::Stopped,
-                JobState::Scheduled,
-            ] {
-                let count = jobs.iter().filter(|job| job.state == state).count() as u64;
-                page.sample("starling_jobs", &format!("state=\"{}\"", state.as_str()), count);
-            }
-            page.head("starling_events_total", "Events told, by kind.", "counter");
-            for (kind, count) in events {
-                page.sample("starling_events_total", &format!("event=\"{kind}\""), count);
-            }
-            images(&mut page, &shares);
-            page.0
-        })
-        .await?;
-    Ok(([(header::CONTENT_TYPE, "text/plain; version=0.0.4")], text).into_response())
+impl Service {
+    /// `GET /v1/metrics`.
+    pub async fn metrics(&self, principal: &Principal) -> Result<String, ServiceError> {
+        principal.log_call("metrics");
+        let peers = self.gossip.peers().len();
+        let events = self.events.counts();
+        let shares = self.shares.clone();
+        let text = self
+            .agent
+            .look(move |core, now| {
+                let mut page = Page::default();
+                let version = env!("CARGO_PKG_VERSION");
+                page.gauges("starling_build_info", "The program")
+                    .get_or_create(&[("version", version)])
+                    .set(1);
+                page.gauge("starling_peers_connected", "Members connected now", peers as u64);
+                let view = core.freshness(now.moment);
+                page.gauge("starling_nodes_known", "Members known", view.known.into());
+                page.gauge("starling_nodes_silent", "Members not heard", view.silent.len() as u64);
+                let told = core.told_free(now.moment) as u64;
+                page.gauge(
+                    "starling_nodes_current",
+                    "Others heard just now, and what they have free",
+                    told,
+                );
+                let (all, free) = (core.ledger().capacity(), core.ledger().free());
+                for (name, help, all, free) in [
+                    (
+                        "starling_node_cpu_milli",
+                        "Thousandths of a core",
+                        all.cpu_milli,
+                        free.cpu_milli,
+                    ),
+                    ("starling_node_memory_bytes", "Memory", all.memory_bytes, free.memory_bytes),
+                    ("starling_node_gpus", "GPUs", all.gpus, free.gpus),
+                ] {
+                    let family = page.gauges(name, help);
+                    family.get_or_create(&[("kind", "capacity")]).set(signed(all));
+                    family.get_or_create(&[("kind", "free")]).set(signed(free));
+                }
+                let held = core.allocations().len() as u64;
+                page.gauge("starling_node_allocations", "Slots claimed here", held);
+                let twice = ConstCounter::new(core.ran_twice().as_secs_f64());
+                let help = "Time that tasks ran here beside a later copy of their slot";
+                page.0.register("starling_double_run_seconds", help, twice);
+                let jobs = core.job_views();
+                let by_state = page.gauges("starling_jobs", "Jobs, by state");
+                for state in [
+                    JobState::Pending,
+                    JobState::Running,
+                    JobState::Succeeded,
+                    JobState::Failed,
+                    JobState::Stopped,
+                    JobState::Scheduled,
+                ] {
+                    let count = jobs.iter().filter(|job| job.state == state).count() as u64;
+                    by_state.get_or_create(&[("state", state.as_str())]).set(signed(count));
+                }
+                let by_kind = page.counters("starling_events", "Events told, by kind");
+                for (kind, count) in events {
+                    by_kind.get_or_create(&[("event", kind)]).inc_by(count);
+                }
+                images(&mut page, &shares);
+                page.encode()
+            })
+            .await?;
+        Ok(text)
+    }
 }
 
 /// What went over the links for images: as it went, and as it counts in their layers.
 fn images(page: &mut Page, shares: &Shares) {
     let counts = shares.counts();
-    let name = "starling_image_bytes_total";
-    page.head(name, "Bytes of images between members, by way.", "counter");
+    let bytes = page.counters("starling_image_bytes", "Bytes of images between members, by way");
     for (source, count) in [
         ("sent", &counts.sent),
         ("sent-unpacked", &counts.sent_unpacked),
@@ -90,32 +94,44 @@ fn images(page: &mut Page, shares: &Shares) {
         ("local", &counts.local),
         ("bad", &counts.bad),
     ] {
-        page.sample(name, &format!("source=\"{source}\""), count.load(Ordering::Relaxed));
+        bytes.get_or_create(&[("source", source)]).inc_by(count.load(Ordering::Relaxed));
     }
     if let Some(rate) = shares.rate() {
-        let what = "What fetching images brought lately, bytes a second.";
-        page.gauge("starling_image_link_bytes", what, "", rate);
+        let what = "What fetching images brought lately, bytes a second";
+        page.gauge("starling_image_link_bytes", what, rate);
     }
 }
 
+type Label = [(&'static str, &'static str); 1];
+
+/// The metrics of one scrape. The encoder appends `_total` to the names of counters.
 #[derive(Default)]
-struct Page(String);
+struct Page(Registry);
 
 impl Page {
-    fn head(&mut self, name: &str, help: &str, kind: &str) {
-        // Writing to a String cannot fail.
-        let _ = writeln!(self.0, "# HELP {name} {help}\n# TYPE {name} {kind}");
+    fn gauge(&mut self, name: &str, help: &str, value: u64) {
+        self.0.register(name, help, ConstGauge::new(signed(value)));
     }
 
-    fn sample(&mut self, name: &str, labels: &str, value: impl std::fmt::Display) {
-        let _ = match labels {
-            "" => writeln!(self.0, "{name} {value}"),
-            labels => writeln!(self.0, "{name}{{{labels}}} {value}"),
-        };
+    fn gauges(&mut self, name: &str, help: &str) -> Family<Label, Gauge> {
+        let family = Family::<Label, Gauge>::default();
+        self.0.register(name, help, family.clone());
+        family
     }
 
-    fn gauge(&mut self, name: &str, help: &str, labels: &str, value: u64) {
-        self.head(name, help, "gauge");
-        self.sample(name, labels, value);
+    fn counters(&mut self, name: &str, help: &str) -> Family<Label, Counter> {
+        let family = Family::<Label, Counter>::default();
+        self.0.register(name, help, family.clone());
+        family
     }
+
+    fn encode(&self) -> String {
+        let mut text = String::new();
+        let _infallible = prometheus_client::encoding::text::encode(&mut text, &self.0);
+        text
+    }
+}
+
+fn signed(value: u64) -> i64 {
+    i64::try_from(value).unwrap_or(i64::MAX)
 }

@@ -6,25 +6,21 @@
 
 use std::time::Instant;
 
-use axum::extract::State;
-use axum::http::StatusCode;
-use axum::{Extension, Json};
 use gossip::{Peer, Transport};
 use gossip_core::fact::Grants;
 use gossip_core::id::{ContentHash, NodeId};
 use gossip_core::removal::{Removal, Standing};
-use serde::Deserialize;
+use starling_api::member_types::{NodeDetail, NodeName, RemovalQuery, RemovedBy, RemovedNode};
+use starling_api::query::NodesQuery;
+use starling_api::types::{Complaint, Paths};
 use starling_core::Core;
 use starling_core::effect::{Ack, Ask, Now, Reply};
 use starling_core::view::{Listing, NodeView};
 
-use super::answer::{Path, Query, Refused, refusal};
+use super::error::{ErrorKind, ServiceError, refusal};
 use super::jobs::kept_on;
-use super::member_types::{NodeDetail, NodeName, RemovalQuery, RemovedBy, RemovedNode};
-use super::serve::Caller;
-use super::types::Complaint;
-use super::types::Paths;
-use crate::agent::{Doors, wall_now};
+use super::{Completion, Principal, Service};
+use crate::event_loop::handle::wall_now;
 
 /// The fewest digits of an id that are taken for one.
 const ID_DIGITS_MIN: usize = 4;
@@ -32,36 +28,96 @@ const ID_DIGITS_MIN: usize = 4;
 /// The most names in one sentence.
 const NAMES_MAX: usize = 8;
 
-/// The query of `GET /v1/nodes`.
-#[derive(Clone, Copy, Debug, Deserialize)]
-pub(super) struct NodesQuery {
-    /// Those too that are no members any more.
-    #[serde(default)]
-    all: bool,
-}
-
-/// `GET /v1/nodes`.
-pub(super) async fn list(
-    State(doors): State<Doors>,
-    Query(query): Query<NodesQuery>,
-) -> Result<Json<Listing<NodeView>>, Refused> {
-    let mut listing = doors
-        .agent
-        .look(move |core, now| {
-            let mut items = core.node_views(now.moment);
-            if query.all {
-                items.extend(core.former_node_views(now.moment));
+impl Service {
+    /// `GET /v1/nodes`.
+    pub async fn list_nodes(
+        &self,
+        principal: &Principal,
+        query: NodesQuery,
+    ) -> Result<Listing<NodeView>, ServiceError> {
+        principal.log_call("list_nodes");
+        let mut listing = self
+            .agent
+            .look(move |core, now| {
+                let mut items = core.node_views(now.moment);
+                if query.all {
+                    items.extend(core.former_node_views(now.moment));
+                }
+                Listing { items, as_of: wall_now(), view: core.freshness(now.moment) }
+            })
+            .await?;
+        let peers = self.gossip.peers();
+        for view in &mut listing.items {
+            if let Some(peer) = peers.iter().find(|peer| peer.node == view.id) {
+                note_path(view, peer);
             }
-            Listing { items, as_of: wall_now(), view: core.freshness(now.moment) }
-        })
-        .await?;
-    let peers = doors.gossip.peers();
-    for view in &mut listing.items {
-        if let Some(peer) = peers.iter().find(|peer| peer.node == view.id) {
-            note_path(view, peer);
         }
+        Ok(listing)
     }
-    Ok(Json(listing))
+
+    /// `GET /v1/nodes/{node}`.
+    pub async fn inspect_node(
+        &self,
+        principal: &Principal,
+        text: String,
+    ) -> Result<NodeDetail, ServiceError> {
+        principal.log_call("inspect_node");
+        let detail = self
+            .agent
+            .look(move |core, now| {
+                let view = find(core, now.moment, &text)?;
+                Ok::<_, ServiceError>(detail(core, view))
+            })
+            .await?;
+        let mut detail = detail?;
+        let id = detail.view.id;
+        let peer = || self.gossip.peers().into_iter().find(|peer| peer.node == id);
+        if peer().is_none() {
+            // Among many it may be no neighbour, and is dialed.
+            let _or_not_reached = self.gossip.open_stream(id).await;
+        }
+        if let Some(peer) = peer() {
+            note_path(&mut detail.view, &peer);
+            detail.connected_at = Some(peer.address);
+            let asked = Instant::now();
+            if self.gossip.open_stream(peer.node).await.is_ok() {
+                detail.answered_us = u64::try_from(asked.elapsed().as_micros()).ok();
+            }
+        }
+        Ok(detail)
+    }
+
+    /// `DELETE /v1/nodes/{node}`.
+    pub async fn remove_node(
+        &self,
+        principal: &Principal,
+        text: String,
+        query: RemovalQuery,
+    ) -> Result<(Completion, RemovedNode), ServiceError> {
+        principal.log_call("remove_node");
+        let caller = principal.0.clone();
+        let candidate = move |core: &Core, now: Now| {
+            candidate(core, now, find(core, now.moment, &text)?, query.force)
+        };
+        let Candidate { view, outranks, mut notices } = self.agent.look(candidate).await??;
+        let admitted = self.gossip.admitted_by(view.id).await;
+        let grants = grants(self, &view, &admitted, query.grants).await?;
+        if outranks {
+            notices.push(format!(
+                "{} stands nearer to the founder than {}: whoever has its key can undo this by \
+                 removing {1}; a member above it could not be undone",
+                view.name, self.facts.name
+            ));
+        }
+        let ask = Ask::RemoveNode { node: view.id, grants };
+        let (durable, on) = match self.agent.ask(ask, Ack::default()).await? {
+            Reply::NodeRemoved { kept, .. } => kept_on(self, kept).await?,
+            other => return Err(refusal(&other)),
+        };
+        tracing::info!(node = %view.id.short(), name = view.name, caller, "removed from the cluster");
+        let removed = RemovedNode { node: view.id, name: view.name, durable, on, notices };
+        Ok((Completion::Done, removed))
+    }
 }
 
 fn note_path(view: &mut NodeView, peer: &Peer) {
@@ -74,7 +130,7 @@ fn round_trip_us(peer: &Peer) -> Option<u64> {
 }
 
 /// How this node is connected.
-pub(super) fn paths(peers: &[Peer]) -> Paths {
+pub(crate) fn paths(peers: &[Peer]) -> Paths {
     let relayed = peers.iter().filter(|peer| peer.transport == Transport::Relayed).count();
     let mut ways: Vec<_> = peers.iter().filter_map(round_trip_us).collect();
     ways.sort_unstable();
@@ -94,36 +150,6 @@ fn transport(transport: Transport) -> &'static str {
     }
 }
 
-/// `GET /v1/nodes/{node}`.
-pub(super) async fn inspect(
-    State(doors): State<Doors>,
-    Path(text): Path<String>,
-) -> Result<Json<NodeDetail>, Refused> {
-    let detail = doors
-        .agent
-        .look(move |core, now| {
-            let view = find(core, now.moment, &text)?;
-            Ok::<_, Refused>(detail(core, view))
-        })
-        .await?;
-    let mut detail = detail?;
-    let id = detail.view.id;
-    let peer = || doors.gossip.peers().into_iter().find(|peer| peer.node == id);
-    if peer().is_none() {
-        // Among many it may be no neighbour, and is dialed.
-        let _or_not_reached = doors.gossip.open_stream(id).await;
-    }
-    if let Some(peer) = peer() {
-        note_path(&mut detail.view, &peer);
-        detail.connected_at = Some(peer.address);
-        let asked = Instant::now();
-        if doors.gossip.open_stream(peer.node).await.is_ok() {
-            detail.answered_us = u64::try_from(asked.elapsed().as_micros()).ok();
-        }
-    }
-    Ok(Json(detail))
-}
-
 fn detail(core: &Core, view: NodeView) -> NodeDetail {
     let card = core.state().node(&view.id);
     let links = card.map_or(&[][..], |card| card.chain.links());
@@ -138,22 +164,22 @@ fn detail(core: &Core, view: NodeView) -> NodeDetail {
 }
 
 /// A node with its name.
-pub(super) fn name(core: &Core, id: NodeId) -> NodeName {
+pub(crate) fn name(core: &Core, id: NodeId) -> NodeName {
     NodeName { id, name: core.node_name(&id) }
 }
 
 /// What a removal says, with names.
-pub(super) fn removed_by(core: &Core, removal: &Removal) -> RemovedBy {
+pub(crate) fn removed_by(core: &Core, removal: &Removal) -> RemovedBy {
     let by = removal.issuer().unwrap_or(removal.subject);
     RemovedBy { whom: name(core, removal.subject), by: name(core, by), at: removal.at }
 }
 
 /// The node that a user means, members before those that are none any more.
-pub(super) fn find(
+pub(crate) fn find(
     core: &Core,
     now: gossip_core::moment::Moment,
     text: &str,
-) -> Result<NodeView, Refused> {
+) -> Result<NodeView, ServiceError> {
     for mut views in [core.node_views(now), core.former_node_views(now)] {
         if let Some(at) = views.iter().position(|view| view.id.to_string() == text) {
             return Ok(views.swap_remove(at));
@@ -173,17 +199,17 @@ pub(super) fn find(
                     Complaint::new("ambiguous", format!("{text:?} may be one of several nodes"))
                         .because(ids.join(", "))
                         .hint("say which by its id");
-                return Err(Refused::new(StatusCode::CONFLICT, complaint));
+                return Err(ServiceError::new(ErrorKind::Conflict, complaint));
             }
         }
     }
     let complaint = Complaint::new("no_such_node", format!("there is no node {text:?}"))
         .hint("`starling node ls` lists all that are known here");
-    Err(Refused::new(StatusCode::NOT_FOUND, complaint))
+    Err(ServiceError::new(ErrorKind::NotFound, complaint))
 }
 
 /// As many names as fit a sentence, and how many more there are.
-pub(super) fn few(mut names: Vec<String>) -> Vec<String> {
+pub(crate) fn few(mut names: Vec<String>) -> Vec<String> {
     let more = names.len().saturating_sub(NAMES_MAX);
     names.truncate(NAMES_MAX);
     names.extend((more > 0).then(|| format!("{more} more")));
@@ -198,38 +224,13 @@ struct Candidate {
     notices: Vec<String>,
 }
 
-/// `DELETE /v1/nodes/{node}`.
-pub(super) async fn remove(
-    State(doors): State<Doors>,
-    Extension(Caller(caller)): Extension<Caller>,
-    Path(text): Path<String>,
-    Query(query): Query<RemovalQuery>,
-) -> Result<(StatusCode, Json<RemovedNode>), Refused> {
-    let candidate = move |core: &Core, now: Now| {
-        candidate(core, now, find(core, now.moment, &text)?, query.force)
-    };
-    let Candidate { view, outranks, mut notices } = doors.agent.look(candidate).await??;
-    let admitted = doors.gossip.admitted_by(view.id).await;
-    let grants = grants(&doors, &view, &admitted, query.grants).await?;
-    if outranks {
-        notices.push(format!(
-            "{} stands nearer to the founder than {}: whoever has its key can undo this by \
-             removing {1}; a member above it could not be undone",
-            view.name, doors.facts.name
-        ));
-    }
-    let ask = Ask::RemoveNode { node: view.id, grants };
-    let (durable, on) = match doors.agent.ask(ask, Ack::default()).await? {
-        Reply::NodeRemoved { kept, .. } => kept_on(&doors, kept).await?,
-        other => return Err(refusal(&other)),
-    };
-    tracing::info!(node = %view.id.short(), name = view.name, caller, "removed from the cluster");
-    let removed = RemovedNode { node: view.id, name: view.name, durable, on, notices };
-    Ok((StatusCode::OK, Json(removed)))
-}
-
-fn candidate(core: &Core, now: Now, view: NodeView, force: bool) -> Result<Candidate, Refused> {
-    let conflict = |complaint| Refused::new(StatusCode::CONFLICT, complaint);
+fn candidate(
+    core: &Core,
+    now: Now,
+    view: NodeView,
+    force: bool,
+) -> Result<Candidate, ServiceError> {
+    let conflict = |complaint| ServiceError::new(ErrorKind::Conflict, complaint);
     if core.own_removal().is_some() {
         return Err(refusal(&Reply::Outcast));
     }
@@ -282,18 +283,18 @@ fn candidate(core: &Core, now: Now, view: NodeView, force: bool) -> Result<Candi
 
 /// What becomes of those whom it admitted: nobody guesses where it matters.
 async fn grants(
-    doors: &Doors,
+    service: &Service,
     view: &NodeView,
     admitted: &[NodeId],
     said: Option<Grants>,
-) -> Result<Grants, Refused> {
+) -> Result<Grants, ServiceError> {
     match said {
         Some(grants) => return Ok(grants),
         None if admitted.is_empty() => return Ok(Grants::Keep),
         None => {}
     }
     let ids = admitted.to_vec();
-    let names = doors
+    let names = service
         .agent
         .look(move |core, _| {
             let known = |id: &NodeId| core.state().node(id).map(|card| card.name.clone());
@@ -311,5 +312,5 @@ async fn grants(
     let complaint = Complaint::new("grants_undecided", format!("{name} admitted others"))
         .because(format!("by its word belong here: {names}"))
         .hint("--keep-grants: they stay; --drop-grants: they have to be invited anew");
-    Err(Refused::new(StatusCode::CONFLICT, complaint))
+    Err(ServiceError::new(ErrorKind::Conflict, complaint))
 }

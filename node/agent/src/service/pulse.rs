@@ -8,7 +8,8 @@ use std::time::Duration;
 use tokio::sync::watch;
 use tokio::time::{Instant, timeout};
 
-use crate::agent::{Doors, Gone};
+use super::Service;
+use crate::event_loop::handle::Gone;
 
 /// In the long run there are twenty looks a second.
 const LOOK_GAP: Duration = Duration::from_millis(50);
@@ -21,18 +22,18 @@ const LOOK_EVERY: Duration = Duration::from_secs(1);
 
 /// One waiter's pulse.
 #[derive(Debug)]
-pub(super) struct Pulse {
+pub(crate) struct Pulse {
     changes: watch::Receiver<u64>,
     due: Instant,
 }
 
 impl Pulse {
-    pub(super) fn new(doors: &Doors) -> Self {
-        Self { changes: doors.agent.changes(), due: Instant::now() }
+    pub(crate) fn new(service: &Service) -> Self {
+        Self { changes: service.agent.changes(), due: Instant::now() }
     }
 
     /// Waits for the next look's turn. What changes from now on is a reason for another.
-    pub(super) async fn turn(&mut self) {
+    pub(crate) async fn turn(&mut self) {
         let wait = self.wait(Instant::now());
         // A sleep of no time lasts until the timer's next millisecond.
         if !wait.is_zero() {
@@ -48,7 +49,7 @@ impl Pulse {
     }
 
     /// Waits for a reason to look again.
-    pub(super) async fn changed(&mut self) -> Result<(), Gone> {
+    pub(crate) async fn changed(&mut self) -> Result<(), Gone> {
         match timeout(LOOK_EVERY, self.changes.changed()).await {
             Ok(Err(_closed)) => Err(Gone),
             Ok(Ok(())) | Err(_) => Ok(()),

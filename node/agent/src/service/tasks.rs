@@ -5,141 +5,147 @@
 
 use axum::Json;
 use axum::extract::State;
-use axum::http::{Method, StatusCode};
-use axum::response::{IntoResponse, Response};
+use axum::http::Method;
 use runtime::{Recipient, TaskId};
-use serde::Deserialize;
+use serde_json::Value;
+use starling_api::query::SignalQuery;
+use starling_api::types::{Complaint, Processes, Usage};
 
-use super::answer::{Path, Query, Refused, passed_on};
-use super::peer;
+use super::error::{ErrorKind, ServiceError};
 use super::spot::{self, Spot};
-use super::types::{Complaint, Processes, Usage};
-use crate::agent::{Doors, words};
+use super::{Principal, Service};
+use crate::peer;
+use crate::peer::http::{Path, Query, decode_reply};
+use crate::tasks::words;
 
-/// What a signal is sent to, and which.
-#[derive(Clone, Debug, Default, Deserialize)]
-pub(super) struct Wish {
-    /// By number.
-    signal: Option<i32>,
-    /// Whether to its first process alone.
-    #[serde(default)]
-    main: bool,
-}
-
-impl Wish {
-    fn query(&self) -> String {
-        let signal = self.signal.map_or(String::new(), |signal| format!("&signal={signal}"));
-        format!("?main={}{signal}", self.main)
+impl Service {
+    /// `GET /v1/tasks/{task}/stats` and `/processes`.
+    pub async fn inspect_task(
+        &self,
+        principal: &Principal,
+        (text, verb): (String, String),
+    ) -> Result<Value, ServiceError> {
+        principal.log_call("inspect_task");
+        let spot = spot::running(self, &text).await?;
+        if spot.node != self.facts.node {
+            return far(self, &spot, Method::GET, &verb).await;
+        }
+        let task = spot::held(self, &spot.which).await?;
+        seen(self, &task, &spot.label, &verb).await
     }
-}
 
-/// `GET /v1/tasks/{task}/stats` and `/processes`.
-pub(super) async fn look(
-    State(doors): State<Doors>,
-    Path((text, verb)): Path<(String, String)>,
-) -> Result<Response, Refused> {
-    let spot = spot::running(&doors, &text).await?;
-    if spot.node != doors.facts.node {
-        return far(&doors, &spot, Method::GET, &verb).await;
+    /// `POST /v1/tasks/{task}/pause`, `/resume` and `/signal`.
+    pub async fn control_task(
+        &self,
+        principal: &Principal,
+        (text, verb): (String, String),
+        wish: SignalQuery,
+    ) -> Result<Value, ServiceError> {
+        principal.log_call("control_task");
+        let spot = spot::running(self, &text).await?;
+        if spot.node != self.facts.node {
+            return far(self, &spot, Method::POST, &format!("{verb}{}", wish.query())).await;
+        }
+        let task = spot::held(self, &spot.which).await?;
+        done(self, &task, &verb, &wish).await
     }
-    let task = spot::held(&doors, &spot.which).await?;
-    seen(&doors, &task, &spot.label, &verb).await
-}
-
-/// `POST /v1/tasks/{task}/pause`, `/resume` and `/signal`.
-pub(super) async fn act(
-    State(doors): State<Doors>,
-    Path((text, verb)): Path<(String, String)>,
-    Query(wish): Query<Wish>,
-) -> Result<Response, Refused> {
-    let spot = spot::running(&doors, &text).await?;
-    if spot.node != doors.facts.node {
-        return far(&doors, &spot, Method::POST, &format!("{verb}{}", wish.query())).await;
-    }
-    let task = spot::held(&doors, &spot.which).await?;
-    done(&doors, &task, &verb, &wish).await
 }
 
 /// `GET /v1/local/tasks/{tender}/{index}/{verb}`.
-pub(super) async fn local_look(
-    State(doors): State<Doors>,
+pub(crate) async fn local_look(
+    State(service): State<Service>,
     Path((tender, index, verb)): Path<(String, u32, String)>,
-) -> Result<Response, Refused> {
-    let task = spot::named(&doors, &tender, index).await?;
-    seen(&doors, &task, "", &verb).await
+) -> Result<Json<Value>, ServiceError> {
+    let task = spot::named(&service, &tender, index).await?;
+    seen(&service, &task, "", &verb).await.map(Json)
 }
 
 /// `POST /v1/local/tasks/{tender}/{index}/{verb}`.
-pub(super) async fn local_act(
-    State(doors): State<Doors>,
+pub(crate) async fn local_act(
+    State(service): State<Service>,
     Path((tender, index, verb)): Path<(String, u32, String)>,
-    Query(wish): Query<Wish>,
-) -> Result<Response, Refused> {
-    let task = spot::named(&doors, &tender, index).await?;
-    done(&doors, &task, &verb, &wish).await
+    Query(wish): Query<SignalQuery>,
+) -> Result<Json<Value>, ServiceError> {
+    let task = spot::named(&service, &tender, index).await?;
+    done(&service, &task, &verb, &wish).await.map(Json)
 }
 
-async fn far(doors: &Doors, spot: &Spot, method: Method, verb: &str) -> Result<Response, Refused> {
-    let asked = peer::ask(doors, spot.node, method, &spot.path(verb)).await;
+async fn far(
+    service: &Service,
+    spot: &Spot,
+    method: Method,
+    verb: &str,
+) -> Result<Value, ServiceError> {
+    let asked = peer::ask(service, spot.node, method, &spot.path(verb)).await;
     let (status, body) = asked.map_err(|error| {
         let complaint =
             Complaint::new("unreachable_node", format!("{:?} cannot be reached", spot.label))
                 .because(format!("its node {} {error}", spot.node_name))
                 .hint("starling nodes   shows who is silent");
-        Refused::new(StatusCode::BAD_GATEWAY, complaint)
+        ServiceError::new(ErrorKind::Upstream, complaint)
     })?;
-    Ok(passed_on(status, body))
+    decode_reply(status, &body)
 }
 
-async fn seen(doors: &Doors, task: &TaskId, label: &str, verb: &str) -> Result<Response, Refused> {
-    let node = doors.facts.name.clone();
+async fn seen(
+    service: &Service,
+    task: &TaskId,
+    label: &str,
+    verb: &str,
+) -> Result<Value, ServiceError> {
+    let node = service.facts.name.clone();
     match verb {
         "stats" => {
-            let usage = doors.runtime.usage(task).await.map_err(|error| failed(&error))?;
-            let paused = doors.runtime.is_paused(task).await.map_err(|error| failed(&error))?;
-            Ok(Json(Usage { task: label.to_owned(), node, paused, usage }).into_response())
+            let usage = service.runtime.usage(task).await.map_err(|error| failed(&error))?;
+            let paused = service.runtime.is_paused(task).await.map_err(|error| failed(&error))?;
+            Ok(serde_json::json!(Usage { task: label.to_owned(), node, paused, usage }))
         }
         "processes" => {
-            let items = doors.runtime.processes(task).await.map_err(|error| failed(&error))?;
-            Ok(Json(Processes { node, items }).into_response())
+            let items = service.runtime.processes(task).await.map_err(|error| failed(&error))?;
+            Ok(serde_json::json!(Processes { node, items }))
         }
         _ => Err(no_such(verb)),
     }
 }
 
-async fn done(doors: &Doors, task: &TaskId, verb: &str, wish: &Wish) -> Result<Response, Refused> {
+async fn done(
+    service: &Service,
+    task: &TaskId,
+    verb: &str,
+    wish: &SignalQuery,
+) -> Result<Value, ServiceError> {
     match verb {
         "pause" => {
-            doors.runtime.pause(task).await.map_err(|error| failed(&error))?;
-            doors.agent.held(task.clone(), true).await?;
+            service.runtime.pause(task).await.map_err(|error| failed(&error))?;
+            service.agent.held(task.clone(), true).await?;
         }
         "resume" => {
-            doors.runtime.resume(task).await.map_err(|error| failed(&error))?;
-            doors.agent.held(task.clone(), false).await?;
+            service.runtime.resume(task).await.map_err(|error| failed(&error))?;
+            service.agent.held(task.clone(), false).await?;
         }
         "signal" => {
             let signal = wish.signal.ok_or_else(|| {
                 let complaint = Complaint::new("bad_request", "which signal is not said")
                     .because("the request has no signal=NUMBER")
                     .hint("POST /v1/tasks/TASK/signal?signal=15");
-                Refused::new(StatusCode::BAD_REQUEST, complaint)
+                ServiceError::new(ErrorKind::Malformed, complaint)
             })?;
             let whom = if wish.main { Recipient::Main } else { Recipient::All };
-            doors.runtime.signal(task, signal, whom).await.map_err(|error| failed(&error))?;
+            service.runtime.signal(task, signal, whom).await.map_err(|error| failed(&error))?;
         }
         _ => return Err(no_such(verb)),
     }
-    Ok(Json(serde_json::json!({ "task": task.as_str() })).into_response())
+    Ok(serde_json::json!({ "task": task.as_str() }))
 }
 
-fn failed(error: &(dyn std::error::Error + 'static)) -> Refused {
+fn failed(error: &(dyn std::error::Error + 'static)) -> ServiceError {
     let why = words::refusal(error);
     let complaint = Complaint::new("task", "the task's node could not do it").because(why);
-    Refused::new(StatusCode::CONFLICT, complaint)
+    ServiceError::new(ErrorKind::Conflict, complaint)
 }
 
-fn no_such(verb: &str) -> Refused {
+fn no_such(verb: &str) -> ServiceError {
     let complaint = Complaint::new("no_such_route", format!("a task knows no {verb:?}"))
         .hint("GET stats or processes; POST pause, resume or signal");
-    Refused::new(StatusCode::NOT_FOUND, complaint)
+    ServiceError::new(ErrorKind::NotFound, complaint)
 }

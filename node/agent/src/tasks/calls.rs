@@ -3,7 +3,7 @@
 use gossip::{JoinError, JournalError, StartError};
 
 /// A stable code, and what to do where the error's own words do not say it.
-pub(super) fn classify(error: &StartError) -> (&'static str, Option<&'static str>) {
+pub(crate) fn classify(error: &StartError) -> (&'static str, Option<&'static str>) {
     match error {
         StartError::Journal(error) => journal(error),
         StartError::NotAMember => (

@@ -20,7 +20,7 @@ use starling_core::health::Answer;
 use super::words;
 
 /// The check of a task, if it has one: what its job says, over what its image says.
-pub(super) async fn check_of(runtime: &Runtime, task: &TaskSpec) -> Option<Check> {
+pub(crate) async fn check_of(runtime: &Runtime, task: &TaskSpec) -> Option<Check> {
     let own = task.health.clone().unwrap_or_default();
     let image = match &task.run {
         Program::Container(container) => container.image().and_then(|image| image.local_id()),
@@ -43,7 +43,7 @@ pub(super) async fn check_of(runtime: &Runtime, task: &TaskSpec) -> Option<Check
 }
 
 /// Whether it may have a check at all: most tasks have none, and cost nothing then.
-pub(super) fn may_have_check(task: &TaskSpec) -> bool {
+pub(crate) fn may_have_check(task: &TaskSpec) -> bool {
     let said = task.health.as_ref().and_then(|health| health.test.as_ref());
     match said {
         Some(HealthTest::None) => false,
@@ -83,7 +83,7 @@ fn of_image(said: &HealthCheck) -> HealthSpec {
 }
 
 /// Runs a check once.
-pub(super) async fn ask(runtime: &Runtime, task: &TaskId, check: &Check) -> Answer {
+pub(crate) async fn ask(runtime: &Runtime, task: &TaskId, check: &Check) -> Answer {
     let mut said = Said::default();
     let limit = Duration::from_millis(check.timeout_ms);
     match tokio::time::timeout(limit, run(runtime, task, check, &mut said)).await {

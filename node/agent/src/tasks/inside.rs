@@ -16,12 +16,12 @@ use runtime::{
     Attached, ControlError, Exec, LogRecord, LogRequest, LogStream, Piece, Recipient, Runtime,
     Session, SessionInput, SessionOutput, StartFault, TaskId, Typed,
 };
+use starling_api::session::{Frame, Opening, Size, leave, receive, send};
+use starling_api::types::Complaint;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tracing::info;
 
 use super::words;
-use crate::api::types::Complaint;
-use crate::session::{Frame, Opening, Size, leave, receive, send};
 
 /// How long the user's end may take to say what it wants.
 const OPEN_FOR: Duration = Duration::from_secs(10);

@@ -14,16 +14,16 @@ use runtime::image::{Held, ImageConfig};
 use runtime::{ControlError, LaunchError, Runtime, StartFault, TaskId};
 use starling_core::effect::{Input, Launch};
 use starling_core::ledger::AllocationId;
-
 use tokio_util::sync::CancellationToken;
 
-use super::images::{Wanted, in_store};
-use super::request::Here;
+use super::request::{self, Here};
 use super::storage::Storage;
-use super::{Doors, naming, request, words};
+use super::{naming, words};
+use crate::images::{Wanted, in_store};
+use crate::service::Service;
 
 /// How many earlier starts of a service keep their logs.
-pub(super) const STARTS_KEPT: u32 = 1;
+pub(crate) const STARTS_KEPT: u32 = 1;
 
 /// The pauses between two tries to stop a task: they double.
 const STOP_RETRY: Duration = Duration::from_millis(20);
@@ -38,20 +38,20 @@ const MAKE_ROOM: &str = "starling image prune (-a: named ones too) makes room on
 
 /// A launch that is not over, as it can be told of what is decided meanwhile.
 #[derive(Clone, Debug)]
-pub(super) struct UnderWay {
+pub(crate) struct UnderWay {
     /// Calls it off while its image is brought; from then on the runtime is told.
-    pub(super) stop: CancellationToken,
+    pub(crate) stop: CancellationToken,
     /// When its task is killed, in nanoseconds of `CLOCK_BOOTTIME`; 0 for never.
     ends: Arc<AtomicU64>,
 }
 
 impl UnderWay {
-    pub(super) fn new(ends: Option<u64>) -> Self {
+    pub(crate) fn new(ends: Option<u64>) -> Self {
         let ends = Arc::new(AtomicU64::new(ends.unwrap_or(0)));
         Self { stop: CancellationToken::new(), ends }
     }
 
-    pub(super) fn prolong(&self, boot_ns: u64) {
+    pub(crate) fn prolong(&self, boot_ns: u64) {
         self.ends.store(boot_ns, Ordering::Relaxed);
     }
 
@@ -61,8 +61,9 @@ impl UnderWay {
 }
 
 /// Starts an allocation's task, or a sidecar of it; the answer for the core, as if it were the former.
-pub(super) async fn launch(
-    doors: Doors,
+#[tracing::instrument(skip_all, fields(job = %launch.id.slot.job.short(), replica = launch.id.slot.index))]
+pub(crate) async fn launch(
+    service: Service,
     here: Here,
     launch: Launch,
     (sidecar, start): (Option<&str>, u32),
@@ -70,7 +71,7 @@ pub(super) async fn launch(
     under_way: UnderWay,
 ) -> Input {
     let id = launch.id.clone();
-    let runtime = doors.runtime.clone();
+    let runtime = service.runtime.clone();
     let not_started = |code, reason: String| TaskEnd::NotStarted { code, reason };
     let Some(task) = naming::part_id(&id, sidecar, start) else {
         let end = not_started(125, "it cannot be named".to_owned());
@@ -78,7 +79,7 @@ pub(super) async fn launch(
     };
     under_way.stop.run_until_cancelled(forget_old_start(&runtime, &id, sidecar, start)).await;
     let brought = tokio::select! {
-        brought = bring(&doors, &launch) => brought,
+        brought = bring(&service, &launch) => brought,
         () = under_way.stop.cancelled() => {
             let reason = "it was stopped before its image was here".to_owned();
             return Input::Ended { id, end: TaskEnd::Lost { reason } };
@@ -139,12 +140,14 @@ pub(super) async fn launch(
             | LaunchError::Io { .. }
             | LaunchError::Record { .. }
             | LaunchError::ShutDown),
-        ) => {
-            Input::Ended { id, end: TaskEnd::Lost { reason: naming::short(&super::chain(&other)) } }
-        }
-        Err(other) => {
-            Input::Ended { id, end: not_started(125, naming::short(&super::chain(&other))) }
-        }
+        ) => Input::Ended {
+            id,
+            end: TaskEnd::Lost { reason: naming::short(&crate::event_loop::chain(&other)) },
+        },
+        Err(other) => Input::Ended {
+            id,
+            end: not_started(125, naming::short(&crate::event_loop::chain(&other))),
+        },
     }
 }
 
@@ -166,7 +169,10 @@ impl Fault {
 }
 
 /// What the task's image says, with the image in hand; nothing for a task without one.
-async fn bring(doors: &Doors, launch: &Launch) -> Result<(Arc<ImageConfig>, Option<Held>), Fault> {
+async fn bring(
+    service: &Service,
+    launch: &Launch,
+) -> Result<(Arc<ImageConfig>, Option<Held>), Fault> {
     let Some(image) = launch.task.run.image() else { return Ok(Default::default()) };
     let failed = |what: &str, hint: Option<&str>| {
         let field = match launch.task.run {
@@ -179,7 +185,7 @@ async fn bring(doors: &Doors, launch: &Launch) -> Result<(Arc<ImageConfig>, Opti
         let what = "the job does not say which content its name stands for";
         return Err(Fault::Tasks(failed(what, None)));
     };
-    let held = doors.supply.bring(doors, &wanted).await.map_err(|missing| {
+    let held = service.supply.bring(service, &wanted).await.map_err(|missing| {
         let why = missing.why.join("; ");
         let what = format!("{} cannot be had here: {why}", image.name);
         // The job is not to blame, and whoever has its image may be back in a moment.
@@ -191,16 +197,17 @@ async fn bring(doors: &Doors, launch: &Launch) -> Result<(Arc<ImageConfig>, Opti
             false => Fault::Tasks(failed(&what, None)),
         }
     })?;
-    let config = in_store(doors, move |images| images.config(&wanted.id)).await;
-    let config = config.map_err(|error| Fault::Tasks(failed(&super::chain(&error), None)))?;
+    let config = in_store(service, move |images| images.config(&wanted.id)).await;
+    let config =
+        config.map_err(|error| Fault::Tasks(failed(&crate::event_loop::chain(&error), None)))?;
     Ok((config, Some(held)))
 }
 
 /// Has an image here before a copy makes way for one that needs it; whether it came.
-pub(super) async fn fetch_ahead(doors: &Doors, image: &ImageSpec) -> bool {
+pub(crate) async fn fetch_ahead(service: &Service, image: &ImageSpec) -> bool {
     let Some(wanted) = Wanted::of(image) else { return false };
     for _ in 0..AHEAD_TRIES {
-        let Err(missing) = doors.supply.bring(doors, &wanted).await else { return true };
+        let Err(missing) = service.supply.bring(service, &wanted).await else { return true };
         let why = missing.why.join("; ");
         tracing::warn!(image = image.name, why, "the image of an update cannot be had ahead");
         // Whoever has it may be back, and until then no other node could go on with it either.
@@ -223,14 +230,14 @@ async fn forget_old_start(runtime: &Runtime, id: &AllocationId, sidecar: Option<
 }
 
 /// Says when a task is killed. It is said again long before that, so once is enough.
-pub(super) async fn prolong(runtime: Runtime, task: TaskId, boot_ns: u64) {
+pub(crate) async fn prolong(runtime: Runtime, task: TaskId, boot_ns: u64) {
     if let Err(error) = runtime.set_deadline(&task, Some(boot_ns)).await {
-        tracing::debug!(%task, error = super::chain(&error), "its end stays as it was");
+        tracing::debug!(%task, error = crate::event_loop::chain(&error), "its end stays as it was");
     }
 }
 
 /// Tells a task to stop, until it is told or gone; its end comes as an event of the runtime.
-pub(super) async fn stop(runtime: Runtime, task: TaskId, grace: Duration) {
+pub(crate) async fn stop(runtime: Runtime, task: TaskId, grace: Duration) {
     let mut pause = STOP_RETRY;
     loop {
         match runtime.stop(&task, grace).await {
@@ -239,7 +246,7 @@ pub(super) async fn stop(runtime: Runtime, task: TaskId, grace: Duration) {
             Err(ControlError::NotRunning { .. }) if pause >= STOP_RETRY_MAX => return,
             Err(ControlError::NotRunning { .. }) => {}
             Err(error) => {
-                tracing::warn!(%task, error = super::chain(&error), "cannot stop it; trying again");
+                tracing::warn!(%task, error = crate::event_loop::chain(&error), "cannot stop it; trying again");
             }
         }
         tokio::time::sleep(pause).await;

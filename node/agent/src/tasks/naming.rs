@@ -1,7 +1,9 @@
 //! What an allocation is called in the runtime, and back.
 //!
-//!     TENDER (16 hex digits) - INDEX - START        4f1c…-3-0
-//!     the same, and a sidecar's name                 4f1c…-3-7-proxy
+//! ```text
+//! TENDER (16 hex digits) - INDEX - START        4f1c…-3-0
+//! the same, and a sidecar's name                 4f1c…-3-7-proxy
+//! ```
 //!
 //! A tender's random id and the index name one allocation in the whole
 //! cluster; the last number tells a service's restarts apart, so that the logs
@@ -17,7 +19,7 @@ use starling_core::ledger::AllocationId;
 use super::words;
 
 /// Allocations by tender and index.
-pub(super) type Known = BTreeMap<(u64, u32), AllocationId>;
+pub(crate) type Known = BTreeMap<(u64, u32), AllocationId>;
 
 /// Plain processes of a root agent run as one of these: systemd's range for
 /// dynamic users, which no host gives to people.
@@ -37,17 +39,17 @@ pub(crate) fn task_name(
 }
 
 /// The same of an allocation that is at hand.
-pub(super) fn part_id(id: &AllocationId, sidecar: Option<&str>, start: u32) -> Option<TaskId> {
+pub(crate) fn part_id(id: &AllocationId, sidecar: Option<&str>, start: u32) -> Option<TaskId> {
     task_name((id.epoch.tender, id.slot.index), sidecar, start)
 }
 
 /// The same of its first task.
-pub(super) fn task_id(id: &AllocationId, start: u32) -> Option<TaskId> {
+pub(crate) fn task_id(id: &AllocationId, start: u32) -> Option<TaskId> {
     part_id(id, None, start)
 }
 
 /// Reads an id back: tender, index, start, sidecar.
-pub(super) fn parse(id: &TaskId) -> Option<(u64, u32, u32, Option<&str>)> {
+pub(crate) fn parse(id: &TaskId) -> Option<(u64, u32, u32, Option<&str>)> {
     let mut parts = id.as_str().splitn(4, '-');
     let tender = u64::from_str_radix(parts.next()?, 16).ok()?;
     let index = parts.next()?.parse().ok()?;
@@ -56,26 +58,26 @@ pub(super) fn parse(id: &TaskId) -> Option<(u64, u32, u32, Option<&str>)> {
 }
 
 /// A claim, by the name of its task.
-pub(super) fn known(claim: &Claim) -> ((u64, u32), AllocationId) {
+pub(crate) fn known(claim: &Claim) -> ((u64, u32), AllocationId) {
     let id = AllocationId { slot: claim.slot.clone(), epoch: claim.epoch };
     ((claim.epoch.tender, claim.slot.index), id)
 }
 
 /// What the runtime found, by what it means.
 #[derive(Debug, Default)]
-pub(super) struct Sorted {
+pub(crate) struct Sorted {
     /// The newest start of each allocation that is held.
-    pub(super) held: BTreeMap<AllocationId, (u32, Found)>,
+    pub(crate) held: BTreeMap<AllocationId, (u32, Found)>,
     /// The same of their sidecars.
-    pub(super) sidecars: SidecarFinds,
+    pub(crate) sidecars: SidecarFinds,
     /// Tasks that run for nobody.
-    pub(super) orphans: Vec<TaskId>,
+    pub(crate) orphans: Vec<TaskId>,
     /// Tasks that ended before, of which only the output is left.
-    pub(super) ended: Vec<TaskId>,
+    pub(crate) ended: Vec<TaskId>,
 }
 
 /// Pairs what the runtime found with the allocations that are held.
-pub(super) fn sort_found(found: &[runtime::Found], held: &Known) -> Sorted {
+pub(crate) fn sort_found(found: &[runtime::Found], held: &Known) -> Sorted {
     let mut sorted = Sorted::default();
     let mut named: Vec<_> = found.iter().map(|task| (parse(&task.id), task)).collect();
     // Sidecars last, and later starts after earlier ones.
@@ -107,12 +109,12 @@ fn found_state(state: &FoundState) -> Found {
 }
 
 /// A reason that is short enough for a record.
-pub(super) fn short(reason: &str) -> String {
+pub(crate) fn short(reason: &str) -> String {
     reason.chars().take(REASON_CHARS_MAX).collect()
 }
 
 /// An end in the cluster's words.
-pub(super) fn task_end(end: &End) -> TaskEnd {
+pub(crate) fn task_end(end: &End) -> TaskEnd {
     match end {
         End::Exited { code } => TaskEnd::Exited { code: *code },
         End::Signalled { signal } => TaskEnd::Signalled { signal: *signal },
@@ -134,7 +136,7 @@ pub(super) fn task_end(end: &End) -> TaskEnd {
 
 /// The unprivileged user of an allocation's process. Two allocations share one
 /// only by chance; files that one leaves behind are gone with its scratch directory.
-pub(super) fn user(id: &AllocationId) -> User {
+pub(crate) fn user(id: &AllocationId) -> User {
     let span = u64::from(USERS.end - USERS.start);
     let mixed = id.epoch.tender.wrapping_add(u64::from(id.slot.index)) % span;
     let uid = USERS.start + u32::try_from(mixed).unwrap_or(0);
@@ -143,9 +145,10 @@ pub(super) fn user(id: &AllocationId) -> User {
 
 #[cfg(test)]
 mod tests {
-    use super::*;
     use gossip_core::id::JobId;
     use gossip_core::slot::{Epoch, GroupName, SlotId};
+
+    use super::*;
 
     fn id(index: u32) -> AllocationId {
         let slot = SlotId { job: JobId::new([0; 16]), group: GroupName::main(), index };

@@ -26,11 +26,11 @@ const LOOK_EVERY: Duration = Duration::from_millis(100);
 
 /// What was found at the last one, and when.
 #[derive(Debug, Default)]
-pub(super) struct Spare(Option<(Instant, bool)>);
+pub(crate) struct Spare(Option<(Instant, bool)>);
 
 impl Spare {
     /// Whether the disk under a directory has bytes and inodes to spare.
-    pub(super) fn has_room(&mut self, data: &Path) -> bool {
+    pub(crate) fn has_room(&mut self, data: &Path) -> bool {
         self.0.take_if(|(at, _)| at.elapsed() >= LOOK_EVERY);
         self.0.get_or_insert_with(|| (Instant::now(), has_room(data))).1
     }
@@ -46,7 +46,7 @@ fn has_room(data: &Path) -> bool {
 
 /// Ended tasks, the oldest first, with their job where it is known.
 #[derive(Debug, Default)]
-pub(super) struct Remains {
+pub(crate) struct Remains {
     tasks: VecDeque<(TaskId, Option<JobId>)>,
     /// How many there were so far; and had been when the last of each array ended.
     count: usize,
@@ -56,7 +56,7 @@ pub(super) struct Remains {
 
 impl Remains {
     /// One more has ended.
-    pub(super) fn push(
+    pub(crate) fn push(
         &mut self,
         task: TaskId,
         job: Option<JobId>,
@@ -69,7 +69,7 @@ impl Remains {
     }
 
     /// The next whose output is to go, if there is one.
-    pub(super) fn pop(&mut self, has_room: impl FnOnce() -> bool) -> Option<TaskId> {
+    pub(crate) fn pop(&mut self, has_room: impl FnOnce() -> bool) -> Option<TaskId> {
         let (_, job) = self.tasks.front()?;
         let is_whole = job.is_some_and(|job| self.arrays.contains_key(&job));
         if self.tasks.len() <= LATEST || (is_whole && self.tasks.len() <= KEPT_MAX && has_room()) {
@@ -79,7 +79,7 @@ impl Remains {
     }
 
     /// These jobs are removed.
-    pub(super) fn remove(&mut self, jobs: &BTreeSet<JobId>) {
+    pub(crate) fn remove(&mut self, jobs: &BTreeSet<JobId>) {
         if jobs.is_empty() {
             return;
         }
@@ -90,7 +90,7 @@ impl Remains {
     }
 
     /// The next task of such a job.
-    pub(super) fn pop_removed(&mut self) -> Option<TaskId> {
+    pub(crate) fn pop_removed(&mut self) -> Option<TaskId> {
         self.removed.pop()
     }
 }

@@ -32,13 +32,16 @@ use runtime::{
     Network, Place, Process, Protocol, Publish, Rlimit, Root, SHM_BYTES, Seccomp, Sharing,
     SystemPaths, TaskId,
 };
+use starling_api::types::Complaint;
 use starling_core::effect::Launch;
 use starling_core::ledger::AllocationId;
 
 use super::naming;
-use super::words::Fault;
-pub(crate) use here::{Flaw, Here};
-pub(super) use sources::create_sources;
+use super::words::{Fault, Reader};
+
+pub(crate) use self::here::Flaw;
+pub use self::here::Here;
+pub(crate) use self::sources::create_sources;
 
 /// What a process finds programs with, unless its job says otherwise.
 const PATH: &str = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin";
@@ -73,7 +76,7 @@ const TERMINAL: runtime::Streams = runtime::Streams::Terminal { rows: 24, column
 /// The launch of a job's first task, as if this node had won its tender: for whoever wants
 /// to see it without running it. None for a job without tasks. Of a task from an image that
 /// is known it says what runs; of another, what the job itself says.
-pub(crate) async fn preview(
+pub async fn preview(
     spec: &JobSpec,
     here: &Here,
     image: Option<&ImageConfig>,
@@ -94,7 +97,7 @@ pub(crate) async fn preview(
 
 /// Refuses of a job what no machine could run, before it is anybody's: by the field, in the
 /// words of whoever wrote it.
-pub(crate) fn vet(spec: &JobSpec) -> Result<(), Fault> {
+pub fn vet(spec: &JobSpec) -> Result<(), Fault> {
     for group in &spec.groups {
         for task in group.tasks.iter().take(1).cloned().chain(group.sidecars(&spec.name)) {
             let launch = trial(spec, group, &task);
@@ -136,7 +139,7 @@ fn trial(spec: &JobSpec, group: &GroupSpec, task: &TaskSpec) -> Launch {
 }
 
 /// The launch of a task, over what its image says; of one without an image, that is nothing.
-pub(super) async fn of(
+pub(crate) async fn of(
     launch: &Launch,
     here: &Here,
     id: TaskId,
@@ -409,4 +412,11 @@ fn mount_options(mount: &MountSpec) -> Option<(PathBuf, MountOptions)> {
 fn device(device: &DeviceSpec) -> Device {
     let target = PathBuf::from(device.target.as_ref().unwrap_or(&device.source));
     Device { source: (&device.source).into(), target, access: access(device.read_only) }
+}
+
+/// Validates a spec that was built from a `JobRequest`. Errors name the flag at fault.
+pub fn check_flags(spec: &JobSpec) -> Result<(), Complaint> {
+    let refused = |fault: Fault| fault.complaint("bad_spec", Reader::Flags);
+    spec.check().map_err(|bad| refused(Fault::of_spec(bad)))?;
+    vet(spec).map_err(refused)
 }

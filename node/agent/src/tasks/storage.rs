@@ -16,14 +16,15 @@ use runtime::{Access, Changes, Layer, Mount, Place, TaskId};
 use starling_core::Core;
 use starling_core::effect::Launch;
 
-use super::{Doors, naming};
+use super::naming;
+use crate::service::Service;
 
 /// The least time between two searches for storage of removed jobs.
 const COLLECT_INTERVAL: Duration = Duration::from_secs(2);
 
 /// What the cluster state says about the storage of one task.
 #[derive(Debug, Default)]
-pub(super) struct Storage {
+pub(crate) struct Storage {
     owner: String,
     replica: String,
     /// None where the layer ends with the task.
@@ -33,11 +34,11 @@ pub(super) struct Storage {
     /// Whether that task ran the same revision.
     is_continued: bool,
     /// Whether the replica ran on another node before.
-    pub(super) has_moved: bool,
+    pub(crate) has_moved: bool,
 }
 
 impl Storage {
-    pub(super) fn of(
+    pub(crate) fn of(
         state: &State,
         me: NodeId,
         launch: &Launch,
@@ -67,7 +68,7 @@ impl Storage {
     }
 
     /// Adds the layer and the image's volumes to a launch, and names its anonymous volumes.
-    pub(super) fn apply(self, request: &mut runtime::Launch, task: &TaskSpec, image: &ImageConfig) {
+    pub(crate) fn apply(self, request: &mut runtime::Launch, task: &TaskSpec, image: &ImageConfig) {
         let (Place::Container(container), Some(spec)) = (&mut request.place, task.run.container())
         else {
             return;
@@ -133,11 +134,11 @@ fn short_hash(bytes: &[u8]) -> String {
 }
 
 /// Deletes the storage of removed jobs until the agent stops.
-pub(super) async fn collect(doors: Doors) {
-    let mut changes = doors.agent.changes();
+pub(crate) async fn collect(service: Service) {
+    let mut changes = service.agent.changes();
     let forever = async {
         loop {
-            if let Err(error) = collect_once(&doors).await {
+            if let Err(error) = collect_once(&service).await {
                 tracing::warn!(%error, "cannot delete the storage of removed jobs");
             }
             tokio::time::sleep(COLLECT_INTERVAL).await;
@@ -146,11 +147,11 @@ pub(super) async fn collect(doors: Doors) {
             }
         }
     };
-    doors.stop.run_until_cancelled(forever).await;
+    service.stop.run_until_cancelled(forever).await;
 }
 
-async fn collect_once(doors: &Doors) -> std::io::Result<()> {
-    let mut owners = doors.runtime.storage_owners().await?;
+async fn collect_once(service: &Service) -> std::io::Result<()> {
+    let mut owners = service.runtime.storage_owners().await?;
     if owners.is_empty() {
         return Ok(());
     }
@@ -165,5 +166,5 @@ async fn collect_once(doors: &Doors) -> std::io::Result<()> {
         });
         owners
     };
-    doors.runtime.remove_storage(doors.agent.look(removed).await.unwrap_or_default()).await
+    service.runtime.remove_storage(service.agent.look(removed).await.unwrap_or_default()).await
 }

@@ -15,21 +15,21 @@ use gossip_core::resources::show_bytes;
 use runtime::cgroup::LimitFlaw;
 use runtime::image::Platform;
 use runtime::{ControlError, ExecError, Launch, Mount, Place, PlanFlaw, Problem, StartFault};
+use starling_api::types::Complaint;
 
 use super::naming;
-use crate::api::types::Complaint;
 
 /// One thing that a job can say.
 #[derive(Debug, PartialEq, Eq)]
-pub(crate) struct Word {
+pub struct Word {
     /// How the runtime's names of it begin.
     inner: &'static str,
     /// In a job as JSON.
-    pub(crate) field: &'static str,
+    pub field: &'static str,
     /// On a command line.
-    pub(crate) flag: &'static str,
+    pub flag: &'static str,
     /// What may be written there.
-    pub(crate) hint: &'static str,
+    pub hint: &'static str,
 }
 
 const fn w(
@@ -245,13 +245,13 @@ pub(crate) fn word(inner: &str) -> &'static Word {
 }
 
 /// The word that is written with a flag of `run`.
-pub(crate) fn of_flag(flag: &str) -> Option<&'static Word> {
+pub fn of_flag(flag: &str) -> Option<&'static Word> {
     WORDS.iter().find(|word| word.flag == flag)
 }
 
 /// Who reads.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Reader {
+pub enum Reader {
     /// Somebody at a command line.
     Flags,
     /// A program that wrote JSON.
@@ -273,14 +273,14 @@ fn given(limit: &LimitFlaw) -> String {
 
 /// What is wrong with a job, wherever it would run.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Fault {
+pub struct Fault {
     word: &'static Word,
     what: String,
 }
 
 impl Fault {
     /// Of a launch's flaw. The launch tells which of the mounts it is.
-    pub(crate) fn of(flaw: &PlanFlaw, launch: Option<&Launch>) -> Self {
+    pub fn of(flaw: &PlanFlaw, launch: Option<&Launch>) -> Self {
         let is_tmpfs = |launch: &Launch| match &launch.place {
             Place::Container(container) => {
                 let at = flaw.field.split(['[', ']']).nth(1).and_then(|at| at.parse().ok());
@@ -305,7 +305,7 @@ impl Fault {
     }
 
     /// Of what the job's own check says, which begins with the field.
-    pub(crate) fn of_spec(bad: impl std::fmt::Display) -> Self {
+    pub fn of_spec(bad: impl std::fmt::Display) -> Self {
         let text = bad.to_string();
         let (field, what) = text.split_once(": ").unwrap_or(("", &text));
         // Of several with one field the last is about all of it.
@@ -317,7 +317,7 @@ impl Fault {
     }
 
     /// Where, and what is wrong there.
-    pub(crate) fn reason(&self, reader: Reader) -> String {
+    pub fn reason(&self, reader: Reader) -> String {
         let at = match reader {
             Reader::Flags => self.word.flag,
             Reader::Fields => self.word.field,
@@ -326,12 +326,12 @@ impl Fault {
     }
 
     /// Which word it is about, and what is wrong, for whoever tells it in another way.
-    pub(crate) fn parts(self) -> (&'static Word, String) {
+    pub fn parts(self) -> (&'static Word, String) {
         (self.word, self.what)
     }
 
     /// As whoever submitted it is told.
-    pub(crate) fn complaint(&self, code: &str, reader: Reader) -> Complaint {
+    pub fn complaint(&self, code: &str, reader: Reader) -> Complaint {
         Complaint::new(code, "this cannot be a job")
             .because(self.reason(reader))
             .hint(self.word.hint)
@@ -339,7 +339,7 @@ impl Fault {
 }
 
 /// Parts a reason from what helps, in the one sentence that a task's end has room for.
-pub(crate) const HINT: &str = "; hint: ";
+pub const HINT: &str = "; hint: ";
 
 /// The end of a task that this host cannot start.
 pub(crate) fn not_started(code: i32, word: &Word, what: &str, hint: Option<&str>) -> TaskEnd {
@@ -424,7 +424,7 @@ pub(crate) fn refusal(error: &(dyn std::error::Error + 'static)) -> String {
     match error.downcast_ref().or(of_exec) {
         Some(ControlError::Refused { reason, .. }) => reason.clone(),
         Some(ControlError::NotRunning { .. }) => "it is not running any more".to_owned(),
-        _ => super::chain(error),
+        _ => crate::event_loop::chain(error),
     }
 }
 

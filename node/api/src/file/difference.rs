@@ -2,29 +2,27 @@
 //!
 //! Fields are named as `starling conflicts` names them.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use gossip_core::spec::JobSpec;
-use serde::Serialize;
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
 use serde_json::Value;
-
-use crate::api::conflicts::fields;
-use crate::cli::conflicts::short;
 
 /// Fields that job files call otherwise.
 const CALLED: [(&str, &str); 3] =
     [("image.name", "image"), ("argv", "command"), ("count", "replicas")];
 
 /// A field that is to be another; `null` is one that nobody said.
-#[derive(Clone, Debug, PartialEq, Serialize)]
-pub(super) struct Difference {
-    pub(super) field: String,
-    pub(super) from: Value,
-    pub(super) to: Value,
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
+pub struct Difference {
+    pub field: String,
+    pub from: Value,
+    pub to: Value,
 }
 
 /// What is to change; both without what agents add to a spec.
-pub(super) fn between(before: &JobSpec, after: &JobSpec) -> Vec<Difference> {
+pub fn between(before: &JobSpec, after: &JobSpec) -> Vec<Difference> {
     let (before, after) = (fields(before), fields(after));
     let names: BTreeSet<_> = before.keys().chain(after.keys()).collect();
     let all = names.into_iter().map(|name| {
@@ -38,7 +36,7 @@ pub(super) fn between(before: &JobSpec, after: &JobSpec) -> Vec<Difference> {
 
 impl Difference {
     /// The same for people.
-    pub(super) fn say(&self) -> String {
+    pub fn say(&self) -> String {
         let shown = |value: &Value| match value {
             Value::Null => "-".to_owned(),
             Value::String(text) => text.clone(),
@@ -46,6 +44,46 @@ impl Difference {
         };
         format!("{}: {} -> {}", self.field, shown(&self.from), shown(&self.to))
     }
+}
+
+/// Every value of a spec by its path; what there is one of is not counted in it.
+pub fn fields(spec: &JobSpec) -> BTreeMap<String, Value> {
+    fn is_told_apart(items: &[Value]) -> bool {
+        let names: BTreeSet<_> = items.iter().filter_map(|it| it["name"].as_str()).collect();
+        matches!(items, [Value::Object(_)]) || (items.len() > 1 && names.len() == items.len())
+    }
+    fn add(path: &str, value: Value, to: &mut BTreeMap<String, Value>) {
+        let within = |name: &str| {
+            if path.is_empty() { name.to_owned() } else { format!("{path}.{name}") }
+        };
+        match value {
+            Value::Object(fields) if !fields.is_empty() => {
+                fields.into_iter().for_each(|(name, value)| add(&within(&name), value, to));
+            }
+            // A job has one group and one task as a rule; others go by their names.
+            Value::Array(items) if is_told_apart(&items) => {
+                for (place, item) in items.into_iter().enumerate() {
+                    let name = item["name"].as_str().filter(|_| place > 0).map(within);
+                    add(name.as_deref().unwrap_or(path), item, to);
+                }
+            }
+            value => {
+                to.insert(path.to_owned(), value);
+            }
+        }
+    }
+    let mut found = BTreeMap::new();
+    add("", serde_json::to_value(spec).unwrap_or_default(), &mut found);
+    found
+}
+
+/// What stands before the fields that people know, in the order in which it does. As a rule there
+/// is one group of one task, and nobody named either.
+const BEFORE: [&str; 6] = ["groups.", "tasks.", "run.", "container.", "process.", "root."];
+
+/// A field of a spec as people call it: `image.name`.
+pub fn short(path: &str) -> &str {
+    BEFORE.iter().fold(path, |path, before| path.strip_prefix(before).unwrap_or(path))
 }
 
 #[cfg(test)]

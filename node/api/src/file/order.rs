@@ -5,16 +5,16 @@ use std::collections::BTreeSet;
 
 use gossip_core::spec::{JobSpec, reference};
 
-use super::Job;
-use crate::api::types::Complaint;
+use super::build::Job;
+use crate::types::Complaint;
 
 /// The first of these jobs after which one starts.
-pub(super) fn awaited(spec: &JobSpec, among: &BTreeSet<String>) -> Option<String> {
+pub fn awaited(spec: &JobSpec, among: &BTreeSet<String>) -> Option<String> {
     spec.after.iter().map(|name| reference(&spec.namespace, name)).find(|it| among.contains(it))
 }
 
 /// Refuses those that wait for each other.
-pub(super) fn sorted(mut left: Vec<Job>) -> Result<Vec<Job>, Complaint> {
+pub fn sorted(mut left: Vec<Job>) -> Result<Vec<Job>, Complaint> {
     let mut all = Vec::new();
     while !left.is_empty() {
         let names: BTreeSet<_> = left.iter().map(|job| job.spec.reference()).collect();

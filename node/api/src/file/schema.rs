@@ -1,17 +1,17 @@
-//! `schema`: what a job file may say, for editors and programs that check it.
-//!
-//! Made of the words of `run` themselves, so that it cannot differ from them.
+//! The JSON Schema of job files, derived from the fields of `JobRequest`.
 
-use clap::{Arg, ArgAction};
 use gossip_core::spec::SIDECARS_MAX;
 use serde_json::{Map, Value, json};
 
-use super::file;
+use crate::file;
+use crate::job::JobRequest;
 
 /// The JSON Schema of job files.
-pub(super) fn schema() -> Value {
-    let words = file::words_of_run();
-    let mut fields: Map<String, Value> = words.get_arguments().filter_map(field).collect();
+pub fn schema() -> Value {
+    let properties =
+        JobRequest::properties().into_iter().filter(|(name, _)| !file::is_refused(name));
+    let mut fields: Map<String, Value> =
+        properties.map(|(name, schema)| (name.replace('_', "-"), schema)).collect();
     fields.insert(
         "image".to_owned(),
         json!({ "type": "string", "description": "The image that a container runs from" }),
@@ -50,25 +50,6 @@ pub(super) fn schema() -> Value {
             ],
         }},
     })
-}
-
-/// What a flag is in a file; nothing for those that a file has no use for.
-fn field(flag: &Arg) -> Option<(String, Value)> {
-    let name = flag.get_long().filter(|name| !file::is_refused(name))?;
-    let scalar = json!({ "type": ["string", "number", "boolean"] });
-    let mut said = match flag.get_action() {
-        ArgAction::SetTrue | ArgAction::SetFalse => json!({ "type": "boolean" }),
-        ArgAction::Append => json!({ "anyOf": [
-            { "type": "array", "items": scalar },
-            { "type": "object", "additionalProperties": scalar },
-            scalar,
-        ]}),
-        _ => scalar,
-    };
-    if let (Some(help), Some(said)) = (flag.get_help(), said.as_object_mut()) {
-        said.insert("description".to_owned(), help.to_string().into());
-    }
-    Some((name.to_owned(), said))
 }
 
 #[cfg(test)]

@@ -12,116 +12,58 @@ use std::num::NonZeroU32;
 use std::path::PathBuf;
 use std::time::Duration;
 
-use clap::Args;
 use gossip_core::constraint::Constraint;
-use gossip_core::spec::{COUNT_MAX, JobSpec, Program, TaskSpec};
+use gossip_core::spec::{JobSpec, Program, TaskSpec};
 use gossip_core::spread::Spread;
 
-use super::words::RollArgs;
-use crate::api::types::Complaint;
-use crate::cli::container::ContainerArgs;
-use crate::cli::health::{HealthArgs, ReadyArgs};
-use crate::cli::job::{Outside, PlacementArgs, directory, priorities, ulimit, variable, variables};
-use crate::cli::listed::{self, Pair};
-use crate::cli::log_options::LogArgs;
-use crate::cli::resources::ResourceArgs;
-use crate::cli::times;
+use super::container::ContainerOptions;
+use super::health::{HealthOptions, ReadyOptions};
+use super::listed::{self, Pair};
+use super::log_options::LogOptions;
+use super::placement::PlacementOptions;
+use super::resources::ResourceOptions;
+use super::rollout::RollOptions;
+use super::{Outside, variables};
+use crate::types::Complaint;
 
 /// All that can be changed.
-#[derive(Args, Clone, Debug)]
-pub(crate) struct ChangeArgs {
-    /// Run this image from now on
-    #[arg(long, conflicts_with = "rootfs")]
-    image: Option<String>,
-    /// Keep this many copies running
-    #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(0..=i64::from(COUNT_MAX)))]
-    replicas: Option<u32>,
-    /// Run on nodes alone that are so, too: node.labels.zone==attic, node.hostname!=h3
-    #[arg(long, alias = "constraint-add", value_name = "CONSTRAINT")]
-    constraint: Vec<Constraint>,
-    /// Ask this of nodes no more
-    #[arg(long, value_name = "CONSTRAINT")]
-    constraint_rm: Vec<Constraint>,
-    /// Share new copies out over what this label says, too: spread=node.labels.zone
-    #[arg(long, alias = "placement-pref-add", value_name = "spread=LABEL")]
-    placement_pref: Vec<Spread>,
-    /// Do not look at this label any more
-    #[arg(long, value_name = "spread=LABEL")]
-    placement_pref_rm: Vec<Spread>,
-    /// Place no more copies than this on one node; 0 is no bound. What runs stays
-    #[arg(long, value_name = "N")]
-    replicas_max_per_node: Option<u32>,
-    #[command(flatten)]
-    placement: PlacementArgs,
-    /// Need not be near this job any more
-    #[arg(long, value_name = "JOB")]
-    near_rm: Vec<String>,
-    /// Avoid this job no more
-    #[arg(long, value_name = "JOB")]
-    avoid_rm: Vec<String>,
-    /// How much it matters, 1 to 100; no copy is replaced for that
-    #[arg(long, value_name = "N", value_parser = priorities())]
-    priority: Option<u8>,
-    /// Say something about the job: NAME[=VALUE]
-    #[arg(short, long, alias = "label-add", value_name = "NAME[=VALUE]", value_parser = variable)]
-    label: Vec<Pair>,
-    /// Say it no more
-    #[arg(long, value_name = "NAME")]
-    label_rm: Vec<String>,
-    #[command(flatten)]
-    resources: ResourceArgs,
-    /// Limit each process: nofile=1024:2048, core=0, memlock=unlimited
-    #[arg(long, alias = "ulimit-add", value_name = "NAME=SOFT[:HARD]", value_parser = ulimit,
-        help_heading = "Resources")]
-    ulimit: Vec<(String, String)>,
-    /// Set a variable; NAME alone takes its value from here
-    #[arg(short, long, alias = "env-add", value_name = "NAME[=VALUE]", value_parser = variable,
-        help_heading = "Process")]
-    env: Vec<Pair>,
-    /// Take variables from a file, a line each: NAME=VALUE, or NAME alone
-    #[arg(long, value_name = "FILE", help_heading = "Process")]
-    env_file: Vec<PathBuf>,
-    /// Set a variable no more
-    #[arg(long, value_name = "NAME", help_heading = "Process")]
-    env_rm: Vec<String>,
-    /// Start in this directory
-    #[arg(short, long, value_name = "DIR", value_parser = directory, help_heading = "Process")]
-    workdir: Option<String>,
-    /// Run as USER[:GROUP], by name or number
-    #[arg(short, long, help_heading = "Process")]
-    user: Option<String>,
-    /// What asks it to end, like SIGINT
-    #[arg(long, value_name = "SIGNAL", help_heading = "Process")]
-    stop_signal: Option<String>,
-    #[command(flatten)]
-    log: LogArgs,
-    /// Time between the stop signal and SIGKILL, like 10, 30s or 5m
-    #[arg(long, alias = "stop-grace-period", value_name = "TIME", value_parser = times::parse,
-        help_heading = "Process")]
-    stop_timeout: Option<Duration>,
-    #[command(flatten)]
-    health: HealthArgs,
-    #[command(flatten)]
-    ready: ReadyArgs,
-    #[command(flatten)]
-    roll: RollArgs,
-    #[command(flatten)]
-    container: ContainerArgs,
-    /// Lead this port of the container nowhere any more, like 80 or 53/udp
-    #[arg(long, value_name = "PORT", value_parser = port, help_heading = "Container")]
-    publish_rm: Vec<(u16, bool)>,
-    /// Show nothing any more at this place of the container
-    #[arg(long, value_name = "TARGET", help_heading = "Container")]
-    mount_rm: Vec<String>,
-    /// What runs in place of what ran before: the program and its arguments, or those of its
-    /// image's entrypoint
-    #[arg(last = true, value_name = "CMD", help_heading = None)]
-    command: Vec<String>,
+#[derive(Clone, Debug, Default)]
+pub struct JobChange {
+    pub image: Option<String>,
+    pub replicas: Option<u32>,
+    pub constraint: Vec<Constraint>,
+    pub constraint_rm: Vec<Constraint>,
+    pub placement_pref: Vec<Spread>,
+    pub placement_pref_rm: Vec<Spread>,
+    pub replicas_max_per_node: Option<u32>,
+    pub near_rm: Vec<String>,
+    pub avoid_rm: Vec<String>,
+    pub priority: Option<u8>,
+    pub label: Vec<Pair>,
+    pub label_rm: Vec<String>,
+    pub ulimit: Vec<(String, String)>,
+    pub env: Vec<Pair>,
+    pub env_file: Vec<PathBuf>,
+    pub env_rm: Vec<String>,
+    pub workdir: Option<String>,
+    pub user: Option<String>,
+    pub stop_signal: Option<String>,
+    pub stop_timeout: Option<Duration>,
+    pub publish_rm: Vec<(u16, bool)>,
+    pub mount_rm: Vec<String>,
+    pub command: Vec<String>,
+    pub placement: PlacementOptions,
+    pub resources: ResourceOptions,
+    pub log: LogOptions,
+    pub health: HealthOptions,
+    pub ready: ReadyOptions,
+    pub roll: RollOptions,
+    pub container: ContainerOptions,
 }
 
-impl ChangeArgs {
+impl JobChange {
     /// Changes the spec of a job of one group.
-    pub(super) fn change(self, spec: &mut JobSpec, outside: &Outside<'_>) -> Result<(), Complaint> {
+    pub fn change(self, spec: &mut JobSpec, outside: &Outside<'_>) -> Result<(), Complaint> {
         let [group] = spec.groups.as_mut_slice() else {
             return Err(refused("it has several groups, and these words are for one"));
         };
@@ -177,7 +119,7 @@ struct ProgramWords {
     image: Option<String>,
     directory: Option<String>,
     user: Option<String>,
-    container: ContainerArgs,
+    container: ContainerOptions,
     publish_rm: Vec<(u16, bool)>,
     mount_rm: Vec<String>,
     command: Vec<String>,
@@ -208,7 +150,7 @@ impl ProgramWords {
     }
 }
 
-pub(super) fn refused(why: &str) -> Complaint {
+pub fn refused(why: &str) -> Complaint {
     Complaint::new("bad_spec", "this cannot be changed so")
         .because(why)
         .hint("starling update --help   what can be")
@@ -225,7 +167,7 @@ fn alter<T: PartialEq>(all: &mut Vec<T>, gone: &[T], new: Vec<T>) {
 }
 
 /// A port of a container, and whether it is one of UDP.
-fn port(text: &str) -> Result<(u16, bool), String> {
+pub fn port(text: &str) -> Result<(u16, bool), String> {
     let (port, protocol) = text.split_once('/').unwrap_or((text, "tcp"));
     let is_udp = match protocol {
         "tcp" => Some(false),
@@ -235,7 +177,3 @@ fn port(text: &str) -> Result<(u16, bool), String> {
     let port = port.parse().ok().zip(is_udp);
     port.ok_or_else(|| "write the container's port, like 80 or 53/udp".to_owned())
 }
-
-#[cfg(test)]
-#[path = "change_tests.rs"]
-mod tests;

@@ -8,156 +8,134 @@ use std::net::IpAddr;
 use std::ops::RangeInclusive;
 use std::path::Path;
 
-use clap::{Args, ValueEnum};
 use gossip_core::container::{
     ContainerSpec, DeviceSpec, ImageSpec, MountSpec, NetworkSpec, PortSpec, Pull, RootSpec, Trust,
+    architecture_of,
 };
 use gossip_core::resources::parse_bytes;
 
-use crate::api::types::Complaint;
-use crate::cli::job::job_name;
-use crate::cli::mounts::{self, target};
-use crate::cli::names::NamesArgs;
-use crate::cli::security::{self, SecurityWord};
+use super::job_name;
+use super::mounts::{self, target};
+use super::names::NamesOptions;
+use super::options::{Choice, choice, options, parsed};
+use super::security::{self, SecurityWord};
+use crate::types::Complaint;
 
-/// What a container is made of.
-#[derive(Args, Clone, Debug, Default, PartialEq, Eq)]
-pub(crate) struct ContainerArgs {
-    /// Run a container over this directory or tar archive of whichever node
-    #[arg(long, value_name = "DIR|TAR", value_parser = absolute, help_heading = "Container")]
-    pub(crate) rootfs: Option<String>,
-    /// What its image begins with, in place of the image's own entrypoint; "" for nothing
-    #[arg(long, value_name = "PROGRAM", help_heading = "Container")]
-    pub(crate) entrypoint: Option<String>,
-    /// Its network: bridge, one of its own; host, the node's; none; container:JOB, that of this
-    /// job's copy with the same number, on the node where it runs
-    #[arg(long, alias = "net", value_parser = network, help_heading = "Container")]
-    network: Option<NetworkSpec>,
-    /// Lead ports of the node into it: [IP:][HOST:]CONTAINER[/udp], or ranges of them. Without HOST
-    /// the node chooses one, which `starling ps` shows
-    #[arg(short, long, value_name = "PORTS", value_parser = ports,
-        help_heading = "Container")]
-    publish: Vec<Ports>,
-    /// Publish all exposed ports on ports that the node chooses
-    #[arg(short = 'P', long, help_heading = "Container")]
-    publish_all: bool,
-    /// Add ports to those that -P publishes: PORT[-PORT][/udp]
-    #[arg(long, value_name = "PORTS", value_parser = exposed, help_heading = "Container")]
-    expose: Vec<Ports>,
-    /// Add a supplementary group, by name or number
-    #[arg(long, value_name = "GROUP", help_heading = "Container")]
-    group_add: Vec<String>,
-    /// Give it the node's devices, user ids and all capabilities; needs --trust-jobs
-    #[arg(long, help_heading = "Container")]
-    privileged: bool,
-    /// Process namespace; host needs --trust-jobs
-    #[arg(long, value_enum, value_name = "MODE", help_heading = "Container")]
-    pid: Option<NamespaceMode>,
-    /// IPC namespace; host needs --trust-jobs
-    #[arg(long, value_enum, value_name = "MODE", help_heading = "Container")]
-    ipc: Option<NamespaceMode>,
-    /// Host name namespace; host needs --trust-jobs
-    #[arg(
-        long,
-        conflicts_with = "hostname",
-        value_enum,
-        value_name = "MODE",
-        help_heading = "Container"
-    )]
-    uts: Option<NamespaceMode>,
-    /// User namespace; host needs --trust-jobs
-    #[arg(long, value_enum, value_name = "MODE", help_heading = "Container")]
-    userns: Option<NamespaceMode>,
-
-    /// Show a directory of the node, or a volume by name: SOURCE:TARGET[:ro]; ./DIR is the node's
-    /// directory of the path that it has here
-    #[arg(short, long, value_parser = mounts::volume, help_heading = "Container")]
-    volume: Vec<MountSpec>,
-    /// The same, and memory, in words: type=bind,source=/srv/data,target=/data,readonly
-    #[arg(long, value_parser = mounts::mount, help_heading = "Container")]
-    mount: Vec<MountSpec>,
-    /// Memory as files: TARGET[:size=64m,mode=1777]
-    #[arg(long, value_parser = mounts::tmpfs, help_heading = "Container")]
-    tmpfs: Vec<MountSpec>,
-    /// Let it use a device of the node, or all in a directory: SOURCE[:TARGET[:r]]
-    #[arg(long, value_parser = device, help_heading = "Container")]
-    device: Vec<DeviceSpec>,
-    /// What it calls itself
-    #[arg(long, value_name = "NAME", help_heading = "Container")]
-    hostname: Option<String>,
-    #[command(flatten)]
-    names: NamesArgs,
-    /// Let nothing change its root
-    #[arg(long, help_heading = "Container")]
-    read_only: bool,
-    /// Give it a capability, within its own ids, like NET_RAW or ALL
-    #[arg(long, value_name = "CAP", help_heading = "Container")]
-    cap_add: Vec<String>,
-    /// Take a capability from it, like CHOWN or ALL
-    #[arg(long, value_name = "CAP", help_heading = "Container")]
-    cap_drop: Vec<String>,
-    /// Set a kernel parameter of its own: net.ipv4.ip_forward=1
-    #[arg(long, value_name = "NAME=VALUE", value_parser = pair,
-        help_heading = "Container")]
-    sysctl: Vec<(String, String)>,
-    /// Run a small first process that reaps what its program leaves behind
-    #[arg(long, help_heading = "Container")]
-    init: bool,
-    /// Give it a time namespace: its uptime and monotonic clocks begin with it
-    #[arg(long, help_heading = "Container")]
-    own_clocks: bool,
-    /// Size of its /dev/shm, like 256m [default: 64m]
-    #[arg(long, value_name = "BYTES", value_parser = parse_bytes,
-        allow_hyphen_values = true, help_heading = "Container")]
-    shm_size: Option<u64>,
-    /// What only nodes with --trust-jobs grant
-    #[arg(long, value_enum, help_heading = "Container")]
-    trust: Vec<TrustWord>,
-    /// no-new-privileges, seccomp=unconfined or systempaths=unconfined
-    #[arg(long, value_name = "OPTION", value_parser = security::option,
-        help_heading = "Container")]
-    security_opt: Vec<SecurityWord>,
-    /// When its image is asked for at its registry
-    #[arg(long, value_enum, value_name = "WHEN", help_heading = "Container")]
-    pull: Option<PullWord>,
-    /// Use the image for this platform, such as linux/arm64, on nodes that can run it
-    #[arg(long, value_parser = crate::cli::image::parse_platform, help_heading = "Container")]
-    platform: Option<String>,
+options! {
+    /// What a container is made of.
+    #[derive(Clone, Debug, Default, PartialEq, Eq)]
+    pub struct ContainerOptions {
+        /// Run a container over this directory or tar archive of whichever node
+        rootfs: Option<String> = absolute,
+        /// What its image begins with, in place of the image's own entrypoint; "" for nothing
+        entrypoint: Option<String> = parsed,
+        /// Its network: bridge, one of its own; host, the node's; none; container:JOB, that of this
+        /// job's copy with the same number, on the node where it runs
+        network: Option<NetworkSpec> = network,
+        /// Lead ports of the node into it: [IP:][HOST:]CONTAINER[/udp], or ranges of them. Without HOST
+        /// the node chooses one, which `starling ps` shows
+        publish: Vec<Ports> = ports,
+        /// Publish all exposed ports on ports that the node chooses
+        publish_all: bool = parsed,
+        /// Add ports to those that -P publishes: PORT[-PORT][/udp]
+        expose: Vec<Ports> = exposed,
+        /// Add a supplementary group, by name or number
+        group_add: Vec<String> = parsed,
+        /// Give it the node's devices, user ids and all capabilities; needs --trust-jobs
+        privileged: bool = parsed,
+        /// Process namespace; host needs --trust-jobs
+        pid: Option<NamespaceMode> = choice,
+        /// IPC namespace; host needs --trust-jobs
+        ipc: Option<NamespaceMode> = choice,
+        /// Host name namespace; host needs --trust-jobs
+        uts: Option<NamespaceMode> = choice,
+        /// User namespace; host needs --trust-jobs
+        userns: Option<NamespaceMode> = choice,
+        /// Show a directory of the node, or a volume by name: SOURCE:TARGET[:ro]; ./DIR is the node's
+        /// directory of the path that it has here
+        volume: Vec<MountSpec> = mounts::volume,
+        /// The same, and memory, in words: type=bind,source=/srv/data,target=/data,readonly
+        mount: Vec<MountSpec> = mounts::mount,
+        /// Memory as files: TARGET[:size=64m,mode=1777]
+        tmpfs: Vec<MountSpec> = mounts::tmpfs,
+        /// Let it use a device of the node, or all in a directory: SOURCE[:TARGET[:r]]
+        device: Vec<DeviceSpec> = device,
+        /// What it calls itself
+        hostname: Option<String> = parsed,
+        /// Let nothing change its root
+        read_only: bool = parsed,
+        /// Give it a capability, within its own ids, like NET_RAW or ALL
+        cap_add: Vec<String> = parsed,
+        /// Take a capability from it, like CHOWN or ALL
+        cap_drop: Vec<String> = parsed,
+        /// Set a kernel parameter of its own: net.ipv4.ip_forward=1
+        sysctl: Vec<(String, String)> = pair,
+        /// Run a small first process that reaps what its program leaves behind
+        init: bool = parsed,
+        /// Give it a time namespace: its uptime and monotonic clocks begin with it
+        own_clocks: bool = parsed,
+        /// Size of its /dev/shm, like 256m [default: 64m]
+        shm_size: Option<u64> = parse_bytes,
+        /// What only nodes with --trust-jobs grant
+        trust: Vec<TrustWord> = choice,
+        /// no-new-privileges, seccomp=unconfined or systempaths=unconfined
+        security_opt: Vec<SecurityWord> = security::option,
+        /// When its image is asked for at its registry
+        pull: Option<PullWord> = choice,
+        /// Use the image for this platform, such as linux/arm64, on nodes that can run it
+        platform: Option<String> = parse_platform,
+    }
+    flatten names: NamesOptions;
 }
 
 /// Whose namespace a container uses.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
-enum NamespaceMode {
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum NamespaceMode {
     Private,
     Host,
 }
 
+impl Choice for NamespaceMode {
+    const VALUES: &'static [(&'static str, &'static str, Self)] =
+        &[("private", "", Self::Private), ("host", "", Self::Host)];
+}
+
 /// When an image is pulled, by name.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
-enum PullWord {
-    /// When the cluster has none of that name
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum PullWord {
     Missing,
-    /// Each time
     Always,
-    /// Never
     Never,
 }
 
+impl Choice for PullWord {
+    const VALUES: &'static [(&'static str, &'static str, Self)] = &[
+        ("missing", "When the cluster has none of that name", Self::Missing),
+        ("always", "Each time", Self::Always),
+        ("never", "Never", Self::Never),
+    ];
+}
+
 /// What takes trust, by name.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
-enum TrustWord {
-    /// The node's own user ids: root is root
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum TrustWord {
     HostIds,
-    /// All system calls
     AllCalls,
-    /// All of /proc and /sys
     SystemPaths,
 }
 
-impl ContainerArgs {
+impl Choice for TrustWord {
+    const VALUES: &'static [(&'static str, &'static str, Self)] = &[
+        ("host-ids", "The node's own user ids: root is root", Self::HostIds),
+        ("all-calls", "All system calls", Self::AllCalls),
+        ("system-paths", "All of /proc and /sys", Self::SystemPaths),
+    ];
+}
+
+impl ContainerOptions {
     /// Writes directories in full that are said from where somebody stands; what to tell them of
     /// that.
-    pub(crate) fn stand_in(&mut self, here: Option<&Path>) -> Result<Vec<String>, Complaint> {
+    pub fn stand_in(&mut self, here: Option<&Path>) -> Result<Vec<String>, Complaint> {
         let mut notes = Vec::new();
         for mount in self.volume.iter_mut().chain(&mut self.mount) {
             let MountSpec::Bind { source, .. } = mount else { continue };
@@ -177,12 +155,12 @@ impl ContainerArgs {
     }
 
     /// Whether anything is said that only a container has.
-    pub(crate) fn says_anything(&self) -> bool {
+    pub fn says_anything(&self) -> bool {
         *self != Self::default()
     }
 
     /// What is said of an image alone, where there is none.
-    pub(crate) fn check_without_image(&self) -> Result<(), Complaint> {
+    pub fn check_without_image(&self) -> Result<(), Complaint> {
         let flag = match (self.pull, &self.platform) {
             (Some(_), _) => "--pull",
             (None, Some(_)) => "--platform",
@@ -194,7 +172,7 @@ impl ContainerArgs {
     }
 
     /// The image of that name, asked for as is said.
-    pub(crate) fn image(&self, name: String) -> ImageSpec {
+    pub fn image(&self, name: String) -> ImageSpec {
         let pull = match self.pull {
             None | Some(PullWord::Missing) => Pull::Missing,
             Some(PullWord::Always) => Pull::Always,
@@ -205,7 +183,7 @@ impl ContainerArgs {
 
     /// Refuses ports beside a network through which none is led: Docker lets them go with a
     /// warning, and somebody waits at a port that is not there.
-    pub(crate) fn check_ports(&self) -> Result<(), Complaint> {
+    pub fn check_ports(&self) -> Result<(), Complaint> {
         let publishes = self.publish_all || !self.publish.is_empty();
         let why = match &self.network {
             Some(NetworkSpec::Host) if publishes => {
@@ -224,7 +202,7 @@ impl ContainerArgs {
     }
 
     /// Changes of a container what was said; `argv`, directory and user too, where there are any.
-    pub(crate) fn change(
+    pub fn change(
         self,
         spec: &mut ContainerSpec,
         image: Option<String>,
@@ -292,7 +270,7 @@ impl ContainerArgs {
     }
 
     /// The container over these files that runs this.
-    pub(crate) fn spec(
+    pub fn spec(
         self,
         root: RootSpec,
         argv: Vec<String>,
@@ -364,7 +342,7 @@ fn instead<T>(all: &mut Vec<T>, new: Vec<T>) {
 }
 
 /// A path of the node.
-fn absolute(text: &str) -> Result<String, String> {
+pub fn absolute(text: &str) -> Result<String, String> {
     if text.starts_with('/') {
         return Ok(text.to_owned());
     }
@@ -372,7 +350,7 @@ fn absolute(text: &str) -> Result<String, String> {
 }
 
 /// A network by name. Docker has more kinds, and people's own.
-fn network(text: &str) -> Result<NetworkSpec, String> {
+pub fn network(text: &str) -> Result<NetworkSpec, String> {
     match text {
         "bridge" | "default" => Ok(NetworkSpec::Bridge),
         "host" => Ok(NetworkSpec::Host),
@@ -387,14 +365,14 @@ fn network(text: &str) -> Result<NetworkSpec, String> {
     }
 }
 
-fn pair(text: &str) -> Result<(String, String), String> {
+pub fn pair(text: &str) -> Result<(String, String), String> {
     match text.split_once('=') {
         Some((name, value)) if !name.is_empty() => Ok((name.to_owned(), value.to_owned())),
         _ => Err("write it like NAME=VALUE".to_owned()),
     }
 }
 
-fn device(text: &str) -> Result<DeviceSpec, String> {
+pub fn device(text: &str) -> Result<DeviceSpec, String> {
     let mut parts = text.split(':').peekable();
     let source = absolute(parts.next().unwrap_or_default())?;
     let target = parts.next_if(|it| !matches!(*it, "r" | "rw" | "rwm")).map(target).transpose()?;
@@ -408,10 +386,10 @@ fn device(text: &str) -> Result<DeviceSpec, String> {
 
 /// Ports that one `-p` leads into a container.
 #[derive(Clone, Debug, PartialEq, Eq)]
-struct Ports(Vec<PortSpec>);
+pub struct Ports(Vec<PortSpec>);
 
 /// `8080:80`, `127.0.0.1:8080:80/udp`, `[::1]:8080:80`, `8000-8002:80-82`.
-fn ports(text: &str) -> Result<Ports, String> {
+pub fn ports(text: &str) -> Result<Ports, String> {
     let bad = || {
         format!(
             "{text:?} is no port; write it like 8080:80, 127.0.0.1:8080:80/udp or 8000-8002:80-82"
@@ -443,7 +421,7 @@ fn ports(text: &str) -> Result<Ports, String> {
     Ok(Ports(pairs.map(|(host, container)| PortSpec { host_ip, host, container, udp }).collect()))
 }
 
-fn exposed(text: &str) -> Result<Ports, String> {
+pub fn exposed(text: &str) -> Result<Ports, String> {
     if text.contains(':') {
         return Err("give only the container's port; -p maps a port of the node".to_owned());
     }
@@ -456,6 +434,12 @@ fn range(text: &str) -> Option<RangeInclusive<u16>> {
     let (first, last) = text.split_once('-').unwrap_or((text, text));
     let (first, last) = (port(first)?, port(last)?);
     (first <= last).then_some(first..=last)
+}
+
+/// Validates the value of `--platform`.
+pub fn parse_platform(text: &str) -> Result<String, &'static str> {
+    let valid = architecture_of(text).map(|_| text.to_owned());
+    valid.ok_or("expected a Linux platform such as linux/amd64, linux/arm64 or linux/arm/v7")
 }
 
 #[cfg(test)]

@@ -17,20 +17,20 @@ const LIKE: &str = "write it like 2, all, device=0,1 or device=GPU-…";
 
 /// What was said of GPUs.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(crate) struct GpuWords {
+pub struct GpuWords {
     /// How many, at least.
-    pub(crate) count: u64,
+    pub count: u64,
     /// Which.
-    pub(crate) spec: GpuSpec,
+    pub spec: GpuSpec,
     /// Parts of the driver, for the variable that says so.
-    pub(crate) capabilities: Option<String>,
+    pub capabilities: Option<String>,
 }
 
 /// One word of it: a name and what stands behind it, with its commas.
 type Word<'a> = (&'a str, Vec<&'a str>);
 
 /// Reads it.
-pub(crate) fn read(text: &str) -> Result<GpuWords, String> {
+pub fn read(text: &str) -> Result<GpuWords, String> {
     let (mut words, mut count) = (GpuWords::default(), None);
     let mut seen = Vec::new();
     for (name, values) in split(text)? {

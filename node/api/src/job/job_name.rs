@@ -3,10 +3,10 @@
 use gossip_core::slot::NAME_LENGTH_MAX;
 use runtime::image::Reference;
 
-use crate::api::types::Complaint;
+use crate::types::Complaint;
 
 /// `sleep-k3f9x` for `/bin/sleep 10`.
-pub(super) fn name_for(program: &str, made_up: &str) -> String {
+pub fn name_for(program: &str, made_up: &str) -> String {
     let file = program.rsplit('/').next().unwrap_or_default().to_lowercase();
     let letters = |c: char| if c.is_ascii_lowercase() || c.is_ascii_digit() { c } else { '-' };
     let room = NAME_LENGTH_MAX.saturating_sub(made_up.len() + 1);
@@ -18,7 +18,7 @@ pub(super) fn name_for(program: &str, made_up: &str) -> String {
 }
 
 /// The end of a made-up name: letters that are not mistaken for each other.
-pub(super) fn made_up(mut random: u64) -> String {
+pub fn made_up(mut random: u64) -> String {
     const LETTERS: &[u8; 32] = b"abcdefghijkmnpqrstuvwxyz23456789";
     let mut text = String::new();
     for _ in 0..5 {
@@ -33,7 +33,7 @@ pub(super) fn made_up(mut random: u64) -> String {
 const ID_SHOWN: usize = 12;
 
 /// `app` for `ghcr.io/owner/app:2.1`. The first digits of an id are good names, too.
-pub(super) fn image_label(name: &str) -> Result<String, Complaint> {
+pub fn image_label(name: &str) -> Result<String, Complaint> {
     if let Some(digits) = name.strip_prefix("sha256:").filter(|it| is_id(it)) {
         return Ok(digits.chars().take(ID_SHOWN).collect());
     }

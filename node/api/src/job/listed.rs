@@ -7,19 +7,19 @@
 use std::io;
 use std::path::{Path, PathBuf};
 
-use crate::api::types::Complaint;
+use crate::types::Complaint;
 
 /// The largest such file: more than a whole job may take.
-pub(crate) const FILE_BYTES_MAX: u64 = 256 * 1024;
+pub const FILE_BYTES_MAX: u64 = 256 * 1024;
 
 /// How much of a bad name is shown.
 const SHOWN_MAX: usize = 40;
 
 /// A name, and its value where the line has one.
-pub(crate) type Pair = (String, Option<String>);
+pub type Pair = (String, Option<String>);
 
 /// The pairs of files, and then `given`: as with Docker, those of the command line count.
-pub(crate) fn all(
+pub fn all(
     flag: &str,
     files: &[PathBuf],
     given: Vec<Pair>,
@@ -50,7 +50,7 @@ fn pairs(
 }
 
 /// What was read of a file as text, or why it cannot be used.
-pub(crate) fn text(bytes: Vec<u8>) -> Result<String, String> {
+pub fn text(bytes: Vec<u8>) -> Result<String, String> {
     if u64::try_from(bytes.len()).unwrap_or(u64::MAX) > FILE_BYTES_MAX {
         return Err(format!("it has more than {} KiB", FILE_BYTES_MAX / 1024));
     }

@@ -1,29 +1,30 @@
 //! `--log-driver` and `--log-opt`: Docker's flags for log rotation.
 
-use clap::Args;
 use gossip_core::resources::parse_bytes;
 use gossip_core::spec::LogSpec;
 use runtime::LogLimits;
 
-#[derive(Args, Clone, Debug, Default, PartialEq, Eq)]
-pub(crate) struct LogArgs {
-    /// Both drivers keep rotated files on the node, which `starling logs` reads
-    #[arg(long, value_name = "DRIVER", value_parser = ["local", "json-file"], help_heading = "Process")]
-    log_driver: Option<String>,
-    /// Set log rotation: max-size=8m (64k to 1g), max-file=2 (1 to 1000)
-    #[arg(long, value_name = "NAME=VALUE", value_parser = option, help_heading = "Process")]
-    log_opt: Vec<LogOption>,
+use super::options::{one_of, options};
+
+options! {
+    #[derive(Clone, Debug, Default, PartialEq, Eq)]
+    pub struct LogOptions {
+        /// Both drivers keep rotated files on the node, which `starling logs` reads
+        log_driver: Option<String> = one_of(&["local", "json-file"]),
+        /// Set log rotation: max-size=8m (64k to 1g), max-file=2 (1 to 1000)
+        log_opt: Vec<LogOption> = option,
+    }
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum LogOption {
+pub enum LogOption {
     MaxSize(u64),
     MaxFile(u32),
 }
 
-impl LogArgs {
+impl LogOptions {
     /// The limits after these flags are applied to the current ones.
-    pub(crate) fn over(&self, current: Option<LogSpec>) -> Option<LogSpec> {
+    pub fn over(&self, current: Option<LogSpec>) -> Option<LogSpec> {
         if self.log_opt.is_empty() {
             return current;
         }
@@ -44,7 +45,7 @@ impl LogArgs {
     }
 }
 
-fn option(text: &str) -> Result<LogOption, String> {
+pub fn option(text: &str) -> Result<LogOption, String> {
     match text.split_once('=') {
         Some(("max-size", size)) => {
             parse_bytes(size).map(LogOption::MaxSize).map_err(|e| e.to_string())

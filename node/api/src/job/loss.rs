@@ -2,37 +2,35 @@
 
 use std::num::NonZeroU32;
 
-use clap::Args;
 use gossip_core::spec::{Heal, JobSpec, OnLoss};
 
-/// What is to be done then.
-#[derive(Args, Clone, Debug)]
-pub(super) struct LossArgs {
-    /// What becomes of a copy whose node is lost: replace runs it elsewhere, and there may be two
-    /// for a while; wait never does; never-twice does once it is sure to run there no more
-    #[arg(long, value_name = "WHAT", value_parser = on_loss, help_heading = "Copies")]
-    on_loss: Option<OnLoss>,
-    /// Which of two copies stays once a lost node is back [default: replacement; original for a
-    /// service that keeps files]
-    #[arg(long, value_name = "WHICH", value_parser = ["replacement", "original"],
-        help_heading = "Copies")]
-    heal: Option<String>,
-    /// Whether a task of a batch runs anew that was lost: on-loss, at most N times, or never, which
-    /// waits for a silent node. Then it has failed, with 125 [default: on-loss]
-    #[arg(long, value_name = "WHEN", value_parser = rerun, help_heading = "Copies")]
-    rerun: Option<Reruns>,
-    /// Place a copy that fails anew, on another node if one has room, at most so often: a batch's task
-    /// after its restarts, a service's copy after three failures in a row [default: 0]
-    #[arg(long, value_name = "N", help_heading = "Copies")]
-    reschedule: Option<u32>,
+use super::options::{one_of, options, parsed};
+
+options! {
+    /// What is to be done then.
+    #[derive(Clone, Debug, Default)]
+    pub struct LossOptions {
+        /// What becomes of a copy whose node is lost: replace runs it elsewhere, and there may be two
+        /// for a while; wait never does; never-twice does once it is sure to run there no more
+        on_loss: Option<OnLoss> = on_loss,
+        /// Which of two copies stays once a lost node is back [default: replacement; original for a
+        /// service that keeps files]
+        heal: Option<String> = one_of(&["replacement", "original"]),
+        /// Whether a task of a batch runs anew that was lost: on-loss, at most N times, or never, which
+        /// waits for a silent node. Then it has failed, with 125 [default: on-loss]
+        rerun: Option<Reruns> = rerun,
+        /// Place a copy that fails anew, on another node if one has room, at most so often: a batch's task
+        /// after its restarts, a service's copy after three failures in a row [default: 0]
+        reschedule: Option<u32> = parsed,
+    }
 }
 
 /// How often, where there is a limit.
 #[derive(Clone, Copy, Debug)]
-struct Reruns(Option<u32>);
+pub struct Reruns(Option<u32>);
 
-impl LossArgs {
-    pub(super) fn change(&self, spec: &mut JobSpec) {
+impl LossOptions {
+    pub fn change(&self, spec: &mut JobSpec) {
         spec.reruns = self.rerun.and_then(|Reruns(most)| most);
         let usual = if spec.runs_once() { OnLoss::Wait } else { OnLoss::Replace };
         spec.on_loss = self.on_loss.unwrap_or(usual);
@@ -42,7 +40,7 @@ impl LossArgs {
     }
 }
 
-fn on_loss(text: &str) -> Result<OnLoss, String> {
+pub fn on_loss(text: &str) -> Result<OnLoss, String> {
     match text {
         "replace" => Ok(OnLoss::Replace),
         "wait" => Ok(OnLoss::Wait),
@@ -51,7 +49,7 @@ fn on_loss(text: &str) -> Result<OnLoss, String> {
     }
 }
 
-fn rerun(text: &str) -> Result<Reruns, String> {
+pub fn rerun(text: &str) -> Result<Reruns, String> {
     match text {
         "on-loss" => Ok(Reruns(None)),
         "never" => Ok(Reruns(Some(0))),

@@ -15,7 +15,7 @@ use gossip_core::container::{MountOptions, MountSpec, normalize_path};
 use gossip_core::resources::parse_bytes;
 
 /// A path of the container.
-pub(crate) fn target(text: &str) -> Result<String, String> {
+pub fn target(text: &str) -> Result<String, String> {
     if text.starts_with('/') {
         return Ok(clean(text));
     }
@@ -34,7 +34,7 @@ fn clean(path: &str) -> String {
 }
 
 /// `/srv/data:/data:ro` is a bind mount, `data:/data` a volume, `/data` an anonymous volume.
-pub(crate) fn volume(text: &str) -> Result<MountSpec, String> {
+pub fn volume(text: &str) -> Result<MountSpec, String> {
     let (source, at, flags) = match text.split(':').collect::<Vec<_>>()[..] {
         [at] => ("", at, ""),
         [source, at] if !source.is_empty() => (source, at, ""),
@@ -75,7 +75,7 @@ fn is_relative(source: &str) -> bool {
 }
 
 /// What is written from where somebody stands, in full: by its words alone, as Docker does it.
-pub(crate) fn in_full(here: &Path, source: &str) -> PathBuf {
+pub fn in_full(here: &Path, source: &str) -> PathBuf {
     let mut full = here.to_owned();
     for part in Path::new(source).components() {
         match part {
@@ -103,7 +103,7 @@ fn of_source(
 }
 
 /// `/tmp:size=64m,mode=1777`.
-pub(crate) fn tmpfs(text: &str) -> Result<MountSpec, String> {
+pub fn tmpfs(text: &str) -> Result<MountSpec, String> {
     let (at, options) = text.split_once(':').unwrap_or((text, ""));
     let (mut bytes, mut mode, mut more) = (None, None, MountOptions::default());
     let id = |text: &str| text.parse().map_err(|_bad| format!("{text:?} is not a numeric id"));
@@ -145,7 +145,7 @@ struct Words<'a> {
 }
 
 /// `type=bind,source=/srv/data,target=/data,readonly`.
-pub(crate) fn mount(text: &str) -> Result<MountSpec, String> {
+pub fn mount(text: &str) -> Result<MountSpec, String> {
     if text.contains('"') {
         return Err("quotes are not read here; -v takes a path with a comma".to_owned());
     }

@@ -3,32 +3,31 @@
 
 use std::net::IpAddr;
 
-use clap::Args;
 use gossip_core::names::{HostSpec, NamesSpec};
+
+use super::options::{options, parsed};
 
 /// Docker's word for the node, as whoever runs there sees it.
 const NODE: &str = "host-gateway";
 
-/// Names and resolvers of a container.
-#[derive(Args, Clone, Debug, Default, PartialEq, Eq)]
-pub(crate) struct NamesArgs {
-    /// Let it know a host by name: db:10.0.0.7, or node:host-gateway for its node
-    #[arg(long, value_name = "NAME:IP", value_parser = host, help_heading = "Container")]
-    add_host: Vec<HostSpec>,
-    /// Let it ask this resolver, in place of those that its node asks
-    #[arg(long, value_name = "IP", help_heading = "Container")]
-    dns: Vec<IpAddr>,
-    /// Look for short names in this domain, in place of its node's; . for nowhere
-    #[arg(long, value_name = "DOMAIN", help_heading = "Container")]
-    dns_search: Vec<String>,
-    /// Give its resolver an option, in place of its node's, like ndots:2
-    #[arg(long, alias = "dns-opt", value_name = "OPTION", help_heading = "Container")]
-    dns_option: Vec<String>,
+options! {
+    /// Names and resolvers of a container.
+    #[derive(Clone, Debug, Default, PartialEq, Eq)]
+    pub struct NamesOptions {
+        /// Let it know a host by name: db:10.0.0.7, or node:host-gateway for its node
+        add_host: Vec<HostSpec> = host,
+        /// Let it ask this resolver, in place of those that its node asks
+        dns: Vec<IpAddr> = parsed,
+        /// Look for short names in this domain, in place of its node's; . for nowhere
+        dns_search: Vec<String> = parsed,
+        /// Give its resolver an option, in place of its node's, like ndots:2
+        dns_option: Vec<String> = parsed,
+    }
 }
 
-impl NamesArgs {
+impl NamesOptions {
     /// What a job says of it.
-    pub(crate) fn spec(self) -> NamesSpec {
+    pub fn spec(self) -> NamesSpec {
         NamesSpec {
             hosts: self.add_host,
             servers: self.dns,
@@ -39,7 +38,7 @@ impl NamesArgs {
 }
 
 /// `NAME:IP`, or `NAME=IP`, which is easier to read with the colons of IPv6.
-fn host(text: &str) -> Result<HostSpec, String> {
+pub fn host(text: &str) -> Result<HostSpec, String> {
     let bad = || format!("{text:?} is no host; write it like db:10.0.0.7 or node:{NODE}");
     let (name, address) = text.split_once('=').or_else(|| text.split_once(':')).ok_or_else(bad)?;
     let plain = address.strip_prefix('[').and_then(|rest| rest.strip_suffix(']'));

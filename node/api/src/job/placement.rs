@@ -3,40 +3,36 @@
 
 use std::time::Duration;
 
-use clap::Args;
 use gossip_core::pool::{self, PoolName};
 use gossip_core::resources::parse_bytes;
 use gossip_core::spec::GroupSpec;
 
-use crate::cli::job::job_name;
-use crate::cli::times;
+use super::job_name;
+use super::options::{one_of, options};
+use crate::times;
 
-/// Beside whom, with what, and for how long.
-#[derive(Args, Clone, Debug)]
-pub(crate) struct PlacementArgs {
-    /// Run on nodes alone that have a copy of this job
-    #[arg(long, value_name = "JOB", value_parser = job_name)]
-    near: Vec<String>,
-    /// Share no node with this job
-    #[arg(long, value_name = "JOB", value_parser = job_name)]
-    avoid: Vec<String>,
-    /// Prefer the emptiest node, or with binpack the fullest that has room; rebalance also moves
-    /// copies that run to a node that has two fewer [default: spread]
-    #[arg(long, value_parser = ["spread", "binpack", "rebalance"])]
-    strategy: Option<String>,
-    /// Set aside for each some of what `starling node resource` says a node has: licence=1; 0 for none
-    #[arg(long, value_name = "NAME=AMOUNT", value_parser = amount, help_heading = "Resources")]
-    generic_resource: Vec<(PoolName, u64)>,
-    /// Set aside so much of its node's disk for each, like 20g; it is counted, and limits no file
-    #[arg(long, value_name = "BYTES", value_parser = parse_bytes, help_heading = "Resources")]
-    reserve_disk: Option<u64>,
-    /// Stop a task that has run this long, like 90m: it has failed, with 124; 0 for no limit
-    #[arg(long, value_name = "TIME", value_parser = times::parse, help_heading = "Resources")]
-    time_limit: Option<Duration>,
+options! {
+    /// Beside whom, with what, and for how long.
+    #[derive(Clone, Debug, Default)]
+    pub struct PlacementOptions {
+        /// Run on nodes alone that have a copy of this job
+        near: Vec<String> = job_name,
+        /// Share no node with this job
+        avoid: Vec<String> = job_name,
+        /// Prefer the emptiest node, or with binpack the fullest that has room; rebalance also moves
+        /// copies that run to a node that has two fewer [default: spread]
+        strategy: Option<String> = one_of(&["spread", "binpack", "rebalance"]),
+        /// Set aside for each some of what `starling node resource` says a node has: licence=1; 0 for none
+        generic_resource: Vec<(PoolName, u64)> = amount,
+        /// Set aside so much of its node's disk for each, like 20g; it is counted, and limits no file
+        reserve_disk: Option<u64> = parse_bytes,
+        /// Stop a task that has run this long, like 90m: it has failed, with 124; 0 for no limit
+        time_limit: Option<Duration> = times::parse,
+    }
 }
 
-impl PlacementArgs {
-    pub(crate) fn change(&self, group: &mut GroupSpec) {
+impl PlacementOptions {
+    pub fn change(&self, group: &mut GroupSpec) {
         for (all, more) in [(&mut group.near, &self.near), (&mut group.avoid, &self.avoid)] {
             all.extend_from_slice(more);
             all.sort();
@@ -56,7 +52,7 @@ impl PlacementArgs {
     }
 }
 
-fn amount(text: &str) -> Result<(PoolName, u64), String> {
+pub fn amount(text: &str) -> Result<(PoolName, u64), String> {
     let (name, amount) = text.split_once('=').unwrap_or((text, "1"));
     let amount = parse_bytes(amount).or(Err("write a whole amount, like licence=1 or disk=20g"))?;
     Ok((name.parse::<PoolName>().map_err(|bad| bad.to_string())?, amount))

@@ -9,11 +9,11 @@
 use gossip_core::restart::Restart;
 use gossip_core::spec::JobKind;
 
-use crate::api::types::Complaint;
+use crate::types::Complaint;
 
 /// What was said.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum RestartWord {
+pub enum RestartWord {
     /// `no`
     Never,
     /// `on-failure`, at most so often.
@@ -23,7 +23,7 @@ pub(crate) enum RestartWord {
 }
 
 /// Reads one.
-pub(crate) fn word(text: &str) -> Result<RestartWord, String> {
+pub fn word(text: &str) -> Result<RestartWord, String> {
     let (name, most) = match text.split_once(':') {
         Some((name, most)) => (name, Some(most)),
         None => (text, None),
@@ -46,7 +46,7 @@ pub(crate) fn word(text: &str) -> Result<RestartWord, String> {
 }
 
 /// The kind of job, how many copies, and the rule of its task.
-pub(crate) fn kind(
+pub fn kind(
     word: Option<RestartWord>,
     replicas: Option<u32>,
     array: Option<u32>,

@@ -3,41 +3,36 @@
 use std::num::NonZeroU32;
 use std::time::Duration;
 
-use clap::Args;
 use gossip_core::spec::{COUNT_MAX, UpdateSpec};
 
-use crate::api::types::Complaint;
-use crate::cli::times;
+use super::options::{one_of, options, parsed, within};
+use crate::times;
+use crate::types::Complaint;
 
-/// The rule of a service's updates.
-#[derive(Args, Clone, Debug, Default)]
-#[command(next_help_heading = "Updates")]
-pub(crate) struct RollArgs {
-    /// Replace this many copies of a service at a time, 0 for all at once [default: 1]
-    #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(0..=i64::from(COUNT_MAX)))]
-    update_parallelism: Option<u32>,
-    /// How long a new copy must run before the next one is replaced, unless its checks go well
-    /// sooner [default: 5s]
-    #[arg(long, value_name = "TIME", value_parser = times::parse)]
-    update_monitor: Option<Duration>,
-    /// With start-first a copy goes on until its successor is ready, on another node
-    /// [default: stop-first]
-    #[arg(long, value_name = "ORDER", value_parser = ["stop-first", "start-first"])]
-    update_order: Option<String>,
-    /// In place of order and parallelism: how many successors may start first at a time [default: 0]
-    #[arg(long, value_name = "N", conflicts_with_all = ["update_parallelism", "update_order"])]
-    update_max_surge: Option<u16>,
-    /// And how many copies may stop first beside them [default: 1]
-    #[arg(long, value_name = "N", conflicts_with_all = ["update_parallelism", "update_order"])]
-    update_max_unavailable: Option<u16>,
-    /// What becomes of an update when a new copy fails before it is ready [default: pause]
-    #[arg(long, value_name = "ACTION", value_parser = ["pause", "rollback"])]
-    update_failure_action: Option<String>,
+options! {
+    /// The rule of a service's updates.
+    #[derive(Clone, Debug, Default)]
+    pub struct RollOptions {
+        /// Replace this many copies of a service at a time, 0 for all at once [default: 1]
+        update_parallelism: Option<u32> = within(0..=COUNT_MAX),
+        /// How long a new copy must run before the next one is replaced, unless its checks go well
+        /// sooner [default: 5s]
+        update_monitor: Option<Duration> = times::parse,
+        /// With start-first a copy goes on until its successor is ready, on another node
+        /// [default: stop-first]
+        update_order: Option<String> = one_of(&["stop-first", "start-first"]),
+        /// In place of order and parallelism: how many successors may start first at a time [default: 0]
+        update_max_surge: Option<u16> = parsed,
+        /// And how many copies may stop first beside them [default: 1]
+        update_max_unavailable: Option<u16> = parsed,
+        /// What becomes of an update when a new copy fails before it is ready [default: pause]
+        update_failure_action: Option<String> = one_of(&["pause", "rollback"]),
+    }
 }
 
-impl RollArgs {
+impl RollOptions {
     /// What was said comes into the spec, the rest stays.
-    pub(crate) fn change(&self, spec: &mut UpdateSpec) -> Result<(), Complaint> {
+    pub fn change(&self, spec: &mut UpdateSpec) -> Result<(), Complaint> {
         if let Some(parallelism) = self.update_parallelism {
             spec.parallelism = parallelism;
         }

@@ -8,7 +8,7 @@ use gossip_core::container::Trust;
 
 /// What one of them asks for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum SecurityWord {
+pub enum SecurityWord {
     /// What is done anyway.
     Usual,
     /// What only a node that trusts its jobs grants.
@@ -18,7 +18,7 @@ pub(crate) enum SecurityWord {
 }
 
 /// Reads `seccomp=unconfined`, `no-new-privileges`, `label:disable` and their kin.
-pub(crate) fn option(text: &str) -> Result<SecurityWord, String> {
+pub fn option(text: &str) -> Result<SecurityWord, String> {
     let at = text.find(['=', ':']);
     let (name, value) = at.map_or((text, ""), |at| (&text[..at], &text[at + 1..]));
     let refused = |why: &str| Err(why.to_owned());

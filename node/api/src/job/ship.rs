@@ -9,29 +9,23 @@
 //! are sent and kept once.
 
 use std::collections::BTreeSet;
-use std::io::BufWriter;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 
 use gossip_core::container::ImageSpec;
-use gossip_core::id::ContentHash;
 
-use crate::api::types::Complaint;
-use crate::cli::client::Client;
-use crate::cli::errors::{Failed, without_number};
-use crate::cli::image::transfer::{PIECE_BYTES, upload};
-use crate::cli::output::Output;
+use crate::types::Complaint;
 
 /// How much of the files' names a job is told.
 const NAME_CHARS: usize = 100;
 
 /// What is packed: a path, and what that is called where it starts.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Shipment(Vec<(PathBuf, PathBuf)>);
+pub struct Shipment(Vec<(PathBuf, PathBuf)>);
 
 impl Shipment {
     /// Gives each path the name that it ends with; the contents of one that ends in `/.` have
     /// their own. None without paths.
-    pub(crate) fn of(paths: &[PathBuf]) -> Result<Option<Self>, Complaint> {
+    pub fn of(paths: &[PathBuf]) -> Result<Option<Self>, Complaint> {
         let mut all = Vec::new();
         let mut names = BTreeSet::new();
         for path in paths {
@@ -59,44 +53,16 @@ impl Shipment {
 
     /// What the job says of them before they are sent. No name of an image begins so: nobody
     /// asks a registry for it.
-    pub(crate) fn spec(&self) -> ImageSpec {
+    pub fn spec(&self) -> ImageSpec {
         let names: Vec<_> = self.0.iter().map(|(_, name)| name.to_string_lossy()).collect();
         let shown = |c: char| if c.is_ascii_graphic() { c } else { '_' };
         let names: String = names.join(",").chars().map(shown).take(NAME_CHARS).collect();
         ImageSpec::named(format!("./{names}"))
     }
 
-    /// Sends them to the agent, where nodes fetch them from. Answers what they are.
-    pub(crate) async fn send(
-        self,
-        client: &mut Client,
-        out: Output,
-    ) -> Result<(ContentHash, u64), Failed> {
-        self.0.iter().try_for_each(|(path, name)| readable(path, name))?;
-        let path = "/v1/images/import?origin=needed";
-        let pack = move |to: &mut _| {
-            runtime::pack_plain(&self.0, BufWriter::with_capacity(PIECE_BYTES, to))
-        };
-        let done = upload(path, None, pack, client, out).await?;
-        let Some(image) = done.images.first() else {
-            return Err(Complaint::new("bad_answer", "the agent does not say what it has").into());
-        };
-        let bytes = image.layers.iter().fold(0, |sum: u64, layer| sum.saturating_add(layer.bytes));
-        Ok((ContentHash::new(*image.id.as_bytes()), bytes))
-    }
-}
-
-fn readable(path: &Path, name: &Path) -> Result<(), Complaint> {
-    let failed = |why: String| {
-        let what = format!("{} cannot be shipped", path.display());
-        Complaint::new("no_such_file", what).because(why)
-    };
-    let found = std::fs::metadata(path).map_err(|error| failed(without_number(&error)))?;
-    match (found.is_dir(), found.is_file()) {
-        (false, true) if name != Path::new(".") => Ok(()),
-        (true, _) => Ok(()),
-        (false, true) => Err(failed("it is no directory".to_owned())),
-        _ => Err(failed("it is neither a file nor a directory".to_owned())),
+    /// Each path on this host, with the name that it has in the task.
+    pub fn into_paths(self) -> Vec<(PathBuf, PathBuf)> {
+        self.0
     }
 }
 

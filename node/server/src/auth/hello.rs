@@ -8,7 +8,7 @@ use serde::de::DeserializeOwned;
 
 /// What broke the exchange.
 #[derive(Debug, thiserror::Error)]
-pub(super) enum HelloError {
+pub enum HelloError {
     #[error("it broke off: {0}")]
     Read(#[from] ReadExactError),
     #[error("it broke off: {0}")]
@@ -19,7 +19,7 @@ pub(super) enum HelloError {
     Long(usize),
 }
 
-pub(super) async fn say<T: Serialize>(to: &mut SendStream, word: &T) -> Result<(), HelloError> {
+pub async fn say<T: Serialize>(to: &mut SendStream, word: &T) -> Result<(), HelloError> {
     let bytes = codec::to_cbor(word)?;
     let length = u32::try_from(bytes.len()).map_err(|_long| HelloError::Long(bytes.len()))?;
     to.write_all(&length.to_be_bytes()).await?;
@@ -27,7 +27,7 @@ pub(super) async fn say<T: Serialize>(to: &mut SendStream, word: &T) -> Result<(
     Ok(())
 }
 
-pub(super) async fn hear<T: DeserializeOwned>(from: &mut RecvStream) -> Result<T, HelloError> {
+pub async fn hear<T: DeserializeOwned>(from: &mut RecvStream) -> Result<T, HelloError> {
     let mut length = [0; 4];
     from.read_exact(&mut length).await?;
     let length = u32::from_be_bytes(length) as usize;

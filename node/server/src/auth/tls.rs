@@ -54,7 +54,7 @@ fn name(bytes: &[u8]) -> Option<NodeId> {
 }
 
 /// Who is at the other end of a connection, as its handshake proved.
-pub(super) fn peer(connection: &quinn::Connection) -> Option<NodeId> {
+pub fn peer(connection: &quinn::Connection) -> Option<NodeId> {
     let identity: Box<dyn Any> = connection.peer_identity()?;
     let keys = identity.downcast::<Vec<CertificateDer<'static>>>().ok()?;
     name(keys.first()?)
@@ -71,7 +71,7 @@ fn transport() -> Arc<quinn::TransportConfig> {
 
 /// Why no endpoint can be made of a key.
 #[derive(Debug, thiserror::Error)]
-pub(super) enum TlsError {
+pub enum TlsError {
     #[error(transparent)]
     Tls(#[from] rustls::Error),
     #[error(transparent)]
@@ -79,7 +79,7 @@ pub(super) enum TlsError {
 }
 
 /// For the agent.
-pub(super) fn server(key: &Key) -> Result<quinn::ServerConfig, TlsError> {
+pub fn server(key: &Key) -> Result<quinn::ServerConfig, TlsError> {
     let provider = Arc::new(aws_lc_rs::default_provider());
     let verifier = Arc::new(AnyKey::new(&provider));
     let resolver = Arc::new(AlwaysResolvesServerRawPublicKeys::new(certified(key)?));
@@ -95,7 +95,7 @@ pub(super) fn server(key: &Key) -> Result<quinn::ServerConfig, TlsError> {
 }
 
 /// For the command line.
-pub(super) fn client(key: &Key) -> Result<quinn::ClientConfig, TlsError> {
+pub fn client(key: &Key) -> Result<quinn::ClientConfig, TlsError> {
     let provider = Arc::new(aws_lc_rs::default_provider());
     let verifier = Arc::new(AnyKey::new(&provider));
     let resolver = Arc::new(AlwaysResolvesClientRawPublicKeys::new(certified(key)?));

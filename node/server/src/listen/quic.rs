@@ -10,13 +10,11 @@ use gossip_core::sign::Key;
 use gossip_core::wire::gate::{Claim, Hello, Reply};
 use rustix::io::Errno;
 use rustix::net::{AddressFamily, SocketFlags, SocketType, socket_with, sockopt};
+use starling_agent::service::{Principal, Service};
+use starling_api::types::Complaint;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
-use super::{hello, tls};
-use crate::agent::Doors;
-use crate::api;
-use crate::api::serve::Caller;
-use crate::api::types::Complaint;
+use crate::auth::{hello, tls};
 
 /// The most operators connected at once.
 const CONNECTIONS_MAX: usize = 256;
@@ -33,17 +31,6 @@ const NOT_AUTHORISED: (u32, &[u8]) = (1, b"not authorised");
 
 /// Given to an operator that comes when all places are taken.
 const FULL: (u32, &[u8]) = (2, b"too many operators are connected");
-
-/// The operators' address if none is configured: one port above the members' first address.
-/// It is dual-stack if members listen on the wildcard of both IP versions.
-pub(crate) fn default_address(members: &[SocketAddr]) -> SocketAddr {
-    let Some(first) = members.first() else { return (Ipv6Addr::UNSPECIFIED, super::PORT).into() };
-    let port = if first.port() == 0 { 0 } else { first.port().saturating_add(1) };
-    if first.ip().is_unspecified() && members.iter().any(|it| it.ip() == Ipv6Addr::UNSPECIFIED) {
-        return (Ipv6Addr::UNSPECIFIED, port).into();
-    }
-    SocketAddr::new(first.ip(), port)
-}
 
 /// Binds a socket. `[::]` accepts IPv4 too, also on a kernel without IPv6.
 fn udp_socket(address: SocketAddr) -> io::Result<UdpSocket> {
@@ -78,21 +65,21 @@ pub(crate) fn bind(address: SocketAddr, key: &Key) -> Result<quinn::Endpoint, Co
 }
 
 /// Serves operators until the agent goes down.
-pub(crate) async fn serve(endpoint: quinn::Endpoint, doors: Doors) {
+pub(crate) async fn serve(endpoint: quinn::Endpoint, service: Service) {
     let threshold = Arc::new(Semaphore::new(CALLERS_MAX));
     let room = Arc::new(Semaphore::new(CONNECTIONS_MAX));
     loop {
         let incoming = tokio::select! {
             incoming = endpoint.accept() => incoming,
-            () = doors.stop.cancelled() => break,
+            () = service.shutdown().cancelled() => break,
         };
         let Some(incoming) = incoming else { break };
         let Ok(permit) = threshold.clone().try_acquire_owned() else {
             incoming.refuse();
             continue;
         };
-        let (caller, room) = (doors.clone(), room.clone());
-        doors.tasks.spawn(async move {
+        let (caller, room) = (service.clone(), room.clone());
+        service.tracker().spawn(async move {
             let from = incoming.remote_address();
             if let Err(why) = admit_and_serve(incoming, permit, &room, caller).await {
                 tracing::debug!(%from, why, "an operator's connection ended");
@@ -106,11 +93,11 @@ async fn admit_and_serve(
     incoming: quinn::Incoming,
     threshold: OwnedSemaphorePermit,
     room: &Semaphore,
-    doors: Doors,
+    service: Service,
 ) -> Result<(), String> {
     let connection = tokio::time::timeout(ADMISSION_FOR, async {
         let connection = incoming.await.map_err(|e| e.to_string())?;
-        if let Some(chain) = admit(&connection, &doors).await? {
+        if let Some(chain) = admit(&connection, &service).await? {
             return Ok((connection, chain));
         }
         // The refusal is on its way; leave it the time to be read.
@@ -125,31 +112,31 @@ async fn admit_and_serve(
         return Err("too many operators at once".to_owned());
     };
     let caller = tls::peer(&connection).ok_or("a key of another kind")?;
-    let caller = Caller::operator(&caller);
-    let routes = api::serve::Routes::new(doors.clone());
-    let mut changes = doors.agent.changes();
+    let caller = Principal::operator(&caller);
+    let routes = super::Routes::new(service.clone());
+    let mut changes = service.changes();
     loop {
         let stream = tokio::select! {
             stream = connection.accept_bi() => stream,
             changed = changes.changed(), if changes.has_changed().is_ok() => {
                 // Whoever made this operator may have been removed since.
-                if changed.is_ok() && !doors.gossip.still_holds(&chain) {
+                if changed.is_ok() && !service.still_holds(&chain) {
                     connection.close(NOT_AUTHORISED.0.into(), NOT_AUTHORISED.1);
                     return Err("its grant does not hold any more".to_owned());
                 }
                 continue;
             }
-            () = doors.stop.cancelled() => break,
+            () = service.shutdown().cancelled() => break,
         };
         let Ok((send, receive)) = stream else { break };
         let stream = tokio::io::join(receive, send);
-        doors.tasks.spawn(api::serve::connect(stream, routes.clone(), caller.clone()));
+        service.tracker().spawn(super::connect(stream, routes.clone(), caller.clone()));
     }
     Ok(())
 }
 
 /// Lets an operator in by the grants it answers; `None` if it was refused.
-async fn admit(connection: &quinn::Connection, doors: &Doors) -> Result<Option<Chain>, String> {
+async fn admit(connection: &quinn::Connection, service: &Service) -> Result<Option<Chain>, String> {
     let caller = tls::peer(connection).ok_or("a key of another kind")?;
     let (mut send, mut receive) = connection.accept_bi().await.map_err(|e| e.to_string())?;
     let hello: Hello = hello::hear(&mut receive).await.map_err(|e| e.to_string())?;
@@ -157,7 +144,7 @@ async fn admit(connection: &quinn::Connection, doors: &Doors) -> Result<Option<C
         Claim::Member { chain } => Some(chain.clone()),
         Claim::Invited { .. } => None,
     };
-    let reply = doors.gossip.admit_operator(caller, hello).await;
+    let reply = service.admit_operator(caller, hello).await;
     hello::say(&mut send, &reply).await.map_err(|e| e.to_string())?;
     // An answer that cannot be finished is told by the connection's own end.
     let _ = send.finish();

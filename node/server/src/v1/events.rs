@@ -6,58 +6,53 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use axum::Extension;
 use axum::body::Body;
 use axum::extract::State;
-use axum::http::{HeaderMap, StatusCode, header};
+use axum::http::{HeaderMap, header};
 use axum::response::{IntoResponse, Response};
 use bytes::Bytes;
 use futures::stream;
-use serde::Deserialize;
-use starling_core::event::Event;
+use starling_agent::peer::http::Query;
+use starling_agent::service::error::{ErrorKind, ServiceError};
+use starling_agent::service::{Principal, Service};
+use starling_api::event::Event;
+use starling_api::query::EventQuery;
+use starling_api::types::Complaint;
 use tokio::sync::broadcast::Receiver;
 use tokio::sync::broadcast::error::RecvError;
 use tokio_util::sync::CancellationToken;
-
-use super::answer::{Query, Refused};
-use super::types::Complaint;
-use crate::agent::Doors;
 
 /// An idle stream gets a comment this often, so that proxies keep the connection open.
 const KEEP_ALIVE_INTERVAL: Duration = Duration::from_secs(15);
 const KEEP_ALIVE: &[u8] = b": keep-alive\n\n";
 
-#[derive(Debug, Deserialize)]
-pub(super) struct EventQuery {
-    #[serde(default)]
-    follow: bool,
-    since: Option<u64>,
-}
-
 /// `GET /v1/events`.
-pub(super) async fn events(
-    State(doors): State<Doors>,
+pub(crate) async fn events(
+    State(service): State<Service>,
+    Extension(principal): Extension<Principal>,
     Query(mut query): Query<EventQuery>,
     headers: HeaderMap,
-) -> Result<Response, Refused> {
-    let (past, live) = doors.events.follow();
+) -> Result<Response, ServiceError> {
+    let (past, live) = service.follow_events(&principal);
     let newest = past.last().map_or(0, |event| event.number);
     // A client reconnects with its original URL, so the header overrides `since`.
     query.since = resume_after(&headers, newest)?.or(query.since);
-    let body = feed((past, live), &query, KEEP_ALIVE_INTERVAL, doors.stop.clone());
+    let body = feed((past, live), &query, KEEP_ALIVE_INTERVAL, service.shutdown().clone());
     let headers =
         [(header::CONTENT_TYPE, "text/event-stream"), (header::CACHE_CONTROL, "no-cache")];
     Ok((headers, body).into_response())
 }
 
 /// Reads `Last-Event-ID`. An id above `newest` predates an agent restart, so all events are new.
-fn resume_after(headers: &HeaderMap, newest: u64) -> Result<Option<u64>, Refused> {
+fn resume_after(headers: &HeaderMap, newest: u64) -> Result<Option<u64>, ServiceError> {
     let Some(value) = headers.get("last-event-id").filter(|value| !value.is_empty()) else {
         return Ok(None);
     };
     let id = value.to_str().ok().and_then(|text| text.parse::<u64>().ok()).ok_or_else(|| {
         let complaint = Complaint::new("bad_request", "Last-Event-ID is not an event number")
             .hint("send the `id` of the last event received, or omit the header");
-        Refused::new(StatusCode::BAD_REQUEST, complaint)
+        ServiceError::new(ErrorKind::Malformed, complaint)
     })?;
     Ok(Some(if id > newest { 0 } else { id }))
 }
@@ -106,7 +101,7 @@ fn line(event: &Event) -> String {
 #[cfg(test)]
 mod tests {
     use gossip_core::id::JobId;
-    use starling_core::event::What;
+    use starling_api::event::What;
 
     use super::*;
 

@@ -12,21 +12,22 @@ use gossip_core::container::ImageSpec;
 use gossip_core::id::ContentHash;
 use gossip_core::resources::show_bytes;
 use runtime::image::{Digest, Reference};
+use starling_agent::event_loop::handle::wall_now;
+use starling_api::image_types::{ImageDetail, ImageView};
+use starling_api::text::segment;
+use starling_api::types::{Complaint, JobDetail, Status};
 use starling_core::view::{JobView, Listing};
 
 use super::entry::{self, END};
 use super::head::{self, BundledImage, BundledJob, Head, images, images_mut};
 use super::{counted, left_behind};
-use crate::agent::wall_now;
-use crate::api::image_types::{ImageDetail, ImageView};
-use crate::api::types::{Complaint, JobDetail, Status};
-use crate::cli::client::{Client, segment};
 use crate::cli::errors::Failed;
 use crate::cli::image::ensure::bring;
 use crate::cli::image::gauge::Gauge;
 use crate::cli::image::save::{Target, cut};
 use crate::cli::output::{Format, Output};
-use crate::cli::run::job_path;
+use crate::client::Client;
+use crate::client::jobs::job_path;
 
 /// The flags of `bundle export`.
 #[derive(Args, Clone, Debug)]

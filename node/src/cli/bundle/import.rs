@@ -14,20 +14,22 @@ use gossip_core::id::{ClusterId, JobId};
 use gossip_core::spec::JobSpec;
 use runtime::image::ImageInfo;
 use serde::Serialize;
+use starling_agent::tasks::request::vet;
+use starling_agent::tasks::words::{Fault, Reader};
+use starling_api::text::segment;
+use starling_api::types::{Accepted, Complaint, JobDetail, Submission};
 use starling_core::view::{JobView, Listing};
 
 use super::entry::END;
 use super::head::{BundledImage, BundledJob, renaming};
 use super::{Bundle, bad_bundle, jobs, left_behind, shown, summary};
-use crate::agent::vet;
-use crate::agent::words::{Fault, Reader};
-use crate::api::types::{Accepted, Complaint, JobDetail, Submission};
-use crate::cli::client::{Client, Patience, segment};
 use crate::cli::errors::{Failed, without_number};
 use crate::cli::image::transfer::{copy, upload};
+use crate::cli::job::run::warn_if_alone;
+use crate::cli::job::stop::first;
 use crate::cli::output::{Format, Output};
-use crate::cli::run::{job_path, warn_if_alone};
-use crate::cli::stop::first;
+use crate::client::jobs::job_path;
+use crate::client::{Client, Patience};
 
 /// The flags of `bundle import`.
 #[derive(Args, Clone, Debug)]

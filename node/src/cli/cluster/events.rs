@@ -10,17 +10,17 @@ use bytes::Bytes;
 use clap::Args;
 use gossip_core::id::{JobId, NodeId};
 use gossip_core::slot::SlotId;
+use starling_api::times::timestamp;
 use starling_core::event::{Event, What};
 use starling_core::verdicts;
 use starling_core::view::{JobView, Listing, NodeView};
 
-use crate::cli::client::Client;
 use crate::cli::errors::Failed;
-use crate::cli::follow::{self, To};
 use crate::cli::interrupt::or_interrupt;
 use crate::cli::output::{Format, Output, plain};
-use crate::cli::run::job_path;
-use crate::cli::times::timestamp;
+use crate::cli::task::follow::{self, To};
+use crate::client::Client;
+use crate::client::jobs::job_path;
 
 /// The flags of `events`.
 #[derive(Args, Clone, Debug)]

@@ -9,15 +9,16 @@ use std::time::Duration;
 
 use clap::Args;
 use gossip_core::grant::Role;
+use starling_api::member_types::{InvitationView, RevokedInvitation};
+use starling_api::text::segment;
+use starling_api::times::{self, timestamp};
+use starling_api::types::{InvitationReply, InvitationRequest};
 use starling_core::view::Listing;
 
-use crate::api::member_types::{InvitationView, RevokedInvitation};
-use crate::api::types::{InvitationReply, InvitationRequest};
-use crate::cli::client::{Client, Patience, segment};
 use crate::cli::errors::Failed;
+use crate::cli::output::table::Table;
 use crate::cli::output::{Format, Output};
-use crate::cli::table::Table;
-use crate::cli::times::{self, timestamp};
+use crate::client::{Client, Patience};
 
 /// The flags of `invite`.
 #[derive(Args, Clone, Debug)]
@@ -158,8 +159,9 @@ async fn revoke(id: &str, client: &mut Client, out: Output) -> Result<u8, Failed
 
 #[cfg(test)]
 mod tests {
-    use super::*;
     use serde_json::json;
+
+    use super::*;
 
     #[test]
     fn an_invitation_is_a_line_and_those_that_are_over_are_shown_when_asked_for() {

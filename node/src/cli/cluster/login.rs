@@ -4,12 +4,12 @@
 //! grant in the user's configuration. The token's secret is never written.
 
 use clap::Args;
+use starling_api::types::Complaint;
 
-use crate::api::types::Complaint;
+use crate::cli::cluster::token;
 use crate::cli::errors::Failed;
 use crate::cli::output::{Format, Output};
-use crate::cli::token;
-use crate::remote::client;
+use crate::client::remote;
 
 /// What `login` takes.
 #[derive(Args, Clone, Debug)]
@@ -41,7 +41,7 @@ pub(crate) async fn run(args: LoginArgs, out: Output) -> Result<u8, Failed> {
             .into());
     }
     let (token, _) = token::read(args.token)?;
-    let login = client::login(&token).await?;
+    let login = remote::login(&token).await?;
     let path = login.save()?;
     match out.format {
         Format::Json => {

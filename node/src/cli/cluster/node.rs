@@ -2,13 +2,13 @@
 
 use clap::{Args, Subcommand};
 use gossip_core::resources::{show_bytes, show_cpu};
+use starling_api::times;
 use starling_core::view::{Listing, NodeView};
 
-use crate::cli::client::Client;
 use crate::cli::errors::Failed;
 use crate::cli::output::Output;
-use crate::cli::table::Table;
-use crate::cli::times;
+use crate::cli::output::table::Table;
+use crate::client::Client;
 
 mod describe;
 mod inspect;
@@ -140,8 +140,9 @@ fn heard(node: &NodeView) -> String {
 
 #[cfg(test)]
 mod tests {
-    use super::*;
     use serde_json::json;
+
+    use super::*;
 
     #[test]
     fn a_node_is_a_line_and_what_was_not_heard_is_not_guessed() {

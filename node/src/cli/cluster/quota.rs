@@ -3,15 +3,16 @@
 use clap::{Args, Subcommand};
 use gossip_core::quota::Quota;
 use gossip_core::resources::{parse_bytes, parse_cpu, show_bytes, show_cpu};
+use starling_api::member_types::NamespaceView;
+use starling_api::text::segment;
+use starling_api::types::Accepted;
 use starling_core::view::Listing;
 
-use crate::api::quotas::NamespaceView;
-use crate::api::types::Accepted;
-use crate::cli::client::{AckArgs, Client, Patience, segment};
 use crate::cli::errors::Failed;
+use crate::cli::job::run::warn_if_alone;
+use crate::cli::output::table::Table;
 use crate::cli::output::{Format, Output};
-use crate::cli::run::warn_if_alone;
-use crate::cli::table::Table;
+use crate::client::{AckArgs, Client, Patience};
 
 pub(crate) const ABOUT: &str = "A job is in the namespace that `run --namespace` names. Where its \
     quota is used up copies wait, as `starling why` says. Nothing that runs is stopped for it.\n\n\

@@ -2,14 +2,14 @@
 
 use std::fmt::Write as _;
 
+use starling_api::times::{show_way, timestamp};
+use starling_api::types::{Paths, Status};
 use starling_core::liveness::LOST_AFTER;
 use starling_core::verdicts;
 
-use crate::api::types::{Paths, Status};
-use crate::cli::client::Client;
 use crate::cli::errors::Failed;
 use crate::cli::output::{Format, Output};
-use crate::cli::times::{show_way, timestamp};
+use crate::client::Client;
 
 /// `starling status`.
 pub(crate) async fn run(client: &mut Client, out: Output) -> Result<u8, Failed> {
@@ -82,8 +82,9 @@ fn paths(paths: &Paths) -> String {
 
 #[cfg(test)]
 mod tests {
-    use super::*;
     use serde_json::json;
+
+    use super::*;
 
     #[test]
     fn a_status_is_a_few_labelled_lines() {

@@ -11,8 +11,8 @@ use std::os::unix::process::CommandExt as _;
 use std::process::{Command, Stdio};
 
 use gossip_core::invite::{TOKEN_LENGTH_MAX, TOKEN_PREFIX, Token};
+use starling_api::types::Complaint;
 
-use crate::api::types::Complaint;
 use crate::cli::errors::Failed;
 
 /// Replaces this process by one without a token in its arguments, if there is one. Where that

@@ -18,15 +18,15 @@ use std::os::unix::fs::DirBuilderExt as _;
 use std::path::{Path, PathBuf};
 
 use clap::Args;
+use starling_api::types::{Complaint, Copied};
 
-use crate::api::types::{Complaint, Copied};
 use crate::cli::bundle::entry::{self, END, NoEntry};
-use crate::cli::client::Client;
-use crate::cli::door::Door;
 use crate::cli::errors::{Failed, without_number};
+use crate::cli::host::paths::Places;
 use crate::cli::image::save::Target;
 use crate::cli::output::{Format, Output};
-use crate::cli::paths::Places;
+use crate::client::Client;
+use crate::client::door::Door;
 
 pub(crate) const ABOUT: &str = "It has the host's key, so that who has it can take the host's \
     place. Images, volumes and what tasks wrote are not in it; `starling bundle export` has \
@@ -144,7 +144,7 @@ pub(crate) fn restore(args: &RestoreArgs, places: &Places, out: Output) -> Resul
         Complaint::new("output", format!("{} cannot be made", data.display()))
             .because(without_number(&error))
     })?;
-    Target::open(Some(data.join(crate::agent::RESTORED)))?.finish()?;
+    Target::open(Some(data.join(starling_agent::event_loop::RESTORED)))?.finish()?;
     // The key comes last: without it nothing starts.
     for (name, file) in &files {
         let content = entry::content(file);

@@ -20,10 +20,10 @@ use std::time::{Duration, Instant};
 
 use gossip_core::invite::TOKEN_LENGTH_MAX;
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
+use starling_agent::event_loop::{Options, Purpose};
+use starling_api::types::{Complaint, Failure};
 
-use crate::agent::{Options, Purpose};
-use crate::api::types::{Complaint, Failure};
-use crate::cli::paths::Places;
+use crate::cli::host::paths::Places;
 
 /// How long a start may take: a join asks several hosts, each with a few seconds of patience.
 const READY_TIME_MAX: Duration = Duration::from_secs(30);
@@ -244,9 +244,9 @@ mod tests {
         let places = Places::choose(
             Some(Path::new("/d")),
             None,
-            &crate::cli::paths::Surroundings::default(),
+            &crate::cli::host::paths::Surroundings::default(),
         );
-        let settings = crate::cli::settings::Settings::default();
+        let settings = crate::cli::host::settings::Settings::default();
         let options =
             settings.options(&places.expect("places"), Purpose::Join("sl1-secret".into()));
         let args = arguments(&options);

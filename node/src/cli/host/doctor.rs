@@ -14,15 +14,15 @@ use runtime::doctor::{Finding, Host, State, Trials, diagnose, worst};
 use runtime::gpu::Gpus;
 use runtime::net::{InputRules, PortAccess};
 use serde_json::json;
+use starling_api::types::Status;
 
-use crate::api::types::Status;
 use crate::cli::block_on;
-use crate::cli::client::Client;
-use crate::cli::door::Door;
 use crate::cli::errors::{FAILED, Failed};
+use crate::cli::host::paths::Places;
+use crate::cli::host::settings;
 use crate::cli::output::{Format, Output};
-use crate::cli::paths::Places;
-use crate::cli::settings;
+use crate::client::Client;
+use crate::client::door::Door;
 
 /// The members' port where `--listen` names none, and the operators' above it.
 const MEMBERS: u16 = 7827;

@@ -12,12 +12,12 @@ use std::time::Duration;
 use clap::Args;
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use rustix::process::{Pid, PidfdFlags, pidfd_open};
+use starling_api::types::{Complaint, DownRequest, Status};
 
-use crate::api::types::{Complaint, DownRequest, Status};
-use crate::cli::client::{Client, Patience};
 use crate::cli::errors::Failed;
+use crate::cli::host::service;
 use crate::cli::output::{Format, Output};
-use crate::cli::service;
+use crate::client::{Client, Patience};
 
 /// How long the process may take to end after it said that all is done.
 const END_TIME_MAX: Duration = Duration::from_secs(15);
@@ -85,7 +85,7 @@ pub(crate) async fn run(
 }
 
 /// Asks the agent to exit, and waits for its process if that is on this host.
-pub(super) async fn stop_agent(
+pub(crate) async fn stop_agent(
     client: &mut Client,
     status: &Status,
     request: DownRequest,

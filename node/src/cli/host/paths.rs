@@ -8,7 +8,7 @@
 use std::ffi::OsString;
 use std::path::{Path, PathBuf};
 
-use crate::api::types::Complaint;
+use starling_api::types::Complaint;
 
 const SYSTEM_DATA: &str = "/var/lib/starling";
 const SYSTEM_SOCKET: &str = "/run/starling/api.sock";
@@ -104,7 +104,7 @@ impl Places {
 }
 
 /// Whether these are root's default locations, which the systemd service uses.
-pub(super) fn are_system_defaults(data: &Path, socket: &Path) -> bool {
+pub(crate) fn are_system_defaults(data: &Path, socket: &Path) -> bool {
     data == Path::new(SYSTEM_DATA) && socket == Path::new(SYSTEM_SOCKET)
 }
 

@@ -13,20 +13,22 @@ use runtime::gpu::Gpus;
 use runtime::image::ImageConfig;
 use runtime::{Facts, Place, Plan, PlanFlaw, Problem, Root, plan};
 use serde_json::json;
+use starling_agent::tasks::request::{Here, check_flags, preview};
+use starling_agent::tasks::words::{Fault, Reader};
+use starling_api::image_types::ImageDetail;
+use starling_api::job::job_name::made_up;
+use starling_api::job::{JobRequest, Outside};
+use starling_api::text::segment;
+use starling_api::types::Complaint;
 
-use crate::agent::words::{Fault, Reader};
-use crate::agent::{Here, preview};
-use crate::api::image_types::ImageDetail;
-use crate::api::types::Complaint;
-use crate::cli::client::{Client, segment};
-use crate::cli::door::Door;
 use crate::cli::errors::Failed;
-use crate::cli::job::{JobArgs, Outside};
-use crate::cli::job_name::made_up;
+use crate::cli::flags::job::JobArgs;
+use crate::cli::host::paths::Places;
+use crate::cli::host::settings;
+use crate::cli::job::run::bounded_file;
 use crate::cli::output::{Format, Output};
-use crate::cli::paths::Places;
-use crate::cli::run::bounded_file;
-use crate::cli::settings;
+use crate::client::Client;
+use crate::client::door::Door;
 
 /// The first of a container's ids in a plan; an agent takes a range that is free then,
 /// of those from here on.
@@ -54,13 +56,17 @@ pub(crate) struct PlanArgs {
 }
 
 /// `starling runtime plan`.
-pub(crate) async fn run(mut args: PlanArgs, places: &Places, out: Output) -> Result<u8, Failed> {
-    args.job.stand_in(std::env::current_dir().ok().as_deref())?;
-    let spec = args.job.spec(&Outside {
-        made_up: &made_up(0),
-        variable: &|name| std::env::var(name).ok(),
-        file: &bounded_file,
-    })?;
+pub(crate) async fn run(args: PlanArgs, places: &Places, out: Output) -> Result<u8, Failed> {
+    let mut job = JobRequest::from(args.job);
+    job.stand_in(std::env::current_dir().ok().as_deref())?;
+    let spec = job.spec(
+        &Outside {
+            made_up: &made_up(0),
+            variable: &|name| std::env::var(name).ok(),
+            file: &bounded_file,
+        },
+        check_flags,
+    )?;
     let cdi = settings::descriptions(places)?;
     let here = Here::new(NODE.to_owned(), &places.data, true).with_gpus(Gpus::find(&cdi), cdi);
     let image = Image::of(&spec, places, out).await?;

@@ -10,18 +10,19 @@ use std::path::Path;
 
 use clap::Subcommand;
 use serde_json::json;
+use starling_agent::event_loop::Purpose;
+use starling_agent::systemd::{self, systemctl};
+use starling_api::types::Complaint;
 
 use self::files::{Origin, UnitFiles};
-use crate::agent::Purpose;
-use crate::api::types::Complaint;
-use crate::cli::client::Client;
-use crate::cli::door::Door;
+use crate::cli::block_on;
 use crate::cli::errors::Failed;
+use crate::cli::host::paths::{self, Places};
+use crate::cli::host::settings::Settings;
+use crate::cli::host::{daemon, down, up};
 use crate::cli::output::{Format, Output};
-use crate::cli::paths::{self, Places};
-use crate::cli::settings::Settings;
-use crate::cli::{block_on, daemon, down, up};
-use crate::systemd::{self, systemctl};
+use crate::client::Client;
+use crate::client::door::Door;
 
 const UNIT: &str = "starling.service";
 
@@ -67,7 +68,7 @@ pub(crate) fn run(command: ServiceCommand, places: &Places, out: Output) -> Resu
 }
 
 /// Checks that the service can run the agent with this data directory and socket.
-pub(super) fn check_supported(data: &Path, socket: &Path) -> Result<(), Complaint> {
+pub(crate) fn check_supported(data: &Path, socket: &Path) -> Result<(), Complaint> {
     if !rustix::process::geteuid().is_root() {
         return Err(Complaint::new("usage", "only root can manage the service")
             .hint("run this command with sudo"));
@@ -87,13 +88,13 @@ pub(super) fn check_supported(data: &Path, socket: &Path) -> Result<(), Complain
 }
 
 /// Whether Starling's own unit is installed and starts at boot.
-pub(super) async fn is_enabled() -> bool {
+pub(crate) async fn is_enabled() -> bool {
     is_installed()
         && systemd::property(Some(UNIT), "UnitFileState").await.is_ok_and(|it| it == "enabled")
 }
 
 /// Whether neither Starling nor an administrator has set up the unit.
-pub(super) async fn is_missing() -> bool {
+pub(crate) async fn is_missing() -> bool {
     UnitFiles::system().origin() != Origin::Custom && !is_enabled().await
 }
 
@@ -102,7 +103,7 @@ fn is_installed() -> bool {
 }
 
 /// Enables the unit and moves a running agent into it. Returns whether an agent runs.
-pub(super) async fn install(places: &Places, out: Output) -> Result<bool, Failed> {
+pub(crate) async fn install(places: &Places, out: Output) -> Result<bool, Failed> {
     enable(out).await?;
     let Some((_, status)) = up::running(places).await? else { return Ok(false) };
     if systemd::property(Some(UNIT), "MainPID").await? == status.pid.to_string() {
@@ -124,7 +125,7 @@ pub(super) async fn install(places: &Places, out: Output) -> Result<bool, Failed
 /// Starts an enabled unit. Returns whether an agent runs afterwards.
 ///
 /// If not, the caller starts a daemon: it can create a cluster, and reports why a start fails.
-pub(super) async fn resume(places: &Places, out: Output) -> Result<bool, Failed> {
+pub(crate) async fn resume(places: &Places, out: Output) -> Result<bool, Failed> {
     Ok(is_enabled().await
         && enable(out).await.is_ok()
         && start(places).await.is_ok()
@@ -163,7 +164,7 @@ async fn start(places: &Places) -> Result<(), Complaint> {
 }
 
 /// Stops Starling's own unit, which also cancels a pending automatic restart.
-pub(super) async fn stop() -> Result<(), Complaint> {
+pub(crate) async fn stop() -> Result<(), Complaint> {
     if is_installed() { systemctl(&["stop", UNIT]).await } else { Ok(()) }
 }
 

@@ -13,10 +13,10 @@ use std::path::{Path, PathBuf};
 use gossip_core::slot::{NAME_LENGTH_MAX, check_name};
 use runtime::gpu::DIRECTORIES;
 use serde::{Deserialize, Serialize};
+use starling_agent::event_loop::{Options, Purpose};
+use starling_api::types::Complaint;
 
-use crate::agent::{Options, Purpose};
-use crate::api::types::Complaint;
-use crate::cli::paths::Places;
+use crate::cli::host::paths::Places;
 
 const FILE: &str = "settings.json";
 

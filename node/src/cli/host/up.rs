@@ -13,18 +13,20 @@ use gossip_core::grant::Role;
 use gossip_core::invite::Token;
 use gossip_core::resources::{parse_bytes, parse_cpu};
 use gossip_core::slot::check_name;
+use starling_agent::event_loop::{Options, Purpose};
+use starling_agent::systemd;
+use starling_api::member_types::{Seek, Sought};
+use starling_api::types::{Complaint, Status};
 
-use crate::agent::{Options, Purpose};
-use crate::api::member_types::{Seek, Sought};
-use crate::api::types::{Complaint, Status};
-use crate::cli::client::{Answer, Client, Patience};
-use crate::cli::door::Door;
+use crate::cli::block_on;
+use crate::cli::cluster::token;
 use crate::cli::errors::Failed;
+use crate::cli::host::paths::Places;
+use crate::cli::host::settings::Settings;
+use crate::cli::host::{daemon, service};
 use crate::cli::output::{Format, Output};
-use crate::cli::paths::Places;
-use crate::cli::settings::Settings;
-use crate::cli::{block_on, daemon, service, token};
-use crate::systemd;
+use crate::client::door::Door;
+use crate::client::{Answer, Client, Patience};
 
 /// What the agent logs if nothing else is said. What looks for members on the network names each
 /// that it finds, and each interface that it cannot look on; and what relays warns of members that
@@ -369,14 +371,15 @@ fn foreground(mut options: Options, remember: Option<Settings>) -> Result<u8, Fa
     let runtime = runtime.map_err(|error| {
         Failed::from(Complaint::new("start", "the agent gets no threads").because(error))
     })?;
-    let result = runtime.block_on(crate::agent::run(options));
+    let result = runtime
+        .block_on(starling_agent::event_loop::run(options, starling_server::listen::FRONTEND));
     runtime.shutdown_background();
     result?;
     Ok(0)
 }
 
 /// The agent that answers in these places, if one does.
-pub(super) async fn running(places: &Places) -> Result<Option<(Answer, Status)>, Failed> {
+pub(crate) async fn running(places: &Places) -> Result<Option<(Answer, Status)>, Failed> {
     let until = Instant::now() + DYING_FOR;
     loop {
         match look(places).await {

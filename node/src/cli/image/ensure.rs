@@ -7,15 +7,15 @@
 use gossip_core::container::{ImageSpec, Pull};
 use gossip_core::id::ContentHash;
 use gossip_core::spec::JobSpec;
+use starling_agent::tasks::request::vet;
+use starling_api::image_types::ImageItem;
 
 use super::gauge::Gauge;
 use super::query;
 use super::transfer::{LOOK_EVERY, left};
-use crate::agent::vet;
-use crate::api::image_types::ImageItem;
-use crate::cli::client::{Client, parse};
 use crate::cli::errors::Failed;
 use crate::cli::output::Output;
+use crate::client::{Client, parse};
 
 /// Writes into a job which content its images are.
 pub(in crate::cli) async fn ensure(
@@ -45,7 +45,7 @@ async fn one(image: &mut ImageSpec, client: &mut Client, out: Output) -> Result<
         Pull::Always => "always",
         Pull::Missing | Pull::Never => "missing",
     };
-    let platform = super::platform_query(image.platform.as_deref());
+    let platform = crate::cli::image::platform_query(image.platform.as_deref());
     let path = format!("/v1/images/ensure?name={}&pull={pull}{platform}", query(&image.name));
     meant(&path, image, client, out).await?;
     if image.platform.is_some() && image.pins.is_none() {

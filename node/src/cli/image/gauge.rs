@@ -13,7 +13,7 @@ use starling_core::fetch::Fetching;
 use tokio::time::Instant;
 
 use crate::cli::output::{Format, Output, plain};
-use crate::cli::terminal;
+use crate::cli::task::terminal;
 
 /// What is over before is not told of on the way.
 const TOLD_AFTER: Duration = Duration::from_millis(500);

@@ -2,12 +2,12 @@
 //! scripts look for those.
 
 use serde_json::{Value, json};
+use starling_api::image_types::ImageDetail;
 
 use super::query;
-use crate::api::image_types::ImageDetail;
-use crate::cli::client::Client;
 use crate::cli::errors::Failed;
 use crate::cli::output::{Format, Output};
+use crate::client::Client;
 
 /// `starling image inspect`.
 pub(super) async fn run(names: &[String], client: &mut Client, out: Output) -> Result<u8, Failed> {

@@ -5,14 +5,14 @@ use std::time::Duration;
 
 use clap::Args;
 use gossip_core::resources::show_bytes;
+use starling_api::image_types::{RemovedImages, RemovedOn};
+use starling_api::times;
 
 use super::query;
-use crate::api::image_types::{RemovedImages, RemovedOn};
-use crate::cli::client::{Answer, Client};
 use crate::cli::errors::{FAILED, Failed};
+use crate::cli::job::stop::first;
 use crate::cli::output::{Format, Output};
-use crate::cli::stop::first;
-use crate::cli::times;
+use crate::client::{Answer, Client};
 
 /// What goes along with names, and from where.
 const QUESTION: &str = "This removes all images that no task runs from and no job needs, from all \

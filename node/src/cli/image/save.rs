@@ -8,15 +8,15 @@ use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
 
 use clap::Args;
+use starling_api::image_types::ImageDetail;
+use starling_api::types::{Complaint, Status};
 
 use super::ensure::bring;
 use super::gauge::Gauge;
 use super::query;
-use crate::api::image_types::ImageDetail;
-use crate::api::types::{Complaint, Status};
-use crate::cli::client::Client;
 use crate::cli::errors::{Failed, without_number};
 use crate::cli::output::Output;
+use crate::client::Client;
 
 /// The flags of `image save`.
 #[derive(Args, Clone, Debug)]

@@ -15,17 +15,17 @@ use bytes::Bytes;
 use clap::Args;
 use futures::{Stream, stream};
 use runtime::image::{ImageInfo, Reference};
+use starling_api::image_types::ImageItem;
+use starling_api::types::Complaint;
 use tokio::sync::mpsc;
 
 use super::ensure::bring;
 use super::gauge::Gauge;
 use super::query;
-use crate::api::image_types::ImageItem;
-use crate::api::types::Complaint;
-use crate::cli::client::{Client, parse};
 use crate::cli::errors::{Failed, without_number};
-use crate::cli::lines::Lines;
 use crate::cli::output::{Format, Output};
+use crate::client::lines::Lines;
+use crate::client::{Client, parse};
 
 /// How much is read at once.
 pub(in crate::cli) const PIECE_BYTES: usize = 256 * 1024;
@@ -65,7 +65,7 @@ pub(crate) struct ImportArgs {
 #[derive(Args, Clone, Debug)]
 pub(crate) struct PullArgs {
     /// Pull the image for this platform, such as linux/arm64, instead of the node's own
-    #[arg(long, value_parser = super::parse_platform)]
+    #[arg(long, value_parser = starling_api::job::container::parse_platform)]
     platform: Option<String>,
     /// Like nginx:1.27 or ghcr.io/owner/app:2.1
     #[arg(value_name = "NAME")]
@@ -107,7 +107,7 @@ pub(super) async fn import(
 
 /// `starling image pull`.
 pub(super) async fn pull(args: PullArgs, client: &mut Client, out: Output) -> Result<u8, Failed> {
-    let platform = super::platform_query(args.platform.as_deref());
+    let platform = crate::cli::image::platform_query(args.platform.as_deref());
     let path = format!("/v1/images/pull?name={}{platform}", query(&args.name));
     watched(client.watch(&path), None, out).await?.tell("pulled", out)
 }
@@ -202,7 +202,7 @@ impl Source {
         match self {
             Self::File(file, _) => copy(file, to),
             Self::Stream => copy(io::stdin().lock(), to),
-            Self::Directory(path) => crate::agent::sources::pack_directory(&path, to),
+            Self::Directory(path) => starling_agent::images::sources::pack_directory(&path, to),
         }
     }
 }

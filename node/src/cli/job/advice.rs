@@ -5,7 +5,7 @@
 //! a test holds them together. A sentence of a newer node gets no hint rather than a wrong
 //! one.
 
-use crate::api::types::Why;
+use starling_api::types::Why;
 
 /// Why a node does not take a job.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -85,11 +85,12 @@ pub(crate) fn of(why: &Why) -> Vec<&'static str> {
 
 #[cfg(test)]
 mod tests {
-    use super::*;
     use gossip_core::constraint::{Constraint, Place};
     use gossip_core::id::NodeId;
     use gossip_core::labels::Labels;
     use gossip_core::market::Decline;
+
+    use super::*;
 
     #[test]
     fn declines_have_hints_of_their_own() {

@@ -1,10 +1,12 @@
 //! `conflicts`: what was asked of a job apart, with who asked for it.
 
-use crate::api::conflicts::Side;
-use crate::cli::client::Client;
+use starling_api::file::difference::short;
+use starling_api::types::Side;
+
 use crate::cli::errors::Failed;
+use crate::cli::output::table::Table;
 use crate::cli::output::{Format, Output};
-use crate::cli::table::Table;
+use crate::client::Client;
 
 /// `starling conflicts`.
 pub(crate) async fn run(client: &mut Client, out: Output) -> Result<u8, Failed> {
@@ -29,15 +31,6 @@ pub(crate) async fn run(client: &mut Client, out: Output) -> Result<u8, Failed> 
         out.note(" hint: the next change settles it: starling update JOB …");
     }
     Ok(0)
-}
-
-/// What stands before the fields that people know, in the order in which it does. As a rule there
-/// is one group of one task, and nobody named either.
-const BEFORE: [&str; 6] = ["groups.", "tasks.", "run.", "container.", "process.", "root."];
-
-/// A field of a spec as people call it: `image.name`.
-pub(super) fn short(path: &str) -> &str {
-    BEFORE.iter().fold(path, |path, before| path.strip_prefix(before).unwrap_or(path))
 }
 
 fn table(sides: &[Side]) -> Table {

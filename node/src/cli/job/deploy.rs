@@ -8,36 +8,32 @@
 //!
 //! What the file does not name stays as it is. `scale` is the same with one word changed.
 
-mod difference;
-mod file;
-mod order;
 mod plan;
-mod schema;
 
-use std::collections::BTreeSet;
 use std::io;
 use std::path::{Path, PathBuf};
 
 use clap::Args;
 use gossip_core::id::JobId;
-use gossip_core::moment::WallTime;
-use gossip_core::spec::{COUNT_MAX, JobKind, JobSpec, Program, TaskSpec, UpdateSpec};
-use starling_core::view::JobState;
+use gossip_core::spec::COUNT_MAX;
+use starling_agent::tasks::request::check_flags;
+use starling_api::actions::JobAction;
+use starling_api::deploy::Done;
+use starling_api::file::build::{Context, Job, with_sidecars};
+use starling_api::file::{self, order, schema};
+use starling_api::job::{Outside, listed};
+use starling_api::types::{Accepted, Complaint, JobDetail};
 
-use crate::api::types::{Accepted, Change, Complaint, JobDetail, Submission};
-use crate::cli::client::{AckArgs, Answer, Client, Patience};
 use crate::cli::errors::Failed;
 use crate::cli::image::ensure::ensure;
 use crate::cli::interrupt::Interrupts;
-use crate::cli::job::{JobArgs, Outside};
-use crate::cli::listed;
+use crate::cli::job::run::{bounded, bounded_file, ship, warn_if_alone};
+use crate::cli::job::stop::first;
 use crate::cli::output::{Format, Output};
-use crate::cli::run::{bounded, bounded_file, job_path, ship, warn_if_alone};
-use crate::cli::ship::Shipment;
-use crate::cli::stop::first;
-use crate::cli::update::{change_to, unknown_spec};
+use crate::client::jobs::{FileMode, act, job_path, send_file};
+use crate::client::{AckArgs, Client};
 
-pub(crate) use plan::{PlanArgs, plan};
+pub(crate) use self::plan::{PlanArgs, plan};
 
 pub(crate) const EXAMPLES: &str = "The file has a table for each job, in the words of `starling \
     run`:\n\n  [web]\n  image = \"nginx:1.27\"\n  replicas = 3\n  publish = [\"8080:80\"]\n  \
@@ -77,56 +73,6 @@ fn scale_word(text: &str) -> Result<(String, u32), String> {
     Ok((job.to_owned(), count))
 }
 
-/// A job of the file, sound as far as can be seen from here.
-struct Job {
-    spec: JobSpec,
-    shipment: Option<Shipment>,
-}
-
-/// What becomes of a job.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Done {
-    Started,
-    Updated,
-    Unchanged,
-    /// It is as the file says, and it failed.
-    Failed,
-}
-
-impl Done {
-    /// For programs; stable.
-    fn word(self) -> &'static str {
-        match self {
-            Self::Started => "started",
-            Self::Updated => "updated",
-            Self::Unchanged => "unchanged",
-            Self::Failed => "failed",
-        }
-    }
-
-    fn foretell(self, name: &str) -> String {
-        match self {
-            Self::Started => format!("{name} would be started"),
-            Self::Updated => format!("{name} would be updated"),
-            Self::Unchanged => {
-                format!("{name} is so already, unless its files or its image are others by now")
-            }
-            Self::Failed => self.say(name),
-        }
-    }
-
-    fn say(self, name: &str) -> String {
-        match self {
-            Self::Started => format!("{name} is started"),
-            Self::Updated => format!("{name} is updated, copy by copy"),
-            Self::Unchanged => format!("{name} is so already"),
-            Self::Failed => {
-                format!("{name} ran and failed; `starling rm {name}` lets it run anew")
-            }
-        }
-    }
-}
-
 /// `starling deploy`.
 pub(crate) async fn run(args: DeployArgs, client: &mut Client, out: Output) -> Result<u8, Failed> {
     if args.dry_run {
@@ -135,37 +81,10 @@ pub(crate) async fn run(args: DeployArgs, client: &mut Client, out: Output) -> R
     client.wait_for_disks(args.ack);
     let jobs = read_jobs(&args.file, client, out)?;
     let mut interrupts = Interrupts::catch()?;
-    let (mut exit, mut ready) = (0, Vec::new());
-    for job in jobs {
-        let made = tokio::select! {
-            made = make_ready(job, client, out) => made,
-            left = interrupts.next() => return Err(Failed::silently(left)),
-        };
-        match made {
-            Err(failed) => exit = first(exit, failed.report_one(out.format.failures())?),
-            Ok(job) => ready.push(job),
-        }
+    tokio::select! {
+        exit = deploy(jobs, client, out) => exit,
+        left = interrupts.next() => Err(Failed::silently(left)),
     }
-    if exit != 0 {
-        out.warn("nothing of the file was started or changed");
-        return Ok(exit);
-    }
-    let mut refused = BTreeSet::new();
-    for job in ready {
-        let name = job.name.clone();
-        if let Some(other) = order::awaited(&job.spec, &refused) {
-            out.warn(&format!("{name} is left as it was: it starts after {other}"));
-            refused.insert(name);
-            continue;
-        }
-        let done = tokio::select! {
-            done = deploy(job, client, out) => done,
-            left = interrupts.next() => return Err(Failed::silently(left)),
-        };
-        refused.extend(done.is_err().then_some(name));
-        exit = first(exit, done.or_else(|failed| failed.report_one(out.format.failures()))?);
-    }
-    Ok(exit)
 }
 
 /// `starling schema`.
@@ -176,8 +95,14 @@ pub(crate) fn schema(out: Output) -> Result<u8, Failed> {
 /// The jobs of a file. What is wrong with one is said before anything is begun.
 fn read_jobs(path: &Path, client: &Client, out: Output) -> Result<Vec<Job>, Failed> {
     let jobs = file::jobs(&read(path)?)?.into_iter();
-    let jobs = jobs.map(|table| with_sidecars(table, client, out));
-    Ok(order::sorted(jobs.collect::<Result<_, _>>()?)?)
+    let variable = |name: &str| std::env::var(name).ok();
+    let outside = Outside { made_up: "", variable: &variable, file: &bounded_file };
+    let here = client.door().local().and_then(|_socket| std::env::current_dir().ok());
+    let mut context =
+        Context { outside, directory: here.as_deref(), check: check_flags, notes: Vec::new() };
+    let jobs = jobs.map(|table| with_sidecars(table, &mut context)).collect::<Result<_, _>>()?;
+    context.notes.iter().for_each(|note| out.note(note));
+    Ok(order::sorted(jobs)?)
 }
 
 /// The file's text. What it names lies beside it.
@@ -195,94 +120,48 @@ fn read(path: &Path) -> Result<String, Failed> {
     Ok(text)
 }
 
-fn with_sidecars(table: file::Table, client: &Client, out: Output) -> Result<Job, Complaint> {
-    let mut job = prepare(&table.name, table.job, client, out)?;
-    let refused = |name: &str, why: String| {
-        let complaint = Complaint::new("bad_file", format!("{name} cannot be run"));
-        complaint
-            .because(why)
-            .hint(format!("[{}]   is where the whole job is spoken of", table.name))
-    };
-    for (name, said) in table.sidecars {
-        let called = format!("{}.{}.{name}", table.name, file::SIDECARS);
-        let Job { spec, shipment } = prepare(&called, said, client, out)?;
-        let Some(task) = spec.groups.first().and_then(|it| it.tasks.first()) else { continue };
-        let plain = JobSpec::of_task(spec.name.clone(), JobKind::Batch, 1, task.clone());
-        if spec != plain || shipment.is_some() {
-            let why = "a sidecar says what runs; not how many, where or when, and it ships nothing";
-            return Err(refused(&called, why.to_owned()));
+/// Uploads files and pulls images with a progress display, then has the agent apply the jobs.
+async fn deploy(jobs: Vec<Job>, client: &mut Client, out: Output) -> Result<u8, Failed> {
+    let (mut exit, mut specs) = (0, Vec::new());
+    for Job { mut spec, shipment } in jobs {
+        if let Some(shipment) = shipment
+            && let Err(failed) = ship(shipment, &mut spec, client, out).await
+        {
+            exit = first(exit, failed.report_one(out.format.failures())?);
         }
-        job.spec.groups.iter_mut().for_each(|group| {
-            group.tasks.push(TaskSpec { name: name.clone(), ..task.clone() });
-        });
+        specs.push(spec);
     }
-    job.spec.check().map_err(|bad| refused(&table.name, bad.to_string()))?;
-    Ok(job)
-}
-
-fn prepare(name: &str, mut job: JobArgs, client: &Client, out: Output) -> Result<Job, Complaint> {
-    let of_job = |it: Complaint| Complaint { message: format!("{name}: {}", it.message), ..it };
-    let variable = |name: &str| std::env::var(name).ok();
-    let outside = Outside { made_up: "", variable: &variable, file: &bounded_file };
-    let shipment = job.shipment().map_err(of_job)?;
-    let here = client.door().local().and_then(|_socket| std::env::current_dir().ok());
-    let notes = job.stand_in(here.as_deref()).map_err(of_job)?;
-    notes.iter().for_each(|note| out.note(note));
-    let spec = job.spec(&outside).map_err(of_job)?;
-    Ok(Job { spec, shipment })
-}
-
-/// A job of the file, with what is to become of it, and all that it needs in the cluster.
-struct Ready {
-    name: String,
-    spec: JobSpec,
-    known: Option<JobDetail>,
-    done: Done,
-}
-
-async fn make_ready(job: Job, client: &mut Client, out: Output) -> Result<Ready, Failed> {
-    let Job { spec, shipment } = job;
-    let known = look(&spec, client).await?;
-    let mut spec = as_it_stands(spec, known.as_ref());
-    if let Some(shipment) = shipment {
-        ship(shipment, &mut spec, client, out).await?;
-    }
-    let name = spec.reference();
-    let done = outcome(&name, &spec, known.as_ref(), false)?;
-    if matches!(done, Done::Started | Done::Updated) {
-        ensure(&mut spec, client, out).await?;
-    }
-    Ok(Ready { name, spec, known, done })
-}
-
-async fn deploy(job: Ready, client: &mut Client, out: Output) -> Result<u8, Failed> {
-    let Ready { name, spec, known, done } = job;
-    let id = known.as_ref().map(|known| known.view.id);
-    if matches!(done, Done::Unchanged | Done::Failed) {
-        return say(&name, id, done, out).map(|()| 0);
-    }
-    let answer = match (done, &known) {
-        (Done::Updated, Some(known)) => change(known, spec, client).await?,
-        _ => {
-            let submission = Submission::new(spec, None);
-            client.post("/v1/jobs", &submission, Patience::Unlimited).await?
+    for item in send_file(specs.clone(), FileMode::Check, client).await?.items {
+        // Files that failed to upload have no id, and must not be looked for as an image.
+        let is_needed = item.is_change() && exit == 0;
+        let ready = match (item.error, specs.iter_mut().find(|it| it.reference() == item.name)) {
+            (Some(error), _) => Err(Failed::from(error)),
+            (None, Some(spec)) if is_needed => ensure(spec, client, out).await,
+            (None, _) => Ok(()),
+        };
+        if let Err(failed) = ready {
+            exit = first(exit, failed.report_one(out.format.failures())?);
         }
-    };
-    if !answer.is_news() {
-        return say(&name, id, Done::Unchanged, out).map(|()| 0);
     }
-    let accepted: Accepted = answer.parse()?;
-    say(&name, Some(accepted.job), done, out)?;
-    Ok(warn_if_alone(&accepted, out))
-}
-
-/// With what no file says: neither that all copies were once replaced for nothing nor a pause is
-/// a word of it.
-fn as_it_stands(spec: JobSpec, known: Option<&JobDetail>) -> JobSpec {
-    let known = known.filter(|known| known.view.state != JobState::Stopped);
-    let Some(before) = known.and_then(|known| known.spec.as_ref()) else { return spec };
-    let UpdateSpec { anew, canaries, .. } = before.update;
-    JobSpec { update: UpdateSpec { anew, canaries, ..spec.update }, ..spec }
+    if exit != 0 {
+        out.warn("nothing of the file was started or changed");
+        return Ok(exit);
+    }
+    for item in send_file(specs, FileMode::Apply, client).await?.items {
+        if let Some(done) = item.done {
+            say(&item.name, item.job, done, out)?;
+        }
+        if let Some(other) = item.blocked_by {
+            out.warn(&format!("{} is left as it was: it starts after {other}", item.name));
+        }
+        if let Some(accepted) = item.accepted {
+            exit = first(exit, warn_if_alone(&accepted, out));
+        }
+        if let Some(error) = item.error {
+            exit = first(exit, Failed::from(error).report(out.format.failures()));
+        }
+    }
+    Ok(exit)
 }
 
 fn say(name: &str, id: Option<JobId>, done: Done, out: Output) -> Result<(), Failed> {
@@ -298,103 +177,13 @@ fn say(name: &str, id: Option<JobId>, done: Done, out: Output) -> Result<(), Fai
     }
 }
 
-/// The job of that name in its namespace, if there is one.
-async fn look(spec: &JobSpec, client: &mut Client) -> Result<Option<JobDetail>, Failed> {
-    match client.get(&job_path(&format!("{}/{}", spec.namespace, spec.name))).await {
-        Ok(answer) => Ok(Some(answer.parse()?)),
-        Err(failed) if failed.code() == Some("no_such_job") => Ok(None),
-        Err(failed) => Err(failed),
-    }
-}
-
-/// What is to be done. Whether a service's image is another its agent finds out.
-fn outcome(
-    name: &str,
-    spec: &JobSpec,
-    known: Option<&JobDetail>,
-    dry_run: bool,
-) -> Result<Done, Complaint> {
-    let Some(known) = known else { return Ok(Done::Started) };
-    let refused = |why: &str| {
-        Complaint::new("not_updatable", format!("{name} cannot become what the file says"))
-            .because(why)
-            .hint(format!("starling stop {name}   and deploy again"))
-    };
-    let is_same = known.spec.as_ref().is_some_and(|it| are_alike(spec, it, dry_run));
-    match (known.view.state, known.view.kind) {
-        (JobState::Stopped, _) => Ok(Done::Started),
-        (JobState::Failed, _) if is_same => Ok(Done::Failed),
-        (JobState::Succeeded, _) if is_same => Ok(Done::Unchanged),
-        (JobState::Succeeded | JobState::Failed, _) => Ok(Done::Started),
-        (_, Some(JobKind::Service)) if spec.kind == JobKind::Service => {
-            Ok(if is_same && dry_run { Done::Unchanged } else { Done::Updated })
-        }
-        (_, Some(JobKind::Service)) => Err(refused("it is a service, and a batch in the file")),
-        (_, _) if is_same => Ok(Done::Unchanged),
-        (JobState::Scheduled, _) if spec.schedule.is_some() => Ok(Done::Updated),
-        (..) => Err(refused("it is a batch that runs, and another one in the file")),
-    }
-}
-
-/// Whether two specs say the same, but for what agents add to them. What the name of an image
-/// stands for may have changed, which makes no other batch; files that are shipped do.
-fn are_alike(said: &JobSpec, known: &JobSpec, dry_run: bool) -> bool {
-    bare(said, known.version, dry_run) == bare(known, known.version, dry_run)
-}
-
-/// A spec without what agents add to it.
-fn bare(spec: &JobSpec, version: u32, dry_run: bool) -> JobSpec {
-    let mut spec = JobSpec { owner: String::new(), version, ..spec.as_asked() };
-    spec.count_no_nodes();
-    spec.update.went_back = None;
-    spec.schedule.iter_mut().for_each(|schedule| schedule.since = WallTime::default());
-    for task in spec.groups.iter_mut().flat_map(|group| &mut group.tasks) {
-        (task.attached, task.has_image_volumes) = (false, false);
-        if let Program::Container(it) = &mut task.run
-            && it.publish_all
-        {
-            it.ports.retain(|port| port.host != 0);
-        }
-        let is_shipped = matches!(task.run, Program::Process { .. });
-        if let Some(image) = task.run.image_mut().filter(|_| dry_run || !is_shipped) {
-            (image.id, image.bytes, image.layers, image.pins) = Default::default();
-        }
-    }
-    spec
-}
-
-/// Lets a service go on with another spec.
-async fn change(known: &JobDetail, spec: JobSpec, client: &mut Client) -> Result<Answer, Failed> {
-    let Some(over) = known.generation else { return Err(unknown_spec().into()) };
-    change_to(known.view.id, Change { spec, over }, client).await
-}
-
 /// `starling scale`.
 pub(crate) async fn scale(args: ScaleArgs, client: &mut Client, out: Output) -> Result<u8, Failed> {
     client.wait_for_disks(args.ack);
     let mut exit = 0;
     for (job, count) in args.scales {
         let known: JobDetail = client.get(&job_path(&job)).await?.parse()?;
-        let refused = |why: &str| {
-            let complaint = Complaint::new("not_updatable", format!("{job} cannot be scaled"));
-            complaint.because(why).hint("starling jobs   which are services that run")
-        };
-        let mut spec = match known.spec.clone() {
-            None => return Err(unknown_spec().into()),
-            Some(_) if known.view.state == JobState::Stopped => {
-                return Err(refused("it was stopped").into());
-            }
-            Some(spec) if spec.global => {
-                return Err(refused("it has a copy on each node").into());
-            }
-            Some(spec) if spec.kind == JobKind::Service => spec,
-            Some(_) => return Err(refused("it is a batch").into()),
-        };
-        let [group] = spec.groups.as_mut_slice() else {
-            return Err(refused("it has several groups").into());
-        };
-        group.count = count;
-        let answer = change(&known, spec, client).await?;
+        let answer = act(&known, JobAction::Scale(count), client).await?;
         let accepted: Accepted = answer.parse()?;
         match out.format {
             Format::Human => out.line(&format!("{} is to have {count} copies", accepted.name))?,

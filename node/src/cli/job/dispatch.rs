@@ -5,17 +5,19 @@
 //! this alone.
 
 use clap::Args;
-use gossip_core::spec::{JobKind, JobSpec, Program};
+use starling_api::actions::DispatchRequest;
+use starling_api::job::listed::{self, Pair};
+use starling_api::job::{job_name, variable, variables};
+use starling_api::types::JobDetail;
 
-use super::job_name::{made_up, name_for};
-use super::run::{After, Wish, bounded_file, foreground, job_path, leave};
-use crate::api::types::{Complaint, JobDetail};
-use crate::cli::client::{AckArgs, Client};
 use crate::cli::errors::Failed;
-use crate::cli::job::{job_name, variable, variables};
-use crate::cli::listed::{self, Pair};
+use crate::cli::interrupt::Interrupts;
+use crate::cli::job::run::{After, Wish, attend, bounded_file, detached, submit_uncut, task_names};
+use crate::cli::job::start;
 use crate::cli::output::Output;
-use crate::cli::update::unknown_spec;
+use crate::cli::task::follow::Names;
+use crate::client::jobs::{dispatch, job_path};
+use crate::client::{AckArgs, Client};
 
 pub(crate) const ABOUT: &str = "Arguments are added behind those that it has; of a container \
     whose image says what it runs they take their place, as with `run`.\n\n\
@@ -61,53 +63,25 @@ pub(crate) async fn run(
     let env = listed::all("--env-file", &args.env_file, args.env, bounded_file);
     let env = env.map_err(|bad| Failed::from(bad).before_start())?;
     let env = variables(env, |name: &str| std::env::var(name).ok());
-    let like = detail.spec.ok_or_else(unknown_spec);
-    let mut spec = like.and_then(once_more).map_err(|bad| Failed::from(bad).before_start())?;
-    spec.name = args.name.unwrap_or_else(|| name_for(&spec.name, &made_up(rand::random())));
-    for task in spec.groups.iter_mut().filter_map(|group| group.tasks.first_mut()) {
-        task.env.extend(env.clone());
-        let argv = match &mut task.run {
-            Program::Process { argv, .. } => argv,
-            Program::Container(container) => &mut container.argv,
-        };
-        argv.extend(args.arguments.iter().cloned());
-    }
-    let is_removed = args.rm || std::mem::take(&mut spec.remove);
+    let request = DispatchRequest {
+        name: args.name,
+        env,
+        args: args.arguments,
+        remove: args.rm,
+        attach: !args.detach,
+    };
     if args.detach {
-        spec.remove = is_removed;
-        return leave(spec, None, None, client, out).await;
+        let answer =
+            dispatch(&detail, &request, client).await.map_err(|failed| match failed.code() {
+                Some("not_a_batch" | "unknown_spec") => failed.before_start(),
+                _ => failed,
+            })?;
+        let durable = detached(&answer, out)?;
+        return start::confirm(&answer.parse()?, client, out).await.map(|()| durable);
     }
-    let after = if is_removed { After::Removed } else { After::Kept };
-    foreground(spec, Wish { after, ..Wish::default() }, client, out).await
-}
-
-/// The same batch, to run now and once.
-fn once_more(like: JobSpec) -> Result<JobSpec, Complaint> {
-    if like.kind == JobKind::Service {
-        let complaint =
-            Complaint::new("not_a_batch", format!("{} cannot be dispatched", like.name));
-        return Err(complaint
-            .because("it is a service, whose copies are kept running")
-            .hint(format!("starling scale {0}=N, starling restart {0}", like.name)));
-    }
-    Ok(JobSpec { schedule: None, run_of: None, ..like })
-}
-
-#[cfg(test)]
-mod tests {
-    use gossip_core::schedule::{NEVER, Schedule};
-    use gossip_core::spec::TaskSpec;
-
-    use super::*;
-
-    #[test]
-    fn a_batch_runs_once_more_whatever_its_schedule_and_a_service_does_not() {
-        let task = TaskSpec::of(Program::process(vec!["true".to_owned()], None));
-        let mut like = JobSpec::of_task("x".to_owned(), JobKind::Batch, 1, task);
-        like.schedule = Some(Box::new(Schedule::new(NEVER.to_owned(), None)));
-        let spec = once_more(like.clone()).expect("a batch");
-        assert_eq!((spec.check().is_ok(), spec.schedule), (true, None));
-        like.kind = JobKind::Service;
-        assert_eq!(once_more(like).expect_err("a service").code, "not_a_batch");
-    }
+    let after = if request.removes(&detail) { After::Removed } else { After::Kept };
+    let names = detail.spec.as_ref().map_or(Names::Shown, task_names);
+    let mut interrupts = Interrupts::catch()?;
+    let submitted = submit_uncut(dispatch(&detail, &request, client), &mut interrupts).await?;
+    attend(submitted, names, Wish { after, ..Wish::default() }, interrupts, client, out).await
 }

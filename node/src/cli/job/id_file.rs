@@ -7,8 +7,7 @@ use std::io::Write as _;
 use std::path::{Path, PathBuf};
 
 use gossip_core::id::JobId;
-
-use crate::api::types::Complaint;
+use starling_api::types::Complaint;
 
 /// Where a job's id is written.
 #[derive(Debug)]

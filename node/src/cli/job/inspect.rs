@@ -1,12 +1,13 @@
 //! `inspect`: the spec, status and tasks of jobs, as one JSON array.
 
 use serde_json::{Map, Value};
+use starling_api::text::segment;
 
-use crate::cli::client::{Client, segment};
 use crate::cli::errors::Failed;
+use crate::cli::job::stop::first;
 use crate::cli::output::Output;
-use crate::cli::run::job_path;
-use crate::cli::stop::first;
+use crate::client::Client;
+use crate::client::jobs::job_path;
 
 /// `starling inspect`. As with Docker, the jobs that exist are printed even if others do not.
 pub(crate) async fn run(jobs: &[String], client: &mut Client, out: Output) -> Result<u8, Failed> {

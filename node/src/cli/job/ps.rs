@@ -5,14 +5,15 @@ use gossip_core::health::HealthState;
 use gossip_core::moment::WallTime;
 use gossip_core::schedule::Schedule;
 use gossip_core::spec::JobKind;
+use starling_agent::tasks::words::HINT;
+use starling_api::text::segment;
+use starling_api::times::age;
 use starling_core::view::{JobState, JobView, Listing, TaskView};
 
-use crate::agent::words::HINT;
-use crate::cli::client::{Client, segment};
 use crate::cli::errors::Failed;
+use crate::cli::output::table::Table;
 use crate::cli::output::{Format, Output};
-use crate::cli::table::Table;
-use crate::cli::times::age;
+use crate::client::Client;
 
 /// Of how many tasks it is said why they end.
 const NOTES_MAX: usize = 5;
@@ -230,8 +231,9 @@ pub(crate) fn kind_word(kind: Option<JobKind>) -> &'static str {
 
 #[cfg(test)]
 mod tests {
-    use super::*;
     use serde_json::json;
+
+    use super::*;
 
     fn list<T: serde::de::DeserializeOwned>(item: serde_json::Value) -> Listing<T> {
         let view = json!({"peer": "h1", "heard": 1, "known": 1, "silent": []});

@@ -22,29 +22,30 @@ use std::time::Duration;
 use clap::Args;
 use gossip_core::container::{NetworkSpec, Trust};
 use gossip_core::spec::{JobSpec, TaskSpec};
+use starling_agent::event_loop::handle::wall_now;
+use starling_agent::tasks::request::check_flags;
+use starling_api::job::job_name::made_up;
+use starling_api::job::listed::FILE_BYTES_MAX;
+use starling_api::job::ship::Shipment;
+use starling_api::job::{JobRequest, Keyboard, Outside};
+use starling_api::times;
+use starling_api::types::{Accepted, Complaint, Durable, LogItem, Submission, Why};
 use tokio::time::{Instant, sleep_until};
 
-use crate::agent::wall_now;
-use crate::api::types::{Accepted, Complaint, Durable, LogItem, Submission, Why};
-use crate::cli::advice;
-use crate::cli::client::{AckArgs, Answer, Client, Patience, parse, segment};
-use crate::cli::door::Door;
 use crate::cli::errors::{Failed, INTERRUPTED, NOT_REPLICATED, NOT_STARTED, READER_LEFT, STOPPED};
-use crate::cli::follow::{self, Names, Printer, Style, Times, To};
-use crate::cli::id_file::IdFile;
+use crate::cli::flags::job::JobArgs;
 use crate::cli::image::ensure::ensure;
 use crate::cli::image::gauge::Gauge;
 use crate::cli::interrupt::Interrupts;
-use crate::cli::job::{JobArgs, Keyboard, Outside};
-use crate::cli::job_name::made_up;
-use crate::cli::lines::Lines;
-use crate::cli::listed::FILE_BYTES_MAX;
+use crate::cli::job::id_file::IdFile;
+use crate::cli::job::waiting::Waiting;
+use crate::cli::job::{advice, start};
 use crate::cli::output::{Format, Output};
-use crate::cli::ship::Shipment;
-use crate::cli::start;
-use crate::cli::times;
-use crate::cli::typing::Typing;
-use crate::cli::waiting::Waiting;
+use crate::cli::task::follow::{self, Names, Printer, Style, Times, To};
+use crate::cli::task::typing::Typing;
+use crate::client::door::Door;
+use crate::client::lines::Lines;
+use crate::client::{AckArgs, Answer, Client, Patience, parse};
 
 /// How a failure is called when nobody took the job in time.
 /// How long the agent may take to hear that a job is to stop.
@@ -80,20 +81,21 @@ pub(crate) struct RunArgs {
 }
 
 /// `starling run`.
-pub(crate) async fn run(mut args: RunArgs, client: &mut Client, out: Output) -> Result<u8, Failed> {
+pub(crate) async fn run(args: RunArgs, client: &mut Client, out: Output) -> Result<u8, Failed> {
     client.wait_for_disks(args.ack);
-    let keyboard = args.job.keyboard();
+    let mut job = JobRequest::from(args.job);
+    let keyboard = job.keyboard();
     let outside = Outside {
         made_up: &made_up(rand::random()),
         variable: &|name| std::env::var(name).ok(),
         file: &bounded_file,
     };
     let refused = |complaint: Complaint| Failed::from(complaint).before_start();
-    let shipment = args.job.shipment().map_err(refused)?;
+    let shipment = job.shipment().map_err(refused)?;
     // Who asks a peer is on none of its cluster's machines, as a rule.
     let here = client.door().local().and_then(|_socket| std::env::current_dir().ok());
-    let notes = args.job.stand_in(here.as_deref()).map_err(refused)?;
-    let mut spec = args.job.spec(&outside).map_err(refused)?;
+    let notes = job.stand_in(here.as_deref()).map_err(refused)?;
+    let mut spec = job.spec(&outside, check_flags).map_err(refused)?;
     notes.iter().for_each(|note| out.note(note));
     // Nobody waits for what runs again and again.
     let is_left = args.detach || spec.schedule.is_some();
@@ -153,7 +155,7 @@ pub(crate) async fn ship(
     client: &mut Client,
     out: Output,
 ) -> Result<(), Failed> {
-    let (id, bytes) = shipment.send(client, out).await?;
+    let (id, bytes) = crate::cli::job::upload::send(shipment, client, out).await?;
     let tasks = spec.groups.iter_mut().filter_map(|group| group.tasks.first_mut());
     for files in tasks.filter_map(|task| task.run.image_mut()) {
         files.id = Some(id);
@@ -204,9 +206,7 @@ pub(crate) async fn foreground(
     client: &mut Client,
     out: Output,
 ) -> Result<u8, Failed> {
-    let Wish { timeout, keyboard, after, id_file } = wish;
-    let is_one = spec.groups.iter().map(|group| group.count).sum::<u32>() <= 1;
-    let names = if is_one { Names::Hidden } else { Names::Shown };
+    let names = task_names(&spec);
     let mut submission = Submission::new(spec, None);
     for task in submission.spec.groups.iter_mut().filter_map(|group| group.tasks.first_mut()) {
         task.attached = true;
@@ -216,7 +216,26 @@ pub(crate) async fn foreground(
         known = ensure(&mut submission.spec, client, out) => known.map_err(Failed::before_start)?,
         exit = interrupts.next() => return Err(Failed::silently(exit)),
     }
-    let (answer, early) = submit_uncut(client, &submission, &mut interrupts).await?;
+    let submitted = submit_uncut(submit(client, &submission), &mut interrupts).await?;
+    attend(submitted, names, wish, interrupts, client, out).await
+}
+
+/// Output lines carry the task's name if the job has several tasks.
+pub(crate) fn task_names(spec: &JobSpec) -> Names {
+    let is_one = spec.groups.iter().map(|group| group.count).sum::<u32>() <= 1;
+    if is_one { Names::Hidden } else { Names::Shown }
+}
+
+/// Prints the output of a submitted job until it ends, and returns its exit code.
+pub(crate) async fn attend(
+    (answer, early): (Answer, Option<u8>),
+    names: Names,
+    wish: Wish,
+    mut interrupts: Interrupts,
+    client: &mut Client,
+    out: Output,
+) -> Result<u8, Failed> {
+    let Wish { timeout, keyboard, after, id_file } = wish;
     let accepted: Accepted = answer.parse()?;
     warn_if_alone(&accepted, out);
     tell_id(id_file, &accepted, out);
@@ -304,12 +323,10 @@ fn tell_id(file: Option<IdFile>, accepted: &Accepted, out: Output) {
 
 /// Submits, and keeps a Ctrl-C for when the answer is there: a job that may have been
 /// accepted must be known to be stopped. A second one leaves at once.
-async fn submit_uncut(
-    client: &mut Client,
-    submission: &Submission,
+pub(crate) async fn submit_uncut(
+    submitting: impl Future<Output = Result<Answer, Failed>>,
     interrupts: &mut Interrupts,
 ) -> Result<(Answer, Option<u8>), Failed> {
-    let submitting = submit(client, submission);
     tokio::pin!(submitting);
     let mut early = None;
     loop {
@@ -337,7 +354,7 @@ async fn stop(client: &mut Client, path: &str) -> Result<(), Failed> {
     client.post_empty(&format!("{path}/stop")).await.map(|_accepted| ())
 }
 
-fn detached(answer: &Answer, out: Output) -> Result<u8, Failed> {
+pub(crate) fn detached(answer: &Answer, out: Output) -> Result<u8, Failed> {
     let accepted: Accepted = answer.parse()?;
     match out.format {
         Format::Json => out.json(answer.bytes())?,
@@ -511,11 +528,6 @@ async fn unplaced(client: &mut Client, path: &str, name: &str, limit: Duration) 
     }
     hints.push("starling run -d   leaves it waiting for a node");
     complaint.hint(hints.join("\n"))
-}
-
-/// A job as users name it, as a path of the API.
-pub(crate) fn job_path(reference: &str) -> String {
-    format!("/v1/jobs/{}", segment(reference))
 }
 
 #[cfg(test)]

@@ -1,13 +1,14 @@
 //! `start`, and the report of how a detached job started.
 
-use crate::agent::words::HINT;
-use crate::api::types::{Accepted, Complaint, Launched};
-use crate::cli::client::Client;
+use starling_agent::tasks::words::HINT;
+use starling_api::types::{Accepted, Complaint, Launched};
+
 use crate::cli::errors::{Failed, NOT_STARTED};
+use crate::cli::job::stop::{JobsNamed, first, tell};
+use crate::cli::job::waiting::reasons;
 use crate::cli::output::Output;
-use crate::cli::run::job_path;
-use crate::cli::stop::{JobsNamed, first, tell};
-use crate::cli::waiting::reasons;
+use crate::client::Client;
+use crate::client::jobs::job_path;
 
 /// `starling start`.
 pub(crate) async fn run(args: JobsNamed, client: &mut Client, out: Output) -> Result<u8, Failed> {

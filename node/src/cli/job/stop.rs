@@ -4,12 +4,13 @@
 //! keep the others from it: the exit code is the first failure's.
 
 use clap::Args;
+use starling_api::types::Accepted;
 
-use crate::api::types::Accepted;
-use crate::cli::client::{AckArgs, Answer, Client};
 use crate::cli::errors::Failed;
+use crate::cli::job::run::warn_if_alone;
 use crate::cli::output::{Format, Output};
-use crate::cli::run::{job_path, warn_if_alone};
+use crate::client::jobs::job_path;
+use crate::client::{AckArgs, Answer, Client};
 
 /// How long `rm` waits until a job's tasks are gone: they have ten seconds to end by themselves,
 /// and what is left of them is cleared up. One that has more goes on ending without us.

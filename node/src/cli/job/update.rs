@@ -8,30 +8,27 @@
 //! The cluster updates by itself; this only looks. What an image's name stands for is found
 //! out as `run` does, before anything is changed.
 
-mod change;
 mod rollout;
 mod steer;
-mod words;
 
 use clap::Args;
-use gossip_core::id::JobId;
-use gossip_core::slot::Generation;
-use gossip_core::spec::{COUNT_MAX, JobKind, JobSpec};
-use starling_core::view::{JobState, JobView};
+use gossip_core::spec::COUNT_MAX;
+use starling_api::actions::{JobAction, UpdateRequest, check_updatable, unknown_spec};
+use starling_api::job::Outside;
+use starling_api::types::{Accepted, JobDetail};
 
 use self::rollout::Rollout;
-pub(crate) use self::steer::{RolloutCommand, rollout};
-pub(crate) use self::words::RollArgs;
-
-use crate::api::types::{Accepted, Change, Complaint, JobDetail};
-use crate::cli::client::{AckArgs, Answer, Client, Patience};
 use crate::cli::errors::Failed;
+use crate::cli::flags::change::ChangeArgs;
 use crate::cli::image::ensure::ensure;
 use crate::cli::interrupt::Interrupts;
-use crate::cli::job::Outside;
+use crate::cli::job::run::{bounded_file, warn_if_alone};
+use crate::cli::job::stop::first;
 use crate::cli::output::{Format, Output};
-use crate::cli::run::{bounded_file, job_path, warn_if_alone};
-use crate::cli::stop::first;
+use crate::client::jobs::{act, change_to, job_path};
+use crate::client::{AckArgs, Answer, Client};
+
+pub(crate) use self::steer::{RolloutCommand, rollout};
 
 /// The flags of `update`.
 #[derive(Args, Clone, Debug)]
@@ -53,30 +50,29 @@ pub(crate) struct UpdateArgs {
     #[command(flatten)]
     ack: AckArgs,
     #[command(flatten)]
-    change: change::ChangeArgs,
-}
-
-/// What a service is to go on with, and how that is waited for.
-struct Changed {
-    spec: JobSpec,
-    over: Generation,
-    detach: bool,
+    change: ChangeArgs,
 }
 
 /// `starling update`.
 pub(crate) async fn run(args: UpdateArgs, client: &mut Client, out: Output) -> Result<u8, Failed> {
     client.wait_for_disks(args.ack);
     let detail = look(&args.job, client).await?;
-    let (mut spec, over) = spec_of(&detail)?;
     let variable = |name: &str| std::env::var(name).ok();
     let outside = Outside { made_up: "", variable: &variable, file: &bounded_file };
-    if args.rollback {
-        spec = back(&detail)?;
+    let request = UpdateRequest {
+        fields: args.change.into(),
+        rollback: args.rollback,
+        force: args.force,
+        canaries: args.canary,
+    };
+    let mut change = request.change(&detail, &outside)?;
+    let mut interrupts = Interrupts::catch()?;
+    tokio::select! {
+        known = ensure(&mut change.spec, client, out) => known?,
+        exit = interrupts.next() => return Err(Failed::silently(exit)),
     }
-    args.change.change(&mut spec, &outside)?;
-    spec.update.canaries = args.canary.or(spec.update.canaries);
-    spec.update.anew = spec.update.anew.wrapping_add(u32::from(args.force));
-    go(&detail.view, Changed { spec, over, detach: args.detach }, client, out).await
+    let answer = change_to(detail.view.id, change, client).await?;
+    follow(&detail, answer, args.detach, interrupts, client, out).await
 }
 
 /// The flags of `restart`.
@@ -101,11 +97,7 @@ pub(crate) async fn restart(
     client.wait_for_disks(args.ack);
     let mut exit = 0;
     for job in &args.jobs {
-        let detail = look(job, client).await?;
-        let (mut spec, over) = spec_of(&detail)?;
-        spec.update.anew = spec.update.anew.wrapping_add(1);
-        let changed = Changed { spec, over, detach: args.detach };
-        exit = first(exit, go(&detail.view, changed, client, out).await?);
+        exit = first(exit, go(job, JobAction::Restart, args.detach, client, out).await?);
     }
     Ok(exit)
 }
@@ -113,36 +105,34 @@ pub(crate) async fn restart(
 /// A job that can be updated.
 async fn look(job: &str, client: &mut Client) -> Result<JobDetail, Failed> {
     let detail: JobDetail = client.get(&job_path(job)).await?.parse()?;
-    check(&detail)?;
+    check_updatable(&detail)?;
     Ok(detail)
 }
 
-/// What it is to run, and which version that is.
-fn spec_of(detail: &JobDetail) -> Result<(JobSpec, Generation), Complaint> {
-    detail.spec.clone().zip(detail.generation).ok_or_else(unknown_spec)
-}
-
-/// What it ran before its last change, on all its copies.
-fn back(detail: &JobDetail) -> Result<JobSpec, Complaint> {
-    let mut spec = detail.before.clone().ok_or_else(|| nothing_before(&detail.view.reference()))?;
-    spec.update.canaries = None;
-    spec.update.went_back = spec.update.rolls_back.then_some(0);
-    Ok(spec)
-}
-
-/// Lets a service go on with another spec, and shows how it does.
+/// Requests an action and follows the rollout that it starts.
 async fn go(
-    view: &JobView,
-    Changed { mut spec, over, detach }: Changed,
+    job: &str,
+    action: JobAction,
+    detach: bool,
     client: &mut Client,
     out: Output,
 ) -> Result<u8, Failed> {
-    let mut interrupts = Interrupts::catch()?;
-    tokio::select! {
-        known = ensure(&mut spec, client, out) => known?,
-        exit = interrupts.next() => return Err(Failed::silently(exit)),
-    }
-    let answer = change_to(view.id, Change { spec, over }, client).await?;
+    let detail = look(job, client).await?;
+    let interrupts = Interrupts::catch()?;
+    let answer = act(&detail, action, client).await?;
+    follow(&detail, answer, detach, interrupts, client, out).await
+}
+
+/// Reports an accepted change and, unless detached, waits for its rollout.
+async fn follow(
+    before: &JobDetail,
+    answer: Answer,
+    detach: bool,
+    mut interrupts: Interrupts,
+    client: &mut Client,
+    out: Output,
+) -> Result<u8, Failed> {
+    let (view, over) = (&before.view, before.generation.ok_or_else(unknown_spec)?);
     let accepted: Accepted = answer.parse()?;
     let durable = warn_if_alone(&accepted, out);
     if detach {
@@ -160,44 +150,4 @@ async fn go(
             Err(Failed::silently(exit))
         }
     }
-}
-
-/// Lets a service go on with another spec.
-pub(crate) async fn change_to(
-    job: JobId,
-    change: Change,
-    client: &mut Client,
-) -> Result<Answer, Failed> {
-    // Its image may have to be pulled by an agent that cannot tell how far that is.
-    client.post(&format!("/v1/jobs/{job}/update"), &change, Patience::Unlimited).await
-}
-
-/// Nobody changes what he has not seen.
-pub(crate) fn unknown_spec() -> Complaint {
-    Complaint::new("unknown_spec", "what this job is has not come here yet")
-        .hint("try again, or ask another member with --peer")
-}
-
-fn nothing_before(name: &str) -> Complaint {
-    Complaint::new("nothing_before", format!("{name} cannot go back"))
-        .because("what it runs was never changed, or so often since that nobody knows")
-        .hint(format!("starling update {name} --image IMAGE   and its like change it"))
-}
-
-/// Refuses what cannot be updated, before anything is read into the words.
-fn check(detail: &JobDetail) -> Result<(), Complaint> {
-    let view = &detail.view;
-    let refused = |why: &str| {
-        Complaint::new("not_updatable", format!("{} cannot be updated", view.reference()))
-            .because(why)
-    };
-    if view.kind == Some(JobKind::Batch) && view.schedule.is_none() {
-        return Err(refused("it is a batch, whose tasks run to their end as they were submitted")
-            .hint("starling run   submits another"));
-    }
-    if view.state == JobState::Stopped {
-        return Err(refused("it is stopped")
-            .hint(format!("run `starling start {}` first", view.reference())));
-    }
-    Ok(())
 }

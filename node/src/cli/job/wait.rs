@@ -3,16 +3,17 @@
 use std::time::Duration;
 
 use clap::Args;
+use starling_api::times;
 use starling_core::view::{JobState, JobView};
 use tokio::time::Instant;
 
-use crate::cli::client::Client;
 use crate::cli::errors::Failed;
 use crate::cli::interrupt::or_interrupt;
+use crate::cli::job::run::exit_of;
+use crate::cli::job::stop::first;
 use crate::cli::output::{Format, Output};
-use crate::cli::run::{exit_of, job_path};
-use crate::cli::stop::first;
-use crate::cli::times;
+use crate::client::Client;
+use crate::client::jobs::job_path;
 
 /// The flags of `wait`.
 #[derive(Args, Clone, Debug)]

@@ -3,11 +3,11 @@
 
 use std::time::Duration;
 
+use starling_api::types::Why;
 use tokio::time::{Instant, sleep_until};
 
-use crate::api::types::Why;
-use crate::cli::client::Client;
-use crate::cli::door::Door;
+use crate::client::Client;
+use crate::client::door::Door;
 
 /// After this long without a node, the user is told what the job waits for.
 const FIRST_AFTER: Duration = Duration::from_secs(2);

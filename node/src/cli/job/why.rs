@@ -4,17 +4,17 @@ use gossip_core::health::HealthState;
 use gossip_core::id::NodeId;
 use gossip_core::round::{Bid, Round};
 use gossip_core::spec::PRIORITY;
+use starling_api::times;
+use starling_api::types::{Placed, Why};
 use starling_core::view::TaskView;
 
-use crate::api::types::{Placed, Why};
-use crate::cli::advice;
-use crate::cli::client::Client;
 use crate::cli::errors::Failed;
+use crate::cli::job::advice;
+use crate::cli::job::ps::{kind_word, state_word};
+use crate::cli::output::table::Table;
 use crate::cli::output::{Format, Output};
-use crate::cli::ps::{kind_word, state_word};
-use crate::cli::run::job_path;
-use crate::cli::table::Table;
-use crate::cli::times;
+use crate::client::Client;
+use crate::client::jobs::job_path;
 
 /// `starling why`.
 pub(crate) async fn run(job: &str, client: &mut Client, out: Output) -> Result<u8, Failed> {
@@ -149,8 +149,9 @@ fn opinions(why: &Why) -> Table {
 
 #[cfg(test)]
 mod tests {
-    use super::*;
     use serde_json::json;
+
+    use super::*;
 
     #[test]
     fn every_node_has_a_verdict_and_a_reason() {

@@ -24,18 +24,18 @@ use gossip_core::slot::check_name;
 use hyper::upgrade::Upgraded;
 use hyper_util::rt::TokioIo;
 use runtime::unpack::{self, Bounds, Digest, Form, Options, Owners, UnpackError, Unpacked};
+use starling_agent::event_loop::chain;
+use starling_api::session::{Frame, Opening, PIECE_BYTES, receive, send};
+use starling_api::types::Complaint;
 use tokio::io::{AsyncReadExt as _, ReadHalf};
 use tokio::sync::mpsc;
 
-use crate::agent::chain;
-use crate::api::types::Complaint;
-use crate::cli::client::Client;
 use crate::cli::errors::{Failed, READER_LEFT, without_number};
-use crate::cli::inside::{Session, broken};
 use crate::cli::interrupt::Interrupts;
 use crate::cli::output::Output;
-use crate::cli::progress::Progress;
-use crate::session::{Frame, Opening, PIECE_BYTES, receive, send};
+use crate::cli::output::progress::Progress;
+use crate::cli::task::inside::{Session, broken};
+use crate::client::Client;
 
 /// Pieces that wait between the network and the disk.
 const PIECES: usize = 16;

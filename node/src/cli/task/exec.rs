@@ -1,15 +1,15 @@
 //! `exec` and `attach`: a program beside a task's own, and the task's own.
 
 use clap::{ArgAction, Args};
+use starling_api::job::{variable, variables};
+use starling_api::session::{Opening, Size};
+use starling_api::types::Complaint;
 
-use crate::api::types::Complaint;
-use crate::cli::client::Client;
 use crate::cli::errors::Failed;
-use crate::cli::inside::{self, Ended, Keys, Session, Signals};
 use crate::cli::interrupt::or_interrupt;
-use crate::cli::job::{variable, variables};
-use crate::cli::terminal::{self, Raw};
-use crate::session::{Opening, Size};
+use crate::cli::task::inside::{self, Ended, Keys, Session, Signals};
+use crate::cli::task::terminal::{self, Raw};
+use crate::client::Client;
 
 /// What a program gets for a terminal if this end has none to take the size of.
 const SIZE: Size = Size { rows: 24, columns: 80 };

@@ -10,12 +10,12 @@ use std::io::{self, Write};
 
 use gossip_core::fact::TaskEnd;
 use gossip_core::moment::WallTime;
+use starling_agent::tasks::words::HINT;
+use starling_api::times;
+use starling_api::types::{Complaint, LogItem};
 
-use crate::agent::words::HINT;
-use crate::api::types::{Complaint, LogItem};
 use crate::cli::errors::Failed;
 use crate::cli::output::{Format, plain};
-use crate::cli::times;
 
 /// The longest unfinished line that is waited for.
 const PARTIAL_BYTES_MAX: usize = 64 * 1024;

@@ -12,15 +12,16 @@ use std::io::{self, Write as _};
 
 use hyper::upgrade::Upgraded;
 use hyper_util::rt::TokioIo;
+use starling_api::session::{Frame, Opening, PIECE_BYTES, receive, send};
+use starling_api::text::segment;
+use starling_api::types::Complaint;
 use tokio::io::{AsyncReadExt as _, ReadHalf, WriteHalf};
 use tokio::signal::unix::{Signal, SignalKind, signal};
 use tokio::sync::mpsc;
 
-use crate::api::types::Complaint;
-use crate::cli::client::{Client, segment};
 use crate::cli::errors::Failed;
-use crate::cli::terminal;
-use crate::session::{Frame, Opening, PIECE_BYTES, receive, send};
+use crate::cli::task::terminal;
+use crate::client::Client;
 
 /// Frames that wait for a slow network; then standard input waits.
 const FRAMES_WAITING: usize = 16;

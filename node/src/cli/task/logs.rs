@@ -1,15 +1,15 @@
 //! `logs`: what a job's tasks wrote, wherever they ran.
 
 use clap::Args;
+use starling_api::types::LogItem;
 use starling_core::view::JobView;
 
-use crate::api::types::LogItem;
-use crate::cli::client::{Client, parse};
 use crate::cli::errors::Failed;
-use crate::cli::follow::{self, Names, Printer, Style, Times, To};
 use crate::cli::interrupt::or_interrupt;
 use crate::cli::output::{Format, Output};
-use crate::cli::run::job_path;
+use crate::cli::task::follow::{self, Names, Printer, Style, Times, To};
+use crate::client::jobs::job_path;
+use crate::client::{Client, parse};
 
 /// The flags of `logs`.
 #[derive(Args, Clone, Debug)]

@@ -8,17 +8,17 @@ use std::time::Duration;
 use clap::Args;
 use gossip_core::resources::show_bytes;
 use gossip_core::spec::signal_number;
+use starling_api::text::segment;
+use starling_api::types::{Processes, Usage};
+use starling_core::view::{Listing, TaskView};
 use tokio::time::{Instant, sleep_until};
 
-use starling_core::view::{Listing, TaskView};
-
-use crate::api::types::{Processes, Usage};
-use crate::cli::client::{Client, segment};
 use crate::cli::errors::Failed;
 use crate::cli::interrupt::Interrupts;
+use crate::cli::job::stop::first;
+use crate::cli::output::table::Table;
 use crate::cli::output::{Format, Output};
-use crate::cli::stop::first;
-use crate::cli::table::Table;
+use crate::client::Client;
 
 /// Between two samples of `stats`: long enough for a share of CPU to mean something.
 const SAMPLE_EVERY: Duration = Duration::from_secs(1);

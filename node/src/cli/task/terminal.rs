@@ -6,8 +6,7 @@
 use std::io::{IsTerminal as _, stdin, stdout};
 
 use rustix::termios::{OptionalActions, Termios, tcgetattr, tcgetwinsize, tcsetattr};
-
-use crate::session::Size;
+use starling_api::session::Size;
 
 /// The terminal of standard input, made to pass every key on.
 #[derive(Debug)]

@@ -5,13 +5,13 @@
 
 use std::time::Duration;
 
+use starling_api::session::Opening;
 use tokio_util::task::AbortOnDropHandle;
 
-use crate::cli::client::Client;
-use crate::cli::door::Door;
-use crate::cli::inside::{Keys, Session, Signals};
-use crate::cli::terminal::{self, Raw};
-use crate::session::Opening;
+use crate::cli::task::inside::{Keys, Session, Signals};
+use crate::cli::task::terminal::{self, Raw};
+use crate::client::Client;
+use crate::client::door::Door;
 
 /// Between two looks whether a task that a node took runs yet.
 const AGAIN_AFTER: Duration = Duration::from_millis(50);

@@ -24,8 +24,9 @@ use starling_core::ledger::AllocationId;
 use tokio::sync::Semaphore;
 use tokio::task::AbortHandle;
 
-use super::super::{health, moment, naming};
 use super::{Done, Running};
+use crate::event_loop::moment;
+use crate::tasks::{health, naming};
 
 /// How many checks run at once on a node: each starts a program, and a node with a thousand
 /// tasks has other things to do as well. The others wait, which their time does not count.

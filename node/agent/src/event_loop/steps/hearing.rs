@@ -3,13 +3,12 @@
 //! Must never wait, nor take so many events at once that users have to.
 
 use gossip::Room;
+use starling_api::types::Complaint;
 use starling_core::effect::Input;
 use tokio::sync::oneshot;
 
 use super::Running;
-use crate::agent::handle::{How, Question};
-use crate::api;
-use crate::api::types::Complaint;
+use crate::event_loop::handle::{How, Question};
 
 /// How many inputs are taken in a row before effects are performed.
 const INPUTS_AT_ONCE: usize = 64;
@@ -52,7 +51,7 @@ impl Running {
                 }
                 gossip::Event::Stream { from, stream } => {
                     let routes = self.routes.clone();
-                    self.doors.tasks.spawn(api::serve::member(from, stream, routes));
+                    self.service.tasks.spawn(crate::peer::http::member(from, stream, routes));
                 }
                 gossip::Event::Rejected { author, reason } => {
                     tracing::warn!(author = %author.short(), reason, "what a member said was refused");
@@ -60,7 +59,7 @@ impl Running {
                 gossip::Event::Flawed(flawed) => {
                     let (author, reason) = (flawed.author.short(), &flawed.reason);
                     tracing::warn!(author, reason, "a record does not hold");
-                    self.doors.flaws.note(flawed);
+                    self.service.flaws.note(flawed);
                 }
                 gossip::Event::Room(room) => inputs.push(self.has_room(room)),
                 gossip::Event::Twin(twin) => {
@@ -98,7 +97,7 @@ impl Running {
 
     /// The room on the disk is another now.
     fn has_room(&self, room: Room) -> Input {
-        let data = self.doors.facts.data.display();
+        let data = self.service.facts.data.display();
         match room {
             Room::Enough => tracing::info!(%data, "the disk has room again"),
             Room::Reserve => tracing::error!(

@@ -10,8 +10,8 @@ use runtime::{ControlError, Event, Runtime, TaskId};
 use tokio::sync::mpsc::Receiver;
 
 use super::Running;
-use crate::agent::naming;
 use crate::systemd;
+use crate::tasks::naming;
 
 /// Time for a task to exit after the SIGKILL that ends its grace period.
 const KILL_TIMEOUT: Duration = Duration::from_secs(10);

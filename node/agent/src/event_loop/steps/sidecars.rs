@@ -11,10 +11,10 @@ use starling_core::core::SidecarFinds;
 use starling_core::effect::{Input, Launch};
 use starling_core::ledger::AllocationId;
 
-use super::super::machine::{self, UnderWay};
-use super::super::naming;
-use super::super::storage::Storage;
 use super::{Done, Running};
+use crate::tasks::machine::{self, UnderWay};
+use crate::tasks::naming;
+use crate::tasks::storage::Storage;
 
 /// The last start of each, by copy and name.
 pub(super) type Sidecars = BTreeMap<AllocationId, BTreeMap<String, (u32, UnderWay)>>;
@@ -37,12 +37,12 @@ impl Running {
             .entry(id.clone())
             .or_default()
             .insert(name.clone(), (start, under_way.clone()));
-        let (doors, here) = (self.doors.clone(), self.here.clone());
+        let (service, here) = (self.service.clone(), self.here.clone());
         let storage =
-            Storage::of(self.core.state(), doors.facts.node, &launch, (Some(&name), start));
+            Storage::of(self.core.state(), service.facts.node, &launch, (Some(&name), start));
         self.work.spawn(async move {
             let end = match machine::launch(
-                doors,
+                service,
                 here,
                 launch,
                 (Some(&name), start),

@@ -16,8 +16,8 @@ use starling_core::effect::Effect;
 use starling_core::event::What;
 use starling_core::ledger::AllocationId;
 
-use super::super::{machine, naming};
 use super::{Done, Running};
+use crate::tasks::{machine, naming};
 
 /// The output of so many tasks goes at a time: each takes a thread.
 const REMOVALS_MAX: usize = 16;
@@ -126,7 +126,7 @@ impl Running {
 
     fn remove_oldest(&mut self) {
         if self.removals < REMOVALS_MAX
-            && let Some(task) = self.ended.pop(|| self.spare.has_room(&self.doors.facts.data))
+            && let Some(task) = self.ended.pop(|| self.spare.has_room(&self.service.facts.data))
         {
             self.remove_task(task);
         }
@@ -136,7 +136,7 @@ impl Running {
     /// since, as on a disk that was too full to remove it then.
     pub(super) fn keep_earlier(&mut self, ended: Vec<TaskId>) {
         let state = self.core.state();
-        let own = state.all_outcomes().filter(|(rank, _)| rank.node == self.doors.facts.node);
+        let own = state.all_outcomes().filter(|(rank, _)| rank.node == self.service.facts.node);
         let ends: BTreeMap<_, _> =
             own.map(|(_, it)| ((it.epoch.tender, it.slot.index), (it.at, it.slot.job))).collect();
         let end_of = |task: &TaskId| {

@@ -17,7 +17,7 @@ use runtime::image::ImageError;
 
 use super::Fault;
 use super::run::Ended;
-use crate::agent::chain;
+use crate::event_loop::chain;
 
 /// What is said of a member whose bytes are not what a true list says.
 pub(super) const WRONG_CHUNK: &str = "sent a wrong chunk";

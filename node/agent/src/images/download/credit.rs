@@ -20,7 +20,7 @@ use hyper::body::{Body as _, Frame};
 use tokio::sync::watch;
 use tokio::time::timeout;
 
-use crate::api::taking::TAKES_WITHIN;
+use crate::peer::write_timeout::TAKES_WITHIN;
 
 /// What one byte allows.
 const UNIT: u64 = 1024;

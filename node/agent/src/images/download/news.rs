@@ -9,9 +9,9 @@ use runtime::image::chunks::Ranges;
 use tokio::sync::mpsc;
 
 use super::run::Event;
-use crate::agent::Doors;
-use crate::api::chunks::LayerNews;
-use crate::api::peer::{self, PeerError};
+use crate::images::chunks::LayerNews;
+use crate::peer::{self, PeerError};
+use crate::service::Service;
 
 /// Between two questions: what came in it is still worth to be shared.
 const PAUSE: Duration = Duration::from_millis(100);
@@ -43,14 +43,19 @@ pub(super) enum News {
 }
 
 /// Asks a member until nobody listens any more.
-pub(super) async fn follow(doors: Doors, layer: Digest, node: NodeId, events: mpsc::Sender<Event>) {
+pub(super) async fn follow(
+    service: Service,
+    layer: Digest,
+    node: NodeId,
+    events: mpsc::Sender<Event>,
+) {
     let mut seen = String::new();
     loop {
         let path = format!("/v1/local/layers/{layer}/news?seen={seen}");
-        let answer = peer::document::<LayerNews>(&doors, node, &path, NEWS_BYTES_MAX).await;
+        let answer = peer::document::<LayerNews>(&service, node, &path, NEWS_BYTES_MAX).await;
         let (news, pause) = match answer {
             Ok(told) => {
-                let thin = doors.shares.rate().map_or(Duration::ZERO, |rate| {
+                let thin = service.shares.rate().map_or(Duration::ZERO, |rate| {
                     let bytes = told.ranges.len() as u64;
                     Duration::from_millis(bytes * 1000 * LINK_PART / rate.max(1))
                 });
@@ -67,7 +72,7 @@ pub(super) async fn follow(doors: Doors, layer: Digest, node: NodeId, events: mp
             }
             Err(PeerError::Status(404)) => (News::Nothing, PAUSE_FAILED),
             Err(_unreachable) => {
-                let lost = doors.agent.look(move |core, _| core.is_lost(&node)).await;
+                let lost = service.agent.look(move |core, _| core.is_lost(&node)).await;
                 let news = if lost.unwrap_or(true) { News::Lost } else { News::Silent };
                 (news, PAUSE_FAILED)
             }

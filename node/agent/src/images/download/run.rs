@@ -21,14 +21,14 @@ use tokio_util::sync::{CancellationToken, DropGuard};
 
 use super::blame::{self, Verdict};
 use super::list::{self, Listing};
-use super::news;
 use super::request::{Piece, Request};
 use super::shares::{Asking, Shown};
 use super::wire::level_for;
-use super::{Brought, Fault, Kin, Notes, Order, Rest, kin};
-use crate::agent::Doors;
-use crate::agent::images::Meter;
-pub(super) use event::{Ended, Event};
+use super::{Brought, Fault, Kin, Notes, Order, Rest, kin, news};
+use crate::images::Meter;
+use crate::service::Service;
+
+pub(super) use self::event::{Ended, Event};
 
 /// Events that wait: those who tell them wait too when there are more.
 const EVENTS_MAX: usize = 64;
@@ -38,7 +38,7 @@ const LOOK_FIRST: Duration = Duration::from_secs(20);
 
 /// A fetch.
 pub(super) struct Run {
-    doors: Doors,
+    service: Service,
     layer: Digest,
     spool: Arc<Spool>,
     shown: Shown,
@@ -64,11 +64,11 @@ pub(super) struct Run {
 
 impl Run {
     pub(super) fn new(order: Order<'_>, spool: Spool, listing: Option<Listing>) -> Self {
-        let Order { doors, layer, meter, .. } = order;
-        let shown = doors.shares.show(layer, spool.view());
+        let Order { service, layer, meter, .. } = order;
+        let shown = service.shares.show(layer, spool.view());
         meter.coming(&layer, spool.view());
         let mut run = Self {
-            doors: doors.clone(),
+            service: service.clone(),
             layer,
             spool: Arc::new(spool),
             shown,
@@ -77,7 +77,7 @@ impl Run {
             // Its word for the layer's length is part of the list.
             listers: listing.iter().map(|listing| listing.node).collect(),
             listing,
-            plan: Plan::new(doors.facts.node, doors.shares.now()),
+            plan: Plan::new(service.facts.node, service.shares.now()),
             starts: Vec::new(),
             ranges: BTreeMap::new(),
             fetchers: BTreeMap::new(),
@@ -111,7 +111,7 @@ impl Run {
     /// Forgets all that came.
     pub(super) async fn forget(self) {
         let spool = self.spool;
-        let removed = self.doors.tasks.spawn_blocking(move || spool.remove()).await;
+        let removed = self.service.tasks.spawn_blocking(move || spool.remove()).await;
         if let Ok(Err(error)) = removed {
             tracing::warn!(%error, "a spool cannot be removed");
         }
@@ -132,10 +132,10 @@ impl Run {
         // Ends with this future, whoever drops it.
         let mut work = JoinSet::new();
         self.begin(order, &events, &mut work);
-        let (images, layer) = (self.doors.runtime.images().clone(), self.layer);
+        let (images, layer) = (self.service.runtime.images().clone(), self.layer);
         let mut reader = self.spool.reader();
         let closing = Closing(self.spool.clone());
-        let mut staging = self.doors.tasks.spawn_blocking(move || {
+        let mut staging = self.service.tasks.spawn_blocking(move || {
             images.stage(&mut reader, &layer.short(), Some(&layer), &Bounds::default(), &|_| true)
         });
         let looked_by = tokio::time::Instant::now() + LOOK_FIRST;
@@ -173,7 +173,7 @@ impl Run {
         };
         work.abort_all();
         self.running.clear();
-        self.doors.shares.rests();
+        self.service.shares.rests();
         drop(closing);
         ended
     }
@@ -188,11 +188,11 @@ impl Run {
             self.plan.listed();
             self.look(events, work);
         } else {
-            let (doors, layer) = (self.doors.clone(), self.layer);
+            let (service, layer) = (self.service.clone(), self.layer);
             let (holders, listing) = (order.holders.to_vec(), self.listing.take());
             self.waits = !order.kin.likely.is_empty();
             let events = events.clone();
-            work.spawn(list::follow(doors, layer, holders, listing, reader, known.len(), events));
+            work.spawn(list::follow(service, layer, holders, listing, reader, known.len(), events));
         }
     }
 
@@ -204,15 +204,15 @@ impl Run {
             return;
         }
         self.waits = !kin.likely.is_empty();
-        let (doors, kin, spool) = (self.doors.clone(), kin.clone(), Arc::clone(&self.spool));
+        let (service, kin, spool) = (self.service.clone(), kin.clone(), Arc::clone(&self.spool));
         let (events, over) = (events.clone(), Arc::new(AtomicBool::new(false)));
         let ends = Over(Arc::clone(&over));
         work.spawn(async move {
             // When this is aborted, the thread hears of it at its next chunk.
             let _ends = ends;
-            let tasks = doors.tasks.clone();
+            let tasks = service.tasks.clone();
             let looked =
-                tasks.spawn_blocking(move || kin::look(&doors, &kin, &spool, &over, &events));
+                tasks.spawn_blocking(move || kin::look(&service, &kin, &spool, &over, &events));
             // What it found was told; what it could not look at comes over the link.
             let _ = looked.await;
         });
@@ -220,7 +220,7 @@ impl Run {
 
     fn follow(&mut self, node: NodeId, events: &mpsc::Sender<Event>, work: &mut JoinSet<()>) {
         if self.followed.insert(node) {
-            work.spawn(news::follow(self.doors.clone(), self.layer, node, events.clone()));
+            work.spawn(news::follow(self.service.clone(), self.layer, node, events.clone()));
         }
     }
 
@@ -230,12 +230,12 @@ impl Run {
     }
 
     fn now(&self) -> Moment {
-        self.doors.shares.now()
+        self.service.shares.now()
     }
 
     /// What is asked of whom for other layers.
     fn elsewhere(&self) -> BTreeMap<NodeId, usize> {
-        let mut all = self.doors.shares.asked();
+        let mut all = self.service.shares.asked();
         for (_, own) in self.running.values() {
             if let Some(count) = all.get_mut(&own.node) {
                 *count = count.saturating_sub(1);
@@ -250,16 +250,16 @@ impl Run {
                 Action::CallOff(id) => drop(self.running.remove(&id)),
                 Action::Ask { id, to, parts } => {
                     let off = CancellationToken::new();
-                    let asking = self.doors.shares.ask(to);
+                    let asking = self.service.shares.ask(to);
                     self.running.insert(id, (off.clone().drop_guard(), asking));
                     let request = Request {
-                        doors: self.doors.clone(),
+                        service: self.service.clone(),
                         layer: self.layer,
                         spool: Arc::clone(&self.spool),
                         meter: self.meter.clone(),
                         id,
                         to,
-                        level: level_for(self.doors.shares.rate()),
+                        level: level_for(self.service.shares.rate()),
                         pieces: parts.into_iter().filter_map(|part| self.piece(part)).collect(),
                         events: events.clone(),
                         off,

@@ -6,12 +6,14 @@ use std::collections::BTreeMap;
 use futures::future::join_all;
 use gossip_core::id::NodeId;
 use runtime::image::{Digest, ImageError, ImageInfo, Images};
+use starling_api::image_types::{HeldImages, ImagePlace, ImageView};
+use starling_api::text::segment;
 
-use super::super::image_types::{HeldImages, ImagePlace, ImageView};
-use super::super::peer;
-use crate::agent::images::in_store;
-use crate::agent::{Doors, Gone, chain};
-use crate::cli::client::segment;
+use crate::event_loop::chain;
+use crate::event_loop::handle::Gone;
+use crate::images::in_store;
+use crate::peer;
+use crate::service::Service;
 
 /// The largest list of one member: some ten thousand layers.
 const LIST_BYTES_MAX: usize = 16 << 20;
@@ -35,19 +37,23 @@ pub(super) enum Whom {
 }
 
 /// Asks the members, for all their images or for those that a text means.
-pub(super) async fn take(doors: &Doors, whom: Whom, meant: Option<&str>) -> Result<Census, Gone> {
-    let nodes = doors.agent.look(|core, now| core.node_views(now.moment)).await?;
+pub(super) async fn take(
+    service: &Service,
+    whom: Whom,
+    meant: Option<&str>,
+) -> Result<Census, Gone> {
+    let nodes = service.agent.look(|core, now| core.node_views(now.moment)).await?;
     let query = meant.map_or(String::new(), |text| format!("?name={}", segment(text)));
     let path = format!("/v1/local/images{query}");
     let path = path.as_str();
     let asked =
         nodes.into_iter().filter(|node| whom == Whom::All || !node.me).map(|node| async move {
             let answer = if node.me {
-                own(doors, meant.map(str::to_owned)).await.map_err(|error| chain(&error))
+                own(service, meant.map(str::to_owned)).await.map_err(|error| chain(&error))
             } else if node.state != "ready" {
                 Err(format!("silent for {}s", node.heard_ms.map_or(0, |ms| ms / 1000)))
             } else {
-                let held = peer::document(doors, node.id, path, LIST_BYTES_MAX).await;
+                let held = peer::document(service, node.id, path, LIST_BYTES_MAX).await;
                 held.map(|held: HeldImages| held.items).map_err(|error| error.to_string())
             };
             (node.id, node.name, answer)
@@ -66,10 +72,10 @@ pub(super) async fn take(doors: &Doors, whom: Whom, meant: Option<&str>) -> Resu
 
 /// What this node has.
 pub(super) async fn own(
-    doors: &Doors,
+    service: &Service,
     meant: Option<String>,
 ) -> Result<Vec<ImageInfo>, ImageError> {
-    in_store(doors, move |images| match meant {
+    in_store(service, move |images| match meant {
         Some(text) => Ok(meaning(images, &text)),
         None => Ok(images.list()),
     })
@@ -143,7 +149,7 @@ pub(super) mod tests {
     use super::*;
 
     /// An image of these bytes.
-    pub(in crate::api::images) fn image(config: &str, names: &[&str], came_ms: u64) -> ImageInfo {
+    pub(crate) fn image(config: &str, names: &[&str], came_ms: u64) -> ImageInfo {
         ImageInfo {
             id: Digest::of(config.as_bytes()),
             manifest: None,

@@ -6,20 +6,21 @@ use gossip_core::container::{NetworkSpec, PortSpec};
 use gossip_core::spec::{JobSpec, Program};
 use runtime::image::{Digest, ImageConfig};
 
-use super::super::answer::Refused;
-use super::super::{jobs, peer};
 use super::census::{self, Whom};
-use crate::agent::images::{DOCUMENTS_BYTES_MAX, in_store, verified};
-use crate::agent::{Doors, image_volumes};
+use crate::images::{DOCUMENTS_BYTES_MAX, in_store, verified};
+use crate::peer;
+use crate::service::error::ServiceError;
+use crate::service::{Service, jobs};
+use crate::tasks::storage::image_volumes;
 
 /// Sets `has_image_volumes` and expands `publish-all`. Returns notices for the submitter.
-pub(in crate::api) async fn apply_config(
-    doors: &Doors,
+pub(crate) async fn apply_config(
+    service: &Service,
     spec: &mut JobSpec,
-) -> Result<Vec<String>, Refused> {
+) -> Result<Vec<String>, ServiceError> {
     for task in spec.tasks_mut() {
         let Some(id) = task.run.container().and_then(|it| it.image()?.local_id()) else { continue };
-        let config = find(doors, Digest::new(*id.as_bytes())).await;
+        let config = find(service, Digest::new(*id.as_bytes())).await;
         if let Some(config) = &config {
             task.has_image_volumes = !image_volumes(task, config).is_empty();
         }
@@ -44,7 +45,7 @@ pub(in crate::api) async fn apply_config(
 }
 
 /// Adds exposed ports such as `80/tcp` that are not published yet.
-fn publish(ports: &mut Vec<PortSpec>, exposed: &[String]) -> Result<(), Refused> {
+fn publish(ports: &mut Vec<PortSpec>, exposed: &[String]) -> Result<(), ServiceError> {
     for text in exposed {
         let (number, protocol) = text.split_once('/').unwrap_or((text, "tcp"));
         let (Ok(container), "tcp" | "udp") = (number.parse(), protocol) else {
@@ -59,14 +60,14 @@ fn publish(ports: &mut Vec<PortSpec>, exposed: &[String]) -> Result<(), Refused>
 }
 
 /// An image's config, from this node or from a member that has it.
-async fn find(doors: &Doors, id: Digest) -> Option<Arc<ImageConfig>> {
-    if let Ok(config) = in_store(doors, move |images| images.config(&id)).await {
+async fn find(service: &Service, id: Digest) -> Option<Arc<ImageConfig>> {
+    if let Ok(config) = in_store(service, move |images| images.config(&id)).await {
         return Some(config);
     }
-    let census = census::take(doors, Whom::Others, Some(&id.to_string())).await.ok()?;
+    let census = census::take(service, Whom::Others, Some(&id.to_string())).await.ok()?;
     for (node, ..) in census.held.iter().filter(|(.., images)| !images.is_empty()) {
         let path = format!("/v1/local/images/{id}");
-        let documents = peer::document(doors, *node, &path, DOCUMENTS_BYTES_MAX).await.ok();
+        let documents = peer::document(service, *node, &path, DOCUMENTS_BYTES_MAX).await.ok();
         if let Some((config, _)) = documents.and_then(|it| verified(&it, &id)) {
             return ImageConfig::parse(&config).ok().map(Arc::new);
         }

@@ -6,7 +6,7 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use axum::body::Body;
 use axum::extract::State;
-use axum::http::{StatusCode, header};
+use axum::http::header;
 use axum::response::{IntoResponse, Response};
 use axum::{Extension, Json};
 use bytes::Bytes;
@@ -14,13 +14,15 @@ use data_encoding::BASE64;
 use futures::stream;
 use runtime::image::{Digest, ImageError, LayerReader, Removed};
 use serde::Deserialize;
+use starling_api::image_types::{Documents, HeldImages};
+use starling_api::query::Prune;
 
-use super::super::answer::{Path, Query, Refused};
-use super::super::image_types::{Documents, HeldImages};
-use super::super::taking::Impatience;
 use super::{census, failed};
-use crate::agent::Doors;
-use crate::agent::images::{Need, change_store, hold, in_store, needed};
+use crate::images::{Need, change_store, hold, in_store, needed};
+use crate::peer::http::{Path, Query};
+use crate::peer::write_timeout::Impatience;
+use crate::service::Service;
+use crate::service::error::{ErrorKind, ServiceError};
 
 /// How much of a layer is read at a time: large enough that the walk to a thread that may
 /// block costs nothing beside it, small enough for many readers.
@@ -46,32 +48,22 @@ pub(super) struct Remove {
     pub(super) force: bool,
 }
 
-/// What to prune.
-#[derive(Clone, Debug, Default, Deserialize)]
-pub(super) struct Prune {
-    /// Named ones too.
-    #[serde(default)]
-    pub(super) all: bool,
-    /// Only those that no task ran from for so many seconds.
-    pub(super) unused_s: Option<u64>,
-}
-
 /// `GET /v1/local/images`.
-pub(in crate::api) async fn list(
-    State(doors): State<Doors>,
+pub(super) async fn list(
+    State(service): State<Service>,
     Query(meant): Query<Meant>,
-) -> Result<Json<HeldImages>, Refused> {
-    let items = census::own(&doors, meant.name).await.map_err(|error| failed(&error))?;
+) -> Result<Json<HeldImages>, ServiceError> {
+    let items = census::own(&service, meant.name).await.map_err(|error| failed(&error))?;
     Ok(Json(HeldImages { items }))
 }
 
 /// `GET /v1/local/images/{id}`.
-pub(in crate::api) async fn documents(
-    State(doors): State<Doors>,
+pub(super) async fn documents(
+    State(service): State<Service>,
     Path(id): Path<String>,
-) -> Result<Json<Documents>, Refused> {
+) -> Result<Json<Documents>, ServiceError> {
     let id = digest(&id)?;
-    let documents = in_store(&doors, move |images| {
+    let documents = in_store(&service, move |images| {
         let unknown = || ImageError::Unknown { wanted: id.to_string() };
         let info = images.get(&id).ok_or_else(unknown)?;
         Ok(Documents {
@@ -86,14 +78,14 @@ pub(in crate::api) async fn documents(
 }
 
 /// `GET /v1/local/layers/{diff_id}`: its uncompressed archive from a byte on.
-pub(in crate::api) async fn layer(
-    State(doors): State<Doors>,
+pub(super) async fn layer(
+    State(service): State<Service>,
     Extension(impatience): Extension<Impatience>,
     Path(diff_id): Path<String>,
     Query(From { from }): Query<From>,
-) -> Result<Response, Refused> {
+) -> Result<Response, ServiceError> {
     let diff_id = digest(&diff_id)?;
-    let opened = in_store(&doors, move |images| {
+    let opened = in_store(&service, move |images| {
         let mut reader = images.read_layer(&diff_id)?;
         let what = || format!("layer {}", diff_id.short());
         reader.seek(from).map_err(|source| ImageError::Read { what: what(), source })?;
@@ -101,52 +93,52 @@ pub(in crate::api) async fn layer(
     });
     let reader = opened.await.map_err(|error| failed(&error))?;
     let impatient = impatience.begin();
-    let all = (doors, Some(reader), impatient);
-    let pieces = stream::unfold(all, |(doors, reader, impatient)| async move {
-        let (piece, reader) = match next(&doors, reader?).await {
+    let all = (service, Some(reader), impatient);
+    let pieces = stream::unfold(all, |(service, reader, impatient)| async move {
+        let (piece, reader) = match next(&service, reader?).await {
             Ok((piece, _)) if piece.is_empty() => return None,
             Ok((piece, reader)) => (Ok(piece), Some(reader)),
             Err(error) => (Err(error), None),
         };
-        Some((piece, (doors, reader, impatient)))
+        Some((piece, (service, reader, impatient)))
     });
     let kind = [(header::CONTENT_TYPE, "application/x-tar")];
     Ok((kind, Body::from_stream(pieces)).into_response())
 }
 
 /// The next piece of a layer; empty at its end. Nobody waits in a thread for a slow reader.
-async fn next(doors: &Doors, mut reader: LayerReader) -> io::Result<(Bytes, LayerReader)> {
-    if doors.stop.is_cancelled() {
+async fn next(service: &Service, mut reader: LayerReader) -> io::Result<(Bytes, LayerReader)> {
+    if service.stop.is_cancelled() {
         return Err(io::ErrorKind::Interrupted.into());
     }
-    let read = doors.tasks.spawn_blocking(move || {
+    let read = service.tasks.spawn_blocking(move || {
         let mut piece = Vec::with_capacity(PIECE_BYTES);
         (&mut reader).take(PIECE_BYTES as u64).read_to_end(&mut piece)?;
         Ok::<_, io::Error>((Bytes::from(piece), reader))
     });
     let (piece, reader) = read.await.map_err(io::Error::other)??;
-    tokio::time::sleep(doors.shares.sent(piece.len(), piece.len())).await;
+    tokio::time::sleep(service.shares.sent(piece.len(), piece.len())).await;
     Ok((piece, reader))
 }
 
 /// `POST /v1/local/images/remove`.
-pub(in crate::api) async fn remove(
-    State(doors): State<Doors>,
+pub(super) async fn remove(
+    State(service): State<Service>,
     Query(wanted): Query<Remove>,
-) -> Result<Json<Removed>, Refused> {
+) -> Result<Json<Removed>, ServiceError> {
     let Remove { name, force } = wanted;
-    let removed = change_store(&doors, move |images| images.remove(&name, force)).await;
+    let removed = change_store(&service, move |images| images.remove(&name, force)).await;
     removed.map(Json).map_err(|error| failed(&error))
 }
 
 /// `POST /v1/local/images/prune`.
-pub(in crate::api) async fn prune(
-    State(doors): State<Doors>,
+pub(super) async fn prune(
+    State(service): State<Service>,
     Query(wish): Query<Prune>,
-) -> Result<Json<Removed>, Refused> {
+) -> Result<Json<Removed>, ServiceError> {
     let before = before(&wish);
-    let needed = needed(&doors, Need::All).await?;
-    let removed = change_store(&doors, move |images| {
+    let needed = needed(&service, Need::All).await?;
+    let removed = change_store(&service, move |images| {
         let _held = hold(images, &needed);
         images.prune(wish.all, before)
     })
@@ -161,9 +153,9 @@ pub(super) fn before(wish: &Prune) -> Option<SystemTime> {
     Some(SystemTime::now().checked_sub(age).unwrap_or(UNIX_EPOCH))
 }
 
-pub(super) fn digest(text: &str) -> Result<Digest, Refused> {
+pub(super) fn digest(text: &str) -> Result<Digest, ServiceError> {
     text.parse().map_err(|bad: runtime::image::BadDigest| {
-        let complaint = super::super::types::Complaint::new("bad_request", bad.to_string());
-        Refused::new(StatusCode::BAD_REQUEST, complaint)
+        let complaint = starling_api::types::Complaint::new("bad_request", bad.to_string());
+        ServiceError::new(ErrorKind::Malformed, complaint)
     })
 }

@@ -4,11 +4,11 @@
 //! Must never: choose for them. It is a hint.
 
 use runtime::image::Reference;
+use starling_api::text::{TYPOS_MAX, typos};
 
-use super::super::answer::Refused;
 use super::census::{self, Whom};
-use crate::agent::Doors;
-use crate::cli::usage::{TYPOS_MAX, typos};
+use crate::service::Service;
+use crate::service::error::ServiceError;
 
 /// More names are no help.
 const NAMES_MAX: usize = 3;
@@ -25,10 +25,10 @@ enum Near {
 }
 
 /// The same refusal with what may have been meant before its other hints.
-pub(super) async fn hinted(doors: &Doors, text: &str, refused: Refused) -> Refused {
+pub(super) async fn hinted(service: &Service, text: &str, refused: ServiceError) -> ServiceError {
     let Ok(wanted) = text.parse::<Reference>() else { return refused };
     // Without an answer there is no hint.
-    let Ok(census) = census::take(doors, Whom::All, None).await else { return refused };
+    let Ok(census) = census::take(service, Whom::All, None).await else { return refused };
     let names: Vec<_> = census.merged().into_iter().flat_map(|view| view.names).collect();
     let near = near(&wanted, &names);
     if near.is_empty() {

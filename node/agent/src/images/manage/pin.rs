@@ -11,24 +11,24 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use axum::http::StatusCode;
 use gossip_core::container::{ImagePins, Pull, architecture_of, local_architecture};
 use gossip_core::id::{ContentHash, NodeId};
 use gossip_core::spec::{JobSpec, Program};
 use runtime::image::{
     Digest, ImageConfig, ImageError, ImageInfo, Origin, Reference, RegistryError,
 };
+use starling_api::image_types::{Documents, ImageItem};
+use starling_api::types::Complaint;
 
-use super::super::answer::Refused;
-use super::super::image_types::{Documents, ImageItem};
-use super::super::peer;
-use super::super::types::Complaint;
 use super::census::{self, Census, Whom};
 use super::platforms::{self, Targets, hash};
 use super::transfer::turn;
 use super::{failed, near};
-use crate::agent::images::{DOCUMENTS_BYTES_MAX, in_store, verified};
-use crate::agent::{Doors, chain, sources};
+use crate::event_loop::chain;
+use crate::images::{DOCUMENTS_BYTES_MAX, in_store, sources, verified};
+use crate::peer;
+use crate::service::Service;
+use crate::service::error::{ErrorKind, ServiceError};
 
 /// How long the others may take to say whether they call another image so: they are waited
 /// for only to tell of that.
@@ -112,7 +112,10 @@ impl Pinned {
 }
 
 /// Writes the content of each image into a job. Answers what its submitter should know.
-pub(in crate::api) async fn pin(doors: &Doors, spec: &mut JobSpec) -> Result<Vec<String>, Refused> {
+pub(crate) async fn pin(
+    service: &Service,
+    spec: &mut JobSpec,
+) -> Result<Vec<String>, ServiceError> {
     let mut known: BTreeMap<(String, Option<String>), Pinned> = BTreeMap::new();
     let mut notices = Vec::new();
     for task in spec.groups.iter_mut().flat_map(|group| &mut group.tasks) {
@@ -122,7 +125,7 @@ pub(in crate::api) async fn pin(doors: &Doors, spec: &mut JobSpec) -> Result<Vec
             // Files have no registry: if they are not here by now they never will be.
             if is_process {
                 let id = Digest::new(*id.as_bytes());
-                image.bytes = Some(find(doors, &id.to_string(), Pull::Never, None).await?.bytes);
+                image.bytes = Some(find(service, &id.to_string(), Pull::Never, None).await?.bytes);
             } else if let Some(requested) = image.platform.as_deref().and_then(architecture_of) {
                 let known = image.current_pins().filter(|it| it.images.contains_key(requested));
                 let mut pins = known.cloned().unwrap_or_else(|| platforms::forced(requested, id));
@@ -136,7 +139,7 @@ pub(in crate::api) async fn pin(doors: &Doors, spec: &mut JobSpec) -> Result<Vec
         let pinned = match known.get(&key) {
             Some(pinned) => pinned.clone(),
             None => {
-                let pinned = find(doors, &image.name, image.pull, image.platform.clone()).await?;
+                let pinned = find(service, &image.name, image.pull, image.platform.clone()).await?;
                 notices.extend(pinned.notices().cloned());
                 known.insert(key, pinned.clone());
                 pinned
@@ -153,37 +156,37 @@ pub(in crate::api) async fn pin(doors: &Doors, spec: &mut JobSpec) -> Result<Vec
 
 /// What a name of a job stands for, asked for at its registry when the job says so.
 async fn find(
-    doors: &Doors,
+    service: &Service,
     text: &str,
     pull: Pull,
     platform: Option<String>,
-) -> Result<Pinned, Refused> {
-    let targets = Targets::new(doors, platform).await?;
-    match known(doors, text, pull, &targets).await? {
+) -> Result<Pinned, ServiceError> {
+    let targets = Targets::new(service, platform).await?;
+    match known(service, text, pull, &targets).await? {
         Ok(pinned) => Ok(pinned),
         Err(unheard) if pull == Pull::Never => {
-            Err(near::hinted(doors, text, unknown(text, unheard)).await)
+            Err(near::hinted(service, text, unknown(text, unheard)).await)
         }
-        Err(unheard) => from_registry(doors, text, pull, &targets, unheard).await,
+        Err(unheard) => from_registry(service, text, pull, &targets, unheard).await,
     }
 }
 
 /// What a name of a job stands for without asking a registry, if that is enough for it.
 pub(super) async fn known(
-    doors: &Doors,
+    service: &Service,
     text: &str,
     pull: Pull,
     targets: &Targets,
-) -> Result<Result<Pinned, Unheard>, Refused> {
+) -> Result<Result<Pinned, Unheard>, ServiceError> {
     if pull == Pull::Always {
         return Ok(Err(Vec::new()));
     }
-    let mut pinned = match resolve(doors, text, Others::Unasked).await? {
+    let mut pinned = match resolve(service, text, Others::Unasked).await? {
         Ok(pinned) => pinned,
         Err(unheard) => return Ok(Err(unheard)),
     };
     if pinned.pins.as_ref().is_some_and(|it| it.digest.is_none() && !targets.are_covered_by(it)) {
-        pinned = resolve(doors, text, Others::Awaited).await?.unwrap_or(pinned);
+        pinned = resolve(service, text, Others::Awaited).await?.unwrap_or(pinned);
     }
     match pinned.for_job(text, targets) {
         Ok(pinned) => Ok(Ok(pinned)),
@@ -209,20 +212,20 @@ pub(super) enum Others {
 /// What a text stands for in the cluster: a name, an id, or an id's first digits. If nobody
 /// has it: who could not be asked.
 pub(super) async fn resolve(
-    doors: &Doors,
+    service: &Service,
     text: &str,
     others: Others,
-) -> Result<Result<Pinned, Unheard>, Refused> {
+) -> Result<Result<Pinned, Unheard>, ServiceError> {
     let owned = text.to_owned();
-    let own = match in_store(doors, move |images| images.find(&owned)).await {
+    let own = match in_store(service, move |images| images.find(&owned)).await {
         Ok(info) => Some(info),
         Err(ImageError::Unknown { .. }) => None,
         Err(error) => return Err(failed(&error)),
     };
     let reference: Option<Reference> = text.parse().ok();
-    let here = (doors.facts.node, doors.facts.name.clone());
+    let here = (service.facts.node, service.facts.name.clone());
     let own = own.map(|info| Candidate { info, node: here.0, node_name: here.1 });
-    let census = census::take(doors, Whom::Others, Some(text));
+    let census = census::take(service, Whom::Others, Some(text));
     if let Some(own) = own.as_ref().filter(|own| own.info.origin == Origin::Asked) {
         let is_named = |info: &ImageInfo| names(reference.as_ref(), info);
         if others == Others::Unasked || !is_named(&own.info) {
@@ -245,7 +248,7 @@ pub(super) async fn resolve(
     let unheard = std::mem::take(&mut census.unheard);
     let mut candidates: Vec<_> = own.into_iter().chain(candidates(census)).collect();
     if let Some(digest) = reference.as_ref().and_then(Reference::digest) {
-        candidates = proven(doors, candidates, digest).await;
+        candidates = proven(service, candidates, digest).await;
     }
     if candidates.is_empty() {
         return Ok(Err(unheard));
@@ -336,7 +339,7 @@ fn taken<'a>(text: &str, best: &Candidate, all: impl Iterator<Item = &'a Candida
 }
 
 /// Those whose manifest or index has this digest, as its bytes say and not only whoever has it.
-async fn proven(doors: &Doors, candidates: Vec<Candidate>, digest: &Digest) -> Vec<Candidate> {
+async fn proven(service: &Service, candidates: Vec<Candidate>, digest: &Digest) -> Vec<Candidate> {
     let mut proven: Vec<Candidate> = Vec::new();
     for mut candidate in candidates {
         let (id, info) = (candidate.info.id, &mut candidate.info);
@@ -346,10 +349,10 @@ async fn proven(doors: &Doors, candidates: Vec<Candidate>, digest: &Digest) -> V
             continue;
         }
         // This node's store has verified its own images.
-        if candidate.node != doors.facts.node {
+        if candidate.node != service.facts.node {
             let path = format!("/v1/local/images/{id}");
             let answer =
-                peer::document::<Documents>(doors, candidate.node, &path, DOCUMENTS_BYTES_MAX);
+                peer::document::<Documents>(service, candidate.node, &path, DOCUMENTS_BYTES_MAX);
             let Ok(documents) = answer.await else { continue };
             let Some((config, manifest)) = verified(&documents, &id) else { continue };
             let Ok(config) = ImageConfig::parse(&config) else { continue };
@@ -366,17 +369,17 @@ async fn proven(doors: &Doors, candidates: Vec<Candidate>, digest: &Digest) -> V
 
 /// Pulls what no member has, so that its content is known. Whoever stops waiting ends it.
 async fn from_registry(
-    doors: &Doors,
+    service: &Service,
     text: &str,
     pull: Pull,
     targets: &Targets,
     unheard: Unheard,
-) -> Result<Pinned, Refused> {
+) -> Result<Pinned, ServiceError> {
     let refused = match text.parse::<Reference>() {
         Err(_no_name) => unknown(text, unheard),
         Ok(name) => {
-            let _turn = turn(doors).await?;
-            match sources::pull(doors, targets.pull_request(name.clone())).done().await {
+            let _turn = turn(service).await?;
+            match sources::pull(service, targets.pull_request(name.clone())).done().await {
                 Ok(info) => {
                     return pinned(&info, Some(&name))
                         .for_job(text, targets)
@@ -386,7 +389,7 @@ async fn from_registry(
             }
         }
     };
-    Err(near::hinted(doors, text, refused).await)
+    Err(near::hinted(service, text, refused).await)
 }
 
 /// What whoever asked for an image is told that its registry did not give.
@@ -396,7 +399,7 @@ pub(super) fn not_pulled(
     pull: Pull,
     unheard: Unheard,
     error: &ImageError,
-) -> Refused {
+) -> ServiceError {
     let is_unknown = matches!(
         error,
         ImageError::Registry(RegistryError::NoRepository { .. } | RegistryError::NotFound { .. })
@@ -408,36 +411,37 @@ pub(super) fn not_pulled(
         Pull::Always => format!("{text} cannot be pulled: {what}"),
         Pull::Missing | Pull::Never => format!("no member has {text}, and {what}"),
     });
-    let because =
-        |refused: Refused, (node, why)| refused.because(format!("{node} was not asked: {why}"));
+    let because = |refused: ServiceError, (node, why)| {
+        refused.because(format!("{node} was not asked: {why}"))
+    };
     unheard.into_iter().fold(refused, because)
 }
 
 /// What whoever asked for it is told.
-pub(super) fn unknown(text: &str, unheard: Unheard) -> Refused {
+pub(super) fn unknown(text: &str, unheard: Unheard) -> ServiceError {
     let mut complaint = Complaint::new("no_such_image", format!("there is no image {text}"));
     for (node, why) in unheard {
         complaint = complaint.because(format!("{node} was not asked: {why}"));
     }
-    Refused::new(StatusCode::NOT_FOUND, complaint.hint(HINT))
+    ServiceError::new(ErrorKind::NotFound, complaint.hint(HINT))
 }
 
 const HINT: &str = "starling image load FILE   from an archive of docker save or an OCI layout\n\
                     starling image pull NAME   from a registry\n\
                     starling image ls   which there are";
 
-fn ambiguous(text: &str, ids: &BTreeSet<Digest>) -> Refused {
+fn ambiguous(text: &str, ids: &BTreeSet<Digest>) -> ServiceError {
     let ids: Vec<_> = ids.iter().take(DIFFERING_NAMED_MAX).map(Digest::short).collect();
     let complaint = Complaint::new("ambiguous", format!("{text:?} means several images"))
         .because(format!("it begins {}", ids.join(", ")))
         .hint("write more digits, or a name");
-    Refused::new(StatusCode::CONFLICT, complaint)
+    ServiceError::new(ErrorKind::Conflict, complaint)
 }
 
 #[cfg(test)]
 mod tests {
-    use super::super::census::tests::image;
     use super::*;
+    use crate::images::manage::census::tests::image;
 
     fn at(node: &str, info: ImageInfo) -> Candidate {
         Candidate { info, node: NodeId::new([1; 32]), node_name: node.to_owned() }

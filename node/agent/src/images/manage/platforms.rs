@@ -5,15 +5,14 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use axum::http::StatusCode;
 use gossip_core::container::{ImagePin, ImagePins, architecture_of, local_architecture};
 use gossip_core::id::ContentHash;
 use runtime::image::{Digest, ImageInfo, Platform, Reference};
+use starling_api::types::Complaint;
 
-use super::super::answer::Refused;
-use super::super::types::Complaint;
-use crate::agent::Doors;
-use crate::agent::sources::PullRequest;
+use crate::images::sources::PullRequest;
+use crate::service::Service;
+use crate::service::error::{ErrorKind, ServiceError};
 
 /// Where a job may run.
 #[derive(Clone, Debug)]
@@ -25,14 +24,17 @@ pub(super) struct Targets {
 }
 
 impl Targets {
-    pub(super) async fn new(doors: &Doors, platform: Option<String>) -> Result<Self, Refused> {
+    pub(super) async fn new(
+        service: &Service,
+        platform: Option<String>,
+    ) -> Result<Self, ServiceError> {
         if let Some(bad) = platform.as_deref().filter(|it| architecture_of(it).is_none()) {
             let complaint = Complaint::new("bad_request", "the platform is not supported")
                 .because(format!("{bad:?} is not a Linux platform"))
                 .hint("write it like linux/arm64");
-            return Err(Refused::new(StatusCode::BAD_REQUEST, complaint));
+            return Err(ServiceError::new(ErrorKind::Malformed, complaint));
         }
-        let nodes = doors.agent.look(|core, now| core.node_views(now.moment)).await?;
+        let nodes = service.agent.look(|core, now| core.node_views(now.moment)).await?;
         let platforms = nodes.into_iter().filter_map(|node| node.details?.platform);
         Ok(Self { platform, members: platforms.filter_map(|it| architecture_of(&it)).collect() })
     }

@@ -12,28 +12,23 @@ use std::io::{self, Write};
 use std::sync::{Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
-use axum::Extension;
-use axum::body::Body;
-use axum::extract::{Request, State};
-use axum::http::{StatusCode, header};
-use axum::response::{IntoResponse, Response};
 use bytes::Bytes;
 use futures::{StreamExt as _, stream};
-use http_body_util::BodyExt as _;
 use runtime::image::{
     Changes, ImageError, ImageInfo, Images, Origin, Progress, Reference, Watcher,
 };
+use starling_api::image_types::ImageItem;
+use starling_api::types::Complaint;
 use tokio::sync::{OwnedSemaphorePermit, mpsc};
 
-use super::super::answer::{Query, Refused};
-use super::super::image_types::ImageItem;
-use super::super::logs::Lines;
-use super::super::taking::Impatience;
-use super::super::types::Complaint;
 use super::pin::{self, Others};
 use super::{failed, here, one};
-use crate::agent::images::{Inlet, Outlet, pipe};
-use crate::agent::{Doors, sources, words};
+use crate::images::{Inlet, Outlet, pipe, sources};
+use crate::peer::write_timeout::Impatience;
+use crate::service::error::{ErrorKind, ServiceError};
+use crate::service::logs::Lines;
+use crate::service::{ByteStream, Principal, Service};
+use crate::tasks::words;
 
 /// Between two words on how far one layer is.
 pub(super) const TOLD_EVERY: Duration = Duration::from_millis(100);
@@ -62,42 +57,100 @@ const NAMES_COMPARED_MAX: usize = 8;
 /// The most lines of `change` that one import may have.
 const CHANGES_MAX: usize = 256;
 
-/// `POST /v1/images/load`.
-pub(super) async fn load(
-    State(doors): State<Doors>,
-    request: Request,
-) -> Result<Response, Refused> {
-    let body = request.into_body();
-    match turn(&doors).await {
-        Ok(turn) => Ok(take_in(doors, turn, body, sources::load)),
-        Err(refused) => Ok(refuse(doors, body, refused)),
-    }
-}
-
-/// `POST /v1/images/import?name=…&change=…&change=…&origin=…`. Of origin `needed`, it goes
-/// by itself when no job needs it any more.
-pub(super) async fn import(
-    State(doors): State<Doors>,
-    Query(query): Query<Vec<(String, String)>>,
-    request: Request,
-) -> Response {
-    let body = request.into_body();
-    let begun = async {
-        let (name, changes, origin) = described(&query)?;
-        Ok((turn(&doors).await?, name, changes, origin))
-    };
-    match begun.await {
-        Ok((turn, name, changes, origin)) => {
-            take_in(doors, turn, body, move |images, from, watcher| {
-                sources::import(images, from, name.as_ref(), &changes, origin, watcher)
-            })
+impl Service {
+    /// `POST /v1/images/load`.
+    pub async fn load_images(
+        &self,
+        principal: &Principal,
+        body: ByteStream,
+    ) -> Result<ByteStream, RejectedUpload> {
+        principal.log_call("load_images");
+        let service = self.clone();
+        match turn(&service).await {
+            Ok(turn) => Ok(take_in(service, turn, body, sources::load)),
+            Err(refused) => Err(refuse(service, body, refused)),
         }
-        Err(refused) => refuse(doors, body, refused),
+    }
+
+    /// `POST /v1/images/import?name=…&change=…&change=…&origin=…`. Of origin `needed`, it goes
+    /// by itself when no job needs it any more.
+    pub async fn import_image(
+        &self,
+        principal: &Principal,
+        query: Vec<(String, String)>,
+        body: ByteStream,
+    ) -> Result<ByteStream, RejectedUpload> {
+        principal.log_call("import_image");
+        let service = self.clone();
+        let begun = async {
+            let (name, changes, origin) = described(&query)?;
+            Ok((turn(&service).await?, name, changes, origin))
+        };
+        match begun.await {
+            Ok((turn, name, changes, origin)) => {
+                Ok(take_in(service, turn, body, move |images, from, watcher| {
+                    sources::import(images, from, name.as_ref(), &changes, origin, watcher)
+                }))
+            }
+            Err(refused) => Err(refuse(service, body, refused)),
+        }
+    }
+
+    /// `GET /v1/images/save?name=…&name=…`: an archive that `docker load` takes too.
+    pub async fn save_images(
+        &self,
+        principal: &Principal,
+        impatience: Impatience,
+        query: Vec<(String, String)>,
+    ) -> Result<ByteStream, ServiceError> {
+        principal.log_call("save_images");
+        let names: Vec<String> =
+            query.into_iter().filter(|(key, _)| key == "name").map(|(_, name)| name).collect();
+        if names.is_empty() {
+            let complaint = Complaint::new("bad_request", "which image is not said")
+                .because("the request has no name=IMAGE")
+                .hint("GET /v1/images/save?name=IMAGE&name=IMAGE");
+            return Err(ServiceError::new(ErrorKind::Malformed, complaint));
+        }
+        let turn = turn(self).await?;
+        let mut held = Vec::new();
+        let mut wanted = Vec::new();
+        for name in names {
+            let view = one(self, &name).await?.view;
+            held.push(here(self, view.id, &name).await?);
+            wanted.push((view.id, name));
+        }
+        let (pieces, waiting) = mpsc::channel(PIECES);
+        let images = self.runtime.images().clone();
+        self.tasks.spawn_blocking(move || {
+            let (_turn, _held) = (turn, held);
+            let mut out = io::BufWriter::with_capacity(PIECE_BYTES, Pieces(pieces.clone()));
+            let saved = sources::save(&images, &wanted, &mut out, &|_| true);
+            let flushed = out.flush();
+            if let Err(error) = saved {
+                tracing::info!(
+                    error = crate::event_loop::chain(&error),
+                    "an archive was not saved"
+                );
+                // A cut is all that the middle of an archive can say.
+                let _ = pieces.blocking_send(Err(io::ErrorKind::Interrupted.into()));
+            } else if let Err(error) = flushed {
+                tracing::debug!(%error, "whoever saved an archive left");
+            }
+        });
+        // With the connection of a reader that takes nothing its turn ends, too.
+        let body =
+            stream::unfold((waiting, impatience.begin()), |(mut waiting, impatient)| async move {
+                waiting.recv().await.map(|piece| (piece, (waiting, impatient)))
+            });
+        Ok(Box::pin(body))
     }
 }
 
 /// What is said of a root that is imported.
-fn described(query: &[(String, String)]) -> Result<(Option<Reference>, Changes, Origin), Refused> {
+fn described(
+    query: &[(String, String)],
+) -> Result<(Option<Reference>, Changes, Origin), ServiceError> {
     let name = query.iter().find(|(key, _)| key == "name");
     let name = name.map(|(_, name)| reference(name)).transpose()?;
     let lines = query.iter().filter(|(key, _)| key == "change").map(|(_, line)| line.as_str());
@@ -111,59 +164,67 @@ fn described(query: &[(String, String)]) -> Result<(Option<Reference>, Changes, 
     Ok((name, changes, origin))
 }
 
-/// Answers with a refusal, and reads on for a while: whoever sends an archive reads no answer
-/// before they are done, unless the connection holds.
-fn refuse(doors: Doors, body: Body, refused: Refused) -> Response {
-    let (parts, said) = refused.into_response().into_parts();
+/// Reads and discards a rejected upload for a few seconds, so that the sender receives the error.
+fn refuse(service: Service, body: ByteStream, error: ServiceError) -> RejectedUpload {
     let drain = async move {
-        let _late = tokio::time::timeout(DRAIN_FOR, feed(body, None, &doors)).await;
-        None
+        let _late = tokio::time::timeout(DRAIN_FOR, feed(body, None, &service)).await;
     };
-    let behind = stream::once(drain).filter_map(|end: Option<_>| std::future::ready(end));
-    let said = said.into_data_stream();
-    Response::from_parts(parts, Body::from_stream(said.chain(behind)))
+    RejectedUpload { error, drain: Box::pin(drain) }
 }
 
-fn too_many_changes(count: usize) -> Refused {
+/// An upload that was refused before it was read.
+pub struct RejectedUpload {
+    pub error: ServiceError,
+    /// Await this after sending the error and before closing the connection.
+    pub drain: futures::future::BoxFuture<'static, ()>,
+}
+
+impl std::fmt::Debug for RejectedUpload {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("RejectedUpload").field("error", &self.error).finish_non_exhaustive()
+    }
+}
+
+fn too_many_changes(count: usize) -> ServiceError {
     let message = format!("an import has {CHANGES_MAX} lines of --change at most");
     let complaint = Complaint::new("bad_request", message)
         .because(format!("there are {count}"))
         .hint("ENV, LABEL, EXPOSE and VOLUME take several words in one line: ENV A=1 B=2");
-    Refused::new(StatusCode::BAD_REQUEST, complaint)
+    ServiceError::new(ErrorKind::Malformed, complaint)
 }
 
-pub(super) fn reference(text: &str) -> Result<Reference, Refused> {
+pub(super) fn reference(text: &str) -> Result<Reference, ServiceError> {
     text.parse().map_err(|bad| failed(&ImageError::Reference(bad)))
 }
 
 /// A turn to move an image for a user, or what to answer.
-pub(super) async fn turn(doors: &Doors) -> Result<OwnedSemaphorePermit, Refused> {
-    let soon = tokio::time::timeout(TURN_WITHIN, doors.supply.turn()).await;
+pub(super) async fn turn(service: &Service) -> Result<OwnedSemaphorePermit, ServiceError> {
+    let soon = tokio::time::timeout(TURN_WITHIN, service.supply.turn()).await;
     soon.ok().flatten().ok_or_else(|| {
         let complaint = Complaint::new("busy", "too many images are moved here just now")
             .hint("try again when one of them is done, or ask another node with --peer");
-        Refused::new(StatusCode::SERVICE_UNAVAILABLE, complaint)
+        ServiceError::new(ErrorKind::Unavailable, complaint)
     })
 }
 
 /// Takes an archive in, and tells how far it is.
 fn take_in(
-    doors: Doors,
+    service: Service,
     turn: OwnedSemaphorePermit,
-    body: Body,
+    body: ByteStream,
     work: impl FnOnce(&Images, Outlet, Watcher) -> Result<Vec<ImageInfo>, ImageError> + Send + 'static,
-) -> Response {
+) -> ByteStream {
     let (lines, answer) = Lines::new();
-    let owner = doors.tasks.clone();
+    let owner = service.tasks.clone();
     owner.spawn(async move {
         let _turn = turn;
         let (inlet, outlet) = pipe();
-        let images = doors.runtime.images().clone();
+        let images = service.runtime.images().clone();
         let teller = Teller::new(lines.clone());
-        let mut working = doors
+        let mut working = service
             .tasks
             .spawn_blocking(move || work(&images, outlet, &|progress| teller.tell(progress)));
-        let mut feeding = std::pin::pin!(feed(body, Some(inlet), &doors));
+        let mut feeding = std::pin::pin!(feed(body, Some(inlet), &service));
         let mut is_fed = false;
         let done = loop {
             tokio::select! {
@@ -171,7 +232,7 @@ fn take_in(
                 () = &mut feeding, if !is_fed => is_fed = true,
             }
         };
-        tell_end(&lines, &doors, ended(done)).await;
+        tell_end(&lines, &service, ended(done)).await;
         if !is_fed {
             tokio::select! {
                 // Either way the answer ends here.
@@ -194,16 +255,16 @@ pub(super) fn ended<T>(
 
 pub(super) async fn tell_end(
     lines: &Lines,
-    doors: &Doors,
+    service: &Service,
     done: Result<Vec<ImageInfo>, ImageError>,
 ) {
-    doors.supply.touch();
-    let node = doors.facts.name.clone();
+    service.supply.touch();
+    let node = service.facts.name.clone();
     let item = match done {
         Ok(images) => {
             let mut warnings: Vec<_> = images.iter().filter_map(warning).collect();
             for name in images.iter().flat_map(|image| &image.names).take(NAMES_COMPARED_MAX) {
-                let meant = pin::resolve(doors, &name.familiar(), Others::Asked).await;
+                let meant = pin::resolve(service, &name.familiar(), Others::Asked).await;
                 warnings.extend(meant.ok().and_then(Result::ok).and_then(|it| it.differs));
             }
             ImageItem::Done { images, node, warnings }
@@ -222,21 +283,19 @@ fn warning(image: &ImageInfo) -> Option<String> {
 
 pub(super) fn streamed(
     answer: impl futures::Stream<Item = io::Result<Bytes>> + Send + 'static,
-) -> Response {
-    let kind = [(header::CONTENT_TYPE, "application/x-ndjson")];
-    (kind, Body::from_stream(answer)).into_response()
+) -> ByteStream {
+    Box::pin(answer)
 }
 
 /// Passes a body on to its end; what nobody reads any more is thrown away.
-async fn feed(mut body: Body, mut inlet: Option<Inlet>, doors: &Doors) {
+async fn feed(mut body: ByteStream, mut inlet: Option<Inlet>, service: &Service) {
     loop {
         let frame = tokio::select! {
-            frame = tokio::time::timeout(STALL_FOR, body.frame()) => frame,
-            () = doors.stop.cancelled() => return,
+            frame = tokio::time::timeout(STALL_FOR, body.next()) => frame,
+            () = service.stop.cancelled() => return,
         };
         match frame {
-            Ok(Some(Ok(frame))) => {
-                let Ok(data) = frame.into_data() else { continue };
+            Ok(Some(Ok(data))) => {
                 if let Some(open) = &inlet
                     && open.push(data).await.is_err()
                 {
@@ -283,52 +342,6 @@ impl Teller {
         }
         true
     }
-}
-
-/// `GET /v1/images/save?name=…&name=…`: an archive that `docker load` takes too.
-pub(super) async fn save(
-    State(doors): State<Doors>,
-    Extension(impatience): Extension<Impatience>,
-    Query(query): Query<Vec<(String, String)>>,
-) -> Result<Response, Refused> {
-    let names: Vec<String> =
-        query.into_iter().filter(|(key, _)| key == "name").map(|(_, name)| name).collect();
-    if names.is_empty() {
-        let complaint = Complaint::new("bad_request", "which image is not said")
-            .because("the request has no name=IMAGE")
-            .hint("GET /v1/images/save?name=IMAGE&name=IMAGE");
-        return Err(Refused::new(StatusCode::BAD_REQUEST, complaint));
-    }
-    let turn = turn(&doors).await?;
-    let mut held = Vec::new();
-    let mut wanted = Vec::new();
-    for name in names {
-        let view = one(&doors, &name).await?.view;
-        held.push(here(&doors, view.id, &name).await?);
-        wanted.push((view.id, name));
-    }
-    let (pieces, waiting) = mpsc::channel(PIECES);
-    let images = doors.runtime.images().clone();
-    doors.tasks.spawn_blocking(move || {
-        let (_turn, _held) = (turn, held);
-        let mut out = io::BufWriter::with_capacity(PIECE_BYTES, Pieces(pieces.clone()));
-        let saved = sources::save(&images, &wanted, &mut out, &|_| true);
-        let flushed = out.flush();
-        if let Err(error) = saved {
-            tracing::info!(error = crate::agent::chain(&error), "an archive was not saved");
-            // A cut is all that the middle of an archive can say.
-            let _ = pieces.blocking_send(Err(io::ErrorKind::Interrupted.into()));
-        } else if let Err(error) = flushed {
-            tracing::debug!(%error, "whoever saved an archive left");
-        }
-    });
-    // With the connection of a reader that takes nothing its turn ends, too.
-    let body =
-        stream::unfold((waiting, impatience.begin()), |(mut waiting, impatient)| async move {
-            waiting.recv().await.map(|piece| (piece, (waiting, impatient)))
-        });
-    let kind = [(header::CONTENT_TYPE, "application/x-tar")];
-    Ok((kind, Body::from_stream(body)).into_response())
 }
 
 /// What is written, as pieces of an answer.

@@ -6,43 +6,41 @@
 
 use axum::extract::State;
 use axum::http::StatusCode;
-use axum::response::Response;
 use runtime::image::{Digest, ImageError, ImageInfo, Images, Watcher};
-use serde::Deserialize;
+use starling_api::query::VerifyQuery;
 
-use super::super::answer::{Path, Query, Refused};
-use super::super::logs::Lines;
 use super::transfer::{Teller, ended, streamed, tell_end, turn};
-use crate::agent::Doors;
+use crate::peer::http::Path;
+use crate::service::error::ServiceError;
+use crate::service::logs::Lines;
+use crate::service::{ByteStream, Principal, Service};
 
-/// Which images.
-#[derive(Debug, Deserialize)]
-pub(super) struct Which {
-    /// All of this node, if none is named.
-    name: Option<String>,
-}
-
-/// `POST /v1/images/verify?name=…`: of this node alone. What is found damaged is named in the
-/// images of the answer.
-pub(super) async fn verify(
-    State(doors): State<Doors>,
-    Query(Which { name }): Query<Which>,
-) -> Result<Response, Refused> {
-    let turn = turn(&doors).await?;
-    let (lines, answer) = Lines::new();
-    let owner = doors.tasks.clone();
-    owner.spawn(async move {
-        let _turn = turn;
-        let teller = Teller::new(lines.clone());
-        let (images, stop) = (doors.runtime.images().clone(), doors.stop.clone());
-        let work = doors.tasks.spawn_blocking(move || {
-            look(&images, name.as_deref(), &|progress| {
-                !stop.is_cancelled() && teller.tell(progress)
-            })
+impl Service {
+    /// `POST /v1/images/verify?name=…`: of this node alone. What is found damaged is named in the
+    /// images of the answer.
+    pub async fn verify_images(
+        &self,
+        principal: &Principal,
+        VerifyQuery { name }: VerifyQuery,
+    ) -> Result<ByteStream, ServiceError> {
+        principal.log_call("verify_images");
+        let service = self.clone();
+        let turn = turn(&service).await?;
+        let (lines, answer) = Lines::new();
+        let owner = service.tasks.clone();
+        owner.spawn(async move {
+            let _turn = turn;
+            let teller = Teller::new(lines.clone());
+            let (images, stop) = (service.runtime.images().clone(), service.stop.clone());
+            let work = service.tasks.spawn_blocking(move || {
+                look(&images, name.as_deref(), &|progress| {
+                    !stop.is_cancelled() && teller.tell(progress)
+                })
+            });
+            tell_end(&lines, &service, ended(work.await)).await;
         });
-        tell_end(&lines, &doors, ended(work.await)).await;
-    });
-    Ok(streamed(answer))
+        Ok(streamed(answer))
+    }
 }
 
 /// Reads each layer of the images once. Blocks.
@@ -70,14 +68,14 @@ fn look(
 /// `POST /v1/local/layers/{diff_id}/doubt`: a member was sent something wrong of it. It is
 /// looked at when no other is.
 pub(super) async fn doubt(
-    State(doors): State<Doors>,
+    State(service): State<Service>,
     Path(diff_id): Path<String>,
-) -> Result<StatusCode, Refused> {
+) -> Result<StatusCode, ServiceError> {
     let diff_id = super::local::digest(&diff_id)?;
-    let Some(turn) = doors.shares.doubting() else { return Ok(StatusCode::ACCEPTED) };
+    let Some(turn) = service.shares.doubting() else { return Ok(StatusCode::ACCEPTED) };
     let (images, stop, supply) =
-        (doors.runtime.images().clone(), doors.stop.clone(), doors.supply.clone());
-    doors.tasks.spawn_blocking(move || {
+        (service.runtime.images().clone(), service.stop.clone(), service.supply.clone());
+    service.tasks.spawn_blocking(move || {
         let _turn = turn;
         match images.verify_layer(&diff_id, &|_| !stop.is_cancelled()) {
             Ok(true) => tracing::info!(layer = %diff_id, "a member doubts a layer that is sound"),

@@ -18,8 +18,8 @@ use runtime::image::{
     self, ImageError, ImageInfo, Origin, PinnedImage, Platform, PullOptions, Reference,
 };
 
-use crate::agent::Doors;
-use crate::agent::images::{Giver, Meter, WeakMeter};
+use crate::images::{Giver, Meter, WeakMeter};
+use crate::service::Service;
 
 /// What came of a pull, for all who waited for it.
 pub(crate) type Pulled = Result<ImageInfo, Arc<ImageError>>;
@@ -62,8 +62,8 @@ impl Pull {
 }
 
 /// Joins the pull of an image from its registry into this node's store, or begins it.
-pub(crate) fn pull(doors: &Doors, request: PullRequest) -> Pull {
-    let mut all = doors.supply.pulls().0.lock().unwrap_or_else(PoisonError::into_inner);
+pub(crate) fn pull(service: &Service, request: PullRequest) -> Pull {
+    let mut all = service.supply.pulls().0.lock().unwrap_or_else(PoisonError::into_inner);
     all.retain(|_, underway| underway.pulling.upgrade().is_some());
     if let Some(underway) = all.get(&request)
         && let Some(pulling) = underway.pulling.upgrade()
@@ -71,8 +71,8 @@ pub(crate) fn pull(doors: &Doors, request: PullRequest) -> Pull {
     {
         return Pull { pulling, meter };
     }
-    let meter = doors.supply.meters().begin(None, &request.name.familiar());
-    let begun: Pulling = make(doors.clone(), request.clone(), meter.clone()).boxed();
+    let meter = service.supply.meters().begin(None, &request.name.familiar());
+    let begun: Pulling = make(service.clone(), request.clone(), meter.clone()).boxed();
     let pulling = begun.shared();
     if let Some(weak) = pulling.downgrade() {
         all.insert(request, Underway { pulling: weak, meter: meter.downgrade() });
@@ -80,10 +80,10 @@ pub(crate) fn pull(doors: &Doors, request: PullRequest) -> Pull {
     Pull { pulling, meter }
 }
 
-async fn make(doors: Doors, request: PullRequest, meter: Meter) -> Pulled {
+async fn make(service: Service, request: PullRequest, meter: Meter) -> Pulled {
     let PullRequest { name, platforms, pinned } = request;
     let origin = if pinned.is_some() { Origin::Needed } else { Origin::Asked };
-    let registry = super::options(&doors).await?;
+    let registry = super::options(&service).await?;
     let mut options = PullOptions { registry, origin, pinned, ..Default::default() };
     meter.from(Giver::Host(name.host().to_owned()));
     let watcher = Arc::new(move |progress| {
@@ -94,12 +94,12 @@ async fn make(doors: Doors, request: PullRequest, meter: Meter) -> Pulled {
     let mut platforms = platforms.into_iter();
     let pulled = loop {
         options.platform = platforms.next().and_then(|text| parse_platform(&text));
-        match image::pull(doors.runtime.images(), &name, &options, watcher.clone()).await {
+        match image::pull(service.runtime.images(), &name, &options, watcher.clone()).await {
             Err(ImageError::Platform { .. }) if !platforms.as_slice().is_empty() => {}
             pulled => break pulled,
         }
     };
-    doors.supply.touch();
+    service.supply.touch();
     Ok(pulled?)
 }
 

@@ -6,43 +6,37 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use axum::Json;
-use axum::extract::State;
 use gossip_core::id::JobId;
 use gossip_core::intent::JobIntent;
 use gossip_core::spec::JobSpec;
-use serde::{Deserialize, Serialize};
 use serde_json::Value;
+use starling_api::file::difference::fields;
+use starling_api::types::Side;
 use starling_core::Core;
 use starling_core::view::Listing;
 
-use super::answer::Refused;
-use crate::agent::{Doors, wall_now};
+use crate::event_loop::handle::wall_now;
+use crate::service::error::ServiceError;
+use crate::service::{Principal, Service};
 
-/// One of several versions of a job that were asked for apart.
-#[derive(Clone, Debug, Serialize, Deserialize)]
-pub(crate) struct Side {
-    pub(crate) job: JobId,
-    pub(crate) job_name: String,
-    /// Whether it is the one that all nodes go on with.
-    pub(crate) counts: bool,
-    /// The node that took it; none where it was taken by an earlier version of Starling.
-    pub(crate) by: Option<String>,
-    /// What the others say otherwise: fields of the spec with their values.
-    pub(crate) says: BTreeMap<String, Value>,
-}
-
-/// `GET /v1/conflicts`.
-pub(super) async fn list(State(doors): State<Doors>) -> Result<Json<Listing<Side>>, Refused> {
-    let look = |core: &Core, now: starling_core::effect::Now| {
-        let items = unsettled(core).flat_map(|(job, intent)| sides(core, job, intent)).collect();
-        Listing { items, as_of: wall_now(), view: core.freshness(now.moment) }
-    };
-    Ok(Json(doors.agent.look(look).await?))
+impl Service {
+    /// `GET /v1/conflicts`.
+    pub async fn list_conflicts(
+        &self,
+        principal: &Principal,
+    ) -> Result<Listing<Side>, ServiceError> {
+        principal.log_call("list_conflicts");
+        let look = |core: &Core, now: starling_core::effect::Now| {
+            let items =
+                unsettled(core).flat_map(|(job, intent)| sides(core, job, intent)).collect();
+            Listing { items, as_of: wall_now(), view: core.freshness(now.moment) }
+        };
+        Ok(self.agent.look(look).await?)
+    }
 }
 
 /// The jobs of which something has to be settled.
-pub(super) fn unsettled(core: &Core) -> impl Iterator<Item = (&JobId, &JobIntent)> {
+pub(crate) fn unsettled(core: &Core) -> impl Iterator<Item = (&JobId, &JobIntent)> {
     let live = core.state().jobs().filter(|(_, intent)| intent.is_live());
     live.filter(|(_, intent)| intent.latest().count() > 1)
 }
@@ -76,35 +70,4 @@ fn sides(core: &Core, job: &JobId, intent: &JobIntent) -> Vec<Side> {
         }
     };
     intent.latest().zip(&specs).zip(&fields).map(side).collect()
-}
-
-/// Every value of a spec by its path; what there is one of is not counted in it.
-pub(crate) fn fields(spec: &JobSpec) -> BTreeMap<String, Value> {
-    fn is_told_apart(items: &[Value]) -> bool {
-        let names: BTreeSet<_> = items.iter().filter_map(|it| it["name"].as_str()).collect();
-        matches!(items, [Value::Object(_)]) || (items.len() > 1 && names.len() == items.len())
-    }
-    fn add(path: &str, value: Value, to: &mut BTreeMap<String, Value>) {
-        let within = |name: &str| {
-            if path.is_empty() { name.to_owned() } else { format!("{path}.{name}") }
-        };
-        match value {
-            Value::Object(fields) if !fields.is_empty() => {
-                fields.into_iter().for_each(|(name, value)| add(&within(&name), value, to));
-            }
-            // A job has one group and one task as a rule; others go by their names.
-            Value::Array(items) if is_told_apart(&items) => {
-                for (place, item) in items.into_iter().enumerate() {
-                    let name = item["name"].as_str().filter(|_| place > 0).map(within);
-                    add(name.as_deref().unwrap_or(path), item, to);
-                }
-            }
-            value => {
-                to.insert(path.to_owned(), value);
-            }
-        }
-    }
-    let mut found = BTreeMap::new();
-    add("", serde_json::to_value(spec).unwrap_or_default(), &mut found);
-    found
 }

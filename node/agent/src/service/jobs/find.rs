@@ -4,34 +4,33 @@
 //! Where two live jobs share one, the user is asked which;
 //! a live job is preferred to those that are over, and of those the newest.
 
-use axum::http::StatusCode;
 use gossip_core::id::JobId;
 use gossip_core::moment::WallTime;
 use gossip_core::slot::SlotId;
 use gossip_core::spec::{DEFAULT_NAMESPACE, MAIN};
+use starling_api::types::Complaint;
 use starling_core::Core;
 
-use super::answer::Refused;
-use super::types::Complaint;
-use crate::agent::Doors;
+use crate::service::Service;
+use crate::service::error::{ErrorKind, ServiceError};
 
 /// The fewest digits of an id that are taken for one.
 const ID_DIGITS_MIN: usize = 4;
 
 /// A job, and a part of it where the reference had one.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct Reference {
-    pub(super) job: JobId,
-    pub(super) part: Option<Part>,
+pub(crate) struct Reference {
+    pub(crate) job: JobId,
+    pub(crate) part: Option<Part>,
 }
 
 /// One index of a group, or of every group where none was said.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct Part {
+pub(crate) struct Part {
     group: Option<String>,
     index: u32,
     /// Which of its tasks, where not the first.
-    pub(super) sidecar: Option<String>,
+    pub(crate) sidecar: Option<String>,
 }
 
 impl Part {
@@ -48,7 +47,7 @@ impl Part {
     }
 
     /// Whether a slot is meant.
-    pub(super) fn has(&self, slot: &SlotId) -> bool {
+    pub(crate) fn has(&self, slot: &SlotId) -> bool {
         self.index == slot.index && self.is_of(slot.group.as_str())
     }
 
@@ -79,7 +78,7 @@ impl Part {
 }
 
 /// How long an unknown job is waited for: records reach every member within this, as a rule.
-const UNHEARD_FOR: std::time::Duration = std::time::Duration::from_millis(300);
+pub(crate) const UNHEARD_FOR: std::time::Duration = std::time::Duration::from_millis(300);
 
 enum Found {
     One(JobId),
@@ -90,13 +89,26 @@ enum Found {
 }
 
 /// Resolves what the user wrote.
-pub(super) async fn job(doors: &Doors, text: &str) -> Result<JobId, Refused> {
-    let mut changes = doors.agent.changes();
-    let patience = tokio::time::Instant::now() + UNHEARD_FOR;
+pub(crate) async fn job(service: &Service, text: &str) -> Result<JobId, ServiceError> {
+    job_until(service, text, tokio::time::Instant::now() + UNHEARD_FOR).await
+}
+
+/// Adds the job to the current request's span.
+pub(crate) fn trace(job: JobId) {
+    tracing::Span::current().record("job", job.short().as_str());
+}
+
+/// Like [`job`], with a deadline that several lookups can share.
+pub(crate) async fn job_until(
+    service: &Service,
+    text: &str,
+    patience: tokio::time::Instant,
+) -> Result<JobId, ServiceError> {
+    let mut changes = service.agent.changes();
     loop {
         changes.mark_unchanged();
         let reference = text.to_owned();
-        let found = doors.agent.look(move |core, _| search(core, &reference)).await?;
+        let found = service.agent.look(move |core, _| search(core, &reference)).await?;
         // Another member may have acknowledged it a moment ago.
         let unheard = matches!(found, Found::None | Found::Elsewhere(_));
         if !unheard || tokio::time::timeout_at(patience, changes.changed()).await.is_err() {
@@ -106,27 +118,30 @@ pub(super) async fn job(doors: &Doors, text: &str) -> Result<JobId, Refused> {
 }
 
 /// The same, with `JOB.INDEX` and `JOB.GROUP.INDEX` understood.
-pub(super) async fn reference(doors: &Doors, text: &str) -> Result<Reference, Refused> {
+pub(crate) async fn reference(service: &Service, text: &str) -> Result<Reference, ServiceError> {
     let Some((name, part)) = Part::split(text) else {
-        return Ok(Reference { job: job(doors, text).await?, part: None });
+        return Ok(Reference { job: job(service, text).await?, part: None });
     };
-    let job = job(doors, name).await?;
+    let job = job(service, name).await?;
     let asked = part.clone();
-    match doors.agent.look(move |core, _| asked.lacking(core, &job)).await? {
+    match service.agent.look(move |core, _| asked.lacking(core, &job)).await? {
         None => Ok(Reference { job, part: Some(part) }),
         Some(why) => {
             let complaint = Complaint::new("no_such_task", format!("there is no task {text:?}"))
                 .because(why)
                 .hint(format!("`starling ps -a {name}` lists the tasks of that job"));
-            Err(Refused::new(StatusCode::NOT_FOUND, complaint))
+            Err(ServiceError::new(ErrorKind::NotFound, complaint))
         }
     }
 }
 
-fn settle(found: Found, text: &str) -> Result<JobId, Refused> {
+fn settle(found: Found, text: &str) -> Result<JobId, ServiceError> {
     match found {
-        Found::One(job) => Ok(job),
-        Found::None => Err(Refused::no_such_job(text)),
+        Found::One(job) => {
+            trace(job);
+            Ok(job)
+        }
+        Found::None => Err(ServiceError::no_such_job(text)),
         Found::Elsewhere(others) => {
             let complaint = Complaint::new("no_such_job", format!("there is no job {text:?}"))
                 .because(format!(
@@ -134,7 +149,7 @@ fn settle(found: Found, text: &str) -> Result<JobId, Refused> {
                     others.join(", ")
                 ))
                 .hint(format!("say {}", others[0]));
-            Err(Refused::new(StatusCode::NOT_FOUND, complaint))
+            Err(ServiceError::new(ErrorKind::NotFound, complaint))
         }
         Found::Several(jobs) => {
             let complaint = Complaint::new("ambiguous", format!("{text:?} means several jobs"));
@@ -142,7 +157,7 @@ fn settle(found: Found, text: &str) -> Result<JobId, Refused> {
             let complaint = complaint
                 .because(format!("it could be {}", ids.join(", ")))
                 .hint("use the id of the one you mean");
-            Err(Refused::new(StatusCode::CONFLICT, complaint))
+            Err(ServiceError::new(ErrorKind::Conflict, complaint))
         }
     }
 }
@@ -194,8 +209,9 @@ fn search(core: &Core, text: &str) -> Found {
 
 #[cfg(test)]
 mod tests {
-    use super::*;
     use gossip_core::slot::GroupName;
+
+    use super::*;
 
     #[test]
     fn a_reference_is_taken_apart_and_its_group_is_kept() {

@@ -3,24 +3,20 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use axum::Json;
-use axum::extract::State;
-use axum::http::StatusCode;
 use gossip_core::fact::{ClaimState, TaskEnd};
 use gossip_core::id::JobId;
 use gossip_core::spec::GroupSpec;
-use serde::Deserialize;
+use starling_api::query::{RemoveQuery, StopQuery};
+use starling_api::types::{Accepted, Complaint, Durable, Launched};
 use starling_core::Core;
 use starling_core::effect::{Ack, Ask};
 use starling_core::view::Ended;
 use tokio::time::{Instant, timeout_at};
 
-use super::answer::{Path, Query, Refused};
-use super::find;
-use super::jobs::{AckQuery, accepted, take, view};
-use super::pulse::Pulse;
-use super::types::{Accepted, Complaint, Durable, Launched};
-use crate::agent::Doors;
+use super::{accepted, find, take, view};
+use crate::service::error::{ErrorKind, ServiceError};
+use crate::service::pulse::Pulse;
+use crate::service::{Completion, Principal, Service};
 
 /// How long tasks may take to end beyond their stop timeout.
 const STOP_MARGIN: Duration = Duration::from_secs(30);
@@ -35,103 +31,138 @@ const STARTED_WITHIN: Duration = Duration::from_secs(5);
 /// anybody waits or not.
 const GONE_WITHIN_MAX: Duration = Duration::from_secs(120);
 
-#[derive(Debug, Deserialize)]
-pub(super) struct StopQuery {
-    /// Answer only after the tasks have ended.
-    #[serde(default)]
-    wait: bool,
-}
-
-/// `POST /v1/jobs/{job}/stop`.
-pub(super) async fn stop(
-    State(doors): State<Doors>,
-    Query(StopQuery { wait }): Query<StopQuery>,
-    Path(text): Path<String>,
-    Query(AckQuery { ack }): Query<AckQuery>,
-) -> Result<(StatusCode, Json<Accepted>), Refused> {
-    let job = find::job(&doors, &text).await?;
-    let (status, Json(mut accepted)) = change(&doors, job, Ask::Stop(job), ack).await?;
-    if wait {
-        wait_until_stopped(&doors, job).await?;
-        let tasks = doors.agent.look(move |core, _| core.task_views(&job, Ended::Hidden)).await?;
-        let nodes: BTreeSet<_> =
-            tasks.iter().filter(|it| it.node.is_some()).map(|it| &it.node_name).collect();
-        accepted.notices.extend(
-            nodes.iter().map(|node| {
+impl Service {
+    /// `POST /v1/jobs/{job}/stop`.
+    pub async fn stop_job(
+        &self,
+        principal: &Principal,
+        StopQuery { wait }: StopQuery,
+        text: String,
+        ack: Ack,
+    ) -> Result<(Completion, Accepted), ServiceError> {
+        principal.log_call("stop_job");
+        let job = find::job(self, &text).await?;
+        let (status, mut accepted) = change(self, job, Ask::Stop(job), ack).await?;
+        if wait {
+            wait_until_stopped(self, job).await?;
+            let tasks =
+                self.agent.look(move |core, _| core.task_views(&job, Ended::Hidden)).await?;
+            let nodes: BTreeSet<_> =
+                tasks.iter().filter(|it| it.node.is_some()).map(|it| &it.node_name).collect();
+            accepted.notices.extend(nodes.iter().map(|node| {
                 format!("node {node} is unreachable; its tasks stop when it reconnects")
-            }),
-        );
+            }));
+        }
+        Ok((status, accepted))
     }
-    Ok((status, Json(accepted)))
+
+    /// `POST /v1/jobs/{job}/start`: continues a job that is over with a new one of the same origin.
+    pub async fn start_job(
+        &self,
+        principal: &Principal,
+        text: String,
+        ack: Ack,
+    ) -> Result<(Completion, Accepted), ServiceError> {
+        principal.log_call("start_job");
+        let named = find::job(self, &text).await?;
+        let latest = move |core: &Core, _| {
+            let state = core.state();
+            let job = state
+                .lineage(&named)
+                .pop()
+                .filter(|it| state.job(it).is_some_and(|it| !it.removed))?;
+            Some((job, state.origin(&job), state.spec_of(&job)?.1.as_asked(), core.is_over(&job)))
+        };
+        let (job, origin, mut spec, is_over) =
+            self.agent.look(latest).await?.ok_or_else(|| ServiceError::no_such_job(&text))?;
+        let name = spec.reference();
+        if !is_over {
+            let notices = vec![format!("{name} is already started")];
+            let (durable, on) = (Durable::Local, vec![self.facts.name.clone()]);
+            return Ok((Completion::Done, Accepted { job, name, durable, on, notices }));
+        }
+        wait_until_stopped(self, job).await?;
+        take(&mut spec, None);
+        spec.tasks_mut().for_each(|task| task.attached = false);
+        (spec.resumes, spec.update.canaries) = (Some(origin), None);
+        let notices = crate::images::manage::apply_config(self, &mut spec).await?;
+        let job = gossip_core::state::State::successor(&job);
+        let reply = self
+            .agent
+            .ask(Ask::SubmitOnce { job, spec: Box::new(spec), nowhere_else: false }, ack)
+            .await?;
+        Ok((Completion::Accepted, Accepted { notices, ..accepted(self, reply, name).await? }))
+    }
+
+    /// `GET /v1/jobs/{job}/launch`.
+    pub async fn wait_for_launch(
+        &self,
+        principal: &Principal,
+        text: String,
+    ) -> Result<Launched, ServiceError> {
+        principal.log_call("wait_for_launch");
+        let job = find::job(self, &text).await?;
+        let (began, mut pulse) = (Instant::now(), Pulse::new(self));
+        loop {
+            pulse.turn().await;
+            let state = self.agent.look(move |core, _| launched(core, &job)).await?;
+            let limit = match state {
+                Launched::Pending => PLACED_WITHIN,
+                Launched::Starting { .. } => STARTED_WITHIN,
+                Launched::Started | Launched::Failed { .. } => return Ok(state),
+            };
+            if !matches!(timeout_at(began + limit, pulse.changed()).await, Ok(Ok(()))) {
+                return Ok(state);
+            }
+        }
+    }
+
+    /// `DELETE /v1/jobs/{job}`.
+    pub async fn remove_job(
+        &self,
+        principal: &Principal,
+        text: String,
+        RemoveQuery { wait_s }: RemoveQuery,
+        ack: Ack,
+    ) -> Result<(Completion, Accepted), ServiceError> {
+        principal.log_call("remove_job");
+        let job = find::job(self, &text).await?;
+        let continued = move |core: &Core, _| {
+            let earlier = core.state().lineage(&job).into_iter().take_while(|it| *it != job);
+            earlier
+                .filter(|it| core.state().job(it).is_some_and(|it| !it.removed))
+                .collect::<Vec<_>>()
+        };
+        for earlier in self.agent.look(continued).await? {
+            let _accepted = change(self, earlier, Ask::Remove(earlier), Ack::Local).await?;
+        }
+        let (status, mut accepted) = change(self, job, Ask::Remove(job), ack).await?;
+        if wait_s > 0 {
+            let limit = Duration::from_secs(wait_s).min(GONE_WITHIN_MAX);
+            let left = left(self, job, limit).await?;
+            if !left.is_empty() {
+                let nodes: Vec<_> = left.into_iter().collect();
+                let notice =
+                    format!("tasks of {} still end on {}", accepted.name, nodes.join(", "));
+                accepted.notices.push(notice);
+            }
+        }
+        Ok((status, accepted))
+    }
 }
 
-async fn wait_until_stopped(doors: &Doors, job: JobId) -> Result<(), Refused> {
+async fn wait_until_stopped(service: &Service, job: JobId) -> Result<(), ServiceError> {
     let grace = move |core: &Core, _| {
         core.state().spec_of(&job)?.1.groups.iter().map(GroupSpec::grace_ms).max()
     };
-    let grace = Duration::from_millis(doors.agent.look(grace).await?.unwrap_or(0));
-    let Some(node) = left(doors, job, grace + STOP_MARGIN).await?.pop_first() else {
+    let grace = Duration::from_millis(service.agent.look(grace).await?.unwrap_or(0));
+    let Some(node) = left(service, job, grace + STOP_MARGIN).await?.pop_first() else {
         return Ok(());
     };
     let complaint = Complaint::new("timeout", "the job is still stopping")
         .because(format!("node {node} has not reported the end of its tasks"))
         .hint(format!("check its agent with `starling node inspect {node}`"));
-    Err(Refused::new(StatusCode::REQUEST_TIMEOUT, complaint))
-}
-
-/// `POST /v1/jobs/{job}/start`: continues a job that is over with a new one of the same origin.
-pub(super) async fn start(
-    State(doors): State<Doors>,
-    Path(text): Path<String>,
-    Query(AckQuery { ack }): Query<AckQuery>,
-) -> Result<(StatusCode, Json<Accepted>), Refused> {
-    let named = find::job(&doors, &text).await?;
-    let latest = move |core: &Core, _| {
-        let state = core.state();
-        let job =
-            state.lineage(&named).pop().filter(|it| state.job(it).is_some_and(|it| !it.removed))?;
-        Some((job, state.origin(&job), state.spec_of(&job)?.1.as_asked(), core.is_over(&job)))
-    };
-    let (job, origin, mut spec, is_over) =
-        doors.agent.look(latest).await?.ok_or_else(|| Refused::no_such_job(&text))?;
-    let name = spec.reference();
-    if !is_over {
-        let notices = vec![format!("{name} is already started")];
-        let (durable, on) = (Durable::Local, vec![doors.facts.name.clone()]);
-        return Ok((StatusCode::OK, Json(Accepted { job, name, durable, on, notices })));
-    }
-    wait_until_stopped(&doors, job).await?;
-    take(&mut spec, None);
-    spec.tasks_mut().for_each(|task| task.attached = false);
-    (spec.resumes, spec.update.canaries) = (Some(origin), None);
-    let notices = super::images::apply_config(&doors, &mut spec).await?;
-    let job = gossip_core::state::State::successor(&job);
-    let reply = doors
-        .agent
-        .ask(Ask::SubmitOnce { job, spec: Box::new(spec), nowhere_else: false }, ack)
-        .await?;
-    Ok((StatusCode::ACCEPTED, Json(Accepted { notices, ..accepted(&doors, reply, name).await? })))
-}
-
-/// `GET /v1/jobs/{job}/launch`.
-pub(super) async fn launch(
-    State(doors): State<Doors>,
-    Path(text): Path<String>,
-) -> Result<Json<Launched>, Refused> {
-    let job = find::job(&doors, &text).await?;
-    let (began, mut pulse) = (Instant::now(), Pulse::new(&doors));
-    loop {
-        pulse.turn().await;
-        let state = doors.agent.look(move |core, _| launched(core, &job)).await?;
-        let limit = match state {
-            Launched::Pending => PLACED_WITHIN,
-            Launched::Starting { .. } => STARTED_WITHIN,
-            Launched::Started | Launched::Failed { .. } => return Ok(Json(state)),
-        };
-        if !matches!(timeout_at(began + limit, pulse.changed()).await, Ok(Ok(()))) {
-            return Ok(Json(state));
-        }
-    }
+    Err(ServiceError::new(ErrorKind::Timeout, complaint))
 }
 
 /// The result of the first slot that has one.
@@ -163,46 +194,15 @@ fn launched(core: &Core, job: &JobId) -> Launched {
     result
 }
 
-#[derive(Debug, Deserialize)]
-pub(super) struct RemoveQuery {
-    /// How long to wait until no member has a task of it any more.
-    #[serde(default)]
-    wait_s: u64,
-}
-
-/// `DELETE /v1/jobs/{job}`.
-pub(super) async fn remove(
-    State(doors): State<Doors>,
-    Path(text): Path<String>,
-    Query(RemoveQuery { wait_s }): Query<RemoveQuery>,
-    Query(AckQuery { ack }): Query<AckQuery>,
-) -> Result<(StatusCode, Json<Accepted>), Refused> {
-    let job = find::job(&doors, &text).await?;
-    let continued = move |core: &Core, _| {
-        let earlier = core.state().lineage(&job).into_iter().take_while(|it| *it != job);
-        earlier.filter(|it| core.state().job(it).is_some_and(|it| !it.removed)).collect::<Vec<_>>()
-    };
-    for earlier in doors.agent.look(continued).await? {
-        let _accepted = change(&doors, earlier, Ask::Remove(earlier), Ack::Local).await?;
-    }
-    let (status, Json(mut accepted)) = change(&doors, job, Ask::Remove(job), ack).await?;
-    if wait_s > 0 {
-        let limit = Duration::from_secs(wait_s).min(GONE_WITHIN_MAX);
-        let left = left(&doors, job, limit).await?;
-        if !left.is_empty() {
-            let nodes: Vec<_> = left.into_iter().collect();
-            let notice = format!("tasks of {} still end on {}", accepted.name, nodes.join(", "));
-            accepted.notices.push(notice);
-        }
-    }
-    Ok((status, Json(accepted)))
-}
-
 /// Waits until no member has a task of a job any more; the names of those that still have one
 /// when the time is over. One that is lost is not waited for.
-async fn left(doors: &Doors, job: JobId, limit: Duration) -> Result<BTreeSet<String>, Refused> {
+async fn left(
+    service: &Service,
+    job: JobId,
+    limit: Duration,
+) -> Result<BTreeSet<String>, ServiceError> {
     let deadline = Instant::now() + limit;
-    let mut pulse = Pulse::new(doors);
+    let mut pulse = Pulse::new(service);
     loop {
         pulse.turn().await;
         let having = move |core: &Core, _| {
@@ -210,7 +210,7 @@ async fn left(doors: &Doors, job: JobId, limit: Duration) -> Result<BTreeSet<Str
             let held = views.filter(|task| task.node.is_some_and(|node| !core.is_lost(&node)));
             held.map(|task| task.node_name).collect::<BTreeSet<_>>()
         };
-        let left = doors.agent.look(having).await?;
+        let left = service.agent.look(having).await?;
         if left.is_empty() {
             return Ok(left);
         }
@@ -222,12 +222,12 @@ async fn left(doors: &Doors, job: JobId, limit: Duration) -> Result<BTreeSet<Str
 }
 
 async fn change(
-    doors: &Doors,
+    service: &Service,
     job: JobId,
     ask: Ask,
     ack: Ack,
-) -> Result<(StatusCode, Json<Accepted>), Refused> {
-    let name = view(doors, job).await?.reference();
-    let reply = doors.agent.ask(ask, ack).await?;
-    accepted(doors, reply, name).await.map(|accepted| (StatusCode::ACCEPTED, Json(accepted)))
+) -> Result<(Completion, Accepted), ServiceError> {
+    let name = view(service, job).await?.reference();
+    let reply = service.agent.ask(ask, ack).await?;
+    accepted(service, reply, name).await.map(|accepted| (Completion::Accepted, accepted))
 }

@@ -3,55 +3,62 @@
 //! Must never have a node hold room for the question, nor keep the others' answers back for one that
 //! gives none.
 
-use axum::Json;
-use axum::extract::State;
 use futures::StreamExt as _;
 use gossip_core::id::JobId;
 use gossip_core::moment::Moment;
 use gossip_core::spec::GroupSpec;
+use starling_api::types::{Placed, Why};
 use starling_core::Core;
 use starling_core::view::{Ended, NodeView};
 
-use super::answer::{Path, Refused};
-use super::types::{Placed, Why};
-use super::{fetching, find, peer};
-use crate::agent::Doors;
+use super::find;
+use crate::images::fetching;
+use crate::peer;
+use crate::service::error::ServiceError;
+use crate::service::{Principal, Service};
 
 /// So many members are asked at a time.
 const ASKED_MAX: usize = 16;
 
-pub(super) async fn why(
-    State(doors): State<Doors>,
-    Path(text): Path<String>,
-) -> Result<Json<Why>, Refused> {
-    let job = find::job(&doors, &text).await?;
-    let seen = doors.agent.look(move |core, now| {
-        Some((known_here(core, now.moment, &job)?, core.node_views(now.moment)))
-    });
-    let (mut why, mut others) = seen.await?.ok_or_else(|| Refused::no_such_job(&text))?;
-    others.retain(|node| !node.me);
-    fetching::fill(&doors, &mut why.tasks).await?;
-    let doors = &doors;
-    let ask = |node: NodeView| async move {
-        if node.state != "ready" {
-            return Err((node.name, format!("silent for {}s", node.heard_ms.unwrap_or(0) / 1000)));
+impl Service {
+    pub async fn explain_job(
+        &self,
+        principal: &Principal,
+        text: String,
+    ) -> Result<Why, ServiceError> {
+        principal.log_call("explain_job");
+        let job = find::job(self, &text).await?;
+        let seen = self.agent.look(move |core, now| {
+            Some((known_here(core, now.moment, &job)?, core.node_views(now.moment)))
+        });
+        let (mut why, mut others) = seen.await?.ok_or_else(|| ServiceError::no_such_job(&text))?;
+        others.retain(|node| !node.me);
+        fetching::fill(self, &mut why.tasks).await?;
+
+        let ask = |node: NodeView| async move {
+            if node.state != "ready" {
+                return Err((
+                    node.name,
+                    format!("silent for {}s", node.heard_ms.unwrap_or(0) / 1000),
+                ));
+            }
+            peer::opinion(self, node.id, job).await.map_err(|error| (node.name, error.to_string()))
+        };
+        let mut answers = futures::stream::iter(others).map(ask).buffered(ASKED_MAX);
+        while let Some(answer) = answers.next().await {
+            match answer {
+                Ok(opinion) => why.opinions.push(opinion),
+                Err(silent) => why.unknown.push(silent),
+            }
         }
-        peer::opinion(doors, node.id, job).await.map_err(|error| (node.name, error.to_string()))
-    };
-    let mut answers = futures::stream::iter(others).map(ask).buffered(ASKED_MAX);
-    while let Some(answer) = answers.next().await {
-        match answer {
-            Ok(opinion) => why.opinions.push(opinion),
-            Err(silent) => why.unknown.push(silent),
+        if let Some(Placed { by, round, .. }) = &why.placed
+            && let Some(caller) = why.opinions.iter_mut().find(|it| it.node == *by)
+        {
+            caller.called = Some((round.at, round.clone()));
         }
+        why.opinions.sort_by(|a, b| a.name.cmp(&b.name));
+        Ok(why)
     }
-    if let Some(Placed { by, round, .. }) = &why.placed
-        && let Some(caller) = why.opinions.iter_mut().find(|it| it.node == *by)
-    {
-        caller.called = Some((round.at, round.clone()));
-    }
-    why.opinions.sort_by(|a, b| a.name.cmp(&b.name));
-    Ok(Json(why))
 }
 
 fn known_here(core: &Core, now: Moment, job: &JobId) -> Option<Why> {

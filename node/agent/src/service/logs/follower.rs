@@ -10,21 +10,20 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use gossip_core::id::{JobId, NodeId};
+use starling_api::types::LogItem;
 use starling_core::view::{Ended, JobState, TaskView};
 use tokio::sync::Semaphore;
 use tokio::task::JoinSet;
 use tokio::time::Instant;
 
-use super::find::Part;
-use super::logs::{Left, Lines, Source};
-use super::pulse::Pulse;
-use super::relay::{self, Passed};
-use super::spot::Which;
 use super::starting::Starting;
-use super::types::LogItem;
-use super::{jobs, spot, starts};
-use crate::agent::Doors;
-use crate::agent::words::HINT;
+use super::{Left, Lines, Source, starts};
+use crate::peer::relay::{self, Passed};
+use crate::service::jobs::find::Part;
+use crate::service::pulse::Pulse;
+use crate::service::spot::{self, Which};
+use crate::service::{Service, jobs};
+use crate::tasks::words::HINT;
 
 /// How many running tasks of other members one follower reads at once.
 const FOLLOWED_MAX: usize = 48;
@@ -37,7 +36,7 @@ const AGAIN_AFTER: Duration = Duration::from_secs(10);
 
 /// What a reader wants.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Wish {
+pub(crate) enum Wish {
     /// What was written so far.
     Past,
     /// And what is written from now on.
@@ -68,17 +67,17 @@ enum Progress {
 }
 
 /// Follows one job.
-pub(super) struct Follower {
-    doors: Doors,
+pub(crate) struct Follower {
+    service: Service,
     job: JobId,
     wish: Wish,
     lines: Lines,
     /// Only some of its tasks.
-    pub(super) part: Option<Part>,
+    pub(crate) part: Option<Part>,
     /// Only the last lines of each.
-    pub(super) tail: Option<usize>,
+    pub(crate) tail: Option<usize>,
     /// Tells of those that start, too.
-    pub(super) starting: Option<Starting>,
+    pub(crate) starting: Option<Starting>,
     readers: JoinSet<Reading>,
     progress: BTreeMap<Place, Progress>,
     told: BTreeSet<Place>,
@@ -90,9 +89,9 @@ pub(super) struct Follower {
 }
 
 impl Follower {
-    pub(super) fn new(doors: Doors, job: JobId, wish: Wish, lines: Lines) -> Self {
+    pub(crate) fn new(service: Service, job: JobId, wish: Wish, lines: Lines) -> Self {
         Self {
-            doors,
+            service,
             job,
             wish,
             lines,
@@ -110,13 +109,14 @@ impl Follower {
     }
 
     /// Sends what is wished for.
-    pub(super) async fn run(&mut self) -> Result<(), Left> {
+    pub(crate) async fn run(&mut self) -> Result<(), Left> {
         if self.wish == Wish::Past { self.once().await } else { self.follow().await }
     }
 
     async fn tasks(&self) -> Option<Vec<TaskView>> {
         let job = self.job;
-        let views = self.doors.agent.look(move |core, _| core.task_views(&job, Ended::Shown)).await;
+        let views =
+            self.service.agent.look(move |core, _| core.task_views(&job, Ended::Shown)).await;
         let mut tasks = views.ok()?;
         tasks.retain(|task| self.part.as_ref().is_none_or(|part| part.has(&task.slot)));
         // What ran before comes before.
@@ -145,13 +145,13 @@ impl Follower {
         for task in tasks {
             let Some((_, _, node)) = place(&task) else { continue };
             let source = self.source(&task);
-            if node == self.doors.facts.node {
-                starts::send(&self.doors, &source, false, &self.lines).await;
+            if node == self.service.facts.node {
+                starts::send(&self.service, &source, false, &self.lines).await;
                 continue;
             }
-            let (doors, lines) = (&self.doors, &self.lines);
+            let (service, lines) = (&self.service, &self.lines);
             let mut passed = Passed::default();
-            if let Err(e) = relay::send(doors, node, &source, false, &mut passed, lines).await {
+            if let Err(e) = relay::send(service, node, &source, false, &mut passed, lines).await {
                 let message = format!("{}: its node {e}", source.label);
                 self.lines.item(&LogItem::notice(message)).await?;
             }
@@ -161,7 +161,7 @@ impl Follower {
 
     /// Until the job is over and everything was sent.
     async fn follow(&mut self) -> Result<(), Left> {
-        let mut pulse = Pulse::new(&self.doors);
+        let mut pulse = Pulse::new(&self.service);
         loop {
             pulse.turn().await;
             let Some(tasks) = self.tasks().await else { return Ok(()) };
@@ -185,7 +185,7 @@ impl Follower {
                 }
                 () = due(self.starting.as_ref()) => {}
                 () = self.lines.left() => return Err(Left),
-                () = self.doors.stop.cancelled() => return Ok(()),
+                () = self.service.stop.cancelled() => return Ok(()),
             }
         }
     }
@@ -220,7 +220,7 @@ impl Follower {
             if self.progress.insert(place, Progress::Read).is_none() {
                 self.tell_placed(task).await?;
             }
-            if place.2 == self.doors.facts.node {
+            if place.2 == self.service.facts.node {
                 self.read_here(place, task);
             } else {
                 self.read_there(place, task, passed).await?;
@@ -230,10 +230,10 @@ impl Follower {
     }
 
     fn read_here(&mut self, place: Place, task: &TaskView) {
-        let (doors, lines) = (self.doors.clone(), self.lines.clone());
+        let (service, lines) = (self.service.clone(), self.lines.clone());
         let source = self.source(task);
         self.readers.spawn(async move {
-            starts::send(&doors, &source, true, &lines).await;
+            starts::send(&service, &source, true, &lines).await;
             Reading { place, label: source.label, passed: Passed::default(), broken: None }
         });
     }
@@ -244,7 +244,7 @@ impl Follower {
         task: &TaskView,
         mut passed: Passed,
     ) -> Result<(), Left> {
-        let (doors, lines) = (self.doors.clone(), self.lines.clone());
+        let (service, lines) = (self.service.clone(), self.lines.clone());
         let source = self.source(task);
         let turns = if task.ended { &self.fetched } else { &self.followed };
         let (turns, turn) = (Arc::clone(turns), Arc::clone(turns).try_acquire_owned().ok());
@@ -254,7 +254,7 @@ impl Follower {
                 Some(turn) => Some(turn),
                 None => turns.acquire_owned().await.ok(),
             };
-            let sent = relay::send(&doors, place.2, &source, true, &mut passed, &lines).await;
+            let sent = relay::send(&service, place.2, &source, true, &mut passed, &lines).await;
             let broken = sent.err().map(|error| error.to_string());
             Reading { place, label: source.label, passed, broken }
         });
@@ -318,7 +318,7 @@ impl Follower {
         if tasks.iter().any(|task| (!task.ended && !is_lost(task)) || unread(task)) {
             return None;
         }
-        let view = jobs::view(&self.doors, self.job).await.ok()?;
+        let view = jobs::view(&self.service, self.job).await.ok()?;
         match view.state {
             JobState::Pending | JobState::Running
                 if self.part.is_none() || tasks.is_empty() || tasks.iter().any(is_lost) =>

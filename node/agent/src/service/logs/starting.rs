@@ -7,14 +7,14 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use gossip_core::id::NodeId;
+use starling_api::types::LogItem;
 use starling_core::fetch::Fetching;
 use starling_core::view::TaskView;
 use tokio::time::Instant;
 
-use super::fetching;
-use super::logs::{Left, Lines};
-use super::types::LogItem;
-use crate::agent::Doors;
+use super::{Left, Lines};
+use crate::images::fetching;
+use crate::service::Service;
 
 /// Between two looks at images that come. What starts sooner was not waited for.
 const LOOK_EVERY: Duration = Duration::from_millis(500);
@@ -25,20 +25,20 @@ const TASKS_MAX: usize = 16;
 type Place = (u64, u32, NodeId);
 
 /// What was told of them.
-pub(super) struct Starting {
-    doors: Doors,
+pub(crate) struct Starting {
+    service: Service,
     lines: Lines,
     told: BTreeMap<Place, Option<Fetching>>,
     look_at: Instant,
 }
 
 impl Starting {
-    pub(super) fn new(doors: Doors, lines: Lines) -> Self {
-        Self { doors, lines, told: BTreeMap::new(), look_at: Instant::now() }
+    pub(crate) fn new(service: Service, lines: Lines) -> Self {
+        Self { service, lines, told: BTreeMap::new(), look_at: Instant::now() }
     }
 
     /// Tells what is new of those that start.
-    pub(super) async fn tell(&mut self, tasks: &[TaskView]) -> Result<(), Left> {
+    pub(crate) async fn tell(&mut self, tasks: &[TaskView]) -> Result<(), Left> {
         let is_starting = |task: &&TaskView| task.state == "starting" && task.node.is_some();
         let mut starting: Vec<TaskView> =
             tasks.iter().filter(is_starting).take(TASKS_MAX).cloned().collect();
@@ -52,7 +52,7 @@ impl Starting {
         let is_due = self.look_at <= Instant::now();
         if is_due {
             // Without an answer there is no detail.
-            let _ = fetching::fill(&self.doors, &mut starting).await;
+            let _ = fetching::fill(&self.service, &mut starting).await;
             self.look_at = Instant::now() + LOOK_EVERY;
         }
         for task in starting {
@@ -72,7 +72,7 @@ impl Starting {
     }
 
     /// Until there may be news of images that come; for ever while none does.
-    pub(super) async fn due(&self) {
+    pub(crate) async fn due(&self) {
         if self.told.is_empty() {
             std::future::pending().await
         }

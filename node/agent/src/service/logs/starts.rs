@@ -1,7 +1,9 @@
 //! What one allocation wrote on this node, start after start.
 //!
-//!     … 39 40   41 ──ended──▶ 42 ──runs──▶ (43)
-//!     removed   kept          kept         awaited while the allocation lives
+//! ```text
+//! … 39 40   41 ──ended──▶ 42 ──runs──▶ (43)
+//! removed   kept          kept         awaited while the allocation lives
+//! ```
 //!
 //! The agent removes the output of old starts, so numbers begin anywhere, and
 //! a crash may make them jump. The runtime has no list of them: they are looked
@@ -11,12 +13,12 @@ use std::ops::Range;
 use std::time::Duration;
 
 use runtime::{LogError, LogRecord, LogRequest, LogStream};
+use starling_api::types::LogItem;
 use starling_core::Core;
 
-use super::logs::{Left, Lines, Source};
-use super::spot::{self, Which};
-use super::types::LogItem;
-use crate::agent::Doors;
+use super::{Left, Lines, Source};
+use crate::service::Service;
+use crate::service::spot::{self, Which};
 
 /// How far the number of a start may be from what the claim tells, and from the one before.
 const STARTS_AROUND: u32 = 64;
@@ -51,12 +53,12 @@ impl From<LogError> for Stopped {
 }
 
 /// Sends what this node has of an allocation's output; if it follows, until the allocation ends.
-pub(super) async fn send(doors: &Doors, source: &Source, follow: bool, lines: &Lines) {
-    let starts = Starts { doors, source, lines };
+pub(crate) async fn send(service: &Service, source: &Source, follow: bool, lines: &Lines) {
+    let starts = Starts { service, source, lines };
     let sent = tokio::select! {
         sent = starts.send(follow) => sent,
         () = lines.left() => return,
-        () = doors.stop.cancelled() => return lines.cut_off().await,
+        () = service.stop.cancelled() => return lines.cut_off().await,
     };
     if let Err(Stopped::Log(error)) = sent {
         let message = format!("{}: {error}", source.label);
@@ -66,14 +68,14 @@ pub(super) async fn send(doors: &Doors, source: &Source, follow: bool, lines: &L
 }
 
 struct Starts<'a> {
-    doors: &'a Doors,
+    service: &'a Service,
     source: &'a Source,
     lines: &'a Lines,
 }
 
 impl Starts<'_> {
     async fn send(&self, follow: bool) -> Result<(), Stopped> {
-        let mut changes = self.doors.agent.changes();
+        let mut changes = self.service.agent.changes();
         let mut next = 0;
         // Asked first: of one that is over no start comes that is not in the plan.
         let is_over = self.held().await.is_none();
@@ -169,7 +171,7 @@ impl Starts<'_> {
                 tokio::task::yield_now().await;
             }
             let Some(id) = self.source.which.id(start) else { return Ok(None) };
-            match self.doors.runtime.logs(&id, LogRequest::default()).await {
+            match self.service.runtime.logs(&id, LogRequest::default()).await {
                 Ok(_reader) => return Ok(Some(start)),
                 Err(LogError::Unknown { .. }) => {}
                 Err(error) => return Err(error),
@@ -182,7 +184,7 @@ impl Starts<'_> {
     async fn count(&self, start: u32, most: usize) -> Result<usize, LogError> {
         let Some(id) = self.source.which.id(start) else { return Ok(0) };
         let request = LogRequest { follow: false, tail: Some(most) };
-        let mut reader = match self.doors.runtime.logs(&id, request).await {
+        let mut reader = match self.service.runtime.logs(&id, request).await {
             Err(LogError::Unknown { .. }) => return Ok(0),
             opened => opened?,
         };
@@ -198,7 +200,7 @@ impl Starts<'_> {
 
     async fn read(&self, start: u32, request: LogRequest) -> Result<(), Stopped> {
         let Some(id) = self.source.which.id(start) else { return Ok(()) };
-        let mut reader = match self.doors.runtime.logs(&id, request).await {
+        let mut reader = match self.service.runtime.logs(&id, request).await {
             // Removed since it was found.
             Err(LogError::Unknown { .. }) => return Ok(()),
             opened => opened?,
@@ -217,7 +219,7 @@ impl Starts<'_> {
         match record {
             LogRecord::Output { unix_ns, stream, bytes, .. } => LogItem::Output {
                 task: task.clone(),
-                node: self.doors.facts.name.clone(),
+                node: self.service.facts.name.clone(),
                 at_ns: unix_ns,
                 stream: if stream == LogStream::Stdout { 1 } else { 2 },
                 data: data_encoding::BASE64.encode(&bytes),
@@ -228,7 +230,7 @@ impl Starts<'_> {
 
     /// How often it was started again, if it lives here. The newest start may have a higher number.
     async fn held(&self) -> Option<u32> {
-        spot::restarts(self.doors, &self.source.which).await.ok().flatten()
+        spot::restarts(self.service, &self.source.which).await.ok().flatten()
     }
 
     /// The same of one that ended, as its outcome says.
@@ -238,6 +240,6 @@ impl Starts<'_> {
             let mut all = core.state().all_outcomes().map(|(_, it)| it);
             all.find(|it| it.epoch.tender == tender && it.slot.index == index).map(|it| it.restarts)
         };
-        self.doors.agent.look(look).await.ok().flatten().unwrap_or(0)
+        self.service.agent.look(look).await.ok().flatten().unwrap_or(0)
     }
 }

@@ -18,12 +18,13 @@ use runtime::{Container, Device, Mount, Place, Root, cgroup};
 use starling_core::effect::Launch;
 use starling_core::ledger::Ledger;
 
-use crate::agent::words::{Fault, Word, word};
-use crate::agent::{host, naming};
+use crate::event_loop::host;
+use crate::tasks::naming;
+use crate::tasks::words::{Fault, Word, word};
 
 /// What of this host a launch depends on.
 #[derive(Clone, Debug)]
-pub(crate) struct Here {
+pub struct Here {
     /// What people call it.
     pub(crate) name: String,
     /// The agent's own directory, which even a task of root has no business in.
@@ -41,7 +42,7 @@ pub(crate) struct Here {
 
 impl Here {
     /// This host, for the agent of this directory.
-    pub(crate) fn new(name: String, data: &Path, trusts_jobs: bool) -> Self {
+    pub fn new(name: String, data: &Path, trusts_jobs: bool) -> Self {
         let real = |path: &Path| path.canonicalize().unwrap_or_else(|_absent| path.to_owned());
         let user = rustix::process::geteuid();
         let session = std::env::var_os("XDG_RUNTIME_DIR").map(PathBuf::from);
@@ -53,7 +54,7 @@ impl Here {
     }
 
     /// With these GPUs, which are described there.
-    pub(crate) fn with_gpus(self, gpus: Gpus, cdi: Vec<PathBuf>) -> Self {
+    pub fn with_gpus(self, gpus: Gpus, cdi: Vec<PathBuf>) -> Self {
         Self { gpus: Arc::new(gpus), cdi, ..self }
     }
 
@@ -81,15 +82,15 @@ impl Here {
 /// A request that this host cannot turn into a launch.
 #[derive(Debug, thiserror::Error)]
 #[error("{what}")]
-pub(crate) struct Flaw {
+pub struct Flaw {
     /// Which of the job's words it is about.
-    pub(crate) word: &'static Word,
+    pub word: &'static Word,
     /// What is wrong, without that word.
-    pub(crate) what: String,
+    pub what: String,
     /// What helps here, where the word's own hint is not it.
-    pub(crate) hint: Option<String>,
+    pub hint: Option<String>,
     /// Whether another host may well run it.
-    pub(crate) is_hosts: bool,
+    pub is_hosts: bool,
 }
 
 impl Flaw {

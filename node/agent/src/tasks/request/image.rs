@@ -156,7 +156,7 @@ mod tests {
 
     #[tokio::test]
     async fn what_an_image_says_of_its_user_is_checked_as_what_a_job_says() {
-        use crate::agent::request::{self, Here};
+        use crate::tasks::request::{self, Here};
         let root = RootSpec::Image(ImageSpec::named("x".to_owned()));
         let task = TaskSpec::of(Program::Container(Box::new(ContainerSpec::new(root, Vec::new()))));
         let kind = gossip_core::spec::JobKind::Batch;

@@ -17,7 +17,7 @@ use super::here::{Flaw, Here, authorize};
 const FIELD: &str = "container.mounts";
 
 /// Creates missing source directories, as `docker run -v` does.
-pub(in crate::agent) async fn create_sources(task: &TaskSpec, here: &Here) -> Result<(), Flaw> {
+pub(crate) async fn create_sources(task: &TaskSpec, here: &Here) -> Result<(), Flaw> {
     for mount in task.run.container().into_iter().flat_map(|it| &it.mounts) {
         let MountSpec::Bind { source, options, .. } = mount else { continue };
         if options.must_exist || tokio::fs::try_exists(source).await.unwrap_or(true) {

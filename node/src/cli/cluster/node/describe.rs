@@ -6,15 +6,16 @@ use std::time::Duration;
 
 use clap::Args;
 use gossip_core::pool::{BadPool, Pool, PoolName};
+use starling_api::job::listed::Pair;
+use starling_api::job::variable;
+use starling_api::member_types::{Described, NodeDetail};
+use starling_api::text::segment;
+use starling_api::times;
 use starling_core::effect::{Description, Drain};
 
-use crate::api::member_types::{Described, NodeDetail};
-use crate::cli::client::{Client, Patience, segment};
 use crate::cli::errors::Failed;
-use crate::cli::job::variable;
-use crate::cli::listed::Pair;
 use crate::cli::output::{Format, Output};
-use crate::cli::times;
+use crate::client::{Client, Patience};
 
 pub(super) const LABEL_EXAMPLES: &str = "Jobs ask for nodes by their labels. What runs already \
     stays.\n\nExamples:\n  starling node label h2 zone=attic usb\n  \

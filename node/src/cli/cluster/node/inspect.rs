@@ -7,13 +7,14 @@ use std::fmt::Write as _;
 use gossip_core::advert::{Details, Disk, Images};
 use gossip_core::pool::show_amount;
 use gossip_core::resources::show_bytes;
+use starling_api::member_types::NodeDetail;
+use starling_api::text::segment;
+use starling_api::times::{self, timestamp};
 use starling_core::verdicts;
 
-use crate::api::member_types::NodeDetail;
-use crate::cli::client::{Client, segment};
 use crate::cli::errors::Failed;
 use crate::cli::output::{Format, Output};
-use crate::cli::times::{self, timestamp};
+use crate::client::Client;
 
 /// So many ids fit a line; `--json` has more.
 const IMAGES_SHOWN: usize = 6;
@@ -69,10 +70,10 @@ fn text(detail: &NodeDetail) -> String {
         line("takes", "no new work: it is cordoned".to_owned());
     }
     if !view.labels.is_empty() {
-        line("labels", super::describe::lines(&view.labels).join("  "));
+        line("labels", crate::cli::cluster::node::describe::lines(&view.labels).join("  "));
     }
     if !view.pools.is_empty() {
-        line("has", super::describe::lines(&view.pools).join("  "));
+        line("has", crate::cli::cluster::node::describe::lines(&view.pools).join("  "));
     }
     for (word, rest) in view.details.iter().flat_map(|it| details(it)) {
         line(word, rest);
@@ -122,8 +123,9 @@ fn details(said: &Details) -> impl Iterator<Item = (&'static str, String)> {
 
 #[cfg(test)]
 mod tests {
-    use super::*;
     use serde_json::json;
+
+    use super::*;
 
     #[test]
     fn what_is_known_is_a_line_and_what_is_not_is_none() {

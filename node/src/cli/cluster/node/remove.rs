@@ -4,12 +4,13 @@
 //! where there is something.
 
 use clap::Args;
+use starling_api::member_types::RemovedNode;
+use starling_api::text::segment;
+use starling_api::types::Durable;
 
-use crate::api::member_types::RemovedNode;
-use crate::api::types::Durable;
-use crate::cli::client::{Client, segment};
 use crate::cli::errors::{Failed, NOT_REPLICATED};
 use crate::cli::output::{Format, Output};
+use crate::client::Client;
 
 pub(super) const EXAMPLES: &str = "Examples:\n  starling node rm h3\n  \
     starling node rm h3 --force\n  starling node rm h1 --keep-grants";

@@ -4,8 +4,11 @@ use clap::Parser;
 use gossip_core::container::{ContainerSpec, ImageSpec, RootSpec};
 use gossip_core::id::ContentHash;
 use gossip_core::spec::{JobKind, JobSpec, Program, TaskSpec};
+use starling_api::job::Outside;
+use starling_api::job::change::JobChange;
+use starling_api::types::Complaint;
 
-use super::*;
+use crate::cli::flags::change::ChangeArgs;
 
 #[derive(Parser)]
 struct Words {
@@ -23,7 +26,7 @@ fn change(spec: &JobSpec, words: &str) -> Result<JobSpec, Complaint> {
         file: &|_| Err(std::io::ErrorKind::NotFound.into()),
     };
     let mut spec = spec.clone();
-    words.change.change(&mut spec, &outside).map(|()| spec)
+    JobChange::from(words.change).change(&mut spec, &outside).map(|()| spec)
 }
 
 fn web() -> JobSpec {

@@ -1,14 +1,23 @@
 //! Tables: which words become which job, and which none.
 
-use super::*;
-use clap::Parser;
+use std::collections::{BTreeMap, BTreeSet};
+use std::io;
+use std::path::Path;
+
+use clap::{CommandFactory as _, Parser};
 use gossip_core::container::{ContainerSpec, MountSpec, NetworkSpec, Pull, Trust};
 use gossip_core::gpus::Which;
 use gossip_core::health::HealthTest;
 use gossip_core::limits::TaskLimits;
 use gossip_core::resources::{DEFAULT_ASK, Resources};
 use gossip_core::restart::Restart;
-use gossip_core::spec::JobKind;
+use gossip_core::spec::{JobKind, JobSpec, Program, Streams, TaskSpec};
+use serde_json::{Map, Value, json};
+use starling_agent::tasks::request::check_flags;
+use starling_api::job::{JobRequest, Outside};
+use starling_api::types::{Complaint, Submission};
+
+use crate::cli::flags::job::JobArgs;
 
 #[derive(Parser)]
 struct Words {
@@ -19,20 +28,23 @@ struct Words {
 fn read(words: &str) -> Result<JobSpec, Complaint> {
     let words = Words::try_parse_from(std::iter::once("run").chain(words.split(' ')));
     let words = words.map_err(|e| Complaint::new("usage", e.to_string()))?;
-    words.job.spec(&Outside {
-        made_up: "abc23",
-        variable: &|name| (name == "HOME").then(|| "/root".to_owned()),
-        file: &|path| match path.to_str() {
-            Some("vars") => Ok(b"# of the file\nA=file\nB=file\nHOME\nUNSET".to_vec()),
-            _ => Err(io::ErrorKind::NotFound.into()),
+    JobRequest::from(words.job).spec(
+        &Outside {
+            made_up: "abc23",
+            variable: &|name| (name == "HOME").then(|| "/root".to_owned()),
+            file: &|path| match path.to_str() {
+                Some("vars") => Ok(b"# of the file\nA=file\nB=file\nHOME\nUNSET".to_vec()),
+                _ => Err(io::ErrorKind::NotFound.into()),
+            },
         },
-    })
+        check_flags,
+    )
 }
 
 #[test]
 fn a_directory_from_here_is_that_of_the_node_and_is_told() {
     let words = ["run", "-v", "./data:/data", "-v", "/srv:/srv", "alpine"];
-    let mut job = Words::try_parse_from(words).expect("words").job;
+    let mut job = JobRequest::from(Words::try_parse_from(words).expect("words").job);
     let refused = job.stand_in(None).expect_err("no directory of a peer");
     assert!(refused.why.concat().contains("of this machine"), "{refused:?}");
     let notes = job.stand_in(Some(Path::new("/home/me"))).expect("a path");
@@ -269,5 +281,66 @@ fn ports_without_a_bridge_are_refused_in_plain_words() {
         let told = read(&words).expect_err("refused");
         assert!(told.why.concat().contains(&format!("--network {network}")), "{told:?}");
         assert!(told.hint.is_some_and(|hint| hint.contains("leave out -p")));
+    }
+}
+
+#[test]
+fn every_flag_is_a_field_of_the_request() {
+    let flags: BTreeSet<_> =
+        Words::command().get_arguments().map(|it| it.get_id().to_string()).collect();
+    let fields: BTreeSet<_> =
+        JobRequest::properties().keys().filter(|it| *it != "image").cloned().collect();
+    assert_eq!(flags, fields);
+}
+
+/// A value that the field accepts, from a few candidates.
+fn sample(field: &str) -> Option<Value> {
+    let texts = ["20", "/a", "a=1", "host", "never", "none", "wait", "pause", "stop-first", "a:/a"];
+    [json!(true)].into_iter().chain(texts.map(Value::from)).find(|value| {
+        let fields = Map::from_iter([(field.to_owned(), value.clone())]);
+        JobRequest::from_fields(&fields).err().is_none_or(|it| it.reason.starts_with("requires"))
+    })
+}
+
+#[test]
+fn every_pair_of_fields_gives_the_same_request_as_its_flags() {
+    let properties = JobRequest::properties();
+    let names = properties.keys().filter(|it| !["image", "command"].contains(&it.as_str()));
+    let samples: Vec<_> = names.filter_map(|it| Some((it.clone(), sample(it)?))).collect();
+    assert!(samples.len() > 60, "{samples:?}");
+    let mut command = Words::command();
+    for (index, first) in samples.iter().enumerate() {
+        for second in &samples[index..] {
+            let fields = Map::from_iter([first.clone(), second.clone()]);
+            let mut line = vec!["run".to_owned()];
+            for (name, value) in &fields {
+                let value = value.as_str().map(|it| format!("={it}")).unwrap_or_default();
+                line.push(format!("--{}{value}", name.replace('_', "-")));
+            }
+            line.push("app".to_owned());
+            let from_json = JobRequest::from_fields(&fields);
+
+            let from_flags = command.try_get_matches_from_mut(&line).ok().map(|matches| {
+                let flags =
+                    <JobArgs as clap::FromArgMatches>::from_arg_matches(&matches).expect("flags");
+                JobRequest { image: None, command: Vec::new(), ..JobRequest::from(flags) }
+            });
+            assert_eq!(format!("{:?}", from_json.ok()), format!("{from_flags:?}"), "{line:?}");
+        }
+    }
+}
+
+#[test]
+fn a_spec_keeps_its_bytes_through_the_lenient_decoder() {
+    for line in [
+        "--exec -e A-B=1 -l a-b=c --restart on-failure:3 --array 4 x",
+        "-m 64m -p 80:80 -v a:/a --tmpfs /b --health-http 80/up --replicas 2 app",
+        "--gpus device=0,2 --add-host db:host-gateway --cron @never app",
+    ] {
+        let spec = read(line).expect(line);
+        let body = json!({ "spec": spec, "key": "k" });
+        let (decoded, warnings) = starling_api::decode::lenient::<Submission>(body).expect(line);
+        assert_eq!(decoded.spec.to_blob().expect(line), spec.to_blob().expect(line));
+        assert!(warnings.is_empty(), "{warnings:?}");
     }
 }

@@ -7,9 +7,9 @@ use std::io::{self, Write as _};
 use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::{Path, PathBuf};
 
-use crate::api::types::Complaint;
+use starling_api::types::Complaint;
 
-const TEMPLATE: &str = include_str!("../../../packaging/starling.service");
+const TEMPLATE: &str = include_str!("../../../../packaging/starling.service");
 const PACKAGED_PROGRAM: &str = "/usr/bin/starling";
 
 /// The first line of a generated unit.

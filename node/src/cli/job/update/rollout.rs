@@ -7,14 +7,15 @@
 use std::time::Duration;
 
 use gossip_core::slot::Generation;
+use starling_api::text::segment;
+use starling_api::types::{Complaint, JobDetail, Why};
 use starling_core::view::{JobState, JobView, Listing, TaskView, Updating};
 use tokio::time::Instant;
 
-use crate::api::types::{Complaint, JobDetail, Why};
-use crate::cli::client::{Client, segment};
 use crate::cli::errors::Failed;
 use crate::cli::image::gauge::Gauge;
 use crate::cli::output::{Format, Output};
+use crate::client::Client;
 
 /// Between two looks.
 const LOOK_EVERY: Duration = Duration::from_millis(250);

@@ -5,14 +5,16 @@
 //! changes the job meanwhile is not written over.
 
 use clap::{Args, Subcommand};
+use starling_api::actions::JobAction;
+use starling_api::types::Accepted;
 
-use super::rollout::Rollout;
-use super::{Changed, back, change_to, go, look, spec_of};
-use crate::api::types::{Accepted, Change};
-use crate::cli::client::{AckArgs, Client};
 use crate::cli::errors::Failed;
+use crate::cli::job::run::warn_if_alone;
+use crate::cli::job::update::rollout::Rollout;
+use crate::cli::job::update::{go, look};
 use crate::cli::output::{Format, Output};
-use crate::cli::run::warn_if_alone;
+use crate::client::jobs::act;
+use crate::client::{AckArgs, Client};
 
 /// What can be done with an update.
 #[derive(Clone, Debug, Subcommand)]
@@ -71,17 +73,11 @@ pub(crate) async fn rollout(
         RolloutCommand::Pause(args) => pause(args, client, out).await,
         RolloutCommand::Resume(FollowArgs { steer, detach }) => {
             client.wait_for_disks(steer.ack);
-            let detail = look(&steer.job, client).await?;
-            let (mut spec, over) = spec_of(&detail)?;
-            spec.update.canaries = None;
-            go(&detail.view, Changed { spec, over, detach }, client, out).await
+            go(&steer.job, JobAction::Resume, detach, client, out).await
         }
         RolloutCommand::Undo(FollowArgs { steer, detach }) => {
             client.wait_for_disks(steer.ack);
-            let detail = look(&steer.job, client).await?;
-            let (_, over) = spec_of(&detail)?;
-            let spec = back(&detail)?;
-            go(&detail.view, Changed { spec, over, detach }, client, out).await
+            go(&steer.job, JobAction::Rollback, detach, client, out).await
         }
     }
 }
@@ -89,9 +85,7 @@ pub(crate) async fn rollout(
 async fn pause(args: SteerArgs, client: &mut Client, out: Output) -> Result<u8, Failed> {
     client.wait_for_disks(args.ack);
     let detail = look(&args.job, client).await?;
-    let (mut spec, over) = spec_of(&detail)?;
-    spec.update.canaries = Some(0);
-    let answer = change_to(detail.view.id, Change { spec, over }, client).await?;
+    let answer = act(&detail, JobAction::Pause, client).await?;
     let accepted: Accepted = answer.parse()?;
     let name = &accepted.name;
     match out.format {

@@ -5,13 +5,14 @@ use std::io;
 use gossip_core::id::NodeId;
 use runtime::image::ImageError;
 use runtime::image::chunks::Chunk;
-use starling_core::fetch::{self as plan, Came, Part, RequestId};
+use starling_core::fetch as plan;
+use starling_core::fetch::{Came, Part, RequestId};
 
-use crate::agent::fetch::news::News;
+use crate::images::download::news::News;
 
 /// What happened.
 #[derive(Debug)]
-pub(in crate::agent::fetch) enum Event {
+pub(crate) enum Event {
     /// More of the list, by whom.
     Listed(NodeId, Vec<Chunk>),
     /// The list is whole.
@@ -50,7 +51,7 @@ pub(in crate::agent::fetch) enum Event {
 
 /// Why a fetch came to nothing.
 #[derive(Debug)]
-pub(in crate::agent::fetch) enum Ended {
+pub(crate) enum Ended {
     There,
     Whole,
     /// What a member says of the layer's chunks is not what others said before.

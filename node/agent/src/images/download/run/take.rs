@@ -6,13 +6,14 @@ use std::collections::BTreeSet;
 use gossip_core::id::NodeId;
 use gossip_core::moment::Moment;
 use runtime::image::chunks::Chunk;
-use starling_core::fetch::{self as plan, Came, Has, Part, RequestId};
+use starling_core::fetch as plan;
+use starling_core::fetch::{Came, Has, Part, RequestId};
 use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 
 use super::{Ended, Event, Run};
-use crate::agent::fetch::Notes;
-use crate::agent::fetch::news::News;
+use crate::images::download::Notes;
+use crate::images::download::news::News;
 
 /// Members that fetch too and are asked: more add nothing that these do not have.
 const FETCHERS_MAX: usize = 8;
@@ -121,7 +122,7 @@ impl Run {
         match news {
             News::Has { whole, ranges, fetchers } => {
                 let mut others: BTreeSet<NodeId> = fetchers.into_iter().collect();
-                others.remove(&self.doors.facts.node);
+                others.remove(&self.service.facts.node);
                 if whole {
                     self.ranges.remove(&node);
                     self.plan.holder(now, node, Has::Whole);

@@ -1,0 +1,8 @@
+//! The agent: the event loop, and the `Service` that every front end calls.
+
+pub mod event_loop;
+pub mod images;
+pub mod peer;
+pub mod service;
+pub mod systemd;
+pub mod tasks;

@@ -1,0 +1,11 @@
+//! Starts, checks and stops tasks through the runtime.
+
+pub(crate) mod calls;
+pub(crate) mod health;
+pub(crate) mod inside;
+pub(crate) mod machine;
+pub(crate) mod naming;
+pub(crate) mod remains;
+pub mod request;
+pub(crate) mod storage;
+pub mod words;

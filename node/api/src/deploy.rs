@@ -1,0 +1,245 @@
+//! Compares the jobs of a file with those of the cluster, and decides what to do with each.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use gossip_core::id::JobId;
+use gossip_core::moment::WallTime;
+use gossip_core::spec::{JobKind, JobSpec, Program, UpdateSpec};
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+use serde_json::{Map, Value};
+use starling_core::view::JobState;
+
+use crate::actions::unknown_spec;
+use crate::file::difference::{Difference, between};
+use crate::file::order;
+use crate::forecast::{Forecast, Proposal};
+use crate::job::JobRequest;
+use crate::types::{Accepted, Complaint, JobDetail};
+
+/// What becomes of a job.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "kebab-case")]
+pub enum Done {
+    Started,
+    Updated,
+    Unchanged,
+    /// It is as the file says, and it failed.
+    Failed,
+}
+
+impl Done {
+    /// For programs; stable.
+    pub fn word(self) -> &'static str {
+        match self {
+            Self::Started => "started",
+            Self::Updated => "updated",
+            Self::Unchanged => "unchanged",
+            Self::Failed => "failed",
+        }
+    }
+
+    pub fn foretell(self, name: &str) -> String {
+        match self {
+            Self::Started => format!("{name} would be started"),
+            Self::Updated => format!("{name} would be updated"),
+            Self::Unchanged => {
+                format!("{name} is so already, unless its files or its image are others by now")
+            }
+            Self::Failed => self.say(name),
+        }
+    }
+
+    pub fn say(self, name: &str) -> String {
+        match self {
+            Self::Started => format!("{name} is started"),
+            Self::Updated => format!("{name} is updated, copy by copy"),
+            Self::Unchanged => format!("{name} is so already"),
+            Self::Failed => {
+                format!("{name} ran and failed; `starling rm {name}` lets it run anew")
+            }
+        }
+    }
+}
+
+/// With what no file says: neither that all copies were once replaced for nothing nor a pause is
+/// a word of it.
+fn as_it_stands(spec: JobSpec, known: Option<&JobDetail>) -> JobSpec {
+    let known = known.filter(|known| known.view.state != JobState::Stopped);
+    let Some(before) = known.and_then(|known| known.spec.as_ref()) else { return spec };
+    let UpdateSpec { anew, canaries, .. } = before.update;
+    JobSpec { update: UpdateSpec { anew, canaries, ..spec.update }, ..spec }
+}
+
+/// What is to be done. Whether a service's image is another its agent finds out.
+fn outcome(
+    name: &str,
+    spec: &JobSpec,
+    known: Option<&JobDetail>,
+    dry_run: bool,
+) -> Result<Done, Complaint> {
+    let Some(known) = known else { return Ok(Done::Started) };
+    let refused = |why: &str| {
+        Complaint::new("not_updatable", format!("{name} cannot become what the file says"))
+            .because(why)
+            .hint(format!("starling stop {name}   and deploy again"))
+    };
+    let is_same = known.spec.as_ref().is_some_and(|it| are_alike(spec, it, dry_run));
+    match (known.view.state, known.view.kind) {
+        (JobState::Stopped, _) => Ok(Done::Started),
+        (JobState::Failed, _) if is_same => Ok(Done::Failed),
+        (JobState::Succeeded, _) if is_same => Ok(Done::Unchanged),
+        (JobState::Succeeded | JobState::Failed, _) => Ok(Done::Started),
+        (_, Some(JobKind::Service)) if spec.kind == JobKind::Service => {
+            Ok(if is_same && dry_run { Done::Unchanged } else { Done::Updated })
+        }
+        (_, Some(JobKind::Service)) => Err(refused("it is a service, and a batch in the file")),
+        (_, _) if is_same => Ok(Done::Unchanged),
+        (JobState::Scheduled, _) if spec.schedule.is_some() => Ok(Done::Updated),
+        (..) => Err(refused("it is a batch that runs, and another one in the file")),
+    }
+}
+
+/// Whether two specs say the same, but for what agents add to them. What the name of an image
+/// stands for may have changed, which makes no other batch; files that are shipped do.
+fn are_alike(said: &JobSpec, known: &JobSpec, dry_run: bool) -> bool {
+    bare(said, known.version, dry_run) == bare(known, known.version, dry_run)
+}
+
+/// A spec without what agents add to it.
+fn bare(spec: &JobSpec, version: u32, dry_run: bool) -> JobSpec {
+    let mut spec = JobSpec { owner: String::new(), version, ..spec.as_asked() };
+    spec.count_no_nodes();
+    spec.update.went_back = None;
+    spec.schedule.iter_mut().for_each(|schedule| schedule.since = WallTime::default());
+    for task in spec.groups.iter_mut().flat_map(|group| &mut group.tasks) {
+        (task.attached, task.has_image_volumes) = (false, false);
+        if let Program::Container(it) = &mut task.run
+            && it.publish_all
+        {
+            it.ports.retain(|port| port.host != 0);
+        }
+        let is_shipped = matches!(task.run, Program::Process { .. });
+        if let Some(image) = task.run.image_mut().filter(|_| dry_run || !is_shipped) {
+            (image.id, image.bytes, image.layers, image.pins) = Default::default();
+        }
+    }
+    spec
+}
+
+/// The jobs to apply or to diff: 1 to 1,000 in all.
+#[derive(Clone, Debug, Default, Serialize, Deserialize, JsonSchema)]
+pub struct ApplyRequest {
+    /// Job requests by name, as in a job file.
+    #[serde(default)]
+    #[schemars(with = "BTreeMap<String, JobRequest>")]
+    pub jobs: Map<String, Value>,
+    /// Finished specs, from a client that has resolved its local files.
+    #[serde(default)]
+    #[schemars(with = "Vec<Map<String, Value>>")]
+    pub specs: Vec<JobSpec>,
+}
+
+/// One item for each job, in dependency order.
+#[derive(Clone, Debug, Default, Serialize, Deserialize, JsonSchema)]
+pub struct ApplyReport {
+    pub items: Vec<JobReport>,
+}
+
+/// What was done with one job, or would be.
+#[derive(Clone, Debug, Default, Serialize, Deserialize, JsonSchema)]
+pub struct JobReport {
+    pub name: String,
+    #[schemars(with = "Option<String>")]
+    pub job: Option<JobId>,
+    /// Null if `error` or `blocked_by` is set. `failed` means that the same batch ran and failed.
+    pub done: Option<Done>,
+    pub error: Option<Complaint>,
+    /// A job in this one's `after` that could not be applied.
+    pub blocked_by: Option<String>,
+    /// Set if a change was stored.
+    pub accepted: Option<Accepted>,
+    /// Only in a diff.
+    pub changes: Vec<Difference>,
+    /// Only in a diff.
+    pub forecast: Option<Forecast>,
+    /// Only in a diff.
+    #[schemars(with = "Option<Map<String, Value>>")]
+    pub spec: Option<JobSpec>,
+}
+
+impl JobReport {
+    pub fn failed(name: String, error: Complaint) -> Self {
+        Self { name, error: Some(error), ..Self::default() }
+    }
+
+    /// Whether the job is submitted or updated.
+    pub fn is_change(&self) -> bool {
+        matches!(self.done, Some(Done::Started | Done::Updated))
+    }
+
+    /// Records the result of a write: `None` if the stored spec was already the same.
+    pub fn written(self, accepted: Option<Accepted>) -> Self {
+        match accepted {
+            Some(accepted) => Self { job: Some(accepted.job), accepted: Some(accepted), ..self },
+            None => Self { done: Some(Done::Unchanged), ..self },
+        }
+    }
+}
+
+impl ApplyReport {
+    /// The report for `spec` if it has to be skipped, because a job that it waits for was refused.
+    pub fn blocked(&self, spec: &JobSpec) -> Option<JobReport> {
+        let refused: BTreeSet<String> =
+            self.items.iter().filter(|it| it.done.is_none()).map(|it| it.name.clone()).collect();
+        let other = order::awaited(spec, &refused)?;
+        Some(JobReport { name: spec.reference(), blocked_by: Some(other), ..JobReport::default() })
+    }
+}
+
+/// The decision for one job.
+#[derive(Clone, Debug)]
+pub struct Step {
+    pub spec: JobSpec,
+    /// The job and generation to update. Without it, a change submits a new job.
+    pub replaces: Option<(JobId, gossip_core::slot::Generation)>,
+    pub report: JobReport,
+}
+
+impl Step {
+    /// Decides how to apply `spec`, given the cluster's job of the same name.
+    pub fn for_apply(spec: JobSpec, known: Option<&JobDetail>) -> Self {
+        Self::decide(spec, known, false)
+    }
+
+    /// Like `for_apply`, but lists the changed fields and ignores the content of images and files.
+    pub fn for_diff(spec: JobSpec, known: Option<&JobDetail>) -> Self {
+        let mut step = Self::decide(spec, known, true);
+        if let Some(old) = known.and_then(|it| it.spec.as_ref()).filter(|_| step.replaces.is_some())
+        {
+            step.report.changes =
+                between(&bare(old, old.version, true), &bare(&step.spec, old.version, true));
+        }
+        step.report.spec = Some(step.spec.clone());
+        step
+    }
+
+    /// What to request a forecast for, if anything changes.
+    pub fn proposal(&self) -> Option<Proposal> {
+        self.report
+            .is_change()
+            .then(|| Proposal { spec: self.spec.clone(), job: self.replaces.map(|it| it.0) })
+    }
+
+    fn decide(spec: JobSpec, known: Option<&JobDetail>, dry_run: bool) -> Self {
+        let spec = as_it_stands(spec, known);
+        let (name, job) = (spec.reference(), known.map(|it| it.view.id));
+        let current = job.zip(known.and_then(|it| it.generation));
+        let report = match outcome(&name, &spec, known, dry_run) {
+            Ok(Done::Updated) if current.is_none() => JobReport::failed(name, unknown_spec()),
+            Ok(done) => JobReport { name, job, done: Some(done), ..JobReport::default() },
+            Err(error) => JobReport::failed(name, error),
+        };
+        Self { spec, replaces: current.filter(|_| report.done == Some(Done::Updated)), report }
+    }
+}

@@ -1,0 +1,46 @@
+//! The listeners: a Unix socket for local users and QUIC for remote operators.
+
+mod quic;
+mod unix;
+
+use std::sync::{Arc, OnceLock};
+
+use axum::Router;
+use starling_agent::event_loop::Frontend;
+use starling_agent::peer::http::serve;
+use starling_agent::service::{Principal, Service};
+use tokio::io::{AsyncRead, AsyncWrite};
+use tokio::net::UnixListener;
+
+/// Serves the `/v1` API on both listeners.
+pub const FRONTEND: Frontend =
+    Frontend { bind_local: unix::bind, bind_operators: quic::bind, start };
+
+fn start(service: &Service, socket: UnixListener, operators: quinn::Endpoint) {
+    service.tracker().spawn(unix::unix(socket, Routes::new(service.clone())));
+    service.tracker().spawn(quic::serve(operators, service.clone()));
+}
+
+/// The router, built on first use so that an idle agent does not hold it in memory.
+#[derive(Clone, Debug)]
+pub(crate) struct Routes {
+    service: Service,
+    router: Arc<OnceLock<Router>>,
+}
+
+impl Routes {
+    fn new(service: Service) -> Self {
+        Self { service, router: Arc::default() }
+    }
+}
+
+/// Serves one connection of an identified caller.
+async fn connect(
+    stream: impl AsyncRead + AsyncWrite + Unpin + Send + 'static,
+    Routes { service, router }: Routes,
+    principal: Principal,
+) {
+    let stop = service.shutdown().clone();
+    let router = router.get_or_init(|| crate::v1::router(service)).clone();
+    serve(stream, router, principal, stop).await;
+}

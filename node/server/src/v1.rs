@@ -1,0 +1,92 @@
+//! The `/v1` API. Each handler decodes a request, calls the `Service` and encodes the result.
+
+mod cluster;
+mod deploy;
+mod events;
+mod images;
+mod jobs;
+mod route;
+mod tasks;
+
+use axum::body::Body;
+use axum::extract::rejection::JsonRejection;
+use axum::extract::{DefaultBodyLimit, Request};
+use axum::http::{StatusCode, header};
+use axum::middleware::{Next, from_fn, from_fn_with_state};
+use axum::response::{IntoResponse, Response};
+use axum::{Json, Router};
+use serde::Serialize;
+use serde_json::Value;
+use starling_agent::peer::http::{
+    BODY_BYTES_MAX, finish, local_routes, no_such_method, no_such_route,
+};
+use starling_agent::service::error::{ErrorKind, ServiceError};
+use starling_agent::service::{ByteStream, Completion, Service};
+use starling_api::types::Complaint;
+use tracing::Instrument as _;
+
+use self::route::Route;
+
+const NDJSON: &str = "application/x-ndjson";
+const TAR: &str = "application/x-tar";
+const OPENMETRICS: &str = "application/openmetrics-text; version=1.0.0; charset=utf-8";
+
+fn routes() -> impl Iterator<Item = Route> {
+    let own = vec![Route::get("/v1/openapi.json", openapi).returns::<Value>()];
+    [cluster::routes(), jobs::routes(), deploy::routes(), tasks::routes(), images::routes(), own]
+        .into_iter()
+        .flatten()
+}
+
+pub(crate) fn router(service: Service) -> Router {
+    let local = local_routes().layer(from_fn_with_state(service.clone(), finish));
+    let router = routes().fold(Router::new(), |router, route| route.mount(router, &service));
+    router
+        .merge(local)
+        .fallback(no_such_route)
+        .method_not_allowed_fallback(no_such_method)
+        .layer(DefaultBodyLimit::max(BODY_BYTES_MAX))
+        .layer(from_fn(trace))
+        .with_state(service)
+}
+
+async fn openapi() -> Json<Value> {
+    Json(route::document(routes()))
+}
+
+/// Runs a request in its own span. The service fills in `job` once it knows the id.
+async fn trace(request: Request, next: Next) -> Response {
+    let span = tracing::info_span!(
+        "request",
+        id = rand::random::<u32>(),
+        method = request.method().as_str(),
+        path = request.uri().path(),
+        job = tracing::field::Empty
+    );
+    let response = next.run(request).instrument(span.clone()).await;
+    span.in_scope(|| tracing::debug!(status = response.status().as_u16(), "responded"));
+    response
+}
+
+fn decode<T>(
+    body: Result<Json<T>, JsonRejection>,
+    kind: ErrorKind,
+    code: &str,
+    message: &str,
+) -> Result<T, ServiceError> {
+    body.map(|Json(request)| request).map_err(|error| {
+        ServiceError::new(kind, Complaint::new(code, message).because(error.body_text()))
+    })
+}
+
+fn completed<T: Serialize>((completion, reply): (Completion, T)) -> Response {
+    let status = match completion {
+        Completion::Accepted => StatusCode::ACCEPTED,
+        Completion::Done => StatusCode::OK,
+    };
+    (status, Json(reply)).into_response()
+}
+
+fn streamed(content_type: &'static str, stream: ByteStream) -> Response {
+    ([(header::CONTENT_TYPE, content_type)], Body::from_stream(stream)).into_response()
+}

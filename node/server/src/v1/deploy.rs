@@ -1,0 +1,194 @@
+//! Routes for submitting and changing jobs.
+
+use axum::extract::State;
+use axum::extract::rejection::JsonRejection;
+use axum::response::{IntoResponse, Response};
+use axum::{Extension, Json};
+use serde_json::Value;
+use starling_agent::peer::http::{Path, Query};
+use starling_agent::service::error::{ErrorKind, ServiceError};
+use starling_agent::service::{Principal, Service};
+use starling_api::actions::{DispatchRequest, ScaleRequest};
+use starling_api::decode::{lenient, strict, unknown_in_spec};
+use starling_api::deploy::{ApplyReport, ApplyRequest};
+use starling_api::query::{AckQuery, ApplyQuery};
+use starling_api::submit::SubmitRequest;
+use starling_api::types::{Accepted, Change, Complaint, Submission, Submitted};
+
+use super::route::Route;
+use super::{completed, decode};
+
+pub(super) fn routes() -> Vec<Route> {
+    vec![
+        Route::post("/v1/jobs", submit_job)
+            .query::<AckQuery>()
+            .body::<SubmitRequest>()
+            .returns::<Submitted>(),
+        Route::post("/v1/jobs/{job}/update", update_job)
+            .query::<AckQuery>()
+            .body::<Change>()
+            .returns::<Submitted>(),
+        Route::post("/v1/apply", apply)
+            .query::<AckQuery>()
+            .query::<ApplyQuery>()
+            .body::<ApplyRequest>()
+            .returns::<ApplyReport>()
+            .body_limit(FILE_BYTES_MAX),
+        Route::post("/v1/diff", diff)
+            .body::<ApplyRequest>()
+            .returns::<ApplyReport>()
+            .body_limit(FILE_BYTES_MAX),
+        Route::post("/v1/jobs/{job}/scale", scale)
+            .query::<AckQuery>()
+            .body::<ScaleRequest>()
+            .returns::<Accepted>()
+            .uninterruptible(),
+        Route::post("/v1/jobs/{job}/dispatch", dispatch)
+            .query::<AckQuery>()
+            .body::<DispatchRequest>()
+            .returns::<Accepted>()
+            .uninterruptible(),
+        Route::post("/v1/jobs/{job}/restart", restart)
+            .query::<AckQuery>()
+            .returns::<Accepted>()
+            .uninterruptible(),
+        Route::post("/v1/jobs/{job}/pause", pause_rollout)
+            .query::<AckQuery>()
+            .returns::<Accepted>()
+            .uninterruptible(),
+        Route::post("/v1/jobs/{job}/resume", resume_rollout)
+            .query::<AckQuery>()
+            .returns::<Accepted>()
+            .uninterruptible(),
+        Route::post("/v1/jobs/{job}/rollback", rollback)
+            .query::<AckQuery>()
+            .returns::<Accepted>()
+            .uninterruptible(),
+    ]
+}
+
+async fn submit_job(
+    State(service): State<Service>,
+    Extension(principal): Extension<Principal>,
+    Query(AckQuery { ack }): Query<AckQuery>,
+    body: Result<Json<Value>, JsonRejection>,
+) -> Result<Response, ServiceError> {
+    let Json(body) = body.map_err(|error| bad_job(error.body_text()))?;
+    let ((completion, accepted), warnings) = if body.get("spec").is_some() {
+        let (submission, mut warnings) = lenient::<Submission>(body).map_err(bad_job)?;
+        warnings.extend(unknown_in_spec(&submission.spec));
+        (service.submit_spec(&principal, ack, submission).await?, warnings)
+    } else {
+        let request = SubmitRequest::from_json(body).map_err(ServiceError::invalid)?;
+        (service.submit(&principal, ack, request).await?, Vec::new())
+    };
+    Ok(completed((completion, Submitted { accepted, warnings })))
+}
+
+async fn update_job(
+    State(service): State<Service>,
+    Extension(principal): Extension<Principal>,
+    Path(job): Path<String>,
+    Query(AckQuery { ack }): Query<AckQuery>,
+    body: Result<Json<Value>, JsonRejection>,
+) -> Result<Response, ServiceError> {
+    let Json(body) = body.map_err(|error| bad_job(error.body_text()))?;
+    let (change, mut warnings) = lenient::<Change>(body).map_err(bad_job)?;
+    warnings.extend(unknown_in_spec(&change.spec));
+    let (completion, accepted) = service.update_job(&principal, job, ack, change).await?;
+    Ok(completed((completion, Submitted { accepted, warnings })))
+}
+
+async fn apply(
+    State(service): State<Service>,
+    Extension(principal): Extension<Principal>,
+    Query(AckQuery { ack }): Query<AckQuery>,
+    Query(query): Query<ApplyQuery>,
+    body: Result<Json<Value>, JsonRejection>,
+) -> Result<Response, ServiceError> {
+    let request = strict_body(body)?;
+    let report = if query.check {
+        service.check_apply(&principal, request).await?
+    } else {
+        service.apply(&principal, ack, request).await?
+    };
+    Ok(Json(report).into_response())
+}
+
+async fn diff(
+    State(service): State<Service>,
+    Extension(principal): Extension<Principal>,
+    body: Result<Json<Value>, JsonRejection>,
+) -> Result<Response, ServiceError> {
+    Ok(Json(service.diff(&principal, strict_body(body)?).await?).into_response())
+}
+
+async fn scale(
+    State(service): State<Service>,
+    Extension(principal): Extension<Principal>,
+    Path(job): Path<String>,
+    Query(AckQuery { ack }): Query<AckQuery>,
+    body: Result<Json<Value>, JsonRejection>,
+) -> Result<Response, ServiceError> {
+    Ok(completed(service.scale(&principal, job, ack, strict_body(body)?).await?))
+}
+
+async fn dispatch(
+    State(service): State<Service>,
+    Extension(principal): Extension<Principal>,
+    Path(job): Path<String>,
+    Query(AckQuery { ack }): Query<AckQuery>,
+    body: Result<Json<Value>, JsonRejection>,
+) -> Result<Response, ServiceError> {
+    Ok(completed(service.dispatch(&principal, job, ack, strict_body(body)?).await?))
+}
+
+async fn restart(
+    State(service): State<Service>,
+    Extension(principal): Extension<Principal>,
+    Path(job): Path<String>,
+    Query(AckQuery { ack }): Query<AckQuery>,
+) -> Result<Response, ServiceError> {
+    Ok(completed(service.restart(&principal, job, ack).await?))
+}
+
+async fn pause_rollout(
+    State(service): State<Service>,
+    Extension(principal): Extension<Principal>,
+    Path(job): Path<String>,
+    Query(AckQuery { ack }): Query<AckQuery>,
+) -> Result<Response, ServiceError> {
+    Ok(completed(service.pause_rollout(&principal, job, ack).await?))
+}
+
+async fn resume_rollout(
+    State(service): State<Service>,
+    Extension(principal): Extension<Principal>,
+    Path(job): Path<String>,
+    Query(AckQuery { ack }): Query<AckQuery>,
+) -> Result<Response, ServiceError> {
+    Ok(completed(service.resume_rollout(&principal, job, ack).await?))
+}
+
+async fn rollback(
+    State(service): State<Service>,
+    Extension(principal): Extension<Principal>,
+    Path(job): Path<String>,
+    Query(AckQuery { ack }): Query<AckQuery>,
+) -> Result<Response, ServiceError> {
+    Ok(completed(service.rollback(&principal, job, ack).await?))
+}
+
+/// The body limit for a whole job file.
+const FILE_BYTES_MAX: usize = 16 * 1024 * 1024;
+
+fn bad_job(why: String) -> ServiceError {
+    ServiceError::invalid(Complaint::new("bad_job", "this cannot be a job").because(why))
+}
+
+fn strict_body<T: serde::de::DeserializeOwned>(
+    body: Result<Json<Value>, JsonRejection>,
+) -> Result<T, ServiceError> {
+    let value = decode(body, ErrorKind::Invalid, "bad_request", "the request body is invalid")?;
+    strict(value).map_err(ServiceError::invalid)
+}

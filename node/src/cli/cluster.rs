@@ -1,0 +1,9 @@
+//! Commands for membership, quotas and cluster status.
+
+pub(crate) mod events;
+pub(crate) mod invite;
+pub(crate) mod login;
+pub(crate) mod node;
+pub(crate) mod quota;
+pub(crate) mod status;
+pub(crate) mod token;

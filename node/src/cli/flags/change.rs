@@ -1,0 +1,153 @@
+//! The flags that fill in a `JobChange`.
+
+use std::path::PathBuf;
+use std::time::Duration;
+
+use clap::Args;
+use gossip_core::constraint::Constraint;
+use gossip_core::spec::COUNT_MAX;
+use gossip_core::spread::Spread;
+use starling_api::job::change::{JobChange, port};
+use starling_api::job::listed::Pair;
+use starling_api::job::{directory, ulimit, variable};
+use starling_api::times;
+
+use crate::cli::flags::container::ContainerArgs;
+use crate::cli::flags::health::{HealthArgs, ReadyArgs};
+use crate::cli::flags::log_options::LogArgs;
+use crate::cli::flags::placement::PlacementArgs;
+use crate::cli::flags::priorities;
+use crate::cli::flags::resources::ResourceArgs;
+use crate::cli::flags::rollout::RollArgs;
+
+/// All that can be changed.
+#[derive(Args, Clone, Debug)]
+pub(crate) struct ChangeArgs {
+    /// Run this image from now on
+    #[arg(long, conflicts_with = "rootfs")]
+    image: Option<String>,
+    /// Keep this many copies running
+    #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(0..=i64::from(COUNT_MAX)))]
+    replicas: Option<u32>,
+    /// Run on nodes alone that are so, too: node.labels.zone==attic, node.hostname!=h3
+    #[arg(long, alias = "constraint-add", value_name = "CONSTRAINT")]
+    constraint: Vec<Constraint>,
+    /// Ask this of nodes no more
+    #[arg(long, value_name = "CONSTRAINT")]
+    constraint_rm: Vec<Constraint>,
+    /// Share new copies out over what this label says, too: spread=node.labels.zone
+    #[arg(long, alias = "placement-pref-add", value_name = "spread=LABEL")]
+    placement_pref: Vec<Spread>,
+    /// Do not look at this label any more
+    #[arg(long, value_name = "spread=LABEL")]
+    placement_pref_rm: Vec<Spread>,
+    /// Place no more copies than this on one node; 0 is no bound. What runs stays
+    #[arg(long, value_name = "N")]
+    replicas_max_per_node: Option<u32>,
+    #[command(flatten)]
+    placement: PlacementArgs,
+    /// Need not be near this job any more
+    #[arg(long, value_name = "JOB")]
+    near_rm: Vec<String>,
+    /// Avoid this job no more
+    #[arg(long, value_name = "JOB")]
+    avoid_rm: Vec<String>,
+    /// How much it matters, 1 to 100; no copy is replaced for that
+    #[arg(long, value_name = "N", value_parser = priorities())]
+    priority: Option<u8>,
+    /// Say something about the job: NAME[=VALUE]
+    #[arg(short, long, alias = "label-add", value_name = "NAME[=VALUE]", value_parser = variable)]
+    label: Vec<Pair>,
+    /// Say it no more
+    #[arg(long, value_name = "NAME")]
+    label_rm: Vec<String>,
+    #[command(flatten)]
+    resources: ResourceArgs,
+    /// Limit each process: nofile=1024:2048, core=0, memlock=unlimited
+    #[arg(long, alias = "ulimit-add", value_name = "NAME=SOFT[:HARD]", value_parser = ulimit,
+        help_heading = "Resources")]
+    ulimit: Vec<(String, String)>,
+    /// Set a variable; NAME alone takes its value from here
+    #[arg(short, long, alias = "env-add", value_name = "NAME[=VALUE]", value_parser = variable,
+        help_heading = "Process")]
+    env: Vec<Pair>,
+    /// Take variables from a file, a line each: NAME=VALUE, or NAME alone
+    #[arg(long, value_name = "FILE", help_heading = "Process")]
+    env_file: Vec<PathBuf>,
+    /// Set a variable no more
+    #[arg(long, value_name = "NAME", help_heading = "Process")]
+    env_rm: Vec<String>,
+    /// Start in this directory
+    #[arg(short, long, value_name = "DIR", value_parser = directory, help_heading = "Process")]
+    workdir: Option<String>,
+    /// Run as USER[:GROUP], by name or number
+    #[arg(short, long, help_heading = "Process")]
+    user: Option<String>,
+    /// What asks it to end, like SIGINT
+    #[arg(long, value_name = "SIGNAL", help_heading = "Process")]
+    stop_signal: Option<String>,
+    #[command(flatten)]
+    log: LogArgs,
+    /// Time between the stop signal and SIGKILL, like 10, 30s or 5m
+    #[arg(long, alias = "stop-grace-period", value_name = "TIME", value_parser = times::parse,
+        help_heading = "Process")]
+    stop_timeout: Option<Duration>,
+    #[command(flatten)]
+    health: HealthArgs,
+    #[command(flatten)]
+    ready: ReadyArgs,
+    #[command(flatten)]
+    roll: RollArgs,
+    #[command(flatten)]
+    container: ContainerArgs,
+    /// Lead this port of the container nowhere any more, like 80 or 53/udp
+    #[arg(long, value_name = "PORT", value_parser = port, help_heading = "Container")]
+    publish_rm: Vec<(u16, bool)>,
+    /// Show nothing any more at this place of the container
+    #[arg(long, value_name = "TARGET", help_heading = "Container")]
+    mount_rm: Vec<String>,
+    /// What runs in place of what ran before: the program and its arguments, or those of its
+    /// image's entrypoint
+    #[arg(last = true, value_name = "CMD", help_heading = None)]
+    command: Vec<String>,
+}
+
+impl From<ChangeArgs> for JobChange {
+    fn from(args: ChangeArgs) -> Self {
+        Self {
+            image: args.image,
+            replicas: args.replicas,
+            constraint: args.constraint,
+            constraint_rm: args.constraint_rm,
+            placement_pref: args.placement_pref,
+            placement_pref_rm: args.placement_pref_rm,
+            replicas_max_per_node: args.replicas_max_per_node,
+            placement: args.placement.into(),
+            near_rm: args.near_rm,
+            avoid_rm: args.avoid_rm,
+            priority: args.priority,
+            label: args.label,
+            label_rm: args.label_rm,
+            resources: args.resources.into(),
+            ulimit: args.ulimit,
+            env: args.env,
+            env_file: args.env_file,
+            env_rm: args.env_rm,
+            workdir: args.workdir,
+            user: args.user,
+            stop_signal: args.stop_signal,
+            log: args.log.into(),
+            stop_timeout: args.stop_timeout,
+            health: args.health.into(),
+            ready: args.ready.into(),
+            roll: args.roll.into(),
+            container: args.container.into(),
+            publish_rm: args.publish_rm,
+            mount_rm: args.mount_rm,
+            command: args.command,
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests;

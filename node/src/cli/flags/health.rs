@@ -1,0 +1,98 @@
+//! The flags that fill in a `HealthOptions`.
+
+use std::time::Duration;
+
+use clap::Args;
+use gossip_core::health::HealthTest;
+use starling_api::job::health::{HealthOptions, ReadyOptions, http};
+use starling_api::times;
+
+/// How a task is asked.
+#[derive(Args, Clone, Debug, Default)]
+#[command(next_help_heading = "Health")]
+pub(crate) struct HealthArgs {
+    /// Ask whether it is well with this line for its /bin/sh: 0 means it is
+    #[arg(long, value_name = "LINE")]
+    health_cmd: Option<String>,
+    /// Ask by HTTP at a port of its own, like 8080/healthz: 200 to 399 mean that it is well
+    #[arg(long, value_name = "PORT[/PATH]", value_parser = http, conflicts_with = "health_cmd")]
+    health_http: Option<HealthTest>,
+    /// Ask whether it takes connections at a port of its own
+    #[arg(long, value_name = "PORT", value_parser = clap::value_parser!(u16).range(1..),
+        conflicts_with_all = ["health_cmd", "health_http"])]
+    health_tcp: Option<u16>,
+    /// What becomes of a service's task that is not well; with none it goes on, and is not ready
+    /// [default: restart]
+    #[arg(long, value_name = "ACTION", value_parser = ["restart", "none"])]
+    health_on_failure: Option<String>,
+    /// Time between two checks, like 10s or 1m30s [default: 30s]
+    #[arg(long, value_name = "TIME", value_parser = times::parse)]
+    health_interval: Option<Duration>,
+    /// How long one may take [default: 30s]
+    #[arg(long, value_name = "TIME", value_parser = times::parse)]
+    health_timeout: Option<Duration>,
+    /// How many failures in a row mean that it is not well [default: 3]
+    #[arg(long, value_name = "N")]
+    health_retries: Option<u32>,
+    /// How long after its start failures do not count [default: 0s]
+    #[arg(long, value_name = "TIME", value_parser = times::parse)]
+    health_start_period: Option<Duration>,
+    /// Do not ask, whatever its image says
+    #[arg(long, conflicts_with_all = ["health_cmd", "health_interval", "health_timeout",
+        "health_retries", "health_start_period", "health_http", "health_tcp", "health_on_failure"])]
+    no_healthcheck: bool,
+}
+
+impl From<HealthArgs> for HealthOptions {
+    fn from(args: HealthArgs) -> Self {
+        Self {
+            health_cmd: args.health_cmd,
+            health_http: args.health_http,
+            health_tcp: args.health_tcp,
+            health_on_failure: args.health_on_failure,
+            health_interval: args.health_interval,
+            health_timeout: args.health_timeout,
+            health_retries: args.health_retries,
+            health_start_period: args.health_start_period,
+            no_healthcheck: args.no_healthcheck,
+        }
+    }
+}
+
+/// How a task is asked whether it is ready.
+#[derive(Args, Clone, Debug, Default)]
+#[command(next_help_heading = "Health")]
+pub(crate) struct ReadyArgs {
+    /// Ask whether it is ready with this line for its /bin/sh. One that is not goes on; updates,
+    /// drains and --after wait for it
+    #[arg(long, value_name = "LINE", group = "ready")]
+    ready_cmd: Option<String>,
+    /// Ask that by HTTP at a port of its own, like 8080/ready
+    #[arg(long, value_name = "PORT[/PATH]", value_parser = http, group = "ready")]
+    ready_http: Option<HealthTest>,
+    /// It is ready when it takes connections at a port of its own
+    #[arg(long, value_name = "PORT", value_parser = clap::value_parser!(u16).range(1..), group = "ready")]
+    ready_tcp: Option<u16>,
+    /// Time between two of these checks [default: 2s]
+    #[arg(long, value_name = "TIME", value_parser = times::parse)]
+    ready_interval: Option<Duration>,
+    /// An update has failed with a copy that is not ready after so long [default: 5m]
+    #[arg(long, value_name = "TIME", value_parser = times::parse)]
+    ready_deadline: Option<Duration>,
+    /// Do not ask whether it is ready
+    #[arg(long, group = "ready", conflicts_with_all = ["ready_interval", "ready_deadline"])]
+    no_readycheck: bool,
+}
+
+impl From<ReadyArgs> for ReadyOptions {
+    fn from(args: ReadyArgs) -> Self {
+        Self {
+            ready_cmd: args.ready_cmd,
+            ready_http: args.ready_http,
+            ready_tcp: args.ready_tcp,
+            ready_interval: args.ready_interval,
+            ready_deadline: args.ready_deadline,
+            no_readycheck: args.no_readycheck,
+        }
+    }
+}

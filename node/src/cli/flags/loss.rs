@@ -1,0 +1,38 @@
+//! The flags that fill in a `LossOptions`.
+
+use clap::Args;
+use gossip_core::spec::OnLoss;
+use starling_api::job::loss::{LossOptions, Reruns, on_loss, rerun};
+
+/// What is to be done then.
+#[derive(Args, Clone, Debug)]
+pub(crate) struct LossArgs {
+    /// What becomes of a copy whose node is lost: replace runs it elsewhere, and there may be two
+    /// for a while; wait never does; never-twice does once it is sure to run there no more
+    #[arg(long, value_name = "WHAT", value_parser = on_loss, help_heading = "Copies")]
+    on_loss: Option<OnLoss>,
+    /// Which of two copies stays once a lost node is back [default: replacement; original for a
+    /// service that keeps files]
+    #[arg(long, value_name = "WHICH", value_parser = ["replacement", "original"],
+        help_heading = "Copies")]
+    heal: Option<String>,
+    /// Whether a task of a batch runs anew that was lost: on-loss, at most N times, or never, which
+    /// waits for a silent node. Then it has failed, with 125 [default: on-loss]
+    #[arg(long, value_name = "WHEN", value_parser = rerun, help_heading = "Copies")]
+    rerun: Option<Reruns>,
+    /// Place a copy that fails anew, on another node if one has room, at most so often: a batch's task
+    /// after its restarts, a service's copy after three failures in a row [default: 0]
+    #[arg(long, value_name = "N", help_heading = "Copies")]
+    reschedule: Option<u32>,
+}
+
+impl From<LossArgs> for LossOptions {
+    fn from(args: LossArgs) -> Self {
+        Self {
+            on_loss: args.on_loss,
+            heal: args.heal,
+            rerun: args.rerun,
+            reschedule: args.reschedule,
+        }
+    }
+}

@@ -1,0 +1,11 @@
+//! Commands that manage the agent on this host.
+
+pub(crate) mod backup;
+mod daemon;
+pub(crate) mod doctor;
+pub(crate) mod down;
+pub(crate) mod paths;
+pub(crate) mod plan;
+pub(crate) mod service;
+mod settings;
+pub(crate) mod up;
