@@ -24,6 +24,7 @@ mod gpus;
 mod health;
 mod host_integration;
 mod host_network;
+mod http_api;
 mod images;
 mod inside;
 mod interrupts;
