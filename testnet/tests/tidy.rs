@@ -12,11 +12,30 @@ use std::path::{Path, PathBuf};
 const LINES_MAX: usize = 600;
 
 /// What each package may depend on, of our own.
-const GRAPH: [(&str, &str, &[&str]); 6] = [
+const GRAPH: [(&str, &str, &[&str]); 9] = [
     ("gossip/core", "gossip-core", &[]),
     ("gossip", "gossip", &["gossip-core"]),
     ("node/core", "starling-core", &["gossip-core"]),
-    ("node", "starling", &["gossip", "gossip-core", "runtime", "starling-core"]),
+    ("node/api", "starling-api", &["gossip-core", "runtime", "starling-core"]),
+    (
+        "node/agent",
+        "starling-agent",
+        &["gossip", "gossip-core", "runtime", "starling-api", "starling-core"],
+    ),
+    ("node/server", "starling-server", &["gossip-core", "starling-agent", "starling-api"]),
+    (
+        "node",
+        "starling",
+        &[
+            "gossip",
+            "gossip-core",
+            "runtime",
+            "starling-agent",
+            "starling-api",
+            "starling-core",
+            "starling-server",
+        ],
+    ),
     ("runtime", "runtime", &[]),
     ("testnet", "testnet", &["gossip", "gossip-core", "runtime", "starling-core"]),
 ];
@@ -120,4 +139,60 @@ fn unsafe_code_stays_where_it_is_proven() {
         let lifted = text.lines().any(|line| line.contains(concat!("allow(", "unsafe_code")));
         assert!(!lifted || proven, "{} lifts the ban on unsafe code", path.display());
     }
+}
+
+/// The path, relative to the workspace, and the text of each source file under `dir`.
+fn sources_in(dir: &str) -> Vec<(PathBuf, String)> {
+    let read = |path: PathBuf| {
+        let relative = path.strip_prefix(root()).ok().filter(|it| it.starts_with(dir))?;
+        Some((relative.to_owned(), fs::read_to_string(&path).expect("a source file")))
+    };
+    let found: Vec<_> = sources().into_iter().filter_map(read).collect();
+    assert!(!found.is_empty(), "{dir} has no source files");
+    found
+}
+
+#[test]
+fn only_binaries_use_clap() {
+    for (dir, name, _) in GRAPH {
+        let is_binary = ["node", "testnet"].contains(&dir);
+        assert!(is_binary || !dependencies(dir).contains("clap"), "{name} depends on clap");
+    }
+}
+
+#[test]
+fn the_api_takes_only_value_types_from_the_runtime() {
+    let allowed = "image Digest ImageInfo LayerInfo LogLimits Origin ProcessRow Progress \
+                   Reference Removed SourceDocuments Usage";
+    for (path, text) in sources_in("node/api") {
+        for rest in text.split("runtime::").skip(1) {
+            let rest = rest.trim_start_matches("image::");
+            let is_separator = |c: char| !c.is_alphanumeric() && c != '_';
+            let end = if rest.starts_with('{') { rest.find('}') } else { rest.find(is_separator) };
+            for name in rest[..end.unwrap_or(rest.len())].split(is_separator) {
+                let is_allowed = name.is_empty() || allowed.split(' ').any(|it| it == name);
+                assert!(is_allowed, "{} uses runtime's {name}", path.display());
+            }
+        }
+    }
+}
+
+#[test]
+fn core_is_implemented_only_in_its_own_module() {
+    for (path, text) in sources_in("node/core/src") {
+        let is_inside = path.with_extension("").starts_with("node/core/src/core");
+        assert!(is_inside || !text.contains("impl Core {"), "{} extends Core", path.display());
+    }
+}
+
+#[test]
+fn no_source_folder_has_over_twenty_files() {
+    let mut counts = BTreeMap::<PathBuf, usize>::new();
+    for (path, _) in [sources_in("node"), sources_in("gossip")].concat() {
+        if path.iter().any(|part| part == "src") {
+            *counts.entry(path.parent().expect("a folder").to_owned()).or_default() += 1;
+        }
+    }
+    counts.retain(|_, count| *count > 20);
+    assert!(counts.is_empty(), "split these folders: {counts:?}");
 }
