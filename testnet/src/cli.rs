@@ -161,6 +161,9 @@ pub(crate) enum Command {
     /// Upgrade a cluster node by node from an earlier commit
     #[command(disable_help_flag = true)]
     Upgrade(Script),
+    /// Check the API against its OpenAPI document with schemathesis
+    #[command(disable_help_flag = true)]
+    Openapi(Script),
 
     /// Measure what a node costs among 10 to 10,000
     #[command(after_help = "Examples:\n  \

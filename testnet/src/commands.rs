@@ -101,6 +101,7 @@ pub(crate) fn dispatch(dir: &Path, command: &Command) -> Result<Report, Complain
         Command::Deb(args) => script::run("deb", args),
         Command::Host(args) => script::run("host", args),
         Command::Upgrade(args) => script::run("upgrade", args),
+        Command::Openapi(args) => script::run("openapi", args),
 
         Command::Scale(args) => scale::run(args),
         Command::Crowd(args) => Ok(scale::crowd(args)),
