@@ -175,20 +175,20 @@ impl Cluster {
 
     /// Why no call at all is answered with bids, where that is so.
     pub(crate) fn declines_all(&self) -> Option<&'static str> {
-        let told = "it was told to take none: `starling node uncordon` ends that";
+        let told = "cordoned; run `starling node uncordon` to schedule on it again";
         self.hindrance().or(self.card.cordoned.then_some(told))
     }
 
     /// Why this node could not take work if it wanted to.
     pub(crate) fn hindrance(&self) -> Option<&'static str> {
         if self.draining {
-            Some("it is shutting down")
+            Some("the node is shutting down")
         } else if self.is_outcast() {
-            Some("it was removed from its cluster")
+            Some("the node was removed from its cluster")
         } else if self.twin.is_some() {
-            Some("another agent has its key")
+            Some("another agent is using this node's key")
         } else if self.is_rescued {
-            Some("its journal was damaged, and others have yet to say what was in it")
+            Some("the journal was damaged and is being recovered from peers")
         } else {
             (self.room != Room::Enough).then_some("its disk is full")
         }

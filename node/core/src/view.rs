@@ -233,6 +233,9 @@ pub struct NodeView {
     /// Whether it was told to.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub cordoned: bool,
+    /// Whether a drain still has tasks to move off this node.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub draining: bool,
     /// What people say of it.
     #[serde(default, skip_serializing_if = "Labels::is_empty")]
     pub labels: Labels,
@@ -422,11 +425,11 @@ impl View<'_> {
         if self.cluster.is_lost(&node) {
             view.state = "lost".to_owned();
             let waits = if placer::waits_for_lost(self.cluster, &slot.job) {
-                ", and waited for"
+                "; waiting for it to return"
             } else {
                 ""
             };
-            view.detail = format!("{} is silent{waits}", view.node_name);
+            view.detail = format!("{} is unreachable{waits}", view.node_name);
             view.health = None;
         }
         view

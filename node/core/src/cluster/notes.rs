@@ -20,8 +20,11 @@ impl Cluster {
         to: NodeId,
         said: Description,
     ) -> Result<Vec<Entry>, String> {
-        let theirs =
-            self.state.node(&to).filter(|_| !self.state.is_out(&to)).ok_or("it is no member")?;
+        let theirs = self
+            .state
+            .node(&to)
+            .filter(|_| !self.state.is_out(&to))
+            .ok_or("the node is not a cluster member")?;
         described(theirs, &said)?;
         let mut left = self.unheeded();
         let all = self.state.nodes().flat_map(|(_, card)| &card.notes.left).chain(&left);
@@ -32,7 +35,10 @@ impl Cluster {
         let number = numbers.fold(theirs.notes.latest(), u64::max).saturating_add(1);
         left.push(Note { to, number, said });
         if !codec::to_cbor(&left).is_ok_and(|bytes| bytes.len() <= NOTES_BYTES_MAX) {
-            return Err("too much waits here for nodes that are away".to_owned());
+            return Err(
+                "too many changes are queued for unreachable nodes; retry when they are back"
+                    .to_owned(),
+            );
         }
         self.card.notes.left = left;
         Ok(vec![Entry::Fact(Record::Card(self.card.clone()))])

@@ -65,13 +65,12 @@ pub fn word(opinion: Opinion) -> &'static str {
     }
 }
 
-/// Why, and by whose word: `its agent ended, say h1, h2`.
+/// Why, and by whose word: `agent exited, reported by h1, h2`.
 pub fn reason(opinion: Opinion, by: &[String]) -> String {
     let what = match opinion {
-        Opinion::Alive => return "it says so itself".to_owned(),
-        Opinion::Suspect(Cause::Ended) | Opinion::Dead(Cause::Ended) => "its agent ended",
-        Opinion::Suspect(Cause::Silent) | Opinion::Dead(Cause::Silent) => "nothing comes from it",
+        Opinion::Alive => return "self-reported".to_owned(),
+        Opinion::Suspect(Cause::Ended) | Opinion::Dead(Cause::Ended) => "agent exited",
+        Opinion::Suspect(Cause::Silent) | Opinion::Dead(Cause::Silent) => "no response",
     };
-    let says = if by.len() == 1 { "says" } else { "say" };
-    format!("{what}, {says} {}", by.join(", "))
+    format!("{what}, reported by {}", by.join(", "))
 }

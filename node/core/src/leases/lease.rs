@@ -55,7 +55,7 @@ const END_BEFORE: Duration = Duration::from_secs(3);
 const TELL_AFTER: Duration = Duration::from_millis(100);
 
 /// What is said of a copy that was stopped for want of leave.
-const UNHEARD: &str = "most of the nodes that let it run could not be heard";
+const UNHEARD: &str = "lease expired: a majority of witnesses was unreachable";
 
 /// One copy's leave to run, as its holder knows it.
 #[derive(Clone, Debug)]

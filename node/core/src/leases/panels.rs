@@ -174,13 +174,13 @@ impl Leases {
             members_of(cluster, &panel).partition(|node| cluster.is_lost(node));
         let all = lost.len() + heard.len();
         if all == 0 {
-            return Some("all its witnesses were removed: stop it, and run it anew".to_owned());
+            return Some("all witnesses were removed; stop the job and run it again".to_owned());
         }
         (heard.len() < panel.most(all)).then(|| {
             let mut names: Vec<_> = lost.into_iter().map(|node| cluster.node_name(node)).collect();
             names.sort_unstable();
             let (most, names) = (panel.most(all), names.join(", "));
-            format!("it takes {most} of its {all} witnesses, and silent are {names}")
+            format!("needs {most} of its {all} witnesses; unreachable: {names}")
         })
     }
 

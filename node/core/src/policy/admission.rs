@@ -31,8 +31,7 @@ pub(crate) fn as_written(cluster: &Cluster, job: &JobId, spec: &JobSpec) -> Resu
         // What it runs is not known here yet.
         let (_, before) = cluster.state().spec_of(job).ok_or(Reply::Busy)?;
         if (before.on_loss == OnLoss::NeverTwice || before.is_pinned()) != is_leased {
-            let why = "whether a job's copies are never to run twice is said when it is \
-                           submitted, and holds for good";
+            let why = "never-twice cannot be turned on or off by an update; submit a new job";
             return Err(bad(why.to_owned()));
         }
         if is_leased {

@@ -43,7 +43,7 @@ pub(super) fn last_named(cluster: &Cluster, namespace: &str, name: &str) -> Opti
 fn lacks(view: View<'_>, namespace: &str, name: &str) -> Option<String> {
     let Some(job) = last_named(view.cluster, namespace, name) else {
         let name = reference(namespace, name);
-        return Some(format!("it starts after {name}, and there is no such job"));
+        return Some(format!("depends on {name}, which does not exist"));
     };
     let job = cron::last_run(view.cluster, &job).unwrap_or(job);
     let other = view.job_view(&job)?;
@@ -54,14 +54,14 @@ fn lacks(view: View<'_>, namespace: &str, name: &str) -> Option<String> {
     };
     let lacks = match (other.kind, other.state) {
         (_, JobState::Stopped) => "was stopped",
-        (Some(JobKind::Service), _) if other.wanted == 0 => "has no copies",
+        (Some(JobKind::Service), _) if other.wanted == 0 => "has no replicas",
         (Some(JobKind::Service), _) if view.cluster.state().wanted(&job).iter().all(is_well) => {
             return None;
         }
-        (Some(JobKind::Service), _) => "is not well yet",
+        (Some(JobKind::Service), _) => "is not healthy yet",
         (_, JobState::Succeeded) => return None,
         (_, JobState::Failed) => "failed",
-        _ => "has not ended yet",
+        _ => "has not finished yet",
     };
-    Some(format!("it starts after {name}, which {lacks}"))
+    Some(format!("depends on {name}, which {lacks}"))
 }

@@ -24,12 +24,12 @@ pub(crate) fn joined_to<'a>(
 fn lack(cluster: &Cluster, spec: &JobSpec, name: &str) -> Decline {
     let is_there = dependencies::last_named(cluster, &spec.namespace, name).is_some();
     let lacks = if is_there && joined_to(cluster, spec, name).is_none() {
-        "has none of its own"
+        "has no network of its own"
     } else {
         "does not run here"
     };
     let name = reference(&spec.namespace, name);
-    Decline::NotBidding { reason: format!("{name}, whose network it is to share, {lacks}") }
+    Decline::NotBidding { reason: format!("needs the network of {name}, which {lacks}") }
 }
 
 /// Whether a copy would have nobody here whose network it is to share.
@@ -78,7 +78,7 @@ pub(crate) fn alone(cluster: &Cluster, slot: &SlotId, generation: &Generation) -
     let is_nowhere = partner_home(cluster, slot, generation)?.is_none();
     let spec = cluster.state().spec(&generation.spec)?;
     let name = reference(&spec.namespace, spec.group(&slot.group)?.joins()?);
-    let why = format!("it shares the network of {name}.{}, which runs nowhere", slot.index);
+    let why = format!("needs the network of {name}.{}, which is not running", slot.index);
     is_nowhere.then_some(why)
 }
 

@@ -45,7 +45,7 @@ pub(crate) fn leaves_placing(cluster: &Cluster, job: &JobId) -> bool {
 /// Why nothing of a job can be placed, where that is one node's to do and it is lost.
 pub(crate) fn lacks_placer(cluster: &Cluster, job: &JobId) -> Option<String> {
     let placer = waits_for_lost(cluster, job).then(|| placer(cluster, job))??;
-    cluster
-        .is_lost(&placer)
-        .then(|| format!("{} alone places it, and is silent", cluster.node_name(&placer)))
+    cluster.is_lost(&placer).then(|| {
+        format!("only {} can schedule this job, and it is unreachable", cluster.node_name(&placer))
+    })
 }

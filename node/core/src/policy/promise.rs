@@ -76,20 +76,20 @@ impl Promise {
     pub fn say(&self, spec: &JobSpec) -> String {
         let seconds = |ms: u64| ms.div_ceil(1000);
         let what =
-            if spec.kind == JobKind::Service { "its copies run" } else { "its tasks run anew" };
+            if spec.kind == JobKind::Service { "its replicas restart" } else { "its tasks rerun" };
         let lost = match self.gap_ms {
-            _ if spec.global => "its copy is back when it is".to_owned(),
+            _ if spec.global => "its replica returns with the node".to_owned(),
             None if spec.runs_once() => {
-                "its tasks wait until it is back or removed, and have failed if they are gone"
+                "its tasks wait until it is back or removed, and fail if they did not survive"
                     .into()
             }
-            None => "its copies wait until it is back or removed".to_owned(),
+            None => "its replicas wait until it is back or removed".to_owned(),
             Some(gap) => format!("{what} elsewhere within {} s", seconds(gap)),
         };
         let split = match self.overlap_ms {
-            None => "none ever runs twice".to_owned(),
+            None => "no task ever runs twice".to_owned(),
             Some(overlap) => format!(
-                "two of one may run while the network is split, and up to {} s longer",
+                "a task may run twice during a network partition, and up to {} s longer",
                 seconds(overlap)
             ),
         };
@@ -107,7 +107,7 @@ impl Promise {
         };
         let unready = match seconds(self.unready_ms) {
             0 => String::new(),
-            more => format!(" ({more} s more if the one that is to stay does not become ready)"),
+            more => format!(" ({more} s more if the preferred replica does not become ready)"),
         };
         format!("if a node is lost, {lost}{away}{often}{files}; {split}{unready}")
     }
@@ -133,7 +133,7 @@ mod tests {
         );
         let (gap, overlap, told) = of(OnLoss::NeverTwice);
         assert!(gap > Some(12_200) && overlap.is_none(), "{gap:?}");
-        assert!(told.ends_with("none ever runs twice"), "{told}");
+        assert!(told.ends_with("no task ever runs twice"), "{told}");
         let (gap, overlap, told) = of(OnLoss::Wait);
         assert_eq!((gap, overlap), (None, None));
         assert!(told.contains("until it is back or removed"), "{told}");

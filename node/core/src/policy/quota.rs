@@ -38,7 +38,8 @@ impl Left {
     fn decline(&self, namespace: &str) -> Decline {
         let full = self.quota.lacks(&self.used, &self.ask);
         // Of a gang some may fit.
-        let full = if full.is_empty() { "not enough is left for all".to_owned() } else { full };
+        let full =
+            if full.is_empty() { "not enough is left for the whole gang".to_owned() } else { full };
         Decline::NotBidding { reason: format!("the quota of {namespace} is used up: {full}") }
     }
 }
@@ -188,7 +189,7 @@ pub(super) fn outgrows(view: View<'_>, job: &JobId, spec: &JobSpec) -> Option<St
         let has = own.iter().any(|(slot, (_, it))| slot.group == group.name && it.fits(&ask));
         let grows = !has && !weight(view.cluster, old).fits(&ask);
         let fits = quota.left(&others, &ask) >= group.count.min(old.count) as usize;
-        let quota = format!("for which the quota of {} has no room", spec.namespace);
-        (grows && !fits).then(|| format!("resources: its copies would ask for more, {quota}"))
+        let quota = format!("the quota of {}", spec.namespace);
+        (grows && !fits).then(|| format!("resources: the updated replicas would exceed {quota}"))
     })
 }

@@ -43,8 +43,11 @@ impl Scheduler {
                 if cluster.state().is_out(node)
                     || *is_most.get_or_insert_with(|| self.hears_most(cluster))
                 {
-                    let what =
-                        if *epoch == UNHEARD { "may have run it" } else { "it may not run again" };
+                    let what = if *epoch == UNHEARD {
+                        "may have run the task"
+                    } else {
+                        "the task has no reruns left"
+                    };
                     let reason = format!("{} is gone, and {what}", cluster.node_name(node));
                     let (slot, end) = (slot.clone(), TaskEnd::Lost { reason });
                     let (generation, epoch, at) = (*generation, *epoch, now.wall);

@@ -74,7 +74,11 @@ impl View<'_> {
         }
         let left = call.indices.len();
         match self.bidding.fits_beside_kept(self, now, &call, &question.spec) {
-            Some(0) => return declined(not_bidding("it keeps its room for what comes first")),
+            Some(0) => {
+                return declined(not_bidding(
+                    "capacity is reserved for a replacement or a higher-priority job",
+                ));
+            }
             most => call.indices.truncate(most.unwrap_or(usize::MAX)),
         }
         let mut answer =

@@ -7,6 +7,7 @@ use gossip_core::removal::Standing;
 
 use super::{Freshness, NodeView, View};
 use crate::cluster::verdicts;
+use crate::worker::allocations::drain;
 
 impl View<'_> {
     /// How fresh this node's view is.
@@ -62,6 +63,7 @@ impl View<'_> {
                 None => "ready",
             },
         };
+        let claims = self.cluster.state().holdings(id);
         NodeView {
             id: *id,
             name: card.name.clone(),
@@ -69,12 +71,13 @@ impl View<'_> {
             state: state.to_owned(),
             declines,
             cordoned: card.cordoned,
+            draining: claims.iter().any(|claim| drain::is_to_leave(self.cluster, id, claim)),
             labels: card.labels.clone(),
             pools: card.offered(),
             capacity: card.capacity,
             free,
             details,
-            tasks: u32::try_from(self.cluster.state().holdings(id).len()).unwrap_or(u32::MAX),
+            tasks: u32::try_from(claims.len()).unwrap_or(u32::MAX),
             heard_ms: self
                 .cluster
                 .silence(id, now)

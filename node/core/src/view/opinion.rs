@@ -51,7 +51,7 @@ impl View<'_> {
         });
         let reason = decline
             .as_ref()
-            .map_or_else(|| format!("has room: {} free", ledger.free()), Decline::to_string);
+            .map_or_else(|| format!("has capacity: {} free", ledger.free()), Decline::to_string);
         Some(Opinion { node, name, would_bid: decline.is_none(), reason, called: None })
     }
 }

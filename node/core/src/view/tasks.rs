@@ -17,7 +17,7 @@ impl View<'_> {
             volumes::awaited_home(self.cluster, slot).filter(|it| self.cluster.declines(it))
         {
             return Some(format!(
-                "its files are on {}, which takes no work now",
+                "its data is on {}, which is not accepting work",
                 self.cluster.node_name(&home)
             ));
         }
@@ -30,7 +30,7 @@ impl View<'_> {
         if !placer::waits_for_lost(self.cluster, &slot.job) {
             let starts_together =
                 self.cluster.state().spec_of(&slot.job).is_some_and(|(_, spec)| spec.gang);
-            let for_all = || "there is no room yet for all that start together".to_owned();
+            let for_all = || "not enough capacity for the whole gang yet".to_owned();
             return self
                 .leases
                 .lacks_witnesses(self.cluster, &slot.job)
@@ -45,7 +45,8 @@ impl View<'_> {
             .into_iter()
             .filter(|node| self.cluster.is_lost(node));
         let names: Vec<_> = lost.map(|node| self.cluster.node_name(&node)).collect();
-        (!names.is_empty()).then(|| format!("it may run on {}, silent now", names.join(", ")))
+        (!names.is_empty())
+            .then(|| format!("may still be running on unreachable nodes: {}", names.join(", ")))
     }
 
     /// The tasks of one job: open slots, live claims and, if `all`, outcomes too.
@@ -57,7 +58,7 @@ impl View<'_> {
         }
         let is_service = spec.kind == JobKind::Service;
         let is_full = self.scheduler.places_left(self, job) == Some(0);
-        let others = || "as many run as --max-concurrent allows".to_owned();
+        let others = || "the --max-concurrent limit is reached".to_owned();
         let waits_for_other =
             dependencies::waits_for_other(self, job).or_else(|| is_full.then(others));
         let mut views = Vec::new();

@@ -76,16 +76,17 @@ impl View<'_> {
     ) -> (String, bool) {
         let index = slot.index;
         let Some((node, claim)) = best else {
-            return (format!("copy {index}, which no node has taken yet"), false);
+            return (format!("replica {index}, which is not scheduled yet"), false);
         };
-        let copy = format!("copy {index} on {}", self.cluster.node_name(node));
+        let copy = format!("replica {index} on {}", self.cluster.node_name(node));
         if !does_the_same(self.cluster.state(), &slot.group, &claim.generation, newest) {
             if replacement::serves_on(self.cluster, claim) {
-                let waits = "which goes on until another node has its successor (start-first)";
+                let waits =
+                    "which keeps running until another node runs its replacement (start-first)";
                 return (format!("{copy}, {waits}"), false);
             }
             if let Some(why) = placer::lacks_placer(self.cluster, &slot.job) {
-                return (format!("{copy}, which goes on: {why}"), true);
+                return (format!("{copy}, which keeps running: {why}"), true);
             }
             let is_told = self.cluster.state().node(node).is_some_and(|card| card.cordoned);
             let gives_way = is_told && feasibility::is_left(self, node, slot, &claim.generation);
@@ -93,9 +94,9 @@ impl View<'_> {
             let is_in_vain =
                 !feasibility::has_successor(self, node, slot, (&claim.generation, newest));
             let waits = match (is_in_vain, declines) {
-                (_, true) => "which takes no new work now: `starling node ls` says why",
-                (true, _) => "which goes on, for no node has room for its successor",
-                (_, false) => "whose successor is prepared",
+                (_, true) => "which is not accepting work; see `starling node ls`",
+                (true, _) => "which keeps running because no node has capacity for its replacement",
+                (_, false) => "whose replacement is being prepared",
             };
             return (format!("{copy}, {waits}"), declines || is_in_vain);
         }
@@ -110,16 +111,15 @@ impl View<'_> {
             || (spares && health == Some(HealthState::Unhealthy));
         let what = match (&claim.state, health) {
             (ClaimState::Waiting { last }, _) => last.to_string(),
-            (_, Some(HealthState::Unhealthy)) => "its check failed".to_owned(),
-            (_, Some(HealthState::Starting)) => "no check of it went well yet".to_owned(),
-            (ClaimState::Running, _) => {
-                unready(claim).unwrap_or_else(|| "it runs, and is watched for a while".to_owned())
-            }
-            _ => "it is being started".to_owned(),
+            (_, Some(HealthState::Unhealthy)) => "health check failed".to_owned(),
+            (_, Some(HealthState::Starting)) => "no health check has passed yet".to_owned(),
+            (ClaimState::Running, _) => unready(claim)
+                .unwrap_or_else(|| "running, still in its monitoring period".to_owned()),
+            _ => "starting".to_owned(),
         };
         let again = match claim.restarts {
             0 => String::new(),
-            times => format!(", started again {times} times"),
+            times => format!(", restarted {times} times"),
         };
         (format!("{copy}: {what}{again}"), stuck)
     }

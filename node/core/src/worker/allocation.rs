@@ -40,7 +40,7 @@ pub const RESTART_FORGIVEN: Duration = Duration::from_secs(60);
 pub const STUCK_AFTER: u32 = 3;
 
 /// What is said of a copy that shared a network.
-pub const PARTED: &str = "the copy whose network it shared is not there any more";
+pub const PARTED: &str = "the replica whose network it shared has stopped";
 
 /// Why a task is stopped before it ended.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -252,7 +252,7 @@ impl Allocation {
             return None;
         }
         // By an earlier start of the agent, or because the host is shut down.
-        let stopped = (*end == TaskEnd::Stopped).then(|| lost("it was stopped before its end"));
+        let stopped = (*end == TaskEnd::Stopped).then(|| lost("stopped before it finished"));
         unheard.or(parted).or(stopped)
     }
 
@@ -263,14 +263,14 @@ impl Allocation {
             // Whatever it says of itself: nobody knows whether it did all that it was for.
             (Some(Cause::Unwanted), _) => TaskEnd::Stopped,
             (Some(Cause::Leaving), _) => {
-                TaskEnd::Lost { reason: "its node was emptied".to_owned() }
+                TaskEnd::Lost { reason: "its node was drained or shut down".to_owned() }
             }
             (Some(Cause::Outweighed), _) => {
-                TaskEnd::Lost { reason: "it made way for a job of higher priority".to_owned() }
+                TaskEnd::Lost { reason: "preempted by a job of higher priority".to_owned() }
             }
             (Some(Cause::Parted), _) => TaskEnd::Lost { reason: PARTED.to_owned() },
             (Some(Cause::Moved), _) => {
-                TaskEnd::Lost { reason: "it moved to a node with fewer copies".to_owned() }
+                TaskEnd::Lost { reason: "rebalanced to a node with fewer replicas".to_owned() }
             }
             (None, end) => end,
         }

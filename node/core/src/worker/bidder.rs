@@ -76,7 +76,7 @@ impl Lacks {
         }
         let kinds = group.limit_kinds();
         let (kind, why) = self.limits.iter().find(|(kind, _)| kinds.contains(kind))?;
-        Some(format!("it asks for {}, which this node cannot enforce: {why}", kind.field()))
+        Some(format!("the job asks for {}, which this node cannot enforce: {why}", kind.field()))
     }
 }
 
@@ -121,7 +121,7 @@ impl Bidder {
         }
         let absurd = epoch.counter.max(call.generation.counter) > COUNTER_MAX;
         if absurd || call.indices.len() > COUNT_MAX as usize {
-            return decline(Decline::Unfit { reason: "an absurd call".to_owned() }, held);
+            return decline(Decline::Unfit { reason: "invalid call for bids".to_owned() }, held);
         }
         if let Err(answered) = self.may_answer(call) {
             return decline(Decline::Outdated { answered: answered.counter }, held);
@@ -161,7 +161,7 @@ impl Bidder {
             .collect();
         let short = u64::from(count) < open as u64;
         let decline = short.then(|| {
-            let many = || Decline::Full { lacks: "too many holds".to_owned() };
+            let many = || Decline::Full { lacks: "too many open bids".to_owned() };
             self.ledger.decline(&each, &which).unwrap_or_else(many)
         });
         Answer { epoch, prices, decline, held }
@@ -185,7 +185,7 @@ impl Bidder {
     pub fn bound(&self, spec: &JobSpec, job: &JobId, group: &GroupSpec) -> Option<Bound> {
         let of_copies = spec.most_per_node(group).map(|most| {
             let reason = match spec.global {
-                true => "it has its copy: there is one on each node".to_owned(),
+                true => "already runs a replica of this global job".to_owned(),
                 false => format!("it has as many copies as one node may have: {most}"),
             };
             let left = (most as u64).saturating_sub(self.ledger.promised(job, &group.name));

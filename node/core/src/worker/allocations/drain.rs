@@ -148,14 +148,16 @@ pub(crate) fn lingers(view: View<'_>, node: &NodeId, claim: &Claim) -> Option<&'
     Some(
         match group.joins().is_some() || has_taker(view, &claim.slot, group, &Resources::default())
         {
-            true => "its node is drained: it moves in its turn, or at the deadline",
-            false => "its node is drained: it stays until another has room, or until the deadline",
+            true => "node is draining: moves in its turn or at the deadline",
+            false => {
+                "node is draining: stays until another node has capacity or the deadline passes"
+            }
         },
     )
 }
 
 /// The same of any node's copy, by that node's card.
-fn is_to_leave(cluster: &Cluster, node: &NodeId, claim: &Claim) -> bool {
+pub(crate) fn is_to_leave(cluster: &Cluster, node: &NodeId, claim: &Claim) -> bool {
     let emptied = cluster.state().node(node).and_then(|card| card.emptied);
     let is_held = |(spec, _)| network::home_of_joined(cluster, &claim.slot, spec) == Some(*node);
     let has_files = || {

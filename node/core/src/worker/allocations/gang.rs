@@ -67,7 +67,7 @@ impl Allocations {
                 self.by_id.entry(id.clone()).and_modify(|it| it.gathers = false);
                 self.launch(cx, now, &id, out);
             } else if until <= now.moment {
-                let reason = "not all that start with it found room".to_owned();
+                let reason = "not every task of the gang could be scheduled".to_owned();
                 // It never ran, and must not count as a loss where those are counted.
                 let end = match self.by_id.get(&id).map(|it| it.generation) {
                     Some(of) if job_status::counts_losses(cx.cluster, &of) => {

@@ -52,7 +52,7 @@ impl Allocations {
             Concern::Health => {
                 it.claim.health = Some(health);
                 out.push(Effect::Tell(What::of_claim(cx.cluster.me(), &it.claim)));
-                ("its check failed", it.task.as_ref().is_some_and(TaskSpec::is_spared))
+                ("health check failed", it.task.as_ref().is_some_and(TaskSpec::is_spared))
             }
             Concern::Readiness => {
                 let mut output = health.output;
@@ -60,7 +60,7 @@ impl Allocations {
                     output.pop();
                 }
                 it.claim.readiness = Some(Health { state, output }.into());
-                ("it did not become ready", true)
+                ("readiness check failed", true)
             }
         };
         let (claim, grace_ms) = (it.claim.clone(), it.grace_ms());

@@ -111,7 +111,7 @@ impl Allocations {
                 self.stop(cx, now, &id, Cause::Superseded, out);
             }
             Refusal::Outranked => {
-                let reason = "another copy was started since it ran".to_owned();
+                let reason = "a newer replica was started".to_owned();
                 self.finish(cx, now, &id, TaskEnd::Lost { reason }, out);
             }
             Refusal::Held(_) | Refusal::Unknown | Refusal::Forgetful => {}

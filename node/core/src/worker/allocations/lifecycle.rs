@@ -324,7 +324,7 @@ impl Allocations {
         }
         it.forgive(now.moment);
         if self.is_rescheduled(cx.cluster, id, &end, is_last) {
-            let reason = format!("it failed here: {end}");
+            let reason = format!("failed on this node: {end}");
             return self.finish(cx, now, id, TaskEnd::GivenBack { reason, rescheduled: true }, out);
         }
         let goes_on = |it: &&mut Allocation| !is_last && it.stop.is_none();
@@ -421,7 +421,7 @@ impl Allocations {
         let all = self.by_id.values().filter(|it| due(it));
         for (id, is_lost) in all.map(|it| (it.id.clone(), is_lost(it))).collect::<Vec<_>>() {
             if is_lost {
-                let reason = "its node started anew, and it was gone".to_owned();
+                let reason = "the task was gone after its node restarted".to_owned();
                 self.finish(cx, now, &id, TaskEnd::Lost { reason }, out);
             } else {
                 self.launch(cx, now, &id, out);

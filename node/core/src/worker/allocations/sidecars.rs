@@ -139,7 +139,7 @@ impl Allocations {
             out.extend(sidecar.stop().then(|| stop(id, name, sidecar)));
         }
         (it.over, it.trial) = (Some(over), None);
-        it.claim.ailing = Some("it has ended; its sidecars stop".into());
+        it.claim.ailing = Some("main task ended; stopping sidecars".into());
         if it.stop.is_none() {
             let claim = it.claim.clone();
             out.append(vec![Entry::Fact(Record::Claim(claim))]);

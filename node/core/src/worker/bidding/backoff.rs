@@ -82,7 +82,7 @@ impl Bidding {
         let called =
             cluster.state().spec_of(&job).map(|(newest, _)| newest).filter(|it| *it != own);
         for generation in called.into_iter().chain([own]) {
-            let reason = "it has just passed a copy on".to_owned();
+            let reason = "a replica was just moved off this node".to_owned();
             let away = Away { until: now + AWAY_FIRST, pause: AWAY_FIRST, reason };
             self.given_back.keep((job, group.clone(), generation), away);
         }

@@ -67,7 +67,7 @@ impl Bidding {
         if placer::waits_for_lost(view.cluster, &call.job)
             && placer::placer(view.cluster, &call.job) != Some(from)
         {
-            return not_bidding("another node alone places this job");
+            return not_bidding("only another node can schedule this job");
         }
         if let Some(reason) = view.cluster.declines_all() {
             return not_bidding(reason);
@@ -77,7 +77,7 @@ impl Bidding {
         }
         let spec = spec.map_err(|reason| Decline::Unfit { reason })?;
         if stopping.len() + held.len() >= call.indices.len() {
-            return not_bidding("its last copy has not stopped yet");
+            return not_bidding("the previous replica has not stopped yet");
         }
         if !stopping.is_empty() {
             call.indices.retain(|index| !stopping.contains(index));
@@ -88,7 +88,11 @@ impl Bidding {
             return Err(over);
         }
         match self.fits_beside_kept(view, now.moment, call, &spec) {
-            Some(0) => return not_bidding("it keeps its room for what comes first"),
+            Some(0) => {
+                return not_bidding(
+                    "capacity is reserved for a replacement or a higher-priority job",
+                );
+            }
             most => call.indices.truncate(most.unwrap_or(usize::MAX)),
         }
         Ok(spec)
@@ -218,7 +222,7 @@ pub(super) fn called_spec(cluster: &Cluster, call: &Call) -> Result<JobSpec, Str
         return Ok(spec.clone());
     }
     if ContentHash::of(&call.spec) != call.generation.spec {
-        return Err("its spec is not the one that it names".to_owned());
+        return Err("the job spec does not match its hash".to_owned());
     }
     JobSpec::from_blob(&call.spec).map_err(|bad| bad.to_string())
 }

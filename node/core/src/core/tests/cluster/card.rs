@@ -214,7 +214,7 @@ fn nodes_that_are_drained_together_take_one_copy_down_at_a_time_and_none_that_fi
     cluster.run(2000);
     assert_eq!(cluster.tasks.len(), 3);
     let told = &cluster.cores[0].task_views(&job(), crate::view::Ended::Hidden)[0].detail;
-    assert!(told.contains("until another has room"), "{told}");
+    assert!(told.contains("until another node has capacity"), "{told}");
     cluster.starts_wait = true;
     cluster.ask(0, cordon(false));
     for moved in [1, 2, 2] {
@@ -307,4 +307,23 @@ fn a_task_that_succeeded_before_it_heard_of_its_stop_does_not_run_again() {
         cluster.run(5000);
         assert_eq!(cluster.places().len(), again);
     }
+}
+
+#[test]
+fn a_node_is_listed_as_draining_until_its_last_task_has_left() {
+    let mut cluster = Cluster::new(&[1000, 1000]);
+    cluster.tells_adverts = true;
+    let draining = |cluster: &Cluster| -> Vec<NodeId> {
+        let views = cluster.cores[0].node_views(cluster.clock().moment);
+        views.iter().filter(|it| it.draining).map(|it| it.id).collect()
+    };
+    cluster.ask(0, cordon(true));
+    cluster.ask(0, submit(100));
+    cluster.ask(1, cordon(true));
+    assert!(draining(&cluster).is_empty(), "a cordon is not a drain");
+    cluster.ask(1, drain(5000, false));
+    cluster.run(2000);
+    assert_eq!(draining(&cluster), [cluster.logs[1].node]);
+    cluster.run(5000);
+    assert!(draining(&cluster).is_empty(), "the deadline has passed");
 }

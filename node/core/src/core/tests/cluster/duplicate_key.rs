@@ -21,7 +21,7 @@ fn a_copy_that_is_turned_away_runs_nothing_of_what_the_first_one_runs() {
         copy.mail.push_back((1, Input::Twin(Some(Twin::Inside(member)))));
         copy.run(20_000);
         assert_eq!(copy.places(), [], "{told_at}");
-        assert_eq!(copy.cores[1].declines_all(), Some("another agent has its key"));
+        assert_eq!(copy.cores[1].declines_all(), Some("another agent is using this node's key"));
         // The other one is gone, and so is everybody else.
         copy.mail.push_back((1, Input::Twin(None)));
         copy.run(20_000);

@@ -45,7 +45,7 @@ fn whoever_is_alone_stops_and_goes_on_when_others_are_back() {
     run(&mut cluster, 15_000);
     assert_eq!(cluster.places(), []);
     let view = &cluster.cores[1].task_views(&job(), crate::view::Ended::Hidden);
-    assert!(view.iter().any(|task| task.detail.contains("silent are n0, n2")), "{view:?}");
+    assert!(view.iter().any(|task| task.detail.contains("unreachable: n0, n2")), "{view:?}");
     cluster.dead.clear();
     run(&mut cluster, 20_000);
     assert_eq!(cluster.places().len(), 3);

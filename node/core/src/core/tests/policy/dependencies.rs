@@ -29,17 +29,17 @@ fn a_job_starts_once_those_before_it_are_well_or_ended_well() {
     let runs =
         |cluster: &Cluster, job: JobId| cluster.tasks.keys().any(|(_, id)| id.slot.job == job);
     cluster.run(2000);
-    assert_eq!(detail(&cluster, &web), "it starts after db, and there is no such job");
+    assert_eq!(detail(&cluster, &web), "depends on db, which does not exist");
     cluster.starts_wait = true;
     ask(&mut cluster, 2, named("db", JobKind::Service, &[]));
     cluster.run(2000);
-    assert_eq!(detail(&cluster, &web), "it starts after db, which is not well yet");
+    assert_eq!(detail(&cluster, &web), "depends on db, which is not healthy yet");
     cluster.starts_wait = false;
     let late = std::mem::take(&mut cluster.late);
     cluster.mail.extend(late);
     let import = ask(&mut cluster, 3, named("import", JobKind::Batch, &["db"]));
     cluster.run(2000);
-    assert_eq!(detail(&cluster, &web), "it starts after import, which has not ended yet");
+    assert_eq!(detail(&cluster, &web), "depends on import, which has not finished yet");
     assert!(runs(&cluster, import) && !runs(&cluster, web));
     let end = |cluster: &mut Cluster, job: JobId| {
         let task = cluster.tasks.keys().find(|(_, id)| id.slot.job == job).expect("runs").clone();

@@ -107,7 +107,7 @@ fn what_a_service_had_nobody_else_gets_while_it_moves() {
     spec.groups[0].tasks[0].resources.cpu_milli = 200;
     cluster.ask(0, Ask::Update { job, spec, over });
     let Some(Reply::BadSpec { reason }) = cluster.replies.last() else { panic!("taken") };
-    assert!(reason.contains("the quota of team has no room"), "{reason}");
+    assert!(reason.contains("would exceed the quota of team"), "{reason}");
 }
 
 #[test]

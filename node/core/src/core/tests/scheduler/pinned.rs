@@ -30,7 +30,8 @@ fn a_lost_copy_is_waited_for_though_there_is_room_for_another() {
         assert!(left.len() == 2 && left.iter().all(|(node, _)| *node != dead), "{left:?}");
         let other = &cluster.cores[(dead + 1) % 3];
         let tasks = other.task_views(&job(), Ended::Hidden);
-        let waited = tasks.iter().filter(|task| task.detail.ends_with("waited for")).count();
+        let waited =
+            tasks.iter().filter(|task| task.detail.ends_with("waiting for it to return")).count();
         assert_eq!((tasks.len(), waited), (3, 1), "{tasks:?}");
     }
 }
@@ -46,7 +47,7 @@ fn nobody_is_given_a_slot_that_a_silent_node_may_have() {
     cluster.run(10_000);
     assert_eq!(cluster.places(), []);
     let tasks = cluster.cores[placer].task_views(&job(), Ended::Hidden);
-    let name = format!("it may run on n{silent}, silent now");
+    let name = format!("may still be running on unreachable nodes: n{silent}");
     assert!(tasks.iter().all(|task| task.detail == name), "{tasks:?}");
     cluster.dead.clear();
     cluster.run(10_000);

@@ -135,7 +135,7 @@ fn a_version_that_does_not_stay_up_costs_one_copy_and_the_next_one_mends_it() {
     let view = cluster.cores[2].job_view(&job()).expect("known");
     let updating = view.updating.expect("it is not over");
     assert!(updating.stuck && updating.updated == 0, "{updating:?}");
-    let said = updating.waits_for.starts_with("copy 1 on n");
+    let said = updating.waits_for.starts_with("replica 1 on n");
     assert!(said && updating.waits_for.contains(": exited with 7"), "{updating:?}");
     update(&mut cluster, 2, version(3, 100));
     cluster.run(1000);
@@ -271,7 +271,7 @@ fn who_takes_no_work_keeps_its_copy_until_it_does() {
     cluster.run(2000);
     assert_eq!(versions(&cluster), [Some(1); 3]);
     let waits = cluster.cores[0].job_view(&job()).expect("known").updating.expect("it is not over");
-    assert!(waits.stuck && waits.waits_for.contains("takes no new work"), "{waits:?}");
+    assert!(waits.stuck && waits.waits_for.contains("not accepting work"), "{waits:?}");
     cluster.mail.push_back((0, Input::Room(Room::Enough)));
     cluster.run(2000);
     assert_eq!(versions(&cluster), [Some(2); 3]);
@@ -429,7 +429,7 @@ fn a_copy_is_not_given_up_for_one_that_no_node_can_run() {
     assert_eq!((before.len(), cluster.places()), (1, before.clone()));
     let updating = cluster.cores[0].job_view(&job()).and_then(|view| view.updating);
     let updating = updating.expect("it is not over");
-    assert!(updating.stuck && updating.waits_for.contains("no node has room"), "{updating:?}");
+    assert!(updating.stuck && updating.waits_for.contains("no node has capacity"), "{updating:?}");
     // The next one can be run, and is.
     spec.groups[0].tasks[0].resources.cpu_milli = 200;
     update(&mut cluster, &spec);

@@ -30,7 +30,7 @@ fn each_runs_where_the_copy_is_whose_network_it_shares_and_follows_it() {
     cluster.run(2000);
     assert!(of(&cluster, 2).is_empty(), "nobody's network is there");
     let pending = cluster.cores[1].task_views(&JobId::new([2; 16]), crate::view::Ended::Hidden);
-    assert_eq!(pending[0].detail, "it shares the network of web.1, which runs nowhere");
+    assert_eq!(pending[0].detail, "needs the network of web.1, which is not running");
     cluster.ask(1, container(1, "web", 3, None));
     cluster.run(2000);
     let web = of(&cluster, 1);
@@ -73,7 +73,7 @@ fn who_shares_a_network_starts_anew_with_it_and_leaves_with_it() {
     assert!(of(&cluster, 2).is_empty());
     let opinion = cluster.cores[0].opinion_on(cluster.clock().moment, &JobId::new([2; 16]));
     let reason = opinion.expect("known").reason;
-    assert!(reason.ends_with("web, whose network it is to share, does not run here"), "{reason}");
+    assert!(reason.ends_with("needs the network of web, which does not run here"), "{reason}");
 }
 
 #[test]
