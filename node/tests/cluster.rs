@@ -130,7 +130,9 @@ fn the_work_of_a_dead_host_runs_elsewhere_and_is_not_doubled_when_it_returns() {
     // What is never to run twice waits, also for an agent that does not remember it.
     hosts[0].crash_agent();
     hosts[0].up();
-    until("it is known to be lost", || hosts[0].run(&["why", "single"]).out.contains("waited for"));
+    until("it is known to be lost", || {
+        hosts[0].run(&["why", "single"]).out.contains("waiting for it to return")
+    });
     hosts[1].run(&["run", "--exec", "--", "sleep", "2"]).ok();
     assert_eq!(hosts[1].running("single"), 2);
     hosts[2].up();

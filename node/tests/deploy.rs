@@ -69,7 +69,7 @@ fn a_file_s_jobs_run_as_it_says_and_nothing_runs_twice_for_it() {
     assert!(told.contains("no node has room for 3") && told.contains("    h1: "), "{told}");
     fs::write(&path, format!("{large}\non-loss = \"never-twice\"")).expect("written");
     let told = hosts[0].run(&["plan", file]).ok();
-    assert!(told.contains("its copies wait until it is back or removed"), "{told}");
+    assert!(told.contains("its replicas wait until it is back or removed"), "{told}");
     let bad = hosts[0].run(&["scale", "import=3"]);
     assert!(bad.code != 0 && bad.err.contains("it is a batch"), "{bad:?}");
     // Of two jobs one cannot be; the other is not kept from it, and nothing is begun before.

@@ -107,7 +107,7 @@ fn a_copy_that_is_not_ready_goes_on_and_one_that_is_not_well_is_started_again() 
     assert_eq!(task(&host, "web")["detail"], "not ready yet");
     host.crash_agent();
     host.up();
-    assert!(host.run(&["why", "next"]).ok().contains("it starts after web"));
+    assert!(host.run(&["why", "next"]).ok().contains("depends on web"));
     shell(&host, "exec web", "touch ready").ok();
     host.run(&["wait", "next"]).ok();
     shell(&host, "exec web", "rm ready").ok();

@@ -17,7 +17,7 @@ fn jobs_of_a_file_start_after_those_that_they_need() {
     hosts[0].run(&["deploy", file.to_str().expect("text")]).ok();
     until("it runs, and is not well", || hosts[1].running("db") == 1);
     let why = hosts[1].run(&["why", "web"]).ok();
-    assert!(why.contains("it starts after db, which is not well yet"), "{why}");
+    assert!(why.contains("depends on db, which is not healthy yet"), "{why}");
     assert_eq!(hosts[0].running("web"), 0);
     hosts[1].run(&["exec", "db", "--", "touch", "ready"]).ok();
     until("all is there", || hosts[0].running("web") == 1);
@@ -43,5 +43,5 @@ fn a_changed_batch_waits_for_the_new_run_of_the_one_before_it_and_a_circle_is_re
     hosts[0].run(&["wait", "analyse"]).ok();
     deploy(1000, "").ok();
     let why = hosts[0].run(&["why", "analyse"]).ok();
-    assert!(why.contains("it starts after import, which has not ended yet"), "{why}");
+    assert!(why.contains("depends on import, which has not finished yet"), "{why}");
 }

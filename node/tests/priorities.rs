@@ -21,7 +21,7 @@ fn what_matters_less_makes_way_and_comes_back() {
     until("all are back", || hosts.iter().all(|host| host.running("lesser") == 4));
     let made_way = || {
         let told = hosts[0].run(&["ps", "-a", "lesser"]).err;
-        told.matches("lost: it made way for a job of higher priority").count()
+        told.matches("lost: preempted by a job of higher priority").count()
     };
     assert_eq!(made_way(), 1);
 
@@ -43,7 +43,8 @@ fn tasks_of_a_gang_start_together_or_wait() {
     until("it runs", || hosts[0].running("one") == 1);
     let gang = ["run", "-d", "--name", "gang", "--array", "4", "--gang"];
     hosts[1].run(&[&gang[..], &HALF, &["sleep", "1000"]].concat()).ok();
-    let waits = || hosts[0].run(&["why", "gang"]).out.matches("no room yet for all").count();
+    let waits =
+        || hosts[0].run(&["why", "gang"]).out.matches("capacity for the whole gang").count();
     until("all wait, though there is room for three", || waits() == 4);
     hosts[1].run(&["stop", "one"]).ok();
     until("all run", || hosts[0].running("gang") == 4);

@@ -71,7 +71,7 @@ fn a_copied_host_is_kept_out_and_both_say_why_they_take_no_more_work() {
     spaces.until("nothing runs twice", |_| running(&mark) == 2);
     for host in ["h1", "h2"] {
         let why = spaces.ok(host, &["why", "web"]);
-        assert!(why.contains("another agent has its key"), "{why}");
+        assert!(why.contains("another agent is using this node's key"), "{why}");
     }
 
     // Neither starts anything, and the first one's work counts as before.

@@ -163,7 +163,7 @@ fn a_version_that_ends_at_once_costs_one_copy_and_says_so() {
         for words in [&["jobs"][..], &["why", "web"]] {
             let told = hosts[1].run(words);
             let all = format!("{}{}", told.out, told.err);
-            assert!(all.contains("updated") && all.contains("copy 1"), "{all}");
+            assert!(all.contains("updated") && all.contains("replica 1"), "{all}");
         }
         let told = hosts[1].run(&["ps", "web"]).ok();
         assert_eq!(told.matches("running (older version)").count(), 2, "{told}");

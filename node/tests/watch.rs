@@ -92,11 +92,11 @@ fn a_dead_agent_is_known_to_all_others_in_a_moment_and_its_task_hides_nothing() 
     assert!(took.iter().all(|took| *took < EVIDENCE_MAX_MS), "{took:?}");
     until("it is dead to all", || others.iter().all(|host| state(host, "h5") == "dead"));
     let inspected = others[0].run(&["node", "inspect", "h5"]).ok();
-    assert!(inspected.contains("its agent ended, say "), "{inspected}");
+    assert!(inspected.contains("agent exited, reported by "), "{inspected}");
     let status = others[0].run(&["status"]).ok();
-    assert!(status.contains("h5 is dead: its agent ended, say "), "{status}");
+    assert!(status.contains("h5 is dead: agent exited, reported by "), "{status}");
     let told = others[0].run(&["events"]).ok();
-    assert!(told.contains("node h5 is suspect: its agent ended, say "), "{told}");
+    assert!(told.contains("node h5 is suspect: agent exited, reported by "), "{told}");
     dead.up();
     until("it is back", || others.iter().all(|host| state(host, "h5") == "ready"));
 }

@@ -112,6 +112,7 @@ fn nodes(list: &Listing<NodeView>) -> Table {
 /// What keeps it from work says more than that it is there.
 fn state(node: &NodeView) -> &str {
     match node.state.as_str() {
+        "ready" if node.draining => "draining",
         "ready" if node.cordoned => "cordoned",
         "ready" if node.declines => "declining",
         state => state,

@@ -1,5 +1,7 @@
 //! `why`: why a job is not running, node by node, asked now; and who bid what for what runs.
 
+use std::collections::BTreeSet;
+
 use gossip_core::health::HealthState;
 use gossip_core::id::NodeId;
 use gossip_core::round::{Bid, Round};
@@ -87,9 +89,13 @@ fn tasks(why: &Why) -> Table {
     let ill = |task: &&TaskView| {
         task.health.as_ref().filter(|health| health.state == HealthState::Unhealthy).cloned()
     };
+    // A slot that is listed for an earlier attempt also shows its current task.
+    let ended = why.tasks.iter().filter(|task| task.ended && task.state != "succeeded");
+    let retried: BTreeSet<_> = ended.map(|task| &task.slot).collect();
     let odd = why.tasks.iter().filter(|task| {
         let is_ailing = task.state == "running" && !task.detail.is_empty();
         is_ailing
+            || retried.contains(&task.slot)
             || ill(task).is_some()
             || !matches!(task.state.as_str(), "running" | "paused" | "succeeded")
     });
