@@ -6,6 +6,7 @@
 mod forecast;
 mod nodes;
 mod opinion;
+mod probes;
 mod tasks;
 mod updating;
 
@@ -409,7 +410,8 @@ impl View<'_> {
             ),
             ClaimState::Running if claim.paused => ("paused", String::new()),
             ClaimState::Running => {
-                let detail = updating::unready(claim);
+                let detail =
+                    probes::health_failure(task, claim).or_else(|| updating::unready(task, claim));
                 let detail =
                     detail.or_else(|| drain::lingers(self, &node, claim).map(str::to_owned));
                 ("running", detail.unwrap_or_default())

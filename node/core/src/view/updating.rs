@@ -1,13 +1,13 @@
 //! How far an update of a service is, and what it waits for, in words.
 
 use gossip_core::fact::{Claim, ClaimState};
-use gossip_core::health::{Health, HealthState};
+use gossip_core::health::{Concern, Health, HealthState};
 use gossip_core::id::{JobId, NodeId};
 use gossip_core::slot::{Generation, SlotId};
 use gossip_core::spec::{JobKind, TaskSpec};
 use serde::{Deserialize, Serialize};
 
-use super::View;
+use super::{View, probes};
 use crate::policy::rollout::does_the_same;
 use crate::policy::{feasibility, placer, replacement};
 use crate::worker::allocation::STUCK_AFTER;
@@ -109,11 +109,15 @@ impl View<'_> {
             || claim.restarts >= STUCK_AFTER
             || claim.ailing.as_ref().is_some_and(|it| it.contains(KEEPS_ENDING))
             || (spares && health == Some(HealthState::Unhealthy));
+        let task = group.and_then(|group| group.tasks.first());
+        let probe = probes::name(task, Concern::Health);
         let what = match (&claim.state, health) {
             (ClaimState::Waiting { last }, _) => last.to_string(),
-            (_, Some(HealthState::Unhealthy)) => "health check failed".to_owned(),
-            (_, Some(HealthState::Starting)) => "no health check has passed yet".to_owned(),
-            (ClaimState::Running, _) => unready(claim)
+            (_, Some(HealthState::Unhealthy)) => format!("health check failed (probe: {probe})"),
+            (_, Some(HealthState::Starting)) => {
+                format!("no health check has passed yet (probe: {probe})")
+            }
+            (ClaimState::Running, _) => unready(task, claim)
                 .unwrap_or_else(|| "running, still in its monitoring period".to_owned()),
             _ => "starting".to_owned(),
         };
@@ -126,11 +130,11 @@ impl View<'_> {
 }
 
 /// What keeps a copy that runs from being ready, beside its health.
-pub(super) fn unready(claim: &Claim) -> Option<String> {
+pub(super) fn unready(task: Option<&TaskSpec>, claim: &Claim) -> Option<String> {
     match claim.readiness.as_deref() {
         Some(Health { state: HealthState::Starting, .. }) => Some("not ready yet".to_owned()),
         Some(Health { state: HealthState::Unhealthy, output }) => {
-            Some(format!("not ready: {output}"))
+            Some(format!("not ready: {output} (probe: {})", probes::name(task, Concern::Readiness)))
         }
         _ => claim.ailing.as_deref().map(str::to_owned),
     }
