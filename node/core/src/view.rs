@@ -30,7 +30,7 @@ use crate::cluster::Cluster;
 use crate::cluster::verdicts::Judged;
 use crate::fetch::Fetching;
 use crate::leases::Leases;
-use crate::policy::placer;
+use crate::policy::{placer, volumes};
 use crate::scheduler::Scheduler;
 use crate::worker::allocations::{Allocations, drain};
 use crate::worker::bidding::Bidding;
@@ -431,7 +431,10 @@ impl View<'_> {
             } else {
                 ""
             };
-            view.detail = format!("{} is unreachable{waits}", view.node_name);
+            view.detail = match volumes::required_home(self.cluster, slot) {
+                Some(home) if home == node => volumes::wait_reason(self.cluster, &home),
+                _ => format!("{} is unreachable{waits}", view.node_name),
+            };
             view.health = None;
         }
         view

@@ -245,7 +245,10 @@ impl World {
         let Some(gone) = self.hosts.iter().position(|host| host.is_absent) else { return };
         self.air.bench.reach(Situation::Bereft);
         // What waits for a host goes on by a user's word alone.
-        if self.jobs.iter().any(|job| job.spec.on_loss == OnLoss::Wait) {
+        let mut specs = self.jobs.iter().map(|job| &job.spec);
+        if specs.any(|spec| {
+            spec.on_loss == OnLoss::Wait || spec.groups.iter().any(|it| spec.waits_for_volumes(it))
+        }) {
             self.remove(gone);
         }
     }

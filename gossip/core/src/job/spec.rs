@@ -208,6 +208,11 @@ pub struct JobSpec {
     /// The first job of the stopped ones that `start` continues with this job.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub resumes: Option<JobId>,
+    // Stays last: a format 20 agent writes it back after the fields that it knows.
+    /// Whether a replica may start with empty volumes on another node. An explicit
+    /// `--on-loss replace` sets it; `on_loss` itself does not distinguish that from the default.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub abandons_volumes: bool,
     /// What a newer version wrote.
     #[serde(flatten)]
     pub unknown: Unknown,
@@ -297,6 +302,7 @@ impl JobSpec {
             max_concurrent: None,
             quota: None,
             resumes: None,
+            abandons_volumes: false,
             unknown: Unknown::new(),
         }
     }

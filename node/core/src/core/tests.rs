@@ -53,6 +53,11 @@ pub(crate) fn keeping(keeps: bool) -> JobSpec {
     spec
 }
 
+/// One replica with a volume and an explicit `--on-loss replace`.
+fn replaceable() -> JobSpec {
+    JobSpec { abandons_volumes: true, ..keeping(true) }
+}
+
 pub(crate) fn call(counter: u64, tender: u64, indices: &[u32], cpu_milli: u64) -> Call {
     let (hash, blob) = spec(cpu_milli).to_blob().expect("encodes");
     Call {

@@ -63,6 +63,8 @@ pub(crate) fn would_take(view: View<'_>, node: &NodeId, slot: &SlotId, group: &G
         && free(view, node).fits(&group.ask())
         && could_run(view, node, group)
         && bears(view.cluster, node, slot, group)
+        && volumes::required_home(view.cluster, slot).is_none_or(|home| home == *node)
+        && !volumes::sibling_writers(view.cluster, slot).contains(node)
 }
 
 /// All who live, with the least that each would take for a job's first copy. The order is this
@@ -175,6 +177,14 @@ pub(crate) fn has_successor(
     let is_there = left.fits(&next.ask())
         && could_run(view, holder, next)
         && bears(view.cluster, holder, slot, next);
+    // A replica that waits for its node takes no other node and preempts nothing.
+    if let Some(home) = volumes::required_home(view.cluster, slot) {
+        return is_there && home == *holder;
+    }
+    let is_global = view.cluster.state().spec(&new.spec).is_some_and(|spec| spec.global);
+    if !is_global && volumes::successor_stays(view.cluster, holder, slot, (old, next)) {
+        return is_there;
+    }
     let priority = view.cluster.state().spec(&new.spec).map_or(0, |spec| spec.priority);
     let is_lesser = |it: &Claim| priority::gives_way(view.cluster, it, priority, next).is_some();
     let makes_way = |node: &NodeId| {

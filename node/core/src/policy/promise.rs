@@ -48,6 +48,9 @@ pub struct Promise {
     /// What is added to that where the copy that is to stay does not become ready, in milliseconds.
     #[serde(default)]
     pub unready_ms: u64,
+    /// Whether replicas wait for the nodes that have their volumes.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub waits_for_volumes: bool,
 }
 
 impl Promise {
@@ -69,11 +72,24 @@ impl Promise {
             Some(Heal::Original) if spec.may_leave_files() => READY_WITH_FILES_BY,
             _ => READY_BY,
         };
-        Self { gap_ms: gap.map(ms), overlap_ms, unready_ms: ms(unready) }
+        let waits_for_volumes = spec.groups.iter().any(|it| spec.waits_for_volumes(it));
+        let gap_ms = gap.filter(|_| !waits_for_volumes).map(ms);
+        Self { gap_ms, overlap_ms, unready_ms: ms(unready), waits_for_volumes }
     }
 
     /// The same for people.
     pub fn say(&self, spec: &JobSpec) -> String {
+        if self.waits_for_volumes && spec.on_loss != OnLoss::Wait {
+            let twice = if self.overlap_ms.is_some() {
+                "one runs twice only if a partition interrupts its first placement"
+            } else {
+                "no task ever runs twice"
+            };
+            return format!(
+                "if a node is lost, tasks with volumes on it wait until it is back or removed \
+                 (`--on-loss replace` starts them elsewhere with empty volumes); {twice}"
+            );
+        }
         let seconds = |ms: u64| ms.div_ceil(1000);
         let what =
             if spec.kind == JobKind::Service { "its replicas restart" } else { "its tasks rerun" };
@@ -109,7 +125,14 @@ impl Promise {
             0 => String::new(),
             more => format!(" ({more} s more if the preferred replica does not become ready)"),
         };
-        format!("if a node is lost, {lost}{away}{often}{files}; {split}{unready}")
+        // A plan does not pull images, so their volumes may not be known yet.
+        let mut tasks = spec.groups.iter().flat_map(|group| &group.tasks);
+        let may_wait = self.gap_ms.is_some()
+            && !spec.abandons_volumes
+            && !spec.asks_to_move()
+            && tasks.any(|task| task.run.container().is_some_and(|it| it.image().is_some()));
+        let image = if may_wait { ", but wait for it if the image declares a volume" } else { "" };
+        format!("if a node is lost, {lost}{away}{often}{files}{image}; {split}{unready}")
     }
 }
 

@@ -70,17 +70,19 @@ impl Scheduler {
         closed: &Closed,
         out: &mut Outbox,
     ) {
-        let first = closed.open.iter().take(DRAWN_MAX).copied().collect();
+        let open: Vec<u32> =
+            closed.open.iter().copied().filter(|it| !closed.homebound.contains(it)).collect();
+        let first = open.iter().take(DRAWN_MAX).copied().collect();
         let call = Call { spec: Vec::new(), ..tender.call(first) };
         // For the last few, more would hold room in vain than get any.
-        if closed.open.len() <= closed.full.len() || !self.may_offer(cluster, &call) {
+        if open.len() <= closed.full.len() || !self.may_offer(cluster, &call) {
             return;
         }
         for node in &closed.full {
             out.send(*node, Message::Draw(Draw::Offer(call.clone())));
         }
         if let Some(drive) = self.drives.get_mut(&call.job) {
-            drive.offer = Some(Offer::new(call, &closed.open));
+            drive.offer = Some(Offer::new(call, &open));
         }
     }
 

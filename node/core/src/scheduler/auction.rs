@@ -52,7 +52,9 @@ impl Scheduler {
         }
         let home = |slot: &SlotId| {
             let partner = network::partner_home(cx.cluster, slot, &generation).flatten();
-            let home = partner.or_else(|| volumes::home(cx.cluster, slot, &generation));
+            let home = volumes::required_home(cx.cluster, slot)
+                .or(partner)
+                .or_else(|| volumes::home(cx.cluster, slot, &generation));
             Some((
                 slot.index,
                 home.or_else(|| feasibility::untried(cx.view(self), slot, &generation))?,
@@ -61,6 +63,12 @@ impl Scheduler {
         let homes = lot.iter().filter_map(home).collect();
         let homebound = lot.iter().filter(|slot| volumes::awaited_home(cx.cluster, slot).is_some());
         let homebound = homebound.map(|slot| slot.index).collect();
+        let excluded = lot.iter().flat_map(|slot| {
+            volumes::sibling_writers(cx.cluster, slot)
+                .into_iter()
+                .map(move |node| (slot.index, node))
+        });
+        let excluded = excluded.collect();
         let doubted = if placer::waits_for_lost(cx.cluster, job) {
             lot.iter().map(|slot| (slot.index, self.doubted(cx.cluster, slot))).collect()
         } else if job_status::is_leased(cx.cluster, job) {
@@ -89,6 +97,7 @@ impl Scheduler {
             indices,
             homes,
             homebound,
+            excluded,
             doubted,
             sharing,
         };

@@ -51,8 +51,10 @@ pub struct Lot {
     pub indices: Vec<u32>,
     /// Which of them have files on a node, and where: it gets them if it bids at all.
     pub homes: BTreeMap<u32, NodeId>,
-    /// Which of those go elsewhere only if that node says that it has no room, or cannot run them.
+    /// Which of those go to no other node.
     pub homebound: BTreeSet<u32>,
+    /// Indices, each with a node that must not get it.
+    pub excluded: BTreeSet<(u32, NodeId)>,
     /// Who may have which of them, where that must never be doubled: it is given to nobody unless
     /// they answer.
     pub doubted: BTreeMap<u32, BTreeSet<NodeId>>,
@@ -369,7 +371,11 @@ impl Tender {
                 closed.open.push(*index);
                 continue;
             }
-            let home = self.lot.homes.get(index);
+            let home = self
+                .lot
+                .homes
+                .get(index)
+                .filter(|home| !self.lot.excluded.contains(&(*index, **home)));
             match home.filter(|home| next_of(**home, &awards).is_some()) {
                 Some(home) => {
                     sharing.take(home);
@@ -387,10 +393,11 @@ impl Tender {
         // Who has an older copy of a slot cannot have its successor beside it.
         let has =
             answers.iter().flat_map(|(node, it)| it.held.iter().map(|(index, _)| (*index, *node)));
-        let older: BTreeSet<_> = has.filter(|(index, _)| !held.contains_key(index)).collect();
+        let older = has.filter(|(index, _)| !held.contains_key(index));
+        let excluded: BTreeSet<_> = older.chain(self.lot.excluded.iter().copied()).collect();
         for index in others {
-            let next = if sharing.is_asked_for() || !older.is_empty() {
-                let able = answers.keys().filter(|node| !older.contains(&(index, **node)));
+            let next = if sharing.is_asked_for() || !excluded.is_empty() {
+                let able = answers.keys().filter(|node| !excluded.contains(&(index, **node)));
                 let all = able.filter_map(|node| next_of(*node, &awards));
                 all.min_by_key(|Reverse(offer)| (sharing.around(&offer.1), *offer))
             } else {

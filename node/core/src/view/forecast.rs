@@ -18,7 +18,7 @@ use gossip_core::spec::JobSpec;
 use serde::{Deserialize, Serialize};
 
 use super::View;
-use crate::policy::{network, quota};
+use crate::policy::{network, quota, volumes};
 use crate::scheduler::auction;
 use crate::scheduler::tender::{Heard, Lot, Step, Tender};
 
@@ -68,6 +68,15 @@ impl View<'_> {
         if let Some(apart) = network::keep_joined(self, &mut call, &question.spec) {
             return declined(apart);
         }
+        if let Some(group) = question.spec.group(&question.group) {
+            // With no replicas present, the question may be about the successor of any of them.
+            let indices = question.present.saturating_add(1)..=group.count;
+            if let Some(why) =
+                volumes::refusal(self.cluster, question.job, (&question.spec, group), indices)
+            {
+                return declined(why);
+            }
+        }
         let asked = call.indices.len();
         if let Some(over) = quota::heed_quota(self, &mut call, &question.spec) {
             return declined(over);
@@ -110,6 +119,7 @@ impl View<'_> {
             indices,
             homes: BTreeMap::new(),
             homebound: [].into(),
+            excluded: [].into(),
             doubted: BTreeMap::new(),
             sharing: auction::sharing(self.cluster, &question.job, group, &[]),
             all_or_none: question.spec.gang,

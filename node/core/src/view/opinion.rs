@@ -4,10 +4,11 @@ use gossip_core::id::{JobId, NodeId};
 use gossip_core::market::Decline;
 use gossip_core::moment::{Moment, WallTime};
 use gossip_core::round::Round;
+use gossip_core::slot::SlotId;
 use serde::{Deserialize, Serialize};
 
 use super::View;
-use crate::policy::{network, quota};
+use crate::policy::{network, quota, volumes};
 
 /// What one node says to a job's open slots, if it were asked now.
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -35,6 +36,13 @@ impl View<'_> {
             self.cluster.declines_all().map(|reason| Decline::NotBidding { reason: reason.into() });
         let decline = at_all.or_else(|| {
             spec.groups.iter().find_map(|group| {
+                let open = (1..=group.count).filter(|index| {
+                    let slot = SlotId { job: *job, group: group.name.clone(), index: *index };
+                    self.cluster.state().claims(&slot).all(|(node, _)| self.cluster.is_lost(node))
+                });
+                if let Some(why) = volumes::refusal(self.cluster, *job, (spec, group), open) {
+                    return Some(why);
+                }
                 let away = || self.bidding.away(now, job, &group.name, &generation);
                 if let Some(unfit) = self.bidding.bidder().unfit(group).or_else(away) {
                     return Some(unfit);

@@ -13,19 +13,9 @@ use crate::policy::{dependencies, network, placer, volumes};
 impl View<'_> {
     /// For whom an open slot waits, where that keeps it from being placed.
     fn waits_for(self, slot: &SlotId) -> Option<String> {
-        if let Some(home) =
-            volumes::awaited_home(self.cluster, slot).filter(|it| self.cluster.declines(it))
-        {
-            return Some(format!(
-                "its data is on {}, which is not accepting work",
-                self.cluster.node_name(&home)
-            ));
-        }
         if let Some(home) = volumes::awaited_home(self.cluster, slot) {
-            return Some(format!(
-                "waiting for node {}, which has its data",
-                self.cluster.node_name(&home)
-            ));
+            return placer::lacks_placer(self.cluster, &slot.job)
+                .or_else(|| Some(volumes::wait_reason(self.cluster, &home)));
         }
         if !placer::waits_for_lost(self.cluster, &slot.job) {
             let starts_together =

@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 
 use super::{View, probes};
 use crate::policy::rollout::does_the_same;
-use crate::policy::{feasibility, placer, replacement};
+use crate::policy::{feasibility, placer, replacement, volumes};
 use crate::worker::allocation::STUCK_AFTER;
 use crate::worker::sidecar::KEEPS_ENDING;
 
@@ -95,6 +95,9 @@ impl View<'_> {
                 !feasibility::has_successor(self, node, slot, (&claim.generation, newest));
             let waits = match (is_in_vain, declines) {
                 (_, true) => "which is not accepting work; see `starling node ls`",
+                (true, _) if volumes::required_home(self.cluster, slot).is_some() => {
+                    "which keeps running because the node with its data cannot run the new version"
+                }
                 (true, _) => "which keeps running because no node has capacity for its replacement",
                 (_, false) => "whose replacement is being prepared",
             };

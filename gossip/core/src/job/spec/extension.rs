@@ -2,7 +2,8 @@
 //!
 //! An agent of format 20 re-encodes a spec when it calls for bids, and the result must have the
 //! same hash. It drops unknown fields of a container, but writes those of a task back, after the
-//! known ones and sorted by name. Optional additions must never be stored anywhere else.
+//! known ones and sorted by name. It does the same for the job itself. Optional additions must
+//! never be stored anywhere else.
 
 use ciborium::Value;
 
@@ -46,10 +47,13 @@ mod tests {
         let run = Program::Container(ContainerSpec::new(RootSpec::Image(image), vec![]).into());
         let task = TaskSpec { attached: true, has_image_volumes: true, ..TaskSpec::of(run) };
         let spec = JobSpec::of_task("db".into(), JobKind::Batch, 1, task);
+        let spec = JobSpec { abandons_volumes: true, priority: 7, ..spec };
         let (_, blob) = spec.to_blob().expect("valid");
         assert_eq!(JobSpec::from_blob(&blob).expect("readable"), spec);
 
         let mut older: JobSpec = codec::from_cbor(&blob).expect("readable");
+        older.abandons_volumes = false;
+        older.unknown.insert("abandons_volumes".into(), true.into());
         let task = &mut older.groups[0].tasks[0];
         assert_eq!(task.run.image().expect("an image").pins, None);
         (task.attached, task.has_image_volumes) = (false, false);

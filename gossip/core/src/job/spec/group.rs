@@ -150,6 +150,12 @@ impl GroupSpec {
         self.mounts().any(MountSpec::is_kept) || self.tasks.iter().any(|it| it.has_image_volumes)
     }
 
+    /// Whether it has a writable volume: named, anonymous or declared by an image.
+    pub fn writes_volumes(&self) -> bool {
+        self.mounts().any(|it| matches!(it, MountSpec::Volume { read_only: false, .. }))
+            || self.tasks.iter().any(|it| it.has_image_volumes)
+    }
+
     /// The names of its volumes, each with whether it may be written to.
     pub fn volumes(&self) -> impl Iterator<Item = (&str, bool)> {
         self.mounts().filter_map(|it| match it {

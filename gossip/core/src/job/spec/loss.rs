@@ -71,6 +71,11 @@ impl JobSpec {
         self.on_loss == OnLoss::Wait && !self.witnesses.is_empty()
     }
 
+    /// Whether the group's replicas run only on the nodes that have their volumes.
+    pub fn waits_for_volumes(&self, group: &super::GroupSpec) -> bool {
+        !self.global && !self.abandons_volumes && group.writes_volumes()
+    }
+
     /// Whether the user chose a policy that moves replicas off healthy nodes.
     pub fn asks_to_move(&self) -> bool {
         self.update.starts_first

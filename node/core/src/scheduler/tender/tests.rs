@@ -20,6 +20,7 @@ fn lot(indices: &[u32]) -> Lot {
         indices: indices.to_vec(),
         homes: BTreeMap::new(),
         homebound: [].into(),
+        excluded: [].into(),
         doubted: BTreeMap::new(),
         sharing: Sharing::default(),
         all_or_none: false,

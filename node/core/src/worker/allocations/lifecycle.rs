@@ -78,7 +78,15 @@ impl Allocations {
             // A claim is a register of (node, slot): a second one would hide the first.
             let is_here = self.of_slot(&slot).next().is_some() || was_here(cx.cluster, &id);
             let is_apart = network::is_apart(cx.view(self), &spec, &hold.group, index);
-            let gpus = if is_here || is_apart { None } else { cx.bidding.claim(&id) };
+            // The caller may be an older agent, or may award two replacements at once.
+            let me = cx.cluster.me();
+            let is_sibling =
+                |it: &AllocationId| it.slot.job == slot.job && it.slot.group == slot.group;
+            let risks_data = volumes::required_home(cx.cluster, &slot)
+                .is_some_and(|home| home != me)
+                || (volumes::needs_unused_volume(cx.cluster, &slot, &me)
+                    && (!claims.is_empty() || self.by_id.keys().any(is_sibling)));
+            let gpus = if is_here || is_apart || risks_data { None } else { cx.bidding.claim(&id) };
             let Some(gpus) = gpus else {
                 refused.push(index);
                 continue;

@@ -92,7 +92,7 @@ fn copies_that_were_scaled_away_come_back_as_no_canaries() {
 
 #[test]
 fn a_successor_waits_for_the_node_with_its_files_until_that_is_lost() {
-    let mut spec = keeping(true);
+    let mut spec = replaceable();
     let mut cluster = running(2, spec.clone());
     let (home, _) = cluster.places()[0];
     let id = cluster.tasks.pop_first().expect("it runs").0.1;

@@ -1,6 +1,11 @@
 //! Jobs go to where their volumes are.
 
+use gossip_core::fact::Grants;
+
+use crate::core::tests::worker::rolling_update::update;
 use crate::core::tests::*;
+use crate::policy::promise::Promise;
+use crate::view::Ended;
 
 fn place(cluster: &mut Cluster, (number, count): (u8, u32), mut spec: JobSpec) -> Vec<usize> {
     let job = JobId::new([number; 16]);
@@ -19,4 +24,94 @@ fn a_volume_that_is_written_to_counts_more_than_one_that_lies_there_and_copies_s
     assert_eq!(place(&mut cluster, (3, 1), keeping(true)), [2]);
     cluster.cores[0].bidding.bidder_mut().stock.volumes.insert("data".to_owned());
     assert_eq!(place(&mut cluster, (4, 1), reader()), [2]);
+}
+
+/// Two nodes. The job's only replica runs on node 1.
+fn on_second_node(spec: JobSpec) -> Cluster {
+    let mut cluster = Cluster::new(&[1000, 2000]);
+    cluster.tells_adverts = true;
+    cluster.run(2000);
+    cluster.ask(0, Ask::Submit { job: job(), spec: Box::new(spec) });
+    cluster.run(2000);
+    assert_eq!(cluster.places(), [(1, 1)]);
+    cluster
+}
+
+#[test]
+fn a_task_with_a_volume_waits_for_its_lost_node_until_that_is_removed() {
+    let mut from_image = keeping(false);
+    from_image.groups[0].tasks[0].has_image_volumes = true;
+    for spec in [keeping(true), from_image, JobSpec { kind: JobKind::Batch, ..keeping(true) }] {
+        assert_eq!(Promise::of(&spec).gap_ms, None);
+        let mut cluster = on_second_node(spec);
+        cluster.dead.push(1);
+        cluster.run(20_000);
+        assert_eq!(cluster.places(), []);
+        let tasks = cluster.cores[0].task_views(&job(), Ended::Hidden);
+        assert!(tasks[0].detail.contains("node rm --force n1"), "{tasks:?}");
+        cluster.ask(0, Ask::RemoveNode { node: cluster.logs[1].node, grants: Grants::Keep });
+        cluster.run(10_000);
+        assert_eq!(cluster.places(), [(0, 1)]);
+    }
+}
+
+#[test]
+fn a_replica_returns_to_its_volume_after_a_clean_shutdown() {
+    let mut cluster = on_second_node(keeping(true));
+    cluster.mail.push_back((1, Input::Drain));
+    cluster.run(3000);
+    cluster.dead.push(1);
+    cluster.run(20_000);
+    assert!(cluster.tasks.is_empty());
+    cluster.dead.clear();
+    cluster.add(1, 2000, 2, cluster.past(), &BTreeMap::new());
+    cluster.run(10_000);
+    assert_eq!(cluster.places(), [(1, 1)]);
+}
+
+#[test]
+fn a_node_refuses_an_award_for_a_replica_whose_data_is_elsewhere() {
+    for (spec, tasks) in [(keeping(true), 0), (replaceable(), 1)] {
+        let mut cluster = on_second_node(spec);
+        cluster.dead.push(1);
+        let generation = cluster.intents[&job()].generation().expect("submitted");
+        let call = Call { job: job(), generation, ..call(9, 9, &[1], 100) };
+        let award = Message::Award { epoch: call.epoch, indices: vec![1] };
+        let from = cluster.logs[1].node;
+        for message in [Message::Call(call), award] {
+            cluster.mail.push_back((0, Input::Market { from, message }));
+        }
+        cluster.run(100);
+        assert_eq!(cluster.places().len(), tasks);
+    }
+}
+
+#[test]
+fn an_update_keeps_the_replica_until_its_home_has_capacity() {
+    for mut next in [keeping(true), replaceable()] {
+        let mut cluster = on_second_node(next.clone());
+        assert_eq!(place(&mut cluster, (1, 1), spec(1800)), [1]);
+        let before = cluster.tasks.clone();
+        next.groups[0].tasks[0].resources.cpu_milli = 500;
+        update(&mut cluster, 0, next);
+        cluster.run(10_000);
+        assert_eq!(cluster.tasks, before);
+        cluster.ask(0, Ask::Stop(JobId::new([1; 16])));
+        cluster.run(10_000);
+        assert_eq!(cluster.places(), [(1, 1)]);
+        assert_eq!(cluster.cores[1].ledger().used().cpu_milli, 500);
+    }
+}
+
+#[test]
+fn replacements_share_no_volume_with_a_sibling_or_with_each_other() {
+    let mut cluster = Cluster::new(&[1000; 3]);
+    assert_eq!(place(&mut cluster, (1, 3), replaceable()), [0, 1, 2]);
+    cluster.dead.extend([1, 2]);
+    cluster.run(20_000);
+    assert_eq!(cluster.places().len(), 1);
+    cluster.join(1000);
+    cluster.run(30_000);
+    let nodes: Vec<_> = cluster.places().into_iter().map(|(node, _)| node).collect();
+    assert_eq!(nodes, [0, 3]);
 }

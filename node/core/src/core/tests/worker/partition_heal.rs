@@ -78,7 +78,7 @@ fn a_replacement_that_does_not_become_ready_is_given_up_for_an_original_that_is(
 #[test]
 fn a_copy_is_back_with_its_files_after_a_power_cut_however_long_it_takes_to_be_well() {
     let mut cluster = Cluster::new(&[1, 1000, 2000]);
-    let spec = keeping(true);
+    let spec = replaceable();
     cluster.ask(0, Ask::Submit { job: job(), spec: Box::new(spec) });
     assert_eq!(cluster.places(), [(2, 1)]);
     cluster.dead.push(2);
@@ -115,7 +115,7 @@ fn what_ran_twice_while_its_agent_was_down_is_counted() {
 #[test]
 fn a_node_that_died_long_ago_does_not_cost_its_replacement_the_files() {
     let mut cluster = Cluster::new(&[1, 1000, 2000, 3000]);
-    cluster.ask(0, Ask::Submit { job: job(), spec: Box::new(keeping(true)) });
+    cluster.ask(0, Ask::Submit { job: job(), spec: Box::new(replaceable()) });
     for dies in [3, 2] {
         assert_eq!(cluster.places(), [(dies, 1)]);
         cluster.dead.push(dies);
