@@ -168,7 +168,7 @@ pub(crate) fn has_successor(
     slot: &SlotId,
     (old, new): (&Generation, &Generation),
 ) -> bool {
-    if placer::lacks_placer(view.cluster, &slot.job).is_some() {
+    if placer::update_blocker(view.cluster, &slot.job).is_some() {
         return false;
     }
     let group = |it: &Generation| view.cluster.state().spec(&it.spec)?.group(&slot.group);

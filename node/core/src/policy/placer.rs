@@ -49,3 +49,13 @@ pub(crate) fn lacks_placer(cluster: &Cluster, job: &JobId) -> Option<String> {
         format!("only {} can schedule this job, and it is unreachable", cluster.node_name(&placer))
     })
 }
+
+/// Why a replica that an update stops now might not be placed again. After a restart the placer
+/// needs an answer from every member, and other nodes cannot tell whether it still does.
+pub(crate) fn update_blocker(cluster: &Cluster, job: &JobId) -> Option<String> {
+    lacks_placer(cluster, job).or_else(|| {
+        let alive = waits_for_lost(cluster, job).then(|| cluster.alive())?;
+        let name = cluster.node_name(&cluster.others().find(|node| !alive.contains(node))?);
+        Some(format!("with `--on-loss wait`, updates wait until node {name} is back or removed"))
+    })
+}

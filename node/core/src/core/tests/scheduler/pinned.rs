@@ -94,3 +94,25 @@ fn what_waited_for_its_placer_is_placed_once_that_is_removed_though_it_ran_none_
     cluster.run(5000);
     assert_eq!(cluster.places().len(), 3);
 }
+
+#[test]
+fn an_update_stops_no_replica_while_a_member_is_unreachable() {
+    let (placer, mut capacities) = (placer(), [1; 3]);
+    capacities[placer] = 1000;
+    let mut cluster = Cluster::new(&capacities);
+    cluster.ask(placer, single());
+    let before = cluster.tasks.clone();
+    let found = before.keys().map(|(_, id)| (id.clone(), (0, Found::Running))).collect();
+    cluster.add(placer, 1000, 2, cluster.past(), &found);
+    cluster.run(2000);
+    let absent = if placer == 1 { 2 } else { 1 };
+    cluster.dead.push(absent);
+    cluster.run(10_000);
+    let next = JobSpec { on_loss: OnLoss::Wait, ..worker::rolling_update::version(2, 100) };
+    worker::rolling_update::update(&mut cluster, placer, next);
+    cluster.run(10_000);
+    assert_eq!(cluster.tasks, before);
+    cluster.mend();
+    cluster.run(20_000);
+    assert_eq!(worker::rolling_update::versions(&cluster), [Some(2); 3]);
+}
