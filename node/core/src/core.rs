@@ -214,7 +214,8 @@ impl Core {
                 self.scheduler.withdraw_offers();
             }
             Input::Drain => self.drain(now),
-            Input::Away => self.go_away(),
+            Input::Away => self.go_away(crate::cluster::liveness::AWAY_MAX),
+            Input::AwayFor(absence) => self.go_away(absence),
             Input::Tick => self.tick(now, dice),
         }
     }
@@ -230,10 +231,9 @@ impl Core {
     }
 
     /// Everybody else is told that this node is back soon.
-    fn go_away(&mut self) {
+    fn go_away(&mut self, absence: Duration) {
         self.scheduler.write_rounds(&self.cluster, &mut self.outbox);
-        let for_ms =
-            u32::try_from(crate::cluster::liveness::AWAY_MAX.as_millis()).unwrap_or(u32::MAX);
+        let for_ms = u32::try_from(absence.as_millis()).unwrap_or(u32::MAX);
         for to in self.cluster.alive().into_iter().filter(|to| *to != self.cluster.me()) {
             self.outbox.push(Effect::Send { to, message: Message::Away { for_ms } });
         }

@@ -162,6 +162,8 @@ pub enum Input {
     Drain,
     /// The agent goes down for a while, its tasks go on.
     Away,
+    /// Like [`Input::Away`], but peers wait only this long, because the tasks may stop too.
+    AwayFor(Duration),
     /// Time passed.
     Tick,
 }

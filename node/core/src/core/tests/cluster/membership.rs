@@ -88,3 +88,16 @@ fn a_removal_that_only_the_removed_confirms_is_not_replicated() {
     let kept = crate::effect::Kept { by: Vec::new(), is_enough: false };
     assert_eq!(cluster.replies, [Reply::NodeRemoved { node, kept }]);
 }
+
+#[test]
+fn peers_wait_only_for_the_absence_that_a_node_announced() {
+    for (input, running) in [(Input::Away, 2), (Input::AwayFor(Duration::ZERO), 3)] {
+        let mut cluster = Cluster::new(&[1000; 3]);
+        cluster.ask(0, submit(100));
+        cluster.mail.push_back((2, input));
+        cluster.run(0);
+        cluster.dead.push(2);
+        cluster.run(10_000);
+        assert_eq!(cluster.places().len(), running);
+    }
+}
