@@ -85,6 +85,11 @@ fn a_released_bundle_runs_in_a_new_cluster() {
         if let Some(schedule) = spec.get_mut("schedule").and_then(Value::as_object_mut) {
             schedule.remove("since");
         }
+        // A service also gets the default heal policy, which needs format 16.
+        if name == "service" {
+            spec["heal"] = "original".into();
+            spec["version"] = 16.into();
+        }
         assert_contains(&get_job(&host, name)["spec"], &spec, name);
         until(name, || get_job(&host, name)["state"] == job["state"]);
     }

@@ -242,7 +242,9 @@ fn spec(number: u64, kind: JobKind, count: u32, ask: Resources, stop_grace_ms: u
     let restart = (kind == JobKind::Batch && number % 4 == 3)
         .then_some(Restart::OnFailure { most: Some(RESTARTS_MAX) });
     let task = TaskSpec { resources: ask, stop_grace_ms, restart, ..TaskSpec::of(run) };
-    JobSpec::of_task(format!("job-{number}"), kind, count, task)
+    // Explicit, so that both policies are simulated: some jobs are changed to `Original` later.
+    let heal = (kind == JobKind::Service).then_some(Heal::Replacement);
+    JobSpec { heal, ..JobSpec::of_task(format!("job-{number}"), kind, count, task) }
 }
 
 /// After how long a task that starts now ends by itself, and how; `None` if never.

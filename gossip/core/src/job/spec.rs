@@ -165,7 +165,7 @@ pub struct JobSpec {
     #[serde(default, skip_serializing_if = "OnLoss::is_usual")]
     pub on_loss: OnLoss,
     /// Which of two copies stays when the network is whole again. Where that is not said it is the
-    /// replacement; of a service that keeps files, whoever takes it says the original.
+    /// replacement; for a service, the node that accepts it writes the original.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub heal: Option<Heal>,
     /// How often a task of a batch runs anew that was lost, where there is a limit: then it has failed.

@@ -22,7 +22,7 @@ use gossip_core::market::{Call, Message};
 use gossip_core::moment::WallTime;
 use gossip_core::resources::Resources;
 use gossip_core::slot::{Epoch, Generation, GroupName, SlotId};
-use gossip_core::spec::{JobKind, JobSpec, Program, TaskSpec};
+use gossip_core::spec::{Heal, JobKind, JobSpec, Program, TaskSpec};
 
 use super::Found;
 use crate::effect::{Ack, Ask, Effect, Input, Kept, Now, Reply};
@@ -33,11 +33,13 @@ use wires::{Cluster, Count};
 
 pub(crate) const DRIVER: NodeId = NodeId::new([1; 32]);
 
+/// Three replicas with an explicit `--heal replacement`: of two claims, the later one wins.
 pub(crate) fn spec(cpu_milli: u64) -> JobSpec {
     let run = Program::process(vec!["true".into()], None);
     let resources = Resources::new(cpu_milli, 1 << 20);
     let task = TaskSpec { resources, ..TaskSpec::of(run) };
-    JobSpec::of_task("web".into(), JobKind::Service, 3, task)
+    let spec = JobSpec::of_task("web".into(), JobKind::Service, 3, task);
+    JobSpec { heal: Some(Heal::Replacement), ..spec }
 }
 
 /// The same with one copy, which keeps files on its node or does not.
@@ -47,7 +49,7 @@ pub(crate) fn keeping(keeps: bool) -> JobSpec {
     let (name, target) = ("data".to_owned(), "/data".to_owned());
     container.mounts =
         vec![MountSpec::Volume { name, target, read_only: !keeps, options: Default::default() }];
-    let mut spec = spec(100);
+    let mut spec = JobSpec { heal: None, ..spec(100) };
     spec.groups[0].count = 1;
     spec.groups[0].tasks[0].run = Program::Container(Box::new(container));
     spec

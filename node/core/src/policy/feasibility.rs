@@ -209,8 +209,13 @@ pub(crate) fn has_successor(
 pub(crate) fn as_placed_now(cluster: &Cluster, slot: &SlotId, at: Generation) -> Generation {
     let newest = || {
         let (newest, now) = cluster.state().spec_of(&slot.job).filter(|(it, _)| *it != at)?;
-        let old = cluster.state().spec(&at.spec).filter(|it| it.heal != Some(Heal::Original))?;
-        let is_other = !old.group(&slot.group)?.is_placed_like(now.group(&slot.group)?);
+        let old = cluster.state().spec(&at.spec)?;
+        let (before, after) = (old.group(&slot.group)?, now.group(&slot.group)?);
+        let may_return = cluster.state().claims(slot).any(|(node, _)| cluster.is_lost(node));
+        // A changed limit per node may be what lets a stateless replica run at all.
+        let keeps_original = old.heal == Some(Heal::Original)
+            && (before.keeps_files() || (may_return && before.max_per_node == after.max_per_node));
+        let is_other = !keeps_original && !before.is_placed_like(after);
         (is_other && does_the_same(cluster.state(), &slot.group, &at, &newest)).then_some(newest)
     };
     newest().unwrap_or(at)

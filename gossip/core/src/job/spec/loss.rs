@@ -51,11 +51,11 @@ impl JobSpec {
         self.witnesses = witnesses;
     }
 
-    /// What whoever takes it writes where no policy is said: an empty volume is not to replace a full
-    /// one. It is written, so that agents of all versions order claims alike.
+    /// What whoever takes it writes where no policy is said: a service keeps the replica that ran
+    /// all along. It is written, so that agents of all versions order claims alike.
     pub fn implied_heal(&self) -> Option<Heal> {
         let is_replaced = self.kind == JobKind::Service && self.on_loss == OnLoss::Replace;
-        (is_replaced && self.may_leave_files()).then_some(Heal::Original)
+        (is_replaced && !self.global && self.quota.is_none()).then_some(Heal::Original)
     }
 
     /// As it was before [`Self::witnessed_by`], and without a policy that goes without saying.

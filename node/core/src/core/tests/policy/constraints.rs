@@ -15,7 +15,7 @@ fn running(nodes: usize, spec: JobSpec) -> Cluster {
 }
 
 fn apart() -> JobSpec {
-    let mut spec = spec(100);
+    let mut spec = JobSpec { heal: None, ..spec(100) };
     spec.groups[0].max_per_node = 1.try_into().ok();
     spec
 }

@@ -11,7 +11,7 @@ fn started(reruns: u32) -> (Cluster, usize) {
     let on_loss = if reruns == 0 { OnLoss::Wait } else { OnLoss::Replace };
     let mut spec = JobSpec { kind: JobKind::Batch, reruns: Some(reruns), on_loss, ..spec(100) };
     spec.groups[0].count = 1;
-    let first = Generation { counter: 1, spec: spec.to_blob().expect("small").0 };
+    let first = Generation { counter: 1, spec: spec.as_asked().to_blob().expect("small").0 };
     cluster.intents.entry(job()).or_default().authors.insert(first, cluster.logs[0].node);
     cluster.ask(0, Ask::Submit { job: job(), spec: Box::new(spec) });
     let holder = cluster.places()[0].0;
@@ -93,7 +93,7 @@ fn what_a_removed_placer_may_have_run_unheard_is_not_run_by_its_heir() {
     let mut cluster = Cluster::new(&[1, 100, 1]);
     let spec =
         JobSpec { kind: JobKind::Batch, reruns: Some(0), on_loss: OnLoss::Wait, ..spec(100) };
-    let first = Generation { counter: 1, spec: spec.to_blob().expect("small").0 };
+    let first = Generation { counter: 1, spec: spec.as_asked().to_blob().expect("small").0 };
     let placer = cluster.logs[2].node;
     cluster.intents.entry(job()).or_default().authors.insert(first, placer);
     cluster.ask(2, Ask::Submit { job: job(), spec: Box::new(spec) });

@@ -138,3 +138,19 @@ fn files_that_an_update_adds_bring_their_policy_unless_another_is_said() {
         assert_eq!((written.heal, written.as_asked().heal), (heal.or(Some(Heal::Original)), heal));
     }
 }
+
+#[test]
+fn by_default_the_replicas_that_ran_all_along_stay() {
+    let mut cluster = Cluster::new(&[1000; 3]);
+    let spec = Box::new(JobSpec { heal: None, ..spec(100) });
+    cluster.ask(0, Ask::Submit { job: job(), spec });
+    let before = cluster.tasks.clone();
+    cluster.dead.push(2);
+    cluster.run(9000);
+    assert_eq!(cluster.tasks.len(), 4);
+    cluster.mend();
+    cluster.run(3000);
+    assert_eq!(cluster.tasks, before);
+    let (_, stored) = cluster.cores[0].state().spec_of(&job()).expect("known");
+    assert_eq!(stored.heal, Some(Heal::Original), "older agents order claims by this field");
+}
