@@ -13,6 +13,7 @@ mod conflicts;
 mod containers;
 mod copies;
 mod damage;
+mod data_safety;
 mod deploy;
 mod distribution;
 mod drips;

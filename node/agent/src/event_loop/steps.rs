@@ -295,7 +295,8 @@ impl Running {
                 Some(stock) = self.stocks.recv() => vec![Input::Stock(stock)],
                 () = terminate.recv(), if self.down.is_none() => {
                     let (done, _) = oneshot::channel();
-                    self.question(Question::Down(How::TasksStay, done))
+                    self.down = Some((How::TasksStay, done, None));
+                    vec![shutdown::absence_after_signal().await]
                 }
                 () = self.alarm.at(wake) => vec![Input::Tick],
             };

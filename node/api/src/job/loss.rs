@@ -10,11 +10,12 @@ options! {
     /// What is to be done then.
     #[derive(Clone, Debug, Default)]
     pub struct LossOptions {
-        /// What becomes of a copy whose node is lost: replace runs it elsewhere, and there may be two
-        /// for a while; wait never does; never-twice does once it is sure to run there no more
+        /// What to do when a node is lost: replace starts its replicas elsewhere, with empty volumes;
+        /// wait never moves them; never-twice moves those without volumes once they have stopped
+        /// [default: replicas with volumes wait, others are replaced]
         on_loss: Option<OnLoss> = on_loss,
-        /// Which of two copies stays once a lost node is back [default: replacement; original for a
-        /// service that keeps files]
+        /// Which of two replicas stays after a partition [default: original for a service,
+        /// replacement for a batch job]
         heal: Option<String> = one_of(&["replacement", "original"]),
         /// Whether a task of a batch runs anew that was lost: on-loss, at most N times, or never, which
         /// waits for a silent node. Then it has failed, with 125 [default: on-loss]
@@ -34,6 +35,7 @@ impl LossOptions {
         spec.reruns = self.rerun.and_then(|Reruns(most)| most);
         let usual = if spec.runs_once() { OnLoss::Wait } else { OnLoss::Replace };
         spec.on_loss = self.on_loss.unwrap_or(usual);
+        spec.abandons_volumes = self.on_loss == Some(OnLoss::Replace);
         spec.reschedules = self.reschedule.and_then(NonZeroU32::new);
         let policy = |it| if it == "original" { Heal::Original } else { Heal::Replacement };
         spec.heal = self.heal.as_deref().map(policy);

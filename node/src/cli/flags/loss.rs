@@ -7,12 +7,13 @@ use starling_api::job::loss::{LossOptions, Reruns, on_loss, rerun};
 /// What is to be done then.
 #[derive(Args, Clone, Debug)]
 pub(crate) struct LossArgs {
-    /// What becomes of a copy whose node is lost: replace runs it elsewhere, and there may be two
-    /// for a while; wait never does; never-twice does once it is sure to run there no more
+    /// What to do when a node is lost: replace starts its replicas elsewhere, with empty volumes;
+    /// wait never moves them; never-twice moves those without volumes once they have stopped
+    /// [default: replicas with volumes wait, others are replaced]
     #[arg(long, value_name = "WHAT", value_parser = on_loss, help_heading = "Copies")]
     on_loss: Option<OnLoss>,
-    /// Which of two copies stays once a lost node is back [default: replacement; original for a
-    /// service that keeps files]
+    /// Which of two replicas stays after a partition [default: original for a service,
+    /// replacement for a batch job]
     #[arg(long, value_name = "WHICH", value_parser = ["replacement", "original"],
         help_heading = "Copies")]
     heal: Option<String>,

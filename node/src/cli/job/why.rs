@@ -109,7 +109,7 @@ fn tasks(why: &Why) -> Table {
                 format!("{fetching}{from}")
             }
             ("", "pending", None) => "no node took it yet".to_owned(),
-            (detail, _, None) => match ill(&task) {
+            (detail, _, None) => match ill(&task).filter(|_| detail.is_empty()) {
                 Some(health) if health.output.is_empty() => "its check failed".to_owned(),
                 Some(health) => format!("its check failed: {}", health.output),
                 None => detail.to_owned(),

@@ -7,6 +7,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use runtime::{ControlError, Event, Runtime, TaskId};
+use starling_core::effect::Input;
 use tokio::sync::mpsc::Receiver;
 
 use super::Running;
@@ -18,6 +19,20 @@ const KILL_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Time for the agent to exit after the last task.
 const EXIT_TIMEOUT: Duration = Duration::from_secs(30);
+
+/// How long peers wait after a signal that may mean either an agent restart or a poweroff.
+const UNKNOWN_ABSENCE: Duration = Duration::from_secs(10);
+
+/// How long peers should wait for this node after a signal stopped its agent.
+pub(super) async fn absence_after_signal() -> Input {
+    if !systemd::is_booted() {
+        Input::AwayFor(UNKNOWN_ABSENCE)
+    } else if systemd::is_shutting_down().await {
+        Input::AwayFor(Duration::ZERO)
+    } else {
+        Input::Away
+    }
+}
 
 /// The tasks to stop, with their grace periods.
 #[derive(Debug, Default)]
