@@ -62,7 +62,8 @@ fn spoil(dice: &mut Dice, job: &mut Value) -> &'static str {
             "env"
         }
         2 => {
-            container("directory", json!(path), task);
+            // A working directory is normalized, as under Docker.
+            container("directory", json!(path.replace("/a/../", "")), task);
             "directory"
         }
         3 => {
@@ -260,14 +261,14 @@ const WRONG: &[(&[&str], &str)] = &[
     (&["--tmpfs", "/x:size=1"], "--tmpfs"),
     (&["--tmpfs", "/proc/x"], "--tmpfs"),
     (&["-v", "/srv/x:/proc"], "--volume"),
-    (&["-v", "/srv/../x:/y"], "--volume"),
+    (&["-v", "/srv/x:/y/.."], "--volume"),
     (&["-v", "a:/x", "-v", "b:/x"], "--volume"),
     (&["--device", "/dev/null:/dev/pts"], "--device"),
     (&["--hostname=-x"], "--hostname"),
     (&["--user", "65536"], "--user"),
     (&["--user", "a:b:c"], "--user"),
     (&["--shm-size", "1"], "--shm-size"),
-    (&["--workdir", "/a/../b"], "--workdir"),
+    (&["--workdir", "a/../b"], "--workdir"),
     (&["--stop-signal", "NONE"], "--stop-signal"),
     (&["--stop-timeout", "25h"], "--stop-timeout"),
     (&["-p", "80:80", "--network", "none"], "--publish"),

@@ -54,6 +54,14 @@ struct Machine {
 }
 
 impl Machine {
+    fn with(program: &str) -> Option<Self> {
+        if Command::new(program).arg("--help").output().is_err() {
+            eprintln!("SKIPPED: {program} is not installed");
+            return None;
+        }
+        Self::new()
+    }
+
     fn new() -> Option<Self> {
         if !image::possible() {
             return None;
@@ -189,7 +197,7 @@ fn the_host_does_not_route_while_containers_run_or_after_down() {
 
 #[test]
 fn containers_work_behind_ufw_and_doctor_finds_the_blocked_ports() {
-    let Some(mut host) = Machine::new() else { return };
+    let Some(mut host) = Machine::with("ufw") else { return };
     host.sh("ufw --force enable");
     host.start_web();
     host.sh("ufw default reject routed; ufw reload");
@@ -200,7 +208,7 @@ fn containers_work_behind_ufw_and_doctor_finds_the_blocked_ports() {
 
 #[test]
 fn containers_work_behind_firewalld_and_doctor_finds_the_blocked_ports() {
-    let Some(mut host) = Machine::new() else { return };
+    let Some(mut host) = Machine::with("dockerd") else { return };
     host.sh("mkdir /run/dbus");
     host.daemon("dbus-daemon --system --nofork --nopidfile");
     host.wait_for("test -S /run/dbus/system_bus_socket");

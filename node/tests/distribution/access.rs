@@ -11,7 +11,16 @@ use crate::support::{Host, Told};
 
 /// Resolves to 127.0.0.1, but is an ordinary host name to the agent, which would not use TLS or
 /// a proxy for `localhost`.
-const NAME: &str = "0x7f000001";
+const NAME: &str = "registry.test";
+
+/// `.ci/own-network` adds the name to a private copy of `/etc/hosts`.
+fn name_resolves() -> bool {
+    let is_listed = fs::read_to_string("/etc/hosts").is_ok_and(|it| it.contains(NAME));
+    if !is_listed {
+        eprintln!("SKIPPED: {NAME} is not in /etc/hosts; run .ci/test as root");
+    }
+    is_listed
+}
 
 fn up(host: &Host, environment: &[(&str, &str)]) {
     let mut command = host.command(&["up"]);
@@ -49,6 +58,9 @@ fn private_registry(host: &Host) -> Server {
 
 #[test]
 fn a_self_signed_registry_works_through_a_proxy_and_directly() {
+    if !name_resolves() {
+        return;
+    }
     let host = Host::new("h1");
     let dir = workspace(&host);
     let openssl = "openssl req -x509 -newkey rsa:2048 -nodes -keyout key -out crt -subj /CN=test";
@@ -74,6 +86,9 @@ fn a_self_signed_registry_works_through_a_proxy_and_directly() {
 
 #[test]
 fn a_plain_registry_is_proxied_without_a_tunnel() {
+    if !name_resolves() {
+        return;
+    }
     let (host, registry, proxy) = (Host::new("h1"), Server::registry(json!({})), Server::proxy());
     up(&host, &[("http_proxy", &format!("http://user:secret@{}", proxy.address()))]);
     let direct = format!("{}/app:1", registry.address());

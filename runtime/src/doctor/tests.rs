@@ -173,12 +173,16 @@ fn old_kernels_say_what_still_runs() {
         ((4, 19), 0, State::Fail, "too old for any task"),
         ((5, 4), 0, State::Fail, "too old for any task"),
         ((5, 10), 0, State::Fail, "runs plain processes only"),
-        ((5, 15), 0, State::Warn, "only jobs with --trust host-ids"),
+        ((5, 15), 0, State::Warn, "share one id range"),
+        ((5, 14), 0, State::Ok, "Linux 5.14"),
         ((5, 15), 1000, State::Ok, "Linux 5.15"),
         ((6, 1), 0, State::Ok, "Linux 6.1"),
     ] {
         let mut host = if uid == 0 { server() } else { desktop() };
         host.facts.kernel = Kernel { major: version.0, minor: version.1 };
+        if version == (5, 15) {
+            host.trials.mapped_overlay = fails("mount an overlay", "Invalid argument");
+        }
         host.release = format!("{}.{}.0", version.0, version.1);
         let kernel = said(&host, "kernel");
         assert_eq!(kernel.state, state, "{version:?} {kernel:?}");

@@ -95,20 +95,22 @@ fn a_container_is_planned_in_this_order() {
 38 task       mount tree 3 at /etc/hostname
 39 task       mount tree 4 at /etc/hosts
 40 task       mount tree 5 at /etc/resolv.conf
-41 task       hide /proc/acpi /proc/asound /proc/interrupts /proc/kcore /proc/keys \
+41 task       set net.ipv4.ip_unprivileged_port_start to \"0\"
+42 task       set net.ipv4.ping_group_range to \"0 65535\"
+43 task       hide /proc/acpi /proc/asound /proc/interrupts /proc/kcore /proc/keys \
 /proc/latency_stats /proc/sched_debug /proc/scsi /proc/timer_list /proc/timer_stats \
 /sys/devices/virtual/powercap /sys/firmware
-42 task       make read-only /proc/bus /proc/fs /proc/irq /proc/sys /proc/sysrq-trigger
-43 task       pivot into the root
-44 task       find the user \"0:0\"
-45 task       enter /
-46 task       take its standard streams
-47 task       become that user with CAP_CHOWN,CAP_DAC_OVERRIDE,CAP_FOWNER,CAP_FSETID,CAP_KILL,\
+44 task       make read-only /proc/bus /proc/fs /proc/irq /proc/sys /proc/sysrq-trigger
+45 task       pivot into the root
+46 task       find the user \"0:0\"
+47 task       enter /
+48 task       take its standard streams
+49 task       become that user with CAP_CHOWN,CAP_DAC_OVERRIDE,CAP_FOWNER,CAP_FSETID,CAP_KILL,\
 CAP_SETGID,CAP_SETUID,CAP_SETPCAP,CAP_NET_BIND_SERVICE,CAP_NET_RAW,CAP_SYS_CHROOT,CAP_MKNOD,\
 CAP_AUDIT_WRITE,CAP_SETFCAP
-48 task       renounce new privileges
-49 task       filter system calls
-50 task       execute /bin/server";
+50 task       renounce new privileges
+51 task       filter system calls
+52 task       execute /bin/server";
     assert_eq!(lines(&plan), wanted.lines().collect::<Vec<_>>());
 }
 
@@ -210,7 +212,7 @@ fn what_a_machine_lacks_is_said_with_the_field_that_wants_it() {
         (&launch(), lacking(&|f| f.overlay = false), "container.root"),
         (&launch(), lacking(&|f| f.seccomp = false), "container.seccomp"),
         (&launch(), lacking(&|f| f.user_namespaces = false), "container.ids"),
-        (&launch(), lacking(&|f| f.kernel = Kernel { major: 5, minor: 15 }), "container.ids"),
+        (&launch(), lacking(&|f| f.capabilities = 0), "container.ids"),
         (&launch(), lacking(&|f| f.namespaces.clear()), "container"),
         (&host_ids, lacking(&|f| f.uid = 1), "container.ids"),
         (&bridged, lacking(&|f| f.uid = 1), "container.network"),

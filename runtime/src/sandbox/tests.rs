@@ -305,8 +305,14 @@ fn a_further_program_has_what_the_first_has_and_not_more() {
             assert_eq!(Some(lines[at]), first.expect("a link").to_str(), "{name}");
         }
         let caps = "00000000a80425fb";
+        // With a single id, setgroups is denied.
+        let groups = if crate::plan::id_map(&Facts::probe(), 0).writer == crate::MapWriter::Owner {
+            ""
+        } else {
+            "0"
+        };
         let wanted = format!(
-            "Groups:\t \nCapInh:\t0000000000000000\nCapPrm:\t{caps}\nCapEff:\t{caps}\n\
+            "Groups:\t{groups} \nCapInh:\t0000000000000000\nCapPrm:\t{caps}\nCapEff:\t{caps}\n\
              CapBnd:\t{caps}\nCapAmb:\t0000000000000000\nNoNewPrivs:\t1\nSeccomp:\t2\n70\nt\n/usr\nclosed\n4"
         );
         assert_eq!(lines[8..].join("\n"), wanted);

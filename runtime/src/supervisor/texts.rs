@@ -41,7 +41,7 @@ pub(super) fn make(
     let (hosts, resolv) = match &container.network {
         Network::None => (net::hosts(hostname, None, &own), net::resolv_conf("", None, names)),
         Network::Of(other) => match shared(tasks, other)? {
-            Some(texts) => texts,
+            Some((hosts, resolv)) => (net::host_network_hosts(hosts, hostname, &[]), resolv),
             None => return Ok(()),
         },
         Network::Host => {

@@ -19,7 +19,7 @@ const LOOK: &str = "id; umask; ulimit -a; ls /proc/self/fd; env; pwd; cat /proc/
     while read name rest; do case $name in
         Cap*|NoNew*|Seccomp*|Sig*|Groups*|Uid*|Gid*) echo $name $rest;; esac
     done < /proc/self/status
-    while read n p d root at options rest; do echo $root $at $options; done < /proc/self/mountinfo
+    while read n p d root at options rest; do echo ${root#*/etc} $at $options; done < /proc/self/mountinfo
     cat /proc/net/dev; ls -ln /dev /proc/1/ns | { while read a b c d rest; do echo $a $c $d; done; }";
 
 /// The supervisors, where no task runs: behind a brief one, one listens for the next order already.

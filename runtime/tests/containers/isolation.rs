@@ -46,7 +46,10 @@ async fn the_mounts_are_these_and_no_others() {
     wanted.push("/dev/pts rw,nosuid,noexec,relatime devpts".to_owned());
     wanted.push(format!("/dev/mqueue {still} mqueue"));
     wanted.push("/dev/shm rw,nosuid,nodev,relatime tmpfs".to_owned());
-    let seen = mounts(&text);
+    let (files, seen): (Vec<_>, Vec<_>) =
+        mounts(&text).into_iter().partition(|it| it.starts_with("/etc/"));
+    let files: Vec<_> = files.iter().map(|it| it.split(" rw,nosuid,nodev").next()).collect();
+    assert_eq!(files, ["/etc/hostname", "/etc/hosts", "/etc/resolv.conf"].map(Some));
     let (system, covers): (Vec<_>, Vec<_>) = seen.into_iter().partition(|line| {
         let at = line.split(' ').next().expect("a path");
         at == "/proc"
@@ -115,10 +118,11 @@ async fn its_powers_are_dockers_and_cannot_grow() {
     let script = "grep -E '^(Cap|NoNewPrivs|Seccomp:|Groups)' /proc/self/status | tr '\\t' ' '";
     let launch = image.script("t", script, |_| {});
     let text = told(&mut stage, launch).await;
-    let wanted = "Groups:  \nCapInh: 0000000000000000\nCapPrm: 00000000a80425fb\n\
+    let wanted = "CapInh: 0000000000000000\nCapPrm: 00000000a80425fb\n\
         CapEff: 00000000a80425fb\nCapBnd: 00000000a80425fb\nCapAmb: 0000000000000000\n\
         NoNewPrivs: 1\nSeccomp: 2\n";
-    assert_eq!(text, wanted);
+    let groups = if many_ids() { "0" } else { "" };
+    assert_eq!(text, format!("Groups: {groups} \n{wanted}"));
     if !many_ids() {
         return;
     }
@@ -128,7 +132,7 @@ async fn its_powers_are_dockers_and_cannot_grow() {
         container.cap_add.insert("NET_BIND_SERVICE".into());
     });
     let text = told(&mut stage, launch).await;
-    let wanted = "Groups: 44 \nCapInh: 0000000000000000\nCapPrm: 0000000000000000\n\
+    let wanted = "Groups: 44 1001 \nCapInh: 0000000000000000\nCapPrm: 0000000000000000\n\
         CapEff: 0000000000000000\nCapBnd: 0000000000000400\nCapAmb: 0000000000000000\n\
         NoNewPrivs: 1\nSeccomp: 2\n";
     assert_eq!(text, wanted);

@@ -282,13 +282,7 @@ fn container(spec: &ContainerSpec, launch: &Launch) -> Container {
         changes: if spec.read_only { Changes::Refused } else { Changes::Disk },
         ids: if spec.has_trust(Trust::HostIds) { Ids::Host } else { Ids::Own },
         network: network(spec, launch),
-        hostname: Some(match &spec.hostname {
-            _ if spec.has_trust(Trust::HostUts) => {
-                rustix::system::uname().nodename().to_string_lossy().into_owned()
-            }
-            Some(name) => name.clone(),
-            None => hostname(launch),
-        }),
+        hostname: Some(hostname(spec, launch)),
         names: names(&spec.names),
         mounts: spec.mounts.iter().map(mount).collect(),
         devices: spec.devices.iter().map(device).collect(),
@@ -330,10 +324,19 @@ fn digest(image: &ImageSpec) -> Digest {
 }
 
 /// `JOB-INDEX`, which is what people look for in a prompt. No host's name has a `_`.
-fn hostname(launch: &Launch) -> String {
+/// As under Docker, a container in a shared network is named after that network's owner.
+fn hostname(spec: &ContainerSpec, launch: &Launch) -> String {
+    let of_node = || rustix::system::uname().nodename().to_string_lossy().into_owned();
+    let job = match (&spec.hostname, &spec.network) {
+        _ if spec.has_trust(Trust::HostUts) => return of_node(),
+        (Some(name), _) => return name.clone(),
+        (None, NetworkSpec::Host) => return of_node(),
+        (None, NetworkSpec::Job(owner)) => owner,
+        (None, NetworkSpec::Bridge | NetworkSpec::None) => &launch.job_name,
+    };
     let index = format!("-{}", launch.id.slot.index);
     let room = HOSTNAME_BYTES.saturating_sub(index.len());
-    let job: String = launch.job_name.replace('_', "-").chars().take(room).collect();
+    let job: String = job.replace('_', "-").chars().take(room).collect();
     job + &index
 }
 

@@ -63,7 +63,7 @@ impl JobSpec {
     pub fn as_asked(&self) -> Self {
         let on_loss = if self.is_pinned() { OnLoss::NeverTwice } else { self.on_loss };
         let heal = self.heal.filter(|it| *it != self.implied_heal().unwrap_or_default());
-        Self { on_loss, heal, witnesses: Vec::new(), resumes: None, ..self.clone() }
+        Self { on_loss, heal, witnesses: Vec::new(), ..self.clone() }
     }
 
     /// Whether it is waited for only because it had too few witnesses.
