@@ -98,7 +98,7 @@ async fn scan_gpus(directories: Vec<PathBuf>) -> Gpus {
 }
 
 /// A GPU as the ledger knows it.
-pub(crate) fn gpu(gpu: &gpu::Gpu) -> Gpu {
+pub(crate) fn gpu(gpu: &runtime::gpu::Gpu) -> Gpu {
     Gpu { id: gpu.id.clone(), names: gpu.names.clone(), vendor: gpu.vendor.clone() }
 }
 

@@ -77,6 +77,7 @@ fn call(nodes: u32, slots: u32) -> Option<Duration> {
     let mut bidders: Vec<_> = (0..nodes).map(bidder).collect();
     let began = Instant::now();
     let lot = Lot {
+        excluded: Default::default(),
         job: JOB,
         generation: Generation { counter: 1, spec: hash },
         spec: blob,
