@@ -41,6 +41,13 @@ fn data_lives_until_the_job_is_removed() {
     expect_starts(&host, 1, 6);
     host.line("update -d db -e A=1").ok();
     expect_starts(&host, 1, 7);
+    assert_ne!(host.line("update -d db --update-order start-first").code, 0);
+    host.line("stop db").ok();
+    let file = image::beside(&host, "files").join("db.json");
+    let job = serde_json::json!({"db": {"image": "box", "replicas": 1, "command": ["sh", "-c", COUNT_STARTS]}});
+    std::fs::write(&file, job.to_string()).expect("written");
+    host.run(&["deploy", image::text(&file)]).ok();
+    expect_starts(&host, 1, 8);
     assert_eq!(stored(&host), 2);
     host.line("rm db").ok();
     until("its storage is deleted", || stored(&host) == 0);

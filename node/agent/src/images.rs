@@ -67,12 +67,14 @@ pub(crate) struct Wanted {
     /// The digest of its manifest.
     manifest: Option<Digest>,
     architecture: Option<String>,
+    /// False under `--pull never`.
+    may_pull: bool,
 }
 
 impl Wanted {
     /// An image of which no registry digest is known.
     pub(crate) fn new(id: Digest, name: String) -> Self {
-        Self { id, name, digest: None, manifest: None, architecture: None }
+        Self { id, name, digest: None, manifest: None, architecture: None, may_pull: true }
     }
 
     /// The image that this node runs for a job; `None` if the job is not pinned.
@@ -80,6 +82,7 @@ impl Wanted {
         let digest = |hash: ContentHash| Digest::new(*hash.as_bytes());
         let pin = image.pin_for(local_architecture());
         Some(Self {
+            may_pull: image.pull != gossip_core::container::Pull::Never,
             id: digest(image.local_id()?),
             name: image.name.clone(),
             digest: image.current_pins().and_then(|pins| pins.digest).map(digest),

@@ -66,6 +66,11 @@ pub(crate) async fn is_shutting_down() -> bool {
     }
 }
 
+/// Whether the shutdown in progress is a reboot.
+pub(crate) async fn is_rebooting() -> bool {
+    property(Some("reboot.target"), "Job").await.is_ok_and(|job| !job.is_empty())
+}
+
 /// Under a `Type=notify` unit, returns a pipe that forwards the agent's ready line to systemd.
 pub fn readiness_pipe() -> io::Result<Option<OwnedFd>> {
     if std::env::var_os("NOTIFY_SOCKET").is_none() {

@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use gossip_core::container::MountSpec;
 use gossip_core::id::JobId;
 use gossip_core::moment::WallTime;
 use gossip_core::spec::{JobKind, JobSpec, Program, UpdateSpec};
@@ -68,7 +69,27 @@ fn as_it_stands(spec: JobSpec, known: Option<&JobDetail>) -> JobSpec {
     let known = known.filter(|known| known.view.state != JobState::Stopped);
     let Some(before) = known.and_then(|known| known.spec.as_ref()) else { return spec };
     let UpdateSpec { anew, canaries, .. } = before.update;
-    JobSpec { update: UpdateSpec { anew, canaries, ..spec.update }, ..spec }
+    let spec = JobSpec { update: UpdateSpec { anew, canaries, ..spec.update }, ..spec };
+    let older = as_format_20(spec.clone());
+    if before.version <= 20 && are_alike(&older, before, true) { older } else { spec }
+}
+
+/// Drops the options that format 20 accepted without storing them, so that deploying an unchanged
+/// file after an upgrade repeats no work. A service keeps those that restrict it.
+fn as_format_20(mut spec: JobSpec) -> JobSpec {
+    let runs_once = spec.kind == JobKind::Batch && spec.schedule.is_none();
+    for task in spec.tasks_mut() {
+        let Program::Container(container) = &mut task.run else { continue };
+        container.no_new_privileges.take_if(|forbidden| *forbidden && runs_once);
+        for mount in &mut container.mounts {
+            match mount {
+                MountSpec::Bind { options, .. } => options.must_exist = false,
+                MountSpec::Tmpfs { options, .. } => options.no_exec &= !runs_once,
+                MountSpec::Volume { .. } => {}
+            }
+        }
+    }
+    spec
 }
 
 /// What is to be done. Whether a service's image is another its agent finds out.

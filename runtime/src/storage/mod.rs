@@ -41,8 +41,8 @@ pub struct Layer {
     pub name: TaskId,
     /// A launch with another revision discards the layer and starts with an empty one.
     pub revision: TaskId,
-    /// An ended task whose own changes become this layer if it does not exist yet.
-    pub inherit: Option<TaskId>,
+    /// Ended tasks. The changes of the first that has some become this layer, if it is new.
+    pub inherit: Vec<TaskId>,
 }
 
 impl Layer {
@@ -55,9 +55,11 @@ impl Layer {
         }
         DirBuilder::new().recursive(true).mode(0o700).create(&current)?;
         let changes = current.join(CHANGES);
-        if let Some(task) = self.inherit.as_ref().filter(|_| !changes.exists()) {
+        for task in self.inherit.iter().filter(|_| !changes.exists()) {
             let task = caller.path().join(TASKS).join(task.as_str());
-            if order::open_directory(&task).is_ok_and(|dir| record::is_over(dir.as_fd())) {
+            if !entries(&task.join(CHANGES).join("upper"))?.is_empty()
+                && order::open_directory(&task).is_ok_and(|dir| record::is_over(dir.as_fd()))
+            {
                 or_missing(fs::rename(task.join(CHANGES), &changes))?;
             }
         }

@@ -281,7 +281,9 @@ async fn from_registry(
     meter: &Meter,
     mut tried: Tried,
 ) -> Result<(), Missing> {
-    let Some(name) = wanted.reference() else { return Err(tried.missing()) };
+    let Some(name) = wanted.reference().filter(|_| wanted.may_pull) else {
+        return Err(tried.missing());
+    };
     let host = name.host().to_owned();
     let pinned =
         Some(PinnedImage { id: wanted.id, digest: wanted.digest, manifest: wanted.manifest });

@@ -153,6 +153,16 @@ impl Service {
         }
         take(&mut spec, Some(&old));
         check(&spec)?;
+        if old.has_anonymous_volumes() && spec.asks_to_move() && !spec.abandons_volumes {
+            return Err(bad("moving replicas would leave the data in their volumes behind; \
+                    deploy the job with on-loss = \"replace\" to accept that"
+                .to_owned()));
+        }
+        // The image cannot be read while its only holder is unreachable.
+        for (task, before) in spec.tasks_mut().zip(old.groups.iter().flat_map(|it| &it.tasks)) {
+            task.has_image_volumes |= before.has_image_volumes
+                && task.run.container().is_some_and(|it| it.image().is_some());
+        }
         let mut notices = manage::pin(self, &mut spec).await?;
         notices.extend(manage::apply_config(self, &mut spec).await?);
         spec.owner.clone_from(&old.owner);

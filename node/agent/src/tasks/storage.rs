@@ -29,8 +29,8 @@ pub(crate) struct Storage {
     replica: String,
     /// None where the layer ends with the task.
     revision: Option<TaskId>,
-    /// The replica's last task on this node. Format 20 agents kept the layer in its directory.
-    previous: Option<TaskId>,
+    /// The replica's last tasks on this node. Format 20 agents kept the layer in a task's directory.
+    previous: Vec<TaskId>,
     /// Whether that task ran the same revision.
     is_continued: bool,
     /// Whether the replica ran on another node before.
@@ -50,20 +50,22 @@ impl Storage {
         let slot = &launch.id.slot;
         let last = state.last_run(slot);
         let last_here = last.filter(|(node, _)| *node == me).map(|(_, outcome)| outcome);
-        let previous = match start.checked_sub(1) {
-            Some(before) => naming::part_id(&launch.id, sidecar, before),
-            None => last_here.and_then(|it| {
-                naming::task_name((it.epoch.tender, slot.index), sidecar, it.restarts)
-            }),
-        };
+        let restarted =
+            start.checked_sub(1).and_then(|before| naming::part_id(&launch.id, sidecar, before));
+        let replaced = last_here
+            .and_then(|it| naming::task_name((it.epoch.tender, slot.index), sidecar, it.restarts));
+        let previous = restarted.into_iter().chain(replaced).collect();
+        // A global job's slots are renumbered when a node leaves.
+        let is_global = state.spec_of(&slot.job).is_some_and(|(_, spec)| spec.global);
+        let index = if is_global { 0 } else { slot.index };
         let elsewhere = state.claims(slot).any(|(node, _)| *node != me);
         Self {
             owner: launch.origin.to_string(),
-            replica: format!("{} {} {}", slot.group, slot.index, sidecar.unwrap_or_default()),
+            replica: format!("{} {index} {}", slot.group, sidecar.unwrap_or_default()),
             revision: revision(launch),
             previous,
             is_continued: start > 0 || last_here.is_some_and(|it| it.slot.job != slot.job),
-            has_moved: elsewhere || last.is_some_and(|(node, _)| node != me),
+            has_moved: !is_global && (elsewhere || last.is_some_and(|(node, _)| node != me)),
         }
     }
 
@@ -88,7 +90,8 @@ impl Storage {
         }));
         let name = self.name("").parse().ok().filter(|_| container.changes == Changes::Disk);
         // An inherited layer holds the data that now moves into the image's volumes.
-        let inherit = self.previous.filter(|_| self.is_continued || !declared.is_empty());
+        let inherit =
+            if self.is_continued || !declared.is_empty() { self.previous } else { Vec::new() };
         container.layer =
             name.zip(self.revision).map(|(name, revision)| Layer { name, revision, inherit });
     }
@@ -156,14 +159,15 @@ async fn collect_once(service: &Service) -> std::io::Result<()> {
         return Ok(());
     }
     let removed = move |core: &Core, _| {
-        let active: BTreeSet<JobId> = core.allocations().keys().map(|id| id.slot.job).collect();
+        let state = core.state();
         // An unknown job is not a removed one: the journal may still be catching up.
-        let is_removed = |job: &JobId| {
-            !active.contains(job) && core.state().job(job).is_some_and(|it| it.removed)
+        let is_removed = |job: &JobId| state.job(job).is_some_and(|it| it.removed);
+        let is_active = |job: &JobId| core.allocations().keys().any(|id| id.slot.job == *job);
+        let is_unused = |origin: JobId| {
+            state.lineage(&origin).iter().all(|job| is_removed(job) && !is_active(job))
+                && !state.jobs().any(|(job, it)| !it.removed && state.origin(job) == origin)
         };
-        owners.retain(|owner| {
-            owner.parse().is_ok_and(|job| core.state().lineage(&job).iter().all(is_removed))
-        });
+        owners.retain(|owner| owner.parse().is_ok_and(is_unused));
         owners
     };
     service.runtime.remove_storage(service.agent.look(removed).await.unwrap_or_default()).await

@@ -66,13 +66,13 @@ pub(crate) fn look_at_remains(cluster: &Cluster, job: &JobId, out: &mut Outbox) 
     }
 }
 
-/// Whether the user stopped a job that has volumes. Only the user may remove it.
+/// Whether removing the job would delete data or forget where it is. Only the user may do that.
 fn has_stopped_data(cluster: &Cluster, job: &JobId) -> bool {
-    cluster.state().job(job).is_some_and(|intent| intent.stopped)
-        && cluster
-            .state()
-            .spec_of(job)
-            .is_some_and(|(_, spec)| spec.groups.iter().any(|it| it.keeps_files()))
+    let is_stopped = cluster.state().job(job).is_some_and(|intent| intent.stopped);
+    cluster.state().spec_of(job).is_some_and(|(_, spec)| {
+        spec.has_anonymous_volumes()
+            || (is_stopped && spec.groups.iter().any(|it| it.keeps_files()))
+    })
 }
 
 /// Whether it goes when it is stopped, too.

@@ -76,6 +76,14 @@ impl JobSpec {
         !self.global && !self.abandons_volumes && group.writes_volumes()
     }
 
+    /// Whether it has volumes that are deleted with it: its images' or unnamed ones.
+    pub fn has_anonymous_volumes(&self) -> bool {
+        self.groups.iter().flat_map(|group| &group.tasks).any(|task| {
+            let mut mounts = task.run.container().into_iter().flat_map(|it| &it.mounts);
+            task.has_image_volumes || mounts.any(|it| it.is_anonymous())
+        })
+    }
+
     /// Whether the user chose a policy that moves replicas off healthy nodes.
     pub fn asks_to_move(&self) -> bool {
         self.update.starts_first

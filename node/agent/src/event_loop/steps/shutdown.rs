@@ -27,7 +27,7 @@ const UNKNOWN_ABSENCE: Duration = Duration::from_secs(10);
 pub(super) async fn absence_after_signal() -> Input {
     if !systemd::is_booted() {
         Input::AwayFor(UNKNOWN_ABSENCE)
-    } else if systemd::is_shutting_down().await {
+    } else if systemd::is_shutting_down().await && !systemd::is_rebooting().await {
         Input::AwayFor(Duration::ZERO)
     } else {
         Input::Away

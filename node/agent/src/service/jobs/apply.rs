@@ -2,11 +2,13 @@
 
 use std::collections::BTreeSet;
 
+use gossip_core::id::JobId;
 use gossip_core::spec::JobSpec;
 use starling_api::deploy::{ApplyReport, ApplyRequest, JobReport, Step};
 use starling_api::file::build::{Job, self_contained};
 use starling_api::file::{self, JOBS_MAX, order};
-use starling_api::types::{Change, JobDetail, Submission};
+use starling_api::types::{Accepted, Change, JobDetail, Submission};
+use starling_core::Core;
 use starling_core::effect::Ack;
 
 use super::forecast::{Reserved, predict};
@@ -101,7 +103,7 @@ impl Service {
             Some((job, over)) => {
                 self.update_job(principal, job.to_string(), ack, Change { spec, over }).await
             }
-            None => self.submit_spec(principal, ack, Submission::new(spec, None)).await,
+            None => self.submit_or_continue(principal, ack, spec, report.job).await,
         };
         match written {
             Ok((completion, mut accepted)) => {
@@ -109,6 +111,25 @@ impl Service {
                 report.written((completion == Completion::Accepted).then_some(accepted))
             }
             Err(error) => JobReport::failed(report.name, error.complaint()),
+        }
+    }
+
+    /// A job that replaces an ended one with anonymous volumes keeps those volumes.
+    async fn submit_or_continue(
+        &self,
+        principal: &Principal,
+        ack: Ack,
+        spec: JobSpec,
+        ended: Option<JobId>,
+    ) -> Result<(Completion, Accepted), ServiceError> {
+        let with_data = move |core: &Core, _| {
+            let job = core.state().lineage(&ended?).pop().filter(|last| Some(*last) == ended)?;
+            let (_, old) = core.state().spec_of(&job)?;
+            old.has_anonymous_volumes().then(|| (job, old.owner.clone()))
+        };
+        match self.agent.look(with_data).await? {
+            Some((job, owner)) => self.continue_job(job, JobSpec { owner, ..spec }, ack).await,
+            None => self.submit_spec(principal, ack, Submission::new(spec, None)).await,
         }
     }
 

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use gossip_core::fact::{ClaimState, TaskEnd};
 use gossip_core::id::JobId;
-use gossip_core::spec::GroupSpec;
+use gossip_core::spec::{GroupSpec, JobSpec};
 use starling_api::query::{RemoveQuery, StopQuery};
 use starling_api::types::{Accepted, Complaint, Durable, Launched};
 use starling_core::Core;
@@ -71,9 +71,9 @@ impl Service {
                 .lineage(&named)
                 .pop()
                 .filter(|it| state.job(it).is_some_and(|it| !it.removed))?;
-            Some((job, state.origin(&job), state.spec_of(&job)?.1.as_asked(), core.is_over(&job)))
+            Some((job, state.spec_of(&job)?.1.as_asked(), core.is_over(&job)))
         };
-        let (job, origin, mut spec, is_over) =
+        let (job, spec, is_over) =
             self.agent.look(latest).await?.ok_or_else(|| ServiceError::no_such_job(&text))?;
         let name = spec.reference();
         if !is_over {
@@ -81,6 +81,18 @@ impl Service {
             let (durable, on) = (Durable::Local, vec![self.facts.name.clone()]);
             return Ok((Completion::Done, Accepted { job, name, durable, on, notices }));
         }
+        self.continue_job(job, spec, ack).await
+    }
+
+    /// Submits `spec` as the successor of a job that is over, so that it gets that job's storage.
+    pub(super) async fn continue_job(
+        &self,
+        job: JobId,
+        mut spec: JobSpec,
+        ack: Ack,
+    ) -> Result<(Completion, Accepted), ServiceError> {
+        let (name, origin) =
+            (spec.reference(), self.agent.look(move |core, _| core.state().origin(&job)).await?);
         wait_until_stopped(self, job).await?;
         take(&mut spec, None);
         spec.tasks_mut().for_each(|task| task.attached = false);

@@ -12,6 +12,7 @@
 use std::ops::Range;
 use std::time::Duration;
 
+use gossip_core::fact::{Outcome, TaskEnd};
 use runtime::{LogError, LogRecord, LogRequest, LogStream};
 use starling_api::types::LogItem;
 use starling_core::Core;
@@ -81,6 +82,12 @@ impl Starts<'_> {
         let is_over = self.held().await.is_none();
         let plan = self.plan().await?;
         self.tell_what_is_gone(&plan).await?;
+        if self.source.attached
+            && plan.is_empty()
+            && self.outcome().await.is_some_and(|it| it.end == TaskEnd::Exited { code: 0 })
+        {
+            self.lines.item(&LogItem::dropped(&self.source.label, None)).await?;
+        }
         for (start, tail) in plan {
             self.read(start, LogRequest { follow, tail }).await?;
             next = start + 1;
@@ -235,11 +242,15 @@ impl Starts<'_> {
 
     /// The same of one that ended, as its outcome says.
     async fn restarts_at_its_end(&self) -> u32 {
+        self.outcome().await.map_or(0, |it| it.restarts)
+    }
+
+    async fn outcome(&self) -> Option<Outcome> {
         let Which { tender, index, .. } = self.source.which;
         let look = move |core: &Core, _| {
             let mut all = core.state().all_outcomes().map(|(_, it)| it);
-            all.find(|it| it.epoch.tender == tender && it.slot.index == index).map(|it| it.restarts)
+            all.find(|it| it.epoch.tender == tender && it.slot.index == index).cloned()
         };
-        self.service.agent.look(look).await.ok().flatten().unwrap_or(0)
+        self.service.agent.look(look).await.ok().flatten()
     }
 }

@@ -2,6 +2,7 @@
 //!
 //! Variables that the job sets are never overridden.
 
+use std::fs::Metadata;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
@@ -15,9 +16,18 @@ pub(super) fn give(launch: &mut Launch, data: &Path) {
     let Place::Process(process) = &mut launch.place else { return };
     let uid = process.user.map_or_else(|| rustix::process::geteuid().as_raw(), |user| user.uid);
     let (name, home) = find(uid).unzip();
-    if process.user.is_some() && uid != 0 {
+    if let Some(user) = process.user.filter(|_| uid != 0) {
+        let search_bit = |it: &Metadata| {
+            if it.uid() == uid {
+                0o100
+            } else if it.gid() == user.gid {
+                0o010
+            } else {
+                0o001
+            }
+        };
         let is_closed =
-            |dir: &&Path| dir.metadata().is_ok_and(|it| it.mode() & 0o001 == 0 && it.uid() != uid);
+            |dir: &&Path| dir.metadata().is_ok_and(|it| it.mode() & search_bit(&it) == 0);
         let closed = data.ancestors().filter(is_closed).last().unwrap_or(data).to_owned();
         process.home =
             Some(Home { closed, account: name.is_none().then(|| TEMPORARY_USER.to_owned()) });
