@@ -7,7 +7,7 @@
 //! ```
 //!
 //! The hunt runs in processes of its own, since what it looks for may end them: [`hunt`].
-//! `parsers` adds targets for job fields and host network configuration.
+//! `parsers` adds targets for job decoders, job fields and host network configuration.
 
 mod breed;
 pub mod hunt;
@@ -60,6 +60,12 @@ pub enum Kind {
     Xtables,
     /// A dnsmasq configuration.
     Dnsmasq,
+    /// A JSON job request.
+    JobRequest,
+    /// A TOML or JSON job file.
+    JobFile,
+    /// A legacy submission: a complete spec with its key.
+    Submission,
 }
 
 /// Something to be read.
@@ -100,6 +106,9 @@ impl Input {
             Kind::Cron,
             Kind::Xtables,
             Kind::Dnsmasq,
+            Kind::JobRequest,
+            Kind::JobFile,
+            Kind::Submission,
         ];
         let kind = kinds.into_iter().find(|it| it.name() == kind)?;
         let pairs = (0..digits.len()).step_by(2).map(|at| digits.get(at..at + 2));
@@ -120,6 +129,9 @@ impl Kind {
             Self::Cron => "cron",
             Self::Xtables => "xtables",
             Self::Dnsmasq => "dnsmasq",
+            Self::JobRequest => "job-request",
+            Self::JobFile => "job-file",
+            Self::Submission => "submission",
         }
     }
 }
@@ -151,6 +163,9 @@ pub fn attempt(input: &Input) -> Result<Fate, String> {
         Kind::Cron => parsers::cron(&String::from_utf8_lossy(bytes)),
         Kind::Xtables => parsers::xtables(bytes),
         Kind::Dnsmasq => parsers::dnsmasq(&String::from_utf8_lossy(bytes)),
+        Kind::JobRequest => parsers::jobs::request(bytes),
+        Kind::JobFile => parsers::jobs::job_file(&String::from_utf8_lossy(bytes)),
+        Kind::Submission => parsers::jobs::submission(bytes),
     };
     catch_unwind(AssertUnwindSafe(read)).unwrap_or_else(|_panic| Err("it panics".to_owned()))
 }

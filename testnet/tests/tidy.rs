@@ -37,7 +37,7 @@ const GRAPH: [(&str, &str, &[&str]); 9] = [
         ],
     ),
     ("runtime", "runtime", &[]),
-    ("testnet", "testnet", &["gossip", "gossip-core", "runtime", "starling-core"]),
+    ("testnet", "testnet", &["gossip", "gossip-core", "runtime", "starling-api", "starling-core"]),
 ];
 
 /// What a core must not even know.

@@ -2,6 +2,8 @@
 //!
 //! Each target checks properties that must hold for any input. No target reads the host's files.
 
+pub(super) mod jobs;
+
 use std::net::IpAddr;
 
 use gossip_core::container::{architecture_of, normalize_path};
@@ -38,7 +40,8 @@ pub(super) fn seeds() -> Vec<Input> {
         (3, shorts(&[0, u16::MAX, 80, 443, 0, 0])),
         (4, multiport(&[(22, 22), (80, 443)], 0)),
     ];
-    let texts = texts.into_iter().map(|(kind, text)| Input { kind, bytes: text.into() });
+    let texts =
+        texts.into_iter().chain(jobs::SEEDS).map(|(kind, text)| Input { kind, bytes: text.into() });
     let structures = structures
         .into_iter()
         .map(|(index, info)| Input { kind: Kind::Xtables, bytes: [vec![index], info].concat() });
