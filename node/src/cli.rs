@@ -75,13 +75,13 @@ struct Global {
         help_heading = "Global options"
     )]
     socket: Option<PathBuf>,
-    /// Ask another host's agent
+    /// Connect to another host's agent
     #[arg(long, global = true, value_name = "HOST[:PORT]", help_heading = "Global options")]
     peer: Option<String>,
-    /// Print the API's JSON
+    /// Print the API response as JSON
     #[arg(long, global = true, help_heading = "Global options")]
     json: bool,
-    /// Print names only, and no notes
+    /// Print only names, without notes
     #[arg(short, long, global = true, conflicts_with = "json", help_heading = "Global options")]
     quiet: bool,
 }
@@ -157,17 +157,18 @@ fn dispatch(cli: Cli, out: Output) -> Result<u8, Failed> {
             | Command::Agent(_)
             | Command::AgentStart(_)
             | Command::Service(_) => {
-                Err(Complaint::new("local_only", "an agent is started on its own host")
+                Err(Complaint::new("local_only", "cannot start an agent remotely")
                     .hint("run this command there, without --peer")
                     .into())
             }
-            Command::Backup(_) | Command::Restore(_) => {
-                Err(Complaint::new("local_only", "a host's key never leaves it over the network")
-                    .hint("run this command there, without --peer")
-                    .into())
-            }
+            Command::Backup(_) | Command::Restore(_) => Err(Complaint::new(
+                "local_only",
+                "a host's key cannot be transferred over the network",
+            )
+            .hint("run this command there, without --peer")
+            .into()),
             Command::Doctor | Command::Runtime { .. } => {
-                Err(Complaint::new("local_only", "a host is examined by itself")
+                Err(Complaint::new("local_only", "cannot check a host remotely")
                     .hint("run this command there, without --peer")
                     .into())
             }
@@ -260,7 +261,7 @@ async fn ask(command: Command, client: &mut Client, out: Output) -> Result<u8, F
         | Command::Schema
         | Command::PiSlice
         | Command::Version => {
-            Err(Complaint::new("usage", "this is no question to an agent").into())
+            Err(Complaint::new("usage", "this command does not use an agent").into())
         }
     }
 }

@@ -59,10 +59,11 @@ pub(crate) enum Patience {
 /// The flag of all that change jobs.
 #[derive(Args, Clone, Debug)]
 pub(crate) struct AckArgs {
-    /// On whose disks it must be before this is confirmed: this node's, another member's
-    /// too, or those of most members [default: replicated]
+    /// Durability to wait for: local (this node), replicated (one more member) or majority
+    /// [default: replicated]
     #[arg(long, value_name = "WHOSE", env = "STARLING_ACK", hide_env = true,
-        value_parser = ["local", "replicated", "majority"], hide_possible_values = true)]
+        value_parser = ["local", "replicated", "majority"], hide_possible_values = true,
+        help_heading = "Durability")]
     ack: Option<String>,
 }
 
@@ -137,7 +138,10 @@ pub(crate) fn parse<T: DeserializeOwned>(document: &[u8]) -> Result<T, Failed> {
     serde_json::from_slice(document).map_err(|error| {
         Complaint::new("bad_answer", "the agent's answer cannot be read")
             .because(error)
-            .hint("starling version, starling status   whether client and agent differ")
+            .hint(
+                "compare the client and agent versions with `starling version` and `starling \
+                status`",
+            )
             .into()
     })
 }
@@ -176,7 +180,7 @@ impl Client {
         patience: Patience,
     ) -> Result<Answer, Failed> {
         let body = serde_json::to_vec(body).map_err(|error| {
-            Failed::from(Complaint::new("bad_request", "this cannot be asked").because(error))
+            Failed::from(Complaint::new("bad_request", "cannot encode the request").because(error))
         })?;
         self.ask(Method::POST, path, body.into(), patience).await
     }
@@ -255,7 +259,9 @@ impl Client {
                 .header(header::UPGRADE, PROTOCOL)
                 .body(words(Bytes::new()));
             let request = request.map_err(|error| {
-                Failed::from(Complaint::new("bad_request", "this cannot be asked").because(error))
+                Failed::from(
+                    Complaint::new("bad_request", "cannot encode the request").because(error),
+                )
             })?;
             let answer = connection.sender.send_request(request).await.map_err(broken)?;
             if answer.status() != StatusCode::SWITCHING_PROTOCOLS {
@@ -314,7 +320,7 @@ impl Client {
             request = request.header(header::CONTENT_TYPE, "application/json");
         }
         let request = request.body(body).map_err(|error| {
-            Failed::from(Complaint::new("bad_request", "this cannot be asked").because(error))
+            Failed::from(Complaint::new("bad_request", "cannot encode the request").because(error))
         })?;
         let answer = connection.sender.send_request(request).await.map_err(broken)?;
         Ok((answer, connection))
@@ -343,7 +349,7 @@ async fn in_time<T>(
     match patience {
         Patience::Unlimited => exchange.await,
         Patience::Ordinary => timeout(ANSWER_TIME_MAX, exchange).await.unwrap_or_else(|_late| {
-            let silent = format!("it said nothing for {} seconds", ANSWER_TIME_MAX.as_secs());
+            let silent = format!("no response for {} seconds", ANSWER_TIME_MAX.as_secs());
             let complaint = Complaint::new("unreachable", "the agent does not answer");
             Err(complaint.because(silent).hint("see agent.log in its data directory").into())
         }),
@@ -372,14 +378,14 @@ fn failure(status: &str, body: &[u8]) -> Complaint {
     }
     let text = String::from_utf8_lossy(body);
     let excerpt: String = text.chars().take(EXCERPT_CHARS_MAX).collect();
-    let complaint = Complaint::new("bad_answer", format!("the agent answered {status}"));
+    let complaint = Complaint::new("bad_answer", format!("the agent returned {status}"));
     if excerpt.trim().is_empty() { complaint } else { complaint.because(excerpt.trim()) }
 }
 
 fn broken(error: impl std::fmt::Display) -> Failed {
-    Complaint::new("broken", "the agent left before it answered")
+    Complaint::new("broken", "the agent disconnected before responding")
         .because(error)
-        .hint("starling status   whether it is back")
+        .hint("starling status   checks the agent")
         .into()
 }
 
@@ -403,7 +409,7 @@ mod tests {
         let told = br#"{"error":{"code":"not_found","message":"there is no job `x`"}}"#;
         assert_eq!(failure("404", told).code, "not_found");
         let other = failure("502", "y".repeat(1000).as_bytes());
-        assert_eq!(other.message, "the agent answered 502");
+        assert_eq!(other.message, "the agent returned 502");
         assert_eq!(other.why, ["y".repeat(EXCERPT_CHARS_MAX)]);
         assert!(failure("500", b" \n").why.is_empty());
     }

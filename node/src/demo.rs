@@ -57,7 +57,7 @@ pub(crate) async fn run() -> Result<(), Failed> {
     say(began, "cleaning up");
     let clean = stage.strike().await;
     told.and(clean)?;
-    say(began, &format!("all of it held, in {:.0} s", began.elapsed().as_secs_f64()));
+    say(began, &format!("all checks passed in {:.0} s", began.elapsed().as_secs_f64()));
     Ok(())
 }
 
@@ -67,7 +67,7 @@ fn say(began: Instant, text: &str) {
 
 fn failed(message: impl Into<String>) -> Failed {
     let complaint = Complaint::new("demo", message.into());
-    complaint.hint("run it again; if it fails twice, report it with what it printed").into()
+    complaint.hint("run it again; if it fails twice, report it with its output").into()
 }
 
 /// An equal part of this machine for each of three hosts.
@@ -107,12 +107,12 @@ async fn found(stage: &mut Stage, each: Resources, began: Instant) -> Result<(),
     stage.join(2, each, &token).await?;
     for host in 0..3 {
         stage
-            .until(STEP_MAX, "three hosts know each other", async |stage| {
+            .until(STEP_MAX, "three hosts are connected", async |stage| {
                 Ok(stage.ready_nodes(host).await? == 3)
             })
             .await?;
     }
-    say(began, "h1 founded a cluster, h2 and h3 joined it with a token");
+    say(began, "h1 created a cluster, h2 and h3 joined it with a token");
     Ok(())
 }
 
@@ -125,11 +125,14 @@ async fn submit_service(
     let ask = Resources::new(each.cpu_milli / 20, 16 << 20);
     stage.submit(0, "web", stage::Kind::Service(COPIES), ask, argv).await?;
     stage
-        .until(STEP_MAX, "three copies of the service run", async |stage| {
+        .until(STEP_MAX, "three replicas of the service are running", async |stage| {
             Ok(stage.service_copies() == (1..=COPIES).map(|index| (index, 1)).collect())
         })
         .await?;
-    say(began, &format!("service web: {COPIES} of {COPIES} copies run (counted as processes)"));
+    say(
+        began,
+        &format!("service web: {COPIES} of {COPIES} replicas running (counted as processes)"),
+    );
     Ok("web".to_owned())
 }
 
@@ -171,7 +174,7 @@ async fn kill_one(
     );
     let wanted: BTreeMap<u32, u32> = (1..=COPIES).map(|index| (index, 1)).collect();
     stage
-        .until(STEP_MAX, "the dead host's copies run elsewhere", async |stage| {
+        .until(STEP_MAX, "the dead host's replicas run elsewhere", async |stage| {
             Ok(stage.service_copies() == wanted)
         })
         .await?;
@@ -179,7 +182,7 @@ async fn kill_one(
     stage
         .until(
             STEP_MAX,
-            "the dead host's pi tasks run elsewhere or wait for room there",
+            "the dead host's pi tasks run elsewhere or wait for capacity",
             async |stage| stage.nothing_left_on(0, victim, "pi").await,
         )
         .await?;
@@ -187,14 +190,14 @@ async fn kill_one(
     say(
         began,
         &format!(
-            "healed: service after {:.1} s, pi after {:.1} s (must be under {} s)",
+            "recovered: service after {:.1} s, pi after {:.1} s (must be under {} s)",
             service.as_secs_f64(),
             both.as_secs_f64(),
             HEAL_MAX.as_secs(),
         ),
     );
     if both.max(service) > HEAL_MAX {
-        return Err(failed("healing took too long"));
+        return Err(failed("recovery took too long"));
     }
     Ok(victim)
 }
@@ -239,14 +242,11 @@ async fn bring_back(stage: &mut Stage, host: usize, began: Instant) -> Result<()
         .await?;
     let wanted: BTreeMap<u32, u32> = (1..=COPIES).map(|index| (index, 1)).collect();
     stage
-        .until(STEP_MAX, "it gave up what others run now", async |stage| {
+        .until(STEP_MAX, "the restarted host released its rescheduled tasks", async |stage| {
             Ok(stage.service_copies() == wanted && stage.claims(0, "web").await? == wanted)
         })
         .await?;
-    say(
-        began,
-        &format!("{} was started again and claims nothing that others run", stage.name(host)),
-    );
+    say(began, &format!("{} restarted without duplicating tasks", stage.name(host)));
     Ok(())
 }
 
@@ -259,38 +259,38 @@ async fn pause_one(
     let paused = 3 - killed; // Of hosts 1 and 2, the other one.
     let held: BTreeSet<u32> = stage.indices_on(0, paused, service).await?;
     if held.is_empty() {
-        return Err(failed(format!("{} runs no copy to pause", stage.name(paused))));
+        return Err(failed(format!("{} runs no replica to pause", stage.name(paused))));
     }
     stage.pause(paused).await?;
     say(
         began,
         &format!(
-            "SIGSTOP of {}'s agent; its {} of web run on",
+            "SIGSTOP of {}'s agent; its {} of web keep running",
             stage.name(paused),
-            plural(held.len(), "copy", "copies"),
+            plural(held.len(), "replica", "replicas"),
         ),
     );
     let doubled: BTreeMap<u32, u32> =
         (1..=COPIES).map(|index| (index, if held.contains(&index) { 2 } else { 1 })).collect();
     stage
-        .until(STEP_MAX, "the silent host's copies run a second time elsewhere", async |stage| {
+        .until(STEP_MAX, "the unreachable host's replicas are replaced elsewhere", async |stage| {
             Ok(stage.service_copies() == doubled)
         })
         .await?;
-    say(began, &format!("two copies are seen: {}", show_copies(&doubled)));
+    say(began, &format!("duplicate replicas: {}", show_copies(&doubled)));
     tokio::time::sleep(PAUSED_AFTER).await;
     stage.resume(paused)?;
     let resumed = Instant::now();
     let wanted: BTreeMap<u32, u32> = (1..=COPIES).map(|index| (index, 1)).collect();
     stage
-        .until(STEP_MAX, "exactly one copy of each is kept", async |stage| {
+        .until(STEP_MAX, "exactly one instance of each replica remains", async |stage| {
             Ok(stage.service_copies() == wanted && stage.claims(0, "web").await? == wanted)
         })
         .await?;
     say(
         began,
         &format!(
-            "SIGCONT: one copy of each is left after {:.1} s",
+            "SIGCONT: one instance of each replica remains after {:.1} s",
             resumed.elapsed().as_secs_f64(),
         ),
     );
@@ -334,7 +334,7 @@ async fn report_pi(
         ),
     );
     if (result.pi - std::f64::consts::PI).abs() > 6.0 * result.sigma {
-        return Err(failed("that is not pi"));
+        return Err(failed("the estimate of pi is out of tolerance"));
     }
     Ok(())
 }

@@ -49,7 +49,7 @@ fn a_removed_host_is_gone_everywhere_at_once_and_for_good() {
     assert!(status.out.contains("removed  this host, by h2"), "{status:?}");
     assert!(status.err.contains("starling up --new"), "{status:?}");
     let asked = fails(h3.run(&["--json", "run", "-d", "--exec", "--", "true"]), "removed");
-    assert!(asked.contains("no member"), "{asked}");
+    assert!(asked.contains("no longer a member"), "{asked}");
     fails(h3.run(&["--json", "invite"]), "bad_invitation");
     until("it runs nothing any more", || {
         h3.json(&["status"])["free"] == h3.json(&["status"])["capacity"]
@@ -267,7 +267,8 @@ fn a_node_is_shown_in_full_with_who_admitted_it() {
 fn a_member_whose_cluster_has_moved_finds_it_by_a_token_whether_it_runs_or_not() {
     let hosts = cluster(2);
     let [h1, h2] = hosts.as_slice() else { panic!("two hosts") };
-    let looks = |token: &str| h2.run(&["join", token]).err.contains("looks for the others");
+    let looks =
+        |token: &str| h2.run(&["join", token]).err.contains("contacting the token's addresses");
     for runs in [true, false] {
         until("they are together", || reaches(h1, h2) && reaches(h2, h1));
         assert!(!looks(&h1.invite(1)), "its connection is left alone");

@@ -22,12 +22,12 @@ fn a_restored_host_is_the_one_it_was_and_hears_what_it_did_since() {
     run("after");
     let was = hosts[1].json(&["status"])["node"].clone();
     let told = hosts[1].run(&["restore", path]);
-    assert!(told.code != 0 && told.err.contains("identity of its own"), "{told:?}");
+    assert!(told.code != 0 && told.err.contains("already has an identity"), "{told:?}");
     hosts[1].kill_all();
 
     let again = Host::new("h2");
     let told = again.run(&["restore", "/dev/null"]);
-    assert!(told.code != 0 && told.err.contains("it is cut off"), "{told:?}");
+    assert!(told.code != 0 && told.err.contains("it is truncated"), "{told:?}");
     again.run(&["restore", path]).ok();
     let is_marked = || again.data().join("restored").exists();
     assert!(is_marked());

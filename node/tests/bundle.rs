@@ -79,7 +79,7 @@ fn jobs_reach_a_cluster_that_never_met_the_first_and_start_once() {
     // Once more brings nothing, through a pipe just as well.
     let before = jobs(other);
     let told = other.run(&["bundle", "import", &file]);
-    assert!(told.code == 0 && told.out.contains("web is here already"), "{told:?}");
+    assert!(told.code == 0 && told.out.contains("web already exists"), "{told:?}");
     let piped = other.command(&["--json", "bundle", "import", "-"]);
     let told = fed(piped, &fs::read(&file).expect("read"));
     assert!(!told.err.contains("bundle"), "scripts want no headline: {told:?}");
@@ -92,7 +92,7 @@ fn jobs_reach_a_cluster_that_never_met_the_first_and_start_once() {
     // What was stopped is not started behind anybody's back.
     other.run(&["stop", "web"]).ok();
     let told = other.run(&["bundle", "import", &file]);
-    has(&told, &["web is not started", "--again"]);
+    has(&told, &["web was not started", "--again"]);
     assert_eq!(told.code, 1, "{told:?}");
     other.run(&["bundle", "import", "--again", "--only", "web", &file]).ok();
     until("both copies run again", || other.running("web") == 2);
@@ -197,10 +197,10 @@ fn a_job_brings_the_image_that_it_runs_from() {
     let ids = |host: &Host| host.run(&["-q", "image", "ls", "app"]).ok();
     assert_eq!(ids(one), ids(other));
     let told = other.run(&["bundle", "import", &file]);
-    assert_eq!((told.code, told.out.as_str()), (0, "app is here already\n"), "{told:?}");
+    assert_eq!((told.code, told.out.as_str()), (0, "app already exists\n"), "{told:?}");
     // Whoever has the job has nothing to import.
     let told = one.run(&["bundle", "import", &file]);
-    assert_eq!((told.code, told.out.as_str()), (0, "app is here already\n"), "{told:?}");
+    assert_eq!((told.code, told.out.as_str()), (0, "app already exists\n"), "{told:?}");
     assert_eq!((jobs(one).len(), jobs(other).len()), (1, 1));
 
     // An image that no job runs from, for whoever only wants that.
@@ -215,7 +215,7 @@ fn a_job_brings_the_image_that_it_runs_from() {
     until("it is over", || one.running("app") == 0);
     one.run(&["image", "rm", "-f", "app:1"]).ok();
     let told = one.run(&["bundle", "export", "-o", &pair.text("none.bundle"), "app"]);
-    has(&told, &["app:1, which app runs from", "image load"]);
+    has(&told, &["app:1, which app uses", "image load"]);
     assert!(told.code == 1 && !pair.path("none.bundle").exists(), "{told:?}");
     broken_files_start_nothing(&pair, &fs::read(&file).expect("read"));
 }
@@ -235,9 +235,9 @@ fn broken_files_start_nothing(pair: &Pair, whole: &[u8]) {
     for part in [0, 100, 512, 1000, whole.len() / 2, whole.len() * 9 / 10] {
         imported(&whole[..part]);
     }
-    has(&imported(b"#!/bin/sh\necho no\n"), &["no archive"]);
+    has(&imported(b"#!/bin/sh\necho no\n"), &["not an archive"]);
     has(&imported(&[0x1f, 0x8b, 8, 0, 0, 0, 0, 0, 0]), &["compressed", "zcat"]);
-    has(&imported(&whole[tail(whole)..]), &["no bundle", "image load"]);
+    has(&imported(&whole[tail(whole)..]), &["not a bundle", "image load"]);
     // One byte of a layer, and of the head, is another.
     let mut bent = whole.to_vec();
     let middle = bent.len() / 2;
@@ -268,7 +268,7 @@ fn a_file_is_shown_without_any_agent() {
     let show = |path: &Path| host.run(&["bundle", "show", path.to_str().expect("plain")]);
     fs::write(path("garbage"), [7; 4096]).expect("written");
     let told = show(&path("garbage"));
-    assert!(told.code == 1 && told.err.contains("no archive"), "{told:?}");
+    assert!(told.code == 1 && told.err.contains("not an archive"), "{told:?}");
     let told = show(&path("missing"));
     assert!(told.code == 1 && told.err.contains("No such file"), "{told:?}");
     let told = show(place.path());

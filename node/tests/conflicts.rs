@@ -46,7 +46,7 @@ fn changed_apart(levels: &[&str]) {
     };
     assert_eq!(said, [format!("\"h1\" {}", says(3, "one")), format!("\"h2\" {}", says(2, "two"))]);
     assert_eq!(sides.iter().filter(|side| side["counts"] == true).count(), 1);
-    assert!(hosts[1].run(&["status"]).err.contains("changed apart"));
+    assert!(hosts[1].run(&["status"]).err.contains("starling conflicts"));
     // Two are wanted. The third runs, and nobody stops it before somebody decides.
     until("three run", || hosts.iter().all(|host| host.running("s") == 3));
     assert!(hosts.iter().all(|host| host.json(&["jobs"])["items"][0]["wanted"] == 2));

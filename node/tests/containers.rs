@@ -143,11 +143,11 @@ fn what_leads_to_the_node_itself_takes_trust_however_it_is_written() {
     // By its words every node declines it; behind a link the node that runs it refuses.
     let told = volume("/etc");
     assert!(told.code == 75 && told.err.contains("starling up --trust-jobs"), "{told:?}");
-    assert!(!told.err.contains("ask for less"), "that does not help: {told:?}");
+    assert!(!told.err.contains("fewer resources"), "that does not help: {told:?}");
     let told = volume(text(&link));
     assert!(told.code == 125 && told.err.contains("--trust-jobs"), "{told:?}");
     let told = volume(text(&hosts[0].data()));
-    assert!(told.code == 125 && told.err.contains("keeps its own"), "{told:?}");
+    assert!(told.code == 125 && told.err.contains("agent's own data"), "{told:?}");
     let open = beside(&hosts[0], "open");
     fs::create_dir(&open).expect("a directory");
     fs::write(open.join("shadow"), "mine").expect("written");
@@ -205,7 +205,7 @@ fn what_is_no_file_is_left_out_of_a_copy_which_fails_then() {
     let left_out = |words: &[&str]| {
         let told = hosts[0].run(words);
         assert!(told.code == 1 && told.err.contains("devices and sockets"), "{told:?}");
-        assert!(told.err.contains("not all of it was copied"), "{told:?}");
+        assert!(told.err.contains("incomplete"), "{told:?}");
     };
     left_out(&["cp", "t:/dev/null", text(&into)]);
     assert!(!into.join("null").exists());
@@ -213,7 +213,7 @@ fn what_is_no_file_is_left_out_of_a_copy_which_fails_then() {
     assert!(into.join("dev/shm").is_dir(), "the rest is there");
     left_out(&["cp", "/dev/null", "t:/"]);
     let told = hosts[0].run(&["cp", text(&root.join("etc/passwd")), "t:/proc/x"]);
-    assert!(told.code == 1 && told.err.contains("the kernel makes up"), "{told:?}");
+    assert!(told.code == 1 && told.err.contains("virtual file system"), "{told:?}");
 }
 
 #[test]
@@ -221,7 +221,7 @@ fn what_would_be_done_for_an_image_is_told_with_and_without_an_agent() {
     let host = Host::new("one");
     let plan = ["runtime", "plan", "--network", "none", "app:1"];
     let alone = host.run(&[&plan[..], &["sh", "-c", "id"]].concat());
-    assert!(alone.err.contains("no agent here knows the image app:1"), "{alone:?}");
+    assert!(alone.err.contains("no local agent has the image app:1"), "{alone:?}");
     let alone = alone.ok();
     assert!(alone.contains("open the layer /layers of app:1"), "{alone}");
     assert!(alone.lines().last().is_some_and(|last| last.contains("execute sh")), "{alone}");
@@ -275,7 +275,7 @@ fn a_container_finds_the_hosts_and_resolvers_that_its_job_names() {
     assert!(replaced.into_iter().all(|line| !host.contains(line)), "{host}");
     // What is no word of those files is refused before anybody has the job.
     for (words, why) in [
-        (["--add-host", "db"], "write it like db:10.0.0.7"),
+        (["--add-host", "db"], "such as db:10.0.0.7"),
         (["--add-host", "a b:10.0.0.7"], "names.hosts: "),
         (["--dns", "resolver"], "invalid IP address"),
         (["--dns-search", "a\nb"], "names.search: "),
@@ -336,7 +336,7 @@ fn copies_share_the_network_of_another_jobs_and_follow_it_into_the_next() {
         next.is_some() && network("cache.1") == next
     });
     let bad = hosts[0].run(&["run", "--network", "container:web", "-p", "80:80", "nginx"]);
-    assert!(bad.code != 0 && bad.err.contains("published by whose it is"), "{bad:?}");
+    assert!(bad.code != 0 && bad.err.contains("owns the shared network"), "{bad:?}");
 }
 
 #[test]

@@ -30,18 +30,17 @@ fn a_file_s_jobs_run_as_it_says_and_nothing_runs_twice_for_it() {
     fs::write(dir.path().join("import.sh"), "echo imported").expect("written");
     let deploy = |words: &[&str]| hosts[0].run(&[&["deploy"], words, &[file]].concat());
     let told = hosts[0].run(&["plan", file]).ok();
-    let new =
-        "web would be started\n  would run now: 1 on h1, 1 on h2\n  if a node is lost, its copies ";
+    let new = "web would be started\n  would run now: 1 on h1, 1 on h2\n  if a node is lost, its replicas ";
     assert!(told.contains(new) && hosts[0].tasks("web").is_empty(), "{told}");
-    assert_eq!(deploy(&[]).ok(), "import is started\nweb is started\n");
+    assert_eq!(deploy(&[]).ok(), "import: started\nweb: started\n");
     until("both run", || hosts[1].running("web") == 2);
     hosts[1].run(&["wait", "import"]).ok();
     assert_eq!(hosts[1].run(&["logs", "import"]).ok(), "imported\n");
-    assert_eq!(deploy(&[]).ok(), "import is so already\nweb is so already\n");
+    assert_eq!(deploy(&[]).ok(), "import: unchanged\nweb: unchanged\n");
     assert_eq!(hosts[1].tasks("import").len(), 0, "what ended well did not run again");
     // A script that is another is another job.
     fs::write(dir.path().join("import.sh"), "echo again").expect("written");
-    assert_eq!(deploy(&[]).ok(), "import is started\nweb is so already\n");
+    assert_eq!(deploy(&[]).ok(), "import: started\nweb: unchanged\n");
     hosts[1].run(&["wait", "import"]).ok();
     assert_eq!(hosts[1].run(&["logs", "import"]).ok(), "again\n");
     let other = SHOP.replace("info", "debug").replace("replicas = 2", "replicas = 1");
@@ -50,11 +49,11 @@ fn a_file_s_jobs_run_as_it_says_and_nothing_runs_twice_for_it() {
     let changes = "web would be updated\n  replicas: 2 -> 1\n  env.LEVEL: info -> debug\n  the next version could run on h";
     assert!(told.contains(changes) && told.contains("\n  if a node is lost"), "{told}");
     let told = deploy(&[]).ok();
-    assert_eq!(told, "import is so already\nweb is updated, copy by copy\n");
+    assert_eq!(told, "import: unchanged\nweb: updating\n");
     until("one runs, as the file says", || {
         hosts[0].running("web") == 1 && hosts[0].run(&["logs", "web.1"]).ok().contains("debug")
     });
-    assert_eq!(hosts[1].run(&["scale", "web=3"]).ok(), "web is to have 3 copies\n");
+    assert_eq!(hosts[1].run(&["scale", "web=3"]).ok(), "web scaled to 3 replicas\n");
     until("three run", || hosts[0].running("web") == 3);
     fs::write(&path, SHOP.replace("replicas = 2", "replicas = 3\ncpus = 900")).expect("written");
     let told = hosts[0].run(&["plan", file]).ok();
@@ -66,7 +65,7 @@ fn a_file_s_jobs_run_as_it_says_and_nothing_runs_twice_for_it() {
     let large = "[large]\nexec = true\nreplicas = 3\ncpus = 0.95\ncommand = [\"true\"]";
     fs::write(&path, large).expect("written");
     let told = hosts[0].run(&["plan", file]).ok();
-    assert!(told.contains("no node has room for 3") && told.contains("    h1: "), "{told}");
+    assert!(told.contains("no node has capacity for 3") && told.contains("    h1: "), "{told}");
     fs::write(&path, format!("{large}\non-loss = \"never-twice\"")).expect("written");
     let told = hosts[0].run(&["plan", file]).ok();
     assert!(told.contains("its replicas wait until it is back or removed"), "{told}");

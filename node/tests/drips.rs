@@ -47,8 +47,8 @@ fn pulls_that_drip_give_their_turns_back_and_say_why() {
     told.ok();
     for pull in dripping {
         let told: Told = pull.wait_with_output().expect("it ends").into();
-        assert!(told.code == 1 && told.err.contains("gives a layer too slowly"), "{told:?}");
-        assert!(told.err.contains("bytes came in 30 s"), "{told:?}");
+        assert!(told.code == 1 && told.err.contains("a layer too slowly"), "{told:?}");
+        assert!(told.err.contains("bytes in 30 s"), "{told:?}");
     }
     assert_eq!(host.run(&["-q", "images"]).ok().lines().count(), 1, "nothing of them stays");
 }

@@ -144,7 +144,7 @@ fn what_was_confirmed_before_nothing_could_be_written_stays_and_nothing_is_confi
     let agent = full.agent();
     let refused = full.run(&["stop", "one"]);
     assert!(refused.code != 0 && refused.err.contains("cannot store anything new"), "{refused:?}");
-    assert!(!refused.err.contains("once there is room"), "it was not taken: {refused:?}");
+    assert!(!refused.err.contains("once space is freed"), "it was not taken: {refused:?}");
     // It is heard and answers all the same.
     until("it is known to decline", || state(other, "h1") == "declining");
     assert_eq!(full.running("one") + other.running("one"), 2, "one task, seen from both");

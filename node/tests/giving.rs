@@ -41,7 +41,7 @@ fn what_one_host_has_no_room_for_another_runs() {
         all.contains("\"given back\"")
     });
     let told = has.run(&["why", "app"]).ok();
-    assert!(told.contains("h2") && told.contains("cannot be had here"), "{told}");
+    assert!(told.contains("h2") && told.contains("cannot fetch"), "{told}");
     has.run(&["stop", &filler]).ok();
     until("it has run", || {
         let all = has.json(&["ps", "-a", "app"]);

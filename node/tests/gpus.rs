@@ -213,7 +213,7 @@ fn a_description_that_cannot_be_read_is_named_and_stops_nothing() {
     // What the container needs is gone, and nobody else has a GPU.
     fs::remove_file(cdi.join("driver")).expect("removed");
     let told = run(&["true"]);
-    assert!(told.code == 125 && told.err.contains("driver is not there"), "{told:?}");
+    assert!(told.code == 125 && told.err.contains("driver is missing"), "{told:?}");
     assert!(told.err.contains("\n hint: "), "{told:?}");
 }
 

@@ -366,7 +366,7 @@ fn what_a_disk_made_of_a_layer_is_noticed_and_comes_again_from_a_member() {
     let save = || founder.run(&["image", "save", "-o", text(&out), "app:1"]);
     let told = save();
     assert!(told.code != 0 && !out.exists(), "{told:?}");
-    for words in ["app:1 is damaged on the disk of h1: layer ", "it comes from there"] {
+    for words in ["app:1 is damaged on the disk of h1: layer ", "intact copy"] {
         assert!(told.err.contains(words), "no {words:?} in {told:?}");
     }
     let told = founder.run(&["image", "verify"]);
@@ -414,7 +414,7 @@ fn an_image_for_other_machines_is_told_of_and_judged_by_what_starts() {
     let strange = Recipe { architecture: Some("s390x"), ..Recipe::small("app:1") };
     let (archive, id) = strange.make(&dir);
     let told = host.run(&["image", "load", text(&archive)]);
-    assert!(told.err.contains("warning: app:1: it is made for linux/s390x"), "{told:?}");
+    assert!(told.err.contains("warning: app:1: it is built for linux/s390x"), "{told:?}");
     let listed = host.json(&["image", "ls"]);
     assert_eq!(listed["items"][0]["platform"], "linux/s390x");
     // Whatever it says, these programs are this machine's.
@@ -429,7 +429,7 @@ fn an_image_for_other_machines_is_told_of_and_judged_by_what_starts() {
     fs::set_permissions(&program, fs::Permissions::from_mode(0o755)).expect("permissions");
     let volume = format!("{}:/program:ro", text(&program));
     let told = run(&host, &["-v", &volume, "--platform", here, &id, "/program"]);
-    if told.err.contains("made for") && told.code == 126 {
+    if told.err.contains("built for") && told.code == 126 {
         assert!(told.err.contains("binfmt_misc") && !told.err.contains("step"), "{told:?}");
     } else {
         assert!(Path::new("/proc/sys/fs/binfmt_misc/qemu-s390x").exists(), "{told:?}");
@@ -440,7 +440,7 @@ fn an_image_for_other_machines_is_told_of_and_judged_by_what_starts() {
     assert!(!told.err.contains("warning"), "{told:?}");
     let told = run(&host, &["-v", &volume, "own:1", "/program"]);
     assert!(told.code == 126 && told.err.contains("/program"), "{told:?}");
-    assert!(!told.err.contains("it is made for"), "{told:?}");
+    assert!(!told.err.contains("it is built for"), "{told:?}");
 }
 
 #[test]

@@ -100,7 +100,7 @@ fn files_are_copied_both_ways_and_never_from_outside() {
         let told = host.run(&["cp", "t:../../../../../../etc/passwd", &path("stolen")]);
         assert!(told.code == 1 && !fs::exists(path("stolen")).expect("looked"), "{told:?}");
         let told = host.run(&["cp", &path("none"), "t:/"]);
-        assert!(told.code == 1 && told.err.contains("not there"), "{told:?}");
+        assert!(told.code == 1 && told.err.contains("does not exist"), "{told:?}");
     }
 }
 

@@ -66,7 +66,7 @@ fn a_node_takes_no_new_work_once_it_is_cordoned_and_is_empty_once_it_is_drained(
     serve(&hosts[0], "web", "3", &[]);
     until("one each", || hosts[0].places("web") == ["h1", "h2", "h3"]);
     let told = hosts[0].run(&["node", "cordon", "h2"]).ok();
-    assert!(told.starts_with("h2 takes no new work"), "{told}");
+    assert!(told.starts_with("h2 is cordoned"), "{told}");
     until("the others know it", || {
         hosts[2].run(&["node", "ls"]).ok().lines().any(|line| line.contains("cordoned"))
     });
@@ -103,7 +103,7 @@ fn a_node_that_is_away_hears_from_anybody_what_was_said_of_it_and_heeds_it_once(
     let hosts = cluster(3);
     hosts[1].kill_all();
     let told = hosts[0].run(&["node", "drain", "h2"]).ok();
-    assert!(told.contains("once it is back"), "{told}");
+    assert!(told.contains("when it reconnects"), "{told}");
     assert_eq!(hosts[0].json(&["node", "label", "h2", "zone=attic"])["pending"], true);
     hosts[0].kill_all();
     hosts[1].up();

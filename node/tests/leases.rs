@@ -70,9 +70,9 @@ fn two_hosts_are_too_few_to_tell_and_that_is_said() {
     let planned = hosts[0].run(&["plan", file]).ok();
     assert!(planned.contains("wait until it is back or removed"), "{planned}");
     let told = hosts[0].run(&["deploy", file]);
-    assert!(told.code == 0 && told.err.contains("fewer than three nodes"), "{told:?}");
+    assert!(told.code == 0 && told.err.contains("needs 3 nodes"), "{told:?}");
     hosts[0].run(&["wait", "once"]).ok();
-    assert_eq!(hosts[0].run(&["deploy", file]).ok(), "once is so already\n");
+    assert_eq!(hosts[0].run(&["deploy", file]).ok(), "once: unchanged\n");
 }
 
 #[test]

@@ -105,7 +105,7 @@ const ASKED_WITHIN: u32 = 10;
 /// What one says of itself that found out.
 const DAMAGED: &str = "a layer is damaged on the disk";
 
-const LIED: &str = "a member sent something else than the layer";
+const LIED: &str = "a member sent data that does not match the layer";
 
 /// Two that have an image, and a third that lacks it and must run it. Either of the two may be
 /// asked first, so each lies once.
@@ -237,11 +237,11 @@ fn where_only_a_liar_has_the_image_the_job_says_so() {
     damage(&hosts[0], "srv/noise");
     let told = run(&hosts[1], "app:1");
     assert_eq!(told.code, 125, "{told:?}");
-    for word in ["app:1 cannot be had here", "h1"] {
+    for word in ["cannot fetch app:1", "h1"] {
         assert!(told.err.contains(word), "{told:?}");
     }
     // Whichever of the two found out first.
-    let reasons = ["is not what was promised", "has it damaged"];
+    let reasons = ["wrong digest", "has a damaged copy"];
     assert!(reasons.iter().any(|reason| told.err.contains(reason)), "{told:?}");
     assert_eq!(told.out, "");
     assert!(content(&hosts[1], "srv/noise").is_empty(), "nothing wrong is kept");

@@ -59,7 +59,7 @@ fn started(host: &Host, flags: &[&str]) -> Option<i64> {
         }
         let ended = host.json(&["ps", "-a", "t"]);
         let detail = ended["items"][0]["detail"].as_str().unwrap_or_default().to_owned();
-        if detail.contains("nothing for it") {
+        if detail.contains("cgroups do not support it") {
             lacks = Some(detail);
         }
         lacks.is_some() || host.running("t") == 1

@@ -129,7 +129,7 @@ fn a_stranger_is_not_authorised_and_told_nothing_else() {
     stranger.run(&["login", token.trim()]).ok();
     let told = stranger.run(&["--peer", &peer, "ps"]);
     assert_ne!(told.code, 0, "{told:?}");
-    assert!(told.err.contains("not let this operator in"), "{told:?}");
+    assert!(told.err.contains("rejected this operator"), "{told:?}");
     assert!(told.out.is_empty(), "{told:?}");
 }
 
@@ -139,7 +139,7 @@ fn tokens_for_hosts_and_for_operators_are_not_mixed_up() {
     let operator = Operator::new();
     let told = operator.run(&["login", &hosts[0].invite(1)]);
     assert_eq!(told.code, 1, "{told:?}");
-    assert!(told.err.contains("admits a host"), "{told:?}");
+    assert!(told.err.contains("is for a host"), "{told:?}");
     let late = Host::new("late");
     let token = hosts[0].run(&["-q", "invite", "--operator"]).ok();
     let told = late.run(&["join", token.trim()]);

@@ -6,7 +6,7 @@ use crate::support::{cluster, until};
 fn a_namespace_has_names_of_its_own_and_no_more_than_its_quota() {
     let hosts = cluster(2);
     let told = hosts[0].run(&["quota", "set", "team", "--tasks", "2", "--memory", "1g"]).ok();
-    assert_eq!(told, "team may have 1GiB, 2 tasks\n");
+    assert_eq!(told, "quota of team: 1GiB, 2 tasks\n");
     let run = |at: usize, namespace: &str| {
         let words = ["run", "-d", "--name", "web", "--replicas", "3", "--stop-timeout", "1s"];
         let rest = ["--namespace", namespace, "--exec", "--", "sleep", "1000"];
@@ -32,6 +32,6 @@ fn a_namespace_has_names_of_its_own_and_no_more_than_its_quota() {
     // A name alone is one of the usual namespace, and never another's.
     assert_eq!(hosts[0].run(&["rm", "web"]).ok(), "web\n");
     let told = hosts[0].run(&["rm", "web"]);
-    assert!(told.code != 0 && told.err.contains("say team/web"), "{told:?}");
+    assert!(told.code != 0 && told.err.contains("use team/web"), "{told:?}");
     assert_eq!(hosts[0].run(&["rm", "team/web"]).ok(), "team/web\n");
 }

@@ -49,7 +49,7 @@ fn flags_that_make_no_sense_are_usage_errors() {
     assert!(told.code == 2 && failure["error"]["code"] == "usage", "{told:?}");
     let image = host.run(&["run", "/usr/bin/env"]);
     assert_eq!(image.code, 125, "{image:?}");
-    assert!(image.err.contains("no name of an image"), "{image:?}");
+    assert!(image.err.contains("not a valid image name"), "{image:?}");
     assert!(image.err.contains("--exec"), "{image:?}");
 }
 

@@ -73,7 +73,7 @@ fn an_image_goes_to_a_registry_and_back_with_credentials_and_under_a_short_name(
     let told = host.run(&["image", "push", &name]);
     assert_eq!(told.code, 1, "{told:?}");
     for words in
-        ["the registry does not let this node in", "without credentials", "registries.json"]
+        ["the registry denied access to this node", "requires credentials", "registries.json"]
     {
         assert!(told.err.contains(words), "{words}: {told:?}");
     }
@@ -93,11 +93,11 @@ fn an_image_goes_to_a_registry_and_back_with_credentials_and_under_a_short_name(
     // What is here comes no second time.
     let before = registry.stub.count("GET", "/blobs/");
     let told = host.run(&["image", "pull", "app:1"]);
-    assert!(told.err.contains("is here already"), "{told:?}");
+    assert!(told.err.contains("already exists"), "{told:?}");
     assert!(registry.stub.count("GET", "/blobs/") <= before + 1, "the config alone");
     settings(&host, &format!(r#"{{"auths": {{"{at}": {{"auth": "{}"}}}}}}"#, "dXNlcjp4"));
     let told = host.run(&["image", "pull", &name]);
-    assert!(told.code == 1 && told.err.contains("does not accept the credentials"), "{told:?}");
+    assert!(told.code == 1 && told.err.contains("rejected the credentials"), "{told:?}");
 }
 
 #[test]
@@ -117,11 +117,11 @@ fn what_a_registry_does_wrong_is_told_in_words() {
     let page = Stub::start(|_| Reply::new(200, "<html>welcome</html>"));
     let lacking = Registry::open();
     for (at, message, why) in [
-        (nobody, "the registry cannot be used", "nothing can be reached at"),
-        (circles.host(), "the registry cannot be used", "redirects in circles"),
-        (away.host(), "the registry cannot be used", "which is no address"),
+        (nobody, "the registry cannot be used", "cannot connect to"),
+        (circles.host(), "the registry cannot be used", "redirects too many times"),
+        (away.host(), "the registry cannot be used", "not a valid URL"),
         (page.host(), "the image cannot be used", ""),
-        (lacking.host(), "the registry does not have it", "has no 1 in app"),
+        (lacking.host(), "the image was not found in the registry", "has no 1 in app"),
     ] {
         let name = format!("{at}/app:1");
         let told = host.run(&["image", "pull", &name]);

@@ -30,14 +30,14 @@ fn what_failed_is_started_again_as_often_as_was_said_and_then_its_job_failed() {
     let run = ["run", "--name", "t", "--restart", "on-failure:2", "--exec", "--", "sh", "-c"];
     let told = hosts[0].run(&[&run[..], &[&script]].concat());
     assert_eq!((told.code, told.out.as_str()), (3, "start 1\nstart 2\nstart 3\n"), "{told:?}");
-    assert!(told.err.contains("it is started again (2)"), "{told:?}");
+    assert!(told.err.contains("restarting (2)"), "{told:?}");
     assert_eq!(hosts[1].run(&["wait", "t"]).code, 3);
     let listed = task(&hosts[1], "t");
     assert_eq!((listed["state"].as_str(), listed["exit_code"].as_i64()), (Some("failed"), Some(3)));
     assert_eq!(listed["restarts"], 2, "its end forgets none of them: {listed}");
     let logs = hosts[1].run(&["logs", "t"]);
     assert_eq!(logs.out, "start 2\nstart 3\n", "the last two are kept");
-    assert!(logs.err.contains("t.1 was started before; what it wrote then"), "{logs:?}");
+    assert!(logs.err.contains("t.1 was restarted; its earlier output"), "{logs:?}");
     let last = hosts[1].run(&["logs", "-n", "1", "t"]);
     assert_eq!((last.out.as_str(), last.err.as_str()), ("start 3\n", ""), "no more was asked for");
 }
@@ -179,11 +179,11 @@ fn whoever_waits_in_the_foreground_is_told_why_and_when_that_changes() {
     let heard = |what: &str| {
         until(what, || std::fs::read_to_string(&said).expect("read").contains(what));
     };
-    heard("t waits for a node; starling why t");
+    heard("t is waiting for a node; starling why t");
     heard(" h1: too large for this node: cpu 1 < 64");
     let other = Host::new("h2");
     other.join(&host.invite(1));
-    heard("t still waits for a node");
+    heard("t is still waiting for a node");
     heard(" h2: too large for this node: cpu 1 < 64");
     host.run(&["stop", "t"]).ok();
     assert_eq!(waiting.wait().expect("it ends").code(), Some(143));

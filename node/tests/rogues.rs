@@ -228,7 +228,7 @@ async fn a_record_that_does_not_hold_is_left_out_and_named_in_status() {
     say(&mut stream, &Frame::Batches(vec![batch])).await;
     let named = |host: &Host| {
         let warnings = host.json(&["status"])["warnings"].to_string();
-        warnings.contains("rogue wrote a record") && warnings.contains("it is no change")
+        warnings.contains("rogue wrote an invalid record") && warnings.contains("it is no change")
     };
     until("all name it", || hosts.iter().all(named));
     hosts[0].crash_agent();

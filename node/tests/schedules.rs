@@ -18,7 +18,7 @@ fn a_job_with_a_schedule_runs_until_it_is_stopped() {
     let hosts = cluster(2);
     let words = ["run", "--cron", "* * * * * *", "--name", "tick", "--exec", "--", "echo", "tock"];
     let told = hosts[0].run(&words);
-    assert!(told.err.contains("it runs next at 20"), "{told:?}");
+    assert!(told.err.contains("next run at 20"), "{told:?}");
     assert_eq!(told.ok(), "tick\n");
     let ended = |host: &Host| jobs(host, "tick-").iter().filter(|it| it.1 == "succeeded").count();
     until("it ran twice", || hosts.iter().all(|host| ended(host) >= 2));
@@ -59,10 +59,10 @@ fn a_job_file_has_schedules_and_what_cannot_be_one_is_refused() {
         fs::write(&file, text).expect("written");
         hosts[0].run(&["deploy", file.to_str().expect("text")])
     };
-    assert!(written("0 3 * * *").ok().contains("nightly is started"));
-    assert!(written("0 3 * * *").ok().contains("nightly is so already"));
-    assert!(hosts[0].run(&["logs", "nightly"]).err.contains("it runs next at 20"));
-    assert!(written("0 4 * * *").ok().contains("nightly is updated"));
+    assert!(written("0 3 * * *").ok().contains("nightly: started"));
+    assert!(written("0 3 * * *").ok().contains("nightly: unchanged"));
+    assert!(hosts[0].run(&["logs", "nightly"]).err.contains("next run at 20"));
+    assert!(written("0 4 * * *").ok().contains("nightly: updating"));
     let list = hosts[0].json(&["jobs"]);
     let schedule = &list["items"][0]["schedule"];
     assert_eq!(

@@ -37,7 +37,7 @@ fn a_sidecar_has_its_own_output_and_restarts_outlives_its_agent_and_goes_with_it
         until("it writes", || host.run(&["logs", "web.1/log"]).out.contains("beside 1"));
         assert!(!host.run(&["logs", "web"]).ok().contains("beside"));
     }
-    assert_eq!(deploy(&hosts[1], WEB).ok(), "web is so already\n");
+    assert_eq!(deploy(&hosts[1], WEB).ok(), "web: unchanged\n");
     let told = hosts[0].run(&["logs", "web.1/lag"]);
     assert!(told.code != 0 && told.err.contains("its tasks are main, log"), "{told:?}");
     let both = || ["web.1", "web.1/log"].map(|task| pid(&hosts[0], task));
@@ -65,7 +65,9 @@ fn a_batch_ends_as_its_first_task_does_and_waits_where_there_is_room_for_that_on
     assert_eq!(hosts[0].run(&["wait", "web"]).code, 7);
     deploy(&hosts[0], &format!("{}reserve-cpu = 9000", WEB.replace("web", "big"))).ok();
     assert!(hosts[0].run(&["why", "big"]).out.contains("too large"));
-    for (word, why) in [("replicas = 2", "not how many"), ("health-tcp = 80", r#"sidecar ""#)] {
+    for (word, why) in
+        [("replicas = 2", "cannot set replicas"), ("health-tcp = 80", r#"sidecar ""#)]
+    {
         let told = deploy(&hosts[0], &format!("{WEB}{word}"));
         assert!(told.code != 0 && told.err.contains(why), "{told:?}");
     }

@@ -129,7 +129,7 @@ fn images_go_from_all_nodes_only_if_somebody_at_a_terminal_agrees() {
     let hosts = cluster(1);
     let ask = |answer: &[u8]| {
         let mut terminal = Terminal::of(&hosts[0].command(&["image", "prune", "-a"]), 24, 80);
-        terminal.shows("all nodes. Go on? [y/N]");
+        terminal.shows("all nodes. Continue? [y/N]");
         terminal.types(answer);
         terminal.ends()
     };

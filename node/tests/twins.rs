@@ -59,7 +59,8 @@ fn a_copied_host_is_kept_out_and_both_say_why_they_take_no_more_work() {
     });
     let start = Instant::now();
     spaces.ok("h2", &["up"]);
-    for (host, what) in [("h1", "tasks go on, and it takes new ones"), ("h2", "takes no work now")]
+    for (host, what) in
+        [("h1", "tasks keep running, and it accepts new ones"), ("h2", "accepts no new tasks")]
     {
         spaces.until("it says that there is another", |spaces| {
             let said = spaces.starling(host, &["status"]);

@@ -154,10 +154,7 @@ fn a_version_that_ends_at_once_costs_one_copy_and_says_so() {
     let fewest = copies.fewest_while(|| {
         let told = hosts[2].run(&["update", "web", "--", "sh", "-c", "exit 7"]);
         assert_eq!(told.code, 1, "{told:?}");
-        assert!(
-            told.err.contains("stands still") && told.err.contains("exited with 7"),
-            "{told:?}"
-        );
+        assert!(told.err.contains("stalled") && told.err.contains("exited with 7"), "{told:?}");
         assert!(told.err.contains("starling rollout undo web"), "{told:?}");
         assert_eq!(copies.count(&one), 2);
         for words in [&["jobs"][..], &["why", "web"]] {
@@ -184,7 +181,7 @@ fn a_copy_is_tried_before_the_others_follow_or_it_goes_back() {
     let canary = ["update", "web", "--canary", "1", "--", "sleep", &two];
     let told = hosts[1].run(&canary);
     assert!(told.err.contains("starling rollout resume web"), "{told:?}");
-    assert_eq!(told.ok(), "web is held: 1 of 3 updated\n");
+    assert_eq!(told.ok(), "web is paused: 1 of 3 updated\n");
     assert_eq!(counts(), (2, 1));
     let jobs = hosts[2].run(&["jobs"]).ok();
     assert!(jobs.contains("3/3 (1 updated, held)"), "{jobs}");
@@ -199,9 +196,9 @@ fn a_copy_is_tried_before_the_others_follow_or_it_goes_back() {
     assert!(hosts[0].run(&["why", "web"]).out.contains("priority 60"), "that is not its program");
     // Whoever pauses before there is an update holds the next one.
     let paused = hosts[1].run(&["rollout", "pause", "web"]).ok();
-    assert_eq!(paused, "web is held: its next update waits\n");
+    assert_eq!(paused, "web is paused: its next update waits\n");
     let told = hosts[1].run(&["update", "web", "--", "sleep", &two]).ok();
-    assert_eq!((told.as_str(), counts()), ("web is held: 0 of 4 updated\n", (4, 0)));
+    assert_eq!((told.as_str(), counts()), ("web is paused: 0 of 4 updated\n", (4, 0)));
     let told = hosts[2].run(&["rollout", "resume", "web"]).ok();
     assert_eq!((told.as_str(), counts()), ("web is up to date: 4 of 4\n", (0, 4)));
     let told = hosts[0].run(&["rollout", "status", "web"]).ok();
@@ -241,7 +238,7 @@ fn what_cannot_be_updated_is_said_and_what_is_not_named_stays() {
     refused(&["update", "web", "-e", "=x"], "needs a name");
     refused(&["update", "web", "--rollback"], "was never changed");
     let told = host.run(&["update", "web", "-e", "A=1"]);
-    assert!(told.code == 0 && told.err.contains("is so already"), "{told:?}");
+    assert!(told.code == 0 && told.err.contains("unchanged"), "{told:?}");
     // Whoever leaves does not stop it.
     let words = ["update", "web", "-e", "A=3", "--env-rm", "B", "-m", "48m"];
     let words = [&words[..], &["--update-monitor", "2s"]].concat();
@@ -250,7 +247,7 @@ fn what_cannot_be_updated_is_said_and_what_is_not_named_stays() {
     until("it began", || host.json(&["jobs"]).to_string().contains("updating"));
     send(Signal::INT, &update);
     let told: Told = update.wait_with_output().expect("ends").into();
-    assert!(told.code == 130 && told.err.contains("the update of web goes on"), "{told:?}");
+    assert!(told.code == 130 && told.err.contains("the update of web continues"), "{told:?}");
     until("it is over", || !host.json(&["jobs"]).to_string().contains("updating"));
     for task in ["web.1", "web.2"] {
         let env = host.run(&["exec", task, "--", "sh", "-c", "echo $A-$B-$STARLING_GENERATION"]);

@@ -58,7 +58,7 @@ pub enum OpenError {
         path: PathBuf,
     },
     /// A task in it cannot be understood.
-    #[error("cannot tell what task {id} does")]
+    #[error("cannot determine the state of task {id}")]
     Task {
         /// The task.
         id: TaskId,
@@ -66,7 +66,7 @@ pub enum OpenError {
         source: RecordError,
     },
     /// Its images cannot be used.
-    #[error("cannot use the images kept here")]
+    #[error("cannot open the image store")]
     Images {
         /// Why.
         source: ImageError,
@@ -117,7 +117,7 @@ pub(crate) fn examine(
         return Ok(Standing::Ended(end));
     }
     let Some(supervisor) = state.claim.supervisor else {
-        return conclude(dir, id, interrupted("the launch was given up half done"));
+        return conclude(dir, id, interrupted("the launch was aborted midway"));
     };
     if state.claim.boot != host.boot {
         return lost(dir, id, host, None, "the host rebooted");
@@ -159,9 +159,9 @@ pub(crate) fn examine_end(
         // It was told dead: the kernel and /proc disagree for an instant at most.
         Standing::Running { supervisor, .. } | Standing::Starting { supervisor } => {
             let _ = pidfd_send_signal(&supervisor, Signal::KILL);
-            match lost(dir, id, host, None, "its supervisor does not die")? {
+            match lost(dir, id, host, None, "its supervisor cannot be killed")? {
                 Standing::Ended(end) => Ok(end),
-                _ => Ok(End::Lost { reason: "its supervisor does not die".to_owned() }),
+                _ => Ok(End::Lost { reason: "its supervisor cannot be killed".to_owned() }),
             }
         }
     }
@@ -199,7 +199,7 @@ fn bury(host: &Host, state: &State) -> String {
 fn outcome(killed: Result<bool, impl std::fmt::Display>) -> String {
     match killed {
         Ok(true) => String::new(),
-        Ok(false) => "; some of its processes do not die".to_owned(),
+        Ok(false) => "; some of its processes cannot be killed".to_owned(),
         Err(error) => format!("; cannot look for its processes: {error}"),
     }
 }
@@ -226,7 +226,7 @@ pub(crate) fn end_set_up(
             let timeout = Timespec::try_from(DEATH_PATIENCE).ok();
             let mut death = [PollFd::new(&supervisor, PollFlags::IN)];
             if poll(&mut death, timeout.as_ref()).map_err(io::Error::from)? == 0 {
-                reason += "; its supervisor does not die";
+                reason += "; its supervisor cannot be killed";
             }
         }
     }
@@ -254,7 +254,7 @@ pub(crate) fn give_up(
     nonce: &str,
     boot: &str,
 ) -> Result<Option<End>, RecordError> {
-    let end = interrupted("nobody had taken the launch when it was given up");
+    let end = interrupted("the launch was aborted before a supervisor accepted it");
     let name = record::unfinished("void", id);
     let io = io::Error::from;
     match rustix::fs::mkdirat(tasks, name.as_str(), Mode::from_raw_mode(0o711)) {

@@ -46,7 +46,7 @@ const NOTHING: &str = "NONE";
 
 /// A name that no capability has.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("{given:?} is no capability; they are called like CAP_NET_RAW or NET_RAW, and ALL is all")]
+#[error("{given:?} is not a capability; use a name such as CAP_NET_RAW or NET_RAW, or ALL")]
 pub struct UnknownCapability {
     /// What was given.
     pub given: String,

@@ -34,7 +34,7 @@ pub struct TaskId(String);
 
 /// Text that does not name a task.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("{given:?} is no task id: 1 to {TASK_ID_BYTES} of A-Z a-z 0-9 . _ - and no leading dot")]
+#[error("{given:?} is not a task id: 1 to {TASK_ID_BYTES} of A-Z a-z 0-9 . _ - and no leading dot")]
 pub struct BadTaskId {
     /// What was given.
     pub given: String,
@@ -354,7 +354,7 @@ pub enum LaunchFlaw {
     #[error("an argument, a variable or the directory holds a zero byte")]
     Nul,
     /// No variable can be called so.
-    #[error("{name:?} is no name for an environment variable")]
+    #[error("{name:?} is not a name for an environment variable")]
     Variable {
         /// The name.
         name: String,
@@ -367,7 +367,7 @@ pub enum LaunchFlaw {
     },
     /// Logs have a few files of a fair size.
     #[error(
-        "a log of {} files of {} bytes cannot be: {} to {} files of {} to {} bytes can",
+        "invalid log size of {} files of {} bytes; allowed are {} to {} files of {} to {} bytes",
         limits.files, limits.file_bytes,
         LogLimits::FILES.start(), LogLimits::FILES.end(),
         LogLimits::FILE_BYTES.start(), LogLimits::FILE_BYTES.end()
@@ -377,7 +377,7 @@ pub enum LaunchFlaw {
         limits: LogLimits,
     },
     /// No signal, or none that a program may be sent.
-    #[error("{signal} is no signal to stop a task with")]
+    #[error("{signal} is not a valid stop signal")]
     StopSignal {
         /// The number.
         signal: i32,

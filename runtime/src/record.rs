@@ -134,13 +134,13 @@ pub enum RecordError {
         version: u32,
     },
     /// It says nothing sound.
-    #[error("the state cannot be understood")]
+    #[error("cannot decode the state")]
     Garbled {
         /// Where it went wrong.
         source: serde_json::Error,
     },
     /// It says nothing at all.
-    #[error("the state is not there")]
+    #[error("the state is missing")]
     Absent,
     /// The file system failed.
     #[error("cannot use the state")]

@@ -14,10 +14,10 @@ use crate::record::RecordError;
 #[non_exhaustive]
 pub enum LaunchError {
     /// The request is flawed; nothing was done.
-    #[error("the launch cannot be")]
+    #[error("invalid launch request")]
     Flawed(#[from] LaunchFlaw),
     /// There is a task of that id, running or ended and not yet removed.
-    #[error("there is a task {id} already")]
+    #[error("task {id} already exists")]
     Exists {
         /// The id.
         id: TaskId,
@@ -31,7 +31,7 @@ pub enum LaunchError {
         reason: String,
     },
     /// It may have run, and has ended. No event will come.
-    #[error("the task was lost while it was started: {end:?}")]
+    #[error("the task was lost during startup: {end:?}")]
     Lost {
         /// How it ended.
         end: End,
@@ -51,7 +51,7 @@ pub enum LaunchError {
         source: io::Error,
     },
     /// The task's directory cannot be understood.
-    #[error("cannot tell what became of task {id}")]
+    #[error("cannot determine the outcome of task {id}")]
     Record {
         /// The task.
         id: TaskId,

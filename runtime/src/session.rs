@@ -86,7 +86,7 @@ pub struct SessionOutput(pub(crate) mpsc::Receiver<Piece>);
 
 /// What runs inside has ended.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("what ran there has ended")]
+#[error("the command has exited")]
 pub struct SessionOver;
 
 impl SessionInput {

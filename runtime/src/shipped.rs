@@ -47,7 +47,7 @@ impl Shipped {
         id: &TaskId,
         user: Option<User>,
     ) -> Result<Self, String> {
-        let info = images.get(image).ok_or("the image is not here any more")?;
+        let info = images.get(image).ok_or("the image is no longer on this node")?;
         let [layer] = info.layers.as_slice() else {
             let layers = info.layers.len();
             return Err(format!("it is an image of {layers} layers, and files have one"));

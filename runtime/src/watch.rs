@@ -196,7 +196,7 @@ fn limit(deadline_boot_ns: Option<u64>) -> (Instant, String) {
     let left = deadline_boot_ns.map(|at| Duration::from_nanos(at).saturating_sub(now));
     match left.filter(|left| *left < SET_UP_LIMIT) {
         Some(left) => {
-            let reason = "its time was over before its program ran".to_owned();
+            let reason = "it timed out before its program ran".to_owned();
             (Instant::now() + left.max(SET_UP_LEAST), reason)
         }
         None => {
@@ -297,7 +297,7 @@ async fn begin(shared: &Arc<Shared>, asked: &mut Asked) -> Result<Begun, LaunchE
         }
         debug!(id = %asked.id, "a supervisor died with an order in hand");
     }
-    let reason = format!("{TRIES} supervisors died with the order in hand");
+    let reason = format!("{TRIES} supervisors died while handling the launch");
     Err(LaunchError::NotStarted { fault: StartFault::Interrupted, reason })
 }
 
@@ -441,7 +441,7 @@ async fn call_off(
         Some(Standing::Ended(end)) => Err(refusal(end)),
         Some(Standing::Running { pid, supervisor }) => Ok((pid, Watched::Process(supervisor))),
         Some(Standing::Starting { .. }) => {
-            let reason = "it neither starts nor ends".to_owned();
+            let reason = "it neither started nor exited".to_owned();
             Err(LaunchError::NotStarted { fault, reason })
         }
     }

@@ -203,7 +203,7 @@ async fn start_behind(
         Purpose::Join(text) => gossip::Purpose::Join(Token::from_text(text).map_err(|bad| {
             Complaint::new("bad_token", "this token cannot be used")
                 .because(&bad)
-                .hint("copy it whole from the output of `starling invite`")
+                .hint("copy the complete token from the output of `starling invite`")
         })?),
     };
     if options.anew {
@@ -264,7 +264,10 @@ async fn start_behind(
     };
     let damage = gossip::damaged_journal(&options.data).map(|copy| {
         let copy = copy.display();
-        format!("its journal was damaged; other members said what was in it. {copy} can go")
+        format!(
+            "the journal was damaged and has been recovered from other members; {copy} can \
+            be deleted"
+        )
     });
     let warnings =
         host::warnings(&cgroups).into_iter().chain(gpus.flaws.iter().cloned()).chain(damage);
@@ -322,10 +325,12 @@ async fn probe(runtime: &runtime::Runtime) -> runtime::Support {
 }
 
 fn not_anew(error: &dyn std::error::Error) -> Complaint {
-    Complaint::new("not_anew", "this host cannot begin anew").because(chain(error)).hint(
-        "only a host that was removed can: `starling node rm` on another member does that; \
-         or give the new one a --data of its own",
-    )
+    Complaint::new("not_anew", "cannot create a new identity for this host")
+        .because(chain(error))
+        .hint(
+            "remove the host first with `starling node rm` on another member, or use a new --data \
+         directory",
+        )
 }
 
 async fn open_runtime(

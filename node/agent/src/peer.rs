@@ -44,15 +44,15 @@ const ANSWER_BYTES_MAX: usize = 1024 * 1024;
 pub(crate) enum PeerError {
     #[error("cannot be reached from here: {0}")]
     Stream(#[from] OpenStreamError),
-    #[error("broke off: {0}")]
+    #[error("disconnected: {0}")]
     Http(#[from] hyper::Error),
     #[error("did not answer in time")]
     Late,
-    #[error("is not heard any more")]
+    #[error("became unreachable")]
     Lost,
     #[error("answered with status {0}")]
     Status(u16),
-    #[error("answered in words that this version does not know")]
+    #[error("sent a response that this version cannot decode")]
     Unreadable,
 }
 
@@ -69,7 +69,7 @@ where
             Err(OpenStreamError::Refused { source, .. })
                 if source.kind() != ErrorKind::TimedOut =>
             {
-                tracing::debug!(error = %source, "a member does not take a stream; once more");
+                tracing::debug!(error = %source, "a member refused a stream; retrying");
             }
             opened => return opened,
         }

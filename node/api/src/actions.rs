@@ -28,14 +28,14 @@ fn back(detail: &JobDetail) -> Result<JobSpec, Complaint> {
 
 /// Nobody changes what he has not seen.
 pub fn unknown_spec() -> Complaint {
-    Complaint::new("unknown_spec", "what this job is has not come here yet")
-        .hint("try again, or ask another member with --peer")
+    Complaint::new("unknown_spec", "the job's spec has not reached this node yet")
+        .hint("try again, or use another member with --peer")
 }
 
 fn nothing_before(name: &str) -> Complaint {
-    Complaint::new("nothing_before", format!("{name} cannot go back"))
-        .because("what it runs was never changed, or so often since that nobody knows")
-        .hint(format!("starling update {name} --image IMAGE   and its like change it"))
+    Complaint::new("nothing_before", format!("{name} cannot be rolled back"))
+        .because("it was never changed, or its previous version is no longer stored")
+        .hint(format!("starling update {name} --image IMAGE   changes it explicitly"))
 }
 
 /// Refuses what cannot be updated, before anything is read into the words.
@@ -46,7 +46,7 @@ pub fn check_updatable(detail: &JobDetail) -> Result<(), Complaint> {
             .because(why)
     };
     if view.kind == Some(JobKind::Batch) && view.schedule.is_none() {
-        return Err(refused("it is a batch, whose tasks run to their end as they were submitted")
+        return Err(refused("it is a batch job, whose tasks run to completion as submitted")
             .hint("starling run   submits another"));
     }
     if view.state == JobState::Stopped {
@@ -62,7 +62,7 @@ fn once_more(like: JobSpec) -> Result<JobSpec, Complaint> {
         let complaint =
             Complaint::new("not_a_batch", format!("{} cannot be dispatched", like.name));
         return Err(complaint
-            .because("it is a service, whose copies are kept running")
+            .because("it is a service, not a batch job")
             .hint(format!("starling scale {0}=N, starling restart {0}", like.name)));
     }
     Ok(JobSpec { schedule: None, run_of: None, ..like })
@@ -99,8 +99,8 @@ impl JobAction {
 fn set_replicas(spec: &mut JobSpec, view: &JobView, replicas: u32) -> Result<(), Complaint> {
     let why = match spec.groups.as_mut_slice() {
         _ if view.state == JobState::Stopped => "it was stopped",
-        _ if spec.global => "it has a copy on each node",
-        _ if spec.kind != JobKind::Service => "it is a batch",
+        _ if spec.global => "it is a global service, with one replica on each node",
+        _ if spec.kind != JobKind::Service => "it is a batch job",
         [group] => {
             group.count = replicas;
             return Ok(());
@@ -109,7 +109,7 @@ fn set_replicas(spec: &mut JobSpec, view: &JobView, replicas: u32) -> Result<(),
     };
     let complaint =
         Complaint::new("not_updatable", format!("{} cannot be scaled", view.reference()));
-    Err(complaint.because(why).hint("starling jobs   which are services that run"))
+    Err(complaint.because(why).hint("starling jobs   lists running services"))
 }
 
 /// An edit of single fields of a service.

@@ -45,7 +45,7 @@ impl Done {
             Self::Started => format!("{name} would be started"),
             Self::Updated => format!("{name} would be updated"),
             Self::Unchanged => {
-                format!("{name} is so already, unless its files or its image are others by now")
+                format!("{name}: unchanged (image and shipped files not checked)")
             }
             Self::Failed => self.say(name),
         }
@@ -53,11 +53,11 @@ impl Done {
 
     pub fn say(self, name: &str) -> String {
         match self {
-            Self::Started => format!("{name} is started"),
-            Self::Updated => format!("{name} is updated, copy by copy"),
-            Self::Unchanged => format!("{name} is so already"),
+            Self::Started => format!("{name}: started"),
+            Self::Updated => format!("{name}: updating"),
+            Self::Unchanged => format!("{name}: unchanged"),
             Self::Failed => {
-                format!("{name} ran and failed; `starling rm {name}` lets it run anew")
+                format!("{name} ran and failed; run `starling rm {name}` before deploying it again")
             }
         }
     }
@@ -101,7 +101,7 @@ fn outcome(
 ) -> Result<Done, Complaint> {
     let Some(known) = known else { return Ok(Done::Started) };
     let refused = |why: &str| {
-        Complaint::new("not_updatable", format!("{name} cannot become what the file says"))
+        Complaint::new("not_updatable", format!("cannot apply the file's changes to {name}"))
             .because(why)
             .hint(format!("starling stop {name}   and deploy again"))
     };
@@ -114,10 +114,12 @@ fn outcome(
         (_, Some(JobKind::Service)) if spec.kind == JobKind::Service => {
             Ok(if is_same && dry_run { Done::Unchanged } else { Done::Updated })
         }
-        (_, Some(JobKind::Service)) => Err(refused("it is a service, and a batch in the file")),
+        (_, Some(JobKind::Service)) => {
+            Err(refused("it is a service, but the file defines a batch job"))
+        }
         (_, _) if is_same => Ok(Done::Unchanged),
         (JobState::Scheduled, _) if spec.schedule.is_some() => Ok(Done::Updated),
-        (..) => Err(refused("it is a batch that runs, and another one in the file")),
+        (..) => Err(refused("it is a running batch job that differs from the file")),
     }
 }
 

@@ -40,7 +40,7 @@ pub fn jobs(text: &str) -> Result<Vec<Table>, Complaint> {
 }
 
 fn bad(why: &dyn std::fmt::Display) -> Complaint {
-    Complaint::new("bad_file", "this is no job file").because(why.to_string()).hint(HINT)
+    Complaint::new("bad_file", "invalid job file").because(why.to_string()).hint(HINT)
 }
 
 /// Reads the tables of a parsed job file.
@@ -57,8 +57,9 @@ pub fn table(path: &str, name: Option<&str>, mut value: Value) -> Result<Table, 
         None | Some(Value::Null) => Map::new(),
         Some(Value::Object(all)) => all,
         Some(_) => {
-            let complaint = Complaint::new("bad_file", format!("{path}: {SIDECARS} is no table"));
-            return Err(complaint.hint(format!("[{path}.{SIDECARS}.NAME]   one for each")));
+            let complaint =
+                Complaint::new("bad_file", format!("{path}: {SIDECARS} is not a table"));
+            return Err(complaint.hint(format!("[{path}.{SIDECARS}.NAME]   defines one sidecar")));
         }
     };
     let sidecar = |(own, value): (String, Value)| {
@@ -76,25 +77,27 @@ pub fn is_refused(flag: &str) -> bool {
     flag == "name" || WAITING.contains(&flag)
 }
 
-const HINT: &str = "a table for each job, in the words of `starling run`:\n  \
-    [web]\n  image = \"nginx:1.27\"\n  replicas = 2";
+const HINT: &str = "use a table for each job, whose keys are the flags of `starling run`:\n  \
+    [web]\n  \
+    image = \"nginx:1.27\"\n  \
+    replicas = 2";
 
 fn job(path: &str, name: Option<&str>, value: Value) -> Result<JobRequest, Complaint> {
     let refused = |message: &str| {
         Complaint::new("bad_file", format!("{path}: {message}"))
-            .hint("starling run --help   the words that there are")
+            .hint("starling run --help   lists the valid keys")
     };
     let Value::Object(mut fields) = value else {
-        return Err(refused("it is no table").hint(HINT));
+        return Err(refused("it is not a table").hint(HINT));
     };
     if fields.get("command").is_some_and(|it| !it.is_array() && !it.is_null()) {
         return Err(refused("write command as a list: [\"sh\", \"-c\", \"date\"]"));
     }
     if fields.insert("name".to_owned(), json!(name)).is_some_and(|it| !it.is_null()) {
-        return Err(refused("its name is that of its table"));
+        return Err(refused("a job is named by its table; remove the name key"));
     }
     if let Some(word) = WAITING.into_iter().find(|word| fields.contains_key(*word)) {
-        return Err(refused(&format!("deploy waits for no job: leave {word} out")));
+        return Err(refused(&format!("deploy does not wait for jobs; remove {word}")));
     }
     let request = JobRequest::from_fields(&fields).map_err(|error| {
         let flag = error.field.replace('_', "-");
@@ -145,17 +148,17 @@ mod tests {
         for (text, why) in [
             ("", "0 jobs"),
             ("web", "expected"),
-            ("web = 3", "no table"),
+            ("web = 3", "not a table"),
             ("[web]\nimage = \"x\"\nreplica = 2", "--replica"),
             ("[web]\nimage = \"x\"\nreplicas = \"many\"", "many"),
             ("[web]\nimage = \"x\"\nname = \"y\"", "its table"),
             ("[web]\nimage = \"x\"\ncommand = \"a b\"", "as a list"),
-            ("[web]\nimage = \"x\"\nenv = [[1]]", "neither text nor number"),
+            ("[web]\nimage = \"x\"\nenv = [[1]]", "a string or a number"),
             ("[web]\ncommand = [\"x\"]", "one of image"),
             ("[web]\nexec = true\nimage = \"x\"", "one of image"),
-            ("[web]\nimage = \"x\"\nsidecars = 1", "sidecars is no table"),
+            ("[web]\nimage = \"x\"\nsidecars = 1", "sidecars is not a table"),
             ("[web]\nimage = \"x\"\n[web.sidecars.log]", "web.sidecars.log: it needs one of"),
-            ("[web]\nimage = \"x\"\nrm = true", "leave rm out"),
+            ("[web]\nimage = \"x\"\nrm = true", "remove rm"),
             ("[web]\nimage = \"x\"\nimage = \"y\"", "line 3"),
         ] {
             let complaint = jobs(text).expect_err(text);

@@ -61,7 +61,7 @@ impl Successors {
                 .chain(whys)
                 .collect();
         }
-        let all = [(&self.now, ""), (&self.later, " once there is room")].into_iter();
+        let all = [(&self.now, ""), (&self.later, " once there is capacity")].into_iter();
         all.filter(|(nodes, _)| !nodes.is_empty())
             .map(|(nodes, when)| {
                 format!("the next version could run{when} on {}", nodes.join(", "))
@@ -77,13 +77,13 @@ impl Forecast {
         if let Some(schedule) = &spec.schedule {
             let when =
                 if schedule.is_never() { "when it is dispatched" } else { schedule.cron.as_str() };
-            lines.push(format!("each run begins at its time: {when}"));
+            lines.push(format!("runs on a schedule: {when}"));
         }
         if !spec.after.is_empty() {
             lines.push(format!("starts after {}", spec.after.join(", ")));
         }
         if let Some(name) = spec.groups.iter().find_map(GroupSpec::joins) {
-            lines.push(format!("each copy runs where that of {name} does"));
+            lines.push(format!("each replica runs with the matching replica of {name}"));
             return lines;
         }
         lines.extend(self.successors.iter().flat_map(Successors::say));
@@ -93,9 +93,9 @@ impl Forecast {
         }
         if self.open > 0 {
             lines.push(match spec.kind {
-                _ if self.places.is_empty() => format!("no node has room for {}", self.open),
-                JobKind::Batch => format!("{} more wait for their turn", self.open),
-                JobKind::Service => format!("{} more find no room", self.open),
+                _ if self.places.is_empty() => format!("no node has capacity for {}", self.open),
+                JobKind::Batch => format!("{} more would be queued", self.open),
+                JobKind::Service => format!("no capacity for {} more", self.open),
             });
             let whys = self.declines.iter().chain(&self.unknown);
             lines.extend(whys.map(|(node, why)| format!("  {node}: {why}")));
@@ -130,6 +130,9 @@ mod tests {
         assert_eq!(all.len(), 2, "{all:?}");
         assert_eq!(all[0], "would run now: 2 on h1, 1 on h2");
         let short = forecast(4).say(&spec);
-        assert_eq!(short[1..4], ["4 more find no room", "  h3: cpu 1 < 4", "  h4: silent for 9s"]);
+        assert_eq!(
+            short[1..4],
+            ["no capacity for 4 more", "  h3: cpu 1 < 4", "  h4: silent for 9s"]
+        );
     }
 }

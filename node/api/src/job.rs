@@ -177,9 +177,9 @@ impl JobRequest {
     /// The job, checked.
     pub fn spec(mut self, outside: &Outside<'_>, check: Check) -> Result<JobSpec, Complaint> {
         if self.exec && self.container.says_anything() {
-            return Err(Complaint::new("bad_spec", "only a container has these")
-                .because("there is --exec, and some flag is for containers alone")
-                .hint("starling run --help   which, under Container"));
+            return Err(Complaint::new("bad_spec", "these options need a container")
+                .because("--exec cannot be combined with container flags")
+                .hint("starling run --help   lists them under Container"));
         }
         self.container.check_ports()?;
         let (mut env, labels) = (self.variables(outside)?, self.labels(outside)?);
@@ -259,7 +259,7 @@ impl JobRequest {
             }
             (None, None) => {
                 return Err(Complaint::new("usage", "there is nothing to run")
-                    .because("no image is named")
+                    .because("no image specified")
                     .hint("starling run --entrypoint PROGRAM IMAGE ARGUMENTS"));
             }
         };
@@ -287,9 +287,9 @@ fn check_health(health: Option<&HealthSpec>, run: &Program) -> Result<(), Compla
     if image || health.is_none_or(|health| health.test.is_some()) {
         return Ok(());
     }
-    Err(Complaint::new("bad_spec", "this cannot be a job")
-        .because("health: there is no image whose check could be changed")
-        .hint("--health-cmd LINE   says what is run to ask it; or --health-http, --health-tcp"))
+    Err(Complaint::new("bad_spec", "invalid job")
+        .because("health: there is no image health check to override")
+        .hint("define a check with --health-cmd LINE, --health-http or --health-tcp"))
 }
 
 pub fn job_name(text: &str) -> Result<String, String> {
@@ -304,13 +304,13 @@ pub fn directory(text: &str) -> Result<String, String> {
     if text.starts_with('/') {
         return Ok(text.to_owned());
     }
-    Err("it must be absolute, like /srv/app: it is a directory of whichever host".to_owned())
+    Err("it must be an absolute path, such as /srv/app".to_owned())
 }
 
 pub fn ulimit(text: &str) -> Result<(String, String), String> {
     match text.split_once('=') {
         Some((name, value)) if !name.is_empty() => Ok((name.to_owned(), value.to_owned())),
-        _ => Err("write it like nofile=1024 or nofile=1024:2048".to_owned()),
+        _ => Err("use a value such as nofile=1024 or nofile=1024:2048".to_owned()),
     }
 }
 
@@ -321,7 +321,7 @@ pub fn variable(text: &str) -> Result<Pair, String> {
         None => (text, None),
     };
     if name.is_empty() {
-        return Err("it needs a name, like NAME=VALUE".to_owned());
+        return Err("it needs a name, such as NAME=VALUE".to_owned());
     }
     Ok((name.to_owned(), value))
 }

@@ -24,7 +24,7 @@ impl SubmitRequest {
         let mut text = |field: &str| match body.as_object_mut().and_then(|it| it.remove(field)) {
             None | Some(Value::Null) => Ok(None),
             Some(Value::String(text)) => Ok(Some(text)),
-            Some(_) => Err(Complaint::new("bad_job", "this cannot be a job")
+            Some(_) => Err(Complaint::new("bad_job", "invalid job")
                 .because(format!("job.{field}: expected a string"))),
         };
         let (name, key) = (text("name")?, text("key")?);

@@ -10,7 +10,7 @@ use gossip_core::moment::WallTime;
 /// Reads `90`, `90s`, `15m`, `1h`, `2d`, `500ms` or `1m30s`; a bare number is in seconds, as
 /// Docker's.
 pub fn parse(text: &str) -> Result<Duration, String> {
-    let bad = || format!("{text:?} is not a duration; write it like 30s, 15m, 1h or 2d");
+    let bad = || format!("{text:?} is not a duration; use a value such as 30s, 15m, 1h or 2d");
     let mut sum: u64 = 0;
     let mut rest = text;
     loop {

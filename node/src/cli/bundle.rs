@@ -36,20 +36,22 @@ use crate::client::Client;
 /// What can be done with bundles.
 #[derive(Clone, Debug, Subcommand)]
 pub(crate) enum BundleCommand {
-    /// Write jobs and the images that they run from as one file
-    #[command(after_help = "It has all that was said to `run`, variables with their values too. \
-        Volumes, directories of nodes and what tasks wrote are not in it.\n\n\
-        Examples:\n  starling bundle export -o shop.bundle web worker\n  \
+    /// Export jobs and their images to one file
+    #[command(after_help = "A bundle contains complete job specs, including environment values. \
+        It omits volumes, node directories and task output.\n\n\
+        Examples:\n  \
+        starling bundle export -o shop.bundle web worker\n  \
         starling bundle export -o all.bundle --all\n  \
         starling bundle export -o - web | ssh other-host starling bundle import -")]
     Export(export::ExportArgs),
     /// Load a bundle's images here and submit its jobs
-    #[command(after_help = "Once: what a bundle brought before is not started again.\n\n\
-        Examples:\n  starling bundle import shop.bundle\n  \
+    #[command(after_help = "Jobs that were imported before are not started again.\n\n\
+        Examples:\n  \
+        starling bundle import shop.bundle\n  \
         starling bundle import shop.bundle --only web --rename web=web2\n  \
         starling --peer bay bundle import --images-only shop.bundle")]
     Import(import::ImportArgs),
-    /// Show what a bundle has in it; no agent is asked
+    /// Show the contents of a bundle without contacting an agent
     #[command(after_help = "Examples:\n  starling bundle show shop.bundle\n  \
         starling bundle show shop.bundle --json | jq '.jobs[].spec.groups[].tasks[].run'")]
     Show(ShowArgs),
@@ -187,12 +189,10 @@ fn foreign(shown: &str, why: NoEntry) -> Complaint {
     let unpack = |with: &str| format!("{with} FILE | starling bundle import -");
     match why {
         NoEntry::Io(error) => complaint.because(without_number(&error)),
-        NoEntry::CutOff => complaint.because("it ends before its first entry does"),
-        NoEntry::Long(bytes) => complaint.because(format!(
-            "its {} has {}, more than any is read",
-            head::NAME,
-            show_bytes(bytes)
-        )),
+        NoEntry::CutOff => complaint.because("its first entry is truncated"),
+        NoEntry::Long(bytes) => {
+            complaint.because(format!("its {} is too large ({})", head::NAME, show_bytes(bytes)))
+        }
         NoEntry::Foreign(begin) => match begin.as_slice() {
             [0x1f, 0x8b, ..] => complaint.because("it is compressed").hint(unpack("zcat")),
             [0x28, 0xb5, 0x2f, 0xfd, ..] => {
@@ -201,11 +201,14 @@ fn foreign(shown: &str, why: NoEntry) -> Complaint {
             [0xfd, b'7', b'z', b'X', b'Z', ..] => {
                 complaint.because("it is compressed").hint(unpack("xzcat"))
             }
-            _ => complaint.because("it is no archive"),
+            _ => complaint.because("it is not an archive"),
         },
         NoEntry::Other(name) => complaint
-            .because(format!("it is no bundle: it begins with {name}, not with {}", head::NAME))
-            .hint("starling image load FILE   takes archives of images without jobs"),
+            .because(format!(
+                "it is not a bundle: its first entry is {name}, expected {}",
+                head::NAME
+            ))
+            .hint("starling image load FILE   loads image archives"),
     }
 }
 
@@ -267,7 +270,7 @@ mod tests {
             told(b"\x1f\x8b\x08").hint.as_deref(),
             Some("zcat FILE | starling bundle import -")
         );
-        assert_eq!(told(b"hello").why, ["it is no archive"]);
+        assert_eq!(told(b"hello").why, ["it is not an archive"]);
         let other = foreign("f", NoEntry::Other("manifest.json".into()));
         assert!(other.hint.is_some_and(|hint| hint.contains("image load")), "{:?}", other.why);
         assert_eq!(foreign("f", NoEntry::CutOff).code, "bad_bundle");

@@ -10,24 +10,23 @@ use crate::cli::task::{cp, exec, logs, tasks};
 
 #[derive(Debug, Subcommand)]
 pub(super) enum Command {
-    /// Run a program on whichever node suits best
+    /// Run a container or process on the cluster
     #[command(after_help = "Examples:\n  starling run --rm -it alpine sh\n  \
         starling run -d --name web --replicas 3 -p 8080:80 nginx:1.27\n  \
         starling run --array 100 --cpus 1 -m 512m --exec -- ./simulate")]
     Run(Box<run::RunArgs>),
-    /// Run a batch once more, or one with a schedule now
+    /// Run a batch job again, or run a scheduled job now
     #[command(after_help = dispatch::ABOUT)]
     Dispatch(dispatch::DispatchArgs),
-    /// Change a service: its copies are replaced one after the other
-    #[command(
-        after_help = "What is not named stays as it is. Each copy is replaced once the image of \
-        the next is there, and the next one once the last is well.\n\n\
-        Examples:\n  starling update web --image app:2\n  \
-        starling update web --replicas 5 -e LEVEL=debug --update-parallelism 2\n  \
-        starling update web --image app:2 --canary 1"
-    )]
+    /// Change a service with a rolling update
+    #[command(after_help = "Unspecified settings are kept. Each replica is replaced once the new \
+            image is available, and the update continues when the replacement is healthy.\n\n\
+            Examples:\n  \
+            starling update web --image app:2\n  \
+            starling update web --replicas 5 -e LEVEL=debug --update-parallelism 2\n  \
+            starling update web --image app:2 --canary 1")]
     Update(Box<update::UpdateArgs>),
-    /// Docker's word for `update --force`: copies are replaced one after the other
+    /// Replace a service's replicas with a rolling update, like `update --force`
     #[command(
         hide = true,
         after_help = "Examples:\n  starling restart web\n  starling restart -d web worker"
@@ -43,11 +42,11 @@ pub(super) enum Command {
         #[command(subcommand)]
         command: update::RolloutCommand,
     },
-    /// Say what deploy would do with a file, and where its jobs would run
-    #[command(
-        after_help = "Each job is looked at by itself. Nothing is started, changed or held.\n\n\
-        Examples:\n  starling plan shop.toml\n  starling plan shop.toml --json | jq .forecast.places"
-    )]
+    /// Preview the changes and placements that deploy would make
+    #[command(after_help = "Nothing is started, changed or reserved.\n\n\
+            Examples:\n  \
+            starling plan shop.toml\n  \
+            starling plan shop.toml --json | jq .forecast.places")]
     Plan(deploy::PlanArgs),
     /// Print the JSON Schema of job files, for editors
     #[command(
@@ -56,13 +55,13 @@ pub(super) enum Command {
         starling schema | jq '.[\"$defs\"].job.properties | keys'"
     )]
     Schema,
-    /// Start or change all jobs of a file
+    /// Create or update the jobs in a file
     #[command(after_help = deploy::EXAMPLES)]
     Deploy(deploy::DeployArgs),
-    /// Change how many copies of services run
+    /// Set the replica count of services
     #[command(after_help = "Examples:\n  starling scale web=5\n  starling scale web=5 worker=2")]
     Scale(deploy::ScaleArgs),
-    /// Say how much the jobs of a namespace may have; list what they have
+    /// Manage namespace quotas
     #[command(subcommand_required = true, after_help = quota::ABOUT)]
     Quota {
         #[command(subcommand)]
@@ -78,48 +77,52 @@ pub(super) enum Command {
         after_help = "Examples:\n  starling jobs\n  starling stop $(starling jobs -q)"
     )]
     Jobs(ps::JobsArgs),
-    /// Show what a job's tasks wrote
+    /// Show a job's logs
     #[command(after_help = "Examples:\n  starling logs web\n  starling logs -f -n 20 web.2\n  \
         starling logs -t web | grep error")]
     Logs(logs::LogsArgs),
-    /// Run another program beside a task's own, inside it
+    /// Run a command in a running task
     #[command(
         after_help = "Examples:\n  starling exec web.2 -- ls /\n  starling exec -it web.2 sh\n  \
         tar c conf | starling exec -i web.2 -- tar x -C /srv"
     )]
     Exec(exec::ExecArgs),
-    /// Copy files out of a task, or into it
-    #[command(after_help = "A plain process has its scratch directory, where its paths begin.\n\n\
-        Examples:\n  starling cp web.2:/var/log/app.log .\n  starling cp conf/. web.2:/srv/conf\n  \
+    /// Copy files to or from a task
+    #[command(after_help = "For a process task, paths are relative to its scratch directory.\n\n\
+        Examples:\n  \
+        starling cp web.2:/var/log/app.log .\n  \
+        starling cp conf/. web.2:/srv/conf\n  \
         starling cp web.2:/srv - | tar t")]
     Cp(cp::CpArgs),
-    /// Type into a task that was started with -i, and see what it writes
+    /// Attach to a task's output, and to its input if started with -i
     #[command(
-        after_help = "Ctrl-P Ctrl-Q leaves it running. Ctrl-C is passed on and may end it, unless \
-        --sig-proxy=false.\n\nExamples:\n  starling attach shell\n  \
-        starling attach --no-stdin --sig-proxy=false web.1"
+        after_help = "Ctrl-P Ctrl-Q detaches. Ctrl-C is forwarded and may stop the task, unless \
+            --sig-proxy=false.\n\n\
+            Examples:\n  \
+            starling attach shell\n  \
+            starling attach --no-stdin --sig-proxy=false web.1"
     )]
     Attach(exec::AttachArgs),
-    /// Send tasks a signal
+    /// Send a signal to tasks
     #[command(after_help = "Examples:\n  starling kill web.2\n  starling kill -s HUP web.1 web.2")]
     Kill(tasks::KillArgs),
-    /// Freeze tasks: they keep their memory and get no CPU until unpause
+    /// Suspend tasks until `unpause`; they keep their memory
     #[command(after_help = "Examples:\n  starling pause train.3\n  starling pause web.1 web.2")]
     Pause(tasks::TasksNamed),
-    /// Let paused tasks go on
+    /// Resume paused tasks
     #[command(hide = true, after_help = "Examples:\n  starling unpause train.3 web.1")]
     Unpause(tasks::TasksNamed),
-    /// Show what tasks use
+    /// Show the resource usage of tasks
     #[command(after_help = "Examples:\n  starling stats\n  starling stats -f web.1 web.2\n  \
         starling stats --json | jq '.items[] | [.task, .memory_bytes]'")]
     Stats(tasks::StatsArgs),
     /// List the processes of a task
     #[command(after_help = "Examples:\n  starling top web.2\n  starling top web.2 --json")]
     Top {
-        /// A task as JOB.INDEX, or a job that has one
+        /// A task as JOB.INDEX, or a job with a single task
         task: String,
     },
-    /// Wait until jobs are over; exit with their exit code
+    /// Wait for jobs to finish and return their exit code
     #[command(after_help = "Examples:\n  starling wait train\n  \
         starling wait --timeout 10m train && starling logs train")]
     Wait(wait::WaitArgs),
@@ -136,9 +139,12 @@ pub(super) enum Command {
         #[arg(value_name = "JOB", required = true)]
         jobs: Vec<String>,
     },
-    /// Stop jobs if they still run, and forget them
-    #[command(after_help = "It waits until their tasks are gone, half a minute each at most.\n\n\
-        Examples:\n  starling rm web\n  starling rm train-1 train-2\n  starling rm -d web")]
+    /// Stop and remove jobs
+    #[command(after_help = "Waits up to 30 seconds per job for its tasks to be removed.\n\n\
+        Examples:\n  \
+        starling rm web\n  \
+        starling rm train-1 train-2\n  \
+        starling rm -d web")]
     Rm(stop::RmArgs),
     /// Load, pull, list, save and remove images
     #[command(
@@ -150,7 +156,7 @@ pub(super) enum Command {
         #[command(subcommand)]
         command: image::ImageCommand,
     },
-    /// Carry jobs and their images to another cluster in a file
+    /// Export and import jobs with their images
     #[command(
         subcommand_required = true,
         after_help = "Examples:\n  starling bundle export -o shop.bundle web worker\n  \
@@ -160,42 +166,42 @@ pub(super) enum Command {
         #[command(subcommand)]
         command: bundle::BundleCommand,
     },
-    /// Docker's word for `image ls`
+    /// Alias for `image ls`
     #[command(hide = true)]
     Images(image::LsArgs),
-    /// Docker's word for `image load`
+    /// Alias for `image load`
     #[command(hide = true)]
     Load(image::LoadArgs),
-    /// Docker's word for `image pull`
+    /// Alias for `image pull`
     #[command(hide = true)]
     Pull(image::PullArgs),
-    /// Docker's word for `image push`
+    /// Alias for `image push`
     #[command(hide = true)]
     Push(image::PushArgs),
-    /// Docker's word for `image save`
+    /// Alias for `image save`
     #[command(hide = true)]
     Save(image::SaveArgs),
-    /// Docker's word for `image import`
+    /// Alias for `image import`
     #[command(hide = true)]
     Import(image::ImportArgs),
-    /// Docker's word for `image tag`
+    /// Alias for `image tag`
     #[command(hide = true)]
     Tag(image::TagArgs),
-    /// Docker's word for `image rm`
+    /// Alias for `image rm`
     #[command(hide = true)]
     Rmi(image::RmArgs),
     /// Show this host's agent and its cluster
     #[command(after_help = "Examples:\n  starling status\n  \
         starling status --json | jq .cluster_free")]
     Status,
-    /// Say, node by node, why a job does not run
+    /// Explain why a job is not running, node by node
     #[command(after_help = "Examples:\n  starling why train\n  \
         starling why train --json | jq .opinions")]
     Why {
-        /// A name, an id, or the beginning of an id
+        /// Name, id or id prefix
         job: String,
     },
-    /// Show what was asked of jobs apart, as across a cut, and which of it counts
+    /// Show concurrent changes to jobs and which one took effect
     #[command(
         // `status` names it where there are some.
         hide = true,
@@ -203,21 +209,21 @@ pub(super) enum Command {
         starling conflicts --json | jq '.items[] | select(.counts | not)'"
     )]
     Conflicts,
-    /// Show what this host's agent saw and did
+    /// Show the events recorded by this host's agent
     #[command(after_help = "Examples:\n  starling events\n  starling events -f --job web\n  \
         starling events -f --json | jq -c 'select(.event == \"awarded\")'")]
     Events(events::EventsArgs),
-    /// Make a token with which other hosts join; list and revoke those there are
+    /// Create, list and revoke join tokens
     #[command(after_help = "Examples:\n  starling invite --ttl 2d --uses 10\n  \
         starling invite -q | ssh other-host starling join -\n  \
         starling invite --list && starling invite --revoke 3fe0a1c2")]
     Invite(invite::InviteArgs),
-    /// Redeem an operator's token, so that --peer reaches the cluster from here
+    /// Log in with an operator token for remote access with --peer
     #[command(after_help = "Examples:\n  starling login sl1-…\n  \
         ssh first-host starling invite --operator -q | starling login -\n  \
         starling --peer first-host ps")]
     Login(login::LoginArgs),
-    /// List, inspect and remove the members of the cluster
+    /// Manage the cluster's nodes
     #[command(
         visible_alias = "nodes",
         after_help = "Examples:\n  starling node ls\n  starling node inspect h2\n  \
@@ -227,17 +233,19 @@ pub(super) enum Command {
         #[command(subcommand)]
         command: Option<node::NodeCommand>,
     },
-    /// Start the agent here; the first host's makes a cluster
+    /// Start the agent, creating a cluster on first use
     #[command(
         after_help = "Examples:\n  starling up\n  starling up --name bay --cpus 4 --memory 8g\n  \
         starling up --foreground --data /srv/starling"
     )]
     Up(up::UpArgs),
-    /// Start the agent here, as a member of an existing cluster
-    #[command(after_help = "Examples:\n  starling join sl1-…\n  \
-        ssh first-host starling invite -q | starling join -    (a member is shown where its cluster is now)")]
+    /// Start the agent and join an existing cluster
+    #[command(after_help = "Examples:\n  \
+        starling join sl1-…\n  \
+        ssh first-host starling invite -q | starling join -    (also updates a member's peer \
+        addresses)")]
     Join(up::JoinArgs),
-    /// Stop the agent here; tasks go on
+    /// Stop the agent; tasks keep running
     #[command(after_help = "Examples:\n  starling down\n  starling down --stop-tasks")]
     Down(down::DownArgs),
     /// Install or uninstall the systemd service that starts the agent at boot
@@ -245,21 +253,21 @@ pub(super) enum Command {
     Service(service::ServiceCommand),
     #[command(flatten)]
     Manual(manual::ManualCommand),
-    /// Save who this host is and all that it knows, while its agent runs
+    /// Back up this host's identity and state while the agent runs
     #[command(after_help = backup::ABOUT)]
     Backup(backup::BackupArgs),
-    /// Make this host the one that a backup is of
+    /// Restore a host's identity and state from a backup
     #[command(after_help = backup::ABOUT_RESTORE)]
     Restore(backup::RestoreArgs),
     /// Run the agent in the foreground, as systemd does
     #[command(after_help = "Examples:\n  starling agent\n  \
         STARLING_LOG=debug starling agent --data /srv/starling")]
     Agent(up::HostArgs),
-    /// Say what this host can and cannot enforce, each with its fix
+    /// Check this host's configuration and suggest fixes
     #[command(after_help = "Examples:\n  starling doctor\n  \
         starling doctor --json | jq -r '.findings[] | select(.state != \"ok\") | .fix'")]
     Doctor,
-    /// Look into the container runtime of this host
+    /// Inspect this host's container runtime
     #[command(
         hide = true,
         after_help = "Examples:\n  starling runtime plan --exec -- echo hello\n  \
@@ -272,10 +280,10 @@ pub(super) enum Command {
     /// Print this program's version
     #[command(hide = true, after_help = "Examples:\n  starling version\n  starling version --json")]
     Version,
-    /// Show a cluster on this machine, and what it survives, in 90 seconds
+    /// Run a 90-second failure recovery demo on this machine
     #[command(after_help = "Examples:\n  starling demo\n  TMPDIR=/var/tmp starling demo")]
     Demo,
-    /// What `up` and `join` start
+    /// Internal entry point for `up` and `join`
     #[command(hide = true)]
     AgentStart(up::StartArgs),
     /// One task of the demo's array

@@ -19,51 +19,58 @@ const FLAGS: [(&str, &str); 47] = [
     ("--cpu-quota", CORES),
     ("--cpu-rt-period", REAL_TIME),
     ("--cpu-rt-runtime", REAL_TIME),
-    ("--cpu-shares", "--reserve-cpu CORES is its share under contention"),
-    ("-c", "--reserve-cpu CORES is its share under contention"),
-    ("--cpuset-mems", "--cpuset-cpus LIST binds it to processors; memory follows them"),
-    ("--detach-keys", "Ctrl-P Ctrl-Q leaves starling attach; they cannot be changed"),
-    ("--device-cgroup-rule", "--device /dev/… shows one device of the node"),
-    ("--disable-content-trust", "signatures of images are not looked at; NAME@sha256:… pins one"),
-    ("--domainname", "--hostname NAME is all it calls itself"),
-    ("--health-start-interval", "--health-interval is kept in the start period, too"),
-    ("--ip", "addresses are given out by the node; -p leads into a container"),
-    ("--ip6", "addresses are given out by the node; -p leads into a container"),
-    ("--link-local-ip", "addresses are given out by the node; -p leads into a container"),
-    ("--mac-address", "addresses are given out by the node; -p leads into a container"),
-    ("--isolation", "a container has namespaces, ids and a seccomp filter of its own"),
-    ("--kernel-memory", "-m counts the kernel's memory of a task with its own"),
+    ("--cpu-shares", "--reserve-cpu CORES sets the CPU share under contention"),
+    ("-c", "--reserve-cpu CORES sets the CPU share under contention"),
+    ("--cpuset-mems", "--cpuset-cpus LIST pins the task to CPUs; memory placement follows them"),
+    ("--detach-keys", "Ctrl-P Ctrl-Q detaches from starling attach; the keys cannot be changed"),
+    ("--device-cgroup-rule", "--device /dev/… adds one device of the node"),
+    (
+        "--disable-content-trust",
+        "image signatures are not verified; pin an image with NAME@sha256:…",
+    ),
+    ("--domainname", "only --hostname NAME is supported"),
+    ("--health-start-interval", "--health-interval also applies during the start period"),
+    ("--ip", "the node assigns addresses; use -p to publish a port"),
+    ("--ip6", "the node assigns addresses; use -p to publish a port"),
+    ("--link-local-ip", "the node assigns addresses; use -p to publish a port"),
+    ("--mac-address", "the node assigns addresses; use -p to publish a port"),
+    ("--isolation", "containers are isolated with namespaces, id mapping and seccomp"),
+    ("--kernel-memory", "-m includes the task's kernel memory"),
     ("--link", "--network bridge: containers of one node reach each other by address"),
     ("--network-alias", "--network bridge: containers of one node reach each other by address"),
     ("--net-alias", "--network bridge: containers of one node reach each other by address"),
-    ("--memory-swappiness", "--memory-swap says how much swap it may use"),
-    ("--no-trunc", "columns are cut on a terminal alone; --json has all"),
-    ("--oom-kill-disable", "--oom-score-adj N says how willingly it is killed; a limit stays one"),
-    ("--pod", "one job for each; --network container:JOB puts it into the network of another"),
-    ("--runtime", "containers run by the node's own runtime; starling doctor says what it can"),
+    ("--memory-swappiness", "--memory-swap limits swap usage"),
+    ("--no-trunc", "columns are truncated only on a terminal; --json prints full values"),
+    (
+        "--oom-kill-disable",
+        "--oom-score-adj N adjusts the OOM score; memory limits are always enforced",
+    ),
+    ("--pod", "run one job per container; --network container:JOB shares a network"),
+    ("--runtime", "containers use the built-in runtime; starling doctor lists its features"),
     ("--sig-proxy", "in the foreground Ctrl-C stops the job; starling kill sends other signals"),
-    ("--storage-opt", "changes to a root are kept on the node's disk; --tmpfs and -v have sizes"),
-    ("--use-api-socket", "-v PATH:PATH shows a socket of the node, on nodes with --trust-jobs"),
-    ("--uidmap", "a container has ids of its own; --trust host-ids gives it the node's"),
-    ("--gidmap", "a container has ids of its own; --trust host-ids gives it the node's"),
+    (
+        "--storage-opt",
+        "the writable layer is on the node's disk; use --tmpfs or -v for separate storage",
+    ),
+    ("--use-api-socket", "-v PATH:PATH mounts a socket of the node, on nodes with --trust-jobs"),
+    ("--uidmap", "containers use a user namespace; --trust host-ids uses the node's ids"),
+    ("--gidmap", "containers use a user namespace; --trust host-ids uses the node's ids"),
     ("--volume-driver", VOLUMES),
     ("--volumes-from", VOLUMES),
-    ("--env-host", "-e NAME takes one variable from here, --env-file FILE several"),
-    ("--env-merge", "-e NAME=VALUE sets one"),
-    ("--systemd", "--init runs a small first process; systemd is not set up for"),
-    ("--secret", "secrets are not there yet; --env-file FILE hands variables over"),
-    ("--requires", "one job for each; starling wait JOB waits for one"),
+    ("--env-host", "-e NAME passes one variable, --env-file FILE passes several"),
+    ("--env-merge", "-e NAME=VALUE sets a variable"),
+    ("--systemd", "--init runs a minimal init; there is no systemd mode"),
+    ("--secret", "secrets are not supported; pass variables with --env-file FILE"),
+    ("--requires", "run one job per container; starling wait JOB waits for a job"),
     ("--replace", "starling rm JOB && starling run …"),
 ];
 
-const LABELS: &str = "--label NAME=VALUE says something about a job";
-const FOREGROUND: &str =
-    "in the foreground its output is shown, and -i types into it; -d leaves it";
-const CGROUPS: &str = "control groups are made by the node; -m, --cpus and their like are limits";
-const CORES: &str = "--cpus CORES holds it to them, like 0.5";
-const REAL_TIME: &str =
-    "real-time scheduling is not given; --cpuset-cpus LIST keeps processors apart";
-const VOLUMES: &str = "-v NAME:TARGET is the same volume for every task of that node that names it";
+const LABELS: &str = "--label NAME=VALUE sets a job label";
+const FOREGROUND: &str = "output is attached in the foreground; -i attaches input and -d detaches";
+const CGROUPS: &str = "the node manages cgroups; set limits with flags such as -m and --cpus";
+const CORES: &str = "--cpus CORES sets a CPU limit, such as 0.5";
+const REAL_TIME: &str = "real-time scheduling is not supported; --cpuset-cpus LIST pins CPUs";
+const VOLUMES: &str = "-v NAME:TARGET shares a named volume between tasks on one node";
 
 /// Commands of `docker`.
 const COMMANDS: [(&str, &str); 7] = [
@@ -71,7 +78,7 @@ const COMMANDS: [(&str, &str); 7] = [
     ("history", "starling image inspect IMAGE"),
     ("create", "starling run -d …"),
     ("info", "starling status, and starling doctor for this host"),
-    ("volume", "-v NAME:TARGET makes a volume where its task runs"),
+    ("volume", "-v NAME:TARGET creates a volume on the task's node"),
     ("network", "--network bridge, host or none"),
     ("compose", "one starling run for each service"),
 ];

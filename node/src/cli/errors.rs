@@ -118,7 +118,7 @@ impl From<io::Error> for Failed {
         if error.kind() == io::ErrorKind::BrokenPipe {
             return Self::silently(0);
         }
-        Complaint::new("output", "the answer cannot be written").because(error).into()
+        Complaint::new("output", "cannot write the output").because(error).into()
     }
 }
 

@@ -86,4 +86,15 @@ mod tests {
         assert!(help.lines().count() <= 58, "{} lines\n{help}", help.lines().count());
         assert!(help.lines().all(|line| line.chars().count() <= 100), "{help}");
     }
+
+    #[test]
+    fn every_flag_of_run_and_update_has_a_heading() {
+        let command = command();
+        for name in ["run", "update"] {
+            for arg in command.find_subcommand(name).expect(name).get_arguments() {
+                let is_exempt = arg.is_positional() || arg.is_hide_set() || arg.get_id() == "help";
+                assert!(is_exempt || arg.get_help_heading().is_some(), "{name}: {}", arg.get_id());
+            }
+        }
+    }
 }

@@ -41,59 +41,65 @@ pub(crate) enum ImageCommand {
         starling image ls --json | jq -r '.items[].names[]'"
     )]
     Ls(LsArgs),
-    /// Take in an archive of `docker save`, an OCI layout, or a directory of one
-    #[command(after_help = "Every node can run it then: those that need it fetch it.\n\n\
-        Examples:\n  starling image load app.tar\n  docker save app | starling image load\n  \
+    /// Load images from a `docker save` archive or an OCI layout (archive or directory)
+    #[command(after_help = "Other nodes fetch the image when they need it.\n\n\
+        Examples:\n  \
+        starling image load app.tar\n  \
+        docker save app | starling image load\n  \
         starling --peer bay image load ./oci-layout")]
     Load(LoadArgs),
     /// Pull an image from its registry
     #[command(after_help = "Examples:\n  starling image pull nginx:1.27\n  \
         starling image pull registry.local:5000/app")]
     Pull(PullArgs),
-    /// Push an image to the registry that its name leads to
+    /// Push an image to its registry
     #[command(after_help = "Examples:\n  starling image push registry.local:5000/app:2\n  \
         starling image tag app registry.local:5000/app:2")]
     Push(PushArgs),
-    /// Write images as one archive, which `docker load` takes too
+    /// Save images to an archive compatible with `docker load`
     #[command(after_help = "Examples:\n  starling image save -o app.tar app:2\n  \
         starling image save app:2 | ssh other-host docker load")]
     Save(SaveArgs),
-    /// Make an image of an archive of plain files
+    /// Create an image from a root file system archive
     #[command(after_help = "Examples:\n  starling image import root.tar.gz base:1\n  \
         tar c -C root . | starling image import - base:1")]
     Import(ImportArgs),
-    /// Give an image one more name on this node
-    #[command(after_help = "Names are each node's own. A node without such a name finds the \
-        image by it all the same;\nwhat others call so already stays theirs, which is told.\n\nExamples:\n  starling image tag app app:stable\n  \
+    /// Add a name to an image on this node
+    #[command(after_help = "Tags are local to each node, but nodes without the tag can resolve \
+        it.\n\
+        A conflicting tag on another node is kept and reported.\n\n\
+        Examples:\n  \
+        starling image tag app app:stable\n  \
         starling image tag 3ab1f0 registry.local:5000/app:2")]
     Tag(TagArgs),
-    /// Remove images, or names of theirs, on all nodes
-    #[command(after_help = "A name that stands for several images is not removed: name one of \
-        them by its id, or\ntake the name from all of them with --all-versions.\n\nExamples:\n  \
-        starling image rm app:1\n  starling image rm -f 3ab1f0\n  \
+    /// Remove or untag images on all nodes
+    #[command(after_help = "If a name refers to several images, specify one by id or\n\
+        untag them all with --all-versions.\n\n\
+        Examples:\n  \
+        starling image rm app:1\n  \
+        starling image rm -f 3ab1f0\n  \
         starling image rm --all-versions app:latest")]
     Rm(RmArgs),
     /// Show which nodes have an image
     #[command(after_help = "Examples:\n  starling image where app\n  \
         starling image where app --json | jq '.image.nodes[].name'")]
     Where(NamedArgs),
-    /// Show what images say of themselves, as JSON like Docker's
+    /// Show image details as Docker-compatible JSON
     ///
-    /// Prints an array of what `docker image inspect` would print. With --json it prints
-    /// Starling's own document instead, one line for each image: its layers, its nodes, its
-    /// whole config.
+    /// Prints an array in the format of `docker image inspect`. With --json it prints one line per
+    /// image in Starling's format, with layers, nodes and the full config.
     #[command(after_help = "Examples:\n  starling image inspect app\n  \
         starling image inspect app | jq '.[0].Config.Env'\n  \
         starling image inspect --json app | jq '.image.nodes[].name'")]
     Inspect(InspectArgs),
-    /// Look whether the images of a node are what they were when they came
-    #[command(
-        after_help = "All their files are read. What is damaged is not run any more, and replaced by the \
-        next\nload, pull or fetch of its image.\n\nExamples:\n  starling image verify app:1\n  \
-        starling --peer bay image verify"
-    )]
+    /// Verify the integrity of a node's images
+    #[command(after_help = "Reads every file. A damaged image cannot run until the next\n\
+            load, pull or fetch replaces it.\n\n\
+            Examples:\n  \
+            starling image verify app:1\n  \
+            starling --peer bay image verify")]
     Verify(VerifyArgs),
-    /// Remove images that nothing runs from and that have no name, on all nodes
+    /// Remove unused, untagged images on all nodes
     #[command(after_help = "Examples:\n  starling image prune\n  \
         starling image prune -a --unused 7d\n  starling image prune -af")]
     Prune(PruneArgs),
@@ -102,10 +108,10 @@ pub(crate) enum ImageCommand {
 /// The flags of `image ls`.
 #[derive(Args, Clone, Debug)]
 pub(crate) struct LsArgs {
-    /// Only those with this in their names
+    /// Show only images whose name contains this text
     #[arg(value_name = "NAME")]
     name: Option<String>,
-    /// Docker's word for images without a name, which are listed anyway
+    /// Accepted for Docker compatibility; untagged images are always listed
     #[arg(short, long, hide = true)]
     all: bool,
 }
@@ -113,7 +119,7 @@ pub(crate) struct LsArgs {
 /// One image.
 #[derive(Args, Clone, Debug)]
 pub(crate) struct NamedArgs {
-    /// A name, an id, or the beginning of an id
+    /// Name, id or id prefix
     #[arg(value_name = "IMAGE")]
     name: String,
 }
@@ -121,7 +127,7 @@ pub(crate) struct NamedArgs {
 /// The words of `image verify`.
 #[derive(Args, Clone, Debug)]
 pub(crate) struct VerifyArgs {
-    /// A name, an id, or the beginning of an id; without it, all of the node
+    /// Name, id or id prefix; defaults to all images on the node
     #[arg(value_name = "IMAGE")]
     name: Option<String>,
 }
@@ -129,7 +135,7 @@ pub(crate) struct VerifyArgs {
 /// Some images.
 #[derive(Args, Clone, Debug)]
 pub(crate) struct InspectArgs {
-    /// Names, ids, or beginnings of ids
+    /// Names, ids or id prefixes
     #[arg(value_name = "IMAGE", required = true)]
     names: Vec<String>,
 }
@@ -137,10 +143,10 @@ pub(crate) struct InspectArgs {
 /// The words of `image tag`.
 #[derive(Args, Clone, Debug)]
 pub(crate) struct TagArgs {
-    /// A name, an id, or the beginning of an id
+    /// Name, id or id prefix
     #[arg(value_name = "IMAGE")]
     name: String,
-    /// One more name for it
+    /// New name
     #[arg(value_name = "NAME")]
     to: String,
 }
@@ -224,7 +230,7 @@ fn table(items: &[ImageView], now: WallTime) -> Table {
 /// Says whose images are not known.
 fn unheard(unheard: &[(String, String)], out: Output) {
     for (node, why) in unheard {
-        out.note(&format!("the images of {node} are not known: {why}"));
+        out.note(&format!("cannot list the images of {node}: {why}"));
     }
 }
 

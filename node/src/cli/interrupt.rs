@@ -28,7 +28,9 @@ impl Interrupts {
     pub(crate) fn catch() -> Result<Self, Failed> {
         let catch = |kind| {
             signal(kind).map_err(|error| {
-                Failed::from(Complaint::new("signals", "signals cannot be caught").because(error))
+                Failed::from(
+                    Complaint::new("signals", "cannot install signal handlers").because(error),
+                )
             })
         };
         Ok(Self {

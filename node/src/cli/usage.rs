@@ -66,7 +66,7 @@ fn complaint(command: &Command, error: &clap::Error, words: &[OsString]) -> Comp
             (format!("`{called}` has no flag {word}"), Vec::new())
         }
         (ErrorKind::UnknownArgument, Some(word)) => {
-            (format!("`{called}` cannot do anything with {word:?}"), Vec::new())
+            (format!("`{called}` does not accept the argument {word:?}"), Vec::new())
         }
         _ => of_clap(error),
     };
@@ -213,12 +213,27 @@ mod tests {
                 "of `starling update`, `starling run`",
             ),
             ("exec --privileged t sh", "has no flag --privileged", "", "in starling run: --cap"),
-            ("node ls x", "`starling node ls` cannot do anything with \"x\"", "", "node ls --help"),
-            ("run -m -5 --exec x", "invalid value '-5' for '--memory", "like 512m", "like 64m"),
-            ("run -m --exec x", "invalid value '--exec' for", "like 512m", "like 64m"),
-            ("run --tmpfs x y", "invalid value 'x' for '--tmpfs", "in the container", "like /tmp"),
+            (
+                "node ls x",
+                "`starling node ls` does not accept the argument \"x\"",
+                "",
+                "node ls --help",
+            ),
+            ("run -m -5 --exec x", "invalid value '-5' for '--memory", "like 512m", "such as 64m"),
+            ("run -m --exec x", "invalid value '--exec' for", "like 512m", "such as 64m"),
+            (
+                "run --tmpfs x y",
+                "invalid value 'x' for '--tmpfs",
+                "in the container",
+                "such as /tmp",
+            ),
             ("run --network x y", "invalid value 'x'", "container:JOB", "starling doctor"),
-            ("logs --tail x c", "invalid value 'x' for '--tail", "like 20, or all", "logs --help"),
+            (
+                "logs --tail x c",
+                "invalid value 'x' for '--tail",
+                "such as 20, or all",
+                "logs --help",
+            ),
             ("run --exec", "required arguments were not provided", "<IMAGE|CMD>...", "run --help"),
             ("--json exec", "required arguments were not provided", "<TASK>", "exec --help"),
         ] {

@@ -67,18 +67,20 @@ impl Door {
 }
 
 fn unreachable(path: &Path, error: &io::Error) -> Complaint {
-    let complaint = Complaint::new("unreachable", "no agent answers on this host");
+    let complaint = Complaint::new("unreachable", "cannot connect to an agent on this host");
     let at = path.display();
     match error.kind() {
         io::ErrorKind::NotFound => complaint
             .because(format!("there is no socket at {at}"))
-            .hint("starling up   start an agent here, or name its socket with --socket PATH"),
+            .hint("starling up   starts an agent; --socket PATH selects another socket"),
         io::ErrorKind::ConnectionRefused => complaint
-            .because(format!("nobody listens at {at}; the agent has ended"))
-            .hint("starling up   start it again; tasks that run are taken over"),
-        io::ErrorKind::PermissionDenied => Complaint::new("unreachable", "the agent is not yours")
-            .because(format!("{at} may not be opened by this user"))
-            .hint("sudo starling …, or become a member of the group `starling`"),
+            .because(format!("nothing is listening at {at}; the agent has exited"))
+            .hint("starling up   restarts the agent, which adopts running tasks"),
+        io::ErrorKind::PermissionDenied => {
+            Complaint::new("unreachable", "permission to access the agent was denied")
+                .because(format!("this user cannot open {at}"))
+                .hint("sudo starling …, or become a member of the group `starling`")
+        }
         _ => complaint.because(format!("{at}: {error}")).hint("starling up"),
     }
 }

@@ -80,9 +80,9 @@ fn too_long() -> Complaint {
 }
 
 fn broken(error: &impl std::fmt::Display) -> Complaint {
-    Complaint::new("broken", "the agent left before the end of its answer")
+    Complaint::new("broken", "the agent disconnected during its response")
         .because(error)
-        .hint("starling status   whether it is back; tasks go on without it")
+        .hint("starling status   checks the agent; tasks keep running without it")
 }
 
 #[cfg(test)]

@@ -51,7 +51,7 @@ impl Login {
         let config =
             set("XDG_CONFIG_HOME").or_else(|| set("HOME").map(|home| home.join(".config")));
         config.map(|dir| dir.join("starling/operator.json")).ok_or_else(|| {
-            Complaint::new("no_home", "there is no place for an operator's key")
+            Complaint::new("no_home", "cannot determine where to store the operator key")
                 .hint("set HOME or XDG_CONFIG_HOME")
         })
     }
@@ -60,13 +60,13 @@ impl Login {
     pub(crate) fn load() -> Result<Self, Complaint> {
         let path = Self::path()?;
         let failed = |why: String| {
-            Complaint::new("not_logged_in", "this user has no way into a cluster from afar")
+            Complaint::new("not_logged_in", "this user is not logged in to a cluster")
                 .because(format!("{}: {why}", path.display()))
                 .hint("`starling invite --operator` on a member, then `starling login TOKEN` here")
         };
         let length = fs::metadata(&path).map_err(|e| failed(e.to_string()))?.len();
         if length > FILE_BYTES_MAX {
-            return Err(failed(format!("{length} bytes are no login")));
+            return Err(failed(format!("invalid login file ({length} bytes)")));
         }
         let bytes = fs::read(&path).map_err(|e| failed(e.to_string()))?;
         serde_json::from_slice(&bytes).map_err(|e| failed(e.to_string()))
@@ -76,7 +76,7 @@ impl Login {
     pub(crate) fn save(&self) -> Result<PathBuf, Complaint> {
         let path = Self::path()?;
         let failed = |why: std::io::Error| {
-            Complaint::new("not_saved", format!("cannot keep the key in {}", path.display()))
+            Complaint::new("not_saved", format!("cannot store the key in {}", path.display()))
                 .because(why)
         };
         let dir = path.parent().unwrap_or(Path::new("/"));

@@ -54,7 +54,7 @@ impl Remote {
         &self,
     ) -> Result<impl AsyncRead + AsyncWrite + Send + Unpin + 'static, Complaint> {
         let (send, receive) = self.connection.open_bi().await.map_err(|e| {
-            Complaint::new("unreachable", "the peer left")
+            Complaint::new("unreachable", "the peer disconnected")
                 .because(e)
                 .hint("try again, or another peer")
         })?;
@@ -65,13 +65,13 @@ impl Remote {
 /// Redeems an operator's token at the first of its addresses that can.
 pub(crate) async fn login(token: &Token) -> Result<Login, Complaint> {
     if token.invitation.role != Role::Operator {
-        return Err(Complaint::new("member_token", "this token admits a host, not an operator")
+        return Err(Complaint::new("member_token", "this token is for a host, not an operator")
             .hint("`starling join TOKEN` uses it; `starling invite --operator` prints one for a person"));
     }
     let key = Key::from_seed(rand::random());
     let cluster = token.invitation.cluster;
-    let mut last = Complaint::new("unreachable", "the token names no address")
-        .hint("ask for a fresh one: `starling invite --operator`");
+    let mut last = Complaint::new("unreachable", "the token contains no address")
+        .hint("create a new token: `starling invite --operator`");
     for address in &token.addresses {
         let hello = |asked| Hello {
             version: VERSION,
@@ -105,9 +105,9 @@ pub(crate) async fn login(token: &Token) -> Result<Login, Complaint> {
 /// The peer is no member any more, or whoever made this operator is none.
 fn removed(peer: &str, proof: &Removal) -> Complaint {
     let (whom, by) = (proof.subject.short(), proof.issuer().unwrap_or(proof.subject).short());
-    Complaint::new("removed", format!("{peer} lets nobody in with this login"))
+    Complaint::new("removed", format!("{peer} rejected this login"))
         .because(format!("node {whom} was removed from the cluster by node {by}"))
-        .hint("try another peer; if that says the same, ask for `starling invite --operator`")
+        .hint("try another peer, or get a new token from `starling invite --operator`")
 }
 
 fn check(chain: &Chain, cluster: &ClusterId, key: &Key, role: Role) -> Option<()> {
@@ -145,9 +145,9 @@ async fn talk(
         };
         if chain.is_some_and(|chain| chain.verify(&cluster, &asked) != Ok(Role::Member)) {
             let complaint =
-                Complaint::new("impostor", format!("{peer} is no member of this cluster"));
+                Complaint::new("impostor", format!("{peer} is not a member of this cluster"));
             return Err(complaint
-                .because("it was told who calls and why that key may, but no secret and no request")
+                .because("it received this operator's identity and grant, but no secret or request")
                 .hint("check the address"));
         }
         Ok((Remote { _endpoint: endpoint, connection }, reply))
@@ -166,7 +166,7 @@ async fn resolve(peer: &str) -> Result<SocketAddr, Complaint> {
         (false, false) => format!("{peer}:{PORT}"),
     };
     let mut found = tokio::net::lookup_host(full).await.map_err(|e| unreachable(peer, e))?;
-    found.next().ok_or_else(|| unreachable(peer, "the name has no address"))
+    found.next().ok_or_else(|| unreachable(peer, "the name does not resolve"))
 }
 
 fn unreachable(peer: &str, why: impl ToString) -> Complaint {
@@ -176,12 +176,12 @@ fn unreachable(peer: &str, why: impl ToString) -> Complaint {
 }
 
 fn refused(peer: &str, refusal: Refusal) -> Complaint {
-    Complaint::new("not_authorised", format!("{peer} does not let this operator in"))
+    Complaint::new("not_authorised", format!("{peer} rejected this operator"))
         .because(refusal)
         .hint("`starling invite --operator` on a member, then `starling login TOKEN` here")
 }
 
 fn odd(peer: &str) -> Complaint {
-    Complaint::new("bad_answer", format!("{peer} answered out of turn"))
+    Complaint::new("bad_answer", format!("{peer} sent an unexpected response"))
         .hint("client and agent may differ: compare `starling version` on both")
 }

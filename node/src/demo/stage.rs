@@ -320,7 +320,7 @@ impl Stage {
 
     async fn agent(&self, host: usize) -> Result<i32, Failed> {
         let status: Status = self.get(host, "/v1/status").await?;
-        i32::try_from(status.pid).map_err(|_absurd| failed("an absurd process id"))
+        i32::try_from(status.pid).map_err(|_absurd| failed("invalid process id"))
     }
 
     fn agent_of(&self, host: usize) -> Result<i32, Failed> {
@@ -333,7 +333,7 @@ impl Stage {
     pub(super) async fn pause(&self, host: usize) -> Result<(), Failed> {
         let pid = self.agent(host).await?;
         let noted = fs::write(self.home(host).join("data/agent.pid"), pid.to_string());
-        noted.map_err(|e| failed(format!("cannot note a process id: {e}")))?;
+        noted.map_err(|e| failed(format!("cannot record a process id: {e}")))?;
         process::signal(pid, Signal::STOP);
         Ok(())
     }
@@ -357,7 +357,7 @@ impl Stage {
                 Ok(true) => return Ok(()),
                 Ok(false) if Instant::now() < until => {}
                 Ok(false) => {
-                    return Err(failed(format!("not within {} s: {what}", limit.as_secs())));
+                    return Err(failed(format!("timed out after {} s: {what}", limit.as_secs())));
                 }
                 Err(error) if Instant::now() >= until => return Err(error),
                 Err(_not_yet) => {}
@@ -373,7 +373,7 @@ impl Stage {
                 process::signal(pid, Signal::CONT);
             }
             if let Err(error) = self.command(host, &["down", "--stop-tasks"], None).await {
-                tracing::debug!(?error, "an agent did not go down by itself");
+                tracing::debug!(?error, "an agent did not shut down cleanly");
             }
         }
         let left = self.kill_all_of(&self.dir.display().to_string())?;

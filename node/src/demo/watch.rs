@@ -76,8 +76,10 @@ impl Tale {
                 self.bids.entry(job).or_default().push(decline);
             }
             What::Awarded { job, node, indices } => self.awarded(job, &node, &indices),
-            What::NodeLost { node } => self.tell(&format!("  {} is silent", self.name(&node))),
-            What::NodeBack { node } => self.tell(&format!("  {} is heard again", self.name(&node))),
+            What::NodeLost { node } => self.tell(&format!("  {} is unreachable", self.name(&node))),
+            What::NodeBack { node } => {
+                self.tell(&format!("  {} is reachable again", self.name(&node)))
+            }
             _ => {}
         }
     }

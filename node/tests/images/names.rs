@@ -12,7 +12,7 @@ fn two_of_one_name() -> (Host, Host, String, String) {
     let second = Recipe { motd: "of the second\n", ..Recipe::small("app:1") };
     let (archive, second) = second.make(&beside(&other, "image"));
     let told = other.run(&["image", "load", text(&archive)]);
-    assert!(told.err.contains("app:1 is not the same everywhere"), "{told:?}");
+    assert!(told.err.contains("app:1 differs between nodes"), "{told:?}");
     assert_ne!(first, second);
     (founder, other, first, second)
 }
@@ -22,8 +22,7 @@ fn a_name_of_several_images_is_the_hosts_own_and_the_others_are_told() {
     let (founder, other, first, second) = two_of_one_name();
     let (a, b) = (&first[..12], &second[..12]);
     let says = |host: &Host, words: &[&str], taken: &str, rest: &str| {
-        let sentence =
-            format!("note: app:1 is not the same everywhere: {taken} is taken, {rest}\n");
+        let sentence = format!("note: app:1 differs between nodes: using {taken}, {rest}\n");
         let mut told = Told { code: 0, out: String::new(), err: String::new() };
         // A host that is busy may not answer in time to be told of.
         until("it is told", || {
@@ -64,7 +63,7 @@ fn a_name_of_several_images_is_removed_only_from_those_that_are_meant() {
     let told = founder.run(&["image", "rm", "app:1"]);
     assert_eq!(told.code, 1, "{told:?}");
     for words in [
-        "app:1 stands for several images",
+        "app:1 matches several images",
         &format!("{} on h1", &first[..12]),
         &format!("{} on h2", &second[..12]),
         "starling image rm ID",

@@ -12,7 +12,7 @@ fn an_import_with_too_many_lines_is_refused_rather_than_cut() {
     let mut words = vec!["image", "import", text(&archive), "root"];
     words.extend(lines.iter().map(String::as_str));
     let told = host.run(&words);
-    assert!(told.code != 0 && told.err.contains("256 lines of --change at most"), "{told:?}");
+    assert!(told.code != 0 && told.err.contains("at most 256 --change"), "{told:?}");
     assert!(told.err.contains("257"), "{told:?}");
     host.run(&words[..4 + 256]).ok();
 }
@@ -43,7 +43,10 @@ fn what_is_no_archive_is_refused_and_harms_nothing() {
         let _ = load.stdin.take().expect("a pipe").write_all(bytes);
         let told: Told = load.wait_with_output().expect("it ends").into();
         assert!(told.code == 1 && told.err.contains("error:"), "{what}: {told:?}");
-        assert!(told.err.contains("why:") && !told.err.contains("left before"), "{what}: {told:?}");
+        assert!(
+            told.err.contains("why:") && !told.err.contains("agent disconnected"),
+            "{what}: {told:?}"
+        );
     }
     assert_eq!(host.run(&["-q", "image", "ls"]).ok(), "");
     let told = host.run(&["image", "load", text(&dir.join("nosuch.tar"))]);
@@ -271,7 +274,7 @@ fn a_holder_that_is_gone_for_good_is_not_waited_for() {
     // The start ends with the reason, and is tried again for as long as somebody wants it.
     until("it is told that nobody has it", || {
         let told = other.run(&["--json", "ps", "-a", "web"]);
-        told.out.contains("big:1 cannot be had here") && told.out.contains("h1 is silent")
+        told.out.contains("cannot fetch big:1") && told.out.contains("h1 is unreachable")
     });
 }
 
@@ -299,13 +302,13 @@ fn readers_that_take_nothing_lose_their_turns_to_those_who_do() {
     let saved = beside(&host, "saved").join("big.tar");
     let save = || host.run(&["image", "save", "-o", text(&saved), "big:1"]);
     let told = save();
-    assert!(told.code == 1 && told.err.contains("too many images are moved"), "{told:?}");
+    assert!(told.code == 1 && told.err.contains("too many concurrent image transfers"), "{told:?}");
     until("one of them is left", || save().code == 0);
     until("all of them are", || {
         let log = fs::read_to_string(host.data().join("agent.log")).expect("a log");
-        log.matches("took nothing for 30 seconds").count() == 8
+        log.matches("read nothing for 30 seconds").count() == 8
     });
     let told: Told = user.wait_with_output().expect("it ends").into();
-    assert!(told.code == 1 && told.err.contains("broke off before its end"), "{}", told.err);
+    assert!(told.code == 1 && told.err.contains("archive is incomplete"), "{}", told.err);
     drop(stuck);
 }

@@ -98,7 +98,7 @@ impl Layout {
             return match &v1.base {
                 Some(base) => yes(Version::V1, format!("v1 controller in {}", base.display())),
                 None => no(format!(
-                    "the v1 controller at {} is not writable for us; run the agent as root, with \
+                    "the v1 controller at {} is not writable; run the agent as root, with \
                      /sys/fs/cgroup writable",
                     v1.mount.display()
                 )),
@@ -128,7 +128,7 @@ impl Layout {
             _ if v1.holds() => v1,
             Some(_) if self.root => Enforcement {
                 by: Some(Version::V2),
-                why: "a BPF program on the v2 group, if the kernel takes it".to_owned(),
+                why: "a BPF program on the v2 group, if the kernel accepts it".to_owned(),
             },
             _ => Enforcement {
                 by: None,
@@ -141,11 +141,11 @@ impl Layout {
 
     fn tracked(&self) -> Enforcement {
         if self.usable().is_some() {
-            let why = "v2 groups: everything of a task is killed in one step".to_owned();
+            let why = "v2 groups: all processes of a task are killed at once".to_owned();
             return Enforcement { by: Some(Version::V2), why };
         }
         if self.legacy.iter().any(|v1| v1.base.is_some()) {
-            let why = "v1 groups: everything of a task is found, and killed one by one".to_owned();
+            let why = "v1 groups: all processes of a task are killed one by one".to_owned();
             return Enforcement { by: Some(Version::V1), why };
         }
         let reason = self.limited(Controller::Pids).why;

@@ -122,21 +122,25 @@ impl Limits {
     /// [`Layout::enforces`](super::Layout::enforces).
     pub fn check(&self) -> Result<(), LimitFlaw> {
         if let Some(weight) = self.cpu_weight.filter(|weight| !WEIGHTS.contains(weight)) {
-            return Err(flaw("cpu_weight", weight, "it may be 1 to 10000"));
+            return Err(flaw("cpu_weight", weight, "it must be 1 to 10000"));
         }
         let quota = self.cpu_quota_milli;
         if let Some(quota) = quota.filter(|quota| !(1..=QUOTA_MILLI_MAX).contains(quota)) {
-            return Err(flaw("cpu_quota_milli", quota, "it may be 1 to 8192000"));
+            return Err(flaw("cpu_quota_milli", quota, "it must be 1 to 8192000"));
         }
         self.check_memory()?;
         if let Some(pids) = self.pids_max.filter(|pids| !(1..=PIDS_MAX).contains(pids)) {
-            return Err(flaw("pids_max", pids, "it may be 1 to 4194304"));
+            return Err(flaw("pids_max", pids, "it must be 1 to 4194304"));
         }
         if let Some(cpus) = &self.cpuset_cpus
             && !is_cpu_list(cpus)
         {
             let shown: String = cpus.chars().take(80).collect();
-            return Err(flaw("cpuset_cpus", format!("{shown:?}"), "it may be a list as 0-2,4"));
+            return Err(flaw(
+                "cpuset_cpus",
+                format!("{shown:?}"),
+                "it must be a list such as 0-2,4",
+            ));
         }
         self.check_io()
     }
@@ -155,43 +159,43 @@ impl Limits {
         let mut lacking =
             INSISTED.iter().zip(asked).filter(|(field, asked)| *asked && is_missing(field));
         lacking.next().map_or(Ok(()), |(field, _)| {
-            Err(flaw(field, "asked for", "this machine's control groups have nothing for it"))
+            Err(flaw(field, "asked for", "this host's cgroups do not support it"))
         })
     }
 
     fn check_memory(&self) -> Result<(), LimitFlaw> {
         for (field, bytes) in [("memory_max", self.memory_max), ("memory_high", self.memory_high)] {
             if let Some(bytes) = bytes.filter(|bytes| !(MEMORY_MIN..=BYTES_MAX).contains(bytes)) {
-                return Err(flaw(field, bytes, "it may be 512 KiB to 4 EiB"));
+                return Err(flaw(field, bytes, "it must be 512 KiB to 4 EiB"));
             }
         }
         match (self.memory_high, self.memory_max) {
             (Some(high), Some(max)) if high > max => {
-                return Err(flaw("memory_high", high, "it may be as much as memory_max"));
+                return Err(flaw("memory_high", high, "it must not exceed memory_max"));
             }
             _ => {}
         }
         if let Some(low) = self.memory_low.filter(|low| !(1..=BYTES_MAX).contains(low)) {
-            return Err(flaw("memory_low", low, "it may be 1 byte to 4 EiB"));
+            return Err(flaw("memory_low", low, "it must be 1 byte to 4 EiB"));
         }
         match (self.memory_low, self.memory_max) {
             (Some(low), Some(max)) if low > max => {
-                return Err(flaw("memory_low", low, "it may be as much as memory_max"));
+                return Err(flaw("memory_low", low, "it must not exceed memory_max"));
             }
             _ => {}
         }
         match self.swap {
             Some(swap) if self.memory_max.is_none() => {
-                Err(flaw("swap", swap, "it needs a memory_max beside it"))
+                Err(flaw("swap", swap, "it needs memory_max"))
             }
-            Some(swap) if swap > BYTES_MAX => Err(flaw("swap", swap, "it may be up to 4 EiB")),
+            Some(swap) if swap > BYTES_MAX => Err(flaw("swap", swap, "it must be up to 4 EiB")),
             _ => Ok(()),
         }
     }
 
     fn check_io(&self) -> Result<(), LimitFlaw> {
         if let Some(weight) = self.io_weight.filter(|weight| !WEIGHTS.contains(weight)) {
-            return Err(flaw("io_weight", weight, "it may be 1 to 10000"));
+            return Err(flaw("io_weight", weight, "it must be 1 to 10000"));
         }
         if self.io.len() > DEVICES_MAX {
             return Err(flaw("io", format!("{} entries", self.io.len()), "it may have up to 64"));
@@ -202,7 +206,7 @@ impl Limits {
                 return Err(flaw("io", limit.device, "each device may have one entry"));
             }
             if let Some(weight) = limit.weight.filter(|weight| !WEIGHTS.contains(weight)) {
-                return Err(flaw("io.weight", weight, "it may be 1 to 10000"));
+                return Err(flaw("io.weight", weight, "it must be 1 to 10000"));
             }
             for (field, rate) in [
                 ("io.read_bps", limit.read_bps),
@@ -212,7 +216,7 @@ impl Limits {
             ] {
                 // Zero would mean "no limit" to v1 and is refused by v2.
                 if let Some(rate) = rate.filter(|rate| *rate == 0 || *rate > BYTES_MAX) {
-                    return Err(flaw(field, rate, "it may be 1 to 2^62 a second"));
+                    return Err(flaw(field, rate, "it must be 1 to 2^62 a second"));
                 }
             }
         }

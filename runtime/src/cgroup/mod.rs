@@ -74,7 +74,7 @@ pub enum CgroupError {
         source: io::Error,
     },
     /// A group could not be made.
-    #[error("cannot make the group {}", path.display())]
+    #[error("cannot create the group {}", path.display())]
     Make {
         /// Its directory.
         path: PathBuf,
@@ -113,7 +113,7 @@ pub enum CgroupError {
         path: PathBuf,
     },
     /// There is no group to work with.
-    #[error("there is no group of ours here; see Layout::enforces for the reason")]
+    #[error("no cgroup is available to the agent; run `starling doctor`")]
     NoGroup,
     /// A controller that the node advertises is no longer available.
     #[error(
@@ -140,7 +140,7 @@ pub enum CgroupError {
         given: String,
     },
     /// The limits contradict themselves.
-    #[error("the limits are flawed")]
+    #[error("invalid limits")]
     Limits {
         /// Where.
         source: LimitFlaw,

@@ -33,7 +33,7 @@ fn kernel(host: &Host) -> Finding {
     let Kernel { major, minor } = host.facts.kernel;
     let release = &host.release;
     let newer = |(major, minor)| {
-        format!("boot Linux {major}.{minor} or later   a newer release of the distribution has it")
+        format!("boot Linux {major}.{minor} or later   upgrade the distribution to get it")
     };
     let at_least = |(major, minor): (u32, u32)| host.facts.kernel.at_least(major, minor);
     if (major, minor) == (0, 0) {
@@ -69,16 +69,16 @@ fn kernel(host: &Host) -> Finding {
 fn user_namespaces(host: &Host) -> Finding {
     const NAME: &str = "user namespaces";
     match &host.trials.user_namespace {
-        Trial::Works => Finding::ok(NAME, "tried: a container gets ids of its own"),
+        Trial::Works => Finding::ok(NAME, "tested: containers get their own id range"),
         Trial::Untried(why) if host.facts.user_namespaces => {
-            Finding::ok(NAME, format!("the kernel's switches allow them; not tried: {why}"))
+            Finding::ok(NAME, format!("enabled in the kernel; not tested: {why}"))
         }
         Trial::Untried(why) => {
-            let (reason, fix) = closed(host, &format!("not tried: {why}"));
+            let (reason, fix) = closed(host, &format!("not tested: {why}"));
             Finding::fail(NAME, format!("containers cannot run: {reason}"), fix)
         }
         Trial::Fails { at, why } => {
-            let (reason, fix) = closed(host, &format!("to {at} gives \"{why}\""));
+            let (reason, fix) = closed(host, &format!("trying to {at} failed with \"{why}\""));
             Finding::fail(NAME, format!("containers cannot run: {reason}"), fix)
         }
     }
@@ -95,8 +95,7 @@ fn closed(host: &Host, seen: &str) -> (String, String) {
     if !host.facts.namespaces.iter().any(|name| name == "user") {
         return (
             "the kernel was built without user namespaces".to_owned(),
-            "boot a kernel with CONFIG_USER_NS=y   those of all large distributions have it"
-                .to_owned(),
+            "boot a kernel with CONFIG_USER_NS=y   all major distributions enable it".to_owned(),
         );
     }
     if most == Some(0) {
@@ -104,12 +103,13 @@ fn closed(host: &Host, seen: &str) -> (String, String) {
         return (reason, switch("user.max_user_namespaces", "15000"));
     }
     if !ground.is_root() && unprivileged == Some(0) {
-        let reason = "kernel.unprivileged_userns_clone is 0, so only root makes user namespaces";
+        let reason =
+            "kernel.unprivileged_userns_clone is 0, so only root can create user namespaces";
         return (reason.to_owned(), switch("kernel.unprivileged_userns_clone", "1"));
     }
     if !ground.is_root() && apparmor == Some(1) {
-        let reason = "AppArmor lets no ordinary program use user namespaces \
-                      (kernel.apparmor_restrict_unprivileged_userns is 1)";
+        let reason = "AppArmor blocks unprivileged user namespaces \
+            (kernel.apparmor_restrict_unprivileged_userns is 1)";
         return (reason.to_owned(), apparmor_profile(ground));
     }
     if let Some(inside) = &ground.inside {
@@ -119,9 +119,9 @@ fn closed(host: &Host, seen: &str) -> (String, String) {
         );
     }
     let fix = if selinux {
-        ground.as_root("ausearch -m avc -ts recent   whether SELinux refused it")
+        ground.as_root("ausearch -m avc -ts recent   shows SELinux denials")
     } else {
-        "strace -f -e trace=unshare,mount starling doctor   which call is refused".to_owned()
+        "strace -f -e trace=unshare,mount starling doctor   shows the failing call".to_owned()
     };
     (format!("user namespaces do not work here: {seen}"), fix)
 }
@@ -142,7 +142,7 @@ fn overlay(host: &Host) -> Finding {
     );
     let newer = "boot Linux 5.19 or later   overlayfs in user namespaces came with 5.11";
     match (&host.trials.overlay_in_user_namespace, &host.trials.overlay) {
-        (Trial::Works, _) => Finding::ok(NAME, "tried: mounts in a user namespace too"),
+        (Trial::Works, _) => Finding::ok(NAME, "tested: mounts in a user namespace too"),
         (_, Trial::Works) => Finding::warn(
             NAME,
             "mounts for root, not in a user namespace: only jobs with --trust host-ids run in \
@@ -154,11 +154,13 @@ fn overlay(host: &Host) -> Finding {
             Finding::fail(NAME, what, module)
         }
         (Trial::Untried(why), _) => {
-            Finding::ok(NAME, format!("the kernel has it; in a user namespace not tried: {why}"))
+            Finding::ok(NAME, format!("the kernel has it; in a user namespace not tested: {why}"))
         }
         (Trial::Fails { at, why }, _) => {
-            let what =
-                format!("containers cannot run: to {at} in a user namespace gives \"{why}\"");
+            let what = format!(
+                "containers cannot run: trying to {at} in a user namespace failed with \
+                    \"{why}\""
+            );
             Finding::fail(NAME, what, newer)
         }
     }
@@ -169,13 +171,13 @@ fn mapped_mounts(host: &Host) -> Finding {
     let dir = host.storage.as_ref().map(|storage| storage.exists.display().to_string());
     let dir = dir.unwrap_or_else(|| "the data directory".to_owned());
     match &host.trials.mapped_mount {
-        Trial::Works => Finding::ok(NAME, format!("tried: {dir} is shown with a container's ids")),
+        Trial::Works => Finding::ok(NAME, format!("tested: {dir} supports idmapped mounts")),
         Trial::Untried(why) => Finding::ok(NAME, format!("not needed here: {why}")),
         Trial::Fails { at, why } => Finding::warn(
             NAME,
             format!(
-                "files below {dir} cannot be shown with a container's ids (to {at} gives \
-                 \"{why}\"): only jobs with --trust host-ids run in containers"
+                "{dir} does not support idmapped mounts (trying to {at} failed with \"{why}\"): \
+                 only jobs with --trust host-ids run in containers"
             ),
             "starling up --data DIR   in a directory on ext4, xfs or btrfs, with Linux 5.19 or later",
         ),
@@ -189,8 +191,9 @@ fn seccomp(host: &Host) -> Finding {
     }
     Finding::fail(
         NAME,
-        "the kernel filters no system calls, so only jobs with --trust all-calls run in containers",
-        "boot a kernel with CONFIG_SECCOMP_FILTER=y   those of all large distributions have it",
+        "the kernel has no seccomp filtering, so only jobs with --trust all-calls run in \
+         containers",
+        "boot a kernel with CONFIG_SECCOMP_FILTER=y   all major distributions enable it",
     )
 }
 
@@ -198,7 +201,7 @@ fn seccomp(host: &Host) -> Finding {
 fn landlock(host: &Host) -> Finding {
     const NAME: &str = "landlock";
     match host.facts.landlock {
-        0 => Finding::ok(NAME, "missing, and not needed: tasks run as users of their own"),
+        0 => Finding::ok(NAME, "missing, and not needed: tasks run as separate users"),
         version => Finding::ok(NAME, format!("version {version}")),
     }
 }
@@ -223,9 +226,9 @@ fn processes(host: &Host) -> Vec<Finding> {
 fn clocks(host: &Host) -> Finding {
     const NAME: &str = "time namespaces";
     if host.facts.namespaces.iter().any(|name| name == "time") {
-        return Finding::ok(NAME, "a container can have clocks of its own");
+        return Finding::ok(NAME, "containers can use --own-clocks");
     }
-    Finding::ok(NAME, "missing, and rarely needed: no container has clocks of its own here")
+    Finding::ok(NAME, "missing, and rarely needed: --own-clocks is unavailable")
 }
 
 /// What an ordinary user was granted; root needs no grant.

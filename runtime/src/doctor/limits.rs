@@ -22,11 +22,11 @@ pub(super) fn judge(layout: &Layout, ground: &Ground, programs: &Trial) -> Vec<F
         Finding::warn(name, what, lack.fix(controller, ground))
     };
     let mut found = vec![groups(layout, ground)];
-    found.push(by("cpu limit", Controller::Cpu, "processor time", &held.cpu));
+    found.push(by("cpu limit", Controller::Cpu, "the CPU time", &held.cpu));
     found.push(by("memory limit", Controller::Memory, "the memory", &held.memory));
     found.push(by("pids limit", Controller::Pids, "the number of processes", &held.pids));
     found.push(by("io limit", Controller::Io, "the disk bandwidth", &held.io));
-    found.push(by("cpuset limit", Controller::Cpuset, "the choice of cores", &held.cpuset));
+    found.push(by("cpuset limit", Controller::Cpuset, "the CPU affinity", &held.cpuset));
     found.push(devices(layout, &held.devices, ground, programs));
     found.push(tracking(layout, &held.tracked, ground));
     found
@@ -48,8 +48,8 @@ fn groups(layout: &Layout, ground: &Ground) -> Finding {
     Finding::warn(NAME, what, lack.fix(Controller::Pids, ground))
 }
 
-const UNRESTRICTED: &str = "containers with the host's ids may open any device, and none is \
-    given for reading only";
+const UNRESTRICTED: &str =
+    "containers with the host's ids may open any device, and read-only access is not enforced";
 
 fn devices(layout: &Layout, held: &Enforcement, ground: &Ground, programs: &Trial) -> Finding {
     const NAME: &str = "device limit";
@@ -58,8 +58,7 @@ fn devices(layout: &Layout, held: &Enforcement, ground: &Ground, programs: &Tria
         && ground.is_root()
         && let Trial::Fails { why, .. } = programs
     {
-        let what =
-            format!("{UNRESTRICTED}: the kernel takes no program that decides on devices: {why}");
+        let what = format!("{UNRESTRICTED}: the kernel rejected the BPF device filter: {why}");
         return Finding::warn(
             NAME,
             what,
@@ -131,7 +130,7 @@ impl Lack {
         match self {
             Self::NoGroups => "no control groups are mounted".to_owned(),
             Self::NotDelegated => {
-                format!("no control group is delegated to {}, who runs this", ground.user)
+                format!("no control group is delegated to {}, the current user", ground.user)
             }
             Self::ReadOnly => "/sys/fs/cgroup cannot be written".to_owned(),
             Self::NotOursV1 => {
@@ -158,7 +157,7 @@ impl Lack {
                 "systemd-run --user --scope -p Delegate=yes starling up".to_owned()
             }
             Self::NotDelegated | Self::NotOursV1 if !ground.is_root() => {
-                "sudo starling up   an agent of root limits everything".to_owned()
+                "sudo starling up   a root agent can enforce all limits".to_owned()
             }
             Self::NotDelegated | Self::ReadOnly | Self::NotOursV1 => {
                 "mount -o remount,rw /sys/fs/cgroup".to_owned()
@@ -202,8 +201,8 @@ fn boot(controller: Controller) -> String {
              Raspberry Pi: at the end of the line in /boot/firmware/cmdline.txt"
             .to_owned(),
         other => format!(
-            "grep CGROUP /boot/config-$(uname -r)   whether a kernel with the controller {} is \
-             needed, or cgroup_disable= stands in /proc/cmdline",
+            "grep CGROUP /boot/config-$(uname -r)   shows whether a kernel with the controller \
+             {} is needed, or cgroup_disable= is set in /proc/cmdline",
             other.name()
         ),
     }

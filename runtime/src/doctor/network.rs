@@ -24,14 +24,12 @@ pub(super) fn findings(host: &Host) -> Vec<Finding> {
         let what = format!("containers get --network host or none only: {reason}");
         let fix = match &ground.inside {
             Some(_) => super::limits::privileged_container(ground),
-            None if !ground.is_root() => {
-                "sudo starling up   an agent of root has a bridge".to_owned()
-            }
+            None if !ground.is_root() => "sudo starling up   the bridge needs root".to_owned(),
             None => "modprobe -a nf_tables nft_nat nft_masq bridge veth".to_owned(),
         };
         return vec![Finding::warn(BRIDGE, what, fix)];
     }
-    let mut found = vec![Finding::ok(BRIDGE, "nf_tables and netlink answer")];
+    let mut found = vec![Finding::ok(BRIDGE, "nf_tables and netlink are available")];
     let forwarding = match (host.bridging.forwards, host.bridging.guarded) {
         (true, true) => format!(
             "net.ipv4.ip_forward is on; the nftables table {GUARD_TABLE} limits it to containers"

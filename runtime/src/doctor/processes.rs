@@ -19,14 +19,14 @@ pub fn processes(facts: &Facts, ground: &Ground) -> Vec<Finding> {
 fn files(facts: &Facts, ground: &Ground) -> Finding {
     const NAME: &str = "plain processes";
     if facts.own_mounts {
-        return Finding::ok(NAME, "tried: the agent's files are hidden from its tasks");
+        return Finding::ok(NAME, "tested: the agent's files are hidden from its tasks");
     }
     let what = format!(
         "tasks run as {0}, and nothing hides the agent's files and keys from them: only run jobs \
          here that {0} trusts",
         ground.user
     );
-    Finding::warn(NAME, what, "starling doctor   user namespaces: they hide them")
+    Finding::warn(NAME, what, "starling doctor   enable user namespaces to hide them")
 }
 
 fn signals(facts: &Facts, ground: &Ground) -> Finding {

@@ -73,7 +73,7 @@ pub(super) fn findings(host: &Host) -> Vec<Finding> {
 
 fn number(value: u64) -> String {
     // Beyond this nobody counts; the kernel itself stops earlier.
-    if value >= 1 << 40 { "as many as there is room for".to_owned() } else { value.to_string() }
+    if value >= 1 << 40 { "no limit".to_owned() } else { value.to_string() }
 }
 
 fn more_processes(from: &str, host: &Host) -> String {

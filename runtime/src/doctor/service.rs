@@ -21,7 +21,8 @@ pub(super) fn findings(host: &Host) -> Vec<Finding> {
     }
     found.extend(host.engines.iter().map(|(name, socket)| {
         let what = format!(
-            "{name} is here too ({}): what it runs is not counted in what this node offers",
+            "{name} is also present ({}): its workloads are not subtracted from this node's \
+             capacity",
             socket.display()
         );
         Finding::ok("other engines", what)
@@ -74,7 +75,7 @@ fn lingering(host: &Host) -> Finding {
     if host.lingers {
         return Finding::ok(
             NAME,
-            format!("what {} runs outlives the last logout", host.ground.user),
+            format!("processes of {} keep running after logout", host.ground.user),
         );
     }
     let what = logout_warning(&host.layout, &host.ground).unwrap_or_else(|| {

@@ -36,14 +36,14 @@ fn place(storage: &Storage, host: &Host) -> Finding {
     let dir = storage.dir.display();
     if !storage.writable {
         let what = format!(
-            "{} may not write {}, where {dir} lies or would be made",
+            "{} cannot write to {}, which is needed for {dir}",
             host.ground.user,
             storage.exists.display()
         );
         let fix = "starling up --data DIR   in a directory that this user can write";
         return Finding::fail(NAME, what, fix);
     }
-    let made = if storage.exists == storage.dir { "" } else { ", made by the first start" };
+    let made = if storage.exists == storage.dir { "" } else { ", created on first start" };
     Finding::ok(NAME, format!("{dir}{made}"))
 }
 
@@ -62,7 +62,7 @@ fn kind(storage: &Storage, host: &Host) -> Finding {
     }
     if VOLATILE.contains(&kind) {
         let what =
-            format!("{kind} at {mount}: this member and its tasks are forgotten at shutdown");
+            format!("{kind} at {mount}: this node's identity and task state are lost at shutdown");
         return Finding::warn(NAME, what, elsewhere);
     }
     if REMOTE.contains(&kind) {
@@ -83,19 +83,19 @@ fn space(storage: &Storage) -> Finding {
     const NAME: &str = "disk space";
     let mount = storage.mount.display();
     let what = format!("{} of {} free at {mount}", bytes(storage.free), bytes(storage.total));
-    let make = format!("du -xh -d 2 {mount} | sort -h | tail   what takes the room");
+    let make = format!("du -xh -d 2 {mount} | sort -h | tail   shows the largest directories");
     if storage.free < FREE_MIN {
-        return Finding::fail(NAME, format!("{what}: the agent cannot keep its journal"), make);
+        return Finding::fail(NAME, format!("{what}: the agent cannot write its journal"), make);
     }
     if storage.files_free == Some(0) {
-        let what = format!("no more files can be made at {mount}: the agent cannot start");
+        let what = format!("no free inodes at {mount}: the agent cannot start");
         return Finding::fail(NAME, what, format!("df -i {mount}   and remove files there"));
     }
     if storage.free < FREE_WANTED {
         return Finding::warn(NAME, format!("{what}: few images fit"), make);
     }
     if let Some(files) = storage.files_free.filter(|files| *files < FILES_WANTED) {
-        let what = format!("{what}, but for {files} more files only: few images fit");
+        let what = format!("{what}, but only {files} free inodes: few images fit");
         return Finding::warn(NAME, what, format!("df -i {mount}   and remove files there"));
     }
     Finding::ok(NAME, what)
@@ -104,7 +104,7 @@ fn space(storage: &Storage) -> Finding {
 fn clock(host: &Host) -> Finding {
     const NAME: &str = "clock";
     if host.clock >= MADE {
-        return Finding::ok(NAME, "later than this program's making");
+        return Finding::ok(NAME, "later than this binary's build date");
     }
     let what = "the clock is years behind: invitations and certificates will be refused";
     let fix = if host.ground.systemd {

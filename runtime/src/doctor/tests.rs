@@ -104,8 +104,8 @@ fn desktop() -> Host {
     };
     host.layout = Layout { unified: v2(refused, &[]), legacy: Vec::new(), root: false };
     host.ground = Ground { uid: 1000, user: "ann".to_owned(), user_manager: true, ..host.ground };
-    host.trials.overlay = Trial::Untried("only an agent of root mounts so");
-    host.trials.mapped_mount = Trial::Untried("only an agent of root mounts so");
+    host.trials.overlay = Trial::Untried("only a root agent uses these mounts");
+    host.trials.mapped_mount = Trial::Untried("only a root agent uses these mounts");
     host.bridging.refused = Some("the agent has no CAP_NET_ADMIN".to_owned());
     host.lingers = true;
     host.unit = None;
@@ -139,9 +139,9 @@ fn a_server_with_v2_and_root_has_nothing_to_mend() {
 fn a_user_without_delegation_is_told_the_one_command_that_gets_it() {
     let text = troubles(&desktop());
     let wanted = "\
-Warn control groups: no limit can be enforced: no control group is delegated to ann, who runs this
+Warn control groups: no limit can be enforced: no control group is delegated to ann, the current user
   systemd-run --user --scope -p Delegate=yes starling up
-Warn cpu limit: processor time of tasks is not limited: no control group is delegated to ann, who runs this
+Warn cpu limit: the CPU time of tasks is not limited: no control group is delegated to ann, the current user
   systemd-run --user --scope -p Delegate=yes starling up
 ";
     assert!(text.starts_with(wanted), "{text}");
@@ -157,11 +157,11 @@ fn a_user_with_half_a_delegation_is_told_how_to_get_the_rest() {
     host.bridging.refused = None;
     assert_eq!(
         troubles(&host),
-        r#"Warn cpu limit: processor time of tasks is not limited: the controller cpu is not delegated to this service
+        r#"Warn cpu limit: the CPU time of tasks is not limited: the controller cpu is not delegated to this service
   sudo sh -c "mkdir -p /etc/systemd/system/user@.service.d && printf '[Service]\nDelegate=cpu cpuset io memory pids\n' > /etc/systemd/system/user@.service.d/delegate.conf && systemctl daemon-reload"   then log in again
 Warn io limit: the disk bandwidth of tasks is not limited: the controller io is not delegated to this service
   sudo sh -c "mkdir -p /etc/systemd/system/user@.service.d && printf '[Service]\nDelegate=cpu cpuset io memory pids\n' > /etc/systemd/system/user@.service.d/delegate.conf && systemctl daemon-reload"   then log in again
-Warn cpuset limit: the choice of cores of tasks is not limited: the controller cpuset is not delegated to this service
+Warn cpuset limit: the CPU affinity of tasks is not limited: the controller cpuset is not delegated to this service
   sudo sh -c "mkdir -p /etc/systemd/system/user@.service.d && printf '[Service]\nDelegate=cpu cpuset io memory pids\n' > /etc/systemd/system/user@.service.d/delegate.conf && systemctl daemon-reload"   then log in again
 "#
     );
@@ -209,7 +209,7 @@ fn v1_and_hybrid_machines_enforce_for_root_and_for_no_one_else() {
     assert!(said(&host, "tracking").what.contains("one by one"));
     host.layout.unified = v2(Standing::Top, &[]);
     assert_eq!(troubles(&host), "");
-    assert!(said(&host, "tracking").what.contains("in one step"));
+    assert!(said(&host, "tracking").what.contains("at once"));
 
     let mut host = desktop();
     host.layout = Layout { unified: None, legacy: legacy(false), root: false };
@@ -241,7 +241,7 @@ fn in_an_ordinary_docker_container_the_fix_is_outside() {
     let denied = "Operation not permitted";
     host.trials = Trials {
         user_namespace: fails("make a user namespace", denied),
-        overlay_in_user_namespace: Trial::Untried("user namespaces come first"),
+        overlay_in_user_namespace: Trial::Untried("it needs user namespaces"),
         overlay: fails("make a mount namespace", denied),
         mapped_overlay: fails("clone a mount of the data directory", denied),
         mapped_mount: fails("clone a mount of the data directory", denied),

@@ -98,9 +98,9 @@ impl Trials {
         let (user_namespace, overlay_in_user_namespace) = match attempt(in_user_namespace) {
             Trial::Fails { at, why } if at == OVERLAY => (Trial::Works, Trial::Fails { at, why }),
             Trial::Works => (Trial::Works, Trial::Works),
-            other => (other, Trial::Untried("user namespaces come first")),
+            other => (other, Trial::Untried("it needs user namespaces")),
         };
-        let ordinary = Trial::Untried("only an agent of root mounts so");
+        let ordinary = Trial::Untried("only a root agent uses these mounts");
         let root = geteuid().is_root();
         let dir = existing(dir).unwrap_or_else(|| dir.to_owned());
         Self {
@@ -264,7 +264,7 @@ fn hear(from: &OwnedFd, child: Pid) -> Trial {
     let ready = poll(&mut [PollFd::new(from, PollFlags::IN)], Some(&PATIENCE));
     if !matches!(ready, Ok(1..)) {
         let _ = kill_process(child, Signal::KILL);
-        return Trial::Fails { at: REPORT, why: "nothing within 5 seconds".to_owned() };
+        return Trial::Fails { at: REPORT, why: "timed out after 5 seconds".to_owned() };
     }
     match rustix::io::read(from, &mut word) {
         Ok(2) if word == [0, 0] => Trial::Works,

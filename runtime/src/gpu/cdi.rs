@@ -74,7 +74,7 @@ pub(super) fn find(directories: &[PathBuf]) -> Gpus {
         };
         if files.len() > FILES_MAX {
             flaws.push(format!(
-                "{} has {} descriptions, of which the first {FILES_MAX} are read",
+                "{} has {} CDI specs, of which the first {FILES_MAX} are read",
                 directory.display(),
                 files.len()
             ));
@@ -112,7 +112,7 @@ fn files(directory: &Path) -> io::Result<Vec<PathBuf>> {
 fn read(path: &Path) -> Result<Spec, String> {
     let found = fs::metadata(path).map_err(|error| error.to_string())?;
     if !found.is_file() {
-        return Err("it is no file".to_owned());
+        return Err("it is not a file".to_owned());
     }
     let mut text = String::new();
     let file = File::open(path).map_err(|error| error.to_string())?;
@@ -206,7 +206,7 @@ fn left_out(gpus: &[Gpu]) -> Vec<String> {
     let hooks = gpus.iter().flat_map(|gpu| &gpu.parts.hooks);
     let strange = hooks.filter(|hook| hook.errand() == Errand::Strange);
     let shown: BTreeSet<String> = strange.map(|hook| hook.show()).collect();
-    let tell = |hook| format!("{hook} is not run for containers with GPUs: it is not known here");
+    let tell = |hook| format!("the unknown GPU hook {hook} is not run");
     shown.into_iter().map(tell).collect()
 }
 

@@ -14,9 +14,9 @@ pub fn findings(gpus: &Gpus, uid: u32) -> Vec<Finding> {
     let shown = shown.join(", ");
     let is_nvidias = gpus.all.iter().any(|gpu| gpu.vendor == "nvidia");
     let first = match gpus.all.len() {
-        0 => Finding::ok(NAME, "none here: jobs with --gpus run on nodes that have some"),
+        0 => Finding::ok(NAME, "none found: jobs with --gpus run on other nodes"),
         _ if uid != 0 => {
-            let what = format!("{shown}: only an agent of root gives them to jobs");
+            let what = format!("{shown}: GPU jobs need an agent that runs as root");
             Finding::warn(NAME, what, "sudo starling up")
         }
         _ if is_nvidias && !gpus.described => {
@@ -27,7 +27,7 @@ pub fn findings(gpus: &Gpus, uid: u32) -> Vec<Finding> {
         _ => Finding::ok(NAME, shown),
     };
     let flaw = |flaw: &String| {
-        Finding::warn(NAME, flaw.clone(), format!("{DESCRIBE}   writes NVIDIA's anew"))
+        Finding::warn(NAME, flaw.clone(), format!("{DESCRIBE}   regenerates the NVIDIA CDI spec"))
     };
     std::iter::once(first).chain(gpus.flaws.iter().map(flaw)).collect()
 }

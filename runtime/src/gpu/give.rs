@@ -34,7 +34,7 @@ const VISIBLE: [(&str, &str); 3] = [
 
 /// Something of a GPU is not here.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("{what} is not there, which {gpu} needs")]
+#[error("{what} is missing, and {gpu} needs it")]
 pub struct Missing {
     /// What.
     pub what: String,

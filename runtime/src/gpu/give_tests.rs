@@ -114,9 +114,9 @@ fn what_is_missing_is_named() {
         gpus.give(&[id.to_owned()], &mut container(), &BTreeMap::new()).map_err(|it| it.to_string())
     };
     assert_eq!(give("/dev/gpu0"), Ok(()));
-    assert!(give("/dev/gpu7").is_err_and(|why| why.starts_with("/dev/gpu7 is not there")));
+    assert!(give("/dev/gpu7").is_err_and(|why| why.starts_with("/dev/gpu7 is missing")));
     fs::remove_file(dir.path().join("libx.so.5")).expect("removed");
-    assert!(give("/dev/gpu0").is_err_and(|why| why.contains("libx.so.5 is not there")));
+    assert!(give("/dev/gpu0").is_err_and(|why| why.contains("libx.so.5 is missing")));
 }
 
 #[test]

@@ -160,7 +160,7 @@ fn parse(bytes: &[u8]) -> Result<ImageConfig, String> {
     let whole: Whole = from_json(bytes, CONFIG_BYTES)?;
     let rootfs = whole.rootfs.ok_or("it names no layers")?;
     if let Some(kind) = rootfs.kind.filter(|kind| kind != "layers") {
-        return Err(format!("its files are of the kind {}, not in layers", shown(&kind)));
+        return Err(format!("its rootfs type is {}, not layers", shown(&kind)));
     }
     let diff_ids = rootfs.diff_ids.unwrap_or_default();
     if diff_ids.len() > LAYERS {
@@ -250,7 +250,7 @@ impl Health {
             u64::try_from(value.unwrap_or(0)).map_err(|_negative| format!("its {of} is negative"))
         };
         let retries = u32::try_from(self.retries.unwrap_or(0))
-            .map_err(|_far| "its health check has no sound number of retries".to_owned())?;
+            .map_err(|_far| "its health check has an invalid number of retries".to_owned())?;
         let mut test = Words::list(self.test);
         if let ([kind, line], false) = (test.as_slice(), shell.is_empty())
             && kind == "CMD-SHELL"

@@ -51,7 +51,7 @@ pub enum ImageError {
         wanted: String,
     },
     /// Digits that begin several images' ids.
-    #[error("{wanted} begins {count} images")]
+    #[error("{wanted} matches {count} images")]
     Ambiguous {
         /// As it was asked for.
         wanted: String,
@@ -65,7 +65,7 @@ pub enum ImageError {
         layer: Digest,
     },
     /// What all that is read at once may have of the memory is taken.
-    #[error("other archives that are read just now hold all memory there is for documents")]
+    #[error("concurrent loads are using all the memory reserved for image metadata")]
     Busy,
     /// A task runs from it.
     #[error("{wanted} is in use by a running task")]
@@ -85,7 +85,7 @@ pub enum ImageError {
         why: String,
     },
     /// Bytes that are not those that were promised.
-    #[error("{what} is not what was promised: it is {found}, and {wanted} was asked for")]
+    #[error("{what} has the wrong digest: found {found}, expected {wanted}")]
     Mismatch {
         /// Of what.
         what: String,
@@ -95,7 +95,7 @@ pub enum ImageError {
         found: Digest,
     },
     /// The image has nothing for this machine.
-    #[error("the image has nothing for {wanted}; it has {}", list(has))]
+    #[error("the image is not available for {wanted}; it has {}", list(has))]
     Platform {
         /// This machine.
         wanted: String,
@@ -136,7 +136,7 @@ pub enum ImageError {
         source: io::Error,
     },
     /// Whoever watched wants no more of it.
-    #[error("it was called off")]
+    #[error("the operation was cancelled")]
     CalledOff,
 }
 

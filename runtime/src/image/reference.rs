@@ -49,7 +49,7 @@ pub struct Reference {
 
 /// A text that is no name of an image.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("{given:?} is no name of an image: {why}")]
+#[error("{given:?} is not a valid image name: {why}")]
 pub struct BadReference {
     given: String,
     why: &'static str,
@@ -105,11 +105,11 @@ impl FromStr for Reference {
 
 fn parse(text: &str) -> Result<Reference, &'static str> {
     if text.contains("://") {
-        return Err("leave out what stands before its host, as https://");
+        return Err("remove the scheme, such as https://");
     }
     let (name, digest) = match text.split_once('@') {
         Some((name, digest)) => {
-            let bad = |_| "what follows its @ is no digest like sha256:…";
+            let bad = |_| "expected a digest such as sha256:… after the @";
             (name, Some(digest.parse().map_err(bad)?))
         }
         None => (text, None),
@@ -121,7 +121,7 @@ fn parse(text: &str) -> Result<Reference, &'static str> {
     };
     if let Some(tag) = tag.filter(|tag| !is_tag(tag)) {
         let empty = tag.is_empty();
-        return Err(if empty { "its tag is empty" } else { "its tag has what no tag has" });
+        return Err(if empty { "its tag is empty" } else { "its tag is invalid" });
     }
     let (host, path) = match name.split_once('/') {
         Some((host, path)) if is_host_like(host) => (host, path),
@@ -129,24 +129,24 @@ fn parse(text: &str) -> Result<Reference, &'static str> {
     };
     let host = if host == "index.docker.io" { HUB } else { host };
     if !is_host(host) {
-        return Err("its host is none");
+        return Err("its host is invalid");
     }
     if name.len() == ID_DIGITS && name.bytes().all(|b| matches!(b, b'0'..=b'9' | b'a'..=b'f')) {
         return Err("it is an image's id");
     }
     let official = host == HUB && !path.contains('/') && !path.is_empty();
     if official && path == ALGORITHM {
-        return Err("it would be taken for a digest");
+        return Err("it is ambiguous with a digest");
     }
     let path = if official { format!("{OFFICIAL}{path}") } else { path.to_owned() };
     if path.is_empty() || host.len() + path.len() > NAME_BYTES_MAX {
         return Err(if path.is_empty() { "it is empty" } else { "it is too long" });
     }
     if path.bytes().any(|byte| byte.is_ascii_uppercase()) {
-        return Err("it has capital letters, which no repository has");
+        return Err("a repository name cannot contain capital letters");
     }
     if !path.split('/').all(is_part) {
-        return Err("write it like nginx:1.27 or ghcr.io/owner/app:2.1");
+        return Err("use a value such as nginx:1.27 or ghcr.io/owner/app:2.1");
     }
     let tag = tag.or_else(|| digest.is_none().then_some(LATEST)).map(str::to_owned);
     Ok(Reference { host: host.to_owned(), path, tag, digest })

@@ -111,11 +111,11 @@ impl<W: Write> Writer<W> {
         self.to.write_all(&[0; 2 * BLOCK])?;
         self.to.flush()?;
         let shrunk = "shrank while being copied, and ends in zeros in the copy";
-        let no_files = "left out, since devices and sockets mean nothing elsewhere";
+        let no_files = "skipped, because devices and sockets cannot be copied";
         let lacks = [self.no_files.told(no_files), self.shrunk.told(shrunk)];
         let lacks: Vec<String> = lacks.into_iter().flatten().collect();
         if lacks.is_empty() {
-            return Ok(self.left_out.told("left out, since they cannot be read"));
+            return Ok(self.left_out.told("skipped, because they cannot be read"));
         }
         Err(io::Error::other(lacks.join("; ")))
     }

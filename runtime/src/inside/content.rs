@@ -60,7 +60,7 @@ impl Content {
         let mut bytes = Vec::new();
         file.by_ref().take(most).read_to_end(&mut bytes)?;
         if made_up && bytes.len() as u64 == most && file.read(&mut [0])? > 0 {
-            let why = format!("it tells no size, and holds more than {} MiB", most >> 20);
+            let why = format!("it reports no size, and holds more than {} MiB", most >> 20);
             return Err(io::Error::other(why));
         }
         Ok(Self::Read(bytes))

@@ -62,9 +62,7 @@ pub(super) fn tell(done: Result<(), Failed>) -> i32 {
 
 fn said(path: &Path, what: &str, error: Errno) -> String {
     let error = match error {
-        Errno::LOOP => {
-            "a link there leads in circles, or is one of /proc that is no path".to_owned()
-        }
+        Errno::LOOP => "the path has a symlink loop or a /proc magic link".to_owned(),
         error => plain(&io::Error::from(error)),
     };
     format!("{what} {}: {error}", path.display())
@@ -96,7 +94,7 @@ pub(super) fn look(root: BorrowedFd<'_>, path: &Path) -> Result<(), String> {
         Ok(found) if is_directory(&found) => "directory",
         Ok(_) => "file",
         Err(Errno::NOENT | Errno::NOTDIR) => "nothing",
-        Err(error) => return Err(said(path, "cannot look at", error)),
+        Err(error) => return Err(said(path, "cannot stat", error)),
     };
     let written = rustix::io::write(rustix::stdio::stdout(), kind.as_bytes());
     written.map(drop).map_err(|error| said(path, "cannot tell of", error))
@@ -217,7 +215,7 @@ pub(super) fn into(root: BorrowedFd<'_>, path: &Path) -> Result<(), String> {
     let dir = open(root, given, OFlags::RDONLY | OFlags::DIRECTORY);
     let dir = dir.map_err(|error| said(path, "cannot copy into", error))?;
     if content::is_made_up(&dir) {
-        let why = "the kernel makes up what is there, and takes no files";
+        let why = "it is a virtual file system of the kernel";
         return Err(format!("cannot copy into {}: {why}", path.display()));
     }
     let options = Options {

@@ -112,7 +112,7 @@ fn find<'a>(
 /// Tells the task's supervisor that somebody comes into its groups. Who comes after the
 /// task's end finds them gone: they are no other task's.
 fn announce(dir: BorrowedFd<'_>, task: &OwnedFd) -> Result<(), Word> {
-    let unseen = |error| refused("its supervisor cannot be told", error);
+    let unseen = |error| refused("cannot notify its supervisor", error);
     let state = record::read(dir).map_err(|e| refused("its record cannot be read", e))?;
     let supervisor = state.claim.supervisor.ok_or(Word::NotRunning)?;
     let supervisor = supervisor.open().map_err(unseen)?.ok_or(Word::NotRunning)?;
@@ -183,11 +183,11 @@ impl Site<'_> {
                 container.user = user;
             }
             (Place::Process(_), Some(_)) => {
-                let reason = "it is a plain process, so all in it runs as its own user".to_owned();
+                let reason = "it is a plain process, so commands run as its own user".to_owned();
                 return Err(not_started(NotStarted { fault: StartFault::User, reason }));
             }
         }
-        launch.check().map_err(|flaw| not_started(NotStarted::system("it cannot be", flaw)))?;
+        launch.check().map_err(|flaw| not_started(NotStarted::system("invalid request", flaw)))?;
         Ok(launch)
     }
 

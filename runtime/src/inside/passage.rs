@@ -317,5 +317,5 @@ fn end(status: WaitStatus) -> End {
 }
 
 fn lost() -> End {
-    End::Lost { reason: "its exit status could not be had".to_owned() }
+    End::Lost { reason: "its exit status is unavailable".to_owned() }
 }

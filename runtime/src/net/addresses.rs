@@ -40,8 +40,8 @@ pub struct Subnet {
 /// Text that is no subnet for containers.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error(
-    "{given:?} is no subnet for containers: write it like 10.81.0.0/16, with a prefix length \
-         of {PREFIX_MIN} to {PREFIX_MAX} and no address bits behind it"
+    "{given:?} is not a subnet for containers: use a value such as 10.81.0.0/16, with a prefix \
+     length of {PREFIX_MIN} to {PREFIX_MAX} and no host bits set"
 )]
 pub struct BadSubnet {
     /// What was given.

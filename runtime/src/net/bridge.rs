@@ -105,7 +105,7 @@ pub enum BridgeError {
         subnet: Subnet,
     },
     /// The bridge is full.
-    #[error("{BRIDGE_PORTS} tasks are on the bridge {bridge}, and the kernel has room for no more")]
+    #[error("{BRIDGE_PORTS} tasks are on the bridge {bridge}, which is the kernel's limit")]
     Crowded {
         /// Which.
         bridge: String,
@@ -189,7 +189,7 @@ impl Bridge {
         guard.claim(&mut hands.rules, Family::V4, &host.links)?;
         for step in &base.steps {
             if *step == Step::Forward {
-                tracing::info!("containers need the host to pass packets on: {step}");
+                tracing::info!("containers need IP forwarding on the host: {step}");
             }
             hands.perform(step, None)?;
         }
@@ -484,7 +484,7 @@ fn six(
         .unwrap_or_else(|| Prefix6::of(&format!("{} {}", machine.trim(), names.bridge)));
     for step in plan::base6(names, prefix, forwards) {
         if step == Step::Forward6 {
-            tracing::info!("containers need the host to pass packets on: {step}");
+            tracing::info!("containers need IP forwarding on the host: {step}");
         }
         if let Err(error) = hands.perform(&step, None) {
             let error = crate::order::chain(&error);

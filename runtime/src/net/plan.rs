@@ -40,7 +40,7 @@ pub(super) struct Names {
 
 /// A tag that cannot be part of an interface's name.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("{given:?} is no network tag: 1 to {TAG_BYTES} of a-z and 0-9")]
+#[error("{given:?} is not a network tag: 1 to {TAG_BYTES} of a-z and 0-9")]
 pub struct BadTag {
     /// What was given.
     pub given: String,

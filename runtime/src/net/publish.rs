@@ -77,8 +77,8 @@ pub enum PublishError {
     },
     /// The kernel takes no packet for ::1 from elsewhere, so no answer would come back.
     #[error(
-        "cannot publish {publish}: IPv6 has no way from its loopback to a container; name \
-             127.0.0.1, which `localhost` is too, or none for all addresses"
+        "cannot publish {publish}: the IPv6 loopback cannot be forwarded to a container; use \
+         127.0.0.1, or omit the address to publish on all"
     )]
     Loopback6 {
         /// What was wanted.
@@ -261,7 +261,7 @@ mod tests {
         let fine = publish(Protocol::Tcp, 1);
         let six = Publish { host_ip: Some(Ipv6Addr::LOCALHOST.into()), ..fine.clone() };
         let said = reserve(&six).expect_err("refused").to_string();
-        assert!(said.starts_with("cannot publish [::1]:1/tcp: IPv6 has no way"), "{said}");
+        assert!(said.starts_with("cannot publish [::1]:1/tcp: the IPv6 loopback"), "{said}");
         let nothing = Publish { host_port: 0, ..fine.clone() };
         assert!(matches!(reserve(&nothing), Err(PublishError::NoPort { .. })));
         let foreign = Publish { host_ip: Some("192.0.2.1".parse().expect("it parses")), ..fine };

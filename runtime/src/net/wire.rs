@@ -52,7 +52,7 @@ pub enum WireError {
         source: io::Error,
     },
     /// What it sent is not netlink.
-    #[error("the kernel's answer makes no sense")]
+    #[error("invalid netlink response from the kernel")]
     Garbled,
     /// A dump kept changing under our eyes.
     #[error("the network configuration changes faster than it can be read")]

@@ -322,7 +322,7 @@ fn check_sysctl(name: &str, value: &str, network: &Network) -> Checked {
         return flawed(field(), Problem::Text { given: name.to_owned(), wanted });
     }
     if name.starts_with("net.") && !matches!(network, Network::None | Network::Bridge { .. }) {
-        let lacks = "the network is not its own; set it where the network is";
+        let lacks = "the network is shared; set it on the network's owner";
         return flawed(field(), Problem::Machine { lacks });
     }
     if value.len() > SYSCTL_BYTES || value.contains(['\0', '\n']) {

@@ -148,7 +148,7 @@ fn possible(container: &Container, facts: &Facts) -> Result<(), PlanFlaw> {
     if !facts.seccomp && container.seccomp == Seccomp::Default {
         return flaw(
             "container.seccomp",
-            "its kernel filters no system calls; unconfined would run",
+            "its kernel has no seccomp filtering; unconfined would run",
         );
     }
     for name in Namespaces::CONTAINER.names().chain(["cgroup"]) {
@@ -161,7 +161,7 @@ fn possible(container: &Container, facts: &Facts) -> Result<(), PlanFlaw> {
     }
     match container.ids {
         Ids::Host if !facts.privileged() => {
-            return flaw("container.ids", "only a runtime of root gives out the host's ids");
+            return flaw("container.ids", "using the host's ids needs a root agent");
         }
         Ids::Own if !facts.user_namespaces => {
             return flaw(
@@ -170,16 +170,16 @@ fn possible(container: &Container, facts: &Facts) -> Result<(), PlanFlaw> {
             );
         }
         Ids::Own if facts.uid == 0 && !facts.privileged() => {
-            return flaw("container.ids", "a runtime of root needs CAP_SYS_ADMIN");
+            return flaw("container.ids", "a root agent needs CAP_SYS_ADMIN");
         }
         _ => {}
     }
     let bridged = matches!(container.network, Network::Bridge { .. });
     if (bridged || matches!(container.network, Network::Of(_))) && !facts.privileged() {
-        return flaw("container.network", "only a runtime of root connects networks");
+        return flaw("container.network", "connecting networks needs a root agent");
     }
     if !container.devices.is_empty() && !facts.privileged() {
-        return flaw("container.devices", "only a runtime of root gives out devices");
+        return flaw("container.devices", "adding devices needs a root agent");
     }
     Ok(())
 }

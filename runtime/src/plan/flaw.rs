@@ -53,7 +53,7 @@ pub enum Problem {
     #[error("is empty")]
     Empty,
     /// A list that is too long.
-    #[error("{count} are more than {most}")]
+    #[error("{count} exceeds the limit of {most}")]
     TooMany {
         /// How many there are.
         count: usize,

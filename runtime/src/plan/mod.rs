@@ -106,7 +106,7 @@ pub(crate) fn entry(launch: &Launch, facts: &Facts) -> Result<Plan, PlanFlaw> {
             Ok(Plan { steps: container::entry(launch, container, facts)? })
         }
         Place::Process(_) => {
-            let problem = Problem::Launch("a plain process has no inside to enter".to_owned());
+            let problem = Problem::Launch("a plain process has no container to enter".to_owned());
             Err(PlanFlaw::new("place", problem))
         }
     }
@@ -132,7 +132,7 @@ fn of_process(launch: &Launch, process: &Process, facts: &Facts) -> Result<Vec<S
     steps.extend(launch.oom_score_adj.map(Step::Score));
     if let Some(user) = process.user {
         if facts.uid != 0 && user.uid != facts.uid {
-            let lacks = "only a runtime of root runs tasks of other users";
+            let lacks = "running tasks as another user needs a root agent";
             return Err(PlanFlaw::new("process.user", Problem::Machine { lacks }));
         }
         steps.push(Step::Become(user, process.groups.clone()));

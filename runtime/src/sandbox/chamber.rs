@@ -267,7 +267,7 @@ impl<'a> Chamber<'a> {
         let ours = rustix::fs::open(path, OFlags::PATH | OFlags::CLOEXEC, Mode::empty())?;
         let (was, is) = (rustix::fs::fstat(theirs)?, rustix::fs::fstat(&ours)?);
         if (was.st_dev, was.st_ino) != (is.st_dev, is.st_ino) {
-            return Err(Failure::because("it was exchanged meanwhile"));
+            return Err(Failure::because("it was replaced during setup"));
         }
         // Mounts below cannot be left out: they may cover something.
         let clone = clone_tree(ours.as_fd(), Reach::All)?;

@@ -51,7 +51,7 @@ pub(crate) fn enter(resident: BorrowedFd<'_>, order: Order<'_>) -> Result<Spawne
             process.into_iter().for_each(end);
             Err(system(&"nobody lets a further program go on"))
         }
-        (Outcome::Runs, None) => Err(system(&"it was killed on the way")),
+        (Outcome::Runs, None) => Err(system(&"it was killed during setup")),
         (Outcome::Failed(at, failure), process) => {
             process.into_iter().for_each(end);
             Err(report::in_words(&plan, at, &failure))

@@ -248,6 +248,6 @@ fn make_link(link: &Path, target: &str, root: BorrowedFd<'_>) -> Result<(), Fail
 /// The directory that a file is to be made in, made if it is missing, and its name.
 fn parent<'a>(root: BorrowedFd<'_>, path: &'a Path) -> Result<(OwnedFd, &'a Path), Failure> {
     let names = path.parent().zip(path.file_name());
-    let (parent, name) = names.ok_or_else(|| Failure::because("it is no file's path"))?;
+    let (parent, name) = names.ok_or_else(|| Failure::because("it is not a file's path"))?;
     Ok((place::make(root, parent, Kind::Directory)?, Path::new(name)))
 }

@@ -95,7 +95,7 @@ fn copy(from: BorrowedFd<'_>, to: &OwnedFd, owners: Owners) -> Result<(), Failur
     unpacked.map_err(|error| Failure::because(error.to_string()))?;
     match ended.and_then(|(_, status)| status.exit_status()) {
         Some(0) => Ok(()),
-        _ => Err(Failure::because("what the root has there cannot be read")),
+        _ => Err(Failure::because("cannot read that path in the root file system")),
     }
 }
 

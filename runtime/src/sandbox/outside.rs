@@ -410,7 +410,7 @@ fn open_host(path: &Path, flags: OFlags) -> Result<OwnedFd, Failure> {
     let resolve = ResolveFlags::NO_SYMLINKS | ResolveFlags::NO_MAGICLINKS;
     match openat2(rustix::fs::CWD, path, flags, Mode::empty(), resolve) {
         Err(Errno::LOOP) => Err(Failure::because(format!(
-            "{} leads through a symbolic link; name what it leads to",
+            "{} contains a symbolic link; use the resolved path",
             path.display()
         ))),
         opened => Ok(opened?),
@@ -424,7 +424,7 @@ fn open_device(path: &Path, flags: OFlags) -> Result<OwnedFd, Failure> {
     let device = open_host(path, flags)?;
     match FileType::from_raw_mode(rustix::fs::fstat(&device)?.st_mode) {
         FileType::CharacterDevice | FileType::BlockDevice => Ok(device),
-        _ => Err(Failure::because("it is no device")),
+        _ => Err(Failure::because("it is not a device")),
     }
 }
 

@@ -71,8 +71,8 @@ fn refused(error: Errno, layers: &[Option<OwnedFd>]) -> Failure {
     let is_mounted_on = |layer: &Option<OwnedFd>| layer.as_ref().is_some_and(has_mounts);
     if error == Errno::INVAL && layers.iter().any(is_mounted_on) {
         return Failure::because(
-            "other file systems are mounted below its directory, and an ordinary user's \
-             container takes none with it; use a directory without, or let root start the agent",
+            "other file systems are mounted below its directory, and a rootless container \
+             cannot include them; use another directory, or run the agent as root",
         );
     }
     error.into()

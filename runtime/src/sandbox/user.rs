@@ -38,7 +38,7 @@ pub(super) struct Found {
 pub(super) enum NoUser {
     #[error("{text} is not a number between 0 and {LAST_ID}")]
     Number { text: String },
-    #[error("{file} does not name {name:?}; a number needs no name")]
+    #[error("{file} has no entry for {name:?}; use a numeric id")]
     Unknown { file: &'static str, name: String },
     #[error("{groups} groups are more than {GROUPS}")]
     TooMany { groups: usize },

@@ -159,7 +159,7 @@ fn visit(
     let is_well = matches!(status, Ok(Some((_, status))) if status.exit_status() == Some(0));
     match text.parse().ok().and_then(Pid::from_raw).filter(|_| is_well) {
         Some(worker) => Ok(worker),
-        None if text.is_empty() => Err(unheard("nobody says why")),
+        None if text.is_empty() => Err(unheard("no reason was reported")),
         None => Err(unheard(&text)),
     }
 }

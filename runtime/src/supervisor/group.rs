@@ -230,7 +230,7 @@ impl Group {
 
     /// Stops all that is in it, or lets it go on.
     pub(super) fn freeze(&self, frozen: bool) -> io::Result<()> {
-        let none = "this machine has no control groups for us";
+        let none = "no control groups are available to the agent";
         let unsupported = || io::Error::new(io::ErrorKind::Unsupported, none);
         let slot = self.slot.as_ref().ok_or_else(unsupported)?;
         let done = if frozen { slot.freeze() } else { slot.thaw() };

@@ -89,8 +89,8 @@ pub(super) fn restrict(group: &mut Group, launch: &Launch) -> Result<(), String>
         // The doctor says what that means for containers that have the host's ids.
         Err(_) if !reads_only(launch) => Ok(()),
         Err(error) => Err(format!(
-            "what may be done with devices cannot be enforced here; give those for reading only \
-             for writing too, or see `starling doctor`: {}",
+            "device permissions cannot be enforced here; make read-only devices writable, or \
+             see `starling doctor`: {}",
             order::chain(&error)
         )),
     }

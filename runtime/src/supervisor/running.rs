@@ -363,7 +363,7 @@ impl Running<'_> {
         let held = self.held.take().ok_or("it is not held: it was started already")?;
         if self.fate.is_paused {
             self.held = Some(held);
-            return Err("it is paused; let it go on first".to_owned());
+            return Err("it is paused; unpause it first".to_owned());
         }
         match held.release() {
             Ok(Hold::Released) => Ok(()),

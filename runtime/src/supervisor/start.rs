@@ -96,7 +96,7 @@ impl Supervisor {
         };
         // Whoever asked may have given it up meanwhile, and told so; then it must never run.
         let begun = if order::is_closed(agent) {
-            let reason = "whoever asked for it had gone".to_owned();
+            let reason = "the requester disconnected".to_owned();
             Err(NotStarted { fault: StartFault::Interrupted, reason })
         } else {
             self.begin(agent, &prepared, &launch)
@@ -143,7 +143,7 @@ impl Supervisor {
         let failed = |what: &str, error: &dyn std::fmt::Display| {
             Unclaimed::Failed(NotStarted::system(what, error))
         };
-        launch.check().map_err(|flaw| failed("the launch is flawed", &flaw))?;
+        launch.check().map_err(|flaw| failed("invalid launch request", &flaw))?;
         self.stand_down(launch);
         // A process that nobody limits is not counted where that costs it time.
         let is_plain = launch.limits == Limits::default();
@@ -181,7 +181,7 @@ impl Supervisor {
                 }
             }
         }
-        Err(failed("cannot claim the launch", &"its directory vanishes"))
+        Err(failed("cannot claim the launch", &"its directory was removed"))
     }
 
     fn give(&self, prepared: &mut Prepared, launch: &Launch) -> std::io::Result<()> {
@@ -215,7 +215,7 @@ impl Supervisor {
             && process.files.is_some()
         {
             shipped::take(&self.post.tasks, &launch.id, &prepared.dir)
-                .map_err(|error| NotStarted::system("cannot have its files", error))?;
+                .map_err(|error| NotStarted::system("cannot get its files", error))?;
         }
         if let Place::Container(container) = &launch.place {
             texts::make(prepared.dir.as_fd(), &self.post.tasks, &launch.id, container)
@@ -347,7 +347,7 @@ impl Supervisor {
         let handles = [namespace.as_fd()];
         extra.push(SendAncillaryMessage::ScmRights(&handles));
         let flags = SendFlags::NOSIGNAL | SendFlags::DONTWAIT;
-        let gone = "the agent is gone, and networks are its work";
+        let gone = "the agent stopped before it set up the network";
         rustix::net::sendmsg(agent, &[IoSlice::new(&text)], &mut extra, flags)
             .map_err(|error| format!("{gone}: {error}"))?;
         match self.message(agent, NETWORK_PATIENCE) {
@@ -357,7 +357,7 @@ impl Supervisor {
                 Err(error) => Err(error.to_string()),
             },
             Ok(None) => Err(gone.to_owned()),
-            Err(error) => Err(format!("no network came: {error}")),
+            Err(error) => Err(format!("network setup failed: {error}")),
         }
     }
 }

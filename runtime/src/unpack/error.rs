@@ -37,13 +37,13 @@ pub enum UnpackError {
         flaw: Flaw,
     },
     /// The stream ends where more must follow.
-    #[error("the archive is cut off after {at} bytes")]
+    #[error("the archive is truncated after {at} bytes")]
     CutOff {
         /// Uncompressed bytes read.
         at: u64,
     },
     /// Packed in a way not read here.
-    #[error("the archive is compressed with {with}; only gzip, zstd and none are read")]
+    #[error("the archive is compressed with {with}; only gzip, zstd and none are supported")]
     Compression {
         /// Name of the program that packed it.
         with: &'static str,
@@ -69,16 +69,16 @@ pub enum UnpackError {
         limit: u64,
     },
     /// The caller's deadline has passed.
-    #[error("unpacking took longer than allowed")]
+    #[error("unpacking timed out")]
     TooSlow,
     /// What is needed to write the archive again cannot be kept.
-    #[error("cannot write down how the archive is made")]
+    #[error("cannot record the archive's layout")]
     Recipe {
         /// What the kernel said.
         source: io::Error,
     },
     /// Entries that replace others, so that the archive cannot be written again.
-    #[error("the archive replaces directories that it has filled, which no sound layer does")]
+    #[error("the archive replaces directories that it has filled, which is invalid in a layer")]
     Replaced,
     /// The source failed, or is not valid gzip or zstd.
     #[error("cannot read the archive")]
@@ -163,7 +163,7 @@ pub enum Flaw {
         limit: usize,
     },
     /// More components than the bound.
-    #[error("lies more than {limit} directories deep")]
+    #[error("is more than {limit} directories deep")]
     Depth {
         /// The bound.
         limit: usize,
@@ -178,20 +178,21 @@ pub enum Flaw {
     },
     /// A mark of an image layer in a root.
     #[error(
-        "is the mark of an image layer (.wh.); this is a layer and no root: load the image instead"
+        "is a whiteout (.wh.), so this is an image layer and not a root file system: load the \
+         image instead"
     )]
     MarkInRoot,
     /// A mark that hides nothing that can be named.
-    #[error("is a layer's mark (.wh.) for no proper name")]
+    #[error("is a whiteout (.wh.) with an invalid name")]
     BadMark,
     /// Something in its path is neither a directory nor leads to one.
-    #[error("lies in {parent}, which is no directory")]
+    #[error("is in {parent}, which is not a directory")]
     Parent {
         /// The directory part of its name, escaped and cut.
         parent: String,
     },
     /// Hard link to nothing, or to what cannot have two names.
-    #[error("is a hard link to {target}, which is no file of this archive")]
+    #[error("is a hard link to {target}, which is not a file of this archive")]
     HardLink {
         /// The target, escaped and cut.
         target: String,

@@ -207,7 +207,7 @@ pub fn unpack(
     let tree = Tree::new(into)
         .map_err(|error| UnpackError::Into { action: "open it", source: error.into() })?;
     let room = Room::of(into)
-        .map_err(|source| UnpackError::Into { action: "look how full its disk is", source })?;
+        .map_err(|source| UnpackError::Into { action: "check disk usage", source })?;
     room.look(None)?;
     let mut stream = Stream::open(from, &options.bounds, options.digest)?;
     stream.keep_room(room);

@@ -37,7 +37,7 @@ const LOOK_BYTES: (u64, u64) = (16 << 10, 1 << 20);
 
 /// That a disk has no room for what is to be written on it, with what it must keep.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("the disk has {} free, of which {} stay free for the agent{}", of.show(*free), of.show(*kept), lacking(*needed))]
+#[error("the disk has {} free, of which {} are reserved for the agent{}", of.show(*free), of.show(*kept), lacking(*needed))]
 pub struct NoRoom {
     /// What there is too little of.
     pub of: Of,
@@ -187,7 +187,7 @@ mod tests {
         let text = no(7, 4096).expect_err("none").to_string();
         assert_eq!(
             text,
-            "the disk has 7 inodes free, of which 4096 inodes stay free for the agent"
+            "the disk has 7 inodes free, of which 4096 inodes are reserved for the agent"
         );
     }
 
@@ -196,7 +196,7 @@ mod tests {
         let no = NoRoom { of: Of::Bytes, free: 70 << 20, kept: KEPT_BYTES, needed: None };
         assert_eq!(
             no.to_string(),
-            "the disk has 70.0 MiB free, of which 64.0 MiB stay free for the agent"
+            "the disk has 70.0 MiB free, of which 64.0 MiB are reserved for the agent"
         );
         let text = NoRoom { needed: Some(3 << 19), ..no.clone() }.to_string();
         assert!(text.ends_with(", and 1.5 MiB are needed"), "{text}");

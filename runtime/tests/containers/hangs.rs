@@ -91,7 +91,7 @@ async fn a_set_up_that_hangs_is_ended_by_a_stop_and_by_its_deadline() {
     };
     let soon = Some(Duration::ZERO);
     let (stopped, over) =
-        ("it was stopped before its program ran", "its time was over before its program ran");
+        ("it was stopped before its program ran", "it timed out before its program ran");
     let told_by = tokio::join!(
         ended(&stage, image.script("a", "true", root), None),
         ended(&stage, image.script("b", "true", bind), None),

@@ -19,7 +19,7 @@ fn an_archive_cut_off_anywhere_leaves_nothing() {
         let archive = tar(&parts);
         for cut in (0..archive.len() - 1024).step_by(509) {
             let error = shop.refused(&archive[..cut]);
-            assert!(error.contains("cut off"), "{shape} at {cut}: {error}");
+            assert!(error.contains("truncated"), "{shape} at {cut}: {error}");
         }
         for packed in [gzip(&archive), zstd(&archive)] {
             for cut in (0..packed.len()).step_by(packed.len() / 20 + 1) {
@@ -71,7 +71,7 @@ fn an_image_with_one_hostile_layer_is_refused_whole() {
         let image = sample(&["bad:1"], vec![layer("new", "1"), bad, layer("new", "2")]);
         for (shape, parts) in shapes::all(&image) {
             let error = shop.refused(&tar(&parts));
-            assert!(error.contains("unpacked") || error.contains("cut off"), "{shape}: {error}");
+            assert!(error.contains("unpacked") || error.contains("truncated"), "{shape}: {error}");
         }
     }
     assert_eq!(std::fs::read_to_string(&victim).unwrap(), "untouched");
@@ -124,7 +124,7 @@ fn the_callers_bounds_hold_for_each_layer() {
         (Bounds { bytes: 50_000, ..Bounds::default() }, "50000"),
         (Bounds { entries: 1, ..Bounds::default() }, "entries"),
         (Bounds { file_bytes: 99_999, ..Bounds::default() }, "99999"),
-        (Bounds { until: Some(std::time::Instant::now()), ..Bounds::default() }, "longer"),
+        (Bounds { until: Some(std::time::Instant::now()), ..Bounds::default() }, "timed out"),
     ] {
         let options = LoadOptions { bounds, ..LoadOptions::default() };
         for (shape, parts) in shapes::all(&image) {

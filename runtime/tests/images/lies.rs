@@ -54,8 +54,8 @@ fn a_blob_that_is_not_what_it_is_called_is_refused() {
             let name = name.clone();
             let error = Shop::new().refused(&tar(&parts));
             // Only a blob's name says what it should be.
-            let told = if name.starts_with("blobs/") { "promised" } else { "" };
-            let fits = error.contains("what was promised") || error.contains("cannot be unpacked");
+            let told = if name.starts_with("blobs/") { "wrong digest" } else { "" };
+            let fits = error.contains("wrong digest") || error.contains("cannot be unpacked");
             let fits = fits && error.contains(told);
             assert!(fits, "{shape}, {name}: {error}");
         }
@@ -71,18 +71,18 @@ fn sizes_and_numbers_that_do_not_agree_are_refused() {
             of["size"] = json!(of["size"].as_u64().unwrap() + 1);
         })
     };
-    assert_refused(&size("/config"), "by its list");
-    assert_refused(&size("/layers/1"), "by its manifest");
+    assert_refused(&size("/config"), "its index specifies");
+    assert_refused(&size("/layers/1"), "its manifest specifies");
     let fewer = with_manifest(&sample, |manifest| {
         manifest["layers"].as_array_mut().unwrap().pop();
     });
     assert_refused(&fewer, "2 layers by its config and 1 by its manifest");
     let swapped =
         with_manifest(&sample, |manifest| manifest["layers"].as_array_mut().unwrap().reverse());
-    assert_refused(&swapped, "what was promised");
+    assert_refused(&swapped, "wrong digest");
     let mut parts = shapes::docker_old(&[&sample]);
     change_list(&mut parts, |rows| rows[0]["Layers"].as_array_mut().unwrap().reverse());
-    assert_refused(&tar(&parts), "what was promised");
+    assert_refused(&tar(&parts), "wrong digest");
     change_list(&mut parts, |rows| rows[0]["Layers"] = Value::Null);
     assert_refused(&tar(&parts), "2 layers by its config and 0 by its manifest");
 }
@@ -92,7 +92,7 @@ fn a_list_proves_no_digest_of_a_name() {
     let mut parts = shapes::docker_old(&[&simple()]);
     let name = format!("app@sha256:{}", "1".repeat(64));
     change_list(&mut parts, |rows| rows[0]["RepoTags"] = json!([name]));
-    assert_refused(&tar(&parts), "no tag");
+    assert_refused(&tar(&parts), "not a tag");
 }
 
 #[test]
@@ -123,8 +123,8 @@ fn what_is_missing_is_named() {
     }
     assert_refused(&tar(&[]), "it has no image");
     assert_refused(&layer("a", "a root"), "imported, not loaded");
-    assert_refused(b"", "cut off");
-    assert_refused(b"{}", "cut off");
+    assert_refused(b"", "truncated");
+    assert_refused(b"{}", "truncated");
     assert_refused(&[7; 2048], "not a tar header");
     assert_refused(b"\xfd7zXZ\0 and more", "xz");
 }
@@ -168,7 +168,7 @@ fn links_lead_to_nothing_that_the_name_does_not_promise() {
         changed.extend(other_parts.iter().cloned());
         changed.push(link(name.clone(), hex(content)));
         let error = Shop::new().refused(&tar(&changed));
-        let fits = error.contains("promised") || error.contains("bytes, and");
+        let fits = error.contains("wrong digest") || error.contains("bytes, but");
         assert!(fits, "{name}: {error}");
     }
     drop(other_manifest);
@@ -207,13 +207,16 @@ fn media_types_may_lie_of_packing_and_of_nothing_else() {
         "encrypted",
     );
     assert_refused(&typed("/layers/0", "text/html\u{1b}[2J"), "cannot be unpacked");
-    assert_refused(&typed("/config", "application/vnd.cncf.helm.config.v1+json"), "no container");
+    assert_refused(
+        &typed("/config", "application/vnd.cncf.helm.config.v1+json"),
+        "not a container",
+    );
     let (manifest, parts) = shapes::blobs(&sample, Packed::Gzip);
-    assert_refused(&leading_to(INDEX, &manifest, parts.clone()), "said to be");
+    assert_refused(&leading_to(INDEX, &manifest, parts.clone()), "declared media type");
     let list = layout(&[descriptor("application/vnd.cncf.helm.chart", &manifest)]);
     assert_refused(&tar(&[list, parts.clone()].concat()), "helm");
     let own = with_manifest(&sample, |manifest| manifest["mediaType"] = json!(INDEX));
-    assert_refused(&own, "said to be");
+    assert_refused(&own, "declared media type");
     let both = with_manifest(&sample, |manifest| manifest["manifests"] = json!([]));
     assert_refused(&both, "at once");
     let old = json!({ "schemaVersion": 1, "fsLayers": [], "history": [] }).to_string();
@@ -235,7 +238,7 @@ fn foreign_layers_are_not_fetched_from_where_they_say() {
         change(manifest);
         manifest["layers"][0]["digest"] = json!(Digest::of(b"elsewhere").to_string());
     });
-    assert_refused(&lacking, "only at its maker's");
+    assert_refused(&lacking, "foreign layer");
 }
 
 #[test]
@@ -243,9 +246,9 @@ fn documents_of_absurd_length_depth_and_number_are_refused() {
     let sample = simple();
     let (_, parts) = shapes::blobs(&sample, Packed::Gzip);
     let deep = format!("{{\"manifests\":{}", "[".repeat(1 << 20));
-    assert_refused(&leading_to(MANIFEST, deep.as_bytes(), parts.clone()), "not the JSON");
+    assert_refused(&leading_to(MANIFEST, deep.as_bytes(), parts.clone()), "invalid JSON");
     let long = with_manifest(&sample, |manifest| manifest["x"] = json!("y".repeat(5 << 20)));
-    assert_refused(&long, "longer than a document may be");
+    assert_refused(&long, "document size limit");
     let layers = vec![layer("a", "x"); 128];
     let mut many = sample.clone();
     many.config = config_of(&layers).to_string().into_bytes();
@@ -261,7 +264,7 @@ fn documents_of_absurd_length_depth_and_number_are_refused() {
     change_list(&mut rows, |rows| *rows = json!([{ "Config": "../../etc/passwd" }]));
     assert_refused(&tar(&rows), "lacks");
     change_list(&mut rows, |rows| *rows = json!([{ "Config": 1 }]));
-    assert_refused(&tar(&rows), "not the JSON");
+    assert_refused(&tar(&rows), "invalid JSON");
     change_list(&mut rows, |rows| *rows = json!({ "schemaVersion": 2 }));
     assert_refused(&tar(&rows), "skopeo's dir:");
     // One long config, and a thousand rows that name it.
@@ -271,7 +274,7 @@ fn documents_of_absurd_length_depth_and_number_are_refused() {
     let mut rows = shapes::docker_old(&[&padded]);
     Shop::new().load(&tar(&rows)).unwrap();
     change_list(&mut rows, |rows| *rows = json!(vec![rows[0].clone(); 1000]));
-    assert_refused(&tar(&rows), "over and over");
+    assert_refused(&tar(&rows), "too many times");
     let tags: Vec<String> = (0..5000).map(|number| format!("a:{number}")).collect();
     change_list(&mut rows, |rows| {
         *rows = json!([rows[0]]);
@@ -280,7 +283,7 @@ fn documents_of_absurd_length_depth_and_number_are_refused() {
     assert_refused(&tar(&rows), "4096 names");
     let mut named = shapes::docker_old(&[&sample]);
     change_list(&mut named, |rows| rows[0]["RepoTags"] = json!(["Bad Name\u{1b}[2J"]));
-    assert_refused(&tar(&named), "no name of an image");
+    assert_refused(&tar(&named), "not a valid image name");
 }
 
 #[test]
@@ -311,7 +314,7 @@ fn configs_that_cannot_be_are_refused() {
         (json!({}), "no layers"),
         (json!({ "rootfs": { "type": "base", "diff_ids": [] } }), "base"),
         (json!({ "rootfs": { "type": "layers", "diff_ids": ["sha512:00", "md5:1"] } }), "sha512"),
-        (json!([]), "not the JSON"),
+        (json!([]), "invalid JSON"),
     ] {
         let bent = Sample { config: config.to_string().into_bytes(), ..good.clone() };
         for (_, parts) in shapes::all(&bent) {

@@ -62,7 +62,7 @@ fn many_archives_full_of_documents_are_refused_rather_than_held() {
         let loads: Vec<_> = (0..ARCHIVES).map(|_| scope.spawn(load)).collect();
         barrier.wait();
         let error = shop.load(&good).unwrap_err();
-        assert!(whole(&error).contains("other archives"), "{error:?}");
+        assert!(whole(&error).contains("concurrent loads"), "{error:?}");
         barrier.wait();
         for load in loads {
             let error = load.join().unwrap().unwrap_err();

@@ -33,9 +33,9 @@ async fn what_a_registry_does_not_have_is_told_from_what_is_no_registry() {
     assert!(error.to_string().ends_with(" has no 1.0 in some/app"), "{error}");
     let web = |status| Reply::new(status, "<html>").with("Content-Type", "text/html; charset=x");
     for (reply, why) in [
-        (web(404), "it knows no /v2/"),
-        (web(200), "it gives a web page in place of a manifest"),
-        (Reply::new(200, "SSH-2.0-x\r\n").manner(Manner::Raw), "it does not answer as HTTP does"),
+        (web(404), "it does not serve /v2/"),
+        (web(200), "it returned a web page instead of a manifest"),
+        (Reply::new(200, "SSH-2.0-x\r\n").manner(Manner::Raw), "its response is not HTTP"),
     ] {
         let (error, _) = told(reply).await;
         let RegistryError::NotARegistry { why: said, .. } = &error else { panic!("{error:?}") };

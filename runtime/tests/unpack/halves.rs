@@ -60,7 +60,7 @@ fn what_breaks_off_leaves_no_part_of_a_file_and_what_was_there() {
     let late = || Bounds { until: Some(Instant::now()), ..Bounds::default() };
     type Try<'a> = (&'a str, &'a dyn Fn(&Stage) -> Option<UnpackError>);
     let tries: [Try<'_>; 3] = [
-        ("cut off", &|stage| stage.rootfs(&whole[..half]).err()),
+        ("truncated", &|stage| stage.rootfs(&whole[..half]).err()),
         ("broken", &|stage| stage.unpack(Broken(&whole[..half]), &options(Form::Rootfs)).err()),
         ("late", &|stage| {
             let options = Options { bounds: late(), ..options(Form::Rootfs) };

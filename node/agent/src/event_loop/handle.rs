@@ -51,7 +51,7 @@ pub(crate) enum How {
 
 /// The agent does not answer any more.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("the agent is going down")]
+#[error("the agent is shutting down")]
 pub struct Gone;
 
 /// A way to ask the agent.

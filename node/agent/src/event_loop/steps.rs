@@ -237,7 +237,7 @@ impl Running {
         running.adopt_sidecars(parts.sidecars);
         running.keep_earlier(parts.ended);
         for orphan in parts.orphans {
-            tracing::warn!(task = %orphan, "stopping a task that nobody claims");
+            tracing::warn!(task = %orphan, "stopping an unclaimed task");
             running.tell_to_stop(Some(orphan), Duration::from_secs(10));
         }
         (frontend.start)(&service, socket, operators);
@@ -372,7 +372,7 @@ impl Running {
                 Effect::Append { ticket, entries } => self.append(ticket, entries),
                 Effect::Send { to, message } => {
                     if self.gossip.try_send(to, message).is_err() {
-                        tracing::debug!(to = %to.short(), "gossip is busy: a market message is lost");
+                        tracing::debug!(to = %to.short(), "gossip queue is full; dropped a scheduling message");
                     }
                 }
                 Effect::Publish { free, capacity, running, bidding } => {
@@ -545,7 +545,7 @@ impl Running {
         service.stop.cancel();
         service.tasks.close();
         if tokio::time::timeout(CLOSE_FOR, service.tasks.wait()).await.is_err() {
-            tracing::debug!("some requests were cut off");
+            tracing::debug!("some requests were interrupted");
         }
         tracing::info!(orderly, "agent down");
     }
@@ -554,7 +554,7 @@ impl Running {
 fn died(who: &str) -> Complaint {
     Complaint::new(
         "internal",
-        format!("{who} ended unexpectedly; the agent stops, its tasks go on"),
+        format!("{who} ended unexpectedly; the agent stops, its tasks keep running"),
     )
-    .hint("start it again with `starling up`, and report what DATA/agent.log says")
+    .hint("restart it with `starling up`, and report the error in DATA/agent.log")
 }

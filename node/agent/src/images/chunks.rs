@@ -69,7 +69,7 @@ pub(crate) fn local_routes() -> Router<Service> {
 }
 
 pub(crate) fn missing() -> ServiceError {
-    let complaint = Complaint::new("no_such_layer", "this node does not have that");
+    let complaint = Complaint::new("no_such_layer", "not found on this node");
     ServiceError::new(ErrorKind::NotFound, complaint)
 }
 
@@ -83,7 +83,7 @@ pub(crate) fn layer(
     text: &str,
     member: Option<Extension<Member>>,
 ) -> Result<Digest, ServiceError> {
-    let layer = text.parse().map_err(|_bad| bad("this is no digest of a layer"))?;
+    let layer = text.parse().map_err(|_bad| bad("invalid layer digest"))?;
     if let Some(Extension(Member(node))) = member {
         service.shares.asks(&layer, node);
     }

@@ -43,7 +43,7 @@ pub(super) async fn documents(
                     let Documents { sources, layers, .. } = documents;
                     return Ok(Verified { config, manifest, sources, layers });
                 }
-                None => tried.note(&holder.name, "sent a config that is not the image's"),
+                None => tried.note(&holder.name, "sent a config that does not match the image"),
             },
             Err(error) => tried.note(&holder.name, error),
         }

@@ -87,7 +87,7 @@ impl Rest {
     /// The layer has its place. Blocks.
     pub(crate) fn remove(self) {
         if let Err(error) = self.spool.remove() {
-            tracing::warn!(%error, "the spool of a layer stays until it is old");
+            tracing::warn!(%error, "cannot remove a layer's spool; it will expire");
         }
     }
 }

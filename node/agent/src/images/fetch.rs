@@ -68,7 +68,7 @@ impl Tried {
         let all = self.0.into_iter().map(|(name, what)| format!("{name} {what}"));
         let mut why: Vec<_> = all.collect();
         if why.is_empty() {
-            why.push("no other member could be asked".to_owned());
+            why.push("no other member is available".to_owned());
         }
         Missing { why, ..Missing::default() }
     }
@@ -109,7 +109,7 @@ pub(super) async fn fetch(service: &Service, wanted: &Wanted) -> Result<(), Miss
             Err(Stuck::There) if round >= rounds => break,
             Err(Stuck::There) => {}
         }
-        tracing::info!(image = %wanted.id, ?tried, "no member gave it; once more");
+        tracing::info!(image = %wanted.id, ?tried, "no member provided it; retrying");
         tokio::time::sleep(pause).await;
         pause = (pause * 2).min(ROUND_PAUSE_MAX);
     }
@@ -154,7 +154,7 @@ async fn holders(service: &Service, id: &Digest, tried: &mut Tried) -> Result<Fo
     let unsure = if silent.is_empty() { Unsure::Nobody } else { Unsure::Silent };
     let mut found = Found { holders: Vec::new(), unsure };
     for node in silent {
-        tried.note(&node.name, "is silent");
+        tried.note(&node.name, "is unreachable");
     }
     for (holder, answer) in join_all(asked).await {
         match answer {
@@ -162,7 +162,7 @@ async fn holders(service: &Service, id: &Digest, tried: &mut Tried) -> Result<Fo
                 found.holders.push(holder);
             }
             Ok(held) if held.items.iter().any(|it| it.id == *id) => {
-                tried.note(&holder.name, "has it damaged");
+                tried.note(&holder.name, "has a damaged copy");
             }
             Ok(_) => tried.note(&holder.name, "does not have it"),
             Err(error) => {
@@ -294,7 +294,7 @@ async fn from_registry(
         Ok(_) => return Ok(()),
         // Whoever gives it, it cannot be kept here.
         Err(error) if error.is_full() => return Err((&*error).into()),
-        Err(error) => tried.note(&host, format!("did not give it: {}", chain(&error))),
+        Err(error) => tried.note(&host, format!("failed to send it: {}", chain(&error))),
     }
     Err(tried.missing())
 }

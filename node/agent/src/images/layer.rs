@@ -76,7 +76,7 @@ pub(super) async fn bring(
     for (liar, what) in liars {
         let holder = holders.iter().find(|holder| holder.node == liar);
         let from = holder.map_or_else(|| liar.short(), |holder| holder.name.clone());
-        tracing::warn!(from, layer = %diff_id, what, "a member sent something else than the layer");
+        tracing::warn!(from, layer = %diff_id, what, "a member sent data that does not match the layer");
         tried.note(&from, what);
         holders.retain(|holder| holder.node != liar);
         service.tasks.spawn(doubt(service.clone(), *diff_id, liar));
@@ -100,7 +100,7 @@ async fn doubt(service: Service, layer: Digest, node: NodeId) {
     tokio::select! {
         told = peer::ask(&service, node, Method::POST, &path) => {
             if let Err(error) = told {
-                tracing::debug!(%layer, %error, "a member was not told of a wrong chunk");
+                tracing::debug!(%layer, %error, "cannot report a bad chunk to a member");
             }
         }
         () = service.stop.cancelled() => {}
@@ -192,7 +192,7 @@ async fn pass(
             Ok(()) => return inlet.end().await,
             Err(error) => error,
         };
-        tracing::info!(layer = %diff_id, from = holder.name, at, %error, "a layer broke off");
+        tracing::info!(layer = %diff_id, from = holder.name, at, %error, "a layer transfer was interrupted");
         tried.note(&holder.name, error);
         if at > before {
             (breaks, pause) = (0, BREAK_PAUSE);

@@ -55,8 +55,8 @@ const REMOVE_FOR: Duration = Duration::from_secs(60);
 const CHANGE: &str = "the change ";
 
 /// What makes room.
-const PRUNE: &str = "starling image prune   (-a: named ones too) removes what nothing runs from; \
-                     starling doctor   says how full the disk is";
+const PRUNE: &str = "starling image prune   removes unused images (-a includes tagged ones); \
+    starling doctor   shows disk usage";
 
 /// What members may ask.
 pub(crate) fn local_routes() -> Router<Service> {
@@ -73,56 +73,57 @@ pub(crate) fn local_routes() -> Router<Service> {
 pub(crate) fn failed(error: &ImageError) -> ServiceError {
     let (status, code, message, hint) = match error {
         error if error.is_full() => {
-            (ErrorKind::DiskFull, "disk_full", "the node's disk has no room for it", Some(PRUNE))
+            (ErrorKind::DiskFull, "disk_full", "not enough disk space on the node", Some(PRUNE))
         }
         ImageError::Unknown { .. } => (
             ErrorKind::NotFound,
             "no_such_image",
-            "there is no such image here",
-            Some("starling image ls   which there are"),
+            "no such image on this node",
+            Some("starling image ls   lists images"),
         ),
         ImageError::Damaged { .. } => (
             ErrorKind::NotFound,
             "damaged_image",
             "the image is damaged on this node's disk",
             Some(
-                "load or pull it again: what is damaged is replaced; starling image where says who has it",
+                "load or pull it again to repair it; starling image where lists the nodes that \
+                 have it",
             ),
         ),
         ImageError::Busy => (
             ErrorKind::Unavailable,
             "busy",
-            "too much is loaded here just now",
-            Some("try again when one of the others is done, or ask another node with --peer"),
+            "too many concurrent image loads",
+            Some("try again later, or use another node with --peer"),
         ),
         ImageError::Ambiguous { .. } => (
             ErrorKind::Conflict,
             "ambiguous",
-            "this means several images",
-            Some("write more digits, or a name"),
+            "the reference matches several images",
+            Some("use a longer id prefix or a name"),
         ),
         ImageError::InUse { .. } => (
             ErrorKind::Conflict,
             "in_use",
             "the image is in use",
-            Some("stop what runs from it, or take its names away with --force"),
+            Some("stop the jobs that use it, or untag it with --force"),
         ),
         ImageError::Reference(_) => (
             ErrorKind::Invalid,
             "bad_image",
-            "an image cannot be called so",
-            Some("write it like nginx:1.27 or ghcr.io/owner/app:2.1"),
+            "invalid image name",
+            Some("use a value such as nginx:1.27 or ghcr.io/owner/app:2.1"),
         ),
         ImageError::Store { .. } | ImageError::Foreign { .. } => (
             ErrorKind::Internal,
             "image_store",
-            "the node cannot keep it",
-            Some("starling doctor   whether its disk has room"),
+            "the node cannot store the image",
+            Some("starling doctor   checks disk space"),
         ),
         ImageError::Registry(error) if error.wants_credentials() => (
             ErrorKind::Forbidden,
             "registry",
-            "the registry does not let this node in",
+            "the registry denied access to this node",
             Some(
                 "write \"auths\", as in Docker's config.json, into registries.json in the node's \
                   data directory; or docker login, as its agent's user. Nodes do not share \
@@ -134,8 +135,8 @@ pub(crate) fn failed(error: &ImageError) -> ServiceError {
         ) => (
             ErrorKind::NotFound,
             "no_such_image",
-            "the registry does not have it",
-            Some("look at its name and tag; starling image ls   what is here"),
+            "the image was not found in the registry",
+            Some("check the name and tag; starling image ls   lists available images"),
         ),
         ImageError::Registry(RegistryError::Busy { .. }) => (
             ErrorKind::Upstream,
@@ -162,28 +163,30 @@ pub(crate) fn failed(error: &ImageError) -> ServiceError {
             "registry",
             "the registry cannot be used",
             Some(
-                "registries.json in the node's data directory says how one is reached: \
-                  \"mirrors\", \"plain\", \"proxies\", \"authorities\"",
+                "registries.json in the node's data directory configures registry access: \
+                 \"mirrors\", \"plain\", \"proxies\", \"authorities\"",
             ),
         ),
-        ImageError::CalledOff => (ErrorKind::Conflict, "called_off", "it was called off", None),
+        ImageError::CalledOff => {
+            (ErrorKind::Conflict, "called_off", "the operation was cancelled", None)
+        }
         ImageError::Newer { .. } => (
             ErrorKind::Internal,
             "image_store",
             "the node cannot read its images",
-            Some("start an agent there that is as new as the one that wrote them"),
+            Some("upgrade the agent to at least the version that stored them"),
         ),
         ImageError::Platform { .. } => (
             ErrorKind::Invalid,
             "bad_image",
-            "the image is for other machines",
-            Some("docker buildx build --platform makes one for this; or ask a node that it is for"),
+            "the image is for another platform",
+            Some("rebuild it with docker buildx build --platform, or use a node of that platform"),
         ),
         ImageError::Mismatch { .. } => (
             ErrorKind::Invalid,
             "bad_image",
             "the image cannot be used",
-            Some("it was changed or damaged on its way: load or pull it again"),
+            Some("it was changed or damaged in transit: load or pull it again"),
         ),
         ImageError::Archive { source: UnpackError::Compression { .. } } => (
             ErrorKind::Invalid,
@@ -195,19 +198,19 @@ pub(crate) fn failed(error: &ImageError) -> ServiceError {
             ErrorKind::Invalid,
             "bad_image",
             "the image cannot be used",
-            Some("look whether it is all of what docker save, or tar, wrote; then load it again"),
+            Some("check that the output of docker save or tar is complete, then load it again"),
         ),
         ImageError::Document { what, .. } if what.starts_with(CHANGE) => (
             ErrorKind::Invalid,
             "bad_image",
-            "the image cannot be made so",
+            "invalid image configuration",
             Some("write --change like 'CMD [\"/bin/sh\"]', 'ENV A=1' or 'WORKDIR /srv'"),
         ),
         _ => (
             ErrorKind::Invalid,
             "bad_image",
             "the image cannot be used",
-            Some("make it anew where it comes from, or take another of its tags"),
+            Some("rebuild the image, or use another tag"),
         ),
     };
     let complaint = match error {
@@ -295,12 +298,13 @@ impl Service {
         }
         if (is_needed || !used.is_empty()) && !force {
             let why = match used.is_empty() {
-                true => "a job that is not over starts its tasks from it".to_owned(),
-                false => format!("tasks run from it on {}", used.join(", ")),
+                true => "an active job uses it".to_owned(),
+                false => format!("tasks use it on {}", used.join(", ")),
             };
-            let complaint = Complaint::new("in_use", format!("{name} is in use"))
-                .because(why)
-                .hint("stop them first, or take its names away with --force: it goes with them");
+            let complaint =
+                Complaint::new("in_use", format!("{name} is in use")).because(why).hint(
+                    "stop them first, or untag it with --force so that it is removed when they end",
+                );
             return Err(ServiceError::new(ErrorKind::Conflict, complaint));
         }
         let path = format!("/v1/local/images/remove?name={}&force={force}", segment(&name));
@@ -333,7 +337,9 @@ impl Service {
             images.prune(wish.all, own)
         };
         let mut removed = everywhere(self, nodes, &path, here).await;
-        removed.failed.extend(silent.into_iter().map(|node| (node.name, "is silent".to_owned())));
+        removed
+            .failed
+            .extend(silent.into_iter().map(|node| (node.name, "is unreachable".to_owned())));
         Ok(removed)
     }
 
@@ -348,8 +354,8 @@ impl Service {
         let to: Reference = text.parse().map_err(|bad| failed(&ImageError::Reference(bad)))?;
         if to.digest().is_some() {
             let complaint = Complaint::new("bad_image", "an image cannot be named by a digest")
-                .because("its digest follows from what it is")
-                .hint("write it like app:2.1");
+                .because("a digest is computed from the image's content")
+                .hint("use a value such as app:2.1");
             return Err(ServiceError::new(ErrorKind::Invalid, complaint));
         }
         let view = one(self, &name).await?.view;
@@ -392,7 +398,7 @@ async fn one(service: &Service, text: &str) -> Result<Meant, ServiceError> {
 /// Its config, from whichever node gives it.
 async fn config(service: &Service, image: &ImageView) -> Result<serde_json::Value, ServiceError> {
     let id = image.id;
-    let mut complaint = Complaint::new("unreachable_node", "nobody gave the image's config");
+    let mut complaint = Complaint::new("unreachable_node", "no node provided the image's config");
     for place in &image.nodes {
         let bytes = if place.node == service.facts.node {
             in_store(service, move |images| images.config_bytes(&id)).await.map_err(|e| chain(&e))
@@ -400,7 +406,9 @@ async fn config(service: &Service, image: &ImageView) -> Result<serde_json::Valu
             let path = format!("/v1/local/images/{id}");
             let read = peer::document(service, place.node, &path, DOCUMENTS_BYTES_MAX).await;
             let checked = |documents| {
-                verified(&documents, &id).map(|it| it.0).ok_or_else(|| "sent another".to_owned())
+                verified(&documents, &id)
+                    .map(|it| it.0)
+                    .ok_or_else(|| "sent a different config".to_owned())
             };
             read.map_err(|error| error.to_string()).and_then(checked)
         };
@@ -416,12 +424,11 @@ async fn config(service: &Service, image: &ImageView) -> Result<serde_json::Valu
 
 /// A name is to go that stands for several images: whoever means one of them must say which.
 fn several(name: &str, versions: &BTreeMap<Digest, Vec<String>>) -> ServiceError {
-    let complaint = Complaint::new("ambiguous", format!("{name} stands for several images"));
+    let complaint = Complaint::new("ambiguous", format!("{name} matches several images"));
     let complaint = versions.iter().fold(complaint, |complaint, (id, nodes)| {
         complaint.because(format!("{} on {}", id.short(), nodes.join(", ")))
     });
-    let hint = "starling image rm ID   removes one of them; --all-versions   takes the name away \
-                from each";
+    let hint = "starling image rm ID   removes one of them; --all-versions   untags them all";
     ServiceError::new(ErrorKind::Conflict, complaint.hint(hint))
 }
 

@@ -91,7 +91,7 @@ async fn bytes(
     request: Body,
 ) -> Result<Response, ServiceError> {
     let diff_id = layer(&service, &diff_id, member)?;
-    let stretches = stretches(&parts).ok_or_else(|| bad("these are no stretches of a layer"))?;
+    let stretches = stretches(&parts).ok_or_else(|| bad("invalid layer ranges"))?;
     let source = match service.shares.coming(&diff_id) {
         Some(view) if !service.runtime.images().has_layer(&diff_id) => {
             let here = view.ranges();
@@ -105,7 +105,7 @@ async fn bytes(
             let reader = opened.map_err(|error| super::manage::failed(&error))?;
             let bytes = LayerReader::bytes(&reader);
             if stretches.iter().any(|(from, length)| from + length > bytes) {
-                return Err(bad("this is beyond the layer's end"));
+                return Err(bad("the range is beyond the end of the layer"));
             }
             Source::Layer(Box::new(reader))
         }

@@ -69,9 +69,9 @@ fn tell(removed: Result<Removed, ImageError>) {
         Ok(removed) if removed.images.is_empty() => {}
         Ok(removed) => {
             let (images, bytes) = (removed.images.len(), removed.bytes);
-            tracing::info!(images, bytes, "removed images that no task needs any more");
+            tracing::info!(images, bytes, "removed unused images");
         }
-        Err(error) => tracing::warn!(error = chain(&error), "old images stay"),
+        Err(error) => tracing::warn!(error = chain(&error), "cannot remove old images"),
     }
 }
 

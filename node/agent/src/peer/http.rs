@@ -77,7 +77,7 @@ pub(crate) struct Member(pub(crate) NodeId);
 pub(crate) async fn member(from: NodeId, stream: PeerStream, routes: Routes) {
     let Routes { service, of_members } = routes;
     let Some(_permit) = service.member_turns.take(from) else {
-        tracing::warn!(peer = %from.short(), "a member asks too much at once");
+        tracing::warn!(peer = %from.short(), "too many concurrent requests from a member");
         return;
     };
     let stop = service.stop.clone();
@@ -114,7 +114,7 @@ pub async fn serve(
     if let Err(error) = ended {
         match error.source().and_then(|why| why.downcast_ref::<io::Error>()) {
             Some(why) if why.kind() == io::ErrorKind::TimedOut => {
-                tracing::warn!(reason = %why, "an answer was cut off");
+                tracing::warn!(reason = %why, "a response was interrupted");
             }
             _ => tracing::debug!(%error, "a connection ended early"),
         }
@@ -175,7 +175,7 @@ impl<S: Send + Sync, T: DeserializeOwned> FromRequestParts<S> for Query<T> {
         read.map(|extract::Query(asked)| Self(asked)).map_err(|rejection| {
             let path = parts.uri.path();
             unreadable(path, rejection.body_text())
-                .hint(format!("write it like {path}?KEY=VALUE&KEY=VALUE"))
+                .hint(format!("use a value such as {path}?KEY=VALUE&KEY=VALUE"))
         })
     }
 }
@@ -187,13 +187,13 @@ impl<S: Send + Sync, T: DeserializeOwned + Send> FromRequestParts<S> for Path<T>
         let read = extract::Path::<T>::from_request_parts(parts, state).await;
         read.map(|extract::Path(asked)| Self(asked)).map_err(|rejection| {
             unreadable(parts.uri.path(), rejection.body_text())
-                .hint("names stand there in UTF-8, with %XX for what is no letter or digit")
+                .hint("names must be percent-encoded UTF-8")
         })
     }
 }
 
 fn unreadable(path: &str, why: String) -> ServiceError {
-    let message = format!("what is asked of {path} cannot be read");
+    let message = format!("invalid request for {path}");
     let complaint = Complaint::new("bad_request", message).because(why);
     ServiceError::new(ErrorKind::Malformed, complaint)
 }
@@ -206,7 +206,7 @@ pub async fn finish(State(service): State<Service>, request: Request, next: Next
     }
     let done = service.tasks.spawn(next.run(request).in_current_span()).await;
     done.unwrap_or_else(|died| {
-        let complaint = Complaint::new("internal", "this was not done to its end").because(died);
+        let complaint = Complaint::new("internal", "the operation did not complete").because(died);
         ServiceError::new(ErrorKind::Internal, complaint).into_response()
     })
 }
@@ -214,18 +214,19 @@ pub async fn finish(State(service): State<Service>, request: Request, next: Next
 /// The router's answer to a known path with another method than it knows; the answer's
 /// `Allow` says those.
 pub async fn no_such_method(method: Method, uri: Uri) -> ServiceError {
-    let message = format!("{} knows no {method}", uri.path());
+    let message = format!("{} does not support {method}", uri.path());
     let complaint = Complaint::new("no_such_method", message)
-        .because("the path is known, and takes other methods")
-        .hint("the answer's Allow header says which");
+        .because("the path accepts other methods")
+        .hint("see the Allow header of the response");
     ServiceError::new(ErrorKind::Unsupported, complaint)
 }
 
 /// The router's answer to an unknown path.
 pub async fn no_such_route(uri: Uri) -> ServiceError {
-    let complaint = Complaint::new("no_such_route", format!("there is nothing at {}", uri.path()))
-        .hint("this version serves /v1/status, /v1/jobs, /v1/tasks, /v1/nodes, /v1/images, /v1/events \
-               and /v1/metrics");
+    let complaint = Complaint::new("no_such_route", format!("no route for {}", uri.path())).hint(
+        "this version serves /v1/status, /v1/jobs, /v1/tasks, /v1/nodes, /v1/images, /v1/events \
+               and /v1/metrics",
+    );
     ServiceError::new(ErrorKind::NotFound, complaint)
 }
 
@@ -268,9 +269,9 @@ pub(crate) fn decode_reply<T: DeserializeOwned>(
 pub fn upgrade(mut request: Request) -> Result<OnUpgrade, ServiceError> {
     let asked = request.headers().get(header::UPGRADE).and_then(|name| name.to_str().ok());
     if asked != Some(PROTOCOL) {
-        let complaint = Complaint::new("bad_request", "this is no ordinary request")
-            .because(format!("the connection must ask to become {PROTOCOL}"))
-            .hint("starling exec, starling attach and starling cp   ask so");
+        let complaint = Complaint::new("bad_request", "this route needs a connection upgrade")
+            .because(format!("the request must upgrade to {PROTOCOL}"))
+            .hint("use starling exec, starling attach or starling cp");
         return Err(ServiceError::new(ErrorKind::WrongProtocol, complaint));
     }
     request.extensions_mut().remove::<OnUpgrade>().ok_or_else(|| {

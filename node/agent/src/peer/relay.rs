@@ -56,7 +56,7 @@ pub(crate) async fn send(
                 return Err(error);
             }
             let pause = PAUSE_FIRST.saturating_mul(1 << (tries - 1)).min(PAUSE_MAX);
-            tracing::debug!(%error, ?pause, "output of another member is asked for again");
+            tracing::debug!(%error, ?pause, "requesting a member's output again");
             tokio::time::sleep(pause).await;
         }
     };

@@ -79,7 +79,7 @@ impl<S> Taking<S> {
         let within = self.within;
         let blocked = self.blocked.get_or_insert_with(|| Box::pin(tokio::time::sleep(within)));
         ready!(blocked.as_mut().poll(context));
-        let why = format!("whoever reads took nothing for {} seconds", within.as_secs());
+        let why = format!("the client read nothing for {} seconds", within.as_secs());
         Poll::Ready(Err(io::Error::new(io::ErrorKind::TimedOut, why)))
     }
 }
@@ -146,7 +146,7 @@ mod tests {
         let mut taking = Taking::new(near, impatience, Duration::from_millis(5));
         let error = taking.write_all(&[7; 64]).await.expect_err("nobody reads");
         assert_eq!(error.kind(), io::ErrorKind::TimedOut);
-        assert!(error.to_string().contains("took nothing"), "{error}");
+        assert!(error.to_string().contains("read nothing"), "{error}");
     }
 
     #[tokio::test]

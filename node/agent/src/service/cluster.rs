@@ -43,7 +43,7 @@ impl Service {
                 warnings.extend(core.twin().map(|twin| doubled(core, twin, &facts.data)));
                 let unsettled = Some(conflicts::unsettled(core).count()).filter(|count| *count > 0);
                 warnings.extend(unsettled.map(|count| {
-                    format!("{count} jobs were changed apart: `starling conflicts` shows how")
+                    format!("{count} jobs have conflicting changes; see `starling conflicts`")
                 }));
                 let is_member = |author: &NodeId| core.state().node(author).is_some();
                 let flaws = flaws.into_iter().filter(|(author, _)| is_member(author));
@@ -98,7 +98,7 @@ impl Service {
         self.gossip.copy_journal(path.clone()).await.map_err(|error| {
             let complaint = Complaint::new("no_copy", "the journal cannot be copied")
                 .because(crate::event_loop::chain(&error))
-                .hint("make room on its disk; `starling status` says more");
+                .hint("free disk space; see `starling status`");
             ServiceError::new(ErrorKind::Internal, complaint)
         })?;
         Ok(Copied { path })
@@ -120,19 +120,19 @@ impl Service {
 /// What is to be known of a member whose records do not hold.
 fn refused(author: &str, flaw: &Flaw) -> String {
     let Flaw { count, last } = flaw;
-    let what = if *count == 1 { "a record that does not" } else { "records that do not" };
-    format!("{author} wrote {what} hold, and nobody heeds ({count}, the last: {last})")
+    let what = if *count == 1 { "an invalid record" } else { "invalid records" };
+    format!("{author} wrote {what}, which members ignore ({count}, the last: {last})")
 }
 
 /// What is to be known of a full disk.
 fn short(room: Room, data: &Path) -> Option<String> {
     let what = match room {
         Room::Enough => return None,
-        Room::Reserve => "this node takes no work, and writes on in its reserve",
-        Room::Nothing => "so is the reserve, and nothing is stored until there is room",
+        Room::Reserve => "this node accepts no new tasks and is using its reserve",
+        Room::Nothing => "the reserve is also full, and nothing is stored until space is freed",
     };
     let data = data.display();
-    Some(format!("the disk of {data} is full: {what}. Its tasks go on; make room there"))
+    Some(format!("the disk of {data} is full: {what}. Its tasks keep running; free disk space"))
 }
 
 /// What follows from a clock that most members contradict.
@@ -140,25 +140,26 @@ fn odd_clock(ahead_ms: i64) -> String {
     let by = Duration::from_secs(ahead_ms.unsigned_abs() / 1000);
     let which = if ahead_ms > 0 { "behind" } else { "ahead of" };
     format!(
-        "the clock of this host is {by:?} {which} those of most members: others begin what runs \
-         by a schedule. Set it; `timedatectl set-ntp true` keeps it set"
+        "the clock of this host is {by:?} {which} those of most members: other nodes start \
+         scheduled jobs. Synchronize it with `timedatectl set-ntp true`"
     )
 }
 
 /// What is to be known of another agent with this host's key.
 fn doubled(core: &Core, twin: Twin, data: &Path) -> String {
-    let what = "another agent has this host's key: was its data directory copied, or its machine?";
+    let what = "another agent has this host's key: was its data directory or machine cloned?";
     match twin {
         Twin::Outside(by) => {
             let by = core.node_name(&by);
             format!(
-                "{what} {by} turned it away. This host's tasks go on, and it takes new ones a \
-                 minute after the other has gone; see `starling status` there"
+                "{what} {by} rejected the other agent. This host's tasks keep running, and it \
+                 accepts new ones a minute after that agent stops; see `starling status` there"
             )
         }
         Twin::Inside(by) => format!(
-            "{what} {} hears it and turned this one away, which takes no work now; its tasks go \
-             on. Where this is the copy: starling down, move {} away, then starling join TOKEN",
+            "{what} {} is connected to it and rejected this agent, which accepts no new tasks; \
+             its tasks keep running. If this host is the clone: starling down, move {} away, \
+             then starling join TOKEN",
             core.node_name(&by),
             data.display()
         ),
@@ -170,14 +171,14 @@ fn farewell(removed: &RemovedBy, me: NodeId) -> String {
     let (whom, by) = (&removed.whom, &removed.by.name);
     if whom.id == me {
         return format!(
-            "{by} removed this host from its cluster: it takes no work and reaches nobody. \
-             starling down, then starling up --new (a cluster of its own) or \
-             starling join --new TOKEN: both make it another host, with a key of its own"
+            "{by} removed this host from its cluster: it is disconnected and accepts no tasks. \
+             Run starling down, then starling up --new (a new cluster) or starling join --new \
+             TOKEN; both create a new identity"
         );
     }
     format!(
-        "{by} removed {}, through which this host was admitted: it takes no work and reaches \
-         nobody. starling down, then starling join TOKEN with a new invitation",
+        "{by} removed {}, through which this host was admitted: it is disconnected and accepts \
+         no tasks. Run starling down, then starling join TOKEN with a new invitation",
         whom.name
     )
 }

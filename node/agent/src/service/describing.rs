@@ -26,7 +26,7 @@ use crate::peer::http::decode_reply;
 
 fn said(body: Result<Json<Description>, JsonRejection>) -> Result<Description, ServiceError> {
     body.map(|Json(said)| said).map_err(|error| {
-        let complaint = Complaint::new("bad_request", "what is said of the node cannot be read");
+        let complaint = Complaint::new("bad_request", "invalid node update");
         ServiceError::new(ErrorKind::Malformed, complaint.because(error.body_text()))
     })
 }
@@ -45,10 +45,10 @@ impl Service {
             return own(self, said).await.map(|described| (Completion::Done, described));
         }
         let unreachable = |why: &dyn std::fmt::Display| {
-            let message = format!("{} cannot be told", view.name);
+            let message = format!("cannot update {}", view.name);
             let complaint =
                 Complaint::new("unreachable_node", message).because(format!("it {why}"));
-            let hint = "a node writes down itself what is said of it: try again when it is back";
+            let hint = "each node stores its own settings; try again when it is reachable";
             ServiceError::new(ErrorKind::Upstream, complaint.hint(hint))
         };
         let asked = peer::tell(self, view.id, "/v1/local/node", &said).await;
@@ -99,7 +99,7 @@ async fn noted(
         Reply::Noted { kept } => kept,
         other => return Err(refusal(&other)),
     };
-    let alone = || "not replicated: only the host that was asked knows of it".to_owned();
+    let alone = || "not replicated: only the host that received the request has it".to_owned();
     let known = service.agent.look(move |core, _| as_known(core, node)).await?;
     Ok(Described { pending: true, notices: Vec::from_iter((!kept.is_enough).then(alone)), ..known })
 }
@@ -129,12 +129,12 @@ fn staying(core: &Core, leaves_files: bool) -> Vec<String> {
     let mut notices = Vec::new();
     if !keeping.is_empty() {
         notices.push(format!(
-            "{} keep files there and stay; --leave-files moves them, without their files",
+            "{} have volumes on the node and stay; --leave-files moves them without their data",
             few(keeping).join(", ")
         ));
     }
     if !batches.is_empty() {
-        notices.push(format!("{} may end there until the deadline", few(batches).join(", ")));
+        notices.push(format!("{} may keep running until the deadline", few(batches).join(", ")));
     }
     notices
 }

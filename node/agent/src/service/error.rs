@@ -64,7 +64,7 @@ impl ServiceError {
 
     pub fn no_such_job(reference: &str) -> Self {
         let complaint = Complaint::new("no_such_job", format!("there is no job {reference:?}"))
-            .hint("`starling jobs -a` lists all that are known here");
+            .hint("`starling jobs -a` lists all jobs");
         Self::new(ErrorKind::NotFound, complaint)
     }
 }
@@ -73,7 +73,7 @@ impl From<Gone> for ServiceError {
     fn from(gone: Gone) -> Self {
         let complaint = Complaint::new("going_down", "the agent does not answer")
             .because(gone)
-            .hint("start it again with `starling up`, or ask another peer");
+            .hint("start it again with `starling up`, or use another peer");
         Self::new(ErrorKind::Unavailable, complaint)
     }
 }
@@ -86,9 +86,12 @@ pub(crate) fn refusal(reply: &Reply) -> ServiceError {
         Reply::StoppedBefore { job } => (ErrorKind::Conflict, stopped_before(job)),
         Reply::ChangedBefore { job } => (
             ErrorKind::Conflict,
-            Complaint::new("changed_before", "somebody else changed this job meanwhile")
-                .because(format!("job {} is not any more what this change is of", job.short()))
-                .hint("look at it, and ask again"),
+            Complaint::new("changed_before", "the job was changed concurrently")
+                .because(format!(
+                    "job {} no longer has the version that this change is based on",
+                    job.short()
+                ))
+                .hint("inspect the job and try again"),
         ),
         Reply::BadSpec { reason } => {
             (ErrorKind::Invalid, Fault::of_spec(reason).complaint("bad_job", Reader::Fields))
@@ -101,27 +104,32 @@ pub(crate) fn refusal(reply: &Reply) -> ServiceError {
         ),
         Reply::NotDescribed { reason } => (
             ErrorKind::Invalid,
-            Complaint::new("bad_label", "this cannot be said of a node").because(reason),
+            Complaint::new("bad_label", "invalid node settings").because(reason),
         ),
         Reply::Outcast => (
             ErrorKind::Conflict,
-            Complaint::new("removed", "this host is no member of its cluster any more")
-                .because("nothing that is asked of it reaches the others")
-                .hint("ask a member; `starling status` here says what happened"),
+            Complaint::new("removed", "this host is no longer a member of its cluster")
+                .because("requests to this host do not reach the cluster")
+                .hint("use another member; `starling status` on this host shows the cause"),
         ),
         Reply::NoRoom { fate } => return no_room(*fate),
         Reply::Busy => (
             ErrorKind::Unavailable,
-            Complaint::new("busy", "this host cannot take that now")
-                .because("too many requests wait, or it has yet to hear from the others")
-                .hint("try again, or ask another host"),
+            Complaint::new("busy", "this host cannot accept the request now")
+                .because(
+                    "too many requests are queued, or it has not synchronized with its peers yet",
+                )
+                .hint("try again, or use another host"),
         ),
         Reply::Accepted { .. }
         | Reply::Described
         | Reply::Noted { .. }
         | Reply::NodeRemoved { .. } => (
             ErrorKind::Internal,
-            Complaint::new("internal", "an acceptance was taken for a refusal"),
+            Complaint::new(
+                "internal",
+                "internal error: an accepted request was reported as refused",
+            ),
         ),
     };
     ServiceError::new(kind, complaint)
@@ -130,15 +138,15 @@ pub(crate) fn refusal(reply: &Reply) -> ServiceError {
 /// What cannot be kept is not taken.
 pub(crate) fn no_room(fate: Fate) -> ServiceError {
     let why = match fate {
-        Fate::Dropped => "the disk under its data directory is full; nothing of this was kept",
+        Fate::Dropped => "the disk under its data directory is full; the request was not stored",
         Fate::Open => {
-            "the disk under its data directory filled up meanwhile; this was not stored, and is \
-             done once there is room unless the agent ends before"
+            "the disk under its data directory filled up; the request was not stored, and is \
+             applied once space is freed unless the agent stops first"
         }
     };
     let complaint = Complaint::new("disk_full", "this node cannot store anything new")
         .because(why)
-        .hint("make room there (starling image prune, starling rm), or ask another member");
+        .hint("free disk space (starling image prune, starling rm), or use another member");
     ServiceError::new(ErrorKind::DiskFull, complaint)
 }
 
@@ -151,15 +159,15 @@ pub(crate) async fn check_room(service: &Service) -> Result<(), ServiceError> {
 }
 
 fn name_taken(job: &JobId) -> Complaint {
-    Complaint::new("name_taken", "a live job has this name already")
-        .because(format!("job {} was submitted under it", job.short()))
+    Complaint::new("name_taken", "an active job already has this name")
+        .because(format!("job {} uses the name", job.short()))
         .hint("choose another --name, or `starling stop` that job first")
 }
 
 fn stopped_before(job: &JobId) -> Complaint {
     Complaint::new("stopped_before", "a job was submitted with this key before, and stopped")
         .because(format!("it was job {}", job.short()))
-        .hint("submit it with another key: a job that was stopped never comes back")
+        .hint("use another key; resubmitting does not restart a stopped job")
 }
 
 /// The class of a failure. Each front end maps it to a status of its own protocol.

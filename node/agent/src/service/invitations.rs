@@ -53,13 +53,14 @@ impl Service {
     ) -> Result<InvitationReply, ServiceError> {
         principal.log_call("create_invitation");
         let refused = |why: String| {
-            let complaint = Complaint::new("bad_invitation", "no invitation was made").because(why);
+            let complaint =
+                Complaint::new("bad_invitation", "cannot create the invitation").because(why);
             ServiceError::new(ErrorKind::Invalid, complaint)
         };
 
         let ttl = Duration::from_secs(request.ttl_s);
         if ttl.is_zero() || ttl > TTL_MAX {
-            return Err(refused("it must last between a second and 30 days".to_owned()));
+            return Err(refused("its lifetime must be between 1 second and 30 days".to_owned()));
         }
         let expires = WallTime(wall_now().0.saturating_add(request.ttl_s.saturating_mul(1000)));
         check_room(self).await?;
@@ -139,6 +140,6 @@ fn no_such(text: &str, found: usize) -> ServiceError {
         _ => (ErrorKind::Conflict, "ambiguous", "several invitations begin with"),
     };
     let complaint = Complaint::new(code, format!("{why} {text:?}"))
-        .hint("`starling invite --list` shows their ids; four digits are the fewest");
+        .hint("`starling invite --list` shows their ids; give at least four digits");
     ServiceError::new(status, complaint)
 }

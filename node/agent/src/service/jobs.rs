@@ -33,8 +33,8 @@ use crate::tasks::words::{Fault, Reader};
 const RECENT_MS: u64 = 3600 * 1000;
 
 /// Said of a job that is never to run twice, and has too few witnesses.
-const PINNED: &str = "of fewer than three nodes none may fail for the others to tell what runs: as \
-    with --on-loss wait, a copy waits for its node until that is back or removed";
+const PINNED: &str = "never-twice needs 3 nodes and this cluster has fewer; as with --on-loss \
+    wait, a replica waits until its node returns or is removed";
 
 /// The longest idempotency key.
 const KEY_LENGTH_MAX: usize = 256;
@@ -51,7 +51,7 @@ fn has_labels(labels: &BTreeMap<String, String>, asked: &str) -> bool {
 }
 
 pub(crate) fn bad(why: String) -> ServiceError {
-    let complaint = Complaint::new("bad_job", "this cannot be a job").because(why);
+    let complaint = Complaint::new("bad_job", "invalid job").because(why);
     ServiceError::new(ErrorKind::Invalid, complaint)
 }
 
@@ -103,7 +103,7 @@ impl Service {
         let mut notices = if let Some(known) = self.agent.look(known).await? {
             spec = known;
             vec![format!(
-                "{} was submitted with this key before, and stays as it is",
+                "{} was already submitted with this key and is unchanged",
                 spec.reference()
             )]
         } else {
@@ -149,7 +149,9 @@ impl Service {
         let stays = [&old, &spec].map(|it| (it.name.clone(), it.namespace.clone(), it.kind));
         let goes_on = |spec: &JobSpec| spec.kind == JobKind::Service || spec.schedule.is_some();
         if !goes_on(&old) || !goes_on(&spec) || stays[0] != stays[1] {
-            return Err(bad("an update is of a service, which keeps its name".to_owned()));
+            return Err(
+                bad("only a service can be updated, and its name cannot change".to_owned()),
+            );
         }
         take(&mut spec, Some(&old));
         check(&spec)?;
@@ -178,7 +180,7 @@ impl Service {
         // The format follows from what is asked for. Where the job was changed apart, the same once more
         // settles it.
         if !is_disputed && (JobSpec { version: old.version, ..spec.as_asked() }) == old.as_asked() {
-            let notices = vec![format!("{name} is so already: nothing is to be changed")];
+            let notices = vec![format!("{name}: unchanged")];
             let (durable, on) = (Durable::Local, vec![self.facts.name.clone()]);
             return Ok((Completion::Done, Accepted { job, name, durable, on, notices }));
         }
@@ -257,8 +259,8 @@ impl Service {
         match tokio::time::timeout(limit, over).await {
             Ok(view) => view,
             Err(_elapsed) => {
-                let complaint = Complaint::new("timeout", format!("{text} is not over yet"))
-                    .hint(format!("`starling ps {text}` shows where it stands"));
+                let complaint = Complaint::new("timeout", format!("{text} has not finished yet"))
+                    .hint(format!("`starling ps {text}` shows its state"));
                 Err(ServiceError::new(ErrorKind::Timeout, complaint))
             }
         }
@@ -397,8 +399,8 @@ pub(crate) async fn written_by(service: &Service, job: JobId) -> Result<JobId, S
         Some((schedule, name, None)) => (schedule, name),
     };
     let hint = match schedule.next(wall_now()) {
-        Some(next) => format!("it runs next at {}", schedule.show(next)),
-        None => format!("starling dispatch {name}   runs it, as a job of its own"),
+        Some(next) => format!("next run at {}", schedule.show(next)),
+        None => format!("starling dispatch {name}   runs it now as a separate job"),
     };
     let complaint = Complaint::new("not_run_yet", format!("{name} has not run yet")).hint(hint);
     Err(ServiceError::new(ErrorKind::Conflict, complaint))

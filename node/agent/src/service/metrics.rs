@@ -24,27 +24,26 @@ impl Service {
             .look(move |core, now| {
                 let mut page = Page::default();
                 let version = env!("CARGO_PKG_VERSION");
-                page.gauges("starling_build_info", "The program")
+                page.gauges("starling_build_info", "Build information")
                     .get_or_create(&[("version", version)])
                     .set(1);
                 page.gauge("starling_peers_connected", "Members connected now", peers as u64);
                 let view = core.freshness(now.moment);
                 page.gauge("starling_nodes_known", "Members known", view.known.into());
-                page.gauge("starling_nodes_silent", "Members not heard", view.silent.len() as u64);
+                page.gauge(
+                    "starling_nodes_silent",
+                    "Unreachable members",
+                    view.silent.len() as u64,
+                );
                 let told = core.told_free(now.moment) as u64;
                 page.gauge(
                     "starling_nodes_current",
-                    "Others heard just now, and what they have free",
+                    "Recently seen peers with known free capacity",
                     told,
                 );
                 let (all, free) = (core.ledger().capacity(), core.ledger().free());
                 for (name, help, all, free) in [
-                    (
-                        "starling_node_cpu_milli",
-                        "Thousandths of a core",
-                        all.cpu_milli,
-                        free.cpu_milli,
-                    ),
+                    ("starling_node_cpu_milli", "CPU in millicores", all.cpu_milli, free.cpu_milli),
                     ("starling_node_memory_bytes", "Memory", all.memory_bytes, free.memory_bytes),
                     ("starling_node_gpus", "GPUs", all.gpus, free.gpus),
                 ] {
@@ -55,7 +54,7 @@ impl Service {
                 let held = core.allocations().len() as u64;
                 page.gauge("starling_node_allocations", "Slots claimed here", held);
                 let twice = ConstCounter::new(core.ran_twice().as_secs_f64());
-                let help = "Time that tasks ran here beside a later copy of their slot";
+                let help = "Time that local tasks overlapped with their replacements";
                 page.0.register("starling_double_run_seconds", help, twice);
                 let jobs = core.job_views();
                 let by_state = page.gauges("starling_jobs", "Jobs, by state");
@@ -70,7 +69,7 @@ impl Service {
                     let count = jobs.iter().filter(|job| job.state == state).count() as u64;
                     by_state.get_or_create(&[("state", state.as_str())]).set(signed(count));
                 }
-                let by_kind = page.counters("starling_events", "Events told, by kind");
+                let by_kind = page.counters("starling_events", "Events emitted, by kind");
                 for (kind, count) in events {
                     by_kind.get_or_create(&[("event", kind)]).inc_by(count);
                 }
@@ -85,7 +84,8 @@ impl Service {
 /// What went over the links for images: as it went, and as it counts in their layers.
 fn images(page: &mut Page, shares: &Shares) {
     let counts = shares.counts();
-    let bytes = page.counters("starling_image_bytes", "Bytes of images between members, by way");
+    let bytes = page
+        .counters("starling_image_bytes", "Image bytes transferred between members, by direction");
     for (source, count) in [
         ("sent", &counts.sent),
         ("sent-unpacked", &counts.sent_unpacked),
@@ -97,7 +97,7 @@ fn images(page: &mut Page, shares: &Shares) {
         bytes.get_or_create(&[("source", source)]).inc_by(count.load(Ordering::Relaxed));
     }
     if let Some(rate) = shares.rate() {
-        let what = "What fetching images brought lately, bytes a second";
+        let what = "Recent image download rate in bytes per second";
         page.gauge("starling_image_link_bytes", what, rate);
     }
 }

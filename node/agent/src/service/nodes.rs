@@ -104,8 +104,8 @@ impl Service {
         let grants = grants(self, &view, &admitted, query.grants).await?;
         if outranks {
             notices.push(format!(
-                "{} stands nearer to the founder than {}: whoever has its key can undo this by \
-                 removing {1}; a member above it could not be undone",
+                "{} is closer to the founder than {}: anyone with its key can undo this by \
+                 removing {1}; a removal by a member above it cannot be undone",
                 view.name, self.facts.name
             ));
         }
@@ -196,15 +196,15 @@ pub(crate) fn find(
             several => {
                 let ids = several.iter().map(|view| view.id.short()).collect::<Vec<_>>();
                 let complaint =
-                    Complaint::new("ambiguous", format!("{text:?} may be one of several nodes"))
+                    Complaint::new("ambiguous", format!("{text:?} matches several nodes"))
                         .because(ids.join(", "))
-                        .hint("say which by its id");
+                        .hint("specify the node by id");
                 return Err(ServiceError::new(ErrorKind::Conflict, complaint));
             }
         }
     }
     let complaint = Complaint::new("no_such_node", format!("there is no node {text:?}"))
-        .hint("`starling node ls` lists all that are known here");
+        .hint("`starling node ls` lists all nodes");
     Err(ServiceError::new(ErrorKind::NotFound, complaint))
 }
 
@@ -239,41 +239,40 @@ fn candidate(
         let other = core.node_views(now.moment).into_iter().find(|other| !other.me);
         return Err(conflict(match other {
             Some(other) => Complaint::new("own_removal", format!("{name} cannot remove itself"))
-                .because("a removal is a member's word about another")
+                .because("a node must be removed by another member")
                 .hint(format!("run this on another member, such as {}", other.name)),
             None => Complaint::new("only_member", format!("{name} is the only member"))
-                .because("nobody else would be left to remove it")
-                .hint("starling down --stop-tasks   ends its agent and its tasks"),
+                .because("no other member exists to remove it")
+                .hint("starling down --stop-tasks   stops its agent and its tasks"),
         }));
     }
     if let Standing::Removed(removal) = core.state().standing_of(&view.id) {
         let by = removed_by(core, removal).by.name;
-        let complaint = Complaint::new("removed_before", format!("{name} was removed before"));
-        return Err(conflict(complaint.because(format!("{by} removed it, which is for ever"))));
+        let complaint = Complaint::new("removed_before", format!("{name} was already removed"));
+        return Err(conflict(complaint.because(format!("{by} removed it permanently"))));
     }
     let relying = core.relying_on(&view.id);
     if !relying.is_empty() && view.state != "ready" && !force {
         let jobs = few(relying).join(", ");
-        let complaint = Complaint::new("node_witness", format!("{name} may only be cut off"))
-            .because(format!("it is a witness of {jobs}: should it live, that could run twice"))
-            .hint("--force is your word that it is dead");
+        let complaint = Complaint::new("node_witness", format!("{name} may only be partitioned"))
+            .because(format!(
+                "it is a witness of {jobs}, which could run twice if the node is still up"
+            ))
+            .hint("use --force to confirm that the node is down");
         return Err(conflict(complaint));
     }
     let mut notices = Vec::new();
     if view.tasks > 0 {
         if matches!(view.state.as_str(), "ready" | "suspect") && !force {
-            let complaint = Complaint::new("node_busy", format!("{name} runs tasks"))
+            let complaint = Complaint::new("node_busy", format!("{name} has running tasks"))
                 .because(format!("{} of them; a removed node stops them", view.tasks))
-                .hint("--force removes it all the same; what is wanted is placed elsewhere");
+                .hint("--force removes it anyway and reschedules its tasks");
             return Err(conflict(complaint));
         }
-        notices.push(format!(
-            "{} of its tasks are placed elsewhere, if they may run again",
-            view.tasks
-        ));
+        notices.push(format!("{} of its tasks are rescheduled if their policy allows", view.tasks));
     }
     if view.rank == 0 {
-        notices.push(format!("{name} founded this cluster, which goes on without it"));
+        notices.push(format!("{name} founded this cluster, which continues without it"));
     }
     let own_rank = core.state().node(&core.me()).map_or(u32::MAX, |card| card.chain.rank());
     let place = |rank: u32, id: &NodeId| (rank, ContentHash::of(id.as_bytes()));
@@ -309,8 +308,8 @@ async fn grants(
         })
         .await?;
     let name = &view.name;
-    let complaint = Complaint::new("grants_undecided", format!("{name} admitted others"))
-        .because(format!("by its word belong here: {names}"))
-        .hint("--keep-grants: they stay; --drop-grants: they have to be invited anew");
+    let complaint = Complaint::new("grants_undecided", format!("{name} invited other members"))
+        .because(format!("it admitted: {names}"))
+        .hint("--keep-grants keeps them; --drop-grants requires new invitations");
     Err(ServiceError::new(ErrorKind::Conflict, complaint))
 }

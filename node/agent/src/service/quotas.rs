@@ -49,9 +49,7 @@ impl Service {
         principal.log_call("set_quota");
         let spec = JobSpec::of_quota(namespace.clone(), quota);
         spec.check().map_err(|why| {
-            ServiceError::invalid(
-                Complaint::new("bad_quota", "this cannot be a quota").because(why),
-            )
+            ServiceError::invalid(Complaint::new("bad_quota", "invalid quota").because(why))
         })?;
         let ask = Ask::Submit { job: JobId::of_quota(&namespace), spec: Box::new(spec) };
         let reply = self.agent.ask(ask, ack).await?;

@@ -46,7 +46,7 @@ impl Service {
             let complaint =
                 Complaint::new("unreachable_node", format!("{text:?} cannot be reached"))
                     .because(format!("its node {} {error}", spot.node_name))
-                    .hint("starling nodes   shows who is silent");
+                    .hint("starling node ls   shows unreachable nodes");
             ServiceError::new(ErrorKind::Upstream, complaint)
         })?;
         let owner = service.tasks.clone();
@@ -103,8 +103,8 @@ async fn upgraded(upgrade: OnUpgrade) -> Option<impl AsyncRead + AsyncWrite + Un
 }
 
 fn moved(text: &str) -> ServiceError {
-    let complaint = Complaint::new("not_running", format!("{text:?} is not running any more"))
+    let complaint = Complaint::new("not_running", format!("{text:?} is no longer running"))
         .because("it has just ended, or moved to another node")
-        .hint(format!("`starling ps -a {text}` shows where it stands"));
+        .hint(format!("`starling ps -a {text}` shows its state"));
     ServiceError::new(ErrorKind::Conflict, complaint)
 }

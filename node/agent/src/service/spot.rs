@@ -52,7 +52,8 @@ impl Which {
             text.split_once('-').map_or((text, None), |(it, of)| (it, Some(of)));
         let tender = u64::from_str_radix(tender, 16).ok();
         let tender = tender.filter(|_| sidecar.is_none_or(is_sidecar_name)).ok_or_else(|| {
-            let complaint = Complaint::new("bad_request", format!("{text:?} names no tender"));
+            let complaint =
+                Complaint::new("bad_request", format!("{text:?} is not a valid auction id"));
             ServiceError::new(ErrorKind::Malformed, complaint)
         })?;
         Ok(Self { tender, index, sidecar: sidecar.map(str::to_owned) })
@@ -86,21 +87,21 @@ pub(crate) async fn running(service: &Service, text: &str) -> Result<Spot, Servi
     let running: Vec<_> = tasks.iter().filter(|task| is_alive(&task.state)).collect();
     match running.as_slice() {
         [task] => {
-            let node = task.node.ok_or_else(|| not_running(text, "nobody took it yet"))?;
+            let node = task.node.ok_or_else(|| not_running(text, "it is not placed yet"))?;
             let (which, label) = Which::of(task, part.as_ref());
             Ok(Spot { label, node, node_name: task.node_name.clone(), which })
         }
         [] => match tasks.as_slice() {
             [task] => Err(not_running(text, &format!("it is {}", task.state))),
-            _ => Err(not_running(text, "none of its tasks is")),
+            _ => Err(not_running(text, "none of its tasks is running")),
         },
         several => {
             let names: Vec<_> =
                 several.iter().take(NAMES_SHOWN).map(|task| task.task.as_str()).collect();
             let more = if several.len() > names.len() { ", …" } else { "" };
-            let complaint = Complaint::new("ambiguous", format!("{text:?} means several tasks"))
+            let complaint = Complaint::new("ambiguous", format!("{text:?} matches several tasks"))
                 .because(format!("it could be {}{more}", names.join(", ")))
-                .hint("name the one you mean, as JOB.INDEX");
+                .hint("specify one as JOB.INDEX");
             Err(ServiceError::new(ErrorKind::Conflict, complaint))
         }
     }
@@ -114,7 +115,7 @@ pub(crate) fn is_alive(state: &str) -> bool {
 fn not_running(text: &str, why: &str) -> ServiceError {
     let complaint = Complaint::new("not_running", format!("{text:?} is not running"))
         .because(why)
-        .hint(format!("`starling ps -a {text}` shows where it stands"));
+        .hint(format!("`starling ps -a {text}` shows its state"));
     ServiceError::new(ErrorKind::Conflict, complaint)
 }
 
@@ -140,8 +141,8 @@ pub(crate) async fn here(service: &Service, which: &Which) -> Result<Option<Task
 /// The same, or what to answer.
 pub(crate) async fn held(service: &Service, which: &Which) -> Result<TaskId, ServiceError> {
     here(service, which).await?.ok_or_else(|| {
-        let complaint = Complaint::new("not_running", "the task is not here any more")
-            .hint("try again: it may run elsewhere by now");
+        let complaint = Complaint::new("not_running", "the task is no longer on this node")
+            .hint("try again; it may have moved");
         ServiceError::new(ErrorKind::Conflict, complaint)
     })
 }

@@ -81,7 +81,7 @@ async fn far(
         let complaint =
             Complaint::new("unreachable_node", format!("{:?} cannot be reached", spot.label))
                 .because(format!("its node {} {error}", spot.node_name))
-                .hint("starling nodes   shows who is silent");
+                .hint("starling node ls   shows unreachable nodes");
         ServiceError::new(ErrorKind::Upstream, complaint)
     })?;
     decode_reply(status, &body)
@@ -125,7 +125,7 @@ async fn done(
         }
         "signal" => {
             let signal = wish.signal.ok_or_else(|| {
-                let complaint = Complaint::new("bad_request", "which signal is not said")
+                let complaint = Complaint::new("bad_request", "no signal specified")
                     .because("the request has no signal=NUMBER")
                     .hint("POST /v1/tasks/TASK/signal?signal=15");
                 ServiceError::new(ErrorKind::Malformed, complaint)
@@ -140,12 +140,12 @@ async fn done(
 
 fn failed(error: &(dyn std::error::Error + 'static)) -> ServiceError {
     let why = words::refusal(error);
-    let complaint = Complaint::new("task", "the task's node could not do it").because(why);
+    let complaint = Complaint::new("task", "the operation failed on the task's node").because(why);
     ServiceError::new(ErrorKind::Conflict, complaint)
 }
 
 fn no_such(verb: &str) -> ServiceError {
-    let complaint = Complaint::new("no_such_route", format!("a task knows no {verb:?}"))
+    let complaint = Complaint::new("no_such_route", format!("unknown task operation {verb:?}"))
         .hint("GET stats or processes; POST pause, resume or signal");
     ServiceError::new(ErrorKind::NotFound, complaint)
 }

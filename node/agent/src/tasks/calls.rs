@@ -8,7 +8,7 @@ pub(crate) fn classify(error: &StartError) -> (&'static str, Option<&'static str
         StartError::Journal(error) => journal(error),
         StartError::NotAMember => (
             "not_a_member",
-            Some("`starling up` founds a cluster, `starling join TOKEN` joins one"),
+            Some("`starling up` creates a cluster, `starling join TOKEN` joins one"),
         ),
         StartError::OtherCluster { .. } => ("other_cluster", None),
         StartError::OperatorToken => {
@@ -34,8 +34,9 @@ fn journal(error: &JournalError) -> (&'static str, Option<&'static str>) {
         JournalError::Corrupt { .. } => ("corrupt_journal", None),
         JournalError::Full { .. } => ("disk_full", None),
         JournalError::OtherNode { .. } => ("other_identity", None),
-        _ => {
-            ("journal", Some("check the owner, the permissions and the room of the data directory"))
-        }
+        _ => (
+            "journal",
+            Some("check the owner, the permissions and the free space of the data directory"),
+        ),
     }
 }

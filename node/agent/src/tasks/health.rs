@@ -89,12 +89,12 @@ pub(crate) async fn ask(runtime: &Runtime, task: &TaskId, check: &Check) -> Answ
     match tokio::time::timeout(limit, run(runtime, task, check, &mut said)).await {
         Ok(Ok(0)) => Answer::Well { output: said.text() },
         Ok(Ok(code)) if said.0.is_empty() => {
-            Answer::Badly { output: format!("it wrote nothing and exited with {code}") }
+            Answer::Badly { output: format!("it exited with {code} and no output") }
         }
         Ok(Ok(_code)) => Answer::Badly { output: said.text() },
         Ok(Err(why)) => Answer::Badly { output: shown(&why) },
         Err(_late) => {
-            let late = format!("it took more than {} ms; {}", check.timeout_ms, said.text());
+            let late = format!("it timed out after {} ms; {}", check.timeout_ms, said.text());
             Answer::Badly { output: shown(late.trim_end_matches("; ")) }
         }
     }
@@ -131,7 +131,7 @@ async fn run(
                 return Err(words::without_step(&reason).to_owned());
             }
             Some(Piece::Ended(end)) => return Ok(end.exit_code()),
-            None => return Err("what became of it was not told".to_owned()),
+            None => return Err("no result was reported".to_owned()),
         }
     }
 }

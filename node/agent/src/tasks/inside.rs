@@ -27,8 +27,8 @@ use super::words;
 const OPEN_FOR: Duration = Duration::from_secs(10);
 
 /// What is said to whoever attaches to a task that reads nothing.
-const NO_INPUT: &str = "note: its standard input is not open, so only what it writes is shown; \
-                        `run -i` keeps it open\n";
+const NO_INPUT: &str = "note: the task's standard input is not open, so only output is shown; \
+    `run -i` keeps it open\n";
 
 /// Serves one session to its end.
 pub(crate) async fn serve(
@@ -103,19 +103,19 @@ fn not_started(fault: StartFault, reason: String) -> Complaint {
                 .hint(words::NOT_FOUND)
         }
         StartFault::NotExecutable | StartFault::UnknownFormat => {
-            complaint("not_executable", "the task's system cannot execute that")
+            complaint("not_executable", "the task cannot execute the program")
                 .hint(words::NOT_EXECUTABLE)
         }
         StartFault::User => complaint("no_such_user", "the task has no such user")
-            .hint("a number needs no name; a plain process has no users but its own"),
+            .hint("use a numeric id; a process task can only use its own user"),
         StartFault::Directory => complaint("no_such_directory", "the task has no such directory")
-            .hint("--workdir is a directory of the task: of the container, or of its node"),
-        _ => Complaint::new("inside", "it did not start").because(reason),
+            .hint("--workdir is a path in the container, or on the node for a process"),
+        _ => Complaint::new("inside", "the command did not start").because(reason),
     }
 }
 
 fn failed(error: &(dyn std::error::Error + 'static)) -> Complaint {
-    Complaint::new("inside", "it could not be done inside the task").because(words::refusal(error))
+    Complaint::new("inside", "the operation failed inside the task").because(words::refusal(error))
 }
 
 /// Passes frames and pieces until what runs there ends or the user's end leaves.
@@ -151,9 +151,9 @@ async fn tell(
                 return Ok(());
             }
             None => {
-                return Err(Complaint::new("inside", "what ran inside the task was lost")
-                    .because("its end was not told")
-                    .hint("starling ps   whether the task still runs"));
+                return Err(Complaint::new("inside", "the command in the task was lost")
+                    .because("no exit status was reported")
+                    .hint("starling ps   shows the task's state"));
             }
         };
         if send(to, frame).await.is_err() {

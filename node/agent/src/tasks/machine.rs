@@ -34,7 +34,8 @@ const STOP_RETRY_MAX: Duration = Duration::from_secs(2);
 const AHEAD_TRIES: u32 = 10;
 
 /// What helps where an image does not fit.
-const MAKE_ROOM: &str = "starling image prune (-a: named ones too) makes room on the node";
+const MAKE_ROOM: &str =
+    "starling image prune frees disk space on the node (-a includes tagged images)";
 
 /// A launch that is not over, as it can be told of what is decided meanwhile.
 #[derive(Clone, Debug)]
@@ -74,14 +75,14 @@ pub(crate) async fn launch(
     let runtime = service.runtime.clone();
     let not_started = |code, reason: String| TaskEnd::NotStarted { code, reason };
     let Some(task) = naming::part_id(&id, sidecar, start) else {
-        let end = not_started(125, "it cannot be named".to_owned());
+        let end = not_started(125, "invalid task id".to_owned());
         return Input::Ended { id, end };
     };
     under_way.stop.run_until_cancelled(forget_old_start(&runtime, &id, sidecar, start)).await;
     let brought = tokio::select! {
         brought = bring(&service, &launch) => brought,
         () = under_way.stop.cancelled() => {
-            let reason = "it was stopped before its image was here".to_owned();
+            let reason = "it was stopped before its image was fetched".to_owned();
             return Input::Ended { id, end: TaskEnd::Lost { reason } };
         }
     };
@@ -182,12 +183,12 @@ async fn bring(
         words::not_started(125, words::word(field), what, hint)
     };
     let Some(wanted) = Wanted::of(image) else {
-        let what = "the job does not say which content its name stands for";
+        let what = "the job does not pin the image to an id";
         return Err(Fault::Tasks(failed(what, None)));
     };
     let held = service.supply.bring(service, &wanted).await.map_err(|missing| {
         let why = missing.why.join("; ");
-        let what = format!("{} cannot be had here: {why}", image.name);
+        let what = format!("cannot fetch {}: {why}", image.name);
         // The job is not to blame, and whoever has its image may be back in a moment.
         if missing.for_now {
             return Fault::Tasks(TaskEnd::Lost { reason: naming::short(&what) });
@@ -209,7 +210,7 @@ pub(crate) async fn fetch_ahead(service: &Service, image: &ImageSpec) -> bool {
     for _ in 0..AHEAD_TRIES {
         let Err(missing) = service.supply.bring(service, &wanted).await else { return true };
         let why = missing.why.join("; ");
-        tracing::warn!(image = image.name, why, "the image of an update cannot be had ahead");
+        tracing::warn!(image = image.name, why, "cannot prefetch the image for an update");
         // Whoever has it may be back, and until then no other node could go on with it either.
         if !missing.for_now {
             break;

@@ -41,17 +41,17 @@ const fn w(
     Word { inner, field, flag, hint }
 }
 
-const CAPS: &str = "names are those of capabilities(7), like NET_RAW or CHOWN, or ALL";
-const MOUNTS: &str = "write it like /srv/data:/data, or data:/data for a volume; not at /, /proc, \
-                      /sys or /dev, and each place once";
-const BPS: &str = "write a whole disk of the node and bytes a second, like /dev/sda:10m";
-const IOPS: &str = "write a whole disk of the node and a number a second, like /dev/sda:500";
-const TRUST: &str = "nodes started with --trust-jobs grant it";
+const CAPS: &str = "use a name from capabilities(7), such as NET_RAW or CHOWN, or ALL";
+const MOUNTS: &str = "use /srv/data:/data, or data:/data for a volume; targets must be unique \
+    and cannot be /, /proc, /sys or /dev";
+const BPS: &str = "specify a whole disk and bytes per second, such as /dev/sda:10m";
+const IOPS: &str = "specify a whole disk and operations per second, such as /dev/sda:500";
+const TRUST: &str = "this needs a node started with --trust-jobs";
 const PUBLISH: Word = w(
     "container.network.publish",
     "ports",
     "--publish",
-    "write it like 8080:80, 127.0.0.1:8080:80/udp or 8000-8002:80-82",
+    "use a value such as 8080:80, 127.0.0.1:8080:80/udp or 8000-8002:80-82",
 );
 
 /// Longer names before those that they begin with.
@@ -62,50 +62,49 @@ static WORDS: [Word; 55] = [
         "container.changes",
         "read_only",
         "--read-only",
-        "leave it out: changes are kept on the node's disk",
+        "omit it: changes are kept on the node's disk",
     ),
-    w("container.clocks", "own-clocks", "--own-clocks", "leave it out: it needs Linux 5.6"),
+    w("container.clocks", "own-clocks", "--own-clocks", "omit it: it needs Linux 5.6"),
     w(
         "container.devices",
         "devices",
         "--device",
-        "write it like /dev/ttyUSB0, or /dev/ttyUSB0:/dev/modem:r",
+        "use a value such as /dev/ttyUSB0, or /dev/ttyUSB0:/dev/modem:r",
     ),
     w(
         "container.gpus",
         "gpus",
         "--gpus",
-        "write a number, all, or device=0,1 with numbers or UUIDs; starling node inspect NODE   \
-         says how many it has",
+        "use a number, all, or device=0,1 with numbers or UUIDs; starling node inspect NODE   \
+         shows the GPU count",
     ),
     w(
         "container.hostname",
         "hostname",
         "--hostname",
-        "letters, digits, dots and hyphens, 64 at most, the first no dot or hyphen",
+        "use up to 64 letters, digits, dots and hyphens, not starting with a dot or hyphen",
     ),
     w("container.ids", "trust", "--trust host-ids", TRUST),
     w(
         "container.names",
         "names",
-        "--add-host, --dns or its kin",
-        "write --add-host NAME:IP, --dns IP, --dns-search DOMAIN, --dns-option ndots:2",
+        "--add-host, --dns or a related flag",
+        "use --add-host NAME:IP, --dns IP, --dns-search DOMAIN, --dns-option ndots:2",
     ),
-    w(TMPFS, "mounts", "--tmpfs", "write it like /tmp:size=64m,mode=1777; at least 4k"),
+    w(TMPFS, "mounts", "--tmpfs", "use a value such as /tmp:size=64m,mode=1777; at least 4k"),
     w("container.mounts", "mounts", "--volume", MOUNTS),
     PUBLISH,
     w(
         "container.image",
         "image",
         "the image",
-        "starling image ls   which there are; starling image load FILE or pull NAME brings one",
+        "starling image ls   lists images; starling image load FILE or pull NAME adds one",
     ),
     w(
         "container.network",
         "network",
         "--network",
-        "there are bridge, host and none; none and host need less of the node, and starling \
-         doctor   says what that lacks",
+        "use bridge, host or none; starling doctor   checks the node's bridge support",
     ),
     w(
         "container.root",
@@ -114,125 +113,125 @@ static WORDS: [Word; 55] = [
         "name a directory with the container's files, or a tar archive of one",
     ),
     w("container.seccomp", "trust", "--trust all-calls", TRUST),
-    w("container.shm_bytes", "shm-bytes", "--shm-size", "write it like 64m; at least 4k"),
+    w("container.shm_bytes", "shm-bytes", "--shm-size", "use a value such as 64m; at least 4k"),
     w(
         "container.sysctls",
         "sysctls",
         "--sysctl",
-        "what belongs to a container alone can be set: net.*, fs.mqueue.*, kernel.msg*, \
-         kernel.sem, kernel.shm*",
+        "only namespaced parameters can be set: net.*, fs.mqueue.*, kernel.msg*, kernel.sem, \
+         kernel.shm*",
     ),
     w(
         "container.user",
         "user",
         "--user",
-        "write USER or USER:GROUP, by a name that the container's files know or a number; a \
-         container has the ids 0 to 65535",
+        "use USER or USER:GROUP, with names defined in the container or ids from 0 to 65535",
     ),
-    w("process.files", "files", "--ship", "a file or a directory that is here, of at most 64g"),
-    w("process.user", "user", "--user", "write USER or USER:GROUP, by name or number"),
-    w("limits.cpu_quota_milli", "cpu-milli", "--cpus", "write it like 2, 0.5 or 500m"),
-    w("limits.cpu_weight", "resources", "--reserve-cpu", "write it like 2, 0.5 or 500m"),
+    w("process.files", "files", "--ship", "use a local file or directory of at most 64g"),
+    w("process.user", "user", "--user", "use USER or USER:GROUP, by name or number"),
+    w("limits.cpu_quota_milli", "cpu-milli", "--cpus", "use a value such as 2, 0.5 or 500m"),
+    w("limits.cpu_weight", "resources", "--reserve-cpu", "use a value such as 2, 0.5 or 500m"),
     w(
         "limits.cpuset_cpus",
         "cpuset-cpus",
         "--cpuset-cpus",
-        "write processors of the node that runs it, like 0-1 or 0,2",
+        "list CPUs of the node, such as 0-1 or 0,2",
     ),
     w(
         "limits.io_weight",
         "io-weight",
         "--blkio-weight",
-        "write 10 to 1000, 100 being usual; a node's kernel needs the bfq scheduler or io.cost",
+        "use 10 to 1000 (default 100); a node's kernel needs the bfq scheduler or io.cost",
     ),
     w("limits.io.read_bps", "io", "--device-read-bps", BPS),
     w("limits.io.write_bps", "io", "--device-write-bps", BPS),
     w("limits.io.read_iops", "io", "--device-read-iops", IOPS),
     w("limits.io.write_iops", "io", "--device-write-iops", IOPS),
-    w("limits.io", "io", "--device-read-bps and its like", BPS),
+    w("limits.io", "io", "--device-read-bps or a related flag", BPS),
     w(
         "limits.memory_low",
         "memory-reservation",
         "--memory-reservation",
-        "write it like 32m, not more than --memory",
+        "use a value such as 32m, not more than --memory",
     ),
-    w("limits.memory_max", "memory-bytes", "--memory", "write it like 64m; at least 512k"),
+    w("limits.memory_max", "memory-bytes", "--memory", "use a value such as 64m; at least 512k"),
     w(
         "limits.memory_high",
         "memory-high",
         "--memory-high",
-        "write it like 48m, not more than --memory; at least 512k",
+        "use a value such as 48m, not more than --memory; at least 512k",
     ),
     w(
         "limits.pids_max",
         "pids",
         "--pids-limit",
-        "write 1 to 4194304, or -1 or 0 for any number; 2048 is usual",
+        "use 1 to 4194304, or -1 or 0 for no limit; the default is 2048",
     ),
     w(
         "limits.swap",
         "swap-bytes",
         "--memory-swap",
-        "write memory and swap together, like 1g beside -m 512m, or -1 for any; it needs --memory",
+        "set memory plus swap, such as 1g with -m 512m, or -1 for no limit; it needs --memory",
     ),
     w(
         "rlimits",
         "ulimits",
         "--ulimit",
-        "write NAME=SOFT[:HARD], the soft one not above the hard one; names are as, core, cpu, \
+        "use NAME=SOFT[:HARD], the soft one not above the hard one; names are as, core, cpu, \
          data, fsize, locks, memlock, msgqueue, nice, nofile, nproc, rss, rtprio, rttime, \
          sigpending, stack",
     ),
-    w("oom_score_adj", "oom_score_adj", "--oom-score-adj", "write -1000 to 1000, or leave it out"),
+    w("oom_score_adj", "oom_score_adj", "--oom-score-adj", "use -1000 to 1000, or omit it"),
     w(
         "container.entrypoint",
         "entrypoint",
         "--entrypoint",
-        "it takes the place of an image's own, and \"\" of it with nothing; a command follows it",
+        "it overrides the image's entrypoint, and \"\" clears it; the command is appended",
     ),
     w(
         "health",
         "health",
-        "--health-cmd and its like",
-        "write a line for the task's /bin/sh, times like 10s or 1m30s, and 1 to 1000 retries",
+        "--health-cmd or a related flag",
+        "use a /bin/sh command, durations such as 10s or 1m30s, and 1 to 1000 retries",
     ),
-    w("labels", "labels", "--label", "write NAME=VALUE; a name holds no ="),
+    w("labels", "labels", "--label", "use NAME=VALUE; a name cannot contain ="),
     w(
         "restart",
         "restart",
         "--restart",
-        "write no, on-failure, on-failure:3, always or unless-stopped",
+        "use no, on-failure, on-failure:3, always or unless-stopped",
     ),
-    w("directory", "directory", "--workdir", "write an absolute path without .., like /srv/app"),
+    w("directory", "directory", "--workdir", "use an absolute path without .., such as /srv/app"),
     w(
         "argv",
         "argv",
         "the command",
-        "a program and its arguments, with the variables at most 1 MiB and 16384 words",
+        "the command and environment are limited to 1 MiB and 16384 entries",
     ),
-    w("env", "env", "--env", "write NAME=VALUE; a name holds no ="),
-    w("stop_signal", "stop_signal", "--stop-signal", "write it like SIGINT, SIGRTMIN+3 or 2"),
-    w("stop_grace_ms", "stop_grace_ms", "--stop-timeout", "write it like 10, 30s or 5m"),
+    w("env", "env", "--env", "use NAME=VALUE; a name cannot contain ="),
+    w("stop_signal", "stop_signal", "--stop-signal", "use a value such as SIGINT, SIGRTMIN+3 or 2"),
+    w("stop_grace_ms", "stop_grace_ms", "--stop-timeout", "use a value such as 10, 30s or 5m"),
     w("streams", "streams", "--tty", "a terminal has at most 10000 lines and columns"),
-    w("global", "global", "--global", "leave out --replicas, and what is for batches"),
-    w("heal", "heal", "--heal", "leave it out, or --on-loss"),
+    w("global", "global", "--global", "omit --replicas and batch options"),
+    w("heal", "heal", "--heal", "omit this flag or --on-loss"),
     w(
         "reruns",
         "reruns",
         "--rerun",
-        "write never or up to 10; leave out --replicas, and with never --restart and --on-loss",
+        "use never or a number up to 10, without --replicas; never also excludes --restart and \
+         --on-loss",
     ),
-    w("strategy", "strategy", "--strategy", "write spread, which moves nothing that runs"),
-    w("after", "after", "--after", "name other jobs; starling jobs   which there are"),
+    w("strategy", "strategy", "--strategy", "use spread, which does not move running replicas"),
+    w("after", "after", "--after", "specify other jobs; starling jobs   lists them"),
     w(
         "schedule",
         "schedule",
         "--cron",
-        "write it like '0 3 * * *' for each night at three, '*/15 * * * *' or @hourly; the zone \
-         like Europe/Berlin",
+        "use a value such as '0 3 * * *' for each night at three, '*/15 * * * *' or @hourly; \
+         the zone like Europe/Berlin",
     ),
     w("groups", "groups", "--replicas or --array", "starling run --help"),
-    w("", "job", "the job", "starling run --help   what the flags take"),
+    w("", "job", "the job", "starling run --help   describes the flags"),
 ];
 
 /// No name of the runtime's: its mounts are one list.
@@ -292,10 +291,10 @@ impl Fault {
         let in_mounts = flaw.field.starts_with("container.mounts[");
         let inner = if in_mounts && launch.is_some_and(is_tmpfs) { TMPFS } else { &flaw.field };
         let what = match &flaw.problem {
-            Problem::Limit(limit) => format!("{} cannot be; {}", given(limit), limit.wanted),
+            Problem::Limit(limit) => format!("{} is invalid; {}", given(limit), limit.wanted),
             Problem::Range { value, least, most } if flaw.field.ends_with("bytes") => {
                 match value.cmp(least) {
-                    Ordering::Less => format!("{} is too little", show_bytes(*value)),
+                    Ordering::Less => format!("{} is too small", show_bytes(*value)),
                     _ => format!("{} is more than {}", show_bytes(*value), show_bytes(*most)),
                 }
             }
@@ -332,9 +331,7 @@ impl Fault {
 
     /// As whoever submitted it is told.
     pub fn complaint(&self, code: &str, reader: Reader) -> Complaint {
-        Complaint::new(code, "this cannot be a job")
-            .because(self.reason(reader))
-            .hint(self.word.hint)
+        Complaint::new(code, "invalid job").because(self.reason(reader)).hint(self.word.hint)
     }
 }
 
@@ -349,13 +346,13 @@ pub(crate) fn not_started(code: i32, word: &Word, what: &str, hint: Option<&str>
 }
 
 /// What helps where an image is made for other machines.
-const STRANGE: &str = "run it where there are such nodes (starling node ls), use an image for this kind, or give \
-                       the node an emulator (binfmt_misc; on Debian qemu-user-static)";
+const STRANGE: &str = "use a node of that platform (starling node ls), an image for this \
+    platform, or an emulator (binfmt_misc; on Debian qemu-user-static)";
 
 /// That an image is made for machines of another kind than this one, if it is.
 pub(crate) fn strange(platform: &str) -> Option<String> {
     let (said, here) = (Platform::said(platform)?, Platform::here());
-    here.is_strange_to(&said).then(|| format!("it is made for {said}, and this node is {here}"))
+    here.is_strange_to(&said).then(|| format!("it is built for {said}, and this node is {here}"))
 }
 
 /// Why no program of an image starts that is made for another kind of machine, if it is.
@@ -369,12 +366,12 @@ pub(crate) fn strange_end(platform: &str) -> Option<TaskEnd> {
 /// What a shell exits with where a program is there and cannot be executed.
 const NO_PROGRAM_OF_OURS: i32 = 126;
 
-pub(crate) const NOT_FOUND: &str = "the program is looked up in PATH among the files where it runs: those \
-                         of --rootfs, or the node's; a script's first line names one of them, too";
-pub(crate) const NOT_EXECUTABLE: &str = "it needs the right to be executed, and to be a script that begins \
-                              with #! or a program for the node's processor";
-const NO_DIRECTORY: &str = "--workdir is a directory of whichever node runs it; a container makes \
-                            one that is missing";
+pub(crate) const NOT_FOUND: &str = "the program is looked up in PATH in the container (image or \
+    --rootfs) or on the node; a script's interpreter must also exist there";
+pub(crate) const NOT_EXECUTABLE: &str = "the file needs execute permission, and must be a \
+    script that starts with #! or a binary for the node's architecture";
+const NO_DIRECTORY: &str =
+    "--workdir must exist on the node that runs a process; a container creates it if missing";
 
 /// A reason of the runtime's why a program did not start, with its fields in the user's
 /// words and what helps.
@@ -423,7 +420,7 @@ pub(crate) fn refusal(error: &(dyn std::error::Error + 'static)) -> String {
     });
     match error.downcast_ref().or(of_exec) {
         Some(ControlError::Refused { reason, .. }) => reason.clone(),
-        Some(ControlError::NotRunning { .. }) => "it is not running any more".to_owned(),
+        Some(ControlError::NotRunning { .. }) => "it is no longer running".to_owned(),
         _ => crate::event_loop::chain(error),
     }
 }

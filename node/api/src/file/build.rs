@@ -21,9 +21,7 @@ pub fn with_sidecars(table: file::Table, context: &mut Context<'_>) -> Result<Jo
     let mut job = prepare(&table.name, table.job, context)?;
     let refused = |name: &str, why: String| {
         let complaint = Complaint::new("bad_file", format!("{name} cannot be run"));
-        complaint
-            .because(why)
-            .hint(format!("[{}]   is where the whole job is spoken of", table.name))
+        complaint.because(why).hint(format!("set job-level options in [{}]", table.name))
     };
     for (name, said) in table.sidecars {
         let called = format!("{}.{}.{name}", table.name, file::SIDECARS);
@@ -31,7 +29,7 @@ pub fn with_sidecars(table: file::Table, context: &mut Context<'_>) -> Result<Jo
         let Some(task) = spec.groups.first().and_then(|it| it.tasks.first()) else { continue };
         let plain = JobSpec::of_task(spec.name.clone(), JobKind::Batch, 1, task.clone());
         if spec != plain || shipment.is_some() {
-            let why = "a sidecar says what runs; not how many, where or when, and it ships nothing";
+            let why = "a sidecar cannot set replicas, placement, scheduling or shipped files";
             return Err(refused(&called, why.to_owned()));
         }
         job.spec.groups.iter_mut().for_each(|group| {

@@ -23,8 +23,8 @@ pub fn sorted(mut left: Vec<Job>) -> Result<Vec<Job>, Complaint> {
         if all.len() == before {
             let names = Vec::from_iter(names).join(", ");
             return Err(Complaint::new("bad_file", format!("{names} would never start"))
-                .because("each is to start after another of them")
-                .hint("leave out one `after`"));
+                .because("their dependencies form a cycle")
+                .hint("omit one `after`"));
         }
     }
     Ok(all)

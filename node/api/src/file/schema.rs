@@ -12,15 +12,13 @@ pub fn schema() -> Value {
         JobRequest::properties().into_iter().filter(|(name, _)| !file::is_refused(name));
     let mut fields: Map<String, Value> =
         properties.map(|(name, schema)| (name.replace('_', "-"), schema)).collect();
-    fields.insert(
-        "image".to_owned(),
-        json!({ "type": "string", "description": "The image that a container runs from" }),
-    );
+    fields
+        .insert("image".to_owned(), json!({ "type": "string", "description": "Container image" }));
     fields.insert(
         "command".to_owned(),
         json!({
             "type": "array", "items": { "type": "string" },
-            "description": "The program and its arguments; over an image, those of its entrypoint",
+            "description": "Command and arguments, or arguments for the image's entrypoint",
         }),
     );
     fields.insert(
@@ -28,13 +26,14 @@ pub fn schema() -> Value {
         json!({
             "type": "object", "maxProperties": SIDECARS_MAX,
             "additionalProperties": { "$ref": "#/$defs/job", "not": { "required": [file::SIDECARS] } },
-            "description": "Tasks that run beside each copy and in its network, by name; none says how many, where or when",
+            "description": "Named tasks that run beside each replica and share its network; \
+                they cannot set replicas, placement or scheduling",
         }),
     );
     json!({
         "$schema": "https://json-schema.org/draft/2020-12/schema",
         "title": "Starling job file",
-        "description": "A table for each job, in the words of `starling run`",
+        "description": "A table for each job, whose keys are the flags of `starling run`",
         "type": "object",
         "minProperties": 1,
         "maxProperties": file::JOBS_MAX,

@@ -65,7 +65,9 @@ impl JobChange {
     /// Changes the spec of a job of one group.
     pub fn change(self, spec: &mut JobSpec, outside: &Outside<'_>) -> Result<(), Complaint> {
         let [group] = spec.groups.as_mut_slice() else {
-            return Err(refused("it has several groups, and these words are for one"));
+            return Err(refused(
+                "it has several groups, and these options apply to a single group",
+            ));
         };
         group.near.retain(|job| !self.near_rm.contains(job));
         group.avoid.retain(|job| !self.avoid_rm.contains(job));
@@ -131,7 +133,9 @@ impl ProgramWords {
             Program::Process { argv, directory, user, .. } => {
                 let is_containers = self.image.is_some() || self.container.says_anything();
                 if is_containers || !self.publish_rm.is_empty() || !self.mount_rm.is_empty() {
-                    return Err(refused("it runs plain processes, and this is for containers"));
+                    return Err(refused(
+                        "it runs plain processes, and this option is for containers",
+                    ));
                 }
                 if !self.command.is_empty() {
                     *argv = self.command;
@@ -151,9 +155,9 @@ impl ProgramWords {
 }
 
 pub fn refused(why: &str) -> Complaint {
-    Complaint::new("bad_spec", "this cannot be changed so")
+    Complaint::new("bad_spec", "invalid update")
         .because(why)
-        .hint("starling update --help   what can be")
+        .hint("starling update --help   lists the supported changes")
 }
 
 /// Takes some away, and adds others that are not there yet.
@@ -175,5 +179,5 @@ pub fn port(text: &str) -> Result<(u16, bool), String> {
         _ => None,
     };
     let port = port.parse().ok().zip(is_udp);
-    port.ok_or_else(|| "write the container's port, like 80 or 53/udp".to_owned())
+    port.ok_or_else(|| "use the container's port, such as 80 or 53/udp".to_owned())
 }

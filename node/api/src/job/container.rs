@@ -110,8 +110,8 @@ pub enum PullWord {
 
 impl Choice for PullWord {
     const VALUES: &'static [(&'static str, &'static str, Self)] = &[
-        ("missing", "When the cluster has none of that name", Self::Missing),
-        ("always", "Each time", Self::Always),
+        ("missing", "Only if the cluster does not have the image", Self::Missing),
+        ("always", "On every submission", Self::Always),
         ("never", "Never", Self::Never),
     ];
 }
@@ -126,7 +126,7 @@ pub enum TrustWord {
 
 impl Choice for TrustWord {
     const VALUES: &'static [(&'static str, &'static str, Self)] = &[
-        ("host-ids", "The node's own user ids: root is root", Self::HostIds),
+        ("host-ids", "Use the node's user ids, including root", Self::HostIds),
         ("all-calls", "All system calls", Self::AllCalls),
         ("system-paths", "All of /proc and /sys", Self::SystemPaths),
     ];
@@ -144,11 +144,11 @@ impl ContainerOptions {
             }
             let full = here.map(|here| mounts::in_full(here, source));
             let Some(full) = full.as_deref().and_then(Path::to_str) else {
-                return Err(Complaint::new("bad_spec", "this cannot be a job")
-                    .because(format!("--volume: {source} is a directory of this machine"))
-                    .hint("write a path of whichever node runs it, like /srv/data:/data"));
+                return Err(Complaint::new("bad_spec", "invalid job")
+                    .because(format!("--volume: {source} is a local directory"))
+                    .hint("use a path on the node, such as /srv/data:/data"));
             };
-            notes.push(format!("note: {source} is {full} of whichever node runs it"));
+            notes.push(format!("note: {source} refers to {full} on the node that runs the task"));
             *source = full.to_owned();
         }
         Ok(notes)
@@ -166,9 +166,9 @@ impl ContainerOptions {
             (None, Some(_)) => "--platform",
             (None, None) => return Ok(()),
         };
-        Err(Complaint::new("bad_spec", "only an image has this")
+        Err(Complaint::new("bad_spec", "this option needs an image")
             .because(format!("{flag}: --rootfs is a directory or a tar archive of the node"))
-            .hint(format!("leave out {flag}, or name an image in place of --rootfs")))
+            .hint(format!("omit {flag}, or name an image in place of --rootfs")))
     }
 
     /// The image of that name, asked for as is said.
@@ -187,18 +187,18 @@ impl ContainerOptions {
         let publishes = self.publish_all || !self.publish.is_empty();
         let why = match &self.network {
             Some(NetworkSpec::Host) if publishes => {
-                "--publish: with --network host its ports are the node's already"
+                "--publish: with --network host the container already uses the node's ports"
             }
             Some(NetworkSpec::None) if publishes => {
-                "--publish: with --network none nothing leads there"
+                "--publish: with --network none the container is unreachable"
             }
             Some(NetworkSpec::Job(_)) if publishes => {
-                "--publish: ports of a shared network are published by whose it is"
+                "--publish: publish ports on the job that owns the shared network"
             }
             _ => return Ok(()),
         };
-        let refused = Complaint::new("bad_spec", "this cannot be a job").because(why);
-        Err(refused.hint("leave out -p, or --network: bridge is usual, and leads ports"))
+        let refused = Complaint::new("bad_spec", "invalid job").because(why);
+        Err(refused.hint("omit -p, or omit --network to use the default bridge"))
     }
 
     /// Changes of a container what was said; `argv`, directory and user too, where there are any.
@@ -346,7 +346,7 @@ pub fn absolute(text: &str) -> Result<String, String> {
     if text.starts_with('/') {
         return Ok(text.to_owned());
     }
-    Err(format!("{text:?} must begin with /: it is a path of whichever node runs it"))
+    Err(format!("{text:?} must begin with /: it is a path on the node"))
 }
 
 /// A network by name. Docker has more kinds, and people's own.
@@ -358,8 +358,7 @@ pub fn network(text: &str) -> Result<NetworkSpec, String> {
         _ => match text.split_once(':') {
             // Compose calls it a service.
             Some(("container" | "service", job)) => job_name(job).map(NetworkSpec::Job),
-            _ => Err("networks of one's own are not there yet; there are bridge, host and none, \
-                      and container:JOB"
+            _ => Err("custom networks are not supported; use bridge, host, none or container:JOB"
                 .to_owned()),
         },
     }
@@ -368,7 +367,7 @@ pub fn network(text: &str) -> Result<NetworkSpec, String> {
 pub fn pair(text: &str) -> Result<(String, String), String> {
     match text.split_once('=') {
         Some((name, value)) if !name.is_empty() => Ok((name.to_owned(), value.to_owned())),
-        _ => Err("write it like NAME=VALUE".to_owned()),
+        _ => Err("use a value such as NAME=VALUE".to_owned()),
     }
 }
 
@@ -379,7 +378,7 @@ pub fn device(text: &str) -> Result<DeviceSpec, String> {
     let read_only = match (parts.next(), parts.next()) {
         (None | Some("rw" | "rwm"), None) => false,
         (Some("r"), None) => true,
-        _ => return Err("behind the target only :r or :rw may stand".to_owned()),
+        _ => return Err("only :r or :rw can follow the target".to_owned()),
     };
     Ok(DeviceSpec { source, target, read_only })
 }
@@ -392,7 +391,8 @@ pub struct Ports(Vec<PortSpec>);
 pub fn ports(text: &str) -> Result<Ports, String> {
     let bad = || {
         format!(
-            "{text:?} is no port; write it like 8080:80, 127.0.0.1:8080:80/udp or 8000-8002:80-82"
+            "{text:?} is not a port; use a value such as 8080:80, 127.0.0.1:8080:80/udp or \
+             8000-8002:80-82"
         )
     };
     let (ports, protocol) = text.split_once('/').unwrap_or((text, "tcp"));
@@ -468,14 +468,14 @@ mod tests {
         }
         for (text, why) in [
             ("8000-8002:80", "3 ports for 1"),
-            ("82-81:80-81", "no port"),
-            ("", "no port"),
-            ("80:0", "no port"),
-            ("a:80", "no port"),
-            ("1:2:3", "no port"),
-            ("80/sctp", "no port"),
-            ("65536:80", "no port"),
-            ("1.2.3.4:80", "no port"),
+            ("82-81:80-81", "not a port"),
+            ("", "not a port"),
+            ("80:0", "not a port"),
+            ("a:80", "not a port"),
+            ("1:2:3", "not a port"),
+            ("80/sctp", "not a port"),
+            ("65536:80", "not a port"),
+            ("1.2.3.4:80", "not a port"),
         ] {
             let told = ports(text).expect_err(text);
             assert!(told.contains(why), "{text}: {told}");

@@ -13,7 +13,7 @@ const DRIVER_PARTS: [&str; 8] =
 /// Vendors of GPUs that a node knows of.
 const VENDORS: [&str; 3] = ["nvidia", "amd", "intel"];
 
-const LIKE: &str = "write it like 2, all, device=0,1 or device=GPU-…";
+const LIKE: &str = "use a value such as 2, all, device=0,1 or device=GPU-…";
 
 /// What was said of GPUs.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -35,7 +35,7 @@ pub fn read(text: &str) -> Result<GpuWords, String> {
     let mut seen = Vec::new();
     for (name, values) in split(text)? {
         if seen.contains(&name) {
-            return Err(format!("{name}= is there twice; {LIKE}"));
+            return Err(format!("{name}= is given twice; {LIKE}"));
         }
         seen.push(name);
         match (name, values.as_slice()) {
@@ -49,12 +49,12 @@ pub fn read(text: &str) -> Result<GpuWords, String> {
             ("driver", [value]) if VENDORS.contains(value) => {
                 words.spec.vendor = Some((*value).to_owned());
             }
-            ("driver", _) => return Err(format!("driver= is one of {}", VENDORS.join(", "))),
+            ("driver", _) => return Err(format!("driver= must be one of {}", VENDORS.join(", "))),
             ("capabilities", values) => capabilities(values, &mut words)?,
             ("options", _) => {
-                return Err("options= are a driver's own, and none has any".to_owned());
+                return Err("options= is not supported by any driver".to_owned());
             }
-            (name, _) => return Err(format!("{name}= says nothing of GPUs; {LIKE}")),
+            (name, _) => return Err(format!("{name}= is not a GPU option; {LIKE}")),
         }
     }
     words.count = match (&words.spec.which, count) {
@@ -64,12 +64,12 @@ pub fn read(text: &str) -> Result<GpuWords, String> {
             words.spec.which = Which::All;
             1
         }
-        (_, Some(_)) => return Err(format!("there is both a number and device=; {LIKE}")),
+        (_, Some(_)) => return Err(format!("cannot set both a count and device=; {LIKE}")),
         (Which::All, None) => 1,
         (Which::Named(names), None) => u64::try_from(names.len()).unwrap_or(u64::MAX),
     };
     if words.count == 0 {
-        return Err("0 is none: leave it out".to_owned());
+        return Err("0 requests no GPUs; omit the flag".to_owned());
     }
     Ok(words)
 }
@@ -86,7 +86,7 @@ fn number(text: &str) -> Result<Count, String> {
         _ => text
             .parse()
             .map(Count::Of)
-            .map_err(|_no_number| format!("{text:?} is no number; {LIKE}")),
+            .map_err(|_no_number| format!("{text:?} is not a number; {LIKE}")),
     }
 }
 
@@ -114,7 +114,7 @@ fn split(text: &str) -> Result<Vec<Word<'_>>, String> {
         match after.strip_prefix(',') {
             Some(more) => rest = more,
             None if after.is_empty() => return Ok(words),
-            None => return Err(format!("behind a \" stands a comma; {LIKE}")),
+            None => return Err(format!("expected a comma after the closing \"; {LIKE}")),
         }
     }
 }
@@ -129,7 +129,7 @@ fn capabilities(values: &[&str], words: &mut GpuWords) -> Result<(), String> {
             part if DRIVER_PARTS.contains(&part) => parts.push(part),
             other => {
                 return Err(format!(
-                    "capabilities= has no {other:?}; there are gpu, {} and {}",
+                    "capabilities= does not support {other:?}; use gpu, {} and {}",
                     VENDORS.join(", "),
                     DRIVER_PARTS.join(", ")
                 ));

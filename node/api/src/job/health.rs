@@ -113,6 +113,6 @@ fn ms(time: Duration) -> u64 {
 pub fn http(text: &str) -> Result<HealthTest, &'static str> {
     let (port, path) = text.split_once('/').unwrap_or((text, ""));
     let port =
-        port.trim_start_matches(':').parse().or(Err("write it like 8080 or 8080/healthz"))?;
+        port.trim_start_matches(':').parse().or(Err("use a value such as 8080 or 8080/healthz"))?;
     Ok(HealthTest::Port { port, path: Some(format!("/{path}")) })
 }

@@ -42,9 +42,9 @@ pub fn image_label(name: &str) -> Result<String, Complaint> {
     }
     match name.parse::<Reference>() {
         Ok(reference) => Ok(reference.path().rsplit('/').next().unwrap_or_default().to_owned()),
-        Err(bad) => Err(Complaint::new("bad_image", "that is no image").because(bad).hint(
-            "write it like nginx:1.27; starling run --exec CMD   runs a program of the node, \
-             --rootfs DIR|TAR CMD   one over its files",
+        Err(bad) => Err(Complaint::new("bad_image", "invalid image name").because(bad).hint(
+            "use a name such as nginx:1.27; starling run --exec CMD   runs a process, --rootfs \
+             DIR|TAR CMD   runs a container without an image",
         )),
     }
 }

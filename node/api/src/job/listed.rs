@@ -42,7 +42,7 @@ fn pairs(
     let refused = |why: String| {
         Complaint::new("bad_file", format!("{flag} {} cannot be used", path.display()))
             .because(why)
-            .hint("a line of it is NAME=VALUE, NAME alone, or a # and a remark")
+            .hint("each line must be NAME=VALUE, NAME or a # comment")
     };
     let bytes = read(path).map_err(|error| refused(error.to_string()))?;
     let text = text(bytes).map_err(refused)?;
@@ -75,7 +75,7 @@ fn parse(text: &str) -> Result<Vec<Pair>, (usize, String)> {
         }
         if name.contains(char::is_whitespace) {
             let shown: String = name.chars().take(SHOWN_MAX).collect();
-            return Err((number, format!("{shown:?} has a blank in its name")));
+            return Err((number, format!("{shown:?} has whitespace in its name")));
         }
         pairs.push((name.to_owned(), value));
     }

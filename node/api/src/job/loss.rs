@@ -47,7 +47,7 @@ pub fn on_loss(text: &str) -> Result<OnLoss, String> {
         "replace" => Ok(OnLoss::Replace),
         "wait" => Ok(OnLoss::Wait),
         "never-twice" => Ok(OnLoss::NeverTwice),
-        _ => Err("write replace, wait or never-twice".to_owned()),
+        _ => Err("use replace, wait or never-twice".to_owned()),
     }
 }
 
@@ -55,6 +55,6 @@ pub fn rerun(text: &str) -> Result<Reruns, String> {
     match text {
         "on-loss" => Ok(Reruns(None)),
         "never" => Ok(Reruns(Some(0))),
-        _ => text.parse().map(Some).map(Reruns).or(Err("write on-loss, never or a number".into())),
+        _ => text.parse().map(Some).map(Reruns).or(Err("use on-loss, never or a number".into())),
     }
 }

@@ -39,7 +39,11 @@ pub fn volume(text: &str) -> Result<MountSpec, String> {
         [at] => ("", at, ""),
         [source, at] if !source.is_empty() => (source, at, ""),
         [source, at, flags] if !source.is_empty() => (source, at, flags),
-        _ => return Err("write it like /srv/data:/data, or data:/data for a volume".to_owned()),
+        _ => {
+            return Err(
+                "use a value such as /srv/data:/data, or data:/data for a volume".to_owned()
+            );
+        }
     };
     let (mut read_only, mut options) = (false, MountOptions::default());
     for flag in flags.split(',').filter(|flag| !flag.is_empty()) {
@@ -97,7 +101,7 @@ fn of_source(
         return Ok(MountSpec::Bind { source: clean(source), target, read_only, options });
     }
     if source.contains('/') {
-        return Err(format!("{source:?} is no volume's name; a path begins with / or ./"));
+        return Err(format!("{source:?} is not a volume name; a path begins with / or ./"));
     }
     Ok(MountSpec::Volume { name: source.to_owned(), target, read_only, options })
 }
@@ -128,7 +132,7 @@ pub fn tmpfs(text: &str) -> Result<MountSpec, String> {
 
 fn octal_mode(octal: &str) -> Result<u32, String> {
     let read = u32::from_str_radix(octal, 8).ok().filter(|mode| *mode <= 0o7777);
-    read.ok_or_else(|| format!("{octal:?} is no mode like 1777"))
+    read.ok_or_else(|| format!("{octal:?} is not a mode like 1777"))
 }
 
 /// What `--mount` says, word by word.
@@ -147,7 +151,7 @@ struct Words<'a> {
 /// `type=bind,source=/srv/data,target=/data,readonly`.
 pub fn mount(text: &str) -> Result<MountSpec, String> {
     if text.contains('"') {
-        return Err("quotes are not read here; -v takes a path with a comma".to_owned());
+        return Err("quotes are not supported; use -v for a path with a comma".to_owned());
     }
     let mut words = Words::default();
     for word in text.split(',').filter(|word| !word.is_empty()) {
@@ -193,19 +197,17 @@ impl<'a> Words<'a> {
             MountOptions { must_exist: kind == "bind" && !self.create_source, ..self.options };
         match (kind, self.source) {
             ("tmpfs", Some(_)) => Err("type=tmpfs has no source: it is memory".to_owned()),
-            ("tmpfs", None) if self.read_only => {
-                Err("type=tmpfs is empty, and of no use if it is read-only".to_owned())
-            }
+            ("tmpfs", None) if self.read_only => Err("type=tmpfs cannot be read-only".to_owned()),
             ("tmpfs", None) => {
                 Ok(MountSpec::Tmpfs { target, bytes: self.bytes, mode: self.mode, options })
             }
             ("bind", Some(source)) if !source.starts_with('/') && !is_relative(source) => {
-                Err(format!("{source:?} must begin with /: it is a path of whichever node runs it"))
+                Err(format!("{source:?} must begin with /: it is a path on the node"))
             }
             ("bind", None) => Err("type=bind needs source=/PATH of the node".to_owned()),
-            ("volume", Some(source)) if source.contains('/') => {
-                Err(format!("{source:?} is no volume's name; a path of the node is type=bind"))
-            }
+            ("volume", Some(source)) if source.contains('/') => Err(format!(
+                "{source:?} is not a volume name; use type=bind for a path on the node"
+            )),
             ("bind" | "volume", source) => {
                 of_source(source.unwrap_or_default(), target, self.read_only, options)
             }
@@ -226,16 +228,16 @@ fn truth(key: &str, value: Option<&str>) -> Result<bool, String> {
 fn unknown(key: &str) -> String {
     let why = match key {
         "volume-driver" | "volume-opt" | "volume-label" => {
-            "a volume is a directory that its node keeps, without drivers, options and labels"
+            "volume drivers, options and labels are not supported"
         }
-        "volume-subpath" | "subpath" => "a volume is shown whole",
-        "bind-nonrecursive" | "bind-recursive" => {
-            "a directory is shown with what is mounted below it"
-        }
+        "volume-subpath" | "subpath" => "volume subpaths are not supported",
+        "bind-nonrecursive" | "bind-recursive" => "bind mounts are always recursive",
 
-        "U" | "chown" | "idmap" => "owners are not changed; -u says as whom the task runs",
-        "image-subpath" => "an image is not mounted into another",
-        _ => "it is not known; write type, source, target, readonly, tmpfs-size or tmpfs-mode",
+        "U" | "chown" | "idmap" => {
+            "changing ownership is not supported; set the task's user with -u"
+        }
+        "image-subpath" => "image mounts are not supported",
+        _ => "unknown option; use type, source, target, readonly, tmpfs-size or tmpfs-mode",
     };
     format!("{key}: {why}")
 }
@@ -336,7 +338,7 @@ mod tests {
             ("source=,target=/data", "needs a value"),
             ("source=db,target=/data,frob=1", "frob"),
             ("\"source=a,b\",target=/data", "quotes"),
-            ("type=tmpfs,target=/data,tmpfs-mode=9", "no mode"),
+            ("type=tmpfs,target=/data,tmpfs-mode=9", "not a mode"),
             ("type=tmpfs,target=/data,tmpfs-size=x", "x"),
         ] {
             let told = super::mount(text).expect_err(text);

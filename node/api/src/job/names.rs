@@ -39,7 +39,7 @@ impl NamesOptions {
 
 /// `NAME:IP`, or `NAME=IP`, which is easier to read with the colons of IPv6.
 pub fn host(text: &str) -> Result<HostSpec, String> {
-    let bad = || format!("{text:?} is no host; write it like db:10.0.0.7 or node:{NODE}");
+    let bad = || format!("{text:?} is not a host; use a value such as db:10.0.0.7 or node:{NODE}");
     let (name, address) = text.split_once('=').or_else(|| text.split_once(':')).ok_or_else(bad)?;
     let plain = address.strip_prefix('[').and_then(|rest| rest.strip_suffix(']'));
     let address = match plain.unwrap_or(address) {

@@ -139,7 +139,7 @@ fn items<T, E: Display>(
         let text = match value {
             Value::String(text) => format!("{prefix}{text}"),
             Value::Number(_) | Value::Bool(_) => format!("{prefix}{value}"),
-            _ => return Err("it has something in it that is neither text nor number".to_owned()),
+            _ => return Err("expected a string or a number".to_owned()),
         };
         // The text comes first: `VERSION = 2.0` in `env` must stay "2.0".
         parse(&text).or_else(|error| {

@@ -54,6 +54,7 @@ impl PlacementOptions {
 
 pub fn amount(text: &str) -> Result<(PoolName, u64), String> {
     let (name, amount) = text.split_once('=').unwrap_or((text, "1"));
-    let amount = parse_bytes(amount).or(Err("write a whole amount, like licence=1 or disk=20g"))?;
+    let amount =
+        parse_bytes(amount).or(Err("use a whole amount, such as licence=1 or disk=20g"))?;
     Ok((name.parse::<PoolName>().map_err(|bad| bad.to_string())?, amount))
 }

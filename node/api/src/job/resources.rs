@@ -129,12 +129,12 @@ impl ResourceOptions {
         let memory = limit(self.memory);
         let swap_bytes = match (self.memory_swap, memory) {
             (None, _) => None,
-            (Some(_), None) => return Err(refused("--memory-swap needs --memory beside it")),
+            (Some(_), None) => return Err(refused("--memory-swap needs --memory")),
             (Some(Swap::Any), Some(_)) => Some(u64::MAX),
             (Some(Swap::Both(both)), Some(memory)) => match both.checked_sub(memory) {
                 Some(swap) => Some(swap),
                 None => {
-                    return Err(refused("--memory-swap is less than --memory, which it counts"));
+                    return Err(refused("--memory-swap is less than --memory, which it includes"));
                 }
             },
         };
@@ -166,9 +166,9 @@ fn aside(said: Option<u64>, new: Option<u64>, before: (u64, Option<u64>), usual:
 }
 
 fn refused(why: &str) -> Complaint {
-    Complaint::new("bad_spec", "this cannot be a job")
+    Complaint::new("bad_spec", "invalid job")
         .because(why)
-        .hint("-m 512m --memory-swap 1g   is 512m of memory and 512m of swap; -1 any swap")
+        .hint("-m 512m --memory-swap 1g   is 512m of memory and 512m of swap; -1 is unlimited swap")
 }
 
 /// Adds rates of one kind; of a disk that is named twice the last counts, as in Docker.
@@ -187,7 +187,9 @@ fn put(io: &mut Vec<IoSpec>, rates: Vec<Rate>, slot: fn(&mut IoSpec) -> &mut Opt
 pub fn swap(text: &str) -> Result<Swap, String> {
     match text {
         "-1" => Ok(Swap::Any),
-        _ => parse_bytes(text).map(Swap::Both).map_err(|bad| format!("{bad}, or -1 for any swap")),
+        _ => parse_bytes(text)
+            .map(Swap::Both)
+            .map_err(|bad| format!("{bad}, or -1 for unlimited swap")),
     }
 }
 
@@ -198,7 +200,7 @@ pub fn pids(text: &str) -> Result<u32, String> {
             .parse()
             .ok()
             .filter(|pids| *pids <= PIDS_ANY)
-            .ok_or_else(|| format!("write 1 to {PIDS_ANY}, or -1 or 0 for any number")),
+            .ok_or_else(|| format!("use 1 to {PIDS_ANY}, or -1 or 0 for no limit")),
     }
 }
 
@@ -207,7 +209,7 @@ fn disk_and<T>(
     read: impl Fn(&str) -> Option<T>,
     like: &str,
 ) -> Result<(String, T), String> {
-    let bad = || format!("write it like {like}: a whole disk of the node that runs it, and a rate");
+    let bad = || format!("expected a whole disk of the node and a rate, such as {like}");
     let (device, rate) = text.rsplit_once(':').ok_or_else(bad)?;
     let rate = read(rate).ok_or_else(bad)?;
     if device.starts_with('/') { Ok((device.to_owned(), rate)) } else { Err(bad()) }

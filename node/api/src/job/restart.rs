@@ -36,12 +36,12 @@ pub fn word(text: &str) -> Result<RestartWord, String> {
             // Docker's 0 is no limit.
             Ok(0) => Ok(RestartWord::OnFailure(None)),
             Ok(most) => Ok(RestartWord::OnFailure(Some(most))),
-            Err(_) => Err(format!("{most:?} is no number of restarts, like on-failure:3")),
+            Err(_) => Err(format!("{most:?} is not a number of restarts, such as on-failure:3")),
         },
         ("no" | "always" | "unless-stopped", Some(_)) => {
             Err(format!("only on-failure takes a number, not {name}"))
         }
-        _ => Err("write no, on-failure, on-failure:3, always or unless-stopped".to_owned()),
+        _ => Err("use no, on-failure, on-failure:3, always or unless-stopped".to_owned()),
     }
 }
 
@@ -52,19 +52,19 @@ pub fn kind(
     array: Option<u32>,
 ) -> Result<(JobKind, u32, Option<Restart>), Complaint> {
     let refused = |why: &str, hint: &str| {
-        Err(Complaint::new("bad_spec", "this cannot be a job").because(why).hint(hint))
+        Err(Complaint::new("bad_spec", "invalid job").because(why).hint(hint))
     };
     match (word, replicas, array) {
         (None | Some(RestartWord::Always), Some(replicas), _) => {
             Ok((JobKind::Service, replicas, None))
         }
         (Some(_), Some(_), _) => refused(
-            "--restart: the copies of --replicas are kept running however they end",
-            "leave out --replicas, or --restart",
+            "--restart: tasks of a --replicas service are always restarted",
+            "omit --replicas, or --restart",
         ),
         (Some(RestartWord::Always), None, Some(_)) => refused(
-            "--restart: the tasks of an --array run to their end",
-            "--replicas N keeps N copies running; --restart on-failure tries tasks again",
+            "--restart: the tasks of an --array run to completion",
+            "--replicas N keeps N replicas running; --restart on-failure retries failed tasks",
         ),
         (Some(RestartWord::Always), None, None) => Ok((JobKind::Service, 1, None)),
         (Some(RestartWord::OnFailure(most)), None, array) => {

@@ -52,9 +52,11 @@ impl RollOptions {
         let surge = self.update_max_surge.map_or(surge, u32::from);
         let down = self.update_max_unavailable.map_or(down, u32::from);
         if (surge, down) == (0, 0) {
-            return Err(Complaint::new("bad_spec", "no copy could ever be replaced")
-                .because("none may start first, and none may stop first")
-                .hint("--update-max-surge 1 --update-max-unavailable 0   keeps all ready"));
+            return Err(Complaint::new("bad_spec", "no replica could be replaced")
+                .because("max surge and max unavailable are both 0")
+                .hint(
+                    "--update-max-surge 1 --update-max-unavailable 0   keeps all replicas ready",
+                ));
         }
         (spec.parallelism, spec.starts_first) = (surge.saturating_add(down), surge > 0);
         spec.unavailable = NonZeroU32::new(down).filter(|_| surge > 0);

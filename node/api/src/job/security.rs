@@ -27,28 +27,25 @@ pub fn option(text: &str) -> Result<SecurityWord, String> {
         ("no-new-privileges", "false" | "0") => Ok(SecurityWord::NoNewPrivileges(false)),
         ("seccomp", "unconfined") => Ok(SecurityWord::Trusted(Trust::AllCalls)),
         ("seccomp", "builtin" | "default") => Ok(SecurityWord::Usual),
-        ("seccomp", _) => {
-            refused("a profile of one's own is not read; there are builtin and unconfined")
-        }
+        ("seccomp", _) => refused("custom profiles are not supported; use builtin or unconfined"),
         ("systempaths", "unconfined") => Ok(SecurityWord::Trusted(Trust::SystemPaths)),
         // Podman's name for the same.
         ("unmask", "ALL" | "all") => Ok(SecurityWord::Trusted(Trust::SystemPaths)),
         ("mask" | "unmask", _) => {
-            refused("paths are hidden or shown all together; systempaths=unconfined shows them")
+            refused("individual paths cannot be unmasked; systempaths=unconfined unmasks all")
         }
         // No profile is loaded, so there is none to do without.
         ("apparmor", "unconfined") | ("label", "disable") => Ok(SecurityWord::Usual),
         ("apparmor", _) => refused(
-            "no profiles of AppArmor are applied; a container has ids of its own, few \
-                     capabilities and a seccomp filter",
+            "AppArmor profiles are not supported; containers use a user namespace, reduced \
+             capabilities and seccomp",
         ),
         ("label", _) => refused(
-            "no labels of SELinux are set; a container has ids of its own, few \
-                     capabilities and a seccomp filter",
+            "SELinux labels are not supported; containers use a user namespace, reduced \
+             capabilities and seccomp",
         ),
         _ => refused(
-            "it is not known; write seccomp=unconfined, systempaths=unconfined or \
-             no-new-privileges",
+            "unknown option; use seccomp=unconfined, systempaths=unconfined or no-new-privileges",
         ),
     }
 }
@@ -77,12 +74,12 @@ mod tests {
             assert_eq!(option(text), Ok(word), "{text}");
         }
         for (text, why) in [
-            ("seccomp=/etc/profile.json", "builtin and unconfined"),
+            ("seccomp=/etc/profile.json", "builtin or unconfined"),
             ("apparmor=docker-default", "AppArmor"),
             ("label=type:svirt_t", "SELinux"),
             ("unmask=/proc/acpi", "systempaths=unconfined"),
-            ("writable-cgroups=true", "not known"),
-            ("", "not known"),
+            ("writable-cgroups=true", "unknown option"),
+            ("", "unknown option"),
         ] {
             let told = option(text).expect_err(text);
             assert!(told.contains(why), "{text}: {told}");

@@ -37,11 +37,11 @@ impl Shipment {
                 None => {
                     let what = format!("{} has no name to ship it under", path.display());
                     return Err(Complaint::new("usage", what)
-                        .hint("--ship DIR   ships it as DIR, --ship DIR/.   ships what is in it"));
+                        .hint("--ship DIR   ships it as DIR, --ship DIR/.   ships its contents"));
                 }
             };
             if !names.insert(name.clone()) {
-                let what = format!("two things to ship are called {}", name.display());
+                let what = format!("two shipped paths are named {}", name.display());
                 return Err(Complaint::new("usage", what).because(path.display()));
             }
             all.push((path.clone(), name));

@@ -9,13 +9,13 @@ use serde::de::DeserializeOwned;
 /// What broke the exchange.
 #[derive(Debug, thiserror::Error)]
 pub enum HelloError {
-    #[error("it broke off: {0}")]
+    #[error("connection lost: {0}")]
     Read(#[from] ReadExactError),
-    #[error("it broke off: {0}")]
+    #[error("connection lost: {0}")]
     Write(#[from] WriteError),
-    #[error("it said something that this version does not know: {0}")]
+    #[error("cannot decode the message: {0}")]
     Codec(#[from] CodecError),
-    #[error("it said {0} bytes at once")]
+    #[error("the message is too large ({0} bytes)")]
     Long(usize),
 }
 

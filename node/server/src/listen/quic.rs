@@ -53,7 +53,7 @@ fn udp_socket(address: SocketAddr) -> io::Result<UdpSocket> {
 /// Opens the door.
 pub(crate) fn bind(address: SocketAddr, key: &Key) -> Result<quinn::Endpoint, Complaint> {
     let failed = |why: String| {
-        Complaint::new("operator_port", format!("cannot open the operators' door on {address}"))
+        Complaint::new("operator_port", format!("cannot listen for operators on {address}"))
             .because(why)
             .hint("choose another with --operator-listen")
     };
@@ -111,7 +111,7 @@ async fn admit_and_serve(
         connection.close(FULL.0.into(), FULL.1);
         return Err("too many operators at once".to_owned());
     };
-    let caller = tls::peer(&connection).ok_or("a key of another kind")?;
+    let caller = tls::peer(&connection).ok_or("unsupported key type")?;
     let caller = Principal::operator(&caller);
     let routes = super::Routes::new(service.clone());
     let mut changes = service.changes();
@@ -122,7 +122,7 @@ async fn admit_and_serve(
                 // Whoever made this operator may have been removed since.
                 if changed.is_ok() && !service.still_holds(&chain) {
                     connection.close(NOT_AUTHORISED.0.into(), NOT_AUTHORISED.1);
-                    return Err("its grant does not hold any more".to_owned());
+                    return Err("its grant is no longer valid".to_owned());
                 }
                 continue;
             }
@@ -137,7 +137,7 @@ async fn admit_and_serve(
 
 /// Lets an operator in by the grants it answers; `None` if it was refused.
 async fn admit(connection: &quinn::Connection, service: &Service) -> Result<Option<Chain>, String> {
-    let caller = tls::peer(connection).ok_or("a key of another kind")?;
+    let caller = tls::peer(connection).ok_or("unsupported key type")?;
     let (mut send, mut receive) = connection.accept_bi().await.map_err(|e| e.to_string())?;
     let hello: Hello = hello::hear(&mut receive).await.map_err(|e| e.to_string())?;
     let shown = match &hello.claim {

@@ -34,17 +34,20 @@ fn group_id(name: &str) -> Option<u32> {
 /// somebody does is another agent.
 pub(crate) fn bind(path: &Path) -> Result<UnixListener, Complaint> {
     let failed = |why: io::Error| {
-        Complaint::new("socket", format!("cannot open the local door at {}", path.display()))
+        Complaint::new("socket", format!("cannot listen on the socket {}", path.display()))
             .because(why)
-            .hint("choose another place with --socket")
+            .hint("choose another path with --socket")
     };
     if let Some(parent) = path.parent() {
         fs::create_dir_all(parent).map_err(failed)?;
     }
     if std::os::unix::net::UnixStream::connect(path).is_ok() {
-        let complaint = Complaint::new("socket_in_use", "an agent answers there already")
+        let complaint = Complaint::new("socket_in_use", "an agent is already using the socket")
             .because(format!("something listens on {}", path.display()))
-            .hint("`starling status` asks it; a second agent needs --data and --socket of its own");
+            .hint(
+                "`starling status` shows that agent; a second agent needs its own --data and \
+                --socket",
+            );
         return Err(complaint);
     }
     match fs::remove_file(path) {

@@ -117,12 +117,7 @@ async fn update_node(
     Path(target): Path<String>,
     body: Result<Json<Description>, JsonRejection>,
 ) -> Result<Response, ServiceError> {
-    let request = decode(
-        body,
-        ErrorKind::Malformed,
-        "bad_request",
-        "what is said of the node cannot be read",
-    )?;
+    let request = decode(body, ErrorKind::Malformed, "bad_request", "invalid node update")?;
     Ok(completed(service.update_node(&principal, target, request).await?))
 }
 
@@ -148,7 +143,8 @@ async fn create_invitation(
     Extension(principal): Extension<Principal>,
     body: Result<Json<InvitationRequest>, JsonRejection>,
 ) -> Result<Response, ServiceError> {
-    let request = decode(body, ErrorKind::Invalid, "bad_invitation", "no invitation was made")?;
+    let request =
+        decode(body, ErrorKind::Invalid, "bad_invitation", "cannot create the invitation")?;
     Ok(Json(service.create_invitation(&principal, request).await?).into_response())
 }
 
@@ -165,7 +161,7 @@ async fn seek_members(
     Extension(principal): Extension<Principal>,
     body: Result<Json<Seek>, JsonRejection>,
 ) -> Result<Response, ServiceError> {
-    let request = decode(body, ErrorKind::Invalid, "bad_request", "nobody is looked for")?;
+    let request = decode(body, ErrorKind::Invalid, "bad_request", "cannot contact the peers")?;
     Ok(Json(service.seek_members(&principal, request).await?).into_response())
 }
 
@@ -184,7 +180,7 @@ async fn set_quota(
     Query(AckQuery { ack }): Query<AckQuery>,
     body: Result<Json<Quota>, JsonRejection>,
 ) -> Result<Response, ServiceError> {
-    let request = decode(body, ErrorKind::Malformed, "bad_quota", "this cannot be a quota")?;
+    let request = decode(body, ErrorKind::Malformed, "bad_quota", "invalid quota")?;
     Ok(Json(service.set_quota(&principal, target, ack, request).await?).into_response())
 }
 
@@ -194,7 +190,7 @@ async fn shut_down(
     body: Result<Option<Json<DownRequest>>, JsonRejection>,
 ) -> Result<Response, ServiceError> {
     let body = body.map_err(|bad| {
-        let complaint = Complaint::new("bad_request", "how to go down cannot be read")
+        let complaint = Complaint::new("bad_request", "invalid shutdown request")
             .because(bad.body_text())
             .hint("send {\"stop_tasks\": true} as application/json, or nothing");
         ServiceError::new(ErrorKind::Malformed, complaint)

@@ -183,7 +183,7 @@ async fn rollback(
 const FILE_BYTES_MAX: usize = 16 * 1024 * 1024;
 
 fn bad_job(why: String) -> ServiceError {
-    ServiceError::invalid(Complaint::new("bad_job", "this cannot be a job").because(why))
+    ServiceError::invalid(Complaint::new("bad_job", "invalid job").because(why))
 }
 
 fn strict_body<T: serde::de::DeserializeOwned>(

@@ -145,7 +145,7 @@ async fn plan_job(
     Extension(principal): Extension<Principal>,
     body: Result<Json<Proposal>, JsonRejection>,
 ) -> Result<Response, ServiceError> {
-    let request = decode(body, ErrorKind::Invalid, "bad_job", "this cannot be a job")?;
+    let request = decode(body, ErrorKind::Invalid, "bad_job", "invalid job")?;
     Ok(Json(service.plan_job(&principal, request).await?).into_response())
 }
 

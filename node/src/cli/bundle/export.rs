@@ -32,16 +32,16 @@ use crate::client::jobs::job_path;
 /// The flags of `bundle export`.
 #[derive(Args, Clone, Debug)]
 pub(crate) struct ExportArgs {
-    /// Write it here; - is standard output
+    /// Output file; - is standard output
     #[arg(short, long, value_name = "FILE")]
     output: PathBuf,
-    /// All jobs that are wanted now
+    /// Export all active jobs
     #[arg(long, conflicts_with = "jobs")]
     all: bool,
-    /// An image that no job of it needs, too
+    /// Also include this image
     #[arg(long, value_name = "IMAGE")]
     image: Vec<String>,
-    /// Names, ids, or beginnings of ids
+    /// Names, ids or id prefixes
     #[arg(value_name = "JOB", required_unless_present_any = ["all", "image"])]
     jobs: Vec<String>,
 }
@@ -64,7 +64,7 @@ pub(super) async fn run(args: ExportArgs, client: &mut Client, out: Output) -> R
     if text.len() > head::BYTES_MAX {
         let most = show_bytes(u64::try_from(head::BYTES_MAX).unwrap_or(u64::MAX));
         return Err(cannot()
-            .because(format!("what it says of its jobs takes more than {most}"))
+            .because(format!("the job specs exceed {most}"))
             .hint("export them in several bundles")
             .into());
     }
@@ -77,7 +77,7 @@ pub(super) async fn run(args: ExportArgs, client: &mut Client, out: Output) -> R
 }
 
 fn cannot() -> Complaint {
-    Complaint::new("bundle", "this cannot be a bundle")
+    Complaint::new("bundle", "cannot create the bundle")
 }
 
 fn check_output(path: Option<&Path>, out: Output) -> Result<(), Complaint> {
@@ -85,12 +85,15 @@ fn check_output(path: Option<&Path>, out: Output) -> Result<(), Complaint> {
         return Ok(());
     }
     if io::stdout().is_terminal() {
-        return Err(Complaint::new("usage", "a bundle is not for a terminal")
-            .hint("starling bundle export -o FILE JOB   or > FILE, or | something"));
+        return Err(Complaint::new("usage", "cannot write a bundle to a terminal")
+            .hint("use `starling bundle export -o FILE JOB`, or redirect the output"));
     }
     if out.format == Format::Json {
-        return Err(Complaint::new("usage", "standard output cannot be a bundle and JSON")
-            .hint("write the bundle with -o FILE, or leave out --json"));
+        return Err(Complaint::new(
+            "usage",
+            "cannot write both a bundle and JSON to standard output",
+        )
+        .hint("write the bundle with -o FILE, or omit --json"));
     }
     Ok(())
 }
@@ -102,8 +105,8 @@ async fn live(client: &mut Client) -> Result<Vec<String>, Failed> {
     let ids: Vec<_> = listing.items.iter().filter(live).map(|view| view.id.to_string()).collect();
     if ids.is_empty() {
         return Err(Complaint::new("no_such_job", "there is no job to export")
-            .because("none is wanted now")
-            .hint("starling bundle export -o FILE JOB   takes one that is over, too")
+            .because("no job is active")
+            .hint("starling bundle export -o FILE JOB   also exports finished jobs")
             .into());
     }
     Ok(ids)
@@ -124,9 +127,12 @@ async fn jobs(
             continue;
         }
         let Some(spec) = detail.spec else {
-            return Err(Complaint::new("bundle", format!("what {name} is is not known here yet"))
-                .hint("ask another member with --peer, or again in a moment")
-                .into());
+            return Err(Complaint::new(
+                "bundle",
+                format!("the spec of {name} has not reached this node yet"),
+            )
+            .hint("try again shortly, or use another member with --peer")
+            .into());
         };
         let mut job = BundledJob::of(id, spec);
         for image in images_mut(&mut job.spec) {
@@ -232,14 +238,14 @@ impl Found {
             return Ok((self.images.into_values().collect(), self.queries));
         }
         let mut complaint =
-            Complaint::new("no_such_image", "nobody has all images that the bundle needs");
+            Complaint::new("no_such_image", "some images for the bundle are missing");
         for (image, jobs) in self.missing {
             complaint = complaint.because(match jobs.as_slice() {
-                [] => format!("{image} is nowhere"),
-                jobs => format!("{image}, which {} runs from, is nowhere", jobs.join(", ")),
+                [] => format!("no node has {image}"),
+                jobs => format!("no node has {image}, which {} uses", jobs.join(", ")),
             });
         }
-        Err(complaint.hint("starling image pull NAME, starling image load FILE   bring one here"))
+        Err(complaint.hint("run `starling image pull NAME` or `starling image load FILE`"))
     }
 }
 

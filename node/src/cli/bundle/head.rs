@@ -94,7 +94,7 @@ pub(super) enum BadHead {
     #[error("it has two jobs called {0}")]
     Twice(String),
     /// What a job runs from is neither there nor known.
-    #[error("its job {job} runs from the image {image}, which it lacks")]
+    #[error("its job {job} uses the image {image}, which is missing")]
     Lacks {
         /// Which job.
         job: String,
@@ -245,7 +245,7 @@ pub(super) fn digest(image: &ImageSpec) -> Option<Digest> {
 /// `OLD=NEW`, two names of jobs.
 pub(super) fn renaming(text: &str) -> Result<(String, String), String> {
     let Some((old, new)) = text.split_once('=') else {
-        return Err("write it like OLD=NEW".to_owned());
+        return Err("expected OLD=NEW".to_owned());
     };
     check_job_name(new).map_err(|bad| bad.to_string())?;
     Ok((old.to_owned(), new.to_owned()))

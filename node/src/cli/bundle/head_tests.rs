@@ -67,8 +67,8 @@ fn what_cannot_be_a_bundle_is_refused_with_a_sentence() {
     assert!(of(vec![process("a"), process("a")]).contains("two jobs called a"));
     assert!(of(vec![process("A b")]).contains("job A b"));
     // An image that is not pinned, or not there, could be any other where it is imported.
-    assert!(of(vec![from_image("b", None)]).contains("app:1, which it lacks"));
-    assert!(of(vec![from_image("b", Some(Digest::of(b"other")))]).contains("which it lacks"));
+    assert!(of(vec![from_image("b", None)]).contains("app:1, which is missing"));
+    assert!(of(vec![from_image("b", Some(Digest::of(b"other")))]).contains("which is missing"));
     let many = (0..=JOBS_MAX).map(|n| process(&format!("j{n}"))).collect();
     assert!(of(many).contains("1001 jobs"));
 }

@@ -37,16 +37,16 @@ pub(crate) struct ImportArgs {
     /// A bundle; - is standard input
     #[arg(value_name = "FILE")]
     file: PathBuf,
-    /// Only these of its jobs
+    /// Import only these jobs
     #[arg(long, value_name = "JOB")]
     only: Vec<String>,
-    /// Call a job otherwise here
+    /// Import a job under another name
     #[arg(long, value_name = "OLD=NEW", value_parser = renaming)]
     rename: Vec<(String, String)>,
-    /// Load its images and submit nothing
+    /// Load the images without submitting jobs
     #[arg(long, conflicts_with_all = ["only", "rename", "again"])]
     images_only: bool,
-    /// Start what was imported before, and is over or stopped, once more
+    /// Start previously imported jobs again if they have finished or were stopped
     #[arg(long)]
     again: bool,
 }
@@ -85,7 +85,7 @@ pub(super) async fn run(args: ImportArgs, client: &mut Client, out: Output) -> R
     }
     if out.format == Format::Json {
         let text = serde_json::to_vec(&told).map_err(|error| {
-            Failed::from(Complaint::new("output", "the answer cannot be written").because(error))
+            Failed::from(Complaint::new("output", "cannot write the output").because(error))
         })?;
         out.json(&text)?;
     }
@@ -106,7 +106,7 @@ fn chosen(args: &ImportArgs, bundle: &Bundle) -> Result<Vec<BundledJob>, Failed>
         if !names.insert(spec.name.as_str()) {
             let what = format!("two jobs of the bundle would be called {}", spec.name);
             return Err(Complaint::new("usage", what)
-                .hint("--rename OLD=NEW   to a free name")
+                .hint("choose an unused name with --rename OLD=NEW")
                 .into());
         }
         let refused = |fault: Fault| {
@@ -156,7 +156,8 @@ impl Known {
                 complaint.because(format!("another live job is called {name}: {}", id.short()));
         }
         Err(complaint.hint(format!(
-            "--rename {first}={first}-2   calls it otherwise here\n--only JOB   leaves others out"
+            "--rename {first}={first}-2   imports it under another name\n\
+             --only JOB   imports only that job"
         )))
     }
 }
@@ -185,7 +186,7 @@ async fn load(
         let read = (&mut rest).take(END.len() as u64).read_to_end(&mut end);
         read.map_err(|error| bad_bundle(shown).because(without_number(&error)))?;
         if end != END {
-            let why = "it says that it has no images, and its archive goes on or is cut off";
+            let why = "it lists no images, but its archive has extra data or is truncated";
             return Err(bad_bundle(shown).because(why).into());
         }
         return Ok(Vec::new());
@@ -195,7 +196,7 @@ async fn load(
     let done = upload("/v1/images/load", of, send, client, out).await?;
     for image in &head.images {
         let Some(loaded) = done.images.iter().find(|loaded| loaded.id == image.id) else {
-            let why = format!("it lacks the image {}, which it says it has", image.id.short());
+            let why = format!("the listed image {} is missing", image.id.short());
             return Err(bad_bundle(shown).because(why).into());
         };
         name(image, loaded, client, out).await?;
@@ -217,7 +218,7 @@ async fn name(
             Err(failed) if failed.code() == Some("unreachable") => return Err(failed),
             // No job needs it: they mean the id.
             Err(_) => out.warn(&format!(
-                "warning: the image {} is not called {}",
+                "warning: the image {} was not tagged {}",
                 image.id.short(),
                 name.familiar()
             )),
@@ -243,8 +244,9 @@ async fn submit(
         state,
         accepted: Some(accepted),
     };
-    let unwritten =
-        |error| Failed::from(Complaint::new("bad_request", "this cannot be asked").because(error));
+    let unwritten = |error| {
+        Failed::from(Complaint::new("bad_request", "cannot encode the request").because(error))
+    };
     let key = job.key(cluster).map_err(unwritten)?;
     let mut submission = Submission::new(job.spec, Some(key));
     let first = post(&submission, client).await;
@@ -265,9 +267,9 @@ async fn submit(
         Ok(accepted) if is_over => Ok(done(accepted, State::Over)),
         Ok(accepted) => Ok(done(accepted, State::There)),
         Err(_) if is_over => {
-            Err(Complaint::new("stopped_before", format!("{name} is not started"))
+            Err(Complaint::new("stopped_before", format!("{name} was not started"))
                 .because("it was imported before, and stopped since")
-                .hint("--again   starts it once more")
+                .hint("use --again to restart it")
                 .into())
         }
         Err(failed) => Err(failed),
@@ -295,9 +297,9 @@ impl State {
         match self {
             _ if format == Format::Quiet => name.to_owned(),
             Self::Started => format!("submitted {name}"),
-            Self::There => format!("{name} is here already"),
+            Self::There => format!("{name} already exists"),
             Self::Over => {
-                format!("{name} was imported before, and is over; --again starts it anew")
+                format!("{name} was imported before and has finished; use --again to rerun it")
             }
         }
     }

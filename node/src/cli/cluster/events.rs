@@ -25,10 +25,10 @@ use crate::client::jobs::job_path;
 /// The flags of `events`.
 #[derive(Args, Clone, Debug)]
 pub(crate) struct EventsArgs {
-    /// Go on with what happens from now on
+    /// Follow new events
     #[arg(short, long)]
     follow: bool,
-    /// Only what concerns this job
+    /// Show only this job's events
     #[arg(long)]
     job: Option<String>,
 }
@@ -56,7 +56,7 @@ async fn show(args: EventsArgs, client: &mut Client, out: Output) -> Result<u8, 
         let missed = event.is_none().then(|| missed(&data)).flatten();
         if let Some(count) = missed.filter(|_| out.format != Format::Json) {
             out.note(&format!(
-                "warning: {count} events were missed; `starling ps` says how things are"
+                "warning: {count} events were missed; `starling ps` shows the current state"
             ));
             continue;
         }
@@ -142,7 +142,7 @@ impl Names {
             What::Awarded { job, node, indices } => {
                 format!("{}: {} awarded {}", self.job(job), self.node(node), ranges(indices))
             }
-            What::Unplaced { job, slots } => format!("{}: nobody took {slots}", self.job(job)),
+            What::Unplaced { job, slots } => format!("{}: no node accepted {slots}", self.job(job)),
             What::Claimed { slot, node, epoch } => {
                 format!("{} claimed by {}, epoch {epoch}", self.slot(slot), self.node(node))
             }
@@ -172,10 +172,10 @@ impl Names {
             What::RolledBack { slot, reason } => {
                 format!("the update is rolled back for {}: {reason}", self.slot(slot))
             }
-            What::NodeJoined { node, name } => format!("node {name} is known ({})", node.short()),
-            What::NodeLost { node } => format!("node {} is silent", self.node(node)),
+            What::NodeJoined { node, name } => format!("node {name} discovered ({})", node.short()),
+            What::NodeLost { node } => format!("node {} is unreachable", self.node(node)),
             What::NodeAway { node } => {
-                format!("the agent of node {} goes down; its tasks stay", self.node(node))
+                format!("the agent of node {} is stopping; its tasks keep running", self.node(node))
             }
             What::NodeBack { node } => format!("node {} is back", self.node(node)),
             What::NodeJudged { node, opinion, by } => {
@@ -184,8 +184,8 @@ impl Names {
                 format!("node {node} is {word}: {}", verdicts::reason(*opinion, &by))
             }
             What::NodeRemoved { name, by, .. } => {
-                let by = by.map_or_else(|| "nobody known".to_owned(), |by| self.node(&by));
-                format!("node {name} is no member any more, removed by {by}")
+                let by = by.map_or_else(|| "an unknown member".to_owned(), |by| self.node(&by));
+                format!("node {name} was removed by {by}")
             }
         }
     }

@@ -24,25 +24,25 @@ use crate::client::{Client, Patience};
 #[derive(Args, Clone, Debug)]
 #[command(args_conflicts_with_subcommands = true)]
 pub(crate) struct InviteArgs {
-    /// How long it is good for, like 30m, 1h or 2d
+    /// Token lifetime, such as 30m, 1h or 2d
     #[arg(long, value_name = "TIME", default_value = "1h", value_parser = times::parse)]
     ttl: Duration,
-    /// How many hosts may join with it
+    /// Number of hosts that can join with the token
     #[arg(long, value_name = "N", default_value_t = 1, value_parser = clap::value_parser!(u32).range(1..))]
     uses: u32,
-    /// Invite a person or tool that uses the API from afar, not a host
+    /// Invite a remote API user instead of a host
     ///
-    /// Operators administer the cluster: besides jobs, they may stop agents, invite and remove
-    /// hosts and operators. Give such a token only to whom you would let do that.
+    /// Operators are cluster administrators. They can manage jobs, stop agents, and invite or
+    /// remove hosts and operators.
     #[arg(long)]
     operator: bool,
-    /// List the invitations that are open
+    /// List open invitations
     #[arg(long, conflicts_with_all = ["ttl", "uses", "operator", "revoke"])]
     list: bool,
-    /// With --list: those too that admit nobody any more
+    /// With --list, include invitations that are no longer valid
     #[arg(short, long, requires = "list")]
     all: bool,
-    /// Take an invitation back: it admits nobody from now on
+    /// Revoke an invitation
     #[arg(long, value_name = "ID", conflicts_with_all = ["ttl", "uses", "operator"])]
     revoke: Option<String>,
     #[command(subcommand)]
@@ -52,16 +52,16 @@ pub(crate) struct InviteArgs {
 /// The same as commands.
 #[derive(clap::Subcommand, Clone, Debug)]
 enum InviteCommand {
-    /// List the invitations that are open
+    /// List open invitations
     #[command(visible_alias = "list")]
     Ls {
-        /// Those too that admit nobody any more
+        /// Include invitations that are no longer valid
         #[arg(short, long)]
         all: bool,
     },
-    /// Take an invitation back: it admits nobody from now on
+    /// Revoke an invitation
     Revoke {
-        /// Its id, or the beginning of it
+        /// Invitation id or id prefix
         id: String,
     },
 }
@@ -97,9 +97,9 @@ async fn make(args: InviteArgs, client: &mut Client, out: Output) -> Result<u8, 
     let plural = if args.uses == 1 { "" } else { "s" };
     let life = times::show_duration(args.ttl);
     let place = if args.operator { "for an operator" } else { "run it on the other host" };
-    out.note(&format!("{place}; good for {life} and {} use{plural}", args.uses));
+    out.note(&format!("{place}; valid for {life} and {} use{plural}", args.uses));
     if let Some(id) = reply.id {
-        out.note(&format!("starling invite --revoke {}   takes it back", id.short()));
+        out.note(&format!("starling invite --revoke {}   revokes it", id.short()));
     }
     Ok(0)
 }
@@ -150,7 +150,9 @@ async fn revoke(id: &str, client: &mut Client, out: Output) -> Result<u8, Failed
             out.line(&format!("{} revoked", revoked.id.short()))?;
             if revoked.used > 0 {
                 let used = revoked.used;
-                out.note(&format!("{used} joined with it before, and stay: starling node rm"));
+                out.note(&format!(
+                    "{used} already joined with it; remove them with `starling node rm`"
+                ));
             }
         }
     }

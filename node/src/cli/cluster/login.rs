@@ -30,12 +30,15 @@ fn is_registry(word: &str) -> bool {
 /// Redeems the token and keeps what came of it.
 pub(crate) async fn run(args: LoginArgs, out: Output) -> Result<u8, Failed> {
     if is_registry(&args.token) {
-        let message = format!("{} is no token of a cluster", args.token);
+        let message = format!("{} is not a cluster token", args.token);
         return Err(Complaint::new("bad_token", message)
-            .because("`starling login` is for clusters; of registries each node has credentials")
+            .because(
+                "`starling login` is for clusters; registry credentials are configured on \
+                each node",
+            )
             .hint(format!(
-                "on the node: docker login {}, as its agent's user; or \"auths\", as in Docker's \
-                 config.json, in registries.json in its data directory",
+                "run `docker login {}` on the node as the agent's user, or set \"auths\" (as in \
+                 Docker's config.json) in registries.json in its data directory",
                 args.token
             ))
             .into());
@@ -54,7 +57,7 @@ pub(crate) async fn run(args: LoginArgs, out: Output) -> Result<u8, Failed> {
             out.line(&format!("logged in: cluster {}", login.cluster.short()))?;
         }
     }
-    out.note(&format!("the key is kept in {}", path.display()));
+    out.note(&format!("the key is stored in {}", path.display()));
     let first = login.addresses.first().map_or("HOST", String::as_str);
     out.note(&format!("next: starling --peer {first} node ls"));
     Ok(0)

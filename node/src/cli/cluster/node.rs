@@ -20,29 +20,29 @@ pub(crate) enum NodeCommand {
     /// List the members of the cluster
     #[command(visible_alias = "list")]
     Ls(LsArgs),
-    /// Show all that is known of one node
+    /// Show the details of a node
     #[command(after_help = "Examples:\n  starling node inspect h2\n  \
         starling node inspect h2 --json | jq .chain")]
     Inspect {
-        /// A name, an id, or the beginning of an id
+        /// Name, id or id prefix
         node: String,
     },
-    /// Say something of a node, by which jobs ask for it
+    /// Show or set node labels for use in constraints
     #[command(after_help = describe::LABEL_EXAMPLES)]
     Label(describe::LabelArgs),
-    /// Say what else a node has for tasks to share out: licences, disk, ports, devices
+    /// Show or set a node's named resources, such as licences, disk, ports or devices
     #[command(after_help = describe::RESOURCE_EXAMPLES)]
     Resource(describe::ResourceArgs),
-    /// Have nodes take no new work; what runs there goes on
+    /// Stop scheduling on nodes; running tasks continue
     #[command(after_help = "Examples:\n  starling node cordon h2\n  starling node uncordon h2")]
     Cordon(describe::NodesNamed),
-    /// Have nodes take work again
+    /// Resume scheduling on nodes
     #[command(after_help = "Examples:\n  starling node uncordon h2 h3")]
     Uncordon(describe::NodesNamed),
-    /// Have nodes take no new work, and move what runs there
+    /// Cordon nodes and move their tasks elsewhere
     #[command(after_help = describe::DRAIN_EXAMPLES)]
     Drain(describe::DrainArgs),
-    /// Remove a node from the cluster, for ever
+    /// Permanently remove a node from the cluster
     #[command(visible_alias = "remove", after_help = remove::EXAMPLES)]
     Rm(remove::RmArgs),
 }
@@ -50,7 +50,7 @@ pub(crate) enum NodeCommand {
 /// The flags of `node ls`.
 #[derive(Args, Clone, Debug, Default)]
 pub(crate) struct LsArgs {
-    /// Those too that are no members any more
+    /// Include former members
     #[arg(short, long)]
     all: bool,
 }

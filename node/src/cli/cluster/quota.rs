@@ -14,21 +14,23 @@ use crate::cli::output::table::Table;
 use crate::cli::output::{Format, Output};
 use crate::client::{AckArgs, Client, Patience};
 
-pub(crate) const ABOUT: &str = "A job is in the namespace that `run --namespace` names. Where its \
-    quota is used up copies wait, as `starling why` says. Nothing that runs is stopped for it.\n\n\
-    Examples:\n  starling quota set team --cpus 8 --memory 16g\n  starling quota ls";
+pub(crate) const ABOUT: &str = "`run --namespace` sets a job's namespace. Replicas over the \
+    quota stay pending, which `starling why` reports. Quotas never stop running tasks.\n\n\
+    Examples:\n  \
+    starling quota set team --cpus 8 --memory 16g\n  \
+    starling quota ls";
 
 /// What can be done with quotas.
 #[derive(Clone, Debug, Subcommand)]
 pub(crate) enum QuotaCommand {
-    /// List namespaces: what their jobs have, and of how much
+    /// List namespaces with their usage and quotas
     #[command(visible_alias = "list")]
     Ls,
-    /// Say how much the jobs of a namespace may have together
+    /// Set a namespace's quota
     Set(SetArgs),
-    /// Let the jobs of a namespace have whatever there is
+    /// Remove a namespace's quota
     Rm {
-        /// Which
+        /// Namespace name
         namespace: String,
         #[command(flatten)]
         ack: AckArgs,
@@ -39,18 +41,18 @@ pub(crate) enum QuotaCommand {
 #[derive(Args, Clone, Debug)]
 #[group(id = "bounds", required = true, multiple = true, args = ["cpus", "memory", "gpus", "tasks"])]
 pub(crate) struct SetArgs {
-    /// Which
+    /// Namespace name
     namespace: String,
-    /// Cores, like 8 or 0.5
+    /// Cores, such as 8 or 0.5
     #[arg(long, value_name = "CORES", value_parser = parse_cpu)]
     cpus: Option<u64>,
-    /// Memory, like 512m or 16GiB
+    /// Memory, such as 512m or 16GiB
     #[arg(short, long, value_parser = parse_bytes)]
     memory: Option<u64>,
     /// GPUs
     #[arg(long, value_name = "N")]
     gpus: Option<u64>,
-    /// Copies and tasks
+    /// Number of replicas and tasks
     #[arg(long, value_name = "N")]
     tasks: Option<u64>,
     #[command(flatten)]
@@ -114,8 +116,8 @@ fn say(namespace: &str, quota: &Quota) -> String {
         quota.tasks.map(|tasks| format!("{tasks} tasks")),
     ];
     let each: Vec<_> = each.into_iter().flatten().collect();
-    let most = if each.is_empty() { "whatever there is".to_owned() } else { each.join(", ") };
-    format!("{namespace} may have {most}")
+    let most = if each.is_empty() { "unlimited".to_owned() } else { each.join(", ") };
+    format!("quota of {namespace}: {most}")
 }
 
 fn table(list: &Listing<NamespaceView>) -> Table {
@@ -158,7 +160,7 @@ mod tests {
                         team       0/8  0B      0     0/10\n";
         assert_eq!(table(&list).print(None), expected);
         let quota = Quota { cpu_milli: Some(8000), tasks: Some(3), ..Quota::default() };
-        assert_eq!(say("team", &quota), "team may have 8 cpu, 3 tasks");
-        assert_eq!(say("team", &Quota::default()), "team may have whatever there is");
+        assert_eq!(say("team", &quota), "quota of team: 8 cpu, 3 tasks");
+        assert_eq!(say("team", &Quota::default()), "quota of team: unlimited");
     }
 }

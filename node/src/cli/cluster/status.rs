@@ -52,17 +52,17 @@ fn text(status: &Status) -> String {
     let since = timestamp(status.started);
     line("agent", format!("version {}, process {}, since {since}", status.version, status.pid));
     line("listens", status.addresses.join(" "));
-    line("offers", format!("{}, of which free {}", status.capacity, status.free));
-    line("all", format!("{}, of which free {}", status.cluster_capacity, status.cluster_free));
+    line("offers", format!("{} ({} free)", status.capacity, status.free));
+    line("all", format!("{} ({} free)", status.cluster_capacity, status.cluster_free));
     let (live, pending) = (status.jobs_live, status.jobs_pending);
-    line("jobs", format!("{live} live, {pending} pending, {} tasks run", status.tasks_running));
+    line("jobs", format!("{live} live, {pending} pending, {} tasks running", status.tasks_running));
     text
 }
 
 fn members(status: &Status) -> String {
     match status.view.known {
-        0 | 1 if status.removed.is_none() => "this member alone".to_owned(),
-        _ if status.removed.is_some() => "no member any more".to_owned(),
+        0 | 1 if status.removed.is_none() => "single member".to_owned(),
+        _ if status.removed.is_some() => "no longer a member".to_owned(),
         known => format!("{known} members"),
     }
 }
@@ -104,6 +104,6 @@ mod tests {
         assert!(text.contains("heard    1 of 2 peers in the last 5 s\n"), "{text}");
         let paths = "paths    3 direct, 1 relayed; round trip 0.4ms, at most 612ms\n";
         assert!(text.contains(paths), "{text}");
-        assert!(text.ends_with("jobs     2 live, 1 pending, 5 tasks run\n"), "{text}");
+        assert!(text.ends_with("jobs     2 live, 1 pending, 5 tasks running\n"), "{text}");
     }
 }

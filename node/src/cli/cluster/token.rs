@@ -32,7 +32,7 @@ pub(crate) fn hide() {
         again.arg0(name);
     }
     let error = again.args(safe).stdin(Stdio::from(reader)).exec();
-    tracing::debug!(%error, "the token stays in the arguments");
+    tracing::debug!(%error, "cannot hide the token in the process arguments");
 }
 
 /// Flags that may stand before a command, with a value behind them.
@@ -62,7 +62,7 @@ pub(crate) fn read(given: String) -> Result<(Token, String), Failed> {
     let token = Token::from_text(&text).map_err(|bad| {
         Complaint::new("bad_token", "this token cannot be used")
             .because(bad)
-            .hint("copy it whole from the output of `starling invite`")
+            .hint("copy the complete token from the output of `starling invite`")
     })?;
     Ok((token, text.trim().to_owned()))
 }
@@ -72,7 +72,7 @@ fn from_stdin() -> Result<String, Failed> {
     let mut text = String::new();
     let limit = u64::try_from(TOKEN_LENGTH_MAX).unwrap_or(u64::MAX) * 2;
     std::io::stdin().lock().take(limit).read_to_string(&mut text).map_err(|error| {
-        Failed::from(Complaint::new("bad_token", "no token came from stdin").because(error))
+        Failed::from(Complaint::new("bad_token", "no token on stdin").because(error))
     })?;
     Ok(text)
 }

@@ -23,43 +23,50 @@ use crate::cli::flags::rollout::RollArgs;
 /// All that can be changed.
 #[derive(Args, Clone, Debug)]
 pub(crate) struct ChangeArgs {
-    /// Run this image from now on
-    #[arg(long, conflicts_with = "rootfs")]
+    /// Change the image
+    #[arg(long, conflicts_with = "rootfs", help_heading = "Job")]
     image: Option<String>,
-    /// Keep this many copies running
-    #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(0..=i64::from(COUNT_MAX)))]
+    /// Set the number of replicas
+    #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(0..=i64::from(COUNT_MAX)),
+        help_heading = "Job")]
     replicas: Option<u32>,
-    /// Run on nodes alone that are so, too: node.labels.zone==attic, node.hostname!=h3
-    #[arg(long, alias = "constraint-add", value_name = "CONSTRAINT")]
+    /// Add a constraint: node.labels.zone==attic, node.hostname!=h3
+    #[arg(long, alias = "constraint-add", value_name = "CONSTRAINT", help_heading = "Placement")]
     constraint: Vec<Constraint>,
-    /// Ask this of nodes no more
-    #[arg(long, value_name = "CONSTRAINT")]
+    /// Remove a constraint
+    #[arg(long, value_name = "CONSTRAINT", help_heading = "Placement")]
     constraint_rm: Vec<Constraint>,
-    /// Share new copies out over what this label says, too: spread=node.labels.zone
-    #[arg(long, alias = "placement-pref-add", value_name = "spread=LABEL")]
+    /// Also spread new replicas over the values of a label: spread=node.labels.zone
+    #[arg(
+        long,
+        alias = "placement-pref-add",
+        value_name = "spread=LABEL",
+        help_heading = "Placement"
+    )]
     placement_pref: Vec<Spread>,
-    /// Do not look at this label any more
-    #[arg(long, value_name = "spread=LABEL")]
+    /// Remove a placement preference
+    #[arg(long, value_name = "spread=LABEL", help_heading = "Placement")]
     placement_pref_rm: Vec<Spread>,
-    /// Place no more copies than this on one node; 0 is no bound. What runs stays
-    #[arg(long, value_name = "N")]
+    /// Maximum replicas per node; 0 for no limit. Running replicas are not moved
+    #[arg(long, value_name = "N", help_heading = "Placement")]
     replicas_max_per_node: Option<u32>,
     #[command(flatten)]
     placement: PlacementArgs,
-    /// Need not be near this job any more
-    #[arg(long, value_name = "JOB")]
+    /// Remove a --near rule
+    #[arg(long, value_name = "JOB", help_heading = "Placement")]
     near_rm: Vec<String>,
-    /// Avoid this job no more
-    #[arg(long, value_name = "JOB")]
+    /// Remove an --avoid rule
+    #[arg(long, value_name = "JOB", help_heading = "Placement")]
     avoid_rm: Vec<String>,
-    /// How much it matters, 1 to 100; no copy is replaced for that
-    #[arg(long, value_name = "N", value_parser = priorities())]
+    /// Set the priority, 1 to 100, without replacing replicas
+    #[arg(long, value_name = "N", value_parser = priorities(), help_heading = "Placement")]
     priority: Option<u8>,
-    /// Say something about the job: NAME[=VALUE]
-    #[arg(short, long, alias = "label-add", value_name = "NAME[=VALUE]", value_parser = variable)]
+    /// Set a job label: NAME[=VALUE]
+    #[arg(short, long, alias = "label-add", value_name = "NAME[=VALUE]", value_parser = variable,
+        help_heading = "Job")]
     label: Vec<Pair>,
-    /// Say it no more
-    #[arg(long, value_name = "NAME")]
+    /// Remove a job label
+    #[arg(long, value_name = "NAME", help_heading = "Job")]
     label_rm: Vec<String>,
     #[command(flatten)]
     resources: ResourceArgs,
@@ -67,28 +74,28 @@ pub(crate) struct ChangeArgs {
     #[arg(long, alias = "ulimit-add", value_name = "NAME=SOFT[:HARD]", value_parser = ulimit,
         help_heading = "Resources")]
     ulimit: Vec<(String, String)>,
-    /// Set a variable; NAME alone takes its value from here
+    /// Set an environment variable; NAME alone copies its current value
     #[arg(short, long, alias = "env-add", value_name = "NAME[=VALUE]", value_parser = variable,
         help_heading = "Process")]
     env: Vec<Pair>,
-    /// Take variables from a file, a line each: NAME=VALUE, or NAME alone
+    /// Read environment variables from a file, one NAME=VALUE or NAME per line
     #[arg(long, value_name = "FILE", help_heading = "Process")]
     env_file: Vec<PathBuf>,
-    /// Set a variable no more
+    /// Remove an environment variable
     #[arg(long, value_name = "NAME", help_heading = "Process")]
     env_rm: Vec<String>,
-    /// Start in this directory
+    /// Working directory
     #[arg(short, long, value_name = "DIR", value_parser = directory, help_heading = "Process")]
     workdir: Option<String>,
     /// Run as USER[:GROUP], by name or number
     #[arg(short, long, help_heading = "Process")]
     user: Option<String>,
-    /// What asks it to end, like SIGINT
+    /// Signal that stops the task, such as SIGINT
     #[arg(long, value_name = "SIGNAL", help_heading = "Process")]
     stop_signal: Option<String>,
     #[command(flatten)]
     log: LogArgs,
-    /// Time between the stop signal and SIGKILL, like 10, 30s or 5m
+    /// Time between the stop signal and SIGKILL, such as 10, 30s or 5m
     #[arg(long, alias = "stop-grace-period", value_name = "TIME", value_parser = times::parse,
         help_heading = "Process")]
     stop_timeout: Option<Duration>,
@@ -100,14 +107,13 @@ pub(crate) struct ChangeArgs {
     roll: RollArgs,
     #[command(flatten)]
     container: ContainerArgs,
-    /// Lead this port of the container nowhere any more, like 80 or 53/udp
+    /// Stop publishing a container port, such as 80 or 53/udp
     #[arg(long, value_name = "PORT", value_parser = port, help_heading = "Container")]
     publish_rm: Vec<(u16, bool)>,
-    /// Show nothing any more at this place of the container
+    /// Remove the mount at this container path
     #[arg(long, value_name = "TARGET", help_heading = "Container")]
     mount_rm: Vec<String>,
-    /// What runs in place of what ran before: the program and its arguments, or those of its
-    /// image's entrypoint
+    /// New command and arguments, or new arguments for the image's entrypoint
     #[arg(last = true, value_name = "CMD", help_heading = None)]
     command: Vec<String>,
 }

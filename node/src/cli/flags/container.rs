@@ -16,18 +16,18 @@ use crate::cli::flags::names::NamesArgs;
 /// What a container is made of.
 #[derive(Args, Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct ContainerArgs {
-    /// Run a container over this directory or tar archive of whichever node
+    /// Use this directory or tar archive on the node as the root file system
     #[arg(long, value_name = "DIR|TAR", value_parser = absolute, help_heading = "Container")]
     pub(super) rootfs: Option<String>,
-    /// What its image begins with, in place of the image's own entrypoint; "" for nothing
+    /// Override the image's entrypoint; "" clears it
     #[arg(long, value_name = "PROGRAM", help_heading = "Container")]
     entrypoint: Option<String>,
-    /// Its network: bridge, one of its own; host, the node's; none; container:JOB, that of this
-    /// job's copy with the same number, on the node where it runs
+    /// Network mode: bridge, host, none or container:JOB, which shares the node and network of that
+    /// job's replica with the same index
     #[arg(long, alias = "net", value_parser = network, help_heading = "Container")]
     network: Option<NetworkSpec>,
-    /// Lead ports of the node into it: [IP:][HOST:]CONTAINER[/udp], or ranges of them. Without HOST
-    /// the node chooses one, which `starling ps` shows
+    /// Publish a port or range: [IP:][HOST:]CONTAINER[/udp]. Without HOST the node chooses a port,
+    /// which `starling ps` shows
     #[arg(short, long, value_name = "PORTS", value_parser = ports,
         help_heading = "Container")]
     publish: Vec<Ports>,
@@ -40,7 +40,7 @@ pub(crate) struct ContainerArgs {
     /// Add a supplementary group, by name or number
     #[arg(long, value_name = "GROUP", help_heading = "Container")]
     group_add: Vec<String>,
-    /// Give it the node's devices, user ids and all capabilities; needs --trust-jobs
+    /// Grant the node's devices, user ids and all capabilities; needs --trust-jobs
     #[arg(long, help_heading = "Container")]
     privileged: bool,
     /// Process namespace; host needs --trust-jobs
@@ -62,55 +62,55 @@ pub(crate) struct ContainerArgs {
     #[arg(long, value_parser = choices::<NamespaceMode>(), value_name = "MODE", help_heading = "Container")]
     userns: Option<NamespaceMode>,
 
-    /// Show a directory of the node, or a volume by name: SOURCE:TARGET[:ro]; ./DIR is the node's
-    /// directory of the path that it has here
+    /// Mount a node directory or named volume: SOURCE:TARGET[:ro]; ./DIR is expanded locally to an
+    /// absolute path on the node
     #[arg(short, long, value_parser = mounts::volume, help_heading = "Container")]
     volume: Vec<MountSpec>,
-    /// The same, and memory, in words: type=bind,source=/srv/data,target=/data,readonly
+    /// Add a bind, volume or tmpfs mount: type=bind,source=/srv/data,target=/data,readonly
     #[arg(long, value_parser = mounts::mount, help_heading = "Container")]
     mount: Vec<MountSpec>,
-    /// Memory as files: TARGET[:size=64m,mode=1777]
+    /// Mount a tmpfs: TARGET[:size=64m,mode=1777]
     #[arg(long, value_parser = mounts::tmpfs, help_heading = "Container")]
     tmpfs: Vec<MountSpec>,
-    /// Let it use a device of the node, or all in a directory: SOURCE[:TARGET[:r]]
+    /// Add a node device, or all devices in a directory: SOURCE[:TARGET[:r]]
     #[arg(long, value_parser = device, help_heading = "Container")]
     device: Vec<DeviceSpec>,
-    /// What it calls itself
+    /// Container hostname
     #[arg(long, value_name = "NAME", help_heading = "Container")]
     hostname: Option<String>,
     #[command(flatten)]
     names: NamesArgs,
-    /// Let nothing change its root
+    /// Mount the root file system read-only
     #[arg(long, help_heading = "Container")]
     read_only: bool,
-    /// Give it a capability, within its own ids, like NET_RAW or ALL
+    /// Add a capability within the container's user namespace, such as NET_RAW or ALL
     #[arg(long, value_name = "CAP", help_heading = "Container")]
     cap_add: Vec<String>,
-    /// Take a capability from it, like CHOWN or ALL
+    /// Drop a capability, such as CHOWN or ALL
     #[arg(long, value_name = "CAP", help_heading = "Container")]
     cap_drop: Vec<String>,
-    /// Set a kernel parameter of its own: net.ipv4.ip_forward=1
+    /// Set a namespaced kernel parameter: net.ipv4.ip_forward=1
     #[arg(long, value_name = "NAME=VALUE", value_parser = pair,
         help_heading = "Container")]
     sysctl: Vec<(String, String)>,
-    /// Run a small first process that reaps what its program leaves behind
+    /// Run an init process that reaps orphaned processes
     #[arg(long, help_heading = "Container")]
     init: bool,
-    /// Give it a time namespace: its uptime and monotonic clocks begin with it
+    /// Use a time namespace, so that uptime and monotonic clocks start at zero
     #[arg(long, help_heading = "Container")]
     own_clocks: bool,
-    /// Size of its /dev/shm, like 256m [default: 64m]
+    /// Size of /dev/shm, such as 256m [default: 64m]
     #[arg(long, value_name = "BYTES", value_parser = parse_bytes,
         allow_hyphen_values = true, help_heading = "Container")]
     shm_size: Option<u64>,
-    /// What only nodes with --trust-jobs grant
+    /// Relax isolation; needs a node with --trust-jobs
     #[arg(long, value_parser = choices::<TrustWord>(), help_heading = "Container")]
     trust: Vec<TrustWord>,
     /// no-new-privileges, seccomp=unconfined or systempaths=unconfined
     #[arg(long, value_name = "OPTION", value_parser = security::option,
         help_heading = "Container")]
     security_opt: Vec<SecurityWord>,
-    /// When its image is asked for at its registry
+    /// When to pull the image from its registry
     #[arg(long, value_parser = choices::<PullWord>(), value_name = "WHEN", help_heading = "Container")]
     pull: Option<PullWord>,
     /// Use the image for this platform, such as linux/arm64, on nodes that can run it

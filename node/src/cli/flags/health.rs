@@ -11,33 +11,32 @@ use starling_api::times;
 #[derive(Args, Clone, Debug, Default)]
 #[command(next_help_heading = "Health")]
 pub(crate) struct HealthArgs {
-    /// Ask whether it is well with this line for its /bin/sh: 0 means it is
+    /// Health check command, run with /bin/sh; exit code 0 is healthy
     #[arg(long, value_name = "LINE")]
     health_cmd: Option<String>,
-    /// Ask by HTTP at a port of its own, like 8080/healthz: 200 to 399 mean that it is well
+    /// HTTP health check, such as 8080/healthz; status 200 to 399 is healthy
     #[arg(long, value_name = "PORT[/PATH]", value_parser = http, conflicts_with = "health_cmd")]
     health_http: Option<HealthTest>,
-    /// Ask whether it takes connections at a port of its own
+    /// TCP port to connect to as a health check
     #[arg(long, value_name = "PORT", value_parser = clap::value_parser!(u16).range(1..),
         conflicts_with_all = ["health_cmd", "health_http"])]
     health_tcp: Option<u16>,
-    /// What becomes of a service's task that is not well; with none it goes on, and is not ready
-    /// [default: restart]
+    /// Action for an unhealthy replica; none leaves it running but not ready [default: restart]
     #[arg(long, value_name = "ACTION", value_parser = ["restart", "none"])]
     health_on_failure: Option<String>,
-    /// Time between two checks, like 10s or 1m30s [default: 30s]
+    /// Time between health checks, such as 10s or 1m30s [default: 30s]
     #[arg(long, value_name = "TIME", value_parser = times::parse)]
     health_interval: Option<Duration>,
-    /// How long one may take [default: 30s]
+    /// Timeout of each health check [default: 30s]
     #[arg(long, value_name = "TIME", value_parser = times::parse)]
     health_timeout: Option<Duration>,
-    /// How many failures in a row mean that it is not well [default: 3]
+    /// Consecutive failures before a task is unhealthy [default: 3]
     #[arg(long, value_name = "N")]
     health_retries: Option<u32>,
-    /// How long after its start failures do not count [default: 0s]
+    /// Time after startup during which failures are ignored [default: 0s]
     #[arg(long, value_name = "TIME", value_parser = times::parse)]
     health_start_period: Option<Duration>,
-    /// Do not ask, whatever its image says
+    /// Disable health checks, including the image's
     #[arg(long, conflicts_with_all = ["health_cmd", "health_interval", "health_timeout",
         "health_retries", "health_start_period", "health_http", "health_tcp", "health_on_failure"])]
     no_healthcheck: bool,
@@ -63,23 +62,23 @@ impl From<HealthArgs> for HealthOptions {
 #[derive(Args, Clone, Debug, Default)]
 #[command(next_help_heading = "Health")]
 pub(crate) struct ReadyArgs {
-    /// Ask whether it is ready with this line for its /bin/sh. One that is not goes on; updates,
+    /// Readiness check command, run with /bin/sh. A task that is not ready keeps running; updates,
     /// drains and --after wait for it
     #[arg(long, value_name = "LINE", group = "ready")]
     ready_cmd: Option<String>,
-    /// Ask that by HTTP at a port of its own, like 8080/ready
+    /// HTTP readiness check, such as 8080/ready
     #[arg(long, value_name = "PORT[/PATH]", value_parser = http, group = "ready")]
     ready_http: Option<HealthTest>,
-    /// It is ready when it takes connections at a port of its own
+    /// TCP port to connect to as a readiness check
     #[arg(long, value_name = "PORT", value_parser = clap::value_parser!(u16).range(1..), group = "ready")]
     ready_tcp: Option<u16>,
-    /// Time between two of these checks [default: 2s]
+    /// Time between readiness checks [default: 2s]
     #[arg(long, value_name = "TIME", value_parser = times::parse)]
     ready_interval: Option<Duration>,
-    /// An update has failed with a copy that is not ready after so long [default: 5m]
+    /// Fail an update if a replica is not ready within this time [default: 5m]
     #[arg(long, value_name = "TIME", value_parser = times::parse)]
     ready_deadline: Option<Duration>,
-    /// Do not ask whether it is ready
+    /// Disable readiness checks
     #[arg(long, group = "ready", conflicts_with_all = ["ready_interval", "ready_deadline"])]
     no_readycheck: bool,
 }

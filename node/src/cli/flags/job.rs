@@ -25,107 +25,107 @@ use crate::cli::flags::rollout::RollArgs;
 /// What should run, and how.
 #[derive(Args, Clone, Debug)]
 pub(crate) struct JobArgs {
-    /// What to call the job; a name is made up from the command if not said
-    #[arg(long, value_parser = job_name)]
+    /// Job name; generated from the command by default
+    #[arg(long, value_parser = job_name, help_heading = "Job")]
     name: Option<String>,
-    /// Run a plain process of whichever node, in no container
-    #[arg(long, conflicts_with = "rootfs")]
+    /// Run a process directly on the node, without a container
+    #[arg(long, conflicts_with = "rootfs", help_heading = "Job")]
     exec: bool,
-    /// Keep this many copies running: a service
+    /// Run a service with this many replicas
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(0..=i64::from(COUNT_MAX)),
-        conflicts_with = "array", help_heading = "Copies")]
+        conflicts_with = "array", help_heading = "Lifecycle")]
     replicas: Option<u32>,
-    /// Keep a copy running on each node that may run it, and on each that joins
+    /// Run one replica on every eligible node, including nodes that join later
     #[arg(long, conflicts_with_all = ["replicas", "array", "cron", "interactive", "tty"],
-        help_heading = "Copies")]
+        help_heading = "Lifecycle")]
     global: bool,
-    /// Run this many tasks to their end: an array
+    /// Run an array of this many tasks to completion
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..=i64::from(COUNT_MAX)),
-        help_heading = "Copies")]
+        help_heading = "Lifecycle")]
     array: Option<u32>,
-    /// Start none of them before there is room for all
-    #[arg(long, requires = "array", help_heading = "Copies")]
+    /// Start the array only when there is capacity for all its tasks
+    #[arg(long, requires = "array", help_heading = "Lifecycle")]
     gang: bool,
-    /// Run no more of them than this at a time
+    /// Maximum number of array tasks that run at once
     #[arg(
         long,
         value_name = "N",
         requires = "array",
         conflicts_with = "gang",
-        help_heading = "Copies"
+        help_heading = "Lifecycle"
     )]
     max_concurrent: Option<NonZeroU32>,
-    /// When what ended is started again: no, on-failure[:MAX], always, unless-stopped
-    #[arg(long, value_name = "WHEN", value_parser = restart::word, help_heading = "Copies")]
+    /// Restart policy: no, on-failure[:MAX], always, unless-stopped
+    #[arg(long, value_name = "WHEN", value_parser = restart::word, help_heading = "Lifecycle")]
     restart: Option<RestartWord>,
     #[command(flatten)]
     loss: LossArgs,
-    /// Start once this job is well, or has ended well
-    #[arg(long, value_name = "JOB", value_parser = job_name, help_heading = "Copies")]
+    /// Start after this job is healthy or has succeeded
+    #[arg(long, value_name = "JOB", value_parser = job_name, help_heading = "Lifecycle")]
     after: Vec<String>,
-    /// Run it again and again: minute, hour, day, month, weekday, as cron does, or @daily; or
-    /// @never, but for when it is dispatched
+    /// Run on a cron schedule (minute, hour, day, month, weekday) or @daily; @never runs only when
+    /// dispatched
     #[arg(long, value_name = "WHEN",
-        conflicts_with_all = ["replicas", "interactive", "tty"], help_heading = "Copies")]
+        conflicts_with_all = ["replicas", "interactive", "tty"], help_heading = "Lifecycle")]
     cron: Option<String>,
-    /// The time zone of --cron, like Europe/Berlin [default: UTC]
-    #[arg(long, value_name = "ZONE", requires = "cron", help_heading = "Copies")]
+    /// The time zone of --cron, such as Europe/Berlin [default: UTC]
+    #[arg(long, value_name = "ZONE", requires = "cron", help_heading = "Lifecycle")]
     time_zone: Option<String>,
-    /// Run on nodes alone that are so: node.labels.zone==attic, node.hostname!=h3
-    #[arg(long, value_name = "CONSTRAINT")]
+    /// Run only on nodes that match this constraint: node.labels.zone==attic, node.hostname!=h3
+    #[arg(long, value_name = "CONSTRAINT", help_heading = "Placement")]
     constraint: Vec<Constraint>,
-    /// Share the copies out over what this label says of nodes: spread=node.labels.zone
-    #[arg(long, value_name = "spread=LABEL")]
+    /// Spread replicas over the values of a node label: spread=node.labels.zone
+    #[arg(long, value_name = "spread=LABEL", help_heading = "Placement")]
     placement_pref: Vec<Spread>,
-    /// Have no more copies than this on one node
-    #[arg(long, value_name = "N")]
+    /// Maximum replicas per node
+    #[arg(long, value_name = "N", help_heading = "Placement")]
     replicas_max_per_node: Option<NonZeroU32>,
     #[command(flatten)]
     placement: PlacementArgs,
-    /// The namespace that it belongs to, which may have a quota [default: default]
-    #[arg(long, value_name = "NAME", value_parser = namespace)]
+    /// Namespace of the job, whose quota applies [default: default]
+    #[arg(long, value_name = "NAME", value_parser = namespace, help_heading = "Job")]
     namespace: Option<String>,
-    /// How much it matters, 1 to 100: where there is no room, what matters less makes way for it
-    /// [default: 50]
-    #[arg(long, value_name = "N", value_parser = priorities())]
+    /// Priority, 1 to 100; lower-priority jobs are preempted when capacity runs out [default: 50]
+    #[arg(long, value_name = "N", value_parser = priorities(), help_heading = "Placement")]
     priority: Option<u8>,
-    /// Say something about the job: NAME[=VALUE]
-    #[arg(short, long, value_name = "NAME[=VALUE]", value_parser = variable)]
+    /// Set a job label: NAME[=VALUE]
+    #[arg(short, long, value_name = "NAME[=VALUE]", value_parser = variable,
+        help_heading = "Job")]
     label: Vec<Pair>,
-    /// Take labels from a file, a line each
-    #[arg(long, value_name = "FILE")]
+    /// Read labels from a file, one per line
+    #[arg(long, value_name = "FILE", help_heading = "Job")]
     label_file: Vec<PathBuf>,
     #[command(flatten)]
     resources: ResourceArgs,
     /// Limit each process: nofile=1024:2048, core=0, memlock=unlimited
     #[arg(long, value_name = "NAME=SOFT[:HARD]", value_parser = ulimit, help_heading = "Resources")]
     ulimit: Vec<(String, String)>,
-    /// Set a variable; NAME alone takes its value from here
+    /// Set an environment variable; NAME alone copies its current value
     #[arg(short, long, value_name = "NAME[=VALUE]", value_parser = variable, help_heading = "Process")]
     env: Vec<Pair>,
-    /// Take variables from a file, a line each: NAME=VALUE, or NAME alone
+    /// Read environment variables from a file, one NAME=VALUE or NAME per line
     #[arg(long, value_name = "FILE", help_heading = "Process")]
     env_file: Vec<PathBuf>,
-    /// Start in this directory: of the container, or of the host for a process [default: / or scratch]
+    /// Working directory in the container, or on the host for a process [default: / or scratch]
     #[arg(short, long, value_name = "DIR", value_parser = directory, help_heading = "Process")]
     workdir: Option<String>,
     /// Run as USER[:GROUP], by name or number; a process needs a node with --trust-jobs for it
     #[arg(short, long, help_heading = "Process")]
     user: Option<String>,
-    /// What asks it to end, like SIGINT [default: SIGTERM]
+    /// Signal that stops the task, such as SIGINT [default: SIGTERM]
     #[arg(long, value_name = "SIGNAL", help_heading = "Process")]
     stop_signal: Option<String>,
-    /// Time between the stop signal and SIGKILL, like 10, 30s or 5m [default: 10s]
+    /// Time between the stop signal and SIGKILL, such as 10, 30s or 5m [default: 10s]
     #[arg(long, value_name = "TIME", value_parser = times::parse, help_heading = "Process")]
     stop_timeout: Option<Duration>,
-    /// Keep its standard input open; in the foreground, type into it
+    /// Keep standard input open, and attach to it in the foreground
     #[arg(short, long, conflicts_with_all = ["replicas", "array"], help_heading = "Process")]
     interactive: bool,
-    /// Give it a terminal
+    /// Allocate a terminal
     #[arg(short, long, conflicts_with_all = ["replicas", "array"], help_heading = "Process")]
     tty: bool,
-    /// Bring a file or a directory (DIR/. for what is in it) to where a process starts, so
-    /// that ./NAME is there on whichever node
+    /// Copy a file or directory (DIR/. for its contents) to the process's working directory, as
+    /// ./NAME
     #[arg(
         long,
         value_name = "PATH",
@@ -144,8 +144,7 @@ pub(crate) struct JobArgs {
     roll: RollArgs,
     #[command(flatten)]
     container: ContainerArgs,
-    /// An image, and what runs in it where not its own program; behind --exec and --rootfs
-    /// the program and its arguments alone
+    /// Image and optional command; with --exec or --rootfs, only the command and its arguments
     #[arg(
         value_name = "IMAGE|CMD",
         help_heading = None,

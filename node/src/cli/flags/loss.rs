@@ -10,20 +10,20 @@ pub(crate) struct LossArgs {
     /// What to do when a node is lost: replace starts its replicas elsewhere, with empty volumes;
     /// wait never moves them; never-twice moves those without volumes once they have stopped
     /// [default: replicas with volumes wait, others are replaced]
-    #[arg(long, value_name = "WHAT", value_parser = on_loss, help_heading = "Copies")]
+    #[arg(long, value_name = "WHAT", value_parser = on_loss, help_heading = "Lifecycle")]
     on_loss: Option<OnLoss>,
     /// Which of two replicas stays after a partition [default: original for a service,
     /// replacement for a batch job]
     #[arg(long, value_name = "WHICH", value_parser = ["replacement", "original"],
-        help_heading = "Copies")]
+        help_heading = "Lifecycle")]
     heal: Option<String>,
-    /// Whether a task of a batch runs anew that was lost: on-loss, at most N times, or never, which
-    /// waits for a silent node. Then it has failed, with 125 [default: on-loss]
-    #[arg(long, value_name = "WHEN", value_parser = rerun, help_heading = "Copies")]
+    /// When to rerun a lost batch task: on-loss, at most N times, or never, which waits for an
+    /// unreachable node. A task with no reruns left fails with exit code 125 [default: on-loss]
+    #[arg(long, value_name = "WHEN", value_parser = rerun, help_heading = "Lifecycle")]
     rerun: Option<Reruns>,
-    /// Place a copy that fails anew, on another node if one has room, at most so often: a batch's task
-    /// after its restarts, a service's copy after three failures in a row [default: 0]
-    #[arg(long, value_name = "N", help_heading = "Copies")]
+    /// Reschedule a failing task up to N times, on another node if possible: a batch task after its
+    /// restarts, a replica after three consecutive failures [default: 0]
+    #[arg(long, value_name = "N", help_heading = "Lifecycle")]
     reschedule: Option<u32>,
 }
 

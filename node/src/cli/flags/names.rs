@@ -9,16 +9,16 @@ use starling_api::job::names::{NamesOptions, host};
 /// Names and resolvers of a container.
 #[derive(Args, Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct NamesArgs {
-    /// Let it know a host by name: db:10.0.0.7, or node:host-gateway for its node
+    /// Add an /etc/hosts entry: db:10.0.0.7, or node:host-gateway for the node
     #[arg(long, value_name = "NAME:IP", value_parser = host, help_heading = "Container")]
     add_host: Vec<HostSpec>,
-    /// Let it ask this resolver, in place of those that its node asks
+    /// Use this DNS server instead of the node's
     #[arg(long, value_name = "IP", help_heading = "Container")]
     dns: Vec<IpAddr>,
-    /// Look for short names in this domain, in place of its node's; . for nowhere
+    /// Use this DNS search domain instead of the node's; . for none
     #[arg(long, value_name = "DOMAIN", help_heading = "Container")]
     dns_search: Vec<String>,
-    /// Give its resolver an option, in place of its node's, like ndots:2
+    /// Use this resolver option instead of the node's, such as ndots:2
     #[arg(long, alias = "dns-opt", value_name = "OPTION", help_heading = "Container")]
     dns_option: Vec<String>,
 }

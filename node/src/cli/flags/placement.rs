@@ -12,23 +12,23 @@ use starling_api::times;
 /// Beside whom, with what, and for how long.
 #[derive(Args, Clone, Debug)]
 pub(crate) struct PlacementArgs {
-    /// Run on nodes alone that have a copy of this job
-    #[arg(long, value_name = "JOB", value_parser = job_name)]
+    /// Run only on nodes that have a replica of this job
+    #[arg(long, value_name = "JOB", value_parser = job_name, help_heading = "Placement")]
     near: Vec<String>,
-    /// Share no node with this job
-    #[arg(long, value_name = "JOB", value_parser = job_name)]
+    /// Never share a node with this job
+    #[arg(long, value_name = "JOB", value_parser = job_name, help_heading = "Placement")]
     avoid: Vec<String>,
-    /// Prefer the emptiest node, or with binpack the fullest that has room; rebalance also moves
-    /// copies that run to a node that has two fewer [default: spread]
-    #[arg(long, value_parser = ["spread", "binpack", "rebalance"])]
+    /// Placement strategy: spread prefers the emptiest node, binpack the fullest that fits;
+    /// rebalance also moves running replicas to a node that has two fewer [default: spread]
+    #[arg(long, value_parser = ["spread", "binpack", "rebalance"], help_heading = "Placement")]
     strategy: Option<String>,
-    /// Set aside for each some of what `starling node resource` says a node has: licence=1; 0 for none
+    /// Reserve a named resource (see `starling node resource`) per task: licence=1; 0 for none
     #[arg(long, value_name = "NAME=AMOUNT", value_parser = amount, help_heading = "Resources")]
     generic_resource: Vec<(PoolName, u64)>,
-    /// Set aside so much of its node's disk for each, like 20g; it is counted, and limits no file
+    /// Disk space to reserve per task, such as 20g; used for scheduling and not enforced
     #[arg(long, value_name = "BYTES", value_parser = parse_bytes, help_heading = "Resources")]
     reserve_disk: Option<u64>,
-    /// Stop a task that has run this long, like 90m: it has failed, with 124; 0 for no limit
+    /// Stop a task after this time, such as 90m, with exit code 124; 0 for no limit
     #[arg(long, value_name = "TIME", value_parser = times::parse, help_heading = "Resources")]
     time_limit: Option<Duration>,
 }

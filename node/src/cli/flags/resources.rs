@@ -12,54 +12,53 @@ use starling_api::job::resources::{
 #[derive(Args, Clone, Debug, Default)]
 #[command(next_help_heading = "Resources")]
 pub(crate) struct ResourceArgs {
-    /// Cores each gets and is held to, like 2, 0.5 or 500m; 0 for no limit
+    /// CPU reservation and limit per task, such as 2, 0.5 or 500m; 0 for no limit
     #[arg(long, value_name = "CORES", value_parser = parse_cpu, allow_hyphen_values = true)]
     cpus: Option<u64>,
-    /// Memory each gets and is held to, like 512m or 1GiB; 0 for no limit
+    /// Memory reservation and limit per task, such as 512m or 1GiB; 0 for no limit
     #[arg(short, long, value_parser = parse_bytes, allow_hyphen_values = true)]
     memory: Option<u64>,
-    /// Memory and swap each is held to together; -1 for any swap [default: --memory, no swap]
+    /// Limit on memory plus swap; -1 for unlimited swap [default: --memory, no swap]
     #[arg(long, value_name = "MEMORY", value_parser = swap, allow_hyphen_values = true)]
     memory_swap: Option<Swap>,
-    /// Memory that is taken from it last when the node runs short
+    /// Memory that is reclaimed last under memory pressure
     #[arg(long, value_name = "MEMORY", value_parser = parse_bytes, allow_hyphen_values = true)]
     memory_reservation: Option<u64>,
-    /// Memory above which it is slowed down, and not killed; needs control groups of version 2
+    /// Throttle the task above this memory usage; needs cgroup v2
     #[arg(long, value_name = "MEMORY", value_parser = parse_bytes, allow_hyphen_values = true)]
     memory_high: Option<u64>,
-    /// Cores to set aside for each without holding it to them [default: --cpus or 0.1]
+    /// CPUs to reserve per task, without setting a limit [default: --cpus or 0.1]
     #[arg(long, value_name = "CORES", value_parser = parse_cpu, allow_hyphen_values = true)]
     reserve_cpu: Option<u64>,
-    /// Memory to set aside for each without holding it to that [default: --memory or 64MiB]
+    /// Memory to reserve per task, without setting a limit [default: --memory or 64MiB]
     #[arg(long, value_name = "MEMORY", value_parser = parse_bytes, allow_hyphen_values = true)]
     reserve_memory: Option<u64>,
-    /// GPUs for each alone: a number, all, device=0,1 or device=UUID; Docker's other words, too
+    /// Exclusive GPUs per task, in Docker's syntax: a number, all, device=0,1 or device=UUID
     #[arg(long, value_parser = gpus::read)]
     gpus: Option<GpuWords>,
-    /// Run on these processors of the node only, like 0-2,4
+    /// Run only on these CPUs, such as 0-2,4
     #[arg(long, value_name = "LIST")]
     cpuset_cpus: Option<String>,
-    /// Processes and threads each may have; -1 or 0 for any number [default: 2048]
+    /// Maximum processes and threads per task; -1 or 0 for no limit [default: 2048]
     #[arg(long, value_name = "N", value_parser = pids, allow_hyphen_values = true)]
     pids_limit: Option<u32>,
-    /// Its share of contended disks, 10 to 1000 [default: 100]
+    /// Relative block I/O weight, 10 to 1000 [default: 100]
     #[arg(long, value_name = "WEIGHT",
         value_parser = clap::value_parser!(u16).range(i64::from(*IO_WEIGHTS.start())..=i64::from(*IO_WEIGHTS.end())))]
     blkio_weight: Option<u16>,
-    /// Bytes a second read of a disk of the node, like /dev/sda:10m
+    /// Limit bytes per second read from a disk, such as /dev/sda:10m
     #[arg(long, value_name = "DISK:RATE", value_parser = bytes_a_second)]
     device_read_bps: Vec<Rate>,
-    /// Bytes a second written to a disk
+    /// Limit bytes per second written to a disk
     #[arg(long, value_name = "DISK:RATE", value_parser = bytes_a_second)]
     device_write_bps: Vec<Rate>,
-    /// Reads a second of a disk, like /dev/sda:500
+    /// Limit reads per second from a disk, such as /dev/sda:500
     #[arg(long, value_name = "DISK:RATE", value_parser = a_second)]
     device_read_iops: Vec<Rate>,
-    /// Writes a second to a disk
+    /// Limit writes per second to a disk
     #[arg(long, value_name = "DISK:RATE", value_parser = a_second)]
     device_write_iops: Vec<Rate>,
-    /// How willingly the kernel kills it when the node runs out of memory, -1000 to 1000;
-    /// below 0 needs a node with --trust-jobs
+    /// OOM score adjustment, -1000 to 1000; below 0 needs a node with --trust-jobs
     #[arg(long, value_name = "N", allow_hyphen_values = true,
         value_parser = clap::value_parser!(i32).range(i64::from(*OOM_SCORES.start())..=i64::from(*OOM_SCORES.end())))]
     oom_score_adj: Option<i32>,

@@ -11,24 +11,24 @@ use starling_api::times;
 #[derive(Args, Clone, Debug, Default)]
 #[command(next_help_heading = "Updates")]
 pub(crate) struct RollArgs {
-    /// Replace this many copies of a service at a time, 0 for all at once [default: 1]
+    /// Number of replicas to replace at once; 0 for all [default: 1]
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(0..=i64::from(COUNT_MAX)))]
     update_parallelism: Option<u32>,
-    /// How long a new copy must run before the next one is replaced, unless its checks go well
-    /// sooner [default: 5s]
+    /// Time that a new replica must run before the update continues, unless its checks pass sooner
+    /// [default: 5s]
     #[arg(long, value_name = "TIME", value_parser = times::parse)]
     update_monitor: Option<Duration>,
-    /// With start-first a copy goes on until its successor is ready, on another node
+    /// Update order; start-first keeps a replica until its replacement is ready on another node
     /// [default: stop-first]
     #[arg(long, value_name = "ORDER", value_parser = ["stop-first", "start-first"])]
     update_order: Option<String>,
-    /// In place of order and parallelism: how many successors may start first at a time [default: 0]
+    /// Maximum extra replicas during an update; replaces order and parallelism [default: 0]
     #[arg(long, value_name = "N", conflicts_with_all = ["update_parallelism", "update_order"])]
     update_max_surge: Option<u16>,
-    /// And how many copies may stop first beside them [default: 1]
+    /// Maximum replicas that stop before their replacements start [default: 1]
     #[arg(long, value_name = "N", conflicts_with_all = ["update_parallelism", "update_order"])]
     update_max_unavailable: Option<u16>,
-    /// What becomes of an update when a new copy fails before it is ready [default: pause]
+    /// Action when a new replica fails before it is ready [default: pause]
     #[arg(long, value_name = "ACTION", value_parser = ["pause", "rollback"])]
     update_failure_action: Option<String>,
 }

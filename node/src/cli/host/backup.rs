@@ -28,15 +28,17 @@ use crate::cli::output::{Format, Output};
 use crate::client::Client;
 use crate::client::door::Door;
 
-pub(crate) const ABOUT: &str = "It has the host's key, so that who has it can take the host's \
-    place. Images, volumes and what tasks wrote are not in it; `starling bundle export` has \
-    images.\n\n\
-    Examples:\n  starling backup /mnt/backup/h1.tar\n  \
+pub(crate) const ABOUT: &str = "A backup contains the host's key, so anyone who has it can \
+    impersonate the host. It omits images, volumes and task output; `starling bundle export` \
+    saves images.\n\n\
+    Examples:\n  \
+    starling backup /mnt/backup/h1.tar\n  \
     starling backup - | ssh other-host 'cat > h1.tar'";
 
-pub(crate) const ABOUT_RESTORE: &str = "It has to be a host without an agent or data. The one that \
-    the backup is of must be gone: members keep the second one out.\n\n\
-    Examples:\n  starling restore /mnt/backup/h1.tar && starling up\n  \
+pub(crate) const ABOUT_RESTORE: &str = "The target host must have no agent or data. The \
+    original host must be offline, because members reject a second host with the same key.\n\n\
+    Examples:\n  \
+    starling restore /mnt/backup/h1.tar && starling up\n  \
     ssh other-host cat h1.tar | starling restore -";
 
 /// What is in the archive, in this order; what a host does not have is empty.
@@ -53,7 +55,7 @@ const FILE_BYTES_MAX: u64 = 1024 * 1024 * 1024;
 /// The words of `backup`.
 #[derive(Args, Clone, Debug)]
 pub(crate) struct BackupArgs {
-    /// Where to write it; - is standard output
+    /// Output file; - is standard output
     #[arg(value_name = "FILE")]
     file: PathBuf,
 }
@@ -100,7 +102,9 @@ pub(crate) async fn back_up(args: &BackupArgs, places: &Places, out: Output) -> 
                 out.json(done.to_string().as_bytes())?;
             }
             Format::Quiet => {}
-            Format::Human => out.line(&format!("{file}: keep it as safe as the host itself"))?,
+            Format::Human => {
+                out.line(&format!("{file}: contains the host's key; store it securely"))?
+            }
         }
     }
     Ok(0)
@@ -121,10 +125,10 @@ pub(crate) fn restore(args: &RestoreArgs, places: &Places, out: Output) -> Resul
     let data = &places.data;
     for name in NEEDED {
         if data.join(name).exists() {
-            let what = format!("{} is there already", data.join(name).display());
-            return Err(Complaint::new("not_empty", "this host has an identity of its own")
+            let what = format!("{} already exists", data.join(name).display());
+            return Err(Complaint::new("not_empty", "this host already has an identity")
                 .because(what)
-                .hint("name another directory with --data, or move that one away")
+                .hint("choose another directory with --data, or move the existing one")
                 .into());
         }
     }
@@ -141,7 +145,7 @@ pub(crate) fn restore(args: &RestoreArgs, places: &Places, out: Output) -> Resul
         files.push((name, read.map_err(|bad| unreadable(&args.file, why(&bad)))?));
     }
     DirBuilder::new().recursive(true).mode(0o700).create(data).map_err(|error| {
-        Complaint::new("output", format!("{} cannot be made", data.display()))
+        Complaint::new("output", format!("{} cannot be created", data.display()))
             .because(without_number(&error))
     })?;
     Target::open(Some(data.join(starling_agent::event_loop::RESTORED)))?.finish()?;
@@ -166,16 +170,16 @@ pub(crate) fn restore(args: &RestoreArgs, places: &Places, out: Output) -> Resul
 fn unreadable(file: &Path, why: impl std::fmt::Display) -> Failed {
     Complaint::new("bad_backup", format!("{} cannot be restored", file.display()))
         .because(why)
-        .hint("it has to be a file that `starling backup` wrote")
+        .hint("use a file created by `starling backup`")
         .into()
 }
 
 fn why(bad: &NoEntry) -> String {
     match bad {
         NoEntry::Io(error) => without_number(error),
-        NoEntry::CutOff => "it is cut off".to_owned(),
-        NoEntry::Foreign(_) => "it is no backup".to_owned(),
-        NoEntry::Other(name) => format!("it has {name:?}, which no backup has there"),
+        NoEntry::CutOff => "it is truncated".to_owned(),
+        NoEntry::Foreign(_) => "it is not a backup".to_owned(),
+        NoEntry::Other(name) => format!("it has an unexpected entry {name:?}"),
         NoEntry::Long(bytes) => format!("one of its files has {bytes} bytes"),
     }
 }

@@ -45,13 +45,14 @@ pub(crate) fn start(options: &Options, places: &Places) -> Result<(), Complaint>
     };
     // Tasks under other users pass through here to their directories; nobody lists it.
     DirBuilder::new().recursive(true).mode(0o711).create(&options.data).map_err(|error| {
-        failed("its data directory cannot be made", error)
+        failed("its data directory cannot be created", error)
             .hint("choose another with --data DIR, or use sudo")
     })?;
     let log = open_log(&places.log()).map_err(|error| {
         failed("its log cannot be opened", error).hint("use sudo, or --data DIR")
     })?;
-    let program = std::env::current_exe().map_err(|error| failed("where is it?", error))?;
+    let program =
+        std::env::current_exe().map_err(|error| failed("cannot locate its executable", error))?;
     let mut child = Command::new(program)
         .args(arguments(options))
         .current_dir("/")
@@ -59,7 +60,7 @@ pub(crate) fn start(options: &Options, places: &Places) -> Result<(), Complaint>
         .stdout(Stdio::piped())
         .stderr(log)
         .spawn()
-        .map_err(|error| failed("no new process", error))?;
+        .map_err(|error| failed("cannot spawn a process", error))?;
     if let (Some(mut stdin), Purpose::Join(token)) = (child.stdin.take(), &options.purpose) {
         // A child that is gone already is noticed below, with its reason.
         let _gone = stdin.write_all(token.as_bytes());
@@ -72,11 +73,11 @@ pub(crate) fn start(options: &Options, places: &Places) -> Result<(), Complaint>
         Ok(_nothing) => Err(silent_end(exit_of(&mut child), places)),
         Err(error) if error.kind() == io::ErrorKind::TimedOut => {
             let late = format!("it is not ready after {} seconds", READY_TIME_MAX.as_secs());
-            Err(Complaint::new("timeout", "the agent takes long to start; it goes on trying")
+            Err(Complaint::new("timeout", "the agent is still starting")
                 .because(late)
                 .hint(format!("starling status   or see {}", places.log().display())))
         }
-        Err(error) => Err(failed("it cannot be heard", error)),
+        Err(error) => Err(failed("cannot read its startup status", error)),
     }
 }
 
@@ -155,10 +156,8 @@ fn judge(line: &[u8]) -> Result<(), Complaint> {
     let said: Result<serde_json::Value, _> = serde_json::from_slice(line);
     match said {
         Ok(said) if said["ready"] == true => Ok(()),
-        _ => {
-            Err(Complaint::new("start", "the agent said something that this program does not know")
-                .because(String::from_utf8_lossy(line).trim()))
-        }
+        _ => Err(Complaint::new("start", "the agent sent an unknown startup status")
+            .because(String::from_utf8_lossy(line).trim())),
     }
 }
 

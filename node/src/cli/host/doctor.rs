@@ -89,10 +89,10 @@ fn text(findings: &[Finding]) -> Vec<String> {
 fn summary(findings: &[Finding]) -> String {
     let count = |state| findings.iter().filter(|finding| finding.state == state).count();
     match (count(State::Fail), count(State::Warn)) {
-        (0, 0) => "nothing to mend".to_owned(),
-        (0, warnings) => format!("{warnings} of {} could be better", findings.len()),
+        (0, 0) => "no problems found".to_owned(),
+        (0, warnings) => format!("{warnings} of {} checks have warnings", findings.len()),
         (failures, warnings) => {
-            format!("{failures} of {} fail, {warnings} could be better", findings.len())
+            format!("{failures} of {} checks failed, {warnings} with warnings", findings.len())
         }
     }
 }
@@ -126,11 +126,11 @@ fn ports(status: Option<&Status>, free: Port<'_>) -> Vec<Finding> {
                 ErrorKind::AddrInUse => {
                     format!("{protocol} port {port} is taken by another program")
                 }
-                _ => format!("{protocol} port {port} cannot be had: {error}"),
+                _ => format!("cannot bind {protocol} port {port}: {error}"),
             };
             let fix = format!(
-                "starling up --listen 0.0.0.0:{}   or free it: ss {flag} 'sport = :{port}' says \
-                 who has it",
+                "starling up --listen 0.0.0.0:{}   or free it: ss {flag} 'sport = :{port}' \
+                 shows the process",
                 MEMBERS + 10
             );
             Some(Finding::fail(NAME, what, fix))
@@ -208,7 +208,7 @@ fn with_firewall(mut found: Vec<Finding>, sockets: &[(Protocol, SocketAddr)]) ->
 fn agent(status: Option<&Status>, places: &Places, said: &[Finding]) -> Vec<Finding> {
     const NAME: &str = "agent";
     let Some(status) = status else {
-        let what = format!("none answers at {}", places.socket_to_ask().display());
+        let what = format!("no agent responds at {}", places.socket_to_ask().display());
         return vec![Finding::ok(NAME, what)];
     };
     let runs =
@@ -220,8 +220,8 @@ fn agent(status: Option<&Status>, places: &Places, said: &[Finding]) -> Vec<Find
         if let Some((what, fix)) = news.split_once("; fix: ") {
             return Finding::warn(NAME, what, fix);
         }
-        let what = format!("it says of where it was started: {news}");
-        let fix = "starling down && starling up   from where the limits above are enforced";
+        let what = format!("the running agent reports: {news}");
+        let fix = "starling down && starling up   in an environment that enforces the limits above";
         Finding::warn(NAME, what, fix)
     }));
     found
@@ -250,8 +250,8 @@ mod tests {
                 "       fix: date -s",
             ]
         );
-        assert_eq!(summary(&findings), "1 of 4 fail, 2 could be better");
-        assert_eq!(summary(&findings[..1]), "nothing to mend");
+        assert_eq!(summary(&findings), "1 of 4 checks failed, 2 with warnings");
+        assert_eq!(summary(&findings[..1]), "no problems found");
     }
 
     #[test]

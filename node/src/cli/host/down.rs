@@ -28,7 +28,7 @@ const LOOK_EVERY: Duration = Duration::from_millis(20);
 /// The flags of `down`.
 #[derive(Args, Clone, Debug)]
 pub(crate) struct DownArgs {
-    /// Stop this host's tasks too, and wait for their end
+    /// Also stop this host's tasks and wait for them to exit
     #[arg(long)]
     stop_tasks: bool,
 }
@@ -53,10 +53,13 @@ pub(crate) async fn run(
                 service::stop().await?;
             }
             if args.stop_tasks && data.is_some_and(keeper_lives) {
-                return Err(Complaint::new("tasks_left", "the agent is gone, but not its tasks")
-                    .because("without it nobody can stop them; their keeper still runs")
-                    .hint("starling up && starling down --stop-tasks")
-                    .into());
+                return Err(Complaint::new(
+                    "tasks_left",
+                    "the agent is not running, but its tasks are",
+                )
+                .because("their keeper is still running, and stopping them needs the agent")
+                .hint("starling up && starling down --stop-tasks")
+                .into());
             }
             match out.format {
                 Format::Json => out.json(br#"{"running":false}"#)?,
@@ -75,7 +78,7 @@ pub(crate) async fn run(
             out.note("the agent starts again at boot; `starling service uninstall` prevents that");
         }
     }
-    let tasks = if args.stop_tasks { "its tasks ended" } else { "its tasks go on" };
+    let tasks = if args.stop_tasks { "its tasks were stopped" } else { "its tasks keep running" };
     match out.format {
         Format::Json => out.json(br#"{"running":false}"#)?,
         Format::Quiet => {}
@@ -102,14 +105,14 @@ pub(crate) async fn stop_agent(
     if !process.ended_within(END_TIME_MAX) {
         return Err(Complaint::new(
             "timeout",
-            format!("the agent of {} does not end", status.name),
+            format!("the agent of {} did not exit", status.name),
         )
         .because(format!(
-            "process {} is still there after {} seconds",
+            "process {} is still running after {} seconds",
             status.pid,
             END_TIME_MAX.as_secs()
         ))
-        .hint(format!("kill {}   its tasks go on", status.pid))
+        .hint(format!("kill {}   its tasks keep running", status.pid))
         .into());
     }
     Ok(())

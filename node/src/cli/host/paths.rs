@@ -110,25 +110,25 @@ pub(crate) fn are_system_defaults(data: &Path, socket: &Path) -> bool {
 
 fn absolute(path: &Path) -> Result<PathBuf, Complaint> {
     std::path::absolute(path).map_err(|error| {
-        Complaint::new("usage", format!("{:?} cannot be a path", path.display().to_string()))
+        Complaint::new("usage", format!("{:?} is not a valid path", path.display().to_string()))
             .because(error)
     })
 }
 
 fn homeless() -> Complaint {
-    Complaint::new("usage", "there is no place for the agent's data")
+    Complaint::new("usage", "cannot determine the data directory")
         .because("neither HOME nor XDG_DATA_HOME is set")
-        .hint("name one with --data DIR")
+        .hint("set it with --data DIR")
 }
 
 fn too_long(socket: &Path) -> Complaint {
     Complaint::new("usage", "the socket's path is too long")
         .because(format!(
-            "{} has {} bytes, and a socket's path holds {SOCKET_BYTES_MAX}",
+            "{} has {} bytes; the limit for a socket path is {SOCKET_BYTES_MAX}",
             socket.display(),
             socket.as_os_str().len()
         ))
-        .hint("name a shorter one with --socket PATH")
+        .hint("set a shorter path with --socket PATH")
 }
 
 #[cfg(test)]

@@ -40,7 +40,7 @@ const NODE: &str = "this-host";
 /// What can be asked of this host's runtime.
 #[derive(Clone, Debug, Subcommand)]
 pub(crate) enum RuntimeCommand {
-    /// Print what would be done here for a `run`, without doing it
+    /// Print the launch steps of a `run` on this host without executing them
     #[command(after_help = "Examples:\n  starling runtime plan --exec -- echo hello\n  \
         starling runtime plan --rootfs /srv/alpine --read-only -p 8080:80 -- httpd -f\n  \
         starling runtime plan --read-only -p 8080:80 nginx\n  \
@@ -117,8 +117,8 @@ impl Image {
             Err(_no_agent_or_no_image) => {
                 let name = &image.name;
                 out.note(&format!(
-                    "note: no agent here knows the image {name}: its own command, user and \
-                     environment are left out, and all its layers stand as one"
+                    "note: no local agent has the image {name}; the plan omits its command, \
+                     user and environment, and shows its layers as one"
                 ));
                 let layers = vec![PathBuf::from(format!("/layers of {name}"))];
                 Ok(Some(Self { config: None, layers }))
@@ -145,18 +145,18 @@ fn document(plan: &Plan) -> serde_json::Value {
 }
 
 fn refused(why: impl ToString, hint: &str) -> Complaint {
-    Complaint::new("bad_spec", "this host cannot run that").because(why).hint(hint)
+    Complaint::new("bad_spec", "this host cannot run the job").because(why).hint(hint)
 }
 
 fn complain(flaw: &PlanFlaw) -> Complaint {
     let fault = Fault::of(flaw, None);
     match flaw.problem {
         Problem::Machine { .. } if !flaw.field.starts_with("container.network") => {
-            let doctor = "starling doctor   what this host can do, and what helps";
+            let doctor = "starling doctor   checks this host and suggests fixes";
             refused(fault.reason(Reader::Flags), doctor)
         }
         _ => Complaint {
-            message: "this host cannot run that".to_owned(),
+            message: "this host cannot run the job".to_owned(),
             ..fault.complaint("bad_spec", Reader::Flags)
         },
     }

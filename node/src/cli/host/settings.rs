@@ -60,7 +60,7 @@ impl Settings {
         let unreadable = |why: String| {
             Complaint::new("settings", format!("{} cannot be read", path.display()))
                 .because(why)
-                .hint("repair or remove it; flags say the same")
+                .hint("repair or remove the file; all its settings are also flags")
         };
         match fs::read(&path) {
             Ok(bytes) => serde_json::from_slice(&bytes).map_err(|e| unreadable(e.to_string())),

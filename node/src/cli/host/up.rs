@@ -43,37 +43,40 @@ const LOOK_AGAIN: Duration = Duration::from_millis(20);
 /// What this host offers, and where it is reached.
 #[derive(Args, Clone, Debug, Default)]
 pub(crate) struct HostArgs {
-    /// What to call this host; its hostname if not said
+    /// Node name; defaults to the hostname
     #[arg(long, env = "STARLING_NAME", value_parser = node_name, help_heading = "This host")]
     name: Option<String>,
-    /// Where members reach it: IP[:PORT], several times or comma-separated [default: port 7827, IPv4 and IPv6]
+    /// Addresses for cluster traffic: IP[:PORT], repeated or comma-separated [default: port 7827,
+    /// IPv4 and IPv6]
     #[arg(long, value_name = "ADDR", env = "STARLING_LISTEN", value_delimiter = ',',
         value_parser = member_address, help_heading = "This host")]
     listen: Vec<SocketAddr>,
-    /// Where operators reach it from afar: IP[:PORT]; one port above --listen if not said
+    /// Address for remote operators: IP[:PORT]; defaults to the --listen port plus one
     #[arg(long, value_name = "ADDR", env = "STARLING_OPERATOR_LISTEN",
         value_parser = operator_address, help_heading = "This host")]
     operator_listen: Option<SocketAddr>,
-    /// Cores to offer, like 2, 0.5 or 500m; all of them if not said
+    /// CPUs available to tasks, such as 2, 0.5 or 500m; defaults to all
     #[arg(long, value_name = "CORES", env = "STARLING_CPUS", value_parser = parse_cpu,
         help_heading = "This host")]
     cpus: Option<u64>,
-    /// Memory to offer, like 512m or 8GiB; most of it if not said
+    /// Memory available to tasks, such as 512m or 8GiB; defaults to most of the host's
     #[arg(long, env = "STARLING_MEMORY", value_parser = parse_bytes, help_heading = "This host")]
     memory: Option<u64>,
-    /// Take jobs that could take this host over: its own user ids, its system's files
+    /// Accept jobs that can take over this host through its user ids or system files
     #[arg(long, value_name = "BOOL", env = "STARLING_TRUST_JOBS", num_args = 0..=1,
         require_equals = true, default_missing_value = "true", help_heading = "This host")]
     trust_jobs: Option<bool>,
-    /// Whether to look for members by multicast DNS where their addresses changed; true if not said
+    /// Use multicast DNS to find members whose addresses changed; defaults to true
     #[arg(long, value_name = "BOOL", env = "STARLING_MDNS", num_args = 0..=1,
         require_equals = true, default_missing_value = "true", help_heading = "This host")]
     mdns: Option<bool>,
-    /// Bytes a second to send of images to other hosts, like 10m; 0, the default, is no limit
+    /// Limit image uploads to other hosts in bytes per second, such as 10m; the default 0 is no
+    /// limit
     #[arg(long, value_name = "BYTES", env = "STARLING_IMAGE_RATE", value_parser = parse_bytes,
         help_heading = "This host")]
     image_rate: Option<u64>,
-    /// Where its GPUs are described, several times or comma-separated [default: /etc/cdi,/var/run/cdi]
+    /// Directories with CDI specs for GPUs, repeated or comma-separated [default:
+    /// /etc/cdi,/var/run/cdi]
     #[arg(
         long,
         value_name = "DIR",
@@ -89,7 +92,7 @@ pub(crate) struct HostArgs {
 pub(crate) struct UpArgs {
     #[command(flatten)]
     host: HostArgs,
-    /// Become another host, with a new key: what one does that was removed from its cluster
+    /// Create a new identity for a host that was removed from its cluster
     #[arg(long)]
     new: bool,
     /// Stay in the foreground instead of starting a daemon
@@ -103,12 +106,12 @@ pub(crate) struct UpArgs {
 /// The flags of `join`.
 #[derive(Args, Clone, Debug)]
 pub(crate) struct JoinArgs {
-    /// What `starling invite` printed on a member; `-` reads it from stdin
+    /// Token from `starling invite`; `-` reads it from standard input
     #[arg(value_name = "TOKEN|-")]
     token: String,
     #[command(flatten)]
     host: HostArgs,
-    /// Become another host, with a new key: what one does that was removed from its cluster
+    /// Create a new identity for a host that was removed from its cluster
     #[arg(long)]
     new: bool,
     /// Stay in the foreground instead of starting a daemon
@@ -146,7 +149,8 @@ fn address(text: &str, port: u16) -> Result<SocketAddr, String> {
     let ip = |ip: IpAddr| SocketAddr::new(ip, port);
     text.parse().or_else(|_no_port| text.parse().map(ip)).map_err(|_not_an_address| {
         format!(
-            "{text:?} is not an address; write it like 0.0.0.0:{port}, 192.168.1.20 or [::]:{port}"
+            "{text:?} is not an address; use a value such as 0.0.0.0:{port}, 192.168.1.20 or \
+             [::]:{port}"
         )
     })
 }
@@ -180,16 +184,16 @@ impl HostArgs {
 pub(crate) fn up(args: UpArgs, places: &Places, out: Output) -> Result<u8, Failed> {
     let UpArgs { host, new, foreground, no_service } = args;
     let start = Start { host, new, foreground, no_service, purpose: Purpose::Found };
-    start.run(places, out, |_status| Ok("already runs"))
+    start.run(places, out, |_status| Ok("is already running"))
 }
 
 /// `starling join`.
 pub(crate) fn join(args: JoinArgs, places: &Places, out: Output) -> Result<u8, Failed> {
     let (token, text) = token::read(args.token)?;
     if token.invitation.role == Role::Operator {
-        return Err(Complaint::new("bad_token", "this token makes an operator, not a node")
+        return Err(Complaint::new("bad_token", "this token is for an operator, not a node")
             .because("it was made by `starling invite --operator`")
-            .hint("starling invite   on a member makes one for hosts")
+            .hint("run `starling invite` on a member to create a host token")
             .into());
     }
     let cluster = token.invitation.cluster;
@@ -206,13 +210,13 @@ pub(crate) fn join(args: JoinArgs, places: &Places, out: Output) -> Result<u8, F
             let new = if removed.whom.id == status.node { "--new " } else { "" };
             return Err(Complaint::new(
                 "removed",
-                "this host is no member of its cluster any more",
+                "this host is no longer a member of its cluster",
             )
             .because(format!("{} removed {}", removed.by.name, removed.whom.name))
             .hint(format!("starling down, then starling join {new}TOKEN")));
         }
         if status.cluster == cluster {
-            return Ok("is a member already");
+            return Ok("is already a member");
         }
         let (own, other) = (status.cluster.short(), cluster.short());
         Err(Complaint::new("other_cluster", "this host is a member of another cluster")
@@ -228,9 +232,11 @@ fn seek(token: &str, places: &Places, out: Output) {
     let answer = block_on(client.post("/v1/seek", &Seek { addresses }, Patience::Ordinary));
     match answer.and_then(|it| it.parse()) {
         Ok(Sought { dialed: 0 }) => {}
-        Ok(_) => out.note("it looks for the others at the token's addresses: see starling node ls"),
+        Ok(_) => out.note("the agent is contacting the token's addresses; see starling node ls"),
         // An agent of an earlier version does not know how.
-        Err(_) => out.warn("it does not look at the token's addresses; starling down, then join"),
+        Err(_) => out.warn(
+            "the agent did not use the token's addresses; run starling down, then join again",
+        ),
     }
 }
 
@@ -283,7 +289,7 @@ impl Start {
             }
             daemon::start(&options, places)?;
             if some_said && let Err(error) = settings.save(&places.data) {
-                out.warn(&format!("the settings are not remembered for the next start: {error}"));
+                out.warn(&format!("the settings were not saved for the next start: {error}"));
                 // The service would run with the previous settings.
                 use_service = false;
             }
@@ -296,7 +302,7 @@ impl Start {
             }
         }
         let Some((answer, status)) = block_on(running(places))? else {
-            return Err(Complaint::new("start", "the agent was ready, and is gone")
+            return Err(Complaint::new("start", "the agent exited after it became ready")
                 .hint(format!("see {}", places.log().display()))
                 .into());
         };
@@ -306,7 +312,7 @@ impl Start {
             out.note("note: this agent is not a systemd service and will not survive a reboot");
         }
         if !joined && status.view.known <= 1 {
-            out.note("next: starling invite   makes a token, with which other hosts join");
+            out.note("next: starling invite   creates a join token for other hosts");
         }
         Ok(0)
     }
@@ -315,9 +321,9 @@ impl Start {
 /// `starling agent`: what systemd runs.
 pub(crate) fn agent(host: HostArgs, places: &Places) -> Result<u8, Failed> {
     if !places.data.exists() {
-        return Err(Complaint::new("no_cluster", "this host is in no cluster yet")
+        return Err(Complaint::new("no_cluster", "this host is not in a cluster yet")
             .because(format!("{} does not exist", places.data.display()))
-            .hint("starling up   founds one, and starling join TOKEN joins one")
+            .hint("create one with `starling up`, or run `starling join TOKEN`")
             .into());
     }
     let settings = host.settings().or(Settings::load(&places.data)?);
@@ -355,7 +361,7 @@ fn foreground(mut options: Options, remember: Option<Settings>) -> Result<u8, Fa
         let kept =
             std::fs::create_dir_all(&options.data).and_then(|()| settings.save(&options.data));
         if let Err(error) = kept {
-            tracing::warn!(%error, "the settings are not remembered for the next start");
+            tracing::warn!(%error, "the settings were not saved for the next start");
         }
     }
     runtime::share_heaps();
@@ -369,7 +375,7 @@ fn foreground(mut options: Options, remember: Option<Settings>) -> Result<u8, Fa
     let runtime =
         tokio::runtime::Builder::new_multi_thread().worker_threads(workers).enable_all().build();
     let runtime = runtime.map_err(|error| {
-        Failed::from(Complaint::new("start", "the agent gets no threads").because(error))
+        Failed::from(Complaint::new("start", "cannot start the agent's threads").because(error))
     })?;
     let result = runtime
         .block_on(starling_agent::event_loop::run(options, starling_server::listen::FRONTEND));
@@ -414,9 +420,9 @@ fn deserted(places: &Places, failed: Failed) -> Result<Option<(Answer, Status)>,
 }
 
 fn in_the_way(status: &Status) -> Complaint {
-    Complaint::new("running", "an agent runs here already")
+    Complaint::new("running", "an agent is already running here")
         .because(format!("`{}` is process {}", status.name, status.pid))
-        .hint("starling down   stops it; tasks go on")
+        .hint("starling down   stops it; tasks keep running")
 }
 
 fn tell(out: Output, answer: &Answer, status: &Status, word: &str) -> Result<(), Failed> {

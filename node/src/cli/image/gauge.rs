@@ -108,7 +108,7 @@ impl Gauge {
         let Some(layer) = &progress.layer else { return };
         self.layers.insert(layer.clone(), (progress.bytes, progress.of));
         match (self.style, progress.stage) {
-            (Style::Lines, Stage::Known) => self.out.note(&format!("{layer}: is here already")),
+            (Style::Lines, Stage::Known) => self.out.note(&format!("{layer}: already exists")),
             (Style::Lines, Stage::Done) => {
                 self.out.note(&format!("{layer}: {}", show_bytes(progress.bytes)));
             }

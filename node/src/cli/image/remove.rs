@@ -15,8 +15,8 @@ use crate::cli::output::{Format, Output};
 use crate::client::{Answer, Client};
 
 /// What goes along with names, and from where.
-const QUESTION: &str = "This removes all images that no task runs from and no job needs, from all \
-                        nodes. Go on?";
+const QUESTION: &str =
+    "This removes all images not used by a task or job from all nodes. Continue?";
 
 /// More is no yes.
 const ANSWER_BYTES_MAX: u64 = 64;
@@ -24,13 +24,13 @@ const ANSWER_BYTES_MAX: u64 = 64;
 /// The flags of `image rm`.
 #[derive(Args, Clone, Debug)]
 pub(crate) struct RmArgs {
-    /// Take its names away although a task runs from it: it goes with the task
+    /// Untag an image that is in use; it is removed when its tasks end
     #[arg(short, long)]
     force: bool,
-    /// Take the name from each of the images that it stands for, one or several
+    /// Remove the name from every image that has it
     #[arg(long)]
     all_versions: bool,
-    /// Names, ids, or beginnings of ids
+    /// Names, ids or id prefixes
     #[arg(value_name = "IMAGE", required = true)]
     names: Vec<String>,
 }
@@ -38,13 +38,13 @@ pub(crate) struct RmArgs {
 /// The flags of `image prune`.
 #[derive(Args, Clone, Debug)]
 pub(crate) struct PruneArgs {
-    /// Images with names too, on all nodes: at a terminal it asks first
+    /// Also remove tagged images on all nodes; prompts first on a terminal
     #[arg(short, long)]
     all: bool,
-    /// Only those that no task ran from for this time, like 7d
+    /// Remove only images unused for this long, such as 7d
     #[arg(long, value_name = "TIME", value_parser = times::parse)]
     unused: Option<Duration>,
-    /// Ask nothing back
+    /// Do not prompt for confirmation
     #[arg(short, long)]
     force: bool,
 }
@@ -71,7 +71,7 @@ pub(super) async fn prune(
     out: Output,
 ) -> Result<u8, Failed> {
     if args.all && !args.force && io::stdin().is_terminal() && !agreed()? {
-        out.note("nothing is removed");
+        out.note("nothing was removed");
         return Ok(FAILED);
     }
     let unused = args.unused.map(|time| format!("&unused_s={}", times::seconds_up(time)));
@@ -112,7 +112,7 @@ fn tell(answer: &Answer, out: Output) -> Result<u8, Failed> {
         }
     }
     for (node, why) in &removed.failed {
-        out.warn(&format!("warning: not on {node}: {why}"));
+        out.warn(&format!("warning: not removed on {node}: {why}"));
     }
     Ok(if removed.failed.is_empty() { 0 } else { FAILED })
 }

@@ -21,10 +21,10 @@ use crate::client::Client;
 /// The flags of `image save`.
 #[derive(Args, Clone, Debug)]
 pub(crate) struct SaveArgs {
-    /// Write it here instead of to standard output
+    /// Write to this file instead of standard output
     #[arg(short, long, value_name = "FILE")]
     output: Option<PathBuf>,
-    /// Names, ids, or beginnings of ids
+    /// Names, ids or id prefixes
     #[arg(value_name = "IMAGE", required = true)]
     names: Vec<String>,
 }
@@ -32,8 +32,8 @@ pub(crate) struct SaveArgs {
 /// `starling image save`.
 pub(super) async fn save(args: SaveArgs, client: &mut Client, out: Output) -> Result<u8, Failed> {
     if args.output.is_none() && io::stdout().is_terminal() {
-        return Err(Complaint::new("usage", "an archive is not for a terminal")
-            .hint("starling image save -o FILE IMAGE   or > FILE, or | something")
+        return Err(Complaint::new("usage", "cannot write an archive to a terminal")
+            .hint("use `starling image save -o FILE IMAGE`, or redirect the output")
             .into());
     }
     for name in &args.names {
@@ -64,20 +64,20 @@ pub(in crate::cli) async fn cut(failed: Failed, names: &[String], client: &mut C
     if failed.code() != Some("broken") {
         return failed;
     }
-    let complaint = Complaint::new("broken", "the archive broke off before its end");
+    let complaint = Complaint::new("broken", "the archive is incomplete");
     if let Some(why) = damage(names, client).await {
         let complaint = Complaint { code: "damaged_image".to_owned(), ..complaint };
         return complaint
             .because(why)
             .hint(
-                "again: where another node has it whole, it comes from there; else load or pull \
-                 it, which replaces what is damaged",
+                "try again to fetch an intact copy from another node, or load or pull the image \
+                 to repair it",
             )
             .into();
     }
     complaint
-        .because("the agent left, could not read an image, or waited too long for this reader")
-        .hint("its agent.log says which; one that takes nothing for 30 seconds is left")
+        .because("the agent stopped, could not read an image, or timed out waiting for this client")
+        .hint("see agent.log; a client that reads nothing for 30 seconds is disconnected")
         .into()
 }
 

@@ -39,10 +39,10 @@ pub(super) const LOOK_EVERY: Duration = Duration::from_millis(100);
 /// The flags of `image load`.
 #[derive(Args, Clone, Debug)]
 pub(crate) struct LoadArgs {
-    /// An archive, or a directory with an OCI layout; - or nothing is standard input
+    /// Archive or OCI layout directory; - or no value is standard input
     #[arg(value_name = "FILE|DIR")]
     file: Option<PathBuf>,
-    /// Docker's way to name it
+    /// Input file, as in `docker load -i`
     #[arg(short, long, value_name = "FILE", conflicts_with = "file")]
     input: Option<PathBuf>,
 }
@@ -50,13 +50,13 @@ pub(crate) struct LoadArgs {
 /// The words of `image import`.
 #[derive(Args, Clone, Debug)]
 pub(crate) struct ImportArgs {
-    /// An archive of plain files; - is standard input
+    /// Root file system archive; - is standard input
     #[arg(value_name = "FILE")]
     file: PathBuf,
-    /// What to call the image
+    /// Image name
     #[arg(value_name = "NAME")]
     name: Option<String>,
-    /// Say something of it, like 'CMD ["/bin/sh"]', ENV, USER or WORKDIR
+    /// Apply a Dockerfile instruction, such as 'CMD ["/bin/sh"]', ENV, USER or WORKDIR
     #[arg(short, long, value_name = "LINE")]
     change: Vec<String>,
 }
@@ -67,7 +67,7 @@ pub(crate) struct PullArgs {
     /// Pull the image for this platform, such as linux/arm64, instead of the node's own
     #[arg(long, value_parser = starling_api::job::container::parse_platform)]
     platform: Option<String>,
-    /// Like nginx:1.27 or ghcr.io/owner/app:2.1
+    /// Image name, such as nginx:1.27 or ghcr.io/owner/app:2.1
     #[arg(value_name = "NAME")]
     name: String,
 }
@@ -75,7 +75,7 @@ pub(crate) struct PullArgs {
 /// The words of `image push`.
 #[derive(Args, Clone, Debug)]
 pub(crate) struct PushArgs {
-    /// Like ghcr.io/owner/app:2.1
+    /// Image name, such as ghcr.io/owner/app:2.1
     #[arg(value_name = "NAME")]
     name: String,
 }
@@ -94,7 +94,7 @@ pub(super) async fn import(
 ) -> Result<u8, Failed> {
     let source = Source::open(Some(&args.file))?;
     if let Source::Directory(_) = source {
-        return Err(Complaint::new("usage", "this is a directory, and no archive")
+        return Err(Complaint::new("usage", "this is a directory, not an archive")
             .hint(format!("tar c -C {} . | starling image import - NAME", args.file.display()))
             .into());
     }
@@ -140,7 +140,8 @@ pub(super) async fn verify(
     }
     if !damaged.is_empty() {
         out.note(
-            "hint: starling image load, or pull; where another node has it, it comes from there",
+            "hint: repair it with starling image load or pull; an intact copy on another node \
+             is fetched automatically",
         );
     }
     Ok(u8::from(!damaged.is_empty()))
@@ -177,7 +178,7 @@ impl Source {
             if !LISTS.iter().any(|list| path.join(list).is_file()) {
                 let what = format!("{} is a directory without an image", path.display());
                 return Err(Complaint::new("bad_image", what)
-                    .because("it has no index.json, as an OCI layout has, and no manifest.json")
+                    .because("it has neither an OCI index.json nor a manifest.json")
                     .hint(
                         "tar c -C DIR . | starling image import - NAME   for a directory of files",
                     )
@@ -360,9 +361,9 @@ async fn watched(
 
 /// An answer ended before its last line.
 pub(super) fn left() -> Complaint {
-    Complaint::new("broken", "the agent left before it was done")
-        .because("nothing of it stays there")
-        .hint("starling status   whether it is back")
+    Complaint::new("broken", "the agent disconnected during the transfer")
+        .because("the partial transfer was discarded")
+        .hint("starling status   checks the agent")
 }
 
 fn tell(image: &ImageInfo, done: &str, node: &str, out: Output) -> Result<(), Failed> {

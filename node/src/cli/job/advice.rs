@@ -49,25 +49,24 @@ impl Cause {
     fn hint(self) -> &'static str {
         match self {
             Self::Elsewhere => {
-                "ask for a node that is there, or say so of one: starling node label NODE NAME=VALUE"
+                "change the constraint, or label a node: starling node label NODE NAME=VALUE"
             }
-            Self::Cordoned => "have a node take work again: starling node uncordon NODE",
-            Self::NoPool => "say which node has it: starling node resource NODE NAME=AMOUNT",
-            Self::PortTaken => "publish another port, or stop what has this one: starling ps",
-            Self::Quota => "stop something of its namespace, or allow more: starling quota set",
-            Self::Company => "leave out --near or --avoid, or see where that job runs: starling ps",
-            Self::HasItsMost => {
-                "raise --replicas-max-per-node, or let a node join: starling invite"
+            Self::Cordoned => "make a node schedulable: starling node uncordon NODE",
+            Self::NoPool => "add the resource to a node: starling node resource NODE NAME=AMOUNT",
+            Self::PortTaken => {
+                "publish another port, or stop the job that uses this one: starling ps"
             }
+            Self::Quota => "stop a job in the namespace, or raise the quota: starling quota set",
+            Self::Company => "omit --near or --avoid, or see where that job runs: starling ps",
+            Self::HasItsMost => "raise --replicas-max-per-node, or add a node: starling invite",
             Self::Distrust => {
-                "leave out what needs trust, or, on a node that jobs may take over: starling \
-                 down && starling up --trust-jobs"
+                "remove the options that need trust, or give jobs full access to a node: \
+                 starling down && starling up --trust-jobs"
             }
-            Self::Unenforced => "leave that limit out, or see there what it takes: starling doctor",
-            Self::TooLarge => "ask for less, or let a larger node join: starling invite",
+            Self::Unenforced => "remove the limit, or check that node: starling doctor",
+            Self::TooLarge => "request fewer resources, or add a larger node: starling invite",
             Self::Full => {
-                "ask for less, say that it matters more: --priority, or stop what has the room: \
-                 starling ps"
+                "request fewer resources, raise --priority, or stop another job: starling ps"
             }
         }
     }

@@ -24,11 +24,12 @@ pub(crate) async fn run(client: &mut Client, out: Output) -> Result<u8, Failed> 
     )?;
     if scaled && out.format == Format::Human {
         out.note(
-            " note: of two numbers of copies the lower counts; more that run go on until then",
+            " note: the lower replica count applies; extra replicas keep running until the \
+             conflict is resolved",
         );
     }
     if any && out.format == Format::Human {
-        out.note(" hint: the next change settles it: starling update JOB …");
+        out.note(" hint: the next change resolves it: starling update JOB …");
     }
     Ok(0)
 }

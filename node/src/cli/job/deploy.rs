@@ -35,20 +35,30 @@ use crate::client::{AckArgs, Client};
 
 pub(crate) use self::plan::{PlanArgs, plan};
 
-pub(crate) const EXAMPLES: &str = "The file has a table for each job, in the words of `starling \
-    run`:\n\n  [web]\n  image = \"nginx:1.27\"\n  replicas = 3\n  publish = [\"8080:80\"]\n  \
-    env = { LEVEL = \"debug\" }\n\n  [tick]\n  exec = true\n  restart = \"always\"\n  \
-    command = [\"sh\", \"-c\", \"date; sleep 60\"]\n\n  [web.sidecars.log]   # beside each copy of web, in its network\n  \
+pub(crate) const EXAMPLES: &str = "The file has a table for each job, whose keys are the flags \
+    of `starling run`:\n\n  \
+    [web]\n  \
+    image = \"nginx:1.27\"\n  \
+    replicas = 3\n  \
+    publish = [\"8080:80\"]\n  \
+    env = { LEVEL = \"debug\" }\n\n  \
+    [tick]\n  \
+    exec = true\n  \
+    restart = \"always\"\n  \
+    command = [\"sh\", \"-c\", \"date; sleep 60\"]\n\n  \
+    [web.sidecars.log]   # beside each replica of web, in its network\n  \
     image = \"shipper:2\"\n\n\
-    Paths in it are seen from where it lies.\n\n\
-    Examples:\n  starling plan shop.toml\n  starling deploy shop.toml";
+    Paths are relative to the file.\n\n\
+    Examples:\n  \
+    starling plan shop.toml\n  \
+    starling deploy shop.toml";
 
 /// The flags of `deploy`.
 #[derive(Args, Clone, Debug)]
 pub(crate) struct DeployArgs {
     /// A job file, TOML or JSON; - to read it from the standard input
     file: PathBuf,
-    /// Say what would be done, and do nothing: starling plan
+    /// Preview the changes without applying them, like `starling plan`
     #[arg(long)]
     dry_run: bool,
     #[command(flatten)]
@@ -58,7 +68,7 @@ pub(crate) struct DeployArgs {
 /// The flags of `scale`.
 #[derive(Args, Clone, Debug)]
 pub(crate) struct ScaleArgs {
-    /// How many copies of which service
+    /// Services and their replica counts
     #[arg(value_name = "JOB=N", required = true, value_parser = scale_word)]
     scales: Vec<(String, u32)>,
     #[command(flatten)]
@@ -69,7 +79,7 @@ fn scale_word(text: &str) -> Result<(String, u32), String> {
     let word = text.rsplit_once('=').and_then(|(job, count)| Some((job, count.parse().ok()?)));
     let word = word.filter(|(job, count)| !job.is_empty() && *count <= COUNT_MAX);
     let (job, count) =
-        word.ok_or_else(|| format!("write it like web=3, with 0 to {COUNT_MAX} copies"))?;
+        word.ok_or_else(|| format!("use a value such as web=3, with 0 to {COUNT_MAX} replicas"))?;
     Ok((job.to_owned(), count))
 }
 
@@ -144,7 +154,7 @@ async fn deploy(jobs: Vec<Job>, client: &mut Client, out: Output) -> Result<u8, 
         }
     }
     if exit != 0 {
-        out.warn("nothing of the file was started or changed");
+        out.warn("no job was started or changed");
         return Ok(exit);
     }
     for item in send_file(specs, FileMode::Apply, client).await?.items {
@@ -152,7 +162,7 @@ async fn deploy(jobs: Vec<Job>, client: &mut Client, out: Output) -> Result<u8, 
             say(&item.name, item.job, done, out)?;
         }
         if let Some(other) = item.blocked_by {
-            out.warn(&format!("{} is left as it was: it starts after {other}", item.name));
+            out.warn(&format!("{} was skipped: it depends on {other}", item.name));
         }
         if let Some(accepted) = item.accepted {
             exit = first(exit, warn_if_alone(&accepted, out));
@@ -186,7 +196,7 @@ pub(crate) async fn scale(args: ScaleArgs, client: &mut Client, out: Output) -> 
         let answer = act(&known, JobAction::Scale(count), client).await?;
         let accepted: Accepted = answer.parse()?;
         match out.format {
-            Format::Human => out.line(&format!("{} is to have {count} copies", accepted.name))?,
+            Format::Human => out.line(&format!("{} scaled to {count} replicas", accepted.name))?,
             _ => say(&accepted.name, Some(accepted.job), Done::Updated, out)?,
         }
         if answer.is_news() {

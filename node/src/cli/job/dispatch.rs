@@ -19,34 +19,36 @@ use crate::cli::task::follow::Names;
 use crate::client::jobs::{dispatch, job_path};
 use crate::client::{AckArgs, Client};
 
-pub(crate) const ABOUT: &str = "Arguments are added behind those that it has; of a container \
-    whose image says what it runs they take their place, as with `run`.\n\n\
-    Examples:\n  starling run --name resize --cron @never imaging resize.sh\n  \
-    starling dispatch resize -e SIZE=640 -- photo.jpg\n  starling dispatch -d backup";
+pub(crate) const ABOUT: &str = "Arguments are appended to the job's command. If the job uses \
+    its image's default command, they replace it, as with `run`.\n\n\
+    Examples:\n  \
+    starling run --name resize --cron @never imaging resize.sh\n  \
+    starling dispatch resize -e SIZE=640 -- photo.jpg\n  \
+    starling dispatch -d backup";
 
 /// The flags of `dispatch`.
 #[derive(Args, Clone, Debug)]
 pub(crate) struct DispatchArgs {
-    /// A name, an id, or the beginning of an id
+    /// Name, id or id prefix
     job: String,
-    /// Print the new job's name and leave it to the cluster
+    /// Print the new job's name and run it in the background
     #[arg(short, long)]
     detach: bool,
-    /// Remove the new job, with all that it wrote, once it is over
+    /// Remove the new job and its output when it finishes
     #[arg(long)]
     rm: bool,
-    /// What to call it; a name is made up from the old one if not said
+    /// Name of the new job; generated from the original by default
     #[arg(long, value_parser = job_name)]
     name: Option<String>,
-    /// Set a variable; NAME alone takes its value from here
+    /// Set an environment variable; NAME alone copies its current value
     #[arg(short, long, value_name = "NAME[=VALUE]", value_parser = variable)]
     env: Vec<Pair>,
-    /// Take variables from a file, a line each: NAME=VALUE, or NAME alone
+    /// Read environment variables from a file, one NAME=VALUE or NAME per line
     #[arg(long, value_name = "FILE")]
     env_file: Vec<std::path::PathBuf>,
     #[command(flatten)]
     ack: AckArgs,
-    /// More arguments for its program
+    /// Additional command arguments
     #[arg(last = true, value_name = "ARG")]
     arguments: Vec<String>,
 }

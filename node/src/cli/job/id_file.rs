@@ -22,7 +22,7 @@ impl IdFile {
     pub(crate) fn make(path: &Path) -> Result<Self, Complaint> {
         let made = std::fs::File::create_new(path);
         let file = made.map_err(|error| {
-            Complaint::new("bad_file", format!("--cidfile {} cannot be made", path.display()))
+            Complaint::new("bad_file", format!("--cidfile {} cannot be created", path.display()))
                 .because(error)
                 .hint("remove the file, or name another; nothing was started")
         })?;
@@ -34,7 +34,7 @@ impl IdFile {
         let written = self.file.write_all(job.to_string().as_bytes());
         self.written = written.is_ok();
         let path = self.path.display();
-        written.map_err(|error| format!("the job's id is not in {path}: {error}"))
+        written.map_err(|error| format!("cannot write the job id to {path}: {error}"))
     }
 }
 

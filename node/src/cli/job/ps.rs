@@ -24,7 +24,7 @@ const PORTS_SHOWN_MAX: usize = 3;
 /// The flags of `ps`.
 #[derive(Args, Clone, Debug)]
 pub(crate) struct PsArgs {
-    /// Show what ended too
+    /// Include finished tasks
     #[arg(short, long)]
     all: bool,
     /// Only tasks of jobs with this label: label=NAME[=VALUE]
@@ -37,7 +37,7 @@ pub(crate) struct PsArgs {
 /// The flags of `jobs`.
 #[derive(Args, Clone, Debug)]
 pub(crate) struct JobsArgs {
-    /// Show jobs that ended long ago too
+    /// Include older finished jobs
     #[arg(short, long)]
     all: bool,
     /// Only jobs with this label: label=NAME[=VALUE]
@@ -51,7 +51,7 @@ fn filter(text: &str) -> Result<String, String> {
         Some(("label", label)) if !label.is_empty() && !label.contains('\n') => {
             Ok(label.to_owned())
         }
-        _ => Err("write label=NAME or label=NAME=VALUE; a job's name needs no filter".to_owned()),
+        _ => Err("use label=NAME or label=NAME=VALUE; pass a job name as an argument".to_owned()),
     }
 }
 

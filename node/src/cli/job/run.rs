@@ -59,20 +59,22 @@ const LOW_PORTS: &str = "note: on the host network, ports below 1024 and raw soc
 /// The flags of `run`.
 #[derive(Args, Clone, Debug)]
 pub(crate) struct RunArgs {
-    /// Print the job's name and leave it to the cluster
-    #[arg(short, long)]
+    /// Print the job's name and run it in the background
+    #[arg(short, long, help_heading = "Run")]
     detach: bool,
-    /// Give up if no node takes it in this time, like 10s
-    #[arg(long, value_name = "TIME", value_parser = times::parse, conflicts_with = "detach")]
+    /// Fail if the job is not placed within this time, such as 10s
+    #[arg(long, value_name = "TIME", value_parser = times::parse, conflicts_with = "detach",
+        help_heading = "Run")]
     timeout: Option<Duration>,
-    /// Remove the job, with all that it wrote, once it is over or stopped
-    #[arg(long)]
+    /// Remove the job and its output when it finishes or is stopped
+    #[arg(long, help_heading = "Run")]
     rm: bool,
-    /// Write the job's id to this file, which must not be there yet
-    #[arg(long, value_name = "FILE")]
+    /// Write the job's id to this file, which must not exist
+    #[arg(long, value_name = "FILE", help_heading = "Run")]
     cidfile: Option<PathBuf>,
-    /// With -d and --name: asked again with this key, by the same user at any peer, it is one job
-    #[arg(long, value_name = "KEY", requires_all = ["detach", "name"])]
+    /// With -d and --name, requests by the same user with this key create one job, on any peer
+    #[arg(long, value_name = "KEY", requires_all = ["detach", "name"],
+        help_heading = "Run")]
     idempotency_key: Option<String>,
     #[command(flatten)]
     ack: AckArgs,
@@ -143,7 +145,7 @@ pub(crate) async fn leave(
     let answer = submit(client, &submission).await?;
     tell_id(id_file, &answer.parse()?, out);
     let next = submission.spec.schedule.and_then(|it| Some(it.show(it.next(wall_now())?)));
-    next.iter().for_each(|next| out.note(&format!("note: it runs next at {next}")));
+    next.iter().for_each(|next| out.note(&format!("note: next run at {next}")));
     let durable = detached(&answer, out)?;
     start::confirm(&answer.parse()?, client, out).await.map(|()| durable)
 }
@@ -264,7 +266,10 @@ pub(crate) async fn attend(
         && is_over
         && let Err(failed) = client.delete(&path).await
     {
-        out.warn(&format!("warning: {} is over and not removed; starling rm", accepted.name));
+        out.warn(&format!(
+            "warning: {} finished but was not removed; run starling rm",
+            accepted.name
+        ));
         failed.report(out.format.failures());
     }
     ended
@@ -298,7 +303,7 @@ async fn to_its_end(
         Ok(End::Left(READER_LEFT)) => stop(client, path).await.map(|()| READER_LEFT),
         Ok(End::Left(exit)) => {
             let name = &watch.name;
-            watch.out.note(&format!("stopping {name}; press Ctrl-C again to leave at once"));
+            watch.out.note(&format!("stopping {name}; press Ctrl-C again to exit immediately"));
             // Whoever is in a hurry leaves a job that stops, and never one that goes on.
             tokio::time::timeout(STOP_HEARD_WITHIN, stop(client, path))
                 .await
@@ -505,14 +510,14 @@ fn output_lost(name: &str) -> Complaint {
 }
 
 fn cut_short(name: &str) -> Complaint {
-    Complaint::new("broken", format!("the agent stopped telling about {name}"))
-        .because("its answer ended before the job did")
-        .hint(format!("starling logs -f {name}, starling wait {name}   the job goes on"))
+    Complaint::new("broken", format!("lost the status stream of {name}"))
+        .because("the agent's response ended before the job finished")
+        .hint(format!("starling logs -f {name}, starling wait {name}   the job keeps running"))
 }
 
 async fn unplaced(client: &mut Client, path: &str, name: &str, limit: Duration) -> Complaint {
     let limit = times::show_duration(limit);
-    let mut complaint = Complaint::new(UNPLACED, format!("no node took {name} within {limit}"));
+    let mut complaint = Complaint::new(UNPLACED, format!("{name} was not placed within {limit}"));
     let mut hints = Vec::new();
     // Without reasons it is still true that nobody took it.
     if let Ok(Ok(why)) =
@@ -526,7 +531,7 @@ async fn unplaced(client: &mut Client, path: &str, name: &str, limit: Duration) 
         }
         hints = advice::of(&why);
     }
-    hints.push("starling run -d   leaves it waiting for a node");
+    hints.push("starling run -d   keeps the job pending until a node is available");
     complaint.hint(hints.join("\n"))
 }
 

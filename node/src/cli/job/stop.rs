@@ -19,7 +19,7 @@ const GONE_WITHIN_S: u64 = 30;
 /// Jobs by name, id or the beginning of an id.
 #[derive(Args, Clone, Debug)]
 pub(crate) struct JobsNamed {
-    /// Names, ids, or beginnings of ids
+    /// Names, ids or id prefixes
     #[arg(value_name = "JOB", required = true)]
     pub(crate) jobs: Vec<String>,
     #[command(flatten)]
@@ -29,10 +29,10 @@ pub(crate) struct JobsNamed {
 /// The flags of `rm`.
 #[derive(Args, Clone, Debug)]
 pub(crate) struct RmArgs {
-    /// Docker's word for what is done anyway: a job that runs is stopped
+    /// Accepted for Docker compatibility; running jobs are always stopped
     #[arg(short, long, hide = true)]
     force: bool,
-    /// Do not wait until their tasks are gone
+    /// Do not wait until the tasks are removed
     #[arg(short, long)]
     detach: bool,
     #[command(flatten)]

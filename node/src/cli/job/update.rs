@@ -33,19 +33,20 @@ pub(crate) use self::steer::{RolloutCommand, rollout};
 /// The flags of `update`.
 #[derive(Args, Clone, Debug)]
 pub(crate) struct UpdateArgs {
-    /// A name, an id, or the beginning of an id
+    /// Name, id or id prefix
     job: String,
-    /// Do not wait until all copies are replaced
-    #[arg(short, long)]
+    /// Do not wait for the rollout to finish
+    #[arg(short, long, help_heading = "Rollout")]
     detach: bool,
-    /// Replace all copies, though nothing changes
-    #[arg(long)]
+    /// Replace all replicas even if nothing changed
+    #[arg(long, help_heading = "Rollout")]
     force: bool,
-    /// Go back to what it ran before its last change; what else is named counts on top of that
-    #[arg(long)]
+    /// Roll back to the previous version, then apply any other flags
+    #[arg(long, help_heading = "Rollout")]
     rollback: bool,
-    /// Replace this many copies and no more, until `starling rollout resume`
-    #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(0..=i64::from(COUNT_MAX)))]
+    /// Replace this many replicas, then pause until `starling rollout resume`
+    #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(0..=i64::from(COUNT_MAX)),
+        help_heading = "Rollout")]
     canary: Option<u32>,
     #[command(flatten)]
     ack: AckArgs,
@@ -78,10 +79,10 @@ pub(crate) async fn run(args: UpdateArgs, client: &mut Client, out: Output) -> R
 /// The flags of `restart`.
 #[derive(Args, Clone, Debug)]
 pub(crate) struct RestartArgs {
-    /// Names, ids, or beginnings of ids
+    /// Names, ids or id prefixes
     #[arg(value_name = "JOB", required = true)]
     jobs: Vec<String>,
-    /// Do not wait until all copies are replaced
+    /// Do not wait for the rollout to finish
     #[arg(short, long)]
     detach: bool,
     #[command(flatten)]
@@ -146,7 +147,7 @@ async fn follow(
         end = Rollout::new(view, out).over(over).follow(client) => end.map(|()| durable),
         exit = interrupts.next() => {
             let name = &view.reference();
-            out.note(&format!("the update of {name} goes on; starling rollout status {name}"));
+            out.note(&format!("the update of {name} continues; starling rollout status {name}"));
             Err(Failed::silently(exit))
         }
     }

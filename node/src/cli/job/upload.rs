@@ -25,7 +25,7 @@ pub(crate) async fn send(
         move |to: &mut _| runtime::pack_plain(&paths, BufWriter::with_capacity(PIECE_BYTES, to));
     let done = upload(path, None, pack, client, out).await?;
     let Some(image) = done.images.first() else {
-        return Err(Complaint::new("bad_answer", "the agent does not say what it has").into());
+        return Err(Complaint::new("bad_answer", "the agent did not confirm the upload").into());
     };
     let bytes = image.layers.iter().fold(0, |sum: u64, layer| sum.saturating_add(layer.bytes));
     Ok((ContentHash::new(*image.id.as_bytes()), bytes))
@@ -40,7 +40,7 @@ fn readable(path: &Path, name: &Path) -> Result<(), Complaint> {
     match (found.is_dir(), found.is_file()) {
         (false, true) if name != Path::new(".") => Ok(()),
         (true, _) => Ok(()),
-        (false, true) => Err(failed("it is no directory".to_owned())),
+        (false, true) => Err(failed("it is not a directory".to_owned())),
         _ => Err(failed("it is neither a file nor a directory".to_owned())),
     }
 }

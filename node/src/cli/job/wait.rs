@@ -18,10 +18,10 @@ use crate::client::jobs::job_path;
 /// The flags of `wait`.
 #[derive(Args, Clone, Debug)]
 pub(crate) struct WaitArgs {
-    /// Names, ids, or beginnings of ids
+    /// Names, ids or id prefixes
     #[arg(value_name = "JOB", required = true)]
     jobs: Vec<String>,
-    /// Give up after this time, like 90s or 1h, with exit code 75
+    /// Give up after this time, such as 90s or 1h, with exit code 75
     #[arg(long, value_name = "TIME", value_parser = times::parse)]
     timeout: Option<Duration>,
 }

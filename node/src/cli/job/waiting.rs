@@ -57,8 +57,8 @@ impl Waiting {
                 (None, Some(held)) => vec![format!("{} waits: {held}", self.name)],
                 (told, _) => {
                     let head = match told {
-                        None => format!("{} waits for a node; starling why {0}", self.name),
-                        Some(_) => format!("{} still waits for a node", self.name),
+                        None => format!("{} is waiting for a node; starling why {0}", self.name),
+                        Some(_) => format!("{} is still waiting for a node", self.name),
                     };
                     std::iter::once(head).chain(now.iter().cloned()).collect()
                 }
@@ -82,7 +82,7 @@ pub(crate) fn reasons(why: &Why) -> Vec<String> {
     }
     let declined = why.opinions.iter().filter(|opinion| !opinion.would_bid);
     let declined = declined.map(|opinion| format!(" {}: {}", opinion.name, opinion.reason));
-    let unknown = why.unknown.iter().map(|(node, _)| format!(" {node}: does not answer"));
+    let unknown = why.unknown.iter().map(|(node, _)| format!(" {node}: no response"));
     let mut reasons: Vec<String> = declined.chain(unknown).collect();
     if let Some(more @ 1..) = reasons.len().checked_sub(NODES_TOLD_MAX) {
         reasons.truncate(NODES_TOLD_MAX);
@@ -114,7 +114,7 @@ mod tests {
         };
         let both = vec![opinion("h1", false, "cpu 1 < 4"), opinion("h2", true, "has room")];
         let told = why(both, vec![["h3", "silent for 42s"]]);
-        assert_eq!(told, [" h1: cpu 1 < 4", " h3: does not answer"]);
+        assert_eq!(told, [" h1: cpu 1 < 4", " h3: no response"]);
         let many = (0..9).map(|_| opinion("h", false, "full")).collect();
         assert_eq!(why(many, Vec::new()).last().map(String::as_str), Some(" and 4 more"));
     }

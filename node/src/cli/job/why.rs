@@ -50,12 +50,12 @@ fn headline(why: &Why) -> String {
     if let Some(schedule) = &job.schedule {
         let (name, cron, zone) = (job.reference(), &schedule.cron, &schedule.time_zone);
         if schedule.is_never() {
-            return format!("{name}  runs when it is dispatched; each run asks {}", why.asks);
+            return format!("{name}  runs when it is dispatched; each run requests {}", why.asks);
         }
-        return format!("{name}  runs at {cron} {zone}; each run asks {}", why.asks);
+        return format!("{name}  runs at {cron} {zone}; each run requests {}", why.asks);
     }
     let mut text = format!(
-        "{}  {}, {}: {} of {} run",
+        "{}  {}, {}: {} of {} running",
         job.reference(),
         kind_word(job.kind),
         job.state.as_str(),
@@ -65,7 +65,7 @@ fn headline(why: &Why) -> String {
     if job.succeeded + job.failed > 0 {
         text.push_str(&format!(", {} succeeded, {} failed", job.succeeded, job.failed));
     }
-    text.push_str(&format!("; each asks {}", why.asks));
+    text.push_str(&format!("; each requests {}", why.asks));
     if job.priority != PRIORITY {
         text.push_str(&format!("; priority {}", job.priority));
     }
@@ -75,7 +75,7 @@ fn headline(why: &Why) -> String {
     if let Some(updating) = &job.updating {
         text.push_str(&format!("; {} of {} updated", updating.updated, job.wanted));
         if updating.held {
-            text.push_str(&format!(", held: starling rollout resume {}", job.reference()));
+            text.push_str(&format!(", paused: starling rollout resume {}", job.reference()));
         } else if !updating.waits_for.is_empty() {
             text.push_str(&format!(", the next waits for {}", updating.waits_for));
         }
@@ -108,7 +108,7 @@ fn tasks(why: &Why) -> Table {
                 let from = if from.is_empty() { from } else { format!(" from {from}") };
                 format!("{fetching}{from}")
             }
-            ("", "pending", None) => "no node took it yet".to_owned(),
+            ("", "pending", None) => "not placed yet".to_owned(),
             (detail, _, None) => match ill(&task).filter(|_| detail.is_empty()) {
                 Some(health) if health.output.is_empty() => "its check failed".to_owned(),
                 Some(health) => format!("its check failed: {}", health.output),
@@ -126,8 +126,8 @@ fn bids(why: &Why) -> Option<(String, Table)> {
     let Round { at, asked, declined, silent, bids, declines, .. } = round;
     let name = |node: &NodeId| names.get(node).cloned().unwrap_or_else(|| node.short());
     let mut line =
-        format!("placed last by {} at {}: {asked} asked", name(by), times::timestamp(*at));
-    for (count, what) in [(declined, "declined"), (silent, "not waited for")] {
+        format!("last placed by {} at {}: {asked} asked", name(by), times::timestamp(*at));
+    for (count, what) in [(declined, "declined"), (silent, "reply not awaited")] {
         line.extend((*count > 0).then(|| format!(", {count} {what}")));
     }
     let mut table = Table::new(["BIDDER", "PRICE", "OFFERED", "WON", "DECLINED"]);
@@ -180,8 +180,11 @@ mod tests {
             "unknown": [["h3", "silent for 42s"]],
         });
         let why: Why = serde_json::from_value(why).expect("a why");
-        assert_eq!(headline(&why), "train  batch, pending: 0 of 1 run; each asks 4 cpu, 1GiB");
-        assert!(tasks(&why).print(None).contains("train.1  -     pending  no node took it yet"));
+        assert_eq!(
+            headline(&why),
+            "train  batch, pending: 0 of 1 running; each requests 4 cpu, 1GiB"
+        );
+        assert!(tasks(&why).print(None).contains("train.1  -     pending  not placed yet"));
         let expected = "NODE  VERDICT  REASON\n\
                         h1    no       cpu 1 < 4\n\
                         h2    yes      has room\n\

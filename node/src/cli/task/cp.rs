@@ -43,10 +43,10 @@ const PIECES: usize = 16;
 /// The flags of `cp`.
 #[derive(Args, Clone, Debug)]
 pub(crate) struct CpArgs {
-    /// TASK:PATH, a path here, or - for a tar archive
+    /// TASK:PATH, a local path, or - for a tar archive
     #[arg(value_name = "FROM", value_parser = end, allow_hyphen_values = true)]
     from: End,
-    /// TASK:PATH, a path here, or - for a tar archive
+    /// TASK:PATH, a local path, or - for a tar archive
     #[arg(value_name = "TO", value_parser = end, allow_hyphen_values = true)]
     to: End,
 }
@@ -67,7 +67,7 @@ fn end(text: &str) -> Result<End, String> {
     match text.split_once(':') {
         Some((task, path)) if !text.starts_with(['.', '/']) && is_task(task) => {
             if task.is_empty() || path.is_empty() {
-                return Err(format!("{text:?} lacks a task or a path; write TASK:PATH"));
+                return Err(format!("{text:?} lacks a task or a path; use TASK:PATH"));
             }
             Ok(End::Task { task: task.to_owned(), path: path.to_owned() })
         }
@@ -99,10 +99,14 @@ pub(crate) async fn run(args: CpArgs, client: &mut Client, out: Output) -> Resul
         (End::Here(from), End::Task { task, path }) => {
             to_task(client, &from, &task, path, &mut progress).await
         }
-        (End::Task { .. }, End::Task { .. }) => {
-            Err(usage("both ends are tasks", "copy to a path here first, or through -"))
-        }
-        _ => Err(usage("neither end is a task", "starling cp TASK:PATH .   or cp FILE TASK:PATH")),
+        (End::Task { .. }, End::Task { .. }) => Err(usage(
+            "both source and destination are tasks",
+            "copy to a local path first, or pipe through -",
+        )),
+        _ => Err(usage(
+            "neither source nor destination is a task",
+            "starling cp TASK:PATH .   or cp FILE TASK:PATH",
+        )),
     };
     progress.clear();
     if let Some(note) = done? {
@@ -124,15 +128,15 @@ fn refused(exit: i32, said: &str) -> Failed {
     if exit == runtime::COPIED_IN_PART {
         return in_part(said);
     }
-    let complaint = Complaint::new("copy", "the task's side could not copy").because(said);
+    let complaint = Complaint::new("copy", "the copy failed in the task").because(said);
     let lacks_path = said.ends_with(&without_number(&io::Error::from(rustix::io::Errno::NOENT)));
     if lacks_path { complaint.hint(PATHS).into() } else { complaint.into() }
 }
 
-const PATHS: &str = "paths begin at a container's root, and at the scratch directory of a process";
+const PATHS: &str = "paths are relative to a container's root or a process's scratch directory";
 
 fn in_part(said: impl ToString) -> Failed {
-    Complaint::new("copied_in_part", "not all of it was copied").because(said).into()
+    Complaint::new("copied_in_part", "the copy is incomplete").because(said).into()
 }
 
 /// A task's side of a source or destination.
@@ -187,7 +191,7 @@ type Done = Result<Note, Failed>;
 /// Says what there is of a directory that did not come whole.
 fn in_the_midst(failed: Failed, source: Kind) -> Failed {
     if source == Kind::Directory {
-        return failed.because("files of it that came whole before may be there");
+        return failed.because("some files may already have been copied");
     }
     failed
 }
@@ -222,7 +226,7 @@ struct Place {
 
 /// Docker's rules, for either direction.
 fn place(source: Kind, from: &str, to: &str, there: Kind) -> Result<Place, Complaint> {
-    let refused = |why: &str| Complaint::new("copy", "this cannot be copied so").because(why);
+    let refused = |why: &str| Complaint::new("copy", "invalid source or destination").because(why);
     let at = |directory: &str, name: &str, fresh| {
         Ok(Place { directory: directory.to_owned(), name: name.to_owned(), fresh })
     };
@@ -233,7 +237,7 @@ fn place(source: Kind, from: &str, to: &str, there: Kind) -> Result<Place, Compl
         None => (".", plain),
     };
     match (source, there, name(from)) {
-        (Kind::Nothing, ..) => Err(refused(&format!("{from} is not there"))),
+        (Kind::Nothing, ..) => Err(refused(&format!("{from} does not exist"))),
         (Kind::Directory, Kind::File, _) => {
             Err(refused(&format!("{from} is a directory, and {to} is a file")))
         }
@@ -241,9 +245,9 @@ fn place(source: Kind, from: &str, to: &str, there: Kind) -> Result<Place, Compl
         (_, Kind::Directory, None) => at(to, ".", false),
         (Kind::Directory, Kind::Nothing, None) => at(to, ".", true),
         (Kind::File, Kind::Nothing, _) if to.ends_with('/') => {
-            Err(refused(&format!("the directory {to} is not there")).hint("make it first"))
+            Err(refused(&format!("the directory {to} does not exist")).hint("create it first"))
         }
-        _ if last.is_empty() || last == ".." => Err(refused(&format!("{to} names no file"))),
+        _ if last.is_empty() || last == ".." => Err(refused(&format!("{to} has no file name"))),
         _ => at(parent, last, false),
     }
 }
@@ -259,7 +263,7 @@ fn kind_here(path: &Path) -> Kind {
 }
 
 fn text(path: &Path) -> Result<&str, Failed> {
-    path.to_str().ok_or_else(|| cannot("this cannot be copied", "the path is not UTF-8"))
+    path.to_str().ok_or_else(|| cannot("cannot copy", "the path is not UTF-8"))
 }
 
 async fn from_task(
@@ -280,7 +284,7 @@ async fn from_task(
             .map_err(|error| cannot(format!("no {directory}"), error))?;
     }
     let into = File::open(&directory)
-        .map_err(|error| cannot(format!("nothing can be copied into {directory}"), error))?;
+        .map_err(|error| cannot(format!("cannot copy into {directory}"), error))?;
     let mut interrupts = Interrupts::catch()?;
     let (pieces, queue) = mpsc::channel(PIECES);
     let unpacking = tokio::task::spawn_blocking(move || {
@@ -297,7 +301,7 @@ async fn from_task(
         heard = feed(&mut from, pieces, progress) => heard,
         exit = interrupted(&mut interrupts) => Err(Failed::silently(exit)),
     };
-    let unpacked = unpacking.await.map_err(|error| cannot("it was not unpacked", error))?;
+    let unpacked = unpacking.await.map_err(|error| cannot("unpacking did not finish", error))?;
     let done = came_of(heard, unpacked);
     if done.is_err() && fresh {
         // If there is nothing in it.
@@ -322,10 +326,10 @@ fn came_of(heard: Result<Note, Failed>, unpacked: Result<Unpacked, UnpackError>)
     match (heard, unpacked) {
         // The disk's failure ends the feeding, so it comes first.
         (_, Err(error)) if !is_cut(&error) => {
-            Err(cannot("it cannot be unpacked here", chain(&error)))
+            Err(cannot("cannot unpack the files locally", chain(&error)))
         }
         (Err(failed), _) => Err(failed),
-        (Ok(_), Err(error)) => Err(cannot("it cannot be unpacked here", chain(&error))),
+        (Ok(_), Err(error)) => Err(cannot("cannot unpack the files locally", chain(&error))),
         (Ok(note), Ok(_)) => Ok(note),
     }
 }
@@ -411,9 +415,9 @@ async fn to_task(
     let Place { directory, name, fresh } = place(source, text(from)?, &path, there)?;
     if fresh {
         let why = format!("the directory {directory} is not in the task");
-        return Err(Complaint::new("copy", "this cannot be copied so")
+        return Err(Complaint::new("copy", "invalid source or destination")
             .because(why)
-            .hint("leave out the /. at the end of the source: then it is made")
+            .hint("omit the trailing /. from the source to create the directory")
             .into());
     }
     let (pieces, queue) = mpsc::channel(PIECES);
@@ -424,13 +428,13 @@ async fn to_task(
     });
     let sent = fill(client, task, directory, queue, progress).await;
     let sent = sent.map_err(|failed| in_the_midst(failed, source));
-    match packing.await.map_err(|error| cannot("it was not read", error))? {
+    match packing.await.map_err(|error| cannot("reading did not finish", error))? {
         Err(error) if error.kind() != io::ErrorKind::BrokenPipe => {
             // The archive is sound, so what became of it comes first.
             if error.kind() == io::ErrorKind::Other {
                 return sent.and(Err(in_part(error)));
             }
-            Err(cannot("it cannot be read here", without_number(&error)))
+            Err(cannot("cannot read the local files", without_number(&error)))
         }
         Ok(note) => sent.map(|_| note),
         Err(_) => sent,

@@ -22,22 +22,22 @@ const NOT_EXECUTABLE: u8 = 126;
 /// The flags of `exec`.
 #[derive(Args, Clone, Debug)]
 pub(crate) struct ExecArgs {
-    /// Give it this command's standard input
+    /// Attach standard input
     #[arg(short, long)]
     interactive: bool,
-    /// Give it a terminal
+    /// Allocate a terminal
     #[arg(short, long)]
     tty: bool,
-    /// Run as USER[:GROUP] of the container; the task's own if not said
+    /// Run as USER[:GROUP] in the container; defaults to the task's user
     #[arg(short, long)]
     user: Option<String>,
-    /// Start in this directory of the container
+    /// Working directory in the container
     #[arg(short, long, value_name = "DIR")]
     workdir: Option<String>,
-    /// Set a variable beside the task's; NAME alone takes its value from here
+    /// Add an environment variable; NAME alone copies its current value
     #[arg(short, long, value_name = "NAME[=VALUE]", value_parser = variable)]
     env: Vec<(String, Option<String>)>,
-    /// A task as JOB.INDEX, or a job that has one
+    /// A task as JOB.INDEX, or a job with a single task
     task: String,
     /// The program and its arguments
     #[arg(value_name = "CMD", trailing_var_arg = true, required = true)]
@@ -47,15 +47,15 @@ pub(crate) struct ExecArgs {
 /// The flags of `attach`.
 #[derive(Args, Clone, Debug)]
 pub(crate) struct AttachArgs {
-    /// Only show what it writes
+    /// Do not attach standard input
     #[arg(long)]
     no_stdin: bool,
-    /// Pass signals on, so that Ctrl-C ends it; with =false Ctrl-C ends only this command
+    /// Forward signals to the task; with =false, Ctrl-C ends only this command
     #[arg(long, value_name = "BOOL", action = ArgAction::Set, default_value_t = true,
         num_args = 0..=1, require_equals = true, default_missing_value = "true",
         hide_possible_values = true)]
     sig_proxy: bool,
-    /// A task as JOB.INDEX, or a job that has one
+    /// A task as JOB.INDEX, or a job with a single task
     task: String,
 }
 
@@ -63,9 +63,9 @@ pub(crate) struct AttachArgs {
 pub(crate) async fn exec(args: ExecArgs, client: &mut Client) -> Result<u8, Failed> {
     let terminal = args.tty.then(|| terminal::size().unwrap_or(SIZE));
     if args.tty && args.interactive && !std::io::IsTerminal::is_terminal(&std::io::stdin()) {
-        return Err(Complaint::new("usage", "standard input is no terminal")
-            .because("-t makes a terminal of it")
-            .hint("starling exec -i …   passes a pipe on")
+        return Err(Complaint::new("usage", "standard input is not a terminal")
+            .because("-t needs a terminal")
+            .hint("starling exec -i …   reads from a pipe")
             .into());
     }
     let opening = Opening::Exec {

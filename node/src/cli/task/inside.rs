@@ -85,7 +85,7 @@ impl Session {
         match word {
             Some(Frame::Opened) => Ok(session),
             Some(Frame::Failed(complaint)) => Err((*complaint).into()),
-            _ => Err(broken(io::Error::other("it did not say that it is ready"))),
+            _ => Err(broken(io::Error::other("the session did not report that it is ready"))),
         }
     }
 
@@ -236,9 +236,9 @@ fn put(to: &mut impl io::Write, bytes: &[u8]) -> Result<(), Failed> {
 
 /// A session that ended without saying how.
 pub(crate) fn broken(error: io::Error) -> Failed {
-    Complaint::new("broken", "the connection into the task broke off")
+    Complaint::new("broken", "the connection to the task was lost")
         .because(error)
-        .hint("starling ps   whether it still runs, and where")
+        .hint("starling ps   shows the task's state and node")
         .into()
 }
 

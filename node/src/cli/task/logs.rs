@@ -14,13 +14,13 @@ use crate::client::{Client, parse};
 /// The flags of `logs`.
 #[derive(Args, Clone, Debug)]
 pub(crate) struct LogsArgs {
-    /// Go on with what is written from now on
+    /// Follow log output
     #[arg(short, long)]
     follow: bool,
     /// Only the last N lines of each task, or all
     #[arg(short = 'n', long, value_name = "N", value_parser = tail, allow_hyphen_values = true)]
     tail: Option<Tail>,
-    /// Show each line's time, by the clock of the node where it ran
+    /// Show timestamps from the clock of the task's node
     #[arg(short, long)]
     timestamps: bool,
     /// A job, or one of its tasks
@@ -41,7 +41,7 @@ fn tail(text: &str) -> Result<Tail, String> {
         _ => text
             .parse()
             .map(Tail::Lines)
-            .map_err(|_no_number| "write how many lines of the end, like 20, or all".to_owned()),
+            .map_err(|_no_number| "expected a number of lines, such as 20, or all".to_owned()),
     }
 }
 
@@ -98,7 +98,7 @@ mod tests {
     fn a_tail_is_a_number_of_lines_or_all() {
         assert_eq!((tail("7"), tail("all")), (Ok(Tail::Lines(7)), Ok(Tail::All)));
         for bad in ["x", "-1", "", "1.5"] {
-            assert!(tail(bad).is_err_and(|why| why.contains("like 20")), "{bad}");
+            assert!(tail(bad).is_err_and(|why| why.contains("such as 20")), "{bad}");
         }
     }
 

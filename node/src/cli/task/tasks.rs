@@ -26,7 +26,7 @@ const SAMPLE_EVERY: Duration = Duration::from_secs(1);
 /// Tasks as users name them.
 #[derive(Args, Clone, Debug)]
 pub(crate) struct TasksNamed {
-    /// Tasks as JOB.INDEX, or jobs that have one
+    /// Tasks as JOB.INDEX, or jobs with a single task
     #[arg(value_name = "TASK", required = true)]
     tasks: Vec<String>,
 }
@@ -34,10 +34,10 @@ pub(crate) struct TasksNamed {
 /// The flags of `kill`.
 #[derive(Args, Clone, Debug)]
 pub(crate) struct KillArgs {
-    /// Which signal, by name or number
+    /// Signal name or number
     #[arg(short, long, default_value = "KILL", value_parser = signal)]
     signal: i32,
-    /// Send it to every process of the task, not to its first alone
+    /// Signal every process of the task instead of only the main process
     #[arg(short, long)]
     all: bool,
     #[command(flatten)]
@@ -47,20 +47,20 @@ pub(crate) struct KillArgs {
 /// The flags of `stats`.
 #[derive(Args, Clone, Debug)]
 pub(crate) struct StatsArgs {
-    /// Go on until Ctrl-C
+    /// Stream samples until Ctrl-C
     #[arg(short, long, conflicts_with = "no_stream")]
     follow: bool,
-    /// Docker's word for what is done anyway: one sample
+    /// Accepted for Docker compatibility; one sample is the default
     #[arg(long, hide = true)]
     no_stream: bool,
-    /// Tasks as JOB.INDEX; all that run if none is named
+    /// Tasks as JOB.INDEX; defaults to all running tasks
     #[arg(value_name = "TASK")]
     tasks: Vec<String>,
 }
 
 fn signal(text: &str) -> Result<i32, String> {
     signal_number(text)
-        .ok_or_else(|| format!("{text:?} is no signal; write it like TERM, SIGHUP or 9"))
+        .ok_or_else(|| format!("{text:?} is not a signal; use a value such as TERM, SIGHUP or 9"))
 }
 
 fn path(task: &str, verb: &str) -> String {

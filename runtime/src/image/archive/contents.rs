@@ -75,7 +75,7 @@ impl Contents {
                 },
                 What::HardLink(target) => Item::Link(target),
                 What::Directory => Item::Directory,
-                What::Other => Item::Other("it is no file".to_owned()),
+                What::Other => Item::Other("it is not a file".to_owned()),
             };
             contents.add(found.name, item)?;
         }
@@ -111,8 +111,8 @@ impl Contents {
             return Err(bad_archive(if self.has(b"repositories") {
                 "it was saved by a Docker before 1.10, which wrote no digests to verify"
             } else {
-                "it has no image: neither an index.json nor a manifest.json that names one; \
-                 the files of a root are imported, not loaded"
+                "it has no image in an index.json or manifest.json; a root file system must be \
+                 imported, not loaded"
             }));
         }
         Ok(all)
@@ -146,7 +146,7 @@ impl Contents {
                 Err(error.take().unwrap_or_else(|| bad("it cannot be unpacked")))
             }
             Some(Item::Other(why)) => Err(bad(why)),
-            _ => Err(bad("it is no archive")),
+            _ => Err(bad("it is not an archive")),
         }
     }
 
@@ -157,12 +157,14 @@ impl Contents {
             Some(Item::Document(text)) => {
                 self.listed.set(self.listed.get().saturating_add(text.len()));
                 if self.listed.get() > LISTED_BYTES {
-                    return Err(bad_archive("its lists name the same documents over and over"));
+                    return Err(bad_archive(
+                        "its indexes reference the same documents too many times",
+                    ));
                 }
                 Ok(text)
             }
             Some(Item::Other(why)) => Err(bad(why)),
-            _ => Err(bad("it is no document")),
+            _ => Err(bad("it is not a document")),
         }
     }
 
@@ -174,7 +176,7 @@ impl Contents {
     fn resolve(&self, name: &[u8]) -> Result<Vec<u8>, ImageError> {
         let missing = || {
             let shown = printable(name);
-            bad_archive(format!("it lacks {shown}, which belongs to an image of it"))
+            bad_archive(format!("it lacks {shown}, which one of its images needs"))
         };
         let mut here = target_of(b"", name).ok_or_else(missing)?;
         for _ in 0..=LINKS {
@@ -184,7 +186,7 @@ impl Contents {
                 None => return Err(missing()),
             }
         }
-        Err(bad_archive(format!("its links from {} lead to no end", printable(name))))
+        Err(bad_archive(format!("too many levels of links from {}", printable(name))))
     }
 }
 
@@ -204,13 +206,14 @@ fn check_layer(wanted: &WantedLayer, found: &Layer) -> Result<(), ImageError> {
     if let Some((digest, size)) = wanted.file.promised {
         if size != found.bytes {
             let have = found.bytes;
-            let why = format!("its layer {shown} has {have} bytes, and {size} by its manifest");
+            let why =
+                format!("its layer {shown} has {have} bytes, but its manifest specifies {size}");
             return Err(bad_archive(why));
         }
         // By its name it is the right one, but a link may have led elsewhere.
         same(format!("the layer {shown}"), digest, found.packed)?;
     }
-    same(format!("what the layer {shown} unpacks to"), wanted.diff_id, found.diff_id)
+    same(format!("the unpacked layer {shown}"), wanted.diff_id, found.diff_id)
 }
 
 pub(super) fn same(what: String, wanted: Digest, found: Digest) -> Result<(), ImageError> {

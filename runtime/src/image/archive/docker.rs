@@ -28,8 +28,8 @@ struct Row {
 pub(super) fn images(contents: &Contents) -> Result<Vec<Wanted>, ImageError> {
     let text = contents.document(MANIFEST)?;
     if text.trim_ascii_start().starts_with(b"{") {
-        let why = "its manifest.json is that of one image in a registry, as skopeo's dir: has it; \
-                   copy the image to oci: or docker-archive: instead";
+        let why = "its manifest.json is in skopeo's dir: format; copy the image to oci: or \
+            docker-archive: instead";
         return Err(bad_archive(why));
     }
     let rows: Vec<Row> =
@@ -50,7 +50,7 @@ fn image(contents: &Contents, row: Row) -> Result<Wanted, ImageError> {
         let name: Reference = tag.parse().map_err(|error: BadReference| bad(error.to_string()))?;
         // Only a registry's answer proves one.
         if name.digest().is_some() {
-            return Err(bad("a name with a digest is no tag".to_owned()));
+            return Err(bad("a name with a digest is not a tag".to_owned()));
         }
         Ok(name)
     });

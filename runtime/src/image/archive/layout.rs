@@ -42,7 +42,7 @@ pub fn pack_layout(dir: &Path, to: &mut dyn Write) -> Result<(), ImageError> {
             add(&name).map_err(failed)?;
         }
     } else {
-        let why = format!("it has neither {INDEX} nor {DOCKER}: it is no image");
+        let why = format!("it has neither {INDEX} nor {DOCKER}: it is not an image");
         return Err(ImageError::Document { what: format!("the directory {shown}"), why });
     }
     match writer.finish().map_err(failed)? {

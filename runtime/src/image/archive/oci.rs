@@ -34,7 +34,7 @@ struct Layout {
 pub(super) fn images(contents: &Contents) -> Result<Vec<Wanted>, ImageError> {
     check_layout(contents)?;
     let Document::Index(index) = Document::parse(contents.document(INDEX)?, None)? else {
-        return Err(bad_archive("its index.json is no index"));
+        return Err(bad_archive("its index.json is not an index"));
     };
     let here = Platform::here();
     let entries: Vec<&Descriptor> = index.entries.iter().filter(|entry| entry.is_image()).collect();
@@ -118,7 +118,7 @@ fn image(
             Document::Index(index) => entry = choose_of(contents, here, index.entries.iter())?,
         }
     }
-    Err(bad_archive(format!("it has indexes more than {INDEX_DEPTH} deep within one another")))
+    Err(bad_archive(format!("its indexes are nested more than {INDEX_DEPTH} deep")))
 }
 
 /// Chooses among what is in the archive.
@@ -142,7 +142,8 @@ fn blob_of<'a>(contents: &'a Contents, of: &Descriptor) -> Result<&'a Arc<[u8]>,
     let text = contents.document(&blob(&of.digest))?;
     if text.len() as u64 != of.size {
         let (have, digest) = (text.len(), of.digest.short());
-        let why = format!("its document {digest} has {have} bytes, and {} by its list", of.size);
+        let why =
+            format!("its document {digest} has {have} bytes, but its index specifies {}", of.size);
         return Err(bad_archive(why));
     }
     // By its name it is the right one, but a link may have led elsewhere.
@@ -165,7 +166,7 @@ fn wanted(
     for layer in &manifest.layers {
         if layer.is_foreign() && !contents.has(&blob(&layer.digest)) {
             let digest = layer.digest.short();
-            let why = format!("its layer {digest} is only at its maker's, who is not asked for it");
+            let why = format!("its layer {digest} is a foreign layer, which is not downloaded");
             return Err(bad_archive(why));
         }
     }

@@ -124,7 +124,7 @@ impl<'a, R: Read> Pass<'a, R> {
     fn document(&mut self, name: &[u8], size: u64, head: Vec<u8>) -> Result<Item, ImageError> {
         let bytes = usize::try_from(size).unwrap_or(usize::MAX);
         if bytes > CONFIG_BYTES {
-            return Ok(Item::Other("it is longer than a document may be".to_owned()));
+            return Ok(Item::Other("it exceeds the document size limit".to_owned()));
         }
         if self.documents.bytes() + bytes > DOCUMENTS_BYTES {
             return Ok(Item::Other(format!(
@@ -139,7 +139,7 @@ impl<'a, R: Read> Pass<'a, R> {
             same(printable(name), wanted, Digest::of(&text))?;
             if bytes > BESIDE_BYTES && !is_of_image(&text) {
                 self.documents.give(bytes);
-                return Ok(Item::Other("it is no document of an image".to_owned()));
+                return Ok(Item::Other("it is not a document of an image".to_owned()));
             }
         }
         Ok(Item::Document(text.into()))
@@ -192,8 +192,7 @@ impl<'a, R: Read> Pass<'a, R> {
         self.layers_bytes = self.layers_bytes.saturating_add(staged.bytes());
         self.layers += usize::from(was_read);
         if self.layers > LAYERS {
-            let why =
-                format!("it brings more than {LAYERS} new layers; save fewer images into one");
+            let why = format!("it has more than {LAYERS} new layers; save fewer images into one");
             return Err(bad_archive(why));
         }
         let diff_id = staged.diff_id();
@@ -291,7 +290,9 @@ fn sort(head: &[u8]) -> Sort {
         return Sort::Layer;
     }
     if let Some((_, with)) = FOREIGN.iter().find(|(begin, _)| head.starts_with(begin)) {
-        return Sort::Other(format!("it is compressed with {with}; gzip, zstd and none are read"));
+        return Sort::Other(format!(
+            "it is compressed with {with}; gzip, zstd and none are supported"
+        ));
     }
     match head.trim_ascii_start().first() {
         Some(b'{' | b'[') => Sort::Document,

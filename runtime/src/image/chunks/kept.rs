@@ -106,7 +106,7 @@ impl Making {
             }
         }
         if bytes != self.list.bytes {
-            return Err(io::Error::other("the layer is not of the length it should be"));
+            return Err(io::Error::other("the layer has an unexpected length"));
         }
         self.list.tell(&told);
         let chunks = self.list.lock().chunks.clone();

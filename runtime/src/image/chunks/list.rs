@@ -26,7 +26,7 @@ pub const CHUNKS_MAX: usize = 1 << 20;
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum BadList {
     /// Another version, or no list at all.
-    #[error("it is no list of chunks that this version knows")]
+    #[error("unknown chunk list format")]
     Head,
     /// A length that no chunk has.
     #[error("chunk {index} claims to be of {bytes} bytes")]

@@ -22,7 +22,7 @@ pub struct Ranges(BTreeMap<u64, u64>);
 
 /// Bytes that are no [`Ranges`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("it is no list of stretches of bytes")]
+#[error("invalid list of byte ranges")]
 pub struct BadRanges;
 
 impl Ranges {

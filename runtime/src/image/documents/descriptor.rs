@@ -61,7 +61,7 @@ impl Written {
     pub(super) fn read(self) -> Result<Descriptor, String> {
         let digest = self.digest.parse().map_err(|bad| format!("{bad}"))?;
         let size = u64::try_from(self.size)
-            .map_err(|_negative| format!("{digest} has {} bytes by it", self.size))?;
+            .map_err(|_negative| format!("it lists {digest} with {} bytes", self.size))?;
         let platform = self.platform.map(PlatformWritten::read).transpose()?;
         let annotations = self.annotations.unwrap_or_default();
         let said = |key| annotations.get(key).and_then(Option::as_deref);
@@ -125,7 +125,7 @@ impl Descriptor {
         match self.media_type.as_str() {
             "application/vnd.oci.image.config.v1+json"
             | "application/vnd.docker.container.image.v1+json" => Ok(()),
-            other => Err(format!("its config is {}: it is no container image", shown(other))),
+            other => Err(format!("its config is {}: it is not a container image", shown(other))),
         }
     }
 }

@@ -110,7 +110,7 @@ fn parse(bytes: &[u8], declared: Option<&str>) -> Result<Document, String> {
         return Err(too_old());
     }
     if whole.schema_version.is_some_and(|version| version != 2) {
-        return Err("it is of a version that is not known here".to_owned());
+        return Err("its version is not supported".to_owned());
     }
     let shape = match (whole.config, whole.layers, whole.manifests) {
         (Some(config), Some(layers), None) => Document::Manifest(manifest(config, layers)?),
@@ -124,7 +124,7 @@ fn parse(bytes: &[u8], declared: Option<&str>) -> Result<Document, String> {
         Document::Index(_) => Kind::Index,
     };
     if [declared, own].into_iter().flatten().any(|said| said != kind) {
-        return Err("it is not of the type that it is said to be".to_owned());
+        return Err("it does not match its declared media type".to_owned());
     }
     Ok(shape)
 }
@@ -160,13 +160,13 @@ fn kind_of(media_type: &str) -> Result<Option<Kind>, String> {
         OCI_INDEX | DOCKER_LIST => Ok(Some(Kind::Index)),
         "" | "application/json" | "text/plain" | "application/octet-stream" => Ok(None),
         old if old.starts_with(SCHEMA_1) => Err(too_old()),
-        _ => Err(format!("it is {}, which is no image", shown(media_type))),
+        _ => Err(format!("it is {}, which is not an image", shown(media_type))),
     }
 }
 
 fn too_old() -> String {
-    "it is of Docker's schema 1, given up since 2016: it has no digests of what its layers \
-     unpack to, so nobody can verify them; push the image again with a newer tool"
+    "it uses Docker's deprecated schema 1, whose layers cannot be verified; push the image \
+     again with a newer tool"
         .to_owned()
 }
 
@@ -184,7 +184,7 @@ pub(super) fn from_json<T: DeserializeOwned>(bytes: &[u8], most: usize) -> Resul
     serde_json::from_slice(bytes).map_err(|error| {
         // The parser's words hold those of the document.
         let words: String = error.to_string().chars().take(SHOWN * 2).collect();
-        format!("it is not the JSON that it should be: {}", words.escape_debug())
+        format!("invalid JSON: {}", words.escape_debug())
     })
 }
 

@@ -123,7 +123,7 @@ fn an_index_without_this_platform_says_which_it_has() {
     let here = Platform::new("linux", "amd64", "");
     let has = ["linux/arm64/v8", "linux/s390x", "unknown/unknown", "linux/amd64/v2", "linux/s390x"];
     let error = index_in(&index_of(&has)).choose(&here).expect_err("none").to_string();
-    let list = "nothing for linux/amd64; it has linux/arm64, linux/s390x, linux/amd64/v2";
+    let list = "not available for linux/amd64; it has linux/arm64, linux/s390x, linux/amd64/v2";
     assert!(error.ends_with(list), "{error}");
     let error = index_in(&index_of(&["unknown/unknown"])).choose(&here).expect_err("none");
     assert!(error.to_string().contains("nothing at all"), "{error}");
@@ -184,10 +184,10 @@ fn a_document_is_one_thing_and_the_one_it_is_said_to_be() {
     }
     for (text, declared) in [(&manifest, OCI_INDEX), (&index, DOCKER_MANIFEST)] {
         let error = refused(text, Some(declared));
-        assert!(error.contains("said to be"), "{error}");
+        assert!(error.contains("declared media type"), "{error}");
     }
     let own = manifest.replacen('{', &format!(r#"{{"mediaType":"{OCI_INDEX}","#), 1);
-    assert!(refused(&own, None).contains("said to be"));
+    assert!(refused(&own, None).contains("declared media type"));
     let both = manifest.replacen('{', r#"{"manifests":[],"#, 1);
     assert!(refused(&both, None).contains("at once"));
     let error = refused(&manifest, Some("application/vnd.something"));
@@ -212,21 +212,21 @@ fn documents_that_cannot_be_are_refused_with_a_reason() {
         manifest_of(OCI_CONFIG, &[OCI_LAYER]).replace("\"size\":7", &format!("\"size\":{size}"))
     };
     for (text, reason) in [
-        (String::new(), "not the JSON"),
-        ("{".to_owned(), "not the JSON"),
+        (String::new(), "invalid JSON"),
+        ("{".to_owned(), "invalid JSON"),
         ("{}".to_owned(), "neither"),
         (r#"{"schemaVersion":3}"#.to_owned(), "version"),
         (r#"{"schemaVersion":2,"layers":[]}"#.to_owned(), "lacks"),
-        (format!(r#"{{"layers":{deep}"#), "not the JSON"),
-        (format!(r#"{{"what":{deep}"#), "not the JSON"),
+        (format!(r#"{{"layers":{deep}"#), "invalid JSON"),
+        (format!(r#"{{"what":{deep}"#), "invalid JSON"),
         (manifest_of(OCI_CONFIG, &many), "128 layers"),
         (index_of(&["linux/amd64"; 2049]), "2049 entries"),
         (index_of(&["lin ux/amd64"]), "lin ux"),
         (sized("-1"), "-1 bytes"),
-        (sized("1e30"), "not the JSON"),
-        (sized("18446744073709551615"), "not the JSON"),
+        (sized("1e30"), "invalid JSON"),
+        (sized("18446744073709551615"), "invalid JSON"),
         (manifest_of(OCI_CONFIG, &[OCI_LAYER]).replace("sha256", "sha512"), "sha512"),
-        (r#"{"schemaVersion":2,"layers":[],"layers":[]}"#.to_owned(), "not the JSON"),
+        (r#"{"schemaVersion":2,"layers":[],"layers":[]}"#.to_owned(), "invalid JSON"),
         (format!(r#"{{"x":"{}"}}"#, "y".repeat(5 << 20)), "are allowed"),
     ] {
         let error = refused(&text, None);

@@ -155,7 +155,7 @@ async fn stream(
     let begins = begins.filter(|begins| *begins <= *at);
     let mut pass = match begins {
         Some(begins) => *at - begins,
-        None => return Err(session.nonsense("gives another part of a layer than was asked for")),
+        None => return Err(session.nonsense("returned the wrong range of a layer")),
     };
     let rest = layer.size - *at + pass;
     if answer.body.length().is_some_and(|length| length != rest) {
@@ -191,7 +191,7 @@ async fn stream(
 
 fn wrong_size(session: &Session, layer: &Descriptor) -> RegistryError {
     let Descriptor { size, digest, .. } = layer;
-    session.nonsense(format!("says that layer {} has {size} bytes, and it has not", digest.short()))
+    session.nonsense(format!("reports the wrong size for layer {}: {size} bytes", digest.short()))
 }
 
 /// The first number of `bytes 5-9/10`.

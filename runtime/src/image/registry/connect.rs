@@ -96,7 +96,7 @@ impl Connector {
         allowed: Allowed,
     ) -> Result<Box<dyn Wire>, RegistryError> {
         let stream = timeout(self.within, dial(server, allowed)).await;
-        let stream = stream.map_err(|_elapsed| self.timed_out(server, "take a connection"))??;
+        let stream = stream.map_err(|_elapsed| self.timed_out(server, "accept a connection"))??;
         let found = stream.peer_addr().map_or(Reach::Wide, |address| reach(address.ip()));
         let mut reached = self.reached.lock().unwrap_or_else(PoisonError::into_inner);
         reached.entry(server.clone()).or_insert(found);
@@ -203,7 +203,7 @@ fn forbidden_address(server: &Server) -> RegistryError {
     RegistryError::Forbidden {
         host: server.host.clone(),
         to: server.authority(),
-        why: "which only this machine or its own link reaches",
+        why: "which is a loopback or link-local address",
     }
 }
 

@@ -111,16 +111,15 @@ pub fn read_docker_config(path: &Path) -> Result<DockerConfig, RegistryError> {
         Err(error) => return Err(bad(error)),
     };
     if bytes.len() as u64 > FILE_BYTES_MAX {
-        return Err(bad(io::Error::other("it is too long for a file of credentials")));
+        return Err(bad(io::Error::other("the credentials file is too large")));
     }
     parse(&bytes).map_err(bad)
 }
 
 fn parse(bytes: &[u8]) -> io::Result<DockerConfig> {
     // Its error would quote the file, whose lines are secrets.
-    let bad = |error: serde_json::Error| {
-        io::Error::other(format!("line {} is not as it should be", error.line()))
-    };
+    let bad =
+        |error: serde_json::Error| io::Error::other(format!("line {} is invalid", error.line()));
     let file: File = serde_json::from_slice(bytes).map_err(bad)?;
     let mut found = BTreeMap::new();
     for (key, entry) in file.auths {
@@ -163,8 +162,8 @@ impl Entry {
         let pair = BASE64.decode(self.auth.trim().as_bytes()).ok();
         let pair = pair.and_then(|pair| String::from_utf8(pair).ok());
         let split = pair.as_deref().and_then(|pair| pair.split_once(':'));
-        let (user, password) = split
-            .ok_or_else(|| io::Error::other(format!("what it has for {host} cannot be read")))?;
+        let (user, password) =
+            split.ok_or_else(|| io::Error::other(format!("its entry for {host} is invalid")))?;
         let password = password.trim_end_matches('\0').to_owned();
         Ok(Some(Credential::Password { user: user.to_owned(), password }))
     }
@@ -219,7 +218,7 @@ mod tests {
             assert!(!error.to_string().contains("tops"), "{error}");
         }
         let odd = parse(br#"{"auths": {"h": {"auth": "!tops"}}}"#).expect_err("no base64");
-        assert_eq!(odd.to_string(), "what it has for h cannot be read");
+        assert_eq!(odd.to_string(), "its entry for h is invalid");
     }
 
     #[test]

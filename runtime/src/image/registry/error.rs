@@ -12,7 +12,7 @@ use std::time::Duration;
 #[derive(Debug, thiserror::Error)]
 pub enum RegistryError {
     /// No address for that name.
-    #[error("there is no host {host}")]
+    #[error("cannot resolve {host}")]
     NoHost {
         /// The host.
         host: String,
@@ -20,7 +20,7 @@ pub enum RegistryError {
         source: io::Error,
     },
     /// No connection to any of its addresses.
-    #[error("nothing can be reached at {host}")]
+    #[error("cannot connect to {host}")]
     Unreachable {
         /// The host, with its port.
         host: String,
@@ -54,7 +54,7 @@ pub enum RegistryError {
         found: String,
     },
     /// TLS did not come about.
-    #[error("no TLS with {host}")]
+    #[error("the TLS handshake with {host} failed")]
     Tls {
         /// The host, with its port.
         host: String,
@@ -62,13 +62,13 @@ pub enum RegistryError {
         source: io::Error,
     },
     /// TLS was begun and the answer was none of TLS.
-    #[error("{host} does not speak TLS")]
+    #[error("{host} does not support TLS")]
     NoTls {
         /// The host, with its port.
         host: String,
     },
     /// Nobody is trusted here.
-    #[error("this machine has no certificates of authorities by which to trust {host}")]
+    #[error("this host has no CA certificates to verify {host}")]
     NoAuthorities {
         /// The host.
         host: String,
@@ -92,7 +92,7 @@ pub enum RegistryError {
         after: Duration,
     },
     /// It gives something now and then, and never all of it.
-    #[error("{host} gives a layer too slowly: {came} bytes came in {} s", within.as_secs_f32())]
+    #[error("{host} is sending a layer too slowly: {came} bytes in {} s", within.as_secs_f32())]
     TooSlow {
         /// The host.
         host: String,
@@ -102,7 +102,7 @@ pub enum RegistryError {
         within: Duration,
     },
     /// The connection ended where it must not.
-    #[error("the connection to {host} broke")]
+    #[error("the connection to {host} was lost")]
     Broke {
         /// The host.
         host: String,
@@ -110,7 +110,7 @@ pub enum RegistryError {
         source: io::Error,
     },
     /// 401, and nobody gave credentials.
-    #[error("{host} shows {repository} to nobody without credentials, if it exists at all")]
+    #[error("{host} requires credentials for {repository}, or the repository does not exist")]
     NeedsCredentials {
         /// The host.
         host: String,
@@ -118,7 +118,7 @@ pub enum RegistryError {
         repository: String,
     },
     /// 401, with credentials.
-    #[error("{host} does not accept the credentials, or not for {repository}")]
+    #[error("{host} rejected the credentials for {repository}")]
     WrongCredentials {
         /// The host.
         host: String,
@@ -156,7 +156,7 @@ pub enum RegistryError {
         wanted: String,
     },
     /// Something else answers there.
-    #[error("what answers at {host} is no registry: {why}")]
+    #[error("{host} is not a registry: {why}")]
     NotARegistry {
         /// The host.
         host: String,
@@ -192,13 +192,13 @@ pub enum RegistryError {
         why: String,
     },
     /// Sent from one place to another without end.
-    #[error("{host} redirects in circles")]
+    #[error("{host} redirects too many times")]
     Circles {
         /// The host.
         host: String,
     },
     /// Sent to a place that is not gone to.
-    #[error("{host} sends us to {to}, {why}")]
+    #[error("{host} redirects to {to}, {why}")]
     Forbidden {
         /// The host.
         host: String,
@@ -253,7 +253,5 @@ fn quote(said: &str) -> String {
 }
 
 fn wait(after: Option<Duration>) -> String {
-    after
-        .map(|after| format!("; it says to come back in {} s", after.as_secs()))
-        .unwrap_or_default()
+    after.map(|after| format!("; retry after {} s", after.as_secs())).unwrap_or_default()
 }

@@ -240,7 +240,7 @@ impl Body {
                 Ok(next) => next,
                 Err(_late) => {
                     let host = line.server.authority();
-                    let (what, after) = ("go on", silence);
+                    let (what, after) = ("send more data", silence);
                     self.line = None;
                     return Err(RegistryError::TimedOut { host, what, after });
                 }
@@ -272,7 +272,8 @@ impl Body {
         max: usize,
     ) -> Result<Vec<u8>, RegistryError> {
         let host = self.host();
-        let late = || RegistryError::TimedOut { host, what: "send all of it", after: WHOLE_WITHIN };
+        let late =
+            || RegistryError::TimedOut { host, what: "complete the response", after: WHOLE_WITHIN };
         timeout(WHOLE_WITHIN, self.pieces(what, max)).await.unwrap_or_else(|_late| Err(late()))
     }
 
@@ -335,7 +336,7 @@ impl fmt::Debug for Line {
 fn broke(server: &Server, error: hyper::Error) -> RegistryError {
     let host = server.authority();
     if error.is_parse() {
-        let why = "it does not answer as HTTP does".to_owned();
+        let why = "its response is not HTTP".to_owned();
         return RegistryError::NotARegistry { host, why };
     }
     RegistryError::Broke { host, source: io::Error::other(error) }

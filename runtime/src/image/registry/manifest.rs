@@ -116,7 +116,7 @@ impl Lookup<'_> {
             let source = SourceDocuments::new(self.reference, documents);
             return Ok(Found { manifest, manifest_bytes: bytes, config, config_bytes, source });
         }
-        Err(document("the image's manifest", "it is in indexes within indexes"))
+        Err(document("the image's manifest", "its indexes are nested too deeply"))
     }
 
     fn choose(&self, index: &Index) -> Result<Digest, ImageError> {
@@ -165,7 +165,7 @@ async fn manifest(
     let answer = session.persist(&ask, &wanted).await?;
     let declared = answer.header(&CONTENT_TYPE).map(str::to_owned);
     if declared.as_deref().is_some_and(|declared| declared.starts_with("text/html")) {
-        let why = "it gives a web page in place of a manifest".to_owned();
+        let why = "it returned a web page instead of a manifest".to_owned();
         return Err(RegistryError::NotARegistry { host: session.host.clone(), why }.into());
     }
     let promised = answer.header(&CONTENT_DIGEST).and_then(|digest| digest.parse().ok());

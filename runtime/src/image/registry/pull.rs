@@ -86,7 +86,7 @@ fn sources(
             .filter(|name: &Reference| mirror.split('/').next() == Some(name.host()))
             .ok_or_else(|| RegistryError::Nonsense {
                 host: mirror.clone(),
-                why: "cannot be a mirror: write its host, and its port if it has one".to_owned(),
+                why: "is not a valid mirror: use HOST or HOST:PORT".to_owned(),
             })?;
         places.push(mirrored);
     }

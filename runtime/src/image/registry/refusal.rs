@@ -44,7 +44,7 @@ impl Session {
                 RegistryError::NotFound { host, repository, wanted: wanted.to_owned() }
             }
             StatusCode::NOT_FOUND => {
-                let why = "it knows no /v2/".to_owned();
+                let why = "it does not serve /v2/".to_owned();
                 RegistryError::NotARegistry { host, why }
             }
             StatusCode::TOO_MANY_REQUESTS | StatusCode::SERVICE_UNAVAILABLE => {

@@ -248,12 +248,16 @@ impl Session {
     pub(super) fn next(&self, answer: &Answer) -> Result<Url, RegistryError> {
         let host = || self.host.clone();
         let Some(location) = answer.header(&LOCATION) else {
-            let why = "sends us elsewhere and does not say where".to_owned();
+            let why = "sent a redirect without a location".to_owned();
             return Err(RegistryError::Nonsense { host: host(), why });
         };
         let Some(url) = answer.url.join(location) else {
             let to = plain(location);
-            return Err(RegistryError::Forbidden { host: host(), to, why: "which is no address" });
+            return Err(RegistryError::Forbidden {
+                host: host(),
+                to,
+                why: "which is not a valid URL",
+            });
         };
         self.check(url)
     }
@@ -265,11 +269,11 @@ impl Session {
             Err(RegistryError::Forbidden { host, to, why })
         };
         if url.server.speak == Speak::Plain && self.server.speak == Speak::Tls {
-            return forbidden("where everybody on the way can read and change what is said");
+            return forbidden("which is not encrypted");
         }
         let allowed = self.allowed(&url.server);
         if url.server.host.parse().is_ok_and(|address| !allowed.has(address)) {
-            return forbidden("which only this machine or its own link reaches");
+            return forbidden("which is a loopback or link-local address");
         }
         Ok(url)
     }
@@ -308,7 +312,7 @@ impl Session {
         // Of all that goes in, only credentials and tokens can hold what no header may.
         request.body(content).map_err(|_unfit| match self.credential() {
             Some(_) => self.unauthorised(),
-            None => self.nonsense("gives a token that cannot be shown"),
+            None => self.nonsense("returned a token that is not valid in a header"),
         })
     }
 

@@ -57,7 +57,8 @@ impl Session {
     }
 
     async fn token(&self, realm: &str, service: Option<&str>) -> Result<String, RegistryError> {
-        let url = Url::parse(realm).ok_or_else(|| self.nonsense("gives tokens at no address"))?;
+        let url =
+            Url::parse(realm).ok_or_else(|| self.nonsense("returned an invalid token URL"))?;
         let url = self.check(url)?;
         let actions = if self.wish == Wish::Pull { "pull" } else { "pull,push" };
         let scope = format!("repository:{}:{actions}", self.repository);
@@ -92,7 +93,7 @@ impl Session {
         let bytes = body.whole("a token", TOKEN_BYTES_MAX).await?;
         let token: Option<Token> = serde_json::from_slice(&bytes).ok();
         let token = token.and_then(|it| it.token.or(it.access_token)).filter(|it| !it.is_empty());
-        token.ok_or_else(|| self.nonsense("gives something else than a token"))
+        token.ok_or_else(|| self.nonsense("returned an invalid token response"))
     }
 
     pub(super) fn unauthorised(&self) -> RegistryError {

@@ -111,7 +111,7 @@ impl Inner {
                     return Err(ImageError::Damaged { layer: *diff_id });
                 }
                 (None, None) => {
-                    let why = format!("its layer {diff_id} is not there");
+                    let why = format!("its layer {diff_id} is missing");
                     return Err(ImageError::Document { what: "the image".to_owned(), why });
                 }
             };
@@ -257,7 +257,7 @@ impl Inner {
             return Ok(());
         };
         record.origin = Origin::Asked;
-        let failed = self.disk.failed("write down an image");
+        let failed = self.disk.failed("record an image");
         let info = record::text(&record).map_err(&failed)?;
         let name = format!("{}/{INFO}", id.hex());
         disk::replace(self.disk.images.as_fd(), &name, &info).map_err(&failed)?;
@@ -273,7 +273,7 @@ impl Inner {
             record.origin = Origin::Asked;
         }
         let dir = format!("{}/", wanted.id.hex());
-        let failed = self.disk.failed("write down an image");
+        let failed = self.disk.failed("record an image");
         if let (Some(manifest), None) = (wanted.manifest, known.manifest) {
             let name = dir.clone() + MANIFEST;
             disk::replace(self.disk.images.as_fd(), &name, manifest).map_err(&failed)?;
@@ -303,6 +303,6 @@ impl Inner {
             let why = format!("the store has {NAMES_MAX} names already");
             return Err(ImageError::Document { what: "one name more".to_owned(), why });
         }
-        record::write_names(&self.disk, &names, ahead).map_err(self.disk.failed("write down names"))
+        record::write_names(&self.disk, &names, ahead).map_err(self.disk.failed("record names"))
     }
 }

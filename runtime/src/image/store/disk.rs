@@ -75,7 +75,7 @@ impl Disk {
         if stat.st_uid != rustix::process::geteuid().as_raw() {
             return Err(ImageError::Foreign { path: path.to_owned(), owner: stat.st_uid });
         }
-        rustix::fs::fchmod(&root, Mode::RWXU).map_err(failed("keep others out"))?;
+        rustix::fs::fchmod(&root, Mode::RWXU).map_err(failed("restrict permissions"))?;
         let below = |name| open_below(root.as_fd(), name).map_err(failed("open the store"));
         let (layers, images, parts) = (below("layers")?, below("images")?, below("parts")?);
         move_apart(parts.as_fd());

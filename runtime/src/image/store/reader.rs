@@ -108,7 +108,7 @@ impl LayerReader {
         if found == Some(self.layer) {
             return Ok(());
         }
-        let what = "the layer is damaged: its files are not what they were";
+        let what = "the layer is damaged: its files have changed";
         Err(io::Error::new(io::ErrorKind::InvalidData, what))
     }
 }

@@ -171,7 +171,7 @@ fn read_image(disk: &Disk, name: &str, id: &Digest, state: &State) -> Result<Ima
         return Err(Bad::Damaged(format!("its layer {} is not here", layer.diff_id)));
     }
     if Digest::of(&document(disk, id, CONFIG)?) != *id {
-        return Err(Bad::Damaged("its config is not what it was".to_owned()));
+        return Err(Bad::Damaged("its config has changed".to_owned()));
     }
     Ok(record)
 }

@@ -82,7 +82,7 @@ impl Images {
             Ok(whole(state, |id, record| is_old_need(state, id, record, before)))
         })?;
         let short = || self.0.disk.room().map(|free| free < room);
-        while short().map_err(self.0.disk.failed("look how full the disk is"))? {
+        while short().map_err(self.0.disk.failed("check disk usage"))? {
             let more = self.0.take_away(|state| {
                 let mut all = whole(state, |_, record| needed(record)).images;
                 all.sort_by_key(|id| state.last_needed_ms(id));

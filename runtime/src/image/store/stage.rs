@@ -157,7 +157,7 @@ impl Images {
         let record = LayerRecord::new(bytes, hides_all, packed);
         record::text(&record)
             .and_then(|text| disk::write(part.dir(), INFO, &text))
-            .map_err(self.0.disk.failed("write down a layer"))?;
+            .map_err(self.0.disk.failed("record a layer"))?;
         let fresh = Fresh {
             diff_id: found,
             record,

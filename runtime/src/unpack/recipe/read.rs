@@ -55,7 +55,7 @@ pub(super) fn damaged(what: impl fmt::Display) -> io::Error {
     io::Error::new(io::ErrorKind::InvalidData, format!("the layer is damaged: {what}"))
 }
 
-const SHORT: &str = "its recipe is cut off";
+const SHORT: &str = "its recipe is truncated";
 
 impl Replay {
     /// Begins at the first byte. `aside` holds the files that the archive itself replaced.
@@ -214,7 +214,7 @@ impl Replay {
                 let most = usize::try_from(*size - *done).unwrap_or(usize::MAX).min(into.len());
                 let read = file.read_at(into.get_mut(..most).unwrap_or_default(), *done)?;
                 if read == 0 {
-                    return Err(damaged(format_args!("{} is cut off", printable(path))));
+                    return Err(damaged(format_args!("{} is truncated", printable(path))));
                 }
                 *done += read as u64;
                 Ok(read)

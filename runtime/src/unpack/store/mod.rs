@@ -219,7 +219,7 @@ impl Store {
         if stat.st_uid != rustix::process::geteuid().as_raw() {
             return Err(StoreError::Foreign { path: path.to_owned(), owner: stat.st_uid });
         }
-        rustix::fs::fchmod(&dir, Mode::RWXU).map_err(failed("keep others out"))?;
+        rustix::fs::fchmod(&dir, Mode::RWXU).map_err(failed("restrict permissions"))?;
         let inner = Inner {
             dir,
             path: path.to_owned(),

@@ -54,11 +54,11 @@ impl Running {
                     self.service.tasks.spawn(crate::peer::http::member(from, stream, routes));
                 }
                 gossip::Event::Rejected { author, reason } => {
-                    tracing::warn!(author = %author.short(), reason, "what a member said was refused");
+                    tracing::warn!(author = %author.short(), reason, "rejected a member's message");
                 }
                 gossip::Event::Flawed(flawed) => {
                     let (author, reason) = (flawed.author.short(), &flawed.reason);
-                    tracing::warn!(author, reason, "a record does not hold");
+                    tracing::warn!(author, reason, "invalid record");
                     self.service.flaws.note(flawed);
                 }
                 gossip::Event::Room(room) => inputs.push(self.has_room(room)),
@@ -70,8 +70,8 @@ impl Running {
                 }
                 gossip::Event::Outrun => {
                     tracing::warn!(
-                        "this data directory was restored from an older copy; starting again, \
-                         so that what this host says counts"
+                        "this data directory was restored from an older copy; restarting so \
+                         that members accept this host's records"
                     );
                     self.begins_anew = true;
                     let (done, _) = oneshot::channel();
@@ -80,7 +80,7 @@ impl Running {
                 gossip::Event::Failed(failure) => {
                     return Err(Complaint::new(
                         "storage",
-                        "the agent has to stop; its tasks go on",
+                        "the agent has to stop; its tasks keep running",
                     )
                     .because(&failure)
                     .hint("check the disk under the data directory, then `starling up`"));
@@ -99,14 +99,14 @@ impl Running {
     fn has_room(&self, room: Room) -> Input {
         let data = self.service.facts.data.display();
         match room {
-            Room::Enough => tracing::info!(%data, "the disk has room again"),
+            Room::Enough => tracing::info!(%data, "the disk has free space again"),
             Room::Reserve => tracing::error!(
                 %data,
-                "the disk is full: this node takes no work, and writes on in its reserve"
+                "the disk is full: this node accepts no new tasks and is using its reserve"
             ),
             Room::Nothing => tracing::error!(
                 %data,
-                "the disk is full, and so is the reserve: nothing is stored until there is room"
+                "the disk is full, including the reserve: nothing is stored until space is freed"
             ),
         }
         Input::Room(room)

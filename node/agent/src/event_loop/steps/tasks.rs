@@ -159,7 +159,7 @@ impl Running {
         self.removals += 1;
         self.work.spawn(async move {
             if let Err(error) = runtime.remove(&task).await {
-                tracing::debug!(%task, %error, "an ended task's directory stays");
+                tracing::debug!(%task, %error, "cannot remove a finished task's directory");
             }
             Done::Removed
         });

@@ -115,7 +115,7 @@ impl Look<'_> {
         if !alike.is_empty()
             && let Err(error) = self.take(layer, &alike)
         {
-            tracing::warn!(%layer, %error, "a layer that is here cannot be read");
+            tracing::warn!(%layer, %error, "cannot read a local layer");
         }
     }
 

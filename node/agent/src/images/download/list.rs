@@ -50,7 +50,7 @@ pub(super) struct Listing {
 pub(super) enum ListFault {
     #[error(transparent)]
     Peer(#[from] PeerError),
-    #[error("sent a list of chunks that is none: {0}")]
+    #[error("sent an invalid chunk list: {0}")]
     Bad(#[from] BadList),
 }
 
@@ -152,7 +152,7 @@ pub(super) async fn follow(
             }
         };
         if from.bytes != reader.layer_bytes() {
-            let why = format!("says that the layer has {} bytes", from.bytes);
+            let why = format!("reports that the layer has {} bytes", from.bytes);
             let _ = events.send(Event::Disagrees(from.node, why)).await;
             return;
         }
@@ -168,7 +168,7 @@ pub(super) async fn follow(
                     Event::Listed(from.node, chunks)
                 }
                 Err(fault) => {
-                    tracing::debug!(%layer, peer = %from.node.short(), %fault, "a list broke off");
+                    tracing::debug!(%layer, peer = %from.node.short(), %fault, "a chunk list transfer was interrupted");
                     // The rest from another, if there is one.
                     holders.retain(|node| *node != from.node);
                     match &fault {

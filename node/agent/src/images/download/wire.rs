@@ -116,7 +116,7 @@ impl Unpacker {
 }
 
 fn too_much() -> io::Error {
-    io::Error::new(io::ErrorKind::InvalidData, "more came than was asked for")
+    io::Error::new(io::ErrorKind::InvalidData, "received more data than requested")
 }
 
 #[cfg(test)]

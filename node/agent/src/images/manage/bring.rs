@@ -100,7 +100,7 @@ pub(super) async fn here(service: &Service, id: Digest, name: &str) -> Result<He
             true => (ErrorKind::DiskFull, "disk_full"),
             false => (ErrorKind::Upstream, "no_such_image"),
         };
-        let complaint = Complaint::new(code, format!("{name} cannot be had here"));
+        let complaint = Complaint::new(code, format!("cannot fetch {name}"));
         let complaint = missing.why.into_iter().fold(complaint, Complaint::because);
         let hint = if missing.is_full { PRUNE } else { AGAIN };
         ServiceError::new(status, complaint.hint(hint))
@@ -108,5 +108,5 @@ pub(super) async fn here(service: &Service, id: Digest, name: &str) -> Result<He
 }
 
 /// What helps where nobody gives it.
-const AGAIN: &str = "starling image where IMAGE   who has it; once one of them answers it comes \
-                     from there";
+const AGAIN: &str =
+    "starling image where IMAGE   lists the nodes that have it; one of them must be reachable";

@@ -51,7 +51,7 @@ pub(super) async fn take(
             let answer = if node.me {
                 own(service, meant.map(str::to_owned)).await.map_err(|error| chain(&error))
             } else if node.state != "ready" {
-                Err(format!("silent for {}s", node.heard_ms.map_or(0, |ms| ms / 1000)))
+                Err(format!("unreachable for {}s", node.heard_ms.map_or(0, |ms| ms / 1000)))
             } else {
                 let held = peer::document(service, node.id, path, LIST_BYTES_MAX).await;
                 held.map(|held: HeldImages| held.items).map_err(|error| error.to_string())

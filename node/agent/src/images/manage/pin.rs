@@ -333,7 +333,7 @@ fn taken<'a>(text: &str, best: &Candidate, all: impl Iterator<Item = &'a Candida
     let differs = (!others.is_empty()).then(|| {
         let (short, node) = (id.short(), &best.node_name);
         let others = others.join(", ");
-        format!("{text} is not the same everywhere: {short} of {node} is taken, {others}")
+        format!("{text} differs between nodes: using {short} of {node}, {others}")
     });
     Pinned { differs, ..chosen }
 }
@@ -427,14 +427,14 @@ pub(super) fn unknown(text: &str, unheard: Unheard) -> ServiceError {
 }
 
 const HINT: &str = "starling image load FILE   from an archive of docker save or an OCI layout\n\
-                    starling image pull NAME   from a registry\n\
-                    starling image ls   which there are";
+    starling image pull NAME   from a registry\n\
+    starling image ls   lists images";
 
 fn ambiguous(text: &str, ids: &BTreeSet<Digest>) -> ServiceError {
     let ids: Vec<_> = ids.iter().take(DIFFERING_NAMED_MAX).map(Digest::short).collect();
-    let complaint = Complaint::new("ambiguous", format!("{text:?} means several images"))
-        .because(format!("it begins {}", ids.join(", ")))
-        .hint("write more digits, or a name");
+    let complaint = Complaint::new("ambiguous", format!("{text:?} matches several images"))
+        .because(format!("it is a prefix of {}", ids.join(", ")))
+        .hint("use a longer id prefix or a name");
     ServiceError::new(ErrorKind::Conflict, complaint)
 }
 
@@ -462,7 +462,7 @@ mod tests {
         let newer = of(vec![at("h1", old()), at("h2", new())]).expect("one");
         assert_eq!(newer.id, Digest::of(b"new"));
         let notice = newer.differs.expect("they differ");
-        assert!(notice.contains("of h2 is taken") && notice.contains("h1 has"), "{notice}");
+        assert!(notice.contains("of h2,") && notice.contains("h1 has"), "{notice}");
         // A task's copy came late, and says nothing of what the name stands for.
         let brought = of(vec![at("h1", old()), at("h2", needed(new()))]).expect("one");
         assert_eq!(brought.id, Digest::of(b"old"));

@@ -31,7 +31,7 @@ impl Targets {
         if let Some(bad) = platform.as_deref().filter(|it| architecture_of(it).is_none()) {
             let complaint = Complaint::new("bad_request", "the platform is not supported")
                 .because(format!("{bad:?} is not a Linux platform"))
-                .hint("write it like linux/arm64");
+                .hint("use a value such as linux/arm64");
             return Err(ServiceError::new(ErrorKind::Malformed, complaint));
         }
         let nodes = service.agent.look(|core, now| core.node_views(now.moment)).await?;

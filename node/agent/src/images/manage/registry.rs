@@ -170,7 +170,7 @@ async fn watched(service: &Service, lines: &Lines, pull: Pull) -> Option<Pulled>
             }
             _now = look.tick() => { tell(); }
             () = lines.left() => {
-                tracing::debug!("whoever waited for a pull left");
+                tracing::debug!("the client disconnected during a pull");
                 return None;
             }
             () = service.stop.cancelled() => return None,

@@ -107,7 +107,7 @@ impl Service {
         let names: Vec<String> =
             query.into_iter().filter(|(key, _)| key == "name").map(|(_, name)| name).collect();
         if names.is_empty() {
-            let complaint = Complaint::new("bad_request", "which image is not said")
+            let complaint = Complaint::new("bad_request", "no image specified")
                 .because("the request has no name=IMAGE")
                 .hint("GET /v1/images/save?name=IMAGE&name=IMAGE");
             return Err(ServiceError::new(ErrorKind::Malformed, complaint));
@@ -135,7 +135,7 @@ impl Service {
                 // A cut is all that the middle of an archive can say.
                 let _ = pieces.blocking_send(Err(io::ErrorKind::Interrupted.into()));
             } else if let Err(error) = flushed {
-                tracing::debug!(%error, "whoever saved an archive left");
+                tracing::debug!(%error, "the client disconnected during a save");
             }
         });
         // With the connection of a reader that takes nothing its turn ends, too.
@@ -186,10 +186,10 @@ impl std::fmt::Debug for RejectedUpload {
 }
 
 fn too_many_changes(count: usize) -> ServiceError {
-    let message = format!("an import has {CHANGES_MAX} lines of --change at most");
+    let message = format!("an import accepts at most {CHANGES_MAX} --change instructions");
     let complaint = Complaint::new("bad_request", message)
         .because(format!("there are {count}"))
-        .hint("ENV, LABEL, EXPOSE and VOLUME take several words in one line: ENV A=1 B=2");
+        .hint("ENV, LABEL, EXPOSE and VOLUME take several values in one line: ENV A=1 B=2");
     ServiceError::new(ErrorKind::Malformed, complaint)
 }
 
@@ -201,8 +201,8 @@ pub(super) fn reference(text: &str) -> Result<Reference, ServiceError> {
 pub(super) async fn turn(service: &Service) -> Result<OwnedSemaphorePermit, ServiceError> {
     let soon = tokio::time::timeout(TURN_WITHIN, service.supply.turn()).await;
     soon.ok().flatten().ok_or_else(|| {
-        let complaint = Complaint::new("busy", "too many images are moved here just now")
-            .hint("try again when one of them is done, or ask another node with --peer");
+        let complaint = Complaint::new("busy", "too many concurrent image transfers")
+            .hint("try again later, or use another node with --peer");
         ServiceError::new(ErrorKind::Unavailable, complaint)
     })
 }
@@ -308,8 +308,10 @@ async fn feed(mut body: ByteStream, mut inlet: Option<Inlet>, service: &Service)
                 }
                 return;
             }
-            Ok(Some(Err(error))) => return tracing::debug!(%error, "an archive broke off"),
-            Err(_elapsed) => return tracing::info!("an archive came no further"),
+            Ok(Some(Err(error))) => {
+                return tracing::debug!(%error, "an archive transfer was interrupted");
+            }
+            Err(_elapsed) => return tracing::info!("an archive transfer stalled"),
         }
     }
 }

@@ -78,10 +78,12 @@ pub(super) async fn doubt(
     service.tasks.spawn_blocking(move || {
         let _turn = turn;
         match images.verify_layer(&diff_id, &|_| !stop.is_cancelled()) {
-            Ok(true) => tracing::info!(layer = %diff_id, "a member doubts a layer that is sound"),
+            Ok(true) => {
+                tracing::info!(layer = %diff_id, "a member reported an intact layer as damaged")
+            }
             // The store has said so.
             Ok(false) => supply.touch(),
-            Err(error) => tracing::debug!(layer = %diff_id, %error, "a layer was not looked at"),
+            Err(error) => tracing::debug!(layer = %diff_id, %error, "cannot verify a layer"),
         }
     });
     Ok(StatusCode::ACCEPTED)

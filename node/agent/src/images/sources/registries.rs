@@ -83,9 +83,8 @@ fn docker_config() -> DockerConfig {
 
 fn parse(bytes: &[u8]) -> io::Result<Settings> {
     // Errors of their own would quote lines that may be secrets.
-    let mut all: BTreeMap<String, Value> = serde_json::from_slice(bytes).map_err(|error| {
-        io::Error::other(format!("line {} is not as it should be", error.line()))
-    })?;
+    let mut all: BTreeMap<String, Value> = serde_json::from_slice(bytes)
+        .map_err(|error| io::Error::other(format!("line {} is invalid", error.line())))?;
     let settings = Settings {
         mirrors: take(&mut all, "mirrors", r#"{"docker.io": ["mirror.lan:5000"]}"#)?,
         proxies: take(&mut all, "proxies", r#"{"https-proxy": "http://proxy.lan:3128"}"#)?,
@@ -96,9 +95,9 @@ fn parse(bytes: &[u8]) -> io::Result<Settings> {
         None => Ok(settings),
         Some(odd) => {
             let odd: String = odd.chars().take(KEY_SHOWN_MAX).collect();
-            let known =
-                "there are auths, credHelpers, credsStore, mirrors, plain, proxies and authorities";
-            Err(io::Error::other(format!("{odd:?} means nothing there; {known}")))
+            let known = "valid keys are auths, credHelpers, credsStore, mirrors, plain, proxies and \
+                 authorities";
+            Err(io::Error::other(format!("unknown key {odd:?}; {known}")))
         }
     }
 }
@@ -111,7 +110,7 @@ fn take<T: Default + DeserializeOwned>(
 ) -> io::Result<T> {
     let Some(value) = all.remove(key) else { return Ok(T::default()) };
     serde_json::from_value(value)
-        .map_err(|_may_quote| io::Error::other(format!("{key:?} is to be written like {like}")))
+        .map_err(|_may_quote| io::Error::other(format!("{key:?} must have the form {like}")))
 }
 
 #[cfg(test)]
@@ -134,9 +133,9 @@ mod tests {
         assert_eq!(told.authorities, [PathBuf::from("/x.pem")]);
         for (text, told) in [
             ("{\n\"auths\": secret", "line 2"),
-            (r#"{"mirrors": ["secret"]}"#, r#""mirrors" is to be written like {"docker.io""#),
-            (r#"{"plain": "secret"}"#, r#""plain" is to be written like ["#),
-            (r#"{"mirror": {"secret": []}}"#, r#""mirror" means nothing there; there are auths"#),
+            (r#"{"mirrors": ["secret"]}"#, r#""mirrors" must have the form {"docker.io""#),
+            (r#"{"plain": "secret"}"#, r#""plain" must have the form ["#),
+            (r#"{"mirror": {"secret": []}}"#, r#"unknown key "mirror"; valid keys are auths"#),
             (r#"{"auths": "secret"}"#, "credentials"),
         ] {
             std::fs::write(dir.path().join(FILE), text).expect("written");

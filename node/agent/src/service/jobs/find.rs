@@ -145,18 +145,18 @@ fn settle(found: Found, text: &str) -> Result<JobId, ServiceError> {
         Found::Elsewhere(others) => {
             let complaint = Complaint::new("no_such_job", format!("there is no job {text:?}"))
                 .because(format!(
-                    "each namespace has names of its own: there is {}",
+                    "job names are scoped to a namespace; found {}",
                     others.join(", ")
                 ))
-                .hint(format!("say {}", others[0]));
+                .hint(format!("use {}", others[0]));
             Err(ServiceError::new(ErrorKind::NotFound, complaint))
         }
         Found::Several(jobs) => {
-            let complaint = Complaint::new("ambiguous", format!("{text:?} means several jobs"));
+            let complaint = Complaint::new("ambiguous", format!("{text:?} matches several jobs"));
             let ids: Vec<_> = jobs.iter().map(JobId::short).collect();
             let complaint = complaint
                 .because(format!("it could be {}", ids.join(", ")))
-                .hint("use the id of the one you mean");
+                .hint("specify the job by id");
             Err(ServiceError::new(ErrorKind::Conflict, complaint))
         }
     }

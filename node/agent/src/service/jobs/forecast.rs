@@ -50,7 +50,7 @@ impl Reserved {
         let fits = usize::try_from(free.saturating_sub(taken).holds(ask)).unwrap_or(usize::MAX);
         if fits < answer.prices.len() {
             answer.prices.truncate(fits);
-            let lacks = "earlier jobs of this file take its capacity".to_owned();
+            let lacks = "earlier jobs in this file use its capacity".to_owned();
             answer.decline = Some(Decline::Full { lacks });
         }
     }
@@ -196,13 +196,15 @@ async fn estimate(
         return own(service, question.clone()).await.map_err(|gone| gone.to_string());
     }
     if node.state != "ready" {
-        return Err(format!("silent for {}s", node.heard_ms.map_or(0, |ms| ms / 1000)));
+        return Err(format!("unreachable for {}s", node.heard_ms.map_or(0, |ms| ms / 1000)));
     }
     let told = peer::tell(service, node.id, "/v1/local/estimate", question).await;
     let (status, bytes) = told.map_err(|error| error.to_string())?;
     match serde_json::from_slice(&bytes) {
         Ok(answer) if status == StatusCode::OK => Ok(answer),
-        _ if status == StatusCode::NOT_FOUND => Err("its version foretells nothing".to_owned()),
+        _ if status == StatusCode::NOT_FOUND => {
+            Err("its version does not support planning".to_owned())
+        }
         _ => Err(format!("it answered {}", status.as_u16())),
     }
 }

@@ -154,8 +154,11 @@ impl Service {
             let left = left(self, job, limit).await?;
             if !left.is_empty() {
                 let nodes: Vec<_> = left.into_iter().collect();
-                let notice =
-                    format!("tasks of {} still end on {}", accepted.name, nodes.join(", "));
+                let notice = format!(
+                    "tasks of {} are still stopping on {}",
+                    accepted.name,
+                    nodes.join(", ")
+                );
                 accepted.notices.push(notice);
             }
         }

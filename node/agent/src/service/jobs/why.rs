@@ -39,7 +39,7 @@ impl Service {
             if node.state != "ready" {
                 return Err((
                     node.name,
-                    format!("silent for {}s", node.heard_ms.unwrap_or(0) / 1000),
+                    format!("unreachable for {}s", node.heard_ms.unwrap_or(0) / 1000),
                 ));
             }
             peer::opinion(self, node.id, job).await.map_err(|error| (node.name, error.to_string()))

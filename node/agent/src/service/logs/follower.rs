@@ -260,8 +260,8 @@ impl Follower {
         });
         if full && !std::mem::replace(&mut self.told_full, true) {
             let message = format!(
-                "of the tasks that run on other nodes {FOLLOWED_MAX} are followed at once; the \
-                 output of the others comes as those end"
+                "at most {FOLLOWED_MAX} remote tasks are followed at once; the others are shown \
+                 as those finish"
             );
             self.lines.item(&LogItem::notice(message)).await?;
         }
@@ -288,7 +288,7 @@ impl Follower {
             if before < task.restarts {
                 let what = task.detail.split(HINT).next().unwrap_or_default();
                 let (name, node, times) = (&task.task, &task.node_name, task.restarts);
-                let message = format!("{name} on {node}: {what}; it is started again ({times})");
+                let message = format!("{name} on {node}: {what}; restarting ({times})");
                 self.lines.item(&LogItem::notice(message)).await?;
             }
         }

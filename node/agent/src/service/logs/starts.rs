@@ -122,7 +122,7 @@ impl Starts<'_> {
             Some((1.., None)) => {
                 let label = &self.source.label;
                 let message =
-                    format!("{label} was started before; what it wrote then is not kept any more");
+                    format!("{label} was restarted; its earlier output is no longer available");
                 self.lines.item(&LogItem::Notice { message, lost: true }).await
             }
             _ => Ok(()),

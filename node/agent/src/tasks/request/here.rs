@@ -111,15 +111,16 @@ impl Flaw {
 
     /// Neither the job nor its image says what runs.
     pub(super) fn no_command() -> Self {
-        Self::new("argv", "neither the job nor its image says what to run")
-            .hint("write it behind the image's name: starling run IMAGE CMD")
+        Self::new("argv", "neither the job nor its image specifies a command")
+            .hint("add a command after the image: starling run IMAGE CMD")
     }
 
     /// A path that cannot be used.
     pub(super) fn path(field: &str, path: &str, error: &io::Error) -> Self {
         if error.kind() == io::ErrorKind::NotFound {
-            return Self::new(field, format!("there is no {path} on this node"))
-                .hint("paths are those of whichever node runs it: put it on each that may");
+            return Self::new(field, format!("there is no {path} on this node")).hint(
+                "paths refer to the node that runs the task; create it on every eligible node",
+            );
         }
         Self::new(field, format!("{path} of this node cannot be used: {error}"))
     }
@@ -127,7 +128,7 @@ impl Flaw {
     /// The job says little of it, but it leads to the node itself.
     fn guarded(field: &str, path: &str, what: &str) -> Self {
         Self::new(field, format!("{path} is {what}, and this node has no --trust-jobs"))
-            .hint("keep what jobs share below /srv, or start the node with --trust-jobs")
+            .hint("keep shared data under /srv, or start the node with --trust-jobs")
     }
 }
 
@@ -169,8 +170,10 @@ async fn gpus(launch: &mut runtime::Launch, of: &Launch, here: &Here) -> Result<
     }
     gpus.give(&of.gpus, launch, &of.task.env).map_err(|missing| Flaw {
         is_hosts: true,
-        ..Flaw::new("container.gpus", missing.to_string())
-            .hint("starling doctor   on that node says what it has, and what describes it anew")
+        ..Flaw::new("container.gpus", missing.to_string()).hint(
+            "run `starling doctor` on that node to list its GPUs and see how to \
+                regenerate the CDI spec",
+        )
     })
 }
 
@@ -186,7 +189,10 @@ async fn of_container(
         } else if found.is_file() {
             Root::Tar(root)
         } else {
-            return Err(Flaw::new("container.root", format!("{path} is no directory and no file")));
+            return Err(Flaw::new(
+                "container.root",
+                format!("{path} is neither a directory nor a file"),
+            ));
         };
     }
     for (wanted, mount) in spec.mounts.iter().zip(&mut container.mounts) {
@@ -247,7 +253,7 @@ async fn below(path: &str) -> Result<Vec<PathBuf>, Flaw> {
     }
     if found.is_empty() {
         return Err(Flaw::new(DEVICES, format!("there is no device in {path}"))
-            .hint("files and directories are shown with --volume"));
+            .hint("use --volume to mount files and directories"));
     }
     found.sort();
     Ok(found)
@@ -280,9 +286,9 @@ pub(super) fn authorize(
     let guarded = leads_to.to_str().zip(how).is_none_or(|(text, how)| is_guarded(text, how));
     if (own || guarded) && !here.trusts_jobs {
         return Err(if own {
-            Flaw::guarded(field, path, "where this node keeps its own")
+            Flaw::guarded(field, path, "the agent's own data")
         } else {
-            let what = format!("a part of the node itself ({})", leads_to.display());
+            let what = format!("a system path of the node ({})", leads_to.display());
             Flaw::guarded(field, path, &what)
         });
     }
@@ -310,8 +316,8 @@ async fn open_to_jobs(device: &Path, here: &Here) -> Result<PathBuf, Flaw> {
     let (source, found) = follow(device.into()).await.map_err(failed)?;
     let kind = found.file_type();
     if !kind.is_block_device() && !kind.is_char_device() {
-        return Err(Flaw::new(DEVICES, format!("{shown} is no device"))
-            .hint("files and directories are shown with --volume"));
+        return Err(Flaw::new(DEVICES, format!("{shown} is not a device"))
+            .hint("use --volume to mount files and directories"));
     }
     let (major, minor) = (rustix::fs::major(found.rdev()), rustix::fs::minor(found.rdev()));
     let machine = kind.is_char_device() && major == 1 && MACHINE.contains(&minor);
@@ -347,8 +353,8 @@ async fn limits(limits: &mut cgroup::Limits, task: &TaskSpec) -> Result<(), Flaw
 async fn disk(field: &str, path: &str) -> Result<cgroup::Device, Flaw> {
     let found = tokio::fs::metadata(path).await.map_err(|e| Flaw::path(field, path, &e))?;
     if !found.file_type().is_block_device() {
-        return Err(Flaw::new(field, format!("{path} is no disk"))
-            .hint("name a disk, like /dev/sda: lsblk -dp   lists them"));
+        return Err(Flaw::new(field, format!("{path} is not a disk"))
+            .hint("name a disk, such as /dev/sda: lsblk -dp   lists them"));
     }
     let (major, minor) = (rustix::fs::major(found.rdev()), rustix::fs::minor(found.rdev()));
     let device = cgroup::Device { major, minor };

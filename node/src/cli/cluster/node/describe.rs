@@ -17,32 +17,38 @@ use crate::cli::errors::Failed;
 use crate::cli::output::{Format, Output};
 use crate::client::{Client, Patience};
 
-pub(super) const LABEL_EXAMPLES: &str = "Jobs ask for nodes by their labels. What runs already \
-    stays.\n\nExamples:\n  starling node label h2 zone=attic usb\n  \
+pub(super) const LABEL_EXAMPLES: &str = "Constraints select nodes by label. Label changes do \
+    not move running tasks.\n\n\
+    Examples:\n  \
+    starling node label h2 zone=attic usb\n  \
     starling node label h2 --rm usb\n  \
     starling run -d --constraint node.labels.zone==attic sensor";
 
-pub(super) const RESOURCE_EXAMPLES: &str = "Tasks ask for an amount, and find in \
-    STARLING_RESOURCE_NAME what is theirs.\n\nExamples:\n  \
+pub(super) const RESOURCE_EXAMPLES: &str = "Tasks request an amount and read their allocation \
+    from STARLING_RESOURCE_NAME.\n\n\
+    Examples:\n  \
     starling node resource h2 licence=4 disk=500g\n  \
     starling node resource h2 port=31000-31999 tty=ttyUSB0,ttyUSB1\n  \
     starling run --generic-resource tty=1 --exec -- printenv STARLING_RESOURCE_TTY";
 
-pub(super) const DRAIN_EXAMPLES: &str = "Copies of services move, as many at a time as in an update, \
-    where another node has room.\nTasks of batches may end by themselves. At the deadline what is left is \
-    stopped.\nWhat keeps files on the node stays \
-    there.\n\nExamples:\n  starling node drain h2\n  starling node drain h2 --deadline 0 && \
-    starling ps\n  starling node uncordon h2";
+pub(super) const DRAIN_EXAMPLES: &str = "Replicas move to nodes with capacity, as many at a \
+    time as in an update.\n\
+    Batch tasks may finish. Remaining tasks are stopped at the deadline.\n\
+    Tasks with volumes stay on the node.\n\n\
+    Examples:\n  \
+    starling node drain h2\n  \
+    starling node drain h2 --deadline 0 && starling ps\n  \
+    starling node uncordon h2";
 
 /// The flags of `node label`.
 #[derive(Args, Clone, Debug)]
 pub(crate) struct LabelArgs {
-    /// A name, an id, or the beginning of an id
+    /// Name, id or id prefix
     node: String,
-    /// What to say of it; without any, what is said is shown
+    /// Labels to set; omit to show the current labels
     #[arg(value_name = "NAME[=VALUE]", value_parser = variable)]
     labels: Vec<Pair>,
-    /// Say this no more
+    /// Remove this label
     #[arg(long, value_name = "NAME")]
     rm: Vec<String>,
 }
@@ -50,12 +56,12 @@ pub(crate) struct LabelArgs {
 /// The flags of `node resource`.
 #[derive(Args, Clone, Debug)]
 pub(crate) struct ResourceArgs {
-    /// A name, an id, or the beginning of an id
+    /// Name, id or id prefix
     node: String,
-    /// An amount, a range or a set; without any, what it has is shown
+    /// Resources to set, each an amount, range or set; omit to show the current resources
     #[arg(value_name = "NAME=WHAT", value_parser = pool)]
     pools: Vec<(PoolName, Pool)>,
-    /// It has this no more; what runs keeps its part
+    /// Remove this resource; running tasks keep their allocations
     #[arg(long, value_name = "NAME")]
     rm: Vec<PoolName>,
 }
@@ -68,7 +74,7 @@ fn pool(text: &str) -> Result<(PoolName, Pool), BadPool> {
 /// Nodes.
 #[derive(Args, Clone, Debug)]
 pub(crate) struct NodesNamed {
-    /// Names, ids, or beginnings of ids
+    /// Names, ids or id prefixes
     #[arg(value_name = "NODE", required = true)]
     nodes: Vec<String>,
 }
@@ -78,10 +84,10 @@ pub(crate) struct NodesNamed {
 pub(crate) struct DrainArgs {
     #[command(flatten)]
     named: NodesNamed,
-    /// How long tasks may go on there, like 10m; 0 to stop them all now
+    /// Time before the remaining tasks are stopped, such as 10m; 0 stops them now
     #[arg(long, value_name = "TIME", value_parser = times::parse, default_value = "1h")]
     deadline: Duration,
-    /// Move also what keeps files there: it runs elsewhere without them
+    /// Also move tasks with volumes; their data stays on the node
     #[arg(long)]
     leave_files: bool,
 }
@@ -143,7 +149,8 @@ pub(super) async fn cordon(
     out: Output,
 ) -> Result<u8, Failed> {
     let said = Description { cordoned: Some(cordoned), ..Description::default() };
-    let what = if cordoned { "takes no new work; what runs goes on" } else { "takes work again" };
+    let what =
+        if cordoned { "is cordoned; running tasks continue" } else { "is schedulable again" };
     each(&args, &said, what, client, out).await
 }
 
@@ -152,7 +159,7 @@ pub(super) async fn drain(args: DrainArgs, client: &mut Client, out: Output) -> 
     let deadline_ms = u64::try_from(args.deadline.as_millis()).unwrap_or(u64::MAX);
     let drain = Drain { deadline_ms, leaves_files: args.leave_files };
     let said = Description { drain: Some(drain), ..Description::default() };
-    each(&args.named, &said, "takes no new work, and what runs there moves", client, out).await
+    each(&args.named, &said, "is draining", client, out).await
 }
 
 async fn each(
@@ -184,7 +191,10 @@ async fn tell(
         Format::Json => out.json(answer.bytes())?,
         Format::Quiet => out.line(&described.name)?,
         Format::Human if described.pending => {
-            out.line(&format!("{} cannot be reached: that holds once it is back", described.name))?;
+            out.line(&format!(
+                "{} is unreachable; the change applies when it reconnects",
+                described.name
+            ))?;
         }
         Format::Human => {}
     }

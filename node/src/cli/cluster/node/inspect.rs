@@ -41,10 +41,10 @@ fn text(detail: &NodeDetail) -> String {
     let view = &detail.view;
     line("node", format!("{} ({})", view.name, view.id));
     let heard = match view.heard_ms {
-        _ if view.me => ", the one asked".to_owned(),
+        _ if view.me => ", this node".to_owned(),
         None => String::new(),
-        Some(0..1000) => ", heard just now".to_owned(),
-        Some(millis) => format!(", heard {} ago", times::show(millis / 1000)),
+        Some(0..1000) => ", seen just now".to_owned(),
+        Some(millis) => format!(", last seen {} ago", times::show(millis / 1000)),
     };
     line("state", format!("{}{heard}", view.state));
     if let Some(judged) = &view.judged {
@@ -59,15 +59,15 @@ fn text(detail: &NodeDetail) -> String {
     line(
         "offers",
         match view.free {
-            Some(free) => format!("{}, of which free {free}", view.capacity),
+            Some(free) => format!("{} ({free} free)", view.capacity),
             None => view.capacity.to_string(),
         },
     );
     let limits = if view.enforces_limits { "enforced" } else { "not enforced" };
     line("limits", limits.to_owned());
-    line("trusts", if detail.trusts_jobs { "its jobs" } else { "no job with itself" }.to_owned());
+    line("trusts", if detail.trusts_jobs { "its jobs" } else { "no privileged jobs" }.to_owned());
     if view.cordoned {
-        line("takes", "no new work: it is cordoned".to_owned());
+        line("takes", "no new tasks (cordoned)".to_owned());
     }
     if !view.labels.is_empty() {
         line("labels", crate::cli::cluster::node::describe::lines(&view.labels).join("  "));
@@ -91,7 +91,7 @@ fn text(detail: &NodeDetail) -> String {
     line(
         "admitted",
         match names.as_slice() {
-            [_founder] => "by itself: it founded the cluster".to_owned(),
+            [_founder] => "as the cluster's founder".to_owned(),
             chain => format!("{} (rank {})", chain.join(" > "), view.rank),
         },
     );
@@ -102,7 +102,7 @@ fn text(detail: &NodeDetail) -> String {
 fn details(said: &Details) -> impl Iterator<Item = (&'static str, String)> {
     let pools = said.pools.iter().map(|(name, free)| format!("{name}={}", show_amount(*free)));
     let pools = (!said.pools.is_empty()).then(|| pools.collect::<Vec<_>>().join("  "));
-    let disk = |it: Disk| format!("{}, of which free {}", show_bytes(it.all), show_bytes(it.free));
+    let disk = |it: Disk| format!("{} ({} free)", show_bytes(it.all), show_bytes(it.free));
     let Images { count, named } = &said.images;
     let ids: Vec<_> = named.iter().take(IMAGES_SHOWN).map(|id| format!("{id:08x}")).collect();
     let more = if *count as usize > ids.len() { " …" } else { "" };
@@ -115,7 +115,7 @@ fn details(said: &Details) -> impl Iterator<Item = (&'static str, String)> {
         (
             "link",
             said.round_trip_us
-                .map(|it| format!("{} to its neighbours and back", times::show_way(it))),
+                .map(|it| format!("{} round trip to its neighbours", times::show_way(it))),
         ),
     ];
     lines.into_iter().filter_map(|(word, rest)| Some((word, rest?)))
@@ -142,7 +142,7 @@ mod tests {
             text(&serde_json::from_value(detail.clone()).expect("a detail"))
         };
         let text = told(&detail);
-        assert!(text.contains("state     ready, heard 42s ago\n"), "{text}");
+        assert!(text.contains("state     ready, last seen 42s ago\n"), "{text}");
         assert!(text.contains("admitted  h1 > h2 > h3 (rank 2)\n"), "{text}");
         for word in ["path", "answers", "removed"] {
             assert!(!text.contains(word), "{word}: {text}");
@@ -161,8 +161,8 @@ mod tests {
             "images": {"count": 3, "named": [10, 255]}, "round_trip_us": 40_500,
         });
         let text = told(&detail);
-        let lines = "left      port=7\ndisk      1GiB, of which free 1MiB\n\
-            images    3: 0000000a 000000ff …\nfetches   1MiB/s\nlink      41ms to its neighbours and back\n";
+        let lines = "left      port=7\ndisk      1GiB (1MiB free)\n\
+            images    3: 0000000a 000000ff …\nfetches   1MiB/s\nlink      41ms round trip to its neighbours\n";
         assert!(text.contains(lines) && text.contains("path      relayed, /ip4"), "{text}");
     }
 }

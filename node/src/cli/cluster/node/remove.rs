@@ -18,15 +18,15 @@ pub(super) const EXAMPLES: &str = "Examples:\n  starling node rm h3\n  \
 /// The flags of `node rm`.
 #[derive(Args, Clone, Debug)]
 pub(crate) struct RmArgs {
-    /// A name, an id, or the beginning of an id
+    /// Name, id or id prefix
     node: String,
-    /// Although tasks run there: it stops them, and what is wanted is placed elsewhere
+    /// Remove the node even if it runs tasks; they are stopped and rescheduled
     #[arg(short, long)]
     force: bool,
-    /// Whom it admitted stays
+    /// Keep the hosts and operators that the node invited
     #[arg(long, conflicts_with = "drop_grants")]
     keep_grants: bool,
-    /// Whom it admitted has to be invited anew
+    /// Require new invitations for the hosts and operators that the node invited
     #[arg(long)]
     drop_grants: bool,
 }
@@ -51,7 +51,7 @@ pub(super) async fn run(args: RmArgs, client: &mut Client, out: Output) -> Resul
     }
     if removed.durable == Durable::NotReplicated {
         out.warn(&format!(
-            "warning: no other member confirmed in time that it knows; only {} does",
+            "warning: no other member confirmed the removal in time; only {} has it",
             removed.on.join(", ")
         ));
         return Ok(NOT_REPLICATED);

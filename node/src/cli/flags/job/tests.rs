@@ -46,9 +46,9 @@ fn a_directory_from_here_is_that_of_the_node_and_is_told() {
     let words = ["run", "-v", "./data:/data", "-v", "/srv:/srv", "alpine"];
     let mut job = JobRequest::from(Words::try_parse_from(words).expect("words").job);
     let refused = job.stand_in(None).expect_err("no directory of a peer");
-    assert!(refused.why.concat().contains("of this machine"), "{refused:?}");
+    assert!(refused.why.concat().contains("local directory"), "{refused:?}");
     let notes = job.stand_in(Some(Path::new("/home/me"))).expect("a path");
-    assert_eq!(notes, ["note: ./data is /home/me/data of whichever node runs it"]);
+    assert_eq!(notes, ["note: ./data refers to /home/me/data on the node that runs the task"]);
 }
 
 fn task(spec: &JobSpec) -> &TaskSpec {
@@ -280,7 +280,7 @@ fn ports_without_a_bridge_are_refused_in_plain_words() {
         let words = format!("--rootfs /r --network {network} -p 80:80 x");
         let told = read(&words).expect_err("refused");
         assert!(told.why.concat().contains(&format!("--network {network}")), "{told:?}");
-        assert!(told.hint.is_some_and(|hint| hint.contains("leave out -p")));
+        assert!(told.hint.is_some_and(|hint| hint.contains("omit -p")));
     }
 }
 

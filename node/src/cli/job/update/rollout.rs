@@ -54,7 +54,7 @@ impl Rollout {
             let answer = client.get(&self.path).await?;
             let JobDetail { view, spec, generation, .. } = answer.parse()?;
             if view.state == JobState::Stopped {
-                let stopped = format!("{} was stopped while it was updated", self.name);
+                let stopped = format!("{} was stopped during the update", self.name);
                 return Err(Complaint::new("stopped", stopped).into());
             }
             let failed = spec
@@ -89,8 +89,11 @@ impl Rollout {
 
     fn went_back(&self) -> Complaint {
         Complaint::new("rolled_back", format!("the update of {} is rolled back", self.name))
-            .because("a new copy failed before it was ready; all go back to what they ran before")
-            .hint(format!("starling logs {}, starling events   how it failed", self.name))
+            .because(
+                "a new replica failed before it was ready; all replicas return to the \
+                previous version",
+            )
+            .hint(format!("starling logs {}, starling events   show the failure", self.name))
     }
 
     fn tell_end(&self, held: Option<&Updating>, (running, of): (u32, u32)) -> Result<(), Failed> {
@@ -98,9 +101,9 @@ impl Rollout {
         let Some(Updating { updated, .. }) = held else {
             return self.out.line(&format!("{name} is up to date: {} of {of}", running.min(of)));
         };
-        self.out.line(&format!("{name} is held: {updated} of {of} updated"))?;
+        self.out.line(&format!("{name} is paused: {updated} of {of} updated"))?;
         self.out.note(&format!("starling rollout resume {name}   replaces the others"));
-        self.out.note(&format!("starling rollout undo {name}     goes back"));
+        self.out.note(&format!("starling rollout undo {name}     rolls back"));
         Ok(())
     }
 
@@ -142,7 +145,7 @@ impl Rollout {
             return None;
         }
         let code = if updating.stuck { "stuck" } else { "unplaced" };
-        let stands = format!("the update of {} stands still", self.name);
+        let stands = format!("the update of {} has stalled", self.name);
         let mut complaint = Complaint::new(code, stands).because(&updating.waits_for);
         if is_late
             && let Ok(answer) = client.get(&format!("{}/why", self.path)).await
@@ -152,9 +155,9 @@ impl Rollout {
                 complaint = complaint.because(format!("{}: {}", opinion.name, opinion.reason));
             }
         }
-        complaint = complaint.because("the copies that were not replaced go on as they were");
+        complaint = complaint.because("the remaining replicas keep running the previous version");
         let logs = format!("starling logs {0}, starling why {0}", self.name);
-        let back = format!("starling rollout undo {}   goes back", self.name);
+        let back = format!("starling rollout undo {}   rolls back", self.name);
         Some(complaint.hint(format!("{logs}\n{back}")))
     }
 }

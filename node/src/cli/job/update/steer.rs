@@ -19,22 +19,22 @@ use crate::client::{AckArgs, Client};
 /// What can be done with an update.
 #[derive(Clone, Debug, Subcommand)]
 pub(crate) enum RolloutCommand {
-    /// Follow an update until it is over, held, or stands still; the last is a failure
+    /// Follow an update until it finishes or is paused; fail if it stalls
     #[command(after_help = "Examples:\n  starling rollout status web\n  \
         starling rollout status web || starling rollout undo web")]
     Status {
-        /// A name, an id, or the beginning of an id
+        /// Name, id or id prefix
         job: String,
     },
-    /// Replace no more copies for now; those that there are go on, whatever they run
+    /// Pause an update; existing replicas keep running
     #[command(after_help = "Later updates wait as well, until the rollout is resumed.\n\n\
         Examples:\n  starling rollout pause web\n  starling rollout resume web")]
     Pause(SteerArgs),
-    /// Replace the copies that were held back
+    /// Resume a paused update
     #[command(after_help = "Examples:\n  starling update web --image app:2 --canary 1\n  \
         starling rollout resume web")]
     Resume(FollowArgs),
-    /// Go back to what the service ran before its last change
+    /// Roll back a service to its previous version
     #[command(after_help = "The same as `starling update JOB --rollback`.\n\n\
         Examples:\n  starling rollout undo web\n  starling rollout undo -d web")]
     Undo(FollowArgs),
@@ -43,7 +43,7 @@ pub(crate) enum RolloutCommand {
 /// Whose update, and who must know of it.
 #[derive(Args, Clone, Debug)]
 pub(crate) struct SteerArgs {
-    /// A name, an id, or the beginning of an id
+    /// Name, id or id prefix
     job: String,
     #[command(flatten)]
     ack: AckArgs,
@@ -54,7 +54,7 @@ pub(crate) struct SteerArgs {
 pub(crate) struct FollowArgs {
     #[command(flatten)]
     steer: SteerArgs,
-    /// Do not wait until all copies are replaced
+    /// Do not wait for the rollout to finish
     #[arg(short, long)]
     detach: bool,
 }
@@ -94,11 +94,11 @@ async fn pause(args: SteerArgs, client: &mut Client, out: Output) -> Result<u8, 
         Format::Human => {
             let view = &detail.view;
             let held = match &view.updating {
-                Some(it) => format!("{name} is held: {} of {} updated", it.updated, view.wanted),
-                None => format!("{name} is held: its next update waits"),
+                Some(it) => format!("{name} is paused: {} of {} updated", it.updated, view.wanted),
+                None => format!("{name} is paused: its next update waits"),
             };
             out.line(&held)?;
-            out.note(&format!("starling rollout resume {name}   lets it go on"));
+            out.note(&format!("starling rollout resume {name}   continues the update"));
         }
     }
     Ok(warn_if_alone(&accepted, out))

@@ -55,7 +55,7 @@ impl Changes {
         let (word, rest) = line.split_once(char::is_whitespace).unwrap_or((line, ""));
         let rest = rest.trim();
         if rest.is_empty() {
-            return Err("it says nothing".to_owned());
+            return Err("it is empty".to_owned());
         }
         match word.to_ascii_uppercase().as_str() {
             "CMD" => self.cmd = program(rest)?,
@@ -81,8 +81,8 @@ impl Changes {
             "WORKDIR" => self.working_dir = rest.to_owned(),
             "STOPSIGNAL" => self.stop_signal = rest.to_owned(),
             _ => {
-                return Err("it begins with none of CMD, ENTRYPOINT, ENV, EXPOSE, LABEL, \
-                            STOPSIGNAL, USER, VOLUME, WORKDIR"
+                return Err("it must start with one of CMD, ENTRYPOINT, ENV, EXPOSE, LABEL, \
+                    STOPSIGNAL, USER, VOLUME, WORKDIR"
                     .to_owned());
             }
         }
@@ -99,7 +99,7 @@ fn program(rest: &str) -> Result<Vec<String>, String> {
 }
 
 fn list(rest: &str) -> Result<Vec<String>, String> {
-    serde_json::from_str(rest).map_err(|error| format!("its list is none: {error}"))
+    serde_json::from_str(rest).map_err(|error| format!("invalid list: {error}"))
 }
 
 fn port(text: &str) -> Result<String, String> {
@@ -108,7 +108,7 @@ fn port(text: &str) -> Result<String, String> {
     if sound && ["tcp", "udp", "sctp"].contains(&protocol) {
         return Ok(format!("{number}/{protocol}"));
     }
-    Err(format!("{} is no port", shown(text)))
+    Err(format!("{} is not a port", shown(text)))
 }
 
 /// `A=1 B="two words"`, or in the old way `A all the rest`.
@@ -153,7 +153,7 @@ fn words(rest: &str) -> Result<Vec<String>, String> {
         }
     }
     if quote.is_some() {
-        return Err("its quotes do not end".to_owned());
+        return Err("it has unclosed quotes".to_owned());
     }
     words.extend(word);
     Ok(words)

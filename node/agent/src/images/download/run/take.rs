@@ -80,7 +80,7 @@ impl Run {
                 }
                 if let Some((node, actions)) = self.plan.chunk_came(now, id, chunk, came) {
                     let (layer, peer) = (&self.layer, node.short());
-                    tracing::info!(%layer, %peer, chunk, "a chunk is not what the list says");
+                    tracing::info!(%layer, %peer, chunk, "a chunk does not match the chunk list");
                     self.act(actions, events, work);
                 }
             }
