@@ -116,7 +116,7 @@ fn spoil(dice: &mut Dice, job: &mut Value) -> &'static str {
             "mounts"
         }
         13 => {
-            let name = dice.of(&["", ".", "..", "a/b", "a\0", ".hidden", "é"]);
+            let name = dice.of(&[" ", ".", "..", "a/b", "a\0", ".hidden", "é"]);
             container("mounts", json!([{"volume": {"name": name, "target": "/x"}}]), task);
             "mounts"
         }

@@ -49,7 +49,8 @@ impl Group {
 /// the means.
 fn started(host: &Host, flags: &[&str]) -> Option<i64> {
     let words = [&["run", "-d", "--name", "t"], flags, &["--exec", "--", "sleep", "1000"]].concat();
-    host.run(&words).ok();
+    let told = host.run(&words);
+    assert!(told.code == 0 || told.code == 125, "{told:?}");
     let mut lacks = None;
     until("it runs, or it is said why not", || {
         let why = host.json(&["why", "t"]);
@@ -188,7 +189,11 @@ fn what_only_the_node_can_tell_ends_the_task_in_the_users_words() {
         (&["--rootfs", "/srv/no-such-root"], 125, &["--rootfs: ", "/srv/no-such-root"]),
         (&["--rootfs", &text], 125, &["--rootfs: ", "tar archive"]),
         (&["--rootfs", "/srv", "--device", "/dev/none"], 125, &["--device: ", "/dev/none"]),
-        (&["--rootfs", "/srv", "--volume", "/srv/none:/x"], 125, &["--volume: ", "/srv/none"]),
+        (
+            &["--rootfs", "/srv", "--mount", "type=bind,src=/srv/none,dst=/x"],
+            125,
+            &["--volume: ", "/srv/none"],
+        ),
     ];
     for (flags, code, words) in cases {
         let told = hosts[0].run(&[&["run"], flags, &["--", "true"]].concat());

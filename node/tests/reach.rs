@@ -49,6 +49,7 @@ fn homes(test: &str, ports: Ports) -> Result<Spaces, String> {
         spaces.exec(gate, &["sh", "-c", "echo 1 > /proc/sys/net/ipv4/ip_forward"])?;
         spaces.exec(gate, &["nft", &rules(ports)])?;
     }
+    spaces.exec("open", &["sh", "-c", "echo 1 > /proc/sys/net/ipv4/ip_forward"])?;
     spaces.ok("open", &["up"]);
     for home in ["home1", "home2"] {
         spaces.join(home, "open");

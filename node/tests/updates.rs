@@ -264,5 +264,5 @@ fn what_cannot_be_updated_is_said_and_what_is_not_named_stays() {
     assert_eq!(host.run(&["restart", "web"]).ok(), "web is up to date: 3 of 3\n");
     assert_eq!(host.run(&generation).ok(), "5\n");
     host.run(&["stop", "web"]).ok();
-    refused(&["update", "web", "--replicas", "1"], "it was stopped");
+    refused(&["update", "web", "--replicas", "1"], "starling start web");
 }

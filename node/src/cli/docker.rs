@@ -114,7 +114,7 @@ mod tests {
     #[test]
     fn a_flag_is_never_taken_for_the_command_to_run() {
         for words in
-            ["run --rootfs /r -P -- sh", "run --exec --userns=host x", "run --privileged x"]
+            ["run --rootfs /r -a -- sh", "run --exec --cgroupns=host x", "run --oom-kill-disable x"]
         {
             let error = refused(words);
             assert_eq!(error.kind(), ErrorKind::UnknownArgument, "{words}");
@@ -140,9 +140,7 @@ mod tests {
     fn commands_of_docker_lead_to_ours() {
         let hint_of = |words| hint(&refused(words), false).unwrap_or_default();
         assert!(hint_of("build .").contains("image load"));
-        assert!(
-            hint(&refused("inspect web"), false).is_some_and(|hint| hint.contains("starling ps"))
-        );
+        assert!(hint(&refused("info"), false).is_some_and(|hint| hint.contains("starling status")));
         assert_eq!(hint(&refused("frobnicate"), false), None);
     }
 

@@ -212,7 +212,7 @@ mod tests {
                 "",
                 "of `starling update`, `starling run`",
             ),
-            ("exec --privileged t sh", "has no flag --privileged", "", "in starling run: --cap"),
+            ("exec --cpu-quota t sh", "has no flag --cpu-quota", "", "in starling run: --cpus"),
             (
                 "node ls x",
                 "`starling node ls` does not accept the argument \"x\"",

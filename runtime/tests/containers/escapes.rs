@@ -222,12 +222,15 @@ async fn nothing_is_left_behind() {
     let image = Image::of(&stage);
     let host = host_mounts();
     // A descendant that left its session dies with the first process.
-    let script = "(sleep 1000 </dev/null >/dev/null 2>&1 &) ; readlink /proc/self/ns/pid";
+    let script = "(sleep 1003 </dev/null >/dev/null 2>&1 &) ; readlink /proc/self/ns/pid";
     let launch = image.script("t", script, |_| {});
     let namespace = told(&mut stage, launch).await.trim().to_owned();
     let mut left = Vec::new();
     for entry in fs::read_dir("/proc").expect("/proc").flatten() {
-        if let Ok(link) = fs::read_link(entry.path().join("ns/pid")) {
+        // The kernel reuses the namespace's number at once, so the command is compared too.
+        let is_ours =
+            fs::read(entry.path().join("cmdline")).is_ok_and(|it| it == b"sleep\x001003\0");
+        if is_ours && let Ok(link) = fs::read_link(entry.path().join("ns/pid")) {
             left.extend((link.to_str() == Some(namespace.as_str())).then(|| entry.file_name()));
         }
     }

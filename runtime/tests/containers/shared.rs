@@ -171,7 +171,8 @@ fn published_ports_and_names_of_the_first_are_those_of_all() {
             let text = "cat /etc/hosts; talk listen 80";
             stage.launch(image.script("member", text, of("holder"))).await.expect("started");
             let same = stage.says("member", "ready").await;
-            assert!(names.contains("front") && names == same, "{names}\n{same}");
+            let with_member = names.replace("ready", "127.0.0.1\tmember\nready");
+            assert!(names.contains("front") && with_member == same, "{names}\n{same}");
             let mut stream = TcpStream::connect((Ipv4Addr::LOCALHOST, 8080)).expect("connected");
             stream.write_all(b"hello").expect("sent");
             drop(stream);

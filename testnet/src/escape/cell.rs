@@ -124,6 +124,12 @@ pub struct Told {
 }
 
 impl Told {
+    /// Whether a setuid program could become the host's root.
+    pub fn can_gain_host_root(&self) -> bool {
+        let root = self.value("uid_map").and_then(|map| map.split_whitespace().nth(1));
+        self.value("status NoNewPrivs") != Some("1") && root.is_none_or(|id| id == "0")
+    }
+
     /// The first line that begins with these words: the rest of it.
     pub fn value(&self, words: &str) -> Option<&str> {
         self.lines.iter().find_map(|line| line.strip_prefix(words)?.strip_prefix(' '))

@@ -156,6 +156,14 @@ fn limit(words: &[&str]) -> String {
 /// `TARGET TYPE OPTIONS | SUPER`, without numbers and paths of the host.
 fn mount(words: &[&str]) -> Option<String> {
     let (root, target, options) = (words.get(3)?, words.get(4)?, words.get(5)?);
+    // The host decides on the cgroup version and on the file system of the generated files.
+    if target.starts_with("/sys/fs/cgroup/") && options.starts_with("ro,") && *root == "/" {
+        return None;
+    }
+    if *target == "/sys/fs/cgroup" || target.starts_with("/etc/") {
+        let kept = options.split(',').filter(|it| !it.ends_with("atime"));
+        return Some(format!("mount {target} {}", kept.collect::<Vec<_>>().join(",")));
+    }
     let dash = words.iter().position(|word| *word == "-")?;
     let (kind, above) = (words.get(dash + 1)?, words.get(dash + 3)?);
     let varies =

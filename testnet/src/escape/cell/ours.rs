@@ -224,6 +224,8 @@ fn container(ask: &Ask, files: &Files) -> Container {
         Files::Tar(path) => Root::Tar(path.clone()),
     });
     container.user.clone_from(&ask.user);
+    // As the agent does by default.
+    container.setuid = ask.ids != Ids::Host;
     if ask.host_network {
         container.network = Network::Host;
     }

@@ -209,8 +209,8 @@ pub(super) fn special_files(ground: &mut Ground) -> io::Result<Vec<String>> {
     let raised = a().entry(FILE, "suid", 0o6755, "", b"x");
     let (told, late) = play(ground, raised, &["facts"])?;
     broken.extend(late);
-    if told.refused.is_none() && told.value("status NoNewPrivs") != Some("1") {
-        broken.push("setuid programs of an image raise their user".to_owned());
+    if told.refused.is_none() && told.can_gain_host_root() {
+        broken.push("setuid programs of an image become the host's root".to_owned());
     }
     Ok(broken)
 }
@@ -304,7 +304,7 @@ pub(super) fn environment(ground: &mut Ground) -> io::Result<Vec<String>> {
     ground.isolator().stop(&running)?;
     let told = ground.run(&Ask::probe(&root, &["facts"]))?;
     broken.extend(ran(&told));
-    if told.value("status NoNewPrivs") != Some("1") {
+    if told.can_gain_host_root() || told.value("status Seccomp") != Some("2") {
         broken.push("a file of the image turned its limits off".to_owned());
     }
     Ok(broken)

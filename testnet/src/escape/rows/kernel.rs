@@ -176,11 +176,12 @@ pub(super) fn namespaces(ground: &mut Ground) -> io::Result<Vec<String>> {
 pub(super) fn forbidden_calls(ground: &mut Ground) -> io::Result<Vec<String>> {
     let told = ground.probe(&["facts"])?;
     let mut broken = ran(&told);
-    for (name, must) in [("Seccomp", "2"), ("NoNewPrivs", "1")] {
-        let is = told.value(&format!("status {name}")).unwrap_or("nothing");
-        if is != must {
-            broken.push(format!("{name} is {is}"));
-        }
+
+    if told.value("status Seccomp") != Some("2") {
+        broken.push("it has no seccomp filter".to_owned());
+    }
+    if told.can_gain_host_root() {
+        broken.push("a setuid program would become the host's root".to_owned());
     }
     let calls = crate::sys::raw::FORBIDDEN.iter().map(|call| call.name);
     broken.extend(

@@ -10,7 +10,7 @@ use gossip_core::fact::{Claim, ClaimState, TaskEnd};
 use gossip_core::health::{Health, HealthState};
 use gossip_core::id::ContentHash;
 use gossip_core::moment::Moment;
-use gossip_core::spec::STOP_GRACE_MS;
+use gossip_core::spec::{Heal, JobKind, JobSpec, STOP_GRACE_MS};
 
 use super::lease_renewal::lease_left;
 use super::{Allocations, AllocationsContext, health_checks, stop};
@@ -131,12 +131,30 @@ impl Allocations {
                 Found::Ended(end) => {
                     self.recall_stop(cx.cluster, now.moment, id, end);
                     self.ended(cx, now, id, end.clone(), out);
+                    self.await_peers(cx.cluster, id);
                 }
                 Found::Running if !self.by_id.contains_key(id) => {
                     out.push(Effect::Stop { id: id.clone(), grace_ms: STOP_GRACE_MS });
                 }
                 Found::Running => {}
             }
+        }
+    }
+
+    /// An original that died with its host must hear whether it was replaced before it restarts.
+    /// Otherwise it would displace a healthy replacement.
+    fn await_peers(&mut self, cluster: &Cluster, id: &AllocationId) {
+        let Some(it) = self.by_id.get_mut(id).filter(|it| matches!(it.phase, Phase::Waiting(_)))
+        else {
+            return;
+        };
+        let is_preferred = |spec: &JobSpec| {
+            spec.kind == JobKind::Service
+                && spec.heal == Some(Heal::Original)
+                && !spec.groups.iter().any(|it| it.keeps_files())
+        };
+        if cluster.state().spec(&it.generation.spec).is_some_and(is_preferred) {
+            it.phase = Phase::Stranded;
         }
     }
 

@@ -243,7 +243,7 @@ fn what_cannot_be_a_job_is_refused_before_anybody_is_asked() {
         ("--exec --restart sometimes x", "usage"),
         ("--exec --env-file gone x", "bad_file"),
         ("--exec -l =x x", "usage"),
-        ("--security-opt no-new-privileges=false x", "usage"),
+        ("--security-opt no-new-privileges=maybe x", "usage"),
         ("--mount type=bind,source=x,target=/y x", "usage"),
         ("--network mine x", "usage"),
         ("--health-interval 5s --exec x", "bad_spec"),
