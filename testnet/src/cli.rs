@@ -147,22 +147,22 @@ pub(crate) enum Command {
         Plots target/testnet/soak.html. Exits with 1 if anything grew. After Ctrl-C: testnet down.")]
     Soak(Soak),
     /// Run real applications and use them through their own clients
-    #[command(disable_help_flag = true)]
+    #[command(disable_help_flag = true, after_help = "Example:\n  testnet apps nginx postgres")]
     Apps(Script),
     /// Compare every `run` flag with Docker
-    #[command(disable_help_flag = true)]
+    #[command(disable_help_flag = true, after_help = "Example:\n  testnet compare tmpfs")]
     Compare(Script),
     /// Build the Debian package
-    #[command(disable_help_flag = true)]
+    #[command(disable_help_flag = true, after_help = "Example:\n  testnet deb")]
     Deb(Script),
     /// Install the package in a Debian guest, then restart the unit and reboot
-    #[command(disable_help_flag = true)]
+    #[command(disable_help_flag = true, after_help = "Example:\n  testnet host --firewall ufw")]
     Host(Script),
     /// Upgrade a cluster node by node from an earlier commit
-    #[command(disable_help_flag = true)]
+    #[command(disable_help_flag = true, after_help = "Example:\n  testnet upgrade --from f015c8c")]
     Upgrade(Script),
     /// Check the API against its OpenAPI document with schemathesis
-    #[command(disable_help_flag = true)]
+    #[command(disable_help_flag = true, after_help = "Example:\n  testnet openapi")]
     Openapi(Script),
 
     /// Measure what a node costs among 10 to 10,000

@@ -78,8 +78,8 @@ fn broken(core: &Core, ask: &Ask) -> Option<String> {
     let known = |job: &JobId| core.state().job(job);
     match ask {
         Ask::Submit { job, spec } => {
-            // Whoever took it named its witnesses.
-            let bare = |it: &JobSpec| it.as_asked().to_blob();
+            // Whoever took it named its witnesses and its heal policy, which raise the format.
+            let bare = |it: &JobSpec| JobSpec { version: 1, ..it.as_asked() }.to_blob();
             let hash = bare(spec).ok()?.0;
             let as_asked = |it: &JobSpec| bare(it).is_ok_and(|(of, _)| of == hash);
             let generations = known(job).into_iter().flat_map(|it| &it.generations);
