@@ -23,6 +23,7 @@ mod feed;
 mod handle;
 pub mod raw;
 mod replication;
+pub mod sealing;
 mod start;
 mod store;
 mod transport;

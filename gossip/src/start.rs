@@ -16,6 +16,7 @@ use gossip_core::grant::{Chain, Role};
 use gossip_core::id::{ClusterId, NodeId};
 use gossip_core::invite::Token;
 use gossip_core::log::LogId;
+use gossip_core::object::ObjectUpdate;
 use gossip_core::removal::Standing;
 use gossip_core::sign::Key;
 use gossip_core::watch::Watch;
@@ -309,6 +310,9 @@ pub(crate) fn learn(
     past.extend(
         intents.map(|(job, intent)| (own, Update::Intent { job: *job, intent: intent.clone() })),
     );
+    for (id, history) in knowledge.object_histories() {
+        past.push((own, Update::Object(id, ObjectUpdate::History(history))));
+    }
     let rejected = news.rejected.iter().map(|(log, number, reason)| (log, number, reason));
     let before = contents.rejected.iter().map(|((log, number), reason)| (log, number, reason));
     let flawed = before.chain(rejected);

@@ -162,7 +162,7 @@ impl JobId {
         Self::of(b"starling quota 1\0", &[namespace.as_bytes()])
     }
 
-    fn of(domain: &[u8], parts: &[&[u8]]) -> Self {
+    pub(crate) fn of(domain: &[u8], parts: &[&[u8]]) -> Self {
         let mut hash = Sha256::new();
         hash.update(domain);
         parts.iter().for_each(|part| hash.update(part));

@@ -21,12 +21,12 @@ pub mod sign;
 
 // The short paths that other crates import.
 pub use job::{
-    constraint, container, dns as names, gpus, health, labels, limits, pool, quota, resources,
-    restart, schedule, slot, spec, spread,
+    constraint, container, dns as names, gpus, health, labels, limits, object_ref, pool, quota,
+    resources, restart, schedule, slot, spec, spread,
 };
 pub use membership::{description, duplicate_key as twin, grant, invite, removal, watch};
 pub use protocol::{advert, bulletin, indices, lease, market, wire, witnesses as panel};
 pub use replica::{
-    bid_round as round, checkpoint, disk_space as room, fact, intent, log, outcomes as endings,
-    state,
+    bid_round as round, checkpoint, disk_space as room, fact, intent, log, object,
+    outcomes as endings, state,
 };

@@ -8,5 +8,6 @@ pub mod fact;
 pub(crate) mod index;
 pub mod intent;
 pub mod log;
+pub mod object;
 pub mod outcomes;
 pub mod state;

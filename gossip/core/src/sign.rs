@@ -85,6 +85,11 @@ impl Key {
         self.key.to_bytes()
     }
 
+    /// The X25519 private key that belongs to [`x25519_public_key`] of this node.
+    pub fn x25519_private_key(&self) -> [u8; 32] {
+        self.key.to_scalar_bytes()
+    }
+
     /// Signs `statement` for one purpose in one cluster.
     pub fn sign(&self, domain: Domain, cluster: &ClusterId, statement: &[u8]) -> Signature {
         let bytes = framed(domain, cluster, statement);
@@ -94,6 +99,12 @@ impl Key {
     fn sign_fast(&self, bytes: &[u8]) -> Option<[u8; Signature::LENGTH]> {
         self.fast.as_ref()?.try_sign(bytes).ok()?.as_ref().try_into().ok()
     }
+}
+
+/// A node's Ed25519 key converted to X25519, or `None` if it is not a usable key.
+pub fn x25519_public_key(node: &NodeId) -> Option<[u8; 32]> {
+    let key = VerifyingKey::from_bytes(node.as_bytes()).ok().filter(|key| !key.is_weak())?;
+    Some(key.to_montgomery().to_bytes())
 }
 
 /// Whether `signer` signed `statement` for that purpose in that cluster.

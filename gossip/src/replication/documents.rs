@@ -162,6 +162,7 @@ impl Documents {
                 .collect(),
             specs: generations.map(|generation| generation.spec).collect(),
             chapters: chapters.filter(|(_, oldest)| *oldest > 0).collect(),
+            objects: BTreeMap::new(),
         }
     }
 

@@ -13,6 +13,7 @@ use gossip_core::id::{ClusterId, ContentHash, JobId, NodeId};
 use gossip_core::invite::Invitation;
 use gossip_core::labels::{NODE_LABEL_BYTES_MAX, NODE_LABELS_MAX};
 use gossip_core::log::{BATCH_BYTES_MAX, Batch, Coverage, LogId, Vector, next_of};
+use gossip_core::object::{Body, ObjectChange, ObjectUpdate};
 use gossip_core::slot::{COUNTER_MAX, ClaimRank};
 use gossip_core::spec::{BadSpec, JobSpec};
 
@@ -24,6 +25,7 @@ use crate::replication::documents::{self, Documents, Offer};
 
 mod checkpoints;
 mod floor;
+mod objects;
 use checkpoints::Checkpoints;
 use floor::{Floors, Origin};
 
@@ -56,6 +58,8 @@ pub(crate) enum Meaning {
     /// A change of a job's document, in the name of that log; only the document can tell
     /// whether it holds.
     Change(Chapter, LogId, Origin, Vec<u8>),
+    /// A change of an object's document.
+    ObjectChange(ObjectChange),
     Redeemed {
         invitation: NodeId,
         subject: NodeId,
@@ -94,6 +98,8 @@ pub(crate) struct Knowledge {
     proven: RefCell<Option<Chain>>,
     invitations: Invitations,
     documents: Documents,
+    /// The documents of objects. They are never buried, so floors do not apply to them.
+    objects: Documents,
     checkpoints: Checkpoints,
     floors: Floors,
     suspects: Suspects,
@@ -109,6 +115,7 @@ impl Knowledge {
             proven: RefCell::default(),
             invitations: Invitations::default(),
             documents: Documents::default(),
+            objects: Documents::default(),
             checkpoints: Checkpoints::default(),
             floors: Floors::default(),
         }
@@ -117,18 +124,18 @@ impl Knowledge {
     /// For a journal that is about to be read: all documents are there once it is
     /// [`Self::settled`].
     pub(crate) fn reading(cluster: ClusterId, mut suspects: Suspects) -> Self {
-        let documents = if suspects.is_wary() {
-            Documents::default()
+        let (documents, objects) = if suspects.is_wary() {
+            (Documents::default(), Documents::default())
         } else {
             suspects.touch_many(true);
-            Documents::gathering()
+            (Documents::gathering(), Documents::gathering())
         };
-        Self { documents, suspects, ..Self::new(cluster) }
+        Self { documents, objects, suspects, ..Self::new(cluster) }
     }
 
     /// All of the journal was read.
     pub(crate) fn settled(mut self, news: &mut News) -> Self {
-        for outcome in self.documents.settle() {
+        for outcome in self.documents.settle().into_iter().chain(self.objects.settle()) {
             if let documents::Outcome::Refused(log, number, reason) = outcome {
                 news.rejected.push((log, number, reason));
             }
@@ -184,7 +191,9 @@ impl Knowledge {
                 return Admission::No(reason);
             }
         }
-        if self.documents.is_overloaded(&batch.log.node) {
+        if self.documents.is_overloaded(&batch.log.node)
+            || self.objects.is_overloaded(&batch.log.node)
+        {
             return Admission::Later;
         }
         Admission::Yes
@@ -296,6 +305,12 @@ impl Knowledge {
                 return Ok(Meaning::CheckpointEnd { first, bytes });
             }
             Record::Buried(jobs) => Update::Buried(jobs),
+            Record::ObjectBody(blob) => {
+                let (version, body) = Body::decode(&blob).map_err(|error| error.to_string())?;
+                Update::Object(body.object.id(), ObjectUpdate::Body(version, body.into()))
+            }
+            Record::ObjectKeys(keys) => Update::Object(keys.object, ObjectUpdate::Keys(keys)),
+            Record::ObjectChange(change) => return Ok(Meaning::ObjectChange(change)),
             Record::Redeemed { invitation, subject } => {
                 return Ok(Meaning::Redeemed { invitation, subject });
             }
@@ -340,6 +355,7 @@ impl Knowledge {
                 let taken = self.note(chapter.job, Some((log, number)), outcomes, news);
                 return taken.inspect_err(|_| self.misunderstood(&log));
             }
+            Meaning::ObjectChange(change) => self.change_object(log, number, change, news),
             Meaning::Checkpoint(said) => {
                 let (card, holdings, covers) = *said;
                 if !self.begin_checkpoint(log, number, covers) {

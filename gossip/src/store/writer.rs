@@ -384,7 +384,7 @@ impl Scribe {
         let Round { writes, sources, mut committed, admitted, noted, .. } = round;
         let (chunks, permits) = (round.chunks, round.permits);
         committed.fresh = sources.into_iter().zip(writes.batches).collect();
-        let (waiting, leaps) = (self.knowledge.documents().first_waiting(), self.leaps.ends());
+        let (waiting, leaps) = (self.knowledge.first_waiting(), self.leaps.ends());
         committed.pending = Some(Pending { waiting, leaps });
         drop(permits);
         let ruling = self.knowledge.members().ruling();

@@ -16,6 +16,7 @@ use gossip_core::id::{JobId, NodeId};
 use gossip_core::log::LogId;
 use gossip_core::market::Message;
 use gossip_core::moment::{Moment, WallTime};
+use gossip_core::object::{Body, ObjectKeys};
 use gossip_core::resources::Resources;
 use gossip_core::room::Room;
 use gossip_core::slot::Generation;
@@ -212,6 +213,10 @@ pub enum Ask {
     Describe(Description),
     /// The same of a node that cannot be reached, for when it is back.
     Note(NodeId, Description),
+    /// Write the next version of an object, with its keys if it is encrypted.
+    WriteObject(Box<(Body, Option<ObjectKeys>)>),
+    /// Give more members the key of an existing version.
+    ShareKeys(Box<ObjectKeys>),
 }
 
 /// On whose disks an ask must be before it is answered.

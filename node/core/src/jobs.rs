@@ -2,6 +2,7 @@
 
 pub(crate) mod cron;
 pub(crate) mod gc;
+pub(crate) mod objects;
 pub(crate) mod requests;
 
 use gossip_core::moment::Moment;

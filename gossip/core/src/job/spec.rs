@@ -107,7 +107,7 @@ const LAYERS_VERSION: u32 = 19;
 const PORTS_VERSION: u32 = 20;
 
 /// The version that added mount options, anonymous volumes, host namespaces, supplementary groups,
-/// log limits and resumed jobs.
+/// log limits, resumed jobs, secrets and configs.
 const DOCKER_VERSION: u32 = 21;
 
 /// The namespace of jobs of which nobody said one.

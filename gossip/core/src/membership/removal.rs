@@ -13,7 +13,7 @@
 //! removal by a member of higher rank, by removing that member. And a removal
 //! that adds to the set may bring a node back; nothing else ever does.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
@@ -178,6 +178,11 @@ impl Removals {
                 self.counting.entry(removal.subject).or_insert_with(|| Arc::clone(removal));
             }
         }
+    }
+
+    /// The subjects of all removals, including void ones. This set only grows.
+    pub fn subjects(&self) -> BTreeSet<NodeId> {
+        self.all.values().map(|removal| removal.subject).collect()
     }
 
     /// Whether nobody was ever removed.

@@ -15,10 +15,12 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use crate::codec::CodecError;
 use crate::id::{ContentHash, JobId};
-use crate::job::slot::SlotId;
+use crate::job::slot::{Generation, SlotId};
 use crate::replica::bid_round::Round;
 use crate::replica::fact::{Claim, NodeCard, OPEN_CLAIMS_MAX, Record};
+use crate::replica::intent::JobIntent;
 use crate::replica::log::{Coverage, LogId};
+use crate::replica::object::{Body, ObjectId, is_superseded};
 use crate::replica::outcomes::Endings;
 
 /// The most jobs that one record buries.
@@ -36,6 +38,24 @@ pub struct Jobs {
     pub specs: BTreeSet<ContentHash>,
     /// Of jobs that were changed often the least chapter that counts, beside the first.
     pub chapters: BTreeMap<JobId, u64>,
+    /// The history of each object.
+    pub objects: BTreeMap<ObjectId, JobIntent>,
+}
+
+/// What a record of an object belongs to.
+#[derive(Debug)]
+enum ObjectPart {
+    Version(Generation),
+    Chapter(u64),
+}
+
+impl ObjectPart {
+    fn is_needed(&self, history: &JobIntent) -> bool {
+        match self {
+            Self::Version(version) => !is_superseded(history, version),
+            Self::Chapter(number) => *number == 0 || *number >= history.oldest_chapter(),
+        }
+    }
 }
 
 /// What was read so far.
@@ -50,6 +70,7 @@ pub struct Gathering {
     changes: Vec<((JobId, u64), Vec<u8>)>,
     /// The oldest first.
     buried: Vec<JobId>,
+    objects: Vec<(ObjectId, ObjectPart, Vec<u8>)>,
     others: Vec<Vec<u8>>,
     /// Earlier logs and checkpoints may say the same.
     seen: BTreeSet<ContentHash>,
@@ -103,6 +124,18 @@ impl Gathering {
             Record::FormerIntent { job, chapter, .. } => self.changes.push(((job, chapter), bytes)),
             Record::Buried(jobs) => self.buried.extend(jobs),
             Record::CheckpointEnd { .. } => {}
+            Record::ObjectBody(blob) => match Body::decode(&blob) {
+                Ok((version, body)) => {
+                    self.keep_object(body.object.id(), ObjectPart::Version(version), bytes)
+                }
+                Err(_) => self.keep(bytes),
+            },
+            Record::ObjectKeys(it) => {
+                self.keep_object(it.object, ObjectPart::Version(it.version), bytes)
+            }
+            Record::ObjectChange(it) => {
+                self.keep_object(it.object, ObjectPart::Chapter(it.chapter), bytes)
+            }
             Record::Redeemed { .. }
             | Record::Invited(_)
             | Record::Revoked { .. }
@@ -121,6 +154,12 @@ impl Gathering {
         let latest = self.buried.split_off(self.buried.len().saturating_sub(latest));
         self.buried.retain(is_needed);
         self.buried.extend(latest);
+    }
+
+    fn keep_object(&mut self, id: ObjectId, part: ObjectPart, bytes: Vec<u8>) {
+        if self.seen.insert(ContentHash::of(&bytes)) {
+            self.objects.push((id, part, bytes));
+        }
     }
 
     fn keep(&mut self, bytes: Vec<u8>) {
@@ -157,6 +196,12 @@ impl Gathering {
             self.claims.into_values().partition(has_ended);
         later.extend(holdings.split_off(holdings.len().min(OPEN_CLAIMS_MAX)));
         let mut records = vec![Record::Checkpoint { card, holdings, covers }.encode()?];
+        // Objects come before the jobs that use them.
+        for (id, part, bytes) in self.objects {
+            if jobs.objects.get(&id).is_none_or(|history| part.is_needed(history)) {
+                records.push(bytes);
+            }
+        }
         let specs = self.specs.into_iter().filter(|(hash, _)| named.contains(hash));
         records.extend(specs.map(|(_, bytes)| bytes));
         let counts = |(job, chapter): &(JobId, u64)| {

@@ -6,7 +6,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use crate::codec::{self, CodecError};
+use crate::codec::{self, CodecError, blob};
 use crate::id::{ContentHash, JobId, NodeId};
 use crate::job::health::{Concern, Health, HealthState};
 use crate::job::labels::Labels;
@@ -21,6 +21,7 @@ use crate::moment::WallTime;
 use crate::protocol::witnesses::Votes;
 use crate::replica::bid_round::Round;
 use crate::replica::log::Coverage;
+use crate::replica::object::{ObjectChange, ObjectId, ObjectKeys, ObjectUpdate};
 
 /// Which rules this version knows of those that all must follow alike.
 pub const LEVEL: u32 = PORTS;
@@ -433,9 +434,15 @@ pub enum Record {
         /// How many bytes of records it has, for its writer to know when another is worth it.
         bytes: u64,
     },
+    /// An encoded [`Body`](crate::object::Body), which an object's document refers to by hash.
+    ObjectBody(#[serde(with = "blob")] Vec<u8>),
+    /// A change of an object's document.
+    ObjectChange(ObjectChange),
+    /// The key of an encrypted body, sealed for some members.
+    ObjectKeys(ObjectKeys),
 }
 
-const KINDS: [&str; 15] = [
+const KINDS: [&str; 18] = [
     "open",
     "card",
     "claim",
@@ -451,6 +458,9 @@ const KINDS: [&str; 15] = [
     "former-intent",
     "buried",
     "checkpoint-end",
+    "object-body",
+    "object-change",
+    "object-keys",
 ];
 
 /// The largest record: a spec with room for its frame.
@@ -493,6 +503,8 @@ pub enum Entry {
         /// What changes.
         edit: crate::replica::intent::Edit,
     },
+    /// Becomes a [`Record::ObjectChange`]. An append may contain one.
+    EditObject(ObjectId, crate::replica::intent::Edit),
     /// A removal of a member, which is signed on the way and becomes a [`Record::Removal`].
     Remove {
         /// Who.
@@ -552,33 +564,8 @@ pub enum Update {
     Buried(Vec<JobId>),
     /// Of these buried jobs no log speaks any more.
     Forgotten(Vec<JobId>),
-}
-
-mod blob {
-    //! Byte strings as CBOR byte strings, not as arrays of numbers.
-    use serde::de::{self, Visitor};
-    use serde::{Deserializer, Serializer};
-
-    pub(super) fn serialize<S: Serializer>(bytes: &[u8], to: S) -> Result<S::Ok, S::Error> {
-        to.serialize_bytes(bytes)
-    }
-
-    pub(super) fn deserialize<'de, D: Deserializer<'de>>(from: D) -> Result<Vec<u8>, D::Error> {
-        struct Bytes;
-        impl Visitor<'_> for Bytes {
-            type Value = Vec<u8>;
-            fn expecting(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-                f.write_str("a byte string")
-            }
-            fn visit_bytes<E: de::Error>(self, bytes: &[u8]) -> Result<Vec<u8>, E> {
-                Ok(bytes.to_vec())
-            }
-            fn visit_byte_buf<E: de::Error>(self, bytes: Vec<u8>) -> Result<Vec<u8>, E> {
-                Ok(bytes)
-            }
-        }
-        from.deserialize_byte_buf(Bytes)
-    }
+    /// A part of an object arrived.
+    Object(ObjectId, ObjectUpdate),
 }
 
 #[cfg(test)]

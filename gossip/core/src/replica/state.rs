@@ -7,6 +7,7 @@
 
 mod hash;
 mod lineage;
+mod objects;
 mod rounds;
 mod settling;
 
@@ -25,6 +26,7 @@ use crate::replica::fact::{Claim, NodeCard, Outcome, Update};
 use crate::replica::index::Index;
 use crate::replica::intent::JobIntent;
 use crate::replica::log::LogId;
+use crate::replica::object::{Object, ObjectId};
 use crate::replica::outcomes::Endings;
 
 /// What is known of a job that was removed a while ago.
@@ -57,6 +59,7 @@ pub struct State {
     /// Jobs that were removed a while ago.
     buried: BTreeSet<JobId>,
     removals: Removals,
+    objects: BTreeMap<ObjectId, Object>,
     /// Known nodes that are no members any more.
     out: BTreeSet<NodeId>,
 }
@@ -137,6 +140,7 @@ impl State {
                 touched
             }
             Update::Buried(jobs) => self.bury(jobs),
+            Update::Object(id, update) => self.update_object(id, update),
             Update::Forgotten(jobs) => {
                 jobs.iter().for_each(|job| _ = self.buried.remove(job));
                 Touched::Nothing

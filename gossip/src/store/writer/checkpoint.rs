@@ -135,7 +135,8 @@ impl Scribe {
             gathering
                 .forget(self.tombstones, |job| self.knowledge.is_named(job) || runs.contains(job));
         }
-        let jobs = self.knowledge.documents().fates(&self.removed);
+        let mut jobs = self.knowledge.documents().fates(&self.removed);
+        jobs.objects.extend(self.knowledge.object_histories());
         let records = gathering.finish(self.next(), covers, &jobs)?;
         for records in batches(records) {
             let batch = Batch::sign(key, cluster, *current, self.next(), records);

@@ -28,6 +28,7 @@ pub(super) struct Draft {
     steps: Vec<Step>,
     /// What the edits make of the documents.
     tried: BTreeMap<Chapter, Resting>,
+    edits_object: bool,
 }
 
 #[derive(Debug)]
@@ -49,7 +50,7 @@ impl Draft {
             return Err("a log starts with its opening".to_owned());
         }
         let (records, steps, tried) = (Vec::new(), Vec::new(), BTreeMap::new());
-        let mut draft = Self { log, first, records, steps, tried };
+        let mut draft = Self { log, first, records, steps, tried, edits_object: false };
         for (at, entry) in (1..).zip(entries) {
             draft
                 .add(entry, author, knowledge)
@@ -70,6 +71,7 @@ impl Draft {
                 | Record::Checkpoint { .. }
                 | Record::FormerIntent { .. }
                 | Record::Buried(_)
+                | Record::ObjectChange(_)
                 | Record::CheckpointEnd { .. },
             ) => return Err("this is not for the agent to write".to_owned()),
             Entry::Remove { node, grants, at } => {
@@ -84,6 +86,15 @@ impl Draft {
             Entry::Fact(record) => {
                 let bytes = encode(&record)?;
                 (bytes, Step::Fact(number, Box::new(knowledge.read(&self.log, number, record)?)))
+            }
+            Entry::EditObject(object, edit) => {
+                // A second change would not build on the first, which is not applied yet.
+                if std::mem::replace(&mut self.edits_object, true) {
+                    return Err("an append can change only one object".to_owned());
+                }
+                let change = knowledge.draft_object_change(&self.log, object, &edit)?;
+                let bytes = encode(&Record::ObjectChange(change.clone()))?;
+                (bytes, Step::Fact(number, Box::new(Meaning::ObjectChange(change))))
             }
             Entry::Edit { job, edit } => {
                 let documents = knowledge.documents();

@@ -32,6 +32,7 @@ impl Core {
             }
             Ask::Update { .. } | Ask::Stop(_) | Ask::Remove(_) => None,
             Ask::RemoveNode { .. } | Ask::Describe(_) | Ask::Note(..) => None,
+            Ask::WriteObject(_) | Ask::ShareKeys(_) => None,
         };
         let (job, mut entries) = match ask {
             Ask::Submit { job, spec } => {
@@ -56,6 +57,18 @@ impl Core {
                 Ok(entries) => (job, entries),
                 Err(reply) => return self.outbox.push(Effect::Reply { request, reply }),
             },
+            Ask::WriteObject(write) => {
+                let (body, keys) = *write;
+                match self.jobs.write_object(&self.cluster, now, &body, keys, &mut self.outbox) {
+                    Ok(entries) => (body.object.id().0, entries),
+                    Err(reply) => return self.outbox.push(Effect::Reply { request, reply }),
+                }
+            }
+            Ask::ShareKeys(keys) => {
+                let (about, entries) =
+                    ((About::Note, None), vec![Entry::Fact(Record::ObjectKeys(*keys))]);
+                return self.jobs.wait_for(now, (request, ack), about, entries, &mut self.outbox);
+            }
             Ask::Stop(job) if gc::is_removed_at_its_end(&self.cluster, &job) => {
                 (job, vec![Entry::Edit { job, edit: Edit::Remove }])
             }

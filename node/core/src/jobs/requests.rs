@@ -219,6 +219,11 @@ impl Jobs {
         }
     }
 
+    /// Whether a change of this document is on its way to the journal.
+    pub(super) fn is_writing(&self, id: JobId) -> bool {
+        self.asks.waiting.values().any(|ask| !ask.durable && ask.about == About::Job(id))
+    }
+
     /// Whether too many requests await replication to accept another.
     pub(crate) fn is_busy(&self) -> bool {
         self.asks.waiting.len() >= ASKS_MAX

@@ -21,6 +21,9 @@ pub enum BadSpec {
     /// Written by a newer Starling.
     #[error("the job is written in format {0}, and this Starling reads up to {SPEC_VERSION}")]
     Newer(u32),
+    /// A reference to a secret or config.
+    #[error("secrets and configs: {0}")]
+    ObjectRef(String),
     /// The job's or a group's name.
     #[error(transparent)]
     Name(#[from] BadName),

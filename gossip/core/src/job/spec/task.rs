@@ -9,6 +9,7 @@ use crate::job::container::{ContainerSpec, ImageSpec, PortSpec};
 use crate::job::gpus::GpuSpec;
 use crate::job::health::{HealthSpec, HealthTest};
 use crate::job::limits::{OOM_SCORES, TaskLimits};
+use crate::job::object_ref::{self, ObjectRef};
 use crate::job::pool::{self, ASKED_MAX, Amounts, Items};
 use crate::job::resources::{DEFAULT_ASK, Resources};
 use crate::job::restart::Restart;
@@ -77,6 +78,9 @@ pub struct TaskSpec {
     /// How much of its output is kept; two files of 8 MiB by default.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub log: Option<LogSpec>,
+    /// The secrets and configs that it receives.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub object_refs: Vec<ObjectRef>,
     // The next two stay last and in this order: see `extension`.
     /// Whether a client reads all of its output. The task then blocks when that client is slow.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
@@ -140,6 +144,7 @@ impl TaskSpec {
             readiness: None,
             oom_score_adj: None,
             log: None,
+            object_refs: Vec::new(),
             attached: false,
             has_image_volumes: false,
             unknown: Unknown::new(),
@@ -207,7 +212,9 @@ impl TaskSpec {
 
     /// Whether it uses a feature of [`DOCKER_VERSION`](super::DOCKER_VERSION).
     pub(super) fn has_docker_options(&self) -> bool {
-        self.log.is_some() || self.run.container().is_some_and(ContainerSpec::has_docker_options)
+        self.log.is_some()
+            || !self.object_refs.is_empty()
+            || self.run.container().is_some_and(ContainerSpec::has_docker_options)
     }
 
     /// Whether it goes on when its checks fail.
@@ -260,6 +267,7 @@ impl TaskSpec {
         if self.open_ports() as u64 > pool::ITEMS_MAX {
             return Err(BadSpec::OpenPorts);
         }
+        object_ref::check_all(self).map_err(BadSpec::ObjectRef)?;
         self.limits.check()?;
         self.gpus.check(self.resources.gpus)?;
         self.health.as_ref().map_or(Ok(()), HealthSpec::check)?;

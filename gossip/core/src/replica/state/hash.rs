@@ -34,6 +34,9 @@ impl State {
         for outcome in self.all_outcomes().filter(|(_, it)| !removed.contains(&it.slot.job)) {
             add(codec::to_cbor(&outcome)?);
         }
+        for (version, _) in self.objects().flat_map(|object| object.heads()) {
+            add(codec::to_cbor(&version)?);
+        }
         Ok(hash)
     }
 }

@@ -26,6 +26,7 @@ use crate::start::{Learned, learn};
 use crate::store::journal::{FILE, Journal};
 
 mod floor;
+mod objects;
 
 const JOBS: u8 = 6;
 

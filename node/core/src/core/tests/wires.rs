@@ -264,6 +264,7 @@ impl Cluster {
                 Update::Spec { hash: ContentHash::of(&blob), spec }
             }
             Entry::Fact(other) => panic!("a core does not write {other:?}"),
+            Entry::EditObject(..) => panic!("these tests write no objects"),
             Entry::Edit { job, edit } => {
                 let intent = self.intents.entry(job).or_default();
                 intent.apply(&edit);
