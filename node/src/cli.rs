@@ -29,9 +29,10 @@ use std::process::ExitCode;
 
 use clap::error::ErrorKind;
 use clap::{Args, CommandFactory, FromArgMatches, Parser};
+use gossip_core::object::Kind;
 use starling_api::types::Complaint;
 
-use self::cluster::{events, invite, login, node, quota, status, token};
+use self::cluster::{events, invite, login, node, objects, quota, status, token};
 use self::host::paths::{Places, Surroundings};
 use self::host::{backup, doctor, down, plan, service, up};
 use self::job::{conflicts, deploy, dispatch, inspect, ps, run, start, stop, update, wait, why};
@@ -212,6 +213,9 @@ async fn ask(command: Command, client: &mut Client, out: Output) -> Result<u8, F
         Command::Plan(args) => deploy::plan(args, client, out).await,
         Command::Deploy(args) => deploy::run(args, client, out).await,
         Command::Scale(args) => deploy::scale(args, client, out).await,
+        Command::Secret { command } => objects::run(Kind::Secret, command, client, out).await,
+        Command::Config { command } => objects::run(Kind::Config, command, client, out).await,
+        Command::Registry { command } => objects::registry(command, client, out).await,
         Command::Quota { command } => quota::run(command, client, out).await,
         Command::Ps(args) => ps::ps(args, client, out).await,
         Command::Jobs(args) => ps::jobs(args, client, out).await,

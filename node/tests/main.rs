@@ -49,6 +49,7 @@ mod released;
 mod restarts;
 mod rogues;
 mod schedules;
+mod secrets;
 mod ship;
 mod sidecars;
 mod strangers;

@@ -211,6 +211,10 @@ pub struct Launch {
     pub argv: Vec<String>,
     /// The whole environment: nothing is inherited.
     pub env: BTreeMap<String, String>,
+    /// More variables, each with the file that holds its value. The task's record stores only the
+    /// paths. The files must exist as long as the task runs, because `exec` reads them again.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub env_files: BTreeMap<String, PathBuf>,
     /// Where it starts; a process in its own scratch directory and a container in
     /// `/` when none is given.
     pub directory: Option<PathBuf>,
@@ -279,6 +283,7 @@ impl Launch {
             id,
             argv: argv.into_iter().map(Into::into).collect(),
             env: BTreeMap::new(),
+            env_files: BTreeMap::new(),
             directory: None,
             stop_signal: libc::SIGTERM,
             limits: Limits::default(),
@@ -293,6 +298,14 @@ impl Launch {
             start: Start::AtOnce,
             place: Place::Process(Process::default()),
         }
+    }
+
+    /// Reads `env_files` into `env`. The launch must not be stored or logged afterwards.
+    pub(crate) fn load_env_files(&mut self) -> std::io::Result<()> {
+        for (name, path) in &self.env_files {
+            self.env.insert(name.clone(), std::fs::read_to_string(path)?);
+        }
+        Ok(())
     }
 
     pub(crate) fn check(&self) -> Result<(), LaunchFlaw> {

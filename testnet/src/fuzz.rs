@@ -66,6 +66,12 @@ pub enum Kind {
     JobFile,
     /// A legacy submission: a complete spec with its key.
     Submission,
+    /// The body of a replicated object.
+    ObjectBody,
+    /// A sealed value or key.
+    Sealed,
+    /// The value of `--secret`.
+    ObjectRef,
 }
 
 /// Something to be read.
@@ -109,6 +115,9 @@ impl Input {
             Kind::JobRequest,
             Kind::JobFile,
             Kind::Submission,
+            Kind::ObjectBody,
+            Kind::Sealed,
+            Kind::ObjectRef,
         ];
         let kind = kinds.into_iter().find(|it| it.name() == kind)?;
         let pairs = (0..digits.len()).step_by(2).map(|at| digits.get(at..at + 2));
@@ -132,6 +141,9 @@ impl Kind {
             Self::JobRequest => "job-request",
             Self::JobFile => "job-file",
             Self::Submission => "submission",
+            Self::ObjectBody => "object-body",
+            Self::Sealed => "sealed",
+            Self::ObjectRef => "object-ref",
         }
     }
 }
@@ -166,6 +178,9 @@ pub fn attempt(input: &Input) -> Result<Fate, String> {
         Kind::JobRequest => parsers::jobs::request(bytes),
         Kind::JobFile => parsers::jobs::job_file(&String::from_utf8_lossy(bytes)),
         Kind::Submission => parsers::jobs::submission(bytes),
+        Kind::ObjectBody => parsers::objects::body(bytes),
+        Kind::Sealed => parsers::objects::sealed(bytes),
+        Kind::ObjectRef => parsers::objects::reference(&String::from_utf8_lossy(bytes)),
     };
     catch_unwind(AssertUnwindSafe(read)).unwrap_or_else(|_panic| Err("it panics".to_owned()))
 }

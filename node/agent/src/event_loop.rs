@@ -228,7 +228,7 @@ async fn start_behind(
     };
     let node = key.id();
     let operators = (frontend.bind_operators)(options.operator_address(), &key)?;
-    let gossip = gossip::start(config, key, purpose).await.map_err(|e| complain(&e))?;
+    let gossip = gossip::start(config, key.clone(), purpose).await.map_err(|e| complain(&e))?;
     let (known, over) = known_tasks(&gossip, node);
     let (runtime, over) = open_runtime(&options.data, over).await?;
     let support = probe(&runtime.runtime).await;
@@ -297,6 +297,7 @@ async fn start_behind(
     };
     let facts = handle::Facts {
         node,
+        key,
         name: options.name.clone(),
         data: options.data.clone(),
         cluster,

@@ -2,6 +2,7 @@
 
 pub mod event_loop;
 pub mod images;
+mod objects;
 pub mod peer;
 pub mod service;
 pub mod systemd;

@@ -11,6 +11,7 @@ pub(crate) mod jobs;
 pub(crate) mod logs;
 mod metrics;
 mod nodes;
+mod objects;
 mod pulse;
 pub(crate) mod quotas;
 pub(crate) mod sessions;

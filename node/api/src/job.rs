@@ -11,6 +11,7 @@ pub mod log_options;
 pub mod loss;
 pub mod mounts;
 pub mod names;
+pub mod objects;
 pub mod options;
 pub mod placement;
 pub mod resources;
@@ -41,6 +42,7 @@ use self::job_name::{image_label, name_for};
 use self::listed::Pair;
 use self::log_options::LogOptions;
 use self::loss::LossOptions;
+use self::objects::ObjectOptions;
 use self::options::{parsed, within};
 use self::placement::PlacementOptions;
 use self::resources::ResourceOptions;
@@ -125,6 +127,7 @@ options::options! {
     flatten placement: PlacementOptions;
     flatten resources: ResourceOptions;
     flatten log: LogOptions;
+    flatten objects: ObjectOptions;
     flatten health: HealthOptions;
     flatten ready: ReadyOptions;
     flatten roll: RollOptions;
@@ -214,6 +217,7 @@ impl JobRequest {
             stop_signal: self.stop_signal,
             stop_grace_ms: grace,
             log: self.log.over(None),
+            object_refs: self.objects.over(Vec::new()),
             ..TaskSpec::of(run)
         };
         let mut spec = JobSpec::of_task(name, kind, count, task);

@@ -10,6 +10,7 @@ pub mod forecast;
 pub mod image_types;
 pub mod job;
 pub mod member_types;
+pub mod objects;
 pub mod query;
 pub mod session;
 pub mod submit;

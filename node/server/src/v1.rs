@@ -5,6 +5,7 @@ mod deploy;
 mod events;
 mod images;
 mod jobs;
+mod objects;
 mod route;
 mod tasks;
 
@@ -33,9 +34,17 @@ const OPENMETRICS: &str = "application/openmetrics-text; version=1.0.0; charset=
 
 fn routes() -> impl Iterator<Item = Route> {
     let own = vec![Route::get("/v1/openapi.json", openapi).returns::<Value>()];
-    [cluster::routes(), jobs::routes(), deploy::routes(), tasks::routes(), images::routes(), own]
-        .into_iter()
-        .flatten()
+    [
+        cluster::routes(),
+        jobs::routes(),
+        deploy::routes(),
+        tasks::routes(),
+        images::routes(),
+        objects::routes(),
+        own,
+    ]
+    .into_iter()
+    .flatten()
 }
 
 pub(crate) fn router(service: Service) -> Router {

@@ -4,6 +4,7 @@ pub(crate) mod events;
 pub(crate) mod invite;
 pub(crate) mod login;
 pub(crate) mod node;
+pub(crate) mod objects;
 pub(crate) mod quota;
 pub(crate) mod status;
 pub(crate) mod token;

@@ -3,7 +3,7 @@
 use clap::Subcommand;
 
 use super::{bundle, image, manual};
-use crate::cli::cluster::{events, invite, login, node, quota};
+use crate::cli::cluster::{events, invite, login, node, objects, quota};
 use crate::cli::host::{backup, down, plan, service, up};
 use crate::cli::job::{deploy, dispatch, ps, run, stop, update, wait};
 use crate::cli::task::{cp, exec, logs, tasks};
@@ -61,6 +61,24 @@ pub(super) enum Command {
     /// Set the replica count of services
     #[command(after_help = "Examples:\n  starling scale web=5\n  starling scale web=5 worker=2")]
     Scale(deploy::ScaleArgs),
+    /// Manage encrypted secrets for jobs
+    #[command(subcommand_required = true, after_help = objects::ABOUT_SECRET)]
+    Secret {
+        #[command(subcommand)]
+        command: objects::ObjectCommand,
+    },
+    /// Manage configuration files for jobs
+    #[command(subcommand_required = true, after_help = objects::ABOUT_CONFIG)]
+    Config {
+        #[command(subcommand)]
+        command: objects::ObjectCommand,
+    },
+    /// Manage the registry credentials of all nodes
+    #[command(subcommand_required = true, after_help = objects::ABOUT_REGISTRY)]
+    Registry {
+        #[command(subcommand)]
+        command: objects::RegistryCommand,
+    },
     /// Manage namespace quotas
     #[command(subcommand_required = true, after_help = quota::ABOUT)]
     Quota {

@@ -6,7 +6,7 @@
 use clap::error::{ContextKind, ContextValue, ErrorKind};
 
 /// Flags of `docker run` and its kin, and of `podman run` where people know those better.
-const FLAGS: [(&str, &str); 47] = [
+const FLAGS: [(&str, &str); 46] = [
     ("--annotation", LABELS),
     ("--attach", FOREGROUND),
     ("-a", FOREGROUND),
@@ -60,7 +60,6 @@ const FLAGS: [(&str, &str); 47] = [
     ("--env-host", "-e NAME passes one variable, --env-file FILE passes several"),
     ("--env-merge", "-e NAME=VALUE sets a variable"),
     ("--systemd", "--init runs a minimal init; there is no systemd mode"),
-    ("--secret", "secrets are not supported; pass variables with --env-file FILE"),
     ("--requires", "run one job per container; starling wait JOB waits for a job"),
     ("--replace", "starling rm JOB && starling run …"),
 ];

@@ -11,6 +11,7 @@ pub(crate) mod job;
 mod log_options;
 mod loss;
 mod names;
+mod objects;
 mod placement;
 mod resources;
 mod rollout;

@@ -165,6 +165,9 @@ impl Site<'_> {
         launch.argv = argv;
         // The end that the task was launched with has been moved since; this one ends with the task.
         launch.deadline_boot_ns = launch.deadline_boot_ns.map(|_| u64::MAX);
+        launch
+            .load_env_files()
+            .map_err(|error| refused("cannot read its secret variables", error))?;
         launch.env.extend(env);
         if matches!(streams, Streams::Terminal { .. }) {
             launch.env.entry("TERM".to_owned()).or_insert_with(|| TERM.to_owned());

@@ -67,9 +67,17 @@ enum Unclaimed {
 
 impl Supervisor {
     /// Runs one task to its end and tells the agent.
-    pub(super) fn launch(&mut self, agent: &OwnedFd, nonce: String, launch: Launch, text: Vec<u8>) {
+    pub(super) fn launch(
+        &mut self,
+        agent: &OwnedFd,
+        nonce: String,
+        mut launch: Launch,
+        text: Vec<u8>,
+    ) {
         self.post.seats.set_leaving(false);
         self.leaves |= text.len() > REUSE_ORDER_BYTES;
+        // The next task must not inherit memory that held this one's secrets.
+        self.leaves |= !launch.env_files.is_empty();
         // What was meant for the last task is not for this one.
         self.signals.take();
         if self.signals.orphaned {
@@ -98,6 +106,8 @@ impl Supervisor {
         let begun = if order::is_closed(agent) {
             let reason = "the requester disconnected".to_owned();
             Err(NotStarted { fault: StartFault::Interrupted, reason })
+        } else if let Err(error) = launch.load_env_files() {
+            Err(NotStarted::system("cannot read its secret variables", error))
         } else {
             self.begin(agent, &prepared, &launch)
         };

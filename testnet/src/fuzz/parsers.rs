@@ -3,6 +3,7 @@
 //! Each target checks properties that must hold for any input. No target reads the host's files.
 
 pub(super) mod jobs;
+pub(super) mod objects;
 
 use std::net::IpAddr;
 
@@ -45,7 +46,7 @@ pub(super) fn seeds() -> Vec<Input> {
     let structures = structures
         .into_iter()
         .map(|(index, info)| Input { kind: Kind::Xtables, bytes: [vec![index], info].concat() });
-    texts.chain(structures).collect()
+    texts.chain(structures).chain(objects::seeds()).collect()
 }
 
 fn shorts(values: &[u16]) -> Vec<u8> {

@@ -51,8 +51,12 @@ impl Item {
                 | Record::Checkpoint { .. }
                 | Record::FormerIntent { .. }
                 | Record::Buried(_)
+                | Record::ObjectBody(_)
+                | Record::ObjectChange(_)
+                | Record::ObjectKeys(_)
                 | Record::CheckpointEnd { .. },
             )
+            | Entry::EditObject(..)
             | Entry::Remove { .. } => return None,
             Entry::Edit { job, edit } => return Some(Item::Edit { job, edit }),
         }))

@@ -110,6 +110,8 @@ impl Agent {
 pub(crate) struct Facts {
     /// This node.
     pub(crate) node: NodeId,
+    /// Its private key, which decrypts secrets.
+    pub(crate) key: gossip_core::sign::Key,
     /// Its name.
     pub(crate) name: String,
     /// Its agent's own directory.

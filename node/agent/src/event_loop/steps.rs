@@ -48,6 +48,7 @@ use super::signals::Signals;
 use super::unsent::Unsent;
 use crate::images::download::Shares;
 use crate::images::{self, Supply};
+use crate::objects::{delivery, resealing};
 use crate::service::Service;
 use crate::systemd;
 use crate::tasks::machine::{self, UnderWay};
@@ -243,6 +244,8 @@ impl Running {
         (frontend.start)(&service, socket, operators);
         service.tasks.spawn(super::settling::settle(service.clone()));
         service.tasks.spawn(storage::collect(service.clone()));
+        service.tasks.spawn(delivery::collect(service.clone()));
+        service.tasks.spawn(resealing::run(service.clone()));
         service.tasks.spawn(images::keep(service.clone()));
         service.tasks.spawn(images::tell_stock(service.clone(), stock));
         let here = running.here.clone();
@@ -308,6 +311,7 @@ impl Running {
             }
         };
         let shutdown = systemd::is_shutting_down().await.then(|| Shutdown::plan(&self));
+        delivery::collect_at_exit(&self.core, &self.service.facts.data);
         self.close(ended.is_ok(), shutdown).await;
         ended
     }

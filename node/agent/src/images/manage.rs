@@ -126,8 +126,8 @@ pub(crate) fn failed(error: &ImageError) -> ServiceError {
             "the registry denied access to this node",
             Some(
                 "write \"auths\", as in Docker's config.json, into registries.json in the node's \
-                  data directory; or docker login, as its agent's user. Nodes do not share \
-                  credentials: if another node has them, run starling --peer NODE pull IMAGE first",
+                  data directory; or docker login, as its agent's user. To give all nodes \
+                  the credentials, run `starling registry login`",
             ),
         ),
         ImageError::Registry(

@@ -73,7 +73,13 @@ pub fn pack_directory(path: &Path, to: &mut dyn Write) -> io::Result<()> {
 /// How registries are reached from this node.
 async fn options(service: &Service) -> Result<RegistryOptions, ImageError> {
     let data = service.facts.data.clone();
-    in_store(service, move |_| Ok(registries::options(&data)?)).await
+    let mut options: RegistryOptions =
+        in_store(service, move |_| Ok(registries::options(&data)?)).await?;
+    // The node's own credentials take precedence.
+    for (host, credential) in crate::objects::registry_credentials(service).await {
+        options.credentials.entry(host).or_insert(credential);
+    }
+    Ok(options)
 }
 
 /// Pushes an image of this node to a registry.

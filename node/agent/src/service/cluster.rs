@@ -45,6 +45,7 @@ impl Service {
                 warnings.extend(unsettled.map(|count| {
                     format!("{count} jobs have conflicting changes; see `starling conflicts`")
                 }));
+                warnings.extend(super::objects::conflict_warning(core));
                 let is_member = |author: &NodeId| core.state().node(author).is_some();
                 let flaws = flaws.into_iter().filter(|(author, _)| is_member(author));
                 warnings

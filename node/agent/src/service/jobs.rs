@@ -23,7 +23,7 @@ use starling_core::view::{Ended, JobState, JobView, Listing, TaskView};
 
 use super::error::{ErrorKind, ServiceError, refusal};
 use super::pulse::Pulse;
-use super::{Completion, Principal, Service};
+use super::{Completion, Principal, Service, objects};
 use crate::event_loop::handle::wall_now;
 use crate::images::{fetching, manage};
 use crate::tasks::request::vet;
@@ -107,6 +107,7 @@ impl Service {
                 spec.reference()
             )]
         } else {
+            objects::check_references(self, &spec).await?;
             // From here on the job means content, whatever its images' names come to mean.
             let mut notices = manage::pin(self, &mut spec).await?;
             notices.extend(manage::apply_config(self, &mut spec).await?);
@@ -185,6 +186,7 @@ impl Service {
             return Ok((Completion::Done, Accepted { job, name, durable, on, notices }));
         }
         notices.extend(unenforced_limits(self, &spec).await?);
+        objects::check_references(self, &spec).await?;
         let reply = self.agent.ask(Ask::Update { job, spec: Box::new(spec), over }, ack).await?;
         let accepted = accepted(self, reply, name).await?;
         Ok((Completion::Accepted, Accepted { notices, ..accepted }))

@@ -20,6 +20,7 @@ use super::request::{self, Here};
 use super::storage::Storage;
 use super::{naming, words};
 use crate::images::{Wanted, in_store};
+use crate::objects::delivery;
 use crate::service::Service;
 
 /// How many earlier starts of a service keep their logs.
@@ -107,6 +108,19 @@ pub(crate) async fn launch(
         }
     };
     storage.apply(&mut request, &launch.task, &config);
+    if !launch.task.object_refs.is_empty() {
+        let provided = delivery::provide(&service, &launch, sidecar, &mut request);
+        match under_way.stop.run_until_cancelled(provided).await {
+            Some(Ok(())) => {}
+            Some(Err(reason)) => {
+                return Fault::Machines(not_started(125, naming::short(&reason))).input(id);
+            }
+            None => {
+                let reason = "it was stopped before its secrets arrived".to_owned();
+                return Input::Ended { id, end: TaskEnd::Lost { reason } };
+            }
+        }
+    }
     // It may have been prolonged while its image came.
     request.deadline_boot_ns = under_way.ends();
     match runtime.launch(request).await {

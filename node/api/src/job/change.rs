@@ -13,6 +13,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use gossip_core::constraint::Constraint;
+use gossip_core::object::Kind;
 use gossip_core::spec::{JobSpec, Program, TaskSpec};
 use gossip_core::spread::Spread;
 
@@ -20,6 +21,7 @@ use super::container::ContainerOptions;
 use super::health::{HealthOptions, ReadyOptions};
 use super::listed::{self, Pair};
 use super::log_options::LogOptions;
+use super::objects::{self, ObjectOptions};
 use super::placement::PlacementOptions;
 use super::resources::ResourceOptions;
 use super::rollout::RollOptions;
@@ -55,6 +57,9 @@ pub struct JobChange {
     pub placement: PlacementOptions,
     pub resources: ResourceOptions,
     pub log: LogOptions,
+    pub objects: ObjectOptions,
+    pub secret_rm: Vec<String>,
+    pub config_rm: Vec<String>,
     pub health: HealthOptions,
     pub ready: ReadyOptions,
     pub roll: RollOptions,
@@ -93,6 +98,9 @@ impl JobChange {
         self.resources.change(task)?;
         task.ulimits.extend(self.ulimit);
         task.log = self.log.over(task.log);
+        objects::remove(&mut task.object_refs, Kind::Secret, &self.secret_rm)?;
+        objects::remove(&mut task.object_refs, Kind::Config, &self.config_rm)?;
+        task.object_refs = self.objects.over(std::mem::take(&mut task.object_refs));
         // The agent finds this out again.
         task.has_image_volumes = false;
         if let Some(signal) = self.stop_signal {

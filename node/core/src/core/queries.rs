@@ -26,6 +26,11 @@ use crate::worker::allocation::Allocation;
 use crate::worker::ledger::{AllocationId, Ledger};
 
 impl Core {
+    /// Whether the journal was damaged and is still being recovered from peers.
+    pub fn is_rescued(&self) -> bool {
+        self.cluster.is_rescued()
+    }
+
     /// Another agent that has this node's key.
     pub fn twin(&self) -> Option<Twin> {
         self.cluster.twin()

@@ -33,8 +33,8 @@ pub(crate) async fn run(args: LoginArgs, out: Output) -> Result<u8, Failed> {
         let message = format!("{} is not a cluster token", args.token);
         return Err(Complaint::new("bad_token", message)
             .because(
-                "`starling login` is for clusters; registry credentials are configured on \
-                each node",
+                "`starling login` is for clusters; use `starling registry login` for a registry, \
+                or configure each node",
             )
             .hint(format!(
                 "run `docker login {}` on the node as the agent's user, or set \"auths\" (as in \

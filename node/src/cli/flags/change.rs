@@ -15,6 +15,7 @@ use starling_api::times;
 use crate::cli::flags::container::ContainerArgs;
 use crate::cli::flags::health::{HealthArgs, ReadyArgs};
 use crate::cli::flags::log_options::LogArgs;
+use crate::cli::flags::objects::ObjectArgs;
 use crate::cli::flags::placement::PlacementArgs;
 use crate::cli::flags::priorities;
 use crate::cli::flags::resources::ResourceArgs;
@@ -95,6 +96,14 @@ pub(crate) struct ChangeArgs {
     stop_signal: Option<String>,
     #[command(flatten)]
     log: LogArgs,
+    #[command(flatten)]
+    objects: ObjectArgs,
+    /// Remove a secret
+    #[arg(long, value_name = "NAME", help_heading = "Process")]
+    secret_rm: Vec<String>,
+    /// Remove a config
+    #[arg(long, value_name = "NAME", help_heading = "Process")]
+    config_rm: Vec<String>,
     /// Time between the stop signal and SIGKILL, such as 10, 30s or 5m
     #[arg(long, alias = "stop-grace-period", value_name = "TIME", value_parser = times::parse,
         help_heading = "Process")]
@@ -143,6 +152,9 @@ impl From<ChangeArgs> for JobChange {
             user: args.user,
             stop_signal: args.stop_signal,
             log: args.log.into(),
+            objects: args.objects.into(),
+            secret_rm: args.secret_rm,
+            config_rm: args.config_rm,
             stop_timeout: args.stop_timeout,
             health: args.health.into(),
             ready: args.ready.into(),

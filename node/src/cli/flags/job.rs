@@ -17,6 +17,7 @@ use crate::cli::flags::container::ContainerArgs;
 use crate::cli::flags::health::{HealthArgs, ReadyArgs};
 use crate::cli::flags::log_options::LogArgs;
 use crate::cli::flags::loss::LossArgs;
+use crate::cli::flags::objects::ObjectArgs;
 use crate::cli::flags::placement::PlacementArgs;
 use crate::cli::flags::priorities;
 use crate::cli::flags::resources::ResourceArgs;
@@ -137,6 +138,8 @@ pub(crate) struct JobArgs {
     #[command(flatten)]
     log: LogArgs,
     #[command(flatten)]
+    objects: ObjectArgs,
+    #[command(flatten)]
     health: HealthArgs,
     #[command(flatten)]
     ready: ReadyArgs,
@@ -191,6 +194,7 @@ impl From<JobArgs> for JobRequest {
             tty: args.tty,
             ship: args.ship,
             log: args.log.into(),
+            objects: args.objects.into(),
             health: args.health.into(),
             ready: args.ready.into(),
             roll: args.roll.into(),

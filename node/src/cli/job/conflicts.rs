@@ -29,7 +29,7 @@ pub(crate) async fn run(client: &mut Client, out: Output) -> Result<u8, Failed> 
         );
     }
     if any && out.format == Format::Human {
-        out.note(" hint: the next change resolves it: starling update JOB …");
+        out.note(" hint: the next change resolves it: starling update JOB, secret update or config update");
     }
     Ok(0)
 }

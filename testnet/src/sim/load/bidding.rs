@@ -221,6 +221,6 @@ pub(in crate::sim) fn meaning(log: LogId, entry: Entry) -> Option<Update> {
             intent.authors.insert(intent.generation()?, log.node);
             Update::Intent { job, intent }
         }
-        Entry::Fact(_) | Entry::Remove { .. } => return None,
+        Entry::Fact(_) | Entry::EditObject(..) | Entry::Remove { .. } => return None,
     })
 }

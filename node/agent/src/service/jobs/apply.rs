@@ -72,6 +72,7 @@ impl Service {
             if step.report.is_change() {
                 take(&mut step.spec, None);
                 check(&step.spec)?;
+                crate::service::objects::check_references(self, &step.spec).await?;
                 notices = manage::pin(self, &mut step.spec).await?;
             }
             ready.push((step, notices));

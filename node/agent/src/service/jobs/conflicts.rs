@@ -17,7 +17,7 @@ use starling_core::view::Listing;
 
 use crate::event_loop::handle::wall_now;
 use crate::service::error::ServiceError;
-use crate::service::{Principal, Service};
+use crate::service::{Principal, Service, objects};
 
 impl Service {
     /// `GET /v1/conflicts`.
@@ -27,8 +27,10 @@ impl Service {
     ) -> Result<Listing<Side>, ServiceError> {
         principal.log_call("list_conflicts");
         let look = |core: &Core, now: starling_core::effect::Now| {
-            let items =
-                unsettled(core).flat_map(|(job, intent)| sides(core, job, intent)).collect();
+            let items = unsettled(core)
+                .flat_map(|(job, intent)| sides(core, job, intent))
+                .chain(objects::conflicts(core))
+                .collect();
             Listing { items, as_of: wall_now(), view: core.freshness(now.moment) }
         };
         Ok(self.agent.look(look).await?)

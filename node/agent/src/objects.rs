@@ -1,0 +1,71 @@
+//! Reads the values of secrets, configs and registry credentials on this node.
+//!
+//! Values are decrypted outside the event loop, for one use. They must never be logged or cached.
+
+pub(crate) mod delivery;
+pub(crate) mod resealing;
+mod staging;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use gossip::sealing::ValueKey;
+use gossip_core::object::{Blob, Body, Kind, Object};
+use gossip_core::sign::Key;
+use runtime::image::Credential;
+use starling_core::Core;
+
+use crate::service::Service;
+
+/// The current version of an object, with the keys that were sealed for this node.
+#[derive(Debug)]
+struct StoredValue {
+    body: Arc<Body>,
+    keys: BTreeSet<Blob>,
+}
+
+impl StoredValue {
+    /// `None` if the object is deleted.
+    fn of(core: &Core, object: &Object) -> Option<Self> {
+        let (version, body) = object.current()?;
+        let keys = object.keyring(&version).and_then(|it| it.sealed.get(&core.me()));
+        Some(Self { body: Arc::clone(body), keys: keys.cloned().unwrap_or_default() })
+    }
+
+    fn decrypt(&self, node: &Key) -> Option<(ValueKey, Vec<u8>)> {
+        ValueKey::decrypt(self.body.object.id(), self.body.data.as_ref()?, node, &self.keys)
+    }
+
+    fn plaintext(&self, kind: Kind, node: &Key) -> Option<Vec<u8>> {
+        if kind.is_encrypted() {
+            self.decrypt(node).map(|(_, value)| value)
+        } else {
+            self.body.data.clone().map(|Blob(value)| value)
+        }
+    }
+}
+
+/// Parses the value of a registry object.
+pub(crate) fn parse_credential(value: &[u8]) -> Option<Credential> {
+    let (user, password) = str::from_utf8(value).ok()?.split_once(':')?;
+    (!user.is_empty() && !password.is_empty())
+        .then(|| Credential::Password { user: user.to_owned(), password: password.to_owned() })
+}
+
+/// The credentials that `registry login` stored, by host.
+pub(crate) async fn registry_credentials(service: &Service) -> BTreeMap<String, Credential> {
+    let look = |core: &Core, _| {
+        let all = core.state().objects().filter_map(|object| StoredValue::of(core, object));
+        all.filter(|it| it.body.object.kind == Kind::Registry.as_str()).collect::<Vec<_>>()
+    };
+    let mut credentials = BTreeMap::new();
+    for stored in service.agent.look(look).await.unwrap_or_default() {
+        let host = stored.body.object.name.clone();
+        let value = stored.plaintext(Kind::Registry, &service.facts.key);
+        match value.as_deref().and_then(parse_credential) {
+            Some(credential) => _ = credentials.insert(host, credential),
+            None => tracing::warn!(host, "this node has no key for the registry credentials yet"),
+        }
+    }
+    credentials
+}

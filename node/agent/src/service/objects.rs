@@ -1,0 +1,333 @@
+//! Creates, lists, updates and removes secrets, configs and registry credentials.
+//!
+//! A value is encrypted here, before the core or the journal sees it. No method returns a secret.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use data_encoding::BASE64;
+use gossip::sealing::{SealError, ValueKey};
+use gossip_core::id::{JobId, NodeId};
+use gossip_core::object::{Blob, Body, Kind, Object, ObjectId, ObjectKeys, ObjectName};
+use gossip_core::spec::JobSpec;
+use serde_json::json;
+use starling_api::objects::{
+    Base64, CreateObject, ObjectView, UpdateObject, check_size, parse_name,
+};
+use starling_api::types::{Accepted, Complaint, Side};
+use starling_core::Core;
+use starling_core::effect::{Ack, Ask, Now, Reply};
+use starling_core::view::Listing;
+
+use super::error::{ErrorKind, ServiceError};
+use super::jobs::accepted;
+use super::{Principal, Service};
+use crate::event_loop::handle::wall_now;
+use crate::objects::delivery::check_variable;
+use crate::objects::parse_credential;
+
+impl Service {
+    /// Lists the objects of one kind, without their values.
+    pub async fn list_objects(
+        &self,
+        principal: &Principal,
+        kind: Kind,
+    ) -> Result<Listing<ObjectView>, ServiceError> {
+        principal.log_call("list_objects");
+        let look = move |core: &Core, now: Now| {
+            let usage = usage(core);
+            let all = core.state().objects().filter_map(|object| view(core, kind, object, &usage));
+            let mut items: Vec<_> = all.collect();
+            items.sort_by(|a, b| (&a.namespace, &a.name).cmp(&(&b.namespace, &b.name)));
+            Listing { items, as_of: wall_now(), view: core.freshness(now.moment) }
+        };
+        Ok(self.agent.look(look).await?)
+    }
+
+    /// Describes one object. Only a config includes its value.
+    pub async fn inspect_object(
+        &self,
+        principal: &Principal,
+        kind: Kind,
+        name: &str,
+    ) -> Result<ObjectView, ServiceError> {
+        principal.log_call("inspect_object");
+        let name = parse_name(kind, name).map_err(ServiceError::invalid)?;
+        let id = name.id();
+        let look = move |core: &Core, _| {
+            let object = core.state().object(&id)?;
+            let data = object.current()?.1.data.as_ref().filter(|_| !kind.is_encrypted());
+            let data = data.map(|it| Base64(BASE64.encode(&it.0)));
+            Some(ObjectView { data, ..view(core, kind, object, &usage(core))? })
+        };
+        self.agent.look(look).await?.ok_or_else(|| not_found(&name))
+    }
+
+    /// Creates an object whose name is unused or was deleted.
+    pub async fn create_object(
+        &self,
+        principal: &Principal,
+        kind: Kind,
+        ack: Ack,
+        request: CreateObject,
+    ) -> Result<Accepted, ServiceError> {
+        principal.log_call("create_object");
+        let write = Write::prepare(self, kind, &request.name).await?;
+        if write.exists {
+            let complaint = Complaint::new("name_taken", format!("{} already exists", write.name));
+            return Err(ServiceError::conflict(
+                complaint.hint("update it, or choose another name"),
+            ));
+        }
+        write.commit(self, Some(&request.data), ack).await
+    }
+
+    /// Replaces a value, and starts a rolling update of the services that use it.
+    pub async fn update_object(
+        &self,
+        principal: &Principal,
+        kind: Kind,
+        name: &str,
+        ack: Ack,
+        request: UpdateObject,
+    ) -> Result<Accepted, ServiceError> {
+        principal.log_call("update_object");
+        let write = Write::prepare(self, kind, name).await?;
+        if !write.exists {
+            return Err(not_found(&write.name));
+        }
+        write.commit(self, Some(&request.data), ack).await
+    }
+
+    /// Deletes an object that no active job uses.
+    pub async fn remove_object(
+        &self,
+        principal: &Principal,
+        kind: Kind,
+        name: &str,
+        ack: Ack,
+    ) -> Result<Accepted, ServiceError> {
+        principal.log_call("remove_object");
+        let write = Write::prepare(self, kind, name).await?;
+        if !write.exists {
+            return Err(not_found(&write.name));
+        }
+        if !write.usage.jobs.is_empty() {
+            let jobs = Vec::from_iter(write.usage.jobs).join(", ");
+            let complaint = Complaint::new("in_use", format!("{} is in use", write.name))
+                .because(format!("used by {jobs}"))
+                .hint(format!("stop these jobs, or update them with --{}-rm", kind.as_str()));
+            return Err(ServiceError::conflict(complaint));
+        }
+        write.commit(self, None, ack).await
+    }
+}
+
+/// The state that a write is based on.
+struct Write {
+    kind: Kind,
+    name: ObjectName,
+    exists: bool,
+    counter: u64,
+    usage: Usage,
+    members: BTreeSet<NodeId>,
+    removals: BTreeSet<NodeId>,
+    notices: Vec<String>,
+}
+
+impl Write {
+    async fn prepare(service: &Service, kind: Kind, name: &str) -> Result<Self, ServiceError> {
+        let name = parse_name(kind, name).map_err(ServiceError::invalid)?;
+        let look = move |core: &Core, _| {
+            let state = core.state();
+            let object = state.object(&name.id());
+            Self {
+                kind,
+                exists: object.and_then(Object::current).is_some(),
+                counter: object.map_or(1, Object::next_counter),
+                usage: usage(core).remove(&name.id()).unwrap_or_default(),
+                members: state.nodes().map(|(node, _)| *node).chain([core.me()]).collect(),
+                removals: state.removals().subjects(),
+                notices: rollout_notices(core, &name),
+                name,
+            }
+        };
+        Ok(service.agent.look(look).await?)
+    }
+
+    fn decode(&self, data: &Base64) -> Result<Vec<u8>, Complaint> {
+        let invalid = |why: &str| Complaint::new("bad_value", "invalid value").because(why);
+        let value = BASE64.decode(data.0.as_bytes()).ok();
+        let value = value.ok_or_else(|| invalid("data must be base64 with padding"))?;
+        check_size(&value)?;
+        if self.kind == Kind::Registry && parse_credential(&value).is_none() {
+            return Err(invalid("registry credentials need a user name and a password"));
+        }
+        if self.usage.as_variable {
+            check_variable(&value).map_err(invalid)?;
+        }
+        Ok(value)
+    }
+
+    /// Stores a value, or a deletion if there is none.
+    async fn commit(
+        self,
+        service: &Service,
+        data: Option<&Base64>,
+        ack: Ack,
+    ) -> Result<Accepted, ServiceError> {
+        let value = data.map(|it| self.decode(it)).transpose().map_err(ServiceError::invalid)?;
+        let (object, name) = (self.name.id(), self.name.to_string());
+        let (data, sealed) = match value {
+            Some(value) if self.kind.is_encrypted() => {
+                let (key, ciphertext) = ValueKey::encrypt(object, &value)?;
+                (Some(ciphertext), Some(key.seal_for(&self.members)?))
+            }
+            value => (value.map(Blob), None),
+        };
+        let Self { name: full_name, counter, removals, notices, .. } = self;
+        let body = Body { object: full_name, counter, at: wall_now(), data };
+        let (version, _) = body.encode().map_err(|error| internal(&error))?;
+        let keys = sealed.map(|sealed| ObjectKeys { object, version, sealed, removals });
+        match service.agent.ask(Ask::WriteObject(Box::new((body, keys))), ack).await? {
+            Reply::ChangedBefore { .. } => {
+                let message = format!("{name} or a service that uses it was changed concurrently");
+                Err(ServiceError::conflict(
+                    Complaint::new("changed_before", message).hint("try again"),
+                ))
+            }
+            reply => Ok(Accepted { notices, ..accepted(service, reply, name).await? }),
+        }
+    }
+}
+
+impl From<SealError> for ServiceError {
+    fn from(error: SealError) -> Self {
+        internal(&error)
+    }
+}
+
+fn internal(error: &dyn std::error::Error) -> ServiceError {
+    let complaint = Complaint::new("internal", "cannot store the value");
+    ServiceError::new(ErrorKind::Internal, complaint.because(crate::event_loop::chain(error)))
+}
+
+fn not_found(name: &ObjectName) -> ServiceError {
+    let complaint = Complaint::new("no_such_object", format!("there is no {name}"))
+        .hint(format!("`starling {} ls` lists those that exist", name.kind));
+    ServiceError::new(ErrorKind::NotFound, complaint)
+}
+
+/// Refuses a job that refers to a missing secret or config.
+pub(super) async fn check_references(
+    service: &Service,
+    spec: &JobSpec,
+) -> Result<(), ServiceError> {
+    let names: Vec<_> = spec.objects().collect();
+    if names.is_empty() {
+        return Ok(());
+    }
+    let look = move |core: &Core, _| {
+        names
+            .into_iter()
+            .find(|it| core.state().object(&it.id()).and_then(Object::current).is_none())
+    };
+    match service.agent.look(look).await? {
+        Some(missing) => Err(ServiceError::invalid(not_found(&missing).complaint())),
+        None => Ok(()),
+    }
+}
+
+/// How active jobs use one object.
+#[derive(Default)]
+struct Usage {
+    jobs: BTreeSet<String>,
+    as_variable: bool,
+}
+
+/// Replicas that an update has not replaced yet count too, because they may restart.
+fn usage(core: &Core) -> BTreeMap<ObjectId, Usage> {
+    let state = core.state();
+    let wanted = state.jobs().filter_map(|(job, intent)| Some((*job, intent.generation()?)));
+    let claims = state.all_claims().filter(|(node, _)| !core.is_lost(node));
+    let versions: BTreeSet<_> =
+        wanted.chain(claims.map(|(_, it)| (it.slot.job, it.generation))).collect();
+    let mut all = BTreeMap::<ObjectId, Usage>::new();
+    for (job, generation) in versions {
+        let Some(spec) = state.spec(&generation.spec) else { continue };
+        let tasks = spec.groups.iter().flat_map(|group| &group.tasks);
+        for it in tasks.flat_map(|task| &task.object_refs).filter(|_| !core.is_over(&job)) {
+            let usage = all.entry(it.object(&spec.namespace).id()).or_default();
+            usage.jobs.insert(spec.reference());
+            usage.as_variable |= it.env;
+        }
+    }
+    all
+}
+
+fn rollout_notices(core: &Core, name: &ObjectName) -> Vec<String> {
+    let notice = |(job, spec): (&JobId, &JobSpec)| {
+        let effect = if core.state().job(job).is_some_and(|it| it.latest().count() > 1) {
+            "not restarted; resolve its conflict, then restart it"
+        } else if spec.update.canaries.is_some() {
+            "its rollout is paused; resume it to replace all replicas"
+        } else {
+            "rolling update started"
+        };
+        format!("{}: {effect}", spec.reference())
+    };
+    let users = core.state().services().filter(|(_, spec)| spec.objects().any(|it| it == *name));
+    users.map(notice).collect()
+}
+
+fn view(
+    core: &Core,
+    kind: Kind,
+    object: &Object,
+    usage: &BTreeMap<ObjectId, Usage>,
+) -> Option<ObjectView> {
+    let (version, body) = object.current().filter(|(_, it)| it.object.kind == kind.as_str())?;
+    let holders = object.keyring(&version).into_iter().flat_map(|it| it.sealed.keys());
+    let mut sealed_for: Vec<_> = holders.map(|node| core.node_name(node)).collect();
+    sealed_for.sort();
+    Some(ObjectView {
+        namespace: body.object.namespace.clone(),
+        name: body.object.name.clone(),
+        version: version.counter,
+        updated: body.at,
+        updated_by: object.author(&version).map(|node| core.node_name(node)),
+        conflict: object.has_conflict(),
+        used_by: usage
+            .get(&body.object.id())
+            .into_iter()
+            .flat_map(|it| &it.jobs)
+            .cloned()
+            .collect(),
+        sealed_for,
+        data: None,
+    })
+}
+
+/// The concurrent versions of all objects, without their values.
+pub(super) fn conflicts(core: &Core) -> Vec<Side> {
+    let mut sides = Vec::new();
+    for object in core.state().objects().filter(|it| it.has_conflict()) {
+        for (version, body) in object.heads() {
+            let says =
+                [("version", json!(version.counter)), ("deleted", json!(body.data.is_none()))];
+            sides.push(Side {
+                job: body.object.id().0,
+                job_name: body.object.to_string(),
+                counts: object.current().is_some_and(|(it, _)| it == version),
+                by: object.author(&version).map(|node| core.node_name(node)),
+                says: says.map(|(field, value)| (field.to_owned(), value)).into(),
+            });
+        }
+    }
+    sides
+}
+
+/// The warning of `status` while there are such versions.
+pub(super) fn conflict_warning(core: &Core) -> Option<String> {
+    let warning = "secrets or configs have conflicting changes; see `starling conflicts`";
+    core.state().objects().any(Object::has_conflict).then(|| warning.to_owned())
+}
