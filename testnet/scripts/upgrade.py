@@ -76,6 +76,14 @@ def main() -> int:
             node.upgrade(args.starling)
             wait_for_members(nodes)
             check_stage(report, nodes, upgraded, pids)
+            if upgraded == len(nodes) - 1:
+                with report.test("the last old node keeps working beside a secret"):
+                    node.cli("secret", "create", "token", "-", stdin="value")
+                    check_new_jobs(node, nodes[-1])
+        with report.test("that node reads the secret after its upgrade"):
+            flags = [*pinned_to(nodes[-1]), "--secret", "token", *IMAGE]
+            result = nodes[-1].cli("run", *flags, "cat", "/run/secrets/token", timeout=60)
+            expect("the secret", result.stdout, "value")
         # Either action can be the first one that the new agent applies to an old container.
         orders = [("kill", "restart"), ("restart", "kill"), ("kill", "kill")]
         for node, actions in zip(nodes, orders, strict=True):
