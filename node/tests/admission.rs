@@ -169,7 +169,7 @@ fn invitations_are_listed_without_their_secret_and_taken_back_everywhere() {
         it["used"] == 1 && it["uses"] == 3 && it["issuer"]["name"] == "h1" && it["state"] == "open"
     });
     let told = h2.run(&["invite", "--revoke", &id[..8]]);
-    assert!(told.out.contains("revoked") && told.err.contains("1 joined"), "{told:?}");
+    assert!(told.out.contains("revoked") && told.err.contains("1 already joined"), "{told:?}");
     for host in &hosts {
         until("nobody lists it as open", || {
             !host.run(&["invite", "--list"]).ok().contains(&id[..12])

@@ -24,7 +24,7 @@ fn a_member_with_a_damaged_journal_hears_from_the_others_what_was_in_it_and_keep
     hosts[1].up();
     until("it is its own again", || {
         let status = hosts[1].run(&["status"]).out;
-        status.contains("free 0.9 cpu") && status.contains("1 tasks running")
+        status.contains("(0.9 cpu") && status.contains("1 tasks running")
     });
     let after = hosts[1].json(&["ps", "s"])["items"][0].clone();
     for what in ["since", "restarts", "node_name"] {

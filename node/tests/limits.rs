@@ -174,7 +174,7 @@ fn what_only_the_node_can_tell_ends_the_task_in_the_users_words() {
     fs::write(&text, "no archive\n").expect("written");
     let text = text.display().to_string();
     let cases: [(&[&str], i32, &[&str]); 8] = [
-        (&["--exec", "--cpuset-cpus", "8191"], 125, &["--cpuset-cpus: ", "processors"]),
+        (&["--exec", "--cpuset-cpus", "8191"], 125, &["--cpuset-cpus: ", "8191"]),
         (
             &["--exec", "--device-read-bps", "/dev/none:1m"],
             125,

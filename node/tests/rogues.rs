@@ -295,14 +295,14 @@ async fn who_says_what_is_no_frame_or_signs_for_nobody_is_named_and_not_without_
     };
     for (before, bytes) in all.into_iter().enumerate() {
         says(bytes).await;
-        until(&format!("it is named for {bytes:?}"), || rogue.named(host, "refused") > before);
+        until(&format!("it is named for {bytes:?}"), || rogue.named(host, "rejected a") > before);
         answers(host);
     }
     for _ in 0..OFTEN {
         says(all[0]).await;
     }
     runs_something(host);
-    assert!(rogue.named(host, "refused") < OFTEN / 2, "{}", vitals::log(host));
+    assert!(rogue.named(host, "rejected a") < OFTEN / 2, "{}", vitals::log(host));
     assert_eq!(host.agent(), agent, "the same agent");
 }
 

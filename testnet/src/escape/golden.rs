@@ -212,7 +212,7 @@ mod tests {
             assert_eq!(stable(&line).as_deref(), Some(wanted));
         }
         let line = "mount 9 8 0:7 / /sys/fs/cgroup ro - cgroup2 cgroup2 rw,nsdelegate";
-        assert_eq!(stable(line).as_deref(), Some("mount /sys/fs/cgroup cgroup2 ro | rw"));
+        assert_eq!(stable(line).as_deref(), Some("mount /sys/fs/cgroup ro"));
         // Only what this kernel itself has not may be missing inside.
         assert_eq!(stable("call chroot ENOSYS").as_deref(), Some("call chroot ENOSYS"));
         assert!(!is_lacking("chroot"));
