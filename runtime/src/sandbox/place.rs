@@ -87,7 +87,10 @@ fn make_below(
     };
     let (above, parent) = (parent, make_below(root, parent, Kind::Directory, links)?);
     // Images have dangling links at /etc/resolv.conf or /var/run: the target is created, in the root.
-    if let Ok(target) = rustix::fs::readlinkat(&parent, name, Vec::new()) {
+    // Links in /proc name our own descriptors, and are never followed.
+    if let Ok(target) = rustix::fs::readlinkat(&parent, name, Vec::new())
+        && is_procfs(&parent).is_err()
+    {
         *links = links.checked_sub(1).ok_or(Errno::LOOP)?;
         let target = above.join(OsStr::from_bytes(target.as_bytes()));
         if target.components().count() > LINK_DEPTH {
