@@ -1,0 +1,223 @@
+"""A cluster of hosts that can lose power and be partitioned.
+
+Each host has its own network, PID, mount and UTS namespaces, its own boot id, and an ext4 file
+system on a loop device. The calling process is on the same bridge and acts as the client.
+"""
+
+import fcntl
+import json
+import os
+import shutil
+import struct
+import subprocess
+import uuid
+from collections.abc import Iterator, Sequence
+from contextlib import ExitStack, contextmanager
+from pathlib import Path
+from typing import Any
+
+from .agent import Agent
+from .checks import Failure, expect, wait_until
+from .command import Arg, run
+
+HOST_PACKAGES = ["e2fsprogs", "iproute2", "nftables"]
+GATEWAY = "192.0.2.254"
+# Overcommitted, so that placement does not depend on the size of this machine.
+CAPACITY = ["--cpus", "8", "--memory", "8Gi"]
+
+LOOP_MAJOR = 7
+EXT4_IOC_SHUTDOWN = 0x8004587D
+EXT4_GOING_FLAGS_NOLOGFLUSH = 2
+
+# Arguments: the host name and the host's directory. A user namespace may mount /proc only if an
+# uncovered one exists, hence /run/proc. As init, `cat` reaps orphans by ignoring SIGCHLD, and its
+# exit kills the host. The host therefore cannot outlive the script.
+INIT = """
+hostname "$1"
+mount -t tmpfs -o mode=755 tmpfs /run
+mkdir /run/proc
+mount -t proc proc /run/proc
+mount --bind "$2/boot_id" /proc/sys/kernel/random/boot_id
+mount -o loop,noinit_itable "$2/disk.ext4" "$2/disk"
+echo booted
+exec env --ignore-signal=CHLD cat
+"""
+
+
+class Host(Agent):
+    def __init__(self, binary: Path, scratch: Path, number: int, disk_bytes: int) -> None:
+        name = f"n{number}"
+        super().__init__(binary, scratch / name, name, CAPACITY)
+        self.number = number
+        self.address = f"192.0.2.{number}"
+        self.directory = scratch / name
+        self.disk = self.directory / "disk"
+        self.data = self.disk / "data"
+        self.env["STARLING_DATA"] = str(self.data)
+        self._image = self.directory / "disk.ext4"
+        self._init: subprocess.Popen[str] | None = None
+        self.disk.mkdir()
+        with self._image.open("wb") as image:
+            image.truncate(disk_bytes)
+        run("mke2fs", "-q", "-t", "ext4", "-b", "4096", "-m", "0", "-J", "size=16", self._image)
+
+    @property
+    def powered(self) -> bool:
+        return self._init is not None
+
+    def power_on(self) -> None:
+        """Create the namespaces, mount the disk and connect the network. Starts no agent."""
+        (self.directory / "boot_id").write_text(f"{uuid.uuid4()}\n")
+        unshare = ["unshare", "--net", "--pid", "--uts", "--mount-proc", "--kill-child"]
+        init = subprocess.Popen(
+            [*unshare, "sh", "-ec", INIT, "sh", self.name, str(self.directory)],
+            stdin=subprocess.PIPE,
+            stdout=subprocess.PIPE,
+            text=True,
+            start_new_session=True,
+        )
+        assert init.stdout
+        if init.stdout.readline() != "booted\n":
+            init.communicate()
+            raise Failure(f"cannot boot {self.name}; hosts need root and loop devices")
+        self._init = init
+        pid = str(init.pid)
+        self.prefix = ["nsenter", "-t", pid, "-n", "-m", "-u", f"-p/proc/{pid}/ns/pid_for_children"]
+        peer = ["peer", "name", "eth0", "address", f"02:00:00:00:00:{self.number:02x}"]
+        run("ip", "link", "add", self.name, "type", "veth", *peer, "netns", pid)
+        run("ip", "link", "set", self.name, "master", "lan", "up")
+        setup = (
+            f"link set lo up\nlink set eth0 up\naddress add {self.address}/24 dev eth0\n"
+            f"route add default via {GATEWAY}\n"
+        )
+        run(*self.prefix, "ip", "-batch", "-", stdin=setup)
+
+    def power_off(self) -> None:
+        """Cut the power: peers get no notice, and the disk loses what was not synced."""
+        if self._init is None:
+            return
+        # The link goes first, so that no peer sees the agent react to disk errors.
+        run("ip", "link", "set", self.name, "down", check=False)
+        disk = os.open(self.path(self.disk), os.O_RDONLY | os.O_DIRECTORY)
+        try:
+            device = os.fstat(disk).st_dev
+            if os.major(device) != LOOP_MAJOR or device == self._image.stat().st_dev:
+                raise Failure(f"{self.disk} is not the disk of {self.name}")
+            fcntl.ioctl(disk, EXT4_IOC_SHUTDOWN, struct.pack("I", EXT4_GOING_FLAGS_NOLOGFLUSH))
+        finally:
+            os.close(disk)
+        run("ip", "link", "delete", self.name, check=False)
+        self._init.communicate(timeout=60)
+        self._init = None
+        wait_until(
+            f"the disk of {self.name} to be released",
+            lambda: not run("losetup", "--associated", self._image).stdout,
+            interval=0.05,
+        )
+
+    def boot(self) -> None:
+        self.power_on()
+        self.up()
+
+    def path(self, inside: Path) -> Path:
+        """Return the path by which this process reaches a file of the host."""
+        if self._init is None:
+            raise Failure(f"{self.name} is powered off")
+        return Path(f"/proc/{self._init.pid}/root{inside}")
+
+    def find(self, name: str) -> list[Path]:
+        """Return the files of this name in the agent's data directory."""
+        walk = os.walk(self.path(self.data))
+        return [Path(directory, name) for directory, _, files in walk if name in files]
+
+    def processes(self, *argv: str) -> list[str]:
+        """Return the ids of the host's processes that have exactly this command line."""
+        pgrep = ["pgrep", "--exact", "--full", " ".join(argv)]
+        return run(*self.prefix, *pgrep, check=False).stdout.split()
+
+    def limit_download(self, rate: str | None) -> None:
+        """Limit the traffic to this host to a `tc` rate such as `8mbit`, until it loses power."""
+        if rate:
+            bucket = ["tbf", "rate", rate, "burst", "256kb", "latency", "20ms"]
+            run("tc", "qdisc", "replace", "dev", self.name, "root", *bucket)
+        else:
+            run("tc", "qdisc", "delete", "dev", self.name, "root", check=False)
+
+    def received_bytes(self) -> int:
+        link = json.loads(run("ip", "-json", "-stats", "link", "show", self.name).stdout)
+        return int(link[0]["stats64"]["tx"]["bytes"])
+
+    def items(self, *args: Arg) -> list[dict[str, Any]]:
+        """Return the items of a listing command."""
+        return list(self.json(*args)["items"])
+
+    def running_on(self, job: str) -> list[str]:
+        """Return the node of each running task of the job, as this host reports it."""
+        return [task["node_name"] for task in self.items("ps", job) if task["state"] == "running"]
+
+    def log_tail(self, lines: int = 20) -> str:
+        log = self.path(self.data / "agent.log").read_text(errors="replace")
+        return "\n".join(log.splitlines()[-lines:])
+
+
+@contextmanager
+def host_cluster(
+    binary: Path, size: int, scratch: Path, disk_bytes: int = 4 << 30
+) -> Iterator[list[Host]]:
+    """Form a cluster on a new bridge. Call `enter_private_namespaces` first."""
+    # Tasks run the binary as other users, who may be unable to reach the original.
+    installed = Path(shutil.copy(binary, scratch / "starling"))
+    run("ip", "link", "add", "lan", "address", "02:00:00:00:00:fe", "up", "type", "bridge")
+    run("ip", "address", "add", f"{GATEWAY}/24", "dev", "lan")
+    hosts = [Host(installed, scratch, number, disk_bytes) for number in range(1, size + 1)]
+    with ExitStack() as cleanup:
+        for host in hosts:
+            cleanup.callback(_shut_down, host)
+            host.power_on()
+        hosts[0].up()
+        for host in hosts[1:]:
+            token = hosts[0].cli("invite", "-q").stdout.strip()
+            host.cli("join", token, "--name", host.name, "--mdns=false", *host.flags)
+        wait_for_members(hosts)
+        yield hosts
+
+
+def _shut_down(host: Host) -> None:
+    try:
+        if host.powered:
+            # Lets the agent remove its cgroups, which no namespace of the host contains.
+            host.cli("down", "--stop-tasks", check=False)
+    finally:
+        host.power_off()
+
+
+def wait_for_members(hosts: Sequence[Host]) -> None:
+    """Wait until each of the hosts reports all of them as ready."""
+
+    def connected() -> bool:
+        for host in hosts:
+            states = {node["name"]: node["state"] for node in host.items("node", "ls")}
+            for peer in hosts:
+                expect(f"{peer.name} as seen by {host.name}", states.get(peer.name), "ready")
+        return True
+
+    wait_until("all nodes to see each other", connected)
+
+
+@contextmanager
+def partitioned(host: Host) -> Iterator[None]:
+    """Drop all traffic between this host and the others. The client still reaches every host."""
+    table = f"table bridge partition_{host.name}"
+    rules = f"""{table} {{
+        chain forward {{
+            type filter hook forward priority 0
+            iifname {host.name} drop
+            oifname {host.name} drop
+        }}
+    }}
+    """
+    run("nft", "-f", "-", stdin=rules)
+    try:
+        yield
+    finally:
+        run("nft", f"delete {table}")
