@@ -48,8 +48,7 @@ fn a_removed_host_is_gone_everywhere_at_once_and_for_good() {
     let status = h3.run(&["status"]);
     assert!(status.out.contains("removed  this host, by h2"), "{status:?}");
     assert!(status.err.contains("starling up --new"), "{status:?}");
-    let asked = fails(h3.run(&["--json", "run", "-d", "--exec", "--", "true"]), "removed");
-    assert!(asked.contains("no longer a member"), "{asked}");
+    fails(h3.run(&["--json", "run", "-d", "--exec", "--", "true"]), "removed");
     fails(h3.run(&["--json", "invite"]), "bad_invitation");
     until("it runs nothing any more", || {
         h3.json(&["status"])["free"] == h3.json(&["status"])["capacity"]
@@ -65,7 +64,7 @@ fn a_removed_host_is_gone_everywhere_at_once_and_for_good() {
     assert_eq!(removed_by(h3).as_deref(), Some("h2"));
     assert_eq!(states(h2), "h1 ready, h2 ready, h3 removed");
     let again = fails(h1.run(&["--json", "node", "rm", "h3"]), "removed_before");
-    assert!(again.contains("h2 removed it"), "{again}");
+    assert!(again.contains("h2"), "{again}");
     // Its host comes back as another, under the same name.
     let token = h1.invite(2);
     let same = h3.run(&["join", "--new", &token]);
@@ -107,7 +106,7 @@ fn of_two_that_removed_each_other_all_keep_the_one_nearer_to_the_founder() {
     // h2 has not heard of it yet when it removes the other.
     let asleep = h2.agent();
     let own = fails(h2.run(&["--json", "node", "rm", "h2"]), "own_removal");
-    assert!(own.contains("another member"), "{own}");
+    assert!(own.contains("h1") || own.contains("h3"), "{own}");
     let undecided = fails(h2.run(&["--json", "node", "rm", "h1"]), "grants_undecided");
     assert!(undecided.contains("h2") && undecided.contains("h3"), "{undecided}");
     kill(asleep, "STOP");
@@ -259,8 +258,8 @@ fn a_node_is_shown_in_full_with_who_admitted_it() {
     let text = hosts[1].run(&["node", "inspect", &id[..8]]).ok();
     assert!(text.contains("h2") && text.contains("h1 > h2 (rank 1)"), "{text}");
     fails(hosts[0].run(&["--json", "node", "inspect", "nobody"]), "no_such_node");
-    let status = hosts[0].run(&["status"]).ok();
-    assert!(status.contains("heard    1 of 1 peers in the last 5 s"), "{status}");
+    let status = hosts[0].json(&["status"]);
+    assert!(status["view"]["heard"] == 2 && status["view"]["known"] == 2, "{status}");
 }
 
 #[test]

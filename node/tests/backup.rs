@@ -21,8 +21,8 @@ fn a_restored_host_is_the_one_it_was_and_hears_what_it_did_since() {
     assert_eq!(mode, 0o600, "it has the host's key");
     run("after");
     let was = hosts[1].json(&["status"])["node"].clone();
-    let told = hosts[1].run(&["restore", path]);
-    assert!(told.code != 0 && told.err.contains("already has an identity"), "{told:?}");
+    let told = hosts[1].run(&["--json", "restore", path]);
+    assert!(told.code != 0 && told.err.contains(r#""code":"not_empty""#), "{told:?}");
     hosts[1].kill_all();
 
     let again = Host::new("h2");

@@ -91,8 +91,8 @@ fn jobs_reach_a_cluster_that_never_met_the_first_and_start_once() {
 
     // What was stopped is not started behind anybody's back.
     other.run(&["stop", "web"]).ok();
-    let told = other.run(&["bundle", "import", &file]);
-    has(&told, &["web was not started", "--again"]);
+    let told = other.run(&["--json", "bundle", "import", &file]);
+    has(&told, &[r#""code":"stopped_before""#, "web", "--again"]);
     assert_eq!(told.code, 1, "{told:?}");
     other.run(&["bundle", "import", "--again", "--only", "web", &file]).ok();
     until("both copies run again", || other.running("web") == 2);
@@ -140,8 +140,8 @@ fn a_name_that_is_taken_is_told_of_before_anything_is_imported() {
     other.run(&sleep("b", "999")).ok();
     let file = pair.text("ab.bundle");
     one.run(&["bundle", "export", "-o", &file, "--all"]).ok();
-    let told = other.run(&["bundle", "import", &file]);
-    has(&told, &["nothing was imported", "called b", "--rename b=", "--only"]);
+    let told = other.run(&["--json", "bundle", "import", &file]);
+    has(&told, &[r#""code":"name_taken""#, "--rename b=", "--only"]);
     assert_eq!((told.code, jobs(other).len()), (1, 1), "{told:?}");
     let told = other.run(&["bundle", "import", &file, "--only", "x"]);
     has(&told, &["no job x", "a, b"]);

@@ -161,7 +161,7 @@ fn an_answer_waits_for_the_disks_that_were_asked_for_and_says_whose_they_are() {
     others.iter().for_each(|agent| kill(*agent, "STOP"));
     assert_eq!(on("local"), 1);
     let told = hosts[0].run(&words("majority"));
-    assert!(told.code != 0 && told.err.contains("not replicated"), "{told:?}");
+    assert_eq!(told.code, 3, "{told:?}");
     others.iter().for_each(|agent| kill(*agent, "CONT"));
 }
 
@@ -176,7 +176,7 @@ fn what_is_asked_again_elsewhere_is_not_confirmed_for_disks_that_never_had_it() 
     kill(first, "STOP");
     let told = hosts[1].run(&["stop", "s"]);
     [first, third].into_iter().for_each(|agent| kill(agent, "CONT"));
-    assert!(told.code != 0 && told.err.contains("not replicated"), "{told:?}");
+    assert_eq!(told.code, 3, "{told:?}");
 }
 
 #[test]

@@ -203,9 +203,9 @@ fn what_is_no_file_is_left_out_of_a_copy_which_fails_then() {
     let into = beside(&hosts[0], "into");
     fs::create_dir(&into).expect("a directory");
     let left_out = |words: &[&str]| {
-        let told = hosts[0].run(words);
+        let told = hosts[0].run(&[&["--json"], words].concat());
         assert!(told.code == 1 && told.err.contains("devices and sockets"), "{told:?}");
-        assert!(told.err.contains("incomplete"), "{told:?}");
+        assert!(told.err.contains(r#""code":"copied_in_part""#), "{told:?}");
     };
     left_out(&["cp", "t:/dev/null", text(&into)]);
     assert!(!into.join("null").exists());
@@ -336,7 +336,10 @@ fn copies_share_the_network_of_another_jobs_and_follow_it_into_the_next() {
         next.is_some() && network("cache.1") == next
     });
     let bad = hosts[0].run(&["run", "--network", "container:web", "-p", "80:80", "nginx"]);
-    assert!(bad.code != 0 && bad.err.contains("owns the shared network"), "{bad:?}");
+    assert!(
+        bad.code != 0 && bad.err.contains("--publish") && bad.err.contains("--network"),
+        "{bad:?}"
+    );
 }
 
 #[test]

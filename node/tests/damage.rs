@@ -23,8 +23,8 @@ fn a_member_with_a_damaged_journal_hears_from_the_others_what_was_in_it_and_keep
     damage(&hosts[1]);
     hosts[1].up();
     until("it is its own again", || {
-        let status = hosts[1].run(&["status"]).out;
-        status.contains("(0.9 cpu") && status.contains("1 tasks running")
+        let status = hosts[1].json(&["status"]);
+        status["free"]["cpu_milli"] == 900 && status["tasks_running"] == 1
     });
     let after = hosts[1].json(&["ps", "s"])["items"][0].clone();
     for what in ["since", "restarts", "node_name"] {
@@ -44,7 +44,7 @@ fn a_host_that_is_alone_keeps_a_damaged_journal_and_says_so() {
     host.up();
     host.crash_agent();
     damage(&host);
-    let told = host.run(&["up"]);
-    assert!(told.code != 0 && told.err.contains("is damaged"), "{told:?}");
+    let told = host.run(&["--json", "up"]);
+    assert!(told.code != 0 && told.err.contains(r#""code":"corrupt_journal""#), "{told:?}");
     assert!(host.data().join("journal.redb").exists());
 }

@@ -69,8 +69,11 @@ fn a_file_s_jobs_run_as_it_says_and_nothing_runs_twice_for_it() {
     fs::write(&path, format!("{large}\non-loss = \"never-twice\"")).expect("written");
     let told = hosts[0].run(&["plan", file]).ok();
     assert!(told.contains("its replicas wait until it is back or removed"), "{told}");
-    let bad = hosts[0].run(&["scale", "import=3"]);
-    assert!(bad.code != 0 && bad.err.contains("it is a batch"), "{bad:?}");
+    let bad = hosts[0].run(&["--json", "scale", "import=3"]);
+    assert!(
+        bad.code != 0 && bad.err.contains(r#""code":"not_updatable""#) && bad.err.contains("batch"),
+        "{bad:?}"
+    );
     // Of two jobs one cannot be; the other is not kept from it, and nothing is begun before.
     let two = "[a]\nexec = true\ncommand = [\"true\"]\n\
                [b]\nexec = true\ncommand = [\"true\"]\nreplicas = 2\nrestart = \"no\"";

@@ -11,7 +11,7 @@ fn a_global_service_runs_on_each_node_that_is_there_and_that_joins() {
     let text = "[agent]\nexec = true\nglobal = true\ncommand = [\"sleep\", \"1000\"]\n";
     fs::write(&file, text).expect("written");
     let deploy = ["deploy", file.to_str().expect("text")];
-    assert!(hosts[0].run(&deploy).ok().contains("agent: started"));
+    assert_eq!(hosts[0].json(&deploy)["done"], "started");
     let nodes = || {
         let tasks = hosts[1].tasks("agent").into_iter().filter(|(_, _, state)| state == "running");
         let mut nodes: Vec<_> = tasks.map(|(_, node, _)| node).collect();
@@ -22,9 +22,14 @@ fn a_global_service_runs_on_each_node_that_is_there_and_that_joins() {
     let third = Host::new("h3");
     third.join(&hosts[0].invite(1));
     until("so has the new one", || nodes() == ["h1", "h2", "h3"]);
-    assert!(hosts[0].run(&deploy).ok().contains("agent: unchanged"));
-    let told = hosts[1].run(&["scale", "agent=5"]);
-    assert!(told.code != 0 && told.err.contains("global service"), "{told:?}");
+    assert_eq!(hosts[0].json(&deploy)["done"], "unchanged");
+    let told = hosts[1].run(&["--json", "scale", "agent=5"]);
+    assert!(
+        told.code != 0
+            && told.err.contains(r#""code":"not_updatable""#)
+            && told.err.contains("global"),
+        "{told:?}"
+    );
     let told = hosts[1].run(&["update", "agent", "--update-monitor", "100ms", "-e", "A=1"]);
     assert_eq!(told.ok(), "agent is up to date: 3 of 3\n");
     assert_eq!(nodes(), ["h1", "h2", "h3"]);

@@ -13,7 +13,7 @@ fn warnings(host: &Host) -> String {
 }
 
 fn sleeper(host: &Host, name: &str) -> Told {
-    host.run(&["run", "-d", "--name", name, "--exec", "--", "sleep", "1000"])
+    host.run(&["--json", "run", "-d", "--name", name, "--exec", "--", "sleep", "1000"])
 }
 
 /// What `seen` says of a node called `name`, in the words of `node ls`.
@@ -51,7 +51,7 @@ fn until_nothing(full: &Host, other: &Host, disk: &SmallDisk, mut each: impl FnM
         let words = ["run", "-d", "--name", &name, "-e", &large, "--cpus", "64"];
         // One that the full disk does not keep is on one disk only, which is said.
         let told = other.run(&[&words[..], &["--exec", "--", "true"]].concat());
-        assert!(told.code == 0 || told.err.contains("not replicated"), "{told:?}");
+        assert!(told.code == 0 || told.code == 3, "{told:?}");
         each(number);
         warnings(full).contains("nothing is stored")
     });
@@ -75,8 +75,8 @@ fn an_agent_on_a_full_disk_lives_and_says_so_and_comes_back_by_itself() {
 
     // Whatever needs a durable write is refused, with a reason and what to do.
     let told = until_refused(full);
-    assert!(told.err.contains("cannot store anything new"), "{told:?}");
-    assert!(told.err.contains("full") && told.err.contains("\n hint: "), "{told:?}");
+    assert!(told.err.contains(r#""code":"disk_full""#), "{told:?}");
+    assert!(told.err.contains(r#""hint":""#), "{told:?}");
     let spec = serde_json::json!({
         "name": "raw", "kind": "service",
         "groups": [{ "name": "main", "count": 1, "tasks": [{
@@ -85,8 +85,8 @@ fn an_agent_on_a_full_disk_lives_and_says_so_and_comes_back_by_itself() {
     });
     let (status, answer) = post(full, &spec, "raw");
     assert!(status == 507 && answer.to_string().contains("disk_full"), "{status}: {answer}");
-    let told = full.run(&["invite"]);
-    assert!(told.code != 0 && told.err.contains("cannot store anything new"), "{told:?}");
+    let told = full.run(&["--json", "invite"]);
+    assert!(told.code != 0 && told.err.contains(r#""code":"disk_full""#), "{told:?}");
     assert!(warnings(full).contains("is full"), "{}", warnings(full));
     let doctor = full.run(&["doctor"]);
     assert!(doctor.out.contains("is full"), "{doctor:?}");
@@ -142,8 +142,8 @@ fn what_was_confirmed_before_nothing_could_be_written_stays_and_nothing_is_confi
         }
     });
     let agent = full.agent();
-    let refused = full.run(&["stop", "one"]);
-    assert!(refused.code != 0 && refused.err.contains("cannot store anything new"), "{refused:?}");
+    let refused = full.run(&["--json", "stop", "one"]);
+    assert!(refused.code != 0 && refused.err.contains(r#""code":"disk_full""#), "{refused:?}");
     assert!(!refused.err.contains("once space is freed"), "it was not taken: {refused:?}");
     // It is heard and answers all the same.
     until("it is known to decline", || state(other, "h1") == "declining");

@@ -30,8 +30,8 @@ fn exit_codes_are_the_programs_or_say_whose_failure_it_was() {
     let told = hosts[0].run(&["exec", "nobody", "--", "true"]);
     assert_eq!(told.code, 125, "{told:?}");
     hosts[0].run(&["stop", "t"]).ok();
-    let told = hosts[0].run(&["exec", "t", "--", "true"]);
-    assert!(told.code == 125 && told.err.contains("not running"), "{told:?}");
+    let told = hosts[0].run(&["--json", "exec", "t", "--", "true"]);
+    assert!(told.code == 125 && told.err.contains(r#""code":"not_running""#), "{told:?}");
 }
 
 #[test]
@@ -100,7 +100,7 @@ fn files_are_copied_both_ways_and_never_from_outside() {
         let told = host.run(&["cp", "t:../../../../../../etc/passwd", &path("stolen")]);
         assert!(told.code == 1 && !fs::exists(path("stolen")).expect("looked"), "{told:?}");
         let told = host.run(&["cp", &path("none"), "t:/"]);
-        assert!(told.code == 1 && told.err.contains("does not exist"), "{told:?}");
+        assert!(told.code == 1 && told.err.contains(&path("none")), "{told:?}");
     }
 }
 

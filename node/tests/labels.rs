@@ -65,8 +65,8 @@ fn a_node_takes_no_new_work_once_it_is_cordoned_and_is_empty_once_it_is_drained(
     let hosts = cluster(3);
     serve(&hosts[0], "web", "3", &[]);
     until("one each", || hosts[0].places("web") == ["h1", "h2", "h3"]);
-    let told = hosts[0].run(&["node", "cordon", "h2"]).ok();
-    assert!(told.starts_with("h2 is cordoned"), "{told}");
+    let told = hosts[0].json(&["node", "cordon", "h2"]);
+    assert!(told["name"] == "h2" && told["cordoned"] == true, "{told}");
     until("the others know it", || {
         hosts[2].run(&["node", "ls"]).ok().lines().any(|line| line.contains("cordoned"))
     });
@@ -92,18 +92,21 @@ fn what_cannot_be_said_of_a_node_is_refused_with_a_reason() {
     let hosts = cluster(2);
     let bad = hosts[0].run(&["run", "--constraint", "zone==attic", "--exec", "--", "true"]);
     assert!(bad.code != 0 && bad.err.contains("node.labels.NAME"), "{bad:?}");
-    let bad = hosts[0].run(&["node", "label", "h2", "a!=b"]);
-    assert!(bad.code != 0 && bad.err.contains("cannot be a label"), "{bad:?}");
-    let bad = hosts[0].run(&["node", "label", "h9", "a=b"]);
-    assert!(bad.code != 0 && bad.err.contains("there is no node"), "{bad:?}");
+    let bad = hosts[0].run(&["--json", "node", "label", "h2", "a!=b"]);
+    assert!(
+        bad.code != 0 && bad.err.contains(r#""code":"bad_label""#) && bad.err.contains("a!"),
+        "{bad:?}"
+    );
+    let bad = hosts[0].run(&["--json", "node", "label", "h9", "a=b"]);
+    assert!(bad.code != 0 && bad.err.contains(r#""code":"no_such_node""#), "{bad:?}");
 }
 
 #[test]
 fn a_node_that_is_away_hears_from_anybody_what_was_said_of_it_and_heeds_it_once() {
     let hosts = cluster(3);
     hosts[1].kill_all();
-    let told = hosts[0].run(&["node", "drain", "h2"]).ok();
-    assert!(told.contains("when it reconnects"), "{told}");
+    let told = hosts[0].json(&["node", "drain", "h2"]);
+    assert_eq!(told["pending"], true, "{told}");
     assert_eq!(hosts[0].json(&["node", "label", "h2", "zone=attic"])["pending"], true);
     hosts[0].kill_all();
     hosts[1].up();

@@ -72,7 +72,7 @@ fn two_hosts_are_too_few_to_tell_and_that_is_said() {
     let told = hosts[0].run(&["deploy", file]);
     assert!(told.code == 0 && told.err.contains("needs 3 nodes"), "{told:?}");
     hosts[0].run(&["wait", "once"]).ok();
-    assert_eq!(hosts[0].run(&["deploy", file]).ok(), "once: unchanged\n");
+    assert_eq!(hosts[0].json(&["deploy", file])["done"], "unchanged");
 }
 
 #[test]
@@ -83,8 +83,13 @@ fn the_removal_of_a_silent_witness_that_leaves_fewer_to_be_most_takes_force() {
     hosts[1..].iter().for_each(Host::kill_all);
     until("both are missed", || hosts[0].run(&["node", "ls"]).out.matches("dead").count() == 2);
     assert_eq!(hosts[0].run(&["node", "rm", "h2"]).out, "h2 removed\n");
-    let told = hosts[0].run(&["node", "rm", "h3"]);
-    assert!(told.code != 0 && told.err.contains("it is a witness of single"), "{told:?}");
+    let told = hosts[0].run(&["--json", "node", "rm", "h3"]);
+    assert!(
+        told.code != 0
+            && told.err.contains(r#""code":"node_witness""#)
+            && told.err.contains("single"),
+        "{told:?}"
+    );
     assert_eq!(hosts[0].run(&["node", "rm", "--force", "h3"]).out, "h3 removed\n");
 }
 

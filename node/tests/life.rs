@@ -85,8 +85,8 @@ fn a_bad_version_that_starts_first_is_taken_back_and_the_only_copy_never_notices
         .ok();
     until("it runs", || hosts.iter().all(|host| host.running("web") == 1));
     let first = task(&hosts[0], "web");
-    let told = shell(&hosts[0], "update web", "exit 1");
-    assert!(told.code != 0 && told.err.contains("rolled back"), "{told:?}");
+    let told = shell(&hosts[0], "--json update web", "exit 1");
+    assert!(told.code != 0 && told.err.contains(r#""code":"rolled_back""#), "{told:?}");
     until("the bad one is gone", || hosts[0].tasks("web").len() == 1);
     hosts[0].run(&["rollout", "undo", "web"]).ok();
     assert_eq!(task(&hosts[0], "web"), first);

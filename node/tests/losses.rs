@@ -35,7 +35,9 @@ fn a_task_that_is_never_to_run_again_has_failed_after_a_power_cut_and_another_ru
     let why = hosts[1].run(&["why", "once"]).ok();
     let bid = why.lines().skip_while(|it| !it.starts_with("BIDDER")).nth(1).unwrap_or_default();
     assert!(bid.starts_with("h2") && bid.split_whitespace().nth(3) == Some("1"), "{why}");
-    assert!(why.contains("last placed by h1") && why.contains("2 asked"), "{why}");
+    let placed = hosts[1].json(&["why", "once"])["placed"].clone();
+    assert_eq!(placed["names"][placed["by"].as_str().expect("a key")], "h1", "{placed}");
+    assert_eq!(placed["round"]["asked"], 2, "{placed}");
 }
 
 #[test]

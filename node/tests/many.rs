@@ -75,7 +75,8 @@ fn many_hosts_keep_to_their_neighbours_and_know_of_all() {
     until("the way to each neighbour is timed", || {
         listed(&hosts[0], |it| it["round_trip_us"].is_u64()) == connected(&hosts[0])
     });
-    assert!(hosts[0].run(&["status"]).ok().contains(" direct, 0 relayed; round trip "));
+    let paths = hosts[0].json(&["status"])["paths"].clone();
+    assert!(paths["relayed"] == 0 && paths["round_trip_us"].is_u64(), "{paths}");
     a_copy_gets_in_nowhere(twin, &saved);
     let since = now_ms();
     let holder = work_is_placed_and_read_beyond_the_neighbours(&hosts);

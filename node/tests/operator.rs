@@ -127,9 +127,9 @@ fn a_stranger_is_not_authorised_and_told_nothing_else() {
     let other = cluster(1);
     let token = other[0].run(&["-q", "invite", "--operator"]).ok();
     stranger.run(&["login", token.trim()]).ok();
-    let told = stranger.run(&["--peer", &peer, "ps"]);
+    let told = stranger.run(&["--json", "--peer", &peer, "ps"]);
     assert_ne!(told.code, 0, "{told:?}");
-    assert!(told.err.contains("rejected this operator"), "{told:?}");
+    assert!(told.err.contains(r#""code":"not_authorised""#), "{told:?}");
     assert!(told.out.is_empty(), "{told:?}");
 }
 
@@ -137,9 +137,9 @@ fn a_stranger_is_not_authorised_and_told_nothing_else() {
 fn tokens_for_hosts_and_for_operators_are_not_mixed_up() {
     let hosts = cluster(1);
     let operator = Operator::new();
-    let told = operator.run(&["login", &hosts[0].invite(1)]);
+    let told = operator.run(&["--json", "login", &hosts[0].invite(1)]);
     assert_eq!(told.code, 1, "{told:?}");
-    assert!(told.err.contains("is for a host"), "{told:?}");
+    assert!(told.err.contains(r#""code":"member_token""#), "{told:?}");
     let late = Host::new("late");
     let token = hosts[0].run(&["-q", "invite", "--operator"]).ok();
     let told = late.run(&["join", token.trim()]);
@@ -179,7 +179,7 @@ fn an_operator_whose_maker_was_removed_is_let_in_no_more() {
         ended = follower.try_wait().expect("waits");
         ended.is_some()
     });
-    let told = operator.run(&["--peer", &peer, "ps"]);
+    let told = operator.run(&["--json", "--peer", &peer, "ps"]);
     assert_eq!(told.code, 1, "{told:?}");
-    assert!(told.err.contains("was removed from the cluster"), "{told:?}");
+    assert!(told.err.contains(r#""code":"removed""#), "{told:?}");
 }

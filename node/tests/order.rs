@@ -38,7 +38,8 @@ fn a_changed_batch_waits_for_the_new_run_of_the_one_before_it_and_a_circle_is_re
         fs::write(&file, text).expect("written");
         hosts[0].run(&["deploy", file.to_str().expect("text")])
     };
-    assert!(deploy(0, "\"analyse\"").err.contains("analyse, import would never start"));
+    let told = deploy(0, "\"analyse\"");
+    assert!(told.code == 1 && told.err.contains("analyse, import"), "{told:?}");
     deploy(0, "").ok();
     hosts[0].run(&["wait", "analyse"]).ok();
     deploy(1000, "").ok();

@@ -47,9 +47,12 @@ fn flags_that_make_no_sense_are_usage_errors() {
     let told = host.run(&["--json", "exec"]);
     let failure: serde_json::Value = serde_json::from_str(&told.err).expect("JSON");
     assert!(told.code == 2 && failure["error"]["code"] == "usage", "{told:?}");
-    let image = host.run(&["run", "/usr/bin/env"]);
+    let image = host.run(&["--json", "run", "/usr/bin/env"]);
     assert_eq!(image.code, 125, "{image:?}");
-    assert!(image.err.contains("not a valid image name"), "{image:?}");
+    assert!(
+        image.err.contains(r#""code":"bad_image""#) && image.err.contains("/usr/bin/env"),
+        "{image:?}"
+    );
     assert!(image.err.contains("--exec"), "{image:?}");
 }
 

@@ -116,17 +116,18 @@ fn what_a_registry_does_wrong_is_told_in_words() {
     let away = Stub::start(|_| Reply::new(307, "").with("Location", "gopher://elsewhere/x"));
     let page = Stub::start(|_| Reply::new(200, "<html>welcome</html>"));
     let lacking = Registry::open();
-    for (at, message, why) in [
-        (nobody, "the registry cannot be used", "cannot connect to"),
-        (circles.host(), "the registry cannot be used", "redirects too many times"),
-        (away.host(), "the registry cannot be used", "not a valid URL"),
-        (page.host(), "the image cannot be used", ""),
-        (lacking.host(), "the image was not found in the registry", "has no 1 in app"),
+    for (at, code, why) in [
+        (nobody, "registry", "cannot connect to"),
+        (circles.host(), "registry", "redirects too many times"),
+        (away.host(), "registry", "not a valid URL"),
+        (page.host(), "bad_image", ""),
+        (lacking.host(), "no_such_image", "has no 1 in app"),
     ] {
         let name = format!("{at}/app:1");
-        let told = host.run(&["image", "pull", &name]);
+        let told = host.run(&["--json", "image", "pull", &name]);
         assert_eq!(told.code, 1, "{told:?}");
-        assert!(told.err.contains(message) && told.err.contains(why), "{name}: {told:?}");
+        let failure: serde_json::Value = serde_json::from_str(&told.err).expect("JSON");
+        assert!(failure["error"]["code"] == code && told.err.contains(why), "{name}: {told:?}");
         // And the same of a job, whose image it would be.
         let told = host.run(&["run", "-d", "--network", "none", &name]);
         assert!(told.code != 0 && told.err.contains(why), "{name}: {told:?}");

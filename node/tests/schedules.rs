@@ -57,12 +57,16 @@ fn a_job_file_has_schedules_and_what_cannot_be_one_is_refused() {
              command = [\"true\"]\n"
         );
         fs::write(&file, text).expect("written");
-        hosts[0].run(&["deploy", file.to_str().expect("text")])
+        hosts[0].json(&["deploy", file.to_str().expect("text")])
     };
-    assert!(written("0 3 * * *").ok().contains("nightly: started"));
-    assert!(written("0 3 * * *").ok().contains("nightly: unchanged"));
-    assert!(hosts[0].run(&["logs", "nightly"]).err.contains("next run at 20"));
-    assert!(written("0 4 * * *").ok().contains("nightly: updating"));
+    assert_eq!(written("0 3 * * *")["done"], "started");
+    assert_eq!(written("0 3 * * *")["done"], "unchanged");
+    let told = hosts[0].run(&["--json", "logs", "nightly"]);
+    assert!(
+        told.err.contains(r#""code":"not_run_yet""#) && told.err.contains("03:00:00"),
+        "{told:?}"
+    );
+    assert_eq!(written("0 4 * * *")["done"], "updated");
     let list = hosts[0].json(&["jobs"]);
     let schedule = &list["items"][0]["schedule"];
     assert_eq!(
@@ -98,6 +102,6 @@ fn a_job_that_never_comes_due_runs_when_it_is_dispatched() {
     assert!(hosts[0].run(&["jobs"]).ok().contains("on dispatch"), "it is there for the next");
 
     hosts[0].run(&["run", "-d", "--name", "web", "--replicas", "1", "--exec", "sleep", "9"]).ok();
-    let told = hosts[0].run(&["dispatch", "web"]);
-    assert!(told.code == 125 && told.err.contains("web cannot be dispatched"), "{told:?}");
+    let told = hosts[0].run(&["--json", "dispatch", "web"]);
+    assert!(told.code == 125 && told.err.contains(r#""code":"not_a_batch""#), "{told:?}");
 }

@@ -38,8 +38,13 @@ fn a_sidecar_has_its_own_output_and_restarts_outlives_its_agent_and_goes_with_it
         assert!(!host.run(&["logs", "web"]).ok().contains("beside"));
     }
     assert_eq!(deploy(&hosts[1], WEB).ok(), "web: unchanged\n");
-    let told = hosts[0].run(&["logs", "web.1/lag"]);
-    assert!(told.code != 0 && told.err.contains("its tasks are main, log"), "{told:?}");
+    let told = hosts[0].run(&["--json", "logs", "web.1/lag"]);
+    assert!(
+        told.code != 0
+            && told.err.contains(r#""code":"no_such_task""#)
+            && told.err.contains("main, log"),
+        "{told:?}"
+    );
     let both = || ["web.1", "web.1/log"].map(|task| pid(&hosts[0], task));
     let [main, first] = both();
     assert!(main.is_some() && first.is_some() && main != first);

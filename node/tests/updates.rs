@@ -152,9 +152,12 @@ fn a_version_that_ends_at_once_costs_one_copy_and_says_so() {
     let (one, two) = (copies.version(1), copies.version(2));
     copies.serve(&hosts[0], &["--exec", "--", "sleep", &one]);
     let fewest = copies.fewest_while(|| {
-        let told = hosts[2].run(&["update", "web", "--", "sh", "-c", "exit 7"]);
+        let told = hosts[2].run(&["--json", "update", "web", "--", "sh", "-c", "exit 7"]);
         assert_eq!(told.code, 1, "{told:?}");
-        assert!(told.err.contains("stalled") && told.err.contains("exited with 7"), "{told:?}");
+        assert!(
+            told.err.contains(r#""code":"stuck""#) && told.err.contains("exited with 7"),
+            "{told:?}"
+        );
         assert!(told.err.contains("starling rollout undo web"), "{told:?}");
         assert_eq!(copies.count(&one), 2);
         for words in [&["jobs"][..], &["why", "web"]] {

@@ -91,10 +91,11 @@ fn a_dead_agent_is_known_to_all_others_in_a_moment_and_its_task_hides_nothing() 
     println!("known to the others after {took:?} ms");
     assert!(took.iter().all(|took| *took < EVIDENCE_MAX_MS), "{took:?}");
     until("it is dead to all", || others.iter().all(|host| state(host, "h5") == "dead"));
-    let inspected = others[0].run(&["node", "inspect", "h5"]).ok();
-    assert!(inspected.contains("agent exited, reported by "), "{inspected}");
-    let status = others[0].run(&["status"]).ok();
-    assert!(status.contains("h5 is dead: agent exited, reported by "), "{status}");
+    let judged = others[0].json(&["node", "inspect", "h5"])["judged"].clone();
+    assert!(judged["cause"] == "ended" && judged["by"][0].is_string(), "{judged}");
+    let doubted = others[0].json(&["status"])["doubted"]["h5"].clone();
+    assert!(doubted["opinion"] == "dead" && doubted["cause"] == "ended", "{doubted}");
+    assert!(doubted["by"][0].is_string(), "{doubted}");
     let told = others[0].run(&["events"]).ok();
     assert!(told.contains("node h5 is suspect: agent exited, reported by "), "{told}");
     dead.up();
