@@ -1,0 +1,227 @@
+// The parts of the /v1 replies that the dashboard reads. Times are milliseconds since 1970.
+
+export type Role = "viewer" | "deployer" | "admin";
+
+export interface Identity {
+  name: string;
+  role: Role;
+  namespace: string | null;
+}
+
+export interface Problem {
+  code: string;
+  message: string;
+  why?: string[];
+  hint?: string | null;
+}
+
+export interface Page<T> {
+  items: T[];
+  next_offset?: number;
+}
+
+export interface Resources {
+  cpu_milli: number;
+  memory_bytes: number;
+  gpus?: number;
+}
+
+/** A node name and an explanation. */
+export type NodeReason = [node: string, reason: string];
+
+export interface Status {
+  name: string;
+  version: string;
+  view: { peer: string; heard: number; known: number; silent: [node: string, seconds: number][] };
+  cluster_capacity: Resources;
+  cluster_free: Resources;
+  jobs_live: number;
+  jobs_pending: number;
+  tasks_running: number;
+  warnings: string[];
+  doubted?: Record<string, unknown>;
+  removed?: { by: { name: string } };
+}
+
+export interface ClusterNode {
+  id: string;
+  name: string;
+  me: boolean;
+  state: string;
+  cordoned?: boolean;
+  draining?: boolean;
+  labels?: Record<string, string>;
+  capacity: Resources;
+  free: Resources | null;
+  tasks: number;
+  heard_ms: number | null;
+  addresses: string[];
+  version: string;
+  over?: string;
+  round_trip_us?: number;
+}
+
+export interface Job {
+  id: string;
+  name: string;
+  namespace: string;
+  owner: string;
+  kind: "service" | "batch" | null;
+  state: "pending" | "running" | "succeeded" | "failed" | "stopped" | "scheduled";
+  wanted: number;
+  running: number;
+  unhealthy: number;
+  succeeded: number;
+  failed: number;
+  priority: number;
+  submitted: number;
+  labels?: Record<string, string>;
+  schedule?: { cron: string };
+  next_run?: number;
+  updating?: { updated: number; waits_for?: string; stuck?: boolean; held?: boolean };
+}
+
+export interface JobDetail extends Job {
+  spec?: { global?: boolean };
+  /** The previous specification, which a rollback restores. */
+  before?: object;
+}
+
+export interface Slot {
+  job: string;
+  group: string;
+  index: number;
+}
+
+export interface Task {
+  task: string;
+  slot: Slot;
+  node: string | null;
+  node_name: string;
+  state: string;
+  detail: string;
+  since: number;
+  restarts: number;
+  epoch: number;
+  health?: { state: string };
+  older?: boolean;
+  ports?: { host: number; container: number; udp: boolean }[];
+}
+
+export interface Usage {
+  cpu_ns: number | null;
+  memory_bytes: number | null;
+}
+
+export interface Why {
+  asks: Resources;
+  tasks: Task[];
+  opinions: { name: string; would_bid: boolean; reason: string }[];
+  unknown: NodeReason[];
+  placed?: {
+    by: string;
+    names: Record<string, string>;
+    round: {
+      at: number;
+      asked: number;
+      bids: { node: string; price: number; offered: number; won: number }[];
+      declines: NodeReason[];
+    };
+  };
+}
+
+export type LogItem =
+  | { type: "output"; task: string; at_ns: number; stream: number; data: string }
+  | { type: "notice"; message: string }
+  | { type: "placed" | "starting" | "ended" | "done" };
+
+export interface Accepted {
+  job: string;
+  durable: "local" | "replicated" | "not-replicated";
+  notices?: string[];
+}
+
+export interface JobReport {
+  name: string;
+  job: string | null;
+  done: "started" | "updated" | "unchanged" | "failed" | null;
+  error: Problem | null;
+  blocked_by: string | null;
+  accepted: Accepted | null;
+  changes: { field: string; from: unknown; to: unknown }[];
+  forecast: { places: Record<string, number>; open: number; declines: NodeReason[] } | null;
+}
+
+export interface Framework {
+  id: string;
+  name: string;
+  namespace: string;
+  roles: string[];
+  owner: string;
+  state: "connected" | "disconnected" | "completed";
+  node: string;
+  tasks: number;
+  used: Resources;
+  share: number;
+  offers: { id: string; node: string; role: string; resources: Resources }[];
+}
+
+export interface VolumeCopy {
+  id: string;
+  node: string;
+  state: "current" | "diverged" | "moving";
+  reachable: boolean;
+  moving_to: string | null;
+  bytes: number | null;
+}
+
+export interface Volume {
+  namespace: string;
+  name: string;
+  cache: boolean;
+  anonymous: boolean;
+  conflict: boolean;
+  used_by: string[];
+  copies: VolumeCopy[];
+}
+
+export interface Image {
+  id: string;
+  names: string[];
+  bytes: number;
+  platform: string;
+  nodes: { name: string; in_use: boolean }[];
+}
+
+export interface StoredObject {
+  namespace: string;
+  name: string;
+  version: number;
+  updated: number;
+  updated_by: string | null;
+  conflict: boolean;
+  used_by: string[];
+}
+
+export interface Conflict {
+  job: string;
+  job_name: string;
+  counts: boolean;
+  by: string | null;
+  says: Record<string, unknown>;
+}
+
+/** Every kind of event has its own further fields. */
+export interface ClusterEvent {
+  event: string;
+  number?: number;
+  at?: number;
+  job?: string;
+  slot?: Slot;
+  node?: string;
+  name?: string;
+  actor?: string;
+  operation?: string;
+  target?: string;
+  [field: string]: unknown;
+}

@@ -1,0 +1,48 @@
+// Errors, notices, and the loading and empty states.
+
+import type { ComponentChildren } from "preact";
+import type { Resource } from "../api/poll";
+import type { Problem } from "../api/types";
+
+export function ErrorBox({ problem }: { problem: Problem }) {
+  return (
+    <div class="notice bad" role="alert" data-code={problem.code}>
+      <strong class="sentence">{problem.message}</strong>
+      {problem.why?.map((cause) => (
+        <p key={cause} class="preserve">
+          {cause}
+        </p>
+      ))}
+      {problem.hint && <p>Hint: {problem.hint}</p>}
+    </div>
+  );
+}
+
+export function Warning({ children }: { children: ComponentChildren }) {
+  return <div class="notice warn">{children}</div>;
+}
+
+export function Empty({ children }: { children: ComponentChildren }) {
+  return <p class="empty">{children}</p>;
+}
+
+interface LoadedProps<T> {
+  resource: Resource<T>;
+  children: (data: T) => ComponentChildren;
+}
+
+/** Renders a resource once it has loaded. The shell reports a lost connection for all of them. */
+export function Loaded<T>({ resource: { data, error }, children }: LoadedProps<T>) {
+  const hasData = data !== undefined;
+  return (
+    <>
+      {error && !(hasData && error.isOffline) && <ErrorBox problem={error.problem} />}
+      {hasData && children(data)}
+      {!hasData && !error && (
+        <p class="empty" aria-busy="true">
+          Loading…
+        </p>
+      )}
+    </>
+  );
+}

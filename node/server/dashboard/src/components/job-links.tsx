@@ -1,0 +1,16 @@
+// Links to jobs by name.
+
+import { href } from "../router";
+
+export function JobLinks({ names }: { names: string[] }) {
+  if (names.length === 0) return <span class="muted">unused</span>;
+  return (
+    <span class="inline wrap">
+      {names.map((name) => (
+        <a key={name} href={href(["jobs", name])}>
+          {name}
+        </a>
+      ))}
+    </span>
+  );
+}

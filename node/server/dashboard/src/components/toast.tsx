@@ -1,0 +1,41 @@
+// Reports the result of an action. It lives in the shell, so it outlasts the action's button.
+
+import { useEffect } from "preact/hooks";
+import { Store, useStore } from "../store";
+
+const SHOWN_MS = 6000;
+
+const toast = new Store<{ message: string; warnings: string[] } | undefined>(undefined);
+
+/** A toast with warnings stays until it is dismissed. */
+export function notify(message: string, warnings: string[] = []): void {
+  toast.set({ message, warnings });
+}
+
+export function Toast() {
+  const current = useStore(toast);
+  useEffect(() => {
+    if (!current || current.warnings.length > 0) return;
+    const timer = setTimeout(() => toast.set(undefined), SHOWN_MS);
+    return () => clearTimeout(timer);
+  }, [current]);
+  return (
+    <div role="status">
+      {current && (
+        <div class={`toast notice ${current.warnings.length > 0 ? "warn" : "good"}`}>
+          <div>
+            <strong>{current.message}</strong>
+            {current.warnings.map((warning) => (
+              <p key={warning} class="sentence">
+                {warning}
+              </p>
+            ))}
+          </div>
+          <button type="button" onClick={() => toast.set(undefined)}>
+            Dismiss
+          </button>
+        </div>
+      )}
+    </div>
+  );
+}

@@ -1,0 +1,51 @@
+// Maps the address to a page.
+
+import type { Resource } from "../api/poll";
+import type { Status } from "../api/types";
+import { Empty } from "../components/feedback";
+import { PageHeader } from "../components/layout";
+import { useRoute } from "../router";
+import { ConflictsPage } from "./conflicts";
+import { DeployPage } from "./deploy";
+import { EventsPage } from "./events";
+import { FrameworksPage } from "./frameworks";
+import { ImagesPage } from "./images";
+import { JobPage } from "./job";
+import { JobsPage } from "./jobs";
+import { NodePage } from "./node";
+import { OverviewPage } from "./overview";
+import { SecretsPage } from "./secrets";
+import { VolumesPage } from "./volumes";
+
+export function CurrentPage({ status }: { status: Resource<Status> }) {
+  const [section = "nodes", id, tab] = useRoute().path;
+  switch (section) {
+    case "nodes":
+      return id ? <NodePage id={id} /> : <OverviewPage status={status} />;
+    case "jobs":
+      return id ? <JobPage id={id} tab={tab} /> : <JobsPage />;
+    case "deploy":
+      return <DeployPage />;
+    case "frameworks":
+      return <FrameworksPage />;
+    case "volumes":
+      return <VolumesPage />;
+    case "images":
+      return <ImagesPage />;
+    case "secrets":
+      return <SecretsPage />;
+    case "conflicts":
+      return <ConflictsPage />;
+    case "events":
+      return <EventsPage />;
+    default:
+      return (
+        <>
+          <PageHeader title="Page not found" />
+          <Empty>
+            <a href="#/">Go to the overview</a>
+          </Empty>
+        </>
+      );
+  }
+}

@@ -1,0 +1,78 @@
+// A job's state, replica counts and rollout progress.
+
+import type { Job } from "../../api/types";
+import { Badge } from "../../components/badge";
+import { Facts, Labels } from "../../components/layout";
+import { Meter } from "../../components/meter";
+import * as format from "../../format";
+
+export function isActive(job: Job): boolean {
+  return job.state === "pending" || job.state === "running" || job.state === "scheduled";
+}
+
+export function progressText(job: Job): string {
+  if (job.schedule) return job.schedule.cron;
+  const [running, wanted] = [format.number(job.running), format.number(job.wanted)];
+  if (job.kind !== "batch") return `${running} of ${wanted} running`;
+  const parts = [
+    `${format.number(job.succeeded)} of ${wanted} succeeded`,
+    job.running > 0 && `${running} running`,
+    job.failed > 0 && `${format.number(job.failed)} failed`,
+  ];
+  return parts.filter(Boolean).join(", ");
+}
+
+export function JobBadges({ job }: { job: Job }) {
+  return (
+    <span class="inline">
+      <Badge state={job.state} />
+      {job.updating?.stuck ? (
+        <Badge state="rollout stuck" tone="bad" />
+      ) : (
+        job.updating && <Badge state="updating" />
+      )}
+      {job.unhealthy > 0 && <Badge state={`${job.unhealthy} unhealthy`} tone="bad" />}
+    </span>
+  );
+}
+
+export function JobSummary({ job }: { job: Job }) {
+  const { updating } = job;
+  const isBatch = job.kind === "batch";
+  return (
+    <div class="card">
+      <Facts
+        facts={{
+          Kind: job.kind,
+          Namespace: job.namespace,
+          Owner: job.owner,
+          Priority: job.priority,
+          Submitted: format.ago(job.submitted),
+          Schedule: job.schedule?.cron,
+          "Next run": job.next_run && `in ${format.duration(job.next_run - Date.now())}`,
+          ID: <code>{job.id.slice(0, 12)}</code>,
+        }}
+      />
+      <Labels labels={job.labels} />
+      {!job.schedule && (
+        <Meter
+          label={isBatch ? "Tasks" : "Replicas"}
+          value={isBatch ? job.succeeded + job.failed : job.running}
+          max={job.wanted}
+          text={progressText(job)}
+        />
+      )}
+      {updating && (
+        <div data-testid="rollout">
+          <Meter
+            label={updating.held ? "Rollout (paused)" : "Rollout"}
+            value={updating.updated}
+            max={job.wanted}
+            text={`${updating.updated} of ${job.wanted} updated`}
+          />
+          {updating.waits_for && <p class="muted">{updating.waits_for}</p>}
+        </div>
+      )}
+    </div>
+  );
+}

@@ -1,0 +1,98 @@
+// The list of jobs, grouped by Compose project.
+
+import { Fragment } from "preact";
+import { useHasRole } from "../api/session";
+import type { Job } from "../api/types";
+import { Empty } from "../components/feedback";
+import { PageHeader } from "../components/layout";
+import { Paged } from "../components/paged";
+import { Table } from "../components/table";
+import * as format from "../format";
+import { href, updateQuery, useRoute } from "../router";
+import { JobBadges, progressText } from "./job/summary";
+
+const PROJECT_LABEL = "com.docker.compose.project";
+
+/** Jobs outside a project come first, under the empty name. */
+function byProject(jobs: Job[]): [string, Job[]][] {
+  const groups = new Map<string, Job[]>();
+  for (const job of jobs) {
+    const project = job.labels?.[PROJECT_LABEL] ?? "";
+    groups.set(project, [...(groups.get(project) ?? []), job]);
+  }
+  return [...groups].sort(([a], [b]) => a.localeCompare(b));
+}
+
+function JobTable({ project, jobs }: { project: string; jobs: Job[] }) {
+  return (
+    <div class="jobs">
+      <Table
+        label={project ? `Project ${project}` : "Jobs"}
+        rows={jobs}
+        rowKey={(job) => job.id}
+        columns={{
+          Name: (job) => <a href={href(["jobs", job.id])}>{format.qualifiedName(job)}</a>,
+          State: (job) => <JobBadges job={job} />,
+          Tasks: progressText,
+          Kind: (job) => job.kind,
+          Owner: (job) => job.owner,
+          Submitted: (job) => format.ago(job.submitted),
+        }}
+      />
+    </div>
+  );
+}
+
+export function JobsPage() {
+  const { query } = useRoute();
+  const canDeploy = useHasRole("deployer");
+  const [search, project] = [query.get("search") ?? "", query.get("project")];
+  const all = query.has("all");
+  const labels = project ? `${PROJECT_LABEL}=${project}` : undefined;
+  return (
+    <>
+      <PageHeader title={project ? `Project ${project}` : "Jobs"}>
+        {canDeploy && (
+          <a class="button primary" href={href(["deploy"])}>
+            Deploy
+          </a>
+        )}
+      </PageHeader>
+      <div class="toolbar">
+        <input
+          type="search"
+          aria-label="Filter by name"
+          placeholder="Filter by name"
+          value={search}
+          onInput={(event) => updateQuery({ search: event.currentTarget.value, offset: 0 })}
+        />
+        <label class="check">
+          <input
+            type="checkbox"
+            checked={all}
+            onChange={(event) => updateQuery({ all: event.currentTarget.checked, offset: 0 })}
+          />
+          Include older finished jobs
+        </label>
+      </div>
+      <Paged<Job> path={["jobs"]} query={{ all, search, labels }}>
+        {(jobs) =>
+          jobs.length === 0 ? (
+            <Empty>{search || project ? "No jobs match." : "No jobs."}</Empty>
+          ) : (
+            byProject(jobs).map(([name, members]) => (
+              <Fragment key={name}>
+                {name && !project && (
+                  <h2>
+                    Project <a href={href(["jobs"], { project: name, all })}>{name}</a>
+                  </h2>
+                )}
+                <JobTable project={name} jobs={members} />
+              </Fragment>
+            ))
+          )
+        }
+      </Paged>
+    </>
+  );
+}

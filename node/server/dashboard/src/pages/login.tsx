@@ -1,0 +1,38 @@
+// Asks for an API token.
+
+import { loginError } from "../api/client";
+import { logIn } from "../api/session";
+import { ErrorBox } from "../components/feedback";
+import { Logo, PageHeader } from "../components/layout";
+import { useStore } from "../store";
+
+export function LoginPage() {
+  const problem = useStore(loginError);
+  return (
+    <main class="login">
+      <form
+        class="card"
+        onSubmit={(event) => {
+          event.preventDefault();
+          logIn(String(new FormData(event.currentTarget).get("token")).trim());
+        }}
+      >
+        <Logo />
+        <PageHeader title="Log in" />
+        {problem && <ErrorBox problem={problem} />}
+        <label>
+          API token
+          {/* A header cannot carry other characters. */}
+          <input name="token" type="password" autocomplete="off" pattern="\s*[!-~]+\s*" required />
+        </label>
+        <button type="submit" class="primary">
+          Log in
+        </button>
+        <p class="muted">
+          Create a token with <code>starling token create --role viewer</code>, or run{" "}
+          <code>starling ui</code> for a one-time login link.
+        </p>
+      </form>
+    </main>
+  );
+}

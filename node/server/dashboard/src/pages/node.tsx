@@ -1,0 +1,95 @@
+// One node: its details, its tasks, and cordon and drain.
+
+import { post } from "../api/client";
+import { usePoll } from "../api/poll";
+import { useHasRole } from "../api/session";
+import type { ClusterNode, Task } from "../api/types";
+import { Action } from "../components/action";
+import { Loaded } from "../components/feedback";
+import { Facts, Labels, PageHeader } from "../components/layout";
+import { Paged } from "../components/paged";
+import { TaskTable } from "../components/task-table";
+import { notify } from "../components/toast";
+import * as format from "../format";
+import { url } from "../router";
+import { NodeBadges, NodeCapacity } from "./overview/node-card";
+
+function NodeActions({ node }: { node: ClusterNode }) {
+  async function update(change: object, result: string): Promise<undefined> {
+    const reply = await post<{ pending: boolean; notices: string[] }>(
+      url(["nodes", node.id]),
+      change,
+    );
+    const pending = `${node.name} is unreachable; the change applies when it returns`;
+    notify(`${node.name} ${result}`, reply.pending ? [pending, ...reply.notices] : reply.notices);
+  }
+  const drain = (form: FormData) =>
+    update({ drain: { deadline_ms: Number(form.get("minutes")) * 60_000 } }, "is draining");
+  const label = node.cordoned ? "Uncordon" : "Cordon";
+  return (
+    <>
+      <Action
+        name={label.toLowerCase()}
+        label={label}
+        title={`${label} ${node.name}?`}
+        run={() => update({ cordoned: !node.cordoned }, `is ${label.toLowerCase()}ed`)}
+      >
+        <p>
+          {node.cordoned
+            ? "The node accepts new tasks again, and a drain in progress ends."
+            : "The node accepts no new tasks. Its tasks keep running."}
+        </p>
+      </Action>
+      <Action name="drain" label="Drain" title={`Drain ${node.name}?`} destructive run={drain}>
+        <p>
+          The node is cordoned and its services move to other nodes. Batch tasks may finish until
+          the deadline. Tasks with volumes stay.
+        </p>
+        <label>
+          Deadline in minutes
+          <input name="minutes" type="number" min={0} defaultValue="60" required />
+        </label>
+      </Action>
+    </>
+  );
+}
+
+export function NodePage({ id }: { id: string }) {
+  const isAdmin = useHasRole("admin");
+  const resource = usePoll<ClusterNode>(url(["nodes", id]));
+  const node = resource.data;
+  return (
+    <>
+      <PageHeader title={node?.name ?? "Node"} badges={node && <NodeBadges node={node} />}>
+        {node && isAdmin && <NodeActions node={node} />}
+      </PageHeader>
+      <Loaded resource={resource}>
+        {(node) => (
+          <>
+            <div class="cards wide">
+              <div class="card">
+                <NodeCapacity node={node} />
+              </div>
+              <div class="card">
+                <Facts
+                  facts={{
+                    ID: <code>{node.id.slice(0, 12)}</code>,
+                    Version: node.version,
+                    "Last heard":
+                      !node.me && node.heard_ms !== null && `${format.duration(node.heard_ms)} ago`,
+                    Addresses: node.addresses.map((it) => <div key={it}>{it}</div>),
+                  }}
+                />
+                <Labels labels={node.labels} />
+              </div>
+            </div>
+            <h2>Tasks</h2>
+            <Paged<Task> path={["tasks"]} query={{ node: node.id }}>
+              {(tasks) => <TaskTable tasks={tasks} />}
+            </Paged>
+          </>
+        )}
+      </Loaded>
+    </>
+  );
+}

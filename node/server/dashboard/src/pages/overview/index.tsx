@@ -1,0 +1,66 @@
+// The first page: health, nodes and links.
+
+import { type Resource, usePoll } from "../../api/poll";
+import { useHasRole } from "../../api/session";
+import type { ClusterNode, Page, Status, Task } from "../../api/types";
+import { Loaded } from "../../components/feedback";
+import { PageHeader } from "../../components/layout";
+import { Paged } from "../../components/paged";
+import * as format from "../../format";
+import { url } from "../../router";
+import { HealthLine } from "./health";
+import { InviteAction } from "./invite";
+import { Links } from "./links";
+import { NodeCard } from "./node-card";
+
+/** With more tasks than this, the cards show only counts and the tasks are not fetched. */
+const TASKS_MAX = 300;
+
+function HostWarnings({ status: { name, warnings } }: { status: Status }) {
+  if (warnings.length === 0) return null;
+  return (
+    <details class="card">
+      <summary>
+        {format.count(warnings.length, "warning")} about {name}
+      </summary>
+      {warnings.map((warning) => (
+        <p key={warning} class="sentence">
+          {warning}
+        </p>
+      ))}
+    </details>
+  );
+}
+
+export function OverviewPage({ status }: { status: Resource<Status> }) {
+  const isAdmin = useHasRole("admin");
+  const showsTasks = status.data && status.data.tasks_running <= TASKS_MAX;
+  const tasks = usePoll<Page<Task>>(showsTasks ? url(["tasks"], { limit: TASKS_MAX }) : undefined);
+  const tasksOn = (node: ClusterNode) =>
+    tasks.data?.items.filter((it) => it.node === node.id) ?? [];
+  return (
+    <>
+      <PageHeader title="Overview">{isAdmin && <InviteAction />}</PageHeader>
+      <Loaded resource={status}>
+        {(data) => <HealthLine status={data} isStale={!!status.error} />}
+      </Loaded>
+      <Paged<ClusterNode> path={["nodes"]}>
+        {(nodes) => (
+          <>
+            <h2>
+              Nodes <span class="muted">reserved capacity and tasks</span>
+            </h2>
+            <div class="cards">
+              {nodes.map((node) => (
+                <NodeCard key={node.id} node={node} tasks={tasksOn(node)} />
+              ))}
+            </div>
+            <h2>Links</h2>
+            <Links from={status.data?.name ?? ""} nodes={nodes} />
+          </>
+        )}
+      </Paged>
+      {status.data && <HostWarnings status={status.data} />}
+    </>
+  );
+}

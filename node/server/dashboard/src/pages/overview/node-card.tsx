@@ -1,0 +1,62 @@
+// One node with its reserved capacity and its tasks.
+
+import type { ClusterNode, Task } from "../../api/types";
+import { Badge, toneOf } from "../../components/badge";
+import { CapacityMeters } from "../../components/meter";
+import { taskHref, taskKey, taskState } from "../../components/task-table";
+import * as format from "../../format";
+import { href } from "../../router";
+
+const TILES_MAX = 18;
+
+export function NodeBadges({ node }: { node: ClusterNode }) {
+  return (
+    <span class="inline">
+      <Badge state={node.state === "silent" ? "unreachable" : node.state} />
+      {node.cordoned && <Badge state={node.draining ? "draining" : "cordoned"} />}
+    </span>
+  );
+}
+
+export function NodeCapacity({ node }: { node: ClusterNode }) {
+  if (node.free) return <CapacityMeters capacity={node.capacity} free={node.free} />;
+  return <p class="muted">{format.resources(node.capacity)}; reservations unknown</p>;
+}
+
+export function NodeCard({ node, tasks }: { node: ClusterNode; tasks: Task[] }) {
+  const tiles = tasks.slice(0, TILES_MAX);
+  const hidden = node.tasks - tiles.length;
+  const link = href(["nodes", node.id]);
+  return (
+    <article class={`card node ${toneOf(node.state)}`} aria-label={node.name}>
+      <header>
+        <h3>
+          <a href={link}>{node.name}</a> {node.me && <span class="muted">this node</span>}
+        </h3>
+        <NodeBadges node={node} />
+      </header>
+      <NodeCapacity node={node} />
+      <ul class="tiles" aria-label={`Tasks on ${node.name}`}>
+        {tiles.map((task) => {
+          const state = taskState(task);
+          return (
+            <li key={taskKey(task)}>
+              <a class={toneOf(state)} href={taskHref(task, "logs")} data-state={state}>
+                {task.task}
+                {state !== "running" && ` (${state})`}
+              </a>
+            </li>
+          );
+        })}
+        {hidden > 0 && (
+          <li>
+            <a class="neutral" href={link}>
+              {format.count(hidden, tiles.length > 0 ? "more task" : "task")}
+            </a>
+          </li>
+        )}
+        {hidden <= 0 && tiles.length === 0 && <li class="muted">No tasks</li>}
+      </ul>
+    </article>
+  );
+}
