@@ -39,7 +39,8 @@ export function Chart({ title, series, unit, show }: ChartProps) {
             <polyline
               key={name}
               class={`series-${index}`}
-              points={points.map(coordinates).join(" ")}
+              // Repeating the last point makes a single sample visible.
+              points={[...points, ...points.slice(-1)].map(coordinates).join(" ")}
             />
           ))}
         </svg>

@@ -7,7 +7,7 @@ import type { Problem } from "../api/types";
 export function ErrorBox({ problem }: { problem: Problem }) {
   return (
     <div class="notice bad" role="alert" data-code={problem.code}>
-      <strong class="sentence">{problem.message}</strong>
+      <strong>Error: {problem.message}</strong>
       {problem.why?.map((cause) => (
         <p key={cause} class="preserve">
           {cause}

@@ -2,20 +2,28 @@
 
 import type { Resources } from "../api/types";
 import * as format from "../format";
+import type { Tone } from "./badge";
 
 interface MeterProps {
   label: string;
   value: number;
   max: number;
   text: string;
+  tone?: Tone;
 }
 
-export function Meter({ label, value, max, text }: MeterProps) {
+export function Meter({ label, value, max, text, tone }: MeterProps) {
   return (
     <div class="meter">
       <span>{label}</span>
       <span class="muted">{text}</span>
-      <progress aria-label={label} aria-valuetext={text} value={value} max={max || 1} />
+      <progress
+        class={tone}
+        aria-label={label}
+        aria-valuetext={text}
+        value={value}
+        max={max || 1}
+      />
     </div>
   );
 }

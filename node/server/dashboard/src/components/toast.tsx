@@ -26,9 +26,7 @@ export function Toast() {
           <div>
             <strong>{current.message}</strong>
             {current.warnings.map((warning) => (
-              <p key={warning} class="sentence">
-                {warning}
-              </p>
+              <p key={warning}>{warning}</p>
             ))}
           </div>
           <button type="button" onClick={() => toast.set(undefined)}>

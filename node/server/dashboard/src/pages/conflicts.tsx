@@ -13,8 +13,8 @@ export function ConflictsPage() {
     <>
       <PageHeader title="Conflicts" />
       <p class="muted">
-        When a job is changed on both sides of a partition, all nodes choose the same version.
-        Deploy the job again to resolve the conflict.
+        When a job is changed on both sides of a partition, all nodes choose the same version. The
+        next change to the job resolves the conflict.
       </p>
       <Paged<Conflict> path={["conflicts"]}>
         {(rows) => (

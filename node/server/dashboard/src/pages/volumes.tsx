@@ -15,7 +15,11 @@ import * as format from "../format";
 const VOLUMES_POLL_MS = 30_000;
 
 const perCopy = (render: (copy: VolumeCopy) => ComponentChildren) => (volume: Volume) =>
-  volume.copies.map((copy) => <div key={`${copy.node}/${copy.id}`}>{render(copy)}</div>);
+  volume.copies.map((copy) => (
+    <div class="copy" key={`${copy.node}/${copy.id}`}>
+      {render(copy)}
+    </div>
+  ));
 
 export function VolumesPage() {
   const volumes = usePoll<Page<Volume>>("/volumes?sizes=true", VOLUMES_POLL_MS);

@@ -20,9 +20,7 @@ function Pending({ why }: { why: Why }) {
     <Warning>
       <strong>{format.count(pending.length, "task")} pending</strong>
       {[...reasons].map((reason) => (
-        <p key={reason} class="sentence">
-          {reason}
-        </p>
+        <p key={reason}>{reason}</p>
       ))}
     </Warning>
   );

@@ -60,17 +60,18 @@ export function JobSummary({ job }: { job: Job }) {
           value={isBatch ? job.succeeded + job.failed : job.running}
           max={job.wanted}
           text={progressText(job)}
+          tone={job.failed > 0 ? "bad" : undefined}
         />
       )}
       {updating && (
-        <div data-testid="rollout">
+        <div class="stack" data-testid="rollout">
           <Meter
             label={updating.held ? "Rollout (paused)" : "Rollout"}
             value={updating.updated}
             max={job.wanted}
             text={`${updating.updated} of ${job.wanted} updated`}
           />
-          {updating.waits_for && <p class="muted">{updating.waits_for}</p>}
+          {updating.waits_for && <p class="muted">Waiting for {updating.waits_for}</p>}
         </div>
       )}
     </div>

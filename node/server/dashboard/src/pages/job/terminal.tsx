@@ -39,7 +39,7 @@ function describe(state: Emulator.SessionState): string {
     case "exited":
       return `The shell exited with code ${state.code}.`;
     case "failed":
-      return state.reason;
+      return `Error: ${state.reason}`;
   }
 }
 
@@ -65,7 +65,7 @@ function Session({ task }: { task: string }) {
   return (
     <>
       <p
-        class={state.name === "failed" ? "notice bad sentence" : "muted"}
+        class={state.name === "failed" ? "notice bad" : "muted"}
         role="status"
         data-testid="terminal-state"
         data-state={state.name}

@@ -25,7 +25,7 @@ export function HealthLine({ status, isStale }: { status: Status; isStale: boole
   ];
   return (
     <p class={`health notice ${tone}`} data-testid="health" data-state={state}>
-      <strong class="sentence">{state}</strong>
+      <strong>{state}</strong>
       <span>{facts.filter(Boolean).join(" · ")}</span>
     </p>
   );

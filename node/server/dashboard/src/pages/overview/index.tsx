@@ -24,9 +24,7 @@ function HostWarnings({ status: { name, warnings } }: { status: Status }) {
         {format.count(warnings.length, "warning")} about {name}
       </summary>
       {warnings.map((warning) => (
-        <p key={warning} class="sentence">
-          {warning}
-        </p>
+        <p key={warning}>{warning}</p>
       ))}
     </details>
   );

@@ -19,8 +19,11 @@ async function invite() {
         readOnly
         rows={6}
         value={`starling join ${token}`}
-        ref={(field) => field?.focus()}
-        onFocus={(event) => event.currentTarget.select()}
+        ref={(field) => {
+          field?.focus();
+          field?.setSelectionRange(0, field.value.length, "backward");
+          field?.scrollTo(0, 0);
+        }}
       />
     </label>
   );

@@ -1,0 +1,50 @@
+import type { Locator, Page } from "@playwright/test";
+import { service, until } from "./support/cluster";
+import { expect, test } from "./support/fixtures";
+
+const TAB_STOPS_MAX = 40;
+
+async function tabTo(page: Page, target: Locator): Promise<void> {
+  await expect(target).toBeVisible();
+  for (let presses = 0; presses < TAB_STOPS_MAX; presses++) {
+    if (await target.evaluate((element) => element.matches(":focus-visible"))) return;
+    await page.keyboard.press("Tab");
+  }
+  throw new Error(`Tab does not reach ${target}`);
+}
+
+test("a job is found, scaled and stopped by keyboard alone", async ({
+  dashboard,
+  page,
+  cluster,
+}) => {
+  await cluster.run("web", service(1));
+  await dashboard.open();
+  const activate = async (target: Locator) => {
+    await tabTo(page, target);
+    await page.keyboard.press("Enter");
+  };
+
+  await activate(page.locator("nav a[href='#/jobs']"));
+  await expect(page.getByRole("main")).toBeFocused();
+  await activate(page.getByRole("link", { name: "web", exact: true }));
+
+  await activate(dashboard.button("scale"));
+  await expect(dashboard.dialog.locator("[name=replicas]")).toBeFocused();
+  await page.keyboard.press("ArrowUp");
+  // The typed value has to survive a refresh of the page behind the dialog.
+  await page.waitForResponse(/\/v1\/jobs\//);
+  await page.keyboard.press("Enter");
+  await expect(dashboard.rows("Tasks")).toHaveCount(2);
+
+  // A destructive dialog starts on Cancel, and closing it returns the focus.
+  await activate(dashboard.button("stop"));
+  await expect(dashboard.button("cancel")).toBeFocused();
+  await page.keyboard.press("Escape");
+  await expect(dashboard.dialog).toBeHidden();
+  await expect(dashboard.button("stop")).toBeFocused();
+
+  await page.keyboard.press("Enter");
+  await activate(dashboard.dialog.locator("[type=submit]"));
+  await until(async () => (await cluster.job("web")).state).toBe("stopped");
+});

@@ -1,0 +1,81 @@
+import { writeFileSync } from "node:fs";
+import { join } from "node:path";
+import { Agent } from "./support/agent";
+import { service } from "./support/cluster";
+import { expect, test } from "./support/fixtures";
+
+test("a killed node is shown as unreachable, and its tasks move", async ({
+  dashboard,
+  page,
+  cluster,
+}) => {
+  await cluster.run("web", service(3));
+  await dashboard.open();
+  const runningOn = (node: RegExp) =>
+    page.getByRole("article", { name: node }).locator("a[data-state=running]");
+  await expect(runningOn(/n3/)).toHaveCount(1);
+  await expect(dashboard.rows("Links").locator("[data-state=direct]")).toHaveCount(2);
+
+  await cluster.n3.kill();
+  await expect(page.getByTestId("partition")).toContainText(/n3.*\d+ s/);
+  await expect(page.getByTestId("health")).toHaveAttribute("data-state", "degraded");
+  await expect(
+    dashboard.rows("Links").filter({ hasText: "n3" }).locator("[data-state=down]"),
+  ).toBeVisible();
+  await expect(runningOn(/n1|n2/)).toHaveCount(3);
+  await dashboard.audit("overview-partition");
+
+  await cluster.n3.start();
+  await expect(page.getByTestId("health")).toHaveAttribute("data-state", "healthy");
+  await expect(page.getByTestId("partition")).toBeHidden();
+  await cluster.waitForMembers();
+});
+
+test("the page reconnects after its agent restarts", async ({ dashboard, page, cluster }) => {
+  const script = `echo before; until [ -e ${cluster.directory}/restarted ]; do sleep 0.1; done; echo after`;
+  await cluster.run("web", service(1, script, { constraint: ["node.hostname==n2"] }));
+  await dashboard.open("/jobs/web/logs");
+  const lines = page.getByRole("log").locator("[data-kind=stdout] samp");
+  await expect(lines).toHaveText(["before"]);
+
+  await cluster.n1.kill();
+  await expect(page.getByTestId("offline")).toBeVisible();
+  await expect(lines).toHaveText(["before"]);
+  await dashboard.audit("offline");
+
+  await cluster.n1.start();
+  writeFileSync(join(cluster.directory, "restarted"), "");
+  await expect(page.getByTestId("offline")).toBeHidden();
+  await expect(lines).toHaveText(["before", "after"]);
+  await cluster.waitForMembers();
+});
+
+test("draining a node moves its tasks", async ({ dashboard, page, cluster }) => {
+  await cluster.run("web", service(3));
+  await dashboard.open();
+  await page.getByRole("link", { name: "n2", exact: true }).click();
+  await expect(dashboard.rows("Tasks")).toHaveCount(1);
+  await dashboard.act("drain");
+  await expect(dashboard.rows("Tasks")).toHaveCount(0);
+  await dashboard.act("uncordon");
+  await expect(dashboard.button("cordon")).toBeVisible();
+});
+
+test("an invitation admits a new node", async ({ dashboard, page, cluster }) => {
+  await dashboard.open();
+  await dashboard.button("invite").click();
+  await dashboard.dialog.locator("[type=submit]").click();
+  const command = await dashboard.dialog.getByRole("textbox").inputValue();
+  await dashboard.audit("dialog-invite");
+  await dashboard.button("cancel").click();
+
+  const newcomer = new Agent("n4", cluster.directory);
+  try {
+    await newcomer.start(command.split(" ").at(-1));
+    await expect(page.getByRole("article", { name: "n4" })).toBeVisible();
+  } finally {
+    await newcomer.stop();
+  }
+  await cluster.n1.cli(["node", "rm", "n4"]);
+  await cluster.waitForMembers();
+});

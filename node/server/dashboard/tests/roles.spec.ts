@@ -1,0 +1,78 @@
+import { service } from "./support/cluster";
+import { expect, test } from "./support/fixtures";
+import { bearer, opensTerminal } from "./support/requests";
+
+test("a viewer sees no controls, and the agent refuses its changes", async ({
+  dashboard,
+  page,
+  request,
+  cluster,
+}) => {
+  await cluster.run("web", service(1, "echo hello"));
+  const token = await cluster.n1.createToken("viewer");
+  await dashboard.submitToken(token);
+  await expect(dashboard.identity).toBeVisible();
+  for (const path of [
+    "/",
+    "/nodes/n2",
+    "/jobs",
+    "/deploy",
+    "/jobs/web/terminal",
+    "/jobs/web/logs",
+  ]) {
+    await dashboard.go(path);
+    await expect(page.locator("main button, [href*=terminal], [href*=deploy]"), path).toHaveCount(
+      0,
+    );
+    await expect(page.getByRole("alert"), path).toHaveCount(0);
+  }
+  await expect(page.getByRole("log")).toContainText("hello");
+
+  const origin = await cluster.n1.httpsOrigin();
+  const changes: [string, object?][] = [
+    ["apply", { jobs: { other: service(1) } }],
+    ["jobs/web/scale", { replicas: 2 }],
+    ["jobs/web/restart"],
+    ["jobs/web/rollback"],
+    ["jobs/web/stop"],
+    ["jobs/web/start"],
+    ["nodes/n2", { cordoned: true }],
+    ["invitations", { role: "member", uses: 1, ttl_s: 60 }],
+  ];
+  for (const [path, data] of changes) {
+    const response = await request.post(`${origin}/v1/${path}`, { data, headers: bearer(token) });
+    expect(response.status(), path).toBe(403);
+  }
+  expect(await opensTerminal(page, origin, token)).toBe(false);
+  expect(await opensTerminal(page, origin, await cluster.n1.createToken("deployer"))).toBe(true);
+  expect(await cluster.job("web")).toMatchObject({ state: "running", wanted: 1 });
+});
+
+test("a namespaced deployer sees and changes only its namespace", async ({
+  dashboard,
+  page,
+  cluster,
+}) => {
+  await cluster.run("hidden", service(1));
+  await cluster.apply({ api: service(1, "true", { namespace: "team" }) });
+  await dashboard.submitToken(await cluster.n1.createToken("deployer", "--namespace", "team"));
+  await expect(dashboard.identity).toContainText("team");
+
+  const sections = await page
+    .locator("header nav a")
+    .evaluateAll((links) => links.map((it) => it.getAttribute("href") ?? ""));
+  for (const path of [...sections, "/nodes/n2"]) {
+    await dashboard.go(path);
+    await expect(page.getByRole("alert"), path).toHaveCount(0);
+    await expect(page.locator("[name=invite], [name=drain]"), path).toHaveCount(0);
+    await expect(page.getByRole("main"), path).not.toContainText("hidden");
+  }
+  await dashboard.go("/events");
+  await expect(page.getByRole("alert")).toBeVisible();
+
+  await dashboard.go("/jobs");
+  await expect(dashboard.rows()).toHaveCount(1);
+  await page.getByRole("link", { name: "team/api" }).click();
+  await dashboard.act("scale", { replicas: "2" });
+  expect((await cluster.job("team/api")).wanted).toBe(2);
+});
