@@ -58,8 +58,8 @@ impl ProcessMark {
         let Some(pid) = pid(self.pid) else { return Ok(None) };
         let handle = match pidfd_open(pid, PidfdFlags::empty()) {
             Ok(handle) => handle,
-            // EINVAL: the number now names a thread.
-            Err(Errno::SRCH | Errno::INVAL) => return Ok(None),
+            // If the number now names a thread, older kernels report EINVAL and newer ones ENOENT.
+            Err(Errno::SRCH | Errno::INVAL | Errno::NOENT) => return Ok(None),
             Err(error) => return Err(error.into()),
         };
         // The handle came first: if the process had gone since, the number would
@@ -186,6 +186,16 @@ mod tests {
             assert_eq!(mark.expect("a mark"), ProcessMark::of(pid).expect("its mark"));
             assert!(own.open().expect("looked").is_none());
         }
+    }
+
+    #[test]
+    fn a_process_whose_number_now_names_a_thread_is_gone() {
+        let in_thread = || {
+            let pid = rustix::thread::gettid().as_raw_nonzero().get();
+            ProcessMark { pid, start: 1 }.open()
+        };
+        let opened = std::thread::spawn(in_thread).join().expect("the thread ends");
+        assert!(opened.expect("a thread id is no error").is_none());
     }
 
     #[test]

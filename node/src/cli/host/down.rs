@@ -148,7 +148,7 @@ impl Process {
         let Some(id) = i32::try_from(pid).ok().and_then(Pid::from_raw) else { return Self::Gone };
         match pidfd_open(id, PidfdFlags::empty()) {
             Ok(held) => Self::Held(held),
-            Err(rustix::io::Errno::SRCH) => Self::Gone,
+            Err(rustix::io::Errno::SRCH | rustix::io::Errno::NOENT) => Self::Gone,
             Err(_old_kernel) => Self::Named(PathBuf::from(format!("/proc/{pid}"))),
         }
     }
