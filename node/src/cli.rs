@@ -217,6 +217,8 @@ async fn ask(command: Command, client: &mut Client, out: Output) -> Result<u8, F
         Command::Config { command } => objects::run(Kind::Config, command, client, out).await,
         Command::Registry { command } => objects::registry(command, client, out).await,
         Command::Quota { command } => quota::run(command, client, out).await,
+        Command::Volume { command } => cluster::volume::run(command, client, out).await,
+        Command::Token { command } => cluster::access::run(command, client, out).await,
         Command::Ps(args) => ps::ps(args, client, out).await,
         Command::Jobs(args) => ps::jobs(args, client, out).await,
         Command::Logs(args) => logs::run(args, client, out).await,

@@ -296,6 +296,11 @@ impl Runtime {
         blocking(move || crate::volume::filled(&shared.tasks)).await?
     }
 
+    /// The volume directories of this machine.
+    pub fn volume_store(&self) -> crate::volume::Store {
+        crate::volume::Store(Arc::clone(&self.0.shared))
+    }
+
     /// The owners of the writable layers and anonymous volumes on this machine.
     pub async fn storage_owners(&self) -> io::Result<BTreeSet<String>> {
         let shared = Arc::clone(&self.0.shared);

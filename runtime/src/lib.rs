@@ -68,7 +68,7 @@ mod sys;
 mod underway;
 pub mod unpack;
 mod usage;
-mod volume;
+pub mod volume;
 mod watch;
 
 pub use adopt::OpenError;

@@ -11,3 +11,4 @@ pub mod log;
 pub mod object;
 pub mod outcomes;
 pub mod state;
+pub mod volume;

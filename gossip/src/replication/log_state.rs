@@ -9,7 +9,7 @@ use std::cell::RefCell;
 
 use gossip_core::fact::{Claim, NodeCard, Outcome, Record, Update};
 use gossip_core::grant::{Chain, Role};
-use gossip_core::id::{ClusterId, ContentHash, JobId, NodeId};
+use gossip_core::id::{ClusterId, JobId, NodeId};
 use gossip_core::invite::Invitation;
 use gossip_core::labels::{NODE_LABEL_BYTES_MAX, NODE_LABELS_MAX};
 use gossip_core::log::{BATCH_BYTES_MAX, Batch, Coverage, LogId, Vector, next_of};
@@ -278,7 +278,7 @@ impl Knowledge {
                     Err(BadSpec::Newer(_)) => return Ok(Meaning::Newer),
                     read => read.map_err(|error| error.to_string())?,
                 };
-                Update::Spec { hash: ContentHash::of(&blob), spec }
+                Update::of_spec(blob, spec)
             }
             Record::Intent { job, chapter, change } => {
                 let chapter = Chapter { job, number: chapter };

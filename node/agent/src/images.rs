@@ -22,6 +22,7 @@ pub mod manage;
 mod meter;
 mod pipe;
 pub mod sources;
+pub(crate) mod standby;
 mod stock;
 pub(crate) mod stretches;
 mod trust;

@@ -1,5 +1,6 @@
 //! The agent: the event loop, and the `Service` that every front end calls.
 
+pub mod access;
 pub mod event_loop;
 pub mod images;
 mod objects;
@@ -7,3 +8,4 @@ pub mod peer;
 pub mod service;
 pub mod systemd;
 pub mod tasks;
+mod volumes;

@@ -5,6 +5,7 @@
 pub(crate) mod delivery;
 pub(crate) mod resealing;
 mod staging;
+pub(crate) mod values;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;

@@ -1,5 +1,6 @@
 //! Asks another member over the cluster's own streams: HTTP, NAT or not.
 
+pub(crate) mod frames;
 pub mod http;
 mod local;
 pub(crate) mod relay;
@@ -89,7 +90,7 @@ async fn exchange<B>(
     limit: Duration,
 ) -> Result<Response<Incoming>, PeerError>
 where
-    B: Body<Data = Bytes, Error = Infallible> + Send + 'static,
+    B: Body<Data = Bytes, Error: Into<axum::BoxError>> + Send + 'static,
 {
     let stream = open(|| service.gossip.open_stream(node)).await?;
     let request = request.header(header::HOST, "member").body(body);
@@ -200,6 +201,20 @@ pub(crate) async fn tell<T: Serialize>(
     let body = serde_json::to_vec(what).map_err(|_no_json| PeerError::Unreadable)?;
     let request = Request::post(path).header(header::CONTENT_TYPE, "application/json");
     let response = exchange(service, node, request, Full::new(body.into()), ANSWER_FOR).await?;
+    Ok((response.status(), whole(response, ANSWER_BYTES_MAX).await?))
+}
+
+/// Posts a body as it is produced, and returns the member's answer.
+pub(crate) async fn upload(
+    service: &Service,
+    node: NodeId,
+    path: &str,
+    body: crate::service::ByteStream,
+    limit: Duration,
+) -> Result<(StatusCode, Bytes), PeerError> {
+    let request = Request::post(path).header(header::CONTENT_TYPE, "application/json");
+    let response =
+        exchange(service, node, request, axum::body::Body::from_stream(body), limit).await?;
     Ok((response.status(), whole(response, ANSWER_BYTES_MAX).await?))
 }
 

@@ -10,7 +10,7 @@ mod invitations;
 pub(crate) mod jobs;
 pub(crate) mod logs;
 mod metrics;
-mod nodes;
+pub(crate) mod nodes;
 mod objects;
 mod pulse;
 pub(crate) mod quotas;
@@ -25,6 +25,7 @@ use gossip_core::grant::Chain;
 use gossip_core::id::NodeId;
 use gossip_core::wire::gate;
 use runtime::Runtime;
+use starling_api::access::Role;
 use starling_core::event::Event;
 use tokio::sync::{broadcast, watch};
 use tokio_util::sync::CancellationToken;
@@ -35,6 +36,8 @@ use crate::event_loop::handle::{Agent, Events, Facts};
 use crate::images::Supply;
 use crate::images::download::Shares;
 use crate::peer::http::Turns;
+
+pub use crate::access::Principal;
 
 /// What every door is given.
 #[derive(Clone, Debug)]
@@ -59,6 +62,8 @@ pub struct Service {
     pub(crate) shares: Shares,
     /// How much members may ask at once.
     pub(crate) member_turns: Turns,
+    /// The volume copies that a transfer is writing.
+    pub(crate) busy_copies: crate::volumes::BusyCopies,
     /// The agent is going down.
     pub(crate) stop: CancellationToken,
 }
@@ -68,9 +73,9 @@ impl Service {
     pub fn follow_events(
         &self,
         principal: &Principal,
-    ) -> (Vec<Arc<Event>>, broadcast::Receiver<Arc<Event>>) {
-        principal.log_call("follow_events");
-        self.events.follow()
+    ) -> Result<(Vec<Arc<Event>>, broadcast::Receiver<Arc<Event>>), error::ServiceError> {
+        principal.authorize_cluster(Role::Viewer, "follow_events")?;
+        Ok(self.events.follow())
     }
 
     /// Tracks background tasks. The agent waits for them before it exits.
@@ -96,26 +101,6 @@ impl Service {
     /// Whether an admitted operator's grant is still valid.
     pub fn still_holds(&self, chain: &Chain) -> bool {
         self.gossip.still_holds(chain)
-    }
-}
-
-/// The authenticated caller. Its text form is stored as the owner of the jobs that it submits.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Principal(String);
-
-impl Principal {
-    /// A user of this host.
-    pub fn local(uid: Option<u32>) -> Self {
-        Self(uid.map_or("local".to_owned(), |uid| format!("uid:{uid}")))
-    }
-
-    /// A remote operator.
-    pub fn operator(key: &NodeId) -> Self {
-        Self(format!("operator:{key}"))
-    }
-
-    pub(crate) fn log_call(&self, operation: &str) {
-        tracing::debug!(principal = self.0.as_str(), operation, "service call");
     }
 }
 

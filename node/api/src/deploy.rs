@@ -163,6 +163,9 @@ pub struct ApplyRequest {
     #[serde(default)]
     #[schemars(with = "Vec<Map<String, Value>>")]
     pub specs: Vec<JobSpec>,
+    /// The text of a job file.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub file: Option<String>,
 }
 
 /// One item for each job, in dependency order.

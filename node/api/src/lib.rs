@@ -2,6 +2,7 @@
 //!
 //! The CLI and the agent share this crate, so both build the same spec from the same request.
 
+pub mod access;
 pub mod actions;
 pub mod decode;
 pub mod deploy;
@@ -17,6 +18,7 @@ pub mod submit;
 pub mod text;
 pub mod times;
 pub mod types;
+pub mod volumes;
 
 pub use starling_core::effect::{Ack, Description};
 pub use starling_core::event;

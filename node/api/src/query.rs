@@ -10,8 +10,13 @@ use serde_json::{Map, Value};
 use starling_core::effect::Ack;
 use starling_core::view::{Freshness, Listing};
 
-#[derive(Debug, Deserialize, JsonSchema)]
+#[derive(Debug, Default, Deserialize, JsonSchema)]
 pub struct ListQuery {
+    /// Only tasks on the node with this name or id.
+    pub node: Option<String>,
+    /// Only jobs whose `NAMESPACE/NAME` contains this, in any case.
+    #[serde(default)]
+    pub search: String,
     #[serde(default)]
     pub all: bool,
     pub job: Option<String>,
@@ -184,6 +189,11 @@ pub struct Page<T> {
 }
 
 impl PageQuery {
+    /// How many items from the start of the list decide this page.
+    pub fn items_needed(self) -> usize {
+        self.limit
+            .map_or(usize::MAX, |limit| self.offset.saturating_add(limit.get()).saturating_add(1))
+    }
     pub fn select<T>(self, Listing { items, as_of, view }: Listing<T>) -> Page<T> {
         let limit = self.limit.map_or(usize::MAX, NonZeroUsize::get);
         let next_offset = self.offset.checked_add(limit).filter(|next| *next < items.len());

@@ -17,6 +17,7 @@ mod steps;
 #[cfg(test)]
 pub(crate) mod tests;
 mod updates;
+mod volumes;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -36,9 +37,9 @@ use crate::jobs::Jobs;
 use crate::leases::Leases;
 use crate::outbox::Outbox;
 use crate::scheduler::Scheduler;
-use crate::worker::allocations::Allocations;
+use crate::worker::Worker;
 use crate::worker::bidder::Lacks;
-use crate::worker::bidding::Bidding;
+
 use crate::worker::gpus::Gpu;
 use crate::worker::ledger::AllocationId;
 
@@ -91,8 +92,7 @@ pub struct Core {
     cluster: Cluster,
     jobs: Jobs,
     scheduler: Scheduler,
-    bidding: Bidding,
-    allocations: Allocations,
+    worker: Worker,
     leases: Leases,
     outbox: Outbox,
 }
@@ -128,8 +128,7 @@ impl Core {
         let mut core = Self {
             jobs: Jobs::new(now),
             scheduler: Scheduler::default(),
-            bidding: Bidding::new(identity),
-            allocations: Allocations::new(&cluster, now),
+            worker: Worker::new(identity, &cluster, now),
             leases: Leases::new(&cluster, now),
             outbox: Outbox::new(cluster.me()),
             cluster,
@@ -149,12 +148,12 @@ impl Core {
             let Some(message) = self.outbox.next_local_message() else { break };
             self.market(now, self.cluster.me(), message);
         }
-        let ledger = &self.bidding.bidder().ledger;
+        let ledger = &self.worker.bidding.bidder().ledger;
         self.cluster.publish(
             now,
             ledger.free(),
             ledger.capacity(),
-            self.allocations.running(),
+            self.worker.allocations.running(),
             &mut self.outbox,
         );
         self.outbox.flush(out);
@@ -170,7 +169,7 @@ impl Core {
             }
             Input::Refused { ticket, reason } => {
                 self.with_allocations(|it, cx, out| it.claims_refused(cx, ticket, out));
-                self.allocations.not_outweighed(ticket);
+                self.worker.allocations.not_outweighed(ticket);
                 self.jobs.ask_refused(ticket, reason, &mut self.outbox);
             }
             Input::Persisted { ticket, by } => {
@@ -192,7 +191,9 @@ impl Core {
             Input::Started(id) => {
                 self.with_allocations(|it, cx, out| it.started(cx, now, &id, out))
             }
-            Input::Held { id, paused } => self.allocations.held(&id, paused, &mut self.outbox),
+            Input::Held { id, paused } => {
+                self.worker.allocations.held(&id, paused, &mut self.outbox)
+            }
             Input::Checked { id, concern, health } => self
                 .with_allocations(|it, cx, out| it.checked(cx, now, &id, (concern, health), out)),
             Input::Ended { id, end } => {
@@ -203,14 +204,14 @@ impl Core {
             }
             Input::Sidecar { id, name, start, end } => self
                 .with_allocations(|it, cx, out| it.sidecar(cx, now, (&id, &name, start), end, out)),
-            Input::Stock(stock) => self.bidding.set_stock(stock),
+            Input::Stock(stock) => self.worker.bidding.set_stock(stock),
             Input::Fetched { id, of, is_here } => {
                 self.with_allocations(|it, cx, out| it.fetched(cx, now, &id, of, is_here, out))
             }
             Input::Room(room) => self.has_room(now, room),
             Input::Twin(twin) => self.meet_twin(now, twin),
             Input::Slept(by) => {
-                self.allocations.slept(by);
+                self.worker.allocations.slept(by);
                 self.scheduler.withdraw_offers();
             }
             Input::Drain => self.drain(now),
@@ -272,7 +273,7 @@ impl Core {
     }
 
     fn tick(&mut self, now: Now, dice: &mut dyn Dice) {
-        self.bidding.tick(now);
+        self.worker.bidding.tick(now);
         self.with_allocations(|it, cx, out| it.tick(cx, now, out));
         for node in self.leases.tick(&self.cluster, now) {
             let jobs = self.cluster.state().holdings(&node).into_iter().map(|claim| claim.slot.job);
@@ -289,14 +290,15 @@ impl Core {
 
     /// Resumes from the journal and from the tasks that the runtime found.
     fn recover(&mut self, now: Now, found: &Finds, sidecars: &SidecarFinds) {
-        self.cluster.stay_described();
+        let directories = self.cluster.stay_described();
         self.heed_card(now);
         let mut holdings = self.with_allocations(|it, cx, _| it.restore(cx, now, found));
+        self.recover_volumes(now, directories);
         let rest = holdings.split_off(holdings.len().min(OPEN_CLAIMS_MAX));
         let open = Record::Open { card: self.cluster.card().clone(), holdings };
         let rest = rest.into_iter().map(Record::Claim);
         self.outbox.append(std::iter::once(open).chain(rest).map(Entry::Fact).collect());
-        self.allocations.restore_sidecars(&self.cluster, now, sidecars);
+        self.worker.allocations.restore_sidecars(&self.cluster, now, sidecars);
         self.with_allocations(|it, cx, out| it.finish_found(cx, now, found, out));
         self.with_allocations(|it, cx, out| it.go_on_making_way(cx, now, out));
         self.read_notes(now);

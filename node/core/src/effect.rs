@@ -10,6 +10,8 @@ use std::time::Duration;
 use gossip_core::advert::Advert;
 use gossip_core::container::ImageSpec;
 pub use gossip_core::description::{Description, Drain};
+
+pub use crate::policy::volumes::records::VolumeChange;
 use gossip_core::fact::{Entry, Grants, TaskEnd, Update};
 use gossip_core::health::{Concern, Health};
 use gossip_core::id::{JobId, NodeId};
@@ -217,6 +219,8 @@ pub enum Ask {
     WriteObject(Box<(Body, Option<ObjectKeys>)>),
     /// Give more members the key of an existing version.
     ShareKeys(Box<ObjectKeys>),
+    /// Change this node's volume copies.
+    Volumes(VolumeChange),
 }
 
 /// On whose disks an ask must be before it is answered.

@@ -194,6 +194,15 @@ pub enum What {
         /// Who removed it, or the one that admitted it.
         by: Option<NodeId>,
     },
+    /// A caller changed something through this node.
+    Changed {
+        /// The caller.
+        actor: String,
+        /// The service operation.
+        operation: String,
+        /// What it changed.
+        target: String,
+    },
 }
 
 impl What {
@@ -233,6 +242,7 @@ impl What {
             | What::NodeLost { .. }
             | What::NodeBack { .. }
             | What::NodeJudged { .. }
+            | What::Changed { .. }
             | What::NodeRemoved { .. } => None,
         }
     }

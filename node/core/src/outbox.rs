@@ -9,10 +9,12 @@ use gossip_core::id::{JobId, NodeId};
 use gossip_core::market::Message;
 use gossip_core::moment::Moment;
 use gossip_core::panel::{Panel, Vote};
-use gossip_core::slot::Generation;
+use gossip_core::slot::{Generation, SlotId};
+use gossip_core::spec::JobSpec;
 
 use crate::cluster::Cluster;
 use crate::effect::{Effect, Now, Ticket};
+use crate::policy::volumes::records::TaskEvent;
 use crate::scheduler::Scheduler;
 
 /// A large job is looked at again at most this often for each thousand of its slots.
@@ -36,6 +38,8 @@ pub(crate) enum Change {
     SetPanel(JobId, Panel),
     /// This node casts or withdraws its vote on the job's panel.
     SetVote(JobId, Option<Vote>),
+    /// A task with volumes was claimed, started or ended on this node.
+    UseVolumes(Now, Box<JobSpec>, SlotId, TaskEvent),
 }
 
 /// The output of every step.

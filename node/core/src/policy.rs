@@ -15,4 +15,5 @@ pub(crate) mod quota;
 pub(crate) mod replacement;
 pub(crate) mod rollback;
 pub mod rollout;
+pub(crate) mod standby;
 pub(crate) mod volumes;

@@ -9,6 +9,7 @@ mod opinion;
 mod probes;
 mod tasks;
 mod updating;
+pub mod volume_views;
 
 use std::collections::BTreeMap;
 
@@ -432,7 +433,7 @@ impl View<'_> {
                 ""
             };
             view.detail = match volumes::required_home(self.cluster, slot) {
-                Some(home) if home == node => volumes::wait_reason(self.cluster, &home),
+                Some(home) if home == node => volumes::wait_reason(self.cluster, slot, &home),
                 _ => format!("{} is unreachable{waits}", view.node_name),
             };
             view.health = None;

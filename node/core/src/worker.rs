@@ -10,3 +10,44 @@ pub mod health;
 pub mod ledger;
 pub mod sidecar;
 pub mod stock;
+
+use self::allocations::{Allocations, AllocationsContext};
+use self::bidding::{Bidding, BiddingContext};
+use crate::cluster::Cluster;
+use crate::core::Identity;
+use crate::effect::Now;
+use crate::leases::Leases;
+use crate::scheduler::Scheduler;
+
+/// The two halves, each lent together with what it may use of the other.
+#[derive(Debug)]
+pub(crate) struct Worker {
+    pub(crate) bidding: Bidding,
+    pub(crate) allocations: Allocations,
+}
+
+impl Worker {
+    pub(crate) fn new(identity: Identity, cluster: &Cluster, now: Now) -> Self {
+        Self { bidding: Bidding::new(identity), allocations: Allocations::new(cluster, now) }
+    }
+
+    pub(crate) fn lend_bidding<'a>(
+        &'a mut self,
+        cluster: &'a Cluster,
+        scheduler: &'a Scheduler,
+        leases: &'a Leases,
+    ) -> (&'a mut Bidding, BiddingContext<'a>) {
+        let allocations = &self.allocations;
+        (&mut self.bidding, BiddingContext { cluster, scheduler, allocations, leases })
+    }
+
+    pub(crate) fn lend_allocations<'a>(
+        &'a mut self,
+        cluster: &'a Cluster,
+        scheduler: &'a Scheduler,
+        leases: &'a Leases,
+    ) -> (&'a mut Allocations, AllocationsContext<'a>) {
+        let bidding = &mut self.bidding;
+        (&mut self.allocations, AllocationsContext { cluster, scheduler, bidding, leases })
+    }
+}

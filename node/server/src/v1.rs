@@ -8,6 +8,8 @@ mod jobs;
 mod objects;
 mod route;
 mod tasks;
+mod tokens;
+mod volumes;
 
 use axum::body::Body;
 use axum::extract::rejection::JsonRejection;
@@ -41,6 +43,8 @@ fn routes() -> impl Iterator<Item = Route> {
         tasks::routes(),
         images::routes(),
         objects::routes(),
+        volumes::routes(),
+        tokens::routes(),
         own,
     ]
     .into_iter()

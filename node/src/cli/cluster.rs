@@ -1,5 +1,6 @@
 //! Commands for membership, quotas and cluster status.
 
+pub(crate) mod access;
 pub(crate) mod events;
 pub(crate) mod invite;
 pub(crate) mod login;
@@ -8,3 +9,4 @@ pub(crate) mod objects;
 pub(crate) mod quota;
 pub(crate) mod status;
 pub(crate) mod token;
+pub(crate) mod volume;

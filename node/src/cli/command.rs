@@ -3,7 +3,7 @@
 use clap::Subcommand;
 
 use super::{bundle, image, manual};
-use crate::cli::cluster::{events, invite, login, node, objects, quota};
+use crate::cli::cluster::{access, events, invite, login, node, objects, quota, volume};
 use crate::cli::host::{backup, down, plan, service, up};
 use crate::cli::job::{deploy, dispatch, ps, run, stop, update, wait};
 use crate::cli::task::{cp, exec, logs, tasks};
@@ -78,6 +78,18 @@ pub(super) enum Command {
     Registry {
         #[command(subcommand)]
         command: objects::RegistryCommand,
+    },
+    /// Manage volumes and move them between nodes
+    #[command(subcommand_required = true, after_help = volume::ABOUT)]
+    Volume {
+        #[command(subcommand)]
+        command: volume::VolumeCommand,
+    },
+    /// Manage access tokens for the TCP listeners
+    #[command(subcommand_required = true, after_help = access::ABOUT)]
+    Token {
+        #[command(subcommand)]
+        command: access::TokenCommand,
     },
     /// Manage namespace quotas
     #[command(subcommand_required = true, after_help = quota::ABOUT)]

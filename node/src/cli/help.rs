@@ -16,8 +16,8 @@ const GROUPS: [(&str, &[&str]); 5] = [
         ],
     ),
     ("Running tasks", &["exec", "cp", "attach", "kill", "pause", "stats", "top"]),
-    ("Images", &["image", "registry", "bundle"]),
-    ("Cluster", &["status", "events", "secret", "config", "quota", "invite", "login", "node"]),
+    ("Images and data", &["image", "registry", "bundle", "volume", "secret", "config"]),
+    ("Cluster", &["status", "events", "quota", "token", "invite", "login", "node"]),
     (
         "This host",
         &[

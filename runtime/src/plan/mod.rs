@@ -13,6 +13,7 @@
 //! rely on those above it.
 
 mod check;
+pub(crate) use self::check::is_volume_name;
 mod container;
 mod exact;
 mod facts;

@@ -101,7 +101,7 @@ pub(crate) fn remove(caller: &Caller, owners: &BTreeSet<String>) -> io::Result<(
 }
 
 /// Deletes a tree, including files of a rootless container's subordinate ids.
-fn discard(caller: &Caller, path: &Path) -> io::Result<()> {
+pub(crate) fn discard(caller: &Caller, path: &Path) -> io::Result<()> {
     let tasks = caller.path().join(TASKS);
     let name = format!(".old-storage-{}", record::unix_ns());
     match fs::rename(path, tasks.join(&name)) {

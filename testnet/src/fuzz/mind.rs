@@ -11,7 +11,7 @@ use std::sync::LazyLock;
 
 use gossip_core::fact::{NodeCard, Record, TaskEnd, Update};
 use gossip_core::grant::Chain;
-use gossip_core::id::{ClusterId, ContentHash, NodeId};
+use gossip_core::id::{ClusterId, NodeId};
 use gossip_core::intent::{Edit, JobIntent};
 use gossip_core::log::LogId;
 use gossip_core::moment::{Moment, WallTime};
@@ -70,7 +70,7 @@ pub(super) fn meaning(record: Record) -> Option<Update> {
         Record::Outcome(it) => fits(it.rank(nobody)).then_some(Update::Outcome(it)),
         Record::Spec(blob) => {
             let spec = JobSpec::from_blob(&blob).ok()?;
-            Some(Update::Spec { hash: ContentHash::of(&blob), spec })
+            Some(Update::of_spec(blob, spec))
         }
         Record::Round(it) => it.is_bounded().then_some(Update::Round(it)),
         Record::Buried(jobs) => Some(Update::Buried(jobs)),

@@ -9,7 +9,7 @@ use std::collections::{BTreeMap, VecDeque};
 use std::rc::Rc;
 
 use gossip_core::fact::{Entry, Record, Update};
-use gossip_core::id::{ContentHash, JobId};
+use gossip_core::id::JobId;
 use gossip_core::intent::{Edit, JobIntent};
 use gossip_core::log::{LogId, Vector};
 use gossip_core::moment::WallTime;
@@ -39,7 +39,7 @@ impl Item {
             Entry::Fact(Record::Outcome(outcome)) => Update::Outcome(outcome),
             Entry::Fact(Record::Spec(blob)) => {
                 let spec = JobSpec::from_blob(&blob).ok()?;
-                Update::Spec { hash: ContentHash::of(&blob), spec }
+                Update::of_spec(blob, spec)
             }
             Entry::Fact(Record::Removal(removal)) => Update::Removal(removal),
             // A core writes none of these, and asks for removals only where a user does.

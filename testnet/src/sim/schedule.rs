@@ -164,7 +164,11 @@ fn maroon(at: u64, host: usize, hosts: usize) -> Acts {
 
 /// It takes no new work, and perhaps what runs there goes.
 fn emptied(dice: &mut Seeded) -> Description {
-    let drain = Drain { deadline_ms: dice.range(0, 20_000), leaves_files: dice.chance(500) };
+    let drain = Drain {
+        deadline_ms: dice.range(0, 20_000),
+        leaves_files: dice.chance(500),
+        moves_volumes: false,
+    };
     let drain = dice.chance(700).then_some(drain);
     Description { cordoned: Some(true), drain, ..Description::default() }
 }

@@ -86,8 +86,8 @@ impl ObjectRef {
 
     fn check(&self) -> Result<(), String> {
         check_object_name(&self.source)?;
-        if self.kind == Kind::Registry {
-            return Err("tasks cannot read registry credentials".to_owned());
+        if !matches!(self.kind, Kind::Secret | Kind::Config) {
+            return Err("tasks can read only secrets and configs".to_owned());
         }
         let target = self.target.as_str();
         let is_valid = if self.env {

@@ -1,7 +1,7 @@
 //! Quotas: how much the jobs of a namespace may have set aside at a time.
 //!
-//! A quota is written as a job that runs nothing. So it is replicated, merged, settled and shown
-//! as jobs are, and a cut cannot lose it. Whoever calls for bids and whoever bids heeds it, each
+//! A quota is an object. Agents before level 4 stored it as a job that runs nothing, which still
+//! applies where there is no object. Whoever calls for bids and whoever bids heeds it, each
 //! by what it knows; nothing that runs is ever stopped for it.
 
 use serde::{Deserialize, Serialize};

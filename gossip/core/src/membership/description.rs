@@ -37,6 +37,9 @@ pub struct Drain {
     /// Whether copies go that keep files there, which the next ones lack.
     #[serde(default)]
     pub leaves_files: bool,
+    /// Whether the node's volumes are moved to other nodes.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub moves_volumes: bool,
 }
 
 /// What a node was not there to hear.

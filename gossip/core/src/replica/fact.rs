@@ -6,6 +6,8 @@
 
 use serde::{Deserialize, Serialize};
 
+use crate::volume::Copies;
+
 use crate::codec::{self, CodecError, blob};
 use crate::id::{ContentHash, JobId, NodeId};
 use crate::job::health::{Concern, Health, HealthState};
@@ -24,7 +26,10 @@ use crate::replica::log::Coverage;
 use crate::replica::object::{ObjectChange, ObjectId, ObjectKeys, ObjectUpdate};
 
 /// Which rules this version knows of those that all must follow alike.
-pub const LEVEL: u32 = PORTS;
+pub const LEVEL: u32 = OBJECTS;
+
+/// From this level on a node reads objects, states its volumes and makes offers.
+pub const OBJECTS: u32 = 4;
 
 /// From this level on witnesses vote.
 pub const VOTES: u32 = 1;
@@ -83,6 +88,9 @@ pub struct NodeCard {
     /// Whom it wants as witnesses, of jobs where it was one.
     #[serde(default, skip_serializing_if = "Votes::is_empty")]
     pub votes: Votes,
+    /// The volume copies on its disk.
+    #[serde(default, skip_serializing_if = "Copies::is_empty")]
+    pub volumes: Copies,
 }
 
 impl NodeCard {
@@ -104,6 +112,7 @@ impl NodeCard {
             disk_bytes: 0,
             level: LEVEL,
             votes: Votes::new(),
+            volumes: Copies::new(),
         }
     }
 
@@ -123,6 +132,9 @@ pub struct Emptied {
     /// Whether copies go that keep files there.
     #[serde(default)]
     pub leaves_files: bool,
+    /// Whether its volumes are moved to other nodes.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub moves_volumes: bool,
 }
 
 /// "I run slot S at epoch E."
@@ -550,6 +562,8 @@ pub enum Update {
         hash: ContentHash,
         /// What it says.
         spec: crate::job::spec::JobSpec,
+        /// Its stored bytes, if encoding it again would give others.
+        blob: Option<Vec<u8>>,
     },
     /// A job's document changed; this is all it says now.
     Intent {
@@ -566,6 +580,15 @@ pub enum Update {
     Forgotten(Vec<JobId>),
     /// A part of an object arrived.
     Object(ObjectId, ObjectUpdate),
+}
+
+impl Update {
+    /// The update for a stored spec and its decoded form.
+    pub fn of_spec(blob: Vec<u8>, spec: crate::job::spec::JobSpec) -> Self {
+        let hash = ContentHash::of(&blob);
+        let is_reproducible = spec.to_blob().is_ok_and(|(again, _)| again == hash);
+        Self::Spec { hash, spec, blob: (!is_reproducible).then_some(blob) }
+    }
 }
 
 #[cfg(test)]

@@ -38,6 +38,18 @@ pub enum Kind {
     Config,
     /// The encrypted `USER:PASSWORD` of the registry that it is named after.
     Registry,
+    /// The [`VolumeSettings`](crate::volume::VolumeSettings) of a volume.
+    Volume,
+    /// The [`Quota`](crate::quota::Quota) of a namespace. Its name is empty.
+    Quota,
+    /// The hash and the rights of an access token.
+    Token,
+    /// A framework that receives offers.
+    Framework,
+    /// The weight of a framework role.
+    Role,
+    /// A group of Marathon applications.
+    Group,
 }
 
 impl Kind {
@@ -47,12 +59,18 @@ impl Kind {
             Self::Secret => "secret",
             Self::Config => "config",
             Self::Registry => "registry",
+            Self::Volume => "volume",
+            Self::Quota => "quota",
+            Self::Token => "token",
+            Self::Framework => "framework",
+            Self::Role => "role",
+            Self::Group => "group",
         }
     }
 
     /// Whether the data of its bodies is ciphertext.
     pub fn is_encrypted(self) -> bool {
-        self != Self::Config
+        matches!(self, Self::Secret | Self::Registry)
     }
 }
 
@@ -107,6 +125,11 @@ impl Body {
     pub fn encode(&self) -> Result<(Generation, Vec<u8>), CodecError> {
         let bytes = codec::to_cbor(self)?;
         Ok((Generation { counter: self.counter, spec: ContentHash::of(&bytes) }, bytes))
+    }
+
+    /// The value of an unencrypted kind. `None` for a deletion or for data of another shape.
+    pub fn value<T: serde::de::DeserializeOwned>(&self) -> Option<T> {
+        codec::from_cbor(&self.data.as_ref()?.0).ok()
     }
 
     /// Reverses [`Self::encode`]. Unknown fields are ignored, but count in the hash.

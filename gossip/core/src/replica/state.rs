@@ -16,7 +16,6 @@ use std::sync::Arc;
 
 use crate::by_node::ByNode;
 use crate::id::{ContentHash, JobId, NodeId};
-use crate::job::quota::Quota;
 use crate::job::slot::{ClaimRank, Epoch, Generation, GroupName, SlotId};
 use crate::job::spec::{GroupSpec, JobKind, JobSpec};
 use crate::membership::removal::{Removal, Removals, Standing};
@@ -42,6 +41,8 @@ pub struct State {
     /// The last of each job, with who called.
     rounds: BTreeMap<JobId, (Round, NodeId)>,
     specs: BTreeMap<ContentHash, JobSpec>,
+    /// The stored bytes of the specs that this version would encode differently.
+    blobs: BTreeMap<ContentHash, Vec<u8>>,
     jobs: BTreeMap<JobId, JobIntent>,
     /// Jobs that were changed apart; `None` while the spec that is to run is not known.
     apart: BTreeMap<JobId, Option<Apart>>,
@@ -60,6 +61,8 @@ pub struct State {
     buried: BTreeSet<JobId>,
     removals: Removals,
     objects: BTreeMap<ObjectId, Object>,
+    /// The decoded objects that scheduling reads.
+    settings: objects::Settings,
     /// Known nodes that are no members any more.
     out: BTreeSet<NodeId>,
 }
@@ -88,6 +91,8 @@ pub enum Touched {
         /// Those whose removal turned out to be void.
         back: BTreeSet<NodeId>,
     },
+    /// The settings of a volume, a quota or a framework.
+    Settings,
     /// Nothing: it was no news.
     Nothing,
 }
@@ -121,7 +126,8 @@ impl State {
             Update::Claim(claim) => self.claim(log, claim),
             Update::Outcome(outcome) => self.outcome(log, outcome),
             Update::Round(round) => self.keep_round(round, log.node),
-            Update::Spec { hash, spec } => {
+            Update::Spec { hash, spec, blob } => {
+                self.blobs.extend(blob.map(|blob| (hash, blob)));
                 self.index.knows(&spec.name, hash);
                 self.specs.insert(hash, spec);
                 let apart: Vec<_> = self.apart.keys().copied().collect();
@@ -255,6 +261,7 @@ impl State {
             specs.remove(&generation.spec);
         }
         for hash in &specs {
+            self.blobs.remove(hash);
             if let Some(spec) = self.specs.remove(hash) {
                 self.index.forgets(&spec.name, hash);
             }
@@ -366,23 +373,6 @@ impl State {
         spec.map(|spec| (generation, spec))
     }
 
-    /// How much a namespace may have, where somebody said so.
-    pub fn quota(&self, namespace: &str) -> Option<&Quota> {
-        if self.quotas.is_empty() {
-            // As a rule there is none, and this is asked of every call for bids.
-            return None;
-        }
-        let quota = self.spec_of(&JobId::of_quota(namespace))?.1.quota.as_ref();
-        // One that was taken back bounds nothing.
-        quota.filter(|quota| **quota != Quota::default())
-    }
-
-    /// All quotas, by their namespaces.
-    pub fn quotas(&self) -> impl Iterator<Item = (&str, &Quota)> {
-        let specs = self.quotas.iter().filter_map(|job| Some(self.spec_of(job)?.1));
-        specs.filter_map(|spec| Some((spec.namespace.as_str(), self.quota(&spec.namespace)?)))
-    }
-
     /// The services that are wanted, with their specs.
     pub fn services(&self) -> impl Iterator<Item = (&JobId, &JobSpec)> {
         self.services.iter().filter_map(|job| Some((job, self.spec_of(job)?.1)))
@@ -435,6 +425,11 @@ impl State {
     /// A spec by its hash.
     pub fn spec(&self, hash: &ContentHash) -> Option<&JobSpec> {
         self.specs.get(hash)
+    }
+
+    /// The bytes that have this hash.
+    pub fn spec_blob(&self, hash: &ContentHash) -> Option<Vec<u8>> {
+        self.blobs.get(hash).cloned().or_else(|| Some(self.spec(hash)?.to_blob().ok()?.1))
     }
 
     /// Every member that ever opened a log.

@@ -196,6 +196,7 @@ fn kind(what: &What) -> &'static str {
         What::NodeBack { .. } => "node-back",
         What::NodeJudged { .. } => "node-judged",
         What::NodeRemoved { .. } => "node-removed",
+        What::Changed { .. } => "changed",
     }
 }
 

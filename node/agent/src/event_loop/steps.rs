@@ -192,6 +192,7 @@ impl Running {
             supply: Supply::new(),
             shares: Shares::new(parts.origin, parts.image_rate),
             member_turns: crate::peer::http::Turns::default(),
+            busy_copies: crate::volumes::BusyCopies::default(),
             stop,
         };
         let mut effects = Vec::new();
@@ -247,6 +248,8 @@ impl Running {
         service.tasks.spawn(delivery::collect(service.clone()));
         service.tasks.spawn(resealing::run(service.clone()));
         service.tasks.spawn(images::keep(service.clone()));
+        service.tasks.spawn(images::standby::run(service.clone()));
+        crate::volumes::start(&service);
         service.tasks.spawn(images::tell_stock(service.clone(), stock));
         let here = running.here.clone();
         running.work.spawn(async move {
@@ -391,8 +394,7 @@ impl Running {
                     let (service, here) = (self.service.clone(), self.here.clone());
                     let ends = launch.until.map(|until| self.asleep.boot_ns(self.now(), until));
                     let under_way = UnderWay::new(ends);
-                    let storage =
-                        Storage::of(self.core.state(), service.facts.node, &launch, (None, start));
+                    let storage = Storage::of(&self.core, &launch, (None, start));
                     self.launching.insert(launch.id.clone(), under_way.clone());
                     self.work.spawn(async move {
                         let id = launch.id.clone();

@@ -28,6 +28,7 @@ use futures::future::join_all;
 use gossip_core::id::NodeId;
 use runtime::image::{Digest, ImageError, Reference, RegistryError, Removed};
 use runtime::unpack::UnpackError;
+use starling_api::access::Role;
 use starling_api::image_types::{
     ImageDetail, ImageList, ImageView, RemovedImages, RemovedOn, TaggedImage,
 };
@@ -225,7 +226,7 @@ pub(crate) fn failed(error: &ImageError) -> ServiceError {
 impl Service {
     /// `GET /v1/images`.
     pub async fn list_images(&self, principal: &Principal) -> Result<ImageList, ServiceError> {
-        principal.log_call("list_images");
+        principal.authorize_cluster(Role::Viewer, "list_images")?;
         let census = census::take(self, Whom::All, None).await?;
         let view = self.agent.look(|core, now| core.freshness(now.moment)).await?;
         let unheard = census.unheard.clone();
@@ -238,7 +239,7 @@ impl Service {
         principal: &Principal,
         Named { name }: Named,
     ) -> Result<ImageDetail, ServiceError> {
-        principal.log_call("inspect_image");
+        principal.authorize_cluster(Role::Viewer, "inspect_image")?;
         let Meant { view: image, unheard, differs } = one(self, &name).await?;
         let config = config(self, &image).await?;
         Ok(ImageDetail { image, config, unheard, differs })
@@ -251,7 +252,7 @@ impl Service {
         principal: &Principal,
         RemoveImageQuery { name, force, all_versions }: RemoveImageQuery,
     ) -> Result<RemovedImages, ServiceError> {
-        principal.log_call("remove_image");
+        principal.authorize_cluster(Role::Admin, "remove_image")?;
         let census = census::take(self, Whom::All, Some(&name)).await?;
         let reference: Option<Reference> = name.parse().ok();
         let is_named =
@@ -323,7 +324,7 @@ impl Service {
         principal: &Principal,
         wish: Prune,
     ) -> Result<RemovedImages, ServiceError> {
-        principal.log_call("prune_images");
+        principal.authorize_cluster(Role::Admin, "prune_images")?;
         let nodes = self.agent.look(|core, now| core.node_views(now.moment)).await?;
         let (ready, silent): (Vec<_>, Vec<_>) =
             nodes.into_iter().partition(|node| node.me || node.state == "ready");
@@ -350,7 +351,7 @@ impl Service {
         principal: &Principal,
         TagQuery { name, to: text }: TagQuery,
     ) -> Result<TaggedImage, ServiceError> {
-        principal.log_call("tag_image");
+        principal.authorize_cluster(Role::Deployer, "tag_image")?;
         let to: Reference = text.parse().map_err(|bad| failed(&ImageError::Reference(bad)))?;
         if to.digest().is_some() {
             let complaint = Complaint::new("bad_image", "an image cannot be named by a digest")

@@ -124,6 +124,11 @@ pub(crate) fn hold(images: &Images, needed: &[Digest]) -> Vec<Held> {
     needed.iter().filter_map(|id| images.hold(id).ok()).collect()
 }
 
+/// Whether images would be collected to free the disk.
+pub(super) fn is_short(dir: &Path) -> bool {
+    room(dir).is_some_and(|(free, wanted)| free < wanted)
+}
+
 /// Bytes that are free on its disk, and how many should be.
 fn room(dir: &Path) -> Option<(u64, u64)> {
     super::stock::disk(dir).map(|it| (it.free, (it.all / 10).min(ROOM_BYTES_MAX)))

@@ -149,6 +149,7 @@ pub fn local_routes() -> Router<Service> {
         .merge(manage::local_routes())
         .merge(chunks::local_routes())
         .merge(stretches::local_routes())
+        .merge(crate::volumes::routes())
 }
 
 impl IntoResponse for ServiceError {

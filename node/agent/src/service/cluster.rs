@@ -7,6 +7,7 @@ use gossip_core::id::NodeId;
 use gossip_core::resources::Resources;
 use gossip_core::room::Room;
 use gossip_core::twin::Twin;
+use starling_api::access::Role;
 use starling_api::member_types::RemovedBy;
 use starling_api::types::{Complaint, Copied, DownRequest, Replica, Status};
 use starling_core::Core;
@@ -22,7 +23,7 @@ use crate::event_loop::handle::How;
 impl Service {
     /// `GET /v1/status`.
     pub async fn status(&self, principal: &Principal) -> Result<Status, ServiceError> {
-        principal.log_call("status");
+        principal.authorize(Role::Viewer, "status")?;
         let (facts, flaws) = (self.facts.clone(), self.flaws.all());
         let paths = super::nodes::paths(&self.gossip.peers());
         let network = self.runtime.network_warnings();
@@ -83,7 +84,7 @@ impl Service {
 
     /// `GET /v1/state`.
     pub async fn replica_state(&self, principal: &Principal) -> Result<Replica, ServiceError> {
-        principal.log_call("replica_state");
+        principal.authorize_cluster(Role::Viewer, "replica_state")?;
         let heads = self.gossip.heads().await.into_iter();
         let heads =
             heads.map(|(log, next)| (format!("{}/{}/{:x}", log.node, log.start, log.nonce), next));
@@ -94,7 +95,7 @@ impl Service {
     /// `POST /v1/backup`: makes a copy of the journal in the data directory, where only those can
     /// read it who could read the journal. With the key beside it, it is this host.
     pub async fn back_up(&self, principal: &Principal) -> Result<Copied, ServiceError> {
-        principal.log_call("back_up");
+        principal.authorize_cluster(Role::Admin, "back_up")?;
         let path = self.facts.data.join("journal.copy");
         self.gossip.copy_journal(path.clone()).await.map_err(|error| {
             let complaint = Complaint::new("no_copy", "the journal cannot be copied")
@@ -111,8 +112,9 @@ impl Service {
         principal: &Principal,
         request: DownRequest,
     ) -> Result<(), ServiceError> {
-        principal.log_call("shut_down");
+        principal.authorize_cluster(Role::Admin, "shut_down")?;
         let how = if request.stop_tasks { How::TasksStop } else { How::TasksStay };
+        self.audit(principal, "shut_down", &self.facts.name);
         self.agent.down(how).await?;
         Ok(())
     }

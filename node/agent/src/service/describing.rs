@@ -13,6 +13,7 @@ use axum::extract::rejection::JsonRejection;
 use axum::http::StatusCode;
 use gossip_core::id::NodeId;
 use gossip_core::spec::JobKind;
+use starling_api::access::Role;
 use starling_api::member_types::Described;
 use starling_api::types::Complaint;
 use starling_core::Core;
@@ -39,10 +40,14 @@ impl Service {
         text: String,
         said: Description,
     ) -> Result<(Completion, Described), ServiceError> {
-        principal.log_call("update_node");
+        principal.authorize_cluster(Role::Admin, "update_node")?;
         let view = self.agent.look(move |core, now| nodes::find(core, now.moment, &text)).await??;
+        let audit = |_: &_| self.audit(principal, "update_node", &view.name);
         if view.me {
-            return own(self, said).await.map(|described| (Completion::Done, described));
+            return own(self, said)
+                .await
+                .inspect(audit)
+                .map(|described| (Completion::Done, described));
         }
         let unreachable = |why: &dyn std::fmt::Display| {
             let message = format!("cannot update {}", view.name);
@@ -56,7 +61,10 @@ impl Service {
             Ok(answer) => answer,
             Err(error) if said == Description::default() => return Err(unreachable(&error)),
             Err(_) => {
-                return Ok((Completion::Accepted, noted(self, view.id, said).await?));
+                return Ok((
+                    Completion::Accepted,
+                    noted(self, view.id, said).await.inspect(audit)?,
+                ));
             }
         };
         if matches!(status, StatusCode::NOT_FOUND | StatusCode::METHOD_NOT_ALLOWED) {
@@ -65,7 +73,7 @@ impl Service {
                 view.version
             )));
         }
-        Ok((Completion::Done, decode_reply(status, &body)?))
+        Ok((Completion::Done, decode_reply(status, &body).inspect(audit)?))
     }
 }
 
@@ -84,7 +92,9 @@ async fn own(service: &Service, said: Description) -> Result<Described, ServiceE
         other => return Err(refusal(&other)),
     }
     let described = move |core: &Core, _| {
-        let notices = drain.map(|drain| staying(core, drain.leaves_files)).unwrap_or_default();
+        let notices = drain
+            .map(|drain| staying(core, drain.leaves_files || drain.moves_volumes))
+            .unwrap_or_default();
         Described { notices, ..as_known(core, core.me()) }
     };
     Ok(service.agent.look(described).await?)
@@ -129,7 +139,7 @@ fn staying(core: &Core, leaves_files: bool) -> Vec<String> {
     let mut notices = Vec::new();
     if !keeping.is_empty() {
         notices.push(format!(
-            "{} have volumes on the node and stay; --leave-files moves them without their data",
+            "{} have volumes on the node and stay; --move-volumes moves them with their data, --leave-files without",
             few(keeping).join(", ")
         ));
     }

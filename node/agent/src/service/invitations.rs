@@ -9,6 +9,7 @@ use gossip::Invited;
 use gossip_core::grant::Role;
 use gossip_core::id::NodeId;
 use gossip_core::moment::WallTime;
+use starling_api::access::Role as Access;
 use starling_api::member_types::{InvitationView, RevokedInvitation, Seek, Sought};
 use starling_api::types::{Complaint, InvitationReply, InvitationRequest};
 use starling_core::Core;
@@ -31,7 +32,7 @@ impl Service {
         &self,
         principal: &Principal,
     ) -> Result<Listing<InvitationView>, ServiceError> {
-        principal.log_call("list_invitations");
+        principal.authorize_cluster(Access::Admin, "list_invitations")?;
         let known = self.gossip.invitations().await;
         let listing = self
             .agent
@@ -51,7 +52,7 @@ impl Service {
         principal: &Principal,
         request: InvitationRequest,
     ) -> Result<InvitationReply, ServiceError> {
-        principal.log_call("create_invitation");
+        principal.authorize_cluster(Access::Admin, "create_invitation")?;
         let refused = |why: String| {
             let complaint =
                 Complaint::new("bad_invitation", "cannot create the invitation").because(why);
@@ -81,7 +82,7 @@ impl Service {
         principal: &Principal,
         text: String,
     ) -> Result<RevokedInvitation, ServiceError> {
-        principal.log_call("revoke_invitation");
+        principal.authorize_cluster(Access::Admin, "revoke_invitation")?;
         let known = self.gossip.invitations().await;
         let is_meant = |it: &&Invited| {
             text.len() >= ID_DIGITS_MIN && it.id.to_string().starts_with(text.as_str())
@@ -107,7 +108,7 @@ impl Service {
         principal: &Principal,
         Seek { addresses }: Seek,
     ) -> Result<Sought, ServiceError> {
-        principal.log_call("seek_members");
+        principal.authorize_cluster(Access::Admin, "seek_members")?;
         Ok(Sought { dialed: self.gossip.seek(addresses).await })
     }
 }

@@ -15,6 +15,7 @@ use gossip_core::id::JobId;
 use gossip_core::limits::TaskLimits;
 use gossip_core::moment::WallTime;
 use gossip_core::spec::{JobKind, JobSpec, OnLoss};
+use starling_api::access::Role;
 use starling_api::query::{ListQuery, WaitQuery};
 use starling_api::types::{Accepted, Change, Complaint, Durable, JobDetail, Submission};
 use starling_core::Core;
@@ -86,9 +87,10 @@ impl Service {
         ack: Ack,
         submission: Submission,
     ) -> Result<(Completion, Accepted), ServiceError> {
-        principal.log_call("submit_spec");
-        let owner = principal.0.clone();
+        principal.authorize(Role::Deployer, "submit_spec")?;
+        let owner = principal.name.clone();
         let Submission { mut spec, key, nowhere_else } = submission;
+        principal.admit(&mut spec)?;
         take(&mut spec, None);
         if key.is_empty() || key.len() > KEY_LENGTH_MAX {
             return Err(bad(format!("its key has {} bytes, not 1 to {KEY_LENGTH_MAX}", key.len())));
@@ -124,6 +126,7 @@ impl Service {
         let ask = Ask::SubmitOnce { job, spec: Box::new(spec), nowhere_else };
         let reply = self.agent.ask(ask, ack).await?;
         let accepted = accepted(self, reply, name).await?;
+        self.audit(principal, "submit_job", &accepted.name);
         Ok((Completion::Accepted, Accepted { notices, ..accepted }))
     }
 
@@ -135,9 +138,10 @@ impl Service {
         ack: Ack,
         change: Change,
     ) -> Result<(Completion, Accepted), ServiceError> {
-        principal.log_call("update_job");
-        let job = find::job(self, &text).await?;
+        principal.authorize(Role::Deployer, "update_job")?;
+        let job = find::job(self, (principal, Role::Deployer), &text).await?;
         let Change { mut spec, over } = change;
+        principal.admit(&mut spec)?;
         let seen = move |core: &Core, _| {
             let intent = core.state().job(&job)?;
             let is_current = intent.generation() == Some(over);
@@ -189,6 +193,7 @@ impl Service {
         objects::check_references(self, &spec).await?;
         let reply = self.agent.ask(Ask::Update { job, spec: Box::new(spec), over }, ack).await?;
         let accepted = accepted(self, reply, name).await?;
+        self.audit(principal, "update_job", &accepted.name);
         Ok((Completion::Accepted, Accepted { notices, ..accepted }))
     }
 
@@ -198,14 +203,19 @@ impl Service {
         principal: &Principal,
         query: ListQuery,
     ) -> Result<Listing<JobView>, ServiceError> {
-        principal.log_call("list_jobs");
-        let as_of = wall_now();
+        principal.authorize(Role::Viewer, "list_jobs")?;
+        let (as_of, caller) = (wall_now(), principal.clone());
         let listing = self
             .agent
             .look(move |core, now| {
                 let mut items = core.job_views();
                 items.retain(|view| query.all || is_recent(view, as_of));
                 items.retain(|view| has_labels(&view.labels, &query.labels));
+                let search = query.search.to_lowercase();
+                items.retain(|view| {
+                    let name = || format!("{}/{}", view.namespace, view.name).to_lowercase();
+                    caller.sees(&view.namespace) && (search.is_empty() || name().contains(&search))
+                });
                 for view in &mut items {
                     view.next_run = view.schedule.as_ref().and_then(|it| it.next(as_of));
                 }
@@ -221,8 +231,8 @@ impl Service {
         principal: &Principal,
         text: String,
     ) -> Result<JobDetail, ServiceError> {
-        principal.log_call("inspect_job");
-        let job = find::job(self, &text).await?;
+        principal.authorize(Role::Viewer, "inspect_job")?;
+        let job = find::job(self, (principal, Role::Viewer), &text).await?;
         let detail = self.agent.look(move |core, _| job_detail(core, job)).await?;
         detail.ok_or_else(|| ServiceError::no_such_job(&text))
     }
@@ -234,8 +244,8 @@ impl Service {
         text: String,
         query: WaitQuery,
     ) -> Result<JobView, ServiceError> {
-        principal.log_call("wait_for_job");
-        let job = find::job(self, &text).await?;
+        principal.authorize(Role::Viewer, "wait_for_job")?;
+        let job = find::job(self, (principal, Role::Viewer), &text).await?;
         let limit = query.timeout_s.map_or(WAIT_MAX, Duration::from_secs).min(WAIT_MAX);
         let mut pulse = Pulse::new(self);
         let over = async {
@@ -268,25 +278,29 @@ impl Service {
         }
     }
 
-    /// `GET /v1/tasks`.
+    /// `GET /v1/tasks`. Lists at most `most`.
     pub async fn list_tasks(
         &self,
         principal: &Principal,
         query: ListQuery,
+        most: usize,
     ) -> Result<Listing<TaskView>, ServiceError> {
-        principal.log_call("list_tasks");
+        principal.authorize(Role::Viewer, "list_tasks")?;
         let only = match &query.job {
-            Some(text) => Some(find::job(self, text).await?),
+            Some(text) => Some(find::job(self, (principal, Role::Viewer), text).await?),
             None => None,
         };
         let ended = if query.all { Ended::Shown } else { Ended::Hidden };
+        let caller = principal.clone();
         let mut listing = self
             .agent
             .look(move |core, now| {
                 let wanted = |job: &JobId| only.is_none_or(|only| only == *job);
                 let labelled = |job: &JobId| {
-                    let spec = core.state().spec_of(job).map(|(_, spec)| &spec.labels);
-                    query.labels.is_empty() || spec.is_some_and(|it| has_labels(it, &query.labels))
+                    let spec = core.state().spec_of(job).map(|(_, spec)| spec);
+                    spec.is_some_and(|it| {
+                        caller.sees(&it.namespace) && has_labels(&it.labels, &query.labels)
+                    })
                 };
                 let jobs = core.state().jobs();
                 let mut jobs: Vec<_> = jobs
@@ -294,7 +308,15 @@ impl Service {
                     .map(|(job, intent)| (intent.submitted, *job))
                     .collect();
                 jobs.sort_unstable();
-                let items = jobs.iter().flat_map(|(_, job)| core.task_views(job, ended)).collect();
+                let is_on_node = |task: &TaskView| {
+                    let is_it = |node: &String| {
+                        *node == task.node_name
+                            || task.node.is_some_and(|id| id.to_string() == *node)
+                    };
+                    query.node.as_ref().is_none_or(is_it)
+                };
+                let all = jobs.iter().flat_map(|(_, job)| core.task_views(job, ended));
+                let items = all.filter(is_on_node).take(most).collect();
                 Listing::<TaskView> { items, as_of: wall_now(), view: core.freshness(now.moment) }
             })
             .await?;

@@ -16,6 +16,7 @@ use std::io;
 use bytes::Bytes;
 use futures::{Stream, stream};
 use serde::Serialize;
+use starling_api::access::Role;
 use starling_api::query::{FollowQuery, LogQuery};
 use tokio::sync::mpsc;
 
@@ -105,9 +106,10 @@ impl Service {
         text: String,
         query: LogQuery,
     ) -> Result<ByteStream, ServiceError> {
-        principal.log_call("read_logs");
+        principal.authorize(Role::Viewer, "read_logs")?;
         let service = self.clone();
-        let find::Reference { job, part } = find::reference(&service, &text).await?;
+        let find::Reference { job, part } =
+            find::reference(&service, (principal, Role::Viewer), &text).await?;
         let job = jobs::written_by(&service, job).await?;
         let wish = if query.follow { Wish::Follow } else { Wish::Past };
         Ok(answer(service, |service, lines| {
@@ -125,9 +127,9 @@ impl Service {
         text: String,
         query: FollowQuery,
     ) -> Result<ByteStream, ServiceError> {
-        principal.log_call("follow_job");
+        principal.authorize(Role::Viewer, "follow_job")?;
         let service = self.clone();
-        let job = find::job(&service, &text).await?;
+        let job = find::job(&service, (principal, Role::Viewer), &text).await?;
         Ok(answer(service, |service, lines| {
             let mut follower = Follower::new(service.clone(), job, Wish::Everything, lines.clone());
             follower.starting = query.starting.then(|| Starting::new(service, lines));

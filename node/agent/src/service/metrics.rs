@@ -6,6 +6,7 @@ use prometheus_client::metrics::counter::{ConstCounter, Counter};
 use prometheus_client::metrics::family::Family;
 use prometheus_client::metrics::gauge::{ConstGauge, Gauge};
 use prometheus_client::registry::Registry;
+use starling_api::access::Role;
 use starling_core::view::JobState;
 
 use super::error::ServiceError;
@@ -15,7 +16,7 @@ use crate::images::download::Shares;
 impl Service {
     /// `GET /v1/metrics`.
     pub async fn metrics(&self, principal: &Principal) -> Result<String, ServiceError> {
-        principal.log_call("metrics");
+        principal.authorize_cluster(Role::Viewer, "metrics")?;
         let peers = self.gossip.peers().len();
         let events = self.events.counts();
         let shares = self.shares.clone();

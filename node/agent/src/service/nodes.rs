@@ -10,6 +10,7 @@ use gossip::{Peer, Transport};
 use gossip_core::fact::Grants;
 use gossip_core::id::{ContentHash, NodeId};
 use gossip_core::removal::{Removal, Standing};
+use starling_api::access::Role;
 use starling_api::member_types::{NodeDetail, NodeName, RemovalQuery, RemovedBy, RemovedNode};
 use starling_api::query::NodesQuery;
 use starling_api::types::{Complaint, Paths};
@@ -35,7 +36,7 @@ impl Service {
         principal: &Principal,
         query: NodesQuery,
     ) -> Result<Listing<NodeView>, ServiceError> {
-        principal.log_call("list_nodes");
+        principal.authorize(Role::Viewer, "list_nodes")?;
         let mut listing = self
             .agent
             .look(move |core, now| {
@@ -61,7 +62,7 @@ impl Service {
         principal: &Principal,
         text: String,
     ) -> Result<NodeDetail, ServiceError> {
-        principal.log_call("inspect_node");
+        principal.authorize_cluster(Role::Viewer, "inspect_node")?;
         let detail = self
             .agent
             .look(move |core, now| {
@@ -94,8 +95,8 @@ impl Service {
         text: String,
         query: RemovalQuery,
     ) -> Result<(Completion, RemovedNode), ServiceError> {
-        principal.log_call("remove_node");
-        let caller = principal.0.clone();
+        principal.authorize_cluster(Role::Admin, "remove_node")?;
+        let caller = principal.name.clone();
         let candidate = move |core: &Core, now: Now| {
             candidate(core, now, find(core, now.moment, &text)?, query.force)
         };

@@ -10,6 +10,7 @@ use gossip_core::id::{JobId, NodeId};
 use gossip_core::object::{Blob, Body, Kind, Object, ObjectId, ObjectKeys, ObjectName};
 use gossip_core::spec::JobSpec;
 use serde_json::json;
+use starling_api::access::Role;
 use starling_api::objects::{
     Base64, CreateObject, ObjectView, UpdateObject, check_size, parse_name,
 };
@@ -32,11 +33,12 @@ impl Service {
         principal: &Principal,
         kind: Kind,
     ) -> Result<Listing<ObjectView>, ServiceError> {
-        principal.log_call("list_objects");
+        principal.authorize(Role::Viewer, "list_objects")?;
+        let caller = principal.clone();
         let look = move |core: &Core, now: Now| {
             let usage = usage(core);
             let all = core.state().objects().filter_map(|object| view(core, kind, object, &usage));
-            let mut items: Vec<_> = all.collect();
+            let mut items: Vec<_> = all.filter(|it| caller.sees(&it.namespace)).collect();
             items.sort_by(|a, b| (&a.namespace, &a.name).cmp(&(&b.namespace, &b.name)));
             Listing { items, as_of: wall_now(), view: core.freshness(now.moment) }
         };
@@ -50,8 +52,8 @@ impl Service {
         kind: Kind,
         name: &str,
     ) -> Result<ObjectView, ServiceError> {
-        principal.log_call("inspect_object");
-        let name = parse_name(kind, name).map_err(ServiceError::invalid)?;
+        principal.authorize(Role::Viewer, "inspect_object")?;
+        let name = permitted_name(principal, kind, name)?;
         let id = name.id();
         let look = move |core: &Core, _| {
             let object = core.state().object(&id)?;
@@ -70,8 +72,8 @@ impl Service {
         ack: Ack,
         request: CreateObject,
     ) -> Result<Accepted, ServiceError> {
-        principal.log_call("create_object");
-        let write = Write::prepare(self, kind, &request.name).await?;
+        principal.authorize(Role::Deployer, "create_object")?;
+        let write = Write::prepare(self, principal, kind, &request.name).await?;
         if write.exists {
             let complaint = Complaint::new("name_taken", format!("{} already exists", write.name));
             return Err(ServiceError::conflict(
@@ -90,8 +92,8 @@ impl Service {
         ack: Ack,
         request: UpdateObject,
     ) -> Result<Accepted, ServiceError> {
-        principal.log_call("update_object");
-        let write = Write::prepare(self, kind, name).await?;
+        principal.authorize(Role::Deployer, "update_object")?;
+        let write = Write::prepare(self, principal, kind, name).await?;
         if !write.exists {
             return Err(not_found(&write.name));
         }
@@ -106,8 +108,8 @@ impl Service {
         name: &str,
         ack: Ack,
     ) -> Result<Accepted, ServiceError> {
-        principal.log_call("remove_object");
-        let write = Write::prepare(self, kind, name).await?;
+        principal.authorize(Role::Deployer, "remove_object")?;
+        let write = Write::prepare(self, principal, kind, name).await?;
         if !write.exists {
             return Err(not_found(&write.name));
         }
@@ -124,6 +126,7 @@ impl Service {
 
 /// The state that a write is based on.
 struct Write {
+    principal: Principal,
     kind: Kind,
     name: ObjectName,
     exists: bool,
@@ -135,12 +138,22 @@ struct Write {
 }
 
 impl Write {
-    async fn prepare(service: &Service, kind: Kind, name: &str) -> Result<Self, ServiceError> {
-        let name = parse_name(kind, name).map_err(ServiceError::invalid)?;
+    async fn prepare(
+        service: &Service,
+        principal: &Principal,
+        kind: Kind,
+        name: &str,
+    ) -> Result<Self, ServiceError> {
+        let name = permitted_name(principal, kind, name)?;
+        if kind == Kind::Registry {
+            principal.authorize_cluster(Role::Admin, "registry_login")?;
+        }
+        let principal = principal.clone();
         let look = move |core: &Core, _| {
             let state = core.state();
             let object = state.object(&name.id());
             Self {
+                principal,
                 kind,
                 exists: object.and_then(Object::current).is_some(),
                 counter: object.map_or(1, Object::next_counter),
@@ -184,7 +197,8 @@ impl Write {
             }
             value => (value.map(Blob), None),
         };
-        let Self { name: full_name, counter, removals, notices, .. } = self;
+        let Self { name: full_name, counter, removals, notices, principal, .. } = self;
+        let operation = if data.is_some() { "write_object" } else { "remove_object" };
         let body = Body { object: full_name, counter, at: wall_now(), data };
         let (version, _) = body.encode().map_err(|error| internal(&error))?;
         let keys = sealed.map(|sealed| ObjectKeys { object, version, sealed, removals });
@@ -195,7 +209,11 @@ impl Write {
                     Complaint::new("changed_before", message).hint("try again"),
                 ))
             }
-            reply => Ok(Accepted { notices, ..accepted(service, reply, name).await? }),
+            reply => {
+                let accepted = accepted(service, reply, name).await?;
+                service.audit(&principal, operation, &accepted.name);
+                Ok(Accepted { notices, ..accepted })
+            }
         }
     }
 }
@@ -209,6 +227,16 @@ impl From<SealError> for ServiceError {
 fn internal(error: &dyn std::error::Error) -> ServiceError {
     let complaint = Complaint::new("internal", "cannot store the value");
     ServiceError::new(ErrorKind::Internal, complaint.because(crate::event_loop::chain(error)))
+}
+
+fn permitted_name(
+    principal: &Principal,
+    kind: Kind,
+    text: &str,
+) -> Result<ObjectName, ServiceError> {
+    let text = if kind == Kind::Registry { text.to_owned() } else { principal.qualify(text) };
+    let name = parse_name(kind, &text).map_err(ServiceError::invalid)?;
+    principal.check_namespace(&name.namespace).map(|()| name)
 }
 
 fn not_found(name: &ObjectName) -> ServiceError {
@@ -307,10 +335,16 @@ fn view(
     })
 }
 
+/// Concurrent versions of a framework are merged, so nobody has to choose between them.
+fn needs_decision(object: &Object) -> bool {
+    object.has_conflict()
+        && object.heads().any(|(_, it)| it.object.kind != Kind::Framework.as_str())
+}
+
 /// The concurrent versions of all objects, without their values.
 pub(super) fn conflicts(core: &Core) -> Vec<Side> {
     let mut sides = Vec::new();
-    for object in core.state().objects().filter(|it| it.has_conflict()) {
+    for object in core.state().objects().filter(|it| needs_decision(it)) {
         for (version, body) in object.heads() {
             let says =
                 [("version", json!(version.counter)), ("deleted", json!(body.data.is_none()))];
@@ -328,6 +362,7 @@ pub(super) fn conflicts(core: &Core) -> Vec<Side> {
 
 /// The warning of `status` while there are such versions.
 pub(super) fn conflict_warning(core: &Core) -> Option<String> {
-    let warning = "secrets or configs have conflicting changes; see `starling conflicts`";
-    core.state().objects().any(Object::has_conflict).then(|| warning.to_owned())
+    let warning =
+        "secrets, configs or other objects have conflicting changes; see `starling conflicts`";
+    core.state().objects().any(needs_decision).then(|| warning.to_owned())
 }

@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 use gossip_core::id::JobId;
 use gossip_core::quota::Quota;
 use gossip_core::spec::JobSpec;
+use starling_api::access::Role;
 use starling_api::member_types::NamespaceView;
 use starling_api::types::{Accepted, Complaint};
 use starling_core::Core;
@@ -16,13 +17,18 @@ use super::jobs::accepted;
 use super::{Principal, Service};
 use crate::event_loop::handle::wall_now;
 
+use gossip_core::fact::OBJECTS;
+use gossip_core::object::{Kind, ObjectName};
+
+use crate::objects::values;
+
 impl Service {
     /// `GET /v1/quotas`: those with a quota, and those with tasks.
     pub async fn list_quotas(
         &self,
         principal: &Principal,
     ) -> Result<Listing<NamespaceView>, ServiceError> {
-        principal.log_call("list_quotas");
+        principal.authorize(Role::Viewer, "list_quotas")?;
         let look = |core: &Core, now: starling_core::effect::Now| {
             let (usage, state) = (core.usage(), core.state());
             let names =
@@ -35,7 +41,9 @@ impl Service {
             });
             Listing { items: items.collect(), as_of: wall_now(), view: core.freshness(now.moment) }
         };
-        Ok(self.agent.look(look).await?)
+        let mut listing: Listing<NamespaceView> = self.agent.look(look).await?;
+        listing.items.retain(|it| principal.sees(&it.namespace));
+        Ok(listing)
     }
 
     /// `POST /v1/quotas/{namespace}`: what is not named has no bound from then on.
@@ -46,13 +54,25 @@ impl Service {
         ack: Ack,
         quota: Quota,
     ) -> Result<Accepted, ServiceError> {
-        principal.log_call("set_quota");
+        principal.authorize_cluster(Role::Admin, "set_quota")?;
         let spec = JobSpec::of_quota(namespace.clone(), quota);
         spec.check().map_err(|why| {
             ServiceError::invalid(Complaint::new("bad_quota", "invalid quota").because(why))
         })?;
-        let ask = Ask::Submit { job: JobId::of_quota(&namespace), spec: Box::new(spec) };
-        let reply = self.agent.ask(ask, ack).await?;
-        accepted(self, reply, format!("the quota of {namespace}")).await
+        let job = JobId::of_quota(&namespace);
+        // Older agents read a quota only from its job. One that exists is kept in step.
+        let needs_job = move |core: &Core, _| {
+            core.state().level() < OBJECTS || core.state().job(&job).is_some()
+        };
+        let name = format!("the quota of {namespace}");
+        if self.agent.look(needs_job).await? {
+            let reply =
+                self.agent.ask(Ask::Submit { job, spec: Box::new(spec) }, Ack::Local).await?;
+            accepted(self, reply, name.clone()).await?;
+        }
+        let object = ObjectName::new(Kind::Quota, &namespace, "");
+        let written = values::put(self, object, ack, Some(quota)).await?;
+        self.audit(principal, "set_quota", &namespace);
+        Ok(Accepted { job, name, ..written })
     }
 }

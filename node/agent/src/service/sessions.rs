@@ -12,6 +12,7 @@ use axum::extract::{Request, State};
 use axum::response::Response;
 use hyper::upgrade::OnUpgrade;
 use hyper_util::rt::TokioIo;
+use starling_api::access::Role;
 use starling_api::session::pass_on;
 use starling_api::types::Complaint;
 use tokio::io::{AsyncRead, AsyncWrite};
@@ -30,18 +31,22 @@ impl Service {
         text: String,
         upgrade: OnUpgrade,
     ) -> Result<(), ServiceError> {
-        principal.log_call("open_session");
+        principal.authorize(Role::Deployer, "open_session")?;
         let service = self.clone();
-        let spot = spot::running(&service, &text).await?;
+        let spot = spot::running(&service, (principal, Role::Deployer), &text).await?;
+        self.audit(principal, "open_session", &spot.label);
         if spot.node == service.facts.node {
             let Some(task) = spot::here(&service, &spot.which).await? else {
                 return Err(moved(&text));
             };
-            serve(service, upgrade, task, principal.0.clone());
+            serve(service, upgrade, task, principal.name.clone());
             return Ok(());
         }
-        let path =
-            format!("{}?for={}", spot.path("session"), starling_api::text::segment(&principal.0));
+        let path = format!(
+            "{}?for={}",
+            spot.path("session"),
+            starling_api::text::segment(&principal.name)
+        );
         let far = peer::upgrade(&service, spot.node, &path).await.map_err(|error| {
             let complaint =
                 Complaint::new("unreachable_node", format!("{text:?} cannot be reached"))

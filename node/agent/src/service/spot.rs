@@ -79,8 +79,12 @@ impl Spot {
 }
 
 /// The running task of that name; of a job by name, its only one.
-pub(crate) async fn running(service: &Service, text: &str) -> Result<Spot, ServiceError> {
-    let find::Reference { job, part } = find::reference(service, text).await?;
+pub(crate) async fn running(
+    service: &Service,
+    caller: find::Caller<'_>,
+    text: &str,
+) -> Result<Spot, ServiceError> {
+    let find::Reference { job, part } = find::reference(service, caller, text).await?;
     let tasks = service.agent.look(move |core, _| core.task_views(&job, Ended::Hidden)).await?;
     let meant = |task: &TaskView| part.as_ref().is_none_or(|part| part.has(&task.slot));
     let tasks: Vec<_> = tasks.into_iter().filter(meant).collect();

@@ -8,7 +8,9 @@ use axum::extract::State;
 use axum::http::Method;
 use runtime::{Recipient, TaskId};
 use serde_json::Value;
+use starling_api::access::Role;
 use starling_api::query::SignalQuery;
+use starling_api::text::segment;
 use starling_api::types::{Complaint, Processes, Usage};
 
 use super::error::{ErrorKind, ServiceError};
@@ -25,10 +27,10 @@ impl Service {
         principal: &Principal,
         (text, verb): (String, String),
     ) -> Result<Value, ServiceError> {
-        principal.log_call("inspect_task");
-        let spot = spot::running(self, &text).await?;
+        principal.authorize(Role::Viewer, "inspect_task")?;
+        let spot = spot::running(self, (principal, Role::Viewer), &text).await?;
         if spot.node != self.facts.node {
-            return far(self, &spot, Method::GET, &verb).await;
+            return far(self, &spot, Method::GET, &segment(&verb)).await;
         }
         let task = spot::held(self, &spot.which).await?;
         seen(self, &task, &spot.label, &verb).await
@@ -41,13 +43,15 @@ impl Service {
         (text, verb): (String, String),
         wish: SignalQuery,
     ) -> Result<Value, ServiceError> {
-        principal.log_call("control_task");
-        let spot = spot::running(self, &text).await?;
-        if spot.node != self.facts.node {
-            return far(self, &spot, Method::POST, &format!("{verb}{}", wish.query())).await;
-        }
-        let task = spot::held(self, &spot.which).await?;
-        done(self, &task, &verb, &wish).await
+        principal.authorize(Role::Deployer, "control_task")?;
+        let spot = spot::running(self, (principal, Role::Deployer), &text).await?;
+        let result = match spot.node == self.facts.node {
+            true => done(self, &spot::held(self, &spot.which).await?, &verb, &wish).await,
+            false => {
+                far(self, &spot, Method::POST, &format!("{}{}", segment(&verb), wish.query())).await
+            }
+        };
+        result.inspect(|_| self.audit(principal, &format!("{verb}_task"), &spot.label))
     }
 }
 

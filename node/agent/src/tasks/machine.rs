@@ -12,7 +12,7 @@ use gossip_core::fact::TaskEnd;
 use gossip_core::spec::Program;
 use runtime::image::{Held, ImageConfig};
 use runtime::{ControlError, LaunchError, Runtime, StartFault, TaskId};
-use starling_core::effect::{Input, Launch};
+use starling_core::effect::{Input, Launch, VolumeChange};
 use starling_core::ledger::AllocationId;
 use tokio_util::sync::CancellationToken;
 
@@ -107,7 +107,15 @@ pub(crate) async fn launch(
             return fault.input(id);
         }
     };
-    storage.apply(&mut request, &launch.task, &config);
+    let is_listed = storage.is_listed;
+    let directories = storage.apply(&mut request, &launch.task, &config);
+    if is_listed && !directories.is_empty() {
+        let register = VolumeChange::Register { slot: id.slot.clone(), directories };
+        // Without the record the replica still stays on this node, by its last placement.
+        if crate::volumes::change(&service, register).await.is_err() {
+            tracing::warn!("cannot list the task's anonymous volumes");
+        }
+    }
     if !launch.task.object_refs.is_empty() {
         let provided = delivery::provide(&service, &launch, sidecar, &mut request);
         match under_way.stop.run_until_cancelled(provided).await {

@@ -3,14 +3,13 @@
 //! Both belong to the job's origin, so they survive `stop` and `start`. The layer is replaced when
 //! the task changes or on `restart`. Volumes are never deleted before the job is removed.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use gossip_core::codec;
 use gossip_core::container::{RootSpec, normalize_path};
-use gossip_core::id::{ContentHash, JobId, NodeId};
+use gossip_core::id::{ContentHash, JobId};
 use gossip_core::spec::TaskSpec;
-use gossip_core::state::State;
 use runtime::image::ImageConfig;
 use runtime::{Access, Changes, Layer, Mount, Place, TaskId};
 use starling_core::Core;
@@ -35,19 +34,18 @@ pub(crate) struct Storage {
     is_continued: bool,
     /// Whether the replica ran on another node before.
     pub(crate) has_moved: bool,
+    /// The directory of each named volume.
+    directories: BTreeMap<String, String>,
+    /// Whether its anonymous volumes are listed and can be moved. Arrays have too many.
+    pub(crate) is_listed: bool,
 }
 
 impl Storage {
-    pub(crate) fn of(
-        state: &State,
-        me: NodeId,
-        launch: &Launch,
-        (sidecar, start): (Option<&str>, u32),
-    ) -> Self {
+    pub(crate) fn of(core: &Core, launch: &Launch, (sidecar, start): (Option<&str>, u32)) -> Self {
         if launch.task.run.container().is_none() {
             return Self::default();
         }
-        let slot = &launch.id.slot;
+        let (state, me, slot) = (core.state(), core.me(), &launch.id.slot);
         let last = state.last_run(slot);
         let last_here = last.filter(|(node, _)| *node == me).map(|(_, outcome)| outcome);
         let restarted =
@@ -61,6 +59,10 @@ impl Storage {
         let elsewhere = state.claims(slot).any(|(node, _)| *node != me);
         Self {
             owner: launch.origin.to_string(),
+            directories: core.volume_directories(launch),
+            is_listed: !is_global
+                && !(launch.is_batch && launch.count > 1)
+                && state.spec(&launch.generation.spec).is_some_and(|spec| !spec.remove),
             replica: format!("{} {index} {}", slot.group, sidecar.unwrap_or_default()),
             revision: revision(launch),
             previous,
@@ -69,20 +71,29 @@ impl Storage {
         }
     }
 
-    /// Adds the layer and the image's volumes to a launch, and names its anonymous volumes.
-    pub(crate) fn apply(self, request: &mut runtime::Launch, task: &TaskSpec, image: &ImageConfig) {
+    /// Adds the layer and the image's volumes to a launch, and resolves the names of its volumes.
+    /// Returns the directories of the anonymous ones.
+    pub(crate) fn apply(
+        self,
+        request: &mut runtime::Launch,
+        task: &TaskSpec,
+        image: &ImageConfig,
+    ) -> Vec<String> {
         let (Place::Container(container), Some(spec)) = (&mut request.place, task.run.container())
         else {
-            return;
+            return Vec::new();
         };
+        let declared = image_volumes(task, image);
+        let mut anonymous: Vec<_> = declared.iter().map(|target| self.name(target)).collect();
         for (wanted, mount) in spec.mounts.iter().zip(&mut container.mounts) {
-            if let Mount::Volume { name, .. } = mount
-                && wanted.is_anonymous()
-            {
+            let Mount::Volume { name, .. } = mount else { continue };
+            if wanted.is_anonymous() {
                 *name = self.name(&normalize_path(wanted.target()));
+                anonymous.push(name.clone());
+            } else if let Some(directory) = self.directories.get(name) {
+                name.clone_from(directory);
             }
         }
-        let declared = image_volumes(task, image);
         container.mounts.extend(declared.iter().map(|target| Mount::Volume {
             name: self.name(target),
             target: target.into(),
@@ -94,6 +105,7 @@ impl Storage {
             if self.is_continued || !declared.is_empty() { self.previous } else { Vec::new() };
         container.layer =
             name.zip(self.revision).map(|(name, revision)| Layer { name, revision, inherit });
+        anonymous
     }
 
     fn name(&self, target: &str) -> String {
@@ -153,21 +165,23 @@ pub(crate) async fn collect(service: Service) {
     service.stop.run_until_cancelled(forever).await;
 }
 
+/// Whether all jobs of a lineage were removed, and none of them has a task here.
+pub(crate) fn is_unused(core: &Core, origin: JobId) -> bool {
+    let state = core.state();
+    // An unknown job is not a removed one: the journal may still be catching up.
+    let is_removed = |job: &JobId| state.job(job).is_some_and(|it| it.removed);
+    let is_active = |job: &JobId| core.allocations().keys().any(|id| id.slot.job == *job);
+    state.lineage(&origin).iter().all(|job| is_removed(job) && !is_active(job))
+        && !state.jobs().any(|(job, it)| !it.removed && state.origin(job) == origin)
+}
+
 async fn collect_once(service: &Service) -> std::io::Result<()> {
     let mut owners = service.runtime.storage_owners().await?;
     if owners.is_empty() {
         return Ok(());
     }
     let removed = move |core: &Core, _| {
-        let state = core.state();
-        // An unknown job is not a removed one: the journal may still be catching up.
-        let is_removed = |job: &JobId| state.job(job).is_some_and(|it| it.removed);
-        let is_active = |job: &JobId| core.allocations().keys().any(|id| id.slot.job == *job);
-        let is_unused = |origin: JobId| {
-            state.lineage(&origin).iter().all(|job| is_removed(job) && !is_active(job))
-                && !state.jobs().any(|(job, it)| !it.removed && state.origin(job) == origin)
-        };
-        owners.retain(|owner| owner.parse().is_ok_and(is_unused));
+        owners.retain(|owner| owner.parse().is_ok_and(|origin| is_unused(core, origin)));
         owners
     };
     service.runtime.remove_storage(service.agent.look(removed).await.unwrap_or_default()).await

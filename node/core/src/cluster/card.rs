@@ -13,6 +13,8 @@ use gossip_core::moment::WallTime;
 use gossip_core::panel::Vote;
 use gossip_core::pool::{POOLS_MAX, Pools};
 
+use gossip_core::volume::Copies;
+
 use super::Cluster;
 use crate::effect::{Description, Now};
 use crate::outbox::Outbox;
@@ -21,15 +23,24 @@ use crate::outbox::Outbox;
 const SAID_DIRECTLY: u64 = 1 << 16;
 
 impl Cluster {
-    /// What was said of this node before it started again holds still.
-    pub(crate) fn stay_described(&mut self) {
+    /// What was said of this node before it started again holds still. Returns the volume
+    /// directories that the agent found on disk and put on the new card.
+    pub(crate) fn stay_described(&mut self) -> Copies {
+        let found = std::mem::take(&mut self.card.volumes);
         if let Some(before) = self.state.node(&self.me) {
+            self.card.volumes.clone_from(&before.volumes);
             (self.card.labels, self.card.cordoned) = (before.labels.clone(), before.cordoned);
             self.card.notes.clone_from(&before.notes);
             self.card.emptied = before.emptied;
             self.card.pools.clone_from(&before.pools);
             self.card.votes.clone_from(&before.votes);
         }
+        found
+    }
+
+    /// Replaces this node's volume copies. Returns whether they changed.
+    pub(crate) fn set_volumes(&mut self, copies: Copies) -> bool {
+        std::mem::replace(&mut self.card.volumes, copies) != self.card.volumes
     }
 
     /// The card follows where this node listens.
@@ -52,6 +63,7 @@ impl Cluster {
         let emptied = said.drain.map(|drain| Emptied {
             until: WallTime(now.wall.0.saturating_add(drain.deadline_ms)),
             leaves_files: drain.leaves_files,
+            moves_volumes: drain.moves_volumes,
         });
         let emptied = emptied.or(self.card.emptied).filter(|_| cordoned);
         let mut card = NodeCard { labels, pools, cordoned, emptied, ..self.card.clone() };

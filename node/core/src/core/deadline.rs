@@ -24,7 +24,8 @@ impl Core {
     /// The same for a shell that says by itself that this node lives, and gives a tick with each
     /// word of who else does: an idle node is then woken by nothing else.
     pub fn rests_until(&self, now: Moment) -> Moment {
-        let is_idle = self.cluster.published().is_some() && self.allocations.all().is_empty();
+        let is_idle =
+            self.cluster.published().is_some() && self.worker.allocations.all().is_empty();
         // Who is about to lose somebody needs to know well whether it was late itself.
         let hears_all = self.cluster.liveness().deadline().is_none_or(|lost| lost > now + REST * 2);
         match is_idle && hears_all && self.scheduler.drives().is_empty() {
@@ -35,11 +36,14 @@ impl Core {
 
     fn due_before(&self, latest: Moment) -> Moment {
         let deadlines = [
-            self.cluster.deadline(self.bidding.bidder().ledger.free(), self.allocations.running()),
+            self.cluster.deadline(
+                self.worker.bidding.bidder().ledger.free(),
+                self.worker.allocations.running(),
+            ),
             self.jobs.deadline(),
             self.scheduler.deadline(),
-            self.bidding.deadline(),
-            self.allocations.deadline(&self.cluster),
+            self.worker.bidding.deadline(),
+            self.worker.allocations.deadline(&self.cluster),
             self.outbox.deadline(),
         ];
         deadlines.into_iter().flatten().fold(latest, Moment::min)

@@ -23,12 +23,12 @@ impl Core {
 
     fn about_draw(&mut self, now: Now, from: NodeId, word: Draw) {
         match word {
-            Draw::Offer(call) => self.bidding.offered(now.moment, from, call),
+            Draw::Offer(call) => self.worker.bidding.offered(now.moment, from, call),
             Draw::Ask { of, count } => {
                 self.scheduler.hand_out(&self.cluster, now, from, (of, count), &mut self.outbox)
             }
             Draw::Given { of, indices } => {
-                let is_won = self.bidding.drawn(from, of, &indices);
+                let is_won = self.worker.bidding.drawn(from, of, &indices);
                 if is_won {
                     self.with_allocations(|it, cx, out| {
                         it.claim_pulled(cx, now, from, of, &indices, out)
@@ -74,11 +74,11 @@ impl Core {
         match message {
             Message::Call(call) => self.called(now, from, &call),
             Message::Award { epoch, .. } | Message::Release { epoch }
-                if self.bidding.is_pulling(&epoch) => {}
+                if self.worker.bidding.is_pulling(&epoch) => {}
             Message::Award { epoch, indices } => {
                 self.with_allocations(|it, cx, out| it.awarded(cx, now, from, epoch, &indices, out))
             }
-            Message::Release { epoch } => self.bidding.release_hold(&from, &epoch),
+            Message::Release { epoch } => self.worker.bidding.release_hold(&from, &epoch),
             Message::Answer(answer) => {
                 self.with_scheduler(|it, cx, out| it.answered(cx, now, from, answer, out))
             }
@@ -100,9 +100,14 @@ impl Core {
             Message::Driving { job } => {
                 self.with_scheduler(|it, cx, out| it.other_drives(cx, now, from, job, out))
             }
-            Message::Probe { slot, rank, nonce } => {
-                self.allocations.probed(&self.cluster, from, slot, rank, nonce, &mut self.outbox)
-            }
+            Message::Probe { slot, rank, nonce } => self.worker.allocations.probed(
+                &self.cluster,
+                from,
+                slot,
+                rank,
+                nonce,
+                &mut self.outbox,
+            ),
             Message::Ready { slot, rank, nonce } => {
                 self.with_allocations(|it, cx, out| {
                     it.winner_ready(cx, now, from, (&slot, rank), nonce, out)

@@ -48,17 +48,17 @@ impl Core {
 
     /// This node's resources, for views and judges.
     pub fn ledger(&self) -> &Ledger {
-        &self.bidding.bidder().ledger
+        &self.worker.bidding.bidder().ledger
     }
 
     /// What is placed on this node.
     pub fn allocations(&self) -> &BTreeMap<AllocationId, Allocation> {
-        self.allocations.all()
+        self.worker.allocations.all()
     }
 
     /// Whether nothing of this node's work is left after a drain.
     pub fn is_drained(&self) -> bool {
-        self.cluster.draining() && self.allocations.all().is_empty()
+        self.cluster.draining() && self.worker.allocations.all().is_empty()
     }
 
     /// What the disk has for this node's log.
@@ -73,7 +73,7 @@ impl Core {
 
     /// What this node's advert says beside [`crate::effect::Effect::Publish`].
     pub fn details(&self) -> Details {
-        self.bidding.details()
+        self.worker.bidding.details()
     }
 
     /// What a job would be as it is written, or why it cannot be so, whoever has room for it.
@@ -92,14 +92,19 @@ impl Core {
         quota::usage(self.view())
     }
 
+    /// The images to fetch in advance, in case another node's service fails over to this one.
+    pub fn standby_images(&self) -> Vec<gossip_core::container::ImageSpec> {
+        crate::policy::standby::missing_images(self.view())
+    }
+
     /// Whether a copy leaves files here for the next one.
     pub fn keeps_files(&self, it: &Allocation) -> bool {
-        self.allocations.keeps_files(&self.cluster, it)
+        self.worker.allocations.keeps_files(&self.cluster, it)
     }
 
     /// For how long tasks of this node ran beside a better claim's, as far as this start found that out.
     pub fn ran_twice(&self) -> Duration {
-        self.allocations.ran_twice()
+        self.worker.allocations.ran_twice()
     }
 
     /// What the watch ring has against a node.

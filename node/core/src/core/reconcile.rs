@@ -9,7 +9,7 @@ use crate::jobs::{cron, gc};
 impl Core {
     /// Looks at all that runs here again: updates may wait for what changed.
     pub(super) fn mark_own(&mut self, now: Now) {
-        let jobs: Vec<_> = self.allocations.job_ids();
+        let jobs: Vec<_> = self.worker.allocations.job_ids();
         self.mark(now, jobs);
     }
 

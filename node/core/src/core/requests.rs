@@ -19,7 +19,8 @@ impl Core {
             return self.outbox.push(Effect::Reply { request, reply: Reply::Outcast });
         }
         // To stop something makes room, and to have no more come, and the reserve is for that too.
-        let makes_room = matches!(&ask, Ask::Stop(_) | Ask::Remove(_) | Ask::Describe(_));
+        let makes_room =
+            matches!(&ask, Ask::Stop(_) | Ask::Remove(_) | Ask::Describe(_) | Ask::Volumes(_));
         if self.cluster.room() == Room::Nothing
             || (self.cluster.room() == Room::Reserve && !makes_room)
         {
@@ -32,7 +33,7 @@ impl Core {
             }
             Ask::Update { .. } | Ask::Stop(_) | Ask::Remove(_) => None,
             Ask::RemoveNode { .. } | Ask::Describe(_) | Ask::Note(..) => None,
-            Ask::WriteObject(_) | Ask::ShareKeys(_) => None,
+            Ask::WriteObject(_) | Ask::ShareKeys(_) | Ask::Volumes(_) => None,
         };
         let (job, mut entries) = match ask {
             Ask::Submit { job, spec } => {
@@ -94,15 +95,12 @@ impl Core {
                 };
             }
             Ask::Describe(said) => {
-                let reply = match self.describe(now, (said, None)) {
-                    Ok(entries) if entries.is_empty() => Reply::Described,
-                    Ok(entries) => {
-                        let (own, about) = ((request, Ack::Local), (About::Card, None));
-                        return self.jobs.wait_for(now, own, about, entries, &mut self.outbox);
-                    }
-                    Err(reason) => Reply::NotDescribed { reason },
-                };
-                return self.outbox.push(Effect::Reply { request, reply });
+                let edited = self.describe(now, (said, None));
+                return self.reply_to_card_edit(now, request, edited);
+            }
+            Ask::Volumes(change) => {
+                let edited = self.change_volumes(now, change);
+                return self.reply_to_card_edit(now, request, edited);
             }
         };
         let submits = entries.iter().any(|entry| matches!(entry, Entry::Fact(_)));
@@ -122,10 +120,23 @@ impl Core {
         );
     }
 
+    /// Replies once the edit is on this node's disk.
+    fn reply_to_card_edit(&mut self, now: Now, request: u64, edited: Result<Vec<Entry>, String>) {
+        let reply = match edited {
+            Ok(entries) if entries.is_empty() => Reply::Described,
+            Ok(entries) => {
+                let (own, about) = ((request, Ack::Local), (About::Card, None));
+                return self.jobs.wait_for(now, own, about, entries, &mut self.outbox);
+            }
+            Err(reason) => Reply::NotDescribed { reason },
+        };
+        self.outbox.push(Effect::Reply { request, reply });
+    }
+
     /// Does from now on as the card says.
     pub(super) fn heed_card(&mut self, now: Now) {
-        self.allocations.apply_card(&self.cluster, now);
-        self.bidding.apply_card(&self.cluster);
+        self.worker.allocations.apply_card(&self.cluster, now);
+        self.worker.bidding.apply_card(&self.cluster);
     }
 
     /// Takes what is said of this node from now on, in a note of that number or to itself; answers
@@ -140,7 +151,7 @@ impl Core {
         // It is said with the next step.
         self.mark_own(now);
         if said.drain.is_some() {
-            self.bidding.release_holds();
+            self.worker.bidding.release_holds();
             self.with_allocations(|it, cx, out| it.empty(cx, now, out));
         }
         Ok(if is_news {

@@ -18,8 +18,8 @@ impl Core {
         View {
             cluster: &self.cluster,
             scheduler: &self.scheduler,
-            bidding: &self.bidding,
-            allocations: &self.allocations,
+            bidding: &self.worker.bidding,
+            allocations: &self.worker.allocations,
             leases: &self.leases,
         }
     }
@@ -31,8 +31,8 @@ impl Core {
         let view = View {
             cluster: &self.cluster,
             scheduler: &self.scheduler,
-            bidding: &self.bidding,
-            allocations: &self.allocations,
+            bidding: &self.worker.bidding,
+            allocations: &self.worker.allocations,
             leases: &self.leases,
         };
         let result = step(&mut self.jobs, view, &mut self.outbox);
@@ -46,8 +46,8 @@ impl Core {
     ) -> T {
         let cx = SchedulerContext {
             cluster: &self.cluster,
-            bidding: &self.bidding,
-            allocations: &self.allocations,
+            bidding: &self.worker.bidding,
+            allocations: &self.worker.allocations,
             leases: &self.leases,
         };
         let result = step(&mut self.scheduler, cx, &mut self.outbox);
@@ -59,13 +59,8 @@ impl Core {
         &mut self,
         step: impl FnOnce(&mut Bidding, BiddingContext<'_>, &mut Outbox) -> T,
     ) -> T {
-        let cx = BiddingContext {
-            cluster: &self.cluster,
-            scheduler: &self.scheduler,
-            allocations: &self.allocations,
-            leases: &self.leases,
-        };
-        let result = step(&mut self.bidding, cx, &mut self.outbox);
+        let (bidding, cx) = self.worker.lend_bidding(&self.cluster, &self.scheduler, &self.leases);
+        let result = step(bidding, cx, &mut self.outbox);
         self.apply_changes();
         result
     }
@@ -74,13 +69,9 @@ impl Core {
         &mut self,
         step: impl FnOnce(&mut Allocations, &mut AllocationsContext<'_>, &mut Outbox) -> T,
     ) -> T {
-        let mut cx = AllocationsContext {
-            cluster: &self.cluster,
-            scheduler: &self.scheduler,
-            bidding: &mut self.bidding,
-            leases: &self.leases,
-        };
-        let result = step(&mut self.allocations, &mut cx, &mut self.outbox);
+        let (allocations, mut cx) =
+            self.worker.lend_allocations(&self.cluster, &self.scheduler, &self.leases);
+        let result = step(allocations, &mut cx, &mut self.outbox);
         self.apply_changes();
         result
     }
@@ -107,9 +98,12 @@ impl Core {
                 Change::StartFastPath(job, until) => self.scheduler.start_fast_path(job, until),
                 Change::Schedule(job, generation) => self.scheduler.schedule(job, generation),
                 Change::SetPanel(job, panel) => {
-                    self.allocations.set_panel(&self.cluster, job, &panel)
+                    self.worker.allocations.set_panel(&self.cluster, job, &panel)
                 }
                 Change::SetVote(job, vote) => self.cluster.set_vote(job, vote),
+                Change::UseVolumes(now, spec, slot, event) => {
+                    self.note_volume_use(now, (&spec, &slot), event)
+                }
             }
         }
     }

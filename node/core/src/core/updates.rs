@@ -34,7 +34,13 @@ impl Core {
             && self.cluster.state().log_of(&log.node).is_some_and(|before| before < log);
         if log.node != self.cluster.me() {
             self.tell_update(log.node, &update);
-            self.allocations.note_doubles(&self.cluster, now, log.node, &update, &mut self.outbox);
+            self.worker.allocations.note_doubles(
+                &self.cluster,
+                now,
+                log.node,
+                &update,
+                &mut self.outbox,
+            );
         }
         if let Update::Intent { job, intent } = &update
             && !intent.is_live()
@@ -86,6 +92,12 @@ impl Core {
                 self.with_allocations(|it, cx, _| it.adopt_spec(cx, &hash));
                 let waiting: Vec<_> = self.cluster.state().jobs_of_spec(&hash).copied().collect();
                 self.mark(now, waiting);
+            }
+            Touched::Settings => {
+                // A replica may no longer have to wait for a lost node.
+                let claims = self.cluster.state().all_claims().map(|(_, claim)| claim.slot.job);
+                self.mark(now, claims.collect::<BTreeSet<_>>());
+                self.poke(now);
             }
             Touched::Nothing => {}
         }

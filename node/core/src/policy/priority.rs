@@ -26,7 +26,8 @@ pub(crate) fn gives_way(cluster: &Cluster, claim: &Claim, to: u8, comes: &GroupS
     let group = cluster.state().spec(&claim.generation.spec)?.group(&claim.slot.group)?;
     let goes_anywhere = spec.on_loss == OnLoss::Replace
         && !placer::waits_for_lost(cluster, job)
-        && !group.keeps_files();
+        && !group.keeps_files()
+        && group.volumes().next().is_none();
     (goes_anywhere && all_give_way(cluster, spec, to)).then_some(spec.priority)
 }
 

@@ -1,29 +1,43 @@
-//! Keeps a replica on the node that has its data.
+//! The volume rule: a task that names an existing volume runs where its data is, or waits.
 //!
-//! A replica with a writable volume runs on its home node or waits: see [`required_home`]. Only an
-//! explicit `--on-loss replace`, `node drain --leave-files` or `node rm` releases it.
+//! Schedulers follow [`required_home`], and each node checks [`obstacle`] before it bids or
+//! claims. Only a cache volume, an explicit `--on-loss replace`, `volume abandon`,
+//! `node drain --leave-files` or `node rm` lets a task start without its data.
 //!
-//! Other replicas that keep files, such as those with bind mounts, prefer their last node. They
-//! wait for it only after an update or the user stopped them.
-//!
-//! Any other job that names a volume is drawn to where that is by the prices: a backup, the next run
-//! of a schedule, a service that was stopped and is run anew.
+//! Where no node states a copy, as before level 4, a replica's last placement is its home. Other
+//! replicas that keep files, such as those with bind mounts, prefer their last node. They wait for
+//! it only after an update or the user stopped them.
+
+pub(crate) mod copies;
+pub(crate) mod creation;
+pub(crate) mod moves;
+pub(crate) mod records;
 
 use std::collections::BTreeSet;
 
-use gossip_core::fact::TaskEnd;
+use gossip_core::fact::{OBJECTS, TaskEnd};
 use gossip_core::id::{JobId, NodeId};
 use gossip_core::market::Decline;
 use gossip_core::slot::{ClaimRank, Generation, SlotId};
 use gossip_core::spec::{GroupSpec, JobKind, JobSpec};
+use gossip_core::volume::{COPIES_MAX, CopyState, Creator};
 
+use self::copies::{Held, Volume};
 use super::{feasibility, network};
 use crate::cluster::Cluster;
 use crate::worker::allocation::Allocation;
 
+pub(crate) fn has_volumes(spec: &JobSpec) -> bool {
+    spec.has_anonymous_volumes() || spec.groups.iter().any(|it| it.volumes().next().is_some())
+}
+
+/// Whether the replica has data on its node that is not a cache.
 pub(crate) fn keeps(cluster: &Cluster, slot: &SlotId, generation: &Generation) -> bool {
-    let group = cluster.state().spec(&generation.spec).and_then(|spec| spec.group(&slot.group));
-    group.is_some_and(GroupSpec::keeps_files)
+    let Some(spec) = cluster.state().spec(&generation.spec) else { return false };
+    spec.group(&slot.group).is_some_and(|group| {
+        let has_data = |(name, _)| !Volume::find(cluster, &spec.namespace, name).is_cache();
+        group.writes_host_paths() || group.has_anonymous_volumes() || group.volumes().any(has_data)
+    })
 }
 
 pub(crate) fn written_by<'a>(
@@ -51,8 +65,54 @@ pub(crate) fn required_home(cluster: &Cluster, slot: &SlotId) -> Option<NodeId> 
 }
 
 fn volume_home(cluster: &Cluster, slot: &SlotId, spec: &JobSpec) -> Option<NodeId> {
+    if spec.global || !has_volumes(spec) {
+        return None;
+    }
+    let volumes = Volume::of_slot(cluster, spec, slot);
+    let copy = volumes.iter().find_map(|it| binding_copy(cluster, it, spec, slot));
+    unstated_home(cluster, slot, spec, &volumes).or(copy.map(|it| it.home()))
+}
+
+/// The copy that the slot must run in. A job with `--on-loss replace` must only follow a copy
+/// that it has not run in yet, and only while that is possible.
+fn binding_copy<'a>(
+    cluster: &Cluster,
+    volume: &Volume<'a>,
+    spec: &JobSpec,
+    slot: &SlotId,
+) -> Option<Held<'a>> {
+    volume.for_slot(spec, slot).filter(|held| {
+        let home = held.home();
+        let is_possible = || {
+            let card = cluster.state().node(&home).zip(spec.group(&slot.group));
+            !cluster.is_lost(&home)
+                && (!cluster.declines(&home) || !held.copy.state.is_usable())
+                && card.is_some_and(|(card, group)| group.may_be_on(&home, card))
+        };
+        let has_run_there = || last_placement(cluster, slot).is_some_and(|it| it.node == home);
+        !spec.abandons_volumes
+            || (is_possible() && !(held.copy.state.is_usable() && has_run_there()))
+    })
+}
+
+/// The last node of a replica whose data no node states as a copy.
+fn unstated_home(
+    cluster: &Cluster,
+    slot: &SlotId,
+    spec: &JobSpec,
+    volumes: &[Volume<'_>],
+) -> Option<NodeId> {
     let group = spec.group(&slot.group).filter(|it| spec.waits_for_volumes(it))?;
     let last = last_placement(cluster, slot)?;
+    let mut data = volumes.iter().filter(|it| !it.is_cache()).peekable();
+    let is_old = cluster.state().node(&last.node).is_some_and(|card| card.level < OBJECTS);
+    let is_unstated = match data.peek() {
+        None => group.has_anonymous_volumes(),
+        Some(_) => is_old || data.all(|it| it.copies.is_empty()),
+    };
+    if !is_unstated {
+        return None;
+    }
     let previous = cluster.state().spec(&last.generation.spec).and_then(|it| it.group(&slot.group));
     // A spec stored by a format 20 agent does not record its image's volumes.
     let has_data = previous.is_none_or(GroupSpec::writes_volumes)
@@ -99,6 +159,7 @@ pub(crate) fn successor_stays(
 pub(crate) fn needs_unused_volume(cluster: &Cluster, slot: &SlotId, node: &NodeId) -> bool {
     writes_named_volume(cluster, slot)
         && last_placement(cluster, slot).is_some_and(|it| it.node != *node)
+        && required_home(cluster, slot).is_none()
 }
 
 fn writes_named_volume(cluster: &Cluster, slot: &SlotId) -> bool {
@@ -111,7 +172,9 @@ fn writes_named_volume(cluster: &Cluster, slot: &SlotId) -> bool {
 /// The nodes that the slot cannot move to because another replica writes its volume there.
 pub(crate) fn sibling_writers(cluster: &Cluster, slot: &SlotId) -> BTreeSet<NodeId> {
     let last = writes_named_volume(cluster, slot).then(|| last_placement(cluster, slot));
-    let Some(last) = last.flatten() else { return BTreeSet::new() };
+    let Some(last) = last.flatten().filter(|_| required_home(cluster, slot).is_none()) else {
+        return BTreeSet::new();
+    };
     let claims = cluster.state().claims_in(slot.job, &slot.group);
     claims
         .filter(|(node, it)| it.slot != *slot && **node != last.node)
@@ -127,24 +190,99 @@ pub(crate) fn refusal(
     indices: impl Iterator<Item = u32>,
 ) -> Option<Decline> {
     let mut reason = None;
-    for index in indices {
+    // The tasks of an array all use the same copies.
+    let is_array = copies::creator(spec) == Creator::User && !spec.has_anonymous_volumes();
+    for index in indices.take(if is_array { 1 } else { usize::MAX }) {
         let slot = SlotId { job, group: group.name.clone(), index };
-        reason = Some(match volume_home(cluster, &slot, spec) {
-            Some(home) if home != cluster.me() => {
-                format!("the data of replica {index} is on {}", cluster.node_name(&home))
-            }
-            None if sibling_writers(cluster, &slot).contains(&cluster.me()) => {
-                "another replica writes the volume on this node".to_owned()
-            }
-            _ => return None,
-        });
+        let has_sibling = || sibling_writers(cluster, &slot).contains(&cluster.me());
+        let sibling =
+            || has_sibling().then(|| "another replica writes the volume on this node".into());
+        reason = Some(obstacle(cluster, spec, &slot).or_else(sibling)?);
     }
     reason.map(|reason| Decline::Unfit { reason })
 }
 
+/// Why this node must not claim the slot, if its volumes are the cause.
+pub(crate) fn obstacle(cluster: &Cluster, spec: &JobSpec, slot: &SlotId) -> Option<String> {
+    if !has_volumes(spec) {
+        return None;
+    }
+    if cluster.has_met_nobody() {
+        return Some("this node does not know the cluster's volumes yet".to_owned());
+    }
+    let (me, volumes) = (cluster.me(), Volume::of_slot(cluster, spec, slot));
+    let unstated = unstated_home(cluster, slot, spec, &volumes);
+    if let Some(home) = unstated.filter(|home| *home != me) {
+        return Some(format!(
+            "the data of replica {} is on {}",
+            slot.index,
+            cluster.node_name(&home)
+        ));
+    }
+    volumes.iter().filter(|_| unstated.is_none()).find_map(|volume| {
+        let name = volume.name();
+        let has_any_here = || volume.live().any(|it| it.home() == me);
+        let home =
+            binding_copy(cluster, volume, spec, slot).filter(|_| !(spec.global && has_any_here()));
+        match (home, volume.local_copy()) {
+            (Some(held), _) if held.home() != me => {
+                Some(format!("volume {name} is on {}", cluster.node_name(&held.home())))
+            }
+            (_, Some(own)) if own.copy.state.is_usable() => None,
+            (Some(_), _) | (_, Some(_)) => {
+                Some(format!("volume {name} is being moved or imported"))
+            }
+            (None, None) => (cluster.card().volumes.len() >= COPIES_MAX)
+                .then(|| format!("this node already has {COPIES_MAX} volumes")),
+        }
+    })
+}
+
+/// Whether an allocation of this node must stop, because a copy that it uses is in the last phase
+/// of a move or was abandoned.
+pub(crate) fn is_withdrawn(cluster: &Cluster, it: &Allocation) -> bool {
+    let spec = cluster.state().spec(&it.generation.spec).filter(|it| has_volumes(it));
+    let volumes = spec.map(|spec| Volume::of_slot(cluster, spec, &it.id.slot)).unwrap_or_default();
+    volumes.iter().any(|volume| match volume.local_copy() {
+        Some(own) => matches!(own.copy.state, CopyState::Frozen(_) | CopyState::HandedOver(_)),
+        None => volume.copies.iter().any(|it| it.holder == cluster.me()),
+    })
+}
+
 /// Explains a wait for the home node, with the command that ends it.
-pub(crate) fn wait_reason(cluster: &Cluster, home: &NodeId) -> String {
+pub(crate) fn wait_reason(cluster: &Cluster, slot: &SlotId, home: &NodeId) -> String {
     let name = cluster.node_name(home);
+    if let Some((_, spec)) = cluster.state().spec_of(&slot.job) {
+        let volumes = Volume::of_slot(cluster, spec, slot);
+        let held: Vec<_> = volumes.iter().filter_map(|it| it.for_slot(spec, slot)).collect();
+        let reference =
+            |it: &Held<'_>| gossip_core::spec::reference(&spec.namespace, &it.copy.name);
+        if let Some(apart) = held.iter().find(|it| it.home() != *home) {
+            let volume = reference(apart);
+            return format!(
+                "its volumes are on different nodes; run `starling volume move {volume} {name}`"
+            );
+        }
+        if let Some(volume) = held.first().map(reference) {
+            let (state, next) = match cluster.is_lost(home) {
+                _ if held.iter().any(|it| !it.copy.state.is_usable()) => {
+                    return format!(
+                        "waiting for volume {volume}, which is being moved or imported"
+                    );
+                }
+                true => (
+                    " and is unreachable",
+                    format!(
+                        "to start without the data, run `starling volume abandon {volume}` or `starling node rm --force {name}`"
+                    ),
+                ),
+                false => {
+                    ("", format!("to run elsewhere, use `starling volume move {volume} NODE`"))
+                }
+            };
+            return format!("waiting for node {name}, which has volume {volume}{state}; {next}");
+        }
+    }
     let (state, command) = if cluster.is_lost(home) {
         (" and is unreachable", "rm --force")
     } else if cluster.declines(home) {
@@ -168,8 +306,11 @@ pub(crate) fn awaited_home(cluster: &Cluster, slot: &SlotId) -> Option<NodeId> {
     }
     let (_, spec) = cluster.state().spec_of(&slot.job)?;
     if let Some(home) = resumed_home(cluster, slot) {
-        let has_data = spec.group(&slot.group)?.keeps_files();
-        return (has_data && !is_abandoned(cluster, &home)).then_some(home);
+        // A container's writable layer is data too, but not worth waiting for a lost node.
+        let group = spec.group(&slot.group)?;
+        let has_layer = group.tasks.iter().any(|it| it.run.container().is_some());
+        let is_awaited = group.keeps_files() || (has_layer && !cluster.is_lost(&home));
+        return (is_awaited && !is_abandoned(cluster, &home)).then_some(home);
     }
     let has_own =
         |it: &&GroupSpec| spec.kind == JobKind::Service && !spec.global && it.keeps_files();
@@ -189,6 +330,12 @@ pub(crate) fn awaited_home(cluster: &Cluster, slot: &SlotId) -> Option<NodeId> {
 /// The node that has what the last copy of a slot kept; `None` where nothing is kept.
 pub(crate) fn home(cluster: &Cluster, slot: &SlotId, generation: &Generation) -> Option<NodeId> {
     let spec = cluster.state().spec(&generation.spec)?;
+    let volumes = Volume::of_slot(cluster, spec, slot);
+    if let Some(held) =
+        volumes.iter().filter(|_| !spec.global).find_map(|it| it.for_slot(spec, slot))
+    {
+        return Some(held.home());
+    }
     if !spec.group(&slot.group)?.keeps_files() {
         return network::home_of_joined(cluster, slot, spec)
             .or_else(|| resumed_home(cluster, slot));

@@ -20,6 +20,8 @@ use crate::outbox::Outbox;
 use crate::policy::{feasibility, job_status, network, placer, quota, volumes};
 use crate::view::View;
 
+use crate::policy::volumes::creation;
+
 impl Scheduler {
     pub(super) fn open_tender(
         &mut self,
@@ -40,7 +42,8 @@ impl Scheduler {
         let lot = open.iter().filter(|it| of(it) == called).map(|(slot, _)| slot.index);
         let (group, generation) = called.clone();
         let Some(spec) = cx.cluster.state().spec(&generation.spec) else { return };
-        let lot = lot.take(array_offers::call_width(cx.cluster, spec)).collect();
+        let width = creation::call_width(cx.view(self), now, job, spec, &group);
+        let lot = lot.take(width.min(array_offers::call_width(cx.cluster, spec))).collect();
         let indices = quota::within_quota(cx.view(self), job, spec, &group, lot);
         let slot = |index: &u32| SlotId { job: *job, group: group.clone(), index: *index };
         let lot: Vec<_> = indices.iter().map(slot).collect();
@@ -85,7 +88,7 @@ impl Scheduler {
         // Tenders that came to nothing left no claim, but bidders remember them.
         let counter = seen.max(self.drives.get(job).map_or(0, |drive| drive.floor));
         let mut epoch = Epoch { counter: counter.saturating_add(1), tender: dice.roll() };
-        let Ok((_, blob)) = spec.to_blob() else { return };
+        let Some(blob) = cx.cluster.state().spec_blob(&generation.spec) else { return };
         let lot = Lot {
             job: *job,
             generation,

@@ -145,6 +145,7 @@ impl Scheduler {
         let (turn, alone) = (turn(spec.priority), format!("{job} at {}", spec.priority));
         let [group] = spec.groups.as_slice() else { return (turn, alone) };
         let may_go_anywhere = !group.keeps_files()
+            && group.volumes().next().is_none()
             && group.max_per_node.is_none()
             && !cluster.state().is_avoided(spec.known_as());
         // Room is made for one job, and not for its line.

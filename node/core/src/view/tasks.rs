@@ -15,7 +15,7 @@ impl View<'_> {
     fn waits_for(self, slot: &SlotId) -> Option<String> {
         if let Some(home) = volumes::awaited_home(self.cluster, slot) {
             return placer::lacks_placer(self.cluster, &slot.job)
-                .or_else(|| Some(volumes::wait_reason(self.cluster, &home)));
+                .or_else(|| Some(volumes::wait_reason(self.cluster, slot, &home)));
         }
         if !placer::waits_for_lost(self.cluster, &slot.job) {
             let starts_together =

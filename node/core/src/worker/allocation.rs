@@ -57,6 +57,8 @@ pub enum Cause {
     Parted,
     /// Another node has fewer copies.
     Moved,
+    /// Its volume is moving to another node, or was abandoned.
+    VolumeWithdrawn,
 }
 
 /// What became of the fetch of an image that is needed only later.
@@ -271,6 +273,9 @@ impl Allocation {
             (Some(Cause::Parted), _) => TaskEnd::Lost { reason: PARTED.to_owned() },
             (Some(Cause::Moved), _) => {
                 TaskEnd::Lost { reason: "rebalanced to a node with fewer replicas".to_owned() }
+            }
+            (Some(Cause::VolumeWithdrawn), _) => {
+                TaskEnd::Lost { reason: "its volume was moved or abandoned".to_owned() }
             }
             (None, end) => end,
         }

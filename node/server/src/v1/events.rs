@@ -34,7 +34,7 @@ pub(crate) async fn events(
     Query(mut query): Query<EventQuery>,
     headers: HeaderMap,
 ) -> Result<Response, ServiceError> {
-    let (past, live) = service.follow_events(&principal);
+    let (past, live) = service.follow_events(&principal)?;
     let newest = past.last().map_or(0, |event| event.number);
     // A client reconnects with its original URL, so the header overrides `since`.
     query.since = resume_after(&headers, newest)?.or(query.since);

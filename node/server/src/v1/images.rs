@@ -147,7 +147,7 @@ async fn import_image(
     Ok(uploaded(service.import_image(&principal, query, archive(body)).await))
 }
 
-fn archive(body: Body) -> ByteStream {
+pub(super) fn archive(body: Body) -> ByteStream {
     Box::pin(body.into_data_stream().map(|data| data.map_err(std::io::Error::other)))
 }
 

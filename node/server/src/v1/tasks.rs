@@ -32,7 +32,8 @@ async fn list_tasks(
     Query(query): Query<ListQuery>,
     Query(page): Query<PageQuery>,
 ) -> Result<Response, ServiceError> {
-    Ok(Json(page.select(service.list_tasks(&principal, query).await?)).into_response())
+    Ok(Json(page.select(service.list_tasks(&principal, query, page.items_needed()).await?))
+        .into_response())
 }
 
 async fn inspect_task(

@@ -187,6 +187,7 @@ impl Names {
                 let by = by.map_or_else(|| "an unknown member".to_owned(), |by| self.node(&by));
                 format!("node {name} was removed by {by}")
             }
+            What::Changed { actor, operation, target } => format!("{actor}: {operation} {target}"),
         }
     }
 }

@@ -202,7 +202,7 @@ fn collection(kind: Kind) -> &'static str {
     match kind {
         Kind::Secret => "/v1/secrets",
         Kind::Config => "/v1/configs",
-        Kind::Registry => "/v1/registries",
+        _ => "/v1/registries",
     }
 }
 

@@ -102,6 +102,6 @@ fn broken(core: &Core, ask: &Ask) -> Option<String> {
             .then(|| format!("the removal of {node:?} is lost")),
         // No plan of the simulator has one: its users change a job by submitting it again.
         Ask::Update { .. } | Ask::Describe(_) | Ask::Note(..) => None,
-        Ask::WriteObject(_) | Ask::ShareKeys(_) => None,
+        Ask::WriteObject(_) | Ask::ShareKeys(_) | Ask::Volumes(_) => None,
     }
 }

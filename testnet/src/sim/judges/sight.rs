@@ -174,7 +174,7 @@ impl Sight {
     pub(crate) fn learn(&mut self, item: &Item) {
         match item {
             Item::Edit { job, edit } => merge(self.intents.entry(*job).or_default(), edit),
-            Item::Fact(Update::Spec { hash, spec }) => {
+            Item::Fact(Update::Spec { hash, spec, .. }) => {
                 if !self.specs.contains_key(hash) {
                     self.specs.insert(*hash, spec.clone());
                 }

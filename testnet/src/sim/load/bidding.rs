@@ -212,9 +212,11 @@ pub(in crate::sim) fn meaning(log: LogId, entry: Entry) -> Option<Update> {
         Entry::Fact(Record::Claim(claim)) => Update::Claim(claim),
         Entry::Fact(Record::Round(round)) => Update::Round(round),
         Entry::Fact(Record::Outcome(outcome)) => Update::Outcome(outcome),
-        Entry::Fact(Record::Spec(blob)) => {
-            Update::Spec { hash: ContentHash::of(&blob), spec: JobSpec::from_blob(&blob).ok()? }
-        }
+        Entry::Fact(Record::Spec(blob)) => Update::Spec {
+            hash: ContentHash::of(&blob),
+            spec: JobSpec::from_blob(&blob).ok()?,
+            blob: None,
+        },
         Entry::Edit { job, edit } => {
             let mut intent = JobIntent::default();
             intent.apply(&edit);

@@ -156,6 +156,17 @@ impl GroupSpec {
             || self.tasks.iter().any(|it| it.has_image_volumes)
     }
 
+    /// Whether it has a writable bind mount.
+    pub fn writes_host_paths(&self) -> bool {
+        self.mounts().any(|it| matches!(it, MountSpec::Bind { read_only: false, .. }))
+    }
+
+    /// Whether it has volumes that are deleted with its job: its images' or unnamed ones.
+    pub fn has_anonymous_volumes(&self) -> bool {
+        self.mounts().any(MountSpec::is_anonymous)
+            || self.tasks.iter().any(|it| it.has_image_volumes)
+    }
+
     /// The names of its volumes, each with whether it may be written to.
     pub fn volumes(&self) -> impl Iterator<Item = (&str, bool)> {
         self.mounts().filter_map(|it| match it {

@@ -78,10 +78,7 @@ impl JobSpec {
 
     /// Whether it has volumes that are deleted with it: its images' or unnamed ones.
     pub fn has_anonymous_volumes(&self) -> bool {
-        self.groups.iter().flat_map(|group| &group.tasks).any(|task| {
-            let mut mounts = task.run.container().into_iter().flat_map(|it| &it.mounts);
-            task.has_image_volumes || mounts.any(|it| it.is_anonymous())
-        })
+        self.groups.iter().any(super::GroupSpec::has_anonymous_volumes)
     }
 
     /// Whether the user chose a policy that moves replicas off healthy nodes.

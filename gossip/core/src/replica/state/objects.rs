@@ -1,16 +1,52 @@
-//! The objects of the replicated state.
+//! The objects of the replicated state, and the values that scheduling reads from them.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
+
+use serde::de::DeserializeOwned;
 
 use super::{State, Touched};
-use crate::id::NodeId;
-use crate::replica::object::{Keyring, Object, ObjectId, ObjectUpdate};
+use crate::fact::LEVEL;
+use crate::id::{JobId, NodeId};
+use crate::object::{Body, Keyring, Kind, Object, ObjectId, ObjectName, ObjectUpdate};
+use crate::quota::Quota;
+use crate::volume::VolumeSettings;
+
+/// Decoded when an object changes, because every call for bids reads them.
+#[derive(Clone, Debug, Default, PartialEq)]
+pub(super) struct Settings {
+    quotas: BTreeMap<ObjectId, (String, Quota)>,
+    volumes: BTreeMap<ObjectId, VolumeSettings>,
+}
+
+impl Settings {
+    /// Returns whether anything changed.
+    fn update(&mut self, id: ObjectId, object: &Object) -> bool {
+        let bodies = |kind: Kind| {
+            object.heads().map(|(_, body)| body).filter(move |it| it.object.kind == kind.as_str())
+        };
+        let quota = |body: &Body| Some((body.object.namespace.clone(), body.value()?));
+        let quota = bodies(Kind::Quota).find_map(|body| quota(body));
+        let volume = bodies(Kind::Volume).filter_map(|it| it.value()).reduce(VolumeSettings::merge);
+        replace(&mut self.quotas, id, quota) | replace(&mut self.volumes, id, volume)
+    }
+}
+
+fn replace<T: PartialEq>(all: &mut BTreeMap<ObjectId, T>, id: ObjectId, new: Option<T>) -> bool {
+    let is_change = all.remove(&id) != new;
+    all.extend(new.map(|value| (id, value)));
+    is_change
+}
 
 impl State {
-    /// Scheduling does not depend on objects, so no job is touched.
     pub(super) fn update_object(&mut self, id: ObjectId, update: ObjectUpdate) -> Touched {
-        self.objects.entry(id).or_default().apply(update);
-        Touched::Nothing
+        let object = self.objects.entry(id).or_default();
+        object.apply(update);
+        // Between a change and its body the object has no version. The last one stays in effect.
+        let is_between = object.heads().next().is_none();
+        match !is_between && self.settings.update(id, object) {
+            true => Touched::Settings,
+            false => Touched::Nothing,
+        }
     }
 
     /// One object, which may be deleted.
@@ -21,6 +57,50 @@ impl State {
     /// All objects, including deleted ones.
     pub fn objects(&self) -> impl Iterator<Item = &Object> {
         self.objects.values()
+    }
+
+    /// The current value of an unencrypted object.
+    pub fn value<T: DeserializeOwned>(&self, name: &ObjectName) -> Option<T> {
+        self.object(&name.id())?.current()?.1.value()
+    }
+
+    /// The current values of all objects of an unencrypted kind.
+    pub fn values<T: DeserializeOwned>(
+        &self,
+        kind: Kind,
+    ) -> impl Iterator<Item = (&ObjectName, T)> {
+        let bodies = self.objects().filter_map(|object| Some(object.current()?.1));
+        let bodies = bodies.filter(move |body| body.object.kind == kind.as_str());
+        bodies.filter_map(|body| Some((&body.object, body.value()?)))
+    }
+
+    /// The level that all members support.
+    pub fn level(&self) -> u32 {
+        self.nodes().map(|(_, card)| card.level).min().unwrap_or(LEVEL)
+    }
+
+    /// The settings of a volume, if it has an object.
+    pub fn volume_settings(&self, namespace: &str, name: &str) -> Option<&VolumeSettings> {
+        let volumes = Some(&self.settings.volumes).filter(|all| !all.is_empty())?;
+        volumes.get(&ObjectName::new(Kind::Volume, namespace, name).id())
+    }
+
+    /// A namespace's quota, unless it has none or one without limits.
+    pub fn quota(&self, namespace: &str) -> Option<&Quota> {
+        let object = self.settings.quotas.values().find(|(of, _)| of == namespace);
+        let stored_as_job = || {
+            self.quotas.first()?;
+            self.spec_of(&JobId::of_quota(namespace))?.1.quota.as_ref()
+        };
+        object.map(|(_, quota)| quota).or_else(stored_as_job).filter(|it| **it != Quota::default())
+    }
+
+    /// All quotas, by namespace.
+    pub fn quotas(&self) -> impl Iterator<Item = (&str, &Quota)> {
+        let jobs = self.quotas.iter().filter_map(|job| Some(&self.spec_of(job)?.1.namespace));
+        let names: BTreeSet<_> =
+            jobs.chain(self.settings.quotas.values().map(|it| &it.0)).collect();
+        names.into_iter().filter_map(|name| Some((name.as_str(), self.quota(name)?)))
     }
 
     /// The members that still need a key. Empty while this state lacks a removal that the keyring

@@ -130,7 +130,7 @@ fn version(state: &mut State, intent: &mut JobIntent, counter: u64, count: u32, 
     let (hash, _) = spec.to_blob().expect("encodes");
     let generation = Generation { counter, spec: hash };
     intent.apply(&Edit::Submit { generation, over: Vec::new(), at: WallTime(5) });
-    state.apply(log(1, 1), Update::Spec { hash, spec });
+    state.apply(log(1, 1), Update::Spec { hash, spec, blob: None });
     state.apply(log(1, 1), Update::Intent { job: slot(1).job, intent: intent.clone() });
 }
 

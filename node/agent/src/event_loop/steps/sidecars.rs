@@ -38,8 +38,7 @@ impl Running {
             .or_default()
             .insert(name.clone(), (start, under_way.clone()));
         let (service, here) = (self.service.clone(), self.here.clone());
-        let storage =
-            Storage::of(self.core.state(), service.facts.node, &launch, (Some(&name), start));
+        let storage = Storage::of(&self.core, &launch, (Some(&name), start));
         self.work.spawn(async move {
             let end = match machine::launch(
                 service,

@@ -8,6 +8,7 @@ use std::pin::pin;
 use std::time::Duration;
 
 use runtime::image::{Digest, Held};
+use starling_api::access::Role;
 use starling_api::image_types::{ImageItem, ImageView};
 use starling_api::query::Named;
 use starling_api::types::Complaint;
@@ -30,7 +31,7 @@ impl Service {
         principal: &Principal,
         Named { name }: Named,
     ) -> Result<ByteStream, ServiceError> {
-        principal.log_call("fetch_image");
+        principal.authorize_cluster(Role::Deployer, "fetch_image")?;
         let service = self.clone();
         let Meant { view, differs, .. } = one(&service, &name).await?;
         let (lines, answer) = Lines::new();

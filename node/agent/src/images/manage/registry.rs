@@ -14,6 +14,7 @@ use futures::FutureExt as _;
 use futures::future::BoxFuture;
 use gossip_core::container;
 use runtime::image::{ImageInfo, Reference};
+use starling_api::access::Role;
 use starling_api::image_types::ImageItem;
 use starling_api::query::{EnsureQuery, Named, PullQuery};
 use tokio::sync::OwnedSemaphorePermit;
@@ -33,7 +34,7 @@ impl Service {
         principal: &Principal,
         PullQuery { name, platform }: PullQuery,
     ) -> Result<ByteStream, ServiceError> {
-        principal.log_call("pull_image");
+        principal.authorize_cluster(Role::Deployer, "pull_image")?;
         let service = self.clone();
         let name = reference(&name)?;
         let targets = Targets::new(&service, platform).await?;
@@ -58,7 +59,7 @@ impl Service {
         principal: &Principal,
         EnsureQuery { name, pull, platform }: EnsureQuery,
     ) -> Result<ByteStream, ServiceError> {
-        principal.log_call("ensure_image");
+        principal.authorize_cluster(Role::Deployer, "ensure_image")?;
         let service = self.clone();
         let targets = Targets::new(&service, platform).await?;
         let unheard = match pin::known(&service, &name, pull, &targets).await? {
@@ -101,7 +102,7 @@ impl Service {
         principal: &Principal,
         Named { name }: Named,
     ) -> Result<ByteStream, ServiceError> {
-        principal.log_call("push_image");
+        principal.authorize_cluster(Role::Admin, "push_image")?;
         let service = self.clone();
         let to = reference(&name)?;
         let turn = turn(&service).await?;

@@ -17,6 +17,7 @@ use futures::{StreamExt as _, stream};
 use runtime::image::{
     Changes, ImageError, ImageInfo, Images, Origin, Progress, Reference, Watcher,
 };
+use starling_api::access::Role;
 use starling_api::image_types::ImageItem;
 use starling_api::types::Complaint;
 use tokio::sync::{OwnedSemaphorePermit, mpsc};
@@ -64,7 +65,9 @@ impl Service {
         principal: &Principal,
         body: ByteStream,
     ) -> Result<ByteStream, RejectedUpload> {
-        principal.log_call("load_images");
+        if let Err(error) = principal.authorize_cluster(Role::Deployer, "load_images") {
+            return Err(refuse(self.clone(), body, error));
+        }
         let service = self.clone();
         match turn(&service).await {
             Ok(turn) => Ok(take_in(service, turn, body, sources::load)),
@@ -80,7 +83,9 @@ impl Service {
         query: Vec<(String, String)>,
         body: ByteStream,
     ) -> Result<ByteStream, RejectedUpload> {
-        principal.log_call("import_image");
+        if let Err(error) = principal.authorize_cluster(Role::Deployer, "import_image") {
+            return Err(refuse(self.clone(), body, error));
+        }
         let service = self.clone();
         let begun = async {
             let (name, changes, origin) = described(&query)?;
@@ -103,7 +108,7 @@ impl Service {
         impatience: Impatience,
         query: Vec<(String, String)>,
     ) -> Result<ByteStream, ServiceError> {
-        principal.log_call("save_images");
+        principal.authorize_cluster(Role::Deployer, "save_images")?;
         let names: Vec<String> =
             query.into_iter().filter(|(key, _)| key == "name").map(|(_, name)| name).collect();
         if names.is_empty() {

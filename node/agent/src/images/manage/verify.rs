@@ -7,6 +7,7 @@
 use axum::extract::State;
 use axum::http::StatusCode;
 use runtime::image::{Digest, ImageError, ImageInfo, Images, Watcher};
+use starling_api::access::Role;
 use starling_api::query::VerifyQuery;
 
 use super::transfer::{Teller, ended, streamed, tell_end, turn};
@@ -23,7 +24,7 @@ impl Service {
         principal: &Principal,
         VerifyQuery { name }: VerifyQuery,
     ) -> Result<ByteStream, ServiceError> {
-        principal.log_call("verify_images");
+        principal.authorize_cluster(Role::Admin, "verify_images")?;
         let service = self.clone();
         let turn = turn(&service).await?;
         let (lines, answer) = Lines::new();

@@ -1,5 +1,6 @@
 //! Submits job requests, and scales, restarts, rolls back and dispatches existing jobs.
 
+use starling_api::access::Role;
 use starling_api::actions::{DispatchRequest, JobAction, ScaleRequest};
 use starling_api::file::build::self_contained;
 use starling_api::submit::SubmitRequest;
@@ -18,6 +19,7 @@ impl Service {
         ack: Ack,
         request: SubmitRequest,
     ) -> Result<(Completion, Accepted), ServiceError> {
+        principal.authorize(Role::Deployer, "submit")?;
         let job = self_contained(request.job, check_flags).map_err(ServiceError::invalid)?;
         self.submit_spec(principal, ack, Submission::new(job.spec, request.key)).await
     }
@@ -81,6 +83,7 @@ impl Service {
         ack: Ack,
         request: DispatchRequest,
     ) -> Result<(Completion, Accepted), ServiceError> {
+        principal.authorize(Role::Deployer, "dispatch")?;
         let template = self.inspect_job(principal, job).await?;
         let submission = request.submission(&template).map_err(ServiceError::conflict)?;
         self.submit_spec(principal, ack, submission).await
@@ -93,6 +96,7 @@ impl Service {
         ack: Ack,
         action: JobAction,
     ) -> Result<(Completion, Accepted), ServiceError> {
+        principal.authorize(Role::Deployer, "update_job")?;
         let detail = self.inspect_job(principal, job).await?;
         let change = action.change(&detail).map_err(ServiceError::conflict)?;
         self.update_job(principal, detail.view.id.to_string(), ack, change).await

@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 
 use gossip_core::id::JobId;
 use gossip_core::spec::JobSpec;
+use starling_api::access::Role;
 use starling_api::deploy::{ApplyReport, ApplyRequest, JobReport, Step};
 use starling_api::file::build::{Job, self_contained};
 use starling_api::file::{self, JOBS_MAX, order};
@@ -25,9 +26,9 @@ impl Service {
         principal: &Principal,
         request: ApplyRequest,
     ) -> Result<ApplyReport, ServiceError> {
-        principal.log_call("diff");
+        principal.authorize(Role::Viewer, "diff")?;
         let (mut items, mut reserved) = (Vec::new(), Reserved::default());
-        for mut step in self.steps(request, Step::for_diff).await? {
+        for mut step in self.steps(principal, request, Step::for_diff).await? {
             if let Some(proposal) = step.proposal() {
                 match predict(self, proposal, &mut reserved).await {
                     Ok(forecast) => step.report.forecast = Some(forecast),
@@ -47,8 +48,8 @@ impl Service {
         principal: &Principal,
         request: ApplyRequest,
     ) -> Result<ApplyReport, ServiceError> {
-        principal.log_call("check_apply");
-        let steps = self.steps(request, Step::for_apply).await?;
+        principal.authorize(Role::Viewer, "check_apply")?;
+        let steps = self.steps(principal, request, Step::for_apply).await?;
         Ok(ApplyReport { items: steps.into_iter().map(|step| step.report).collect() })
     }
 
@@ -62,9 +63,9 @@ impl Service {
         ack: Ack,
         request: ApplyRequest,
     ) -> Result<ApplyReport, ServiceError> {
-        principal.log_call("apply");
+        principal.authorize(Role::Deployer, "apply")?;
         let mut ready = Vec::new();
-        for mut step in self.steps(request, Step::for_apply).await? {
+        for mut step in self.steps(principal, request, Step::for_apply).await? {
             if let Some(error) = step.report.error.take() {
                 return Err(ServiceError::conflict(error));
             }
@@ -129,7 +130,9 @@ impl Service {
             old.has_anonymous_volumes().then(|| (job, old.owner.clone()))
         };
         match self.agent.look(with_data).await? {
-            Some((job, owner)) => self.continue_job(job, JobSpec { owner, ..spec }, ack).await,
+            Some((job, owner)) => {
+                self.continue_job(principal, job, JobSpec { owner, ..spec }, ack).await
+            }
             None => self.submit_spec(principal, ack, Submission::new(spec, None)).await,
         }
     }
@@ -137,13 +140,15 @@ impl Service {
     #[tracing::instrument(skip_all)]
     async fn steps(
         &self,
+        principal: &Principal,
         request: ApplyRequest,
         decide: fn(JobSpec, Option<&JobDetail>) -> Step,
     ) -> Result<Vec<Step>, ServiceError> {
         // A job that another node just accepted may be on its way. All lookups share one wait.
         let deadline = tokio::time::Instant::now() + find::UNHEARD_FOR;
         let mut steps = Vec::new();
-        for Job { spec, .. } in sorted_jobs(request)? {
+        for Job { mut spec, .. } in sorted_jobs(request)? {
+            principal.admit(&mut spec)?;
             let reference = format!("{}/{}", spec.namespace, spec.name);
             let known = match find::job_until(self, &reference, deadline).await {
                 Ok(job) => self.agent.look(move |core, _| job_detail(core, job)).await?,
@@ -160,8 +165,10 @@ impl Service {
     }
 }
 
-fn sorted_jobs(ApplyRequest { jobs, specs }: ApplyRequest) -> Result<Vec<Job>, ServiceError> {
-    let count = jobs.len() + specs.len();
+fn sorted_jobs(ApplyRequest { jobs, specs, file }: ApplyRequest) -> Result<Vec<Job>, ServiceError> {
+    let tables =
+        file.map_or(Ok(Vec::new()), |text| file::jobs(&text)).map_err(ServiceError::invalid)?;
+    let count = jobs.len() + specs.len() + tables.len();
     if !(1..=JOBS_MAX).contains(&count) {
         return Err(bad(format!("the request has {count} jobs; send 1 to {JOBS_MAX}")));
     }
@@ -169,8 +176,10 @@ fn sorted_jobs(ApplyRequest { jobs, specs }: ApplyRequest) -> Result<Vec<Job>, S
         return Err(bad(unknown));
     }
     let mut all: Vec<_> = specs.into_iter().map(|spec| Job { spec, shipment: None }).collect();
-    for (name, value) in jobs {
-        let table = file::table(&format!("jobs.{name}"), Some(&name), value);
+    let named = jobs
+        .into_iter()
+        .map(|(name, value)| file::table(&format!("jobs.{name}"), Some(&name), value));
+    for table in named.chain(tables.into_iter().map(Ok)) {
         all.push(
             table.and_then(|it| self_contained(it, check_flags)).map_err(ServiceError::invalid)?,
         );

@@ -10,6 +10,7 @@ use gossip_core::id::JobId;
 use gossip_core::intent::JobIntent;
 use gossip_core::spec::JobSpec;
 use serde_json::Value;
+use starling_api::access::Role;
 use starling_api::file::difference::fields;
 use starling_api::types::Side;
 use starling_core::Core;
@@ -25,7 +26,7 @@ impl Service {
         &self,
         principal: &Principal,
     ) -> Result<Listing<Side>, ServiceError> {
-        principal.log_call("list_conflicts");
+        principal.authorize_cluster(Role::Viewer, "list_conflicts")?;
         let look = |core: &Core, now: starling_core::effect::Now| {
             let items = unsettled(core)
                 .flat_map(|(job, intent)| sides(core, job, intent))

@@ -14,6 +14,12 @@ use starling_core::Core;
 use crate::service::Service;
 use crate::service::error::{ErrorKind, ServiceError};
 
+use std::collections::BTreeSet;
+
+use starling_api::access::Role;
+
+use crate::access::Principal;
+
 /// The fewest digits of an id that are taken for one.
 const ID_DIGITS_MIN: usize = 4;
 
@@ -88,9 +94,45 @@ enum Found {
     Elsewhere(Vec<String>),
 }
 
-/// Resolves what the user wrote.
-pub(crate) async fn job(service: &Service, text: &str) -> Result<JobId, ServiceError> {
-    job_until(service, text, tokio::time::Instant::now() + UNHEARD_FOR).await
+/// Who looks for a job, and the role of the operation. Above viewer, it may change the job.
+pub(crate) type Caller<'a> = (&'a Principal, Role);
+
+/// Resolves what the user wrote, among the jobs that the caller may use.
+pub(crate) async fn job(
+    service: &Service,
+    (principal, role): Caller<'_>,
+    text: &str,
+) -> Result<JobId, ServiceError> {
+    let name =
+        if text.parse::<JobId>().is_ok() { text.to_owned() } else { principal.qualify(text) };
+    let found = job_until(service, &name, tokio::time::Instant::now() + UNHEARD_FOR).await;
+    let job = match found {
+        // The usual error would name jobs of other namespaces.
+        Err(error) if principal.namespace.is_some() && error.kind() == ErrorKind::NotFound => {
+            return Err(ServiceError::no_such_job(text));
+        }
+        found => found?,
+    };
+    if principal.role == Role::Admin {
+        return Ok(job);
+    }
+    // Replicas of an earlier version may still be running.
+    let specs = move |core: &Core, _| {
+        let state = core.state();
+        let current = state.spec_of(&job)?.1;
+        let claims = current.groups.iter().flat_map(|group| state.claims_in(job, &group.name));
+        let running: BTreeSet<_> = claims.map(|(_, claim)| claim.generation.spec).collect();
+        let all = [current].into_iter().chain(running.iter().filter_map(|hash| state.spec(hash)));
+        Some(all.cloned().collect::<Vec<_>>())
+    };
+    let specs = service.agent.look(specs).await?;
+    let specs = specs.filter(|all| all.iter().all(|spec| principal.sees(&spec.namespace)));
+    for spec in specs.ok_or_else(|| ServiceError::no_such_job(text))? {
+        if role > Role::Viewer {
+            principal.check_spec(&spec)?;
+        }
+    }
+    Ok(job)
 }
 
 /// Adds the job to the current request's span.
@@ -118,11 +160,15 @@ pub(crate) async fn job_until(
 }
 
 /// The same, with `JOB.INDEX` and `JOB.GROUP.INDEX` understood.
-pub(crate) async fn reference(service: &Service, text: &str) -> Result<Reference, ServiceError> {
+pub(crate) async fn reference(
+    service: &Service,
+    caller: Caller<'_>,
+    text: &str,
+) -> Result<Reference, ServiceError> {
     let Some((name, part)) = Part::split(text) else {
-        return Ok(Reference { job: job(service, text).await?, part: None });
+        return Ok(Reference { job: job(service, caller, text).await?, part: None });
     };
-    let job = job(service, name).await?;
+    let job = job(service, caller, name).await?;
     let asked = part.clone();
     match service.agent.look(move |core, _| asked.lacking(core, &job)).await? {
         None => Ok(Reference { job, part: Some(part) }),

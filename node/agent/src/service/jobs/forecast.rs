@@ -16,6 +16,7 @@ use gossip_core::market::{Answer, Decline};
 use gossip_core::resources::Resources;
 use gossip_core::spec::{GroupSpec, JobKind, JobSpec};
 use hyper::StatusCode;
+use starling_api::access::Role;
 use starling_api::forecast::{Forecast, Proposal, Successors};
 use starling_core::Core;
 use starling_core::promise::Promise;
@@ -34,7 +35,12 @@ impl Service {
         principal: &Principal,
         proposal: Proposal,
     ) -> Result<Forecast, ServiceError> {
-        principal.log_call("plan_job");
+        principal.authorize(Role::Viewer, "plan_job")?;
+        let mut proposal = proposal;
+        principal.admit(&mut proposal.spec)?;
+        if let Some(job) = proposal.job.filter(|_| principal.namespace.is_some()) {
+            super::find::job(self, (principal, Role::Viewer), &job.to_string()).await?;
+        }
         predict(self, proposal, &mut Reserved::default()).await
     }
 }

@@ -6,6 +6,7 @@ use std::time::Duration;
 use gossip_core::fact::{ClaimState, TaskEnd};
 use gossip_core::id::JobId;
 use gossip_core::spec::{GroupSpec, JobSpec};
+use starling_api::access::Role;
 use starling_api::query::{RemoveQuery, StopQuery};
 use starling_api::types::{Accepted, Complaint, Durable, Launched};
 use starling_core::Core;
@@ -40,9 +41,10 @@ impl Service {
         text: String,
         ack: Ack,
     ) -> Result<(Completion, Accepted), ServiceError> {
-        principal.log_call("stop_job");
-        let job = find::job(self, &text).await?;
+        principal.authorize(Role::Deployer, "stop_job")?;
+        let job = find::job(self, (principal, Role::Deployer), &text).await?;
         let (status, mut accepted) = change(self, job, Ask::Stop(job), ack).await?;
+        self.audit(principal, "stop_job", &accepted.name);
         if wait {
             wait_until_stopped(self, job).await?;
             let tasks =
@@ -63,8 +65,8 @@ impl Service {
         text: String,
         ack: Ack,
     ) -> Result<(Completion, Accepted), ServiceError> {
-        principal.log_call("start_job");
-        let named = find::job(self, &text).await?;
+        principal.authorize(Role::Deployer, "start_job")?;
+        let named = find::job(self, (principal, Role::Deployer), &text).await?;
         let latest = move |core: &Core, _| {
             let state = core.state();
             let job = state
@@ -81,16 +83,18 @@ impl Service {
             let (durable, on) = (Durable::Local, vec![self.facts.name.clone()]);
             return Ok((Completion::Done, Accepted { job, name, durable, on, notices }));
         }
-        self.continue_job(job, spec, ack).await
+        self.continue_job(principal, job, spec, ack).await
     }
 
     /// Submits `spec` as the successor of a job that is over, so that it gets that job's storage.
     pub(super) async fn continue_job(
         &self,
+        principal: &Principal,
         job: JobId,
         mut spec: JobSpec,
         ack: Ack,
     ) -> Result<(Completion, Accepted), ServiceError> {
+        principal.check_spec(&spec)?;
         let (name, origin) =
             (spec.reference(), self.agent.look(move |core, _| core.state().origin(&job)).await?);
         wait_until_stopped(self, job).await?;
@@ -103,7 +107,9 @@ impl Service {
             .agent
             .ask(Ask::SubmitOnce { job, spec: Box::new(spec), nowhere_else: false }, ack)
             .await?;
-        Ok((Completion::Accepted, Accepted { notices, ..accepted(self, reply, name).await? }))
+        let accepted = accepted(self, reply, name).await?;
+        self.audit(principal, "start_job", &accepted.name);
+        Ok((Completion::Accepted, Accepted { notices, ..accepted }))
     }
 
     /// `GET /v1/jobs/{job}/launch`.
@@ -112,8 +118,8 @@ impl Service {
         principal: &Principal,
         text: String,
     ) -> Result<Launched, ServiceError> {
-        principal.log_call("wait_for_launch");
-        let job = find::job(self, &text).await?;
+        principal.authorize(Role::Viewer, "wait_for_launch")?;
+        let job = find::job(self, (principal, Role::Viewer), &text).await?;
         let (began, mut pulse) = (Instant::now(), Pulse::new(self));
         loop {
             pulse.turn().await;
@@ -137,8 +143,8 @@ impl Service {
         RemoveQuery { wait_s }: RemoveQuery,
         ack: Ack,
     ) -> Result<(Completion, Accepted), ServiceError> {
-        principal.log_call("remove_job");
-        let job = find::job(self, &text).await?;
+        principal.authorize(Role::Deployer, "remove_job")?;
+        let job = find::job(self, (principal, Role::Deployer), &text).await?;
         let continued = move |core: &Core, _| {
             let earlier = core.state().lineage(&job).into_iter().take_while(|it| *it != job);
             earlier
@@ -149,6 +155,7 @@ impl Service {
             let _accepted = change(self, earlier, Ask::Remove(earlier), Ack::Local).await?;
         }
         let (status, mut accepted) = change(self, job, Ask::Remove(job), ack).await?;
+        self.audit(principal, "remove_job", &accepted.name);
         if wait_s > 0 {
             let limit = Duration::from_secs(wait_s).min(GONE_WITHIN_MAX);
             let left = left(self, job, limit).await?;

@@ -7,6 +7,7 @@ use futures::StreamExt as _;
 use gossip_core::id::JobId;
 use gossip_core::moment::Moment;
 use gossip_core::spec::GroupSpec;
+use starling_api::access::Role;
 use starling_api::types::{Placed, Why};
 use starling_core::Core;
 use starling_core::view::{Ended, NodeView};
@@ -26,8 +27,8 @@ impl Service {
         principal: &Principal,
         text: String,
     ) -> Result<Why, ServiceError> {
-        principal.log_call("explain_job");
-        let job = find::job(self, &text).await?;
+        principal.authorize(Role::Viewer, "explain_job")?;
+        let job = find::job(self, (principal, Role::Viewer), &text).await?;
         let seen = self.agent.look(move |core, now| {
             Some((known_here(core, now.moment, &job)?, core.node_views(now.moment)))
         });

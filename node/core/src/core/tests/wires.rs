@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use gossip_core::advert::Advert;
 use gossip_core::fact::{Entry, NodeCard, Record, TaskEnd, Update};
 use gossip_core::grant::Chain;
-use gossip_core::id::{ClusterId, ContentHash, JobId};
+use gossip_core::id::{ClusterId, JobId};
 use gossip_core::intent::JobIntent;
 use gossip_core::log::LogId;
 use gossip_core::moment::{Moment, WallTime};
@@ -261,7 +261,7 @@ impl Cluster {
             Entry::Fact(Record::Outcome(outcome)) => Update::Outcome(outcome),
             Entry::Fact(Record::Spec(blob)) => {
                 let spec = JobSpec::from_blob(&blob).expect("valid");
-                Update::Spec { hash: ContentHash::of(&blob), spec }
+                Update::of_spec(blob, spec)
             }
             Entry::Fact(other) => panic!("a core does not write {other:?}"),
             Entry::EditObject(..) => panic!("these tests write no objects"),
@@ -339,7 +339,7 @@ impl Cluster {
         for (job, intent) in state.jobs() {
             for generation in &intent.generations {
                 let (hash, spec) = (generation.spec, state.spec(&generation.spec).expect("known"));
-                past.push((self.logs[0], Update::Spec { hash, spec: spec.clone() }));
+                past.push((self.logs[0], Update::Spec { hash, spec: spec.clone(), blob: None }));
             }
             past.push((self.logs[0], Update::Intent { job: *job, intent: intent.clone() }));
         }

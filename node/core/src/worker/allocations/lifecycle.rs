@@ -30,6 +30,8 @@ use crate::worker::bidding::Called;
 use crate::worker::ledger::AllocationId;
 use crate::worker::sidecar::Sidecar;
 
+use crate::policy::volumes::records::TaskEvent;
+
 /// What an award brings: its name here, the claim to it, and what runs.
 type Won = (AllocationId, Claim, Option<TaskSpec>);
 
@@ -84,6 +86,7 @@ impl Allocations {
                 |it: &AllocationId| it.slot.job == slot.job && it.slot.group == slot.group;
             let risks_data = volumes::required_home(cx.cluster, &slot)
                 .is_some_and(|home| home != me)
+                || volumes::obstacle(cx.cluster, &spec, &slot).is_some()
                 || (volumes::needs_unused_volume(cx.cluster, &slot, &me)
                     && (!claims.is_empty() || self.by_id.keys().any(is_sibling)));
             let gpus = if is_here || is_apart || risks_data { None } else { cx.bidding.claim(&id) };
@@ -116,6 +119,9 @@ impl Allocations {
             self.drivers_waiting.insert(epoch, from);
             // The log may bring the spec later than this, and a restart needs it.
             let blob = (!blob.is_empty()).then_some(Entry::Fact(Record::Spec(blob)));
+            for (id, ..) in &claims {
+                use_volumes(now, Some(&spec), id, TaskEvent::Claimed, out);
+            }
             self.claim_all(cx.cluster, generation, blob, (claims, &spec), out);
         }
         if !refused.is_empty() {
@@ -204,6 +210,13 @@ impl Allocations {
         if it.stop.is_some() {
             return self.finish(cx, now, id, TaskEnd::Stopped, out);
         }
+        if volumes::is_withdrawn(cx.cluster, it) {
+            self.by_id
+                .get_mut(id)
+                .into_iter()
+                .for_each(|it| it.stop = Some(Cause::VolumeWithdrawn));
+            return self.finish(cx, now, id, TaskEnd::Stopped, out);
+        }
         if self.waits_for_gang(cx, now, id, out) {
             return;
         }
@@ -255,6 +268,7 @@ impl Allocations {
         self.note_volumes(cx, id);
         let Some(it) = self.by_id.get_mut(id) else { return };
         cx.bidding.clear_backoff(&id.slot, &it.generation);
+        use_volumes(now, cx.cluster.state().spec(&it.generation.spec), id, TaskEvent::Ran, out);
         let grace_ms = it.grace_ms();
         if it.stop.is_some() {
             // No claim is written any more: this node may have claimed the slot anew meanwhile.
@@ -371,6 +385,12 @@ impl Allocations {
         }
         self.part(cx.cluster, id, None, out);
         let end = it.end(end);
+        let event = match end {
+            TaskEnd::Superseded if it.launched || it.has_run => TaskEvent::Superseded,
+            _ if it.has_run || (it.launched && end.has_run()) => TaskEvent::Ran,
+            _ => TaskEvent::NeverRan,
+        };
+        use_volumes(now, cx.cluster.state().spec(&it.generation.spec), id, event, out);
         let outcome = Outcome {
             slot: id.slot.clone(),
             generation: it.generation,
@@ -464,6 +484,18 @@ impl Allocations {
     ) {
         self.awarded(cx, now, from, of.epoch, won, out);
         self.drivers_waiting.remove(&of.epoch);
+    }
+}
+
+fn use_volumes(
+    now: Now,
+    spec: Option<&JobSpec>,
+    id: &AllocationId,
+    event: TaskEvent,
+    out: &mut Outbox,
+) {
+    if let Some(spec) = spec.filter(|spec| volumes::has_volumes(spec)) {
+        out.request(Change::UseVolumes(now, Box::new(spec.clone()), id.slot.clone(), event));
     }
 }
 

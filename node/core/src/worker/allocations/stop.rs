@@ -62,6 +62,8 @@ impl Allocations {
                 || !cx.cluster.state().is_wanted(&id.slot, &it.generation)
             {
                 self.stop(cx, now, &id, Cause::Unwanted, out);
+            } else if volumes::is_withdrawn(cx.cluster, it) {
+                self.stop(cx, now, &id, Cause::VolumeWithdrawn, out);
             } else if is_late {
                 self.stop(cx, now, &id, Cause::Superseded, out);
             } else if let Some(better) = better_claim(cx.cluster, it) {

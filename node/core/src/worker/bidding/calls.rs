@@ -82,6 +82,13 @@ impl Bidding {
         if !stopping.is_empty() {
             call.indices.retain(|index| !stopping.contains(index));
         }
+        let group = spec.group(&call.group).filter(|_| volumes::has_volumes(&spec));
+        let indices = call.indices.iter().filter(|index| held.iter().all(|(it, _)| it != index));
+        if let Some(why) =
+            group.and_then(|it| volumes::refusal(view.cluster, call.job, (&spec, it), indices))
+        {
+            return Err(why);
+        }
         if let Some(over) =
             network::keep_joined(view, call, &spec).or_else(|| quota::heed_quota(view, call, &spec))
         {

@@ -34,7 +34,7 @@ pub(super) const RESOURCE_EXAMPLES: &str = "Tasks request an amount and read the
 pub(super) const DRAIN_EXAMPLES: &str = "Replicas move to nodes with capacity, as many at a \
     time as in an update.\n\
     Batch tasks may finish. Remaining tasks are stopped at the deadline.\n\
-    Tasks with volumes stay on the node.\n\n\
+    Tasks with volumes stay on the node unless --move-volumes is given.\n\n\
     Examples:\n  \
     starling node drain h2\n  \
     starling node drain h2 --deadline 0 && starling ps\n  \
@@ -90,6 +90,9 @@ pub(crate) struct DrainArgs {
     /// Also move tasks with volumes; their data stays on the node
     #[arg(long)]
     leave_files: bool,
+    /// Move the node's volumes to other nodes, with the tasks that use them
+    #[arg(long, conflicts_with = "leave_files")]
+    move_volumes: bool,
 }
 
 /// `starling node label`.
@@ -157,7 +160,8 @@ pub(super) async fn cordon(
 /// `starling node drain`.
 pub(super) async fn drain(args: DrainArgs, client: &mut Client, out: Output) -> Result<u8, Failed> {
     let deadline_ms = u64::try_from(args.deadline.as_millis()).unwrap_or(u64::MAX);
-    let drain = Drain { deadline_ms, leaves_files: args.leave_files };
+    let drain =
+        Drain { deadline_ms, leaves_files: args.leave_files, moves_volumes: args.move_volumes };
     let said = Description { drain: Some(drain), ..Description::default() };
     each(&args.named, &said, "is draining", client, out).await
 }

@@ -12,7 +12,7 @@ fn cordon(cordoned: bool) -> Ask {
 }
 
 pub(in crate::core::tests) fn drain(deadline_ms: u64, leaves_files: bool) -> Ask {
-    let drain = Some(Drain { deadline_ms, leaves_files });
+    let drain = Some(Drain { deadline_ms, leaves_files, moves_volumes: false });
     Ask::Describe(Description { drain, ..Description::default() })
 }
 

@@ -126,7 +126,7 @@ fn an_array_that_lacks_a_named_resource_waits_in_peace() {
     let (mut cluster, mut spec) = (Cluster::new(&[1, 1000]), array("long", 100));
     let (name, pool) = gossip_core::pool::disk(2);
     spec.groups[0].tasks[0].amounts.insert(name.clone(), 1);
-    cluster.cores[1].bidding.bidder_mut().ledger.set_pools(&[(name, pool)].into());
+    cluster.cores[1].worker.bidding.bidder_mut().ledger.set_pools(&[(name, pool)].into());
     cluster.ask(0, Ask::Submit { job: job(), spec });
     cluster.run(5000);
     assert!(cluster.tasks.len() == 2 && calls(&cluster).len() < 10, "{:?}", calls(&cluster));

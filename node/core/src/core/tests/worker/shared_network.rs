@@ -92,7 +92,8 @@ fn a_copy_stays_where_the_one_keeps_files_that_would_follow_it() {
     cluster.run(1000);
     let (web, cache) = (of(&cluster, 1), of(&cluster, 2));
     assert_eq!((web.len(), &cache), (1, &web));
-    let drain = Some(crate::effect::Drain { deadline_ms: 1000, leaves_files: false });
+    let drain =
+        Some(crate::effect::Drain { deadline_ms: 1000, leaves_files: false, moves_volumes: false });
     let said = crate::effect::Description { drain, ..Default::default() };
     cluster.ask(web[&1], Ask::Describe(said));
     cluster.run(5000);

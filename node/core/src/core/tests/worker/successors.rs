@@ -139,8 +139,14 @@ fn the_time_that_two_copies_ran_is_counted_once() {
     cluster.run(12_000);
     cluster.dead.clear();
     let (other, _) = newest(&cluster);
-    let claim =
-        cluster.cores[other].allocations.of_slot(&id.slot).next().expect("claimed").claim.clone();
+    let claim = cluster.cores[other]
+        .worker
+        .allocations
+        .of_slot(&id.slot)
+        .next()
+        .expect("claimed")
+        .claim
+        .clone();
     let both = Duration::from_millis(cluster.now - claim.since.0);
     cluster
         .mail
@@ -198,8 +204,10 @@ fn copies_beyond_the_lower_of_two_numbers_stop_when_nobody_settles_it() {
         let hash = spec.to_blob().expect("encodes").0;
         let intent = cluster.intents.get_mut(&job).expect("known");
         intent.generations.insert(Generation { counter: 2, spec: hash });
-        updates
-            .extend([Update::Spec { hash, spec }, Update::Intent { job, intent: intent.clone() }]);
+        updates.extend([
+            Update::Spec { hash, spec, blob: None },
+            Update::Intent { job, intent: intent.clone() },
+        ]);
     }
     let updates = Vec::from_iter(updates.into_iter().map(|it| (cluster.logs[0], it)));
     cluster.mail.extend((0..cluster.cores.len()).map(|to| (to, Input::Updates(updates.clone()))));

@@ -4,6 +4,21 @@
 //! runtime's own user) may enter: files in them belong on disk to the ids that they
 //! have inside of containers, so a set-user-id program in one is root's.
 
+mod archive;
+mod frames;
+mod receive;
+mod send;
+mod store;
+#[cfg(test)]
+mod tests;
+mod tree;
+
+pub use self::archive::{export, import};
+pub use self::receive::receive;
+pub use self::send::Sender;
+pub use self::store::Store;
+pub use self::tree::disk_usage;
+
 use std::collections::BTreeSet;
 use std::io;
 use std::os::fd::{AsFd as _, OwnedFd};

@@ -1,0 +1,183 @@
+//! Volumes: the copies that each node states on its card, and the settings that users write.
+//!
+//! A copy has one writer, its node, so a move has one commit point:
+//!
+//! ```text
+//! source:  Current ─▶ Copying ─▶ Frozen ─▶ HandedOver ─────────────▶ Deleting
+//! target:             Incoming ─────────────────────────▶ Current
+//! ```
+//!
+//! The source writes `HandedOver` only after the target has verified its copy on disk. Before
+//! that record the source's copy is authoritative, and after it the target's.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use serde::{Deserialize, Serialize};
+
+use crate::id::{ContentHash, JobId, NodeId};
+use crate::moment::WallTime;
+use crate::slot::GroupName;
+use crate::spec::DEFAULT_NAMESPACE;
+
+/// The most copies on one node. They are all on its card, which must fit one record.
+pub const COPIES_MAX: usize = 1000;
+
+/// Starts the name of a directory that is not simply named after its volume.
+const PREFIX: &str = "v.";
+
+/// A node's copies, by directory name.
+pub type Copies = BTreeMap<String, VolumeCopy>;
+
+/// One directory of a volume on one node.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct VolumeCopy {
+    pub name: String,
+    /// One namespace. A volume from before level 4 may have several, or none until it is used.
+    pub namespaces: BTreeSet<String>,
+    /// Stays the same when the copy moves.
+    pub id: u64,
+    /// Orders the copies of a volume: a later one has a greater epoch.
+    pub epoch: u64,
+    /// The replicas whose data it holds. Empty once another copy has replaced it.
+    pub replicas: BTreeSet<u32>,
+    pub creator: Creator,
+    pub state: CopyState,
+    /// Counts the moves that were started. An incoming copy has its source's count.
+    pub moves: u64,
+    /// Why the last move failed, or is being retried.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub error: Option<String>,
+    pub created: WallTime,
+}
+
+/// What created a copy.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum Creator {
+    /// A command or a batch job.
+    User,
+    /// The service or gang of this name. Each of its replicas may have a copy.
+    Replicas(String),
+    /// A global service. Each node has its own copy.
+    EachNode,
+    /// An anonymous volume of this job's lineage.
+    Anonymous { origin: JobId, group: GroupName },
+}
+
+/// See the module's diagram.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum CopyState {
+    /// Created with a claim whose task has not started yet.
+    Provisional,
+    Current,
+    /// Tasks use it while it is sent to that node.
+    Copying(NodeId),
+    /// No task may use it, because the last changes are being sent to that node.
+    Frozen(NodeId),
+    /// That node's copy is authoritative.
+    HandedOver(NodeId),
+    /// Being received from that node, or imported if it is the holder itself.
+    Incoming(NodeId),
+    Deleting,
+}
+
+impl CopyState {
+    /// Whether a task may run in the copy.
+    pub fn is_usable(self) -> bool {
+        matches!(self, Self::Provisional | Self::Current | Self::Copying(_))
+    }
+
+    /// The node that the copy is moving to.
+    pub fn target(self) -> Option<NodeId> {
+        match self {
+            Self::Copying(to) | Self::Frozen(to) | Self::HandedOver(to) => Some(to),
+            _ => None,
+        }
+    }
+}
+
+impl VolumeCopy {
+    /// A current copy for replica 1 that belongs to no namespace.
+    pub fn new(holder: &NodeId, name: &str, created: WallTime) -> Self {
+        Self {
+            name: name.to_owned(),
+            namespaces: BTreeSet::new(),
+            id: short_hash(&format!("{holder} {name} {}", created.0)),
+            epoch: 1,
+            replicas: BTreeSet::from([1]),
+            creator: Creator::User,
+            state: CopyState::Current,
+            moves: 0,
+            error: None,
+            created,
+        }
+    }
+
+    /// The same in a namespace, after the volume's copies up to `epoch`.
+    #[must_use]
+    pub fn in_namespace(self, namespace: &str, epoch: u64) -> Self {
+        Self {
+            id: short_hash(&format!("{} {namespace} {epoch}", self.id)),
+            namespaces: BTreeSet::from([namespace.to_owned()]),
+            epoch: epoch.saturating_add(1),
+            ..self
+        }
+    }
+
+    pub fn is_anonymous(&self) -> bool {
+        matches!(self.creator, Creator::Anonymous { .. })
+    }
+
+    /// A directory for it beside `others`. The default namespace keeps the plain name where it
+    /// can. Other names contain a hash of the namespace, so they can be adopted without a journal.
+    pub fn directory(&self, others: &Copies) -> String {
+        let namespace = self.namespaces.first().map_or(DEFAULT_NAMESPACE, String::as_str);
+        let is_plain = namespace == DEFAULT_NAMESPACE
+            && !self.name.starts_with(PREFIX)
+            && !others.contains_key(&self.name);
+        if is_plain || self.is_anonymous() {
+            return self.name.clone();
+        }
+        format!("{PREFIX}{}.{:016x}.{}", namespace_tag(namespace), self.id, self.name)
+    }
+}
+
+fn short_hash(text: &str) -> u64 {
+    let hash = ContentHash::of(text.as_bytes());
+    u64::from_be_bytes(hash.as_bytes().first_chunk().copied().unwrap_or_default())
+}
+
+/// How a namespace appears in directory names.
+pub fn namespace_tag(namespace: &str) -> String {
+    format!("{:012x}", short_hash(namespace) >> 16)
+}
+
+/// The volume's name in a directory name, and the [`namespace_tag`] if it has one.
+pub fn parse_directory(directory: &str) -> (&str, Option<&str>) {
+    let parts = directory.strip_prefix(PREFIX).map(|it| it.splitn(3, '.').collect::<Vec<_>>());
+    match parts.as_deref() {
+        Some([tag, id, name]) if tag.len() == 12 && id.len() == 16 => (name, Some(tag)),
+        _ => (directory, None),
+    }
+}
+
+/// The value of a volume's object.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct VolumeSettings {
+    /// Whether a task may start with an empty copy on any node.
+    pub cache: bool,
+    /// The ids of the copies that the user gave up.
+    pub abandoned: BTreeSet<u64>,
+}
+
+impl VolumeSettings {
+    /// Merges concurrent versions. A volume is a cache only if all agree.
+    #[must_use]
+    pub fn merge(mut self, other: Self) -> Self {
+        self.cache &= other.cache;
+        self.abandoned.extend(other.abandoned);
+        self
+    }
+}

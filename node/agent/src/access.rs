@@ -1,0 +1,140 @@
+//! Who a caller is and what it may do. Every `Service` method starts with one of these checks.
+
+mod tokens;
+
+use gossip_core::container::{MountSpec, RootSpec};
+use gossip_core::id::NodeId;
+use gossip_core::spec::{DEFAULT_NAMESPACE, JobSpec, Program, TaskSpec};
+use starling_api::access::{Identity, Role};
+use starling_api::types::Complaint;
+use starling_core::event::What;
+
+use crate::service::Service;
+use crate::service::error::{ErrorKind, ServiceError};
+
+/// The authenticated caller.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Principal {
+    /// Stored as the owner of the jobs that it submits.
+    pub(crate) name: String,
+    pub(crate) role: Role,
+    pub(crate) namespace: Option<String>,
+}
+
+impl Principal {
+    /// A user of this host.
+    pub fn local(uid: Option<u32>) -> Self {
+        Self::admin(uid.map_or("local".to_owned(), |uid| format!("uid:{uid}")))
+    }
+
+    /// A remote operator.
+    pub fn operator(key: &NodeId) -> Self {
+        Self::admin(format!("operator:{key}"))
+    }
+
+    /// A caller without credentials, on a listener that allows them.
+    pub fn anonymous() -> Self {
+        Self { name: "anonymous".to_owned(), role: Role::Deployer, namespace: None }
+    }
+
+    pub(crate) fn admin(name: String) -> Self {
+        Self { name, role: Role::Admin, namespace: None }
+    }
+
+    pub fn identity(&self) -> Identity {
+        Identity { name: self.name.clone(), role: self.role, namespace: self.namespace.clone() }
+    }
+
+    /// The namespace of names that specify none.
+    pub fn default_namespace(&self) -> &str {
+        self.namespace.as_deref().unwrap_or(DEFAULT_NAMESPACE)
+    }
+
+    /// Requires a role. The operation must also check the namespaces that it touches.
+    pub fn authorize(&self, role: Role, operation: &str) -> Result<(), ServiceError> {
+        tracing::debug!(principal = self.name.as_str(), operation, "service call");
+        if self.role >= role {
+            return Ok(());
+        }
+        Err(forbidden(format!(
+            "{operation} needs the {role} role, and the caller is a {}",
+            self.role
+        )))
+    }
+
+    /// Requires a role for something that all namespaces share.
+    pub(crate) fn authorize_cluster(
+        &self,
+        role: Role,
+        operation: &str,
+    ) -> Result<(), ServiceError> {
+        self.authorize(role, operation)?;
+        match &self.namespace {
+            Some(own) => Err(forbidden(format!("{operation} is not limited to namespace {own}"))),
+            None => Ok(()),
+        }
+    }
+
+    pub(crate) fn sees(&self, namespace: &str) -> bool {
+        self.namespace.as_deref().is_none_or(|own| own == namespace)
+    }
+
+    pub(crate) fn check_namespace(&self, namespace: &str) -> Result<(), ServiceError> {
+        let why = || format!("the caller is limited to namespace {}", self.default_namespace());
+        self.sees(namespace).then_some(()).ok_or_else(|| forbidden(why()))
+    }
+
+    /// Prefixes a bare name with the caller's namespace.
+    pub(crate) fn qualify(&self, name: &str) -> String {
+        match &self.namespace {
+            Some(own) if !name.contains('/') => format!("{own}/{name}"),
+            _ => name.to_owned(),
+        }
+    }
+
+    /// Puts a job that names no namespace into the caller's, and checks that it may run the job.
+    pub(crate) fn admit(&self, spec: &mut JobSpec) -> Result<(), ServiceError> {
+        if spec.namespace == DEFAULT_NAMESPACE {
+            self.default_namespace().clone_into(&mut spec.namespace);
+        }
+        self.check_spec(spec)
+    }
+
+    /// Only admins may run, change or enter a job that has access to its host.
+    pub(crate) fn check_spec(&self, spec: &JobSpec) -> Result<(), ServiceError> {
+        self.check_namespace(&spec.namespace)?;
+        let mut groups = spec.groups.iter().filter(|_| self.role < Role::Admin);
+        let access = groups.find_map(|group| {
+            group.needs_trust().or_else(|| group.tasks.iter().find_map(host_access).map(Into::into))
+        });
+        access.map_or(Ok(()), |why| Err(forbidden(format!("only admins may use this job: {why}"))))
+    }
+}
+
+fn host_access(task: &TaskSpec) -> Option<&'static str> {
+    let Program::Container(container) = &task.run else { return None };
+    if container.mounts.iter().any(|it| matches!(it, MountSpec::Bind { .. })) {
+        Some("it mounts a path of its host")
+    } else if matches!(container.root, RootSpec::Path(_)) {
+        Some("its root file system is a path of its host")
+    } else {
+        (!container.devices.is_empty()).then_some("it uses a device of its host")
+    }
+}
+
+fn forbidden(why: String) -> ServiceError {
+    let complaint = Complaint::new("forbidden", "the caller may not do this")
+        .because(why)
+        .hint("ask an admin for a token with more rights: starling token create --role ROLE");
+    ServiceError::new(ErrorKind::Forbidden, complaint)
+}
+
+impl Service {
+    /// Records who made a change, in the event feed and in the agent's log.
+    pub(crate) fn audit(&self, principal: &Principal, operation: &str, target: &str) {
+        let (actor, operation, target) =
+            (principal.name.clone(), operation.to_owned(), target.to_owned());
+        tracing::info!(actor, operation, ?target, "change");
+        self.events.tell(What::Changed { actor, operation, target });
+    }
+}

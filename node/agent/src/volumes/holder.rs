@@ -1,0 +1,223 @@
+//! The volume operations that only the node with the copy can perform, and how members call them.
+
+use std::collections::BTreeMap;
+use std::io::{self, BufWriter, Write};
+use std::os::fd::AsFd;
+use std::time::Duration;
+
+use axum::body::Body;
+use axum::extract::{Request, State};
+use axum::response::Response;
+use axum::routing::{get, post};
+use axum::{Json, Router};
+use bytes::Bytes;
+use futures::{StreamExt, TryStreamExt};
+use gossip_core::id::NodeId;
+use gossip_core::volume::CopyState;
+use serde::{Deserialize, Serialize};
+use starling_api::types::Complaint;
+use starling_core::Core;
+use starling_core::effect::VolumeChange;
+use tokio::sync::mpsc;
+use tokio_util::io::{StreamReader, SyncIoBridge};
+
+use super::{blocking, change, directory, disk_error, transfer};
+use crate::peer::http::{Path, decode_reply, switching, upgrade};
+use crate::peer::{self, PeerError};
+use crate::service::error::{ErrorKind, ServiceError};
+use crate::service::{ByteStream, Service};
+
+/// How long a member may take to measure or change its volumes.
+const CALL_TIMEOUT: Duration = Duration::from_secs(20);
+
+const PIECE_BYTES: usize = 128 << 10;
+
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(super) enum Call {
+    Create { namespace: String, name: String },
+    Remove(u64),
+    Move(u64, NodeId),
+    Measure(Vec<u64>),
+}
+
+/// The sizes that [`Call::Measure`] asked for, by copy.
+pub(super) type Sizes = BTreeMap<u64, u64>;
+
+pub(crate) fn routes() -> Router<Service> {
+    Router::new()
+        .route("/v1/local/volumes", post(called))
+        .route(transfer::RECEIVE_PATH, get(receiving))
+        .route("/v1/local/volumes/export/{id}", get(exporting))
+        .route("/v1/local/volumes/import/{namespace}/{name}", post(importing))
+}
+
+fn unreachable(error: &PeerError) -> ServiceError {
+    let complaint = Complaint::new("unreachable_node", "the volume's node cannot be reached")
+        .because(format!("it {error}"))
+        .hint("try again when `starling node ls` shows it as ready");
+    ServiceError::new(ErrorKind::Upstream, complaint)
+}
+
+pub(super) async fn call(
+    service: &Service,
+    node: NodeId,
+    call: Call,
+) -> Result<Sizes, ServiceError> {
+    if node == service.facts.node {
+        return perform(service, call).await;
+    }
+    let body = serde_json::to_vec(&call).unwrap_or_default();
+    let body = futures::stream::once(std::future::ready(Ok(Bytes::from(body)))).boxed();
+    let reply = peer::upload(service, node, "/v1/local/volumes", body, CALL_TIMEOUT).await;
+    let (status, body) = reply.map_err(|error| unreachable(&error))?;
+    decode_reply(status, &body)
+}
+
+async fn called(
+    State(service): State<Service>,
+    Json(call): Json<Call>,
+) -> Result<Json<Sizes>, ServiceError> {
+    perform(&service, call).await.map(Json)
+}
+
+async fn perform(service: &Service, call: Call) -> Result<Sizes, ServiceError> {
+    let mut sizes = Sizes::new();
+    match call {
+        Call::Create { namespace, name } => {
+            change(service, VolumeChange::Create { namespace, name, is_import: false }).await?;
+        }
+        Call::Remove(id) => change(service, VolumeChange::Remove(id)).await?,
+        Call::Move(id, to) => change(service, VolumeChange::Move(id, to)).await?,
+        Call::Measure(ids) => {
+            for id in ids {
+                let Ok(name) = directory(service, id).await else { continue };
+                let store = service.runtime.volume_store();
+                match blocking(move || runtime::volume::disk_usage(store.open(&name)?.as_fd()))
+                    .await
+                {
+                    Err(error) if error.kind() == io::ErrorKind::NotFound => {
+                        _ = sizes.insert(id, 0)
+                    }
+                    bytes => sizes.extend(bytes.ok().map(|bytes| (id, bytes))),
+                }
+            }
+        }
+    }
+    Ok(sizes)
+}
+
+async fn receiving(
+    State(service): State<Service>,
+    request: Request,
+) -> Result<Response, ServiceError> {
+    let connection = upgrade(request)?;
+    service.tasks.clone().spawn(async move {
+        let received = service.stop.run_until_cancelled(transfer::receive(&service, connection));
+        if let Some(Err(error)) = received.await {
+            tracing::warn!(%error, "an incoming volume transfer ended early");
+        }
+    });
+    Ok(switching())
+}
+
+/// A tar archive of a copy. The stream fails if the archive is incomplete.
+pub(super) async fn export(
+    service: &Service,
+    node: NodeId,
+    id: u64,
+) -> Result<ByteStream, ServiceError> {
+    if node != service.facts.node {
+        let response = peer::get(service, node, &format!("/v1/local/volumes/export/{id}")).await;
+        return Ok(stream_of(Body::new(
+            response.map_err(|error| unreachable(&error))?.into_body(),
+        )));
+    }
+    let (name, store) = (directory(service, id).await?, service.runtime.volume_store());
+    let (pieces, mut queue) = mpsc::channel(4);
+    service.tasks.spawn_blocking(move || {
+        let output = BufWriter::with_capacity(PIECE_BYTES, Pieces(&pieces));
+        if let Err(error) =
+            store.create(&name).and_then(|it| runtime::volume::export(it.as_fd(), output))
+        {
+            tracing::warn!(%error, volume = name, "an export is incomplete");
+            let _disconnected = pieces.blocking_send(Err(error));
+        }
+    });
+    Ok(futures::stream::poll_fn(move |cx| queue.poll_recv(cx)).boxed())
+}
+
+struct Pieces<'a>(&'a mpsc::Sender<io::Result<Bytes>>);
+
+impl Write for Pieces<'_> {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        let sent = self.0.blocking_send(Ok(Bytes::copy_from_slice(bytes)));
+        sent.map(|()| bytes.len()).map_err(|_closed| io::ErrorKind::BrokenPipe.into())
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        Ok(())
+    }
+}
+
+fn stream_of(body: Body) -> ByteStream {
+    body.into_data_stream().map_err(io::Error::other).boxed()
+}
+
+async fn exporting(
+    State(service): State<Service>,
+    Path(id): Path<u64>,
+) -> Result<Body, ServiceError> {
+    export(&service, service.facts.node, id).await.map(Body::from_stream)
+}
+
+/// Creates a volume from a tar archive. Tasks can use it only once it is complete.
+pub(super) async fn import(
+    service: &Service,
+    node: NodeId,
+    (namespace, name): (String, String),
+    archive: ByteStream,
+) -> Result<(), ServiceError> {
+    if node != service.facts.node {
+        let path = format!("/v1/local/volumes/import/{namespace}/{name}");
+        let reply = peer::upload(service, node, &path, archive, Duration::MAX).await;
+        let (status, body) = reply.map_err(|error| unreachable(&error))?;
+        return decode_reply(status, &body);
+    }
+    let (of, named) = (namespace.clone(), name.clone());
+    let find = move |core: &Core, _| {
+        let mut own =
+            core.volume_copies().iter().filter(|(_, it)| it.state == CopyState::Incoming(node));
+        let found = own.find(|(_, it)| it.name == named && it.namespaces.contains(&of));
+        found.map(|(directory, copy)| (directory.clone(), copy.id))
+    };
+    // The id is not known in advance, so housekeeping is held off until the copy is locked.
+    let starting = service.busy_copies.starting.lock().await;
+    change(service, VolumeChange::Create { namespace, name, is_import: true }).await?;
+    let found = service.agent.look(find).await?;
+    let locked =
+        found.and_then(|(directory, id)| Some((directory, id, service.busy_copies.lock(id)?)));
+    let (directory, id, _lock) =
+        locked.ok_or_else(|| disk_error(&io::Error::other("it was removed")))?;
+    drop(starting);
+    let (store, input) =
+        (service.runtime.volume_store(), SyncIoBridge::new(StreamReader::new(archive)));
+    let unpack = move || runtime::volume::import(store.create(&directory)?.as_fd(), input);
+    match blocking(unpack).await {
+        Ok(()) => change(service, VolumeChange::Accept(id)).await,
+        Err(error) => {
+            change(service, VolumeChange::Remove(id)).await?;
+            let complaint = Complaint::new("bad_archive", "cannot import the volume")
+                .because(error)
+                .hint("pass a tar archive, such as the output of `starling volume export`");
+            Err(ServiceError::invalid(complaint))
+        }
+    }
+}
+
+async fn importing(
+    State(service): State<Service>,
+    Path(name): Path<(String, String)>,
+    body: Body,
+) -> Result<Json<()>, ServiceError> {
+    import(&service, service.facts.node, name, stream_of(body)).await.map(Json)
+}

@@ -1,0 +1,96 @@
+//! Completes what this node's copies are waiting for: deletions, and the end of moves.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use gossip_core::volume::{CopyState, Creator, VolumeCopy};
+use starling_core::Core;
+use starling_core::effect::VolumeChange;
+
+use super::{blocking, change, disk_error, durable_copies, summary};
+use crate::service::Service;
+use crate::service::error::ServiceError;
+use crate::tasks::storage;
+
+/// The least time between two checks. It adds to the downtime of a move.
+const INTERVAL: Duration = Duration::from_millis(50);
+
+/// The pause after a failure.
+const RETRY_AFTER: Duration = Duration::from_secs(5);
+
+enum Chore {
+    Delete(String),
+    Change(VolumeChange),
+}
+
+fn chore(core: &Core, directory: &str, copy: &VolumeCopy) -> Option<Chore> {
+    let twin = |node| core.state().node(node)?.volumes.values().find(|it| it.id == copy.id);
+    let remove = Chore::Change(VolumeChange::Remove(copy.id));
+    match (&copy.state, &copy.creator) {
+        (CopyState::Deleting, _) => Some(Chore::Delete(directory.to_owned())),
+        (_, Creator::Anonymous { origin, .. }) if storage::is_unused(core, *origin) => Some(remove),
+        // The import was interrupted, or else it would hold the lock.
+        (CopyState::Incoming(from), _) if *from == core.me() => Some(remove),
+        (CopyState::Incoming(from), _) => {
+            let source = twin(from).filter(|source| source.moves >= copy.moves)?;
+            if source.state == CopyState::HandedOver(core.me()) {
+                return Some(Chore::Change(VolumeChange::Accept(copy.id)));
+            }
+            (source.state.target() != Some(core.me())).then_some(remove)
+        }
+        (CopyState::HandedOver(to), _) => {
+            let mut later = core.state().nodes().filter_map(|(node, _)| twin(node));
+            if later.any(|it| it.epoch > copy.epoch && it.state.is_usable()) {
+                return Some(remove);
+            }
+            let (ids, error) = (BTreeSet::from([copy.id]), "the target was removed".to_owned());
+            let fail = VolumeChange::Fail { ids, error, retry: false };
+            core.state().is_out(to).then_some(Chore::Change(fail))
+        }
+        _ => None,
+    }
+}
+
+/// Runs until the agent stops.
+pub(super) async fn run(service: Service) {
+    let mut changes = service.agent.changes();
+    let due = |core: &Core, _| -> Vec<u64> {
+        let all = durable_copies(core).filter(|(name, copy)| chore(core, name, copy).is_some());
+        all.map(|(_, copy)| copy.id).collect()
+    };
+    let forever = async {
+        while let Ok(ids) = service.agent.look(due).await {
+            let mut pause = INTERVAL;
+            for id in &ids {
+                if let Err(error) = perform(&service, *id).await {
+                    tracing::warn!(error = summary(error), "cannot update a volume");
+                    pause = RETRY_AFTER;
+                }
+            }
+            tokio::time::sleep(pause).await;
+            if ids.is_empty() && changes.changed().await.is_err() {
+                return;
+            }
+        }
+    };
+    service.stop.run_until_cancelled(forever).await;
+}
+
+/// Decides again under the lock, because a transfer may have changed the copy.
+async fn perform(service: &Service, id: u64) -> Result<(), ServiceError> {
+    drop(service.busy_copies.starting.lock().await);
+    let Some(_lock) = service.busy_copies.lock(id) else { return Ok(()) };
+    let decide = move |core: &Core, _| {
+        let (directory, copy) = core.volume_copies().iter().find(|(_, it)| it.id == id)?;
+        chore(core, directory, copy)
+    };
+    match service.agent.look(decide).await? {
+        Some(Chore::Delete(directory)) => {
+            let store = service.runtime.volume_store();
+            blocking(move || store.remove(&directory)).await.map_err(|it| disk_error(&it))?;
+            change(service, VolumeChange::Forget(BTreeSet::from([id]))).await
+        }
+        Some(Chore::Change(next)) => change(service, next).await,
+        None => Ok(()),
+    }
+}

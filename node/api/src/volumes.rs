@@ -1,0 +1,79 @@
+//! Requests and replies for volumes.
+
+use gossip_core::slot::check_name;
+use gossip_core::spec::DEFAULT_NAMESPACE;
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+pub use starling_core::view::volume_views::{CopyRole, CopyView, VolumeView};
+
+use crate::types::Complaint;
+
+/// The longest name in a mount. An anonymous volume's name is one byte longer.
+pub const NAME_BYTES_MAX: usize = 64;
+
+/// A new volume.
+#[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub struct CreateVolume {
+    /// `NAME` or `NAMESPACE/NAME`.
+    pub name: String,
+    /// Its home. Without one, the first task that uses it decides.
+    pub node: Option<String>,
+    /// Lets tasks start with an empty copy on any node.
+    #[serde(default)]
+    pub cache: bool,
+}
+
+/// Moves a volume, and the tasks that use it.
+#[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub struct MoveVolume {
+    /// The new home. Naming the current one cancels a move.
+    pub node: String,
+    /// Which copy, if the volume has several.
+    pub from: Option<String>,
+}
+
+/// Selects the copy on one node.
+#[derive(Clone, Debug, Default, Deserialize, JsonSchema)]
+pub struct CopyQuery {
+    pub node: Option<String>,
+}
+
+#[derive(Clone, Copy, Debug, Default, Deserialize, JsonSchema)]
+pub struct VolumesQuery {
+    /// Ask each node how large its copies are.
+    #[serde(default)]
+    pub sizes: bool,
+}
+
+#[derive(Clone, Copy, Debug, Deserialize, JsonSchema)]
+pub struct PruneVolumesQuery {
+    /// Delete the volumes instead of only listing them.
+    #[serde(default)]
+    pub force: bool,
+}
+
+/// The volumes that a request changed or removed.
+#[derive(Clone, Debug, Default, Serialize, Deserialize, JsonSchema)]
+pub struct VolumeReport {
+    pub volumes: Vec<String>,
+    pub notices: Vec<String>,
+}
+
+/// Splits `NAME` or `NAMESPACE/NAME`.
+pub fn parse_name(text: &str) -> Result<(String, String), Complaint> {
+    let (namespace, name) = text.split_once('/').unwrap_or((DEFAULT_NAMESPACE, text));
+    let is_valid = check_name(namespace).is_ok()
+        && (1..=NAME_BYTES_MAX + 1).contains(&name.len())
+        && !name.starts_with('.')
+        && name.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"._-".contains(&byte));
+    is_valid.then(|| (namespace.to_owned(), name.to_owned())).ok_or_else(invalid_name)
+}
+
+pub fn invalid_name() -> Complaint {
+    Complaint::new("bad_name", "invalid volume name").hint(format!(
+        "use NAME or NAMESPACE/NAME, with up to {NAME_BYTES_MAX} characters from A-Z, a-z, 0-9, \
+         '.', '_' and '-'"
+    ))
+}

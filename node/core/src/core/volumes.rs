@@ -1,0 +1,98 @@
+//! Writes this node's volume copies to its card, and answers the agent's questions about them.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use gossip_core::fact::{Entry, Record};
+use gossip_core::id::NodeId;
+use gossip_core::slot::SlotId;
+use gossip_core::spec::JobSpec;
+use gossip_core::volume::Copies;
+
+use super::Core;
+use crate::effect::{Launch, Now};
+use crate::policy::volumes::copies::Volume;
+use crate::policy::volumes::records::{self, TaskEvent, VolumeChange};
+use crate::policy::volumes::{has_volumes, moves};
+use crate::view::volume_views::VolumeView;
+
+impl Core {
+    /// All volumes of the cluster.
+    pub fn volume_views(&self) -> Vec<VolumeView> {
+        self.view().volume_views()
+    }
+
+    /// This node's copies. They may not be durable yet.
+    pub fn volume_copies(&self) -> &Copies {
+        &self.cluster.card().volumes
+    }
+
+    /// The directory of each named volume of a launch.
+    pub fn volume_directories(&self, launch: &Launch) -> BTreeMap<String, String> {
+        let spec = self.cluster.state().spec(&launch.generation.spec);
+        let volumes = spec.map(|spec| Volume::of_slot(&self.cluster, spec, &launch.id.slot));
+        let directory =
+            |it: Volume<'_>| Some((it.name().to_owned(), it.local_copy()?.directory.to_owned()));
+        volumes.into_iter().flatten().filter_map(directory).collect()
+    }
+
+    /// Whether a task of this node has one of these copies.
+    pub fn mounts_any(&self, ids: &BTreeSet<u64>) -> bool {
+        ids.iter().any(|id| records::is_mounted(self.view(), *id))
+    }
+
+    /// The copies that a drain still has to move, each with a node that can take it.
+    pub fn volumes_to_evacuate(&self) -> Vec<(u64, Option<NodeId>)> {
+        moves::for_drain(self.view())
+    }
+
+    /// Applies a requested change. Returns the records to append.
+    pub(super) fn change_volumes(
+        &mut self,
+        now: Now,
+        change: VolumeChange,
+    ) -> Result<Vec<Entry>, String> {
+        let copies = records::after_change(self.view(), now.wall, change)?;
+        let entries = self.set_volumes(copies);
+        if !entries.is_empty() {
+            self.mark_own(now);
+        }
+        Ok(entries)
+    }
+
+    pub(super) fn note_volume_use(
+        &mut self,
+        now: Now,
+        task: (&JobSpec, &SlotId),
+        event: TaskEvent,
+    ) {
+        let entries = self.set_volumes(records::after_task(self.view(), now.wall, task, event));
+        if !entries.is_empty() {
+            self.outbox.append(entries);
+        }
+    }
+
+    /// Adopts the directories that the agent found, and creates the copies that restored
+    /// allocations lack. The log's opening states the result.
+    pub(super) fn recover_volumes(&mut self, now: Now, found: Copies) {
+        if self.cluster.is_rescued() {
+            return;
+        }
+        self.cluster.set_volumes(records::adopted(&self.cluster, found));
+        for it in self.worker.allocations.all().values() {
+            let spec = self.cluster.state().spec(&it.generation.spec).filter(|it| has_volumes(it));
+            let Some(spec) = spec else { continue };
+            let volumes = Volume::of_slot(&self.cluster, spec, &it.id.slot);
+            let is_stated = |it: &Volume<'_>| it.copies.iter().any(|it| it.holder == self.me());
+            if !volumes.iter().all(is_stated) {
+                let task = (spec, &it.id.slot);
+                let copies = records::after_task(self.view(), now.wall, task, TaskEvent::Claimed);
+                self.cluster.set_volumes(copies);
+            }
+        }
+    }
+
+    fn set_volumes(&mut self, copies: Copies) -> Vec<Entry> {
+        let is_change = self.cluster.set_volumes(copies);
+        Vec::from_iter(is_change.then(|| Entry::Fact(Record::Card(self.cluster.card().clone()))))
+    }
+}

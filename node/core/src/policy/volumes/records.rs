@@ -1,0 +1,305 @@
+//! Computes this node's volume copies after a task or a command has changed something.
+//!
+//! Each function returns the new copies for the card. None of them drops a copy that holds data.
+
+use std::collections::BTreeSet;
+
+use gossip_core::id::NodeId;
+use gossip_core::moment::WallTime;
+use gossip_core::slot::SlotId;
+use gossip_core::spec::JobSpec;
+use gossip_core::volume::{self, COPIES_MAX, Copies, CopyState, Creator, VolumeCopy};
+
+use super::copies::{self, Volume};
+use super::moves;
+use crate::cluster::Cluster;
+use crate::view::View;
+
+/// What happened to a task that has volumes.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum TaskEvent {
+    Claimed,
+    /// It may have written to them.
+    Ran,
+    /// It was given up before it ever started.
+    NeverRan,
+    /// Another replica has replaced it.
+    Superseded,
+}
+
+/// A change that the agent requests for this node's copies. Copies are named by id.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum VolumeChange {
+    /// A new volume. An imported one is unusable until [`Self::Accept`].
+    Create { namespace: String, name: String, is_import: bool },
+    /// The directories of an allocation's anonymous volumes.
+    Register { slot: SlotId, directories: Vec<String> },
+    /// Marks a copy for deletion, unless a task uses it.
+    Remove(u64),
+    /// The directories of these copies are gone.
+    Forget(BTreeSet<u64>),
+    /// Starts a move, with all copies that tasks use together with this one. A move to this node
+    /// cancels the current one.
+    Move(u64, NodeId),
+    /// Stops the tasks for the last pass.
+    Freeze(BTreeSet<u64>),
+    /// Commits the move.
+    HandOver(BTreeSet<u64>),
+    /// A transfer failed. Tasks may run again, and the move goes on if `retry` is set.
+    Fail { ids: BTreeSet<u64>, error: String, retry: bool },
+    /// Another node starts to send this copy.
+    Receive(Box<VolumeCopy>, NodeId),
+    /// An incoming copy is complete and authoritative.
+    Accept(u64),
+}
+
+pub(crate) fn after_task(
+    view: View<'_>,
+    now: WallTime,
+    (spec, slot): (&JobSpec, &SlotId),
+    event: TaskEvent,
+) -> Copies {
+    let cluster = view.cluster;
+    let mut all = cluster.card().volumes.clone();
+    for volume in Volume::of_slot(cluster, spec, slot) {
+        let index = volume.index(spec, slot);
+        let Some(own) = volume.local_copy() else {
+            if event == TaskEvent::Claimed {
+                let copy = VolumeCopy::new(&cluster.me(), volume.name(), now);
+                let copy = VolumeCopy {
+                    replicas: BTreeSet::from([index]),
+                    creator: match volume.is_anonymous() {
+                        true => copies::anonymous(spec, slot),
+                        false => copies::creator(spec),
+                    },
+                    state: CopyState::Provisional,
+                    ..copy.in_namespace(&spec.namespace, volume.epoch())
+                };
+                all.insert(copy.directory(&all), copy);
+            }
+            continue;
+        };
+        let Some(copy) = all.get_mut(own.directory) else { continue };
+        let is_provisional = copy.state == CopyState::Provisional;
+        match event {
+            TaskEvent::Claimed => {
+                copy.namespaces.insert(spec.namespace.clone());
+                let is_home = match volume.for_slot(spec, slot) {
+                    Some(home) => home.copy.id == copy.id,
+                    None => copy.replicas.contains(&index),
+                };
+                if !is_home && !spec.global {
+                    copy.replicas.insert(index);
+                    copy.epoch = volume.epoch().saturating_add(1);
+                }
+            }
+            TaskEvent::Ran if is_provisional => copy.state = CopyState::Current,
+            TaskEvent::NeverRan if is_provisional && !is_mounted(view, copy.id) => {
+                all.remove(own.directory);
+            }
+            TaskEvent::Superseded => {
+                let mut others = volume.live().filter(|it| it.copy.id != copy.id);
+                if !volume.is_local() && others.any(|it| it.copy.replicas.contains(&index)) {
+                    copy.replicas.remove(&index);
+                }
+                copy.state = if is_provisional { CopyState::Current } else { copy.state };
+            }
+            TaskEvent::Ran | TaskEvent::NeverRan => {}
+        }
+    }
+    all
+}
+
+/// Whether an allocation of this node has the copy.
+pub(crate) fn is_mounted(view: View<'_>, id: u64) -> bool {
+    view.allocations.all().values().any(|it| {
+        let spec = view.cluster.state().spec(&it.generation.spec);
+        let volumes = spec.map(|spec| Volume::of_slot(view.cluster, spec, &it.id.slot));
+        let own = |it: &Volume<'_>| it.local_copy().is_some_and(|it| it.copy.id == id);
+        volumes.is_some_and(|all| all.iter().any(own))
+    })
+}
+
+/// Adds the directories that have no record: from before level 4, or after the journal was lost.
+pub(crate) fn adopted(cluster: &Cluster, found: Copies) -> Copies {
+    let (state, mut all) = (cluster.state(), cluster.card().volumes.clone());
+    let claims = state.all_claims().map(|(node, it)| (*node, &it.slot, &it.generation));
+    let ended = state.all_outcomes().filter(|(_, it)| it.end.has_run());
+    let placements = claims.chain(ended.map(|(rank, it)| (rank.node, &it.slot, &it.generation)));
+    let own = placements.filter(|(node, ..)| *node == cluster.me());
+    let own: Vec<_> = own.filter_map(|(_, slot, it)| Some((slot, state.spec(&it.spec)?))).collect();
+    for (directory, mut copy) in found {
+        if all.contains_key(&directory) || all.len() >= COPIES_MAX {
+            continue;
+        }
+        let tag = volume::parse_directory(&directory).1;
+        let is_tagged = |spec: &JobSpec| tag == Some(&volume::namespace_tag(&spec.namespace));
+        let mut replicas = BTreeSet::new();
+        for (slot, spec) in own.iter().filter(|(_, spec)| tag.is_none() || is_tagged(spec)) {
+            if !spec.group(&slot.group).is_some_and(|it| copies::names(it, &copy.name)) {
+                continue;
+            }
+            copy.namespaces.insert(spec.namespace.clone());
+            let creator = copies::creator(spec);
+            let is_last =
+                super::last_placement(cluster, slot).is_none_or(|it| it.node == cluster.me());
+            if creator != Creator::User && copy.creator != Creator::EachNode {
+                copy.creator = creator;
+                replicas.extend(is_last.then_some(slot.index));
+            }
+        }
+        if matches!(copy.creator, Creator::Replicas(_)) {
+            copy.replicas = replicas;
+        }
+        let mut specs = state.jobs().filter_map(|(job, _)| Some(state.spec_of(job)?.1));
+        copy.namespaces.extend(specs.find(|it| is_tagged(it)).map(|it| it.namespace.clone()));
+        all.insert(directory, copy);
+    }
+    all
+}
+
+pub(crate) fn after_change(
+    view: View<'_>,
+    now: WallTime,
+    change: VolumeChange,
+) -> Result<Copies, String> {
+    let cluster = view.cluster;
+    let (me, mut all) = (cluster.me(), cluster.card().volumes.clone());
+    match change {
+        VolumeChange::Create { namespace, name, is_import } => {
+            let volume = Volume::find(cluster, &namespace, &name);
+            if volume.live().next().is_some() {
+                return Err("the volume already exists".to_owned());
+            }
+            let mut copy =
+                VolumeCopy::new(&me, &name, now).in_namespace(&namespace, volume.epoch());
+            copy.state = if is_import { CopyState::Incoming(me) } else { CopyState::Current };
+            all.insert(copy.directory(&all), copy);
+        }
+        VolumeChange::Register { slot, directories } => {
+            let spec = view.allocations.of_slot(&slot).next().map(|it| &it.generation.spec);
+            let spec = spec.and_then(|it| cluster.state().spec(it)).ok_or("the task has ended")?;
+            for name in directories {
+                let epoch = Volume::find(cluster, &spec.namespace, &name).epoch();
+                let copy = VolumeCopy {
+                    replicas: BTreeSet::from([slot.index]),
+                    creator: copies::anonymous(spec, &slot),
+                    state: CopyState::Provisional,
+                    ..VolumeCopy::new(&me, &name, now).in_namespace(&spec.namespace, epoch)
+                };
+                all.entry(name).or_insert(copy);
+            }
+        }
+        VolumeChange::Remove(id) => {
+            let copy = find(&mut all, id)?;
+            if copy.state.is_usable() && is_mounted(view, id) {
+                return Err("a task is using the volume".to_owned());
+            }
+            copy.state = CopyState::Deleting;
+        }
+        VolumeChange::Forget(ids) => all.retain(|_, copy| !ids.contains(&copy.id)),
+        VolumeChange::Move(id, to) => start_move(view, &mut all, id, to)?,
+        VolumeChange::Freeze(ids) => {
+            let to = common_target(&mut all, &ids, CopyState::Copying)?;
+            let users = moves::users(view);
+            if moves::companions(&users, ids.clone()) != ids {
+                return Err("a new job uses the volume together with another one".to_owned());
+            }
+            moves::obstacle(view, &users, &ids, &to).map_or(Ok(()), Err)?;
+            each(&mut all, &ids).for_each(|copy| copy.state = CopyState::Frozen(to));
+        }
+        VolumeChange::HandOver(ids) => {
+            let to = common_target(&mut all, &ids, CopyState::Frozen)?;
+            if ids.iter().any(|id| is_mounted(view, *id)) {
+                return Err("a task is still using the volume".to_owned());
+            }
+            each(&mut all, &ids)
+                .for_each(|it| (it.state, it.error) = (CopyState::HandedOver(to), None));
+        }
+        VolumeChange::Fail { ids, error, retry } => {
+            for copy in each(&mut all, &ids) {
+                copy.state = match copy.state {
+                    CopyState::Copying(to) | CopyState::Frozen(to) if retry => {
+                        CopyState::Copying(to)
+                    }
+                    CopyState::Copying(_) | CopyState::Frozen(_) => CopyState::Current,
+                    CopyState::HandedOver(to) if cluster.state().is_out(&to) => CopyState::Current,
+                    _ => continue,
+                };
+                copy.error = Some(error.clone());
+            }
+        }
+        VolumeChange::Receive(copy, from) => receive(&mut all, *copy, from)?,
+        VolumeChange::Accept(id) => match find(&mut all, id)? {
+            copy if matches!(copy.state, CopyState::Incoming(_)) => copy.state = CopyState::Current,
+            _ => return Err("the copy is not incoming".to_owned()),
+        },
+    }
+    if all.len() > COPIES_MAX.max(cluster.card().volumes.len()) {
+        return Err(format!(
+            "a node holds at most {COPIES_MAX} volumes; see `starling volume prune`"
+        ));
+    }
+    Ok(all)
+}
+
+fn find(all: &mut Copies, id: u64) -> Result<&mut VolumeCopy, &'static str> {
+    all.values_mut().find(|copy| copy.id == id).ok_or("the node no longer has this copy")
+}
+
+fn each<'a>(
+    all: &'a mut Copies,
+    ids: &'a BTreeSet<u64>,
+) -> impl Iterator<Item = &'a mut VolumeCopy> {
+    all.values_mut().filter(|copy| ids.contains(&copy.id))
+}
+
+/// The node that all these copies are moving to, if all are in the given phase.
+fn common_target(
+    all: &mut Copies,
+    ids: &BTreeSet<u64>,
+    phase: fn(NodeId) -> CopyState,
+) -> Result<NodeId, &'static str> {
+    let states: Vec<_> = each(all, ids).map(|copy| copy.state).collect();
+    let to = states.first().and_then(|state| state.target());
+    let to = to.filter(|to| states.len() == ids.len() && states.iter().all(|it| *it == phase(*to)));
+    to.ok_or("the move was cancelled or changed")
+}
+
+fn start_move(view: View<'_>, all: &mut Copies, id: u64, to: NodeId) -> Result<(), String> {
+    find(all, id)?;
+    let users = moves::users(view);
+    let ids = moves::companions(&users, BTreeSet::from([id]));
+    let is_cancellation = to == view.cluster.me();
+    if !is_cancellation {
+        moves::obstacle(view, &users, &ids, &to).map_or(Ok(()), Err)?;
+    }
+    for copy in each(all, &ids) {
+        match copy.state {
+            CopyState::Incoming(_) | CopyState::Deleting | CopyState::HandedOver(_) => {
+                return Err(format!("{} is not complete on this node", copy.name));
+            }
+            state if state.target() == Some(to) => continue,
+            _ if is_cancellation => copy.state = CopyState::Current,
+            _ => (copy.state, copy.moves) = (CopyState::Copying(to), copy.moves.saturating_add(1)),
+        }
+        copy.error = None;
+    }
+    Ok(())
+}
+
+fn receive(all: &mut Copies, copy: VolumeCopy, from: NodeId) -> Result<(), String> {
+    let epoch = copy.epoch.saturating_add(1);
+    let copy = VolumeCopy { state: CopyState::Incoming(from), epoch, error: None, ..copy };
+    let directory = match all.iter().find(|(_, it)| it.id == copy.id) {
+        Some((directory, old)) if old.state == copy.state && old.moves <= copy.moves => {
+            directory.clone()
+        }
+        Some(_) => return Err("an earlier copy of the volume is still here".to_owned()),
+        None => Some(copy.directory(all))
+            .filter(|directory| !all.contains_key(directory))
+            .ok_or("another copy of the volume is here")?,
+    };
+    all.insert(directory, copy);
+    Ok(())
+}

@@ -1,0 +1,125 @@
+//! Routes for volumes.
+
+use axum::body::Body;
+use axum::extract::State;
+use axum::extract::rejection::JsonRejection;
+use axum::response::{IntoResponse, Response};
+use axum::{Extension, Json};
+use serde_json::Value;
+use starling_agent::peer::http::{Path, Query};
+use starling_agent::service::error::{ErrorKind, ServiceError};
+use starling_agent::service::{Principal, Service};
+use starling_api::query::{Page, PageQuery};
+use starling_api::volumes::{
+    CopyQuery, CreateVolume, MoveVolume, PruneVolumesQuery, VolumeReport, VolumeView, VolumesQuery,
+};
+
+use super::route::Route;
+use super::{TAR, decode, images, streamed};
+
+pub(super) fn routes() -> Vec<Route> {
+    let change = |route: Route| route.returns::<VolumeReport>().uninterruptible();
+    vec![
+        Route::get("/v1/volumes", list_volumes)
+            .query::<VolumesQuery>()
+            .query::<PageQuery>()
+            .returns::<Page<Value>>(),
+        change(Route::post("/v1/volumes", create_volume).body::<CreateVolume>()),
+        change(Route::delete("/v1/volumes", prune_volumes).query::<PruneVolumesQuery>()),
+        Route::get("/v1/volumes/{name}", inspect_volume).returns::<Value>(),
+        change(Route::delete("/v1/volumes/{name}", remove_volume).query::<CopyQuery>()),
+        Route::post("/v1/volumes/{name}/move", move_volume)
+            .body::<MoveVolume>()
+            .returns::<Value>()
+            .uninterruptible(),
+        change(Route::post("/v1/volumes/{name}/abandon", abandon_volume).query::<CopyQuery>()),
+        Route::get("/v1/volumes/{name}/export", export_volume).query::<CopyQuery>().produces(TAR),
+        change(
+            Route::post("/v1/volumes/{name}/import", import_volume)
+                .query::<CopyQuery>()
+                .consumes(TAR),
+        ),
+    ]
+}
+
+async fn list_volumes(
+    State(service): State<Service>,
+    Extension(principal): Extension<Principal>,
+    Query(query): Query<VolumesQuery>,
+    Query(page): Query<PageQuery>,
+) -> Result<Json<Page<VolumeView>>, ServiceError> {
+    Ok(Json(page.select(service.list_volumes(&principal, query).await?)))
+}
+
+async fn create_volume(
+    State(service): State<Service>,
+    Extension(principal): Extension<Principal>,
+    body: Result<Json<CreateVolume>, JsonRejection>,
+) -> Result<Json<VolumeReport>, ServiceError> {
+    let request = decode(body, ErrorKind::Invalid, "bad_request", "invalid volume")?;
+    service.create_volume(&principal, request).await.map(Json)
+}
+
+async fn prune_volumes(
+    State(service): State<Service>,
+    Extension(principal): Extension<Principal>,
+    Query(query): Query<PruneVolumesQuery>,
+) -> Result<Json<VolumeReport>, ServiceError> {
+    service.prune_volumes(&principal, query.force).await.map(Json)
+}
+
+async fn inspect_volume(
+    State(service): State<Service>,
+    Extension(principal): Extension<Principal>,
+    Path(name): Path<String>,
+) -> Result<Json<VolumeView>, ServiceError> {
+    service.inspect_volume(&principal, &name).await.map(Json)
+}
+
+async fn remove_volume(
+    State(service): State<Service>,
+    Extension(principal): Extension<Principal>,
+    Path(name): Path<String>,
+    Query(query): Query<CopyQuery>,
+) -> Result<Json<VolumeReport>, ServiceError> {
+    service.remove_volume(&principal, &name, query).await.map(Json)
+}
+
+async fn move_volume(
+    State(service): State<Service>,
+    Extension(principal): Extension<Principal>,
+    Path(name): Path<String>,
+    body: Result<Json<MoveVolume>, JsonRejection>,
+) -> Result<Json<VolumeView>, ServiceError> {
+    let request = decode(body, ErrorKind::Invalid, "bad_request", "invalid move")?;
+    service.move_volume(&principal, &name, request).await.map(Json)
+}
+
+async fn abandon_volume(
+    State(service): State<Service>,
+    Extension(principal): Extension<Principal>,
+    Path(name): Path<String>,
+    Query(query): Query<CopyQuery>,
+) -> Result<Json<VolumeReport>, ServiceError> {
+    service.abandon_volume(&principal, &name, query).await.map(Json)
+}
+
+async fn export_volume(
+    State(service): State<Service>,
+    Extension(principal): Extension<Principal>,
+    Path(name): Path<String>,
+    Query(query): Query<CopyQuery>,
+) -> Result<Response, ServiceError> {
+    Ok(streamed(TAR, service.export_volume(&principal, &name, query).await?))
+}
+
+async fn import_volume(
+    State(service): State<Service>,
+    Extension(principal): Extension<Principal>,
+    Path(name): Path<String>,
+    Query(query): Query<CopyQuery>,
+    body: Body,
+) -> Result<Response, ServiceError> {
+    let report = service.import_volume(&principal, &name, query, images::archive(body)).await?;
+    Ok(Json(report).into_response())
+}

@@ -1,0 +1,299 @@
+//! `volume`: lists, creates, moves and removes volumes.
+
+use std::io::{self, IsTerminal};
+use std::path::PathBuf;
+use std::pin::Pin;
+use std::time::Duration;
+
+use clap::{Args, Subcommand};
+use gossip_core::resources::show_bytes;
+use starling_api::text::segment;
+use starling_api::types::Complaint;
+use starling_api::volumes::{CopyRole, CreateVolume, MoveVolume, VolumeReport, VolumeView};
+use starling_core::view::Listing;
+use tokio::io::AsyncRead;
+use tokio_util::io::ReaderStream;
+
+use crate::cli::errors::Failed;
+use crate::cli::image::save::Target;
+use crate::cli::output::table::Table;
+use crate::cli::output::{Format, Output};
+use crate::client::{Client, Patience};
+
+pub(crate) const ABOUT: &str = "A task that names a volume runs on the node that has it, or waits.\n\n\
+    Examples:\n  \
+    starling volume ls\n  \
+    starling volume move pgdata h2\n  \
+    starling volume export pgdata -o pgdata.tar";
+
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
+
+#[derive(Clone, Debug, Subcommand)]
+pub(crate) enum VolumeCommand {
+    /// Create an empty volume
+    Create {
+        /// NAME or NAMESPACE/NAME
+        name: String,
+        /// Its home node [default: where its first task runs]
+        #[arg(long)]
+        node: Option<String>,
+        /// Let tasks start with an empty copy on any node
+        #[arg(long)]
+        cache: bool,
+    },
+    /// List volumes and the nodes that have their data
+    #[command(visible_alias = "list")]
+    Ls {
+        /// Also measure each copy
+        #[arg(short, long)]
+        size: bool,
+    },
+    /// Print a volume's copies and sizes as JSON
+    Inspect {
+        /// NAME or NAMESPACE/NAME
+        name: String,
+    },
+    /// Delete volumes that no active job uses, with their data
+    Rm {
+        /// NAME or NAMESPACE/NAME
+        #[arg(value_name = "NAME", required = true)]
+        names: Vec<String>,
+        /// Delete only this node's copy
+        #[arg(long)]
+        node: Option<String>,
+    },
+    /// List the volumes that no active job uses, or delete them
+    Prune {
+        /// Delete them
+        #[arg(short, long)]
+        force: bool,
+    },
+    /// Write a volume as a tar archive
+    Export {
+        #[command(flatten)]
+        copy: CopyArgs,
+        /// Write to this file instead of standard output
+        #[arg(short, long, value_name = "FILE")]
+        output: Option<PathBuf>,
+    },
+    /// Create a volume from a tar archive
+    Import {
+        /// NAME or NAMESPACE/NAME
+        name: String,
+        /// Its home node [default: the agent's]
+        #[arg(long)]
+        node: Option<String>,
+        /// Read this file instead of standard input
+        #[arg(short, long, value_name = "FILE")]
+        input: Option<PathBuf>,
+    },
+    /// Move a volume and its tasks to another node
+    Move {
+        /// NAME or NAMESPACE/NAME
+        name: String,
+        /// The new home; the current one cancels a move
+        node: String,
+        /// Move this node's copy, if there are several
+        #[arg(long, value_name = "NODE")]
+        from: Option<String>,
+        /// Do not wait for the move to end
+        #[arg(short, long)]
+        detach: bool,
+    },
+    /// Give up a copy, so that its tasks start with an empty volume
+    Abandon(CopyArgs),
+}
+
+#[derive(Args, Clone, Debug)]
+pub(crate) struct CopyArgs {
+    /// NAME or NAMESPACE/NAME
+    name: String,
+    /// Use this node's copy, if there are several
+    #[arg(long)]
+    node: Option<String>,
+}
+
+fn path(name: &str, verb: &str, node: Option<&str>) -> String {
+    let node = node.map(|node| format!("?node={}", segment(node))).unwrap_or_default();
+    format!("/v1/volumes/{}{verb}{node}", segment(name))
+}
+
+pub(crate) async fn run(
+    command: VolumeCommand,
+    client: &mut Client,
+    out: Output,
+) -> Result<u8, Failed> {
+    match command {
+        VolumeCommand::Create { name, node, cache } => {
+            let request = CreateVolume { name, node, cache };
+            report(
+                client.post("/v1/volumes", &request, Patience::Unlimited).await?.bytes(),
+                "created",
+                out,
+            )?;
+        }
+        VolumeCommand::Ls { size } => {
+            let answer = client.wait_for(&format!("/v1/volumes?sizes={size}")).await?;
+            out.listing(&answer, VolumeView::reference, table)?;
+        }
+        VolumeCommand::Inspect { name } => {
+            out.json(client.wait_for(&path(&name, "", None)).await?.bytes())?
+        }
+        VolumeCommand::Rm { names, node } => {
+            for name in names {
+                report(
+                    client.delete_slowly(&path(&name, "", node.as_deref())).await?.bytes(),
+                    "removed",
+                    out,
+                )?;
+            }
+        }
+        VolumeCommand::Prune { force } => {
+            let answer = client.delete_slowly(&format!("/v1/volumes?force={force}")).await?;
+            report(answer.bytes(), if force { "removed" } else { "--force would remove" }, out)?;
+        }
+        VolumeCommand::Export { copy, output } => export(&copy, output, client).await?,
+        VolumeCommand::Import { name, node, input } => {
+            let archive = ReaderStream::with_capacity(open(input).await?, 128 << 10);
+            let mut reply =
+                client.upload(&path(&name, "/import", node.as_deref()), archive).await?;
+            report(&reply.next().await?.unwrap_or_default(), "imported", out)?;
+        }
+        VolumeCommand::Move { name, node, from, detach } => {
+            relocate(&name, MoveVolume { node, from }, detach, client, out).await?;
+        }
+        VolumeCommand::Abandon(CopyArgs { name, node }) => {
+            report(
+                client.post_empty(&path(&name, "/abandon", node.as_deref())).await?.bytes(),
+                "abandoned",
+                out,
+            )?;
+        }
+    }
+    Ok(0)
+}
+
+fn report(reply: &[u8], verb: &str, out: Output) -> Result<(), Failed> {
+    let report: VolumeReport = crate::client::parse(reply)?;
+    match out.format {
+        Format::Json => return out.json(reply),
+        Format::Quiet => report.volumes.iter().try_for_each(|name| out.line(name))?,
+        Format::Human => {
+            report.volumes.iter().try_for_each(|name| out.line(&format!("{verb} {name}")))?
+        }
+    }
+    report.notices.iter().for_each(|notice| out.note(notice));
+    Ok(())
+}
+
+async fn open(input: Option<PathBuf>) -> Result<Pin<Box<dyn AsyncRead + Send>>, Complaint> {
+    match input {
+        Some(path) => match tokio::fs::File::open(&path).await {
+            Ok(file) => Ok(Box::pin(file)),
+            Err(error) => {
+                Err(Complaint::new("no_such_file", format!("cannot read {}", path.display()))
+                    .because(error))
+            }
+        },
+        None if io::stdin().is_terminal() => Err(no_terminal("-i")),
+        None => Ok(Box::pin(tokio::io::stdin())),
+    }
+}
+
+fn no_terminal(flag: &str) -> Complaint {
+    Complaint::new("usage", "cannot use a terminal for an archive")
+        .hint(format!("use {flag} FILE, or redirect"))
+}
+
+async fn export(
+    copy: &CopyArgs,
+    output: Option<PathBuf>,
+    client: &mut Client,
+) -> Result<(), Failed> {
+    if output.is_none() && io::stdout().is_terminal() {
+        return Err(no_terminal("-o").into());
+    }
+    let mut archive = client.download(&path(&copy.name, "/export", copy.node.as_deref())).await?;
+    let mut target = Target::open(output)?;
+    target.for_owner_only()?;
+    while let Some(piece) = archive.next().await? {
+        target.write(&piece)?;
+    }
+    target.finish()
+}
+
+async fn relocate(
+    name: &str,
+    request: MoveVolume,
+    detach: bool,
+    client: &mut Client,
+    out: Output,
+) -> Result<(), Failed> {
+    let mut volume: VolumeView =
+        client.post(&path(name, "/move", None), &request, Patience::Unlimited).await?.parse()?;
+    let moving = volume.copies.iter().filter(|it| it.moving_to.is_some());
+    let moving: Vec<_> = moving.map(|it| (it.id.clone(), it.node_id)).collect();
+    let mut last_error = None;
+    while !detach {
+        let mut copies =
+            volume.copies.iter().filter(|it| moving.iter().any(|(id, _)| *id == it.id));
+        let Some(source) = copies.find(|it| moving.contains(&(it.id.clone(), it.node_id))) else {
+            break;
+        };
+        if source.moving_to.is_none() {
+            let complaint =
+                Complaint::new("move_failed", format!("{name} stays on {}", source.node))
+                    .because(source.error.as_deref().unwrap_or("the move was cancelled"))
+                    .hint("its data is unchanged; fix the cause and move it again");
+            return Err(complaint.into());
+        }
+        if source.error != last_error {
+            last_error.clone_from(&source.error);
+            source.error.iter().for_each(|error| out.note(&format!("retrying: {error}")));
+        }
+        tokio::time::sleep(POLL_INTERVAL).await;
+        let all: Listing<VolumeView> = client.get("/v1/volumes").await?.parse()?;
+        let same = |it: &VolumeView| it.reference() == volume.reference();
+        volume = all.items.into_iter().find(same).unwrap_or_default();
+    }
+    match out.format {
+        Format::Json => out.json(&serde_json::to_vec(&volume).unwrap_or_default()),
+        Format::Quiet => out.line(name),
+        Format::Human => out.line(&format!(
+            "{name} is {} {}",
+            if detach { "moving to" } else { "on" },
+            request.node
+        )),
+    }
+}
+
+fn table(list: &Listing<VolumeView>) -> Table {
+    let mut table = Table::new(["NAME", "NODE", "STATE", "SIZE", "USED BY"]);
+    for volume in &list.items {
+        let users = Vec::from_iter(volume.used_by.iter().map(String::as_str)).join(", ");
+        if volume.copies.is_empty() {
+            let state = if volume.cache { "cache" } else { "empty" };
+            table.row([
+                volume.reference(),
+                String::new(),
+                state.to_owned(),
+                String::new(),
+                users.clone(),
+            ]);
+        }
+        for copy in &volume.copies {
+            let state = match (&copy.moving_to, copy.state) {
+                (Some(to), _) => format!("moving to {to}"),
+                (None, CopyRole::Current) if volume.cache => "cache".to_owned(),
+                (None, CopyRole::Current) => "current".to_owned(),
+                (None, CopyRole::Diverged) => "diverged".to_owned(),
+                (None, CopyRole::Moving) => "incoming".to_owned(),
+            };
+            let node =
+                format!("{}{}", copy.node, if copy.reachable { "" } else { " (unreachable)" });
+            let size = copy.bytes.map(show_bytes).unwrap_or_default();
+            table.row([volume.reference(), node, state, size, users.clone()]);
+        }
+    }
+    table.without_empty("SIZE").without_empty("USED BY")
+}

@@ -1,0 +1,107 @@
+//! Exports a volume as a tar archive, and fills a new one from such an archive.
+
+use std::ffi::OsStr;
+use std::io::{self, Read, Write};
+use std::os::fd::BorrowedFd;
+use std::os::unix::ffi::OsStrExt;
+use std::path::PathBuf;
+
+use rustix::fs::FileType;
+use tar::{Builder, EntryType, Header};
+
+use super::tree::{self, Entry, Metadata};
+use crate::unpack::{self, Bounds, Digest, Form, Options, Owners};
+
+/// Writes the archive. Blocks. Sockets are left out, as `tar` does.
+pub fn export(root: BorrowedFd<'_>, output: impl Write) -> io::Result<()> {
+    let (mut archive, mut directory) = (Builder::new(output), PathBuf::from("."));
+    tree::walk(root, &mut |entry| match entry {
+        Entry::Enter(name, metadata) => {
+            directory.push(OsStr::from_bytes(&name));
+            let mut header = header(&mut archive, &metadata, EntryType::Directory)?;
+            archive.append_data(&mut header, &directory, io::empty())
+        }
+        Entry::Leave(_) => {
+            directory.pop();
+            Ok(())
+        }
+        Entry::File(name, metadata, file, _) => {
+            let mut header = header(&mut archive, &metadata, EntryType::Regular)?;
+            let content = Exact(file.take(metadata.size));
+            archive.append_data(&mut header, directory.join(OsStr::from_bytes(&name)), content)
+        }
+        Entry::HardLink(name, first) => {
+            let mut header = Header::new_gnu();
+            header.set_entry_type(EntryType::Link);
+            header.set_size(0);
+            header.set_mode(0o644);
+            header.set_uid(0);
+            header.set_gid(0);
+            let path = directory.join(OsStr::from_bytes(&name));
+            archive.append_link(&mut header, path, OsStr::from_bytes(&first.join(&b'/')))
+        }
+        Entry::Special(name, metadata) => {
+            let path = directory.join(OsStr::from_bytes(&name));
+            let kind = match metadata.kind() {
+                FileType::Symlink => EntryType::Symlink,
+                FileType::Fifo => EntryType::Fifo,
+                FileType::CharacterDevice => EntryType::Char,
+                FileType::BlockDevice => EntryType::Block,
+                _ => return Ok(()),
+            };
+            let mut header = header(&mut archive, &metadata, kind)?;
+            match kind {
+                EntryType::Symlink => {
+                    archive.append_link(&mut header, path, OsStr::from_bytes(&metadata.target))
+                }
+                _ => archive.append_data(&mut header, path, io::empty()),
+            }
+        }
+    })?;
+    archive.into_inner()?.flush()
+}
+
+/// Writes the entry's extended attributes, and returns its header.
+fn header(
+    archive: &mut Builder<impl Write>,
+    metadata: &Metadata,
+    kind: EntryType,
+) -> io::Result<Header> {
+    let key = |name: &[u8]| format!("SCHILY.xattr.{}", String::from_utf8_lossy(name));
+    let records: Vec<_> = metadata.xattrs.iter().map(|(name, value)| (key(name), value)).collect();
+    archive.append_pax_extensions(records.iter().map(|(key, it)| (key.as_str(), it.as_slice())))?;
+    let mut header = Header::new_gnu();
+    header.set_entry_type(kind);
+    header.set_size(metadata.size);
+    header.set_mode(metadata.mode & 0o7777);
+    header.set_uid(metadata.uid.into());
+    header.set_gid(metadata.gid.into());
+    header.set_mtime(metadata.modified.0.try_into().unwrap_or(0));
+    header.set_device_major(rustix::fs::major(metadata.device))?;
+    header.set_device_minor(rustix::fs::minor(metadata.device))?;
+    Ok(header)
+}
+
+/// Fails if the file ends before the size in its header.
+struct Exact(io::Take<std::fs::File>);
+
+impl Read for Exact {
+    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+        match self.0.read(buffer)? {
+            0 if self.0.limit() > 0 && !buffer.is_empty() => Err(io::Error::other(
+                "a file shrank during the export; stop the jobs that write it",
+            )),
+            length => Ok(length),
+        }
+    }
+}
+
+/// Unpacks an archive, which may be compressed, into an empty volume. Blocks.
+pub fn import(root: BorrowedFd<'_>, input: impl Read) -> io::Result<()> {
+    let owners = if rustix::process::geteuid().is_root() { Owners::Keep } else { Owners::Mine };
+    let options =
+        Options { bounds: Bounds::default(), form: Form::Rootfs, owners, digest: Digest::Skip };
+    unpack::unpack(input, root, &options)
+        .map_err(|error| io::Error::other(crate::order::chain(&error)))?;
+    Ok(rustix::fs::syncfs(root)?)
+}
