@@ -1,0 +1,233 @@
+"""Moves of volumes, with and without power cuts."""
+
+import os
+
+from ..common import expect, image_name, wait_until
+from ..common.hosts import Host
+from . import tree
+from .cluster import TIMEOUT, Cluster, record
+
+MOUNT = ["-v", "ledger:/data"]
+# On the slow link a payload takes 8 s, and the power is cut after its first MiB.
+SLOW_LINK = "8mbit"
+PAYLOAD_BYTES = 8 * tree.MIB
+
+# Runs after the first copy, so only the final pass can carry these changes. The write to `large`
+# keeps its size and modification time.
+LAST_CHANGES = """
+cd /data
+touch -r large /tmp/time
+echo changed | dd of=large bs=1 seek=2000000 conv=notrunc
+touch -r /tmp/time large
+echo appended >>plain
+mv setuid renamed
+rm empty
+mkdir empty
+rmdir empty-directory
+ln -sfn elsewhere relative-link
+ln unreadable new-hard-link
+chown 5:6 fifo
+chmod 600 sparse
+truncate -s 10M sparse
+touch changed
+until [ -e /control/exit ]; do sleep 0.05; done
+""".strip()
+
+
+def move_keeps_metadata(cluster: Cluster) -> None:
+    n1, n2, n3 = cluster.hosts
+    cluster.create("ledger", n2)
+    cluster.batch(record("marker"), *MOUNT)
+    source = cluster.directory(n2, "marker")
+    tree.populate(source)
+    expected = tree.snapshot(source)
+
+    n1.cli("volume", "move", "ledger", n3.name)
+    cluster.expect_copies("ledger", ["n3 current"])
+    cluster.expect_file("marker", {"n3": "n2"})
+    tree.expect_same("the moved tree", tree.snapshot(cluster.directory(n3, "marker")), expected)
+
+
+def move_sends_last_changes(cluster: Cluster) -> None:
+    n1, n2, n3 = cluster.hosts
+    control = cluster.scratch / "control"
+    control.mkdir()
+    cluster.create("ledger", n2)
+    flags = [*MOUNT, "-v", f"{control}:/control:ro", "--stop-timeout", str(TIMEOUT)]
+    on_stop = f"if [ $STARLING_NODE = n2 ]; then {LAST_CHANGES}; fi"
+    cluster.service("db", *flags, on_start=record("marker"), on_stop=on_stop)
+    cluster.expect_file("marker", {"n2": "n2"})
+    source = cluster.directory(n2, "marker")
+    tree.populate(source)
+
+    n1.cli("volume", "move", "-d", "ledger", n3.name)
+    wait_until("the task's last changes", (source / "changed").exists, TIMEOUT)
+    expected = tree.snapshot(source)
+    (control / "exit").touch()
+    cluster.expect_file("marker", {"n3": "n2 n3"})
+    moved = tree.snapshot(cluster.directory(n3, "marker"))
+    del moved["marker"], expected["marker"]
+    tree.expect_same("the moved tree", moved, expected)
+
+
+def move_anonymous_volume(cluster: Cluster) -> None:
+    n1, _, n3 = cluster.hosts
+    with cluster.cordoned(n1, n3):
+        cluster.service("db", image=image_name("stateful"), on_start=record("rows"))
+        cluster.expect_file("rows", {"n2": "n2"})
+    [(name, volume)] = wait_until("the volume to be listed", cluster.volumes, TIMEOUT).items()
+    expect("anonymous, and users", (volume["anonymous"], volume["used_by"]), (True, ["db"]))
+
+    n1.cli("volume", "move", name, n3.name)
+    cluster.expect_file("rows", {"n3": "n2 n3"})
+    n1.cli("restart", "-d", "db")
+    cluster.expect_file("rows", {"n3": "n2 n3 n3"})
+    n1.cli("rm", "db")
+    cluster.expect_file("rows", {})
+    cluster.expect_copies(name, [])
+
+
+def move_takes_volumes_used_together(cluster: Cluster) -> None:
+    n1, n2, n3 = cluster.hosts
+    for name in ("ledger", "journal", "unrelated"):
+        cluster.create(name, n2)
+    cluster.service("db", *MOUNT, "-v", "journal:/journal", on_start=record("rows"))
+    cluster.service("shipper", "-v", "journal:/data", on_start=record("shipped"))
+    for file in ("rows", "shipped"):
+        cluster.expect_file(file, {"n2": "n2"})
+
+    n1.cli("volume", "move", "ledger", n3.name)
+    for file in ("rows", "shipped"):
+        cluster.expect_file(file, {"n3": "n2 n3"})
+    cluster.expect_copies("journal", ["n3 current"])
+    cluster.expect_copies("unrelated", ["n2 current"])
+
+
+def drain_moves_volumes(cluster: Cluster) -> None:
+    n1, n2, _ = cluster.hosts
+    cluster.create("ledger", n2)
+    cluster.create("idle", n2)
+    cluster.batch(record("archive"), "-v", "idle:/data")
+    cluster.service("db", *MOUNT, "--constraint", "node.hostname!=n1", on_start=record("rows"))
+    cluster.expect_file("rows", {"n2": "n2"})
+
+    n1.cli("node", "drain", n2.name, "--move-volumes")
+    cluster.expect_file("rows", {"n3": "n2 n3"})
+    cluster.expect_copies("ledger", ["n3 current"])
+    wait_until("the unused volume to leave", lambda: not n2.find("archive"), TIMEOUT)
+    expect("the unused volume", cluster.batch("cat /data/archive", "-v", "idle:/data"), "n2")
+
+
+def cancelled_move_changes_nothing(cluster: Cluster) -> None:
+    n1, source, target = cluster.hosts
+    _start_database(cluster, write_at_stop=False)
+    _start_slow_move(cluster)
+    n1.cli("volume", "move", "ledger", source.name)
+    target.limit_download(None)
+    cluster.expect_copies("ledger", ["n2 current"])
+    wait_until("the partial copy to be deleted", lambda: not target.find("payload"), TIMEOUT)
+    cluster.expect_file("rows", {"n2": "n2"})
+    cluster.expect_running("db", source)
+
+
+def source_loses_power_in_first_copy(cluster: Cluster) -> None:
+    _interrupted_move(cluster, cluster.hosts[1], write_at_stop=False)
+
+
+def target_loses_power_in_first_copy(cluster: Cluster) -> None:
+    _interrupted_move(cluster, cluster.hosts[2], write_at_stop=False)
+
+
+def source_loses_power_in_final_copy(cluster: Cluster) -> None:
+    _interrupted_move(cluster, cluster.hosts[1], write_at_stop=True)
+
+
+def target_loses_power_in_final_copy(cluster: Cluster) -> None:
+    _interrupted_move(cluster, cluster.hosts[2], write_at_stop=True)
+
+
+def both_lose_power_after_move(cluster: Cluster) -> None:
+    n1, source, target = cluster.hosts
+    payload = _start_database(cluster, write_at_stop=False)
+    n1.cli("volume", "move", "ledger", target.name)
+    for host in (target, source):
+        host.power_off()
+    for host in (source, target):
+        host.boot()
+    _expect_moved(cluster, payload)
+
+
+def _start_database(cluster: Cluster, write_at_stop: bool) -> bytes:
+    """Start a service that writes a payload once, when it first starts or first stops."""
+    payload = cluster.scratch / "input" / "random"
+    payload.parent.mkdir(exist_ok=True)
+    payload.write_bytes(os.urandom(PAYLOAD_BYTES))
+    write = "cp /input/random /data/payload; sync /data/payload /data"
+    if write_at_stop:
+        on_start = ":"
+        on_stop = f"if [ $STARLING_NODE = n2 -a ! -e /data/payload ]; then {write}; fi"
+    else:
+        on_start, on_stop = f"if [ ! -e /data/rows ]; then {write}; fi", ":"
+    cluster.create("ledger", cluster.hosts[1])
+    flags = [*MOUNT, "-v", f"{payload.parent}:/input:ro"]
+    cluster.service("db", *flags, on_start=f"{on_start}; {record('rows')}", on_stop=on_stop)
+    cluster.expect_file("rows", {"n2": "n2"})
+    return payload.read_bytes()
+
+
+def _start_slow_move(cluster: Cluster) -> None:
+    """Return once a part of the payload has reached the target."""
+    n1, _, target = cluster.hosts
+    target.limit_download(SLOW_LINK)
+    received = target.received_bytes()
+    n1.cli("volume", "move", "-d", "ledger", target.name)
+    wait_until(
+        "the payload to be in transit",
+        lambda: target.received_bytes() > received + tree.MIB,
+        TIMEOUT,
+        interval=0.05,
+    )
+
+
+def _interrupted_move(cluster: Cluster, victim: Host, write_at_stop: bool) -> None:
+    _, source, target = cluster.hosts
+    payload = _start_database(cluster, write_at_stop)
+    _start_slow_move(cluster)
+    victim.power_off()
+
+    if victim is target:
+        kept = cluster.directory(source, "payload") / "payload"
+        expect("the source's data is complete", kept.read_bytes() == payload, True)
+    else:
+        expect("tasks on the incomplete copy", target.processes("sleep", "1d"), [])
+        target.limit_download(None)
+    victim.boot()
+    _expect_moved(cluster, payload)
+
+
+def _expect_moved(cluster: Cluster, payload: bytes) -> None:
+    _, source, target = cluster.hosts
+    cluster.expect_copies("ledger", ["n3 current"])
+    wait_until("the task on the target", lambda: target.processes("sleep", "1d"), TIMEOUT)
+    expect("tasks on the source", source.processes("sleep", "1d"), [])
+    wait_until("the source to delete its copy", lambda: not source.find("payload"), TIMEOUT)
+    moved = cluster.directory(target, "payload")
+    expect("the moved data is complete", (moved / "payload").read_bytes() == payload, True)
+    starts = (moved / "rows").read_text().split()
+    expect("first and last start", (starts[0], starts[-1]), ("n2", "n3"))
+    expect("order of starts", starts, sorted(starts))
+
+
+SCENARIOS = [
+    move_keeps_metadata,
+    move_sends_last_changes,
+    move_anonymous_volume,
+    move_takes_volumes_used_together,
+    drain_moves_volumes,
+    cancelled_move_changes_nothing,
+    source_loses_power_in_first_copy,
+    target_loses_power_in_first_copy,
+    source_loses_power_in_final_copy,
+    target_loses_power_in_final_copy,
+    both_lose_power_after_move,
+]
