@@ -10,12 +10,13 @@ def lost_node_keeps_its_data(cluster: Cluster) -> None:
     """One outage covers every policy, because detecting it takes several seconds."""
     n1, n2, n3 = cluster.hosts
     cluster.create("scratchpad", n3, "--cache")
-    with cluster.cordoned(n1):
-        flags = ["-v", "shards:/data"]
-        cluster.service("pair", *flags, on_start=record("shard", "$STARLING_INDEX"), replicas=2)
+    with cluster.cordoned(n1, n3):
+        cluster.service("pair", "-v", "shards:/data", on_start=record("shard", "$STARLING_INDEX"))
+        cluster.expect_running("pair", n2)
+    with cluster.cordoned(n1, n2):
+        n1.cli("scale", "pair=2")
         cluster.expect_running("pair", n2, n3)
-    shards = {task["node_name"]: str(task["slot"]["index"]) for task in n1.items("ps", "pair")}
-    cluster.expect_file("shard", shards)
+    cluster.expect_file("shard", {"n2": "1", "n3": "2"})
     # Replacements can only go to n2, which makes their place predictable.
     n1.cli("node", "cordon", n1.name)
     services = {
@@ -46,7 +47,7 @@ def lost_node_keeps_its_data(cluster: Cluster) -> None:
     cluster.expect_file("by-abandoned", {"n2": "n2"})
     for name in ("db", "anonymous", "late"):
         cluster.expect_file(f"by-{name}", {})
-    cluster.expect_file("shard", {"n2": shards["n2"]})
+    cluster.expect_file("shard", {"n2": "1"})
 
     # The jobs were accepted by n1, and must not need it to resume.
     n1.power_off()
@@ -54,7 +55,7 @@ def lost_node_keeps_its_data(cluster: Cluster) -> None:
     for name in ("db", "anonymous"):
         cluster.expect_file(f"by-{name}", {"n3": "n3 n3"})
     cluster.expect_file("by-late", {"n3": "n3"})
-    cluster.expect_file("shard", {"n2": shards["n2"], "n3": f"{shards['n3']} {shards['n3']}"})
+    cluster.expect_file("shard", {"n2": "1", "n3": "2 2"})
     n1.boot()
     cluster.expect_copies("given-up", ["n2 current", "n3 diverged"])
     cluster.expect_running("abandoned", n2)
