@@ -167,7 +167,7 @@ fn is_pristine(dir: BorrowedFd<'_>) -> io::Result<bool> {
         && stat.st_mode & 0o7777 == Mode::RWXU.as_raw_mode()
         // One that had many files keeps their room, and takes long to look through.
         && stat.st_size <= NEW_BYTES
-        && rustix::fs::flistxattr(&scratch, &mut [0_u8; 0])? == 0;
+        && rustix::fs::flistxattr_query(&scratch)? == 0;
     Ok(is_own && unread_names(scratch.as_fd())?.is_empty())
 }
 

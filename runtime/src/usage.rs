@@ -34,7 +34,7 @@ pub(crate) fn of(shared: &Shared, id: &TaskId) -> Result<Usage, ControlError> {
     let slot = slot.and_then(|(tree, name)| Slot::open(tree, name).ok().flatten());
     let mut usage = slot.map_or_else(Usage::default, |mut slot| {
         slot.resume(claim.baseline.unwrap_or_default());
-        slot.usage()
+        Usage { inactive_file_bytes: slot.inactive_file_bytes(), ..slot.usage() }
     });
     if usage.cpu_ns.is_none() || usage.memory_bytes.unwrap_or(0) == 0 {
         let seen = of_processes(task).map_err(failed)?;

@@ -40,6 +40,10 @@ impl Feed {
 
     /// Somebody came to a member with this node's key.
     pub(super) fn on_doubted(&mut self, by: NodeId, number: u64) {
+        // The question was queued for this node's previous agent, and is about this one.
+        if number >> 32 == self.gatekeeper.life().0 >> 32 {
+            return;
+        }
         self.send(&by, &Frame::Here(number));
         self.note_twin(Twin::Outside(by));
     }

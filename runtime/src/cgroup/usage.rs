@@ -27,6 +27,9 @@ pub struct Usage {
     pub throttled_periods: Option<u64>,
     /// Memory now, bytes, page cache included.
     pub memory_bytes: Option<u64>,
+    /// The part of that which the kernel reclaims first. It is read only on request.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub inactive_file_bytes: Option<u64>,
     /// Most memory at any moment, bytes.
     pub memory_peak: Option<u64>,
     /// Processes and threads now.
@@ -51,6 +54,7 @@ impl Usage {
             throttled_ns: rest(self.throttled_ns, base.throttled_ns),
             throttled_periods: rest(self.throttled_periods, base.throttled_periods),
             memory_bytes: self.memory_bytes,
+            inactive_file_bytes: self.inactive_file_bytes,
             // A peak no higher than before is the former task's.
             memory_peak: match base.memory_peak {
                 Some(before) => self.memory_peak.filter(|peak| *peak > before),
@@ -162,6 +166,12 @@ impl Slot {
             Version::V2 => "memory.events",
         };
         read_small(kept_open(&self.gauges.kills, group, file)?, |text| entry(text, "oom_kill"))
+    }
+
+    pub(crate) fn inactive_file_bytes(&self) -> Option<u64> {
+        let (version, group) = self.joined(Controller::Memory)?;
+        let key = if version == Version::V1 { "total_inactive_file" } else { "inactive_file" };
+        entry(&group.text("memory.stat").ok()??, key)
     }
 
     fn total(&self) -> Usage {

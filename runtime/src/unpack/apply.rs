@@ -85,7 +85,7 @@ impl<'a> Applier<'a> {
             Form::Rootfs if path.bytes().split(|byte| *byte == b'/').any(marks::is_mark) => {
                 return Err(Flaw::MarkInRoot.into());
             }
-            Form::Rootfs => {}
+            Form::Rootfs | Form::Volume => {}
             Form::Layer => match Mark::of(&path, self.options.bounds.depth)? {
                 Mark::None => {}
                 mark => return Ok(self.mark(mark)?),

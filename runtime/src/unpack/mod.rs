@@ -115,6 +115,8 @@ pub enum Form {
     /// A whole root. A mark of a layer (`.wh.`) in it is an error, for then the
     /// wrong file was named; so is a missing end of the archive.
     Rootfs,
+    /// A volume. Like a root, but names that start with `.wh.` are ordinary files.
+    Volume,
     /// A layer to stack with overlay, mounted with `userxattr`. Its marks become
     /// those of overlay. Its digest tells whether its end is missing.
     Layer,
@@ -236,7 +238,7 @@ fn apply_all<R: Read>(
     while let Some(entry) = archive.next()? {
         applier.apply(&entry, archive)?;
     }
-    if options.form == Form::Rootfs && !archive.has_end() {
+    if options.form != Form::Layer && !archive.has_end() {
         return Err(UnpackError::CutOff { at: archive.at() });
     }
     let sha256 = archive.finish()?;

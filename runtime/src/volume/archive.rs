@@ -4,7 +4,7 @@ use std::ffi::OsStr;
 use std::io::{self, Read, Write};
 use std::os::fd::BorrowedFd;
 use std::os::unix::ffi::OsStrExt;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use rustix::fs::FileType;
 use tar::{Builder, EntryType, Header};
@@ -14,12 +14,13 @@ use crate::unpack::{self, Bounds, Digest, Form, Options, Owners};
 
 /// Writes the archive. Blocks. Sockets are left out, as `tar` does.
 pub fn export(root: BorrowedFd<'_>, output: impl Write) -> io::Result<()> {
-    let (mut archive, mut directory) = (Builder::new(output), PathBuf::from("."));
+    let (mut archive, mut directory) = (Builder::new(output), PathBuf::new());
     tree::walk(root, &mut |entry| match entry {
         Entry::Enter(name, metadata) => {
             directory.push(OsStr::from_bytes(&name));
             let mut header = header(&mut archive, &metadata, EntryType::Directory)?;
-            archive.append_data(&mut header, &directory, io::empty())
+            let path = if name.is_empty() { Path::new(".") } else { &directory };
+            archive.append_data(&mut header, path, io::empty())
         }
         Entry::Leave(_) => {
             directory.pop();
@@ -99,8 +100,10 @@ impl Read for Exact {
 /// Unpacks an archive, which may be compressed, into an empty volume. Blocks.
 pub fn import(root: BorrowedFd<'_>, input: impl Read) -> io::Result<()> {
     let owners = if rustix::process::geteuid().is_root() { Owners::Keep } else { Owners::Mine };
-    let options =
-        Options { bounds: Bounds::default(), form: Form::Rootfs, owners, digest: Digest::Skip };
+    // Only the free space limits a volume. These values cannot overflow the reader's sums.
+    let (entries, bytes) = (1 << 40, 1 << 50);
+    let bounds = Bounds { entries, bytes, file_bytes: bytes, ratio: 2000, ..Bounds::default() };
+    let options = Options { bounds, form: Form::Volume, owners, digest: Digest::Skip };
     unpack::unpack(input, root, &options)
         .map_err(|error| io::Error::other(crate::order::chain(&error)))?;
     Ok(rustix::fs::syncfs(root)?)

@@ -61,7 +61,10 @@ impl Store {
 
     /// Deletes a volume. A missing one is no error.
     pub fn remove(&self, name: &str) -> io::Result<()> {
-        storage::discard(&self.0.caller, &self.0.caller.path().join(VOLUMES).join(checked(name)?))
+        let path = self.0.caller.path().join(VOLUMES).join(checked(name)?);
+        storage::discard(&self.0.caller, &path)?;
+        // A directory that returned after a power cut would be adopted as a volume.
+        Ok(rustix::fs::fsync(self.root()?)?)
     }
 
     /// A file without a name, on the volumes' disk.

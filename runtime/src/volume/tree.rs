@@ -83,7 +83,7 @@ pub(super) fn path_in(dir: BorrowedFd<'_>, name: &[u8]) -> PathBuf {
 pub(super) fn xattrs(dir: BorrowedFd<'_>, name: &[u8]) -> io::Result<BTreeMap<Name, Vec<u8>>> {
     let path = path_in(dir, name);
     let mut all = BTreeMap::new();
-    match rustix::fs::llistxattr(&path, &mut [0_u8; 0][..]) {
+    match rustix::fs::llistxattr_query(&path) {
         Ok(0) | Err(Errno::NOTSUP) => return Ok(all),
         result => result?,
     };

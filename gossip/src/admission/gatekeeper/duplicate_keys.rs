@@ -77,7 +77,7 @@ impl Gatekeeper {
     pub(crate) async fn is_taken(&self, node: &NodeId, life: Life) -> bool {
         let is_other = |it: &super::Passed| !it.has_ended && it.life.is_anothers(life);
         let has_other = lock(&self.passed).get(node).is_some_and(is_other);
-        if has_other && self.is_there(node).await {
+        if has_other && self.is_there(node, life).await {
             let now = Instant::now();
             let mut out = lock(&self.twins.out);
             out.retain(|_, (_, until)| now < *until);
@@ -94,8 +94,9 @@ impl Gatekeeper {
     }
 
     /// Asks a member that is connected whether it is there.
-    async fn is_there(&self, node: &NodeId) -> bool {
-        let number = rand::random();
+    async fn is_there(&self, node: &NodeId, newcomer: Life) -> bool {
+        // The upper half names the newcomer, so that it can ignore a question that reaches it.
+        let number = (newcomer.0 & !u64::from(u32::MAX)) | u64::from(rand::random::<u32>());
         let (answer, answered) = oneshot::channel();
         {
             let mut asked = lock(&self.twins.asked);

@@ -279,8 +279,10 @@ pub(super) async fn receive(service: &Service, connection: OnUpgrade) -> io::Res
 
 async fn prepare(service: &Service, header: Header) -> Result<(String, super::CopyLock), String> {
     let Header { from, copy, images } = header;
-    let (id, store) = (copy.id, service.runtime.volume_store());
-    let lock = service.busy_copies.lock(id).ok_or("the target is still busy with this volume")?;
+    let (id, moves, store) = (copy.id, copy.moves, service.runtime.volume_store());
+    let take_lock =
+        || service.busy_copies.lock(id).ok_or("the target is still busy with this volume");
+    let lock = take_lock()?;
     let unrecorded = copy.clone();
     let is_new = move |core: &Core, _| {
         let all = core.volume_copies();
@@ -292,10 +294,18 @@ async fn prepare(service: &Service, header: Header) -> Result<(String, super::Co
         return Err("the target has other files in the volume's directory".to_owned());
     }
     change(service, VolumeChange::Receive(Box::new(copy), from)).await.map_err(summary)?;
+    // A fetch can outlast this connection, and must not lock out the source's next attempt.
+    drop(lock);
     for image in &images {
         if !machine::fetch_ahead(service, image).await {
             return Err(format!("the target cannot fetch {}", image.name));
         }
     }
-    Ok((directory(service, id).await.map_err(summary)?, lock))
+    let lock = take_lock()?;
+    let incoming = move |core: &Core, _| {
+        let (name, copy) = core.volume_copies().iter().find(|(_, it)| it.id == id)?;
+        (copy.state == CopyState::Incoming(from) && copy.moves == moves).then(|| name.clone())
+    };
+    let name = service.agent.look(incoming).await.ok().flatten();
+    Ok((name.ok_or("the move was cancelled")?, lock))
 }
