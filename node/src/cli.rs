@@ -8,7 +8,7 @@
 //! Must never: decide anything that the agent decides. It asks and shows.
 
 mod bundle;
-mod cluster;
+pub(crate) mod cluster;
 mod command;
 mod docker;
 pub(crate) mod errors;
@@ -19,7 +19,7 @@ mod image;
 mod interrupt;
 mod job;
 mod manual;
-mod output;
+pub(crate) mod output;
 mod task;
 pub(crate) mod usage;
 mod version;
@@ -135,7 +135,7 @@ fn dispatch(cli: Cli, out: Output) -> Result<u8, Failed> {
     match cli.command {
         Command::Version => return version::run(out),
         Command::Manual(ref command) => return manual::run(command),
-        Command::Demo => return block_on(crate::demo::run()).map(|()| 0),
+        Command::Demo { ui } => return block_on(crate::demo::run(ui.then_some(out))).map(|()| 0),
         Command::PiSlice => {
             crate::demo::pi_slice();
             return Ok(0);
@@ -218,6 +218,8 @@ async fn ask(command: Command, client: &mut Client, out: Output) -> Result<u8, F
         Command::Registry { command } => objects::registry(command, client, out).await,
         Command::Quota { command } => quota::run(command, client, out).await,
         Command::Volume { command } => cluster::volume::run(command, client, out).await,
+        Command::Ui(args) => cluster::ui::run(args, client, out).await,
+        Command::Framework { command } => cluster::framework::run(command, client, out).await,
         Command::Token { command } => cluster::access::run(command, client, out).await,
         Command::Ps(args) => ps::ps(args, client, out).await,
         Command::Jobs(args) => ps::jobs(args, client, out).await,
@@ -263,7 +265,7 @@ async fn ask(command: Command, client: &mut Client, out: Output) -> Result<u8, F
         | Command::Restore(_)
         | Command::Doctor
         | Command::Runtime { .. }
-        | Command::Demo
+        | Command::Demo { .. }
         | Command::Schema
         | Command::PiSlice
         | Command::Version => {

@@ -11,6 +11,7 @@
 mod pi;
 mod process;
 mod stage;
+mod tour;
 mod watch;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -45,9 +46,13 @@ const PAUSED_AFTER: Duration = Duration::from_millis(500);
 const MEMORY_MAX: u64 = 1 << 30;
 
 /// Runs the whole demo.
-pub(crate) async fn run() -> Result<(), Failed> {
+pub(crate) async fn run(dashboard: Option<crate::cli::output::Output>) -> Result<(), Failed> {
     let began = Instant::now();
     let mut stage = Stage::build()?;
+    if let Some(out) = dashboard {
+        let shown = tour::run(&mut stage, began, out).await;
+        return shown.and(stage.strike().await);
+    }
     let told = tokio::select! {
         told = play(&mut stage, began) => told,
         _ = tokio::signal::ctrl_c() => {

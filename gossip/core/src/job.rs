@@ -10,6 +10,7 @@ pub mod limits;
 pub mod object_ref;
 pub mod pool;
 pub mod quota;
+pub mod resource_set;
 pub mod resources;
 pub mod restart;
 pub mod schedule;

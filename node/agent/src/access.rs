@@ -93,7 +93,7 @@ impl Principal {
     }
 
     /// Puts a job that names no namespace into the caller's, and checks that it may run the job.
-    pub(crate) fn admit(&self, spec: &mut JobSpec) -> Result<(), ServiceError> {
+    pub fn admit(&self, spec: &mut JobSpec) -> Result<(), ServiceError> {
         if spec.namespace == DEFAULT_NAMESPACE {
             self.default_namespace().clone_into(&mut spec.namespace);
         }

@@ -14,11 +14,14 @@ mod clock;
 pub(crate) mod flaws;
 pub mod handle;
 pub(crate) mod host;
+mod listeners;
 mod reports;
 mod settling;
 mod signals;
 mod steps;
 mod unsent;
+
+pub use self::listeners::{TcpListeners, TcpOptions};
 
 use std::collections::BTreeMap;
 use std::net::{Ipv6Addr, SocketAddr, UdpSocket};
@@ -60,6 +63,8 @@ pub struct Options {
     pub listen: Vec<SocketAddr>,
     /// Where operators reach it from afar.
     pub operator_listen: Option<SocketAddr>,
+    /// The TCP listeners to open.
+    pub tcp: TcpOptions,
     /// Thousandths of a core to offer; all of them if not said.
     pub capacity_cpu_milli: Option<u64>,
     /// Bytes of memory to offer; most of it if not said.
@@ -228,6 +233,7 @@ async fn start_behind(
     };
     let node = key.id();
     let operators = (frontend.bind_operators)(options.operator_address(), &key)?;
+    let tcp = (frontend.bind_tcp)(options)?;
     let gossip = gossip::start(config, key.clone(), purpose).await.map_err(|e| complain(&e))?;
     let (known, over) = known_tasks(&gossip, node);
     let (runtime, over) = open_runtime(&options.data, over).await?;
@@ -246,6 +252,7 @@ async fn start_behind(
     })?;
     let card = NodeCard {
         volumes,
+        listeners: tcp.addresses.clone(),
         addresses: gossip.addresses.clone(),
         capacity,
         version: env!("CARGO_PKG_VERSION").to_owned(),
@@ -277,7 +284,11 @@ async fn start_behind(
     });
     let warnings =
         host::warnings(&cgroups).into_iter().chain(gpus.flaws.iter().cloned()).chain(damage);
-    let warnings = warnings.collect();
+    let anonymous = options.tcp.allow_anonymous.unwrap_or(false).then(|| {
+        "--allow-anonymous: anyone who reaches the Mesos or Marathon listener can run tasks"
+            .to_owned()
+    });
+    let warnings = warnings.chain(anonymous).collect();
     // Whose they are is known only once others have said what this host wrote.
     let in_sight = if gossip.is_rescued { &[][..] } else { &runtime.found };
     let naming::Sorted { held: found, sidecars, orphans, ended } =
@@ -309,12 +320,13 @@ async fn start_behind(
         cluster,
         operator_addresses: operator_addresses(&operators, &addresses),
         addresses,
+        listeners: tcp.addresses.clone(),
         started: wall_now(),
         warnings,
     };
     let stop = CancellationToken::new();
     let socket_path = options.socket.clone();
-    let listeners = steps::Listeners { socket, socket_path, operators, frontend };
+    let listeners = steps::Listeners { socket, socket_path, operators, tcp, frontend };
     Ok(steps::Running::new(parts, facts, listeners, stop))
 }
 
@@ -444,4 +456,7 @@ pub struct Frontend {
         fn(SocketAddr, &gossip_core::sign::Key) -> Result<quinn::Endpoint, Complaint>,
     /// Starts serving both listeners, and returns at once.
     pub start: fn(&Service, tokio::net::UnixListener, quinn::Endpoint),
+    pub bind_tcp: fn(&Options) -> Result<TcpListeners, Complaint>,
+    /// Starts serving the executor API, and returns at once.
+    pub serve_executors: fn(&Service, tokio::net::TcpListener),
 }

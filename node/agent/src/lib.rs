@@ -2,6 +2,7 @@
 
 pub mod access;
 pub mod event_loop;
+pub mod frameworks;
 pub mod images;
 mod objects;
 pub mod peer;

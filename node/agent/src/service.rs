@@ -11,10 +11,10 @@ pub(crate) mod jobs;
 pub(crate) mod logs;
 mod metrics;
 pub(crate) mod nodes;
-mod objects;
+pub(crate) mod objects;
 mod pulse;
 pub(crate) mod quotas;
-pub(crate) mod sessions;
+pub mod sessions;
 pub(crate) mod spot;
 pub(crate) mod tasks;
 
@@ -64,6 +64,8 @@ pub struct Service {
     pub(crate) member_turns: Turns,
     /// The volume copies that a transfer is writing.
     pub(crate) busy_copies: crate::volumes::BusyCopies,
+    /// The connections of frameworks.
+    pub(crate) frameworks: Arc<crate::frameworks::Hub>,
     /// The agent is going down.
     pub(crate) stop: CancellationToken,
 }
@@ -81,6 +83,11 @@ impl Service {
     /// Tracks background tasks. The agent waits for them before it exits.
     pub fn tracker(&self) -> &TaskTracker {
         &self.tasks
+    }
+
+    /// This node.
+    pub fn node(&self) -> NodeId {
+        self.facts.node
     }
 
     /// Cancelled when the agent shuts down.

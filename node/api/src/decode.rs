@@ -232,3 +232,54 @@ impl<'de> VariantAccess<'de> for Node<'_> {
         self.deserialize_struct("", fields, visitor)
     }
 }
+
+/// Fails on an object that has a key twice. `serde_json` would keep only the last value.
+pub fn check_unique_keys(text: &str) -> serde_json::Result<()> {
+    serde_json::from_str(text).map(|UniqueKeys| ())
+}
+
+struct UniqueKeys;
+
+impl<'de> serde::Deserialize<'de> for UniqueKeys {
+    fn deserialize<D: serde::Deserializer<'de>>(from: D) -> Result<Self, D::Error> {
+        from.deserialize_any(Self)
+    }
+}
+
+macro_rules! accept {
+    ($($method:ident($($type:ty)?)),*) => {
+        $(fn $method<E>(self $(, _: $type)?) -> Result<Self, E> { Ok(self) })*
+    };
+}
+
+impl<'de> serde::de::Visitor<'de> for UniqueKeys {
+    type Value = Self;
+
+    fn expecting(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str("any JSON value")
+    }
+
+    accept!(
+        visit_unit(),
+        visit_bool(bool),
+        visit_i64(i64),
+        visit_u64(u64),
+        visit_f64(f64),
+        visit_str(&str)
+    );
+
+    fn visit_seq<A: serde::de::SeqAccess<'de>>(self, mut items: A) -> Result<Self, A::Error> {
+        while items.next_element::<Self>()?.is_some() {}
+        Ok(self)
+    }
+
+    fn visit_map<A: serde::de::MapAccess<'de>>(self, mut fields: A) -> Result<Self, A::Error> {
+        let mut keys = std::collections::BTreeSet::<String>::new();
+        while let Some((key, Self)) = fields.next_entry()? {
+            if let Some(twice) = keys.replace(key) {
+                return Err(serde::de::Error::custom(format!("duplicate key {twice:?}")));
+            }
+        }
+        Ok(self)
+    }
+}

@@ -134,6 +134,7 @@ fn bare(spec: &JobSpec, version: u32, dry_run: bool) -> JobSpec {
     let mut spec = JobSpec { owner: String::new(), resumes: None, version, ..spec.as_asked() };
     spec.count_no_nodes();
     spec.update.went_back = None;
+    spec.labels.remove(crate::frameworks::marathon::TIME_LABEL);
     // Format 20 agents did not record this. A batch job that they stored must not run again for it.
     spec.abandons_volumes &= spec.kind == JobKind::Service || spec.schedule.is_some();
     spec.schedule.iter_mut().for_each(|schedule| schedule.since = WallTime::default());

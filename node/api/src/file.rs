@@ -28,7 +28,9 @@ pub struct Table {
 /// The jobs of a file, by name.
 pub fn jobs(text: &str) -> Result<Vec<Table>, Complaint> {
     let all: Map<String, Value> = if text.trim_start().starts_with('{') {
-        serde_json::from_str(text).map_err(|error| bad(&error))?
+        crate::decode::check_unique_keys(text)
+            .and_then(|()| serde_json::from_str(text))
+            .map_err(|error| bad(&error))?
     } else {
         toml::from_str(text).map_err(|error| {
             let before = error.span().and_then(|span| text.get(..span.start)).unwrap_or_default();
@@ -37,6 +39,18 @@ pub fn jobs(text: &str) -> Result<Vec<Table>, Complaint> {
         })?
     };
     tables(all)
+}
+
+/// The service of a Marathon app definition. `None` if the text is something else.
+pub fn marathon_app(text: &str) -> Option<Result<build::Job, Complaint>> {
+    use crate::frameworks::marathon;
+    let document = serde_json::from_str(text).ok().filter(marathon::is_app)?;
+    let refused = |why: String| Complaint::new("bad_file", "invalid Marathon app").because(why);
+    let unique = crate::decode::check_unique_keys(text).map_err(|error| refused(error.to_string()));
+    let spec = unique.and_then(|()| {
+        marathon::service(&document, "/", &[]).map_err(|bad| refused(bad.to_string()))
+    });
+    Some(spec.map(|spec| build::Job { spec, shipment: None }))
 }
 
 fn bad(why: &dyn std::fmt::Display) -> Complaint {

@@ -8,6 +8,7 @@ pub mod decode;
 pub mod deploy;
 pub mod file;
 pub mod forecast;
+pub mod frameworks;
 pub mod image_types;
 pub mod job;
 pub mod member_types;

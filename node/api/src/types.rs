@@ -107,6 +107,9 @@ pub struct Status {
     /// Where operators reach it, as `host:port`.
     #[serde(default)]
     pub operator_addresses: Vec<String>,
+    /// Its TCP listeners, by protocol.
+    #[serde(default, skip_serializing_if = "std::collections::BTreeMap::is_empty")]
+    pub listeners: std::collections::BTreeMap<String, std::net::SocketAddr>,
     /// What it offers.
     #[schemars(with = "Map<String, Value>")]
     pub capacity: Resources,
@@ -452,4 +455,11 @@ pub struct Submitted {
     /// Unknown fields of the request, which have no effect.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub warnings: Vec<String>,
+}
+
+/// An entry of Prometheus's HTTP service discovery.
+#[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
+pub struct ScrapeTarget {
+    pub targets: Vec<String>,
+    pub labels: std::collections::BTreeMap<String, String>,
 }

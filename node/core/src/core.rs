@@ -142,11 +142,20 @@ impl Core {
     pub fn handle(&mut self, now: Now, dice: &mut dyn Dice, input: Input, out: &mut Vec<Effect>) {
         self.judge(now);
         self.route(now, dice, input);
+        // Before any bid can take the reserved resources that a task has just freed.
+        if self.worker.frameworks.has_reservations() {
+            self.with_frameworks((now, dice), |it, step| {
+                it.set_reserved_aside(step, &Default::default())
+            });
+        }
         loop {
             self.with_bidding(|it, cx, out| it.draw(cx, now, out));
             self.look(now, dice);
             let Some(message) = self.outbox.next_local_message() else { break };
             self.market(now, self.cluster.me(), message);
+        }
+        if !self.worker.frameworks.is_idle() {
+            self.with_frameworks((now, dice), |it, step| it.settle(step));
         }
         let ledger = &self.worker.bidding.bidder().ledger;
         self.cluster.publish(
@@ -213,6 +222,9 @@ impl Core {
             Input::Slept(by) => {
                 self.worker.allocations.slept(by);
                 self.scheduler.withdraw_offers();
+            }
+            Input::Framework(input) => {
+                self.with_frameworks((now, dice), |it, step| it.handle(step, *input))
             }
             Input::Drain => self.drain(now),
             Input::Away => self.go_away(crate::cluster::liveness::AWAY_MAX),

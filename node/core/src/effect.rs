@@ -167,6 +167,8 @@ pub enum Input {
     Away,
     /// Like [`Input::Away`], but peers wait only this long, because the tasks may stop too.
     AwayFor(Duration),
+    /// A framework's scheduler or executor did something.
+    Framework(Box<crate::worker::frameworks::protocol::FrameworkInput>),
     /// Time passed.
     Tick,
 }
@@ -399,6 +401,8 @@ pub enum Effect {
     },
     /// Tell whoever listens.
     Tell(What),
+    /// Store or send something for a framework.
+    Framework(Box<crate::worker::frameworks::protocol::FrameworkEffect>),
 }
 
 /// A task to start.

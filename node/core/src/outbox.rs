@@ -40,6 +40,10 @@ pub(crate) enum Change {
     SetVote(JobId, Option<Vote>),
     /// A task with volumes was claimed, started or ended on this node.
     UseVolumes(Now, Box<JobSpec>, SlotId, TaskEvent),
+    /// A framework's task ended on this node.
+    EndFrameworkTask(JobId, gossip_core::fact::TaskEnd),
+    /// A framework changed the reservations on this node.
+    SetReservations(gossip_core::resource_set::ResourceSet),
 }
 
 /// The output of every step.

@@ -1,10 +1,12 @@
-//! Runs work on this node: `bidding` owns its capacity, `allocations` its tasks.
+//! Runs work on this node: `bidding` owns its capacity, `allocations` its tasks, and
+//! `frameworks` its offers.
 
 pub mod allocation;
 pub(crate) mod allocations;
 pub mod bidder;
 pub(crate) mod bidding;
 pub mod footprint;
+pub mod frameworks;
 pub mod gpus;
 pub mod health;
 pub mod ledger;
@@ -19,16 +21,22 @@ use crate::effect::Now;
 use crate::leases::Leases;
 use crate::scheduler::Scheduler;
 
-/// The two halves, each lent together with what it may use of the other.
+/// Each part is lent together with what it may use of the others.
 #[derive(Debug)]
 pub(crate) struct Worker {
     pub(crate) bidding: Bidding,
     pub(crate) allocations: Allocations,
+    pub(crate) frameworks: frameworks::Frameworks,
 }
 
 impl Worker {
     pub(crate) fn new(identity: Identity, cluster: &Cluster, now: Now) -> Self {
-        Self { bidding: Bidding::new(identity), allocations: Allocations::new(cluster, now) }
+        let reserved = cluster.state().node(&cluster.me()).map(|card| card.reservations.clone());
+        Self {
+            bidding: Bidding::new(identity),
+            allocations: Allocations::new(cluster, now),
+            frameworks: frameworks::Frameworks::new(reserved.unwrap_or_default()),
+        }
     }
 
     pub(crate) fn lend_bidding<'a>(

@@ -1,20 +1,27 @@
-//! The listeners: a Unix socket for local users and QUIC for remote operators.
+//! The listeners: a Unix socket for local users, QUIC for operators, and TCP for token holders.
 
 mod quic;
+pub(crate) mod tcp;
 mod unix;
 
 use std::sync::{Arc, OnceLock};
 
 use axum::Router;
 use starling_agent::event_loop::Frontend;
+use starling_agent::peer::http::local_routes;
 use starling_agent::peer::http::serve;
 use starling_agent::service::{Principal, Service};
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::UnixListener;
 
 /// Serves the `/v1` API on both listeners.
-pub const FRONTEND: Frontend =
-    Frontend { bind_local: unix::bind, bind_operators: quic::bind, start };
+pub const FRONTEND: Frontend = Frontend {
+    bind_local: unix::bind,
+    bind_operators: quic::bind,
+    start,
+    bind_tcp: tcp::bind,
+    serve_executors: crate::mesos::executor::serve,
+};
 
 fn start(service: &Service, socket: UnixListener, operators: quinn::Endpoint) {
     service.tracker().spawn(unix::unix(socket, Routes::new(service.clone())));
@@ -41,6 +48,6 @@ async fn connect(
     principal: Principal,
 ) {
     let stop = service.shutdown().clone();
-    let router = router.get_or_init(|| crate::v1::router(service)).clone();
+    let router = router.get_or_init(|| crate::v1::router(service, local_routes())).clone();
     serve(stream, router, principal, stop).await;
 }

@@ -3,11 +3,13 @@
 mod cluster;
 mod deploy;
 mod events;
+mod frameworks;
 mod images;
 mod jobs;
 mod objects;
 mod route;
 mod tasks;
+mod terminal;
 mod tokens;
 mod volumes;
 
@@ -20,9 +22,7 @@ use axum::response::{IntoResponse, Response};
 use axum::{Json, Router};
 use serde::Serialize;
 use serde_json::Value;
-use starling_agent::peer::http::{
-    BODY_BYTES_MAX, finish, local_routes, no_such_method, no_such_route,
-};
+use starling_agent::peer::http::{BODY_BYTES_MAX, finish, no_such_method, no_such_route};
 use starling_agent::service::error::{ErrorKind, ServiceError};
 use starling_agent::service::{ByteStream, Completion, Service};
 use starling_api::types::Complaint;
@@ -45,14 +45,16 @@ fn routes() -> impl Iterator<Item = Route> {
         objects::routes(),
         volumes::routes(),
         tokens::routes(),
+        frameworks::routes(),
         own,
     ]
     .into_iter()
     .flatten()
 }
 
-pub(crate) fn router(service: Service) -> Router {
-    let local = local_routes().layer(from_fn_with_state(service.clone(), finish));
+/// `local` are the routes that members call. They do no authorization, so only admins may get them.
+pub(crate) fn router(service: Service, local: Router<Service>) -> Router {
+    let local = local.layer(from_fn_with_state(service.clone(), finish));
     let router = routes().fold(Router::new(), |router, route| route.mount(router, &service));
     router
         .merge(local)
@@ -68,7 +70,7 @@ async fn openapi() -> Json<Value> {
 }
 
 /// Runs a request in its own span. The service fills in `job` once it knows the id.
-async fn trace(request: Request, next: Next) -> Response {
+pub(crate) async fn trace(request: Request, next: Next) -> Response {
     let span = tracing::info_span!(
         "request",
         id = rand::random::<u32>(),

@@ -2,6 +2,7 @@
 
 pub(crate) mod access;
 pub(crate) mod events;
+pub(crate) mod framework;
 pub(crate) mod invite;
 pub(crate) mod login;
 pub(crate) mod node;
@@ -9,4 +10,5 @@ pub(crate) mod objects;
 pub(crate) mod quota;
 pub(crate) mod status;
 pub(crate) mod token;
+pub(crate) mod ui;
 pub(crate) mod volume;

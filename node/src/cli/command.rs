@@ -85,6 +85,15 @@ pub(super) enum Command {
         #[command(subcommand)]
         command: volume::VolumeCommand,
     },
+    /// Print a login link for the web dashboard, and serve it
+    #[command(after_help = "Examples:\n  starling ui\n  starling ui --peer h2")]
+    Ui(super::cluster::ui::UiArgs),
+    /// Manage Mesos frameworks
+    #[command(after_help = super::cluster::framework::ABOUT)]
+    Framework {
+        #[command(subcommand)]
+        command: super::cluster::framework::FrameworkCommand,
+    },
     /// Manage access tokens for the TCP listeners
     #[command(subcommand_required = true, after_help = access::ABOUT)]
     Token {
@@ -312,7 +321,11 @@ pub(super) enum Command {
     Version,
     /// Run a 90-second failure recovery demo on this machine
     #[command(after_help = "Examples:\n  starling demo\n  TMPDIR=/var/tmp starling demo")]
-    Demo,
+    Demo {
+        /// Instead, keep three nodes running and print a link to their dashboard
+        #[arg(long)]
+        ui: bool,
+    },
     /// Internal entry point for `up` and `join`
     #[command(hide = true)]
     AgentStart(up::StartArgs),

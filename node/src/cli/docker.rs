@@ -72,12 +72,11 @@ const REAL_TIME: &str = "real-time scheduling is not supported; --cpuset-cpus LI
 const VOLUMES: &str = "-v NAME:TARGET shares a named volume between tasks on one node";
 
 /// Commands of `docker`.
-const COMMANDS: [(&str, &str); 7] = [
+const COMMANDS: [(&str, &str); 6] = [
     ("build", "docker build or podman build, then docker save NAME | starling image load"),
     ("history", "starling image inspect IMAGE"),
     ("create", "starling run -d …"),
     ("info", "starling status, and starling doctor for this host"),
-    ("volume", "-v NAME:TARGET creates a volume on the task's node"),
     ("network", "--network bridge, host or none"),
     ("compose", "one starling run for each service"),
 ];

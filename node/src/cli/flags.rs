@@ -8,6 +8,7 @@ pub(crate) mod change;
 mod container;
 mod health;
 pub(crate) mod job;
+pub(crate) mod listeners;
 mod log_options;
 mod loss;
 mod names;

@@ -17,7 +17,10 @@ const GROUPS: [(&str, &[&str]); 5] = [
     ),
     ("Running tasks", &["exec", "cp", "attach", "kill", "pause", "stats", "top"]),
     ("Images and data", &["image", "registry", "bundle", "volume", "secret", "config"]),
-    ("Cluster", &["status", "events", "quota", "token", "invite", "login", "node"]),
+    (
+        "Cluster",
+        &["status", "ui", "events", "quota", "framework", "token", "invite", "login", "node"],
+    ),
     (
         "This host",
         &[
@@ -83,7 +86,7 @@ mod tests {
     #[test]
     fn the_top_help_fits_one_screen() {
         let help = command().render_help().to_string();
-        assert!(help.lines().count() <= 63, "{} lines\n{help}", help.lines().count());
+        assert!(help.lines().count() <= 67, "{} lines\n{help}", help.lines().count());
         assert!(help.lines().all(|line| line.chars().count() <= 100), "{help}");
     }
 

@@ -38,6 +38,13 @@ pub(crate) struct Peer {
 }
 
 impl Door {
+    /// The same destination, without its connection.
+    pub(crate) fn unconnected(&self) -> Self {
+        match self {
+            Door::Unix(_) => self.clone(),
+            Door::Peer(peer) => Self::peer(&peer.name),
+        }
+    }
     /// The door of another host's agent.
     pub(crate) fn peer(name: &str) -> Self {
         Self::Peer(Arc::new(Peer { name: name.to_owned(), remote: OnceCell::new() }))

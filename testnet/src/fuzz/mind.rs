@@ -131,6 +131,7 @@ impl Mind {
                 }
                 Effect::Send { .. }
                 | Effect::Prolong { .. }
+                | Effect::Framework(_)
                 | Effect::StopSidecar { .. }
                 | Effect::Publish { .. }
                 | Effect::Reply { .. }

@@ -82,6 +82,15 @@ impl PoolName {
 }
 
 impl Pool {
+    /// Its items that are port numbers.
+    pub fn ports(&self) -> super::resource_set::Ports {
+        let port = |number: u32| u16::try_from(number).unwrap_or(u16::MAX);
+        match &self.0 {
+            Kind::Range(first, last) => vec![(port(*first), port(*last))].into(),
+            Kind::Set(items) => items.iter().flat_map(|it| it.parse().ok()).collect(),
+            Kind::Scalar(_) => Vec::new().into(),
+        }
+    }
     /// How much there is.
     pub fn size(&self) -> u64 {
         match &self.0 {

@@ -6,6 +6,7 @@
 
 mod error;
 mod extension;
+mod framework;
 mod group;
 mod loss;
 mod program;
@@ -29,6 +30,7 @@ use crate::protocol::market::CALL_SLOTS_MAX;
 
 pub use crate::job::signal::signal_number;
 pub use error::BadSpec;
+pub use framework::{FrameworkTask, FrameworkTaskKind, MarathonTask};
 pub use group::{GroupSpec, NEIGHBOURS_MAX};
 pub use loss::{Heal, OnLoss, RERUNS_MAX};
 pub use program::Program;

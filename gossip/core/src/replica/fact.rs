@@ -4,15 +4,20 @@
 //! final and never replaced. Claims of dead nodes are never edited by others:
 //! a higher epoch outranks them.
 
+mod task_end;
+
+use std::collections::BTreeMap;
+use std::net::SocketAddr;
+
 use serde::{Deserialize, Serialize};
 
-use crate::volume::Copies;
-
+pub use self::task_end::TaskEnd;
 use crate::codec::{self, CodecError, blob};
 use crate::id::{ContentHash, JobId, NodeId};
 use crate::job::health::{Concern, Health, HealthState};
 use crate::job::labels::Labels;
 use crate::job::pool::{self, Items, Pools};
+use crate::job::resource_set::ResourceSet;
 use crate::job::resources::Resources;
 use crate::job::slot::{ClaimRank, Epoch, Generation, SlotId};
 use crate::membership::description::Notes;
@@ -24,6 +29,7 @@ use crate::protocol::witnesses::Votes;
 use crate::replica::bid_round::Round;
 use crate::replica::log::Coverage;
 use crate::replica::object::{ObjectChange, ObjectId, ObjectKeys, ObjectUpdate};
+use crate::volume::Copies;
 
 /// Which rules this version knows of those that all must follow alike.
 pub const LEVEL: u32 = OBJECTS;
@@ -91,6 +97,12 @@ pub struct NodeCard {
     /// The volume copies on its disk.
     #[serde(default, skip_serializing_if = "Copies::is_empty")]
     pub volumes: Copies,
+    /// What frameworks have reserved on it.
+    #[serde(default, skip_serializing_if = "ResourceSet::is_empty")]
+    pub reservations: ResourceSet,
+    /// Its TCP listeners, by protocol.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub listeners: BTreeMap<String, SocketAddr>,
 }
 
 impl NodeCard {
@@ -113,6 +125,8 @@ impl NodeCard {
             level: LEVEL,
             votes: Votes::new(),
             volumes: Copies::new(),
+            reservations: ResourceSet::default(),
+            listeners: BTreeMap::new(),
         }
     }
 
@@ -191,120 +205,6 @@ pub enum ClaimState {
     },
     /// The task is being stopped for one that matters more: it is wanted elsewhere.
     Stopping,
-}
-
-/// How a task ended.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "kebab-case")]
-pub enum TaskEnd {
-    /// By itself, with this code.
-    Exited {
-        /// What the program returned.
-        code: i32,
-    },
-    /// By a signal that Starling did not send.
-    Signalled {
-        /// Its number.
-        signal: i32,
-    },
-    /// The kernel killed it: it, or what it is limited with, used all the memory it may.
-    OutOfMemory,
-    /// Its deadline passed, and it was killed.
-    Expired,
-    /// It ran for as long as its job allows, and was stopped.
-    TimedOut,
-    /// It could not be started.
-    NotStarted {
-        /// 127 not found, 126 not executable, 125 otherwise; as shells and Docker.
-        code: i32,
-        /// In words.
-        reason: String,
-    },
-    /// Stopped because nobody wants it any more.
-    Stopped,
-    /// Stopped because a better claim runs elsewhere.
-    Superseded,
-    /// It vanished, with its supervisor or its host, and left no status.
-    Lost {
-        /// In words.
-        reason: String,
-    },
-    /// Another machine is to try: it never ran here for want of something, or it failed here and its
-    /// job has it rescheduled.
-    GivenBack {
-        /// What, in words.
-        reason: String,
-        /// Whether it is the latter; an earlier version does not say.
-        #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-        rescheduled: bool,
-    },
-}
-
-impl TaskEnd {
-    /// Of a task that its node took and did not start.
-    pub fn unstarted(reason: String) -> Self {
-        Self::GivenBack { reason, rescheduled: false }
-    }
-
-    /// Whether it is such an end.
-    pub fn is_unstarted(&self) -> bool {
-        matches!(self, Self::GivenBack { rescheduled: false, .. })
-    }
-
-    /// The exit code that `run` and `wait` report: 128 and the signal for signals.
-    pub fn exit_code(&self) -> i32 {
-        match self {
-            TaskEnd::Exited { code } | TaskEnd::NotStarted { code, .. } => *code,
-            TaskEnd::Signalled { signal } => 128 + signal,
-            TaskEnd::OutOfMemory => 137,
-            TaskEnd::Expired | TaskEnd::TimedOut => 124,
-            TaskEnd::Stopped | TaskEnd::Superseded => 143,
-            TaskEnd::Lost { .. } | TaskEnd::GivenBack { .. } => 125,
-        }
-    }
-
-    /// Whether it did what it was for.
-    pub fn is_success(&self) -> bool {
-        matches!(self, TaskEnd::Exited { code: 0 })
-    }
-
-    /// Whether the task ran, for all that is known, and may have left files where it did.
-    pub fn has_run(&self) -> bool {
-        !matches!(
-            self,
-            TaskEnd::GivenBack { .. } | TaskEnd::NotStarted { .. } | TaskEnd::Superseded
-        )
-    }
-
-    /// Whether the task itself came to its end, well or not; a lost or stopped one may run again.
-    pub fn is_final(&self) -> bool {
-        matches!(
-            self,
-            TaskEnd::Exited { .. }
-                | TaskEnd::Signalled { .. }
-                | TaskEnd::OutOfMemory
-                | TaskEnd::Expired
-                | TaskEnd::TimedOut
-                | TaskEnd::NotStarted { .. }
-        )
-    }
-}
-
-impl std::fmt::Display for TaskEnd {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        match self {
-            TaskEnd::Exited { code } => write!(f, "exited with {code}"),
-            TaskEnd::Signalled { signal } => write!(f, "killed by signal {signal}"),
-            TaskEnd::OutOfMemory => f.write_str("killed: out of memory; more comes with --memory"),
-            TaskEnd::Expired => f.write_str("killed: its deadline passed"),
-            TaskEnd::TimedOut => f.write_str("stopped at its --time-limit"),
-            TaskEnd::NotStarted { reason, .. } => write!(f, "could not be started: {reason}"),
-            TaskEnd::Stopped => f.write_str("stopped"),
-            TaskEnd::Superseded => f.write_str("given up to a better claim"),
-            TaskEnd::Lost { reason } => write!(f, "lost: {reason}"),
-            TaskEnd::GivenBack { reason, .. } => write!(f, "given back to the others: {reason}"),
-        }
-    }
 }
 
 /// The result of one allocation; immutable.

@@ -14,6 +14,7 @@ use gossip_core::moment::WallTime;
 use starling_core::Core;
 use starling_core::effect::{Ack, Ask, Now, Reply};
 use starling_core::event::{Event, What};
+use starling_core::worker::frameworks::protocol::FrameworkInput;
 use tokio::sync::{broadcast, mpsc, oneshot, watch};
 
 /// How many asks and questions may wait for the loop.
@@ -36,6 +37,8 @@ pub(crate) enum Question {
     Look(Look),
     /// A task of this node was held still, or goes on.
     Held(runtime::TaskId, bool),
+    /// A framework did something.
+    Framework(Box<FrameworkInput>),
     /// Go down.
     Down(How, oneshot::Sender<()>),
 }
@@ -92,6 +95,10 @@ impl Agent {
         self.questions.send(Question::Held(task, paused)).await.map_err(|_closed| Gone)
     }
 
+    pub(crate) async fn framework(&self, input: FrameworkInput) -> Result<(), Gone> {
+        self.questions.send(Question::Framework(input.into())).await.map_err(|_closed| Gone)
+    }
+
     /// Ends the agent; answered when everything is done.
     pub(crate) async fn down(&self, how: How) -> Result<(), Gone> {
         let (done, wait) = oneshot::channel();
@@ -122,6 +129,8 @@ pub(crate) struct Facts {
     pub(crate) addresses: Vec<String>,
     /// Where operators reach it, as `host:port`.
     pub(crate) operator_addresses: Vec<String>,
+    /// Its TCP listeners, by protocol.
+    pub(crate) listeners: BTreeMap<String, std::net::SocketAddr>,
     /// When it started.
     pub(crate) started: WallTime,
     /// What the host cannot do.

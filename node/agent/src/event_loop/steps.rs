@@ -94,6 +94,7 @@ pub(crate) struct Listeners {
     pub(crate) socket: UnixListener,
     pub(crate) socket_path: PathBuf,
     pub(crate) operators: quinn::Endpoint,
+    pub(crate) tcp: super::TcpListeners,
     pub(crate) frontend: super::Frontend,
 }
 
@@ -177,7 +178,8 @@ impl Running {
         listeners: Listeners,
         stop: CancellationToken,
     ) -> Self {
-        let Listeners { socket, socket_path, operators, frontend } = listeners;
+        let Listeners { socket, socket_path, operators, tcp, frontend } = listeners;
+        let (frameworks, framework_effects) = crate::frameworks::Hub::new(frontend.serve_executors);
         let (questions, asked) = mpsc::channel(QUESTIONS_MAX);
         let (changed, changes) = watch::channel(0);
         let (stock, stocks) = mpsc::channel(1);
@@ -193,12 +195,14 @@ impl Running {
             shares: Shares::new(parts.origin, parts.image_rate),
             member_turns: crate::peer::http::Turns::default(),
             busy_copies: crate::volumes::BusyCopies::default(),
+            frameworks,
             stop,
         };
         let mut effects = Vec::new();
         let now = Now { moment: super::moment(parts.origin), wall: wall_now() };
         let (state, found) = (parts.past.into_iter().collect(), (&parts.found, &parts.sidecars));
         let core = Core::start_from(now, parts.identity, state, found, &mut effects);
+        let restore = crate::frameworks::start(&service, &core, framework_effects);
         let mut running = Self {
             core,
             origin: parts.origin,
@@ -243,6 +247,7 @@ impl Running {
             running.tell_to_stop(Some(orphan), Duration::from_secs(10));
         }
         (frontend.start)(&service, socket, operators);
+        (tcp.start)(&service);
         service.tasks.spawn(super::settling::settle(service.clone()));
         service.tasks.spawn(storage::collect(service.clone()));
         service.tasks.spawn(delivery::collect(service.clone()));
@@ -257,6 +262,7 @@ impl Running {
         });
         running.forget_tasks(running.over_by(&effects), &BTreeSet::new());
         running.perform(effects);
+        running.step(vec![restore]);
         running
     }
 
@@ -432,6 +438,7 @@ impl Running {
                     }
                 }
                 Effect::Tell(what) => self.service.events.tell(what),
+                Effect::Framework(effect) => self.service.frameworks.perform(*effect),
             }
         }
         self.send_appends();
@@ -491,6 +498,7 @@ impl Running {
                 look(&self.core, self.now());
                 Vec::new()
             }
+            Question::Framework(input) => vec![Input::Framework(input)],
             Question::Held(task, paused) => {
                 let id = self.tasks.get(&task).cloned();
                 id.map(|id| Input::Held { id, paused }).into_iter().collect()

@@ -67,7 +67,7 @@ impl Routes {
 }
 
 /// How long a client may take to say what it wants.
-const HEADERS_FOR: Duration = Duration::from_secs(10);
+pub const HEADERS_FOR: Duration = Duration::from_secs(10);
 
 /// The member whose stream it is.
 #[derive(Clone, Copy, Debug)]
@@ -92,6 +92,17 @@ pub async fn serve(
     who: impl Clone + Send + Sync + 'static,
     stop: CancellationToken,
 ) {
+    serve_with(stream, router, who, stop, Some(HEADERS_FOR)).await;
+}
+
+/// Like `serve`, but waits for each request for `idle`, or without a limit.
+pub async fn serve_with(
+    stream: impl AsyncRead + AsyncWrite + Unpin + Send + 'static,
+    router: Router,
+    who: impl Clone + Send + Sync + 'static,
+    stop: CancellationToken,
+    idle: Option<Duration>,
+) {
     let impatience = Impatience::default();
     let stream = Taking::new(stream, impatience.clone(), TAKES_WITHIN);
     let router = TowerToHyperService::new(router);
@@ -101,7 +112,7 @@ pub async fn serve(
         router.call(request)
     });
     let mut server = http1::Builder::new();
-    server.timer(TokioTimer::new()).header_read_timeout(HEADERS_FOR);
+    server.timer(TokioTimer::new()).header_read_timeout(idle);
     let connection = server.serve_connection(TokioIo::new(stream), service).with_upgrades();
     let mut connection = std::pin::pin!(connection);
     let ended = tokio::select! {
@@ -150,6 +161,7 @@ pub fn local_routes() -> Router<Service> {
         .merge(chunks::local_routes())
         .merge(stretches::local_routes())
         .merge(crate::volumes::routes())
+        .merge(crate::frameworks::routes())
 }
 
 impl IntoResponse for ServiceError {
@@ -231,7 +243,8 @@ pub async fn no_such_route(uri: Uri) -> ServiceError {
     ServiceError::new(ErrorKind::NotFound, complaint)
 }
 
-const STATUSES: [(ErrorKind, StatusCode); 12] = [
+const STATUSES: [(ErrorKind, StatusCode); 13] = [
+    (ErrorKind::Unauthenticated, StatusCode::UNAUTHORIZED),
     (ErrorKind::Malformed, StatusCode::BAD_REQUEST),
     (ErrorKind::Forbidden, StatusCode::FORBIDDEN),
     (ErrorKind::NotFound, StatusCode::NOT_FOUND),
@@ -246,7 +259,7 @@ const STATUSES: [(ErrorKind, StatusCode); 12] = [
     (ErrorKind::DiskFull, StatusCode::INSUFFICIENT_STORAGE),
 ];
 
-fn status_of(kind: ErrorKind) -> StatusCode {
+pub fn status_of(kind: ErrorKind) -> StatusCode {
     STATUSES.iter().find(|it| it.0 == kind).map_or(StatusCode::INTERNAL_SERVER_ERROR, |it| it.1)
 }
 

@@ -62,6 +62,7 @@ impl Service {
                     started: facts.started,
                     addresses: facts.addresses.clone(),
                     operator_addresses: facts.operator_addresses.clone(),
+                    listeners: facts.listeners.clone(),
                     capacity: core.ledger().capacity(),
                     free: core.ledger().free(),
                     view: core.freshness(now.moment),

@@ -62,6 +62,11 @@ impl ServiceError {
         self.complaint
     }
 
+    /// The message and its causes, for protocols that carry only a text.
+    pub fn one_line(self) -> String {
+        [vec![self.complaint.message], self.complaint.why].concat().join(": ")
+    }
+
     pub fn no_such_job(reference: &str) -> Self {
         let complaint = Complaint::new("no_such_job", format!("there is no job {reference:?}"))
             .hint("`starling jobs -a` lists all jobs");
@@ -174,6 +179,7 @@ fn stopped_before(job: &JobId) -> Complaint {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ErrorKind {
     Malformed,
+    Unauthenticated,
     Forbidden,
     NotFound,
     Unsupported,

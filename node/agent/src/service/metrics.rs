@@ -2,11 +2,13 @@
 
 use std::sync::atomic::Ordering;
 
+use gossip_core::fact::NodeCard;
 use prometheus_client::metrics::counter::{ConstCounter, Counter};
 use prometheus_client::metrics::family::Family;
 use prometheus_client::metrics::gauge::{ConstGauge, Gauge};
 use prometheus_client::registry::Registry;
 use starling_api::access::Role;
+use starling_api::types::ScrapeTarget;
 use starling_core::view::JobState;
 
 use super::error::ServiceError;
@@ -14,12 +16,37 @@ use super::{Principal, Service};
 use crate::images::download::Shares;
 
 impl Service {
+    /// The nodes that serve `/v1` over HTTPS, for Prometheus's HTTP service discovery.
+    pub async fn scrape_targets(
+        &self,
+        principal: &Principal,
+    ) -> Result<Vec<ScrapeTarget>, ServiceError> {
+        principal.authorize_cluster(Role::Viewer, "scrape_targets")?;
+        let target = |card: &NodeCard| {
+            let mut address = *card.listeners.get("http")?;
+            if address.ip().is_unspecified() {
+                address.set_ip(crate::frameworks::node_ip(card));
+            }
+            let labels = [
+                ("node", card.name.as_str()),
+                ("__scheme__", "https"),
+                ("__metrics_path__", "/v1/metrics"),
+            ];
+            let labels = labels.map(|(name, value)| (name.to_owned(), value.to_owned())).into();
+            Some(ScrapeTarget { targets: vec![address.to_string()], labels })
+        };
+        Ok(self
+            .agent
+            .look(move |core, _| core.state().nodes().filter_map(|it| target(it.1)).collect())
+            .await?)
+    }
     /// `GET /v1/metrics`.
     pub async fn metrics(&self, principal: &Principal) -> Result<String, ServiceError> {
         principal.authorize_cluster(Role::Viewer, "metrics")?;
         let peers = self.gossip.peers().len();
         let events = self.events.counts();
         let shares = self.shares.clone();
+        let tasks = task_usage(self).await?;
         let text = self
             .agent
             .look(move |core, now| {
@@ -75,6 +102,7 @@ impl Service {
                     by_kind.get_or_create(&[("event", kind)]).inc_by(count);
                 }
                 images(&mut page, &shares);
+                task_series(&mut page, &tasks);
                 page.encode()
             })
             .await?;
@@ -135,4 +163,62 @@ impl Page {
 
 fn signed(value: u64) -> i64 {
     i64::try_from(value).unwrap_or(i64::MAX)
+}
+
+type TaskLabels = [(&'static str, String); 3];
+
+/// What each task on this node uses.
+async fn task_usage(service: &Service) -> Result<Vec<(TaskLabels, runtime::Usage)>, ServiceError> {
+    let running = |core: &starling_core::Core, _| {
+        let tasks = core.allocations().values().filter(|it| it.has_task()).filter_map(|it| {
+            let (spec, slot) = (core.state().spec(&it.generation.spec)?, &it.id.slot);
+            let group =
+                if spec.groups.len() > 1 { format!(".{}", slot.group) } else { String::new() };
+            let name = format!("{}{group}.{}", spec.reference(), slot.index);
+            let labels = [
+                ("name", name),
+                ("namespace", spec.namespace.clone()),
+                ("starling_job", spec.name.clone()),
+            ];
+            Some((labels, crate::tasks::naming::task_id(&it.id, it.restarts)?))
+        });
+        // A replica and its replacement can overlap. Each series must be unique.
+        tasks.collect::<std::collections::BTreeMap<_, _>>()
+    };
+    let mut all = Vec::new();
+    for (labels, task) in service.agent.look(running).await? {
+        all.extend(service.runtime.usage(&task).await.map(|usage| (labels, usage)));
+    }
+    Ok(all)
+}
+
+/// The series have cAdvisor's names, so that existing dashboards and alerts work.
+fn task_series(page: &mut Page, tasks: &[(TaskLabels, runtime::Usage)]) {
+    let cpu = Family::<TaskLabels, Counter<f64, std::sync::atomic::AtomicU64>>::default();
+    page.0.register("container_cpu_usage_seconds", "CPU time", cpu.clone());
+    let gauges = [
+        ("container_memory_usage_bytes", "Memory, including the page cache"),
+        ("container_memory_working_set_bytes", "Memory without inactive file pages"),
+        ("container_processes", "Processes and threads"),
+        ("container_last_seen", "Time of the scrape"),
+    ];
+    let gauges = gauges.map(|(name, help)| {
+        let family = Family::<TaskLabels, Gauge>::default();
+        page.0.register(name, help, family.clone());
+        family
+    });
+    let now = crate::event_loop::handle::wall_now().0 / 1000;
+    for (labels, usage) in tasks {
+        usage
+            .cpu_ns
+            .into_iter()
+            .for_each(|ns| _ = cpu.get_or_create(labels).inc_by(ns as f64 / 1e9));
+        let working_set =
+            usage.memory_bytes.map(|it| it.saturating_sub(usage.inactive_file_bytes.unwrap_or(0)));
+        for (family, value) in
+            gauges.iter().zip([usage.memory_bytes, working_set, usage.pids, Some(now)])
+        {
+            value.into_iter().for_each(|value| _ = family.get_or_create(labels).set(signed(value)));
+        }
+    }
 }

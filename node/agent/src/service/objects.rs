@@ -246,7 +246,7 @@ fn not_found(name: &ObjectName) -> ServiceError {
 }
 
 /// Refuses a job that refers to a missing secret or config.
-pub(super) async fn check_references(
+pub(crate) async fn check_references(
     service: &Service,
     spec: &JobSpec,
 ) -> Result<(), ServiceError> {

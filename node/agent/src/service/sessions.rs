@@ -25,11 +25,11 @@ use crate::tasks::inside;
 
 impl Service {
     /// `GET /v1/tasks/{task}/session`, upgraded.
-    pub async fn open_session(
+    pub async fn open_session<S: AsyncRead + AsyncWrite + Unpin + Send + 'static>(
         &self,
         principal: &Principal,
         text: String,
-        upgrade: OnUpgrade,
+        connection: impl Future<Output = Option<S>> + Send + 'static,
     ) -> Result<(), ServiceError> {
         principal.authorize(Role::Deployer, "open_session")?;
         let service = self.clone();
@@ -39,7 +39,7 @@ impl Service {
             let Some(task) = spot::here(&service, &spot.which).await? else {
                 return Err(moved(&text));
             };
-            serve(service, upgrade, task, principal.name.clone());
+            serve(service, connection, task, principal.name.clone());
             return Ok(());
         }
         let path = format!(
@@ -56,7 +56,7 @@ impl Service {
         })?;
         let owner = service.tasks.clone();
         owner.spawn(async move {
-            let Some(near) = upgraded(upgrade).await else { return };
+            let Some(near) = connection.await else { return };
             tokio::select! {
                 () = pass_on(near, TokioIo::new(far)) => {}
                 () = service.stop.cancelled() => {}
@@ -82,14 +82,19 @@ pub(crate) async fn local(
 ) -> Result<Response, ServiceError> {
     let upgrade = upgrade(request)?;
     let task = spot::named(&service, &tender, index).await?;
-    serve(service, upgrade, task, format!("{whom}, through another member"));
+    serve(service, upgraded(upgrade), task, format!("{whom}, through another member"));
     Ok(switching())
 }
 
-fn serve(service: Service, upgrade: OnUpgrade, task: runtime::TaskId, whom: String) {
+fn serve<S: AsyncRead + AsyncWrite + Unpin + Send + 'static>(
+    service: Service,
+    connection: impl Future<Output = Option<S>> + Send + 'static,
+    task: runtime::TaskId,
+    whom: String,
+) {
     let owner = service.tasks.clone();
     owner.spawn(async move {
-        let Some(stream) = upgraded(upgrade).await else { return };
+        let Some(stream) = connection.await else { return };
         tokio::select! {
             () = inside::serve(&service.runtime, &task, &whom, stream) => {}
             () = service.stop.cancelled() => {}
@@ -97,7 +102,7 @@ fn serve(service: Service, upgrade: OnUpgrade, task: runtime::TaskId, whom: Stri
     });
 }
 
-async fn upgraded(upgrade: OnUpgrade) -> Option<impl AsyncRead + AsyncWrite + Unpin + Send> {
+pub async fn upgraded(upgrade: OnUpgrade) -> Option<impl AsyncRead + AsyncWrite + Unpin + Send> {
     match upgrade.await {
         Ok(stream) => Some(TokioIo::new(stream)),
         Err(error) => {

@@ -116,6 +116,10 @@ pub(crate) async fn launch(
             tracing::warn!("cannot list the task's anonymous volumes");
         }
     }
+    if let Err(error) = crate::frameworks::sandbox::provide(&service, &launch, &mut request).await {
+        return Fault::Machines(not_started(125, format!("cannot prepare the sandbox: {error}")))
+            .input(id);
+    }
     if !launch.task.object_refs.is_empty() {
         let provided = delivery::provide(&service, &launch, sidecar, &mut request);
         match under_way.stop.run_until_cancelled(provided).await {

@@ -23,6 +23,14 @@ use crate::outbox::Outbox;
 const SAID_DIRECTLY: u64 = 1 << 16;
 
 impl Cluster {
+    pub(crate) fn set_reservations(
+        &mut self,
+        all: gossip_core::resource_set::ResourceSet,
+        out: &mut Outbox,
+    ) {
+        self.card.reservations = all;
+        out.append(vec![Entry::Fact(Record::Card(self.card.clone()))]);
+    }
     /// What was said of this node before it started again holds still. Returns the volume
     /// directories that the agent found on disk and put on the new card.
     pub(crate) fn stay_described(&mut self) -> Copies {
@@ -34,6 +42,7 @@ impl Cluster {
             self.card.emptied = before.emptied;
             self.card.pools.clone_from(&before.pools);
             self.card.votes.clone_from(&before.votes);
+            self.card.reservations.clone_from(&before.reservations);
         }
         found
     }

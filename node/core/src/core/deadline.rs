@@ -43,6 +43,7 @@ impl Core {
             self.jobs.deadline(),
             self.scheduler.deadline(),
             self.worker.bidding.deadline(),
+            self.worker.frameworks.deadline(),
             self.worker.allocations.deadline(&self.cluster),
             self.outbox.deadline(),
         ];

@@ -13,6 +13,10 @@ use crate::view::View;
 use crate::worker::allocations::{Allocations, AllocationsContext};
 use crate::worker::bidding::{Bidding, BiddingContext};
 
+use crate::effect::Dice;
+use crate::worker::Worker;
+use crate::worker::frameworks::{Frameworks, Step};
+
 impl Core {
     pub(super) fn view(&self) -> View<'_> {
         View {
@@ -76,6 +80,18 @@ impl Core {
         result
     }
 
+    pub(super) fn with_frameworks(
+        &mut self,
+        (now, dice): (Now, &mut dyn Dice),
+        step: impl FnOnce(&mut Frameworks, &mut Step<'_, '_>),
+    ) {
+        let Worker { bidding, allocations, frameworks } = &mut self.worker;
+        let (cluster, scheduler, leases) = (&self.cluster, &self.scheduler, &self.leases);
+        let cx = &mut AllocationsContext { cluster, scheduler, bidding, leases };
+        step(frameworks, &mut Step { allocations, cx, now, dice, out: &mut self.outbox });
+        self.apply_changes();
+    }
+
     pub(super) fn with_leases<T>(
         &mut self,
         step: impl FnOnce(&mut Leases, &Cluster, &mut Outbox) -> T,
@@ -95,6 +111,10 @@ impl Core {
             match change {
                 Change::RetryQueued(now) => self.scheduler.retry_queued(now),
                 Change::Pin(job) => self.scheduler.pin(job),
+                Change::EndFrameworkTask(job, end) => self.worker.frameworks.task_ended(job, end),
+                Change::SetReservations(all) => {
+                    self.cluster.set_reservations(all, &mut self.outbox)
+                }
                 Change::StartFastPath(job, until) => self.scheduler.start_fast_path(job, until),
                 Change::Schedule(job, generation) => self.scheduler.schedule(job, generation),
                 Change::SetPanel(job, panel) => {

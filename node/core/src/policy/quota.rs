@@ -193,3 +193,19 @@ pub(super) fn outgrows(view: View<'_>, job: &JobId, spec: &JobSpec) -> Option<St
         (grows && !fits).then(|| format!("resources: the updated replicas would exceed {quota}"))
     })
 }
+
+/// Why one more task would exceed the quota, with `unlisted` added to the known usage.
+pub(crate) fn refuses(
+    view: View<'_>,
+    namespace: &str,
+    unlisted: Usage,
+    ask: &Resources,
+) -> Option<String> {
+    let quota = view.cluster.state().quota(namespace)?;
+    let taken = taken(view, |it| it.namespace == namespace);
+    let used = taken.values().fold(unlisted, |used, (_, ask)| used.with(ask, 1));
+    let used =
+        view.bidding.holds_in(namespace).fold(used, |used, it| used.with(&it.each, it.count));
+    (quota.left(&used, ask) == 0)
+        .then(|| format!("the quota of {namespace} is used up: {}", quota.lacks(&used, ask)))
+}

@@ -159,6 +159,10 @@ pub struct Allocation {
 }
 
 impl Allocation {
+    /// Whether a framework's executor runs it, so that it has no process of its own.
+    pub fn is_hosted(&self) -> bool {
+        self.task.as_ref().is_some_and(|task| task.host().is_some())
+    }
     /// Whether a task of it may exist on this machine.
     pub fn has_task(&self) -> bool {
         matches!(self.phase, Phase::Starting | Phase::Running(_))

@@ -2,6 +2,7 @@
 //!
 //! *Invariant:* no mutable reference to an allocation leaves this module.
 
+mod direct;
 pub(crate) mod drain;
 mod duplicates;
 mod eviction;
@@ -62,7 +63,7 @@ pub(crate) struct AllocationsContext<'a> {
 }
 
 impl AllocationsContext<'_> {
-    fn view<'a>(&'a self, allocations: &'a Allocations) -> View<'a> {
+    pub(super) fn view<'a>(&'a self, allocations: &'a Allocations) -> View<'a> {
         View {
             cluster: self.cluster,
             scheduler: self.scheduler,

@@ -87,6 +87,15 @@ impl Bidding {
         &self.bidder
     }
 
+    pub(super) fn ledger_mut(&mut self) -> &mut Ledger {
+        &mut self.bidder.ledger
+    }
+
+    /// The capacity that is kept for replacements and for jobs of higher priority.
+    pub(super) fn kept(&self, now: Moment) -> gossip_core::resources::Resources {
+        self.ways.total(now)
+    }
+
     /// What this node's advert says beside [`crate::effect::Effect::Publish`].
     pub(crate) fn details(&self) -> Details {
         let stock = &self.bidder.stock;

@@ -60,16 +60,29 @@ pub struct Ground<'a> {
 pub type Bound = (u64, Decline);
 
 impl Footprint {
+    /// Of the ports and the disk space that a framework has.
+    pub(super) fn of_reserved(it: &gossip_core::resource_set::Quantity) -> Self {
+        let both =
+            |host| [false, true].map(|udp| PortSpec { host_ip: None, host, container: host, udp });
+        Self {
+            job: "a framework's reservation".to_owned(),
+            ports: it.ports.iter().flat_map(both).collect(),
+            amounts: [(pool::disk(0).0, it.disk_bytes)].into(),
+            ..Self::default()
+        }
+    }
     /// Of a group of that job.
     pub fn of(spec: &JobSpec, group: &GroupSpec) -> Self {
         let jobs =
             |names: &[String]| names.iter().map(|it| reference(&spec.namespace, it)).collect();
         let ports = group.tasks.iter().flat_map(TaskSpec::ports).filter(|it| it.host != 0);
+        let offered =
+            spec.framework_task().map(|it| Self::of_reserved(&it.resources.total()).ports);
         Self {
             job: reference(&spec.namespace, spec.known_as()),
             near: jobs(&group.near),
             avoid: jobs(&group.avoid),
-            ports: ports.cloned().collect(),
+            ports: ports.cloned().chain(offered.unwrap_or_default()).collect(),
             amounts: group.tasks.first().map(TaskSpec::takes).unwrap_or_default(),
         }
     }
@@ -137,6 +150,12 @@ impl Ground<'_> {
     /// What nobody holds or claims of each pool.
     pub fn free(&self) -> Amounts {
         self.pools.iter().map(|(name, it)| (name.clone(), self.left_of(name, it.size()))).collect()
+    }
+
+    /// The ports of the node's range that nobody holds or claims.
+    pub(super) fn free_ports(&self) -> gossip_core::resource_set::Ports {
+        let taken = self.all().flat_map(|(it, _)| &it.ports).map(|it| it.host).collect();
+        self.pools.get(&pool::ports().0).map(|it| it.ports().without(&taken)).unwrap_or_default()
     }
 
     fn all(&self) -> impl Iterator<Item = (&Footprint, u32)> {

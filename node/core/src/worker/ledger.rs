@@ -9,6 +9,8 @@
 //!
 //! GPUs are whole and have names: each backs one hold or one claim at a time.
 
+mod offers;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
@@ -74,6 +76,7 @@ pub struct Ledger {
     pools: Pools,
     /// One for each claim.
     tenants: BTreeMap<AllocationId, Tenant>,
+    offers: offers::OfferHolds,
 }
 
 /// Something, and the GPUs that back it.
@@ -97,6 +100,7 @@ impl Ledger {
             claims,
             pools: Pools::new(),
             tenants: BTreeMap::new(),
+            offers: offers::OfferHolds::default(),
         }
     }
 
@@ -112,7 +116,7 @@ impl Ledger {
     pub fn ground(&self) -> Ground<'_> {
         Ground {
             pools: &self.pools,
-            claimed: self.tenants.values().map(|it| &*it.footprint).collect(),
+            claimed: self.tenants().map(|it| &*it.footprint).collect(),
             held: self.holds.values().map(|hold| (&*hold.it.footprint, hold.it.count)).collect(),
         }
     }
@@ -194,6 +198,8 @@ impl Ledger {
             self.claims.values().flat_map(|claim| &claim.gpus).chain(held).collect();
         let mut gpus = gpus::meant(&self.gpus, which);
         gpus.retain(|gpu| !taken.contains(&gpu.id));
+        // Reserved GPUs are counted, not named.
+        gpus.truncate(usize::try_from(self.free.gpus).unwrap_or(usize::MAX));
         gpus
     }
 
@@ -255,9 +261,10 @@ impl Ledger {
         let kept = hold.gpus.len().saturating_sub(usize::try_from(each.gpus).unwrap_or(usize::MAX));
         let gpus = hold.gpus.split_off(kept);
         let footprint = Arc::clone(&hold.it.footprint);
-        let items = footprint.pick(&self.pools, self.tenants.values(), id.epoch.tender);
+        let is_used_up = hold.it.count == 0;
+        let items = footprint.pick(&self.pools, self.tenants(), id.epoch.tender);
         self.tenants.insert(id.clone(), Tenant::new(footprint, items));
-        if hold.it.count == 0 {
+        if is_used_up {
             self.holds.remove(&id.epoch);
         }
         self.claims.insert(id.clone(), Backed { it: each, gpus: gpus.clone() });
@@ -336,8 +343,13 @@ impl Ledger {
         claims.chain(holds).fold(Resources::default(), |sum, part| sum.saturating_add(&part))
     }
 
+    fn tenants(&self) -> impl Iterator<Item = &Tenant> + Clone {
+        self.tenants.values().chain(self.offers.set_aside.iter().map(|it| &it.1))
+    }
+
     fn settle(&mut self) {
-        self.free = self.capacity.saturating_sub(&self.used());
+        let reserved = self.offers.set_aside.as_ref().map(|it| it.0).unwrap_or_default();
+        self.free = self.capacity.saturating_sub(&self.used()).saturating_sub(&reserved);
     }
 }
 

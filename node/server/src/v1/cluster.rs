@@ -29,6 +29,8 @@ pub(super) fn routes() -> Vec<Route> {
         Route::get("/v1/state", replica_state).returns::<Replica>(),
         Route::post("/v1/backup", back_up).returns::<Copied>().uninterruptible(),
         Route::get("/v1/metrics", metrics).produces(OPENMETRICS),
+        Route::get("/v1/discovery", scrape_targets)
+            .returns::<Vec<starling_api::types::ScrapeTarget>>(),
         Route::get("/v1/nodes", list_nodes)
             .query::<NodesQuery>()
             .query::<PageQuery>()
@@ -197,4 +199,11 @@ async fn shut_down(
     })?;
     service.shut_down(&principal, body.map(|Json(request)| request).unwrap_or_default()).await?;
     Ok(StatusCode::OK.into_response())
+}
+
+async fn scrape_targets(
+    State(service): State<Service>,
+    Extension(principal): Extension<Principal>,
+) -> Result<Response, ServiceError> {
+    Ok(Json(service.scrape_targets(&principal).await?).into_response())
 }

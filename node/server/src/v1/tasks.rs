@@ -23,6 +23,8 @@ pub(super) fn routes() -> Vec<Route> {
             .returns::<Value>()
             .uninterruptible(),
         Route::get("/v1/tasks/{task}/session", open_session),
+        Route::get("/v1/tasks/{task}/terminal", super::terminal::open_terminal)
+            .query::<super::terminal::TerminalSize>(),
     ]
 }
 
@@ -60,6 +62,8 @@ async fn open_session(
     request: Request,
 ) -> Result<Response, ServiceError> {
     let connection = upgrade(request)?;
-    service.open_session(&principal, task, connection).await?;
+    service
+        .open_session(&principal, task, starling_agent::service::sessions::upgraded(connection))
+        .await?;
     Ok(switching())
 }

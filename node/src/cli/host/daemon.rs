@@ -114,6 +114,7 @@ fn arguments(options: &Options) -> Vec<std::ffi::OsString> {
     for directory in &options.cdi {
         flag("--cdi", directory.clone().into());
     }
+    args.extend(crate::cli::flags::listeners::arguments(&options.tcp));
     if options.trust_jobs {
         args.push("--trust-jobs=true".into());
     }

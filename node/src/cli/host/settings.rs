@@ -51,6 +51,8 @@ pub(crate) struct Settings {
     pub(crate) image_rate: Option<u64>,
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub(crate) cdi: Vec<PathBuf>,
+    #[serde(flatten)]
+    pub(crate) tcp: starling_agent::event_loop::TcpOptions,
 }
 
 impl Settings {
@@ -90,6 +92,7 @@ impl Settings {
             trust_jobs: self.trust_jobs.or(others.trust_jobs),
             mdns: self.mdns.or(others.mdns),
             image_rate: self.image_rate.or(others.image_rate),
+            tcp: self.tcp.or(others.tcp),
             cdi: if self.cdi.is_empty() { others.cdi } else { self.cdi },
         }
     }
@@ -114,6 +117,7 @@ impl Settings {
             // None and nothing at all are the same: no budget.
             image_rate: self.image_rate.filter(|rate| *rate > 0),
             cdi: or_usual(self.cdi),
+            tcp: self.tcp,
             purpose,
             anew: false,
             ready: None,

@@ -85,6 +85,8 @@ pub(crate) struct HostArgs {
         help_heading = "This host"
     )]
     cdi: Vec<PathBuf>,
+    #[command(flatten)]
+    tcp: crate::cli::flags::listeners::ListenerArgs,
 }
 
 /// The flags of `up`.
@@ -174,6 +176,7 @@ impl HostArgs {
             trust_jobs: self.trust_jobs,
             mdns: self.mdns,
             image_rate: self.image_rate,
+            tcp: self.tcp.options(),
             // The daemon starts elsewhere.
             cdi: self.cdi.into_iter().map(|dir| absolute(&dir).unwrap_or(dir)).collect(),
         }

@@ -48,7 +48,7 @@ pub(crate) const EXAMPLES: &str = "The file has a table for each job, whose keys
     command = [\"sh\", \"-c\", \"date; sleep 60\"]\n\n  \
     [web.sidecars.log]   # beside each replica of web, in its network\n  \
     image = \"shipper:2\"\n\n\
-    Paths are relative to the file.\n\n\
+    Paths are relative to the file. It may also be a Marathon app definition in JSON.\n\n\
     Examples:\n  \
     starling plan shop.toml\n  \
     starling deploy shop.toml";
@@ -104,7 +104,11 @@ pub(crate) fn schema(out: Output) -> Result<u8, Failed> {
 
 /// The jobs of a file. What is wrong with one is said before anything is begun.
 fn read_jobs(path: &Path, client: &Client, out: Output) -> Result<Vec<Job>, Failed> {
-    let jobs = file::jobs(&read(path)?)?.into_iter();
+    let text = read(path)?;
+    if let Some(app) = file::marathon_app(&text) {
+        return Ok(vec![app?]);
+    }
+    let jobs = file::jobs(&text)?.into_iter();
     let variable = |name: &str| std::env::var(name).ok();
     let outside = Outside { made_up: "", variable: &variable, file: &bounded_file };
     let here = client.door().local().and_then(|_socket| std::env::current_dir().ok());

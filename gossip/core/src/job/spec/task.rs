@@ -88,6 +88,12 @@ pub struct TaskSpec {
     /// Whether its image declares a volume that no mount covers. Set at submission.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub has_image_volumes: bool,
+    /// Set if a Mesos framework launched it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub framework: Option<Box<super::FrameworkTask>>,
+    /// Set if it is a replica of a Marathon app.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub marathon: Option<Box<super::MarathonTask>>,
     /// What a newer version wrote.
     #[serde(flatten)]
     pub unknown: Unknown,
@@ -147,6 +153,8 @@ impl TaskSpec {
             object_refs: Vec::new(),
             attached: false,
             has_image_volumes: false,
+            framework: None,
+            marathon: None,
             unknown: Unknown::new(),
         }
     }
@@ -208,11 +216,14 @@ impl TaskSpec {
         if let Program::Container(container) = &mut self.run {
             container.ports = ports;
         }
+        self.give_marathon_ports(items);
     }
 
     /// Whether it uses a feature of [`DOCKER_VERSION`](super::DOCKER_VERSION).
     pub(super) fn has_docker_options(&self) -> bool {
         self.log.is_some()
+            || self.framework.is_some()
+            || self.marathon.is_some()
             || !self.object_refs.is_empty()
             || self.run.container().is_some_and(ContainerSpec::has_docker_options)
     }

@@ -59,14 +59,19 @@ impl Running {
     /// A task runs: it is found out whether it is to be asked.
     pub(super) fn begin_checks(&mut self, id: &AllocationId) {
         let task = self.starts.get(id).and_then(|start| naming::task_id(id, *start));
-        let it = self.core.allocations().get(id).and_then(|it| it.task.as_ref());
+        // A check may probe a port that the node chose.
+        let it = self.core.allocations().get(id).and_then(|it| {
+            let mut spec = it.task.clone()?;
+            spec.give(&it.claim.items);
+            Some(spec)
+        });
         let (Some(task), Some(spec)) = (task, it) else { return };
         if let Some(check) = spec.readiness.as_ref().and_then(|it| it.as_readiness()) {
             let found = Done::ToBeChecked((task.clone(), Concern::Readiness), id.clone(), check);
             self.work.spawn(std::future::ready(found));
         }
-        if health::may_have_check(spec) {
-            let (runtime, spec, id) = (self.runtime.clone(), spec.clone(), id.clone());
+        if health::may_have_check(&spec) {
+            let (runtime, id) = (self.runtime.clone(), id.clone());
             self.work.spawn(async move {
                 match health::check_of(&runtime, &spec).await {
                     Some(check) => Done::ToBeChecked((task, Concern::Health), id, check),

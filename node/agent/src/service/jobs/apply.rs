@@ -165,7 +165,13 @@ impl Service {
     }
 }
 
-fn sorted_jobs(ApplyRequest { jobs, specs, file }: ApplyRequest) -> Result<Vec<Job>, ServiceError> {
+fn sorted_jobs(
+    ApplyRequest { jobs, mut specs, mut file }: ApplyRequest,
+) -> Result<Vec<Job>, ServiceError> {
+    if let Some(app) = file.as_deref().and_then(file::marathon_app) {
+        specs.push(app.map_err(ServiceError::invalid)?.spec);
+        file = None;
+    }
     let tables =
         file.map_or(Ok(Vec::new()), |text| file::jobs(&text)).map_err(ServiceError::invalid)?;
     let count = jobs.len() + specs.len() + tables.len();

@@ -72,7 +72,7 @@ pub(crate) async fn predict(
     take(&mut spec, None);
     check(&spec)?;
     let job = old.unwrap_or_else(|| JobId::new(rand::random()));
-    let wanted = spec.clone();
+    let wanted = with_image_volumes(service, spec.clone()).await;
     let (vetted, before, nodes) = service
         .agent
         .look(move |core, now| {
@@ -227,4 +227,18 @@ pub(crate) async fn local(
     let Json(question) = body.map_err(|e| bad(e.body_text()))?;
     check(&question.spec)?;
     Ok(Json(own(&service, question).await?))
+}
+
+/// Marks the volumes of the images that a member already has. Asks no registry.
+async fn with_image_volumes(service: &Service, mut spec: JobSpec) -> JobSpec {
+    use crate::images::manage;
+    let images = spec
+        .tasks_mut()
+        .filter(|it| it.run.container().is_some())
+        .filter_map(|it| it.run.image_mut());
+    let has_images = images.map(|it| it.pull = gossip_core::container::Pull::Never).count() > 0;
+    if has_images && manage::pin(service, &mut spec).await.is_ok() {
+        let _reported_at_submission = manage::apply_config(service, &mut spec).await;
+    }
+    spec
 }

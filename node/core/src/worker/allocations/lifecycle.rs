@@ -94,23 +94,7 @@ impl Allocations {
                 refused.push(index);
                 continue;
             };
-            let state = ClaimState::Starting;
-            let since = now.wall;
-            let claim = Claim {
-                slot,
-                generation,
-                epoch,
-                state,
-                since,
-                restarts: 0,
-                paused: false,
-                health: None,
-                on_trial: false,
-                gpus,
-                items: cx.bidding.bidder().ledger.items(&id),
-                ailing: None,
-                readiness: None,
-            };
+            let claim = fresh_claim(cx, now, &id, generation, gpus);
             claims.push((id, claim, task.clone()));
         }
         cx.bidding.release_hold(&from, &epoch);
@@ -122,23 +106,23 @@ impl Allocations {
             for (id, ..) in &claims {
                 use_volumes(now, Some(&spec), id, TaskEvent::Claimed, out);
             }
-            self.claim_all(cx.cluster, generation, blob, (claims, &spec), out);
+            self.claim_all(cx.cluster, generation, Vec::from_iter(blob), (claims, &spec), out);
         }
         if !refused.is_empty() {
             out.send(from, Message::Refused { epoch, indices: refused });
         }
     }
 
-    fn claim_all(
+    pub(super) fn claim_all(
         &mut self,
         cluster: &Cluster,
         generation: Generation,
-        blob: Option<Entry>,
+        before: Vec<Entry>,
         (claims, spec): (Vec<Won>, &JobSpec),
         out: &mut Outbox,
     ) {
         let records = claims.iter().map(|(_, claim, _)| Entry::Fact(Record::Claim(claim.clone())));
-        let ticket = out.append(blob.into_iter().chain(records).collect());
+        let ticket = out.append(before.into_iter().chain(records).collect());
         let gathers =
             claims.first().is_some_and(|(id, ..)| job_status::gathers(cluster, &id.slot.job, spec));
         for (id, claim, task) in claims {
@@ -246,7 +230,9 @@ impl Allocations {
         task.give(&it.claim.items);
         (it.joined, it.launched) = (joins, true);
         spec.into_iter().for_each(|spec| it.learn_sidecars(spec));
-        out.push(Effect::Launch(Box::new(it.launch(spec, task, until))));
+        if task.host().is_none() {
+            out.push(Effect::Launch(Box::new(it.launch(spec, task, until))));
+        }
     }
 
     pub(crate) fn started(
@@ -272,7 +258,8 @@ impl Allocations {
         let grace_ms = it.grace_ms();
         if it.stop.is_some() {
             // No claim is written any more: this node may have claimed the slot anew meanwhile.
-            return out.push(Effect::Stop { id: id.clone(), grace_ms });
+            return out
+                .extend((!it.is_hosted()).then(|| Effect::Stop { id: id.clone(), grace_ms }));
         }
         if it.is_outweighed() {
             // It is told to end once that is on disk.
@@ -385,6 +372,9 @@ impl Allocations {
         }
         self.part(cx.cluster, id, None, out);
         let end = it.end(end);
+        if it.task.as_ref().is_some_and(|task| task.framework.is_some()) {
+            out.request(Change::EndFrameworkTask(id.slot.job, end.clone()));
+        }
         let event = match end {
             TaskEnd::Superseded if it.launched || it.has_run => TaskEvent::Superseded,
             _ if it.has_run || (it.launched && end.has_run()) => TaskEvent::Ran,
@@ -487,7 +477,31 @@ impl Allocations {
     }
 }
 
-fn use_volumes(
+pub(super) fn fresh_claim(
+    cx: &AllocationsContext<'_>,
+    now: Now,
+    id: &AllocationId,
+    generation: Generation,
+    gpus: Vec<String>,
+) -> Claim {
+    Claim {
+        slot: id.slot.clone(),
+        generation,
+        epoch: id.epoch,
+        state: ClaimState::Starting,
+        since: now.wall,
+        restarts: 0,
+        paused: false,
+        health: None,
+        on_trial: false,
+        gpus,
+        items: cx.bidding.bidder().ledger.items(id),
+        ailing: None,
+        readiness: None,
+    }
+}
+
+pub(super) fn use_volumes(
     now: Now,
     spec: Option<&JobSpec>,
     id: &AllocationId,

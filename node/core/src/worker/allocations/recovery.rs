@@ -42,10 +42,14 @@ impl Allocations {
                 ClaimState::Waiting { last } => !matches!(last, TaskEnd::NotStarted { .. }),
                 _ => false,
             };
+            let is_hosted = group.and_then(|it| it.tasks.first()?.host()).is_some();
             let phase = match found.get(&id) {
                 // That end was counted: the next start was not made, or nothing is left of it.
                 Some((start, Found::Ended(_))) if *start < claim.restarts => Phase::Stranded,
                 Some(_) => Phase::Running(now.moment),
+                // It lives and ends with its executor.
+                None if is_hosted && has_run => Phase::Running(now.moment),
+                None if is_hosted => Phase::Starting,
                 None => Phase::Stranded,
             };
             // The claim may have moved on, or back, without its record reaching the disk.

@@ -256,7 +256,7 @@ impl Allocations {
         it.stop = Some(cause);
         it.probe = None;
         // A start may take as long as its image takes to come: it is called off.
-        if it.has_task() {
+        if it.has_task() && !it.is_hosted() {
             let grace_ms = it.grace_ms();
             out.push(Effect::Stop { id: id.clone(), grace_ms });
         }

@@ -76,6 +76,11 @@ impl Bidding {
             return Err(away);
         }
         let spec = spec.map_err(|reason| Decline::Unfit { reason })?;
+        if spec.groups.iter().flat_map(|it| &it.tasks).any(|it| it.framework.is_some()) {
+            return Err(Decline::Unfit {
+                reason: "only its framework can launch this task".to_owned(),
+            });
+        }
         if stopping.len() + held.len() >= call.indices.len() {
             return not_bidding("the previous replica has not stopped yet");
         }

@@ -70,6 +70,10 @@ pub(super) struct Ways {
 }
 
 impl Ways {
+    pub(super) fn total(&self, now: Moment) -> Resources {
+        let kept = self.kept.values().filter(|it| it.counts(now));
+        kept.fold(Resources::default(), |sum, it| sum.saturating_add(&it.each.times(it.count)))
+    }
     fn keep(&mut self, now: Moment, job: JobId, kept: Kept) {
         if self.kept.len() >= JOBS_MAX {
             self.kept.retain(|_, kept| kept.counts(now));

@@ -15,12 +15,12 @@ fn place(cluster: &mut Cluster, (number, count): (u8, u32), mut spec: JobSpec) -
 }
 
 #[test]
-fn a_volume_that_is_written_to_counts_more_than_one_that_lies_there_and_copies_spread_still() {
+fn readers_and_writers_run_where_their_volume_is() {
     let mut cluster = Cluster::new(&[8000, 4000, 1000]);
     let reader = || JobSpec { kind: JobKind::Batch, ..keeping(false) };
     cluster.cores[2].worker.bidding.bidder_mut().stock.volumes.insert("data".to_owned());
     assert_eq!(place(&mut cluster, (1, 2), reader()), [2, 2]);
-    assert_eq!(place(&mut cluster, (2, 2), keeping(false)), [0, 2]);
+    assert_eq!(place(&mut cluster, (2, 2), keeping(false)), [2, 2]);
     assert_eq!(place(&mut cluster, (3, 1), keeping(true)), [2]);
     cluster.cores[0].worker.bidding.bidder_mut().stock.volumes.insert("data".to_owned());
     assert_eq!(place(&mut cluster, (4, 1), reader()), [2]);

@@ -95,7 +95,7 @@ fn what_no_machine_can_start_has_failed_at_once_and_each_tried_it_once() {
 fn what_ran_here_and_kept_files_waits_for_room_here() {
     for keeps in [true, false] {
         let mut cluster = Cluster::new(&[1000, 1000]);
-        let spec = keeping(keeps);
+        let spec = if keeps { keeping(true) } else { stateless() };
         cluster.ask(0, Ask::Submit { job: job(), spec: Box::new(spec) });
         let (home, id) = beginning(&cluster)[0].clone();
         // It ends, and when it is to be started again somebody has its port.

@@ -243,7 +243,7 @@ fn a_copy_that_keeps_files_is_replaced_where_they_are() {
     for (keeps, then) in [(true, 0), (false, 1)] {
         let mut cluster = Cluster::new(&[1000, 8000]);
         cluster.dead.push(1);
-        let mut spec = keeping(keeps);
+        let mut spec = if keeps { keeping(true) } else { stateless() };
         cluster.ask(0, Ask::Submit { job: job(), spec: Box::new(spec.clone()) });
         cluster.run(1000);
         assert_eq!(cluster.places(), [(0, 1)]);

@@ -1,0 +1,209 @@
+//! The resources that frameworks are offered, reserve and use.
+
+use std::collections::BTreeMap;
+
+use serde::{Deserialize, Serialize};
+
+use crate::job::resources::Resources;
+
+/// A set of ports, as sorted inclusive ranges that do not touch.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(from = "Vec<(u16, u16)>")]
+pub struct Ports(Vec<(u16, u16)>);
+
+impl From<Vec<(u16, u16)>> for Ports {
+    fn from(mut ranges: Vec<(u16, u16)>) -> Self {
+        ranges.retain(|(first, last)| first <= last);
+        ranges.sort_unstable();
+        ranges.dedup_by(|next, kept| {
+            let touches = next.0 <= kept.1.saturating_add(1);
+            if touches {
+                kept.1 = kept.1.max(next.1);
+            }
+            touches
+        });
+        Self(ranges)
+    }
+}
+
+impl FromIterator<u16> for Ports {
+    fn from_iter<T: IntoIterator<Item = u16>>(ports: T) -> Self {
+        ports.into_iter().map(|port| (port, port)).collect::<Vec<_>>().into()
+    }
+}
+
+impl Ports {
+    pub fn ranges(&self) -> &[(u16, u16)] {
+        &self.0
+    }
+
+    pub fn iter(&self) -> impl Iterator<Item = u16> + '_ {
+        self.0.iter().flat_map(|(first, last)| *first..=*last)
+    }
+
+    #[must_use]
+    pub fn without(&self, other: &Self) -> Self {
+        let mut left = Vec::new();
+        for &(first, last) in &self.0 {
+            let mut next = Some(first);
+            for &(from, to) in other.0.iter().filter(|it| it.0 <= last && it.1 >= first) {
+                left.extend(next.filter(|next| *next < from).map(|next| (next, from - 1)));
+                next = to.checked_add(1);
+            }
+            left.extend(next.filter(|next| *next <= last).map(|next| (next, last)));
+        }
+        Self(left)
+    }
+}
+
+/// An amount of everything that a node offers.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Quantity {
+    pub resources: Resources,
+    pub disk_bytes: u64,
+    pub ports: Ports,
+}
+
+impl Quantity {
+    fn add(&mut self, other: &Self) {
+        self.resources = self.resources.saturating_add(&other.resources);
+        self.disk_bytes = self.disk_bytes.saturating_add(other.disk_bytes);
+        self.ports = [self.ports.ranges(), other.ports.ranges()].concat().into();
+    }
+
+    fn without(&self, other: &Self) -> Self {
+        Self {
+            resources: self.resources.saturating_sub(&other.resources),
+            disk_bytes: self.disk_bytes.saturating_sub(other.disk_bytes),
+            ports: self.ports.without(&other.ports),
+        }
+    }
+}
+
+/// Resources that only one role of one namespace is offered.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub struct Reservation {
+    pub namespace: String,
+    pub role: String,
+    /// The framework's description of it, which offers repeat.
+    pub details: String,
+    /// The persistent volume that this disk space holds.
+    pub volume: Option<PersistentVolume>,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub struct PersistentVolume {
+    /// The framework's name for it.
+    pub id: String,
+    pub container_path: String,
+}
+
+type Part = (Option<Reservation>, Quantity);
+
+/// Quantities by reservation. `None` is the unreserved part. No part is empty.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(from = "Vec<Part>", into = "Vec<Part>")]
+pub struct ResourceSet(BTreeMap<Option<Reservation>, Quantity>);
+
+impl From<Vec<Part>> for ResourceSet {
+    fn from(parts: Vec<Part>) -> Self {
+        parts.into_iter().collect()
+    }
+}
+
+impl From<ResourceSet> for Vec<Part> {
+    fn from(set: ResourceSet) -> Self {
+        set.0.into_iter().collect()
+    }
+}
+
+impl FromIterator<Part> for ResourceSet {
+    fn from_iter<T: IntoIterator<Item = Part>>(parts: T) -> Self {
+        let mut all = BTreeMap::<_, Quantity>::new();
+        for (key, quantity) in parts.into_iter().filter(|it| it.1 != Quantity::default()) {
+            all.entry(key).or_default().add(&quantity);
+        }
+        Self(all)
+    }
+}
+
+impl ResourceSet {
+    pub fn unreserved(quantity: Quantity) -> Self {
+        [(None, quantity)].into_iter().collect()
+    }
+
+    pub fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+
+    pub fn parts(&self) -> impl Iterator<Item = (Option<&Reservation>, &Quantity)> {
+        self.0.iter().map(|(key, quantity)| (key.as_ref(), quantity))
+    }
+
+    pub fn total(&self) -> Quantity {
+        let mut sum = Quantity::default();
+        self.0.values().for_each(|it| sum.add(it));
+        sum
+    }
+
+    #[must_use]
+    pub fn with(&self, other: &Self) -> Self {
+        self.0.clone().into_iter().chain(other.0.clone()).collect()
+    }
+
+    #[must_use]
+    pub fn without(&self, other: &Self) -> Self {
+        let left = |(key, own): (&Option<Reservation>, &Quantity)| {
+            (key.clone(), other.0.get(key).map_or_else(|| own.clone(), |it| own.without(it)))
+        };
+        self.0.iter().map(left).collect()
+    }
+
+    pub fn contains(&self, other: &Self) -> bool {
+        other.without(self).is_empty()
+    }
+
+    #[must_use]
+    pub fn filter(&self, keep: impl Fn(Option<&Reservation>) -> bool) -> Self {
+        Self(self.0.clone().into_iter().filter(|(key, _)| keep(key.as_ref())).collect())
+    }
+
+    #[must_use]
+    pub fn reserved(&self) -> Self {
+        self.filter(|it| it.is_some())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::BTreeSet;
+
+    use super::*;
+
+    #[test]
+    fn port_ranges_behave_like_sets() {
+        let mut seed = 1_u64;
+        let mut next = || {
+            seed = seed.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1);
+            // Both ends of the range of ports.
+            ((seed >> 40) as u16 % 40).wrapping_sub(20)
+        };
+        for _ in 0..500 {
+            let [one, other] = [(); 2].map(|()| (0..25).map(|_| next()).collect::<BTreeSet<_>>());
+            let [a, b] = [&one, &other].map(|it| it.iter().copied().collect::<Ports>());
+            assert!(a.iter().eq(one.iter().copied()));
+            assert_eq!(a.without(&b), one.difference(&other).copied().collect());
+        }
+    }
+
+    #[test]
+    fn reserved_resources_do_not_stand_in_for_unreserved_ones() {
+        let quantity = Quantity { resources: Resources::new(1000, 64), ..Quantity::default() };
+        let (namespace, role, details) = ("default".into(), "db".into(), String::new());
+        let key = Reservation { namespace, role, details, volume: None };
+        let reserved = ResourceSet::from(vec![(Some(key), quantity.clone())]);
+        let free = ResourceSet::unreserved(quantity);
+        assert!(!reserved.contains(&free) && !free.contains(&reserved));
+        assert_eq!(free.with(&reserved).without(&free), reserved);
+    }
+}

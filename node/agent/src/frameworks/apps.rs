@@ -1,0 +1,74 @@
+//! What Marathon's API needs beyond the operations on jobs: app histories and groups.
+
+use gossip_core::object::{Kind, ObjectName};
+use starling_api::Ack;
+use starling_api::access::Role;
+use starling_api::frameworks::marathon::groups::Groups;
+use starling_api::frameworks::marathon::{self, App};
+use starling_core::Core;
+use starling_core::view::Ended;
+
+use crate::objects::values;
+use crate::service::error::ServiceError;
+use crate::service::{Principal, Service};
+
+impl Service {
+    /// The live services of the caller's namespace that were made from app definitions.
+    pub async fn list_apps(&self, principal: &Principal) -> Result<Vec<App>, ServiceError> {
+        principal.authorize(Role::Viewer, "list_apps")?;
+        let namespace = principal.default_namespace().to_owned();
+        let look = move |core: &Core, _| {
+            let state = core.state();
+            let apps = state.services().filter(|(_, it)| {
+                it.namespace == namespace && it.labels.contains_key(marathon::ID_LABEL)
+            });
+            let app = |(job, spec): (&_, &gossip_core::spec::JobSpec)| {
+                let intent = state.job(job).filter(|it| it.is_live())?;
+                let versions = intent
+                    .generations
+                    .iter()
+                    .filter_map(|it| Some((*it, state.spec(&it.spec)?.clone())));
+                let is_ready = |slot| {
+                    state.claims(&slot).any(|(node, it)| it.is_ready() && !core.is_lost(node))
+                };
+                let tasks = core.task_views(job, Ended::Hidden);
+                let is_settled = spec.slots(job).all(is_ready)
+                    && tasks.len() == spec.slots(job).count()
+                    && !tasks.iter().any(|it| it.older);
+                Some(App {
+                    job: *job,
+                    submitted: intent.submitted,
+                    versions: versions.collect(),
+                    tasks,
+                    is_settled,
+                })
+            };
+            apps.filter_map(app).collect()
+        };
+        Ok(self.agent.look(look).await?)
+    }
+
+    pub async fn list_groups(&self, principal: &Principal) -> Result<Groups, ServiceError> {
+        principal.authorize(Role::Viewer, "list_groups")?;
+        let namespace = principal.default_namespace().to_owned();
+        let look = move |core: &Core, _| {
+            let own = core.state().values(Kind::Group).filter(|(it, _)| it.namespace == namespace);
+            own.map(|(it, dependencies)| (it.name.clone(), dependencies)).collect()
+        };
+        Ok(self.agent.look(look).await?)
+    }
+
+    /// Stores a group's dependencies, or deletes the group. Its apps are jobs of their own.
+    pub async fn set_group(
+        &self,
+        principal: &Principal,
+        id: &str,
+        dependencies: Option<Vec<String>>,
+    ) -> Result<(), ServiceError> {
+        principal.authorize(Role::Deployer, "set_group")?;
+        let name = ObjectName::new(Kind::Group, principal.default_namespace(), id);
+        values::put(self, name, Ack::Replicated, dependencies).await?;
+        self.audit(principal, "set_group", id);
+        Ok(())
+    }
+}

@@ -1,0 +1,153 @@
+//! The endpoint of custom executors. It listens on loopback, from the first executor on.
+//!
+//! Executors send no credentials. A caller is the executor if one of that task's processes owns
+//! the other end of the connection.
+
+use std::net::{Ipv4Addr, SocketAddr};
+use std::{fs, io};
+
+use gossip_core::id::JobId;
+use gossip_core::spec::FrameworkTaskKind;
+use starling_api::frameworks::{AgentInfo, ExecutorCall, ExecutorEvent};
+use starling_core::Core;
+use starling_core::worker::frameworks::protocol::FrameworkInput;
+use tokio::net::TcpListener;
+
+use super::{queue, views};
+use crate::service::Service;
+use crate::service::error::ServiceError;
+use crate::tasks::naming;
+
+/// Running executors reconnect to the same port after the agent restarts.
+const PORT_FILE: &str = "executor-port";
+
+/// The events for one executor. Dropping it ends the subscription.
+#[derive(Debug)]
+pub struct ExecutorStream {
+    pub agent: AgentInfo,
+    pub events: queue::Receiver<ExecutorEvent>,
+}
+
+pub(crate) async fn endpoint(service: &Service) -> io::Result<SocketAddr> {
+    let open = || async {
+        let file = service.facts.data.join(PORT_FILE);
+        let before = fs::read_to_string(&file).ok().and_then(|it| it.parse().ok()).unwrap_or(0);
+        let listener = match TcpListener::bind((Ipv4Addr::LOCALHOST, before)).await {
+            Ok(listener) => listener,
+            Err(_taken) => TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).await?,
+        };
+        let address = listener.local_addr()?;
+        fs::write(file, address.port().to_string())?;
+        (service.frameworks.serve_executors)(service, listener);
+        Ok(address)
+    };
+    service.frameworks.endpoint.get_or_try_init(open).await.copied()
+}
+
+/// Opens the endpoint for the executors that outlived the last agent.
+pub(super) async fn resume(service: Service) {
+    let has_executors = |core: &Core, _| {
+        let mut tasks =
+            core.allocations().values().filter_map(|it| it.task.as_ref()?.framework.as_ref());
+        tasks.any(|it| it.kind == FrameworkTaskKind::Executor)
+    };
+    if service.agent.look(has_executors).await == Ok(true)
+        && let Err(error) = endpoint(&service).await
+    {
+        tracing::warn!(%error, "cannot listen for executors");
+    }
+}
+
+impl Service {
+    /// The job of the executor with these ids, if that executor is at `peer`.
+    pub async fn identify_executor(
+        &self,
+        (framework, id): (&str, &str),
+        peer: SocketAddr,
+    ) -> Result<Option<JobId>, ServiceError> {
+        let (framework, id) = (framework.to_owned(), id.to_owned());
+        let look = move |core: &Core, _| {
+            let is_it = |it: &gossip_core::spec::FrameworkTask| {
+                it.kind == FrameworkTaskKind::Executor && it.framework == framework && it.id == id
+            };
+            let mut all = core.allocations().values();
+            let it = all.find(|it| {
+                it.task.as_ref().and_then(|it| it.framework.as_deref()).is_some_and(is_it)
+            })?;
+            Some((it.id.slot.job, naming::task_id(&it.id, it.restarts)?))
+        };
+        let found = self.agent.look(look).await?.zip(self.frameworks.endpoint.get().copied());
+        let Some(((job, task), own)) = found else { return Ok(None) };
+        let processes = self.runtime.processes(&task).await.unwrap_or_default();
+        let check = move || {
+            let socket = socket_at(peer, own)?;
+            let mut open = processes
+                .iter()
+                .flat_map(|it| fs::read_dir(format!("/proc/{}/fd", it.pid)))
+                .flatten()
+                .flatten();
+            open.any(|it| {
+                fs::read_link(it.path()).is_ok_and(|target| target.as_os_str() == socket.as_str())
+            })
+            .then_some(job)
+        };
+        Ok(tokio::task::spawn_blocking(check).await.ok().flatten())
+    }
+
+    /// Takes the calls of an identified executor, and returns a stream if it subscribes.
+    pub async fn call_as_executor(
+        &self,
+        job: JobId,
+        calls: Vec<ExecutorCall>,
+    ) -> Result<Option<ExecutorStream>, ServiceError> {
+        let mut stream = None;
+        for call in calls {
+            if matches!(call, ExecutorCall::Subscribe(_)) {
+                let own = self
+                    .agent
+                    .look(|core, _| views::agents(core).into_iter().find(|it| it.id == core.me()));
+                let (sender, events) = queue::channel();
+                stream = own.await?.map(|agent| ExecutorStream { agent, events });
+                self.tasks.spawn(watch(self.clone(), job, sender.closed()));
+                self.frameworks.executors.lock().insert(job, sender);
+            }
+            self.agent.framework(FrameworkInput::Executor(job, call)).await?;
+        }
+        Ok(stream)
+    }
+}
+
+/// Tells the core when the executor's stream has ended, unless it has a newer one.
+async fn watch(service: Service, job: JobId, closed: impl Future<Output = ()>) {
+    service.stop.run_until_cancelled(closed).await;
+    let is_replaced =
+        service.frameworks.executors.lock().get(&job).is_some_and(|it| !it.is_closed());
+    if !is_replaced {
+        let _shutting_down =
+            service.agent.framework(FrameworkInput::Executor(job, ExecutorCall::Disconnect)).await;
+    }
+}
+
+/// How /proc/PID/fd names the socket that is connected from `from` to `to`.
+fn socket_at(from: SocketAddr, to: SocketAddr) -> Option<String> {
+    // A dual-stack client, such as a JVM, appears with an IPv4-mapped address in the second table.
+    let tables = [("/proc/net/tcp", false), ("/proc/net/tcp6", true)];
+    tables.into_iter().find_map(|(path, is_mapped)| {
+        let shown = |it: SocketAddr| {
+            let SocketAddr::V4(it) = it else { return String::new() };
+            let octets = it.ip().to_ipv6_mapped().octets();
+            let (words, _) = octets[if is_mapped { 0 } else { 12 }..].as_chunks();
+            let ip: String =
+                words.iter().map(|word| format!("{:08X}", u32::from_ne_bytes(*word))).collect();
+            format!("{ip}:{:04X}", it.port())
+        };
+        let (from, to) = (shown(from), shown(to));
+        fs::read_to_string(path).ok()?.lines().find_map(|line| {
+            let fields: Vec<_> = line.split_ascii_whitespace().collect();
+            let inode = fields
+                .get(9)
+                .filter(|inode| **inode != "0" && fields[1] == from && fields[2] == to)?;
+            Some(format!("socket:[{inode}]"))
+        })
+    })
+}

@@ -1,0 +1,78 @@
+//! A gateway's end of the link to one node.
+
+use std::sync::Arc;
+
+use hyper_util::rt::TokioIo;
+use starling_api::frameworks::AgentInfo;
+use starling_core::worker::frameworks::protocol::{Call, Event, Subscriber};
+use tokio::io::{AsyncRead, AsyncWrite};
+use tokio_util::sync::{CancellationToken, DropGuard};
+
+use super::{node, queue};
+use crate::peer::{self, frames};
+use crate::service::Service;
+
+const PIPE_BYTES: usize = 64 << 10;
+
+/// The node, the link's number, and an event or the end of the link.
+pub(super) type Heard = (gossip_core::id::NodeId, u64, Option<Event>);
+
+/// It is closed when dropped.
+#[derive(Debug)]
+pub(super) struct Link {
+    pub(super) number: u64,
+    pub(super) calls: queue::Sender<Call>,
+    _open: DropGuard,
+}
+
+impl Link {
+    pub(super) fn open(
+        service: &Service,
+        to: &Arc<AgentInfo>,
+        subscriber: Subscriber,
+        heard: queue::Sender<Heard>,
+    ) -> Self {
+        let (number, (calls, waiting), open) =
+            (rand::random(), queue::channel(), CancellationToken::new());
+        let (service, node, closed) = (service.clone(), to.id, open.clone());
+        service.tasks.clone().spawn(closed.run_until_cancelled_owned(async move {
+            let ends = (subscriber, waiting, heard.clone());
+            if node == service.facts.node {
+                let (near, far) = tokio::io::duplex(PIPE_BYTES);
+                service.tasks.spawn(node::serve_link(service.clone(), far));
+                relay(near, (node, number), ends).await;
+            } else if let Ok(stream) =
+                peer::upgrade(&service, node, "/v1/local/frameworks/link").await
+            {
+                relay(TokioIo::new(stream), (node, number), ends).await;
+            }
+            heard.send((node, number, None), 0).await;
+        }));
+        Self { number, calls, _open: open.drop_guard() }
+    }
+}
+
+async fn relay(
+    stream: impl AsyncRead + AsyncWrite,
+    (node, number): (gossip_core::id::NodeId, u64),
+    (subscriber, mut calls, heard): (Subscriber, queue::Receiver<Call>, queue::Sender<Heard>),
+) {
+    let (mut reader, mut writer) = tokio::io::split(stream);
+    let write = async {
+        frames::write(&mut writer, &subscriber).await?;
+        while let Some(call) = calls.next().await {
+            frames::write(&mut writer, &call).await?;
+        }
+        std::io::Result::Ok(())
+    };
+    let read = async {
+        while let Ok(event) = frames::read(&mut reader).await {
+            let bytes = node::event_bytes(&event);
+            heard.send((node, number, Some(event)), bytes).await;
+        }
+    };
+    tokio::select! {
+        _ = write => {}
+        () = read => {}
+    }
+}

@@ -1,0 +1,190 @@
+//! A node's end of the links from gateways, and the effects of its core's offers.
+
+use axum::extract::{Request, State};
+use axum::response::Response;
+use gossip_core::id::JobId;
+use gossip_core::resource_set::ResourceSet;
+use hyper_util::rt::TokioIo;
+use starling_api::frameworks::mesos::resources::volume_name;
+use starling_core::Core;
+use starling_core::worker::frameworks::protocol::{
+    Call, Event, ExecutorEvent, FrameworkEffect, FrameworkInput, Link, Operation, Reason, Status,
+    Subscriber, Task, TaskState,
+};
+use tokio::io::{AsyncRead, AsyncWrite};
+
+use super::store::Store;
+use super::{Effects, queue};
+use crate::event_loop::handle::wall_now;
+use crate::images::manage;
+use crate::peer::frames;
+use crate::peer::http::{switching, upgrade};
+use crate::service::error::ServiceError;
+use crate::service::{Principal, Service, objects};
+
+/// The most effects whose streams are written at once.
+const BATCH_MAX: usize = 1024;
+
+/// `GET /v1/local/frameworks/link`.
+pub(super) async fn accept_link(
+    State(service): State<Service>,
+    request: Request,
+) -> Result<Response, ServiceError> {
+    let upgrade = upgrade(request)?;
+    service.tasks.clone().spawn(async move {
+        if let Ok(stream) = upgrade.await {
+            serve_link(service, TokioIo::new(stream)).await;
+        }
+    });
+    Ok(switching())
+}
+
+/// Reads a `Subscriber` and then calls, and writes events.
+pub(super) async fn serve_link(service: Service, stream: impl AsyncRead + AsyncWrite) {
+    let (mut reader, mut writer) = tokio::io::split(stream);
+    let (link, (sender, mut events)) = (rand::random(), queue::channel());
+    service.frameworks.links.lock().insert(link, sender);
+    let read = async {
+        let subscriber: Subscriber = frames::read(&mut reader).await.ok()?;
+        service.agent.framework(FrameworkInput::Attach(link, subscriber)).await.ok()?;
+        while let Ok(mut call) = frames::read(&mut reader).await {
+            prepare(&service, link, &mut call).await;
+            service.agent.framework(FrameworkInput::Call(link, call)).await.ok()?;
+        }
+        Some(())
+    };
+    let write = async {
+        while let Some(event) = events.next().await
+            && frames::write(&mut writer, &event).await.is_ok()
+        {}
+    };
+    tokio::select! {
+        _ = read => {}
+        () = write => {}
+        () = service.stop.cancelled() => {}
+    }
+    service.frameworks.links.lock().remove(&link);
+    let _shutting_down = service.agent.framework(FrameworkInput::Detach(link)).await;
+}
+
+/// Pins the images of the tasks to launch, and takes out the launches for which that fails.
+async fn prepare(service: &Service, link: Link, call: &mut Call) {
+    let Call::Accept { offers, operations, .. } = call else { return };
+    let mut is_extended = false;
+    for mut operation in std::mem::take(operations) {
+        if let Operation::Launch { executor, tasks, .. } = &mut operation {
+            let mut outcome = Ok(());
+            for task in tasks.iter_mut().chain(executor.as_deref_mut()) {
+                let needs_more = task.spec.tasks_mut().any(|it| it.run.image().is_some());
+                if needs_more && !std::mem::replace(&mut is_extended, true) {
+                    let extend =
+                        FrameworkInput::Call(link, Call::Extend { offers: offers.clone() });
+                    let _shutting_down = service.agent.framework(extend).await;
+                }
+                if needs_more && outcome.is_ok() {
+                    outcome = pin(service, task).await;
+                }
+            }
+            if let Err(error) = outcome {
+                let why = error.one_line();
+                for info in tasks.iter().flat_map(Task::info) {
+                    let status = Status::new(info.id.clone(), TaskState::Failed, wall_now());
+                    let event = Event::Update(status.because(Reason::ContainerLaunchFailed, &why));
+                    service.frameworks.perform(FrameworkEffect::ToScheduler(link, event));
+                }
+                continue;
+            }
+        }
+        operations.push(operation);
+    }
+}
+
+async fn pin(service: &Service, task: &mut Task) -> Result<(), ServiceError> {
+    objects::check_references(service, &task.spec).await?;
+    manage::pin(service, &mut task.spec).await?;
+    manage::apply_config(service, &mut task.spec).await.map(drop)
+}
+
+pub(super) async fn perform_effects(service: Service, mut store: Store, mut effects: Effects) {
+    let mut batch = Vec::new();
+    while service.stop.run_until_cancelled(effects.recv_many(&mut batch, BATCH_MAX)).await > Some(0)
+    {
+        let stored = batch.extract_if(.., |it| matches!(it, FrameworkEffect::Store(_)));
+        let streams: Vec<_> = stored
+            .filter_map(|it| if let FrameworkEffect::Store(it) = it { Some(*it) } else { None })
+            .collect();
+        if !streams.is_empty() {
+            if let Some(mut jobs) = store.due_for_review() {
+                let gone = move |core: &Core, _| {
+                    jobs.retain(|job: &JobId| core.state().job(job).is_none_or(|it| it.removed));
+                    jobs
+                };
+                store.forget(&service.agent.look(gone).await.unwrap_or_default());
+            }
+            let write = move || (store.write(streams), store);
+            let Ok((written, back)) = tokio::task::spawn_blocking(write).await else { return };
+            store = back;
+            if let Err(error) = written {
+                tracing::warn!(%error, "cannot store status updates; a restart may repeat them");
+            }
+        }
+        batch.drain(..).for_each(|effect| perform(&service, effect));
+    }
+}
+
+/// A peer that does not read is disconnected. It gets the pending updates again when it returns.
+fn perform(service: &Service, effect: FrameworkEffect) {
+    let hub = &service.frameworks;
+    match effect {
+        FrameworkEffect::ToScheduler(link, event) => {
+            let (mut links, bytes) = (hub.links.lock(), event_bytes(&event));
+            if links.get(&link).is_some_and(|it| !it.try_send(event, bytes)) {
+                links.remove(&link);
+            }
+        }
+        FrameworkEffect::ToExecutor(job, event) => {
+            let bytes = match &event {
+                ExecutorEvent::Subscribed(it)
+                | ExecutorEvent::Launch(it)
+                | ExecutorEvent::Message(it) => it.len(),
+                _ => 0,
+            };
+            let mut executors = hub.executors.lock();
+            if executors.get(&job).is_some_and(|it| !it.try_send(event, bytes)) {
+                executors.remove(&job);
+            }
+        }
+        FrameworkEffect::CloseLink(link) => _ = hub.links.lock().remove(&link),
+        FrameworkEffect::CloseExecutor(job) => _ = hub.executors.lock().remove(&job),
+        FrameworkEffect::Destroyed(volumes) => {
+            _ = service.tasks.spawn(destroy(service.clone(), volumes))
+        }
+        FrameworkEffect::Store(_) => {}
+    }
+}
+
+pub(super) fn event_bytes(event: &Event) -> usize {
+    match event {
+        Event::Update(status) => status_bytes(status),
+        Event::Attached(all) => all.iter().map(status_bytes).sum(),
+        Event::Message { data, .. } => data.len(),
+        Event::Offer(_) | Event::Rescind(_) | Event::ExecutorEnded { .. } => 0,
+    }
+}
+
+pub(super) fn status_bytes(it: &Status) -> usize {
+    it.task.len() + it.payload.iter().chain(&it.message).map(String::len).sum::<usize>()
+}
+
+async fn destroy(service: Service, volumes: ResourceSet) {
+    for it in volumes.parts().flat_map(|(it, _)| it) {
+        let Some(volume) = &it.volume else { continue };
+        let name =
+            format!("{}/{}", it.namespace, volume_name(&service.facts.node, &it.role, volume));
+        let principal = Principal::admin(format!("role:{}", it.role));
+        // A volume that no task ever used does not exist.
+        if let Err(error) = service.remove_volume(&principal, &name, Default::default()).await {
+            tracing::info!(name, why = error.one_line(), "a destroyed volume was not removed");
+        }
+    }
+}

@@ -1,0 +1,100 @@
+//! Removes frameworks whose failover timeout has passed, and stops the tasks of removed ones.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use starling_api::Ack;
+use starling_api::frameworks::FrameworkState;
+use starling_core::Core;
+use starling_core::worker::frameworks::protocol::FrameworkInput;
+use tokio::time::Instant;
+
+use super::record::{self, Record, SessionId};
+use crate::event_loop::handle::Gone;
+use crate::service::Service;
+
+const LOOK_EVERY: Duration = Duration::from_millis(100);
+/// The shortest timeout if the framework's gateway failed, which is not the framework's fault.
+const ORPHAN_TIMEOUT_MIN: Duration = Duration::from_secs(60);
+/// Older removed frameworks are forgotten, and could subscribe again.
+const COMPLETED_KEPT: usize = 256;
+
+#[derive(Default)]
+struct Reaper {
+    /// When each subscription was first seen to be over. Clocks of other nodes are not trusted.
+    since: BTreeMap<(String, SessionId), Instant>,
+    /// The removed frameworks that the core was told of.
+    told: BTreeSet<String>,
+}
+
+/// What the core knows about the frameworks and their gateways.
+struct Seen {
+    all: Vec<(String, Record, bool)>,
+    /// Whether this is the first node of a majority, which acts for gateways that are gone.
+    is_deputy: bool,
+}
+
+pub(super) async fn run(service: Service) {
+    let (mut changes, mut reaper) = (service.agent.changes(), Reaper::default());
+    let forever = async {
+        while let Ok(deadline) = reaper.look(&service).await {
+            tokio::time::sleep(LOOK_EVERY).await;
+            match deadline {
+                Some(at) => _ = tokio::time::timeout_at(at, changes.changed()).await,
+                None => _ = changes.changed().await,
+            }
+        }
+    };
+    service.stop.run_until_cancelled(forever).await;
+}
+
+fn see(core: &Core) -> Seen {
+    let is_gone = |node: &_| core.is_lost(node) || core.state().is_out(node);
+    let all = record::all(core.state()).into_iter();
+    let all = all
+        .map(|(id, it)| (id, is_gone(&it.session.gateway), it))
+        .map(|(id, gone, it)| (id, it, gone));
+    let (lost, alive): (Vec<_>, Vec<_>) = core.state().nodes().partition(|(node, _)| is_gone(node));
+    let first = alive.iter().find(|(_, card)| card.level >= gossip_core::fact::OBJECTS);
+    let is_deputy = alive.len() > lost.len() && first.is_some_and(|it| *it.0 == core.me());
+    Seen { all: all.collect(), is_deputy }
+}
+
+impl Reaper {
+    async fn look(&mut self, service: &Service) -> Result<Option<Instant>, Gone> {
+        let Seen { all, is_deputy } = service.agent.look(|core, _| see(core)).await?;
+        let (mut completed, live): (Vec<_>, Vec<_>) =
+            all.into_iter().partition(|it| it.1.state == FrameworkState::Completed);
+        let removed: BTreeSet<_> = completed.iter().map(|it| it.0.clone()).collect();
+        let news: Vec<_> = removed.difference(&self.told).cloned().collect();
+        if !news.is_empty() {
+            service.agent.framework(FrameworkInput::Removed(news)).await?;
+        }
+        self.told = removed;
+        completed.sort_by_key(|it| std::cmp::Reverse(it.1.session));
+        for (id, ..) in completed.iter().skip(COMPLETED_KEPT).filter(|_| is_deputy) {
+            let _tried_again_later = record::update(service, id, Ack::Local, |_| Ok(None)).await;
+        }
+
+        let (now, before, mut deadline) =
+            (Instant::now(), std::mem::take(&mut self.since), None::<Instant>);
+        for (id, it, is_gateway_gone) in live {
+            let is_own = it.session.gateway == service.facts.node;
+            let is_served = is_own && service.frameworks.gateways.lock().contains_key(&id);
+            let is_connected = it.state == FrameworkState::Connected;
+            if is_served || !(is_own || is_gateway_gone && is_deputy) {
+                continue;
+            }
+            let least = if is_connected || !is_own { ORPHAN_TIMEOUT_MIN } else { Duration::ZERO };
+            let since = before.get(&(id.clone(), it.session)).copied().unwrap_or(now);
+            match since.checked_add(least.max(Duration::from_millis(it.failover_timeout_ms))) {
+                Some(due) if due <= now => {
+                    record::end_session(service, &id, it.session, FrameworkState::Completed).await
+                }
+                due => deadline = deadline.into_iter().chain(due).min(),
+            }
+            self.since.insert((id, it.session), since);
+        }
+        Ok(deadline)
+    }
+}

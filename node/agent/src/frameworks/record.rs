@@ -1,0 +1,83 @@
+//! The replicated object of a framework.
+
+use gossip_core::id::NodeId;
+use gossip_core::object::{Kind, ObjectName};
+use gossip_core::state::State;
+use serde::{Deserialize, Serialize};
+use starling_api::Ack;
+use starling_api::frameworks::FrameworkState;
+use starling_core::Core;
+
+use crate::objects::values;
+use crate::service::Service;
+use crate::service::error::ServiceError;
+
+/// One subscription. The greatest is the framework's current one.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub(super) struct SessionId {
+    /// Above the last one known, and at least the time in milliseconds.
+    pub(super) number: u64,
+    pub(super) gateway: NodeId,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct Record {
+    pub(super) name: String,
+    pub(super) namespace: String,
+    pub(super) owner: String,
+    pub(super) roles: Vec<String>,
+    pub(super) failover_timeout_ms: u64,
+    pub(super) session: SessionId,
+    pub(super) state: FrameworkState,
+}
+
+fn object(id: &str) -> ObjectName {
+    ObjectName::new(Kind::Framework, "", id)
+}
+
+/// Of concurrent versions a removal wins, because tasks were killed; then the last subscription.
+pub(super) fn find(state: &State, id: &str) -> Option<Record> {
+    let versions =
+        state.object(&object(id).id())?.heads().filter_map(|(_, body)| body.value::<Record>());
+    versions.max_by_key(|it| {
+        (it.state == FrameworkState::Completed, it.session, it.state != FrameworkState::Connected)
+    })
+}
+
+pub(super) fn all(state: &State) -> Vec<(String, Record)> {
+    let names = state.objects().filter_map(|it| Some(&it.heads().next()?.1.object));
+    let names = names.filter(|it| it.kind == Kind::Framework.as_str());
+    names.filter_map(|it| Some((it.name.clone(), find(state, &it.name)?))).collect()
+}
+
+pub(super) fn has_conflict(state: &State, id: &str) -> bool {
+    state.object(&object(id).id()).is_some_and(|it| it.has_conflict())
+}
+
+/// Stores what `next` makes of the current record.
+pub(super) async fn update(
+    service: &Service,
+    id: &str,
+    ack: Ack,
+    next: impl Fn(Option<Record>) -> Result<Option<Record>, ServiceError> + Clone + Send + 'static,
+) -> Result<starling_api::types::Accepted, ServiceError> {
+    let own = id.to_owned();
+    values::update(service, object(id), ack, move |core: &Core| next(find(core.state(), &own)))
+        .await
+}
+
+/// Moves the framework to `state`, unless it has subscribed again since `session`.
+pub(super) async fn end_session(
+    service: &Service,
+    id: &str,
+    session: SessionId,
+    state: FrameworkState,
+) {
+    let next = move |record: Option<Record>| {
+        let is_it = |it: &Record| it.session == session && it.state != FrameworkState::Completed;
+        Ok(record.map(|it| if is_it(&it) { Record { state, ..it } } else { it }))
+    };
+    if let Err(error) = update(service, id, Ack::Local, next).await {
+        tracing::debug!(id, ?error, "cannot record the end of a subscription");
+    }
+}

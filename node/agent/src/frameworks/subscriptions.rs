@@ -1,0 +1,172 @@
+//! The service's operations for schedulers: subscribing, calling, and removing a framework.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use gossip_core::id::NodeId;
+use starling_api::Ack;
+use starling_api::access::Role;
+use starling_api::frameworks::{
+    FrameworkInfo, FrameworkState, OfferView, SchedulerCall, SchedulerEvent, Subscribed,
+};
+use starling_api::types::{Accepted, Complaint};
+use starling_core::Core;
+
+use super::record::{self, Record, SessionId};
+use super::session::Session;
+use super::{Shared, queue};
+use crate::event_loop::handle::wall_now;
+use crate::service::error::{ErrorKind, ServiceError};
+use crate::service::{Principal, Service};
+
+/// The most frameworks that are not removed.
+const FRAMEWORKS_MAX: usize = 1024;
+
+/// A subscription at this peer, as its later calls find it.
+#[derive(Debug)]
+pub struct Gateway {
+    pub framework: Subscribed,
+    /// Calls must carry it.
+    pub stream_id: String,
+
+    pub(super) session: SessionId,
+    calls: queue::Sender<(Principal, SchedulerCall)>,
+    pub(super) offers: Shared<BTreeMap<(NodeId, u64), OfferView>>,
+}
+
+/// Dropping `events` ends the subscription.
+#[derive(Debug)]
+pub struct Subscription {
+    pub gateway: Arc<Gateway>,
+    /// If so, the only event says that.
+    pub is_removed: bool,
+    pub events: queue::Receiver<SchedulerEvent>,
+}
+
+/// Why a call has no subscription here.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum NotSubscribed {
+    Unknown,
+    Disconnected,
+}
+
+impl Gateway {
+    /// Queues a call of `bytes` bytes. False if the subscription has ended.
+    pub async fn call(&self, principal: &Principal, call: SchedulerCall, bytes: usize) -> bool {
+        self.calls.send((principal.clone(), call), bytes).await
+    }
+}
+
+impl Service {
+    /// Replaces the framework's earlier subscription, at whichever peer that is.
+    pub async fn subscribe(
+        &self,
+        principal: &Principal,
+        info: FrameworkInfo,
+    ) -> Result<Subscription, ServiceError> {
+        principal.authorize(Role::Deployer, "subscribe")?;
+        let id = info.id.clone().unwrap_or_else(|| {
+            format!("{}-{:016x}", self.facts.cluster.short(), rand::random::<u64>())
+        });
+        let own = id.clone();
+        let look = move |core: &Core, _| {
+            let live = record::all(core.state())
+                .iter()
+                .filter(|it| it.1.state != FrameworkState::Completed)
+                .count();
+            (record::find(core.state(), &own), live)
+        };
+        let (known, live) = self.agent.look(look).await?;
+        if known.is_none() && live >= FRAMEWORKS_MAX {
+            let complaint = Complaint::new(
+                "too_many_frameworks",
+                format!("the cluster has {FRAMEWORKS_MAX} frameworks"),
+            );
+            return Err(ServiceError::new(
+                ErrorKind::Unavailable,
+                complaint.hint("remove some with `starling framework rm`"),
+            ));
+        }
+        let namespace =
+            known.as_ref().map_or(principal.default_namespace(), |it| &it.namespace).to_owned();
+        principal.check_namespace(&namespace)?;
+        let number =
+            known.as_ref().map_or(0, |it| it.session.number.saturating_add(1)).max(wall_now().0);
+        let record = Record {
+            name: info.name.clone(),
+            namespace: namespace.clone(),
+            owner: principal.name.clone(),
+            roles: info.roles.clone(),
+            failover_timeout_ms: info.failover_timeout_ms,
+            session: SessionId { number, gateway: self.facts.node },
+            state: FrameworkState::Connected,
+        };
+        let ((calls, waiting), (sender, events)) = (queue::channel(), queue::channel());
+        let gateway = Arc::new(Gateway {
+            framework: Subscribed { id: id.clone(), namespace, info },
+            stream_id: format!("{:032x}", rand::random::<u128>()),
+            session: record.session,
+            calls,
+            offers: Shared::default(),
+        });
+        if known.is_some_and(|it| it.state == FrameworkState::Completed) {
+            let _has_room = sender.try_send(SchedulerEvent::Removed, 0);
+            return Ok(Subscription { gateway, is_removed: true, events });
+        }
+        store(self, &id, record.clone()).await?;
+        self.frameworks.gateways.lock().insert(id.clone(), gateway.clone());
+        self.audit(principal, "subscribe_framework", &id);
+        self.tasks.spawn(Session::run(self.clone(), gateway.clone(), record, (waiting, sender)));
+        Ok(Subscription { gateway, is_removed: false, events })
+    }
+
+    pub async fn gateway(
+        &self,
+        principal: &Principal,
+        id: &str,
+    ) -> Result<Result<Arc<Gateway>, NotSubscribed>, ServiceError> {
+        principal.authorize(Role::Deployer, "call_as_framework")?;
+        let here = self.frameworks.gateways.lock().get(id).cloned();
+        if let Some(gateway) = here {
+            return principal.check_namespace(&gateway.framework.namespace).map(|()| Ok(gateway));
+        }
+        let id = id.to_owned();
+        let known = self.agent.look(move |core, _| record::find(core.state(), &id)).await?;
+        let is_known = known.is_some_and(|it| it.state != FrameworkState::Completed);
+        Ok(Err(if is_known { NotSubscribed::Disconnected } else { NotSubscribed::Unknown }))
+    }
+
+    /// Stops the framework's tasks. It cannot subscribe with this id again.
+    pub async fn remove_framework(
+        &self,
+        principal: &Principal,
+        id: &str,
+        ack: Ack,
+    ) -> Result<Accepted, ServiceError> {
+        principal.authorize_cluster(Role::Admin, "remove_framework")?;
+        let complete = |known: Option<Record>| match known {
+            Some(it) => Ok(Some(Record { state: FrameworkState::Completed, ..it })),
+            None => {
+                let complaint =
+                    Complaint::new("no_such_framework", "there is no framework with this id");
+                Err(ServiceError::new(
+                    ErrorKind::NotFound,
+                    complaint.hint("`starling framework ls` lists the ids"),
+                ))
+            }
+        };
+        let accepted = record::update(self, id, ack, complete).await?;
+        self.audit(principal, "remove_framework", id);
+        Ok(accepted)
+    }
+}
+
+/// Writes the record unless the framework was removed or has subscribed again.
+pub(super) async fn store(service: &Service, id: &str, record: Record) -> Result<(), ServiceError> {
+    let next = move |known: Option<Record>| {
+        let stays =
+            |it: &Record| it.state == FrameworkState::Completed || it.session > record.session;
+        Ok(known.filter(stays).or_else(|| Some(record.clone())))
+    };
+    record::update(service, id, Ack::Local, next).await.map(drop)
+}

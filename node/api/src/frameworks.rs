@@ -1,0 +1,195 @@
+//! Mesos frameworks and Marathon apps: the service's types, and their JSON forms.
+
+pub mod json;
+pub mod marathon;
+pub mod mesos;
+mod workload;
+pub mod zookeeper;
+
+use std::collections::BTreeMap;
+use std::net::IpAddr;
+use std::sync::Arc;
+
+use gossip_core::id::{JobId, NodeId};
+use gossip_core::moment::WallTime;
+use gossip_core::resource_set::Quantity;
+use gossip_core::resources::Resources;
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+use serde_json::{Map, Value};
+pub use starling_core::worker::frameworks::protocol::{
+    Call, ExecutorCall, ExecutorEvent, Offer, Operation, Reason, Status, Task, TaskState,
+};
+
+/// Where a container has its sandbox.
+pub const CONTAINER_SANDBOX: &str = "/mnt/mesos/sandbox";
+
+/// What a scheduler says about itself when it subscribes.
+#[derive(Clone, Debug, Default)]
+pub struct FrameworkInfo {
+    pub id: Option<String>,
+    pub name: String,
+    pub roles: Vec<String>,
+    pub suppressed: Vec<String>,
+    pub failover_timeout_ms: u64,
+    pub capabilities: Vec<String>,
+    /// As it was sent. Executors get it back.
+    pub original: Value,
+}
+
+impl FrameworkInfo {
+    pub fn has(&self, capability: &str) -> bool {
+        self.capabilities.iter().any(|it| it == capability)
+    }
+}
+
+/// A framework with a subscription at this peer.
+#[derive(Clone, Debug)]
+pub struct Subscribed {
+    pub id: String,
+    pub namespace: String,
+    pub info: FrameworkInfo,
+}
+
+#[derive(Clone, Debug)]
+pub enum SchedulerCall {
+    /// A call for the node that it names, and the updates of the tasks that were invalid.
+    Node {
+        node: Option<NodeId>,
+        call: Call,
+        rejected: Vec<Status>,
+    },
+    /// Each offer is declined by itself.
+    Decline {
+        offers: Vec<(NodeId, u64)>,
+        refuse_ms: u64,
+    },
+    /// No tasks means all of them.
+    Reconcile(Vec<(String, Option<NodeId>)>),
+    Teardown,
+    /// A call that needs no action.
+    Nothing,
+}
+
+#[derive(Clone, Debug)]
+pub enum SchedulerEvent {
+    Offer(Arc<AgentInfo>, Offer),
+    Rescind(NodeId, u64),
+    Update(Option<Arc<AgentInfo>>, Status),
+    Message {
+        node: NodeId,
+        executor: String,
+        data: String,
+    },
+    ExecutorEnded {
+        node: NodeId,
+        executor: String,
+        wait_status: i32,
+    },
+    NodeLost(NodeId),
+    /// The last event: another subscription replaced this one.
+    FailedOver,
+    /// The last event: the framework cannot subscribe again.
+    Removed,
+}
+
+/// A node, as frameworks see it.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct AgentInfo {
+    pub id: NodeId,
+    pub name: String,
+    pub ip: IpAddr,
+    /// Of its Mesos listener.
+    pub port: u16,
+    pub labels: BTreeMap<String, String>,
+    pub capacity: Quantity,
+    pub is_lost: bool,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "kebab-case")]
+pub enum FrameworkState {
+    Connected,
+    Disconnected,
+    Completed,
+}
+
+#[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
+pub struct FrameworkView {
+    pub id: String,
+    pub name: String,
+    pub namespace: String,
+    pub roles: Vec<String>,
+    pub owner: String,
+    pub state: FrameworkState,
+    /// The peer of its last subscription.
+    pub node: String,
+    pub tasks: u32,
+    #[schemars(with = "Map<String, Value>")]
+    pub used: Resources,
+    /// Its dominant share of the cluster, from 0 to 1.
+    pub share: f64,
+    pub offers: Vec<OfferView>,
+}
+
+#[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
+pub struct OfferView {
+    pub id: String,
+    pub node: String,
+    pub role: String,
+    #[schemars(with = "Map<String, Value>")]
+    pub resources: Resources,
+}
+
+/// A task or an executor of a framework, from the replicated state.
+#[derive(Clone, Debug)]
+pub struct FrameworkTaskView {
+    pub job: JobId,
+    pub node: NodeId,
+    pub task: gossip_core::spec::FrameworkTask,
+    pub status: Status,
+}
+
+/// A role's share of the cluster, relative to the default of 1.
+#[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub struct Weight {
+    pub role: String,
+    pub weight: f64,
+}
+
+/// A read in a task's sandbox.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct SandboxRequest {
+    /// Relative to the sandbox.
+    pub path: String,
+    /// Offset and length. Without it, the path is listed.
+    pub range: Option<(u64, usize)>,
+}
+
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub enum SandboxReply {
+    Data { text: String, file_bytes: u64 },
+    Listing(Vec<SandboxEntry>),
+}
+
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct SandboxEntry {
+    pub name: String,
+    pub bytes: u64,
+    pub mode: u32,
+    pub modified: WallTime,
+}
+
+/// The id that a framework knows an offer by.
+pub fn offer_id(node: &NodeId, offer: u64) -> String {
+    format!("{node}-O{offer}")
+}
+
+/// The name of the jobs of a framework's task or executor.
+pub fn job_name(framework: &str, id: &str) -> String {
+    let plain = id.chars().map(|it| if it.is_ascii_alphanumeric() { it } else { '-' });
+    let plain: String = plain.skip_while(|it| *it == '-').take(40).collect();
+    let hash = gossip_core::id::ContentHash::of(format!("{framework}/{id}").as_bytes());
+    format!("{}-{}", if plain.is_empty() { "task" } else { &plain }, hash.short())
+}

@@ -1,0 +1,184 @@
+//! Reads JSON by protobuf's lenient rules, and names the field of every fault.
+//!
+//! `null` is unset, a lone value is a list of one, and numbers and booleans may be strings.
+
+use serde_json::Value;
+
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum Bad {
+    /// The JSON does not have the shape of the message.
+    #[error("{0}")]
+    Malformed(String),
+    /// It has, but it asks for something that is wrong or not supported.
+    #[error("{0}")]
+    Invalid(String),
+}
+
+/// A place in a document, which may be unset.
+#[derive(Clone, Debug)]
+pub struct Field<'a> {
+    pub value: &'a Value,
+    path: String,
+}
+
+/// Parses a document that must be an object.
+pub fn object(bytes: &[u8]) -> Result<Value, Bad> {
+    match serde_json::from_slice(bytes) {
+        Ok(value @ Value::Object(_)) => Ok(value),
+        Ok(_) => Err(Bad::Malformed("the body must be a JSON object".to_owned())),
+        Err(error) => Err(Bad::Malformed(format!("the body is not valid JSON: {error}"))),
+    }
+}
+
+impl<'a> Field<'a> {
+    pub fn root(value: &'a Value) -> Self {
+        Self { value, path: String::new() }
+    }
+
+    pub fn malformed(&self, why: impl std::fmt::Display) -> Bad {
+        Bad::Malformed(format!("{}: {why}", self.path))
+    }
+
+    pub fn invalid(&self, why: impl std::fmt::Display) -> Bad {
+        Bad::Invalid(format!("{}: {why}", self.path))
+    }
+
+    pub fn is_set(&self) -> bool {
+        !self.value.is_null()
+    }
+
+    /// Whether it is unset, or has the value that means nothing for its type.
+    pub fn is_empty(&self) -> bool {
+        is_empty(self.value)
+    }
+
+    pub fn get(&self, name: &str) -> Result<Self, Bad> {
+        if self.is_set() && !self.value.is_object() {
+            return Err(self.malformed("expected an object"));
+        }
+        let dot = if self.path.is_empty() { "" } else { "." };
+        Ok(Self { value: &self.value[name], path: format!("{}{dot}{name}", self.path) })
+    }
+
+    pub fn require(&self, name: &str) -> Result<Self, Bad> {
+        let field = self.get(name)?;
+        if field.is_set() { Ok(field) } else { Err(field.malformed("this field is required")) }
+    }
+
+    /// Fails if one of these fields asks for anything.
+    pub fn refuse(&self, names: &[&str]) -> Result<(), Bad> {
+        names.iter().try_for_each(|name| match self.get(name)? {
+            field if field.is_empty() => Ok(()),
+            field => Err(field.invalid("this field is not supported; remove it")),
+        })
+    }
+
+    /// Fails if any other field asks for anything.
+    pub fn allow(&self, names: &[&str]) -> Result<(), Bad> {
+        let keys = self.value.as_object().into_iter().flat_map(|it| it.keys());
+        keys.filter(|key| !names.contains(&key.as_str())).try_for_each(|key| self.refuse(&[key]))
+    }
+
+    pub fn list(&self, name: &str) -> Result<Vec<Self>, Bad> {
+        Ok(self.get(name)?.items())
+    }
+
+    pub fn items(self) -> Vec<Self> {
+        let item = |(index, value)| Self { value, path: format!("{}[{index}]", self.path) };
+        match self.value {
+            Value::Null => Vec::new(),
+            Value::Array(items) => items.iter().enumerate().map(item).collect(),
+            _ => vec![self],
+        }
+    }
+
+    pub fn as_text(&self) -> Result<&'a str, Bad> {
+        self.value.as_str().ok_or_else(|| self.malformed("expected a string"))
+    }
+
+    pub fn text(&self, name: &str) -> Result<Option<&'a str>, Bad> {
+        let field = self.get(name)?;
+        field.is_set().then(|| field.as_text()).transpose()
+    }
+
+    pub fn texts(&self, name: &str) -> Result<Vec<String>, Bad> {
+        self.list(name)?.iter().map(|it| it.as_text().map(str::to_owned)).collect()
+    }
+
+    /// The text of a required `{"value": TEXT}`.
+    pub fn id(&self, name: &str) -> Result<&'a str, Bad> {
+        self.require(name)?.require("value")?.as_text()
+    }
+
+    pub fn optional_id(&self, name: &str) -> Result<Option<&'a str>, Bad> {
+        self.get(name)?.is_set().then(|| self.id(name)).transpose()
+    }
+
+    pub fn number(&self, name: &str) -> Result<Option<f64>, Bad> {
+        let field = self.get(name)?;
+        let number = field.value.as_f64().or_else(|| field.value.as_str()?.parse().ok());
+        match number.filter(|it: &f64| !it.is_nan()) {
+            None if field.is_set() => Err(field.malformed("expected a number")),
+            number => Ok(number),
+        }
+    }
+
+    /// A number that is not negative, in units of which `per_unit` make 1. It is rounded up.
+    pub fn amount(&self, name: &str, per_unit: u64) -> Result<Option<u64>, Bad> {
+        match self.number(name)? {
+            Some(number) if number < 0.0 => Err(self.get(name)?.invalid("it must not be negative")),
+            // Mesos's scalars have three decimals.
+            number => Ok(number.map(|it| {
+                let thousandths = (it * 1000.0).round() as u128;
+                let units = thousandths.saturating_mul(per_unit.into()).div_ceil(1000);
+                u64::try_from(units).unwrap_or(u64::MAX)
+            })),
+        }
+    }
+
+    pub fn integer<T: TryFrom<u64>>(&self, name: &str) -> Result<Option<T>, Bad> {
+        let whole =
+            |it: f64| T::try_from(it as u64).ok().filter(|_| it >= 0.0 && it.fract() == 0.0);
+        match self.number(name)?.map(whole) {
+            Some(None) => Err(self.get(name)?.invalid("it is not a whole number in range")),
+            number => Ok(number.flatten()),
+        }
+    }
+
+    pub fn flag(&self, name: &str) -> Result<Option<bool>, Bad> {
+        let field = self.get(name)?;
+        match field.value.as_bool().or_else(|| field.value.as_str()?.parse().ok()) {
+            None if field.is_set() => Err(field.malformed("expected true or false")),
+            flag => Ok(flag),
+        }
+    }
+
+    pub fn bytes(&self, name: &str) -> Result<Vec<u8>, Bad> {
+        let field = self.require(name)?;
+        // Some encoders wrap their lines.
+        let decoded = data_encoding::BASE64_MIME_PERMISSIVE.decode(field.as_text()?.as_bytes());
+        decoded.map_err(|error| field.malformed(format!("invalid base64: {error}")))
+    }
+}
+
+fn is_empty(value: &Value) -> bool {
+    match value {
+        Value::Null | Value::Bool(false) => true,
+        Value::String(text) => text.is_empty(),
+        Value::Array(items) => items.is_empty(),
+        Value::Object(fields) => fields.values().all(is_empty),
+        Value::Bool(true) | Value::Number(_) => false,
+    }
+}
+
+/// A copy without the unset fields.
+pub fn without_nulls(value: &Value) -> Value {
+    match value {
+        Value::Array(items) => items.iter().map(without_nulls).collect(),
+        Value::Object(fields) => {
+            let set = fields.iter().filter(|(_, it)| !it.is_null());
+            set.map(|(name, it)| (name.clone(), without_nulls(it))).collect()
+        }
+        other => other.clone(),
+    }
+}

@@ -1,0 +1,58 @@
+//! Claims without an auction, for the tasks that a framework launches on this node's offers.
+
+use gossip_core::fact::{Entry, Record};
+use gossip_core::id::{ContentHash, JobId};
+use gossip_core::intent::Edit;
+use gossip_core::slot::{Epoch, Generation, SlotId};
+use gossip_core::spec::JobSpec;
+
+use super::lifecycle::{fresh_claim, use_volumes};
+use super::{Allocations, AllocationsContext};
+use crate::effect::{Effect, Now};
+use crate::event::What;
+use crate::outbox::Outbox;
+use crate::policy::volumes::records::TaskEvent;
+use crate::worker::footprint::Footprint;
+use crate::worker::frameworks::slot;
+use crate::worker::ledger::{AllocationId, Hold};
+
+impl Allocations {
+    /// Submits a job of one task and claims it in the same append, if the ledger has room.
+    pub(crate) fn claim_directly(
+        &mut self,
+        cx: &mut AllocationsContext<'_>,
+        now: Now,
+        (job, tender): (JobId, u64),
+        (spec, (hash, blob)): (&JobSpec, (ContentHash, Vec<u8>)),
+        out: &mut Outbox,
+    ) {
+        let id = AllocationId { slot: slot(job), epoch: Epoch { counter: 1, tender } };
+        let Some(group) = spec.group(&id.slot.group) else { return };
+        let hold = Hold {
+            driver: cx.cluster.me(),
+            job,
+            group: group.name.clone(),
+            each: group.ask(),
+            which: group.gpus(),
+            footprint: Footprint::of(spec, group).into(),
+            count: 1,
+            until: now.moment,
+        };
+        cx.bidding.ledger_mut().hold(id.epoch, hold);
+        let Some(gpus) = cx.bidding.claim(&id) else { return };
+        let generation = Generation { counter: 1, spec: hash };
+        let claim = fresh_claim(cx, now, &id, generation, gpus);
+        use_volumes(now, Some(spec), &id, TaskEvent::Claimed, out);
+        out.push(Effect::Tell(What::JobSubmitted { job, name: spec.name.clone() }));
+        let edit = Edit::Submit { generation, over: Default::default(), at: now.wall };
+        let submission = vec![Entry::Fact(Record::Spec(blob)), Entry::Edit { job, edit }];
+        let won = vec![(id, claim, group.tasks.first().cloned())];
+        self.claim_all(cx.cluster, generation, submission, (won, spec), out);
+    }
+
+    /// Changes how long the task may take to exit after its stop signal.
+    pub(crate) fn set_grace(&mut self, slot: &SlotId, grace_ms: u64) {
+        let own = self.by_id.values_mut().filter(|it| it.id.slot == *slot);
+        own.flat_map(|it| &mut it.task).for_each(|task| task.stop_grace_ms = grace_ms);
+    }
+}

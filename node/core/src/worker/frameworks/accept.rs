@@ -1,0 +1,238 @@
+//! Carries out the operations of an accepted offer.
+
+use std::time::Duration;
+
+use gossip_core::quota::Usage;
+use gossip_core::resource_set::ResourceSet;
+use gossip_core::spec::{FrameworkTask, FrameworkTaskKind};
+
+use super::protocol::{Event, FrameworkEffect, Link, Operation, Reason, Status, Task, TaskState};
+use super::updates::Stream;
+use super::{Frameworks, Step, perform, send};
+use crate::effect::Effect;
+use crate::event::What;
+use crate::outbox::Change;
+use crate::policy::quota;
+
+/// The most reservations and persistent volumes on one node. They are all on its card.
+const RESERVATIONS_MAX: usize = 128;
+
+/// Why tasks were not launched.
+enum Refusal {
+    /// The offer's resources are no longer available.
+    Offer(String),
+    Task(String),
+}
+
+impl Task {
+    pub fn info(&self) -> Option<&FrameworkTask> {
+        self.spec.framework_task()
+    }
+
+    fn info_mut(&mut self) -> Option<&mut FrameworkTask> {
+        self.spec.tasks_mut().next()?.framework.as_deref_mut()
+    }
+}
+
+impl Frameworks {
+    pub(super) fn accept(
+        &mut self,
+        step: &mut Step<'_, '_>,
+        link: Link,
+        (ids, refuse_ms): (&[u64], u64),
+        operations: Vec<Operation>,
+    ) {
+        let Some(framework) = self.offers.subscriber(link).map(|it| it.framework.clone()) else {
+            return;
+        };
+        let mut offer = self.offers.take(step.ledger(), link, ids);
+        for operation in operations {
+            match operation {
+                Operation::Launch { executor, tasks, is_group } => {
+                    let names: Vec<_> =
+                        tasks.iter().flat_map(Task::info).map(|it| it.id.clone()).collect();
+                    let launched = match &mut offer {
+                        Some((role, left)) => self.launch(step, (role, left), executor, tasks),
+                        None => Err(Refusal::Offer("the offer is no longer valid".to_owned())),
+                    };
+                    let Err(refusal) = launched else { continue };
+                    for name in names {
+                        let status = refusal.status(name, is_group, step);
+                        send(step.out, link, Event::Update(status));
+                    }
+                }
+                Operation::Convert { from, to } => {
+                    let is_done = offer
+                        .as_mut()
+                        .is_some_and(|(role, left)| self.convert(step, (role, left), &from, &to));
+                    let operation = if is_done {
+                        "change_reservations"
+                    } else {
+                        "refused: change_reservations"
+                    };
+                    step.out.push(Effect::Tell(What::Changed {
+                        actor: format!("framework:{framework}"),
+                        operation: operation.to_owned(),
+                        target: step.cx.cluster.card().name.clone(),
+                    }));
+                }
+            }
+        }
+        if let Some(left) = offer {
+            self.offers.refuse(step.now.moment, link, left, Duration::from_millis(refuse_ms));
+        }
+    }
+
+    fn convert(
+        &mut self,
+        step: &mut Step<'_, '_>,
+        (role, left): (&str, &mut ResourceSet),
+        from: &ResourceSet,
+        to: &ResourceSet,
+    ) -> bool {
+        let next = self.reservations.without(from).with(&to.reserved());
+        let volumes = |set: &ResourceSet| set.filter(|it| it.is_some_and(|it| it.volume.is_some()));
+        let created = volumes(to);
+        let ids = created.parts().flat_map(|(it, _)| Some((&it?.role, &it?.volume.as_ref()?.id)));
+        let exists = |(role, id): (&String, &String)| {
+            let mut all = self.reservations.parts().flat_map(|(it, _)| it);
+            all.any(|it| it.role == *role && it.volume.as_ref().is_some_and(|it| it.id == *id))
+        };
+        let is_valid = left.contains(from)
+            && step.ledger().claimable().contains(from)
+            && from.total() == to.total()
+            && to.parts().all(|(it, _)| it.is_none_or(|it| it.role == role))
+            // A volume is destroyed whole, and its id is unique.
+            && volumes(from).parts().all(|(gone, _)| next.parts().all(|(it, _)| it != gone))
+            && !{ ids }.any(exists)
+            && next.parts().count() <= RESERVATIONS_MAX;
+        if is_valid {
+            *left = left.without(from).with(to);
+            self.reservations = next.clone();
+            self.set_reserved_aside(step, &ResourceSet::default());
+            step.out.request(Change::SetReservations(next));
+            if !volumes(from).is_empty() {
+                perform(step.out, FrameworkEffect::Destroyed(volumes(from)));
+            }
+        }
+        is_valid
+    }
+
+    fn launch(
+        &mut self,
+        step: &mut Step<'_, '_>,
+        (role, left): (&str, &mut ResourceSet),
+        executor: Option<Box<Task>>,
+        mut tasks: Vec<Task>,
+    ) -> Result<(), Refusal> {
+        if let Some(executor) = executor {
+            let running =
+                executor.info().and_then(|it| self.streams.find(&it.framework, &it.id, true));
+            let job = running.map_or(executor.job, |it| it.job);
+            if self.executors.is_shutting_down(&job) || running.is_some_and(|it| it.is_killed) {
+                return Err(Refusal::Offer("its executor is shutting down".to_owned()));
+            }
+            tasks
+                .iter_mut()
+                .flat_map(Task::info_mut)
+                .for_each(|it| it.kind = FrameworkTaskKind::Hosted(job));
+            if running.is_none() {
+                tasks.insert(0, *executor);
+            }
+        }
+        tasks.iter_mut().flat_map(Task::info_mut).for_each(|it| role.clone_into(&mut it.role));
+        let rest = self.check(step, left, &tasks)?;
+        let encode = |it: &Task| it.spec.check().and_then(|()| it.spec.to_blob());
+        let blobs: Result<Vec<_>, _> = tasks.iter().map(encode).collect();
+        let blobs = blobs.map_err(|bad| Refusal::Task(bad.to_string()))?;
+        *left = rest;
+        for (task, blob) in tasks.into_iter().zip(blobs) {
+            let Some(info) = task.info().cloned() else { continue };
+            self.set_reserved_aside(step, &info.resources);
+            let tender = step.dice.roll();
+            step.allocations.claim_directly(
+                step.cx,
+                step.now,
+                (task.job, tender),
+                (&task.spec, blob),
+                step.out,
+            );
+            // If the claim failed, the next step reports the task as dropped.
+            let mut stream = Stream::new(task.job, task.spec.namespace, info);
+            stream.payload = task.payload;
+            self.streams.insert(stream);
+        }
+        Ok(())
+    }
+
+    /// Returns what the tasks leave of the offer.
+    fn check(
+        &self,
+        step: &mut Step<'_, '_>,
+        offer: &ResourceSet,
+        tasks: &[Task],
+    ) -> Result<ResourceSet, Refusal> {
+        let invalid = |why: &str| Refusal::Task(why.to_owned());
+        let mut left = offer.clone();
+        // The state has no spec of the newest tasks yet, so the quota's own count misses them.
+        let unlisted =
+            self.streams.live().filter(|it| step.cx.cluster.state().spec_of(&it.job).is_none());
+        let mut unlisted: Vec<_> = unlisted.map(|it| (&it.namespace, &it.task)).collect();
+        for (index, task) in tasks.iter().enumerate() {
+            let (info, group) = task
+                .info()
+                .zip(task.spec.groups.first())
+                .ok_or_else(|| invalid("it has no task"))?;
+            let is_same = |it: &FrameworkTask| it.id == info.id && it.kind == info.kind;
+            let is_executor = info.kind == FrameworkTaskKind::Executor;
+            if self.streams.find(&info.framework, &info.id, is_executor).is_some()
+                || tasks[..index].iter().flat_map(Task::info).any(is_same)
+            {
+                return Err(invalid("a task with this id is running"));
+            }
+            if !left.contains(&info.resources) {
+                return Err(invalid("it uses more resources than the offer has left"));
+            }
+            if let Some(decline) = step.cx.bidding.bidder().unfit(group) {
+                return Err(Refusal::Task(decline.to_string()));
+            }
+            let others =
+                unlisted.iter().filter(|(namespace, _)| **namespace == task.spec.namespace);
+            let others = others
+                .fold(Usage::default(), |sum, it| sum.with(&it.1.resources.total().resources, 1));
+            if let Some(why) = quota::refuses(
+                step.cx.view(step.allocations),
+                &task.spec.namespace,
+                others,
+                &group.ask(),
+            ) {
+                return Err(Refusal::Task(why));
+            }
+            left = left.without(&info.resources);
+            unlisted.push((&task.spec.namespace, info));
+        }
+        if let Some(why) = step.cx.cluster.declines_all() {
+            return Err(Refusal::Offer(why.to_owned()));
+        }
+        if !step.ledger().claimable().contains(&offer.without(&left)) {
+            return Err(Refusal::Offer("a native job is taking the resources".to_owned()));
+        }
+        Ok(left)
+    }
+}
+
+impl Refusal {
+    fn status(&self, task: String, is_group: bool, step: &Step<'_, '_>) -> Status {
+        let status = |state| Status::new(task, state, step.now.wall);
+        match self {
+            Self::Offer(why) => status(TaskState::Dropped).because(
+                Reason::InvalidOffers,
+                format!("Task launched with invalid offers: {why}"),
+            ),
+            Self::Task(why) if is_group => {
+                status(TaskState::Error).because(Reason::TaskGroupInvalid, why)
+            }
+            Self::Task(why) => status(TaskState::Error).because(Reason::TaskInvalid, why),
+        }
+    }
+}

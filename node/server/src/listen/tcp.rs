@@ -1,0 +1,149 @@
+//! The optional TCP listeners: HTTPS for `/v1` and the dashboard, Mesos, Marathon and ZooKeeper.
+
+use std::collections::BTreeMap;
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::time::Duration;
+
+use axum::Router;
+use axum::middleware::from_fn_with_state;
+use rustix::net::sockopt;
+use starling_agent::event_loop::{Options, TcpListeners};
+use starling_agent::peer::http::{HEADERS_FOR, serve, serve_with};
+use starling_agent::service::Service;
+use starling_api::types::Complaint;
+use tokio::net::{TcpListener, TcpStream};
+use tokio::sync::Semaphore;
+use tokio_rustls::TlsAcceptor;
+
+use crate::auth::certificate;
+use crate::auth::token::{Gate, authenticate};
+
+/// Per listener.
+const CONNECTIONS_MAX: usize = 1024;
+/// A silent peer is probed after this long, and dropped if it has not answered after three times that.
+const PROBE_AFTER: Duration = Duration::from_secs(10);
+
+/// The two ends of a connection.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Ends {
+    pub(crate) local: SocketAddr,
+    pub(crate) peer: SocketAddr,
+}
+
+pub(super) fn bind(options: &Options) -> Result<TcpListeners, Complaint> {
+    let (mut bound, mut addresses) = (BTreeMap::new(), BTreeMap::new());
+    for (name, address) in
+        options.tcp.listeners.iter().filter_map(|(name, it)| Some((name, (*it)?)))
+    {
+        let open = || {
+            let listener = std::net::TcpListener::bind(address)?;
+            listener.set_nonblocking(true)?;
+            std::io::Result::Ok((listener.local_addr()?, TcpListener::from_std(listener)?))
+        };
+        let (address, listener) = open().map_err(|error| {
+            Complaint::new("listen", format!("cannot listen on {address}"))
+                .because(error)
+                .hint(format!("choose another address with --{name}-listen"))
+        })?;
+        addresses.insert(name.clone(), address);
+        bound.insert(name.clone(), listener);
+    }
+    let mesos = addresses.get("mesos").copied();
+    if bound.contains_key("zk") && mesos.is_none() {
+        let complaint =
+            Complaint::new("listen", "--zk-listen has no Mesos listener to point clients to");
+        return Err(complaint.hint("add --mesos-listen ADDR"));
+    }
+    let tls =
+        addresses.get("http").map(|it| certificate::acceptor(options, it.ip())).transpose()?;
+    let allows_anonymous = options.tcp.allow_anonymous.unwrap_or(false);
+    let start = move |service: &Service| {
+        let gate = Gate { service: service.clone(), has_pages: false, allows_anonymous };
+        bound
+            .remove("http")
+            .zip(tls)
+            .into_iter()
+            .for_each(|(it, tls)| serve_https(service, it, tls));
+        bound
+            .remove("mesos")
+            .into_iter()
+            .for_each(|it| serve_http(service, it, crate::mesos::router(&gate)));
+        bound
+            .remove("marathon")
+            .into_iter()
+            .for_each(|it| serve_http(service, it, crate::marathon::router(&gate)));
+        if let Some((listener, mesos)) = bound.remove("zk").zip(mesos) {
+            accept(service, listener, move |service, stream, ends| {
+                crate::zookeeper::serve(service, stream, ends, mesos)
+            });
+        }
+    };
+    Ok(TcpListeners { addresses, start: Box::new(start) })
+}
+
+fn serve_https(service: &Service, listener: TcpListener, tls: TlsAcceptor) {
+    let gate = Gate { service: service.clone(), has_pages: true, allows_anonymous: false };
+    let api = crate::v1::router(service.clone(), Router::new())
+        .layer(from_fn_with_state(gate, authenticate));
+    let router = crate::dashboard::files().fallback_service(api);
+    accept(service, listener, move |service, stream, ends| {
+        let (handshake, router) = (tls.accept(stream), router.clone());
+        async move {
+            if let Ok(Ok(stream)) = tokio::time::timeout(HEADERS_FOR, handshake).await {
+                serve(stream, router, ends, service.shutdown().clone()).await;
+            }
+        }
+    });
+}
+
+/// Mesos clients keep an idle connection for their calls, and fail if it is closed.
+pub(crate) fn serve_http(service: &Service, listener: TcpListener, router: Router) {
+    accept(service, listener, move |service, stream, ends| {
+        let router = router.clone();
+        async move {
+            if tokio::time::timeout(HEADERS_FOR, stream.readable()).await.is_ok() {
+                serve_with(stream, router, ends, service.shutdown().clone(), None).await;
+            }
+        }
+    });
+}
+
+fn accept<F: Future<Output = ()> + Send + 'static>(
+    service: &Service,
+    listener: TcpListener,
+    connect: impl Fn(Service, TcpStream, Ends) -> F + Send + Sync + 'static,
+) {
+    let (owner, room) = (service.clone(), Arc::new(Semaphore::new(CONNECTIONS_MAX)));
+    service.tracker().spawn(service.shutdown().clone().run_until_cancelled_owned(async move {
+        while let Ok(permit) = room.clone().acquire_owned().await {
+            match listener
+                .accept()
+                .await
+                .and_then(|(stream, peer)| Ok((configure(&stream, peer)?, stream)))
+            {
+                Ok((ends, stream)) => {
+                    let served = connect(owner.clone(), stream, ends);
+                    owner.tracker().spawn(async move {
+                        served.await;
+                        drop(permit);
+                    });
+                }
+                Err(error) => {
+                    tracing::warn!(%error, "cannot accept a connection");
+                    tokio::time::sleep(Duration::from_millis(50)).await;
+                }
+            }
+        }
+    }));
+}
+
+fn configure(stream: &TcpStream, peer: SocketAddr) -> std::io::Result<Ends> {
+    stream.set_nodelay(true)?;
+    sockopt::set_socket_keepalive(stream, true)?;
+    sockopt::set_tcp_keepidle(stream, PROBE_AFTER)?;
+    sockopt::set_tcp_keepintvl(stream, PROBE_AFTER)?;
+    sockopt::set_tcp_user_timeout(stream, 3 * PROBE_AFTER.as_millis() as u32)?;
+    let plain = |it: SocketAddr| SocketAddr::new(it.ip().to_canonical(), it.port());
+    Ok(Ends { local: plain(stream.local_addr()?), peer: plain(peer) })
+}

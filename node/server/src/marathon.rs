@@ -1,0 +1,195 @@
+//! The Marathon listener. An app is a service, and a deployment is its rollout.
+
+mod apps;
+mod events;
+mod groups;
+mod tasks;
+mod view;
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use axum::body::Bytes;
+use axum::extract::{DefaultBodyLimit, State};
+use axum::http::{Method, StatusCode};
+use axum::middleware::{from_fn, from_fn_with_state};
+use axum::response::{IntoResponse, Response};
+use axum::routing::{any, get};
+use axum::{Extension, Json, Router};
+use serde_json::{Value, json};
+use starling_agent::peer::http::{BODY_BYTES_MAX, Path, Query, finish, status_of};
+use starling_agent::service::error::ServiceError;
+use starling_agent::service::{Principal, Service};
+use starling_api::frameworks::json::Bad;
+use starling_api::frameworks::marathon::absolute_id;
+
+use self::view::{Finished, Snapshot};
+use crate::auth::token::{Gate, authenticate};
+use crate::listen::tcp::Ends;
+
+/// The Marathon release whose API this follows.
+const VERSION: &str = "1.5.0";
+
+pub(crate) fn router(gate: &Gate) -> Router {
+    Router::new()
+        .route("/v2/{*path}", any(dispatch))
+        .layer(from_fn_with_state(gate.service.clone(), finish))
+        .layer(from_fn_with_state(gate.clone(), authenticate))
+        .route("/ping", get(async || "pong\n"))
+        .layer(DefaultBodyLimit::max(BODY_BYTES_MAX))
+        .layer(from_fn(crate::v1::trace))
+        .with_state((gate.service.clone(), Arc::default()))
+}
+
+/// An error as Marathon reports it.
+#[derive(Debug)]
+struct Refusal(StatusCode, Value);
+
+type Reply = Result<Response, Refusal>;
+
+impl Refusal {
+    fn new(status: StatusCode, message: impl ToString) -> Self {
+        Self(status, json!({ "message": message.to_string() }))
+    }
+
+    fn missing(what: &str, id: &str) -> Self {
+        Self::new(StatusCode::NOT_FOUND, format!("{what} '{id}' does not exist"))
+    }
+}
+
+impl IntoResponse for Refusal {
+    fn into_response(self) -> Response {
+        (self.0, Json(self.1)).into_response()
+    }
+}
+
+impl From<Bad> for Refusal {
+    fn from(bad: Bad) -> Self {
+        let is_malformed = matches!(bad, Bad::Malformed(_));
+        Self::new(
+            if is_malformed { StatusCode::BAD_REQUEST } else { StatusCode::UNPROCESSABLE_ENTITY },
+            bad,
+        )
+    }
+}
+
+impl From<ServiceError> for Refusal {
+    fn from(error: ServiceError) -> Self {
+        Self::new(status_of(error.kind()), error.one_line())
+    }
+}
+
+fn ok(body: Value) -> Reply {
+    Ok(Json(body).into_response())
+}
+
+/// One request.
+#[derive(Clone)]
+struct Call {
+    service: Service,
+    principal: Principal,
+    finished: Arc<Finished>,
+    query: Vec<(String, String)>,
+    body: Bytes,
+}
+
+impl Call {
+    fn values<'a>(&'a self, name: &'a str) -> impl Iterator<Item = &'a str> {
+        self.query.iter().filter(move |it| it.0 == name).map(|it| it.1.as_str())
+    }
+
+    /// Python clients send `True`.
+    fn flag(&self, name: &str) -> Option<bool> {
+        self.values(name).next().map(|it| it.eq_ignore_ascii_case("true"))
+    }
+
+    fn json(&self) -> Result<Value, Bad> {
+        starling_api::frameworks::json::object(&self.body)
+    }
+
+    async fn snapshot(&self) -> Result<Snapshot, Refusal> {
+        let (apps, agents) = (
+            self.service.list_apps(&self.principal).await?,
+            self.service.list_agents(&self.principal).await?,
+        );
+        let apps: BTreeMap<_, _> = apps
+            .into_iter()
+            .filter_map(|it| view::AppView::new(it, &self.finished))
+            .map(|it| (it.id.clone(), it))
+            .collect();
+        Ok(Snapshot { apps, agents })
+    }
+}
+
+/// Ids contain slashes, and clients double them, so this matches segments instead of routes.
+async fn dispatch(
+    State((service, finished)): State<(Service, Arc<Finished>)>,
+    (Extension(principal), Extension(ends)): (Extension<Principal>, Extension<Ends>),
+    method: Method,
+    Path(path): Path<String>,
+    Query(query): Query<Vec<(String, String)>>,
+    body: Bytes,
+) -> Reply {
+    if method != Method::GET {
+        principal.authorize(starling_api::access::Role::Deployer, "change_apps")?;
+    }
+    let call = Call { service, principal, finished, query, body };
+    let all = call.snapshot().await?;
+    let id = |parts: &[&str]| absolute_id(&parts.join("/"), "/");
+    let app = |parts: &[&str]| all.app(&id(parts)?);
+    let parts: Vec<_> = path.split('/').filter(|it| !it.is_empty()).collect();
+    match (method.as_str(), &parts[..]) {
+        ("GET", ["info"]) => ok(json!({
+            "name": "marathon", "version": VERSION, "elected": true, "leader": ends.local, "frameworkId": "marathon",
+            "marathon_config": {}, "zookeeper_config": {}, "http_config": { "http_port": ends.local.port() },
+        })),
+        ("GET", ["leader"]) => ok(json!({ "leader": ends.local })),
+        ("GET", ["events"]) => Ok(events::stream(call, all, ends)),
+
+        ("GET", ["apps"]) => apps::list(&call, &all),
+        ("POST", ["apps"]) => apps::create(&call, &all).await,
+        ("PUT", ["apps"]) => apps::update_many(&call, &all).await,
+        ("GET", ["apps", of @ .., "tasks"]) => ok(json!({ "tasks": all.tasks_of(app(of)?) })),
+        ("DELETE", ["apps", of @ .., "tasks"]) => tasks::kill_all(&call, &all, app(of)?).await,
+        ("DELETE", ["apps", of @ .., "tasks", task]) => {
+            tasks::kill_one(&call, &all, app(of)?, task).await
+        }
+        ("POST", ["apps", of @ .., "restart"]) => apps::restart(&call, app(of)?).await,
+        ("GET", ["apps", of @ .., "versions"]) => {
+            ok(json!({ "versions": app(of)?.version_names() }))
+        }
+        ("GET", ["apps", of @ .., "versions", version]) => {
+            ok(view::definition(app(of)?.version(version)?, version))
+        }
+        ("GET", ["apps", of @ ..]) => ok(json!({ "app": all.describe(app(of)?, true) })),
+        ("PUT" | "PATCH", ["apps", of @ ..]) => {
+            apps::update(&call, &all, &id(of)?, method == Method::PUT).await
+        }
+        ("DELETE", ["apps", of @ ..]) => apps::delete(&call, &[app(of)?]).await,
+
+        ("GET", ["tasks"]) => tasks::list(&call, &all),
+        ("POST", ["tasks", "delete"]) => tasks::kill_listed(&call, &all).await,
+        ("GET", ["deployments"]) => ok(all
+            .apps
+            .values()
+            .filter(|it| it.is_deploying)
+            .map(view::AppView::deployment)
+            .collect()),
+        ("DELETE", ["deployments", deployment]) => apps::cancel(&call, &all, deployment).await,
+        ("GET", ["queue"]) => ok(json!({ "queue": all.queue() })),
+        // A waiting replica is placed as soon as it fits, so there is no delay to reset.
+        ("DELETE", ["queue", of @ .., "delay"]) => {
+            app(of).map(|_| StatusCode::NO_CONTENT.into_response())
+        }
+
+        ("GET", ["groups", of @ ..]) => groups::get(&call, &all, &id(of)?).await,
+        ("POST" | "PUT", ["groups", of @ ..]) => {
+            groups::write(&call, &all, &id(of)?, method == Method::POST).await
+        }
+        ("DELETE", ["groups", of @ ..]) => groups::delete(&call, &all, &id(of)?).await,
+        _ => Err(Refusal::new(
+            StatusCode::NOT_FOUND,
+            format!("{method} /v2/{path} is not supported"),
+        )),
+    }
+}

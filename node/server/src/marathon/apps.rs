@@ -1,0 +1,240 @@
+//! Lists, creates, changes and deletes apps, and cancels their deployments.
+
+use axum::Json;
+use axum::http::StatusCode;
+use axum::response::IntoResponse;
+use gossip_core::spec::JobSpec;
+use serde_json::{Value, json};
+use starling_agent::event_loop::handle::wall_now;
+use starling_api::Ack;
+use starling_api::frameworks::json::{Bad, Field};
+use starling_api::frameworks::marathon::groups::{self, Groups, id_of};
+use starling_api::frameworks::marathon::{self, absolute_id};
+use starling_api::query::StopQuery;
+use starling_api::types::{Change, Submission};
+
+use super::view::{self, AppView, Snapshot};
+use super::{Call, Refusal, Reply, ok};
+
+pub(super) fn list(call: &Call, all: &Snapshot) -> Reply {
+    let has_label = |app: &AppView, selector: &str| {
+        let value = |name: &str| app.spec.labels.get(name.trim()).map(String::as_str);
+        match (selector.split_once("!="), selector.split_once("==")) {
+            (Some((name, other)), _) => value(name) != Some(other.trim()),
+            (_, Some((name, wanted))) => value(name) == Some(wanted.trim()),
+            _ => value(selector).is_some(),
+        }
+    };
+    if call.values("label").any(|it| it.contains('(')) {
+        return Err(Bad::Malformed("label: use KEY, KEY==VALUE or KEY!=VALUE".to_owned()).into());
+    }
+    let is_wanted = |app: &&AppView| {
+        let command = marathon::definition(&app.spec).unwrap_or_default();
+        call.values("id").all(|it| app.id.contains(it))
+            && call
+                .values("cmd")
+                .all(|it| command["cmd"].as_str().is_some_and(|cmd| cmd.contains(it)))
+            && call.values("label").flat_map(|it| it.split(',')).all(|it| has_label(app, it))
+    };
+    let with_tasks = call.values("embed").any(|it| it.ends_with(".tasks"));
+    ok(
+        json!({ "apps": all.apps.values().filter(is_wanted).map(|it| all.describe(it, with_tasks)).collect::<Vec<_>>() }),
+    )
+}
+
+/// Refuses to change an app that is being deployed, unless the request has `force`.
+pub(super) fn check_unlocked<'a>(
+    call: &Call,
+    apps: impl Iterator<Item = &'a AppView>,
+) -> Result<(), Refusal> {
+    let locks: Vec<_> =
+        apps.filter(|it| it.is_deploying).map(|it| json!({ "id": it.deployment_id() })).collect();
+    if locks.is_empty() || call.flag("force") == Some(true) {
+        return Ok(());
+    }
+    let message =
+        "App is locked by one or more deployments. Override with the option '?force=true'.";
+    Err(Refusal(StatusCode::CONFLICT, json!({ "message": message, "deployments": locks })))
+}
+
+/// Checks all of the apps, then stores those that changed. Returns the reply to the last change.
+pub(super) async fn deploy(
+    call: &Call,
+    all: &Snapshot,
+    mut specs: Vec<JobSpec>,
+    known: &Groups,
+) -> Result<Value, Refusal> {
+    let others: Vec<_> = all
+        .apps
+        .values()
+        .map(|it| &it.spec)
+        .filter(|it| specs.iter().all(|new| new.name != it.name))
+        .collect();
+    groups::order(&mut specs, &others, known)?;
+    let last = specs.last().map(|it| id_of(it).to_owned());
+    specs.retain(|new| {
+        all.apps
+            .get(id_of(new))
+            .is_none_or(|old| marathon::definition(&old.spec) != marathon::definition(new))
+    });
+    check_unlocked(call, specs.iter().filter_map(|it| all.apps.get(id_of(it))))?;
+    specs.iter_mut().try_for_each(|spec| call.principal.admit(spec))?;
+    let last = specs.last().map(|it| id_of(it).to_owned()).or(last);
+    for spec in specs {
+        store(call, all.apps.get(id_of(&spec)), spec).await?;
+    }
+    let now = call.snapshot().await?;
+    Ok(last.and_then(|id| now.apps.get(&id)).map_or_else(finished_result, AppView::result))
+}
+
+/// The reply to a change that leaves no deployment to follow.
+pub(super) fn finished_result() -> Value {
+    json!({ "deploymentId": format!("{:032x}", rand::random::<u128>()), "version": view::timestamp(wall_now()) })
+}
+
+async fn store(call: &Call, old: Option<&AppView>, mut spec: JobSpec) -> Result<(), Refusal> {
+    let Call { service, principal, .. } = call;
+    spec.labels.insert(marathon::TIME_LABEL.to_owned(), wall_now().0.to_string());
+    match old {
+        Some(old) => {
+            spec.update.anew = spec.update.anew.max(old.spec.update.anew);
+            let change = Change { spec, over: old.generation };
+            service.update_job(principal, old.app.job.to_string(), Ack::Replicated, change).await?
+        }
+        None => {
+            service.submit_spec(principal, Ack::Replicated, Submission::new(spec, None)).await?
+        }
+    };
+    Ok(())
+}
+
+async fn deploy_apps(call: &Call, all: &Snapshot, specs: Vec<JobSpec>) -> Result<Value, Refusal> {
+    deploy(call, all, specs, &call.service.list_groups(&call.principal).await?).await
+}
+
+pub(super) async fn create(call: &Call, all: &Snapshot) -> Reply {
+    let spec = marathon::service(&call.json()?, "/", &all.agents)?;
+    let id = id_of(&spec).to_owned();
+    if all.apps.contains_key(&id) {
+        return Err(Refusal::new(
+            StatusCode::CONFLICT,
+            format!("An app with id [{id}] already exists."),
+        ));
+    }
+    deploy_apps(call, all, vec![spec]).await?;
+    let now = call.snapshot().await?;
+    let app = now.app(&id)?;
+    let mut reply = now.describe(app, true);
+    reply["deployments"] = json!([{ "id": app.deployment_id() }]);
+    Ok((StatusCode::CREATED, [("location", format!("/v2/apps{id}"))], Json(reply)).into_response())
+}
+
+/// The service for `id` after a change, which may be partial or name an earlier version.
+pub(super) fn changed(
+    all: &Snapshot,
+    id: &str,
+    change: &Value,
+    is_partial: bool,
+) -> Result<JobSpec, Refusal> {
+    let old = all.apps.get(id);
+    // Clients send the current version back with their changes.
+    let version = Field::root(change).text("version")?;
+    if let Some((old, version)) = old.zip(version).filter(|(old, it)| *it != old.current_version())
+    {
+        Field::root(change).allow(&["id", "version"]).map_err(|_others| {
+            Bad::Invalid(
+                "version: it is not the current one; send it alone to roll back".to_owned(),
+            )
+        })?;
+        return old.version(version).cloned();
+    }
+    let base = old.filter(|_| is_partial).and_then(|it| marathon::definition(&it.spec));
+    let mut definition = marathon::merged(base.unwrap_or(json!({})), change);
+    definition["id"] = id.into();
+    let mut spec = marathon::service(&definition, "/", &all.agents)?;
+    // Scaling must not replace tasks because a tag has moved.
+    let images = old
+        .into_iter()
+        .flat_map(|it| &it.spec.groups)
+        .flat_map(|it| &it.tasks)
+        .map(|it| it.run.image());
+    for (new, old) in
+        spec.tasks_mut().zip(images).filter(|_| is_partial && change["container"].is_null())
+    {
+        new.run.image_mut().zip(old).into_iter().for_each(|(new, old)| new.clone_from(old));
+    }
+    Ok(spec)
+}
+
+pub(super) async fn update(call: &Call, all: &Snapshot, id: &str, may_create: bool) -> Reply {
+    let status = match all.app(id) {
+        Ok(_) => StatusCode::OK,
+        Err(_) if may_create => StatusCode::CREATED,
+        Err(missing) => return Err(missing),
+    };
+    let spec = changed(all, id, &call.json()?, call.flag("partialUpdate").unwrap_or(true))?;
+    Ok((status, Json(deploy_apps(call, all, vec![spec]).await?)).into_response())
+}
+
+pub(super) async fn update_many(call: &Call, all: &Snapshot) -> Reply {
+    let changes: Vec<Value> =
+        serde_json::from_slice(&call.body).map_err(|error| Bad::Malformed(error.to_string()))?;
+    let spec = |change: &Value| {
+        let id = absolute_id(Field::root(change).require("id")?.as_text()?, "/")?;
+        changed(all, &id, change, call.flag("partialUpdate").unwrap_or(true))
+    };
+    ok(deploy_apps(call, all, changes.iter().map(spec).collect::<Result<_, _>>()?).await?)
+}
+
+pub(super) async fn scale(
+    call: &Call,
+    all: &Snapshot,
+    counts: Vec<(&AppView, u32)>,
+) -> Result<Value, Refusal> {
+    let specs = counts
+        .into_iter()
+        .map(|(app, count)| changed(all, &app.id, &json!({ "instances": count }), true));
+    deploy_apps(call, all, specs.collect::<Result<_, _>>()?).await
+}
+
+pub(super) async fn restart(call: &Call, app: &AppView) -> Reply {
+    check_unlocked(call, [app].into_iter())?;
+    let mut spec = app.spec.clone();
+    spec.update.anew = spec.update.anew.saturating_add(1);
+    store(call, Some(app), spec).await?;
+    ok(call.snapshot().await?.app(&app.id)?.result())
+}
+
+/// The services are stopped, not removed: their logs and volumes stay until `starling rm`.
+pub(super) async fn delete(call: &Call, apps: &[&AppView]) -> Reply {
+    check_unlocked(call, apps.iter().copied())?;
+    for app in apps {
+        call.service
+            .stop_job(
+                &call.principal,
+                StopQuery { wait: false },
+                app.app.job.to_string(),
+                Ack::Replicated,
+            )
+            .await?;
+    }
+    ok(finished_result())
+}
+
+pub(super) async fn cancel(call: &Call, all: &Snapshot, id: &str) -> Reply {
+    let app = all.apps.values().find(|it| it.is_deploying && it.deployment_id() == id);
+    let app = app.ok_or_else(|| Refusal::missing("DeploymentPlan", id))?;
+    if call.flag("force") == Some(true) {
+        call.finished.note(app.app.job, app.generation, true);
+        return Ok(StatusCode::ACCEPTED.into_response());
+    }
+    let Some((_, before)) = app.app.versions.iter().rev().nth(1) else {
+        return delete(
+            &Call { query: vec![("force".to_owned(), "true".to_owned())], ..call.clone() },
+            &[app],
+        )
+        .await;
+    };
+    store(call, Some(app), before.clone()).await?;
+    ok(call.snapshot().await?.app(&app.id)?.result())
+}

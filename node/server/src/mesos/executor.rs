@@ -1,0 +1,46 @@
+//! `POST /api/v1/executor`, on the loopback listener that custom executors are told of.
+
+use axum::body::Bytes;
+use axum::extract::{DefaultBodyLimit, State};
+use axum::http::{HeaderMap, StatusCode};
+use axum::response::{IntoResponse, Response};
+use axum::routing::post;
+use axum::{Extension, Router};
+use starling_agent::event_loop::handle::wall_now;
+use starling_agent::service::Service;
+use starling_api::frameworks::mesos::calls::{self, BODY_BYTES_MAX};
+use starling_api::frameworks::mesos::events;
+
+use super::{Refusal, parse_body, record_stream};
+use crate::listen::tcp::{Ends, serve_http};
+
+pub(crate) fn serve(service: &Service, listener: tokio::net::TcpListener) {
+    let router = Router::new()
+        .route("/api/v1/executor", post(call))
+        .layer(DefaultBodyLimit::max(BODY_BYTES_MAX));
+    serve_http(service, listener, router.with_state(service.clone()));
+}
+
+async fn call(
+    State(service): State<Service>,
+    Extension(ends): Extension<Ends>,
+    headers: HeaderMap,
+    bytes: Bytes,
+) -> Result<Response, Refusal> {
+    let body = parse_body(&headers, &bytes)?;
+    let (framework, executor, calls) = calls::executor_calls(&body, wall_now())?;
+    let Some(job) = service.identify_executor((framework, executor), ends.peer).await? else {
+        return Err(Refusal(
+            StatusCode::FORBIDDEN,
+            "The caller is not a process of this executor".to_owned(),
+        ));
+    };
+    let Some(stream) = service.call_as_executor(job, calls).await? else {
+        return Ok(StatusCode::ACCEPTED.into_response());
+    };
+    let events = futures::stream::unfold((stream, job), async |(mut stream, job)| {
+        let event = events::for_executor(stream.events.next().await?, &stream.agent, job);
+        Some((event, (stream, job)))
+    });
+    Ok(record_stream(None, events))
+}

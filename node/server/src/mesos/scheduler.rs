@@ -1,0 +1,85 @@
+//! `POST /api/v1/scheduler`.
+
+use axum::Extension;
+use axum::body::Bytes;
+use axum::extract::State;
+use axum::http::{HeaderMap, StatusCode, header};
+use axum::response::{IntoResponse, Response};
+use starling_agent::event_loop::handle::wall_now;
+use starling_agent::frameworks::{NotSubscribed, Subscription};
+use starling_agent::service::{Principal, Service};
+use starling_api::frameworks::FrameworkInfo;
+use starling_api::frameworks::mesos::calls::{self, Envelope};
+use starling_api::frameworks::mesos::events;
+
+use super::{HEARTBEAT_EVERY, JSON, Refusal, parse_body, record_stream};
+use crate::listen::tcp::Ends;
+
+const STREAM_ID: &str = "mesos-stream-id";
+
+pub(super) async fn call(
+    State(service): State<Service>,
+    Extension(principal): Extension<Principal>,
+    Extension(ends): Extension<Ends>,
+    headers: HeaderMap,
+    bytes: Bytes,
+) -> Result<Response, Refusal> {
+    let body = parse_body(&headers, &bytes)?;
+    let id = match calls::envelope(&body)? {
+        Envelope::Subscribe(info) => {
+            return subscribe(service, principal, (ends, &headers), *info).await;
+        }
+        Envelope::Other { framework } => framework,
+    };
+    let disconnected = || Refusal(StatusCode::FORBIDDEN, "Framework is not subscribed".to_owned());
+    let gateway = service.gateway(&principal, id).await?.map_err(|why| match why {
+        NotSubscribed::Unknown => Refusal::bad_request("Framework cannot be found"),
+        NotSubscribed::Disconnected => disconnected(),
+    })?;
+    if headers.get(STREAM_ID).is_none_or(|it| *it != gateway.stream_id) {
+        return Err(Refusal::bad_request(
+            "The 'Mesos-Stream-Id' header must be that of the current subscription",
+        ));
+    }
+    let call = calls::scheduler_call(&body, &gateway.framework, wall_now())?;
+    match gateway.call(&principal, call, bytes.len()).await {
+        true => Ok(StatusCode::ACCEPTED.into_response()),
+        false => Err(disconnected()),
+    }
+}
+
+async fn subscribe(
+    service: Service,
+    principal: Principal,
+    (ends, headers): (Ends, &HeaderMap),
+    info: FrameworkInfo,
+) -> Result<Response, Refusal> {
+    let accept = headers.get(header::ACCEPT).and_then(|it| it.to_str().ok()).unwrap_or(JSON);
+    if ![JSON, "application/*", "*/*"].iter().any(|it| accept.contains(it)) {
+        return Err(Refusal(
+            StatusCode::NOT_ACCEPTABLE,
+            format!("Expecting 'Accept' to allow {JSON}"),
+        ));
+    }
+    if headers.contains_key(STREAM_ID) {
+        return Err(Refusal::bad_request("SUBSCRIBE must not have the 'Mesos-Stream-Id' header"));
+    }
+    let master = events::master_info(&service.node(), ends.local);
+    // It must not be dropped between storing the framework and starting its session.
+    let subscribed = service
+        .tracker()
+        .clone()
+        .spawn(async move { service.subscribe(&principal, info).await })
+        .await;
+    let subscribed = subscribed
+        .map_err(|error| Refusal(StatusCode::INTERNAL_SERVER_ERROR, error.to_string()))?;
+    let Subscription { gateway, is_removed, events: queue } = subscribed?;
+    let stream_id = [(STREAM_ID, gateway.stream_id.clone())];
+    let first = (!is_removed)
+        .then(|| events::subscribed(&gateway.framework.id, HEARTBEAT_EVERY.as_secs_f64(), master));
+    let rest = futures::stream::unfold((queue, gateway), async |(mut queue, gateway)| {
+        let event = events::for_scheduler(queue.next().await?, &gateway.framework);
+        Some((event, (queue, gateway)))
+    });
+    Ok((stream_id, record_stream(first, rest)).into_response())
+}

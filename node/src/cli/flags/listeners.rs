@@ -1,0 +1,81 @@
+//! The flags of the TCP listeners.
+
+use std::ffi::OsString;
+use std::net::{IpAddr, SocketAddr};
+use std::path::{PathBuf, absolute};
+
+use clap::Args;
+use starling_agent::event_loop::TcpOptions;
+
+const HEADING: &str = "Listeners (each is off by default; `off` turns a saved one off)";
+
+/// An address, or `off`.
+#[derive(Clone, Copy, Debug)]
+struct Listen(Option<SocketAddr>);
+
+#[derive(Clone, Debug, Default, Args)]
+pub(crate) struct ListenerArgs {
+    /// Serve the API and the dashboard over HTTPS [default port: 7829]
+    #[arg(long, value_name = "ADDR", env = "STARLING_HTTP_LISTEN", value_parser = listen::<7829>, help_heading = HEADING)]
+    http_listen: Option<Listen>,
+    /// PEM certificate chain for --http-listen [default: self-signed, in DATA/http-cert.pem]
+    #[arg(long, value_name = "FILE", env = "STARLING_HTTP_CERT", requires = "http_key", help_heading = HEADING)]
+    http_cert: Option<PathBuf>,
+    /// PEM private key of --http-cert
+    #[arg(long, value_name = "FILE", env = "STARLING_HTTP_KEY", requires = "http_cert", help_heading = HEADING)]
+    http_key: Option<PathBuf>,
+    /// Serve the Mesos scheduler API over plain HTTP [default port: 5050]
+    #[arg(long, value_name = "ADDR", env = "STARLING_MESOS_LISTEN", value_parser = listen::<5050>, help_heading = HEADING)]
+    mesos_listen: Option<Listen>,
+    /// Serve Marathon's REST API over plain HTTP [default port: 8080]
+    #[arg(long, value_name = "ADDR", env = "STARLING_MARATHON_LISTEN", value_parser = listen::<8080>, help_heading = HEADING)]
+    marathon_listen: Option<Listen>,
+    /// Point zk:// clients to this node's Mesos listener [default port: 2181]
+    #[arg(long, value_name = "ADDR", env = "STARLING_ZK_LISTEN", value_parser = listen::<2181>, help_heading = HEADING)]
+    zk_listen: Option<Listen>,
+    /// Let Mesos and Marathon clients without a token act as deployers
+    #[arg(long, value_name = "BOOL", env = "STARLING_ALLOW_ANONYMOUS", num_args = 0..=1, require_equals = true, default_missing_value = "true", help_heading = HEADING)]
+    allow_anonymous: Option<bool>,
+}
+
+fn listen<const PORT: u16>(text: &str) -> Result<Listen, String> {
+    match text.parse().ok().or(text.parse::<IpAddr>().ok().map(|ip| SocketAddr::new(ip, PORT))) {
+        None if text != "off" => {
+            Err(format!("use an address such as 0.0.0.0:{PORT} or 192.168.1.20, or off"))
+        }
+        address => Ok(Listen(address)),
+    }
+}
+
+impl ListenerArgs {
+    pub(crate) fn options(self) -> TcpOptions {
+        let all = [
+            ("http", self.http_listen),
+            ("mesos", self.mesos_listen),
+            ("marathon", self.marathon_listen),
+            ("zk", self.zk_listen),
+        ];
+        let full = |path: Option<PathBuf>| path.map(|it| absolute(&it).unwrap_or(it));
+        TcpOptions {
+            listeners: all
+                .into_iter()
+                .filter_map(|(name, it)| Some((name.to_owned(), it?.0)))
+                .collect(),
+            http_certificate: full(self.http_cert).zip(full(self.http_key)),
+            allow_anonymous: self.allow_anonymous,
+        }
+    }
+}
+
+/// The flags that stand for these options.
+pub(crate) fn arguments(options: &TcpOptions) -> Vec<OsString> {
+    let listeners = options.listeners.iter().map(|(name, address)| {
+        format!("--{name}-listen={}", address.map_or("off".to_owned(), |it| it.to_string()))
+    });
+    let anonymous = options.allow_anonymous.map(|it| format!("--allow-anonymous={it}"));
+    let mut all: Vec<OsString> = listeners.chain(anonymous).map(Into::into).collect();
+    if let Some((chain, key)) = &options.http_certificate {
+        all.extend(["--http-cert".into(), chain.into(), "--http-key".into(), key.into()]);
+    }
+    all
+}
