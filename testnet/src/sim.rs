@@ -20,6 +20,7 @@ pub(crate) mod journal;
 mod judges;
 mod link;
 pub mod load;
+mod mixed;
 mod mutant;
 pub mod ring;
 mod rumours;
@@ -42,7 +43,7 @@ pub use self::judges::bounds::Worst;
 pub use self::judges::{Judge, Violation};
 pub use self::mutant::{BadMutant, MUTANTS, Mutant};
 pub use self::shrink::{Shrunk, shrink};
-pub use self::situation::{SITUATIONS, Situation};
+pub use self::situation::{MIXED_SITUATIONS, SITUATIONS, Situation};
 
 /// Nothing fails before then, in milliseconds.
 pub const WARM_UP: u64 = 8_000;
@@ -73,6 +74,9 @@ pub enum Weather {
     Storm,
     /// Slow disks and stalling agents, and nothing else: no slot may ever run twice.
     Calm,
+    /// The faults of `Storm`, with volumes, health checks, constraints, cron, quotas, sidecars,
+    /// rollbacks and frameworks.
+    Mixed,
     /// Somebody's own jobs, whose tasks never end: first one host is lost, then comes a storm that
     /// ends in a split. They are held to what `starling plan` says.
     Trial(Vec<JobSpec>),

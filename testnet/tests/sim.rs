@@ -46,6 +46,15 @@ fn faults_break_no_invariant_and_heal_within_the_bound() {
 }
 
 #[test]
+fn volumes_rules_and_frameworks_hold_under_faults() {
+    let summary = sim::run_many(1, 10, &Options { weather: Weather::Mixed, ..options(None) });
+    assert_eq!(summary.failed, []);
+    for (situation, what) in sim::MIXED_SITUATIONS {
+        assert!(summary.reached.contains_key(&situation), "never reached: {what}");
+    }
+}
+
+#[test]
 fn a_gang_that_does_not_fit_keeps_nobody_out() {
     assert_eq!(
         sim::run_many(8260, 1, &Options { weather: Weather::Calm, ..options(None) }).failed,
@@ -69,7 +78,13 @@ fn so_does_one_that_is_large_enough_for_shortlists() {
 #[test]
 fn every_judge_catches_its_mutant() {
     for (name, mutant, judge) in MUTANTS {
-        let weather = if judge == Judge::Bounds { trial() } else { Weather::Storm };
+        let weather = match judge {
+            Judge::Bounds => trial(),
+            Judge::Data | Judge::Originals | Judge::Rules | Judge::Offers | Judge::Deliveries => {
+                Weather::Mixed
+            }
+            _ => Weather::Storm,
+        };
         let options = Options { weather, ..options(Some(mutant)) };
         let known = CAUGHT_IN.iter().filter(|(it, _)| *it == mutant).map(|(_, seed)| *seed);
         let caught = known.chain(1..=FLAWED_SEEDS_MAX).any(|seed| {

@@ -41,6 +41,9 @@ pub(crate) struct Sim {
     /// Slow disks and stalling agents alone, under which nothing may run twice
     #[arg(long)]
     pub(crate) calm: bool,
+    /// Run volumes, health checks, constraints, cron, quotas, sidecars, rollbacks and frameworks
+    #[arg(long, conflicts_with_all = ["calm", "job"])]
+    pub(crate) mixed: bool,
     /// Try the jobs of this file, and hold them to what `starling plan` promises
     #[arg(long, value_name = "FILE", conflicts_with = "calm")]
     pub(crate) job: Option<PathBuf>,

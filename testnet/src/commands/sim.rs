@@ -83,6 +83,7 @@ fn options(args: &Sim) -> Result<Options, Complaint> {
     let weather = match &args.job {
         Some(file) => Weather::Trial(trial::read(&up::starling(args.starling.as_deref())?, file)?),
         None if args.calm => Weather::Calm,
+        None if args.mixed => Weather::Mixed,
         None => Weather::Storm,
     };
     let only = args.only.clone().map(BTreeSet::from_iter);
@@ -118,6 +119,7 @@ fn replay(args: &Sim, seed: u64, only: Option<&BTreeSet<usize>>) -> String {
     let mut line = format!("cargo testnet sim --first {seed} --nodes {} --trace", args.nodes);
     line.extend(args.mutant.map(|mutant| format!(" --mutant {}", mutant.name())));
     line.extend(args.calm.then_some(" --calm"));
+    line.extend(args.mixed.then_some(" --mixed"));
     line.extend(args.job.as_ref().map(|file| format!(" --job {}", file.display())));
     let only = only.map(|only| Vec::from_iter(only.iter().map(usize::to_string)).join(","));
     line.extend(only.map(|only| format!(" --only {only}")));

@@ -45,6 +45,7 @@ pub(super) enum Act {
     Remove(usize),
     /// A user submits this job.
     Submit(usize),
+    SetQuota,
     /// A user changes this job's spec.
     Change(usize),
     /// A user stops this job.

@@ -52,7 +52,10 @@ pub(super) enum Mail {
     /// It is time to compare logs with somebody.
     Compare,
     /// Somebody sent something.
-    Packet { from: usize, packet: Packet },
+    Packet {
+        from: usize,
+        packet: Packet,
+    },
     /// A task started.
     Started(TaskName),
     /// Its check of readiness went well.
@@ -60,11 +63,21 @@ pub(super) enum Mail {
     /// A task ended.
     Ended(TaskName, TaskEnd),
     /// The fetch of an image ahead of an update is over.
-    Fetched { id: AllocationId, of: Generation, is_here: bool },
+    Fetched {
+        id: AllocationId,
+        of: Generation,
+        is_here: bool,
+    },
     /// A user asks.
     Ask(usize),
     /// The watch ring thinks something else of another.
     Judged(Verdict),
+    /// A health check of the task has a result.
+    Checked(TaskName, bool),
+    Sidecar(super::host::SidecarEvent),
+    Framework(Box<starling_core::worker::frameworks::protocol::FrameworkInput>),
+    /// This framework's link ends, or it opens a new one.
+    Relink(&'static str),
 }
 
 /// What happens.

@@ -4,9 +4,13 @@
 //! it turns packets, writes and ends of tasks into inputs, and performs
 //! effects. Must never do anything that the real agent could not do.
 
+mod frameworks;
 mod runtime;
 mod shell;
+mod sidecars;
 mod wire;
+
+pub(super) use self::sidecars::SidecarEvent;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::rc::Rc;
@@ -46,6 +50,8 @@ pub(super) struct Host {
     card: NodeCard,
     pub(super) journal: Journal,
     pub(super) tasks: Tasks,
+    sidecars: sidecars::Sidecars,
+    pub(super) frameworks: frameworks::Frameworks,
     agent: Option<Agent>,
     frozen: bool,
     clogged: bool,
@@ -87,6 +93,8 @@ impl Host {
             card,
             journal: Journal::default(),
             tasks: Tasks::default(),
+            sidecars: Default::default(),
+            frameworks: Default::default(),
             agent: None,
             frozen: false,
             clogged: false,
@@ -160,7 +168,15 @@ impl Host {
         let names = found.iter().map(|(id, (start, _))| (id.clone(), *start)).collect();
         let now = Now { moment: Moment(0), wall: self.wall(air.now) };
         let mut out = Vec::new();
-        let core = Core::start(now, identity, past, &found, &mut out);
+        // The agent stops a sidecar whose main task it does not find.
+        self.sidecars.retain(|id, _| found.contains_key(id));
+        let core = Core::start_from(
+            now,
+            identity,
+            past.into_iter().collect(),
+            (&found, &self.sidecars),
+            &mut out,
+        );
         self.agent = Some(Agent {
             core,
             log,
@@ -177,6 +193,9 @@ impl Host {
             self.stop_task(air, &name, STOP_GRACE_MS);
         }
         self.perform(air, out);
+        if air.bench.is_mixed {
+            self.restore_frameworks(air);
+        }
         found.into_iter().for_each(|(id, (start, _))| self.check(air, (id, start)));
         for to in self.others() {
             self.send_vector(air, to, true);
@@ -210,6 +229,8 @@ impl Host {
         self.kill_agent(air);
         air.note(Some(self.index), || "the host dies".to_owned());
         self.boot += 1;
+        self.sidecars.values_mut().flat_map(|it| it.values_mut()).for_each(|it| it.1 = false);
+        self.lose_unsynced_updates(air);
         air.bench.power_failed(self.index, &self.tasks);
         for name in self.tasks.names() {
             let reason = "the host rebooted".to_owned();
@@ -245,6 +266,10 @@ impl Host {
     pub(super) fn describe(&mut self, air: &mut Air, said: Description) {
         if self.answers() {
             air.bench.reboots.disturbed(self.index);
+            air.bench
+                .homes
+                .abandoned
+                .extend(said.drain.filter(|it| it.leaves_files).map(|_| self.index));
             if said.drain.is_some() {
                 air.bench.emptied.insert(self.index);
             } else if said.cordoned == Some(false) {
@@ -329,6 +354,24 @@ impl Host {
                     self.step(air, Input::Ended { id, end });
                 }
             }
+            Mail::Checked((id, start), is_healthy) => {
+                if self.is_named(&id, start) {
+                    let state =
+                        if is_healthy { HealthState::Healthy } else { HealthState::Unhealthy };
+                    air.bench.checked(air.now, self.index, (id.clone(), start), is_healthy);
+                    self.step(
+                        air,
+                        Input::Checked {
+                            id,
+                            concern: Concern::Health,
+                            health: Health { state, output: String::new() },
+                        },
+                    );
+                }
+            }
+            Mail::Sidecar(event) => self.sidecar_event(air, event),
+            Mail::Framework(input) => self.tell_frameworks(air, *input),
+            Mail::Relink(framework) => self.relink(air, framework),
             Mail::Judged(verdict) => self.step(air, Input::Judged(verdict)),
             Mail::Fetched { id, of, is_here } => {
                 self.step(air, Input::Fetched { id, of, is_here });

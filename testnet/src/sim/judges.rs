@@ -8,18 +8,22 @@
 pub(super) mod bounds;
 pub(super) mod capacity;
 pub(super) mod copies;
+mod data;
 mod exits;
 mod fair;
+mod frameworks;
 mod gangs;
 mod gaps;
 mod joined;
 mod once;
+mod originals;
 pub(super) mod priorities;
 pub(super) mod promises;
 mod reboots;
 mod replicas;
 mod residue;
 pub(super) mod restarts;
+mod rules;
 pub(super) mod sight;
 mod single;
 mod updates;
@@ -83,6 +87,16 @@ pub enum Judge {
     Reboots,
     /// Gap and overlap are within what `starling plan` says.
     Bounds,
+    /// A task starts only where its volume's data is.
+    Data,
+    /// A healthy replica is not stopped for its replacement.
+    Originals,
+    /// Constraints, quotas, sidecars and rollbacks do what they say.
+    Rules,
+    /// A node holds exactly the offers that frameworks have.
+    Offers,
+    /// A framework gets each task's updates in order, up to the terminal one.
+    Deliveries,
 }
 
 impl fmt::Display for Judge {
@@ -105,6 +119,11 @@ impl fmt::Display for Judge {
             Judge::Exits => "no lost exit code",
             Judge::Reboots => "alone after a reboot",
             Judge::Bounds => "as planned",
+            Judge::Data => "data stays with its task",
+            Judge::Originals => "healthy originals stay",
+            Judge::Rules => "job rules hold",
+            Judge::Offers => "no leaked offer",
+            Judge::Deliveries => "no lost update",
             Judge::Restarts => "no restart without a rule",
         })
     }
@@ -141,6 +160,10 @@ pub(super) struct Bench {
     pub(super) reached: BTreeSet<Situation>,
     is_calm: bool,
     pub(super) is_trial: bool,
+    pub(super) is_mixed: bool,
+    pub(super) homes: data::Homes,
+    healthy: originals::Healthy,
+    deliveries: frameworks::Deliveries,
     /// Hosts that their users want to be empty, whatever that interrupts.
     pub(super) emptied: BTreeSet<usize>,
     pub(super) violations: Vec<Violation>,
@@ -152,7 +175,7 @@ impl Bench {
     pub(super) fn new(weather: &Weather) -> Self {
         let (is_calm, is_trial) =
             (matches!(weather, Weather::Calm), matches!(weather, Weather::Trial(_)));
-        Self { is_calm, is_trial, ..Self::default() }
+        Self { is_calm, is_trial, is_mixed: matches!(weather, Weather::Mixed), ..Self::default() }
     }
 
     pub(super) fn reach(&mut self, situation: Situation) {
@@ -164,6 +187,13 @@ impl Bench {
         let knows_jobs =
             [Judge::WarmUp, Judge::Healed, Judge::Updates, Judge::Priorities, Judge::Views];
         if self.is_trial && knows_jobs.contains(&judge) {
+            return;
+        }
+        // These assume that a task may run wherever it fits, and stops only when it is replaced.
+        let is_replaced =
+            [Judge::Healed, Judge::Updates, Judge::Gaps, Judge::Views, Judge::Priorities]
+                .contains(&judge);
+        if self.is_mixed && is_replaced {
             return;
         }
         let again = self.violations.iter().any(|it| (it.judge, &it.what) == (judge, &what));
@@ -189,10 +219,21 @@ impl Bench {
         self.judge_again(at, &name.0);
         self.judge_once(at, host, name);
         self.judge_gang(at, name);
+        self.judge_home(at, host, &name.0.slot);
+        let tasks = self
+            .sight
+            .spec(&name.0.slot.job)
+            .into_iter()
+            .flat_map(|it| &it.groups)
+            .flat_map(|it| &it.tasks);
+        if self.is_mixed && tasks.into_iter().all(|it| it.health.is_none()) {
+            self.healthy.0.insert((host, name.clone()), at);
+        }
     }
 
     pub(super) fn task_ended(&mut self, at: u64, host: usize, name: &TaskName) {
         self.sight.vanished(at, host, name);
+        self.healthy.0.remove(&(host, name.clone()));
         self.copy_ends(at, &name.0.slot);
         // Its agent has to write it down first.
         self.wrote(at);
@@ -212,6 +253,7 @@ impl Bench {
 
     pub(super) fn power_failed(&mut self, host: usize, tasks: &Tasks) {
         self.exits.power_failed(host);
+        self.deliveries.power_failed(host);
         self.reboots.power_failed(host, tasks);
     }
 }

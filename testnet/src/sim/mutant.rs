@@ -16,6 +16,7 @@ use gossip_core::slot::ClaimRank;
 use gossip_core::spec::{JobSpec, OnLoss, Program};
 use starling_core::core::{Finds, Found};
 use starling_core::effect::Input;
+use starling_core::worker::frameworks::protocol::FrameworkInput;
 
 /// One flaw.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -64,10 +65,25 @@ pub enum Mutant {
     Amnesia,
     /// Whoever dies is taken to have said that it will be back.
     Denial,
+    /// It places tasks without regard to their volumes.
+    IgnoreVolumes,
+    /// After a partition it keeps the replacement.
+    KeepReplacement,
+    /// It does not roll a failed update back.
+    NoRollback,
+    /// It does not notice that a framework has left.
+    IgnoreDetach,
+    /// After a restart it takes all status updates for acknowledged.
+    ForgetUpdates,
 }
 
 /// All flaws with their names and the judge that catches each.
-pub const MUTANTS: [(&str, Mutant, super::Judge); 22] = [
+pub const MUTANTS: [(&str, Mutant, super::Judge); 27] = [
+    ("ignore-volumes", Mutant::IgnoreVolumes, super::Judge::Data),
+    ("keep-replacement", Mutant::KeepReplacement, super::Judge::Originals),
+    ("no-rollback", Mutant::NoRollback, super::Judge::Rules),
+    ("ignore-detach", Mutant::IgnoreDetach, super::Judge::Offers),
+    ("forget-updates", Mutant::ForgetUpdates, super::Judge::Deliveries),
     ("no-hold", Mutant::NoHold, super::Judge::Capacity),
     ("second-award", Mutant::SecondAward, super::Judge::WarmUp),
     ("never-yield", Mutant::NeverYield, super::Judge::Healed),
@@ -148,6 +164,18 @@ impl Mutant {
             }
             (Mutant::EarlyLeave, input) => {
                 Some(misread(input, |spec| spec.update.starts_first = false))
+            }
+            (Mutant::IgnoreVolumes, input) => {
+                Some(misread(input, |spec| spec.abandons_volumes = true))
+            }
+            (Mutant::KeepReplacement, input) => Some(misread(input, |spec| spec.heal = None)),
+            (Mutant::NoRollback, input) => {
+                Some(misread(input, |spec| spec.update.rolls_back = false))
+            }
+            (Mutant::IgnoreDetach, Input::Framework(it))
+                if matches!(*it, FrameworkInput::Detach(_)) =>
+            {
+                None
             }
             (Mutant::Forgiveness, input) => Some(misread(input, |spec| spec.reruns = None)),
             (Mutant::Impatience, input) => Some(misread(input, |spec| {

@@ -33,12 +33,35 @@ pub(super) struct Plan {
 }
 
 impl Plan {
+    fn mixed_users(&mut self, dice: &mut Seeded, jobs: usize) {
+        self.fixed.extend([
+            (300, Act::SetQuota),
+            (HEAL_AT + HEAL_MS_MAX / 3, Act::Settle),
+            (HEAL_AT + HEAL_MS_MAX + 1, Act::Renew),
+        ]);
+        for job in 0..jobs {
+            let (low, high) = if job == super::mixed::LATE_READER {
+                (WARM_UP, HEAL_AT)
+            } else {
+                (1000, WARM_UP - 4000)
+            };
+            self.fixed.push((dice.range(low, high), Act::Submit(job)));
+            if dice.chance(300) {
+                self.faults.push(vec![(dice.range(WARM_UP, HEAL_AT), Act::Change(job))]);
+            }
+        }
+    }
     pub(super) fn draw(dice: &mut Seeded, weather: &Weather, hosts: usize, jobs: usize) -> Self {
         let fixed = vec![(HEAL_AT, Act::Heal), (STOP_AT, Act::StopAll)];
         let mut plan = Self { fixed, faults: Vec::new() };
         match weather {
             Weather::Storm => {
                 plan.users(dice, jobs);
+                plan.storm(dice, hosts, WARM_UP);
+                plan.members(dice, hosts);
+            }
+            Weather::Mixed => {
+                plan.mixed_users(dice, jobs);
                 plan.storm(dice, hosts, WARM_UP);
                 plan.members(dice, hosts);
             }

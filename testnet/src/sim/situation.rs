@@ -31,7 +31,26 @@ pub enum Situation {
     Joined,
     Removed,
     Bereft,
+    /// A task started without its data, which the user had given up.
+    VolumeAbandoned,
+    /// A replacement was stopped beside its original.
+    OriginalKept,
+    /// A failed update was rolled back.
+    RolledBack,
+    /// A schedule started a run.
+    CronRun,
+    /// A framework launched a task.
+    FrameworkTask,
 }
+
+/// The situations that only `Weather::Mixed` has.
+pub const MIXED_SITUATIONS: [(Situation, &str); 5] = [
+    (Situation::VolumeAbandoned, "a task started without its abandoned data"),
+    (Situation::OriginalKept, "a replacement was stopped beside its original"),
+    (Situation::RolledBack, "a failed update was rolled back"),
+    (Situation::CronRun, "a schedule started a run"),
+    (Situation::FrameworkTask, "a framework launched a task"),
+];
 
 /// All of them, in words.
 pub const SITUATIONS: [(Situation, &str); 22] = [

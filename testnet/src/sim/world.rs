@@ -21,6 +21,7 @@ use super::dice::Seeded;
 use super::host::Host;
 use super::jobs::{self, Job};
 use super::judges::{Bench, Judge};
+use super::mixed;
 use super::rumours::Rumours;
 use super::schedule::Plan;
 use super::{
@@ -60,6 +61,8 @@ impl World {
         let count = options.nodes.clamp(1, NODES_MAX);
         let (capacities, jobs) = if let Weather::Trial(specs) = &options.weather {
             jobs::of_trial(&mut dice, specs, count)
+        } else if matches!(options.weather, Weather::Mixed) {
+            (vec![mixed::CAPACITY; count], mixed::draw(&mut dice))
         } else {
             let capacities = jobs::capacities(&mut dice, count);
             let jobs = jobs::draw(&mut dice, &capacities);
@@ -80,6 +83,11 @@ impl World {
                 capacity: *has,
                 pools: jobs::pools(),
                 trusts_jobs: true,
+                labels: if matches!(options.weather, Weather::Mixed) {
+                    mixed::labels(index)
+                } else {
+                    Default::default()
+                },
                 ..card.clone()
             };
             let rate = 1_000_000 - DRIFT + dice.range(0, 2 * DRIFT + 1);
@@ -116,6 +124,7 @@ impl World {
         self.air.bench.compare_replicas(END_AT, &self.hosts);
         self.air.bench.compare_orders(END_AT, &self.hosts);
         self.air.bench.compare_exits(END_AT, &self.hosts);
+        self.air.bench.compare_deliveries(END_AT, &self.hosts);
         self.outcome()
     }
 
@@ -206,6 +215,17 @@ impl World {
             Act::Leave(host) => self.hosts[host].leave(air),
             Act::Describe(host, said) => self.hosts[host].describe(air, said),
             Act::Submit(job) => self.submit(job),
+            Act::SetQuota => {
+                let Job { id, spec } = mixed::quota();
+                self.add_ask(Ask::Submit { job: id, spec: Box::new(spec) });
+            }
+            Act::Change(job) if air.bench.is_mixed => {
+                let spec = &mut self.jobs[job].spec;
+                if spec.kind == JobKind::Service {
+                    *spec = mixed::updated(&mut air.dice, spec, true);
+                    self.submit(job);
+                }
+            }
             Act::Change(job) => {
                 self.jobs[job].spec = jobs::changed(&mut self.air.dice, &self.jobs[job].spec);
                 self.submit(job);
@@ -222,6 +242,9 @@ impl World {
                 self.air.bench.compare_batches(STOP_AT, &room);
                 self.air.bench.compare_updates(STOP_AT, &room);
                 self.air.bench.end_gaps(STOP_AT);
+                if self.air.bench.is_mixed {
+                    self.air.bench.compare_services(STOP_AT, &self.hosts);
+                }
                 for job in 0..self.jobs.len() {
                     let ask = Ask::Stop(self.jobs[job].id);
                     self.add_ask(ask);
@@ -254,6 +277,7 @@ impl World {
     }
 
     fn remove(&mut self, host: usize) {
+        self.air.bench.homes.abandoned.insert(host);
         self.add_ask(Ask::RemoveNode { node: self.hosts[host].me(), grants: Grants::Keep });
     }
 
@@ -286,7 +310,12 @@ impl World {
         });
         let services: Vec<_> = services.collect();
         for (job, spec) in services {
-            self.jobs[job].spec = jobs::renewed(&mut self.air.dice, &spec);
+            // A rollback needs a good version to return to.
+            let is_first_update = self.air.bench.sight.has_one_version(&self.jobs[job].id);
+            self.jobs[job].spec = match self.air.bench.is_mixed {
+                true => mixed::updated(&mut self.air.dice, &spec, is_first_update),
+                false => jobs::renewed(&mut self.air.dice, &spec),
+            };
             self.submit(job);
         }
         if let Some(job) = self.urgent.take() {

@@ -20,7 +20,14 @@ impl Host {
         }
         air.note(Some(self.index), || format!("launches {name:?}"));
         air.bench.launched(self.index, &name);
+        if air.bench.is_mixed {
+            air.bench.judge_launch(air.now, self.index, &launch);
+        }
         let Launch { task, gpus: mut items, .. } = launch;
+        if let Some(it) = &task.framework {
+            air.bench.framework_task_launched(self.index, &it.id);
+            items.extend(it.resources.total().ports.iter().map(|port| port.to_string()));
+        }
         items.extend(task.amounts.keys().filter_map(|it| task.env.get(&it.variable())).cloned());
         if !self.tasks.begin(&name, task.resources, items) {
             // Whatever has this name was not found, so nobody watches it.
@@ -75,6 +82,15 @@ impl Host {
     /// A task that is asked whether it is ready says so within a moment.
     pub(super) fn check(&self, air: &mut Air, name: TaskName) {
         let it = self.core().and_then(|core| core.allocations().get(&name.0));
+        if let Some(task) = it.and_then(|it| it.task.as_ref()).filter(|task| task.health.is_some())
+        {
+            let (first, later) = (air.dice.range(50, 600), air.dice.range(1000, 60_000));
+            let is_broken = task.env.contains_key(crate::sim::mixed::BROKEN);
+            self.later(air, first, Mail::Checked(name.clone(), !is_broken));
+            if air.now + later < HEAL_AT && air.dice.chance(300) {
+                self.later(air, later, Mail::Checked(name.clone(), false));
+            }
+        }
         if it.is_some_and(|it| it.claim.readiness.is_some()) {
             let takes = air.dice.range(50, 600);
             self.later(air, takes, Mail::Ready(name));

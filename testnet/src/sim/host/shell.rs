@@ -60,6 +60,9 @@ impl Host {
             self.later(air, wake_at - air.now, Mail::Wake);
         }
         self.perform(air, out);
+        if air.bench.is_mixed {
+            air.bench.compare_offers(air.now, self.index, self);
+        }
     }
 
     pub(super) fn perform(&mut self, air: &mut Air, effects: Vec<Effect>) {
@@ -96,7 +99,9 @@ impl Host {
                     self.later(air, takes, Mail::Fetched { id, of, is_here });
                 }
                 // No simulated job has one.
-                Effect::LaunchSidecar(_) | Effect::StopSidecar { .. } => {}
+                Effect::LaunchSidecar(launch) => self.launch_sidecar(air, *launch),
+                Effect::StopSidecar { id, name, .. } => self.stop_sidecar(air, id, name),
+                Effect::Framework(effect) => self.framework_effect(air, *effect),
                 Effect::Prolong { id, until } => {
                     let name = self.named(id);
                     self.prolong(air, &name, until);

@@ -9,7 +9,9 @@ impl Bench {
     pub(crate) fn look_for_residue(&mut self, at: u64, hosts: &[Host]) {
         for (index, host) in hosts.iter().enumerate() {
             let mut left: Vec<String> = names(&host.tasks);
+            left.extend(host.with_sidecars().map(|id| format!("a sidecar of {id:?}")));
             if let Some(core) = host.core() {
+                left.extend(core.ledger().offers().keys().map(|id| format!("offer {id}")));
                 let ledger = core.ledger();
                 if ledger.free() != host.capacity() {
                     left.push(format!("{} in the ledger", ledger.used()));

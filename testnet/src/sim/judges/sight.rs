@@ -237,6 +237,15 @@ impl Sight {
         self.specs.values().filter(move |it| Some(&it.name) == name)
     }
 
+    /// Whether the task runs and was not told to stop.
+    pub(super) fn runs(&self, host: usize, name: &TaskName) -> bool {
+        self.live.get(&name.0.slot).and_then(|it| it.get(&(host, name.clone()))) == Some(&false)
+    }
+
+    pub(crate) fn has_one_version(&self, job: &JobId) -> bool {
+        self.intents.get(job).is_some_and(|it| it.generations.len() == 1)
+    }
+
     pub(crate) fn is_service(&self, job: &JobId) -> bool {
         self.wanted_spec(job).is_some_and(|(_, _, spec)| spec.kind == JobKind::Service)
     }
