@@ -1,0 +1,182 @@
+"""Measures the dashboard's load time, its transfer size, and its effect on placement.
+
+Chromium shares the machine with the three agents, so its own CPU use counts as a slowdown.
+"""
+
+import json
+import os
+import shutil
+import statistics
+import subprocess
+import time
+from collections.abc import Iterator
+from contextlib import contextmanager
+from pathlib import Path
+from typing import Any
+
+from .common import (
+    Agent,
+    Failure,
+    apt_install,
+    argument_parser,
+    enter_private_namespaces,
+    run,
+    run_main,
+    scratch_dir,
+    wait_until,
+)
+from .prometheus import https_cluster, https_origin, viewer_token
+
+DASHBOARD = Path(__file__).resolve().parents[2] / "node/server/dashboard"
+CAPACITY = ["--cpus=64", "--memory=256Gi"]
+REPLICAS_PER_JOB = 100
+DASHBOARDS = 10
+# An address, and an element that shows that its data has arrived.
+PAGES = {
+    "overview": ("/", "[data-testid=health] ~ .cards article"),
+    "jobs": ("/jobs", "tbody tr"),
+    "job": ("/jobs/load-0", "tbody tr"),
+    "node": ("/nodes/n2", ".facts"),
+}
+
+USABLE_TARGET_MS = 1000
+TRANSFER_TARGET_KB = 300
+SLOWDOWN_TARGET_PERCENT = 10
+
+
+class Browser:
+    """Drives node/server/dashboard/bench.js."""
+
+    def __init__(self, process: "subprocess.Popen[str]", agent: Agent) -> None:
+        self._process = process
+        self._origin = https_origin(agent)
+        self._token = viewer_token(agent)
+
+    def open(self, page: str) -> dict[str, float]:
+        path, selector = PAGES[page]
+        target = {"url": f"{self._origin}/#{path}", "token": self._token, "selector": selector}
+        return dict(self._call({"open": target}))
+
+    def close_pages(self) -> None:
+        self._call({"close": True})
+
+    def _call(self, command: object) -> Any:
+        assert self._process.stdin and self._process.stdout
+        print(json.dumps(command), file=self._process.stdin, flush=True)
+        if not (reply := self._process.stdout.readline()):
+            raise Failure("the browser exited")
+        return json.loads(reply)
+
+
+@contextmanager
+def start_browser(agent: Agent) -> Iterator[Browser]:
+    env = {"CHROMIUM": shutil.which("chromium") or "", **os.environ}
+    command = ["node", str(DASHBOARD / "bench.js")]
+    pipe = subprocess.PIPE
+    with subprocess.Popen(command, stdin=pipe, stdout=pipe, text=True, env=env) as process:
+        yield Browser(process, agent)
+
+
+def submit_load(agent: Agent, tasks: int, running: int, scratch: Path) -> None:
+    """Submit services with `tasks` replicas in all. No node matches those beyond `running`."""
+    groups = [(running, []), (tasks - running, ["node.hostname==none"])]
+    jobs = [
+        {
+            "exec": True,
+            "command": ["sleep", "1d"],
+            "replicas": min(REPLICAS_PER_JOB, total - start),
+            "cpus": "10m",
+            "memory": "16m",
+            "constraint": constraints,
+        }
+        for total, constraints in groups
+        for start in range(0, total, REPLICAS_PER_JOB)
+    ]
+    body = scratch / "load.json"
+    body.write_text(json.dumps({"jobs": {f"load-{n}": job for n, job in enumerate(jobs)}}))
+    curl = ["curl", "-sS", "--fail-with-body", "--unix-socket", str(agent.socket)]
+    reply = run(*curl, "--json", f"@{body}", "http://localhost/v1/apply", timeout=600)
+    if errors := [item["error"] for item in json.loads(reply.stdout)["items"] if item["error"]]:
+        raise Failure(f"a job was refused: {errors[0]}")
+    wait_until("the tasks", lambda: agent.json("status")["tasks_running"] == running, 900, 1)
+
+
+def placement_seconds(agent: Agent, seconds: float) -> float:
+    """Return the mean time to place and run one task. A median would hide short stalls."""
+    started = time.perf_counter()
+    jobs = 0
+    while (elapsed := time.perf_counter() - started) < seconds:
+        agent.cli("run", "--rm", "--exec", "--", "true")
+        jobs += 1
+    return elapsed / jobs
+
+
+def slowdown_percent(agent: Agent, browser: Browser, rounds: int, seconds: float) -> float:
+    """Compare each round with the mean of the rounds without dashboards before and after it."""
+    names = list(PAGES)
+    before = placement_seconds(agent, seconds)
+    ratios = []
+    for _ in range(rounds):
+        for number in range(DASHBOARDS):
+            browser.open(names[number % len(names)])
+        watched = placement_seconds(agent, seconds)
+        browser.close_pages()
+        after = placement_seconds(agent, seconds)
+        milliseconds = " / ".join(f"{it * 1000:.1f}" for it in (before, watched, after))
+        print(f"  ms per task before / with / after dashboards: {milliseconds}", flush=True)
+        ratios.append(watched / statistics.mean([before, after]))
+        before = after
+    return (statistics.median(ratios) - 1) * 100
+
+
+def cold_load(browser: Browser, page: str, rounds: int) -> tuple[float, float]:
+    """Return the median milliseconds until the page is usable, and the most kilobytes sent."""
+    samples = []
+    for _ in range(rounds):
+        samples.append(browser.open(page))
+        browser.close_pages()
+    milliseconds = statistics.median(it["milliseconds"] for it in samples)
+    return milliseconds, max(it["bytes"] for it in samples) / 1000
+
+
+def report(name: str, value: float, target: float, unit: str) -> bool:
+    verdict = "ok  " if value <= target else "MISS"
+    print(f"{verdict} {name}: {value:.1f} {unit} (target {target} {unit})", flush=True)
+    return value <= target
+
+
+def main() -> int:
+    parser = argument_parser("bench dashboard", __doc__)
+    parser.add_argument("--tasks", type=int, default=10_000, help="tasks in the cluster")
+    parser.add_argument("--running", type=int, default=1000, help="how many run; the rest wait")
+    parser.add_argument("--rounds", type=int, default=5, help="repetitions of each measurement")
+    parser.add_argument("--seconds", type=float, default=20, help="length of a placement round")
+    args = parser.parse_args()
+    if args.tasks < 1 or args.rounds < 1 or args.running < 0 or args.seconds <= 0:
+        parser.error("--tasks, --rounds and --seconds must be positive, and --running not negative")
+    running = min(args.running, args.tasks)
+
+    apt_install("chromium", "curl", "iproute2")
+    if not (DASHBOARD / "node_modules").exists():
+        run("npm", "ci", "--ignore-scripts", cwd=DASHBOARD, timeout=600)
+    enter_private_namespaces()
+    met = []
+    with (
+        scratch_dir() as scratch,
+        https_cluster(args.starling, scratch, CAPACITY) as (agent, *_),
+        start_browser(agent) as browser,
+    ):
+        submit_load(agent, args.tasks, running, scratch)
+        print(f"{args.tasks} tasks, {running} of them running", flush=True)
+        for page in PAGES:
+            milliseconds, kilobytes = cold_load(browser, page, args.rounds)
+            met.append(report(f"{page} page usable", milliseconds, USABLE_TARGET_MS, "ms"))
+            met.append(report(f"{page} page transfer", kilobytes, TRANSFER_TARGET_KB, "KB"))
+        slowdown = slowdown_percent(agent, browser, args.rounds, args.seconds)
+        name = f"placement slowdown with {DASHBOARDS} dashboards"
+        met.append(report(name, slowdown, SLOWDOWN_TARGET_PERCENT, "%"))
+    return 0 if all(met) else 1
+
+
+if __name__ == "__main__":
+    run_main(main)

@@ -1,0 +1,1 @@
+"""Programs that run the unmodified client libraries in processes of their own."""

@@ -1,0 +1,75 @@
+"""Installs pinned, unmodified client libraries."""
+
+import shutil
+from dataclasses import dataclass
+from pathlib import Path
+
+from ..common import apt_install, cached, run
+
+# Tasks run as other users, who may be unable to reach the interpreter of this script.
+PYTHON = "/usr/bin/python3"
+PROGRAMS = Path(__file__).with_name("clients")
+NPM_FILES = [PROGRAMS / "package.json", PROGRAMS / "package-lock.json"]
+INSTALL_TIMEOUT = 600
+
+BUILD_TOOLS = ["cython==0.29.37", "setuptools==66.1.1", "wheel==0.48.0"]
+HTTP_PARSER = "http-parser==0.9.0"
+PYTHON_PACKAGES = [
+    "addict==2.4.0",
+    "certifi==2026.10.19.post1",
+    "charset-normalizer==3.5.3",
+    "idna==3.22",
+    "kazoo==2.11.0",
+    "marathon==0.13.0",
+    "pymesos==0.3.15",
+    "requests==2.34.2",
+    "requests-toolbelt==1.0.0",
+    "six==1.17.0",
+    "urllib3==2.8.1",
+]
+
+
+@dataclass(frozen=True)
+class Clients:
+    python_path: Path
+    node_path: Path
+    programs: Path
+
+    def copy_for_tasks(self, directory: Path) -> "Clients":
+        """Copy what executors need to a directory that all users can read."""
+        python_path = shutil.copytree(self.python_path, directory / "python")
+        programs = shutil.copytree(self.programs, directory / "programs")
+        run("chmod", "-R", "a+rX", python_path, programs)
+        return Clients(python_path, self.node_path, programs)
+
+
+def install_clients() -> Clients:
+    apt_install("gcc", "python3-dev", "python3-venv")
+    if not shutil.which("npm"):
+        apt_install("npm")
+    pins = (BUILD_TOOLS, HTTP_PARSER, PYTHON_PACKAGES, run(PYTHON, "--version").stdout)
+    python_path = cached("mesos-python", pins, _install_python)
+    node_path = cached("mesos-npm", [file.read_text() for file in NPM_FILES], _install_npm)
+    return Clients(python_path, node_path, PROGRAMS)
+
+
+def _install_python(target: Path) -> None:
+    venv, source = target.with_name("venv"), target.with_name("source")
+    run(PYTHON, "-m", "venv", venv)
+    pip = venv / "bin/pip"
+    options = ["--no-deps", "--no-build-isolation"]
+    run(pip, "install", *BUILD_TOOLS, timeout=INSTALL_TIMEOUT)
+    run(pip, "download", *options, "--no-binary=:all:", "-d", source, HTTP_PARSER)
+    run("tar", "-xf", next(source.glob("*.tar.gz")), "--strip-components=1", cwd=source)
+    # The generated C file in the release does not compile for Python 3.11.
+    run(venv / "bin/cython", "--force", "http_parser/parser.pyx", cwd=source)
+    packages = [str(source), *PYTHON_PACKAGES]
+    run(pip, "install", *options, "--target", target, *packages, timeout=INSTALL_TIMEOUT)
+
+
+def _install_npm(target: Path) -> None:
+    project = target.parent
+    for file in NPM_FILES:
+        shutil.copy(file, project)
+    run("npm", "ci", "--ignore-scripts", "--no-audit", cwd=project, timeout=INSTALL_TIMEOUT)
+    (project / "node_modules").rename(target)

@@ -1,0 +1,310 @@
+"""Tokens, roles and namespaces on the TCP listeners."""
+
+import json
+import re
+import ssl
+from pathlib import Path
+
+from ...common import Failure, expect, image_archive, run, wait_until
+from ...common.command import Result
+from ...common.hosts import wait_for_members
+from ..cluster import IMAGE, Cluster, Node
+from ..framework import Raw
+from ..messages import docker, encode, sandbox, task, value
+from ..routes import CALLERS, LOCAL_ROUTES, ROUTES
+from ..wire import SCHEDULER, TIMEOUT, Headers, Json, Reply, bearer, request
+
+APP = {"id": "/access", "cmd": "sleep 1000", "instances": 0}
+UPGRADE = {"Connection": "upgrade", "Upgrade": "starling-session/1"}
+
+
+def subscribe(node: Node, headers: Headers, **info: object) -> Reply:
+    """Subscribe and disconnect. Without a failover timeout, that removes the framework."""
+    subscribe = {"framework_info": {"user": "root", "name": "access", **info}}
+    call = {"type": "SUBSCRIBE", "framework_id": info.get("id"), "subscribe": subscribe}
+    return request(node.mesos, "POST", SCHEDULER, call, headers)
+
+
+def https(node: Node, method: str, path: str, token: str | None, body: object = None) -> Reply:
+    tls = ssl.create_default_context(cafile=node.path(node.data / "http-cert.pem"))
+    upgrade = UPGRADE if path.endswith("/session") else {}
+    return request(node.https, method, path, body, bearer(token) | upgrade, tls)
+
+
+def call_route(node: Node, route: str, token: str | None, name: str, job: Json) -> Reply:
+    """Call a route of the table with `name` in place of each name. `job` is any job's details."""
+    entry = ROUTES[route]
+    method, path = route.split()
+    path = path.replace("{verb}", "stats" if method == "GET" else "resume")
+    path = re.sub(r"\{\w+\}", name.replace("/", "%2F"), path) + entry.query
+    body = entry.body(job) if callable(entry.body) else entry.body
+    return https(node, method, path, token, body)
+
+
+def start_job(cluster: Cluster, node: Node, name: str, *arguments: str) -> Json:
+    node.cli("run", "-d", "--name", name, *arguments, "sleep", "1000")
+    cluster.cleanup.callback(node.cli, "rm", "-f", name)
+    wait_until(f"{name} to run", lambda: node.running_on(name), TIMEOUT)
+    return dict(https(node, "GET", f"/v1/jobs/{name}", cluster.admin_token).json())
+
+
+def expect_none(problems: list[str]) -> None:
+    if problems:
+        raise Failure("\n  ".join(problems))
+
+
+def test_listeners_need_a_token(cluster: Cluster) -> None:
+    anonymous, node = cluster.nodes[0], cluster.nodes[2]
+    listeners = {"http": node.https, "mesos": node.mesos, "marathon": node.marathon, "zk": node.zk}
+    expect("listeners", node.json("status")["listeners"], listeners)
+    basic = {"Authorization": "Basic " + encode(f"anyone:{cluster.token}".encode())}
+    cases: list[tuple[str, Node, Headers, int]] = [
+        ("no token", node, {}, 401),
+        ("a wrong token", node, bearer("wrong"), 401),
+        ("malformed Basic credentials", node, {"Authorization": "Basic !"}, 401),
+        ("Bearer", node, bearer(cluster.token), 200),
+        ("Basic", node, basic, 200),
+        ("--allow-anonymous", anonymous, {}, 200),
+    ]
+    for name, peer, headers, status in cases:
+        subscribe(peer, headers).expect(f"SUBSCRIBE with {name}", status)
+        request(peer.mesos, "GET", "/state", None, headers).expect(f"/state with {name}", status)
+        request(peer.marathon, "GET", "/v2/apps", None, headers).expect(f"apps, {name}", status)
+    https(node, "GET", "/v1/jobs", cluster.token).expect("/v1 with a token", 200)
+    https(anonymous, "GET", "/v1/jobs", None).expect("/v1 despite --allow-anonymous", 401)
+
+
+def test_viewer_cannot_write(cluster: Cluster) -> None:
+    node, token = cluster.nodes[1], cluster.create_token("viewer")
+    viewer = bearer(token)
+    request(node.marathon, "GET", "/v2/apps", None, viewer).expect("listing apps", 200)
+    https(node, "GET", "/v1/jobs", token).expect("listing jobs", 200)
+    subscribe(node, viewer).expect("SUBSCRIBE", 403)
+    request(node.marathon, "POST", "/v2/apps", APP, viewer).expect("creating an app", 403)
+    job = {"exec": True, "command": ["true"]}
+    https(node, "POST", "/v1/jobs", token, job).expect("submitting a job", 403)
+
+    framework = Raw(cluster, node)
+    teardown = {"type": "TEARDOWN", "framework_id": value(framework.id)}
+    headers = framework.subscription.headers | viewer
+    request(node.mesos, "POST", SCHEDULER, teardown, headers).expect("TEARDOWN", 403)
+
+
+def test_only_admins_mount_host_paths(cluster: Cluster) -> None:
+    node = cluster.nodes[1]
+    shared = cluster.scratch / "shared"
+    shared.mkdir()
+    volumes = [{"mode": "RO", "container_path": "/shared", "host_path": str(shared)}]
+    deployer = Raw(cluster, node)
+    deployer.launch(
+        node,
+        task("mount", "true", container={**docker(IMAGE), "volumes": volumes}),
+        task("privileged", "true", container=docker(IMAGE, privileged=True)),
+    )
+    for task_id in ("mount", "privileged"):
+        message = deployer.status(task_id, "TASK_ERROR")["message"]
+        expect(f"{message!r} names the role", "admin" in message, True)
+
+    admin = Raw(cluster, node, cluster.admin_token)
+    admin.launch(node, task("mount", container={**docker(IMAGE), "volumes": volumes}))
+    admin.status("mount", "TASK_RUNNING")
+    reply = subscribe(node, bearer(cluster.token), id=value(admin.id))
+    reply.expect("a deployer's takeover of a framework with a host mount", 403)
+
+    volume = {"mode": "RO", "containerPath": "/shared", "hostPath": str(shared)}
+    app: Json = {**APP, "container": {**docker(IMAGE), "volumes": [volume]}}
+    deployer_headers, admin_headers = bearer(cluster.token), bearer(cluster.admin_token)
+    request(node.marathon, "POST", "/v2/apps", app, deployer_headers).expect("a deployer", 403)
+    request(node.marathon, "POST", "/v2/apps", app, admin_headers).expect("an admin", 201)
+    request(node.marathon, "DELETE", "/v2/apps/access?force=true", None, admin_headers).json()
+
+
+def test_namespaces_are_separate(cluster: Cluster) -> None:
+    node = cluster.nodes[2]
+    red = cluster.create_token("deployer", "--namespace", "red")
+    blue = bearer(cluster.create_token("deployer", "--namespace", "blue"))
+    framework = Raw(cluster, node, red)
+    framework.launch(node, task("private"))
+    status = framework.status("private", "TASK_RUNNING")
+    job = framework.native_task("private")["job"]
+    expect("namespace", https(node, "GET", f"/v1/jobs/{job}", red).json()["namespace"], "red")
+
+    subscribe(node, blue, id=value(framework.id)).expect("taking over the framework", 403)
+    state = request(node.mesos, "GET", "/state", None, blue).json()
+    expect("frameworks in /state", state["frameworks"], [])
+    stdout = f"/files/read?offset=0&path={sandbox(framework.id, status)}/stdout"
+    request(node.mesos, "GET", stdout, None, bearer(red)).expect("the owner's read", 200)
+    if (reply := request(node.mesos, "GET", stdout, None, blue)).status not in (403, 404):
+        raise Failure(f"another namespace reads the sandbox: {reply}")
+    framework.call("REVIVE")
+
+
+def test_revoked_token(cluster: Cluster) -> None:
+    node, token = cluster.nodes[2], cluster.create_token("deployer", "--name", "doomed")
+    framework = Raw(cluster, node, token)
+    tokens = cluster.nodes[0].items("token", "ls")
+    expect("the listing has the secret", token in str(tokens), False)
+    cluster.cli("token", "revoke", next(it["id"] for it in tokens if it.get("name") == "doomed"))
+    wait_until("401", lambda: framework.send("REVIVE").expect("REVIVE", 401), TIMEOUT)
+    framework.inbox.wait("the end of the stream", lambda: framework.inbox.ended)
+
+
+def test_token_expires(cluster: Cluster) -> None:
+    node = cluster.nodes[0]
+    lasting = cluster.create_token("viewer", "--ttl", "1h")
+    brief = node.cli("token", "create", "-q", "--role", "viewer", "--ttl", "1s").stdout.strip()
+    for peer in cluster.nodes:
+        wait_until("401", lambda peer=peer: https(peer, "GET", "/v1/jobs", brief).status == 401)
+        https(peer, "GET", "/v1/jobs", lasting).expect("a token that has not expired", 200)
+    for file in node.path(node.data).glob("**/*"):
+        if file.is_file() and file.stat().st_size < 64 << 20 and "images" not in file.parts:
+            expect(f"{file.name} has the token", lasting.encode() in file.read_bytes(), False)
+
+
+def test_every_route_and_role(cluster: Cluster) -> None:
+    """The requests name things that do not exist, so that permitted ones change little."""
+    node = cluster.nodes[2]
+    paths = https(node, "GET", "/v1/openapi.json", cluster.token).json()["paths"]
+    served = {f"{method.upper()} {path}" for path, methods in paths.items() for method in methods}
+    expect("routes that are only served or only in routes.py", served ^ set(ROUTES), set())
+    tokens = {
+        "viewer": cluster.create_token("viewer"),
+        "namespaced viewer": cluster.create_token("viewer", "--namespace", "table"),
+        "deployer": cluster.token,
+        "namespaced deployer": cluster.create_token("deployer", "--namespace", "table"),
+        "admin": cluster.admin_token,
+    }
+    job = start_job(cluster, node, "template", "--exec")
+    node.cli("stop", "template")
+
+    problems = []
+    for route in LOCAL_ROUTES:
+        method, path = route.split()
+        reply = https(node, method, path, cluster.admin_token)
+        if reply.status != 404 or "no_such_route" not in reply.text:
+            problems.append(f"{route} is served: {reply}")
+    for route, entry in ROUTES.items():
+        for caller in CALLERS:
+            if (route, caller) == ("POST /v1/down", "admin"):
+                continue
+            reply = call_route(node, route, tokens.get(caller), "missing", job)
+            if caller in entry.callers:
+                correct = reply.status not in (401, 403, 405, 500)
+            else:
+                correct = reply.status == (403 if caller in tokens else 401)
+            if not correct:
+                problems.append(f"{route} as {caller}: {reply.status} {reply.text[:200]}")
+    expect_none(problems)
+
+    pid = node.json("status")["pid"]
+    call_route(node, "POST /v1/down", cluster.admin_token, "", job).expect("an admin's down", 200)
+    wait_until("the agent to exit", lambda: not node.path(Path(f"/proc/{pid}")).exists())
+    node.up()
+    wait_for_members(cluster.nodes)
+
+
+def test_routes_keep_to_the_namespace(cluster: Cluster) -> None:
+    """Each route that takes a name is called with one that exists in another namespace."""
+    node, token = cluster.nodes[1], cluster.create_token("deployer", "--namespace", "outsider")
+    job = start_job(cluster, node, "private", "--exec")
+    node.cli("volume", "create", "private")
+    cluster.cleanup.callback(node.cli, "volume", "rm", "private")
+    for kind in ("secret", "config"):
+        node.cli(kind, "create", "private", "-", stdin="value")
+        cluster.cleanup.callback(node.cli, kind, "rm", "private")
+
+    problems = []
+    for route in ROUTES:
+        if re.search(r"/(jobs|tasks|volumes|secrets|configs)/\{", route):
+            for name in ("private", "default/private", job["job"]):
+                reply = call_route(node, route, token, name, job)
+                # An import creates a volume in the caller's own namespace from a valid archive.
+                if reply.status not in (403, 404) and not (route.endswith("import") and "/" not in name):
+                    problems.append(f"{route} of {name}: {reply.status} {reply.text[:200]}")
+        elif route.startswith("GET") and "{" not in route:
+            reply = call_route(node, route, token, "", job)
+            if route != "GET /v1/openapi.json" and re.search(r"\bprivate\b", reply.text):
+                problems.append(f"{route} lists it: {reply.text[:200]}")
+    expect_none(problems)
+    expect("nodes of the job", len(node.running_on("private")), 1)
+
+
+def test_only_admins_control_jobs_with_host_access(cluster: Cluster) -> None:
+    node = cluster.nodes[0]
+    job = start_job(cluster, node, "mounting", "-v", f"{cluster.clients.programs}:/in:ro", IMAGE)
+    problems = []
+    for route, entry in ROUTES.items():
+        if re.search(r"\{(job|task)\}", route) and "viewer" not in entry.callers:
+            reply = call_route(node, route, cluster.token, "mounting", job)
+            # The terminal checks for a WebSocket first, and then opens a session.
+            if reply.status != 403 and not route.endswith("/terminal"):
+                problems.append(f"{route}: {reply.status} {reply.text[:200]}")
+    expect_none(problems)
+
+
+def test_changes_name_their_author(cluster: Cluster) -> None:
+    node, token = cluster.nodes[1], cluster.create_token("admin", "--name", "alice")
+    author = https(node, "GET", "/v1/whoami", token).json()["name"]
+    expect(f"{author} has the token's name", author.endswith(":alice"), True)
+
+    def recorded() -> list[str]:
+        lines = https(node, "GET", "/v1/events", token).text.splitlines()
+        events = [json.loads(it.removeprefix("data:")) for it in lines if it.startswith("data:")]
+        return [it["target"] for it in events if it["event"] == "changed" and it["actor"] == author]
+
+    problems = []
+
+    def change(method: str, path: str, body: object = None) -> Json:
+        before = len(recorded())
+        reply = https(node, method, path, token, body)
+        expect(f"{method} {path} succeeds: {reply}", reply.status in (200, 202), True)
+        if len(recorded()) == before:
+            problems.append(f"{method} {path} was not recorded")
+        return dict(json.loads(reply.text))
+
+    change("POST", "/v1/jobs", {"name": "audited", "exec": True, "command": ["sleep", "1000"]})
+    expect("targets", recorded(), ["audited"])
+    change("POST", "/v1/jobs/audited/stop?wait=true")
+    change("DELETE", "/v1/jobs/audited")
+    change("POST", "/v1/secrets", {"name": "audited", "data": encode(b"value")})
+    change("DELETE", "/v1/secrets/audited")
+    change("POST", "/v1/volumes", {"name": "audited", "node": node.name})
+    change("DELETE", "/v1/volumes/audited")
+    change("POST", "/v1/quotas/audited", {})
+    change("POST", "/v1/weights", {"role": "audited", "weight": 1})
+    created = change("POST", "/v1/tokens", {"role": "viewer"})
+    change("DELETE", f"/v1/tokens/{created['id']}")
+    created = change("POST", "/v1/invitations", {"role": "member", "ttl_s": 60, "uses": 1})
+    change("DELETE", f"/v1/invitations/{created['id']}")
+    node.cli("image", "load", "-i", image_archive("busybox"))
+    change("POST", f"/v1/images/tag?name={IMAGE}&to=audited:1")
+    change("DELETE", "/v1/images?name=audited:1")
+
+    request(node.marathon, "POST", "/v2/apps", APP, bearer(token)).expect("creating an app", 201)
+    request(node.marathon, "DELETE", "/v2/apps/access?force=true", None, bearer(token)).json()
+    expect("changes of the app", recorded().count("access"), 2)
+    expect(f"the framework in {recorded()}", Raw(cluster, node, token).id in recorded(), True)
+    expect_none(problems)
+
+
+def test_supplied_certificate(cluster: Cluster) -> None:
+    node = cluster.nodes[2]
+    generated = [node.data / "http-cert.pem", node.data / "http-key.pem"]
+    chain, key = cluster.scratch / "chain.pem", cluster.scratch / "key.pem"
+    subject = ["-subj", "/CN=supplied", "-addext", f"subjectAltName=IP:{node.address}"]
+    run("openssl", "req", "-x509", "-newkey", "rsa:2048", "-noenc", *subject, "-keyout", key, "-out", chain)
+
+    def start(chain: Path, key: Path) -> Result:
+        node.cli("down", check=False)
+        flags = [*node.flags, f"--http-cert={chain}", f"--http-key={key}"]
+        return node.cli("up", "--name", node.name, "--mdns=false", *flags, check=False)
+
+    # The agent saves its flags, so the generated files must be named to get them back.
+    cluster.cleanup.callback(wait_for_members, cluster.nodes)
+    cluster.cleanup.callback(start, *generated)
+    refused = start(chain, generated[1])
+    expect(f"a wrong key is refused: {refused.stderr}", str(chain) in refused.stderr, True)
+    expect("exit code with a wrong key", refused.returncode != 0, True)
+    expect("exit code", start(chain, key).returncode, 0)
+    tls = ssl.create_default_context(cafile=chain)
+    request(node.https, "GET", "/v1/jobs", None, bearer(cluster.token), tls).expect("/v1", 200)

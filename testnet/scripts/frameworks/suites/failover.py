@@ -1,0 +1,175 @@
+"""Lost subscriptions, agent restarts, partitions and the loss of a peer."""
+
+import re
+import time
+
+from ...common import expect, wait_until
+from ...common.hosts import partitioned, wait_for_members
+from ..cluster import EXAMPLES, Cluster, Node
+from ..framework import Inbox, Raw, remove_after_test, start_program
+from ..install import PYTHON
+from ..messages import capabilities, task, value
+from ..wire import TIMEOUT, Json, Subscription
+
+RECONCILED = "REASON_RECONCILIATION"
+FAILED_OVER = {"message": "Framework failed over"}
+SLICES = 24
+
+
+def expect_removed(cluster: Cluster, node: Node, framework: Raw) -> None:
+    subscription = Subscription(
+        node.mesos, {**framework.info, "id": value(framework.id)}, cluster.token
+    )
+    cluster.cleanup.callback(subscription.disconnect)
+    expect("ERROR", Inbox(subscription).first("ERROR"), {"message": "Framework has been removed"})
+
+
+def test_resubscribe_at_another_peer(cluster: Cluster) -> None:
+    first, second, third = cluster.nodes
+    old = Raw(cluster, first)
+    old.launch(third, task("t"))
+    old.status("t", "TASK_RUNNING")
+    new = old.resubscribe(second)
+    expect("framework id", new.id, old.id)
+    expect("ERROR", old.inbox.first("ERROR"), FAILED_OVER)
+    old.inbox.wait("the end of the old stream", lambda: old.inbox.ended)
+    new.reconcile()
+    new.status("t", "TASK_RUNNING", reason=RECONCILED)
+    new.whole_offer(first)
+
+    newest = new.resubscribe(second)
+    expect("ERROR at the same peer", new.inbox.first("ERROR"), FAILED_OVER)
+    newest.call("TEARDOWN")
+    newest.native_task("t", ended=True)
+    expect_removed(cluster, third, newest)
+
+
+def test_failover_timeout(cluster: Cluster) -> None:
+    framework, node = Raw(cluster, cluster.nodes[0], failover_timeout=0.5), cluster.nodes[1]
+    framework.launch(node, task("t"))
+    framework.status("t", "TASK_RUNNING")
+    framework.subscription.disconnect()
+    framework.native_task("t", ended=True)
+    expect_removed(cluster, node, framework)
+
+
+def test_updates_survive_agent_restarts(cluster: Cluster) -> None:
+    """Both the subscribed peer and the task's node crash while updates are unacknowledged."""
+    peer, node = cluster.nodes[1], cluster.nodes[2]
+    release = cluster.scratch / "release"
+    old = Raw(cluster, peer, acknowledge=False, checkpoint=True)
+    waiting = f"echo started; until test -e {release}; do sleep 0.1; done; exit 5"
+    old.launch(node, task("early", "true"), task("late", waiting))
+    first = {task_id: old.status(task_id, "TASK_STARTING") for task_id in ("early", "late")}
+    old.native_task("early", ended=True)
+    old.wait_for_output("late")
+    for task_id in first:
+        expect("states before any acknowledgement", old.states(task_id), ["TASK_STARTING"])
+
+    for crashed in (peer, node):
+        crashed.crash_agent()
+    release.touch()
+    for crashed in (peer, node):
+        crashed.up()
+    wait_for_members(cluster.nodes)
+
+    new = old.resubscribe(peer, acknowledge=False)
+    for task_id, last in {"early": "TASK_FINISHED", "late": "TASK_FAILED"}.items():
+        new.status(task_id, "TASK_STARTING", uuid=first[task_id]["uuid"])
+        states = ["TASK_STARTING", "TASK_RUNNING", last]
+        for count, state in enumerate(states, 1):
+            status = new.status(task_id, state)
+            expect("states so far", new.states(task_id), states[:count])
+            new.acknowledge(status)
+    expect("output of the single run", new.output("late"), "started\n")
+
+
+def test_subscribed_on_both_sides_of_a_partition(cluster: Cluster) -> None:
+    first, _, third = cluster.nodes
+    majority = Raw(cluster, first, capabilities=capabilities("PARTITION_AWARE"))
+    majority.launch(third, task("before"))
+    majority.status("before", "TASK_RUNNING")
+    with partitioned(third):
+        minority = majority.resubscribe(third)
+        for framework, node in ((majority, first), (minority, third)):
+            framework.launch(node, task(node.name))
+            framework.status(node.name, "TASK_RUNNING")
+        expect("agents", {it["hostname"] for it in minority.offers()} - {third.address}, set())
+        majority.status("before", "TASK_UNREACHABLE")
+        majority.inbox.wait("RESCIND", lambda: not majority.offers(third))
+    wait_for_members(cluster.nodes)
+
+    sides = [majority, minority]
+    loser = wait_until("ERROR", lambda: [it for it in sides if it.inbox.all("ERROR")], TIMEOUT)[0]
+    expect("ERROR", loser.inbox.all("ERROR"), [FAILED_OVER])
+    sides.remove(loser)
+    winner = sides[0]
+    for node in cluster.nodes:
+        winner.offer(node)
+    winner.reconcile()
+    for task_id in ("before", first.name, third.name):
+        winner.status(task_id, "TASK_RUNNING", reason=RECONCILED)
+
+
+def test_failover_from_an_isolated_peer(cluster: Cluster) -> None:
+    """The old peer stays cut off for longer than the failover timeout."""
+    first, _, third = cluster.nodes
+    old = Raw(cluster, third, failover_timeout=0.5, capabilities=capabilities("PARTITION_AWARE"))
+    for node in (first, third):
+        old.launch(node, task(node.name))
+        old.status(node.name, "TASK_RUNNING")
+    wait_until("both tasks", lambda: len(cluster.tasks(f"mesos.framework={old.id}")) == 2, TIMEOUT)
+    with partitioned(third):
+        new = old.resubscribe(first)
+        old.inbox.wait("the loss of both other nodes", lambda: len(old.inbox.all("FAILURE")) == 2)
+        old.subscription.disconnect()
+        new.status(third.name, "TASK_UNREACHABLE")
+        # Nothing may happen, so there is no event to wait for.
+        time.sleep(2)
+    wait_for_members(cluster.nodes)
+    new.status(third.name, "TASK_RUNNING", reason="REASON_AGENT_REREGISTERED")
+    new.reconcile()
+    new.status(first.name, "TASK_RUNNING", reason=RECONCILED)
+    expect("errors", new.inbox.all("ERROR"), [])
+
+
+def test_pi_example_survives_its_peer(cluster: Cluster) -> None:
+    """The subscribed peer loses power after half of the slices."""
+    master = f"zk://{','.join(node.zk for node in cluster.nodes)}/mesos"
+    argv = [PYTHON, "-u", str(EXAMPLES / "pi_framework.py"), master, f"--slices={SLICES}"]
+    process = start_program(cluster, *argv, "--delay=3", STARLING_TOKEN=cluster.token)
+    assert process.stdout
+    inbox = Inbox({"type": "LINE", "line": line} for line in process.stdout)
+
+    def printed(pattern: str) -> list[str]:
+        return re.findall(pattern, "".join(event["line"] for event in inbox.events))
+
+    framework_id = inbox.wait("a subscription", lambda: printed(r"framework (\S+)"))[0]
+    remove_after_test(cluster, framework_id)
+    peer = next(it for it in cluster.nodes if it.address in printed(r"subscribed at ([\d.]+)"))
+    survivors = [node for node in cluster.nodes if node is not peer]
+    inbox.wait("half of the results", lambda: len(printed("finished")) >= SLICES // 2, 60)
+
+    def tasks() -> list[Json]:
+        listed = survivors[0].items("ps", "-a", "-f", f"label=mesos.framework={framework_id}")
+        return [it for it in listed if it["node_name"] != peer.name]
+
+    def slice_of(task: Json) -> str:
+        return str(task["labels"]["mesos.task"].partition(".")[0])
+
+    running = wait_until("tasks", lambda: [it for it in tasks() if it["state"] == "running"])
+    peer.power_off()
+    cluster.cleanup.callback(wait_for_members, cluster.nodes)
+    cluster.cleanup.callback(peer.boot)
+
+    result = inbox.wait("the result", lambda: printed(r"pi = (\S+)"), 120)[0]
+    expect("pi", result[:12], "3.1415926535")
+    expect("exit code", process.wait(TIMEOUT), 0)
+    last_peer = printed(r"subscribed at ([\d.]+)")[-1]
+    expect("the last peer is a survivor", last_peer in [it.address for it in survivors], True)
+    for before in running:
+        launches = printed(rf"slice {slice_of(before)} launched")
+        expect(f"launches of slice {slice_of(before)}", len(launches), 1)
+        after = [it for it in tasks() if it["job"] == before["job"]]
+        runs = [(it["state"], it["restarts"], it["epoch"]) for it in after]
+        expect(f"runs of slice {slice_of(before)}", runs, [("succeeded", 0, before["epoch"])])
