@@ -220,9 +220,10 @@ impl Client {
         &mut self,
         path: &str,
         bytes: impl Stream<Item = io::Result<Bytes>> + Send + 'static,
+        patience: Patience,
     ) -> Result<Lines, Failed> {
         let body = StreamBody::new(bytes.map_ok(Frame::data)).boxed_unsync();
-        self.lines(Method::POST, path, body, Patience::Ordinary).await
+        self.lines(Method::POST, path, body, patience).await
     }
 
     async fn lines(

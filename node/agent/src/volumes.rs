@@ -9,20 +9,25 @@ mod holder;
 mod housekeeping;
 mod transfer;
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex, PoisonError, Weak};
+use std::time::Duration;
 
 use gossip_core::id::NodeId;
 use gossip_core::volume::{self, Copies, VolumeCopy};
 use starling_api::types::Complaint;
 use starling_core::Core;
 use starling_core::effect::{Ack, Ask, Reply, VolumeChange};
+use tokio_util::sync::CancellationToken;
 
 pub(crate) use self::holder::routes;
 use crate::event_loop::handle::wall_now;
 use crate::service::Service;
 use crate::service::error::{ErrorKind, ServiceError, refusal};
+
+/// How often a transfer checks whether its copy is still locked.
+const LOCK_INTERVAL: Duration = Duration::from_millis(20);
 
 /// Starts the background tasks.
 pub(crate) fn start(service: &Service) {
@@ -47,6 +52,8 @@ pub(crate) struct BusyCopies {
     ids: Arc<Mutex<BTreeSet<u64>>>,
     /// Held while an import records its copy and has not locked it yet.
     starting: Arc<tokio::sync::Mutex<()>>,
+    /// The latest transfer of each copy.
+    transfers: Arc<Mutex<BTreeMap<u64, Weak<CancellationToken>>>>,
 }
 
 /// Exclusive access to an incoming copy.
@@ -56,6 +63,27 @@ impl BusyCopies {
     fn lock(&self, id: u64) -> Option<CopyLock> {
         let is_free = self.ids.lock().unwrap_or_else(PoisonError::into_inner).insert(id);
         is_free.then(|| CopyLock(self.clone(), id))
+    }
+
+    async fn wait_for_lock(&self, id: u64) -> CopyLock {
+        loop {
+            if let Some(lock) = self.lock(id) {
+                return lock;
+            }
+            tokio::time::sleep(LOCK_INTERVAL).await;
+        }
+    }
+
+    /// Cancels the copy's previous transfer: a source that lost power never closes its stream.
+    /// The next transfer cancels the returned token.
+    fn begin_transfer(&self, id: u64) -> Arc<CancellationToken> {
+        let token = Arc::new(CancellationToken::new());
+        let mut all = self.transfers.lock().unwrap_or_else(PoisonError::into_inner);
+        all.retain(|_, it| it.strong_count() > 0);
+        if let Some(previous) = all.insert(id, Arc::downgrade(&token)).and_then(|it| it.upgrade()) {
+            previous.cancel();
+        }
+        token
     }
 }
 
@@ -109,4 +137,16 @@ fn disk_error(error: &io::Error) -> ServiceError {
 fn summary(error: ServiceError) -> String {
     let complaint = error.complaint();
     crate::tasks::naming::short(&complaint.why.into_iter().next().unwrap_or(complaint.message))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_transfer_cancels_only_the_previous_one_of_its_copy() {
+        let busy = BusyCopies::default();
+        let transfers = [1, 2, 1].map(|id| busy.begin_transfer(id));
+        assert_eq!(transfers.map(|it| it.is_cancelled()), [true, false, false]);
+    }
 }

@@ -134,6 +134,9 @@ async fn dispatch(
         principal.authorize(starling_api::access::Role::Deployer, "change_apps")?;
     }
     let call = Call { service, principal, finished, query, body };
+    if call.flag("dryRun") == Some(true) {
+        return Err(Refusal::new(StatusCode::BAD_REQUEST, "dryRun is not supported"));
+    }
     let all = call.snapshot().await?;
     let id = |parts: &[&str]| absolute_id(&parts.join("/"), "/");
     let app = |parts: &[&str]| all.app(&id(parts)?);

@@ -30,6 +30,8 @@ struct Reaper {
 /// What the core knows about the frameworks and their gateways.
 struct Seen {
     all: Vec<(String, Record, bool)>,
+    /// Without a majority, a framework may have subscribed again where this node cannot see it.
+    has_majority: bool,
     /// Whether this is the first node of a majority, which acts for gateways that are gone.
     is_deputy: bool,
 }
@@ -56,19 +58,20 @@ fn see(core: &Core) -> Seen {
         .map(|(id, gone, it)| (id, it, gone));
     let (lost, alive): (Vec<_>, Vec<_>) = core.state().nodes().partition(|(node, _)| is_gone(node));
     let first = alive.iter().find(|(_, card)| card.level >= gossip_core::fact::OBJECTS);
-    let is_deputy = alive.len() > lost.len() && first.is_some_and(|it| *it.0 == core.me());
-    Seen { all: all.collect(), is_deputy }
+    let has_majority = alive.len() > lost.len();
+    let is_deputy = has_majority && first.is_some_and(|it| *it.0 == core.me());
+    Seen { all: all.collect(), has_majority, is_deputy }
 }
 
 impl Reaper {
     async fn look(&mut self, service: &Service) -> Result<Option<Instant>, Gone> {
-        let Seen { all, is_deputy } = service.agent.look(|core, _| see(core)).await?;
+        let Seen { all, has_majority, is_deputy } = service.agent.look(|core, _| see(core)).await?;
         let (mut completed, live): (Vec<_>, Vec<_>) =
             all.into_iter().partition(|it| it.1.state == FrameworkState::Completed);
         let removed: BTreeSet<_> = completed.iter().map(|it| it.0.clone()).collect();
-        let news: Vec<_> = removed.difference(&self.told).cloned().collect();
-        if !news.is_empty() {
-            service.agent.framework(FrameworkInput::Removed(news)).await?;
+        if removed != self.told {
+            let ids = removed.iter().cloned().collect();
+            service.agent.framework(FrameworkInput::Removed(ids)).await?;
         }
         self.told = removed;
         completed.sort_by_key(|it| std::cmp::Reverse(it.1.session));
@@ -82,7 +85,7 @@ impl Reaper {
             let is_own = it.session.gateway == service.facts.node;
             let is_served = is_own && service.frameworks.gateways.lock().contains_key(&id);
             let is_connected = it.state == FrameworkState::Connected;
-            if is_served || !(is_own || is_gateway_gone && is_deputy) {
+            if is_served || !has_majority || !(is_own || is_gateway_gone && is_deputy) {
                 continue;
             }
             let least = if is_connected || !is_own { ORPHAN_TIMEOUT_MIN } else { Duration::ZERO };

@@ -5,6 +5,7 @@ use gossip_core::object::{Kind, ObjectName};
 use gossip_core::state::State;
 use serde::{Deserialize, Serialize};
 use starling_api::Ack;
+use starling_api::access::Role;
 use starling_api::frameworks::FrameworkState;
 use starling_core::Core;
 
@@ -25,6 +26,8 @@ pub(super) struct Record {
     pub(super) name: String,
     pub(super) namespace: String,
     pub(super) owner: String,
+    /// The owner's role. A lower one cannot take over: an admin's executors may control their hosts.
+    pub(super) access: Role,
     pub(super) roles: Vec<String>,
     pub(super) failover_timeout_ms: u64,
     pub(super) session: SessionId,

@@ -65,6 +65,9 @@ impl Session {
         let mut ticks = tokio::time::interval(LOOK_EVERY);
         ticks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
         let mut step = it.look().await;
+        if step.is_ok() {
+            step = it.inherit_tasks().await;
+        }
         while step.is_ok() {
             // Calls come before the end of the stream: a scheduler may leave right after TEARDOWN.
             step = tokio::select! {

@@ -90,12 +90,14 @@ impl Service {
         let namespace =
             known.as_ref().map_or(principal.default_namespace(), |it| &it.namespace).to_owned();
         principal.check_namespace(&namespace)?;
+        known.iter().try_for_each(|it| principal.authorize(it.access, "resubscribe"))?;
         let number =
             known.as_ref().map_or(0, |it| it.session.number.saturating_add(1)).max(wall_now().0);
         let record = Record {
             name: info.name.clone(),
             namespace: namespace.clone(),
             owner: principal.name.clone(),
+            access: principal.role,
             roles: info.roles.clone(),
             failover_timeout_ms: info.failover_timeout_ms,
             session: SessionId { number, gateway: self.facts.node },

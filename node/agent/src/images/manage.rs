@@ -315,6 +315,7 @@ impl Service {
         })
         .await;
         removed.failed.extend(census.unheard);
+        self.audit(principal, "remove_image", &name);
         Ok(removed)
     }
 
@@ -338,6 +339,7 @@ impl Service {
             images.prune(wish.all, own)
         };
         let mut removed = everywhere(self, nodes, &path, here).await;
+        self.audit(principal, "prune_images", "");
         removed
             .failed
             .extend(silent.into_iter().map(|node| (node.name, "is unreachable".to_owned())));
@@ -363,6 +365,7 @@ impl Service {
         let _held = here(self, view.id, &name).await?;
         let id = view.id;
         in_store(self, move |images| images.tag(&id, &to)).await.map_err(|e| failed(&e))?;
+        self.audit(principal, "tag_image", &text);
         let image = one(self, &id.to_string()).await?.view;
         let named = pin::resolve(self, &text, Others::Asked).await?.ok();
         let differs = named.and_then(|named| named.differs);

@@ -104,6 +104,7 @@ impl Service {
                 .hint("free disk space; see `starling status`");
             ServiceError::new(ErrorKind::Internal, complaint)
         })?;
+        self.audit(principal, "back_up", &self.facts.name);
         Ok(Copied { path })
     }
 

@@ -71,6 +71,7 @@ impl Service {
             // Operators use a door of their own, and a token's addresses are only hints.
             token.addresses.clone_from(&self.facts.operator_addresses);
         }
+        self.audit(principal, "create_invitation", &token.invitation.id.to_string());
         let id = Some(token.invitation.id);
         let token = token.to_text().map_err(|e| refused(e.to_string()))?;
         Ok(InvitationReply { token, expires, id })
@@ -97,7 +98,7 @@ impl Service {
                 .hint("try again, or on another member");
             return Err(ServiceError::new(ErrorKind::Unavailable, complaint));
         }
-        tracing::info!(invitation = %id.short(), "revoked");
+        self.audit(principal, "revoke_invitation", &id.to_string());
         let used = u32::try_from(invitation.redeemed.len()).unwrap_or(u32::MAX);
         Ok(RevokedInvitation { id, used })
     }

@@ -116,6 +116,7 @@ impl Service {
             other => return Err(refusal(&other)),
         };
         tracing::info!(node = %view.id.short(), name = view.name, caller, "removed from the cluster");
+        self.audit(principal, "remove_node", &view.name);
         let removed = RemovedNode { node: view.id, name: view.name, durable, on, notices };
         Ok((Completion::Done, removed))
     }

@@ -208,6 +208,7 @@ impl Service {
         query: CopyQuery,
         archive: ByteStream,
     ) -> Result<VolumeReport, ServiceError> {
+        let archive = holder::drain_on_drop(self, archive);
         principal.authorize(Role::Deployer, "import_volume")?;
         let name = self.unused_name(principal, name).await?;
         let node = self.holder_named(&query.node.unwrap_or(self.facts.node.to_string())).await?;

@@ -32,6 +32,9 @@ const CALL_TIMEOUT: Duration = Duration::from_secs(20);
 
 const PIECE_BYTES: usize = 128 << 10;
 
+/// How long the rest of an archive is discarded after its import has ended.
+const DRAIN_FOR: Duration = Duration::from_secs(5);
+
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(super) enum Call {
     Create { namespace: String, name: String },
@@ -170,6 +173,32 @@ async fn exporting(
     export(&service, service.facts.node, id).await.map(Body::from_stream)
 }
 
+/// Keeps reading an upload after its reader is dropped. Otherwise the connection would close, and
+/// the sender would get a write error instead of the reply.
+pub(super) fn drain_on_drop(service: &Service, mut upload: ByteStream) -> ByteStream {
+    let (pieces, mut queue) = mpsc::channel(1);
+    service.tasks.spawn(async move {
+        let forward = async {
+            while let Some(piece) = upload.next().await {
+                let has_failed = piece.is_err();
+                let _discarded = pieces.send(piece).await;
+                if has_failed {
+                    break;
+                }
+            }
+        };
+        let deadline = async {
+            pieces.closed().await;
+            tokio::time::sleep(DRAIN_FOR).await;
+        };
+        tokio::select! {
+            () = forward => {}
+            () = deadline => {}
+        }
+    });
+    futures::stream::poll_fn(move |cx| queue.poll_recv(cx)).boxed()
+}
+
 /// Creates a volume from a tar archive. Tasks can use it only once it is complete.
 pub(super) async fn import(
     service: &Service,
@@ -219,5 +248,6 @@ async fn importing(
     Path(name): Path<(String, String)>,
     body: Body,
 ) -> Result<Json<()>, ServiceError> {
-    import(&service, service.facts.node, name, stream_of(body)).await.map(Json)
+    let archive = drain_on_drop(&service, stream_of(body));
+    import(&service, service.facts.node, name, archive).await.map(Json)
 }

@@ -20,6 +20,7 @@ use starling_core::effect::VolumeChange;
 use tokio::io::{AsyncRead, AsyncWrite, DuplexStream, ReadHalf, WriteHalf};
 use tokio::time::{Instant, sleep};
 use tokio_util::io::SyncIoBridge;
+use tokio_util::sync::CancellationToken;
 use tokio_util::task::AbortOnDropHandle;
 
 use super::{blocking, change, directory, durable_copies, summary};
@@ -47,6 +48,8 @@ const CHECK_INTERVAL: Duration = Duration::from_millis(200);
 const STOP_INTERVAL: Duration = Duration::from_millis(5);
 
 const BUFFER_BYTES: usize = 256 << 10;
+
+const SUPERSEDED: &str = "the source started a new transfer";
 
 /// Opens a transfer.
 #[derive(Clone, Serialize, Deserialize)]
@@ -259,11 +262,21 @@ impl Link {
     }
 }
 
+async fn until_lost(service: &Service, node: NodeId) {
+    loop {
+        sleep(CHECK_INTERVAL).await;
+        if service.agent.look(move |core, _| core.is_lost(&node)).await.unwrap_or(true) {
+            return;
+        }
+    }
+}
+
 /// The target's side of a transfer.
 pub(super) async fn receive(service: &Service, connection: OnUpgrade) -> io::Result<()> {
     let mut stream = TokioIo::new(connection.await.map_err(io::Error::other)?);
     let header: Header = frames::read(&mut stream).await?;
-    let prepared = prepare(service, header).await;
+    let (from, superseded) = (header.from, service.busy_copies.begin_transfer(header.copy.id));
+    let prepared = prepare(service, header, &superseded).await;
     frames::write(&mut stream, &prepared.as_ref().map(|_| ())).await?;
     let (name, lock) = prepared.map_err(io::Error::other)?;
     let (store, (input, output, pump)) = (service.runtime.volume_store(), bridge(stream));
@@ -271,18 +284,26 @@ pub(super) async fn receive(service: &Service, connection: OnUpgrade) -> io::Res
         let _lock = lock;
         runtime::volume::receive(store.create(&name)?.as_fd(), input, output)
     });
-    let result = received.await;
+    let result = tokio::select! {
+        result = received => result,
+        // Dropping the pump ends the thread, which then releases the lock.
+        () = superseded.cancelled() => return Err(io::Error::other(SUPERSEDED)),
+        () = until_lost(service, from) => return Err(io::Error::other("the source is unreachable")),
+    };
     // The last reply is still on its way.
     let _unread = tokio::time::timeout(Duration::from_secs(10), pump).await;
     result
 }
 
-async fn prepare(service: &Service, header: Header) -> Result<(String, super::CopyLock), String> {
+async fn prepare(
+    service: &Service,
+    header: Header,
+    superseded: &CancellationToken,
+) -> Result<(String, super::CopyLock), String> {
     let Header { from, copy, images } = header;
     let (id, moves, store) = (copy.id, copy.moves, service.runtime.volume_store());
-    let take_lock =
-        || service.busy_copies.lock(id).ok_or("the target is still busy with this volume");
-    let lock = take_lock()?;
+    let take_lock = || superseded.run_until_cancelled(service.busy_copies.wait_for_lock(id));
+    let lock = take_lock().await.ok_or(SUPERSEDED)?;
     let unrecorded = copy.clone();
     let is_new = move |core: &Core, _| {
         let all = core.volume_copies();
@@ -301,7 +322,7 @@ async fn prepare(service: &Service, header: Header) -> Result<(String, super::Co
             return Err(format!("the target cannot fetch {}", image.name));
         }
     }
-    let lock = take_lock()?;
+    let lock = take_lock().await.ok_or(SUPERSEDED)?;
     let incoming = move |core: &Core, _| {
         let (name, copy) = core.volume_copies().iter().find(|(_, it)| it.id == id)?;
         (copy.state == CopyState::Incoming(from) && copy.moves == moves).then(|| name.clone())

@@ -21,7 +21,8 @@ while [ "$1" != -- ]; do
     *) if command -v curl >/dev/null; then curl -gfsSL -o "$2" "$1"; else wget -qO "$2" "$1"; fi;;
   esac
   case $3 in
-    executable) chmod +x "$2";; tar) tar -xof "$2";; zip) unzip -qo "$2";; gz) gunzip -f "$2";;
+    executable) chmod +x "$2";; tar*) tar "-xo${3#tar}f" "$2";;
+    zip) unzip -qo "$2";; gz) gunzip -f "$2";;
   esac
   shift 3
 done
@@ -117,9 +118,11 @@ impl Workload {
         let action = match () {
             () if flag("executable")? == Some(true) => "executable",
             () if flag("extract")? == Some(false) => "keep",
-            () if ends(&[".tar", ".tgz", ".tar.gz", ".tbz2", ".tar.bz2", ".txz", ".tar.xz"]) => {
-                "tar"
-            }
+            // The suffix is a flag of tar, because BusyBox may not detect the compression.
+            () if ends(&[".tar"]) => "tar",
+            () if ends(&[".tgz", ".tar.gz"]) => "tarz",
+            () if ends(&[".tbz2", ".tar.bz2"]) => "tarj",
+            () if ends(&[".txz", ".tar.xz"]) => "tarJ",
             () if ends(&[".zip"]) => "zip",
             () if ends(&[".gz"]) => "gz",
             () => "keep",

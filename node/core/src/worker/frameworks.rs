@@ -47,7 +47,7 @@ pub(crate) struct Frameworks {
     exits: Vec<(String, String, i32)>,
     /// The jobs for which a stop was written.
     stopping: BTreeSet<JobId>,
-    /// The removed frameworks that still have tasks here.
+    /// A gateway that has not heard of a removal yet must not get offers.
     removed: BTreeSet<String>,
     deadline: Option<Moment>,
 }
@@ -112,6 +112,9 @@ impl Frameworks {
     pub(crate) fn handle(&mut self, step: &mut Step<'_, '_>, input: FrameworkInput) {
         match input {
             FrameworkInput::Restore(stored, done) => self.restore(step, stored, done),
+            FrameworkInput::Attach(link, it) if self.removed.contains(&it.framework) => {
+                perform(step.out, FrameworkEffect::CloseLink(link));
+            }
             FrameworkInput::Attach(link, subscriber) => {
                 self.close_link(step, &subscriber.framework);
                 let tasks = self.streams.resume(&subscriber.framework, step.now.wall);
@@ -123,7 +126,7 @@ impl Frameworks {
             FrameworkInput::Executor(job, call) => self.executor_call(step, job, call),
             FrameworkInput::Removed(frameworks) => {
                 frameworks.iter().for_each(|it| self.close_link(step, it));
-                self.removed.extend(frameworks);
+                self.removed = frameworks.into_iter().collect();
                 let live =
                     self.streams.live().filter(|it| self.removed.contains(&it.task.framework));
                 for job in live.map(|it| it.job).collect::<Vec<_>>() {
@@ -205,7 +208,6 @@ impl Frameworks {
         self.streams.flush(now, |framework| self.offers.link_of(framework), step.out);
         self.report_exits(step);
         self.stopping.retain(|job| self.streams.get(job).is_some());
-        self.removed.retain(|id| self.streams.live().any(|it| it.task.framework == *id));
 
         let is_closed = step.cx.cluster.declines_all().is_some();
         self.offers.revoke(step.cx.bidding.ledger_mut(), now, is_closed, step.out);

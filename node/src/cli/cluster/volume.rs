@@ -155,8 +155,9 @@ pub(crate) async fn run(
         VolumeCommand::Export { copy, output } => export(&copy, output, client).await?,
         VolumeCommand::Import { name, node, input } => {
             let archive = ReaderStream::with_capacity(open(input).await?, 128 << 10);
-            let mut reply =
-                client.upload(&path(&name, "/import", node.as_deref()), archive).await?;
+            let route = path(&name, "/import", node.as_deref());
+            // The reply begins only after the whole archive is unpacked.
+            let mut reply = client.upload(&route, archive, Patience::Unlimited).await?;
             report(&reply.next().await?.unwrap_or_default(), "imported", out)?;
         }
         VolumeCommand::Move { name, node, from, detach } => {

@@ -25,7 +25,7 @@ use super::query;
 use crate::cli::errors::{Failed, without_number};
 use crate::cli::output::{Format, Output};
 use crate::client::lines::Lines;
-use crate::client::{Client, parse};
+use crate::client::{Client, Patience, parse};
 
 /// How much is read at once.
 pub(in crate::cli) const PIECE_BYTES: usize = 256 * 1024;
@@ -278,7 +278,8 @@ pub(in crate::cli) async fn upload(
         }
         written
     });
-    let watched = watched(client.upload(path, body(from)), Some((sent, of)), out);
+    let reply = client.upload(path, body(from), Patience::Ordinary);
+    let watched = watched(reply, Some((sent, of)), out);
     tokio::pin!(watched);
     let mut is_read = false;
     loop {

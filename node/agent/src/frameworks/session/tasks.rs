@@ -29,6 +29,8 @@ struct Known {
     node: NodeId,
     status: Status,
     since: Instant,
+    /// Whether it comes from the replicated state, and its node has not confirmed it.
+    is_inherited: bool,
 }
 
 impl Tasks {
@@ -40,7 +42,8 @@ impl Tasks {
             healthy: status.healthy,
             ..Status::new(task, status.state, status.at)
         };
-        self.0.insert(status.task.clone(), Known { node, status, since: Instant::now() });
+        let known = Known { node, status, since: Instant::now(), is_inherited: false };
+        self.0.insert(known.status.task.clone(), known);
     }
 
     fn live(&self, task: &str) -> Option<&Known> {
@@ -95,6 +98,22 @@ impl Session {
         self.service.agent.look(look).await.map_err(|_gone| End::Told(None))
     }
 
+    /// Notes the tasks of earlier subscriptions, so that the loss of a node that never answers this
+    /// one is reported too.
+    pub(super) async fn inherit_tasks(&mut self) -> Step {
+        for (id, (node, status)) in self.replicated(None).await? {
+            let known = Known { node, status, since: Instant::now(), is_inherited: true };
+            self.tasks.0.entry(id).or_insert(known);
+        }
+        let lost = self.agents.values().filter(|it| it.is_lost);
+        let lost: Vec<_> =
+            lost.filter(|it| !self.tasks.live_on(it.id).is_empty()).cloned().collect();
+        for agent in lost {
+            self.lose(&agent, false).await?;
+        }
+        Ok(())
+    }
+
     pub(super) async fn node_of(&self, task: &str) -> Result<Option<NodeId>, End> {
         let (node, status) = match self.tasks.0.get(task) {
             Some(known) => (known.node, known.status.clone()),
@@ -145,6 +164,7 @@ impl Session {
 
     /// Compares the tasks of a node that has just been linked with those that it should have.
     pub(super) fn attached(&mut self, node: NodeId, tasks: Vec<Status>) -> Step {
+        self.tasks.0.retain(|_, it| it.node != node || !it.is_inherited);
         let mut expected: BTreeMap<_, _> =
             self.tasks.live_on(node).into_iter().map(|it| (it.task.clone(), it)).collect();
         for status in tasks {

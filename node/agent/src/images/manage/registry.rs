@@ -39,6 +39,7 @@ impl Service {
         let name = reference(&name)?;
         let targets = Targets::new(&service, platform).await?;
         let turn = turn(&service).await?;
+        self.audit(principal, "pull_image", &name.to_string());
         let pull = sources::pull(&service, targets.pull_request(name.clone()));
         Ok(tell(service, turn, pull, |pulled| {
             let told = match pulled {
@@ -108,6 +109,7 @@ impl Service {
         let turn = turn(&service).await?;
         let view = one(&service, &name).await?.view;
         let held = here(&service, view.id, &name).await?;
+        self.audit(principal, "push_image", &name);
         let (lines, answer) = Lines::new();
         let owner = service.tasks.clone();
         owner.spawn(async move {

@@ -70,7 +70,10 @@ impl Service {
         }
         let service = self.clone();
         match turn(&service).await {
-            Ok(turn) => Ok(take_in(service, turn, body, sources::load)),
+            Ok(turn) => {
+                self.audit(principal, "load_images", "");
+                Ok(take_in(service, turn, body, sources::load))
+            }
             Err(refused) => Err(refuse(service, body, refused)),
         }
     }
@@ -93,6 +96,8 @@ impl Service {
         };
         match begun.await {
             Ok((turn, name, changes, origin)) => {
+                let target = name.as_ref().map(ToString::to_string).unwrap_or_default();
+                self.audit(principal, "import_image", &target);
                 Ok(take_in(service, turn, body, move |images, from, watcher| {
                     sources::import(images, from, name.as_ref(), &changes, origin, watcher)
                 }))

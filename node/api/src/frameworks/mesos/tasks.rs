@@ -245,6 +245,9 @@ fn container(info: &Field<'_>) -> Result<Option<Container>, Bad> {
     let is_docker = info.text("type")? == Some("DOCKER");
     let name = match is_docker {
         true => Some(docker.require("image")?.as_text()?),
+        false if !docker.get("image")?.is_empty() => {
+            return Err(docker.get("image")?.invalid("it needs the container type DOCKER"));
+        }
         false => image.get("docker")?.text("name")?,
     };
     let mut mappings = docker.list("port_mappings")?;

@@ -21,7 +21,7 @@ pub enum FrameworkInput {
     Detach(Link),
     Call(Link, Call),
     Executor(JobId, ExecutorCall),
-    /// These frameworks were removed: their tasks stop.
+    /// All removed frameworks that the cluster remembers. Their tasks stop.
     Removed(Vec<String>),
 }
 
