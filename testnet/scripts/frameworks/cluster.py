@@ -1,5 +1,6 @@
-"""Three hosts with all listeners. Only the first admits anonymous clients."""
+"""Three hosts with all listeners. The first admits anonymous clients, the third has a fake GPU."""
 
+import json
 import shutil
 from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager
@@ -34,8 +35,23 @@ class Node(Host):
             f"--mesos-listen={self.mesos}",
             f"--marathon-listen={self.marathon}",
             f"--zk-listen={self.zk}",
+            f"--cdi={self.directory / 'cdi'}",
             *(["--allow-anonymous"] if number == 1 else []),
         ]
+        (self.directory / "cdi").mkdir()
+        if number == 3:
+            edits = {"deviceNodes": [{"path": "/dev/gpu0", "hostPath": "/dev/zero"}]}
+            devices = [{"name": "0", "containerEdits": edits}]
+            spec = {"cdiVersion": "0.6.0", "kind": "nvidia.com/gpu", "devices": devices}
+            (self.directory / "cdi/gpus.json").write_text(json.dumps(spec))
+
+    def power_on(self) -> None:
+        super().power_on()
+        # No name server is reachable, and lookups would wait for their timeout.
+        resolver = self.directory / "resolv.conf"
+        resolver.touch()
+        if Path("/etc/resolv.conf").exists():
+            run(*self.prefix, "mount", "--bind", resolver, "/etc/resolv.conf")
 
     def crash_agent(self) -> None:
         """Kill the agent and leave its tasks running."""
@@ -50,6 +66,7 @@ class Cluster:
         self.clients = clients
         self.scratch = scratch
         self.cli = nodes[0].cli
+        self.zk_url = f"zk://{','.join(node.zk for node in nodes)}/mesos"
         # Unwound after each test.
         self.cleanup = ExitStack()
         self.token = self.create_token("deployer")

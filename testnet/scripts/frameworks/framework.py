@@ -237,11 +237,11 @@ class Raw(Framework):
 
 
 class Pymesos(Framework):
-    def __init__(self, cluster: Cluster, node: Node, **info: object) -> None:
+    def __init__(self, cluster: Cluster, master: str, **info: object) -> None:
         program = cluster.clients.programs / "pymesos_scheduler.py"
         framework = json.dumps({"user": "root", "name": "pymesos", **info})
         self._process = start_program(
-            cluster, PYTHON, program, node.mesos, framework, TOKEN=cluster.token
+            cluster, PYTHON, program, master, framework, TOKEN=cluster.token
         )
         assert self._process.stdout
         super().__init__(cluster, map(json.loads, self._process.stdout))

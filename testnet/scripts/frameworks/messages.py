@@ -9,6 +9,7 @@ TERMINAL = {
     for state in ("FINISHED", "FAILED", "KILLED", "ERROR", "LOST", "DROPPED", "GONE")
 }
 FOREVER = "exec sleep 1000"
+NO_GRACE = {"grace_period": {"nanoseconds": 0}}
 
 
 def value(text: str) -> Json:

@@ -1,4 +1,8 @@
-"""Who may call each route of /v1, and a request that reaches the route's authorization."""
+"""Who may call each route of /v1, and a request that reaches the route's authorization.
+
+A test compares this table with /v1/openapi.json. For a new route, add its callers, and a body or
+a query if the route rejects a request without one before it checks the role.
+"""
 
 from dataclasses import dataclass
 
@@ -123,6 +127,7 @@ ROUTES = {
     **_objects("/v1/secrets", DEPLOYERS, "not valid"),
     **_objects("/v1/configs", DEPLOYERS, "not valid"),
     **_objects("/v1/registries", ADMINS, "registry.invalid"),
+    "GET /v1/registries/{name}": Route(CLUSTER_VIEWERS),
 }
 
 # Routes that members call on each other. They do no authorization.

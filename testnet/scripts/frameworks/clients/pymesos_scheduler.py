@@ -20,6 +20,9 @@ class Relay(Scheduler):
     def registered(self, driver: Any, framework_id: Any, master: Any) -> None:
         emit("SUBSCRIBED", framework_id=framework_id, master_info=master)
 
+    def reregistered(self, driver: Any, master: Any) -> None:
+        emit("RESUBSCRIBED", master_info=master)
+
     def resourceOffers(self, driver: Any, offers: Any) -> None:
         emit("OFFERS", offers=offers)
 

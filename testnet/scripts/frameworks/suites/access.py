@@ -15,7 +15,15 @@ from ..routes import CALLERS, LOCAL_ROUTES, ROUTES
 from ..wire import SCHEDULER, TIMEOUT, Headers, Json, Reply, bearer, request
 
 APP = {"id": "/access", "cmd": "sleep 1000", "instances": 0}
-UPGRADE = {"Connection": "upgrade", "Upgrade": "starling-session/1"}
+UPGRADES = {
+    "session": {"Connection": "upgrade", "Upgrade": "starling-session/1"},
+    "terminal": {
+        "Connection": "upgrade",
+        "Upgrade": "websocket",
+        "Sec-WebSocket-Version": "13",
+        "Sec-WebSocket-Key": encode(bytes(16)),
+    },
+}
 
 
 def subscribe(node: Node, headers: Headers, **info: object) -> Reply:
@@ -27,7 +35,7 @@ def subscribe(node: Node, headers: Headers, **info: object) -> Reply:
 
 def https(node: Node, method: str, path: str, token: str | None, body: object = None) -> Reply:
     tls = ssl.create_default_context(cafile=node.path(node.data / "http-cert.pem"))
-    upgrade = UPGRADE if path.endswith("/session") else {}
+    upgrade = UPGRADES.get(path.rpartition("/")[2], {})
     return request(node.https, method, path, body, bearer(token) | upgrade, tls)
 
 
@@ -57,6 +65,9 @@ def test_listeners_need_a_token(cluster: Cluster) -> None:
     anonymous, node = cluster.nodes[0], cluster.nodes[2]
     listeners = {"http": node.https, "mesos": node.mesos, "marathon": node.marathon, "zk": node.zk}
     expect("listeners", node.json("status")["listeners"], listeners)
+    for peer in (anonymous, node):
+        warns = "--allow-anonymous" in str(peer.json("status").get("warnings"))
+        expect(f"{peer.name} warns of anonymous access", warns, peer is anonymous)
     basic = {"Authorization": "Basic " + encode(f"anyone:{cluster.token}".encode())}
     cases: list[tuple[str, Node, Headers, int]] = [
         ("no token", node, {}, 401),
@@ -153,8 +164,13 @@ def test_token_expires(cluster: Cluster) -> None:
     node = cluster.nodes[0]
     lasting = cluster.create_token("viewer", "--ttl", "1h")
     brief = node.cli("token", "create", "-q", "--role", "viewer", "--ttl", "1s").stdout.strip()
+    expect("length of the token", len(brief), len(lasting))
+
+    def refused() -> list[Reply]:
+        return [https(it, "GET", "/v1/jobs", brief).expect("/v1", 401) for it in cluster.nodes]
+
+    wait_until("the token to expire", refused, TIMEOUT)
     for peer in cluster.nodes:
-        wait_until("401", lambda peer=peer: https(peer, "GET", "/v1/jobs", brief).status == 401)
         https(peer, "GET", "/v1/jobs", lasting).expect("a token that has not expired", 200)
     for file in node.path(node.data).glob("**/*"):
         if file.is_file() and file.stat().st_size < 64 << 20 and "images" not in file.parts:
@@ -166,7 +182,8 @@ def test_every_route_and_role(cluster: Cluster) -> None:
     node = cluster.nodes[2]
     paths = https(node, "GET", "/v1/openapi.json", cluster.token).json()["paths"]
     served = {f"{method.upper()} {path}" for path, methods in paths.items() for method in methods}
-    expect("routes that are only served or only in routes.py", served ^ set(ROUTES), set())
+    expect("served routes that need a line in routes.py", served - set(ROUTES), set())
+    expect("lines in routes.py whose route is not served", set(ROUTES) - served, set())
     tokens = {
         "viewer": cluster.create_token("viewer"),
         "namespaced viewer": cluster.create_token("viewer", "--namespace", "table"),
@@ -187,7 +204,8 @@ def test_every_route_and_role(cluster: Cluster) -> None:
         for caller in CALLERS:
             if (route, caller) == ("POST /v1/down", "admin"):
                 continue
-            reply = call_route(node, route, tokens.get(caller), "missing", job)
+            name = "missing.invalid" if "/registries/" in route else "missing"
+            reply = call_route(node, route, tokens.get(caller), name, job)
             if caller in entry.callers:
                 correct = reply.status not in (401, 403, 405, 500)
             else:
@@ -216,10 +234,12 @@ def test_routes_keep_to_the_namespace(cluster: Cluster) -> None:
     problems = []
     for route in ROUTES:
         if re.search(r"/(jobs|tasks|volumes|secrets|configs)/\{", route):
-            for name in ("private", "default/private", job["job"]):
+            for name in ("private", "default/private", job["id"]):
                 reply = call_route(node, route, token, name, job)
                 # An import creates a volume in the caller's own namespace from a valid archive.
-                if reply.status not in (403, 404) and not (route.endswith("import") and "/" not in name):
+                if reply.status not in (403, 404) and not (
+                    route.endswith("import") and "/" not in name
+                ):
                     problems.append(f"{route} of {name}: {reply.status} {reply.text[:200]}")
         elif route.startswith("GET") and "{" not in route:
             reply = call_route(node, route, token, "", job)
@@ -231,13 +251,18 @@ def test_routes_keep_to_the_namespace(cluster: Cluster) -> None:
 
 def test_only_admins_control_jobs_with_host_access(cluster: Cluster) -> None:
     node = cluster.nodes[0]
-    job = start_job(cluster, node, "mounting", "-v", f"{cluster.clients.programs}:/in:ro", IMAGE)
+    flags = [f"--volume={cluster.clients.programs}:/in:ro", "--stop-timeout=0", IMAGE]
+    start_job(cluster, node, "batch", *flags)
+    start_job(cluster, node, "service", "--replicas=2", *flags)
+    # A rollback needs an earlier version.
+    node.cli("update", "-d", "service", "-e", "A=1")
+    job = https(node, "GET", "/v1/jobs/service", cluster.admin_token).json()
     problems = []
     for route, entry in ROUTES.items():
         if re.search(r"\{(job|task)\}", route) and "viewer" not in entry.callers:
-            reply = call_route(node, route, cluster.token, "mounting", job)
-            # The terminal checks for a WebSocket first, and then opens a session.
-            if reply.status != 403 and not route.endswith("/terminal"):
+            name = "batch" if re.search("task|dispatch", route) else "service"
+            reply = call_route(node, route, cluster.token, name, job)
+            if reply.status != 403:
                 problems.append(f"{route}: {reply.status} {reply.text[:200]}")
     expect_none(problems)
 
@@ -292,7 +317,19 @@ def test_supplied_certificate(cluster: Cluster) -> None:
     generated = [node.data / "http-cert.pem", node.data / "http-key.pem"]
     chain, key = cluster.scratch / "chain.pem", cluster.scratch / "key.pem"
     subject = ["-subj", "/CN=supplied", "-addext", f"subjectAltName=IP:{node.address}"]
-    run("openssl", "req", "-x509", "-newkey", "rsa:2048", "-noenc", *subject, "-keyout", key, "-out", chain)
+    run(
+        "openssl",
+        "req",
+        "-x509",
+        "-newkey",
+        "rsa:2048",
+        "-noenc",
+        *subject,
+        "-keyout",
+        key,
+        "-out",
+        chain,
+    )
 
     def start(chain: Path, key: Path) -> Result:
         node.cli("down", check=False)

@@ -6,7 +6,7 @@ import time
 from ...common import expect, wait_until
 from ...common.hosts import partitioned, wait_for_members
 from ..cluster import EXAMPLES, Cluster, Node
-from ..framework import Inbox, Raw, remove_after_test, start_program
+from ..framework import Inbox, Pymesos, Raw, remove_after_test, start_program
 from ..install import PYTHON
 from ..messages import capabilities, task, value
 from ..wire import TIMEOUT, Json, Subscription
@@ -133,11 +133,43 @@ def test_failover_from_an_isolated_peer(cluster: Cluster) -> None:
     expect("errors", new.inbox.all("ERROR"), [])
 
 
+def test_tasks_of_a_dead_peer_are_reported(cluster: Cluster) -> None:
+    """The new subscription never hears from the task's node, and does not reconcile."""
+    first, _, third = cluster.nodes
+    old = Raw(cluster, third)
+    old.launch(third, task("t"))
+    old.status("t", "TASK_RUNNING")
+    old.native_task("t")
+    third.power_off()
+    cluster.cleanup.callback(wait_for_members, cluster.nodes)
+    cluster.cleanup.callback(third.boot)
+    new = old.resubscribe(first)
+    new.status("t", "TASK_LOST", agent_id=value(third.id))
+    expect("FAILURE", new.inbox.first("FAILURE"), {"agent_id": value(third.id)})
+    later = new.resubscribe(first)
+    later.status("t", "TASK_LOST", agent_id=value(third.id))
+
+
+def test_zookeeper_client_follows_a_killed_agent(cluster: Cluster) -> None:
+    framework = Pymesos(cluster, cluster.zk_url)
+    address = framework.inbox.first("SUBSCRIBED")["master_info"]["hostname"]
+    peer = next(it for it in cluster.nodes if it.address == address)
+    node = next(it for it in cluster.nodes if it is not peer)
+    framework.launch(node, task("t"))
+    framework.status("t", "TASK_RUNNING")
+    peer.crash_agent()
+    cluster.cleanup.callback(wait_for_members, cluster.nodes)
+    cluster.cleanup.callback(peer.up)
+    master = framework.inbox.first("RESUBSCRIBED")["master_info"]["hostname"]
+    expect("the new peer is another one", master != peer.address, True)
+    framework.driver("killTask", value("t"))
+    framework.status("t", "TASK_KILLED")
+
+
 def test_pi_example_survives_its_peer(cluster: Cluster) -> None:
     """The subscribed peer loses power after half of the slices."""
-    master = f"zk://{','.join(node.zk for node in cluster.nodes)}/mesos"
-    argv = [PYTHON, "-u", str(EXAMPLES / "pi_framework.py"), master, f"--slices={SLICES}"]
-    process = start_program(cluster, *argv, "--delay=3", STARLING_TOKEN=cluster.token)
+    argv = [PYTHON, "-u", str(EXAMPLES / "pi_framework.py"), cluster.zk_url, f"--slices={SLICES}"]
+    process = start_program(cluster, *argv, "--delay=4", STARLING_TOKEN=cluster.token)
     assert process.stdout
     inbox = Inbox({"type": "LINE", "line": line} for line in process.stdout)
 

@@ -300,7 +300,9 @@ def test_groups_with_dependencies(cluster: Cluster) -> None:
     tree = {it.id: [app.id for app in it.apps] for it in client.get_group("/store").groups}
     expect("tree", tree, {"/store/back": ["/store/back/db"], "/store/front": ["/store/front/web"]})
     dry_run = "/v2/groups/store?dryRun=true&force=true"
-    reply = request(cluster.nodes[1].marathon, "PUT", dry_run, {"groups": []}, bearer(cluster.token))
+    reply = request(
+        cluster.nodes[1].marathon, "PUT", dry_run, {"groups": []}, bearer(cluster.token)
+    )
     expect("apps after a dry run", len(marathon.app_ids()), 3)
     expect(f"{reply} names the parameter", "dryRun" in reply.expect("dryRun", 400).text, True)
     client.scale_group("/store/front", 2)

@@ -4,6 +4,8 @@ from ...common import expect, wait_until
 from ..cluster import CPUS, IMAGE, Cluster
 from ..framework import Raw
 from ..messages import (
+    FOREVER,
+    NO_GRACE,
     TERMINAL,
     amount,
     capabilities,
@@ -135,6 +137,21 @@ def test_drain(cluster: Cluster) -> None:
     cluster.cli("node", "uncordon", node.name)
     framework.whole_offer(node)
     expect("rescheduled tasks", cluster.tasks(f"mesos.framework={framework.id}"), [])
+
+
+def test_gpus(cluster: Cluster) -> None:
+    node = cluster.nodes[2]
+    unaware = Raw(cluster, node)
+    expect("GPUs without the capability", amount(unaware.whole_offer(node), "gpus"), 0)
+    unaware.call("TEARDOWN")
+
+    framework = Raw(cluster, cluster.nodes[0], capabilities=capabilities("GPU_RESOURCES"))
+    offer = framework.offer(node, lambda it: amount(it, "gpus") == 1 and amount(it, "cpus") >= 1)
+    needs = [*resources(), scalar("gpus", 1)]
+    info = task("t", f"ls /dev/gpu0; {FOREVER}", container=docker(IMAGE), resources=needs)
+    framework.accept(offer, launch(offer, {**info, "kill_policy": NO_GRACE}))
+    expect("devices", framework.wait_for_output("t"), "/dev/gpu0\n")
+    expect("GPUs left", amount(framework.offer(node), "gpus"), 0)
 
 
 def test_weights(cluster: Cluster) -> None:

@@ -42,7 +42,7 @@ def ask(framework: Pymesos, node: Node, data: bytes) -> bytes:
 
 
 def test_command_tasks_on_all_nodes(cluster: Cluster) -> None:
-    framework = Pymesos(cluster, cluster.nodes[2])
+    framework = Pymesos(cluster, cluster.nodes[2].mesos)
     for node in cluster.nodes:
         hello = task(f"hello:{node.name}", 'echo "$MESOS_TASK_ID on $(hostname)"')
         framework.launch(node, hello, task(f"fail {node.name}", "exit 7"))
@@ -61,7 +61,7 @@ def test_command_tasks_on_all_nodes(cluster: Cluster) -> None:
 
 
 def test_executor_data_messages_and_kill(cluster: Cluster) -> None:
-    framework, node = Pymesos(cluster, cluster.nodes[0]), cluster.nodes[1]
+    framework, node = Pymesos(cluster, cluster.nodes[0].mesos), cluster.nodes[1]
     payloads = {"small": b"\x01\n\xfe", "large": b"0123456789" * 60_000}
     pids = set()
     for task_id, payload in payloads.items():
@@ -86,7 +86,7 @@ def test_executor_data_messages_and_kill(cluster: Cluster) -> None:
 
 def test_executor_shutdown(cluster: Cluster) -> None:
     # Without checkpointing, pymesos also calls `shutdown` when its connection closes.
-    framework, node = Pymesos(cluster, cluster.nodes[0], checkpoint=True), cluster.nodes[2]
+    framework, node = Pymesos(cluster, cluster.nodes[0].mesos, checkpoint=True), cluster.nodes[2]
     framework.launch(node, executor_task(cluster, "t"))
     framework.status("t", "TASK_RUNNING")
     # The driver has no method for this call.
@@ -106,7 +106,7 @@ def test_executor_shutdown(cluster: Cluster) -> None:
 
 
 def test_executor_exit(cluster: Cluster) -> None:
-    framework, node = Pymesos(cluster, cluster.nodes[0]), cluster.nodes[0]
+    framework, node = Pymesos(cluster, cluster.nodes[0].mesos), cluster.nodes[0]
     framework.launch(node, executor_task(cluster, "first"))
     framework.status("first", "TASK_RUNNING")
     send(framework, node, b"exit 3")
@@ -120,7 +120,7 @@ def test_executor_exit(cluster: Cluster) -> None:
 
 
 def test_only_the_executor_may_use_its_endpoint(cluster: Cluster) -> None:
-    framework, node = Pymesos(cluster, cluster.nodes[0]), cluster.nodes[1]
+    framework, node = Pymesos(cluster, cluster.nodes[0].mesos), cluster.nodes[1]
     framework.launch(node, executor_task(cluster, "real"))
     framework.status("real", "TASK_RUNNING")
     endpoint = ask(framework, node, b"endpoint").decode()
@@ -150,7 +150,7 @@ def test_only_the_executor_may_use_its_endpoint(cluster: Cluster) -> None:
 
 
 def test_executor_survives_an_agent_restart(cluster: Cluster) -> None:
-    framework, node = Pymesos(cluster, cluster.nodes[0], checkpoint=True), cluster.nodes[1]
+    framework, node = Pymesos(cluster, cluster.nodes[0].mesos, checkpoint=True), cluster.nodes[1]
     framework.launch(node, executor_task(cluster, "t"))
     framework.status("t", "TASK_RUNNING")
     node.cli("down")
