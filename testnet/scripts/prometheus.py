@@ -99,7 +99,7 @@ def prometheus(root: Path, config: Path) -> Iterator[None]:
         f"--config.file={config}",
         f"--storage.tsdb.path={config.with_name('tsdb')}",
         f"--web.listen-address={ADDRESS}",
-        "--log.level=warn",
+        "--log.level=error",
     ]
     with subprocess.Popen(command) as process:
         try:

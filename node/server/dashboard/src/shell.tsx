@@ -14,9 +14,18 @@ import { href, useRoute } from "./router";
 
 const IDENTITY_POLL_MS = 60_000;
 
-const SECTIONS = ["Jobs", "Frameworks", "Volumes", "Images", "Secrets", "Conflicts", "Events"];
+const SECTIONS = [
+  "Jobs",
+  "Frameworks",
+  "Networks",
+  "Volumes",
+  "Images",
+  "Secrets",
+  "Conflicts",
+  "Events",
+];
 /** These cover the whole cluster, so the agent refuses them to a namespaced token. */
-const CLUSTER_SECTIONS = ["Images", "Events"];
+const CLUSTER_SECTIONS = ["Images", "Conflicts", "Events"];
 
 function Navigation({ identity }: { identity?: Identity }) {
   const [section = "nodes"] = useRoute().path;

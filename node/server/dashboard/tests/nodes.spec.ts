@@ -9,11 +9,11 @@ test("a killed node is shown as unreachable, and its tasks move", async ({
   page,
   cluster,
 }) => {
-  await cluster.run("web", service(3));
+  await cluster.runOn(cluster.n3, "web", service(3));
   await dashboard.open();
   const runningOn = (node: RegExp) =>
     page.getByRole("article", { name: node }).locator("a[data-state=running]");
-  await expect(runningOn(/n3/)).toHaveCount(1);
+  await expect(runningOn(/n3/)).toHaveCount(3);
   await expect(dashboard.rows("Links").locator("[data-state=direct]")).toHaveCount(2);
 
   await cluster.n3.kill();
@@ -51,7 +51,7 @@ test("the page reconnects after its agent restarts", async ({ dashboard, page, c
 });
 
 test("draining a node moves its tasks", async ({ dashboard, page, cluster }) => {
-  await cluster.run("web", service(3));
+  await cluster.runOn(cluster.n2, "web", service(1));
   await dashboard.open();
   await page.getByRole("link", { name: "n2", exact: true }).click();
   await expect(dashboard.rows("Tasks")).toHaveCount(1);

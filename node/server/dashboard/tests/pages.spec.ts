@@ -1,34 +1,14 @@
 // Audits every page that no other test audits: empty, filled and failing.
 
 import { execFileSync } from "node:child_process";
-import type { Conflict, Framework, Volume } from "../src/api/types";
+import type { Conflict, Network, Service, Volume } from "../src/api/types";
 import { service } from "./support/cluster";
 import { expect, test } from "./support/fixtures";
 import { bearer } from "./support/requests";
 
 const GIB = 2 ** 30;
 
-// These states need a partition or a Mesos scheduler, so their replies are fixed.
-const FRAMEWORK: Framework = {
-  id: "7f3a9c1e-0001",
-  name: "spark <b>pi</b>",
-  namespace: "default",
-  roles: ["analytics"],
-  owner: "ada",
-  state: "connected",
-  node: "n2",
-  tasks: 4,
-  used: { cpu_milli: 4000, memory_bytes: 6 * GIB, gpus: 1 },
-  share: 0.333,
-  offers: [
-    {
-      id: "o-17",
-      node: "n3",
-      role: "analytics",
-      resources: { cpu_milli: 2000, memory_bytes: 4 * GIB },
-    },
-  ],
-};
+// These states need a partition, so their replies are fixed.
 const VOLUME: Volume = {
   namespace: "default",
   name: "pgdata",
@@ -44,6 +24,40 @@ const VOLUME: Volume = {
 const CONFLICTS: Conflict[] = [
   { job: "1f", job_name: "web", counts: true, by: "n1", says: { replicas: 5 } },
   { job: "1f", job_name: "web", counts: false, by: "n3", says: { replicas: 2 } },
+  { job: "2e", job_name: "secret api-key", counts: true, by: "n2", says: { version: 3 } },
+];
+
+const NETWORKS: Network[] = [
+  { name: "backend", namespace: "shop", jobs: ["db", "web"], internal: true },
+  { name: "default", namespace: "default", jobs: [], internal: false },
+];
+const SERVICES: Service[] = [
+  {
+    name: "web",
+    namespace: "shop",
+    address: "10.96.4.17",
+    networks: ["backend", "default"],
+    aliases: ["www"],
+    endpoints: [
+      { task: "web.1", node: "n1", address: "10.64.1.2", ready: true },
+      { task: "web.2", node: "n2", address: "10.64.2.2", ready: false },
+    ],
+    ports: [{ published: 8080, target: 80, protocol: "tcp" }],
+    routes: [
+      { host: "shop.example", path: "/", port: 80, tls: true },
+      { host: "api.example", path: "/v2", port: 81, tls: false },
+    ],
+  },
+  {
+    name: "db",
+    namespace: "shop",
+    address: "10.96.9.3",
+    networks: ["backend"],
+    aliases: [],
+    endpoints: [],
+    ports: [],
+    routes: [],
+  },
 ];
 
 test("empty pages", async ({ dashboard, page }) => {
@@ -55,11 +69,12 @@ test("empty pages", async ({ dashboard, page }) => {
     "images",
     "secrets",
     "conflicts",
+    "nodes/unknown",
     "unknown",
   ]) {
     await dashboard.go(`/${name}`);
     await expect(page.locator(".empty"), name).toBeVisible();
-    await dashboard.audit(`${name}-empty`);
+    await dashboard.audit(`${name.replace("/", "-")}-empty`);
   }
 });
 
@@ -74,6 +89,7 @@ test("pages of a busy cluster", async ({ dashboard, page, cluster }) => {
     report: { exec: true, array: 3, command: ["false"] },
   });
   await cluster.n1.cli(["secret", "create", "db-password", "-"], "hunter2");
+  await cluster.n1.cli(["volume", "create", "uploads", "--node", "n2"]);
   const archive = execFileSync("tar", ["-c", "-C", import.meta.dirname, "support"]);
   await cluster.n1.cli(["image", "import", "-", "shop/web:1.4"], archive);
 
@@ -88,6 +104,7 @@ test("pages of a busy cluster", async ({ dashboard, page, cluster }) => {
     "job-failed": ["/jobs/report", /report\.3/],
     "job-logs": ["/jobs/web/logs", /slow query/],
     "job-specification": ["/jobs/db/specification", /sleep/],
+    volumes: ["/volumes", /uploads.*n2.*\d (Ki)?B/],
     images: ["/images", /shop\/web:1\.4/],
     secrets: ["/secrets", /db-password/],
   } as const;
@@ -99,11 +116,11 @@ test("pages of a busy cluster", async ({ dashboard, page, cluster }) => {
   }
 
   await dashboard.go("/jobs/web/usage");
-  // Only tasks in a cgroup report their usage, which needs root here.
-  if (process.getuid?.() === 0) await expect(page.locator("[data-samples='0']")).toHaveCount(0);
+  await expect(page.locator("[data-samples='0']")).toHaveCount(0);
   await dashboard.audit("job-usage");
 
   await cluster.n1.cli(["secret", "rm", "db-password"]);
+  await cluster.n1.cli(["volume", "rm", "uploads"]);
   await cluster.n1.cli(["image", "rm", "shop/web:1.4"]);
 });
 
@@ -122,25 +139,75 @@ test("events arrive live and name who caused them", async ({
   await dashboard.audit("events");
 });
 
-test("frameworks, volumes and conflicts", async ({ dashboard, page }) => {
-  const lists = { frameworks: [FRAMEWORK], volumes: [VOLUME], conflicts: CONFLICTS };
+test("a framework is shown with its offers, and is torn down", async ({
+  dashboard,
+  page,
+  cluster,
+}) => {
+  const name = "spark <b>pi</b>";
+  const stream = await fetch(
+    `http://${(await cluster.n1.status()).listeners.mesos}/api/v1/scheduler`,
+    {
+      method: "POST",
+      headers: {
+        ...bearer(await cluster.n1.createToken("deployer")),
+        "Content-Type": "application/json",
+        Accept: "application/json",
+      },
+      body: JSON.stringify({
+        type: "SUBSCRIBE",
+        subscribe: { framework_info: { name, user: "" } },
+      }),
+    },
+  );
+  expect(stream.status).toBe(200);
+  const ended = stream.text();
+
+  await dashboard.open("/frameworks");
+  const card = page.getByRole("article", { name });
+  await expect(card.locator("[data-state=connected]")).toBeVisible();
+  await card.locator("summary").click();
+  await expect(dashboard.rows().first()).toContainText(/n\d/);
+  await dashboard.audit("frameworks");
+
+  await dashboard.act("teardown");
+  await expect(card.locator("[data-state=connected]")).toBeHidden();
+  await ended;
+});
+
+test("volumes and conflicts after a partition", async ({ dashboard, page }) => {
   await dashboard.open();
-  for (const [name, items] of Object.entries(lists).reverse()) {
+  for (const [name, items] of Object.entries({ volumes: [VOLUME], conflicts: CONFLICTS })) {
     await page.route(`**/v1/${name}*`, (route) => route.fulfill({ json: { items } }));
     await dashboard.go(`/${name}`);
-    if (name === "frameworks") await page.locator("summary").click();
-    await expect(dashboard.rows().first()).toBeVisible();
-    await dashboard.audit(name);
+    await expect(dashboard.rows()).toHaveCount(items.length);
+    await dashboard.audit(`${name}-partition`);
   }
+  await expect(dashboard.rows().getByRole("link")).toHaveText(["web", "web"]);
+});
 
-  await expect(page.getByRole("heading", { name: FRAMEWORK.name })).toBeVisible();
-  const methods: string[] = [];
-  await page.route(`**/v1/frameworks/${FRAMEWORK.id}`, (route) => {
-    methods.push(route.request().method());
-    return route.fulfill({ json: {} });
-  });
-  await dashboard.act("teardown");
-  expect(methods).toEqual(["DELETE"]);
+test("networks, services and routes", async ({ dashboard, page }) => {
+  for (const [name, items] of Object.entries({ networks: NETWORKS, services: SERVICES })) {
+    await page.route(`**/v1/${name}`, (route) => route.fulfill({ json: { items } }));
+  }
+  await dashboard.open("/networks");
+  await expect(page.getByRole("link", { name: "db" })).toHaveAttribute("href", "#/jobs/shop%2Fdb");
+  await dashboard.audit("networks");
+
+  await dashboard.go("/networks?view=services");
+  await page.locator("summary").click();
+  await expect(page.locator("[data-ready=false]")).toContainText("10.64.2.2");
+  await dashboard.audit("services");
+
+  await dashboard.go("/networks?view=routes");
+  await expect(dashboard.rows()).toHaveText([/api\.example/, /shop\.example/]);
+  await dashboard.audit("routes");
+
+  // An older agent lacks the API route, which is not an error.
+  const error = { code: "no_such_route", message: "no route for /v1/services" };
+  await page.route("**/v1/services", (route) => route.fulfill({ status: 404, json: { error } }));
+  await expect(page.locator(".empty")).toBeVisible();
+  await expect(page.getByRole("alert")).toHaveCount(0);
 });
 
 test("every page shows the error of a failing request", async ({ dashboard, page }) => {
@@ -162,6 +229,7 @@ test("every page shows the error of a failing request", async ({ dashboard, page
     "nodes/n1",
     "jobs",
     "frameworks",
+    "networks",
     "volumes",
     "images",
     "secrets",

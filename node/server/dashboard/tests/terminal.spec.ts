@@ -1,3 +1,4 @@
+import { Agent } from "./support/agent";
 import { service } from "./support/cluster";
 import { expect, test } from "./support/fixtures";
 
@@ -22,13 +23,13 @@ test("the terminal runs a shell in a task on another node", async ({
   // Both ways in which xterm.js styles text work under the content security policy.
   await expect(screen.getByText("plum", { exact: true })).toHaveCSS("color", "rgb(90, 200, 250)");
   await expect(screen).toHaveCSS("white-space", "pre");
-  await dashboard.audit("job-terminal");
 
   const rows = await screen.locator("> div").count();
   await page.setViewportSize({ width: 1280, height: 1000 });
   await expect(screen.locator("> div")).not.toHaveCount(rows);
   await enter('echo "size=$(stty size)"');
   await expect(screen).toContainText(`size=${await screen.locator("> div").count()} `);
+  await dashboard.audit("job-terminal");
 
   await page.keyboard.press("Shift+Tab");
   await expect(dashboard.button("connect")).toBeFocused();
@@ -53,4 +54,25 @@ test("a deployer gets a terminal over HTTPS, and an error for a missing task", a
   await dashboard.go("/jobs/web/terminal?task=main.9");
   await dashboard.button("connect").click();
   await expect(page.getByTestId("terminal-state")).toHaveAttribute("data-state", "failed");
+});
+
+test("an operator on another host gets the dashboard and a terminal", async ({
+  dashboard,
+  page,
+  cluster,
+}) => {
+  await cluster.run("web", service(1));
+  const laptop = new Agent("laptop", cluster.directory);
+  await laptop.cli(["login", await cluster.n1.cli(["invite", "--operator", "-q"])]);
+  const [address] = (await cluster.n1.status()).operator_addresses;
+  try {
+    await page.goto(await laptop.loginLink("--peer", address));
+    await expect(dashboard.identity).toContainText("n1");
+    await dashboard.go("/jobs/web/terminal");
+    await dashboard.openShell();
+    await page.keyboard.type("echo $((6 * 7))-done\n");
+    await expect(page.locator(".xterm-rows")).toContainText("42-done");
+  } finally {
+    laptop.stopProxies();
+  }
 });

@@ -185,6 +185,38 @@ export interface Volume {
   copies: VolumeCopy[];
 }
 
+export interface Network {
+  name: string;
+  namespace: string;
+  jobs: string[];
+  internal: boolean;
+}
+
+export interface Endpoint {
+  task: string;
+  node: string;
+  address: string;
+  ready: boolean;
+}
+
+export interface HttpRoute {
+  host: string | null;
+  path: string | null;
+  port: number;
+  tls: boolean;
+}
+
+export interface Service {
+  name: string;
+  namespace: string;
+  address: string;
+  networks: string[];
+  aliases: string[];
+  endpoints: Endpoint[];
+  ports: { published: number; target: number; protocol: string }[];
+  routes: HttpRoute[];
+}
+
 export interface Image {
   id: string;
   names: string[];

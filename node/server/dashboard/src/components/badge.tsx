@@ -6,7 +6,7 @@ const STATES: Record<Exclude<Tone, "neutral">, string[]> = {
   good: ["ready", "running", "succeeded", "healthy", "connected", "current", "direct"],
   warn: [
     ...["pending", "starting", "stopping", "restarting", "paused", "updating", "moving"],
-    ...["suspect", "cordoned", "draining", "disconnected", "relayed"],
+    ...["suspect", "cordoned", "draining", "disconnected", "relayed", "not ready"],
   ],
   bad: ["failed", "lost", "unhealthy", "dead", "unreachable", "diverged", "conflict", "down"],
 };

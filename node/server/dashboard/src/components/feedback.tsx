@@ -4,6 +4,13 @@ import type { ComponentChildren } from "preact";
 import type { Resource } from "../api/poll";
 import type { Problem } from "../api/types";
 
+/** The agent's messages put commands between backticks. */
+function withCode(text: string) {
+  return text
+    .split(/`([^`]+)`/)
+    .map((part, index) => (index % 2 ? <code key={index}>{part}</code> : part));
+}
+
 export function ErrorBox({ problem }: { problem: Problem }) {
   return (
     <div class="notice bad" role="alert" data-code={problem.code}>
@@ -13,7 +20,7 @@ export function ErrorBox({ problem }: { problem: Problem }) {
           {cause}
         </p>
       ))}
-      {problem.hint && <p>Hint: {problem.hint}</p>}
+      {problem.hint && <p>Hint: {withCode(problem.hint)}</p>}
     </div>
   );
 }

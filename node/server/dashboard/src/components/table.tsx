@@ -1,4 +1,4 @@
-// A table that scrolls sideways on a narrow screen.
+// A table. On a phone, each row becomes a block of labelled values.
 
 import type { ComponentChildren } from "preact";
 import { Empty } from "./feedback";
@@ -33,7 +33,9 @@ export function Table<T>({ label, rows, columns, rowKey, empty }: TableProps<T>)
           {rows.map((row, index) => (
             <tr key={rowKey?.(row) ?? index}>
               {cells.map(([heading, render]) => (
-                <td key={heading}>{render(row)}</td>
+                <td key={heading} data-heading={heading}>
+                  {render(row)}
+                </td>
               ))}
             </tr>
           ))}

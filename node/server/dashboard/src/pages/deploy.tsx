@@ -1,4 +1,4 @@
-// Paste a job file, review the plan, deploy.
+// Paste a job file or a Compose file, review the plan, deploy.
 
 import { useState } from "preact/hooks";
 import { ApiError, post } from "../api/client";
@@ -54,7 +54,7 @@ function DeployForm() {
         }}
       >
         <label>
-          Job file (TOML or JSON) or Marathon app
+          Job file (TOML or JSON), Compose file or Marathon app
           <textarea
             name="file"
             rows={14}

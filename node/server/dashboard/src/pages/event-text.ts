@@ -29,7 +29,11 @@ const KINDS: Record<string, string> = {
   missed: "events missed",
 };
 
-const FIELDS: Record<string, string> = { slots: "tasks", indices: "tasks", asked: "nodes asked" };
+const FIELDS: Record<string, string> = {
+  slots: "tasks",
+  indices: "task numbers",
+  asked: "nodes asked",
+};
 
 /** Full job and node ids, also within a longer text. */
 const IDS = /\b[0-9a-f]{32,64}\b/g;

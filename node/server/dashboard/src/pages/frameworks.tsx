@@ -64,11 +64,11 @@ function FrameworkCard({ framework }: { framework: Framework }) {
           <Table
             label={`Offers to ${name}`}
             rows={offers}
+            rowKey={(offer) => offer.id}
             columns={{
               Node: (offer) => offer.node,
               Role: (offer) => offer.role,
               Resources: (offer) => format.resources(offer.resources),
-              Offer: (offer) => <code>{offer.id}</code>,
             }}
           />
         </details>

@@ -12,6 +12,7 @@ import { FrameworksPage } from "./frameworks";
 import { ImagesPage } from "./images";
 import { JobPage } from "./job";
 import { JobsPage } from "./jobs";
+import { NetworksPage } from "./networks";
 import { NodePage } from "./node";
 import { OverviewPage } from "./overview";
 import { SecretsPage } from "./secrets";
@@ -28,6 +29,8 @@ export function CurrentPage({ status }: { status: Resource<Status> }) {
       return <DeployPage />;
     case "frameworks":
       return <FrameworksPage />;
+    case "networks":
+      return <NetworksPage />;
     case "volumes":
       return <VolumesPage />;
     case "images":

@@ -12,6 +12,7 @@ import { href, updateQuery, useRoute } from "../router";
 import { JobBadges, progressText } from "./job/summary";
 
 const PROJECT_LABEL = "com.docker.compose.project";
+const SERVICE_LABEL = "com.docker.compose.service";
 
 /** Jobs outside a project come first, under the empty name. */
 function byProject(jobs: Job[]): [string, Job[]][] {
@@ -23,6 +24,16 @@ function byProject(jobs: Job[]): [string, Job[]][] {
   return [...groups].sort(([a], [b]) => a.localeCompare(b));
 }
 
+function JobName({ job }: { job: Job }) {
+  const service = job.labels?.[SERVICE_LABEL];
+  return (
+    <span class="inline">
+      <a href={href(["jobs", job.id])}>{format.qualifiedName(job)}</a>
+      {service && !job.name.endsWith(service) && <span class="muted">{service}</span>}
+    </span>
+  );
+}
+
 function JobTable({ project, jobs }: { project: string; jobs: Job[] }) {
   return (
     <div class="jobs">
@@ -31,7 +42,7 @@ function JobTable({ project, jobs }: { project: string; jobs: Job[] }) {
         rows={jobs}
         rowKey={(job) => job.id}
         columns={{
-          Name: (job) => <a href={href(["jobs", job.id])}>{format.qualifiedName(job)}</a>,
+          Name: (job) => <JobName job={job} />,
           State: (job) => <JobBadges job={job} />,
           Tasks: progressText,
           Kind: (job) => job.kind,

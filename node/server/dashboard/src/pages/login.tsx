@@ -19,7 +19,8 @@ export function LoginPage() {
       >
         <Logo />
         <PageHeader title="Log in" />
-        {problem && <ErrorBox problem={problem} />}
+        {/* The agent's hint is for API clients. The text below the form replaces it. */}
+        {problem && <ErrorBox problem={{ ...problem, hint: null }} />}
         <label>
           API token
           {/* A header cannot carry other characters. */}

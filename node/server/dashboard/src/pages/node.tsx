@@ -3,9 +3,9 @@
 import { post } from "../api/client";
 import { usePoll } from "../api/poll";
 import { useHasRole } from "../api/session";
-import type { ClusterNode, Task } from "../api/types";
+import type { ClusterNode, Page, Task } from "../api/types";
 import { Action } from "../components/action";
-import { Loaded } from "../components/feedback";
+import { Empty, Loaded } from "../components/feedback";
 import { Facts, Labels, PageHeader } from "../components/layout";
 import { Paged } from "../components/paged";
 import { TaskTable } from "../components/task-table";
@@ -56,39 +56,46 @@ function NodeActions({ node }: { node: ClusterNode }) {
 
 export function NodePage({ id }: { id: string }) {
   const isAdmin = useHasRole("admin");
-  const resource = usePoll<ClusterNode>(url(["nodes", id]));
-  const node = resource.data;
+  // `/nodes/ID` dials the node, which is slow in a partition, and refuses namespaced tokens.
+  const resource = usePoll<Page<ClusterNode>>("/nodes?all=true");
+  const node = resource.data?.items.find((it) => it.id === id || it.name === id);
   return (
     <>
       <PageHeader title={node?.name ?? "Node"} badges={node && <NodeBadges node={node} />}>
         {node && isAdmin && <NodeActions node={node} />}
       </PageHeader>
       <Loaded resource={resource}>
-        {(node) => (
-          <>
-            <div class="cards wide">
-              <div class="card">
-                <NodeCapacity node={node} />
+        {() =>
+          !node ? (
+            <Empty>The cluster has no such node.</Empty>
+          ) : (
+            <>
+              <div class="cards wide">
+                <div class="card">
+                  <NodeCapacity node={node} />
+                </div>
+                <div class="card">
+                  <Facts
+                    facts={{
+                      ID: <code>{node.id.slice(0, 12)}</code>,
+                      Version: node.version,
+                      "Last heard":
+                        !node.me &&
+                        node.heard_ms !== null &&
+                        `${format.duration(node.heard_ms)} ago`,
+                      Addresses: node.addresses.map((it) => <div key={it}>{it}</div>),
+                    }}
+                  />
+                  <Labels labels={node.labels} />
+                </div>
               </div>
-              <div class="card">
-                <Facts
-                  facts={{
-                    ID: <code>{node.id.slice(0, 12)}</code>,
-                    Version: node.version,
-                    "Last heard":
-                      !node.me && node.heard_ms !== null && `${format.duration(node.heard_ms)} ago`,
-                    Addresses: node.addresses.map((it) => <div key={it}>{it}</div>),
-                  }}
-                />
-                <Labels labels={node.labels} />
-              </div>
-            </div>
-            <h2>Tasks</h2>
-            <Paged<Task> path={["tasks"]} query={{ node: node.id }}>
-              {(tasks) => <TaskTable tasks={tasks} />}
-            </Paged>
-          </>
-        )}
+              <h2>Tasks</h2>
+              <Paged<Task> path={["tasks"]} query={{ node: node.id }}>
+                {(tasks) => <TaskTable tasks={tasks} />}
+              </Paged>
+            </>
+          )
+        }
       </Loaded>
     </>
   );

@@ -18,10 +18,16 @@ const FLAGS = [
     "--operator-listen",
     "127.0.0.1:0",
   ],
-  ...["--http-listen", "127.0.0.1:0"],
+  ...["--http-listen", "127.0.0.1:0", "--mesos-listen", "127.0.0.1:0"],
   // Overcommitted, so that placement does not depend on the size of this machine.
   ...["--cpus", "4", "--memory", "8Gi"],
 ];
+
+interface AgentStatus extends Status {
+  pid: number;
+  operator_addresses: [string, ...string[]];
+  listeners: { http: string; mesos: string };
+}
 
 function binary(): string {
   if (!process.env.STARLING) throw new Error("set STARLING to the binary to test");
@@ -74,7 +80,7 @@ export class Agent {
     return reply as T;
   }
 
-  status(): Promise<Status & { pid: number; listeners: { http: string } }> {
+  status(): Promise<AgentStatus> {
     return this.api("/status");
   }
 
@@ -100,13 +106,13 @@ export class Agent {
   }
 
   /** Starts `starling ui` and returns its login link. */
-  async loginLink(): Promise<string> {
-    const proxy = spawn(binary(), ["ui", "--listen", "127.0.0.1:0", "--json"], {
+  async loginLink(...flags: string[]): Promise<string> {
+    const proxy = spawn(binary(), ["ui", "--quiet", ...flags], {
       env: this.#env,
       stdio: ["ignore", "pipe", "inherit"],
     });
     this.#proxies.push(proxy);
-    for await (const line of createInterface(proxy.stdout)) return JSON.parse(line).url;
+    for await (const line of createInterface(proxy.stdout)) return line;
     throw new Error("starling ui printed no link");
   }
 

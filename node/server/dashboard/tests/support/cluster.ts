@@ -65,6 +65,16 @@ export class Cluster {
     await this.waitForRollout(name);
   }
 
+  /** Like `run`, but all replicas start on one node. They are free to move afterwards. */
+  async runOn(node: Agent, name: string, job: object): Promise<void> {
+    const others = this.agents.filter((agent) => agent !== node);
+    const cordon = (cordoned: boolean) =>
+      Promise.all(others.map((agent) => agent.api(`/nodes/${agent.name}`, { cordoned })));
+    await cordon(true);
+    await this.run(name, job);
+    await cordon(false);
+  }
+
   async waitForRollout(name: string): Promise<void> {
     const progress = async () => {
       const { state, updating } = await this.job(name);

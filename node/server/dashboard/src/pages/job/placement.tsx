@@ -28,7 +28,7 @@ function Pending({ why }: { why: Why }) {
 
 function Auction({ placed: { by, names, round } }: { placed: NonNullable<Why["placed"]> }) {
   const rows: (Partial<(typeof round.bids)[number]> & { node: string; reason?: string })[] = [
-    ...round.bids,
+    ...round.bids.toSorted((a, b) => a.price - b.price),
     ...round.declines.map(([node, reason]) => ({ node, reason })),
   ];
   const nameOf = (id: string) => names[id] ?? id.slice(0, 12);

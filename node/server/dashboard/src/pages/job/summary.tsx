@@ -11,7 +11,7 @@ export function isActive(job: Job): boolean {
 }
 
 export function progressText(job: Job): string {
-  if (job.schedule) return job.schedule.cron;
+  if (job.schedule) return `cron ${job.schedule.cron}`;
   const [running, wanted] = [format.number(job.running), format.number(job.wanted)];
   if (job.kind !== "batch") return `${running} of ${wanted} running`;
   const parts = [
