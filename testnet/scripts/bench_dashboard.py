@@ -78,8 +78,13 @@ def start_browser(agent: Agent) -> Iterator[Browser]:
 
 
 def submit_load(agent: Agent, tasks: int, running: int, scratch: Path) -> None:
-    """Submit services with `tasks` replicas in all. No node matches those beyond `running`."""
-    groups = [(running, []), (tasks - running, ["node.hostname==none"])]
+    """Submit services with `tasks` replicas in all. Those beyond `running` stay pending.
+
+    They wait for a job that never starts. Unplaceable replicas would be auctioned repeatedly,
+    and that load would hide the cost of the dashboards.
+    """
+    gate = {"exec": True, "command": ["true"], "constraint": ["node.hostname==none"]}
+    groups = [(running, []), (tasks - running, ["gate"])]
     jobs = [
         {
             "exec": True,
@@ -87,13 +92,14 @@ def submit_load(agent: Agent, tasks: int, running: int, scratch: Path) -> None:
             "replicas": min(REPLICAS_PER_JOB, total - start),
             "cpus": "10m",
             "memory": "16m",
-            "constraint": constraints,
+            "after": after,
         }
-        for total, constraints in groups
+        for total, after in groups
         for start in range(0, total, REPLICAS_PER_JOB)
     ]
     body = scratch / "load.json"
-    body.write_text(json.dumps({"jobs": {f"load-{n}": job for n, job in enumerate(jobs)}}))
+    named = {f"load-{number}": job for number, job in enumerate(jobs)}
+    body.write_text(json.dumps({"jobs": {"gate": gate, **named}}))
     curl = ["curl", "-sS", "--fail-with-body", "--unix-socket", str(agent.socket)]
     reply = run(*curl, "--json", f"@{body}", "http://localhost/v1/apply", timeout=600)
     if errors := [item["error"] for item in json.loads(reply.stdout)["items"] if item["error"]]:
