@@ -6,12 +6,19 @@ from contextlib import contextmanager
 from pathlib import Path
 from typing import Any
 
-from ..common import Arg, Failure, expect, image_name, wait_until
+from ..common import Arg, Failure, expect, image_name, run, wait_until
 from ..common.hosts import Host, wait_for_members
 
 BUSYBOX = image_name("busybox")
 RUN = ["run", "--pull", "never"]
 TIMEOUT = 40
+DROP_UDP = """table bridge no_udp {
+    chain forward {
+        type filter hook forward priority 0
+        meta l4proto udp drop
+    }
+}
+"""
 
 
 def eventually(what: str, actual: Callable[[], object], expected: object) -> None:
@@ -84,6 +91,21 @@ class Cluster:
         yield
         for host in hosts:
             host.cli("node", "uncordon", host.name)
+
+    @contextmanager
+    def without_udp(self) -> Iterator[None]:
+        """Drop UDP between the hosts, and wait until they have reconnected over TCP."""
+
+        def transports() -> set[tuple[str, str | None]]:
+            peers = [it for host in self.hosts for it in host.items("node", "ls") if not it["me"]]
+            return {(it["state"], it.get("over")) for it in peers}
+
+        run("nft", "-f", "-", stdin=DROP_UDP)
+        try:
+            eventually("the hosts to use TCP", transports, {("ready", "tcp")})
+            yield
+        finally:
+            run("nft", "delete table bridge no_udp")
 
     def volumes(self, host: Host | None = None) -> dict[str, dict[str, Any]]:
         """Return a host's list of volumes by the names that commands take."""

@@ -103,10 +103,20 @@ def import_refuses_truncated_archive(cluster: Cluster) -> None:
     run(*TAR, "-C", source, "-cf", archive, "first", "second")
     run("truncate", "--size=512K", archive)
 
-    result = n1.cli("volume", "import", "data", "-i", archive, "--node", n2.name, check=False)
-    expect("the import fails", result.returncode != 0, True)
+    expect_error(n1, "bad_archive", "volume", "import", "data", "-i", archive, "--node", n2.name)
     cluster.expect_copies("data", [])
     cluster.expect_file("first", {})
+
+
+def import_reports_early_failure(cluster: Cluster) -> None:
+    """The error arrives while the CLI is still sending."""
+    n1, n2, _ = cluster.hosts
+    junk = cluster.scratch / "junk"
+    junk.write_bytes(b"x" * 32 * tree.MIB)
+    for host in (n1, n2):
+        name = f"on-{host.name}"
+        expect_error(n1, "bad_archive", "volume", "import", name, "-i", junk, "--node", host.name)
+        cluster.expect_copies(name, [])
 
 
 SCENARIOS = [
@@ -116,4 +126,5 @@ SCENARIOS = [
     export_is_read_by_gnu_tar,
     import_reads_gnu_tar,
     import_refuses_truncated_archive,
+    import_reports_early_failure,
 ]

@@ -1,11 +1,11 @@
-"""Moves of volumes, with and without power cuts."""
+"""Moves of volumes, with and without power cuts and partitions."""
 
 import os
 
 from ..common import expect, image_name, wait_until
-from ..common.hosts import Host
+from ..common.hosts import Host, partitioned
 from . import tree
-from .cluster import TIMEOUT, Cluster, record
+from .cluster import TIMEOUT, Cluster, eventually, record
 
 MOUNT = ["-v", "ledger:/data"]
 # On the slow link a payload takes 8 s, and the power is cut after its first MiB.
@@ -104,14 +104,22 @@ def move_takes_volumes_used_together(cluster: Cluster) -> None:
 
 
 def drain_moves_volumes(cluster: Cluster) -> None:
-    n1, n2, _ = cluster.hosts
+    n1, n2, n3 = cluster.hosts
+
+    def draining() -> list[str]:
+        return [node["name"] for node in n1.items("node", "ls") if node.get("draining")]
+
     cluster.create("ledger", n2)
     cluster.create("idle", n2)
     cluster.batch(record("archive"), "-v", "idle:/data")
     cluster.service("db", *MOUNT, "--constraint", "node.hostname!=n1", on_start=record("rows"))
     cluster.expect_file("rows", {"n2": "n2"})
 
-    n1.cli("node", "drain", n2.name, "--move-volumes")
+    # The drain is unfinished while no node can take the volumes.
+    with cluster.cordoned(n1, n3):
+        n1.cli("node", "drain", n2.name, "--move-volumes")
+        eventually("the draining nodes", draining, ["n2"])
+    eventually("the draining nodes", draining, [])
     cluster.expect_file("rows", {"n3": "n2 n3"})
     cluster.expect_copies("ledger", ["n3 current"])
     wait_until("the unused volume to leave", lambda: not n2.find("archive"), TIMEOUT)
@@ -128,6 +136,25 @@ def cancelled_move_changes_nothing(cluster: Cluster) -> None:
     wait_until("the partial copy to be deleted", lambda: not target.find("payload"), TIMEOUT)
     cluster.expect_file("rows", {"n2": "n2"})
     cluster.expect_running("db", source)
+
+
+def move_resumes_after_partition(cluster: Cluster) -> None:
+    """Uses TCP, where unlike in QUIC no idle timeout ends the interrupted transfer."""
+    _, source, target = cluster.hosts
+
+    def source_is_reachable() -> bool:
+        copies = cluster.volumes(target)["ledger"]["copies"]
+        return any(it["node"] == source.name and it["reachable"] for it in copies)
+
+    payload = _start_database(cluster, write_at_stop=True)
+    with cluster.without_udp():
+        _start_slow_move(cluster)
+        with partitioned(source):
+            target.limit_download(None)
+            eventually("the source's reachability", source_is_reachable, False)
+            # The task stopped for the final pass, and must not wait for the target.
+            cluster.expect_file("rows", {"n2": "n2 n2", "n3": "n2"})
+        _expect_moved(cluster, payload)
 
 
 def source_loses_power_in_first_copy(cluster: Cluster) -> None:
@@ -230,4 +257,5 @@ SCENARIOS = [
     source_loses_power_in_final_copy,
     target_loses_power_in_final_copy,
     both_lose_power_after_move,
+    move_resumes_after_partition,
 ]
