@@ -1,0 +1,94 @@
+"""Networks: their commands, and what containers of different networks cannot do."""
+
+from ..common import expect, run, wait_until
+from ..common.hosts import GATEWAY
+from ..volumes.cluster import RUN, TIMEOUT, eventually, expect_error
+from .cluster import CHECKED, CURL, IDLE, Cluster, on
+from .lab import background
+from .toolbox import TOOLBOX
+
+ROUTER = "169.254.1.1"
+
+
+def network_commands(cluster: Cluster) -> None:
+    n1, n2, _ = cluster.hosts
+    n1.cli("network", "create", "spare", "--label", "tier=back")
+    expect_error(n1, "name_taken", "network", "create", "spare")
+    expect_error(n1, "name_taken", "network", "create", "host")
+    expect_error(n1, "in_use", "network", "rm", "default")
+    unknown = n1.cli(*RUN, "-d", "--network", "missing", TOOLBOX, check=False)
+    expect("a job in an unknown network is refused", unknown.returncode != 0, True)
+    cluster.start("member", *on(n2), "--network", "spare", command=IDLE)
+    cluster.ready("member")
+    view = n2.json("network", "inspect", "spare")
+    expect("labels and jobs", (view["labels"], view["jobs"]), ({"tier": "back"}, ["member"]))
+    expect("listed", "spare" in [it["name"] for it in n2.items("network", "ls")], True)
+    expect_error(n2, "in_use", "network", "rm", "spare")
+    n2.cli("rm", "member")
+    n2.cli("network", "rm", "spare")
+    expect("listed", "spare" in [it["name"] for it in n2.items("network", "ls")], False)
+
+
+def separate_networks(cluster: Cluster) -> None:
+    n1, n2, _ = cluster.hosts
+    n1.cli("network", "create", "back")
+    cluster.start("vault", *on(n1), *CHECKED, "--network", "back", "--network-alias", "safe")
+    cluster.start("both", *on(n2), "--network", "back", "--network", "default", command=IDLE)
+    vault, both = cluster.task("vault"), cluster.task("both")
+    expect("job behind the alias", both.get("safe")["job"], "vault")
+    expect("job of the other network", both.get("web")["job"], "web")
+
+    virtual, bridge = cluster.service("vault")["address"], vault.bridge_address()
+    expect("the host reaches it", run(*n1.prefix, *CURL, bridge, check=False).returncode, 0)
+    for client in (cluster.client(n1), cluster.client(n2)):
+        expect("its names", client.dig("vault", "safe", "tasks.vault", "vault.1"), [])
+        client.expect_blocked(f"{vault.address}:80", f"{virtual}:80")
+    cluster.client(n1).expect_blocked(f"{bridge}:80")
+    vault.expect_blocked(*(f"{it.address}:80" for it in cluster.tasks("web").values()))
+
+
+def forged_source(cluster: Cluster) -> None:
+    """A container with every network capability sends datagrams under other addresses."""
+    n1 = cluster.first
+    n1.cli("network", "create", "guarded")
+    listen = ["socat", "-u", "UDP4-RECV:9", "STDOUT"]
+    bound = ["--ready-cmd", "ss -Hlun | grep -q :9", "--ready-interval", "200ms"]
+    cluster.start("sink", "--global", "--network", "guarded", *bound, command=listen)
+    cluster.start("forger", *on(n1), "--cap-add", "NET_ADMIN", "--cap-add", "NET_RAW", command=IDLE)
+    sinks, forger = cluster.ready("sink", 3), cluster.task("forger")
+    near, far, trusted = (sinks[host.name] for host in cluster.hosts)
+    status = n1.json("network", "status")
+    gateway = forger.sh("ip route show default").split()[2]
+    own, virtual = forger.bridge_address(), cluster.service("sink")["address"]
+    sources = [forger.address, own, trusted.address, status["name_server"], gateway]
+    targets = [near.address, far.address, virtual, near.bridge_address()]
+    send = f"""for source in {" ".join(sources)}; do for target in {" ".join(targets)}; do
+        echo "$step $source $target" | socat -u - UDP4-SENDTO:$target:9,bind=$source,transparent
+    done; done"""
+    forger.sh(f"""
+        step=direct; {send}
+        step=router; ip route add {targets[-1]} via {ROUTER} dev eth0; {send}
+        step=bridge; ip route replace {status["subnet"]} via {gateway} dev eth1
+        ip route replace {targets[-1]} via {gateway} dev eth1; {send}
+    """)
+    for sink in sinks.values():
+        trusted.sh(f"echo honest | socat -u - UDP4-SENDTO:{sink.address}:9")
+        eventually(f"the datagrams at {sink.name}", sink.log, ["honest"])
+
+
+def internal_network(cluster: Cluster) -> None:
+    n1, n2, _ = cluster.hosts
+    n1.cli("network", "create", "--internal", "closed")
+    cluster.start("inner", *on(n1), *CHECKED, "--network", "closed")
+    cluster.start("edge", *on(n2), *CHECKED, "--network", "closed", "--network", "default")
+    inner, edge = cluster.task("inner"), cluster.task("edge")
+    expect("job", inner.get("edge")["job"], "edge")
+    expect("job", edge.get("inner")["job"], "inner")
+    outside = f"{GATEWAY}:8000"
+    with background("busybox", "httpd", "-f", "-p", outside, "-h", "/etc"):
+        wait_until("the outside server", lambda: run(*CURL, f"{outside}/passwd"), TIMEOUT)
+        edge.run(*CURL, f"{outside}/passwd")
+        inner.expect_blocked(outside)
+
+
+SCENARIOS = [network_commands, separate_networks, forged_source, internal_network]
