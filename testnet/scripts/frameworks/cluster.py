@@ -15,6 +15,7 @@ from .wire import Json, Reply, bearer, request
 CPUS = 4
 MEMORY_MIB = 4096
 DISK_BYTES = 1 << 30
+ZK_PORT = 2181
 IMAGE = image_name("busybox")
 RACKS = ["east", "Zürich", "east"]
 EXAMPLES = Path(__file__).parents[3] / "node/examples"
@@ -27,7 +28,7 @@ class Node(Host):
         self.https = f"{self.address}:8443"
         self.mesos = f"{self.address}:5050"
         self.marathon = f"{self.address}:8080"
-        self.zk = f"{self.address}:2181"
+        self.zk = f"{self.address}:{ZK_PORT}"
         self.flags = [
             f"--cpus={CPUS}",
             f"--memory={MEMORY_MIB}Mi",

@@ -3,6 +3,8 @@
 import json
 import re
 import ssl
+from collections.abc import Callable
+from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 from ...common import Failure, expect, image_archive, run, wait_until
@@ -47,6 +49,16 @@ def call_route(node: Node, route: str, token: str | None, name: str, job: Json) 
     path = re.sub(r"\{\w+\}", name.replace("/", "%2F"), path) + entry.query
     body = entry.body(job) if callable(entry.body) else entry.body
     return https(node, method, path, token, body)
+
+
+def for_each_route(check: Callable[[str], None]) -> None:
+    """A request for an unknown job waits briefly for replication, so those run concurrently."""
+    slow = [route for route in ROUTES if re.search(r"\{(job|task)\}", route)]
+    with ThreadPoolExecutor(8) as pool:
+        list(pool.map(check, slow))
+    for route in ROUTES:
+        if route not in slow:
+            check(route)
 
 
 def start_job(cluster: Cluster, node: Node, name: str, *arguments: str) -> Json:
@@ -94,6 +106,11 @@ def test_viewer_cannot_write(cluster: Cluster) -> None:
     request(node.marathon, "POST", "/v2/apps", APP, viewer).expect("creating an app", 403)
     job = {"exec": True, "command": ["true"]}
     https(node, "POST", "/v1/jobs", token, job).expect("submitting a job", 403)
+
+    node.cli("secret", "create", "hidden", "-", stdin="plaintext")
+    cluster.cleanup.callback(node.cli, "secret", "rm", "hidden")
+    shown = https(node, "GET", "/v1/secrets/hidden", token).expect("the secret", 200).text
+    expect("the value is shown", "plaintext" in shown or encode(b"plaintext") in shown, False)
 
     framework = Raw(cluster, node)
     teardown = {"type": "TEARDOWN", "framework_id": value(framework.id)}
@@ -200,18 +217,21 @@ def test_every_route_and_role(cluster: Cluster) -> None:
         reply = https(node, method, path, cluster.admin_token)
         if reply.status != 404 or "no_such_route" not in reply.text:
             problems.append(f"{route} is served: {reply}")
-    for route, entry in ROUTES.items():
+
+    def check(route: str) -> None:
+        name = "missing.invalid" if "/registries/" in route else "missing"
         for caller in CALLERS:
             if (route, caller) == ("POST /v1/down", "admin"):
                 continue
-            name = "missing.invalid" if "/registries/" in route else "missing"
             reply = call_route(node, route, tokens.get(caller), name, job)
-            if caller in entry.callers:
+            if caller in ROUTES[route].callers:
                 correct = reply.status not in (401, 403, 405, 500)
             else:
                 correct = reply.status == (403 if caller in tokens else 401)
             if not correct:
                 problems.append(f"{route} as {caller}: {reply.status} {reply.text[:200]}")
+
+    for_each_route(check)
     expect_none(problems)
 
     pid = node.json("status")["pid"]
@@ -232,7 +252,8 @@ def test_routes_keep_to_the_namespace(cluster: Cluster) -> None:
         cluster.cleanup.callback(node.cli, kind, "rm", "private")
 
     problems = []
-    for route in ROUTES:
+
+    def check(route: str) -> None:
         if re.search(r"/(jobs|tasks|volumes|secrets|configs)/\{", route):
             for name in ("private", "default/private", job["id"]):
                 reply = call_route(node, route, token, name, job)
@@ -245,8 +266,28 @@ def test_routes_keep_to_the_namespace(cluster: Cluster) -> None:
             reply = call_route(node, route, token, "", job)
             if route != "GET /v1/openapi.json" and re.search(r"\bprivate\b", reply.text):
                 problems.append(f"{route} lists it: {reply.text[:200]}")
+
+    for_each_route(check)
     expect_none(problems)
     expect("nodes of the job", len(node.running_on("private")), 1)
+
+
+def test_only_admins_submit_jobs_with_host_access(cluster: Cluster) -> None:
+    node = cluster.nodes[0]
+    options: list[Json] = [
+        {"image": IMAGE, "volume": [f"{cluster.clients.programs}:/in:ro"]},
+        {"image": IMAGE, "device": ["/dev/zero:/dev/other"]},
+        {"image": IMAGE, "trust": ["all-calls"]},
+        {"image": IMAGE, "privileged": True},
+        {"exec": True, "user": "root"},
+    ]
+    for fields in options:
+        job = {"command": ["true"], **fields}
+        https(node, "POST", "/v1/jobs", cluster.token, job).expect(f"submitting {job}", 403)
+        jobs = {"jobs": {"host": job}}
+        https(node, "POST", "/v1/apply", cluster.token, jobs).expect(f"applying {job}", 403)
+        reply = https(node, "POST", "/v1/apply?check=true", cluster.admin_token, jobs)
+        reply.expect(f"an admin's {job}", 200)
 
 
 def test_only_admins_control_jobs_with_host_access(cluster: Cluster) -> None:

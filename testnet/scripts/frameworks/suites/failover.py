@@ -141,13 +141,21 @@ def test_tasks_of_a_dead_peer_are_reported(cluster: Cluster) -> None:
     old.status("t", "TASK_RUNNING")
     old.native_task("t")
     third.power_off()
-    cluster.cleanup.callback(wait_for_members, cluster.nodes)
-    cluster.cleanup.callback(third.boot)
-    new = old.resubscribe(first)
-    new.status("t", "TASK_LOST", agent_id=value(third.id))
-    expect("FAILURE", new.inbox.first("FAILURE"), {"agent_id": value(third.id)})
-    later = new.resubscribe(first)
-    later.status("t", "TASK_LOST", agent_id=value(third.id))
+    try:
+        new = old.resubscribe(first)
+        new.status("t", "TASK_LOST", agent_id=value(third.id))
+        expect("FAILURE", new.inbox.first("FAILURE"), {"agent_id": value(third.id)})
+        later = new.resubscribe(first)
+        later.status("t", "TASK_LOST", agent_id=value(third.id))
+    finally:
+        third.boot()
+        wait_for_members(cluster.nodes)
+
+    # The node reports the end itself, and does not start the task again.
+    later.inbox.wait("the node's own update", lambda: "TASK_LOST" in later.states("t"))
+    later.whole_offer(third)
+    later.native_task("t", ended=True)
+    expect("running tasks", cluster.tasks(f"mesos.framework={old.id}"), [])
 
 
 def test_zookeeper_client_follows_a_killed_agent(cluster: Cluster) -> None:

@@ -1,14 +1,16 @@
 """Status codes, framing and JSON rules of the scheduler API."""
 
 import http.client
+import importlib
 import json
 import re
+import socket
 from base64 import b64decode
-from contextlib import closing
+from contextlib import closing, suppress
 from pathlib import Path
 
 from ...common import Failure, expect, wait_until
-from ..cluster import CPUS, MEMORY_MIB, RACKS, Cluster
+from ..cluster import CPUS, MEMORY_MIB, RACKS, ZK_PORT, Cluster
 from ..framework import Raw, remove_after_test
 from ..messages import amount, encode, launch, ports, resources, scalar, task, value
 from ..wire import JSON_TYPE, SCHEDULER, TIMEOUT, Headers, Json, Subscription, bearer, request
@@ -206,6 +208,26 @@ def test_information_endpoints(cluster: Cluster) -> None:
     executors = [it["id"] for entry in agent["frameworks"] for it in entry["executors"]]
     expect("executors of the agent", executors, ["t"])
     expect("in `framework ls`", framework.id in cluster.cli("framework", "ls").stdout, True)
+
+
+def test_zookeeper_is_read_only(cluster: Cluster) -> None:
+    node = cluster.nodes[1]
+    # Installed at run time, so it cannot be imported at the top.
+    client = importlib.import_module("kazoo.client").KazooClient(node.zk)
+    refusal = importlib.import_module("kazoo.exceptions").NotReadOnlyCallError
+    client.start(TIMEOUT)
+    cluster.cleanup.callback(client.close)
+    cluster.cleanup.callback(client.stop)
+    with suppress(refusal):
+        client.create("/mesos/other", b"data")
+        raise Failure("a write was accepted")
+    [child] = client.get_children("/mesos")
+    expect("master", json.loads(client.get(f"/mesos/{child}")[0])["pid"], f"master@{node.mesos}")
+
+    for frame in (b"\xff" * 4, b"\0\0\0\1x"):
+        with socket.create_connection((node.address, ZK_PORT), TIMEOUT) as connection:
+            connection.sendall(frame)
+            expect(f"reply to {frame!r}", connection.recv(1), b"")
 
 
 def test_subscriber_that_stops_reading(cluster: Cluster) -> None:
