@@ -193,7 +193,7 @@ impl Gossip {
     /// Writes a record of this node's own; whether it is on the disk.
     async fn note(&self, record: Record) -> bool {
         let (answer, answered) = oneshot::channel();
-        let ordered = self.0.orders.send(Order::Note { record, answer }).await;
+        let ordered = self.0.orders.send(Order::Note { record: record.into(), answer }).await;
         ordered.is_ok() && answered.await.unwrap_or(false)
     }
 

@@ -218,6 +218,8 @@ async fn ask(command: Command, client: &mut Client, out: Output) -> Result<u8, F
         Command::Registry { command } => objects::registry(command, client, out).await,
         Command::Quota { command } => quota::run(command, client, out).await,
         Command::Volume { command } => cluster::volume::run(command, client, out).await,
+        Command::Network { command } => cluster::network::run(command, client, out).await,
+        Command::PortForward(args) => task::port_forward::run(args, client, out).await,
         Command::Ui(args) => cluster::ui::run(args, client, out).await,
         Command::Framework { command } => cluster::framework::run(command, client, out).await,
         Command::Token { command } => cluster::access::run(command, client, out).await,

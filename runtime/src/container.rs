@@ -88,6 +88,20 @@ pub struct Container {
     /// All of it, by somebody else's description, instead of what is said above.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub exact: Option<Box<Exact>>,
+    /// Its place in the cluster network, beside [`Network::Bridge`].
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub overlay: Option<OverlayPort>,
+}
+
+/// A container's connection to the cluster network.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct OverlayPort {
+    /// The number of its address in this node's block.
+    pub number: u16,
+    /// Whether it uses the cluster's name server.
+    pub resolves: bool,
+    /// Whether it stays off the bridge, and so cannot leave the cluster network.
+    pub is_internal: bool,
 }
 
 impl Container {
@@ -120,6 +134,7 @@ impl Container {
             layer: None,
             is_root_shifted: false,
             exact: None,
+            overlay: None,
         }
     }
 }

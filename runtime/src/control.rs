@@ -105,8 +105,18 @@ impl Runtime {
         let (events, receiver) = mpsc::channel(EVENTS);
         let busy = Mutex::default();
         let (launches, next_spare) = (Launches::default(), 0.into());
-        let shared =
-            Shared { tasks, tasks_path, host, caller, events, busy, launches, next_spare, loans };
+        let shared = Shared {
+            tasks,
+            tasks_path,
+            host,
+            caller,
+            events,
+            busy,
+            launches,
+            next_spare,
+            loans,
+            overlay: Default::default(),
+        };
         let shared = Arc::new(shared);
         let mut work = JoinSet::new();
         let mut found = Vec::new();

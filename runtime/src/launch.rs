@@ -189,6 +189,9 @@ pub struct Home {
     pub closed: PathBuf,
     /// A name to add for its user to `/etc/passwd` and `/etc/group`.
     pub account: Option<String>,
+    /// A file that it sees as `/etc/resolv.conf`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub resolv_conf: Option<PathBuf>,
 }
 
 /// Where a task runs.

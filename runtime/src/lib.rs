@@ -51,6 +51,7 @@ mod mend;
 mod names;
 pub mod net;
 mod order;
+mod overlay;
 mod plan;
 mod proc;
 mod record;
@@ -79,7 +80,7 @@ pub use capability::{Capability, CapabilitySet, UnknownCapability};
 pub use cgroup::{Limits, Usage};
 pub use container::{
     Access, Changes, Clocks, Container, Device, IDS, Ids, Init, Mount, MountOptions, Network,
-    Protocol, Publish, Root, SHM_BYTES, Seccomp, Sharing, SystemPaths,
+    OverlayPort, Protocol, Publish, Root, SHM_BYTES, Seccomp, Sharing, SystemPaths,
 };
 pub use control::{Config, Opened, Runtime};
 pub use exact::{

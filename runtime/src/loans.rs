@@ -17,6 +17,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{File, OpenOptions};
 use std::io::{self, Write};
+use std::net::{Ipv4Addr, Ipv6Addr};
 use std::os::fd::{AsFd, OwnedFd};
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
@@ -27,11 +28,12 @@ use sha2::{Digest as _, Sha256};
 use tracing::{info, warn};
 
 use crate::call::Caller;
-use crate::container::{Container, Ids, Network, Publish, Root};
+use crate::container::{Container, Ids, Network, OverlayPort, Publish, Root};
 use crate::ids::{self, Granted};
 use crate::image::{Digest, Held, ImageError, Images};
 use crate::launch::{Launch, Place, TaskId, User};
 use crate::names::Names;
+use crate::net::overlay::{Session, UPLINK_TASK};
 use crate::net::{self, Bridge, BridgeConfig, Closed};
 use crate::order::chain;
 use crate::shipped::{self, Shipped};
@@ -99,6 +101,7 @@ struct Wanted {
     hostname: String,
     names: Names,
     publish: Vec<Publish>,
+    overlay: Option<OverlayPort>,
 }
 
 /// All that is lent, and what it is lent from.
@@ -113,6 +116,8 @@ pub(crate) struct Loans {
     copies: Copies,
     uses_copies: AtomicBool,
     bridge: Mutex<Option<Arc<Bridge>>>,
+    /// The ports that are published for the overlay's router.
+    uplink: Mutex<Option<Vec<Publish>>>,
     lent: Mutex<BTreeMap<TaskId, Loan>>,
 }
 
@@ -131,6 +136,7 @@ impl Loans {
             copies: Copies::new(dir),
             uses_copies: AtomicBool::new(false),
             bridge: Mutex::new(None),
+            uplink: Mutex::new(None),
             lent: Mutex::default(),
         })
     }
@@ -321,10 +327,11 @@ impl Loans {
         match Bridge::remains(&tag) {
             Ok(remains) if remains.is_empty() => {}
             Ok(_) => {
-                let living = {
+                let mut living = {
                     let lent = self.lent.lock().unwrap_or_else(PoisonError::into_inner);
                     lent.keys().map(|id| id.as_str().to_owned()).collect::<BTreeSet<_>>()
                 };
+                living.extend(Session::is_running(&self.dir).then(|| UPLINK_TASK.to_owned()));
                 let swept = self
                     .bridge()
                     .and_then(|bridge| bridge.sweep(&living).map_err(|error| chain(&error)))
@@ -341,30 +348,67 @@ impl Loans {
         }
     }
 
-    /// Puts a container's network namespace on the bridge. Blocks.
+    fn wanted(&self, id: &TaskId) -> Result<Wanted, String> {
+        let lent = self.lent.lock().unwrap_or_else(PoisonError::into_inner);
+        Ok(lent.get(id).and_then(|loan| loan.bridge.clone()).ok_or("it asked for no bridge")?)
+    }
+
+    /// The number of a container's overlay address.
+    pub(crate) fn overlay_number(&self, id: &TaskId) -> Option<u16> {
+        self.wanted(id).ok()?.overlay.map(|it| it.number)
+    }
+
+    /// The same for all containers that have one.
+    pub(crate) fn overlay_numbers(&self) -> Vec<(TaskId, u16)> {
+        let lent = self.lent.lock().unwrap_or_else(PoisonError::into_inner);
+        lent.iter()
+            .filter_map(|(id, it)| Some((id.clone(), it.bridge.as_ref()?.overlay?.number)))
+            .collect()
+    }
+
+    pub(crate) fn set_uplink(&self, published: Option<Vec<Publish>>) {
+        *self.uplink.lock().unwrap_or_else(PoisonError::into_inner) = published;
+    }
+
+    /// Puts a container's network namespace on the bridge. `overlay` is its address in the cluster
+    /// network. Blocks.
     pub(crate) fn connect(
         &self,
         id: &TaskId,
         namespace: &OwnedFd,
+        overlay: Option<Ipv4Addr>,
         texts: &Path,
     ) -> Result<(), String> {
-        let wanted = {
-            let lent = self.lent.lock().unwrap_or_else(PoisonError::into_inner);
-            lent.get(id).and_then(|loan| loan.bridge.clone())
-        };
-        let wanted = wanted.ok_or("it asked for no bridge")?;
+        let wanted = self.wanted(id)?;
+        if let Some(address) = overlay.filter(|_| wanted.overlay.is_some_and(|it| it.is_internal)) {
+            return self.write_hosts(id, address, None, texts);
+        }
+        let attach = if overlay.is_some() { Bridge::attach_isolated } else { Bridge::attach };
         let attach =
-            |bridge: Arc<Bridge>| bridge.attach(id.as_str(), namespace.as_fd(), &wanted.publish);
+            |bridge: Arc<Bridge>| attach(&bridge, id.as_str(), namespace.as_fd(), &wanted.publish);
         let attached = match attach(self.bridge()?) {
             Err(_) if self.forget_lost_bridge() => attach(self.bridge()?),
             attached => attached,
         };
         let attached = attached.map_err(|error| chain(&error))?;
         info!(%id, address = %attached.address, "on the bridge");
-        let six = attached.address6.map(|six| (wanted.hostname.clone(), six.into()));
-        let more = wanted.names.hosts(attached.gateway.into());
+        let six = attached.address6.filter(|_| overlay.is_none());
+        self.write_hosts(id, overlay.unwrap_or(attached.address), six, texts)
+    }
+
+    /// Makes the container's host name resolve to these addresses.
+    pub(crate) fn write_hosts(
+        &self,
+        id: &TaskId,
+        address: Ipv4Addr,
+        six: Option<Ipv6Addr>,
+        texts: &Path,
+    ) -> Result<(), String> {
+        let wanted = self.wanted(id)?;
+        let six = six.map(|six| (wanted.hostname.clone(), six.into()));
+        let more = wanted.names.hosts(self.bridge()?.subnet().gateway().into());
         let more: Vec<_> = six.into_iter().chain(more).collect();
-        let hosts = net::hosts(&wanted.hostname, Some(attached.address), &more);
+        let hosts = net::hosts(&wanted.hostname, Some(address), &more);
         rewrite(&texts.join("hosts"), &hosts)
             .map_err(|error| format!("cannot write its hosts file: {error}"))
     }
@@ -380,7 +424,12 @@ impl Loans {
         is_lost
     }
 
-    fn bridge(&self) -> Result<Arc<Bridge>, String> {
+    /// The bridge, if there is one already.
+    pub(crate) fn open_bridge(&self) -> Option<Arc<Bridge>> {
+        self.bridge.lock().unwrap_or_else(PoisonError::into_inner).clone()
+    }
+
+    pub(crate) fn bridge(&self) -> Result<Arc<Bridge>, String> {
         let mut bridge = self.bridge.lock().unwrap_or_else(PoisonError::into_inner);
         if let Some(bridge) = bridge.as_ref() {
             return Ok(Arc::clone(bridge));
@@ -398,14 +447,15 @@ impl Loans {
 
     /// Puts back packet rules that somebody removed; says how many. Blocks.
     pub(crate) fn repair(&self) -> Result<usize, String> {
-        let bridge = self.bridge.lock().unwrap_or_else(PoisonError::into_inner).clone();
-        let Some(bridge) = bridge else { return Ok(0) };
-        let wanted = {
+        let Some(bridge) = self.open_bridge() else { return Ok(0) };
+        let mut wanted = {
             let lent = self.lent.lock().unwrap_or_else(PoisonError::into_inner);
             let on_bridge = lent.iter().filter_map(|(id, loan)| Some((id, loan.bridge.as_ref()?)));
             let all = on_bridge.map(|(id, wanted)| (id.to_string(), wanted.publish.clone()));
             all.collect::<BTreeMap<_, _>>()
         };
+        let uplink = self.uplink.lock().unwrap_or_else(PoisonError::into_inner).clone();
+        wanted.extend(uplink.map(|it| (UPLINK_TASK.to_owned(), it)));
         bridge.repair(&wanted).map_err(|error| chain(&error))
     }
 
@@ -493,7 +543,12 @@ fn owners(is_root: bool) -> Owners {
 fn wanted(id: &TaskId, container: &Container) -> Option<Wanted> {
     let Network::Bridge { publish } = &container.network else { return None };
     let hostname = container.hostname.clone().unwrap_or_else(|| id.as_str().to_owned());
-    Some(Wanted { hostname, names: container.names.clone(), publish: publish.clone() })
+    Some(Wanted {
+        hostname,
+        names: container.names.clone(),
+        publish: publish.clone(),
+        overlay: container.overlay,
+    })
 }
 
 /// Changes what a file says where it is: it is seen in the container already.

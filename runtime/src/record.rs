@@ -62,6 +62,7 @@ pub(crate) const SCRATCH: &str = "scratch";
 /// A line of the state file, behind the first, which names the version.
 #[derive(Debug, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
+#[allow(clippy::large_enum_variant, reason = "one line exists at a time")]
 enum Line {
     Claim(Claim),
     /// As it was ordered.

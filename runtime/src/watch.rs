@@ -32,7 +32,7 @@ use crate::order::{self, Order, Reply, Report};
 use crate::record::{self, RecordError};
 use crate::refusal::LaunchError;
 use crate::spare;
-use crate::supervisor::ETC;
+
 use crate::sys::Readable;
 use crate::underway::{Launches, Underway};
 
@@ -73,6 +73,7 @@ pub(crate) struct Shared {
     /// Where the next spare directory is put.
     pub(crate) next_spare: AtomicUsize,
     pub(crate) loans: Loans,
+    pub(crate) overlay: crate::overlay::Overlay,
 }
 
 impl Shared {
@@ -369,10 +370,7 @@ async fn answer(
 /// Makes a network of a container's namespace.
 async fn network(shared: &Arc<Shared>, id: &TaskId, namespace: OwnedFd) -> Result<(), String> {
     let (work, id) = (Arc::clone(shared), id.clone());
-    let connected = blocking(move || {
-        let texts = work.tasks_path.join(id.as_str()).join(ETC);
-        work.loans.connect(&id, &namespace, &texts)
-    });
+    let connected = blocking(move || work.connect(&id, &namespace));
     connected.await.unwrap_or_else(|error| Err(error.to_string()))
 }
 

@@ -28,5 +28,5 @@ pub use membership::{description, duplicate_key as twin, grant, invite, removal,
 pub use protocol::{advert, bulletin, indices, lease, market, wire, witnesses as panel};
 pub use replica::{
     bid_round as round, checkpoint, disk_space as room, fact, intent, log, object,
-    outcomes as endings, state, volume,
+    outcomes as endings, overlay, state, volume,
 };

@@ -10,5 +10,6 @@ pub mod intent;
 pub mod log;
 pub mod object;
 pub mod outcomes;
+pub mod overlay;
 pub mod state;
 pub mod volume;

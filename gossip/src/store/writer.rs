@@ -72,7 +72,7 @@ pub(crate) enum Order {
     },
     /// Say that an invitation was made, or take one back; answered once that is on the disk,
     /// or with `false`.
-    Note { record: Record, answer: oneshot::Sender<bool> },
+    Note { record: Box<Record>, answer: oneshot::Sender<bool> },
     /// All invitations that are known here.
     Invitations(oneshot::Sender<Vec<Invited>>),
     /// Whom a member admitted, nodes and operators, as far as known here.
@@ -353,7 +353,7 @@ impl Scribe {
                 }
             }
             Order::Note { record, answer } => {
-                if self.note_invitation(record, round) {
+                if self.note_invitation(*record, round) {
                     round.noted.push(answer);
                 } else {
                     let _asker_is_gone = answer.send(false);

@@ -103,6 +103,12 @@ impl Principal {
     /// Only admins may run, change or enter a job that has access to its host.
     pub(crate) fn check_spec(&self, spec: &JobSpec) -> Result<(), ServiceError> {
         self.check_namespace(&spec.namespace)?;
+        let networks = spec
+            .groups
+            .iter()
+            .filter_map(|it| it.networking())
+            .flat_map(|it| it.networks_in(&spec.namespace));
+        networks.into_iter().try_for_each(|it| self.check_namespace(&it.namespace))?;
         let mut groups = spec.groups.iter().filter(|_| self.role < Role::Admin);
         let access = groups.find_map(|group| {
             group.needs_trust().or_else(|| group.tasks.iter().find_map(host_access).map(Into::into))

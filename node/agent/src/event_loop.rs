@@ -250,7 +250,9 @@ async fn start_behind(
             .because(error)
             .hint("check the owner and permissions of DATA/run/volumes")
     })?;
+    let network = crate::network::Hub::new(&options.listen, &runtime.runtime);
     let card = NodeCard {
+        overlay: network.card(&key),
         volumes,
         listeners: tcp.addresses.clone(),
         addresses: gossip.addresses.clone(),
@@ -311,6 +313,7 @@ async fn start_behind(
         origin: Instant::now(),
         alarm: gossip::Alarm::new().map_err(|e| complain(&e.into()))?,
         image_rate: options.image_rate,
+        network,
     };
     let facts = handle::Facts {
         node,

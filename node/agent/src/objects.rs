@@ -20,14 +20,14 @@ use crate::service::Service;
 
 /// The current version of an object, with the keys that were sealed for this node.
 #[derive(Debug)]
-struct StoredValue {
-    body: Arc<Body>,
+pub(crate) struct StoredValue {
+    pub(crate) body: Arc<Body>,
     keys: BTreeSet<Blob>,
 }
 
 impl StoredValue {
     /// `None` if the object is deleted.
-    fn of(core: &Core, object: &Object) -> Option<Self> {
+    pub(crate) fn of(core: &Core, object: &Object) -> Option<Self> {
         let (version, body) = object.current()?;
         let keys = object.keyring(&version).and_then(|it| it.sealed.get(&core.me()));
         Some(Self { body: Arc::clone(body), keys: keys.cloned().unwrap_or_default() })
@@ -37,7 +37,7 @@ impl StoredValue {
         ValueKey::decrypt(self.body.object.id(), self.body.data.as_ref()?, node, &self.keys)
     }
 
-    fn plaintext(&self, kind: Kind, node: &Key) -> Option<Vec<u8>> {
+    pub(crate) fn plaintext(&self, kind: Kind, node: &Key) -> Option<Vec<u8>> {
         if kind.is_encrypted() {
             self.decrypt(node).map(|(_, value)| value)
         } else {

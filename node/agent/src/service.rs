@@ -12,7 +12,7 @@ pub(crate) mod logs;
 mod metrics;
 pub(crate) mod nodes;
 pub(crate) mod objects;
-mod pulse;
+pub(crate) mod pulse;
 pub(crate) mod quotas;
 pub mod sessions;
 pub(crate) mod spot;
@@ -68,14 +68,12 @@ pub struct Service {
     pub(crate) frameworks: Arc<crate::frameworks::Hub>,
     /// The agent is going down.
     pub(crate) stop: CancellationToken,
+    pub(crate) network: Arc<crate::network::Hub>,
 }
 
 impl Service {
     /// Returns the retained events and a subscription to the later ones.
-    pub fn follow_events(
-        &self,
-        principal: &Principal,
-    ) -> Result<(Vec<Arc<Event>>, broadcast::Receiver<Arc<Event>>), error::ServiceError> {
+    pub fn follow_events(&self, principal: &Principal) -> Result<EventFeed, error::ServiceError> {
         principal.authorize_cluster(Role::Viewer, "follow_events")?;
         Ok(self.events.follow())
     }
@@ -122,3 +120,6 @@ pub enum Completion {
 
 /// An archive or a sequence of records, produced as the reader consumes it.
 pub type ByteStream = futures::stream::BoxStream<'static, std::io::Result<bytes::Bytes>>;
+
+/// The recent events, and those that follow them.
+pub type EventFeed = (Vec<Arc<Event>>, broadcast::Receiver<Arc<Event>>);

@@ -14,6 +14,7 @@ pub mod names;
 pub mod objects;
 pub mod options;
 pub mod placement;
+pub mod ports;
 pub mod resources;
 pub mod restart;
 pub mod rollout;

@@ -12,6 +12,7 @@ pub mod frameworks;
 pub mod image_types;
 pub mod job;
 pub mod member_types;
+pub mod network;
 pub mod objects;
 pub mod query;
 pub mod session;

@@ -214,6 +214,7 @@ impl Core {
             Input::Sidecar { id, name, start, end } => self
                 .with_allocations(|it, cx, out| it.sidecar(cx, now, (&id, &name, start), end, out)),
             Input::Stock(stock) => self.worker.bidding.set_stock(stock),
+            Input::OverlayPort(port) => self.cluster.set_overlay_port(port, &mut self.outbox),
             Input::Fetched { id, of, is_here } => {
                 self.with_allocations(|it, cx, out| it.fetched(cx, now, &id, of, is_here, out))
             }
@@ -303,6 +304,7 @@ impl Core {
     /// Resumes from the journal and from the tasks that the runtime found.
     fn recover(&mut self, now: Now, found: &Finds, sidecars: &SidecarFinds) {
         let directories = self.cluster.stay_described();
+        self.cluster.settle_overlay_block(now);
         self.heed_card(now);
         let mut holdings = self.with_allocations(|it, cx, _| it.restore(cx, now, found));
         self.recover_volumes(now, directories);

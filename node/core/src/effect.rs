@@ -146,6 +146,8 @@ pub enum Input {
     },
     /// What this node has of images changed.
     Stock(Stock),
+    /// The overlay's tunnel listens on this UDP port.
+    OverlayPort(u16),
     /// The fetch of an image ahead of an update is over.
     Fetched {
         /// Whose successor needs it.

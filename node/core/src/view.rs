@@ -235,7 +235,7 @@ pub struct NodeView {
     /// Whether it was told to.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub cordoned: bool,
-    /// Whether a drain still has tasks to move off this node.
+    /// Whether a drain still has tasks or volumes to move off this node.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub draining: bool,
     /// What people say of it.

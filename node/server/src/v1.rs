@@ -6,6 +6,7 @@ mod events;
 mod frameworks;
 mod images;
 mod jobs;
+mod networks;
 mod objects;
 mod route;
 mod tasks;
@@ -44,6 +45,7 @@ fn routes() -> impl Iterator<Item = Route> {
         images::routes(),
         objects::routes(),
         volumes::routes(),
+        networks::routes(),
         tokens::routes(),
         frameworks::routes(),
         own,

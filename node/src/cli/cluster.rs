@@ -5,6 +5,7 @@ pub(crate) mod events;
 pub(crate) mod framework;
 pub(crate) mod invite;
 pub(crate) mod login;
+pub(crate) mod network;
 pub(crate) mod node;
 pub(crate) mod objects;
 pub(crate) mod quota;

@@ -85,6 +85,16 @@ pub(super) enum Command {
         #[command(subcommand)]
         command: volume::VolumeCommand,
     },
+    /// Manage networks and list service names
+    #[command(subcommand_required = true, after_help = super::cluster::network::ABOUT)]
+    Network {
+        #[command(subcommand)]
+        command: super::cluster::network::NetworkCommand,
+    },
+    /// Forward local ports to a task on any node
+    #[command(after_help = "Examples:\n  starling port-forward db 5432\n  \
+        starling --peer h2 port-forward web.2 8080:80")]
+    PortForward(super::task::port_forward::PortForwardArgs),
     /// Print a login link for the web dashboard, and serve it
     #[command(after_help = "Examples:\n  starling ui\n  starling ui --peer h2")]
     Ui(super::cluster::ui::UiArgs),

@@ -6,7 +6,7 @@
 use clap::error::{ContextKind, ContextValue, ErrorKind};
 
 /// Flags of `docker run` and its kin, and of `podman run` where people know those better.
-const FLAGS: [(&str, &str); 46] = [
+const FLAGS: [(&str, &str); 44] = [
     ("--annotation", LABELS),
     ("--attach", FOREGROUND),
     ("-a", FOREGROUND),
@@ -36,9 +36,7 @@ const FLAGS: [(&str, &str); 46] = [
     ("--mac-address", "the node assigns addresses; use -p to publish a port"),
     ("--isolation", "containers are isolated with namespaces, id mapping and seccomp"),
     ("--kernel-memory", "-m includes the task's kernel memory"),
-    ("--link", "--network bridge: containers of one node reach each other by address"),
-    ("--network-alias", "--network bridge: containers of one node reach each other by address"),
-    ("--net-alias", "--network bridge: containers of one node reach each other by address"),
+    ("--link", "nothing: containers of one network reach each other by job name"),
     ("--memory-swappiness", "--memory-swap limits swap usage"),
     ("--no-trunc", "columns are truncated only on a terminal; --json prints full values"),
     (
@@ -72,12 +70,11 @@ const REAL_TIME: &str = "real-time scheduling is not supported; --cpuset-cpus LI
 const VOLUMES: &str = "-v NAME:TARGET shares a named volume between tasks on one node";
 
 /// Commands of `docker`.
-const COMMANDS: [(&str, &str); 6] = [
+const COMMANDS: [(&str, &str); 5] = [
     ("build", "docker build or podman build, then docker save NAME | starling image load"),
     ("history", "starling image inspect IMAGE"),
     ("create", "starling run -d …"),
     ("info", "starling status, and starling doctor for this host"),
-    ("network", "--network bridge, host or none"),
     ("compose", "one starling run for each service"),
 ];
 

@@ -15,8 +15,8 @@ const GROUPS: [(&str, &[&str]); 5] = [
             "inspect", "logs", "wait", "stop", "start", "rm",
         ],
     ),
-    ("Running tasks", &["exec", "cp", "attach", "kill", "pause", "stats", "top"]),
-    ("Images and data", &["image", "registry", "bundle", "volume", "secret", "config"]),
+    ("Running tasks", &["exec", "cp", "attach", "kill", "pause", "stats", "top", "port-forward"]),
+    ("Images and data", &["image", "registry", "bundle", "volume", "network", "secret", "config"]),
     (
         "Cluster",
         &["status", "ui", "events", "quota", "framework", "token", "invite", "login", "node"],

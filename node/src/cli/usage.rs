@@ -199,8 +199,8 @@ mod tests {
         for (words, message, why, hint) in [
             ("history", "`starling` has no command history", "", "starling image inspect"),
             ("nosuch", "`starling` has no command nosuch", "", "starling --help"),
-            ("network ls", "`starling` has no command network", "", "bridge, host or none"),
-            ("image network ls", "`starling image` has no command network", "", "bridge, host"),
+            ("info x", "`starling` has no command info", "", "starling status"),
+            ("image info x", "`starling image` has no command info", "", "starling status"),
             ("statsu", "`starling` has no command statsu", "", "did you mean stat"),
             ("ps --rm", "`starling ps` has no flag --rm", "", ", `starling run`"),
             ("run --nmae x --exec x", "`starling run` has no flag --nmae", "", "mean --name?"),
@@ -226,7 +226,7 @@ mod tests {
                 "in the container",
                 "such as /tmp",
             ),
-            ("run --network x y", "invalid value 'x'", "container:JOB", "starling doctor"),
+            ("run --network x:y y", "invalid value 'x:y'", "container:JOB", "starling doctor"),
             (
                 "logs --tail x c",
                 "invalid value 'x' for '--tail",

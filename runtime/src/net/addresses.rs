@@ -31,7 +31,9 @@ const PREFIX_MAX: u8 = 28;
 const PREFIX_MIN: u8 = 12;
 
 /// A range of IPv4 addresses; the first is the host's own, the gateway.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(
+    Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, serde::Serialize, serde::Deserialize,
+)]
 pub struct Subnet {
     base: u32,
     prefix: u8,
@@ -50,7 +52,7 @@ pub struct BadSubnet {
 
 impl Subnet {
     /// The range around an address, of this prefix length (0 to 32).
-    pub(super) fn around(address: Ipv4Addr, prefix: u8) -> Self {
+    pub fn around(address: Ipv4Addr, prefix: u8) -> Self {
         let prefix = prefix.min(32);
         Self { base: u32::from(address) & mask(prefix), prefix }
     }

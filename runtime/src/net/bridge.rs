@@ -13,6 +13,8 @@
 //! Invariant: an address is given to one task at a time, and is free only after no
 //! rule leads there any more.
 
+mod state;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{Ipv4Addr, Ipv6Addr};
 use std::os::fd::BorrowedFd;
@@ -21,8 +23,9 @@ use std::sync::{Condvar, Mutex, MutexGuard, PoisonError};
 
 use crate::container::{Protocol, Publish};
 
+use self::state::{Held, State};
 use super::addresses::{Mac, Prefix6, Subnet};
-use super::executor::{Hands, StepError, alias_task, unplug};
+use super::executor::{Guest, Hands, StepError, unplug};
 use super::facts::{NetworkFacts, NoBridge};
 use super::firewall;
 use super::forwarding::Guard;
@@ -121,31 +124,6 @@ pub enum BridgeError {
     Closed,
 }
 
-/// One task's share.
-#[derive(Debug)]
-struct Held {
-    address: Ipv4Addr,
-    /// What its published ports speak.
-    spoken: BTreeSet<Protocol>,
-    /// Somebody is taking it off.
-    leaving: bool,
-}
-
-impl Held {
-    fn new(address: Ipv4Addr) -> Self {
-        Self { address, spoken: BTreeSet::new(), leaving: false }
-    }
-}
-
-#[derive(Debug)]
-struct State {
-    hands: Hands,
-    held: BTreeMap<String, Held>,
-    /// The number of the address given out last.
-    last: u32,
-    closed: bool,
-}
-
 /// A bridge of ours, its packet rules, and the tasks on it.
 #[derive(Debug)]
 pub struct Bridge {
@@ -199,7 +177,7 @@ impl Bridge {
         };
         drop(turn);
         let host_rules = HostRules::install(names.clone(), guard);
-        let mut state = State { hands, held: BTreeMap::new(), last: 0, closed: false };
+        let mut state = State::new(hands);
         state.take_over(&names, base.subnet)?;
         let (subnet, mtu) = (base.subnet, base.mtu);
         let (state, left) = (Mutex::new(state), Condvar::new());
@@ -208,7 +186,10 @@ impl Bridge {
 
     /// What blocked the containers' traffic at the last [`Bridge::repair`]. Does not block.
     pub fn warnings(&self) -> Vec<String> {
-        self.host_rules.warnings()
+        let mut warnings = self.host_rules.warnings();
+        warnings
+            .extend(self.state.try_lock().ok().and_then(|state| state.isolation_warning.clone()));
+        warnings
     }
 
     /// Where the containers live.
@@ -268,6 +249,25 @@ impl Bridge {
         netns: BorrowedFd<'_>,
         publish: &[Publish],
     ) -> Result<Attached, BridgeError> {
+        self.attach_guest(task, Guest { netns, is_on_overlay: false }, publish)
+    }
+
+    /// As [`Bridge::attach`] for a container of the overlay: as eth1, and isolated from the others.
+    pub(crate) fn attach_isolated(
+        &self,
+        task: &str,
+        netns: BorrowedFd<'_>,
+        publish: &[Publish],
+    ) -> Result<Attached, BridgeError> {
+        self.attach_guest(task, Guest { netns, is_on_overlay: true }, publish)
+    }
+
+    fn attach_guest(
+        &self,
+        task: &str,
+        guest: Guest<'_>,
+        publish: &[Publish],
+    ) -> Result<Attached, BridgeError> {
         let mut state = self.state();
         if state.closed {
             return Err(BridgeError::Closed);
@@ -282,8 +282,11 @@ impl Bridge {
         let (number, address) = self.vacant(&state)?;
         let steps = self.steps(task, address, publish)?;
         let spoken = publish.iter().map(|one| one.protocol).collect();
+        if guest.is_on_overlay {
+            state.isolate(&self.names, self.range(), Some(address));
+        }
         for step in &steps {
-            if let Err(error) = state.hands.perform(step, Some(netns)) {
+            if let Err(error) = state.hands.perform(step, Some(guest)) {
                 self.undo(&mut state, task, address, &spoken);
                 return Err(error.into());
             }
@@ -382,7 +385,24 @@ impl Bridge {
         for step in &steps {
             state.hands.perform(step, None)?;
         }
-        Ok(steps.len())
+        Ok(steps.len() + usize::from(state.restore_isolation(&self.names, self.range())?))
+    }
+
+    /// Makes these the published ports of an attached task. Those that stay are not interrupted.
+    pub(crate) fn republish(&self, task: &str, publish: &[Publish]) -> Result<(), BridgeError> {
+        let mut state = self.state();
+        let Some(address) = state.held.get(task).map(|held| held.address) else { return Ok(()) };
+        let wanted = plan::redirects(plan::addresses(self.subnet, self.prefix, address), publish)?;
+        let mut stale = nft::published(&mut state.hands.rules, &self.names.table)?;
+        stale.retain(|rule| rule.task == task && !wanted.iter().any(|it| rule.is_of(it)));
+        nft::withdraw(&mut state.hands.rules, &self.names.table, &stale)?;
+        drop(state);
+        self.repair_table(&[(task.to_owned(), publish.to_vec())].into()).map(drop)
+    }
+
+    /// Whether it has IPv6.
+    pub(crate) fn has_ipv6(&self) -> bool {
+        self.prefix.is_some()
     }
 
     /// Removes the bridge and the rules if no task is on it, and attaches nobody from
@@ -493,52 +513,4 @@ fn six(
         }
     }
     Some(prefix)
-}
-
-impl State {
-    /// Learns from the kernel who is on the bridge.
-    fn take_over(&mut self, names: &Names, subnet: Subnet) -> Result<(), BridgeError> {
-        let bridge = self.hands.bridge_index()?;
-        for link in route::links(&mut self.hands.links)? {
-            let number = names
-                .cable_number(&link.name)
-                .filter(|number| subnet.number(subnet.nth(*number)) == *number);
-            if let (Some(number), Some(task)) = (number, alias_task(&link.alias)) {
-                self.held.insert(task.to_owned(), Held::new(subnet.nth(number)));
-                self.last = self.last.max(number);
-                // Somebody removed the bridge under it, and this one is new.
-                if link.on.is_none() {
-                    route::plug(&mut self.hands.links, &link.name, bridge)?;
-                }
-            }
-        }
-        self.clear(names, subnet)?;
-        for rule in nft::published(&mut self.hands.rules, &names.table)? {
-            let Some(held) = self.held.get_mut(&rule.task) else { continue };
-            held.spoken.insert(rule.protocol);
-        }
-        Ok(())
-    }
-
-    /// Removes cables and rules that belong to nobody: what a crash between two steps
-    /// leaves, and rules whose cable went with its container.
-    fn clear(&mut self, names: &Names, subnet: Subnet) -> Result<(), BridgeError> {
-        let held: BTreeSet<String> =
-            self.held.values().map(|held| names.cable(subnet, held.address)).collect();
-        for link in route::links(&mut self.hands.links)? {
-            if names.cable_number(&link.name).is_some() && !held.contains(&link.name) {
-                self.hands.perform(&Step::Unplug { near: link.name }, None)?;
-            }
-        }
-        let published = nft::published(&mut self.hands.rules, &names.table)?;
-        let orphans: BTreeSet<&String> = published
-            .iter()
-            .map(|rule| &rule.task)
-            .filter(|task| !self.held.contains_key(*task))
-            .collect();
-        for task in orphans {
-            self.hands.perform(&Step::Withdraw { task: task.clone() }, None)?;
-        }
-        Ok(())
-    }
 }

@@ -60,6 +60,20 @@ pub enum StepError {
     Host,
 }
 
+/// The network namespace that is attached to the bridge.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Guest<'a> {
+    pub(super) netns: BorrowedFd<'a>,
+    /// Whether its first interface belongs to the overlay.
+    pub(super) is_on_overlay: bool,
+}
+
+impl Guest<'_> {
+    fn interface(self) -> &'static str {
+        if self.is_on_overlay { "eth1" } else { INSIDE }
+    }
+}
+
 /// The sockets that steps are done with.
 #[derive(Debug)]
 pub(super) struct Hands {
@@ -82,11 +96,11 @@ impl Hands {
         })
     }
 
-    /// Does one step. `netns` is the container's, for the steps that concern one.
+    /// Does one step. `guest` is the container, for the steps that concern one.
     pub(super) fn perform(
         &mut self,
         step: &Step,
-        netns: Option<BorrowedFd<'_>>,
+        guest: Option<Guest<'_>>,
     ) -> Result<(), StepError> {
         tracing::debug!(%step, "network");
         let refused = |source| StepError::Kernel { step: step.to_string(), source };
@@ -97,20 +111,28 @@ impl Hands {
             }
             Step::Forward6 => return forward6(),
             Step::Inside { addresses, subnet, prefix } => {
-                let Some(netns) = netns else { return Err(StepError::Host) };
-                let mut wire = enter(netns)?;
-                inside(&mut wire, *addresses, *subnet, *prefix)
+                let Some(guest) = guest else { return Err(StepError::Host) };
+                let mut wire = enter(guest.netns)?;
+                inside(&mut wire, guest.interface(), *addresses, *subnet, *prefix)
             }
             Step::Cable { near, task, mac, mtu } => {
-                let Some(netns) = netns else { return Err(StepError::Host) };
+                let Some(guest @ Guest { netns, .. }) = guest else { return Err(StepError::Host) };
                 if is_ours(netns).map_err(StepError::Enter)? {
                     return Err(StepError::Host);
                 }
                 self.bridge_index().and_then(|bridge| {
-                    let cable =
-                        Cable { near, far: INSIDE, far_mac: *mac, mtu: *mtu, bridge, netns };
+                    let cable = Cable {
+                        near,
+                        far: guest.interface(),
+                        far_mac: *mac,
+                        mtu: *mtu,
+                        bridge: Some(bridge),
+                        index: 0,
+                        netns,
+                    };
                     route::make_cable(&mut self.links, &cable)?;
-                    let traits = [Trait::Alias(&alias(task)), Trait::Hairpin];
+                    let group = if guest.is_on_overlay { super::isolation::GROUP } else { 0 };
+                    let traits = [Trait::Alias(&alias(task)), Trait::Hairpin, Trait::Group(group)];
                     route::raise(&mut self.links, near, &traits)
                 })
             }
@@ -150,7 +172,9 @@ impl Hands {
                 nft::withdraw(&mut self.rules, &self.table, &theirs)
             }
             Step::ForgetPorts { ports } => flows::forget_ports(&mut self.rules, ports),
-            Step::ForgetAddress { address } => flows::forget_address(&mut self.rules, *address),
+            Step::ForgetAddress { address } => {
+                flows::forget_address(&mut self.rules, *address, flows::Flows::All)
+            }
             Step::Unplug { near: name } | Step::RemoveBridge { name } => {
                 route::remove_link(&mut self.links, name)
             }
@@ -204,11 +228,9 @@ fn switch_on(path: &str) -> Result<(), StepError> {
 
 /// A socket inside a container, which has its loopback started on the way. Only a
 /// thread can go there, and it could not be trusted afterwards, so it ends.
-fn enter(netns: BorrowedFd<'_>) -> Result<Wire, StepError> {
+pub(super) fn enter(netns: BorrowedFd<'_>) -> Result<Wire, StepError> {
     let go = || -> Result<Wire, StepError> {
-        move_into_link_name_space(netns, Some(LinkNameSpaceType::Network))
-            .and_then(|()| raise_loopback())
-            .map_err(|errno| StepError::Enter(errno.into()))?;
+        raise_loopback().map_err(|errno| StepError::Enter(errno.into()))?;
         // Its ports are all its own, also for a user who is not root. Kernels before
         // 4.11 have no such switch, and images run there as they always did.
         let _ = fs::write(LOW_PORTS, "0");
@@ -217,21 +239,30 @@ fn enter(netns: BorrowedFd<'_>) -> Result<Wire, StepError> {
             source,
         })
     };
+    within(netns, go).map_err(StepError::Enter)?
+}
+
+/// Runs `work` on a thread of its own in a network namespace.
+pub(crate) fn within<T: Send>(
+    netns: BorrowedFd<'_>,
+    work: impl FnOnce() -> T + Send,
+) -> io::Result<T> {
+    let go = || move_into_link_name_space(netns, Some(LinkNameSpaceType::Network)).map(|()| work());
     thread::scope(|scope| {
-        let thread = thread::Builder::new().name("netns".to_owned()).spawn_scoped(scope, go);
-        let thread = thread.map_err(StepError::Enter)?;
-        thread.join().unwrap_or_else(|_| Err(StepError::Enter(io::ErrorKind::Other.into())))
+        let thread = thread::Builder::new().name("netns".to_owned()).spawn_scoped(scope, go)?;
+        Ok(thread.join().map_err(|_panic| io::ErrorKind::Other)??)
     })
 }
 
 fn inside(
     wire: &mut Wire,
+    interface: &str,
     Addresses { four, six }: Addresses,
     subnet: Subnet,
     prefix: Option<Prefix6>,
 ) -> Result<(), WireError> {
-    let index = route::index(wire, INSIDE)?.unwrap_or_default();
-    route::raise(wire, INSIDE, &[])?;
+    let index = route::index(wire, interface)?.unwrap_or_default();
+    route::raise(wire, interface, &[])?;
     route::add_address(wire, index, four, subnet)?;
     route::add_default_route(wire, index, subnet.gateway().into())?;
     if let (Some(six), Some(prefix)) = (six, prefix) {
@@ -260,7 +291,7 @@ fn forward6() -> Result<(), StepError> {
 }
 
 /// Whether a network namespace is that of the calling thread.
-fn is_ours(netns: BorrowedFd<'_>) -> io::Result<bool> {
+pub(super) fn is_ours(netns: BorrowedFd<'_>) -> io::Result<bool> {
     let own = rustix::fs::stat("/proc/thread-self/ns/net")?;
     let theirs = rustix::fs::fstat(netns)?;
     Ok((own.st_dev, own.st_ino) == (theirs.st_dev, theirs.st_ino))

@@ -5,6 +5,8 @@
 //! kernel ABI. All of them use one register, so an expression must be compared
 //! before the next is loaded.
 
+mod overlay;
+
 use std::net::IpAddr;
 
 use netlink_packet_core::DefaultNla;
@@ -17,6 +19,8 @@ use crate::container::Protocol;
 
 use super::addresses::{Prefix6, Subnet};
 use super::publish::number;
+
+pub(super) use self::overlay::Field;
 
 /// Where `payload` starts to count: the header of IP, the header behind it.
 const NETWORK_HEADER: u32 = 1;
@@ -157,31 +161,35 @@ impl Rule {
 
     /// Sends it to an address and port instead.
     pub(super) fn redirect(
-        mut self,
+        self,
         address: IpAddr,
         port: u16,
+    ) -> Vec<ListAttribute<ExpressionAttribute>> {
+        self.translate(NAT_DESTINATION, address, Some(port))
+    }
+
+    fn translate(
+        mut self,
+        kind: u32,
+        address: IpAddr,
+        port: Option<u16>,
     ) -> Vec<ListAttribute<ExpressionAttribute>> {
         let (family, address) = match address {
             IpAddr::V4(address) => (NFPROTO_IPV4, address.octets().to_vec()),
             IpAddr::V6(address) => (NFPROTO_IPV6, address.octets().to_vec()),
         };
-        for (register, bytes) in
-            [(Register::Reg1, address), (Register::Reg2, port.to_be_bytes().to_vec())]
+        let mut attributes = vec![(NAT_TYPE, kind), (NAT_FAMILY, family)];
+        let port = port.map(|port| (NAT_PORT, Register::Reg2, port.to_be_bytes().to_vec()));
+        for (attribute, register, bytes) in
+            [(NAT_ADDRESS, Register::Reg1, address)].into_iter().chain(port)
         {
+            attributes.push((attribute, u32::from(register)));
             self.0.push(Expressions::Immediate(vec![
                 Immediate::DestinationRegister(register),
                 Immediate::Data(DataAttribute::Value(bytes)),
             ]));
         }
-        self.0.push(other(
-            "nat",
-            &[
-                (NAT_TYPE, NAT_DESTINATION),
-                (NAT_FAMILY, family),
-                (NAT_ADDRESS, u32::from(Register::Reg1)),
-                (NAT_PORT, u32::from(Register::Reg2)),
-            ],
-        ));
+        self.0.push(other("nat", &attributes));
         self.listed()
     }
 
@@ -259,7 +267,7 @@ fn other(name: &str, numbers: &[(u16, u32)]) -> Expressions {
     }
 }
 
-fn padded(name: &str) -> Vec<u8> {
+pub(super) fn padded(name: &str) -> Vec<u8> {
     let mut bytes = name.as_bytes().to_vec();
     bytes.resize(NAME_BYTES, 0);
     bytes

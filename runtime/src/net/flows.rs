@@ -49,7 +49,11 @@ pub(super) fn forget_ports(wire: &mut Wire, ports: &BTreeSet<u16>) -> Result<(),
 }
 
 /// Forgets everything that a container answered under this address.
-pub(super) fn forget_address(wire: &mut Wire, address: IpAddr) -> Result<(), WireError> {
+pub(super) fn forget_address(
+    wire: &mut Wire,
+    address: IpAddr,
+    which: Flows,
+) -> Result<(), WireError> {
     let wanted = IPTuple::SourceAddress(address);
     let family = match address {
         IpAddr::V4(_) => NetfilterProtoFamily::IPv4,
@@ -57,8 +61,14 @@ pub(super) fn forget_address(wire: &mut Wire, address: IpAddr) -> Result<(), Wir
     };
     let tuple = ConntrackAttribute::CtaTupleReply(vec![Tuple::Ip(vec![wanted.clone()])]);
     let filter = compared(FILTER_REPLY, SOURCE_ADDRESS);
+    let udp = ProtoTuple::Protocol(Protocol::Udp);
+    let is_udp = |part: &Tuple| matches!(part, Tuple::Proto(found) if found.contains(&udp));
     forget(wire, family, vec![tuple, filter], |flow| {
-        flow.reply.iter().any(|part| matches!(part, Tuple::Ip(found) if found.contains(&wanted)))
+        (which == Flows::All || flow.reply.iter().any(is_udp))
+            && flow
+                .reply
+                .iter()
+                .any(|part| matches!(part, Tuple::Ip(found) if found.contains(&wanted)))
     })
 }
 
@@ -121,4 +131,12 @@ fn forget(
         }
     }
     Ok(())
+}
+
+/// Which of an address's flows to forget.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Flows {
+    All,
+    /// TCP connections may finish.
+    Udp,
 }

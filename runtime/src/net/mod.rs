@@ -33,6 +33,9 @@
 //! `forwarding` limits that forwarding to container traffic. `firewall` adds tagged accept rules
 //! for the bridge to the chains of Docker, ufw and other firewalls.
 //!
+//! `overlay` gives a container a second interface, into the cluster network. `isolation` then
+//! keeps it away from its neighbours on the bridge.
+//!
 //! Invariants: nothing outside what carries the tag is changed, except the host's
 //! forwarding switches, what keeps its own IPv6 as it is beside them, and idle networks of
 //! agents whose directory is gone; nothing is left of a task that was detached or swept;
@@ -49,18 +52,22 @@ mod flows;
 mod forwarding;
 mod home;
 mod host_rules;
+mod isolation;
 mod loopback;
 mod nft;
+pub mod overlay;
 mod plan;
 mod publish;
 mod resolvers;
 mod route;
+mod ruleset;
 mod watch;
 mod wire;
 
 pub use addresses::{BadSubnet, Mac, Subnet};
 pub use bridge::{Attached, Bridge, BridgeConfig, BridgeError, Closed};
 pub use executor::StepError;
+pub(crate) use executor::within;
 pub use facts::{NetworkFacts, NoBridge};
 pub use files::{
     RESOLV_CONF, UPSTREAM_RESOLV_CONF, chosen, host_network_hosts, hosts, resolv_conf, with_hosts,

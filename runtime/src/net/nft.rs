@@ -59,10 +59,10 @@ const PUBLISH: &str = "publish";
 
 /// When our chains see a packet, by the names that `nft` gives these numbers:
 /// `raw` is before connection tracking.
-const RAW: i32 = -300;
-const DSTNAT: i32 = -100;
-const FILTER: i32 = 0;
-const SRCNAT: i32 = 100;
+pub(super) const RAW: i32 = -300;
+pub(super) const DSTNAT: i32 = -100;
+pub(super) const FILTER: i32 = 0;
+pub(super) const SRCNAT: i32 = 100;
 
 /// How many rules of ours are no task's.
 const OWN_RULES: usize = 9;
@@ -122,7 +122,7 @@ pub(super) fn make_table(
     own: Own,
 ) -> Result<(), WireError> {
     use InetHookNumber::{Forward, LocalOut, PostRouting, PreRouting};
-    let to = Table { family: own.family(), name: table };
+    let to = Table::new(own.family(), table);
     let mut batch = vec![(NLM_F_CREATE, to.creation())];
     batch.push(to.chain(PUBLISH, None));
     for (name, kind, hook, priority) in [
@@ -199,9 +199,9 @@ pub(super) fn is_whole(wire: &mut Wire, table: &str, family: Family) -> Result<b
 }
 
 /// The rules that these name; none where there is no such table.
-fn rules(
+pub(super) fn rules(
     wire: &mut Wire,
-    family: Family,
+    family: impl Into<NetfilterProtoFamily>,
     attributes: Vec<RuleAttribute>,
 ) -> Result<Vec<Heard>, WireError> {
     match wire.dump(&of(family, NfTablesMessage::GetRule(RuleMessage { attributes }))) {
@@ -215,6 +215,7 @@ fn rules(
 
 /// Removes the tables of both kinds with all that is in them; fine if there are none.
 pub(super) fn remove_table(wire: &mut Wire, table: &str) -> Result<(), WireError> {
+    remove_table_of(wire, table, NetfilterProtoFamily::Bridge)?;
     Family::ALL.into_iter().try_for_each(|family| remove_table_of(wire, table, family))
 }
 
@@ -222,7 +223,7 @@ pub(super) fn remove_table(wire: &mut Wire, table: &str) -> Result<(), WireError
 pub(super) fn remove_table_of(
     wire: &mut Wire,
     table: &str,
-    family: Family,
+    family: impl Into<NetfilterProtoFamily>,
 ) -> Result<(), WireError> {
     let name = TableAttribute::Name(table.to_owned());
     let message = NfTablesMessage::DeleteTable(TableMessage { attributes: vec![name] });
@@ -249,7 +250,7 @@ pub(super) fn publish(
     // Whatever the address, its last colon is before the port.
     let at = redirect.at.unwrap_or(Ipv4Addr::UNSPECIFIED.into());
     let comment = format!("{task} {} {at}:{}", redirect.protocol, redirect.host_port);
-    let to = Table { family: redirect.family(), name: table };
+    let to = Table::new(redirect.family(), table);
     commit(wire, vec![to.rule(PUBLISH, wanted, Some(&comment))])
 }
 
@@ -259,7 +260,7 @@ pub(super) fn withdraw(wire: &mut Wire, table: &str, rules: &[Published]) -> Res
         return Ok(());
     }
     let gone = rules.iter().map(|rule| {
-        let to = Table { family: rule.family, name: table };
+        let to = Table::new(rule.family, table);
         (0, to.rules_of(PUBLISH, Some(rule.handle)))
     });
     commit(wire, gone.collect())
@@ -322,7 +323,7 @@ pub(super) fn replace_forward_chain(
     family: Family,
     rules: Vec<(String, Expressions)>,
 ) -> Result<(), WireError> {
-    let to = Table { family, name: table };
+    let to = Table::new(family, table);
     let mut batch = vec![
         (NLM_F_CREATE, to.creation()),
         to.chain(FORWARD, Some(("filter", InetHookNumber::Forward, FILTER))),
@@ -358,29 +359,38 @@ pub(super) fn message(family: NetfilterProtoFamily, inner: NfTablesMessage) -> N
     NetfilterMessage::new(NetfilterHeader::new(family, 0, 0), inner)
 }
 
-fn of(family: Family, inner: NfTablesMessage) -> NetfilterMessage {
-    let family = match family {
-        Family::V4 => NetfilterProtoFamily::IPv4,
-        Family::V6 => NetfilterProtoFamily::IPv6,
-    };
-    message(family, inner)
+impl From<Family> for NetfilterProtoFamily {
+    fn from(family: Family) -> Self {
+        match family {
+            Family::V4 => Self::IPv4,
+            Family::V6 => Self::IPv6,
+        }
+    }
+}
+
+fn of(family: impl Into<NetfilterProtoFamily>, inner: NfTablesMessage) -> NetfilterMessage {
+    message(family.into(), inner)
 }
 
 /// A table of ours, and what is said of it.
 #[derive(Clone, Copy, Debug)]
-struct Table<'a> {
-    family: Family,
-    name: &'a str,
+pub(super) struct Table<'a> {
+    pub(super) family: NetfilterProtoFamily,
+    pub(super) name: &'a str,
 }
 
-impl Table<'_> {
-    fn creation(self) -> NetfilterMessage {
+impl<'a> Table<'a> {
+    pub(super) fn new(family: impl Into<NetfilterProtoFamily>, name: &'a str) -> Self {
+        Self { family: family.into(), name }
+    }
+
+    pub(super) fn creation(self) -> NetfilterMessage {
         let attributes = vec![TableAttribute::Name(self.name.to_owned())];
         of(self.family, NfTablesMessage::NewTable(TableMessage { attributes }))
     }
 
     /// A chain; with a kind, hook and priority one that sees packets by itself.
-    fn chain(
+    pub(super) fn chain(
         self,
         name: &str,
         base: Option<(&str, InetHookNumber, i32)>,
@@ -400,7 +410,7 @@ impl Table<'_> {
         (NLM_F_CREATE, of(self.family, new))
     }
 
-    fn rule(
+    pub(super) fn rule(
         self,
         chain: &str,
         expressions: Expressions,
@@ -417,7 +427,7 @@ impl Table<'_> {
     }
 
     /// The removal of one rule, or of all of a chain.
-    fn rules_of(self, chain: &str, handle: Option<u64>) -> NetfilterMessage {
+    pub(super) fn rules_of(self, chain: &str, handle: Option<u64>) -> NetfilterMessage {
         let mut attributes = vec![
             RuleAttribute::Table(self.name.to_owned()),
             RuleAttribute::Chain(chain.to_owned()),

@@ -66,7 +66,12 @@ impl Names {
 
     /// The host's end of the cable to a container.
     pub(super) fn cable(&self, subnet: Subnet, address: Ipv4Addr) -> String {
-        format!("v{}-{:x}", self.tag, subnet.number(address))
+        format!("{}{:x}", self.cable_prefix(), subnet.number(address))
+    }
+
+    /// What the names of all its cables start with.
+    pub(super) fn cable_prefix(&self) -> String {
+        format!("v{}-", self.tag)
     }
 
     /// The number of a cable of ours.

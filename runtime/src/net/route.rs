@@ -33,6 +33,7 @@ pub(super) struct Link {
     pub(super) mtu: u32,
     /// The index of the bridge it is a port of.
     pub(super) on: Option<u32>,
+    pub(super) group: u32,
 }
 
 /// A way of the host to somewhere.
@@ -127,6 +128,8 @@ pub(super) enum Trait<'a> {
     /// filters bridged packets (as Docker makes it), a container that asks for a
     /// published port of its own is answered only so.
     Hairpin,
+    /// The interface group that packet rules can match.
+    Group(u32),
 }
 
 /// Makes an interface what it shall be, with no IPv6 address of its own accord, and
@@ -137,6 +140,7 @@ pub(super) fn raise(wire: &mut Wire, name: &str, traits: &[Trait<'_>]) -> Result
     dressed.attributes.extend(traits.iter().map(|one| match one {
         Trait::Mac(mac) => LinkAttribute::Address(mac.0.to_vec()),
         Trait::Alias(alias) => LinkAttribute::IfAlias((*alias).to_owned()),
+        Trait::Group(group) => LinkAttribute::Group(*group),
         Trait::Hairpin => LinkAttribute::LinkInfo(vec![
             LinkInfo::PortKind(InfoPortKind::Bridge),
             LinkInfo::PortData(InfoPortData::BridgePort(vec![InfoBridgePort::HairpinMode(true)])),
@@ -169,7 +173,9 @@ pub(super) struct Cable<'a> {
     pub(super) far_mac: Mac,
     pub(super) mtu: u32,
     /// The bridge's index.
-    pub(super) bridge: u32,
+    pub(super) bridge: Option<u32>,
+    /// The index for the near end; 0 lets the kernel choose.
+    pub(super) index: u32,
     pub(super) netns: BorrowedFd<'a>,
 }
 
@@ -186,12 +192,13 @@ pub(super) fn make_cable(wire: &mut Wire, cable: &Cable<'_>) -> Result<(), WireE
     near.attributes = vec![
         LinkAttribute::IfName(cable.near.to_owned()),
         LinkAttribute::Mtu(cable.mtu),
-        LinkAttribute::Controller(cable.bridge),
         LinkAttribute::LinkInfo(vec![
             LinkInfo::Kind(InfoKind::Veth),
             LinkInfo::Data(InfoData::Veth(InfoVeth::Peer(far))),
         ]),
     ];
+    near.attributes.extend(cable.bridge.map(LinkAttribute::Controller));
+    near.header.index = cable.index;
     wire.ask(NLM_F_CREATE | NLM_F_EXCL, RouteNetlinkMessage::NewLink(near))
 }
 
@@ -299,6 +306,7 @@ fn link(message: LinkMessage) -> Link {
             LinkAttribute::IfName(name) => link.name = name,
             LinkAttribute::IfAlias(alias) => link.alias = alias,
             LinkAttribute::Mtu(mtu) => link.mtu = mtu,
+            LinkAttribute::Group(group) => link.group = group,
             LinkAttribute::Controller(bridge) => link.on = Some(bridge),
             _ => {}
         }

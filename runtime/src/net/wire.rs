@@ -17,7 +17,10 @@ use netlink_packet_core::{
     NetlinkPayload, NetlinkSerializable, NlasIterator,
 };
 use netlink_sys::{Socket, SocketAddr};
-use rustix::net::sockopt::{Timeout, set_socket_timeout};
+use rustix::net::sockopt::{
+    Timeout, set_socket_recv_buffer_size_force, set_socket_send_buffer_size_force,
+    set_socket_timeout,
+};
 
 /// The kernel answers within the call; this long only if it is broken.
 const ANSWER_WAIT: Duration = Duration::from_secs(5);
@@ -36,6 +39,8 @@ const NLM_F_ACK_TLVS: u16 = 0x200;
 /// The attribute with the kernel's sentence about an error.
 const NLMSGERR_ATTR_MSG: u16 = 1;
 const HEADER_BYTES: usize = 16;
+/// The answers to a larger request may not fit the default socket buffers.
+const LARGE_BYTES: usize = 8 << 10;
 
 /// Why the kernel did not do what was asked.
 #[derive(Debug, thiserror::Error)]
@@ -133,6 +138,19 @@ impl Wire {
         self.answers(first, last, count)
     }
 
+    /// The one message with which the kernel answers this one.
+    pub(super) fn get<M: NetlinkSerializable>(&mut self, message: M) -> Result<Heard, WireError> {
+        let mut bytes = Vec::new();
+        self.append(&mut bytes, 0, message);
+        self.send(&bytes)?;
+        let datagram = self.receive()?;
+        let message = messages(&datagram).next().ok_or(WireError::Garbled)??;
+        if message.message_type() == NLMSG_ERROR {
+            verdict(&message)?;
+        }
+        Ok(Heard { kind: message.message_type(), body: message.payload().to_vec() })
+    }
+
     /// Everything the kernel lists when asked with this message.
     pub(super) fn dump<M: NetlinkSerializable + Clone>(
         &mut self,
@@ -168,6 +186,11 @@ impl Wire {
     }
 
     fn send(&self, bytes: &[u8]) -> Result<(), WireError> {
+        if bytes.len() > LARGE_BYTES {
+            // The kernel takes a batch in one piece, and queues an answer to each part of it.
+            let _ = set_socket_send_buffer_size_force(&self.socket, 2 * bytes.len());
+            let _ = set_socket_recv_buffer_size_force(&self.socket, 16 * bytes.len());
+        }
         self.socket.send(bytes, 0).map(drop).map_err(WireError::Socket)
     }
 

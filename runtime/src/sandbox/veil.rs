@@ -66,6 +66,8 @@ pub(super) struct Veil {
     /// None for a process of root, which needs no user namespace.
     ids: Option<Ids>,
     account: Account,
+    /// A file to show as `/etc/resolv.conf`.
+    resolv_conf: Option<std::ffi::CString>,
     covers: Vec<Cover>,
     scratch: Place,
     /// Options of the memory that covers.
@@ -113,6 +115,7 @@ impl Veil {
         Ok(Self {
             ids: Some(Ids::own()?),
             account: Account::default(),
+            resolv_conf: None,
             covers,
             scratch,
             options: options(),
@@ -132,7 +135,9 @@ impl Veil {
             .zip(user)
             .map(|(name, user)| Account::new(name, user, &veil.scratch().to_string_lossy()));
         let options = [("mode", "0711".to_owned())];
-        Ok(Self { ids: None, account: account.unwrap_or_default(), options, ..veil })
+        let path = home.resolv_conf.as_ref().map(|it| it.as_os_str().as_encoded_bytes());
+        let resolv_conf = path.and_then(|it| std::ffi::CString::new(it).ok());
+        Ok(Self { ids: None, account: account.unwrap_or_default(), resolv_conf, options, ..veil })
     }
 
     /// The way to the scratch directory, behind the veil as before it.
@@ -148,6 +153,13 @@ impl Veil {
         } else {
             clone::unshare(UnshareFlags::NEWNS)?;
             mount_change(c"/", MountPropagationFlags::DOWNSTREAM | MountPropagationFlags::REC)?;
+        }
+        let file = |path| open(path, OFlags::PATH | OFlags::CLOEXEC, Mode::empty());
+        // A host without a resolv.conf has no place to mount it on.
+        if let Some(ours) = &self.resolv_conf
+            && let Ok(hosts) = file(c"/etc/resolv.conf")
+        {
+            attach(clone_tree(file(ours)?.as_fd(), Reach::This)?.as_fd(), hosts.as_fd())?;
         }
         let scratch = clone_tree(self.scratch.open()?.as_fd(), Reach::This)?;
         for Cover { place, way } in &self.covers {

@@ -41,6 +41,7 @@ pub(crate) mod streams;
 mod texts;
 
 pub(crate) use group::{bury, sweep_slots, tree, try_birth};
+pub(crate) use neighbour::find as network_namespace;
 pub(crate) use prepared::{is_prepared, sweep};
 pub(crate) use signals::{ADOPTION, KNOCK, TAKEN};
 pub(crate) use texts::ETC;

@@ -33,7 +33,8 @@ pub(super) fn network(
     }
 }
 
-fn find(tasks: &OwnedFd, boot: &str, other: &TaskId) -> Result<OwnedFd, String> {
+/// The network namespace of a running container that has one.
+pub(crate) fn find(tasks: &OwnedFd, boot: &str, other: &TaskId) -> Result<OwnedFd, String> {
     let absent = || format!("task {other} does not run here; start it first");
     let damaged = |error| format!("the record of task {other} cannot be read: {error}");
     // It may just have been removed.

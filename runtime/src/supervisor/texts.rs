@@ -48,6 +48,13 @@ pub(super) fn make(
             let resolv = net::chosen(&host(RESOLV_CONF), names);
             (net::host_network_hosts(host("/etc/hosts"), hostname, &own), resolv)
         }
+        Network::Bridge { .. } if container.overlay.is_some_and(|it| it.resolves) => {
+            let resolv = net::bridge_resolv_conf(names);
+            (
+                net::hosts(hostname, None, &own),
+                net::overlay::resolv_conf(&resolv, net::overlay::GATEWAY, false),
+            )
+        }
         Network::Bridge { .. } => {
             (net::hosts(hostname, None, &own), net::bridge_resolv_conf(names))
         }

@@ -74,6 +74,7 @@ pub(super) fn records() -> Vec<Record> {
         health: None,
         on_trial: false,
         ailing: None,
+        address: None,
         readiness: None,
         items: Default::default(),
         gpus: vec!["one".to_owned()],

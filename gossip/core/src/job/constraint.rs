@@ -137,9 +137,9 @@ impl Constraint {
 
     /// Why it keeps a group from this node, which is this program's own; `None` if it does not.
     pub fn against(&self, place: &Place) -> Option<String> {
-        let id = place.id.to_string();
+        let id = (self.about == About::Id).then(|| place.id.to_string());
         let has = match &self.about {
-            About::Id => Some(id.as_str()),
+            About::Id => id.as_deref(),
             About::Name => Some(place.name.as_str()),
             About::Arch => Some(std::env::consts::ARCH),
             About::Os => Some(std::env::consts::OS),

@@ -6,6 +6,7 @@
 
 mod error;
 mod mount;
+mod networking;
 mod root;
 mod trust;
 
@@ -19,6 +20,9 @@ use crate::job::dns::{BadNames, HostSpec, NamesSpec};
 pub use error::BadContainer;
 use error::{absolute, plain};
 pub use mount::{DeviceSpec, MountOptions, MountSpec, normalize_path};
+pub use networking::{
+    DEFAULT_NETWORK, IngressPort, Networking, Route, Tls, check_dns_name, check_network,
+};
 pub use root::{
     ImagePin, ImagePins, ImageSpec, Pull, RootSpec, architecture_of, local_architecture,
 };
@@ -98,6 +102,9 @@ pub struct ContainerSpec {
     /// Whether the ports that its image exposes are added to `ports` at submission.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub publish_all: bool,
+    /// Its place in the cluster network.
+    #[serde(default, skip_serializing_if = "Networking::is_default")]
+    pub networking: Networking,
 }
 
 /// Which network a container has.
@@ -157,6 +164,7 @@ impl ContainerSpec {
             group_add: BTreeSet::new(),
             no_new_privileges: None,
             publish_all: false,
+            networking: Networking::default(),
         }
     }
 
@@ -203,6 +211,11 @@ impl ContainerSpec {
         if !self.ports.is_empty() && self.network != NetworkSpec::Bridge {
             return Err(BadContainer::Unreachable);
         }
+        self.networking.check().map_err(BadContainer::Networking)?;
+        if !self.networking.is_default() && self.network != NetworkSpec::Bridge {
+            let why = "networks, aliases, ingress ports and routes need a network of its own";
+            return Err(BadContainer::Networking(why.to_owned()));
+        }
         self.mounts.iter().try_for_each(MountSpec::check)?;
         for device in &self.devices {
             absolute("devices", &device.source)?;
@@ -226,6 +239,7 @@ impl ContainerSpec {
         !self.group_add.is_empty()
             || self.no_new_privileges.is_some()
             || self.publish_all
+            || !self.networking.is_default()
             || self.trust.iter().any(|it| *it > Trust::SystemPaths)
             || self.mounts.iter().any(|it| it.is_anonymous() || !it.options().is_default())
     }

@@ -103,6 +103,9 @@ pub struct NodeCard {
     /// Its TCP listeners, by protocol.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub listeners: BTreeMap<String, SocketAddr>,
+    /// Its end of the cluster network, if it can have one.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub overlay: Option<Box<crate::overlay::OverlayCard>>,
 }
 
 impl NodeCard {
@@ -127,6 +130,7 @@ impl NodeCard {
             volumes: Copies::new(),
             reservations: ResourceSet::default(),
             listeners: BTreeMap::new(),
+            overlay: None,
         }
     }
 
@@ -188,6 +192,9 @@ pub struct Claim {
     /// What its checks of readiness came to, while it runs and has some.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub readiness: Option<Box<Health>>,
+    /// The number of its address in its node's block of the cluster network.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub address: Option<u16>,
 }
 
 /// How far a claimed slot is.
@@ -405,6 +412,7 @@ impl Record {
 
 /// What a node asks its own log to take.
 #[derive(Clone, Debug, PartialEq, Eq)]
+#[allow(clippy::large_enum_variant, reason = "nearly every entry is a fact")]
 pub enum Entry {
     /// A record as it is.
     Fact(Record),

@@ -50,6 +50,16 @@ pub enum Kind {
     Role,
     /// A group of Marathon applications.
     Group,
+    /// The [`NetworkSettings`](crate::overlay::NetworkSettings) of a network.
+    Network,
+    /// The cluster's [`OverlaySettings`](crate::overlay::OverlaySettings).
+    Overlay,
+    /// An encrypted ACME account, or the certificate and key of the host that it is named after.
+    Acme,
+    /// A Kubernetes object, as JSON.
+    Kubernetes,
+    /// A container or service of the Docker Engine API, as JSON.
+    Docker,
 }
 
 impl Kind {
@@ -65,12 +75,17 @@ impl Kind {
             Self::Framework => "framework",
             Self::Role => "role",
             Self::Group => "group",
+            Self::Network => "network",
+            Self::Overlay => "overlay",
+            Self::Acme => "acme",
+            Self::Kubernetes => "kubernetes",
+            Self::Docker => "docker",
         }
     }
 
     /// Whether the data of its bodies is ciphertext.
     pub fn is_encrypted(self) -> bool {
-        matches!(self, Self::Secret | Self::Registry)
+        matches!(self, Self::Secret | Self::Registry | Self::Acme)
     }
 }
 

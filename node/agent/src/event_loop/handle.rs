@@ -39,6 +39,8 @@ pub(crate) enum Question {
     Held(runtime::TaskId, bool),
     /// A framework did something.
     Framework(Box<FrameworkInput>),
+    /// The overlay's tunnel listens on this port.
+    OverlayPort(u16),
     /// Go down.
     Down(How, oneshot::Sender<()>),
 }
@@ -97,6 +99,10 @@ impl Agent {
 
     pub(crate) async fn framework(&self, input: FrameworkInput) -> Result<(), Gone> {
         self.questions.send(Question::Framework(input.into())).await.map_err(|_closed| Gone)
+    }
+
+    pub(crate) async fn overlay_port(&self, port: u16) -> Result<(), Gone> {
+        self.questions.send(Question::OverlayPort(port)).await.map_err(|_closed| Gone)
     }
 
     /// Ends the agent; answered when everything is done.

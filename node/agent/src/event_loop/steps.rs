@@ -87,6 +87,7 @@ pub(crate) struct Parts {
     pub(crate) alarm: Alarm,
     /// Bytes a second to be sent of images, to all members together.
     pub(crate) image_rate: Option<u64>,
+    pub(crate) network: crate::network::Hub,
 }
 
 /// Where users are awaited.
@@ -197,6 +198,7 @@ impl Running {
             busy_copies: crate::volumes::BusyCopies::default(),
             frameworks,
             stop,
+            network: Arc::new(parts.network),
         };
         let mut effects = Vec::new();
         let now = Now { moment: super::moment(parts.origin), wall: wall_now() };
@@ -244,7 +246,7 @@ impl Running {
         running.keep_earlier(parts.ended);
         for orphan in parts.orphans {
             tracing::warn!(task = %orphan, "stopping an unclaimed task");
-            running.tell_to_stop(Some(orphan), Duration::from_secs(10));
+            running.tell_to_stop(Some(orphan), Duration::from_secs(10), None);
         }
         (frontend.start)(&service, socket, operators);
         (tcp.start)(&service);
@@ -255,6 +257,7 @@ impl Running {
         service.tasks.spawn(images::keep(service.clone()));
         service.tasks.spawn(images::standby::run(service.clone()));
         crate::volumes::start(&service);
+        crate::network::start(&service);
         service.tasks.spawn(images::tell_stock(service.clone(), stock));
         let here = running.here.clone();
         running.work.spawn(async move {
@@ -499,6 +502,7 @@ impl Running {
                 Vec::new()
             }
             Question::Framework(input) => vec![Input::Framework(input)],
+            Question::OverlayPort(port) => vec![Input::OverlayPort(port)],
             Question::Held(task, paused) => {
                 let id = self.tasks.get(&task).cloned();
                 id.map(|id| Input::Held { id, paused }).into_iter().collect()
@@ -537,17 +541,26 @@ impl Running {
 
     /// Closes the doors, then everything behind them.
     async fn close(self, orderly: bool, shutdown: Option<Shutdown>) {
-        let Self { gossip, runtime, service, work, down, down_too, socket_path, .. } = self;
+        let Self { gossip, runtime, service, work, down, down_too, socket_path, questions, .. } =
+            self;
+        drop(questions);
         // The local door goes first, so that whoever waits for it to vanish sees it vanish.
         if let Err(error) = std::fs::remove_file(&socket_path) {
             tracing::debug!(%error, "the socket was gone already");
         }
         drop(work);
+        let tasks_stay = shutdown.is_none() && !matches!(down, Some((How::TasksStop, ..)));
+        crate::network::withdraw(
+            &service,
+            shutdown.iter().flat_map(|it| it.leaving.clone()).collect(),
+        )
+        .await;
         gossip.shut_down().await;
         if let Some(shutdown) = shutdown {
             shutdown.run(&runtime, self.runtime_events).await;
         }
         // It stays as long as a task does, and is started again when it is needed.
+        crate::network::close(&service, tasks_stay).await;
         runtime.stop_keeper();
         if let Some((_, done, _)) = down {
             for done in down_too.into_iter().chain([done]) {

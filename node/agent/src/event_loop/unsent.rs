@@ -86,6 +86,7 @@ pub(crate) mod tests {
             health: None,
             on_trial: false,
             ailing: None,
+            address: None,
             readiness: None,
             items: Default::default(),
             gpus: Vec::new(),

@@ -42,7 +42,7 @@ enum End {
     Disconnected,
     TornDown,
     /// It was replaced or removed, or the agent stops. The record is not this session's to change.
-    Told(Option<SchedulerEvent>),
+    Told(Option<Box<SchedulerEvent>>),
 }
 
 type Step = Result<(), End>;
@@ -88,6 +88,7 @@ impl Session {
         let (id, session) = (&self.gateway.framework.id, self.record.session);
         match end {
             Some(End::Told(last)) => {
+                let last = last.map(|it| *it);
                 last.into_iter().for_each(|it| _ = self.events.try_send(it, 0))
             }
             Some(End::TornDown) => {
@@ -130,10 +131,10 @@ impl Session {
             .is_some_and(|it| it.session <= self.record.session);
         match stored {
             Some(it) if it.state == FrameworkState::Completed => {
-                return Err(End::Told(Some(SchedulerEvent::Removed)));
+                return Err(End::Told(Some(SchedulerEvent::Removed.into())));
             }
             Some(it) if it.session > self.record.session || !is_current => {
-                return Err(End::Told(Some(SchedulerEvent::FailedOver)));
+                return Err(End::Told(Some(SchedulerEvent::FailedOver.into())));
             }
             Some(it) if it == self.record && !has_conflict => {}
             _ => _ = subscriptions::store(&self.service, id, self.record.clone()).await,

@@ -162,6 +162,7 @@ pub fn local_routes() -> Router<Service> {
         .merge(stretches::local_routes())
         .merge(crate::volumes::routes())
         .merge(crate::frameworks::routes())
+        .merge(crate::network::routes())
 }
 
 impl IntoResponse for ServiceError {

@@ -26,7 +26,7 @@ impl Service {
         principal.authorize(Role::Viewer, "status")?;
         let (facts, flaws) = (self.facts.clone(), self.flaws.all());
         let paths = super::nodes::paths(&self.gossip.peers());
-        let network = self.runtime.network_warnings();
+        let network = [self.runtime.network_warnings(), self.network.warnings()].concat();
         let status = self
             .agent
             .look(move |core, now| {

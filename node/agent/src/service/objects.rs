@@ -148,7 +148,15 @@ impl Write {
         if kind == Kind::Registry {
             principal.authorize_cluster(Role::Admin, "registry_login")?;
         }
-        let principal = principal.clone();
+        Self::of(service, principal.clone(), kind, name).await
+    }
+
+    async fn of(
+        service: &Service,
+        principal: Principal,
+        kind: Kind,
+        name: ObjectName,
+    ) -> Result<Self, ServiceError> {
         let look = move |core: &Core, _| {
             let state = core.state();
             let object = state.object(&name.id());
@@ -229,7 +237,7 @@ fn internal(error: &dyn std::error::Error) -> ServiceError {
     ServiceError::new(ErrorKind::Internal, complaint.because(crate::event_loop::chain(error)))
 }
 
-fn permitted_name(
+pub(crate) fn permitted_name(
     principal: &Principal,
     kind: Kind,
     text: &str,
@@ -239,7 +247,7 @@ fn permitted_name(
     principal.check_namespace(&name.namespace).map(|()| name)
 }
 
-fn not_found(name: &ObjectName) -> ServiceError {
+pub(crate) fn not_found(name: &ObjectName) -> ServiceError {
     let complaint = Complaint::new("no_such_object", format!("there is no {name}"))
         .hint(format!("`starling {} ls` lists those that exist", name.kind));
     ServiceError::new(ErrorKind::NotFound, complaint)
@@ -250,7 +258,8 @@ pub(crate) async fn check_references(
     service: &Service,
     spec: &JobSpec,
 ) -> Result<(), ServiceError> {
-    let names: Vec<_> = spec.objects().collect();
+    crate::network::check_conflicts(service, spec).await?;
+    let names: Vec<_> = spec.objects().chain(network_objects(spec)).collect();
     if names.is_empty() {
         return Ok(());
     }
@@ -283,6 +292,9 @@ fn usage(core: &Core) -> BTreeMap<ObjectId, Usage> {
     for (job, generation) in versions {
         let Some(spec) = state.spec(&generation.spec) else { continue };
         let tasks = spec.groups.iter().flat_map(|group| &group.tasks);
+        for name in network_objects(spec).filter(|_| !core.is_over(&job)) {
+            all.entry(name.id()).or_default().jobs.insert(spec.reference());
+        }
         for it in tasks.flat_map(|task| &task.object_refs).filter(|_| !core.is_over(&job)) {
             let usage = all.entry(it.object(&spec.namespace).id()).or_default();
             usage.jobs.insert(spec.reference());
@@ -365,4 +377,25 @@ pub(super) fn conflict_warning(core: &Core) -> Option<String> {
     let warning =
         "secrets, configs or other objects have conflicting changes; see `starling conflicts`";
     core.state().objects().any(needs_decision).then(|| warning.to_owned())
+}
+
+/// The networks of a job, and the secrets of its routes.
+fn network_objects(spec: &JobSpec) -> impl Iterator<Item = ObjectName> {
+    spec.groups
+        .iter()
+        .filter_map(|it| it.networking())
+        .flat_map(|it| it.objects_in(&spec.namespace))
+}
+
+/// Writes a value that the agent itself manages.
+pub(crate) async fn store_encrypted(
+    service: &Service,
+    kind: Kind,
+    name: ObjectName,
+    value: &[u8],
+) -> Result<(), ServiceError> {
+    let write =
+        Write::of(service, Principal::admin(format!("node:{}", service.facts.name)), kind, name)
+            .await?;
+    write.commit(service, Some(&Base64(BASE64.encode(value))), Ack::Local).await.map(drop)
 }

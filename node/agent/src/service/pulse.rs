@@ -18,7 +18,7 @@ const LOOK_GAP: Duration = Duration::from_millis(50);
 const LOOKS_AHEAD: Duration = LOOK_GAP.saturating_mul(20);
 
 /// And one when nothing changed for so long.
-const LOOK_EVERY: Duration = Duration::from_secs(1);
+pub(crate) const LOOK_EVERY: Duration = Duration::from_secs(1);
 
 /// One waiter's pulse.
 #[derive(Debug)]
@@ -54,6 +54,11 @@ impl Pulse {
             Ok(Err(_closed)) => Err(Gone),
             Ok(Ok(())) | Err(_) => Ok(()),
         }
+    }
+
+    /// Waits for a change, however long that takes.
+    pub(crate) async fn next_change(&mut self) -> Result<(), Gone> {
+        self.changes.changed().await.map_err(|_closed| Gone)
     }
 }
 

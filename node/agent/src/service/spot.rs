@@ -84,11 +84,29 @@ pub(crate) async fn running(
     caller: find::Caller<'_>,
     text: &str,
 ) -> Result<Spot, ServiceError> {
+    among(service, caller, text, usize::MAX).await
+}
+
+/// As [`running`], but of several tasks it takes the first.
+pub(crate) async fn any_running(
+    service: &Service,
+    caller: find::Caller<'_>,
+    text: &str,
+) -> Result<Spot, ServiceError> {
+    among(service, caller, text, 1).await
+}
+
+async fn among(
+    service: &Service,
+    caller: find::Caller<'_>,
+    text: &str,
+    most: usize,
+) -> Result<Spot, ServiceError> {
     let find::Reference { job, part } = find::reference(service, caller, text).await?;
     let tasks = service.agent.look(move |core, _| core.task_views(&job, Ended::Hidden)).await?;
     let meant = |task: &TaskView| part.as_ref().is_none_or(|part| part.has(&task.slot));
     let tasks: Vec<_> = tasks.into_iter().filter(meant).collect();
-    let running: Vec<_> = tasks.iter().filter(|task| is_alive(&task.state)).collect();
+    let running: Vec<_> = tasks.iter().filter(|task| is_alive(&task.state)).take(most).collect();
     match running.as_slice() {
         [task] => {
             let node = task.node.ok_or_else(|| not_running(text, "it is not placed yet"))?;

@@ -120,6 +120,9 @@ pub(crate) async fn launch(
         return Fault::Machines(not_started(125, format!("cannot prepare the sandbox: {error}")))
             .input(id);
     }
+    if let Err(reason) = crate::network::provide(&service, &launch, &mut request).await {
+        return Fault::Machines(not_started(125, naming::short(&reason))).input(id);
+    }
     if !launch.task.object_refs.is_empty() {
         let provided = delivery::provide(&service, &launch, sidecar, &mut request);
         match under_way.stop.run_until_cancelled(provided).await {

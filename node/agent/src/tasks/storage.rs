@@ -60,8 +60,7 @@ impl Storage {
         Self {
             owner: launch.origin.to_string(),
             directories: core.volume_directories(launch),
-            is_listed: !is_global
-                && !(launch.is_batch && launch.count > 1)
+            is_listed: !(is_global || (launch.is_batch && launch.count > 1))
                 && state.spec(&launch.generation.spec).is_some_and(|spec| !spec.remove),
             replica: format!("{} {index} {}", slot.group, sidecar.unwrap_or_default()),
             revision: revision(launch),

@@ -53,6 +53,9 @@ pub struct JobChange {
     pub stop_timeout: Option<Duration>,
     pub publish_rm: Vec<(u16, bool)>,
     pub mount_rm: Vec<String>,
+    /// Each is `HOST[/PATH]`.
+    pub route_rm: Vec<String>,
+    pub network_alias_rm: Vec<String>,
     pub command: Vec<String>,
     pub placement: PlacementOptions,
     pub resources: ResourceOptions,
@@ -111,6 +114,7 @@ impl JobChange {
         }
         self.health.change(&mut task.health);
         task.readiness = self.ready.over(task.readiness.take());
+        remove_networking(task, &self.route_rm, &self.network_alias_rm)?;
         let program = ProgramWords {
             image: self.image,
             directory: self.workdir,
@@ -153,6 +157,9 @@ impl ProgramWords {
             }
             Program::Container(spec) => {
                 spec.ports.retain(|it| !self.publish_rm.contains(&(it.container, it.udp)));
+                spec.networking
+                    .ingress
+                    .retain(|it| !self.publish_rm.contains(&(it.target, it.udp)));
                 spec.mounts.retain(|it| !self.mount_rm.iter().any(|target| target == it.target()));
                 let place = (self.directory, self.user);
                 self.container.change(spec, self.image, self.command, place);
@@ -188,4 +195,27 @@ pub fn port(text: &str) -> Result<(u16, bool), String> {
     };
     let port = port.parse().ok().zip(is_udp);
     port.ok_or_else(|| "use the container's port, such as 80 or 53/udp".to_owned())
+}
+
+fn remove_networking(
+    task: &mut TaskSpec,
+    routes: &[String],
+    aliases: &[String],
+) -> Result<(), Complaint> {
+    let mut none = gossip_core::container::Networking::default();
+    let networking = match &mut task.run {
+        Program::Container(it) => &mut it.networking,
+        Program::Process { .. } => &mut none,
+    };
+    for text in routes {
+        let location = |it: &gossip_core::container::Route| format!("{}{}", it.host, it.path);
+        let is_it = |it: &mut _| {
+            location(it).trim_end_matches('/').eq_ignore_ascii_case(text.trim_end_matches('/'))
+        };
+        if networking.routes.extract_if(.., is_it).count() == 0 {
+            return Err(refused(&format!("the job has no route for {text}")));
+        }
+    }
+    let missing = aliases.iter().find(|it| !networking.aliases.remove(*it));
+    missing.map_or(Ok(()), |alias| Err(refused(&format!("the job has no alias {alias}"))))
 }

@@ -4,13 +4,11 @@
 //! can be known here is refused here.
 
 use std::collections::BTreeMap;
-use std::net::IpAddr;
-use std::ops::RangeInclusive;
 use std::path::Path;
 
 use gossip_core::container::{
-    ContainerSpec, DeviceSpec, ImageSpec, MountSpec, NetworkSpec, PortSpec, Pull, RootSpec, Trust,
-    architecture_of,
+    ContainerSpec, DEFAULT_NETWORK, DeviceSpec, ImageSpec, MountSpec, NetworkSpec, Networking,
+    Pull, RootSpec, Route, Trust, architecture_of, check_dns_name, check_network,
 };
 use gossip_core::resources::parse_bytes;
 
@@ -18,6 +16,7 @@ use super::job_name;
 use super::mounts::{self, target};
 use super::names::NamesOptions;
 use super::options::{Choice, choice, options, parsed};
+use super::ports::{Ports, exposed, ports};
 use super::security::{self, SecurityWord};
 use crate::types::Complaint;
 
@@ -29,11 +28,18 @@ options! {
         rootfs: Option<String> = absolute,
         /// What its image begins with, in place of the image's own entrypoint; "" for nothing
         entrypoint: Option<String> = parsed,
-        /// Its network: bridge, one of its own; host, the node's; none; container:JOB, that of this
-        /// job's copy with the same number, on the node where it runs
-        network: Option<NetworkSpec> = network,
+        /// A network to join, by name; or host, none, or container:JOB to share that job's network
+        /// [default: the default network of its namespace]
+        network: Vec<NetworkChoice> = network,
+        /// Another DNS name for the job
+        network_alias: Vec<String> = alias,
+        /// Send HTTP requests to it from every node: HOST[/PATH]:PORT[,tls=acme|secret:NAME]
+        route: Vec<Route> = parsed,
+        /// Send connections to replicas even before their checks pass
+        publish_not_ready: bool = parsed,
         /// Lead ports of the node into it: [IP:][HOST:]CONTAINER[/udp], or ranges of them. Without HOST
-        /// the node chooses one, which `starling ps` shows
+        /// the node chooses one, which `starling ps` shows. published=8080,target=80,mode=ingress
+        /// opens a port on every node
         publish: Vec<Ports> = ports,
         /// Publish all exposed ports on ports that the node chooses
         publish_all: bool = parsed,
@@ -86,6 +92,15 @@ options! {
         platform: Option<String> = parse_platform,
     }
     flatten names: NamesOptions;
+}
+
+/// One value of `--network`.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum NetworkChoice {
+    /// A network of the cluster.
+    Named(String),
+    /// No network namespace that is connected to the cluster network.
+    Mode(NetworkSpec),
 }
 
 /// Whose namespace a container uses.
@@ -185,7 +200,12 @@ impl ContainerOptions {
     /// warning, and somebody waits at a port that is not there.
     pub fn check_ports(&self) -> Result<(), Complaint> {
         let publishes = self.publish_all || !self.publish.is_empty();
-        let why = match &self.network {
+        let why = match self.network_mode() {
+            Some(mode) if mode != NetworkSpec::Bridge && self.network.len() > 1 => {
+                return Err(Complaint::new("bad_spec", "invalid job")
+                    .because("--network: host, none and container:JOB exclude other networks")
+                    .hint("give only one of them"));
+            }
             Some(NetworkSpec::Host) if publishes => {
                 "--publish: with --network host the container already uses the node's ports"
             }
@@ -221,7 +241,8 @@ impl ContainerOptions {
             (root, None, Some(name)) => *root = RootSpec::Image(self.image(name)),
             _ => {}
         }
-        let network = self.network.clone().unwrap_or_else(|| spec.network.clone());
+        let has_networks = !self.network.is_empty();
+        let network = self.network_mode().unwrap_or_else(|| spec.network.clone());
         for (mode, trust) in self.namespaces() {
             if mode == Some(NamespaceMode::Private) {
                 spec.trust.remove(&trust);
@@ -229,6 +250,15 @@ impl ContainerOptions {
         }
         let new = self.spec(spec.root.clone(), argv, directory, user);
         spec.network = network;
+        if has_networks {
+            spec.networking.networks = new.networking.networks;
+        }
+        spec.networking.aliases.extend(new.networking.aliases);
+        spec.networking.publish_not_ready |= new.networking.publish_not_ready;
+        put(&mut spec.networking.ingress, new.networking.ingress, |it| (it.published, it.udp));
+        put(&mut spec.networking.routes, new.networking.routes, |it| {
+            (it.host.clone(), it.path.clone())
+        });
         spec.entrypoint = new.entrypoint.or(spec.entrypoint.take());
         spec.argv = if new.argv.is_empty() { std::mem::take(&mut spec.argv) } else { new.argv };
         spec.directory = new.directory.or(spec.directory.take());
@@ -260,6 +290,32 @@ impl ContainerOptions {
         spec.no_new_privileges = new.no_new_privileges.or(spec.no_new_privileges);
     }
 
+    fn network_mode(&self) -> Option<NetworkSpec> {
+        let mode = self.network.iter().find_map(|it| match it {
+            NetworkChoice::Mode(mode) => Some(mode.clone()),
+            NetworkChoice::Named(_) => None,
+        });
+        mode.or((!self.network.is_empty()).then_some(NetworkSpec::Bridge))
+    }
+
+    fn networking(&self) -> Networking {
+        let named = self.network.iter().filter_map(|it| match it {
+            NetworkChoice::Named(name) => Some(name.clone()),
+            NetworkChoice::Mode(_) => None,
+        });
+        let mut networks: std::collections::BTreeSet<_> = named.collect();
+        if networks.iter().all(|it| it == DEFAULT_NETWORK) {
+            networks.clear();
+        }
+        Networking {
+            networks,
+            aliases: self.network_alias.iter().cloned().collect(),
+            ingress: self.publish.iter().filter_map(Ports::ingress).collect(),
+            routes: self.route.clone(),
+            publish_not_ready: self.publish_not_ready,
+        }
+    }
+
     fn namespaces(&self) -> [(Option<NamespaceMode>, Trust); 4] {
         [
             (self.pid, Trust::HostPid),
@@ -281,7 +337,8 @@ impl ContainerOptions {
             self.namespaces().into_iter().filter(|(mode, _)| *mode == Some(NamespaceMode::Host));
         let shared =
             shared.map(|(_, trust)| trust).chain(self.privileged.then_some(Trust::Privileged));
-        let exposed = self.expose.into_iter().filter(|_| self.publish_all);
+        let (network, networking) = (self.network_mode().unwrap_or_default(), self.networking());
+        let exposed = self.expose.iter().filter(|_| self.publish_all);
         let no_new_privileges = self.security_opt.iter().rev().find_map(|word| match word {
             SecurityWord::NoNewPrivileges(forbidden) => Some(*forbidden),
             SecurityWord::Usual | SecurityWord::Trusted(_) => None,
@@ -308,8 +365,9 @@ impl ContainerOptions {
             user,
             hostname: self.hostname,
             names: self.names.spec(),
-            network: self.network.unwrap_or_default(),
-            ports: self.publish.into_iter().chain(exposed).flat_map(|ports| ports.0).collect(),
+            network,
+            networking,
+            ports: self.publish.iter().chain(exposed).flat_map(Ports::on_node).cloned().collect(),
             read_only: self.read_only,
             mounts: self.volume.into_iter().chain(self.mount).chain(self.tmpfs).collect(),
             devices: self.device,
@@ -349,19 +407,23 @@ pub fn absolute(text: &str) -> Result<String, String> {
     Err(format!("{text:?} must begin with /: it is a path on the node"))
 }
 
-/// A network by name. Docker has more kinds, and people's own.
-pub fn network(text: &str) -> Result<NetworkSpec, String> {
-    match text {
-        "bridge" | "default" => Ok(NetworkSpec::Bridge),
-        "host" => Ok(NetworkSpec::Host),
-        "none" => Ok(NetworkSpec::None),
-        _ => match text.split_once(':') {
-            // Compose calls it a service.
-            Some(("container" | "service", job)) => job_name(job).map(NetworkSpec::Job),
-            _ => Err("custom networks are not supported; use bridge, host, none or container:JOB"
-                .to_owned()),
-        },
+/// A network by name, or one of Docker's modes.
+pub fn network(text: &str) -> Result<NetworkChoice, String> {
+    match (text, text.split_once(':')) {
+        ("bridge", _) => Ok(NetworkChoice::Named(DEFAULT_NETWORK.to_owned())),
+        ("host", _) => Ok(NetworkChoice::Mode(NetworkSpec::Host)),
+        ("none", _) => Ok(NetworkChoice::Mode(NetworkSpec::None)),
+        // Compose calls it a service.
+        (_, Some(("container" | "service", job))) => {
+            job_name(job).map(NetworkSpec::Job).map(NetworkChoice::Mode)
+        }
+        (_, Some(_)) => Err("use the name of a network, host, none or container:JOB".to_owned()),
+        (name, None) => check_network(name).map(|()| NetworkChoice::Named(name.to_owned())),
     }
+}
+
+pub fn alias(text: &str) -> Result<String, String> {
+    check_dns_name(text).map(|()| text.to_owned())
 }
 
 pub fn pair(text: &str) -> Result<(String, String), String> {
@@ -383,59 +445,6 @@ pub fn device(text: &str) -> Result<DeviceSpec, String> {
     Ok(DeviceSpec { source, target, read_only })
 }
 
-/// Ports that one `-p` leads into a container.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Ports(Vec<PortSpec>);
-
-/// `8080:80`, `127.0.0.1:8080:80/udp`, `[::1]:8080:80`, `8000-8002:80-82`.
-pub fn ports(text: &str) -> Result<Ports, String> {
-    let bad = || {
-        format!(
-            "{text:?} is not a port; use a value such as 8080:80, 127.0.0.1:8080:80/udp or \
-             8000-8002:80-82"
-        )
-    };
-    let (ports, protocol) = text.split_once('/').unwrap_or((text, "tcp"));
-    let udp = match protocol {
-        "tcp" => false,
-        "udp" => true,
-        _ => return Err(bad()),
-    };
-    let (rest, container) = ports.rsplit_once(':').unwrap_or(("", ports));
-    let (ip, host) = match rest.rsplit_once(':') {
-        None => (None, rest),
-        Some((ip, host)) => (Some(ip), host),
-    };
-    let bare = |ip: &str| ip.trim_start_matches('[').trim_end_matches(']').parse::<IpAddr>();
-    let host_ip = ip.map(bare).transpose().map_err(|_not_an_address| bad())?;
-    let inner = range(container).ok_or_else(bad)?;
-    if matches!(host, "" | "0") {
-        let open = inner.map(|container| PortSpec { host_ip, host: 0, container, udp });
-        return Ok(Ports(open.collect()));
-    }
-    let outer = range(host).ok_or_else(bad)?;
-    if outer.len() != inner.len() {
-        return Err(format!("{text:?} has {} ports for {}", outer.len(), inner.len()));
-    }
-    let pairs = outer.zip(inner);
-    Ok(Ports(pairs.map(|(host, container)| PortSpec { host_ip, host, container, udp }).collect()))
-}
-
-pub fn exposed(text: &str) -> Result<Ports, String> {
-    if text.contains(':') {
-        return Err("give only the container's port; -p maps a port of the node".to_owned());
-    }
-    ports(text)
-}
-
-/// `80`, or `80-82`.
-fn range(text: &str) -> Option<RangeInclusive<u16>> {
-    let port = |text: &str| text.parse::<u16>().ok().filter(|port| *port > 0);
-    let (first, last) = text.split_once('-').unwrap_or((text, text));
-    let (first, last) = (port(first)?, port(last)?);
-    (first <= last).then_some(first..=last)
-}
-
 /// Validates the value of `--platform`.
 pub fn parse_platform(text: &str) -> Result<String, &'static str> {
     let valid = architecture_of(text).map(|_| text.to_owned());
@@ -445,42 +454,6 @@ pub fn parse_platform(text: &str) -> Result<String, &'static str> {
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn ports_are_read_as_docker_reads_them() {
-        let port = |ip: Option<&str>, host, container, udp| PortSpec {
-            host_ip: ip.map(|ip| ip.parse().expect("an address")),
-            host,
-            container,
-            udp,
-        };
-        for (text, led) in [
-            ("8080:80", vec![port(None, 8080, 80, false)]),
-            ("127.0.0.1:53:53/udp", vec![port(Some("127.0.0.1"), 53, 53, true)]),
-            ("80", vec![port(None, 0, 80, false)]),
-            ("0:80", vec![port(None, 0, 80, false)]),
-            ("80-81", vec![port(None, 0, 80, false), port(None, 0, 81, false)]),
-            ("127.0.0.1::80/udp", vec![port(Some("127.0.0.1"), 0, 80, true)]),
-            ("[::1]:53:53", vec![port(Some("::1"), 53, 53, false)]),
-            ("82-83:80-81", vec![port(None, 82, 80, false), port(None, 83, 81, false)]),
-        ] {
-            assert_eq!(ports(text), Ok(Ports(led)), "{text}");
-        }
-        for (text, why) in [
-            ("8000-8002:80", "3 ports for 1"),
-            ("82-81:80-81", "not a port"),
-            ("", "not a port"),
-            ("80:0", "not a port"),
-            ("a:80", "not a port"),
-            ("1:2:3", "not a port"),
-            ("80/sctp", "not a port"),
-            ("65536:80", "not a port"),
-            ("1.2.3.4:80", "not a port"),
-        ] {
-            let told = ports(text).expect_err(text);
-            assert!(told.contains(why), "{text}: {told}");
-        }
-    }
 
     #[test]
     fn devices_are_read_as_docker_reads_them() {

@@ -47,7 +47,8 @@ const CONFLICTS: &[(&str, &[&str])] = &[
 const REQUIRES: &[(&str, &str)] =
     &[("gang", "array"), ("max_concurrent", "array"), ("time_zone", "cron"), ("ship", "exec")];
 
-const ALIASES: &[(&str, &str)] = &[("net", "network"), ("dns_opt", "dns_option")];
+const ALIASES: &[(&str, &str)] =
+    &[("net", "network"), ("net_alias", "network_alias"), ("dns_opt", "dns_option")];
 
 /// A field that cannot be accepted.
 #[derive(Clone, Debug, PartialEq, Eq)]

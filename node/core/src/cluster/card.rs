@@ -10,6 +10,7 @@ use gossip_core::id::JobId;
 use gossip_core::labels;
 use gossip_core::labels::Labels;
 use gossip_core::moment::WallTime;
+use gossip_core::overlay;
 use gossip_core::panel::Vote;
 use gossip_core::pool::{POOLS_MAX, Pools};
 
@@ -23,13 +24,38 @@ use crate::outbox::Outbox;
 const SAID_DIRECTLY: u64 = 1 << 16;
 
 impl Cluster {
+    /// Chooses another overlay block if this node has none or lost a collision. True if it did.
+    pub(crate) fn settle_overlay_block(&mut self, now: Now) -> bool {
+        let Some(own) = self.card.overlay.as_deref_mut() else { return false };
+        let range = self.state.overlay_settings().subnet;
+        let others = self.state.overlay_cards().filter(|(node, _)| *node != self.me);
+        let owners = overlay::block_owners(range, others.chain([(self.me, &*own)]));
+        let block = overlay::choose_block(range, self.me, &owners);
+        let is_change = block != own.block;
+        if is_change {
+            (own.block, own.since) = (block, now.wall);
+        }
+        is_change
+    }
+
+    pub(crate) fn set_overlay_port(&mut self, port: u16, out: &mut Outbox) {
+        if let Some(own) = self.card.overlay.as_mut().filter(|it| it.port != port) {
+            own.port = port;
+            self.publish_card(out);
+        }
+    }
+
+    pub(crate) fn publish_card(&self, out: &mut Outbox) {
+        out.append(vec![Entry::Fact(Record::Card(self.card.clone()))]);
+    }
+
     pub(crate) fn set_reservations(
         &mut self,
         all: gossip_core::resource_set::ResourceSet,
         out: &mut Outbox,
     ) {
         self.card.reservations = all;
-        out.append(vec![Entry::Fact(Record::Card(self.card.clone()))]);
+        self.publish_card(out);
     }
     /// What was said of this node before it started again holds still. Returns the volume
     /// directories that the agent found on disk and put on the new card.
@@ -43,6 +69,10 @@ impl Cluster {
             self.card.pools.clone_from(&before.pools);
             self.card.votes.clone_from(&before.votes);
             self.card.reservations.clone_from(&before.reservations);
+            if let (Some(own), Some(before)) = (&mut self.card.overlay, &before.overlay) {
+                (own.block, own.since) = (before.block, before.since);
+                own.port = if own.port == 0 { before.port } else { own.port };
+            }
         }
         found
     }

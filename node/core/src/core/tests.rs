@@ -89,6 +89,7 @@ pub(crate) fn allocation() -> Allocation {
         health: None,
         on_trial: false,
         ailing: None,
+        address: None,
         readiness: None,
         items: Default::default(),
         gpus: Vec::new(),

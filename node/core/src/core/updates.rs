@@ -16,9 +16,18 @@ use crate::event::What;
 impl Core {
     pub(super) fn learn_all(&mut self, now: Now, updates: Vec<(LogId, Update)>) {
         let mut has_notes = false;
+        let may_collide = updates.iter().any(|(_, it)| {
+            matches!(
+                it,
+                Update::Card(_) | Update::Opened { .. } | Update::Object(..) | Update::Removal(_)
+            )
+        });
         for (log, update) in updates {
             has_notes |= matches!(&update, Update::Card(card) | Update::Opened { card, .. } if !card.notes.is_empty());
             self.learn(now, log, update);
+        }
+        if may_collide && self.cluster.settle_overlay_block(now) {
+            self.cluster.publish_card(&mut self.outbox);
         }
         if has_notes {
             self.read_notes(now);

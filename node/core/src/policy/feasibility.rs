@@ -229,6 +229,12 @@ pub(crate) fn best_runnable(
     slot: &SlotId,
     at: Generation,
 ) -> Generation {
+    let known =
+        view.cluster.state().job(job).into_iter().flat_map(|intent| intent.generations.range(..at));
+    // This runs for every open slot, and asking the nodes is the costly part.
+    if known.clone().next().is_none() {
+        return at;
+    }
     let is_service =
         view.cluster.state().spec(&at.spec).is_some_and(|it| it.kind == JobKind::Service);
     let is_it =
@@ -236,8 +242,6 @@ pub(crate) fn best_runnable(
     if !is_service || is_runnable(view, slot, &at) || view.cluster.state().ranks(slot).any(is_it) {
         return at;
     }
-    let known =
-        view.cluster.state().job(job).into_iter().flat_map(|intent| intent.generations.range(..at));
     let has_slot = |it: &&Generation| {
         let group = view.cluster.state().spec(&it.spec).and_then(|spec| spec.group(&slot.group));
         group.is_some_and(|group| slot.index <= group.count)

@@ -7,6 +7,7 @@ use gossip_core::removal::Standing;
 
 use super::{Freshness, NodeView, View};
 use crate::cluster::verdicts;
+use crate::policy::volumes::moves;
 use crate::worker::allocations::drain;
 
 impl View<'_> {
@@ -71,7 +72,8 @@ impl View<'_> {
             state: state.to_owned(),
             declines,
             cordoned: card.cordoned,
-            draining: claims.iter().any(|claim| drain::is_to_leave(self.cluster, id, claim)),
+            draining: claims.iter().any(|claim| drain::is_to_leave(self.cluster, id, claim))
+                || moves::is_evacuating(self.cluster, id, card),
             labels: card.labels.clone(),
             pools: card.offered(),
             capacity: card.capacity,

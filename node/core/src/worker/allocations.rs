@@ -2,6 +2,7 @@
 //!
 //! *Invariant:* no mutable reference to an allocation leaves this module.
 
+mod addresses;
 mod direct;
 pub(crate) mod drain;
 mod duplicates;
@@ -50,6 +51,8 @@ pub(crate) struct Allocations {
     moves: Moves,
     emptying: Option<Emptying>,
     settle_until: Moment,
+    /// The number of the overlay address that was assigned last.
+    last_address: u16,
 }
 
 /// The other owners, as a step of [`Allocations`] uses them.
@@ -84,6 +87,7 @@ impl Allocations {
             doubles: Doubles::new(now),
             moves: Moves::default(),
             emptying: None,
+            last_address: 0,
             settle_until: if is_alone { now.moment } else { now.moment + SETTLE_FOR },
         }
     }

@@ -235,12 +235,15 @@ async fn relocate(
     let moving = volume.copies.iter().filter(|it| it.moving_to.is_some());
     let moving: Vec<_> = moving.map(|it| (it.id.clone(), it.node_id)).collect();
     let mut last_error = None;
-    while !detach {
+    loop {
         let mut copies =
             volume.copies.iter().filter(|it| moving.iter().any(|(id, _)| *id == it.id));
         let Some(source) = copies.find(|it| moving.contains(&(it.id.clone(), it.node_id))) else {
             break;
         };
+        if detach {
+            break;
+        }
         if source.moving_to.is_none() {
             let complaint =
                 Complaint::new("move_failed", format!("{name} stays on {}", source.node))

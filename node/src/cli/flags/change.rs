@@ -122,6 +122,12 @@ pub(crate) struct ChangeArgs {
     /// Remove the mount at this container path
     #[arg(long, value_name = "TARGET", help_heading = "Container")]
     mount_rm: Vec<String>,
+    /// Remove a route
+    #[arg(long, value_name = "HOST[/PATH]", help_heading = "Container")]
+    route_rm: Vec<String>,
+    /// Remove a DNS name
+    #[arg(long, value_name = "NAME", help_heading = "Container")]
+    network_alias_rm: Vec<String>,
     /// New command and arguments, or new arguments for the image's entrypoint
     #[arg(last = true, value_name = "CMD", help_heading = None)]
     command: Vec<String>,
@@ -162,6 +168,8 @@ impl From<ChangeArgs> for JobChange {
             container: args.container.into(),
             publish_rm: args.publish_rm,
             mount_rm: args.mount_rm,
+            route_rm: args.route_rm,
+            network_alias_rm: args.network_alias_rm,
             command: args.command,
         }
     }

@@ -1,13 +1,14 @@
 //! The flags that fill in a `ContainerOptions`.
 
 use clap::Args;
-use gossip_core::container::{DeviceSpec, MountSpec, NetworkSpec};
+use gossip_core::container::{DeviceSpec, MountSpec, Route};
 use gossip_core::resources::parse_bytes;
 use starling_api::job::container::{
-    ContainerOptions, NamespaceMode, Ports, PullWord, TrustWord, absolute, device, exposed,
-    network, pair, parse_platform, ports,
+    ContainerOptions, NamespaceMode, NetworkChoice, PullWord, TrustWord, absolute, alias, device,
+    network, pair, parse_platform,
 };
 use starling_api::job::mounts;
+use starling_api::job::ports::{Ports, exposed, ports};
 use starling_api::job::security::{self, SecurityWord};
 
 use crate::cli::flags::choices;
@@ -22,12 +23,22 @@ pub(crate) struct ContainerArgs {
     /// Override the image's entrypoint; "" clears it
     #[arg(long, value_name = "PROGRAM", help_heading = "Container")]
     entrypoint: Option<String>,
-    /// Network mode: bridge, host, none or container:JOB, which shares the node and network of that
-    /// job's replica with the same index
+    /// Join this network; repeatable. Or use host, none, or container:JOB to share the network of
+    /// that job's replica [default: the default network of the namespace]
     #[arg(long, alias = "net", value_parser = network, help_heading = "Container")]
-    network: Option<NetworkSpec>,
+    network: Vec<NetworkChoice>,
+    /// Add a DNS name for the job
+    #[arg(long, alias = "net-alias", value_name = "NAME", value_parser = alias, help_heading = "Container")]
+    network_alias: Vec<String>,
+    /// Send HTTP requests to it from every node: HOST[/PATH]:PORT[,tls=acme|secret:NAME]
+    #[arg(long, help_heading = "Container")]
+    route: Vec<Route>,
+    /// Send connections to replicas even before their checks pass
+    #[arg(long, help_heading = "Container")]
+    publish_not_ready: bool,
     /// Publish a port or range: [IP:][HOST:]CONTAINER[/udp]. Without HOST the node chooses a port,
     /// which `starling ps` shows
+    /// (published=8080,target=80,mode=ingress opens a port on every node)
     #[arg(short, long, value_name = "PORTS", value_parser = ports,
         help_heading = "Container")]
     publish: Vec<Ports>,
@@ -124,6 +135,9 @@ impl From<ContainerArgs> for ContainerOptions {
             rootfs: args.rootfs,
             entrypoint: args.entrypoint,
             network: args.network,
+            network_alias: args.network_alias,
+            route: args.route,
+            publish_not_ready: args.publish_not_ready,
             publish: args.publish,
             publish_all: args.publish_all,
             expose: args.expose,

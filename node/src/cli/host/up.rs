@@ -103,6 +103,9 @@ pub(crate) struct UpArgs {
     /// Start a plain daemon instead of installing and starting the systemd service
     #[arg(long)]
     no_service: bool,
+    /// Set the address range of the cluster network, on all nodes [default: 10.64.0.0/12]
+    #[arg(long, value_name = "RANGE", conflicts_with = "foreground")]
+    subnet: Option<gossip_core::overlay::Range>,
 }
 
 /// The flags of `join`.
@@ -185,9 +188,14 @@ impl HostArgs {
 
 /// `starling up`.
 pub(crate) fn up(args: UpArgs, places: &Places, out: Output) -> Result<u8, Failed> {
-    let UpArgs { host, new, foreground, no_service } = args;
+    let UpArgs { host, new, foreground, no_service, subnet } = args;
     let start = Start { host, new, foreground, no_service, purpose: Purpose::Found };
-    start.run(places, out, |_status| Ok("is already running"))
+    let code = start.run(places, out, |_status| Ok("is already running"))?;
+    if let Some(range) = subnet {
+        let mut client = Client::new(Door::Unix(places.socket.clone()));
+        block_on(crate::cli::cluster::network::set_subnet(&mut client, range))?;
+    }
+    Ok(code)
 }
 
 /// `starling join`.

@@ -45,6 +45,9 @@ pub enum BadContainer {
     /// Ports of the node lead through the bridge only.
     #[error("ports: publishing a port requires the network `bridge`")]
     Unreachable,
+    /// An invalid network, alias, ingress port or route.
+    #[error("networking: {0}")]
+    Networking(String),
     /// Names that lead nowhere.
     #[error(transparent)]
     Names(#[from] BadNames),

@@ -132,6 +132,13 @@ impl GroupSpec {
         self.tasks.first()?.run.joins()
     }
 
+    /// What its replicas ask of the cluster network; `None` if they get no address in it.
+    pub fn networking(&self) -> Option<&crate::container::Networking> {
+        let container = self.tasks.first()?.run.container()?;
+        (container.network == crate::container::NetworkSpec::Bridge)
+            .then_some(&container.networking)
+    }
+
     /// Why only a node that trusts its jobs with itself runs this; `None` if any does.
     pub fn needs_trust(&self) -> Option<String> {
         self.tasks.iter().find_map(|task| match &task.run {

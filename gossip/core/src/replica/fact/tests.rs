@@ -34,6 +34,7 @@ fn an_opening_of_the_longest_claims_fits_a_record() {
         items: Default::default(),
         gpus: Vec::new(),
         ailing: None,
+        address: None,
         readiness: None,
     };
     let next = vec![NodeId::new([255; 32]); crate::protocol::lease::WITNESSES_MAX];

@@ -11,6 +11,7 @@ use starling_core::effect::Input;
 use tokio::sync::mpsc::Receiver;
 
 use super::Running;
+use crate::network::Leaving;
 use crate::systemd;
 use crate::tasks::naming;
 
@@ -39,6 +40,8 @@ pub(super) async fn absence_after_signal() -> Input {
 pub(super) struct Shutdown {
     main: Vec<(TaskId, Duration)>,
     sidecars: Vec<(TaskId, Duration)>,
+    /// The replicas that other nodes should stop sending connections to first.
+    pub(super) leaving: Vec<Leaving>,
 }
 
 impl Shutdown {
@@ -47,6 +50,7 @@ impl Shutdown {
         for (id, allocation) in agent.core.allocations() {
             let task = agent.starts.get(id).and_then(|start| naming::task_id(id, *start));
             plan.main.extend(task.map(|task| (task, Duration::from_millis(allocation.grace_ms()))));
+            plan.leaving.extend(Leaving::before_stop(&agent.core, id));
             plan.sidecars.extend(allocation.sidecars.iter().filter_map(|(name, sidecar)| {
                 let (start, _) = agent.sidecars.get(id)?.get(name)?;
                 let task = naming::part_id(id, Some(name.as_str()), *start)?;

@@ -64,7 +64,7 @@ impl Running {
             return;
         };
         under_way.stop.cancel();
-        self.tell_to_stop(naming::part_id(id, Some(name), *start), grace);
+        self.tell_to_stop(naming::part_id(id, Some(name), *start), grace, None);
     }
 
     /// They may run until then; answers who is to be told.

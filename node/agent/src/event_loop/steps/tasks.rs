@@ -17,6 +17,7 @@ use starling_core::event::What;
 use starling_core::ledger::AllocationId;
 
 use super::{Done, Running};
+use crate::network::{self, Leaving};
 use crate::tasks::{machine, naming};
 
 /// The output of so many tasks goes at a time: each takes a thread.
@@ -41,13 +42,19 @@ impl Running {
             launching.stop.cancel();
         }
         let start = self.starts.get(id).copied().unwrap_or(0);
-        self.tell_to_stop(naming::task_id(id, start), grace);
+        self.tell_to_stop(naming::task_id(id, start), grace, Leaving::before_stop(&self.core, id));
     }
 
-    pub(super) fn tell_to_stop(&mut self, task: Option<TaskId>, grace: Duration) {
+    pub(super) fn tell_to_stop(
+        &mut self,
+        task: Option<TaskId>,
+        grace: Duration,
+        leaving: Option<Leaving>,
+    ) {
         if let Some(task) = task {
-            let runtime = self.runtime.clone();
+            let (runtime, service) = (self.runtime.clone(), self.service.clone());
             self.work.spawn(async move {
+                network::withdraw(&service, Vec::from_iter(leaving)).await;
                 machine::stop(runtime, task, grace).await;
                 Done::Nothing
             });

@@ -29,8 +29,11 @@ pub(super) fn give(launch: &mut Launch, data: &Path) {
         let is_closed =
             |dir: &&Path| dir.metadata().is_ok_and(|it| it.mode() & search_bit(&it) == 0);
         let closed = data.ancestors().filter(is_closed).last().unwrap_or(data).to_owned();
-        process.home =
-            Some(Home { closed, account: name.is_none().then(|| TEMPORARY_USER.to_owned()) });
+        process.home = Some(Home {
+            closed,
+            resolv_conf: None,
+            account: name.is_none().then(|| TEMPORARY_USER.to_owned()),
+        });
     }
     let scratch = launch.id.scratch(&data.join("run"));
     let home = home.filter(|it| it.is_dir()).unwrap_or(scratch).display().to_string();

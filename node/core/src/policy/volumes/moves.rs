@@ -2,12 +2,12 @@
 
 use std::collections::BTreeSet;
 
-use gossip_core::fact::OBJECTS;
+use gossip_core::fact::{NodeCard, OBJECTS};
 use gossip_core::id::NodeId;
 use gossip_core::resources::Resources;
 use gossip_core::slot::SlotId;
 use gossip_core::spec::JobSpec;
-use gossip_core::volume::{CopyState, Creator};
+use gossip_core::volume::{CopyState, Creator, VolumeCopy};
 
 use super::copies::{self, Volume};
 use crate::cluster::Cluster;
@@ -106,6 +106,16 @@ fn clash<'a>(cluster: &'a Cluster, ids: &BTreeSet<u64>, to: &NodeId) -> Option<&
         })
     });
     clashing.map(|copy| copy.name.as_str())
+}
+
+/// Whether a drain with `--move-volumes` has not moved all of the node's volumes yet.
+pub(crate) fn is_evacuating(cluster: &Cluster, node: &NodeId, card: &NodeCard) -> bool {
+    let is_left = |copy: &VolumeCopy| {
+        let namespace = copy.namespaces.first().map_or("", String::as_str);
+        let volume = Volume::find(cluster, namespace, &copy.name);
+        !volume.is_local() && volume.live().any(|it| it.holder == *node && it.copy.id == copy.id)
+    };
+    card.emptied.is_some_and(|it| it.moves_volumes) && card.volumes.values().any(is_left)
 }
 
 /// The copies that a drain with `--move-volumes` still has to start moving, each with the node

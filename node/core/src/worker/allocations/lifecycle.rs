@@ -118,9 +118,10 @@ impl Allocations {
         cluster: &Cluster,
         generation: Generation,
         before: Vec<Entry>,
-        (claims, spec): (Vec<Won>, &JobSpec),
+        (mut claims, spec): (Vec<Won>, &JobSpec),
         out: &mut Outbox,
     ) {
+        self.assign_addresses(cluster, spec, claims.iter_mut().map(|(_, claim, _)| claim));
         let records = claims.iter().map(|(_, claim, _)| Entry::Fact(Record::Claim(claim.clone())));
         let ticket = out.append(before.into_iter().chain(records).collect());
         let gathers =
@@ -497,6 +498,7 @@ pub(super) fn fresh_claim(
         gpus,
         items: cx.bidding.bidder().ledger.items(id),
         ailing: None,
+        address: None,
         readiness: None,
     }
 }

@@ -4,6 +4,7 @@ use gossip_core::fact::Grants;
 
 use crate::core::tests::worker::rolling_update::update;
 use crate::core::tests::*;
+use crate::effect::{Description, Drain};
 use crate::policy::promise::Promise;
 use crate::view::Ended;
 
@@ -114,4 +115,16 @@ fn replacements_share_no_volume_with_a_sibling_or_with_each_other() {
     cluster.run(30_000);
     let nodes: Vec<_> = cluster.places().into_iter().map(|(node, _)| node).collect();
     assert_eq!(nodes, [0, 3]);
+}
+
+#[test]
+fn a_node_is_draining_while_it_has_a_volume_to_move() {
+    for moves_volumes in [false, true] {
+        let mut cluster = on_second_node(keeping(true));
+        let drain = Some(Drain { deadline_ms: 0, leaves_files: false, moves_volumes });
+        cluster.ask(1, Ask::Describe(Description { drain, ..Description::default() }));
+        cluster.run(2000);
+        let views = cluster.cores[0].node_views(cluster.clock().moment);
+        assert_eq!(views.iter().any(|it| it.draining), moves_volumes);
+    }
 }

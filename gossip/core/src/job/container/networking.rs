@@ -1,0 +1,226 @@
+//! What a container asks of the cluster network: networks, names, ingress ports and HTTP routes.
+//!
+//! Invariant: a checked value holds only names that are safe in DNS answers and HTTP headers.
+
+use std::collections::BTreeSet;
+use std::fmt;
+use std::str::FromStr;
+
+use serde::{Deserialize, Serialize};
+
+use super::PARTS_MAX;
+use crate::job::object_ref::check_object_name;
+use crate::job::slot::check_name;
+use crate::job::spec::DEFAULT_NAMESPACE;
+use crate::object::{Kind, ObjectName};
+
+/// The network that every namespace has.
+pub const DEFAULT_NETWORK: &str = "default";
+
+const HOST_BYTES_MAX: usize = 253;
+const LABEL_BYTES_MAX: usize = 63;
+const PATH_BYTES_MAX: usize = 1024;
+
+/// The default value joins the default network of the job's namespace.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default, rename_all = "kebab-case")]
+pub struct Networking {
+    /// Each is `NAME` or `NAMESPACE/NAME`.
+    #[serde(skip_serializing_if = "BTreeSet::is_empty")]
+    pub networks: BTreeSet<String>,
+    /// More DNS names of the job.
+    #[serde(skip_serializing_if = "BTreeSet::is_empty")]
+    pub aliases: BTreeSet<String>,
+    /// Ports that every node forwards to a ready replica.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub ingress: Vec<IngressPort>,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub routes: Vec<Route>,
+    /// Whether a running replica gets connections before its checks pass, as under Docker.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub publish_not_ready: bool,
+}
+
+/// A port that is open on every node.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct IngressPort {
+    pub published: u16,
+    pub target: u16,
+    #[serde(default)]
+    pub udp: bool,
+}
+
+/// Sends HTTP requests for a host and path prefix to a port of the job.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Route {
+    /// A lower-case name, `*.DOMAIN`, or `*` for every host.
+    pub host: String,
+    /// Starts with a slash.
+    pub path: String,
+    pub port: u16,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub tls: Option<Tls>,
+}
+
+/// Where the certificate of a route comes from.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum Tls {
+    Acme,
+    /// A secret of the job's namespace that holds the chain and the key as PEM.
+    Secret(String),
+}
+
+impl Networking {
+    pub fn is_default(&self) -> bool {
+        *self == Self::default()
+    }
+
+    /// The networks that a job of this namespace joins. Never empty.
+    pub fn networks_in(&self, namespace: &str) -> Vec<ObjectName> {
+        let names = self.networks.iter().map(String::as_str);
+        let names = names.chain(self.networks.is_empty().then_some(DEFAULT_NETWORK));
+        let full = |text: &str| {
+            let (namespace, name) = text.split_once('/').unwrap_or((namespace, text));
+            ObjectName::new(Kind::Network, namespace, name)
+        };
+        names.map(full).collect()
+    }
+
+    /// The objects that must exist before a job of this namespace is accepted.
+    pub fn objects_in(&self, namespace: &str) -> Vec<ObjectName> {
+        let mut all = self.networks_in(namespace);
+        all.retain(|it| it.name != DEFAULT_NETWORK);
+        all.extend(self.routes.iter().filter_map(|route| match &route.tls {
+            Some(Tls::Secret(name)) => Some(ObjectName::new(Kind::Secret, namespace, name)),
+            Some(Tls::Acme) | None => None,
+        }));
+        all
+    }
+
+    pub(super) fn check(&self) -> Result<(), String> {
+        let counts =
+            [self.networks.len(), self.aliases.len(), self.ingress.len(), self.routes.len()];
+        if counts.into_iter().any(|count| count > PARTS_MAX) {
+            return Err(format!(
+                "at most {PARTS_MAX} networks, aliases, ingress ports and routes are allowed"
+            ));
+        }
+        self.networks.iter().try_for_each(|name| check_network(name))?;
+        self.aliases.iter().try_for_each(|name| check_dns_name(name))?;
+        let mut seen = BTreeSet::new();
+        for IngressPort { published, target, udp } in &self.ingress {
+            if *published == 0 || *target == 0 {
+                return Err("an ingress port needs a published and a target port".to_owned());
+            }
+            if !seen.insert((published, udp)) {
+                return Err(format!("ingress port {published} is published twice"));
+            }
+        }
+        self.routes.iter().try_for_each(Route::check)
+    }
+}
+
+/// Validates `NAME` or `NAMESPACE/NAME`.
+pub fn check_network(text: &str) -> Result<(), String> {
+    let (namespace, name) = text.split_once('/').unwrap_or((DEFAULT_NAMESPACE, text));
+    check_name(namespace).map_err(|bad| bad.to_string())?;
+    check_object_name(name)
+}
+
+/// Validates a host name. Underscores are allowed, as in Docker's names.
+pub fn check_dns_name(text: &str) -> Result<(), String> {
+    let is_label = |label: &str| {
+        (1..=LABEL_BYTES_MAX).contains(&label.len())
+            && label.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-_".contains(&byte))
+    };
+    if text.len() <= HOST_BYTES_MAX && text.split('.').all(is_label) {
+        return Ok(());
+    }
+    Err(format!("{text:?} is not a host name; use letters, digits, hyphens and dots"))
+}
+
+impl Route {
+    pub fn check(&self) -> Result<(), String> {
+        if self.host != "*" {
+            check_dns_name(self.host.strip_prefix("*.").unwrap_or(&self.host))?;
+        }
+        let is_plain = |byte: u8| byte.is_ascii_graphic() && !b"?#,".contains(&byte);
+        if !self.path.starts_with('/')
+            || self.path.len() > PATH_BYTES_MAX
+            || !self.path.bytes().all(is_plain)
+        {
+            return Err(format!("{:?} is not a path prefix such as /api", self.path));
+        }
+        match &self.tls {
+            _ if self.port == 0 => Err("a route's port is 1 to 65535".to_owned()),
+            Some(Tls::Acme) if self.host.starts_with('*') => {
+                Err("ACME cannot issue a wildcard certificate; use tls=secret:NAME".to_owned())
+            }
+            Some(Tls::Secret(name)) => check_object_name(name),
+            Some(Tls::Acme) | None => Ok(()),
+        }
+    }
+}
+
+/// `HOST[/PATH]:PORT[,tls=acme|secret:NAME]`.
+impl FromStr for Route {
+    type Err = String;
+
+    fn from_str(text: &str) -> Result<Self, String> {
+        let usage = || "use HOST[/PATH]:PORT[,tls=acme|secret:NAME], such as app.example.com:80";
+        let (target, tls) = match text.split_once(',') {
+            None => (text, None),
+            Some((target, "tls=acme")) => (target, Some(Tls::Acme)),
+            Some((target, option)) => {
+                let name = option.strip_prefix("tls=secret:").ok_or_else(usage)?;
+                (target, Some(Tls::Secret(name.to_owned())))
+            }
+        };
+        let (location, port) = target.rsplit_once(':').ok_or_else(usage)?;
+        let (host, path) = location.split_once('/').unwrap_or((location, ""));
+        let route = Self {
+            host: host.to_ascii_lowercase(),
+            path: format!("/{}", path.trim_end_matches('/')),
+            port: port.parse().ok().ok_or_else(usage)?,
+            tls,
+        };
+        route.check().map(|()| route)
+    }
+}
+
+impl fmt::Display for Route {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{}{}:{}", self.host, self.path.trim_end_matches('/'), self.port)?;
+        self.tls.iter().try_for_each(|tls| write!(f, ",tls={tls}"))
+    }
+}
+
+impl fmt::Display for Tls {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Acme => f.write_str("acme"),
+            Self::Secret(name) => write!(f, "secret:{name}"),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_route_prints_what_it_parses() {
+        for text in ["a.example:80", "a.example/api/v1:8080,tls=acme", "*.a:1,tls=secret:c", "*:80"]
+        {
+            assert_eq!(text.parse::<Route>().expect(text).to_string(), text);
+        }
+        assert_eq!(
+            "A.example/x/:80".parse::<Route>().expect("valid").to_string(),
+            "a.example/x:80"
+        );
+        for text in ["", "a", "a:0", "a:x", ":80", "a b:80", "a/\r:80", "*.a:1,tls=acme", "a:1,x"] {
+            assert!(text.parse::<Route>().is_err(), "{text:?}");
+        }
+    }
+}

@@ -1,0 +1,266 @@
+//! The address plan of the cluster network, which every node computes without a leader.
+//!
+//! The range is cut into blocks of 1,024 addresses. The first three quarters are node blocks: a
+//! node states its block on its card, and a claim states its number in that block. The last quarter
+//! holds service addresses, which derive from names.
+//!
+//! Invariant: nodes with the same state agree on who owns each block and service address.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fmt;
+use std::net::Ipv4Addr;
+use std::str::FromStr;
+
+use serde::{Deserialize, Serialize};
+
+use crate::id::{ContentHash, NodeId};
+use crate::moment::WallTime;
+use crate::object::{Blob, Kind, ObjectName};
+use crate::state::State;
+
+/// The prefix length of a node's block.
+pub const BLOCK_PREFIX: u8 = 22;
+const BLOCK_SIZE: u16 = 1 << (32 - BLOCK_PREFIX);
+
+/// Numbers 1 and 2 of a block belong to the node.
+const FIRST_TASK: u16 = 3;
+
+/// From 12,288 nodes down to 3.
+const PREFIXES: std::ops::RangeInclusive<u8> = 8..=20;
+
+/// What a node publishes about its end of the overlay.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct OverlayCard {
+    /// Its WireGuard public key.
+    pub key: Blob,
+    /// Its WireGuard UDP port; 0 while unknown.
+    pub port: u16,
+    /// `None` if all blocks are taken.
+    pub block: Option<u32>,
+    /// When it chose the block. Of two nodes with one block, the earlier keeps it.
+    pub since: WallTime,
+}
+
+/// Cluster-wide settings, stored as one object.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct OverlaySettings {
+    pub subnet: Range,
+    pub http_port: u16,
+    pub https_port: u16,
+    pub acme_directory: String,
+    pub acme_email: Option<String>,
+    /// PEM certificates that are trusted for the ACME directory, beside the host's.
+    pub acme_ca: Option<String>,
+}
+
+impl Default for OverlaySettings {
+    fn default() -> Self {
+        Self {
+            // Outside the defaults of Docker, Podman, Tailscale, Kubernetes and the local bridge.
+            subnet: Range { base: u32::from_be_bytes([10, 64, 0, 0]), prefix: 12 },
+            http_port: 80,
+            https_port: 443,
+            acme_directory: "https://acme-v02.api.letsencrypt.org/directory".to_owned(),
+            acme_email: None,
+            acme_ca: None,
+        }
+    }
+}
+
+impl OverlaySettings {
+    pub fn object() -> ObjectName {
+        ObjectName::new(Kind::Overlay, "", "")
+    }
+}
+
+/// The value of a network object.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct NetworkSettings {
+    /// A container that has only internal networks cannot leave the cluster network.
+    pub internal: bool,
+    pub labels: BTreeMap<String, String>,
+}
+
+/// The IPv4 range of the cluster network.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(try_from = "String", into = "String")]
+pub struct Range {
+    base: u32,
+    prefix: u8,
+}
+
+impl Range {
+    pub fn base(self) -> Ipv4Addr {
+        self.base.into()
+    }
+
+    pub fn prefix(self) -> u8 {
+        self.prefix
+    }
+
+    /// How many nodes it has a block for.
+    pub fn blocks(self) -> u32 {
+        (1 << (BLOCK_PREFIX - self.prefix)) / 4 * 3
+    }
+
+    /// The address with this number in a node's block.
+    pub fn address(self, block: u32, number: u16) -> Ipv4Addr {
+        let offset = block % self.blocks() * u32::from(BLOCK_SIZE) + u32::from(number % BLOCK_SIZE);
+        (self.base + offset).into()
+    }
+
+    /// A service's address: the first free one from the hash of its name on.
+    pub fn service_address(self, name: &str, taken: &BTreeSet<Ipv4Addr>) -> Option<Ipv4Addr> {
+        let first = self.base + self.blocks() * u32::from(BLOCK_SIZE);
+        let count = self.blocks() / 3 * u32::from(BLOCK_SIZE);
+        let all = from_hash(name.as_bytes(), count).map(|offset| first + offset);
+        all.filter(|it| is_usable(*it)).map(Ipv4Addr::from).find(|it| !taken.contains(it))
+    }
+}
+
+/// Some programs take an address that ends in 0 or 255 for a network or a broadcast.
+fn is_usable(address: u32) -> bool {
+    !matches!(address % 256, 0 | 255)
+}
+
+/// All numbers below `count`, starting at one that the seed selects.
+fn from_hash(seed: &[u8], count: u32) -> impl Iterator<Item = u32> + use<> {
+    let [a, b, c, d, ..] = *ContentHash::of(seed).as_bytes();
+    let start = u32::from_be_bytes([a, b, c, d]) % count;
+    (start..count).chain(0..start)
+}
+
+/// The next free task number after `last`, so that a number just released is reused last.
+pub fn next_task_number(last: u16, taken: &BTreeSet<u16>) -> Option<u16> {
+    let start = last.saturating_add(1).clamp(FIRST_TASK, BLOCK_SIZE);
+    let mut all = (start..BLOCK_SIZE).chain(FIRST_TASK..start);
+    all.find(|it| is_usable(u32::from(*it)) && !taken.contains(it))
+}
+
+impl FromStr for Range {
+    type Err = String;
+
+    fn from_str(text: &str) -> Result<Self, String> {
+        let parsed = text.split_once('/').and_then(|(base, prefix)| {
+            let (base, prefix) = (base.parse::<Ipv4Addr>().ok()?, prefix.parse().ok()?);
+            let is_unicast = (1..224).contains(&base.octets()[0])
+                && !base.is_loopback()
+                && !base.is_link_local();
+            (is_unicast && PREFIXES.contains(&prefix) && u32::from(base) << prefix == 0)
+                .then(|| Self { base: base.into(), prefix })
+        });
+        parsed.ok_or_else(|| {
+            format!(
+                "{text:?} is not a range such as 10.64.0.0/12: the prefix length is {} to {}, and \
+                 no host bit is set",
+                PREFIXES.start(),
+                PREFIXES.end()
+            )
+        })
+    }
+}
+
+impl TryFrom<String> for Range {
+    type Error = String;
+
+    fn try_from(text: String) -> Result<Self, String> {
+        text.parse()
+    }
+}
+
+impl From<Range> for String {
+    fn from(range: Range) -> Self {
+        range.to_string()
+    }
+}
+
+impl fmt::Display for Range {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{}/{}", self.base(), self.prefix)
+    }
+}
+
+/// The owner of each block that some card names.
+pub fn block_owners<'a>(
+    range: Range,
+    cards: impl Iterator<Item = (NodeId, &'a OverlayCard)>,
+) -> BTreeMap<u32, NodeId> {
+    let wishes = cards.filter_map(|(node, card)| Some((card.since, node, card.block?)));
+    let wishes: BTreeSet<_> = wishes.filter(|it| it.2 < range.blocks()).collect();
+    wishes.into_iter().rev().map(|(_, node, block)| (block, node)).collect()
+}
+
+/// The block that `node` should state: its present one unless another node owns that.
+pub fn choose_block(range: Range, node: NodeId, owners: &BTreeMap<u32, NodeId>) -> Option<u32> {
+    let own = owners.iter().find(|(_, owner)| **owner == node).map(|(block, _)| *block);
+    own.or_else(|| from_hash(node.as_bytes(), range.blocks()).find(|it| !owners.contains_key(it)))
+}
+
+impl State {
+    pub fn overlay_settings(&self) -> OverlaySettings {
+        self.value(&OverlaySettings::object()).unwrap_or_default()
+    }
+
+    /// The members that take part in the overlay.
+    pub fn overlay_cards(&self) -> impl Iterator<Item = (NodeId, &OverlayCard)> {
+        self.nodes().filter_map(|(node, card)| Some((*node, card.overlay.as_deref()?)))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn range(text: &str) -> Range {
+        text.parse().expect("a range")
+    }
+
+    #[test]
+    fn the_earlier_of_two_nodes_keeps_a_block_and_the_other_moves() {
+        let range = range("10.0.0.0/20");
+        let card = |since| OverlayCard {
+            key: Blob(Vec::new()),
+            port: 0,
+            block: Some(1),
+            since: WallTime(since),
+        };
+        let (early, late) = ((NodeId::new([9; 32]), card(1)), (NodeId::new([1; 32]), card(2)));
+        for order in [[&early, &late], [&late, &early]] {
+            let owners = block_owners(range, order.into_iter().map(|(node, it)| (*node, it)));
+            assert_eq!(choose_block(range, early.0, &owners), Some(1));
+            assert!(matches!(choose_block(range, late.0, &owners), Some(0 | 2)));
+        }
+        let full = (0..3).map(|block| (block, early.0)).collect();
+        assert_eq!(choose_block(range, late.0, &full), None);
+    }
+
+    #[test]
+    fn service_addresses_are_distinct_and_lie_above_the_node_blocks() {
+        let (range, mut taken) = (range("10.0.0.0/20"), BTreeSet::new());
+        while let Some(address) = range.service_address("default/db", &taken) {
+            assert!(address > range.address(2, 1023) && address < Ipv4Addr::new(10, 0, 16, 0));
+            assert!(taken.insert(address));
+        }
+        assert_eq!(taken.len(), 4 * 254);
+    }
+
+    #[test]
+    fn task_numbers_go_round_until_the_block_is_full() {
+        let (mut taken, mut last) = (BTreeSet::new(), 700);
+        while let Some(number) = next_task_number(last, &taken) {
+            assert!(taken.insert(number) && (FIRST_TASK..BLOCK_SIZE).contains(&number));
+            last = number;
+        }
+        assert_eq!((taken.len(), last), (4 * 254 - 2, 700));
+    }
+
+    #[test]
+    fn only_aligned_unicast_ranges_parse() {
+        for text in ["10.0.0.1/16", "10.0.0.0/21", "8.0.0.0/7", "127.0.0.0/8", "240.0.0.0/8", "x"] {
+            assert!(text.parse::<Range>().is_err(), "{text}");
+        }
+        assert_eq!(range("10.64.0.0/12").blocks(), 768);
+    }
+}

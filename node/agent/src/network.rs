@@ -1,0 +1,238 @@
+//! Keeps this node's network daemon in step with the replicated state.
+//!
+//! The daemon starts when the cluster first has a container in the overlay.
+//!
+//! Invariant: a container starts only after the daemon knows its address and its networks.
+
+mod acme;
+mod commands;
+mod directory;
+mod forward;
+mod launch;
+mod plan;
+mod withdrawal;
+
+use std::collections::BTreeSet;
+use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr};
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Mutex, MutexGuard, PoisonError};
+
+use axum::Router;
+use axum::routing::{get, post};
+use gossip_core::id::ContentHash;
+use gossip_core::moment::WallTime;
+use gossip_core::object::Blob;
+use gossip_core::overlay::OverlayCard;
+use gossip_core::sign::Key;
+use runtime::net::overlay::{Status, public_key};
+use tokio::time::Instant;
+
+pub(crate) use self::commands::check_conflicts;
+use self::directory::Directory;
+pub(crate) use self::launch::provide;
+pub(crate) use self::withdrawal::{Leaving, withdraw};
+use crate::event_loop::handle::Gone;
+use crate::service::Service;
+use crate::service::pulse::Pulse;
+
+/// The tunnel's UDP port is the member port plus this.
+const PORT_OFFSET: u16 = 2;
+
+/// After an update, the loop rests this many times as long, so that it uses a bounded share of CPU.
+const REST_FACTOR: u32 = 4;
+
+/// Makes the tunnel run in userspace even where the kernel has WireGuard.
+const USERSPACE: &str = "STARLING_USERSPACE_WIREGUARD";
+
+#[derive(Debug)]
+pub(crate) struct Hub {
+    listen: SocketAddr,
+    /// Why this host cannot take part, if so.
+    obstacle: Option<String>,
+    /// How many updates have begun.
+    begun: AtomicU64,
+    /// Held during an update.
+    updater: tokio::sync::Mutex<Updater>,
+    seen: Mutex<Seen>,
+    withdrawn: Mutex<BTreeSet<Leaving>>,
+    resolvers: launch::ResolverFiles,
+}
+
+#[derive(Debug, Default)]
+struct Updater {
+    /// The number of the last update that finished.
+    finished: u64,
+    is_active: bool,
+    certificates: plan::Certificates,
+}
+
+/// The result of the last update.
+#[derive(Clone, Debug, Default)]
+struct Seen {
+    /// `None` while the daemon is not needed.
+    status: Option<Result<Status, String>>,
+    /// Set while this host's processes can reach the cluster network.
+    name_server: Option<Ipv4Addr>,
+    has_services: bool,
+    /// Why certificates are missing.
+    acme_warnings: Vec<String>,
+}
+
+fn locked<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+/// Derived from the node's key, so it needs no storage.
+fn secret_key(node: &Key) -> [u8; 32] {
+    *ContentHash::of(&[&b"starling wireguard 1\0"[..], &node.x25519_private_key()].concat())
+        .as_bytes()
+}
+
+impl Hub {
+    /// `members` are the addresses that the agent listens on for its peers.
+    pub(crate) fn new(members: &[SocketAddr], runtime: &runtime::Runtime) -> Self {
+        let port = members.first().map(SocketAddr::port).filter(|it| *it != 0);
+        let ip = match members {
+            [only] => only.ip(),
+            _ => Ipv6Addr::UNSPECIFIED.into(),
+        };
+        let updater = Updater { is_active: runtime.has_overlay(), ..Updater::default() };
+        Self {
+            listen: SocketAddr::new(
+                ip,
+                port.and_then(|it| it.checked_add(PORT_OFFSET)).unwrap_or(0),
+            ),
+            obstacle: runtime.overlay_obstacle(),
+            begun: AtomicU64::new(0),
+            updater: updater.into(),
+            seen: Mutex::default(),
+            withdrawn: Mutex::default(),
+            resolvers: launch::ResolverFiles::default(),
+        }
+    }
+
+    /// This node's entry on its card. The core chooses the block.
+    pub(crate) fn card(&self, node: &Key) -> Option<Box<OverlayCard>> {
+        let key = || Blob(public_key(secret_key(node)).into());
+        let card = || OverlayCard {
+            key: key(),
+            port: self.listen.port(),
+            block: None,
+            since: WallTime(0),
+        };
+        self.obstacle.is_none().then(card).map(Box::new)
+    }
+
+    /// Whether the daemon has anything to do after the agent exits.
+    pub(crate) fn has_services(&self) -> bool {
+        locked(&self.seen).has_services
+    }
+
+    pub(crate) fn warnings(&self) -> Vec<String> {
+        let seen = locked(&self.seen);
+        let own = match &seen.status {
+            Some(Ok(status)) => status.warnings.clone(),
+            Some(Err(why)) => vec![format!(
+                "tasks on this node cannot reach services or other nodes' containers: {why}"
+            )],
+            None => Vec::new(),
+        };
+        [own, seen.acme_warnings.clone()].concat()
+    }
+}
+
+pub(crate) fn routes() -> Router<Service> {
+    Router::new()
+        .route("/v1/local/network/withdraw", post(withdrawal::local))
+        .route("/v1/local/network/forward/{tender}/{index}", get(forward::local))
+}
+
+pub(crate) fn start(service: &Service) {
+    service.network.resolvers.adopt(&service.facts.data);
+    let stop = || service.stop.clone();
+    service.tasks.spawn(stop().run_until_cancelled_owned(follow(service.clone())));
+    service.tasks.spawn(stop().run_until_cancelled_owned(acme::run(service.clone())));
+}
+
+/// Stops all updates, and the daemon unless it is to keep serving.
+pub(crate) async fn close(service: &Service, keeps_serving: bool) {
+    let mut updater = service.network.updater.lock().await;
+    updater.finished = u64::MAX;
+    if updater.is_active && !(keeps_serving && service.network.has_services()) {
+        service.network.resolvers.refresh(&service.facts.data, None);
+        service.runtime.stop_overlay().await;
+    }
+}
+
+async fn follow(service: Service) -> Result<(), Gone> {
+    let mut pulse = Pulse::new(&service);
+    loop {
+        pulse.turn().await;
+        let began = Instant::now();
+        update(&service).await?;
+        tokio::time::sleep((began.elapsed() * REST_FACTOR).min(crate::service::pulse::LOOK_EVERY))
+            .await;
+        let is_polling =
+            locked(&service.network.seen).status.is_some() || service.network.resolvers.is_used();
+        if is_polling { pulse.changed().await? } else { pulse.next_change().await? }
+    }
+}
+
+/// Returns once the daemon has a plan that is at least as new as this call. Concurrent calls share
+/// one update.
+async fn update(service: &Service) -> Result<(), Gone> {
+    let hub = &service.network;
+    let called_after = hub.begun.load(Ordering::SeqCst);
+    let mut updater = hub.updater.lock().await;
+    if updater.finished > called_after {
+        return Ok(());
+    }
+    let number = hub.begun.fetch_add(1, Ordering::SeqCst) + 1;
+    let directory = service.agent.look(|core, _| Directory::of(core)).await?;
+    let has_services = !directory.services.is_empty();
+    updater.is_active |= has_services && hub.obstacle.is_none();
+    let (status, name_server) = match &hub.obstacle {
+        Some(why) => (directory.has_replicas().then(|| Err(why.clone())), None),
+        None if !updater.is_active => (None, None),
+        None => match apply(service, &directory, &mut updater).await {
+            Ok((status, name_server)) => (Some(Ok(status)), name_server),
+            Err(why) => (Some(Err(why)), None),
+        },
+    };
+    if let Some(Ok(status)) = &status
+        && directory.own_port != Some(status.port)
+    {
+        service.agent.overlay_port(status.port).await?;
+    }
+    hub.resolvers.refresh(&service.facts.data, name_server);
+    let before = hub.warnings();
+    {
+        let mut seen = locked(&hub.seen);
+        (seen.status, seen.name_server, seen.has_services) = (status, name_server, has_services);
+    }
+    hub.warnings().iter().filter(|it| !before.contains(it)).for_each(|it| tracing::warn!("{it}"));
+    updater.finished = number;
+    Ok(())
+}
+
+async fn apply(
+    service: &Service,
+    directory: &Directory,
+    updater: &mut Updater,
+) -> Result<(Status, Option<Ipv4Addr>), String> {
+    let range = directory.settings.subnet;
+    let block = directory.own_block.ok_or_else(|| {
+        format!("all blocks of {range} are taken; fix: starling network configure --subnet RANGE")
+    })?;
+    let config = runtime::net::overlay::Config {
+        range: runtime::net::Subnet::around(range.base(), range.prefix()),
+        block: directory.block(block),
+        secret_key: secret_key(&service.facts.key),
+        listen: service.network.listen,
+        userspace: std::env::var_os(USERSPACE).is_some(),
+    };
+    let (plan, name_server) =
+        (plan::of(service, directory, &mut updater.certificates), config.node_address());
+    let (status, is_routed) = service.runtime.apply_overlay(config, plan).await?;
+    Ok((status, is_routed.then_some(name_server)))
+}

@@ -1,0 +1,250 @@
+//! Obtains and renews the certificates of routes with `tls=acme`.
+//!
+//! The account and the certificates are encrypted objects, so every node has them and can answer
+//! the HTTP-01 challenge. The members are ranked for each host name; a later one orders only if
+//! the certificate is still missing after a delay. No election is needed, because an order that is
+//! made twice only issues two valid certificates.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use gossip_core::container::Tls;
+use gossip_core::id::ContentHash;
+use gossip_core::object::{Kind, ObjectName};
+use gossip_core::overlay::OverlaySettings;
+use gossip_core::rendezvous;
+use hyper_util::client::legacy::Client;
+use hyper_util::rt::TokioExecutor;
+use instant_acme::{
+    Account, AccountBuilder, AccountCredentials, AuthorizationStatus, ChallengeType, Identifier,
+    NewAccount, NewOrder, OrderStatus, RetryPolicy,
+};
+use rustls::pki_types::CertificateDer;
+use rustls::pki_types::pem::PemObject as _;
+use serde::{Deserialize, Serialize};
+use starling_core::Core;
+use tokio::time::{Instant, sleep, timeout};
+
+use super::directory::{container, stored};
+use super::locked;
+use crate::event_loop::chain;
+use crate::event_loop::handle::{Gone, wall_now};
+use crate::objects::StoredValue;
+use crate::service::Service;
+use crate::service::objects::store_encrypted;
+
+const CHECK_EVERY: Duration = Duration::from_secs(2);
+/// How long each member waits for the one ranked before it.
+const TURN: Duration = Duration::from_secs(120);
+/// Let's Encrypt allows five failed validations of a name in an hour.
+const RETRY_FIRST: Duration = Duration::from_secs(15);
+const RETRY_FACTOR: u32 = 4;
+const RETRY_MAX: Duration = Duration::from_secs(3600);
+const ORDER_TIMEOUT: Duration = Duration::from_secs(90);
+/// For a new account's thumbprint to reach the proxies of all nodes.
+const SPREAD_FOR: Duration = Duration::from_secs(3);
+
+type Failure = Box<dyn std::error::Error + Send + Sync>;
+
+#[derive(Serialize, Deserialize)]
+pub(super) struct Certificate {
+    directory: String,
+    /// Seconds since 1970.
+    renew_at: i64,
+    /// The chain and the private key.
+    pub(super) pem: String,
+}
+
+impl Certificate {
+    pub(super) fn read(bytes: &[u8]) -> Option<Self> {
+        serde_json::from_slice(bytes).ok()
+    }
+}
+
+#[derive(Serialize, Deserialize)]
+struct StoredAccount {
+    thumbprint: String,
+    credentials: AccountCredentials,
+}
+
+pub(super) fn thumbprint(account: &[u8]) -> Option<String> {
+    serde_json::from_slice::<StoredAccount>(account).ok().map(|it| it.thumbprint)
+}
+
+pub(super) fn account_object(settings: &OverlaySettings) -> ObjectName {
+    ObjectName::new(
+        Kind::Acme,
+        "account",
+        &ContentHash::of(settings.acme_directory.as_bytes()).to_string(),
+    )
+}
+
+pub(super) fn certificate_object(host: &str) -> ObjectName {
+    ObjectName::new(Kind::Acme, "certificate", host)
+}
+
+/// A host name whose certificate is missing or due.
+struct Attempts {
+    next: Instant,
+    pause: Duration,
+    failure: Option<String>,
+}
+
+/// Each host name with this node's rank for it and its stored certificate.
+fn hosts(core: &Core) -> BTreeMap<String, (usize, Option<StoredValue>)> {
+    let (state, mut all) = (core.state(), BTreeMap::new());
+    let batches = state
+        .all_claims()
+        .filter(|(_, it)| it.address.is_some())
+        .filter_map(|(_, it)| state.spec(&it.generation.spec));
+    let specs = state.services().map(|(_, spec)| spec).chain(batches);
+    for route in specs.filter_map(container).flat_map(|it| &it.networking.routes) {
+        if route.tls == Some(Tls::Acme) && !all.contains_key(&route.host) {
+            let alive =
+                state.nodes().filter(|(node, card)| card.overlay.is_some() && !core.is_lost(node));
+            // One ranking for all names, so that one node creates the account.
+            let rank = rendezvous::rank(b"acme", &core.me(), alive.map(|(node, _)| node));
+            all.insert(route.host.clone(), (rank, stored(core, &certificate_object(&route.host))));
+        }
+    }
+    all
+}
+
+pub(super) async fn run(service: Service) -> Result<(), Gone> {
+    let (mut changes, mut due) = (service.agent.changes(), BTreeMap::<String, Attempts>::new());
+    let mut settings_before = None;
+    while service.network.obstacle.is_none() {
+        let look = |core: &Core, _| (core.state().overlay_settings(), hosts(core));
+        let (settings, mut hosts) = service.agent.look(look).await?;
+        let is_idle = hosts.is_empty();
+        hosts.retain(|_, (_, stored)| {
+            stored.as_ref().is_none_or(|it| is_due(&service, it, &settings))
+        });
+        due.retain(|host, _| {
+            hosts.contains_key(host) && settings_before.as_ref() == Some(&settings)
+        });
+        for (host, (rank, _)) in hosts {
+            let next = Instant::now() + TURN * u32::try_from(rank).unwrap_or(u32::MAX);
+            let attempts = due.entry(host.clone()).or_insert(Attempts {
+                next,
+                pause: RETRY_FIRST,
+                failure: None,
+            });
+            if Instant::now() >= attempts.next {
+                let ordered = timeout(ORDER_TIMEOUT, order(&service, &settings, &host)).await;
+                let failure = ordered.unwrap_or_else(|late| Err(late.into())).err();
+                attempts.failure =
+                    failure.map(|it| format!("no certificate for {host}: {}", chain(&*it)));
+                attempts.failure.iter().for_each(|it| tracing::warn!("{it}"));
+                attempts.next = Instant::now() + attempts.pause;
+                attempts.pause = (attempts.pause * RETRY_FACTOR).min(RETRY_MAX);
+            }
+        }
+        locked(&service.network.seen).acme_warnings =
+            due.values().filter_map(|it| it.failure.clone()).collect();
+        settings_before = Some(settings);
+        sleep(CHECK_EVERY).await;
+        if is_idle {
+            changes.changed().await.map_err(|_closed| Gone)?;
+        }
+    }
+    Ok(())
+}
+
+/// A certificate that this node cannot decrypt yet is left to the others.
+fn is_due(service: &Service, stored: &StoredValue, settings: &OverlaySettings) -> bool {
+    let now = i64::try_from(wall_now().0 / 1000).unwrap_or(i64::MAX);
+    stored.plaintext(Kind::Acme, &service.facts.key).is_some_and(|bytes| {
+        Certificate::read(&bytes)
+            .is_none_or(|it| it.renew_at <= now || it.directory != settings.acme_directory)
+    })
+}
+
+fn client(settings: &OverlaySettings) -> Result<AccountBuilder, Failure> {
+    let mut roots = rustls::RootCertStore::empty();
+    roots.add_parsable_certificates(rustls_native_certs::load_native_certs().certs);
+    for certificate in
+        CertificateDer::pem_slice_iter(settings.acme_ca.as_deref().unwrap_or_default().as_bytes())
+    {
+        roots.add(certificate?)?;
+    }
+    let provider = Arc::new(rustls::crypto::aws_lc_rs::default_provider());
+    let tls = rustls::ClientConfig::builder_with_provider(provider)
+        .with_safe_default_protocol_versions()?;
+    let tls = tls.with_root_certificates(roots).with_no_client_auth();
+    let connector = hyper_rustls::HttpsConnectorBuilder::new()
+        .with_tls_config(tls)
+        .https_only()
+        .enable_http1()
+        .build();
+    Ok(Account::builder_with_http(Box::new(Client::builder(TokioExecutor::new()).build(connector))))
+}
+
+async fn store(service: &Service, name: ObjectName, value: &impl Serialize) -> Result<(), Failure> {
+    Ok(store_encrypted(service, Kind::Acme, name, &serde_json::to_vec(value)?)
+        .await
+        .map_err(|it| it.one_line())?)
+}
+
+async fn account(service: &Service, settings: &OverlaySettings) -> Result<Account, Failure> {
+    let name = account_object(settings);
+    let wanted = name.clone();
+    if let Some(known) = service.agent.look(move |core, _| stored(core, &wanted)).await? {
+        let bytes = known
+            .plaintext(Kind::Acme, &service.facts.key)
+            .ok_or("this node cannot read the account yet")?;
+        let known: StoredAccount = serde_json::from_slice(&bytes)?;
+        return Ok(client(settings)?.from_credentials(known.credentials).await?);
+    }
+    let contact = settings.acme_email.as_ref().map(|it| format!("mailto:{it}"));
+    let contact = Vec::from_iter(contact.as_deref());
+    let request = NewAccount {
+        contact: &contact,
+        terms_of_service_agreed: true,
+        only_return_existing: false,
+    };
+    let (account, credentials) =
+        client(settings)?.create(&request, settings.acme_directory.clone(), None).await?;
+    store(
+        service,
+        name,
+        &StoredAccount { thumbprint: account.key_thumbprint().to_owned(), credentials },
+    )
+    .await?;
+    Ok(account)
+}
+
+async fn order(service: &Service, settings: &OverlaySettings, host: &str) -> Result<(), Failure> {
+    let account = account(service, settings).await?;
+    sleep(SPREAD_FOR).await;
+    let mut order = account.new_order(&NewOrder::new(&[Identifier::Dns(host.to_owned())])).await?;
+    let mut authorizations = order.authorizations();
+    while let Some(mut authorization) = authorizations.next().await.transpose()? {
+        if authorization.status == AuthorizationStatus::Pending {
+            let challenge = authorization.challenge(ChallengeType::Http01);
+            challenge.ok_or("the CA offers no HTTP-01 challenge")?.set_ready().await?;
+        }
+    }
+    if order.poll_ready(&RetryPolicy::default()).await? != OrderStatus::Ready {
+        let port = settings.http_port;
+        return Err(format!(
+            "the CA cannot validate it; its DNS name must lead to port {port} of a node"
+        )
+        .into());
+    }
+    let key = rcgen::KeyPair::generate()?;
+    let mut request = rcgen::CertificateParams::new([host.to_owned()])?;
+    request.distinguished_name = rcgen::DistinguishedName::new();
+    order.finalize_csr(request.serialize_request(&key)?.der()).await?;
+    let chain = order.poll_certificate(&RetryPolicy::default()).await?;
+    let leaf = CertificateDer::from_pem_slice(chain.as_bytes())?;
+    let validity = x509_parser::parse_x509_certificate(&leaf)?.1.validity().clone();
+    let (from, until) = (validity.not_before.timestamp(), validity.not_after.timestamp());
+    let certificate = Certificate {
+        directory: settings.acme_directory.clone(),
+        renew_at: until - (until - from) / 3,
+        pem: format!("{chain}\n{}", key.serialize_pem()),
+    };
+    store(service, certificate_object(host), &certificate).await
+}

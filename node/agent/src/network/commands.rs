@@ -1,0 +1,322 @@
+//! The `Service` operations on networks, services and the overlay's settings.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use gossip_core::container::DEFAULT_NETWORK;
+use gossip_core::object::{Kind, ObjectName};
+use gossip_core::overlay::{NetworkSettings, OverlaySettings};
+use gossip_core::spec::{JobSpec, reference};
+use starling_api::access::Role;
+use starling_api::network::{
+    ConfigureOverlay, CreateNetwork, EndpointView, NetworkView, OverlayView, PeerView, PortView,
+    RouteView, ServiceView,
+};
+use starling_api::types::{Accepted, Complaint};
+use starling_core::Core;
+use starling_core::effect::{Ack, Now};
+use starling_core::view::Listing;
+
+use super::directory::{Directory, Entry, Member, container};
+use super::{locked, update};
+use crate::event_loop::handle::wall_now;
+use crate::objects::values;
+use crate::service::error::ServiceError;
+use crate::service::objects::{not_found, permitted_name};
+use crate::service::{Principal, Service};
+
+/// Values of `--network` that are no networks.
+const MODES: [&str; 4] = [DEFAULT_NETWORK, "bridge", "host", "none"];
+
+impl Service {
+    /// Includes the default network of the caller's namespace and of each one that has jobs in it.
+    pub async fn list_networks(
+        &self,
+        principal: &Principal,
+    ) -> Result<Listing<NetworkView>, ServiceError> {
+        principal.authorize(Role::Viewer, "list_networks")?;
+        let caller = principal.clone();
+        let look = move |core: &Core, now: Now| {
+            let own = ObjectName::new(Kind::Network, caller.default_namespace(), DEFAULT_NETWORK);
+            let items = networks(core, own).into_values().filter(|it| caller.sees(&it.namespace));
+            Listing { items: items.collect(), as_of: wall_now(), view: core.freshness(now.moment) }
+        };
+        Ok(self.agent.look(look).await?)
+    }
+
+    pub async fn inspect_network(
+        &self,
+        principal: &Principal,
+        name: &str,
+    ) -> Result<NetworkView, ServiceError> {
+        principal.authorize(Role::Viewer, "inspect_network")?;
+        let name = permitted_name(principal, Kind::Network, name)?;
+        self.agent.look(move |core, _| network(core, &name)).await?
+    }
+
+    pub async fn create_network(
+        &self,
+        principal: &Principal,
+        ack: Ack,
+        request: CreateNetwork,
+    ) -> Result<Accepted, ServiceError> {
+        principal.authorize(Role::Deployer, "create_network")?;
+        request.check().map_err(ServiceError::invalid)?;
+        let name = permitted_name(principal, Kind::Network, &request.name)?;
+        let (wanted, settings) =
+            (name.clone(), NetworkSettings { internal: request.internal, labels: request.labels });
+        let create = move |core: &Core| {
+            if MODES.contains(&wanted.name.as_str())
+                || core.state().value::<NetworkSettings>(&wanted).is_some()
+            {
+                let complaint = Complaint::new("name_taken", format!("{wanted} already exists"));
+                return Err(ServiceError::conflict(complaint.hint("choose another name")));
+            }
+            Ok(Some(settings.clone()))
+        };
+        let accepted = values::update(self, name, ack, create).await?;
+        self.audit(principal, "create_network", &accepted.name);
+        Ok(accepted)
+    }
+
+    pub async fn remove_network(
+        &self,
+        principal: &Principal,
+        name: &str,
+        ack: Ack,
+    ) -> Result<Accepted, ServiceError> {
+        principal.authorize(Role::Deployer, "remove_network")?;
+        let name = permitted_name(principal, Kind::Network, name)?;
+        let wanted = name.clone();
+        let remove = move |core: &Core| {
+            let in_use = Complaint::new("in_use", format!("{wanted} cannot be removed"));
+            match network(core, &wanted)?.jobs {
+                _ if wanted.name == DEFAULT_NETWORK => {
+                    Err(ServiceError::conflict(in_use.because("every namespace has it")))
+                }
+                jobs if jobs.is_empty() => Ok(None::<NetworkSettings>),
+                jobs => Err(ServiceError::conflict(
+                    in_use
+                        .because(format!("used by {}", jobs.join(", ")))
+                        .hint("stop these jobs, or update them with --network"),
+                )),
+            }
+        };
+        let accepted = values::update(self, name, ack, remove).await?;
+        self.audit(principal, "remove_network", &accepted.name);
+        Ok(accepted)
+    }
+
+    pub async fn list_services(
+        &self,
+        principal: &Principal,
+    ) -> Result<Listing<ServiceView>, ServiceError> {
+        principal.authorize(Role::Viewer, "list_services")?;
+        update(self).await?;
+        let look = |core: &Core, now: Now| (Directory::of(core), core.freshness(now.moment));
+        let (directory, view) = self.agent.look(look).await?;
+        let pool = locked(&self.network.seen).status.clone().and_then(Result::ok).map(|it| it.pool);
+        let visible = directory.services.into_iter().filter(|it| principal.sees(&it.namespace));
+        let mut items: Vec<_> = visible.map(|it| service_view(it, pool.as_ref())).collect();
+        items.sort_by(|a, b| (&a.namespace, &a.name).cmp(&(&b.namespace, &b.name)));
+        Ok(Listing { items, as_of: wall_now(), view })
+    }
+
+    pub async fn inspect_overlay(
+        &self,
+        principal: &Principal,
+    ) -> Result<OverlayView, ServiceError> {
+        principal.authorize(Role::Viewer, "inspect_overlay")?;
+        update(self).await?;
+        let directory = self.agent.look(|core, _| Directory::of(core)).await?;
+        let seen = locked(&self.network.seen).clone();
+        let status = seen.status.and_then(Result::ok);
+        let name_of = |block| {
+            directory
+                .peers
+                .iter()
+                .find(|it| directory.block(it.block) == block)
+                .map(|it| it.name.clone())
+        };
+        let peer = |it: &Member| {
+            let block = directory.block(it.block);
+            let link = status.iter().flat_map(|it| &it.links).find(|it| it.block == block);
+            let (path, relay) = match link.and_then(|it| it.via) {
+                None => ("down", None),
+                Some(via) if via == block => ("direct", None),
+                Some(via) => ("relayed", name_of(via)),
+            };
+            let mtu = link.filter(|it| it.via.is_some()).map(|it| it.mtu);
+            PeerView {
+                node: it.name.clone(),
+                block: block.to_string(),
+                path: path.to_owned(),
+                relay,
+                mtu,
+            }
+        };
+        let mut peers: Vec<_> = directory.peers.iter().map(peer).collect();
+        peers.sort_by(|a, b| a.node.cmp(&b.node));
+        Ok(OverlayView {
+            subnet: directory.settings.subnet.to_string(),
+            http_port: directory.settings.http_port,
+            https_port: directory.settings.https_port,
+            acme_directory: directory.settings.acme_directory.clone(),
+            acme_email: directory.settings.acme_email.clone(),
+            block: directory.own_block.map(|it| directory.block(it).to_string()),
+            port: status.as_ref().map(|it| it.port),
+            tunnel: status.and_then(|it| it.tunnel),
+            name_server: seen.name_server,
+            unavailable: self.network.obstacle.clone(),
+            peers,
+            warnings: self.network.warnings(),
+        })
+    }
+
+    pub async fn configure_overlay(
+        &self,
+        principal: &Principal,
+        ack: Ack,
+        request: ConfigureOverlay,
+    ) -> Result<Accepted, ServiceError> {
+        principal.authorize_cluster(Role::Admin, "configure_overlay")?;
+        let change = move |core: &Core| {
+            let new = request
+                .clone()
+                .over(core.state().overlay_settings())
+                .map_err(ServiceError::invalid)?;
+            let (blocks, nodes) =
+                (new.subnet.blocks() as usize, core.state().overlay_cards().count());
+            if blocks < nodes {
+                let why = format!(
+                    "{} has room for {blocks} nodes, and the cluster has {nodes}",
+                    new.subnet
+                );
+                let complaint =
+                    Complaint::new("bad_settings", "invalid network settings").because(why);
+                return Err(ServiceError::invalid(complaint.hint("use a shorter prefix")));
+            }
+            Ok(Some(new))
+        };
+        let accepted = values::update(self, OverlaySettings::object(), ack, change).await?;
+        self.audit(principal, "configure_overlay", "");
+        Ok(Accepted { name: "the network settings".to_owned(), ..accepted })
+    }
+}
+
+fn network(core: &Core, name: &ObjectName) -> Result<NetworkView, ServiceError> {
+    let default = ObjectName::new(Kind::Network, &name.namespace, DEFAULT_NETWORK);
+    networks(core, default)
+        .remove(&(name.namespace.clone(), name.name.clone()))
+        .ok_or_else(|| not_found(name))
+}
+
+/// All networks that were created or are in use, and `default`.
+fn networks(core: &Core, default: ObjectName) -> BTreeMap<(String, String), NetworkView> {
+    let entry = |name: &ObjectName, NetworkSettings { internal, labels }| {
+        let (namespace, name) = (name.namespace.clone(), name.name.clone());
+        (
+            (namespace.clone(), name.clone()),
+            NetworkView { name, namespace, internal, labels, jobs: Vec::new() },
+        )
+    };
+    let stored = core.state().values(Kind::Network).chain([(&default, NetworkSettings::default())]);
+    let mut all: BTreeMap<_, _> = stored.map(|(name, settings)| entry(name, settings)).collect();
+    let active = core.state().jobs().filter(|(_, it)| it.is_live());
+    for (job, spec) in active.filter_map(|(job, _)| Some((job, core.state().spec_of(job)?.1))) {
+        let Some(container) = container(spec).filter(|_| !core.is_over(job)) else { continue };
+        for name in container.networking.networks_in(&spec.namespace) {
+            let (key, unlisted) = entry(&name, NetworkSettings::default());
+            all.entry(key).or_insert(unlisted).jobs.push(spec.reference());
+        }
+    }
+    all
+}
+
+fn service_view(entry: Entry, pool: Option<&BTreeSet<std::net::Ipv4Addr>>) -> ServiceView {
+    let endpoints = entry.replicas.into_iter().map(|it| EndpointView {
+        task: format!("{}.{}", entry.name, it.start.index),
+        ready: pool.map_or(it.readiness != runtime::net::overlay::Readiness::No, |pool| {
+            pool.contains(&it.address)
+        }),
+        node: it.node_name,
+        address: it.address,
+    });
+    let mut endpoints: Vec<_> = endpoints.collect();
+    endpoints.sort_by(|a, b| (a.task.len(), &a.task).cmp(&(b.task.len(), &b.task)));
+    let ports = entry.ingress.iter().map(|it| PortView {
+        published: it.published,
+        target: it.target,
+        protocol: if it.udp { "udp" } else { "tcp" }.to_owned(),
+    });
+    let routes = entry.routes.into_iter().map(|(it, _)| RouteView {
+        host: it.host,
+        path: it.path,
+        port: it.port,
+        tls: it.tls.map(|it| it.to_string()),
+    });
+    let own = format!("{}/", entry.namespace);
+    ServiceView {
+        networks: entry
+            .networks
+            .iter()
+            .map(|it| it.strip_prefix(&own).unwrap_or(it).to_owned())
+            .collect(),
+        aliases: entry.aliases.into_iter().collect(),
+        ports: ports.collect(),
+        routes: routes.collect(),
+        address: entry.address,
+        endpoints,
+        name: entry.name,
+        namespace: entry.namespace,
+    }
+}
+
+/// Refuses an ingress port or a route that another job has.
+pub(crate) async fn check_conflicts(service: &Service, spec: &JobSpec) -> Result<(), ServiceError> {
+    let Some(container) = container(spec) else { return Ok(()) };
+    let wanted = &container.networking;
+    if wanted.ingress.is_empty() && wanted.routes.is_empty() {
+        return Ok(());
+    }
+    let directory = service.agent.look(|core, _| Directory::of(core)).await?;
+    let taken = |what: String, by: &str| {
+        let complaint = Complaint::new("port_taken", format!("{what} is in use"))
+            .because(format!("{by} has it"));
+        Err(ServiceError::conflict(
+            complaint.hint("`starling network services` lists ingress ports and routes"),
+        ))
+    };
+    let proxy_ports = [directory.settings.http_port, directory.settings.https_port];
+    let is_proxy_port =
+        |it: &&gossip_core::container::IngressPort| !it.udp && proxy_ports.contains(&it.published);
+    let others = directory
+        .services
+        .iter()
+        .filter(|it| (&it.namespace, &it.name) != (&spec.namespace, &spec.name));
+    for other in others {
+        let name = reference(&other.namespace, &other.name);
+        let same = |it: &&gossip_core::container::IngressPort| {
+            other.ingress.iter().any(|old| (old.published, old.udp) == (it.published, it.udp))
+        };
+        let clash = wanted
+            .ingress
+            .iter()
+            .find(|it| same(it) || (is_proxy_port(it) && !other.routes.is_empty()));
+        if let Some(port) =
+            clash.or(other.ingress.iter().find(|it| is_proxy_port(it) && !wanted.routes.is_empty()))
+        {
+            return taken(format!("ingress port {}", port.published), &name);
+        }
+        for (old, _) in &other.routes {
+            let is_foreign = other.namespace != spec.namespace && old.host != "*";
+            if wanted
+                .routes
+                .iter()
+                .any(|it| it.host == old.host && (is_foreign || it.path == old.path))
+            {
+                return taken(format!("the route {}{}", old.host, old.path), &name);
+            }
+        }
+    }
+    Ok(())
+}

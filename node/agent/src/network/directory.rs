@@ -1,0 +1,264 @@
+//! Who has which name, address, ingress port and route, as derived from the replicated state. Pure.
+//!
+//! Invariant: where two jobs want the same thing, the one that was submitted first gets it, on
+//! every node.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::{IpAddr, Ipv4Addr};
+
+use gossip_core::container::{ContainerSpec, IngressPort, Networking, Route, Tls};
+use gossip_core::fact::{Claim, ClaimState};
+use gossip_core::health::HealthState;
+use gossip_core::id::{JobId, NodeId};
+use gossip_core::object::{Kind, ObjectName};
+use gossip_core::overlay::{BLOCK_PREFIX, OverlaySettings, block_owners};
+use gossip_core::spec::{JobSpec, reference};
+use runtime::net::Subnet;
+use runtime::net::overlay::Readiness;
+use starling_core::Core;
+
+use super::{Leaving, acme};
+use crate::objects::StoredValue;
+
+#[derive(Debug)]
+pub(super) struct Directory {
+    pub(super) settings: OverlaySettings,
+    pub(super) own_block: Option<u32>,
+    /// The tunnel's port on this node's card.
+    pub(super) own_port: Option<u16>,
+    pub(super) has_tasks: bool,
+    pub(super) peers: Vec<Member>,
+    /// The oldest comes first.
+    pub(super) services: Vec<Entry>,
+    pub(super) acme_account: Option<StoredValue>,
+}
+
+/// Another node of the overlay.
+#[derive(Debug)]
+pub(super) struct Member {
+    pub(super) id: NodeId,
+    pub(super) name: String,
+    pub(super) key: [u8; 32],
+    pub(super) block: u32,
+    pub(super) port: u16,
+    /// The multiaddrs of its card.
+    pub(super) addresses: Vec<String>,
+}
+
+/// The active jobs of one name.
+#[derive(Debug)]
+pub(super) struct Entry {
+    pub(super) namespace: String,
+    pub(super) name: String,
+    pub(super) address: Ipv4Addr,
+    pub(super) networks: BTreeSet<String>,
+    pub(super) aliases: BTreeSet<String>,
+    /// The container ports that it publishes in any way, and whether each is UDP.
+    pub(super) ports: BTreeSet<(u16, bool)>,
+    pub(super) ingress: Vec<IngressPort>,
+    /// Each with its stored certificate.
+    pub(super) routes: Vec<(Route, Option<StoredValue>)>,
+    pub(super) replicas: Vec<Replica>,
+}
+
+#[derive(Debug)]
+pub(super) struct Replica {
+    pub(super) start: Leaving,
+    pub(super) node_name: String,
+    pub(super) address: Ipv4Addr,
+    pub(super) hostname: Option<String>,
+    pub(super) networks: BTreeSet<String>,
+    pub(super) readiness: Readiness,
+    pub(super) resolvers: Vec<IpAddr>,
+}
+
+/// The first container of the job that is in the overlay.
+pub(super) fn container(spec: &JobSpec) -> Option<&ContainerSpec> {
+    spec.groups.iter().find(|it| it.networking().is_some())?.tasks.first()?.run.container()
+}
+
+/// Each as `NAMESPACE/NAME`.
+fn networks(networking: &Networking, namespace: &str) -> BTreeSet<String> {
+    networking
+        .networks_in(namespace)
+        .iter()
+        .map(|it| format!("{}/{}", it.namespace, it.name))
+        .collect()
+}
+
+pub(super) fn readiness(claim: &Claim, networking: &Networking) -> Readiness {
+    let mut checks = claim.health.iter().chain(claim.readiness.as_deref()).peekable();
+    let has_checks = checks.peek().is_some();
+    let passes = checks.all(|it| it.state == HealthState::Healthy);
+    if claim.state != ClaimState::Running
+        || claim.paused
+        || !(passes || networking.publish_not_ready)
+    {
+        Readiness::No
+    } else if !claim.is_ready() {
+        Readiness::Reserve
+    } else if has_checks {
+        Readiness::Yes
+    } else {
+        Readiness::Unchecked
+    }
+}
+
+impl Directory {
+    pub(super) fn of(core: &Core) -> Self {
+        let (state, me) = (core.state(), core.me());
+        let settings = state.overlay_settings();
+        let owners = block_owners(settings.subnet, state.overlay_cards());
+        let blocks: BTreeMap<NodeId, u32> =
+            owners.into_iter().map(|(block, node)| (node, block)).collect();
+        let member = |(id, block): (&NodeId, &u32)| {
+            let card = state.node(id).filter(|_| *id != me && !state.is_out(&me))?;
+            let overlay = card.overlay.as_ref()?;
+            let (name, addresses) = (card.name.clone(), card.addresses.clone());
+            Some(Member {
+                id: *id,
+                name,
+                key: overlay.key.0[..].try_into().ok()?,
+                block: *block,
+                port: overlay.port,
+                addresses,
+            })
+        };
+        let services = services(core, &settings, &blocks);
+        let has_acme =
+            services.iter().flat_map(|it| &it.routes).any(|it| it.0.tls == Some(Tls::Acme));
+        Self {
+            own_block: blocks.get(&me).copied(),
+            own_port: state.node(&me).and_then(|it| Some(it.overlay.as_ref()?.port)),
+            has_tasks: !core.allocations().is_empty(),
+            peers: blocks.iter().filter(|_| !services.is_empty()).filter_map(member).collect(),
+            acme_account: has_acme
+                .then(|| stored(core, &acme::account_object(&settings)))
+                .flatten(),
+            services,
+            settings,
+        }
+    }
+
+    pub(super) fn block(&self, number: u32) -> Subnet {
+        Subnet::around(self.settings.subnet.address(number, 0), BLOCK_PREFIX)
+    }
+
+    pub(super) fn has_replicas(&self) -> bool {
+        self.services.iter().any(|it| !it.replicas.is_empty())
+    }
+}
+
+pub(super) fn stored(core: &Core, name: &ObjectName) -> Option<StoredValue> {
+    StoredValue::of(core, core.state().object(&name.id())?)
+}
+
+fn replicas(
+    core: &Core,
+    settings: &OverlaySettings,
+    blocks: &BTreeMap<NodeId, u32>,
+) -> BTreeMap<JobId, Vec<Replica>> {
+    let (state, me) = (core.state(), core.me());
+    let others = state.all_claims().filter(|(node, _)| **node != me);
+    let mut all = BTreeMap::<JobId, Vec<Replica>>::new();
+    for (node, claim) in others.chain(core.allocations().values().map(|it| (&me, &it.claim))) {
+        let replica = || {
+            let address = settings.subnet.address(*blocks.get(node)?, claim.address?);
+            let known = state.spec(&claim.generation.spec);
+            let spec = known.or_else(|| Some(state.spec_of(&claim.slot.job)?.1))?;
+            let container = spec.group(&claim.slot.group)?.tasks.first()?.run.container()?;
+            // A server on the container's loopback must not become one on the host's.
+            let is_remote = |it: &&IpAddr| !it.to_canonical().is_loopback() && !it.is_unspecified();
+            Some(Replica {
+                start: Leaving::of(claim),
+                node_name: core.node_name(node),
+                address,
+                hostname: container.hostname.clone(),
+                networks: networks(&container.networking, &spec.namespace),
+                readiness: readiness(claim, &container.networking),
+                resolvers: container.names.servers.iter().filter(is_remote).copied().collect(),
+            })
+        };
+        if let Some(replica) = claim.address.and_then(|_| replica()) {
+            all.entry(claim.slot.job).or_default().push(replica);
+        }
+    }
+    all
+}
+
+fn services(core: &Core, settings: &OverlaySettings, blocks: &BTreeMap<NodeId, u32>) -> Vec<Entry> {
+    let (state, mut replicas) = (core.state(), replicas(core, settings, blocks));
+    let jobs = state.services().filter(|(_, spec)| container(spec).is_some()).map(|(job, _)| *job);
+    let jobs: BTreeSet<_> = jobs
+        .chain(replicas.keys().copied())
+        .filter_map(|job| Some((state.job(&job)?.submitted, job)))
+        .collect();
+    let (mut all, mut places, mut taken) = (Vec::<Entry>::new(), BTreeMap::new(), Taken::default());
+    for (_, job) in jobs {
+        let Some((_, spec)) = state.spec_of(&job) else { continue };
+        let name = reference(&spec.namespace, &spec.name);
+        if !places.contains_key(&name) {
+            let Some(address) = settings.subnet.service_address(&name, &taken.addresses) else {
+                continue;
+            };
+            taken.addresses.insert(address);
+            places.insert(name.clone(), all.len());
+            all.push(Entry::new(spec, address));
+        }
+        let entry = &mut all[places[&name]];
+        entry.replicas.extend(replicas.remove(&job).into_iter().flatten());
+        let Some(container) = container(spec) else { continue };
+        entry.networks.extend(networks(&container.networking, &spec.namespace));
+        entry.aliases.extend(container.networking.aliases.iter().cloned());
+        entry.ports.extend(container.ports.iter().map(|it| (it.container, it.udp)));
+        // A job that is stopping gives up its ports and routes at once.
+        if state.job(&job).is_some_and(|it| it.is_live()) {
+            entry.take_entrances(core, &container.networking, &mut taken);
+        }
+    }
+    all
+}
+
+/// What older jobs have.
+#[derive(Default)]
+struct Taken {
+    addresses: BTreeSet<Ipv4Addr>,
+    ports: BTreeSet<(u16, bool)>,
+    /// A host belongs to one namespace, and each of its paths to one job.
+    hosts: BTreeMap<String, (String, BTreeSet<String>)>,
+}
+
+impl Entry {
+    fn new(spec: &JobSpec, address: Ipv4Addr) -> Self {
+        Self {
+            namespace: spec.namespace.clone(),
+            name: spec.name.clone(),
+            address,
+            networks: BTreeSet::new(),
+            aliases: BTreeSet::new(),
+            ports: BTreeSet::new(),
+            ingress: Vec::new(),
+            routes: Vec::new(),
+            replicas: Vec::new(),
+        }
+    }
+
+    fn take_entrances(&mut self, core: &Core, networking: &Networking, taken: &mut Taken) {
+        self.ports.extend(networking.ingress.iter().map(|it| (it.target, it.udp)));
+        self.ports.extend(networking.routes.iter().map(|it| (it.port, false)));
+        self.ingress.extend(
+            networking.ingress.iter().filter(|it| taken.ports.insert((it.published, it.udp))),
+        );
+        for route in &networking.routes {
+            let first = || (self.namespace.clone(), BTreeSet::new());
+            let (owner, paths) = taken.hosts.entry(route.host.clone()).or_insert_with(first);
+            if (*owner == self.namespace || route.host == "*") && paths.insert(route.path.clone()) {
+                let certificate = route.tls.as_ref().map(|tls| match tls {
+                    Tls::Acme => acme::certificate_object(&route.host),
+                    Tls::Secret(name) => ObjectName::new(Kind::Secret, &self.namespace, name),
+                });
+                self.routes.push((route.clone(), certificate.and_then(|it| stored(core, &it))));
+            }
+        }
+    }
+}

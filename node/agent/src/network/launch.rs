@@ -1,0 +1,171 @@
+//! Gives a task that is about to start its address or its name server.
+
+use std::collections::BTreeMap;
+use std::fs::{self, File};
+use std::io;
+use std::net::Ipv4Addr;
+use std::os::unix::fs::{FileExt as _, PermissionsExt as _};
+use std::path::{Path, PathBuf};
+use std::sync::Mutex;
+
+use gossip_core::overlay::NetworkSettings;
+use runtime::net::RESOLV_CONF;
+use runtime::net::overlay::{DOMAIN, resolv_conf};
+use runtime::{Network, OverlayPort, Place};
+use starling_core::Core;
+use starling_core::effect::Launch;
+
+use super::{locked, update};
+use crate::service::Service;
+
+/// Below the data directory.
+const RESOLVER_FILES: &str = "run/resolv";
+
+/// What the replicated state says of one launch.
+struct Facts {
+    namespace: String,
+    number: Option<u16>,
+    is_internal: bool,
+}
+
+/// `Err` says why the task cannot run on this node.
+pub(crate) async fn provide(
+    service: &Service,
+    launch: &Launch,
+    request: &mut runtime::Launch,
+) -> Result<(), String> {
+    let hub = &service.network;
+    let networking =
+        launch.task.run.container().map(|it| it.networking.clone()).unwrap_or_default();
+    let has_name_server = locked(&hub.seen).name_server.is_some();
+    let is_concerned = match &request.place {
+        Place::Container(it) => matches!(it.network, Network::Bridge { .. } | Network::Host),
+        // A service may outlive the start of the first container.
+        Place::Process(it) => it.home.is_some() && (has_name_server || !launch.is_batch),
+    };
+    if !is_concerned || hub.obstacle.is_some() {
+        return Ok(());
+    }
+    let (id, hash, asked) = (launch.id.clone(), launch.generation.spec, networking.clone());
+    let look = move |core: &Core, _| {
+        let namespace = core.state().spec(&hash).map(|it| it.namespace.clone()).unwrap_or_default();
+        let is_internal =
+            |name| core.state().value(name).is_some_and(|it: NetworkSettings| it.internal);
+        let is_internal = asked.networks_in(&namespace).iter().all(is_internal);
+        Facts {
+            namespace,
+            number: core.allocations().get(&id).and_then(|it| it.claim.address),
+            is_internal,
+        }
+    };
+    let facts = service.agent.look(look).await.map_err(|gone| gone.to_string())?;
+    if !launch.is_batch || matches!(request.place, Place::Container(_)) {
+        update(service).await.map_err(|gone| gone.to_string())?;
+    }
+    let seen = locked(&hub.seen).clone();
+    match &mut request.place {
+        Place::Process(process) => {
+            let file = hub.resolvers.file(&service.facts.data, &facts.namespace, seen.name_server);
+            let file = file.map_err(|error| format!("cannot write its resolv.conf: {error}"))?;
+            process.home.iter_mut().for_each(|home| home.resolv_conf = Some(file.clone()));
+        }
+        Place::Container(it) if it.network == Network::Host => {
+            if let Some(server) = seen.name_server.filter(|_| it.names.servers.is_empty()) {
+                let text = text(&host_resolv_conf(), &facts.namespace, Some(server));
+                it.names.servers =
+                    values(&text, "nameserver").filter_map(|it| it.parse().ok()).collect();
+                if it.names.search.is_empty() {
+                    it.names.search = values(&text, "search").map(str::to_owned).collect();
+                }
+            }
+        }
+        Place::Container(it) => match (seen.status, facts.number) {
+            (Some(Ok(_)), Some(number)) => {
+                // As under Docker, `--dns` replaces the cluster's name server on the default network.
+                let resolves = it.names.servers.is_empty() || !networking.networks.is_empty();
+                it.overlay = Some(OverlayPort { number, resolves, is_internal: facts.is_internal });
+            }
+            // It has the bridge alone, as under earlier releases, and `status` has the reason.
+            _ if networking.is_default() => {}
+            (Some(Err(why)), _) => {
+                return Err(format!("the cluster network is not available: {why}"));
+            }
+            _ => return Err("this node has no free address in the cluster network".to_owned()),
+        },
+    }
+    Ok(())
+}
+
+fn host_resolv_conf() -> String {
+    fs::read_to_string(RESOLV_CONF).unwrap_or_default()
+}
+
+fn values<'a>(text: &'a str, key: &'a str) -> impl Iterator<Item = &'a str> {
+    let lines = text.lines().map(str::split_whitespace);
+    lines.filter_map(move |mut words| (words.next() == Some(key)).then_some(words)).flatten()
+}
+
+/// The host's resolv.conf, with the cluster's name server and the namespace's domain in front.
+fn text(host: &str, namespace: &str, server: Option<Ipv4Addr>) -> String {
+    let Some(server) = server else { return host.to_owned() };
+    let own = values(host, "search").chain(values(host, "domain")).filter(|it| *it != ".");
+    let search =
+        [format!("{namespace}.{DOMAIN}")].into_iter().chain(own.map(str::to_owned)).collect();
+    runtime::net::chosen(
+        &resolv_conf(host, server, true),
+        &runtime::Names { search, ..Default::default() },
+    )
+}
+
+/// The resolv.conf files of plain processes, one for each namespace, with what was last written.
+///
+/// They are mounted into the processes, so they are changed in place and never replaced.
+#[derive(Debug, Default)]
+pub(super) struct ResolverFiles(Mutex<BTreeMap<String, Option<String>>>);
+
+impl ResolverFiles {
+    /// Takes over the files of an earlier agent.
+    pub(super) fn adopt(&self, data: &Path) {
+        let files = fs::read_dir(data.join(RESOLVER_FILES)).into_iter().flatten().flatten();
+        locked(&self.0)
+            .extend(files.filter_map(|it| Some((it.file_name().into_string().ok()?, None))));
+    }
+
+    pub(super) fn is_used(&self) -> bool {
+        !locked(&self.0).is_empty()
+    }
+
+    fn file(&self, data: &Path, namespace: &str, server: Option<Ipv4Addr>) -> io::Result<PathBuf> {
+        let path = data.join(RESOLVER_FILES).join(namespace);
+        let mut all = locked(&self.0);
+        write(
+            &path,
+            all.entry(namespace.to_owned()).or_default(),
+            text(&host_resolv_conf(), namespace, server),
+        )?;
+        path.canonicalize()
+    }
+
+    pub(super) fn refresh(&self, data: &Path, server: Option<Ipv4Addr>) {
+        let mut all = locked(&self.0);
+        let host = if all.is_empty() { String::new() } else { host_resolv_conf() };
+        for (namespace, written) in all.iter_mut() {
+            let path = data.join(RESOLVER_FILES).join(namespace);
+            if let Err(error) = write(&path, written, text(&host, namespace, server)) {
+                tracing::debug!(%error, namespace, "cannot update the resolv.conf of processes");
+            }
+        }
+    }
+}
+
+fn write(path: &Path, written: &mut Option<String>, text: String) -> io::Result<()> {
+    if written.as_ref() != Some(&text) {
+        path.parent().map_or(Ok(()), fs::create_dir_all)?;
+        let file = File::options().write(true).create(true).truncate(false).open(path)?;
+        file.set_permissions(fs::Permissions::from_mode(0o644))?;
+        file.write_all_at(text.as_bytes(), 0)?;
+        file.set_len(text.len() as u64)?;
+        *written = Some(text);
+    }
+    Ok(())
+}

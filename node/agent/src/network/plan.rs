@@ -1,0 +1,140 @@
+//! Turns the directory into the daemon's plan, adding what only this node knows: the addresses at
+//! which it reaches its peers, withdrawn replicas, and decrypted certificates.
+
+use std::collections::BTreeSet;
+use std::net::{IpAddr, SocketAddr};
+use std::sync::Arc;
+
+use gossip::Transport;
+use gossip_core::container::{IngressPort, Tls};
+use gossip_core::object::{Body, Kind};
+use gossip_core::sign::Key;
+use runtime::net::overlay::{self, HttpRoute, Ingress, Peer, Plan, Readiness};
+use runtime::{Protocol, Publish};
+
+use super::directory::{Directory, Entry, Member, Replica};
+use super::{Leaving, acme, locked};
+use crate::objects::StoredValue;
+use crate::service::Service;
+
+/// The values that the last plan decrypted.
+#[derive(Default)]
+pub(super) struct Certificates(Vec<(Arc<Body>, Vec<u8>)>);
+
+impl std::fmt::Debug for Certificates {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        write!(f, "{} certificates", self.0.len())
+    }
+}
+
+impl Certificates {
+    fn read(&mut self, before: &Self, value: &StoredValue, key: &Key) -> Option<Vec<u8>> {
+        let known =
+            before.0.iter().find(|it| Arc::ptr_eq(&it.0, &value.body)).map(|it| it.1.clone());
+        let plain = known.or_else(|| value.plaintext(Kind::Secret, key))?;
+        self.0.push((Arc::clone(&value.body), plain.clone()));
+        Some(plain)
+    }
+}
+
+pub(super) fn of(
+    service: &Service,
+    directory: &Directory,
+    certificates: &mut Certificates,
+) -> Plan {
+    let mut withdrawn = locked(&service.network.withdrawn);
+    if !withdrawn.is_empty() {
+        let running: BTreeSet<_> =
+            directory.services.iter().flat_map(|it| &it.replicas).map(|it| it.start).collect();
+        withdrawn.retain(|it| running.contains(it));
+    }
+    let connected = service.gossip.peers();
+    let peer = |it: &Member| {
+        let direct = connected
+            .iter()
+            .filter(|peer| peer.node == it.id && peer.transport != Transport::Relayed);
+        let mut endpoints = Vec::new();
+        for ip in direct.map(|it| &it.address).chain(&it.addresses).filter_map(|it| host(it)) {
+            let endpoint = SocketAddr::new(ip, it.port);
+            endpoints.extend((it.port != 0 && !endpoints.contains(&endpoint)).then_some(endpoint));
+        }
+        Peer { key: it.key, block: directory.block(it.block), endpoints }
+    };
+    Plan {
+        peers: directory.peers.iter().map(peer).collect(),
+        services: directory.services.iter().map(|it| described(it, &withdrawn)).collect(),
+        ingress: ingress(directory, certificates, &service.facts.key),
+        has_tasks: directory.has_tasks,
+    }
+}
+
+/// The IP address of a multiaddr that leads to its node without a relay, or of `IP:PORT`.
+fn host(address: &str) -> Option<IpAddr> {
+    match address.split('/').collect::<Vec<_>>()[..] {
+        ["", "ip4" | "ip6", ip, ..] if !address.contains("/p2p-circuit") => ip.parse().ok(),
+        _ => address.parse().ok().map(|it: SocketAddr| it.ip()),
+    }
+}
+
+fn protocol(is_udp: bool) -> Protocol {
+    if is_udp { Protocol::Udp } else { Protocol::Tcp }
+}
+
+fn described(entry: &Entry, withdrawn: &BTreeSet<Leaving>) -> overlay::Service {
+    let replica = |it: &Replica| overlay::Replica {
+        index: it.start.index,
+        address: it.address,
+        hostname: it.hostname.clone(),
+        networks: it.networks.clone(),
+        readiness: if withdrawn.contains(&it.start) { Readiness::No } else { it.readiness },
+        resolvers: it.resolvers.clone(),
+    };
+    let publish = |it: &IngressPort| Publish {
+        host_ip: None,
+        host_port: it.published,
+        port: it.target,
+        protocol: protocol(it.udp),
+    };
+    overlay::Service {
+        name: entry.name.clone(),
+        namespace: entry.namespace.clone(),
+        address: entry.address,
+        networks: entry.networks.clone(),
+        aliases: entry.aliases.clone(),
+        ports: entry.ports.iter().map(|(port, is_udp)| (protocol(*is_udp), *port)).collect(),
+        ingress: entry.ingress.iter().map(publish).collect(),
+        replicas: entry.replicas.iter().map(replica).collect(),
+    }
+}
+
+fn ingress(directory: &Directory, certificates: &mut Certificates, key: &Key) -> Ingress {
+    let before = std::mem::take(certificates);
+    let mut read = |value: &Option<StoredValue>| certificates.read(&before, value.as_ref()?, key);
+    let mut routes = Vec::new();
+    for entry in &directory.services {
+        for (route, certificate) in &entry.routes {
+            let certificate = read(certificate).map(|bytes| match route.tls {
+                Some(Tls::Acme) => {
+                    acme::Certificate::read(&bytes).map(|it| it.pem).unwrap_or_default()
+                }
+                _ => String::from_utf8_lossy(&bytes).into_owned(),
+            });
+            let (host, path, requires_tls) =
+                (route.host.clone(), route.path.clone(), route.tls.is_some());
+            routes.push(HttpRoute {
+                host,
+                path,
+                service: entry.address,
+                port: route.port,
+                requires_tls,
+                certificate,
+            });
+        }
+    }
+    Ingress {
+        http_port: directory.settings.http_port,
+        https_port: directory.settings.https_port,
+        routes,
+        acme_thumbprint: read(&directory.acme_account).and_then(|it| acme::thumbprint(&it)),
+    }
+}

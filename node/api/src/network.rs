@@ -1,0 +1,179 @@
+//! Requests and views of networks, services and the cluster network's settings.
+
+use std::collections::BTreeMap;
+use std::net::Ipv4Addr;
+
+use gossip_core::overlay::OverlaySettings;
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+
+use crate::types::Complaint;
+
+const LABELS_MAX: usize = 64;
+const TEXT_BYTES_MAX: usize = 1024;
+const CA_BYTES_MAX: usize = 64 << 10;
+
+#[derive(Clone, Debug, Default, Serialize, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub struct CreateNetwork {
+    /// `NAME` or `NAMESPACE/NAME`.
+    pub name: String,
+    /// Containers that have only internal networks cannot leave the cluster network.
+    #[serde(default)]
+    pub internal: bool,
+    #[serde(default)]
+    pub labels: BTreeMap<String, String>,
+}
+
+impl CreateNetwork {
+    pub fn check(&self) -> Result<(), Complaint> {
+        let is_long = |(name, value): (&String, &String)| name.len() + value.len() > TEXT_BYTES_MAX;
+        if self.labels.len() > LABELS_MAX || self.labels.iter().any(is_long) {
+            let why =
+                format!("a network has at most {LABELS_MAX} labels of {TEXT_BYTES_MAX} bytes");
+            return Err(Complaint::new("bad_label", "invalid labels").because(why));
+        }
+        Ok(())
+    }
+}
+
+#[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
+pub struct NetworkView {
+    pub name: String,
+    pub namespace: String,
+    pub internal: bool,
+    pub labels: BTreeMap<String, String>,
+    /// The active jobs that are in it.
+    pub jobs: Vec<String>,
+}
+
+/// A job as the cluster network knows it.
+#[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
+pub struct ServiceView {
+    pub name: String,
+    pub namespace: String,
+    /// Its virtual address.
+    pub address: Ipv4Addr,
+    pub networks: Vec<String>,
+    pub aliases: Vec<String>,
+    pub endpoints: Vec<EndpointView>,
+    /// Its ingress ports.
+    pub ports: Vec<PortView>,
+    pub routes: Vec<RouteView>,
+}
+
+#[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
+pub struct EndpointView {
+    pub task: String,
+    pub node: String,
+    pub address: Ipv4Addr,
+    /// Whether the answering node sends new connections to it.
+    pub ready: bool,
+}
+
+#[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
+pub struct PortView {
+    pub published: u16,
+    pub target: u16,
+    /// `tcp` or `udp`.
+    pub protocol: String,
+}
+
+#[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
+pub struct RouteView {
+    pub host: String,
+    pub path: String,
+    pub port: u16,
+    /// `acme` or `secret:NAME`.
+    pub tls: Option<String>,
+}
+
+/// The cluster network as one node sees it.
+#[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
+pub struct OverlayView {
+    pub subnet: String,
+    pub http_port: u16,
+    pub https_port: u16,
+    pub acme_directory: String,
+    pub acme_email: Option<String>,
+    /// This node's part of the subnet.
+    pub block: Option<String>,
+    /// `kernel` or `userspace`, once this node's tunnel runs.
+    pub tunnel: Option<String>,
+    /// The UDP port of the tunnel.
+    pub port: Option<u16>,
+    /// The name server for this host's processes, while they can reach it.
+    pub name_server: Option<Ipv4Addr>,
+    /// Why this node takes no part, if so.
+    pub unavailable: Option<String>,
+    pub peers: Vec<PeerView>,
+    pub warnings: Vec<String>,
+}
+
+#[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
+pub struct PeerView {
+    pub node: String,
+    pub block: String,
+    /// `direct`, `relayed` or `down`.
+    pub path: String,
+    pub relay: Option<String>,
+    pub mtu: Option<u16>,
+}
+
+/// Changes settings of the whole cluster. Absent fields stay as they are.
+#[derive(Clone, Debug, Default, Serialize, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields, default)]
+pub struct ConfigureOverlay {
+    pub subnet: Option<String>,
+    pub http_port: Option<u16>,
+    pub https_port: Option<u16>,
+    pub acme_directory: Option<String>,
+    pub acme_email: Option<String>,
+    /// PEM certificates to trust for the ACME directory.
+    pub acme_ca: Option<String>,
+}
+
+impl ConfigureOverlay {
+    /// The settings with these changes. An empty email or CA removes the present one.
+    pub fn over(self, old: OverlaySettings) -> Result<OverlaySettings, Complaint> {
+        let invalid =
+            |why: &str| Complaint::new("bad_settings", "invalid network settings").because(why);
+        let optional = |new: Option<String>, old| new.or(old).filter(|it| !it.is_empty());
+        let subnet =
+            self.subnet.map(|it| it.parse()).transpose().map_err(|why: String| invalid(&why))?;
+        let new = OverlaySettings {
+            subnet: subnet.unwrap_or(old.subnet),
+            http_port: self.http_port.unwrap_or(old.http_port),
+            https_port: self.https_port.unwrap_or(old.https_port),
+            acme_directory: self.acme_directory.unwrap_or(old.acme_directory),
+            acme_email: optional(self.acme_email, old.acme_email),
+            acme_ca: optional(self.acme_ca, old.acme_ca),
+        };
+        let is_ca =
+            |it: &String| it.len() <= CA_BYTES_MAX && it.contains("-----BEGIN CERTIFICATE-----");
+        if new.http_port == 0 || new.https_port == 0 || new.http_port == new.https_port {
+            Err(invalid("the HTTP and HTTPS ports are two different ports from 1 to 65535"))
+        } else if !new.acme_directory.starts_with("https://")
+            || new.acme_directory.len() > TEXT_BYTES_MAX
+        {
+            Err(invalid("the ACME directory is an https:// URL"))
+        } else if new
+            .acme_email
+            .as_ref()
+            .is_some_and(|it| !it.contains('@') || it.len() > TEXT_BYTES_MAX)
+        {
+            Err(invalid("the ACME contact is an email address"))
+        } else if !new.acme_ca.iter().all(is_ca) {
+            Err(invalid("the ACME CA is a PEM file of at most 64 KiB"))
+        } else {
+            Ok(new)
+        }
+    }
+}
+
+/// The query of a forwarded connection.
+#[derive(Clone, Copy, Debug, Serialize, Deserialize, JsonSchema)]
+pub struct ForwardQuery {
+    /// The TCP port inside the task.
+    pub port: std::num::NonZeroU16,
+}

@@ -1,0 +1,231 @@
+//! `starling network`: networks, service names, and the state and settings of the cluster network.
+
+use std::path::PathBuf;
+
+use clap::{Args, Subcommand};
+use gossip_core::overlay::Range;
+use gossip_core::spec::reference;
+use starling_api::job::container::pair;
+use starling_api::network::{
+    ConfigureOverlay, CreateNetwork, NetworkView, OverlayView, ServiceView,
+};
+use starling_api::text::segment;
+use starling_api::types::Complaint;
+use starling_core::view::Listing;
+
+use crate::cli::errors::Failed;
+use crate::cli::output::table::Table;
+use crate::cli::output::{Format, Output};
+use crate::client::{AckArgs, Answer, Client, Patience};
+
+pub(crate) const ABOUT: &str = "Containers that share a network reach each other by job name, on \
+    any node. Each namespace has a network called default.\n\n\
+    Examples:\n  \
+    starling network create --internal backend\n  \
+    starling run -d --name db --network backend postgres\n  \
+    starling network services";
+
+#[derive(Clone, Debug, Subcommand)]
+pub(crate) enum NetworkCommand {
+    /// Create a network
+    Create {
+        /// NAME or NAMESPACE/NAME
+        name: String,
+        /// Keep containers that have no other network from leaving the cluster
+        #[arg(long)]
+        internal: bool,
+        /// Add a label
+        #[arg(long, value_name = "NAME=VALUE", value_parser = pair)]
+        label: Vec<(String, String)>,
+        #[command(flatten)]
+        ack: AckArgs,
+    },
+    /// List networks
+    #[command(visible_alias = "list")]
+    Ls,
+    /// Show a network as JSON
+    Inspect {
+        /// NAME or NAMESPACE/NAME
+        name: String,
+    },
+    /// Remove networks that no job uses
+    Rm {
+        /// NAME or NAMESPACE/NAME
+        #[arg(required = true)]
+        names: Vec<String>,
+        #[command(flatten)]
+        ack: AckArgs,
+    },
+    /// List service names, addresses, ingress ports and routes
+    Services,
+    /// Show this node's tunnel and its paths to the other nodes
+    Status,
+    /// Change the network settings of the whole cluster
+    Configure(ConfigureArgs),
+}
+
+#[derive(Args, Clone, Debug)]
+#[command(arg_required_else_help = true)]
+pub(crate) struct ConfigureArgs {
+    /// The address range; changing it gives every container a new address [default: 10.64.0.0/12]
+    #[arg(long, value_name = "RANGE")]
+    subnet: Option<Range>,
+    /// The port on which every node serves routes over HTTP [default: 80]
+    #[arg(long, value_name = "PORT")]
+    http_port: Option<u16>,
+    /// The port on which every node serves routes over HTTPS [default: 443]
+    #[arg(long, value_name = "PORT")]
+    https_port: Option<u16>,
+    /// The ACME directory for tls=acme [default: that of Let's Encrypt]
+    #[arg(long, value_name = "URL")]
+    acme_directory: Option<String>,
+    /// The contact of a new ACME account
+    #[arg(long, value_name = "ADDRESS")]
+    acme_email: Option<String>,
+    /// Trust the certificates in this PEM file for the ACME directory
+    #[arg(long, value_name = "FILE")]
+    acme_ca: Option<PathBuf>,
+    #[command(flatten)]
+    ack: AckArgs,
+}
+
+pub(crate) async fn run(
+    command: NetworkCommand,
+    client: &mut Client,
+    out: Output,
+) -> Result<u8, Failed> {
+    let path = |name: &str| format!("/v1/networks/{}", segment(name));
+    let done = |answer: Answer, text: &str| match out.format {
+        Format::Json => out.json(answer.bytes()),
+        Format::Human | Format::Quiet => out.line(text),
+    };
+    match command {
+        NetworkCommand::Create { name, internal, label, ack } => {
+            client.wait_for_disks(ack);
+            let request = CreateNetwork { name, internal, labels: label.into_iter().collect() };
+            done(client.post("/v1/networks", &request, Patience::Ordinary).await?, &request.name)?;
+        }
+        NetworkCommand::Ls => {
+            let name = |it: &NetworkView| reference(&it.namespace, &it.name);
+            out.listing(&client.get("/v1/networks").await?, name, networks)?;
+        }
+        NetworkCommand::Inspect { name } => out.json(client.get(&path(&name)).await?.bytes())?,
+        NetworkCommand::Rm { names, ack } => {
+            client.wait_for_disks(ack);
+            for name in names {
+                done(client.delete(&path(&name)).await?, &name)?;
+            }
+        }
+        NetworkCommand::Services => {
+            let name = |it: &ServiceView| reference(&it.namespace, &it.name);
+            out.listing(&client.get("/v1/services").await?, name, services)?;
+        }
+        NetworkCommand::Status => match client.get("/v1/overlay").await? {
+            answer if out.format == Format::Json => out.json(answer.bytes())?,
+            answer => status(answer.parse()?, out)?,
+        },
+        NetworkCommand::Configure(args) => {
+            let ConfigureArgs {
+                subnet,
+                http_port,
+                https_port,
+                acme_directory,
+                acme_email,
+                acme_ca,
+                ack,
+            } = args;
+            let read = |path: PathBuf| {
+                let unreadable =
+                    Complaint::new("bad_file", format!("cannot read {}", path.display()));
+                std::fs::read_to_string(&path).map_err(|error| unreadable.because(error))
+            };
+            let (subnet, acme_ca) = (subnet.map(String::from), acme_ca.map(read).transpose()?);
+            let request = ConfigureOverlay {
+                subnet,
+                http_port,
+                https_port,
+                acme_directory,
+                acme_email,
+                acme_ca,
+            };
+            client.wait_for_disks(ack);
+            done(
+                client.post("/v1/overlay", &request, Patience::Ordinary).await?,
+                "network settings changed",
+            )?;
+        }
+    }
+    Ok(0)
+}
+
+/// For `up --subnet`. It writes nothing if the cluster has that range already.
+pub(crate) async fn set_subnet(client: &mut Client, range: Range) -> Result<(), Failed> {
+    let present: OverlayView = client.get("/v1/overlay").await?.parse()?;
+    if present.subnet != range.to_string() {
+        let request =
+            ConfigureOverlay { subnet: Some(range.into()), ..ConfigureOverlay::default() };
+        client.post("/v1/overlay", &request, Patience::Ordinary).await?;
+    }
+    Ok(())
+}
+
+fn networks(all: &Listing<NetworkView>) -> Table {
+    let mut table = Table::new(["NAME", "INTERNAL", "JOBS"]);
+    for it in &all.items {
+        let internal = if it.internal { "yes" } else { "no" };
+        table.row([reference(&it.namespace, &it.name), internal.to_owned(), it.jobs.join(", ")]);
+    }
+    table
+}
+
+fn services(all: &Listing<ServiceView>) -> Table {
+    let mut table = Table::new(["NAME", "ADDRESS", "READY", "NETWORKS", "ALIASES", "INGRESS"]);
+    for it in &all.items {
+        let ports =
+            it.ports.iter().map(|it| format!("{}->{}/{}", it.published, it.target, it.protocol));
+        let routes = it.routes.iter().map(|it| {
+            format!(
+                "{}://{}{}->{}",
+                if it.tls.is_some() { "https" } else { "http" },
+                it.host,
+                it.path,
+                it.port
+            )
+        });
+        table.row([
+            reference(&it.namespace, &it.name),
+            it.address.to_string(),
+            format!("{}/{}", it.endpoints.iter().filter(|it| it.ready).count(), it.endpoints.len()),
+            it.networks.join(", "),
+            it.aliases.join(", "),
+            ports.chain(routes).collect::<Vec<_>>().join(", "),
+        ]);
+    }
+    table.without_empty("ALIASES")
+}
+
+fn status(view: OverlayView, out: Output) -> Result<(), Failed> {
+    let tunnel = match (&view.unavailable, &view.tunnel, view.port) {
+        (Some(why), ..) => format!(
+            "none: {why}. Tasks here get no cluster address, service names or ingress; \
+             `starling port-forward` works"
+        ),
+        (None, Some(kind), Some(port)) => format!("WireGuard ({kind}) on UDP port {port}"),
+        (None, _, Some(_)) => "none".to_owned(),
+        (None, _, None) => "starts with the cluster's first container".to_owned(),
+    };
+    out.line(&format!("subnet   {}", view.subnet))?;
+    out.line(&format!("block    {}", view.block.as_deref().unwrap_or("-")))?;
+    out.line(&format!("tunnel   {tunnel}"))?;
+    out.line(&format!(
+        "routes   HTTP on port {}, HTTPS on port {}",
+        view.http_port, view.https_port
+    ))?;
+    view.warnings.iter().for_each(|it| out.warn(&format!("warning: {it}")));
+    let mut table = Table::new(["NODE", "BLOCK", "PATH", "MTU"]);
+    for it in view.peers {
+        let path = it.relay.map_or(it.path, |relay| format!("through {relay}"));
+        table.row([it.node, it.block, path, it.mtu.map(|it| it.to_string()).unwrap_or_default()]);
+    }
+    if table.is_empty() { Ok(()) } else { out.line("").and_then(|()| out.table(&table)) }
+}

@@ -1,0 +1,59 @@
+//! This node's end of the cluster network.
+//!
+//! ```text
+//!  container ─eth0─┐   router namespace, held by the network daemon
+//!  container ─eth0─┼── DNS, service addresses, isolation, HTTP proxy ── wg0 ══ other nodes
+//!      │eth1       │uplink
+//!      └─────── bridge ── host: outbound traffic, published and ingress ports
+//! ```
+//!
+//! The agent describes the cluster in a [`Plan`], and the daemon carries it out. The daemon is a
+//! process of its own, so traffic and DNS continue while the agent restarts. All its rules and
+//! routes are in the router namespace, where the host's firewall neither sees nor flushes them.
+//!
+//! Invariant: the overlay has no state on disk. A new daemon needs only the agent's plan, and the
+//! agent then reconnects the running containers.
+
+mod daemon;
+mod dns;
+mod ingress;
+mod links;
+mod names;
+mod plan;
+mod pools;
+mod router;
+mod rules;
+mod session;
+mod tunnel;
+
+use std::fmt::Write as _;
+use std::net::Ipv4Addr;
+
+pub use self::daemon::daemon_main;
+pub use self::links::{Probe, parse_probe};
+pub use self::names::{Names as Resolver, Reply as DnsReply};
+pub use self::plan::{
+    Config, HttpRoute, Ingress, Link, Peer, Plan, Readiness, Replica, Service, Status,
+};
+pub(crate) use self::session::{Session, UPLINK_TASK};
+pub use self::tunnel::public_key;
+
+/// The router and name server, as every container sees it.
+pub const GATEWAY: Ipv4Addr = Ipv4Addr::new(169, 254, 1, 1);
+
+/// The suffix of fully qualified service names, as in Kubernetes.
+pub const DOMAIN: &str = "svc.cluster.local";
+
+/// A resolv.conf that asks `server` first. Its other name servers stay only as a `fallback`.
+pub fn resolv_conf(text: &str, server: Ipv4Addr, fallback: bool) -> String {
+    let is_kept = |line: &&str| fallback || !line.trim_start().starts_with("nameserver");
+    let mut all = format!("nameserver {server}\n");
+    for line in text.lines().filter(is_kept) {
+        let _ = writeln!(all, "{line}");
+    }
+    // As Docker does: `db` is tried before `db.SEARCH`, which may wait for a link that is down.
+    if !fallback && !text.contains("ndots:") {
+        all.push_str("options ndots:0\n");
+    }
+    all
+}

@@ -1,0 +1,146 @@
+//! The network daemon's process: how it starts, what wakes it, and when it exits.
+//!
+//! It reads its configuration from standard input. It closes standard output once it serves, or
+//! writes there why it cannot. Its main thread and all later ones are in the router namespace; one
+//! earlier thread stays in the host's, for DNS forwarding.
+
+mod network;
+
+use std::fs::File;
+use std::io::{self, Write as _};
+use std::os::fd::{AsFd as _, OwnedFd};
+use std::path::Path;
+use std::process::ExitCode;
+use std::time::{Duration, Instant};
+
+use netlink_sys::protocols::NETLINK_ROUTE;
+use rustix::fs::{AtFlags, Mode};
+use rustix::net::{AddressFamily, SocketFlags, SocketType};
+use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
+use rustix::thread::UnshareFlags;
+use tokio::io::{AsyncBufReadExt as _, AsyncWriteExt as _, BufReader, Lines};
+use tokio::net::{UnixListener, UnixStream};
+use tokio::runtime::{Builder, Handle};
+use tokio::time::MissedTickBehavior;
+
+use self::network::Network;
+use super::links::PROBE_EVERY;
+use super::plan::{Config, Request};
+use super::tunnel;
+use crate::cgroup::Tree;
+use crate::net::wire::Wire;
+use crate::order::{self, chain};
+use crate::sys::{self, Fork};
+
+/// The control socket, in the runtime's directory.
+pub(super) const SOCKET: &str = "network.sock";
+
+/// How long a node without tasks keeps relaying and serving ingress after its agent has gone.
+const ALONE_FOR: Duration = Duration::from_secs(60);
+
+type Failure = Box<dyn std::error::Error>;
+
+/// Runs the daemon for the runtime in `dir`. The process must have no other thread.
+pub fn daemon_main(dir: &Path) -> ExitCode {
+    match start(dir) {
+        Ok(()) => ExitCode::SUCCESS,
+        Err(error) => {
+            let _ = io::stdout().write_all(chain(&*error).as_bytes());
+            ExitCode::FAILURE
+        }
+    }
+}
+
+fn start(path: &Path) -> Result<(), Failure> {
+    sys::close_all()?;
+    let config: Config = serde_json::from_reader(io::stdin().lock())?;
+    let dir = order::open_directory(path)?;
+    if let Fork::Parent(_) = sys::fork()? {
+        return Ok(());
+    }
+    rustix::process::setsid()?;
+    rustix::thread::set_name(c"starling-net")?;
+    // Threads share all state. The agent starts a new daemon sooner than this one could recover.
+    std::panic::set_hook(Box::new(|panic| {
+        complain!("starling network: {panic}");
+        sys::exit_now(70);
+    }));
+    if let Some(Err(error)) = Tree::for_keeper(dir.as_fd()).as_ref().map(Tree::leave_systemd_unit) {
+        complain!("starling network: cannot leave the agent's cgroup: {}", chain(&error));
+    }
+    let files = getrlimit(Resource::Nofile).maximum;
+    let _ = setrlimit(Resource::Nofile, Rlimit { current: files, maximum: files });
+
+    let (mut host_links, socket) = (Wire::open(NETLINK_ROUTE)?, tunnel::bind(config.listen)?);
+    let host = Builder::new_multi_thread()
+        .worker_threads(1)
+        .thread_name("resolver")
+        .enable_all()
+        .build()?;
+    sys::clone::unshare(UnshareFlags::NEWNET)?;
+    Builder::new_current_thread().enable_all().build()?.block_on(async {
+        let network =
+            Network::start(config, (&mut host_links, socket), Handle::clone(host.handle())).await?;
+        let listener = listen(&dir)?;
+        rustix::stdio::dup2_stdout(File::create("/dev/null")?)?;
+        serve(network, &listener, &dir).await;
+        // Nothing needs unwinding: the namespace and its interfaces end with the process.
+        sys::exit_now(0)
+    })
+}
+
+fn listen(dir: &OwnedFd) -> io::Result<UnixListener> {
+    let flags = SocketFlags::CLOEXEC | SocketFlags::NONBLOCK;
+    let socket = rustix::net::socket_with(AddressFamily::UNIX, SocketType::STREAM, flags, None)?;
+    let _ = rustix::fs::unlinkat(dir, SOCKET, AtFlags::empty());
+    rustix::process::umask(Mode::RWXG | Mode::RWXO);
+    rustix::net::bind(&socket, &order::address(dir, SOCKET)?)?;
+    rustix::net::listen(&socket, 4)?;
+    UnixListener::from_std(socket.into())
+}
+
+async fn serve(mut network: Network, listener: &UnixListener, dir: &OwnedFd) {
+    let mut agent: Option<Lines<BufReader<UnixStream>>> = None;
+    let mut last_seen = Instant::now();
+    let mut ticks = tokio::time::interval(PROBE_EVERY);
+    ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+    loop {
+        tokio::select! {
+            // After a pause, probes that have queued up are read before anyone counts as silent.
+            biased;
+            Ok(()) = network.probe_arrived() => network.read_probes(),
+            _ = ticks.tick() => {
+                network.tick();
+                if agent.is_some() {
+                    last_seen = Instant::now();
+                } else if rustix::fs::statat(dir, SOCKET, AtFlags::empty()).is_err()
+                    || (!network.has_tasks() && last_seen.elapsed() > ALONE_FOR)
+                {
+                    return;
+                }
+            }
+            Ok((stream, _)) = listener.accept() => agent = Some(BufReader::new(stream).lines()),
+            Some(line) = async { Some(agent.as_mut()?.next_line().await) } => {
+                let request = line.ok().flatten().and_then(|it| serde_json::from_str(&it).ok());
+                let is_served = match (request, &mut agent) {
+                    (Some(request), Some(lines)) => answer(&mut network, request, lines.get_mut()).await.is_ok(),
+                    _ => false,
+                };
+                agent = agent.filter(|_| is_served);
+            }
+        }
+    }
+}
+
+async fn answer(
+    network: &mut Network,
+    request: Request,
+    agent: &mut BufReader<UnixStream>,
+) -> io::Result<()> {
+    if let Request::Apply(plan, host) = request {
+        network.apply(plan, host);
+    }
+    let mut reply = serde_json::to_vec(&network.status())?;
+    reply.push(b'\n');
+    agent.write_all(&reply).await
+}

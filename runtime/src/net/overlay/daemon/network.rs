@@ -1,0 +1,285 @@
+//! The daemon's state: it keeps tunnel, routes, rules, names and proxy equal to the plan and to
+//! what the probes show.
+//!
+//! Invariant: a step that fails is reported as a warning and tried again at the next tick.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::io;
+use std::net::{IpAddr, Ipv4Addr};
+use std::sync::Arc;
+use std::time::Instant;
+
+use netlink_sys::protocols::{NETLINK_NETFILTER, NETLINK_ROUTE};
+use tokio::net::UdpSocket;
+use tokio::runtime::Handle;
+use tokio::sync::watch;
+use tokio::task::JoinSet;
+
+use super::Failure;
+use crate::net::flows::{self, Flows};
+use crate::net::nft::Table;
+use crate::net::overlay::ingress::Listeners;
+use crate::net::overlay::links::{Action, Links, Probe, parse_probe};
+use crate::net::overlay::names::Names;
+use crate::net::overlay::plan::{Config, Link, Plan, Status, link_address};
+use crate::net::overlay::pools::{Pools, Starts};
+use crate::net::overlay::router::{self, Route, TUNNEL, single};
+use crate::net::overlay::tunnel::{Tunnel, TunnelPeer};
+use crate::net::overlay::{GATEWAY, dns, rules};
+use crate::net::plan::Family;
+use crate::net::ruleset::Ruleset;
+use crate::net::wire::{Wire, WireError};
+use crate::net::{Subnet, route};
+use crate::order::chain;
+
+const PROBE_PORT: u16 = 7;
+const PROBE_BYTES: usize = 2048;
+/// So many are read before other work gets its turn.
+const PROBES_AT_ONCE: usize = 1024;
+const TABLE: &str = "starling";
+
+pub(super) struct Network {
+    config: Config,
+    plan: Arc<Plan>,
+    /// The host's address on the uplink.
+    host: Ipv4Addr,
+    mesh: Mesh,
+    balancer: Balancer,
+    names: watch::Sender<Arc<Names>>,
+    proxy: Listeners,
+    /// When the above were last brought up to date; `None` if that is due.
+    updated: Option<Instant>,
+    warnings: Vec<String>,
+    _servers: JoinSet<()>,
+}
+
+/// The tunnel, and the routes through it.
+struct Mesh {
+    wire: Wire,
+    /// With the index of its interface, or why there is none.
+    tunnel: Result<(Tunnel, u32), String>,
+    port: u16,
+    probes: UdpSocket,
+    links: Links,
+    paths: Vec<Link>,
+    routes: BTreeMap<Subnet, Route>,
+}
+
+/// The packet rules.
+struct Balancer {
+    wire: Wire,
+    starts: Starts,
+    pools: Arc<Pools>,
+    written: Option<Ruleset>,
+}
+
+impl Network {
+    pub(super) async fn start(
+        config: Config,
+        (host_links, socket): (&mut Wire, std::net::UdpSocket),
+        host_runtime: Handle,
+    ) -> Result<Self, Failure> {
+        let mut wire = Wire::open(NETLINK_ROUTE)?;
+        router::set_up(&mut wire, &config)?;
+        let (port, own) = (socket.local_addr()?.port(), link_address(config.block));
+        let tunnel = Tunnel::open(&config, host_links, socket);
+        let index = route::index(&mut wire, if tunnel.is_ok() { TUNNEL } else { "lo" })?
+            .unwrap_or_default();
+        route::add_address(&mut wire, index, own, single(own))?;
+        if tunnel.is_ok() {
+            route::raise(&mut wire, TUNNEL, &[])?;
+        }
+        let mesh = Mesh {
+            wire,
+            tunnel: tunnel.map(|it| (it, index)),
+            port,
+            probes: UdpSocket::bind((own, PROBE_PORT)).await?,
+            links: Links::new(config.block),
+            paths: Vec::new(),
+            routes: BTreeMap::new(),
+        };
+        let mut balancer = Balancer {
+            wire: Wire::open(NETLINK_NETFILTER)?,
+            starts: Starts::default(),
+            pools: Arc::default(),
+            written: None,
+        };
+        let (plan, host) = (Arc::<Plan>::default(), Ipv4Addr::UNSPECIFIED);
+        // Without its rules the router would connect all networks, so it does not start then.
+        balancer.write(rules::of(&config, &plan, host, &Pools::new()))?;
+        let names = watch::Sender::new(Arc::new(Names::new(
+            config.range,
+            host,
+            Arc::default(),
+            Arc::default(),
+        )));
+        let (server, mut servers) =
+            (dns::Server::new(names.subscribe(), host_runtime), JoinSet::new());
+        for address in [GATEWAY, config.node_address()] {
+            server.listen(address, &mut servers).await?;
+        }
+        let (proxy, warnings) = (Listeners::new(), Vec::new());
+        Ok(Self {
+            config,
+            plan,
+            host,
+            mesh,
+            balancer,
+            names,
+            proxy,
+            updated: None,
+            warnings,
+            _servers: servers,
+        })
+    }
+
+    pub(super) fn has_tasks(&self) -> bool {
+        self.plan.has_tasks
+    }
+
+    pub(super) fn apply(&mut self, plan: Plan, host: Ipv4Addr) {
+        let has_new_peers = plan.peers != self.plan.peers;
+        self.mesh.links.set_peers(plan.peers.iter().map(|it| it.block).collect());
+        self.balancer.starts.note(Instant::now(), &plan);
+        (self.plan, self.host, self.updated) = (Arc::new(plan), host, None);
+        self.update();
+        if has_new_peers {
+            self.mesh.links.probe_now();
+            self.tick();
+        }
+    }
+
+    pub(super) fn tick(&mut self) {
+        let Mesh { tunnel: Ok((tunnel, _)), links, probes, .. } = &mut self.mesh else {
+            return self.update();
+        };
+        tunnel.tick();
+        for action in links.tick(Instant::now()) {
+            match action {
+                Action::Send(to, probe) => send(probes, to, &probe),
+                Action::Dial(to) => {
+                    let peer = self.plan.peers.iter().find(|it| it.block == to);
+                    peer.inspect(|it| tunnel.dial(&it.key, &it.endpoints));
+                }
+            }
+        }
+        self.update();
+    }
+
+    pub(super) async fn probe_arrived(&self) -> io::Result<()> {
+        self.mesh.probes.readable().await
+    }
+
+    pub(super) fn read_probes(&mut self) {
+        let (mut buffer, now) = ([0; PROBE_BYTES], Instant::now());
+        for _ in 0..PROBES_AT_ONCE {
+            let Ok((length, from)) = self.mesh.probes.try_recv_from(&mut buffer) else { break };
+            let IpAddr::V4(from) = from.ip() else { continue };
+            let block = Subnet::around(from, self.config.block.prefix());
+            let probe = parse_probe(&buffer[..length]).filter(|_| from == link_address(block));
+            if let Some(reply) = probe.and_then(|it| self.mesh.links.receive(now, block, it)) {
+                send(&self.mesh.probes, block, &reply);
+            }
+        }
+    }
+
+    fn update(&mut self) {
+        let now = Instant::now();
+        let paths = self.mesh.links.paths(now);
+        let is_current = |at| paths == self.mesh.paths && !self.balancer.starts.was_warming_at(at);
+        if self.updated.is_some_and(is_current) {
+            return;
+        }
+        let pools = Arc::new(self.balancer.starts.pools(now, &self.plan, &paths));
+        if self.updated.is_some() && paths == self.mesh.paths && pools == self.balancer.pools {
+            self.updated = Some(now);
+            return;
+        }
+        let rules = rules::of(&self.config, &self.plan, self.host, &pools);
+        let failures = [
+            self.mesh.route(&self.config, &self.plan, paths).err(),
+            self.balancer.balance(rules, Arc::clone(&pools)).err().map(|it| chain(&it)),
+        ];
+        self.updated = failures.iter().all(Option::is_none).then_some(now);
+        self.warnings = self.proxy.update(&self.plan.ingress, &pools);
+        let failed = |why| format!("the cluster network cannot be updated: {why}");
+        self.warnings.extend(failures.into_iter().flatten().map(failed));
+        self.names.send_replace(Arc::new(Names::new(
+            self.config.range,
+            self.host,
+            Arc::clone(&self.plan),
+            pools,
+        )));
+    }
+
+    pub(super) fn status(&self) -> Status {
+        let tunnel = self.mesh.tunnel.as_ref();
+        let lacks = tunnel.err().filter(|_| !self.plan.peers.is_empty()).map(|why| {
+            format!("containers cannot reach other nodes: {why}; fix: modprobe wireguard, then restart the node")
+        });
+        Status {
+            digest: self.config.digest(),
+            tunnel: tunnel.ok().map(|(it, _)| it.kind().to_owned()),
+            port: self.mesh.port,
+            links: self.mesh.paths.clone(),
+            pool: self.balancer.pools.values().flatten().copied().collect(),
+            warnings: self.warnings.iter().cloned().chain(lacks).collect(),
+        }
+    }
+}
+
+/// A probe that cannot be sent is a lost probe.
+fn send(socket: &UdpSocket, to: Subnet, probe: &Probe) {
+    let _ = socket.try_send_to(&probe.encode(), (link_address(to), PROBE_PORT).into());
+}
+
+impl Mesh {
+    fn route(&mut self, config: &Config, plan: &Plan, paths: Vec<Link>) -> Result<(), String> {
+        self.paths = paths;
+        let Ok((tunnel, index)) = &mut self.tunnel else { return Ok(()) };
+        let peer = |it: &crate::net::overlay::Peer| {
+            // An unreachable block stays with its own node, which is the first to answer again.
+            let carried =
+                self.paths.iter().filter(|path| path.via.unwrap_or(path.block) == it.block);
+            let allowed = carried.map(|path| path.block).chain([single(link_address(it.block))]);
+            TunnelPeer { key: it.key, allowed: allowed.collect() }
+        };
+        tunnel.set_peers(plan.peers.iter().map(peer).collect())?;
+        let routes = self.paths.iter().flat_map(|it| {
+            let source = Some(config.node_address());
+            let block = Route { source, mtu: Some(it.mtu), ..Route::new(it.block, *index) };
+            [block, Route::new(single(link_address(it.block)), *index)]
+        });
+        let wanted: BTreeMap<_, _> = routes.map(|it| (it.to, it)).collect();
+        for (to, old) in self.routes.clone().into_iter().filter(|(to, _)| !wanted.contains_key(to))
+        {
+            old.remove(&mut self.wire).map_err(|it| chain(&it))?;
+            self.routes.remove(&to);
+        }
+        for (to, route) in wanted {
+            if self.routes.get(&to) != Some(&route) {
+                route.put(&mut self.wire).map_err(|it| chain(&it))?;
+                self.routes.insert(to, route);
+            }
+        }
+        Ok(())
+    }
+}
+
+impl Balancer {
+    fn write(&mut self, rules: Ruleset) -> Result<(), WireError> {
+        // A batch that fails changes nothing, so what was written before is still there.
+        rules.write(&mut self.wire, Table::new(Family::V4, TABLE), self.written.as_ref())?;
+        self.written = Some(rules);
+        Ok(())
+    }
+
+    fn balance(&mut self, rules: Ruleset, pools: Arc<Pools>) -> Result<(), WireError> {
+        self.write(rules)?;
+        let before = std::mem::replace(&mut self.pools, pools);
+        let members: BTreeSet<_> = self.pools.values().flatten().collect();
+        // A UDP flow never closes, and would stay with a replica that has left.
+        let mut left = before.values().flatten().filter(|it| !members.contains(it));
+        left.try_for_each(|it| flows::forget_address(&mut self.wire, (*it).into(), Flows::Udp))
+    }
+}

@@ -1,0 +1,169 @@
+//! The name server's sockets. Queries for outside names are passed on unchanged, from the host's
+//! network namespace, so that a resolver on the host's loopback works too.
+//!
+//! Invariant: each client address has a bounded number of open queries and connections, and each of
+//! those ends after a timeout.
+
+use std::collections::BTreeMap;
+use std::io;
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
+use std::sync::{Arc, Mutex, PoisonError, Weak};
+use std::time::Duration;
+
+use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+use tokio::net::{TcpListener, TcpStream, UdpSocket};
+use tokio::runtime::Handle;
+use tokio::sync::watch;
+use tokio::task::JoinSet;
+use tokio::time::timeout;
+
+use super::names::{Names, Reply};
+use crate::container::Protocol;
+use crate::net::files::{RESOLV_CONF, name_servers};
+
+const PORT: u16 = 53;
+const UDP_BYTES: usize = 4096;
+const UPSTREAM_TIMEOUT: Duration = Duration::from_secs(2);
+const UPSTREAMS_MAX: usize = 3;
+const IDLE_TIMEOUT: Duration = Duration::from_secs(10);
+/// Forwarded queries and TCP connections of one client, and of all together.
+const OPEN_PER_CLIENT: usize = 128;
+const OPEN_MAX: usize = 1024;
+
+#[derive(Clone)]
+pub(super) struct Server {
+    names: watch::Receiver<Arc<Names>>,
+    /// A runtime whose threads are in the host's namespace.
+    host: Handle,
+    open: Arc<Mutex<BTreeMap<IpAddr, Weak<()>>>>,
+}
+
+impl Server {
+    pub(super) fn new(names: watch::Receiver<Arc<Names>>, host: Handle) -> Self {
+        Self { names, host, open: Arc::default() }
+    }
+
+    pub(super) async fn listen(&self, address: Ipv4Addr, work: &mut JoinSet<()>) -> io::Result<()> {
+        work.spawn(self.clone().serve_udp(Arc::new(UdpSocket::bind((address, PORT)).await?)));
+        work.spawn(self.clone().serve_tcp(TcpListener::bind((address, PORT)).await?));
+        Ok(())
+    }
+
+    /// A token to hold while the work lasts; `None` if there is too much of it.
+    fn admit(&self, client: IpAddr) -> Option<Arc<()>> {
+        let mut open = self.open.lock().unwrap_or_else(PoisonError::into_inner);
+        open.retain(|_, it| it.strong_count() > 0);
+        let total: usize = open.values().map(Weak::strong_count).sum();
+        let token = open.get(&client).and_then(Weak::upgrade).unwrap_or_default();
+        open.insert(client, Arc::downgrade(&token));
+        (total < OPEN_MAX && Arc::strong_count(&token) <= OPEN_PER_CLIENT).then_some(token)
+    }
+
+    fn reply(&self, from: SocketAddr, query: &[u8], protocol: Protocol) -> Reply {
+        let IpAddr::V4(from) = from.ip() else { return Reply::Ignore };
+        self.names.borrow().reply(from, query, protocol)
+    }
+
+    async fn serve_udp(self, socket: Arc<UdpSocket>) {
+        let (mut buffer, mut work) = ([0; UDP_BYTES], JoinSet::new());
+        loop {
+            let Ok((length, from)) = socket.recv_from(&mut buffer).await else { continue };
+            while work.try_join_next().is_some() {}
+            match self.reply(from, &buffer[..length], Protocol::Udp) {
+                Reply::Answer(answer) => _ = socket.try_send_to(&answer, from),
+                Reply::Forward(servers, failure) => {
+                    let Some(token) = self.admit(from.ip()) else {
+                        let _ = socket.try_send_to(&failure, from);
+                        continue;
+                    };
+                    let (socket, query) = (Arc::clone(&socket), buffer[..length].to_vec());
+                    let relay = async move {
+                        let answer =
+                            forward(servers, query, Protocol::Udp).await.unwrap_or(failure);
+                        let _ = socket.send_to(&answer, from).await;
+                        drop(token);
+                    };
+                    work.spawn_on(relay, &self.host);
+                }
+                Reply::Ignore => {}
+            }
+        }
+    }
+
+    async fn serve_tcp(self, listener: TcpListener) {
+        let mut work = JoinSet::new();
+        loop {
+            let Ok((stream, from)) = listener.accept().await else {
+                tokio::time::sleep(UPSTREAM_TIMEOUT).await;
+                continue;
+            };
+            while work.try_join_next().is_some() {}
+            let (server, Some(token)) = (self.clone(), self.admit(from.ip())) else { continue };
+            let serve = async move {
+                let mut stream = stream;
+                while let Ok(Ok(())) =
+                    timeout(IDLE_TIMEOUT, server.exchange(&mut stream, from)).await
+                {
+                }
+                drop(token);
+            };
+            work.spawn_on(serve, &self.host);
+        }
+    }
+
+    async fn exchange(&self, stream: &mut TcpStream, from: SocketAddr) -> io::Result<()> {
+        let query = read_message(stream).await?;
+        let answer = match self.reply(from, &query, Protocol::Tcp) {
+            Reply::Answer(answer) => answer,
+            Reply::Forward(servers, failure) => {
+                forward(servers, query, Protocol::Tcp).await.unwrap_or(failure)
+            }
+            Reply::Ignore => return Err(io::ErrorKind::InvalidData.into()),
+        };
+        write_message(stream, &answer).await
+    }
+}
+
+async fn read_message(stream: &mut TcpStream) -> io::Result<Vec<u8>> {
+    let (length, mut message) = (stream.read_u16().await?, Vec::new());
+    stream.take(length.into()).read_to_end(&mut message).await?;
+    Ok(message)
+}
+
+async fn write_message(stream: &mut TcpStream, message: &[u8]) -> io::Result<()> {
+    let length = u16::try_from(message.len()).map_err(io::Error::other)?;
+    stream.write_all(&[&length.to_be_bytes(), message].concat()).await
+}
+
+/// The answer of the first server that gives one.
+async fn forward(mut servers: Vec<IpAddr>, query: Vec<u8>, protocol: Protocol) -> Option<Vec<u8>> {
+    if servers.is_empty() {
+        servers = name_servers(&std::fs::read_to_string(RESOLV_CONF).unwrap_or_default());
+    }
+    for server in servers.into_iter().take(UPSTREAMS_MAX) {
+        if let Ok(Ok(answer)) = timeout(UPSTREAM_TIMEOUT, ask(server, &query, protocol)).await {
+            return Some(answer);
+        }
+    }
+    None
+}
+
+async fn ask(server: IpAddr, query: &[u8], protocol: Protocol) -> io::Result<Vec<u8>> {
+    if protocol == Protocol::Tcp {
+        let mut stream = TcpStream::connect((server, PORT)).await?;
+        write_message(&mut stream, query).await?;
+        return read_message(&mut stream).await;
+    }
+    let any: IpAddr =
+        if server.is_ipv4() { Ipv4Addr::UNSPECIFIED.into() } else { Ipv6Addr::UNSPECIFIED.into() };
+    let socket = UdpSocket::bind((any, 0)).await?;
+    socket.connect((server, PORT)).await?;
+    socket.send(query).await?;
+    loop {
+        let mut answer = Vec::with_capacity(UDP_BYTES);
+        socket.recv_buf(&mut answer).await?;
+        if answer.get(..2) == query.get(..2) {
+            return Ok(answer);
+        }
+    }
+}

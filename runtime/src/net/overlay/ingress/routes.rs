@@ -1,0 +1,163 @@
+//! The routing table of the HTTP proxy: from host and path to replicas, and from host to certificate.
+
+use std::collections::HashMap;
+use std::net::Ipv4Addr;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
+
+use hyper::http::uri::Authority;
+use rustls::pki_types::pem::PemObject as _;
+use rustls::pki_types::{CertificateDer, PrivateKeyDer};
+use rustls::server::{ClientHello, ResolvesServerCert};
+use rustls::sign::CertifiedKey;
+use tokio::sync::watch;
+
+use crate::net::overlay::plan::Ingress;
+use crate::net::overlay::pools::Pools;
+
+#[derive(Debug, Default)]
+pub(super) struct Routes {
+    /// The longest path comes first.
+    hosts: HashMap<String, Vec<Target>>,
+    /// By host, with the PEM that it was read from.
+    certificates: HashMap<String, (Pem, Arc<CertifiedKey>)>,
+    pub(super) https_port: u16,
+    pub(super) acme_thumbprint: Option<String>,
+}
+
+struct Pem(String);
+
+impl std::fmt::Debug for Pem {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str("<redacted>")
+    }
+}
+
+#[derive(Debug)]
+pub(super) struct Target {
+    path: String,
+    pub(super) requires_tls: bool,
+    replicas: Vec<Authority>,
+    turn: AtomicUsize,
+}
+
+impl Target {
+    /// All replicas, starting with the one whose turn it is.
+    pub(super) fn replicas(&self) -> impl Iterator<Item = &Authority> {
+        let turn = self.turn.fetch_add(1, Ordering::Relaxed) % self.replicas.len().max(1);
+        self.replicas[turn..].iter().chain(&self.replicas[..turn])
+    }
+
+    fn covers(&self, path: &str) -> bool {
+        let rest = path.strip_prefix(self.path.trim_end_matches('/'));
+        rest.is_some_and(|rest| rest.is_empty() || rest.starts_with('/'))
+    }
+}
+
+impl Routes {
+    /// Certificates that `before` has are not parsed again. Returns warnings too.
+    pub(super) fn new(ingress: &Ingress, pools: &Pools, before: &Self) -> (Self, Vec<String>) {
+        let (https_port, acme_thumbprint) = (ingress.https_port, ingress.acme_thumbprint.clone());
+        let (mut all, mut warnings) =
+            (Self { https_port, acme_thumbprint, ..Self::default() }, Vec::new());
+        for route in &ingress.routes {
+            let authority = |address: &Ipv4Addr| format!("{address}:{}", route.port).parse().ok();
+            let targets = all.hosts.entry(route.host.clone()).or_default();
+            targets.push(Target {
+                path: route.path.clone(),
+                requires_tls: route.requires_tls,
+                replicas: pools
+                    .get(&route.service)
+                    .into_iter()
+                    .flatten()
+                    .filter_map(authority)
+                    .collect(),
+                turn: AtomicUsize::new(0),
+            });
+            targets.sort_by_key(|it| std::cmp::Reverse(it.path.len()));
+            let Some(pem) =
+                route.certificate.as_ref().filter(|_| !all.certificates.contains_key(&route.host))
+            else {
+                continue;
+            };
+            let known = before.certificates.get(&route.host).filter(|it| it.0.0 == *pem);
+            match known.map_or_else(|| parse(pem), |it| Ok(Arc::clone(&it.1))) {
+                Ok(key) => _ = all.certificates.insert(route.host.clone(), (Pem(pem.clone()), key)),
+                Err(why) => warnings.push(format!(
+                    "the certificate of {} cannot be used: {why}; fix: store the chain and its \
+                     private key as PEM in the route's secret",
+                    route.host
+                )),
+            }
+        }
+        (all, warnings)
+    }
+
+    /// `host` is in lower case.
+    pub(super) fn target(&self, host: &str, path: &str) -> Option<&Target> {
+        lookup(host, |host| self.hosts.get(host)?.iter().find(|it| it.covers(path)))
+    }
+
+    pub(super) fn certificate(&self, host: &str) -> Option<&Arc<CertifiedKey>> {
+        lookup(host, |host| self.certificates.get(host).map(|it| &it.1))
+    }
+}
+
+/// Tries the host itself, then its wildcard, then the catch-all.
+fn lookup<T>(host: &str, find: impl Fn(&str) -> Option<T>) -> Option<T> {
+    find(host).or_else(|| find(&format!("*.{}", host.split_once('.')?.1))).or_else(|| find("*"))
+}
+
+fn parse(pem: &str) -> Result<Arc<CertifiedKey>, String> {
+    let chain: Result<_, _> = CertificateDer::pem_slice_iter(pem.as_bytes()).collect();
+    let chain = chain.map_err(|error| error.to_string())?;
+    let key =
+        PrivateKeyDer::from_pem_slice(pem.as_bytes()).map_err(|_none| "it has no private key")?;
+    let provider = rustls::crypto::aws_lc_rs::default_provider();
+    CertifiedKey::from_der(chain, key, &provider).map(Arc::new).map_err(|error| error.to_string())
+}
+
+/// Chooses a certificate by the server name that the client sends.
+#[derive(Debug)]
+pub(super) struct Certificates(pub(super) watch::Receiver<Arc<Routes>>);
+
+impl ResolvesServerCert for Certificates {
+    fn resolve(&self, hello: ClientHello<'_>) -> Option<Arc<CertifiedKey>> {
+        let host = hello.server_name().unwrap_or_default().to_ascii_lowercase();
+        self.0.borrow().certificate(&host).cloned()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::net::overlay::HttpRoute;
+
+    #[test]
+    fn the_most_specific_host_and_the_longest_whole_path_win() {
+        let service = Ipv4Addr::new(10, 76, 0, 1);
+        let all = [("a.b", "/"), ("a.b", "/api"), ("*.b", "/"), ("*", "/x")];
+        let route = |(port, (host, path)): (u16, (&str, &str))| HttpRoute {
+            host: host.to_owned(),
+            path: path.to_owned(),
+            service,
+            port,
+            requires_tls: false,
+            certificate: None,
+        };
+        let ingress = Ingress { routes: (1..).zip(all).map(route).collect(), ..Ingress::default() };
+        let (routes, _) =
+            Routes::new(&ingress, &[(service, vec![service])].into(), &Routes::default());
+        for (host, path, port) in [
+            ("a.b", "/apis", Some(1)),
+            ("a.b", "/api", Some(2)),
+            ("a.b", "/api/v1", Some(2)),
+            ("c.b", "/api", Some(3)),
+            ("d.c.b", "/x/y", Some(4)),
+            ("b", "/", None),
+        ] {
+            let found = routes.target(host, path).and_then(|it| it.replicas().next()?.port_u16());
+            assert_eq!(found, port, "{host}{path}");
+        }
+    }
+}

@@ -1,0 +1,175 @@
+//! What the agent and the network daemon say to each other, one JSON document per line.
+
+use std::collections::BTreeSet;
+use std::fmt;
+use std::net::{IpAddr, Ipv4Addr, SocketAddr};
+
+use serde::{Deserialize, Serialize};
+use sha2::{Digest as _, Sha256};
+
+use crate::container::{Protocol, Publish};
+use crate::net::Subnet;
+
+/// Raise it when the documents change. An agent replaces a daemon of another version.
+const PROTOCOL: u32 = 1;
+
+/// What a daemon is started with. A change needs a new daemon.
+#[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Config {
+    /// All addresses of the cluster network.
+    pub range: Subnet,
+    /// This node's part of them.
+    pub block: Subnet,
+    pub secret_key: [u8; 32],
+    /// Where WireGuard listens. If the port is taken, the kernel chooses another.
+    pub listen: SocketAddr,
+    /// Whether to leave the kernel's WireGuard unused.
+    pub userspace: bool,
+}
+
+impl Config {
+    /// The router's address: the source of traffic from the host, and its name server.
+    pub fn node_address(&self) -> Ipv4Addr {
+        self.block.nth(1)
+    }
+
+    /// Identifies this configuration and this program's version.
+    pub(super) fn digest(&self) -> [u8; 32] {
+        let all = (PROTOCOL, env!("CARGO_PKG_VERSION"), self);
+        Sha256::digest(serde_json::to_vec(&all).unwrap_or_default()).into()
+    }
+}
+
+impl fmt::Debug for Config {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Config").field("block", &self.block).finish_non_exhaustive()
+    }
+}
+
+/// The address in a block that is always reached directly, never through a relay.
+pub(super) fn link_address(block: Subnet) -> Ipv4Addr {
+    block.nth(2)
+}
+
+/// The cluster as the daemon needs to know it.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Plan {
+    pub peers: Vec<Peer>,
+    pub services: Vec<Service>,
+    pub ingress: Ingress,
+    /// Whether this node has tasks. Without any, the daemon exits a minute after its agent.
+    pub has_tasks: bool,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Peer {
+    pub key: [u8; 32],
+    pub block: Subnet,
+    /// Where it may listen, the most likely first.
+    pub endpoints: Vec<SocketAddr>,
+}
+
+/// A name with a virtual address and replicas.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Service {
+    pub name: String,
+    pub namespace: String,
+    pub address: Ipv4Addr,
+    /// It is known to containers that have one of these networks.
+    pub networks: BTreeSet<String>,
+    pub aliases: BTreeSet<String>,
+    /// The ports that SRV records name.
+    pub ports: BTreeSet<(Protocol, u16)>,
+    /// Host ports that lead to it from every node.
+    pub ingress: Vec<Publish>,
+    pub replicas: Vec<Replica>,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Replica {
+    pub index: u32,
+    pub address: Ipv4Addr,
+    pub hostname: Option<String>,
+    pub networks: BTreeSet<String>,
+    pub readiness: Readiness,
+    /// Where its queries for other names go, instead of the host's resolver.
+    pub resolvers: Vec<IpAddr>,
+}
+
+/// Whether a replica should get new connections.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Readiness {
+    No,
+    /// Only if no other replica is ready.
+    Reserve,
+    /// It runs, but has no check that shows when it listens.
+    Unchecked,
+    Yes,
+}
+
+/// The HTTP proxy's part of a plan.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Ingress {
+    pub http_port: u16,
+    pub https_port: u16,
+    pub routes: Vec<HttpRoute>,
+    /// The thumbprint of the ACME account, with which any node can answer a challenge.
+    pub acme_thumbprint: Option<String>,
+}
+
+#[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct HttpRoute {
+    pub host: String,
+    pub path: String,
+    /// The virtual address of its service.
+    pub service: Ipv4Addr,
+    pub port: u16,
+    pub requires_tls: bool,
+    /// The chain and the private key, as PEM.
+    pub certificate: Option<String>,
+}
+
+impl fmt::Debug for HttpRoute {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{}{} -> {}:{}", self.host, self.path, self.service, self.port)
+    }
+}
+
+impl Ingress {
+    /// The ports that the proxy listens on, and whether each speaks TLS.
+    pub(super) fn listeners(&self) -> Vec<(u16, bool)> {
+        let http = (!self.routes.is_empty()).then_some((self.http_port, false));
+        let https = self.routes.iter().any(|it| it.requires_tls).then_some((self.https_port, true));
+        http.into_iter().chain(https).collect()
+    }
+}
+
+#[derive(Debug, Serialize, Deserialize)]
+pub(super) enum Request {
+    Status,
+    /// With the host's address on the bridge.
+    Apply(Plan, Ipv4Addr),
+}
+
+/// The reply to every request.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Status {
+    pub(super) digest: [u8; 32],
+    /// `kernel` or `userspace`; `None` if there is no tunnel.
+    pub tunnel: Option<String>,
+    pub port: u16,
+    pub links: Vec<Link>,
+    /// The replicas that get new connections from this node.
+    pub pool: BTreeSet<Ipv4Addr>,
+    pub warnings: Vec<String>,
+}
+
+/// The path to another node.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Link {
+    pub block: Subnet,
+    /// The block of the next hop: its own, or a relay's. `None` if it is unreachable.
+    pub via: Option<Subnet>,
+    pub mtu: u16,
+}

@@ -1,0 +1,170 @@
+//! Interfaces and routes of the router namespace, and of the containers that are plugged into it.
+//!
+//! Each container has a point-to-point veth, so that its address cannot be used by another one.
+//! The veth's alias records its task.
+
+use std::collections::BTreeMap;
+use std::fs;
+use std::net::Ipv4Addr;
+use std::os::fd::BorrowedFd;
+
+use netlink_packet_core::{NLM_F_CREATE, NLM_F_REPLACE};
+use netlink_packet_route::route::{
+    RouteAddress, RouteAttribute, RouteHeader, RouteMessage, RouteMetric, RouteProtocol,
+    RouteScope, RouteType,
+};
+use netlink_packet_route::{AddressFamily, RouteNetlinkMessage};
+
+use super::GATEWAY;
+use super::links::MTU;
+use super::plan::Config;
+use crate::net::addresses::{Mac, Subnet};
+use crate::net::executor::{self, StepError, alias, alias_task};
+use crate::net::loopback::raise_loopback;
+use crate::net::plan::INSIDE;
+use crate::net::route::{self, Cable, Trait};
+use crate::net::wire::{Wire, WireError};
+
+pub(super) const TUNNEL: &str = "wg0";
+/// The router's interface on the bridge.
+pub(super) const UPLINK: &str = INSIDE;
+
+const LOOPBACK_INDEX: u32 = 1;
+/// Added to a task's number, it gives the index of its interface without a lookup.
+const FIRST_INDEX: u32 = 1 << 16;
+
+/// A new namespace inherits the host's values, so all that matter are set.
+const SYSCTLS: [(&str, &str); 9] = [
+    ("ip_forward", "1"),
+    ("conf/all/rp_filter", "1"),
+    ("conf/default/rp_filter", "1"),
+    ("conf/all/send_redirects", "0"),
+    ("conf/default/send_redirects", "0"),
+    ("conf/all/arp_ignore", "0"),
+    ("conf/default/arp_ignore", "0"),
+    ("conf/all/accept_redirects", "0"),
+    ("icmp_ratelimit", "0"),
+];
+
+/// An IPv4 route.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) struct Route {
+    pub(super) to: Subnet,
+    pub(super) interface: u32,
+    pub(super) gateway: Option<Ipv4Addr>,
+    pub(super) source: Option<Ipv4Addr>,
+    pub(super) mtu: Option<u16>,
+    pub(super) metric: u32,
+}
+
+impl Route {
+    pub(super) fn new(to: Subnet, interface: u32) -> Self {
+        Self { to, interface, gateway: None, source: None, mtu: None, metric: 0 }
+    }
+
+    /// Adds it, or replaces the route to the same destination with the same metric.
+    pub(super) fn put(self, wire: &mut Wire) -> Result<(), WireError> {
+        wire.ask(NLM_F_CREATE | NLM_F_REPLACE, RouteNetlinkMessage::NewRoute(self.message()))
+    }
+
+    pub(super) fn remove(self, wire: &mut Wire) -> Result<(), WireError> {
+        let route = Self { mtu: None, source: None, ..self };
+        match wire.ask(0, RouteNetlinkMessage::DelRoute(route.message())) {
+            Err(error) if error.is(&[libc::ESRCH, libc::ENODEV]) => Ok(()),
+            done => done,
+        }
+    }
+
+    fn message(self) -> RouteMessage {
+        let mut message = RouteMessage::default();
+        message.header.address_family = AddressFamily::Inet;
+        message.header.destination_prefix_length = self.to.prefix();
+        message.header.table = RouteHeader::RT_TABLE_MAIN;
+        message.header.protocol = RouteProtocol::Static;
+        message.header.scope = self.gateway.map_or(RouteScope::Link, |_| RouteScope::Universe);
+        message.header.kind = RouteType::Unicast;
+        let attributes = [
+            Some(RouteAttribute::Destination(RouteAddress::Inet(self.to.base()))),
+            Some(RouteAttribute::Oif(self.interface)),
+            Some(RouteAttribute::Priority(self.metric)),
+            self.gateway.map(|it| RouteAttribute::Gateway(RouteAddress::Inet(it))),
+            self.source.map(|it| RouteAttribute::PrefSource(RouteAddress::Inet(it))),
+            self.mtu.map(|it| RouteAttribute::Metrics(vec![RouteMetric::Mtu(it.into())])),
+        ];
+        message.attributes = attributes.into_iter().flatten().collect();
+        message
+    }
+}
+
+pub(super) fn single(address: Ipv4Addr) -> Subnet {
+    Subnet::around(address, 32)
+}
+
+pub(super) fn failed(step: &str) -> impl Fn(WireError) -> StepError {
+    move |source| StepError::Kernel { step: step.to_owned(), source }
+}
+
+/// Makes a router of the calling thread's new network namespace.
+pub(super) fn set_up(wire: &mut Wire, config: &Config) -> Result<(), StepError> {
+    for (name, value) in SYSCTLS {
+        let path = format!("/proc/sys/net/ipv4/{name}");
+        fs::write(&path, value).map_err(|source| StepError::Switch { path, value, source })?;
+    }
+    raise_loopback().map_err(|errno| StepError::Enter(errno.into()))?;
+    for address in [config.node_address(), GATEWAY] {
+        let added = route::add_address(wire, LOOPBACK_INDEX, address, single(address));
+        added.map_err(failed("give the router its addresses"))?;
+    }
+    Ok(())
+}
+
+/// The tasks that are plugged in, with the numbers of their addresses.
+pub(super) fn plugged(wire: &mut Wire) -> Result<BTreeMap<String, u32>, WireError> {
+    let task = |link: route::Link| {
+        Some((alias_task(&link.alias)?.to_owned(), link.index.checked_sub(FIRST_INDEX)?))
+    };
+    Ok(route::links(wire)?.into_iter().filter_map(task).collect())
+}
+
+/// Connects a container to the router as its `eth0`, in place of any earlier connection.
+pub(super) fn plug(
+    wire: &mut Wire,
+    config: &Config,
+    (task, number): (&str, u32),
+    netns: BorrowedFd<'_>,
+) -> Result<(), StepError> {
+    if executor::is_ours(netns).map_err(StepError::Enter)? {
+        return Err(StepError::Host);
+    }
+    let mut inside = executor::enter(netns)?;
+    let (address, near, index) =
+        (config.block.nth(number), format!("task{number}"), FIRST_INDEX + number);
+    let cable = Cable {
+        near: &near,
+        far: INSIDE,
+        far_mac: Mac::of(address),
+        mtu: MTU.into(),
+        bridge: None,
+        index,
+        netns,
+    };
+    let mut connect = || {
+        if route::make_cable(wire, &cable).is_err() {
+            // The kernel removes the interfaces of an earlier start, or an earlier router, lazily.
+            route::remove_link(wire, &near)?;
+            route::remove_link(&mut inside, INSIDE)?;
+            route::make_cable(wire, &cable)?;
+        }
+        route::raise(wire, &near, &[])?;
+        Route { source: Some(config.node_address()), ..Route::new(single(address), index) }
+            .put(wire)?;
+        let own = route::index(&mut inside, INSIDE)?.unwrap_or_default();
+        route::raise(&mut inside, INSIDE, &[])?;
+        route::add_address(&mut inside, own, address, single(address))?;
+        Route::new(single(GATEWAY), own).put(&mut inside)?;
+        Route { gateway: Some(GATEWAY), ..Route::new(config.range, own) }.put(&mut inside)?;
+        // Last, so that an interrupted connection is made again.
+        route::raise(wire, &near, &[Trait::Alias(&alias(task))])
+    };
+    connect().map_err(failed("connect the container to the cluster network"))
+}

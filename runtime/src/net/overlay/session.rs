@@ -1,0 +1,320 @@
+//! The agent's connection to the network daemon, and what only the agent can do for it: attach the
+//! router to the bridge, hold its host ports and plug containers in. All calls block.
+
+use std::collections::BTreeMap;
+use std::fs::File;
+use std::io::{self, BufRead as _, BufReader, Write as _};
+use std::net::Ipv4Addr;
+use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
+use std::os::unix::net::UnixStream;
+use std::os::unix::process::CommandExt as _;
+use std::path::Path;
+use std::process::{Command, Stdio};
+use std::time::Duration;
+
+use netlink_sys::protocols::NETLINK_ROUTE;
+use rustix::event::{PollFd, PollFlags, Timespec, poll};
+use rustix::net::{AddressFamily, SocketFlags, SocketType, sockopt};
+use rustix::process::{PidfdFlags, Signal, pidfd_open, pidfd_send_signal};
+
+use super::daemon::SOCKET;
+use super::plan::{Config, Plan, Request, Status};
+use super::router::{self, Route, UPLINK};
+use crate::container::{Protocol, Publish};
+use crate::net::route::{self, Host};
+use crate::net::wire::Wire;
+use crate::net::{Bridge, Ports, executor};
+use crate::order::{self, chain};
+
+/// The router's name among the tasks on the bridge.
+pub(crate) const UPLINK_TASK: &str = "overlay";
+
+/// A daemon that takes longer is replaced.
+const ANSWER_TIMEOUT: Duration = Duration::from_secs(30);
+const EXIT_TIMEOUT: Timespec = Timespec { tv_sec: 5, tv_nsec: 0 };
+const LOG: &str = "network.log";
+
+/// Lower than any route that an administrator adds for the same range.
+const ROUTE_METRIC: u32 = 1 << 20;
+
+/// A running daemon.
+#[derive(Debug)]
+struct Daemon {
+    stream: BufReader<UnixStream>,
+    process: OwnedFd,
+    namespace: File,
+}
+
+impl Daemon {
+    fn connect(dir: &Path) -> io::Result<Self> {
+        let socket = rustix::net::socket_with(
+            AddressFamily::UNIX,
+            SocketType::STREAM,
+            SocketFlags::CLOEXEC,
+            None,
+        )?;
+        let dir = order::open_directory(dir)?;
+        rustix::net::connect(&socket, &order::address(&dir, SOCKET)?)?;
+        let pid = sockopt::socket_peercred(&socket)?.pid;
+        let process = pidfd_open(pid, PidfdFlags::empty())?;
+        let namespace = File::open(format!("/proc/{}/ns/net", pid.as_raw_nonzero()))?;
+        let stream = UnixStream::from(socket);
+        stream.set_read_timeout(Some(ANSWER_TIMEOUT))?;
+        stream.set_write_timeout(Some(ANSWER_TIMEOUT))?;
+        Ok(Self { stream: BufReader::new(stream), process, namespace })
+    }
+
+    fn start(program: &Path, dir: &Path, config: &Config) -> io::Result<Self> {
+        let log = File::options().create(true).append(true).open(dir.join(LOG))?;
+        let mut command = Command::new("/proc/self/exe");
+        command.arg0(program).arg("network-daemon").arg(dir).env_clear().current_dir("/");
+        let mut child = command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(log).spawn()?;
+        child.stdin.take().map(|stdin| serde_json::to_writer(stdin, config)).transpose()?;
+        let complaint = child.wait_with_output()?.stdout;
+        if !complaint.is_empty() {
+            return Err(io::Error::other(String::from_utf8_lossy(&complaint)));
+        }
+        Self::connect(dir)
+    }
+
+    fn ask(&mut self, request: &Request) -> io::Result<Status> {
+        let mut line = serde_json::to_string(request)? + "\n";
+        self.stream.get_mut().write_all(line.as_bytes())?;
+        line.clear();
+        self.stream.read_line(&mut line)?;
+        Ok(serde_json::from_str(&line)?)
+    }
+
+    /// It keeps nothing on disk, so it is simply killed.
+    fn stop(self) {
+        if let Ok(mut wire) = executor::enter(self.namespace.as_fd()) {
+            // Frees the port of the kernel's tunnel at once.
+            let _ = route::remove_link(&mut wire, router::TUNNEL);
+        }
+        if pidfd_send_signal(&self.process, Signal::KILL).is_ok() {
+            let _ = poll(&mut [PollFd::new(&self.process, PollFlags::IN)], Some(&EXIT_TIMEOUT));
+        }
+    }
+}
+
+#[derive(Debug)]
+pub(crate) struct Session {
+    config: Config,
+    daemon: Daemon,
+    /// A netlink socket in the router namespace.
+    wire: Wire,
+    /// The tasks that are plugged in.
+    plugged: BTreeMap<String, u32>,
+    sent: Option<Plan>,
+    /// The host ports that lead to the router. They are held so that nothing else binds them.
+    ports: BTreeMap<(Protocol, u16), (Publish, Ports)>,
+    /// The router's address on the bridge, once the host's routes lead there.
+    uplink: Option<Ipv4Addr>,
+    route_warning: Option<String>,
+}
+
+impl Session {
+    /// Adopts the daemon that runs with this configuration, or starts one.
+    pub(crate) fn open(program: &Path, dir: &Path, config: &Config) -> Result<Self, String> {
+        let open = || {
+            if let Ok(mut daemon) = Daemon::connect(dir) {
+                if daemon.ask(&Request::Status).is_ok_and(|it| it.digest == config.digest()) {
+                    return Ok(daemon);
+                }
+                daemon.stop();
+            }
+            Daemon::start(program, dir, config)
+        };
+        let daemon = open().map_err(|error| format!("its daemon does not start: {error}"))?;
+        let mut wire = executor::enter(daemon.namespace.as_fd()).map_err(|it| chain(&it))?;
+        let plugged = router::plugged(&mut wire).map_err(|it| chain(&it))?;
+        let (config, ports) = (config.clone(), BTreeMap::new());
+        Ok(Self {
+            config,
+            daemon,
+            wire,
+            plugged,
+            sent: None,
+            ports,
+            uplink: None,
+            route_warning: None,
+        })
+    }
+
+    /// Whether a daemon of this directory runs.
+    pub(crate) fn is_running(dir: &Path) -> bool {
+        Daemon::connect(dir).is_ok()
+    }
+
+    /// Ends the daemon of this directory, if there is one, and takes its router off the bridge.
+    pub(crate) fn stop(dir: &Path, bridge: Option<&Bridge>) {
+        if let Some(bridge) = bridge {
+            detach(bridge);
+        }
+        if let Ok(daemon) = Daemon::connect(dir) {
+            daemon.stop();
+        }
+        let _ = std::fs::remove_file(dir.join(SOCKET));
+    }
+
+    pub(crate) fn config(&self) -> &Config {
+        &self.config
+    }
+
+    /// The ports that are published for the router.
+    pub(crate) fn published(&self) -> Vec<Publish> {
+        self.ports.values().map(|(it, _)| it.clone()).collect()
+    }
+
+    /// Returns once the plan is in effect. `Err` means that the daemon is gone.
+    pub(crate) fn apply(&mut self, plan: Plan, bridge: &Bridge) -> io::Result<Status> {
+        let is_new = self.sent.as_ref() != Some(&plan);
+        let request = if is_new {
+            Request::Apply(plan.clone(), bridge.subnet().gateway())
+        } else {
+            Request::Status
+        };
+        let mut status = self.daemon.ask(&request)?;
+        let before = self.published();
+        status.warnings.extend(self.hold_ports(&plan, bridge));
+        self.sent = Some(plan);
+        let attached = bridge.tasks().get(UPLINK_TASK).copied();
+        let is_routed = self.uplink.is_some() && self.uplink == attached;
+        let mut connect = || {
+            if !is_routed {
+                self.connect_uplink(bridge)?;
+            }
+            if !is_routed || before != self.published() {
+                bridge.republish(UPLINK_TASK, &self.published()).map_err(|it| chain(&it))?;
+            }
+            Ok::<_, String>(())
+        };
+        if let Err(why) = connect() {
+            self.uplink = None;
+            status
+                .warnings
+                .push(format!("this host and its ingress ports cannot reach services: {why}"));
+        }
+        status.warnings.extend(self.route_warning.clone());
+        Ok(status)
+    }
+
+    /// Returns a warning for each port that something else on this host has.
+    fn hold_ports(&mut self, plan: &Plan, bridge: &Bridge) -> Vec<String> {
+        let ipv4 = Some(Ipv4Addr::UNSPECIFIED.into());
+        let host_ip = if bridge.has_ipv6() { None } else { ipv4 };
+        let proxy =
+            plan.ingress.listeners().into_iter().map(|(port, _)| (Protocol::Tcp, port, host_ip));
+        let ingress = plan
+            .services
+            .iter()
+            .flat_map(|it| &it.ingress)
+            .map(|it| (it.protocol, it.host_port, ipv4));
+        let publish = |(protocol, port, host_ip)| {
+            ((protocol, port), Publish { host_ip, host_port: port, port, protocol })
+        };
+        let wanted: BTreeMap<_, _> = proxy.chain(ingress).map(publish).collect();
+        self.ports.retain(|key, (held, _)| wanted.get(key) == Some(held));
+        let mut warnings = Vec::new();
+        for (key, publish) in wanted {
+            if !self.ports.contains_key(&key) {
+                match Ports::hold(std::slice::from_ref(&publish)) {
+                    Ok(held) => _ = self.ports.insert(key, (publish, held)),
+                    Err(error) => {
+                        warnings.push(format!("ingress is closed on this node: {}", chain(&error)))
+                    }
+                }
+            }
+        }
+        warnings
+    }
+
+    fn connect_uplink(&mut self, bridge: &Bridge) -> Result<(), String> {
+        let has_uplink = route::index(&mut self.wire, UPLINK).map_err(|it| chain(&it))?.is_some();
+        let address = match bridge.tasks().get(UPLINK_TASK).filter(|_| has_uplink) {
+            Some(address) => *address,
+            None => {
+                detach(bridge);
+                route::remove_link(&mut self.wire, UPLINK).map_err(|it| chain(&it))?;
+                let attached = bridge.attach(UPLINK_TASK, self.daemon.namespace.as_fd(), &[]);
+                attached.map_err(|it| chain(&it))?.address
+            }
+        };
+        let Config { range, block, .. } = self.config;
+        let mut route = || {
+            let mut wire = Wire::open(NETLINK_ROUTE)?;
+            let host = Host::look(&mut wire)?;
+            let index = host.link(bridge.name()).map_or(0, |it| it.index);
+            let is_ours = |by| {
+                host.links.iter().any(|it| Some(it.index) == by && it.name.starts_with("star-"))
+            };
+            let other = host
+                .routes
+                .iter()
+                .find(|it| it.to.prefix() > 0 && !is_ours(it.by) && it.to.overlaps(range));
+            self.route_warning = other.map(|it| {
+                format!(
+                    "the cluster network {range} overlaps this host's route to {}, so its processes \
+                     cannot reach services; fix: starling network configure --subnet RANGE",
+                    it.to
+                )
+            });
+            // Several agents may share a host, so each has its own metric.
+            let metric = ROUTE_METRIC + range.number(block.base());
+            let routes = [range, block].map(|to| Route {
+                gateway: Some(address),
+                metric,
+                ..Route::new(to, index)
+            });
+            routes.into_iter().filter(|_| other.is_none()).try_for_each(|it| it.put(&mut wire))
+        };
+        route().map_err(|it| chain(&it))?;
+        self.uplink = Some(address);
+        Ok(())
+    }
+
+    /// Whether the host's processes can reach the cluster network.
+    pub(crate) fn is_routed(&self) -> bool {
+        self.uplink.is_some() && self.route_warning.is_none()
+    }
+
+    pub(crate) fn is_plugged(&self, task: &str) -> bool {
+        self.plugged.contains_key(task)
+    }
+
+    /// Connects a container and returns its address.
+    pub(crate) fn plug(
+        &mut self,
+        task: &str,
+        number: u16,
+        netns: BorrowedFd<'_>,
+    ) -> Result<Ipv4Addr, String> {
+        let number = u32::from(number);
+        router::plug(&mut self.wire, &self.config, (task, number), netns)
+            .map_err(|it| chain(&it))?;
+        self.plugged.retain(|_, it| *it != number);
+        self.plugged.insert(task.to_owned(), number);
+        Ok(self.config.block.nth(number))
+    }
+}
+
+/// Removes the router's port of the bridge, and the host's routes through it.
+fn detach(bridge: &Bridge) {
+    let Some(gateway) = bridge.tasks().get(UPLINK_TASK).copied() else { return };
+    let remove_routes = || {
+        let mut wire = Wire::open(NETLINK_ROUTE)?;
+        let host = Host::look(&mut wire)?;
+        let index = host.link(bridge.name()).map_or(0, |it| it.index);
+        let own = host.routes.iter().filter(|it| it.by == Some(index) && it.to != bridge.subnet());
+        own.into_iter().try_for_each(|it| {
+            Route { gateway: Some(gateway), ..Route::new(it.to, index) }.remove(&mut wire)
+        })
+    };
+    let failures = [
+        remove_routes().err().map(|it| chain(&it)),
+        bridge.detach(UPLINK_TASK).err().map(|it| chain(&it)),
+    ];
+    for error in failures.into_iter().flatten() {
+        tracing::warn!(error, "cannot disconnect the cluster network from the bridge");
+    }
+}

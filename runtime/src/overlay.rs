@@ -1,0 +1,150 @@
+//! Connects this runtime's containers to the cluster network, and reconnects them to a new daemon.
+//!
+//! Invariant: after a successful [`Runtime::apply_overlay`], every running container that has an
+//! overlay address is plugged into the daemon that runs now.
+
+use std::io;
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, TcpStream};
+use std::os::fd::{AsFd as _, OwnedFd};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use crate::container::Network;
+use crate::control::Runtime;
+use crate::launch::{Place, TaskId};
+use crate::net::overlay::{Config, Plan, Session, Status};
+use crate::net::{self, NetworkFacts};
+use crate::supervisor::{ETC, network_namespace};
+use crate::watch::{Shared, blocking};
+use crate::{record, spare};
+
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// The session with the daemon, while one is wanted.
+#[derive(Debug, Default)]
+pub(crate) struct Overlay(Mutex<Option<Session>>);
+
+impl Overlay {
+    fn session(&self) -> MutexGuard<'_, Option<Session>> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+impl Shared {
+    /// Gives a container that is starting its interfaces. Blocks.
+    pub(crate) fn connect(&self, id: &TaskId, namespace: &OwnedFd) -> Result<(), String> {
+        let plug = |number| {
+            let mut session = self.overlay.session();
+            let session = session.as_mut().ok_or("the cluster network is not running")?;
+            session.plug(id.as_str(), number, namespace.as_fd())
+        };
+        let address = self.loans.overlay_number(id).map(plug).transpose()?;
+        self.loans.connect(id, namespace, address, &self.tasks_path.join(id.as_str()).join(ETC))
+    }
+
+    fn apply_overlay(&self, config: &Config, plan: Plan) -> Result<(Status, bool), String> {
+        let (mut slot, bridge) = (self.overlay.session(), self.loans.bridge()?);
+        let kept = slot.take().filter(|it| it.config() == config);
+        let applied = kept.and_then(|mut it| Some((it.apply(plan.clone(), &bridge).ok()?, it)));
+        let (mut status, session) = match applied {
+            Some(applied) => applied,
+            None => {
+                let mut session = Session::open(self.caller.program(), self.caller.path(), config)?;
+                let status = session.apply(plan, &bridge);
+                (status.map_err(|error| format!("its daemon does not answer: {error}"))?, session)
+            }
+        };
+        let session = slot.insert(session);
+        self.loans.set_uplink(Some(session.published()));
+        for (id, number) in self.loans.overlay_numbers() {
+            // One that has no process yet is plugged in as it starts.
+            let namespace = || network_namespace(&self.tasks, &self.host.boot, &id).ok();
+            let Some(namespace) = (!session.is_plugged(id.as_str())).then(namespace).flatten()
+            else {
+                continue;
+            };
+            let texts = self.tasks_path.join(id.as_str()).join(ETC);
+            let plugged = session.plug(id.as_str(), number, namespace.as_fd());
+            if let Err(why) =
+                plugged.and_then(|address| self.loans.write_hosts(&id, address, None, &texts))
+            {
+                status
+                    .warnings
+                    .push(format!("task {id} is not connected to the cluster network: {why}"));
+            }
+        }
+        Ok((status, session.is_routed()))
+    }
+
+    /// Ends the daemon. Blocks.
+    pub(crate) fn stop_overlay(&self) {
+        let mut session = self.overlay.session();
+        *session = None;
+        self.loans.set_uplink(None);
+        Session::stop(self.caller.path(), self.loans.open_bridge().as_deref());
+    }
+
+    fn connect_to_port(&self, id: &TaskId, port: u16) -> io::Result<TcpStream> {
+        let connect = || {
+            let to = |address: IpAddr| {
+                TcpStream::connect_timeout(&SocketAddr::new(address, port), CONNECT_TIMEOUT)
+            };
+            to(Ipv4Addr::LOCALHOST.into())
+                .or_else(|first| to(Ipv6Addr::LOCALHOST.into()).or(Err(first)))
+        };
+        let launch =
+            record::read_launch(spare::hold(&self.tasks, id)?.as_fd()).map_err(io::Error::other)?;
+        match launch.place {
+            Place::Container(it) if it.network != Network::Host => {
+                let namespace = network_namespace(&self.tasks, &self.host.boot, id)
+                    .map_err(io::Error::other)?;
+                net::within(namespace.as_fd(), connect)?
+            }
+            Place::Container(_) | Place::Process(_) => connect(),
+        }
+    }
+}
+
+impl Runtime {
+    /// Why this host cannot take part in the cluster network, if so.
+    pub fn overlay_obstacle(&self) -> Option<String> {
+        NetworkFacts::look().bridge().err().map(|it| it.reason)
+    }
+
+    /// Puts a plan into effect, starting the daemon if necessary. Also says whether the host's own
+    /// processes can reach the network.
+    pub async fn apply_overlay(
+        &self,
+        config: Config,
+        plan: Plan,
+    ) -> Result<(Status, bool), String> {
+        let shared = Arc::clone(self.shared());
+        blocking(move || shared.apply_overlay(&config, plan)).await.map_err(|it| it.to_string())?
+    }
+
+    /// Whether the daemon of an earlier agent still runs.
+    pub fn has_overlay(&self) -> bool {
+        Session::is_running(self.shared().caller.path())
+    }
+
+    /// Ends the daemon, and with it all traffic of the cluster network through this node.
+    pub async fn stop_overlay(&self) {
+        let shared = Arc::clone(self.shared());
+        if let Err(error) = blocking(move || shared.stop_overlay()).await {
+            tracing::warn!(%error, "the network daemon may still run");
+        }
+    }
+
+    /// Connects to a TCP port on the loopback interface that the task sees.
+    pub async fn connect_to_port(
+        &self,
+        id: &TaskId,
+        port: u16,
+    ) -> io::Result<tokio::net::TcpStream> {
+        let (shared, id) = (Arc::clone(self.shared()), id.clone());
+        let stream = blocking(move || shared.connect_to_port(&id, port)).await??;
+        stream.set_nonblocking(true)?;
+        stream.set_nodelay(true)?;
+        tokio::net::TcpStream::from_std(stream)
+    }
+}
