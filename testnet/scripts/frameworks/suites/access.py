@@ -17,8 +17,10 @@ from ..routes import CALLERS, LOCAL_ROUTES, ROUTES
 from ..wire import SCHEDULER, TIMEOUT, Headers, Json, Reply, bearer, request
 
 APP = {"id": "/access", "cmd": "sleep 1000", "instances": 0}
+SESSION = {"Connection": "upgrade", "Upgrade": "starling-session/1"}
 UPGRADES = {
-    "session": {"Connection": "upgrade", "Upgrade": "starling-session/1"},
+    "session": SESSION,
+    "forward": SESSION,
     "terminal": {
         "Connection": "upgrade",
         "Upgrade": "websocket",
@@ -37,7 +39,7 @@ def subscribe(node: Node, headers: Headers, **info: object) -> Reply:
 
 def https(node: Node, method: str, path: str, token: str | None, body: object = None) -> Reply:
     tls = ssl.create_default_context(cafile=node.path(node.data / "http-cert.pem"))
-    upgrade = UPGRADES.get(path.rpartition("/")[2], {})
+    upgrade = UPGRADES.get(path.partition("?")[0].rpartition("/")[2], {})
     return request(node.https, method, path, body, bearer(token) | upgrade, tls)
 
 
@@ -245,8 +247,9 @@ def test_routes_keep_to_the_namespace(cluster: Cluster) -> None:
     """Each route that takes a name is called with one that exists in another namespace."""
     node, token = cluster.nodes[1], cluster.create_token("deployer", "--namespace", "outsider")
     job = start_job(cluster, node, "private", "--exec")
-    node.cli("volume", "create", "private")
-    cluster.cleanup.callback(node.cli, "volume", "rm", "private")
+    for kind in ("volume", "network"):
+        node.cli(kind, "create", "private")
+        cluster.cleanup.callback(node.cli, kind, "rm", "private")
     for kind in ("secret", "config"):
         node.cli(kind, "create", "private", "-", stdin="value")
         cluster.cleanup.callback(node.cli, kind, "rm", "private")
@@ -254,7 +257,7 @@ def test_routes_keep_to_the_namespace(cluster: Cluster) -> None:
     problems = []
 
     def check(route: str) -> None:
-        if re.search(r"/(jobs|tasks|volumes|secrets|configs)/\{", route):
+        if re.search(r"/(jobs|tasks|volumes|networks|secrets|configs)/\{", route):
             for name in ("private", "default/private", job["id"]):
                 reply = call_route(node, route, token, name, job)
                 # An import creates a volume in the caller's own namespace from a valid archive.
@@ -336,6 +339,8 @@ def test_changes_name_their_author(cluster: Cluster) -> None:
     change("DELETE", "/v1/secrets/audited")
     change("POST", "/v1/volumes", {"name": "audited", "node": node.name})
     change("DELETE", "/v1/volumes/audited")
+    change("POST", "/v1/networks", {"name": "audited"})
+    change("DELETE", "/v1/networks/audited")
     change("POST", "/v1/quotas/audited", {})
     change("POST", "/v1/weights", {"role": "audited", "weight": 1})
     created = change("POST", "/v1/tokens", {"role": "viewer"})
