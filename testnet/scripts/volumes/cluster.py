@@ -176,6 +176,11 @@ class Cluster:
             first = self.hosts[0]
             if jobs := [job["id"] for job in first.items("jobs", "-a")]:
                 first.cli("rm", *jobs)
+            for name, volume in self.volumes().items():
+                for copy in volume["copies"]:
+                    if copy["moving_to"]:
+                        # Cancels a move that a failed scenario left unfinished.
+                        first.cli("volume", "move", "-d", name, copy["node"])
             if volumes := self.volumes():
                 first.cli("volume", "rm", *volumes)
             for host in self.hosts:

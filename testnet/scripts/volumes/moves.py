@@ -1,6 +1,7 @@
 """Moves of volumes, with and without power cuts and partitions."""
 
 import os
+import time
 
 from ..common import expect, image_name, wait_until
 from ..common.hosts import Host, partitioned
@@ -157,6 +158,19 @@ def move_resumes_after_partition(cluster: Cluster) -> None:
         _expect_moved(cluster, payload)
 
 
+def move_resumes_after_short_outage(cluster: Cluster) -> None:
+    """The target returns before it counts as lost, and replaces the source's TCP connection."""
+    target = cluster.hosts[2]
+    payload = _start_database(cluster, write_at_stop=False)
+    with cluster.without_udp():
+        _start_slow_move(cluster)
+        target.power_off()
+        # Lets the source's retransmissions back off, or a reset would end the old connection first.
+        time.sleep(2.5)
+        target.boot()
+        _expect_moved(cluster, payload)
+
+
 def source_loses_power_in_first_copy(cluster: Cluster) -> None:
     _interrupted_move(cluster, cluster.hosts[1], write_at_stop=False)
 
@@ -258,4 +272,5 @@ SCENARIOS = [
     target_loses_power_in_final_copy,
     both_lose_power_after_move,
     move_resumes_after_partition,
+    move_resumes_after_short_outage,
 ]
