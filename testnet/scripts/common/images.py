@@ -14,6 +14,9 @@ from .command import run
 from .debian import apt_install, base_rootfs, install_into
 from .recipes import BUSYBOX_CONFIG, BUSYBOX_SETUP, RECIPES
 
+# Cached layers and an OCI `config` object.
+Image = tuple[Sequence[Path], Mapping[str, object]]
+
 
 def image_name(application: str) -> str:
     """Return the name under which the application's archive loads."""
@@ -26,15 +29,19 @@ def image_archive(application: str) -> Path:
         return write_archive(application, [busybox_layer()], BUSYBOX_CONFIG)
     if application not in RECIPES:
         raise Failure(f"no image {application!r}; choose from busybox, {', '.join(RECIPES)}")
-    recipe = RECIPES[application]
+    return write_archive(application, image_layers(application), RECIPES[application].config)
+
+
+def image_layers(application: str) -> list[Path]:
+    """Return the cached layers of an application in `RECIPES`."""
     base = base_rootfs()
     layers = [
         cached("debian.tar", base.name, lambda layer: _pack(base, layer)),
         _package_layer(application, base),
     ]
-    if recipe.scripts:
+    if RECIPES[application].scripts:
         layers.append(_script_layer(application))
-    return write_archive(application, layers, recipe.config)
+    return layers
 
 
 def busybox_layer(setup: str = "") -> Path:
@@ -53,27 +60,33 @@ def busybox_layer(setup: str = "") -> Path:
 
 def write_archive(name: str, layers: Sequence[Path], config: Mapping[str, object]) -> Path:
     """Return the cached archive of an image made of cached layers and an OCI `config` object."""
+    return write_images(name, {image_name(name): (layers, config)})
+
+
+def write_images(name: str, images: Mapping[str, Image]) -> Path:
+    """Return a cached archive of several images, by tag. It holds each shared layer once."""
 
     def build(archive: Path) -> None:
-        image = {
-            "architecture": run("dpkg", "--print-architecture").stdout.strip(),
-            "os": "linux",
-            "config": config,
-            "rootfs": {"type": "layers", "diff_ids": [_digest(layer) for layer in layers]},
-        }
-        manifest = {
-            "Config": "config.json",
-            "RepoTags": [image_name(name)],
-            "Layers": [layer.name for layer in layers],
-        }
+        digests = {layer: _digest(layer) for layers, _ in images.values() for layer in layers}
+        manifest: list[object] = []
+        files: dict[str, object] = {"manifest.json": manifest}
+        for index, (tag, (layers, config)) in enumerate(images.items()):
+            file, names = f"config-{index}.json", [layer.name for layer in layers]
+            manifest.append({"Config": file, "RepoTags": [tag], "Layers": names})
+            files[file] = {
+                "architecture": run("dpkg", "--print-architecture").stdout.strip(),
+                "os": "linux",
+                "config": config,
+                "rootfs": {"type": "layers", "diff_ids": [digests[layer] for layer in layers]},
+            }
         with tarfile.open(archive, "w") as tar:
-            for layer in layers:
+            for layer in digests:
                 tar.add(layer, layer.name)
-            for file, content in [("config.json", image), ("manifest.json", [manifest])]:
+            for file, content in files.items():
                 archive.with_name(file).write_text(json.dumps(content))
                 tar.add(archive.with_name(file), file)
 
-    return cached(f"{name}.tar", ([layer.name for layer in layers], config), build)
+    return cached(f"{name}.tar", images, build)
 
 
 def _package_layer(application: str, base: Path) -> Path:

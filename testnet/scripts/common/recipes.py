@@ -87,6 +87,11 @@ mkdir /docker-entrypoint-initdb.d
 set -euo pipefail
 shopt -s nullglob
 [ "$1" = postgres ] || exec "$@"
+if [ -v POSTGRES_PASSWORD_FILE ]; then
+    POSTGRES_PASSWORD=$(<"$POSTGRES_PASSWORD_FILE")
+    export POSTGRES_PASSWORD
+    unset POSTGRES_PASSWORD_FILE
+fi
 if [ $UID = 0 ]; then
     chown -R postgres "$PGDATA" /var/run/postgresql
     exec gosu postgres "$0" "$@"
@@ -140,6 +145,12 @@ exec setpriv --reuid redis --regid redis --clear-groups "$@"
     },
 )
 
+PYTHON = Recipe(
+    packages=["python3-pip", "python-is-python3"],
+    after="rm /usr/lib/python3*/EXTERNALLY-MANAGED",
+    config={"Env": [PATH, "LANG=C.UTF-8"], "Cmd": ["python3"]},
+)
+
 # Debian's JRE includes the compiler module, so `java File.java` works.
 JVM = Recipe(
     packages=["openjdk-17-jre-headless"],
@@ -171,4 +182,11 @@ exec "$@"
     },
 )
 
-RECIPES = {"nginx": NGINX, "postgres": POSTGRES, "redis": REDIS, "jvm": JVM, "sshd": SSHD}
+RECIPES = {
+    "nginx": NGINX,
+    "postgres": POSTGRES,
+    "redis": REDIS,
+    "python": PYTHON,
+    "jvm": JVM,
+    "sshd": SSHD,
+}
