@@ -1,6 +1,7 @@
 """Virtual addresses: who gets connections, also during updates, drains and failures."""
 
 import signal
+import socket
 import time
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
@@ -16,6 +17,7 @@ from .cluster import (
     SAMPLES,
     WEB_PORT,
     Cluster,
+    exchange,
     expect_no_failure,
     hey,
     nodes,
@@ -25,6 +27,12 @@ from .lab import background
 from .toolbox import UDP_PORT
 
 FAILOVER_SECONDS = 3
+UNLESS_BUSY = [
+    "--ready-cmd",
+    "curl -fs localhost && [ ! -e /tmp/busy ]",
+    "--ready-interval",
+    "200ms",
+]
 
 
 def tcp_and_udp(cluster: Cluster) -> None:
@@ -39,8 +47,7 @@ def tcp_and_udp(cluster: Cluster) -> None:
 
 def readiness(cluster: Cluster) -> None:
     n1, n2, _ = cluster.hosts
-    check = "curl -fs localhost && [ ! -e /tmp/busy ]"
-    cluster.start("picky", "--global", "--ready-cmd", check, "--ready-interval", "200ms")
+    cluster.start("picky", "--global", *UNLESS_BUSY)
     tasks, client = cluster.ready("picky", 3), cluster.client(n1)
     address = cluster.service("picky")["address"]
     tasks[n2.name].sh("touch /tmp/busy")
@@ -85,6 +92,20 @@ def update_and_drain(cluster: Cluster) -> None:
     expect("address", cluster.service("shop")["address"], address)
 
 
+def udp_flow_moves(cluster: Cluster) -> None:
+    """A flow never closes, so it must be moved when its replica leaves the pool."""
+    port = f"published=5001,target={UDP_PORT},protocol=udp,mode=ingress"
+    cluster.start("flows", "--global", *UNLESS_BUSY, "-p", port)
+    tasks = cluster.ready("flows", 3)
+    with socket.socket(type=socket.SOCK_DGRAM) as client:
+        client.connect((cluster.first.address, 5001))
+        first = exchange(client)
+        expect("nodes that serve one flow", {exchange(client) for _ in range(10)}, {first})
+        tasks[first].sh("touch /tmp/busy")
+        eventually("the pool", lambda: cluster.pool("flows"), sorted(cluster.names - {first}))
+        expect("the flow stays with the replica that left", exchange(client) == first, False)
+
+
 def partition(cluster: Cluster) -> None:
     n1, n2, n3 = cluster.hosts
     clients = cluster.tasks("client")
@@ -117,4 +138,4 @@ def node_death(cluster: Cluster) -> None:
     cluster.expect_connected()
 
 
-SCENARIOS = [tcp_and_udp, readiness, update_and_drain, partition, node_death]
+SCENARIOS = [tcp_and_udp, readiness, udp_flow_moves, update_and_drain, partition, node_death]

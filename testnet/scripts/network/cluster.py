@@ -7,6 +7,7 @@ which has an ingress port and a route, and `client`, in which the scenarios run 
 import json
 import re
 import shlex
+import socket
 from collections import Counter
 from collections.abc import Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
@@ -64,6 +65,16 @@ def expect_no_failure(what: str, report: str) -> None:
         raise Failure(f"{what}: status codes {dict(codes)}, errors: {errors[:1500] or 'none'}")
 
 
+def exchange(client: socket.socket) -> str:
+    """Send a datagram to the toolbox's UDP server, and return the node that answers."""
+    client.settimeout(TIMEOUT)
+    try:
+        client.send(b"\n")
+        return client.recv(100).decode().strip()
+    except OSError as error:
+        raise Failure(f"no answer over UDP: {error}") from error
+
+
 def daemon_pid(host: Host) -> str:
     """Return the pid of the network daemon in the host's PID namespace."""
     return run(*host.prefix, "pgrep", "--exact", "starling-net").stdout.strip()
@@ -74,7 +85,8 @@ def port_forward(agent: Agent, job: str, port: int, *flags: str) -> Iterator[str
     """Forward a free port of the test's own loopback interface, and yield its address."""
     env = [f"{name}={value}" for name, value in agent.env.items()]
     command: list[Arg] = [agent.binary, "port-forward", *flags, job, f"0:{port}", "--json"]
-    with background("env", *env, *command) as process:
+    prefix = [] if isinstance(agent, Host) else agent.prefix
+    with background(*prefix, "env", *env, *command) as process:
         assert process.stdout
         line = process.stdout.readline()
         if '"local"' not in line:
@@ -235,8 +247,8 @@ class Cluster:
         if extra := [job["id"] for job in jobs if job["name"] not in SHARED_JOBS]:
             self.first.cli("rm", *extra)
         self.expect_direct()
-        for name in SHARED_JOBS:
-            self.ready(name, len(self.hosts))
+        with ThreadPoolExecutor() as pool:
+            list(pool.map(lambda name: self.ready(name, len(self.hosts)), SHARED_JOBS))
 
 
 @contextmanager

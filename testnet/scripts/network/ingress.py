@@ -4,7 +4,7 @@ import json
 import socket
 from functools import partial
 
-from ..common import Agent, Arg, Failure, expect, run, wait_until
+from ..common import Agent, Arg, expect, run, wait_until
 from ..common.hosts import GATEWAY, Host
 from ..volumes.cluster import RUN, TIMEOUT, eventually, expect_error
 from .cluster import (
@@ -14,6 +14,7 @@ from .cluster import (
     WEB_HOST,
     WEB_PORT,
     Cluster,
+    exchange,
     nodes,
     on,
     port_forward,
@@ -25,6 +26,8 @@ from .toolbox import LARGE_BYTES, TOOLBOX, UDP_PORT
 # One node orders both certificates, so another node must answer at least one challenge.
 ACME_HOSTS = {"one.test": "192.0.2.1", "two.test": "192.0.2.2"}
 RECORDS = {**ACME_HOSTS, WEB_HOST: "192.0.2.1", "site.test": "192.0.2.2"}
+# Flags after the image would go to the container.
+SUBMIT = [*RUN, "--json", "-d", "--replicas", "1"]
 
 
 def fetch(host: Host, url: str, *flags: Arg) -> str:
@@ -60,18 +63,13 @@ def ingress_ports(cluster: Cluster) -> None:
 
     def ask() -> str:
         with socket.socket(type=socket.SOCK_DGRAM) as client:
-            client.settimeout(TIMEOUT)
             client.connect((n2.address, UDP_PORT))
-            client.send(b"\n")
-            try:
-                return client.recv(100).decode().strip()
-            except OSError as error:
-                raise Failure(f"no answer over UDP: {error}") from error
+            return exchange(client)
 
     expect("nodes that serve the UDP port", {ask() for _ in range(SAMPLES)}, cluster.names)
 
     taken = f"published={WEB_PORT},target=80,mode=ingress"
-    expect_error(n1, "port_taken", *RUN, "-d", "--replicas", "1", "-p", taken, TOOLBOX)
+    expect_error(n1, "port_taken", *SUBMIT, "-p", taken, TOOLBOX)
     cluster.start("hidden", *on(n3), *CHECKED, "-p", "published=8081,target=80,mode=ingress")
     cluster.ready("hidden")
     expect("node", json.loads(run(*CURL, f"{n1.address}:8081").stdout)["node"], n3.name)
@@ -91,13 +89,15 @@ def routes(cluster: Cluster) -> None:
         reply = json.loads(fetch(n1, url + path, "-H", "X-Forwarded-For: 203.0.113.9"))
         seen = [reply[key] for key in ("job", "host", "path", "for", "scheme")]
         expect(f"request for {path}", seen, [job, WEB_HOST, path, GATEWAY, "http"])
+    escape = json.loads(fetch(n1, f"{url}/api/%2e%2e/x", "--path-as-is"))
+    expect("job for a path that leaves its route", escape["job"], "web")
     expect("status for an unknown host", status(n1, "http://unknown.test"), "404")
     measure = ["-o", "/dev/null", "-w", "%{http_version} %{size_download}"]
     http2 = fetch(n2, f"{url}/large", "--http2-prior-knowledge", *measure)
     expect("version and size", http2, f"2 {LARGE_BYTES}")
     expect_echo(f"ws://{WEB_HOST}/socket")
     taken = ["--route", f"{WEB_HOST}/api:80", TOOLBOX]
-    expect_error(n1, "port_taken", *RUN, "-d", "--replicas", "1", *taken)
+    expect_error(n1, "port_taken", *SUBMIT, *taken)
 
 
 def certificate_from_secret(cluster: Cluster) -> None:

@@ -51,15 +51,16 @@ def mutations(valid: bytes, count: int) -> Iterator[bytes]:
         yield bytes(data[: rng.choice([len(data), rng.randrange(len(data))])])
 
 
-def send(address: tuple[str, int], data: bytes) -> bytes:
+def send(address: tuple[str, int], data: bytes, half_close: bool = True) -> bytes:
     """Send bytes on a new connection, and return the start of the answer, if any."""
     try:
         with socket.create_connection(address, TIMEOUT) as connection:
             # The server may close the connection before it has read everything.
             with suppress(ConnectionError):
                 connection.sendall(data)
-            with suppress(OSError):
-                connection.shutdown(socket.SHUT_WR)
+            if half_close:
+                with suppress(OSError):
+                    connection.shutdown(socket.SHUT_WR)
             with suppress(ConnectionError):
                 return connection.recv(4096)
             return b""
@@ -117,6 +118,7 @@ def malformed_http(cluster: Cluster) -> None:
         b"\x16\x03\x01\x02\x00" + bytes(512),
         b"GET / HTTP/1.1\r\n\r\n",
         b"GET / HTTP/1.1\r\nHost: a b\r\n\r\n",
+        f"GET / HTTP/1.1\r\nHost: other:80@{WEB_HOST}\r\n\r\n".encode(),
         b"GET /" + b"a" * MIB + b" HTTP/1.1\r\n\r\n",
         REQUEST + b"X: y\r\n" * 100_000 + b"\r\n",
         REQUEST + b"X: " + b"y" * (32 * MIB),
@@ -125,7 +127,7 @@ def malformed_http(cluster: Cluster) -> None:
     ]
     with unharmed(cluster, 24 * MIB):
         for data in invalid:
-            answer = send(address, data)
+            answer = send(address, data, half_close=False)
             expect(f"refusal of {data[:60]!r}", answer[:10] in (b"", b"HTTP/1.1 4"), True)
         send(address, post + b"Transfer-Encoding: chunked\r\n\r\nffffffffffffffffff\r\n")
         for valid in (REQUEST + b"\r\n", HTTP2_PREFACE + b"\0\0\0\x04\0\0\0\0\0"):
