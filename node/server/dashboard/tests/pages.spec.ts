@@ -44,8 +44,8 @@ const SERVICES: Service[] = [
     ],
     ports: [{ published: 8080, target: 80, protocol: "tcp" }],
     routes: [
-      { host: "shop.example", path: "/", port: 80, tls: true },
-      { host: "api.example", path: "/v2", port: 81, tls: false },
+      { host: "shop.example", path: "/", port: 80, tls: "acme" },
+      { host: "api.example", path: "/v2", port: 81, tls: null },
     ],
   },
   {
@@ -186,7 +186,40 @@ test("volumes and conflicts after a partition", async ({ dashboard, page }) => {
   await expect(dashboard.rows().getByRole("link")).toHaveText(["web", "web"]);
 });
 
-test("networks, services and routes", async ({ dashboard, page }) => {
+test("a job is listed with its network, ingress port and route", async ({
+  dashboard,
+  page,
+  cluster,
+}) => {
+  await cluster.n1.cli(["network", "create", "backend"]);
+  const archive = execFileSync("tar", ["-c", "-C", import.meta.dirname, "support"]);
+  await cluster.n1.cli(["image", "import", "-", "shop/api:1"], archive);
+  // It stays pending, because this image has no program.
+  await cluster.apply({
+    api: {
+      image: "shop/api:1",
+      command: ["/api"],
+      replicas: 1,
+      constraint: ["node.hostname==none"],
+      network: ["backend"],
+      publish: ["published=18080,target=80,mode=ingress"],
+      route: ["shop.example/v2:80"],
+    },
+  });
+
+  await dashboard.open("/networks?view=services");
+  await expect(dashboard.rows()).toHaveText([/^api.*\d+\.\d+\.\d+\.\d+.*backend.*18080/]);
+  await dashboard.go("/networks?view=routes");
+  await expect(dashboard.rows()).toHaveText([/^shop\.example\/v2.*api80/]);
+  await dashboard.go("/networks");
+  await dashboard.rows().filter({ hasText: "backend" }).getByRole("link", { name: "api" }).click();
+  await expect(page.getByRole("heading", { level: 1 })).toHaveText("api");
+
+  await cluster.n1.cli(["rm", "api"]);
+  await cluster.n1.cli(["network", "rm", "backend"]);
+});
+
+test("endpoints, routes, and an agent without networks", async ({ dashboard, page }) => {
   for (const [name, items] of Object.entries({ networks: NETWORKS, services: SERVICES })) {
     await page.route(`**/v1/${name}`, (route) => route.fulfill({ json: { items } }));
   }

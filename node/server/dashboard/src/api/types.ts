@@ -200,10 +200,11 @@ export interface Endpoint {
 }
 
 export interface HttpRoute {
-  host: string | null;
-  path: string | null;
+  host: string;
+  path: string;
   port: number;
-  tls: boolean;
+  /** `acme` or `secret:NAME`. */
+  tls: string | null;
 }
 
 export interface Service {

@@ -115,7 +115,7 @@ function ServiceTable({ services }: { services: Service[] }) {
 type RouteRow = HttpRoute & { service: Service };
 
 function routesOf(services: Service[]): RouteRow[] {
-  const address = ({ host, path }: HttpRoute) => `${host ?? ""} ${path ?? ""}`;
+  const address = ({ host, path }: HttpRoute) => `${host} ${path}`;
   return services
     .flatMap((service) => service.routes.map((route) => ({ ...route, service })))
     .sort((a, b) => address(a).localeCompare(address(b)));
@@ -131,6 +131,7 @@ function RouteTable({ routes }: { routes: RouteRow[] }) {
         Host: ({ host }) => host || <span class="muted">any</span>,
         Path: ({ path }) => <code>{path || "/"}</code>,
         Protocol: ({ tls }) => (tls ? "HTTPS" : "HTTP"),
+        Certificate: (route) => route.tls,
         Service: ({ service }) => <ServiceLink service={service} />,
         Port: (route) => route.port,
         Endpoints: ({ service }) => <ReadyCount endpoints={service.endpoints} />,
