@@ -7,17 +7,23 @@ import socket
 import struct
 from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager, suppress
+from functools import partial
 from pathlib import Path
 
 from ..common import Failure, expect, run
 from ..volumes.cluster import TIMEOUT, eventually
 from .cluster import CURL, TUNNEL_PORT, WEB_HOST, Cluster, daemon_pid, nodes
+from .ingress import status
 
 MIB = 1 << 20
 SLOW_CLIENTS = 500
 REQUEST = f"GET /large HTTP/1.1\r\nHost: {WEB_HOST}\r\n".encode()
 QUERY = struct.pack("!6H", 1, 0x100, 1, 0, 0, 0) + b"\x03web\x00\x00\x01\x00\x01"
-HTTP2_PREFACE = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n"
+# The preface and an empty SETTINGS frame.
+HTTP2_START = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n\0\0\0\x04\0\0\0\0\0"
+HEADERS, END_HEADERS = 1, 4
+STREAMS = 128
+REQUESTS_MAX = 4096
 # The type and the length of each WireGuard message.
 MESSAGES = [(1, 148), (2, 92), (3, 64), (4, 32), (4, 1452)]
 
@@ -49,6 +55,10 @@ def mutations(valid: bytes, count: int) -> Iterator[bytes]:
         for _ in range(rng.randint(1, 4)):
             data[rng.randrange(len(data))] = rng.choice([0, 0xC0, 0xFF, rng.randrange(256)])
         yield bytes(data[: rng.choice([len(data), rng.randrange(len(data))])])
+
+
+def frame(kind: int, flags: int, stream: int, payload: bytes) -> bytes:
+    return len(payload).to_bytes(3) + struct.pack("!BBI", kind, flags, stream) + payload
 
 
 def send(address: tuple[str, int], data: bytes, half_close: bool = True) -> bytes:
@@ -130,7 +140,7 @@ def malformed_http(cluster: Cluster) -> None:
             answer = send(address, data, half_close=False)
             expect(f"refusal of {data[:60]!r}", answer[:10] in (b"", b"HTTP/1.1 4"), True)
         send(address, post + b"Transfer-Encoding: chunked\r\n\r\nffffffffffffffffff\r\n")
-        for valid in (REQUEST + b"\r\n", HTTP2_PREFACE + b"\0\0\0\x04\0\0\0\0\0"):
+        for valid in (REQUEST + b"\r\n", HTTP2_START):
             for data in mutations(valid, 200):
                 send(address, data)
 
@@ -155,4 +165,20 @@ def slow_clients(cluster: Cluster) -> None:
             raise Failure(f"a slow client's connection failed: {error}") from error
 
 
-SCENARIOS = [malformed_dns, malformed_tunnel, malformed_http, slow_clients]
+def many_streams(cluster: Cluster) -> None:
+    """HTTP/2 clients begin more uploads than the proxy allows, and finish none."""
+    # POST, http, and the path and host as literals. nginx waits for the body at this path.
+    fields = [(0x04, b"/via?to=web"), (0x01, WEB_HOST.encode())]
+    head = b"\x83\x86" + b"".join(bytes([index, len(text)]) + text for index, text in fields)
+    streams = b"".join(frame(HEADERS, END_HEADERS, 2 * it + 1, head) for it in range(STREAMS))
+    answer = partial(status, cluster.first, f"http://{WEB_HOST}")
+    with unharmed(cluster, 256 * MIB):
+        with ExitStack() as connections:
+            for _ in range(REQUESTS_MAX // STREAMS + 4):
+                client = socket.create_connection((cluster.first.address, 80), TIMEOUT)
+                connections.enter_context(client).sendall(HTTP2_START + streams)
+            eventually("the proxy to refuse requests", answer, "503")
+        eventually("the proxy to recover", answer, "200")
+
+
+SCENARIOS = [malformed_dns, malformed_tunnel, malformed_http, slow_clients, many_streams]

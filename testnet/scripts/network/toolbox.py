@@ -12,6 +12,7 @@ LARGE_BYTES = 1 << 20
 # nginx describes the replica and the request as JSON. `/via?to=HOST` passes the request on, after
 # a DNS query. The UDP port answers with the node's name, and `/socket` is a WebSocket echo.
 SERVE = f"""#!/bin/sh -e
+ulimit -n $(ulimit -Hn)
 head -c {LARGE_BYTES} /dev/urandom >/tmp/large
 resolver=$(awk '$1 == "nameserver" {{ print $2; exit }}' /etc/resolv.conf)
 cat >/tmp/nginx.conf <<END
