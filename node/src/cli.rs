@@ -10,6 +10,7 @@
 mod bundle;
 pub(crate) mod cluster;
 mod command;
+mod compose;
 mod docker;
 pub(crate) mod errors;
 mod flags;
@@ -18,6 +19,7 @@ mod host;
 mod image;
 mod interrupt;
 mod job;
+mod kube;
 mod manual;
 pub(crate) mod output;
 mod task;
@@ -145,6 +147,11 @@ fn dispatch(cli: Cli, out: Output) -> Result<u8, Failed> {
     if let Command::Bundle { command: bundle::BundleCommand::Show(args) } = &cli.command {
         return bundle::show(args, out);
     }
+    if let Command::Compose(args) = &cli.command
+        && let Some(exit) = args.run_alone(out)
+    {
+        return exit;
+    }
     if matches!(cli.command, Command::Schema) {
         return deploy::schema(out);
     }
@@ -212,6 +219,10 @@ async fn ask(command: Command, client: &mut Client, out: Output) -> Result<u8, F
         Command::Rollout { command } => update::rollout(command, client, out).await,
         Command::Plan(args) => deploy::plan(args, client, out).await,
         Command::Deploy(args) => deploy::run(args, client, out).await,
+        Command::Compose(args) => compose::run(*args, client, out).await,
+        Command::Build(args) => image::build::run(args, client, out).await,
+        Command::Kubeconfig(args) => kube::config::run(args, client, out).await,
+        Command::KubeNode(args) => kube::node::run(args, client, out).await,
         Command::Scale(args) => deploy::scale(args, client, out).await,
         Command::Secret { command } => objects::run(Kind::Secret, command, client, out).await,
         Command::Config { command } => objects::run(Kind::Config, command, client, out).await,

@@ -121,6 +121,8 @@ fn host_access(task: &TaskSpec) -> Option<&'static str> {
     let Program::Container(container) = &task.run else { return None };
     if container.mounts.iter().any(|it| matches!(it, MountSpec::Bind { .. })) {
         Some("it mounts a path of its host")
+    } else if container.api_access() > Some(gossip_core::container::ApiAccess::Viewer) {
+        Some("its Docker socket may change the cluster")
     } else if matches!(container.root, RootSpec::Path(_)) {
         Some("its root file system is a path of its host")
     } else {

@@ -323,6 +323,7 @@ async fn start_behind(
         cluster,
         operator_addresses: operator_addresses(&operators, &addresses),
         addresses,
+        certificate: tcp.certificate.clone(),
         listeners: tcp.addresses.clone(),
         started: wall_now(),
         warnings,
@@ -462,4 +463,6 @@ pub struct Frontend {
     pub bind_tcp: fn(&Options) -> Result<TcpListeners, Complaint>,
     /// Starts serving the executor API, and returns at once.
     pub serve_executors: fn(&Service, tokio::net::TcpListener),
+    /// Starts serving the Docker Engine API to one caller, and returns at once.
+    pub serve_docker: fn(&Service, tokio::net::UnixListener, crate::access::Principal),
 }

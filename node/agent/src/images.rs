@@ -12,6 +12,7 @@
 //!
 //! Must never: trust who sends. All that is kept has the digest that the job named.
 
+pub mod build;
 pub(crate) mod chunks;
 mod documents;
 pub(crate) mod download;

@@ -4,6 +4,7 @@ pub mod access;
 pub mod event_loop;
 pub mod frameworks;
 pub mod images;
+pub mod kubernetes;
 mod network;
 mod objects;
 pub mod peer;

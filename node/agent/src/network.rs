@@ -10,6 +10,7 @@ mod directory;
 mod forward;
 mod launch;
 mod plan;
+mod selectors;
 mod withdrawal;
 
 use std::collections::BTreeSet;
@@ -28,8 +29,10 @@ use runtime::net::overlay::{Status, public_key};
 use tokio::time::Instant;
 
 pub(crate) use self::commands::check_conflicts;
+pub(crate) use self::directory::Addresses;
 use self::directory::Directory;
 pub(crate) use self::launch::provide;
+pub(crate) use self::plan::host;
 pub(crate) use self::withdrawal::{Leaving, withdraw};
 use crate::event_loop::handle::Gone;
 use crate::service::Service;

@@ -6,13 +6,14 @@
 mod cluster;
 pub(crate) mod describing;
 pub mod error;
+mod inventory;
 mod invitations;
 pub(crate) mod jobs;
 pub(crate) mod logs;
 mod metrics;
 pub(crate) mod nodes;
 pub(crate) mod objects;
-pub(crate) mod pulse;
+pub mod pulse;
 pub(crate) mod quotas;
 pub mod sessions;
 pub(crate) mod spot;
@@ -69,6 +70,12 @@ pub struct Service {
     /// The agent is going down.
     pub(crate) stop: CancellationToken,
     pub(crate) network: Arc<crate::network::Hub>,
+    /// The Docker API sockets that tasks mount.
+    pub(crate) task_sockets: Arc<crate::tasks::provided::Sockets>,
+    /// Held while a free document key is chosen and written.
+    pub(crate) document_keys: Arc<tokio::sync::Mutex<()>>,
+    /// Held while Kubernetes objects are changed, so that each change sees the one before.
+    pub(crate) manifests: Arc<tokio::sync::Mutex<()>>,
 }
 
 impl Service {
@@ -76,6 +83,22 @@ impl Service {
     pub fn follow_events(&self, principal: &Principal) -> Result<EventFeed, error::ServiceError> {
         principal.authorize_cluster(Role::Viewer, "follow_events")?;
         Ok(self.events.follow())
+    }
+
+    /// As [`Self::follow_events`], for a front end that passes on only the events of jobs that it
+    /// finds in [`Self::list_workloads`].
+    pub fn follow_task_events(
+        &self,
+        principal: &Principal,
+    ) -> Result<EventFeed, error::ServiceError> {
+        principal.authorize(Role::Viewer, "follow_task_events")?;
+        Ok(self.events.follow())
+    }
+
+    /// The certificate chain of the HTTPS listeners.
+    pub fn certificate(&self, principal: &Principal) -> Result<Option<&str>, error::ServiceError> {
+        principal.authorize(Role::Viewer, "certificate")?;
+        Ok(self.facts.certificate.as_deref())
     }
 
     /// Tracks background tasks. The agent waits for them before it exits.

@@ -5,6 +5,7 @@ pub(crate) mod health;
 pub(crate) mod inside;
 pub(crate) mod machine;
 pub(crate) mod naming;
+pub(crate) mod provided;
 pub(crate) mod remains;
 pub mod request;
 pub(crate) mod storage;

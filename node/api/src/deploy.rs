@@ -14,6 +14,7 @@ use starling_core::view::JobState;
 use crate::actions::unknown_spec;
 use crate::file::difference::{Difference, between};
 use crate::file::order;
+use crate::file::resources::{Prerequisites, Recreate};
 use crate::forecast::{Forecast, Proposal};
 use crate::job::JobRequest;
 use crate::types::{Accepted, Complaint, JobDetail};
@@ -145,6 +146,9 @@ fn bare(spec: &JobSpec, version: u32, dry_run: bool) -> JobSpec {
         {
             it.ports.retain(|port| port.host != 0);
         }
+        if let Program::Container(it) = &mut task.run {
+            it.shipped_mut().filter(|_| dry_run).for_each(|it| (it.id, it.bytes) = (None, None));
+        }
         let is_shipped = matches!(task.run, Program::Process { .. });
         if let Some(image) = task.run.image_mut().filter(|_| dry_run || !is_shipped) {
             (image.id, image.bytes, image.layers, image.pins) = Default::default();
@@ -167,12 +171,20 @@ pub struct ApplyRequest {
     /// The text of a job file.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub file: Option<String>,
+    #[serde(default, skip_serializing_if = "Prerequisites::is_empty")]
+    pub prerequisites: Prerequisites,
+    /// Without it, a batch job that has ended or still runs is left as it is.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub recreate: Option<Recreate>,
 }
 
 /// One item for each job, in dependency order.
 #[derive(Clone, Debug, Default, Serialize, Deserialize, JsonSchema)]
 pub struct ApplyReport {
     pub items: Vec<JobReport>,
+    /// What the file asks for that has no effect.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub warnings: Vec<String>,
 }
 
 /// What was done with one job, or would be.
@@ -270,5 +282,35 @@ impl Step {
             Err(error) => JobReport::failed(name, error),
         };
         Self { spec, replaces: current.filter(|_| report.done == Some(Done::Updated)), report }
+    }
+}
+
+impl Recreate {
+    /// Whether the existing job must give way to a new one. `has_newer_objects` says that a secret
+    /// or config of it changed after it was submitted.
+    pub fn replaces(
+        self,
+        spec: &JobSpec,
+        known: &JobDetail,
+        has_newer_objects: bool,
+        dry_run: bool,
+    ) -> bool {
+        let Some(old) = &known.spec else { return false };
+        let can_roll = |it: &JobSpec| it.kind == JobKind::Service || it.schedule.is_some();
+        let ids = |it: &JobSpec| {
+            it.groups
+                .iter()
+                .flat_map(|it| &it.tasks)
+                .map(|it| it.run.image().and_then(|it| it.id))
+                .collect::<Vec<_>>()
+        };
+        let has_other_image =
+            ids(spec).into_iter().zip(ids(old)).any(|(new, old)| new.is_some() && new != old);
+        match known.view.state {
+            _ if self == Self::Always => true,
+            JobState::Succeeded | JobState::Failed | JobState::Stopped => true,
+            _ if can_roll(spec) && can_roll(old) && spec.kind == old.kind => false,
+            _ => has_other_image || has_newer_objects || !are_alike(spec, old, dry_run),
+        }
     }
 }

@@ -1,8 +1,10 @@
 //! Job files: TOML or JSON with one table for each job. Each table is a `JobRequest`.
 
 pub mod build;
+pub mod compose;
 pub mod difference;
 pub mod order;
+pub mod resources;
 pub mod schema;
 
 use serde_json::{Map, Value, json};

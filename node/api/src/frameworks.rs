@@ -1,6 +1,8 @@
 //! Mesos frameworks and Marathon apps: the service's types, and their JSON forms.
 
+pub mod inventory;
 pub mod json;
+pub mod kubernetes;
 pub mod marathon;
 pub mod mesos;
 mod workload;

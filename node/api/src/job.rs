@@ -351,3 +351,9 @@ impl std::fmt::Debug for Outside<'_> {
         f.debug_struct("Outside").field("made_up", &self.made_up).finish_non_exhaustive()
     }
 }
+
+/// A signal by name, with or without `SIG`, or by number.
+pub fn signal(text: &str) -> Option<i32> {
+    let run = Program::Process { argv: Vec::new(), directory: None, user: None, files: None };
+    TaskSpec { stop_signal: Some(text.to_owned()), ..TaskSpec::of(run) }.stop_signal_number()
+}

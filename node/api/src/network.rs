@@ -56,6 +56,9 @@ pub struct ServiceView {
     pub address: Ipv4Addr,
     pub networks: Vec<String>,
     pub aliases: Vec<String>,
+    /// Whether it is a Kubernetes Service, which leads to the replicas of other jobs.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub selects: bool,
     pub endpoints: Vec<EndpointView>,
     /// Its ingress ports.
     pub ports: Vec<PortView>,

@@ -22,6 +22,12 @@ pub const VALUE_BYTES_MAX: usize = 500 * 1024;
 #[derive(Clone, Serialize, Deserialize, JsonSchema)]
 pub struct Base64(pub String);
 
+impl Base64 {
+    pub fn of(value: &[u8]) -> Self {
+        Self(data_encoding::BASE64.encode(value))
+    }
+}
+
 impl fmt::Debug for Base64 {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str("<redacted>")

@@ -64,6 +64,12 @@ pub struct Freshness {
     pub silent: Vec<(String, u64)>,
 }
 
+impl NodeView {
+    pub fn is_reachable(&self) -> bool {
+        ["ready", "suspect"].contains(&self.state.as_str())
+    }
+}
+
 impl JobView {
     /// What people call it: no other has that name.
     pub fn reference(&self) -> String {

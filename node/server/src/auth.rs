@@ -15,7 +15,7 @@
 //! That includes inviting, members as well as operators, so in this version an
 //! operator's grant is worth no less than a member's, and is given as sparingly.
 
-pub(crate) mod certificate;
+pub mod certificate;
 pub mod hello;
 pub mod tls;
 pub mod token;

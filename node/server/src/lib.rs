@@ -2,8 +2,11 @@
 
 pub mod auth;
 pub mod dashboard;
+mod docker;
+mod kubernetes;
 pub mod listen;
 mod marathon;
 mod mesos;
+pub mod streams;
 mod v1;
 mod zookeeper;

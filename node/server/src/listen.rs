@@ -2,7 +2,7 @@
 
 mod quic;
 pub(crate) mod tcp;
-mod unix;
+pub(crate) mod unix;
 
 use std::sync::{Arc, OnceLock};
 
@@ -21,6 +21,9 @@ pub const FRONTEND: Frontend = Frontend {
     start,
     bind_tcp: tcp::bind,
     serve_executors: crate::mesos::executor::serve,
+    serve_docker: |service, socket, principal| {
+        crate::docker::serve(service, socket, Some(principal))
+    },
 };
 
 fn start(service: &Service, socket: UnixListener, operators: quinn::Endpoint) {

@@ -61,6 +61,18 @@ pub(super) enum Command {
     /// Set the replica count of services
     #[command(after_help = "Examples:\n  starling scale web=5\n  starling scale web=5 worker=2")]
     Scale(deploy::ScaleArgs),
+    /// Run a Docker Compose project across the cluster
+    #[command(after_help = super::compose::ABOUT)]
+    Compose(Box<super::compose::ComposeArgs>),
+    /// Build an image from a Dockerfile into the cluster
+    #[command(after_help = image::build::ABOUT)]
+    Build(image::build::BuildArgs),
+    /// Create a token and print a configuration for kubectl and Spark
+    #[command(after_help = super::kube::config::ABOUT)]
+    Kubeconfig(super::kube::config::KubeconfigArgs),
+    /// Offer the cluster to a Kubernetes control plane as one node
+    #[command(after_help = super::kube::node::ABOUT)]
+    KubeNode(super::kube::node::KubeNodeArgs),
     /// Manage encrypted secrets for jobs
     #[command(subcommand_required = true, after_help = objects::ABOUT_SECRET)]
     Secret {

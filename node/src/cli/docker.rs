@@ -70,12 +70,10 @@ const REAL_TIME: &str = "real-time scheduling is not supported; --cpuset-cpus LI
 const VOLUMES: &str = "-v NAME:TARGET shares a named volume between tasks on one node";
 
 /// Commands of `docker`.
-const COMMANDS: [(&str, &str); 5] = [
-    ("build", "docker build or podman build, then docker save NAME | starling image load"),
+const COMMANDS: [(&str, &str); 3] = [
     ("history", "starling image inspect IMAGE"),
     ("create", "starling run -d …"),
     ("info", "starling status, and starling doctor for this host"),
-    ("compose", "one starling run for each service"),
 ];
 
 /// Flags of other commands as well.
@@ -134,7 +132,7 @@ mod tests {
     #[test]
     fn commands_of_docker_lead_to_ours() {
         let hint_of = |words| hint(&refused(words), false).unwrap_or_default();
-        assert!(hint_of("build .").contains("image load"));
+        assert!(hint_of("history app").contains("image inspect"));
         assert!(hint(&refused("info"), false).is_some_and(|hint| hint.contains("starling status")));
         assert_eq!(hint(&refused("frobnicate"), false), None);
     }

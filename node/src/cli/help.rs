@@ -11,15 +11,30 @@ const GROUPS: [(&str, &[&str]); 5] = [
     (
         "Jobs",
         &[
-            "run", "dispatch", "plan", "deploy", "update", "rollout", "scale", "ps", "jobs", "why",
-            "inspect", "logs", "wait", "stop", "start", "rm",
+            "run", "dispatch", "plan", "deploy", "compose", "update", "rollout", "scale", "ps",
+            "jobs", "why", "inspect", "logs", "wait", "stop", "start", "rm",
         ],
     ),
     ("Running tasks", &["exec", "cp", "attach", "kill", "pause", "stats", "top", "port-forward"]),
-    ("Images and data", &["image", "registry", "bundle", "volume", "network", "secret", "config"]),
+    (
+        "Images and data",
+        &["image", "build", "registry", "bundle", "volume", "network", "secret", "config"],
+    ),
     (
         "Cluster",
-        &["status", "ui", "events", "quota", "framework", "token", "invite", "login", "node"],
+        &[
+            "status",
+            "ui",
+            "events",
+            "quota",
+            "framework",
+            "kubeconfig",
+            "kube-node",
+            "token",
+            "invite",
+            "login",
+            "node",
+        ],
     ),
     (
         "This host",
@@ -86,7 +101,7 @@ mod tests {
     #[test]
     fn the_top_help_fits_one_screen() {
         let help = command().render_help().to_string();
-        assert!(help.lines().count() <= 67, "{} lines\n{help}", help.lines().count());
+        assert!(help.lines().count() <= 71, "{} lines\n{help}", help.lines().count());
         assert!(help.lines().all(|line| line.chars().count() <= 100), "{help}");
     }
 

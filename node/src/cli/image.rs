@@ -2,6 +2,7 @@
 //!
 //! Lists, where they are, and what they say; taking in is in `transfer`, giving out in `save`.
 
+pub(super) mod build;
 pub(super) mod ensure;
 pub(super) mod gauge;
 mod inspect;

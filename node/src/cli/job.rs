@@ -11,7 +11,7 @@ pub(crate) mod run;
 pub(crate) mod start;
 pub(crate) mod stop;
 pub(crate) mod update;
-mod upload;
+pub(crate) mod upload;
 pub(crate) mod wait;
 mod waiting;
 pub(crate) mod why;

@@ -33,7 +33,7 @@ pub use self::daemon::daemon_main;
 pub use self::links::{Probe, parse_probe};
 pub use self::names::{Names as Resolver, Reply as DnsReply};
 pub use self::plan::{
-    Config, HttpRoute, Ingress, Link, Peer, Plan, Readiness, Replica, Service, Status,
+    Config, HttpRoute, Ingress, Link, Peer, Plan, Readiness, Replica, Selection, Service, Status,
 };
 pub(crate) use self::session::{Session, UPLINK_TASK};
 pub use self::tunnel::public_key;

@@ -7,6 +7,7 @@
 mod error;
 mod mount;
 mod networking;
+mod provided;
 mod root;
 mod trust;
 
@@ -23,6 +24,7 @@ pub use mount::{DeviceSpec, MountOptions, MountSpec, normalize_path};
 pub use networking::{
     DEFAULT_NETWORK, IngressPort, Networking, Route, Tls, check_dns_name, check_network,
 };
+pub use provided::{ApiAccess, Provided, ProvidedMount, ReplicaField, SHIPPED_NAME};
 pub use root::{
     ImagePin, ImagePins, ImageSpec, Pull, RootSpec, architecture_of, local_architecture,
 };
@@ -105,6 +107,15 @@ pub struct ContainerSpec {
     /// Its place in the cluster network.
     #[serde(default, skip_serializing_if = "Networking::is_default")]
     pub networking: Networking,
+    /// Mounts whose content the agent provides.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub provided: Vec<ProvidedMount>,
+    /// Variables that its node sets.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub replica_env: BTreeMap<String, ReplicaField>,
+    /// Whether it runs to completion before the main task starts, instead of beside it.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub runs_first: bool,
 }
 
 /// Which network a container has.
@@ -165,6 +176,9 @@ impl ContainerSpec {
             no_new_privileges: None,
             publish_all: false,
             networking: Networking::default(),
+            provided: Vec::new(),
+            replica_env: BTreeMap::new(),
+            runs_first: false,
         }
     }
 
@@ -211,6 +225,7 @@ impl ContainerSpec {
         if !self.ports.is_empty() && self.network != NetworkSpec::Bridge {
             return Err(BadContainer::Unreachable);
         }
+        self.check_provided()?;
         self.networking.check().map_err(BadContainer::Networking)?;
         if !self.networking.is_default() && self.network != NetworkSpec::Bridge {
             let why = "networks, aliases, ingress ports and routes need a network of its own";
@@ -231,7 +246,12 @@ impl ContainerSpec {
     /// Whether a mount has this target.
     pub fn has_mount_at(&self, target: &str) -> bool {
         let target = normalize_path(target);
-        self.mounts.iter().any(|mount| normalize_path(mount.target()) == target)
+        let provided = self.provided.iter().map(|it| it.target.as_str());
+        self.mounts
+            .iter()
+            .map(MountSpec::target)
+            .chain(provided)
+            .any(|it| normalize_path(it) == target)
     }
 
     /// Whether it uses a feature that format 20 lacks.
@@ -240,6 +260,9 @@ impl ContainerSpec {
             || self.no_new_privileges.is_some()
             || self.publish_all
             || !self.networking.is_default()
+            || !self.provided.is_empty()
+            || !self.replica_env.is_empty()
+            || self.runs_first
             || self.trust.iter().any(|it| *it > Trust::SystemPaths)
             || self.mounts.iter().any(|it| it.is_anonymous() || !it.options().is_default())
     }

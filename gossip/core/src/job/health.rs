@@ -134,6 +134,17 @@ pub enum HealthState {
     Unhealthy,
 }
 
+impl HealthTest {
+    /// From Docker's `["CMD", …]`, `["CMD-SHELL", LINE]` or `["NONE"]`.
+    pub fn of_docker(words: &[String]) -> Option<Self> {
+        match words.split_first()? {
+            (kind, rest) if kind == "CMD" => Some(Self::Command(rest.to_vec())),
+            (kind, rest) if kind == "CMD-SHELL" => Some(Self::Shell(rest.join(" "))),
+            (kind, _) => (kind == "NONE").then_some(Self::None),
+        }
+    }
+}
+
 impl HealthState {
     /// As people read it.
     pub fn as_str(self) -> &'static str {

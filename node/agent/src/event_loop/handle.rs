@@ -137,6 +137,8 @@ pub(crate) struct Facts {
     pub(crate) operator_addresses: Vec<String>,
     /// Its TCP listeners, by protocol.
     pub(crate) listeners: BTreeMap<String, std::net::SocketAddr>,
+    /// The PEM certificate chain of the HTTPS listeners.
+    pub(crate) certificate: Option<String>,
     /// When it started.
     pub(crate) started: WallTime,
     /// What the host cannot do.

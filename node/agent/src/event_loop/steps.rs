@@ -199,6 +199,9 @@ impl Running {
             frameworks,
             stop,
             network: Arc::new(parts.network),
+            task_sockets: Arc::new(crate::tasks::provided::Sockets::new(frontend.serve_docker)),
+            document_keys: Arc::default(),
+            manifests: Arc::default(),
         };
         let mut effects = Vec::new();
         let now = Now { moment: super::moment(parts.origin), wall: wall_now() };
@@ -256,6 +259,7 @@ impl Running {
         service.tasks.spawn(resealing::run(service.clone()));
         service.tasks.spawn(images::keep(service.clone()));
         service.tasks.spawn(images::standby::run(service.clone()));
+        service.tasks.spawn(crate::tasks::provided::maintain(service.clone()));
         crate::volumes::start(&service);
         crate::network::start(&service);
         service.tasks.spawn(images::tell_stock(service.clone(), stock));
@@ -404,9 +408,15 @@ impl Running {
                     let ends = launch.until.map(|until| self.asleep.boot_ns(self.now(), until));
                     let under_way = UnderWay::new(ends);
                     let storage = Storage::of(&self.core, &launch, (None, start));
+                    let init = self.init_tasks(&launch, start, &under_way);
                     self.launching.insert(launch.id.clone(), under_way.clone());
                     self.work.spawn(async move {
                         let id = launch.id.clone();
+                        if let Some(failed) =
+                            machine::run_init_tasks(&service, &here, init, start, &under_way).await
+                        {
+                            return Done::Launched(Box::new((id, failed)));
+                        }
                         let input = machine::launch(
                             service,
                             here,

@@ -22,6 +22,8 @@ pub(super) type Heard = (gossip_core::id::NodeId, u64, Option<Event>);
 pub(super) struct Link {
     pub(super) number: u64,
     pub(super) calls: queue::Sender<Call>,
+    /// Whether the node has listed its tasks. It makes no offer before that.
+    pub(super) is_attached: bool,
     _open: DropGuard,
 }
 
@@ -48,7 +50,7 @@ impl Link {
             }
             heard.send((node, number, None), 0).await;
         }));
-        Self { number, calls, _open: open.drop_guard() }
+        Self { number, calls, is_attached: false, _open: open.drop_guard() }
     }
 }
 

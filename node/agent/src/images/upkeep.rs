@@ -108,9 +108,11 @@ pub(crate) async fn needed(service: &Service, need: Need) -> Result<Vec<Digest>,
         let specs = live.filter_map(|(job, _)| Some((job, state.spec_of(job)?.1)));
         let ids = specs.flat_map(|(job, spec)| {
             let tasks = spec.groups.iter().flat_map(|group| &group.tasks);
-            let ids = tasks.filter_map(move |task| match &task.run {
-                Program::Container(_) if need == Need::Files => None,
-                run => Some(run.image()?.ids()),
+            let ids = tasks.flat_map(move |task| {
+                let is_skipped = need == Need::Files && matches!(task.run, Program::Container(_));
+                task.images()
+                    .skip(usize::from(is_skipped && task.run.image().is_some()))
+                    .map(|it| it.ids())
             });
             ids.flatten().map(move |id| (job, Digest::new(*id.as_bytes())))
         });

@@ -234,7 +234,7 @@ fn networks(core: &Core, default: ObjectName) -> BTreeMap<(String, String), Netw
 
 fn service_view(entry: Entry, pool: Option<&BTreeSet<std::net::Ipv4Addr>>) -> ServiceView {
     let endpoints = entry.replicas.into_iter().map(|it| EndpointView {
-        task: format!("{}.{}", entry.name, it.start.index),
+        task: format!("{}.{}", it.job_name, it.start.index),
         ready: pool.map_or(it.readiness != runtime::net::overlay::Readiness::No, |pool| {
             pool.contains(&it.address)
         }),
@@ -262,6 +262,7 @@ fn service_view(entry: Entry, pool: Option<&BTreeSet<std::net::Ipv4Addr>>) -> Se
             .map(|it| it.strip_prefix(&own).unwrap_or(it).to_owned())
             .collect(),
         aliases: entry.aliases.into_iter().collect(),
+        selects: entry.selection.is_some(),
         ports: ports.collect(),
         routes: routes.collect(),
         address: entry.address,

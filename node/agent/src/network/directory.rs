@@ -59,11 +59,14 @@ pub(super) struct Entry {
     /// Each with its stored certificate.
     pub(super) routes: Vec<(Route, Option<StoredValue>)>,
     pub(super) replicas: Vec<Replica>,
+    pub(super) selection: Option<runtime::net::overlay::Selection>,
 }
 
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub(super) struct Replica {
     pub(super) start: Leaving,
+    pub(super) job: JobId,
+    pub(super) job_name: String,
     pub(super) node_name: String,
     pub(super) address: Ipv4Addr,
     pub(super) hostname: Option<String>,
@@ -78,7 +81,7 @@ pub(super) fn container(spec: &JobSpec) -> Option<&ContainerSpec> {
 }
 
 /// Each as `NAMESPACE/NAME`.
-fn networks(networking: &Networking, namespace: &str) -> BTreeSet<String> {
+pub(super) fn networks(networking: &Networking, namespace: &str) -> BTreeSet<String> {
     networking
         .networks_in(namespace)
         .iter()
@@ -104,13 +107,29 @@ pub(super) fn readiness(claim: &Claim, networking: &Networking) -> Readiness {
     }
 }
 
+/// Finds the overlay addresses of tasks.
+#[derive(Debug)]
+pub(crate) struct Addresses {
+    settings: OverlaySettings,
+    blocks: BTreeMap<NodeId, u32>,
+}
+
+impl Addresses {
+    pub(crate) fn of(core: &Core) -> Self {
+        let settings = core.state().overlay_settings();
+        let owners = block_owners(settings.subnet, core.state().overlay_cards());
+        Self { blocks: owners.into_iter().map(|(block, node)| (node, block)).collect(), settings }
+    }
+
+    pub(crate) fn of_task(&self, node: &NodeId, claim: &Claim) -> Option<Ipv4Addr> {
+        Some(self.settings.subnet.address(*self.blocks.get(node)?, claim.address?))
+    }
+}
+
 impl Directory {
     pub(super) fn of(core: &Core) -> Self {
         let (state, me) = (core.state(), core.me());
-        let settings = state.overlay_settings();
-        let owners = block_owners(settings.subnet, state.overlay_cards());
-        let blocks: BTreeMap<NodeId, u32> =
-            owners.into_iter().map(|(block, node)| (node, block)).collect();
+        let Addresses { settings, blocks } = Addresses::of(core);
         let member = |(id, block): (&NodeId, &u32)| {
             let card = state.node(id).filter(|_| *id != me && !state.is_out(&me))?;
             let overlay = card.overlay.as_ref()?;
@@ -171,6 +190,8 @@ fn replicas(
             let is_remote = |it: &&IpAddr| !it.to_canonical().is_loopback() && !it.is_unspecified();
             Some(Replica {
                 start: Leaving::of(claim),
+                job: claim.slot.job,
+                job_name: spec.name.clone(),
                 node_name: core.node_name(node),
                 address,
                 hostname: container.hostname.clone(),
@@ -203,7 +224,7 @@ fn services(core: &Core, settings: &OverlaySettings, blocks: &BTreeMap<NodeId, u
             };
             taken.addresses.insert(address);
             places.insert(name.clone(), all.len());
-            all.push(Entry::new(spec, address));
+            all.push(Entry::new(&spec.namespace, &spec.name, address));
         }
         let entry = &mut all[places[&name]];
         entry.replicas.extend(replicas.remove(&job).into_iter().flatten());
@@ -216,23 +237,26 @@ fn services(core: &Core, settings: &OverlaySettings, blocks: &BTreeMap<NodeId, u
             entry.take_entrances(core, &container.networking, &mut taken);
         }
     }
+    let selectors = super::selectors::entries(core, settings, &all, &mut taken);
+    all.extend(selectors);
     all
 }
 
 /// What older jobs have.
 #[derive(Default)]
-struct Taken {
-    addresses: BTreeSet<Ipv4Addr>,
+pub(super) struct Taken {
+    pub(super) addresses: BTreeSet<Ipv4Addr>,
     ports: BTreeSet<(u16, bool)>,
     /// A host belongs to one namespace, and each of its paths to one job.
     hosts: BTreeMap<String, (String, BTreeSet<String>)>,
 }
 
 impl Entry {
-    fn new(spec: &JobSpec, address: Ipv4Addr) -> Self {
+    pub(super) fn new(namespace: &str, name: &str, address: Ipv4Addr) -> Self {
         Self {
-            namespace: spec.namespace.clone(),
-            name: spec.name.clone(),
+            namespace: namespace.to_owned(),
+            name: name.to_owned(),
+            selection: None,
             address,
             networks: BTreeSet::new(),
             aliases: BTreeSet::new(),
@@ -243,7 +267,12 @@ impl Entry {
         }
     }
 
-    fn take_entrances(&mut self, core: &Core, networking: &Networking, taken: &mut Taken) {
+    pub(super) fn take_entrances(
+        &mut self,
+        core: &Core,
+        networking: &Networking,
+        taken: &mut Taken,
+    ) {
         self.ports.extend(networking.ingress.iter().map(|it| (it.target, it.udp)));
         self.ports.extend(networking.routes.iter().map(|it| (it.port, false)));
         self.ingress.extend(

@@ -69,7 +69,7 @@ pub(super) fn of(
 }
 
 /// The IP address of a multiaddr that leads to its node without a relay, or of `IP:PORT`.
-fn host(address: &str) -> Option<IpAddr> {
+pub(crate) fn host(address: &str) -> Option<IpAddr> {
     match address.split('/').collect::<Vec<_>>()[..] {
         ["", "ip4" | "ip6", ip, ..] if !address.contains("/p2p-circuit") => ip.parse().ok(),
         _ => address.parse().ok().map(|it: SocketAddr| it.ip()),
@@ -104,6 +104,7 @@ fn described(entry: &Entry, withdrawn: &BTreeSet<Leaving>) -> overlay::Service {
         ports: entry.ports.iter().map(|(port, is_udp)| (protocol(*is_udp), *port)).collect(),
         ingress: entry.ingress.iter().map(publish).collect(),
         replicas: entry.replicas.iter().map(replica).collect(),
+        selection: entry.selection.clone(),
     }
 }
 

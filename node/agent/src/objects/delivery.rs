@@ -145,7 +145,7 @@ pub(crate) fn collect_at_exit(core: &Core, data: &Path) {
 
 /// The tender and index of each allocation, as they appear in task ids.
 /// `None` while a damaged journal is being recovered, because the allocations are unknown then.
-fn active(core: &Core) -> Option<BTreeSet<(u64, u32)>> {
+pub(crate) fn active(core: &Core) -> Option<BTreeSet<(u64, u32)>> {
     let all = core.allocations().keys().map(|id| (id.epoch.tender, id.slot.index));
     (!core.is_rescued()).then(|| all.collect())
 }

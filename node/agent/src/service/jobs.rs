@@ -6,6 +6,7 @@ pub(crate) mod conflicts;
 pub(crate) mod find;
 pub(crate) mod forecast;
 mod lifecycle;
+mod prerequisites;
 mod why;
 
 use std::collections::BTreeMap;

@@ -122,6 +122,30 @@ impl Service {
         }
         write.commit(self, None, ack).await
     }
+
+    /// Creates an object, or updates it if its value differs.
+    pub async fn put_object(
+        &self,
+        principal: &Principal,
+        kind: Kind,
+        ack: Ack,
+        request: &CreateObject,
+    ) -> Result<(), ServiceError> {
+        principal.authorize(Role::Deployer, "put_object")?;
+        let write = Write::prepare(self, principal, kind, &request.name).await?;
+        let id = write.name.id();
+        let stored = self
+            .agent
+            .look(move |core, _| crate::objects::StoredValue::of(core, core.state().object(&id)?))
+            .await?;
+        if stored
+            .and_then(|it| it.plaintext(kind, &self.facts.key))
+            .is_some_and(|it| Base64::of(&it).0 == request.data.0)
+        {
+            return Ok(());
+        }
+        write.commit(self, Some(&request.data), ack).await.map(drop)
+    }
 }
 
 /// The state that a write is based on.

@@ -22,18 +22,18 @@ pub(crate) const LOOK_EVERY: Duration = Duration::from_secs(1);
 
 /// One waiter's pulse.
 #[derive(Debug)]
-pub(crate) struct Pulse {
+pub struct Pulse {
     changes: watch::Receiver<u64>,
     due: Instant,
 }
 
 impl Pulse {
-    pub(crate) fn new(service: &Service) -> Self {
+    pub fn new(service: &Service) -> Self {
         Self { changes: service.agent.changes(), due: Instant::now() }
     }
 
     /// Waits for the next look's turn. What changes from now on is a reason for another.
-    pub(crate) async fn turn(&mut self) {
+    pub async fn turn(&mut self) {
         let wait = self.wait(Instant::now());
         // A sleep of no time lasts until the timer's next millisecond.
         if !wait.is_zero() {
@@ -54,6 +54,13 @@ impl Pulse {
             Ok(Err(_closed)) => Err(Gone),
             Ok(Ok(())) | Err(_) => Ok(()),
         }
+    }
+
+    /// Waits for a reason to look again, and for that look's turn.
+    pub async fn next(&mut self) -> Result<(), super::error::ServiceError> {
+        self.changed().await?;
+        self.turn().await;
+        Ok(())
     }
 
     /// Waits for a change, however long that takes.

@@ -3,6 +3,8 @@
 //!
 //! The node that is asked finds the task; the task's node does it.
 
+use std::time::Duration;
+
 use axum::Json;
 use axum::extract::State;
 use axum::http::Method;
@@ -12,13 +14,14 @@ use starling_api::access::Role;
 use starling_api::query::SignalQuery;
 use starling_api::text::segment;
 use starling_api::types::{Complaint, Processes, Usage};
+use starling_core::Core;
 
 use super::error::{ErrorKind, ServiceError};
 use super::spot::{self, Spot};
 use super::{Principal, Service};
 use crate::peer;
 use crate::peer::http::{Path, Query, decode_reply};
-use crate::tasks::words;
+use crate::tasks::{naming, words};
 
 impl Service {
     /// `GET /v1/tasks/{task}/stats` and `/processes`.
@@ -137,9 +140,24 @@ async fn done(
             let whom = if wish.main { Recipient::Main } else { Recipient::All };
             service.runtime.signal(task, signal, whom).await.map_err(|error| failed(&error))?;
         }
+        // Its stop signal and grace period. The restart policy decides what follows.
+        "terminate" => {
+            let wanted = task.clone();
+            let grace = service.agent.look(move |core, _| stop_grace(core, &wanted)).await?;
+            let stopped = service.runtime.stop(task, grace.ok_or_else(|| no_such(verb))?).await;
+            stopped.map_err(|error| failed(&error))?;
+        }
         _ => return Err(no_such(verb)),
     }
     Ok(serde_json::json!({ "task": task.as_str() }))
+}
+
+fn stop_grace(core: &Core, task: &TaskId) -> Option<Duration> {
+    let (tender, index, ..) = naming::parse(task)?;
+    let mut all = core.allocations().values();
+    let own = all.find(|it| (it.id.epoch.tender, it.id.slot.index) == (tender, index))?;
+    let group = core.state().spec(&own.claim.generation.spec)?.group(&own.id.slot.group)?;
+    Some(Duration::from_millis(group.tasks.first()?.stop_grace_ms))
 }
 
 fn failed(error: &(dyn std::error::Error + 'static)) -> ServiceError {
@@ -150,6 +168,6 @@ fn failed(error: &(dyn std::error::Error + 'static)) -> ServiceError {
 
 fn no_such(verb: &str) -> ServiceError {
     let complaint = Complaint::new("no_such_route", format!("unknown task operation {verb:?}"))
-        .hint("GET stats or processes; POST pause, resume or signal");
+        .hint("GET stats or processes; POST pause, resume, signal or terminate");
     ServiceError::new(ErrorKind::NotFound, complaint)
 }

@@ -123,6 +123,20 @@ pub(crate) async fn launch(
     if let Err(reason) = crate::network::provide(&service, &launch, &mut request).await {
         return Fault::Machines(not_started(125, naming::short(&reason))).input(id);
     }
+    let _shipped = match under_way
+        .stop
+        .run_until_cancelled(super::provided::provide(&service, &launch, &mut request))
+        .await
+    {
+        Some(Ok(held)) => held,
+        Some(Err(reason)) => {
+            return Fault::Machines(not_started(125, naming::short(&reason))).input(id);
+        }
+        None => {
+            let reason = "it was stopped before its files arrived".to_owned();
+            return Input::Ended { id, end: TaskEnd::Lost { reason } };
+        }
+    };
     if !launch.task.object_refs.is_empty() {
         let provided = delivery::provide(&service, &launch, sidecar, &mut request);
         match under_way.stop.run_until_cancelled(provided).await {
@@ -178,6 +192,66 @@ pub(crate) async fn launch(
             id,
             end: not_started(125, naming::short(&crate::event_loop::chain(&other))),
         },
+    }
+}
+
+/// Runs each to its end, in order. Returns the input for the core if the main task must not start.
+pub(crate) async fn run_init_tasks(
+    service: &Service,
+    here: &Here,
+    tasks: Vec<(Launch, Storage)>,
+    start: u32,
+    under_way: &UnderWay,
+) -> Option<Input> {
+    for (init, storage) in tasks {
+        let (id, name, grace) = (
+            init.id.clone(),
+            init.task.name.clone(),
+            Duration::from_millis(init.task.stop_grace_ms),
+        );
+        let task = naming::part_id(&id, Some(&name), start)?;
+        match Box::pin(launch(
+            service.clone(),
+            here.clone(),
+            init,
+            (Some(&name), start),
+            storage,
+            under_way.clone(),
+        ))
+        .await
+        {
+            Input::Started(_) => {}
+            failed => return Some(failed),
+        }
+        let end = match under_way.stop.run_until_cancelled(end_of(&service.runtime, &task)).await {
+            Some(Some(0)) => continue,
+            Some(Some(code)) => TaskEnd::NotStarted {
+                code,
+                reason: format!("the init container {name} exited with code {code}"),
+            },
+            Some(None) => TaskEnd::Lost { reason: format!("the init container {name} was lost") },
+            None => {
+                stop(service.runtime.clone(), task.clone(), grace).await;
+                end_of(&service.runtime, &task).await;
+                TaskEnd::Lost {
+                    reason: format!("it was stopped while the init container {name} ran"),
+                }
+            }
+        };
+        return Some(Input::Ended { id, end });
+    }
+    None
+}
+
+/// Waits for a task's exit code.
+async fn end_of(runtime: &Runtime, task: &TaskId) -> Option<i32> {
+    let mut pause = STOP_RETRY;
+    loop {
+        if let Some(end) = runtime.end(task).await.ok()? {
+            return Some(end.exit_code());
+        }
+        tokio::time::sleep(pause).await;
+        pause = (pause * 2).min(Duration::from_millis(250));
     }
 }
 

@@ -60,7 +60,7 @@ pub fn volume(text: &str) -> Result<MountSpec, String> {
 }
 
 /// Whether a propagation mode passes the node's mounts on to the container.
-fn propagation(mode: &str) -> Result<bool, String> {
+pub fn propagation(mode: &str) -> Result<bool, String> {
     match mode {
         "private" | "rprivate" => Ok(false),
         "slave" | "rslave" => Ok(true),

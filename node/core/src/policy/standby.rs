@@ -16,7 +16,7 @@ pub(crate) fn missing_images(view: View<'_>) -> Vec<ImageSpec> {
     let held = &view.bidding.bidder().stock.held;
     for (job, spec) in cluster.state().services().filter(|(_, spec)| !spec.global) {
         for group in &spec.groups {
-            let all = group.tasks.iter().filter_map(|task| task.run.image());
+            let all = group.tasks.iter().flat_map(|task| task.images());
             let mut missing =
                 all.filter(|it| it.local_id().is_some_and(|id| !held.contains(&id))).peekable();
             let claims = cluster.state().claims_in(*job, &group.name);

@@ -13,26 +13,41 @@ use rustls::pki_types::pem::PemObject as _;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use starling_agent::event_loop::Options;
 use starling_api::types::Complaint;
-use tokio_rustls::TlsAcceptor;
+pub use tokio_rustls::TlsAcceptor;
 
 const CERTIFICATE_FILE: &str = "http-cert.pem";
 const KEY_FILE: &str = "http-key.pem";
 
-pub(crate) fn acceptor(options: &Options, ip: IpAddr) -> Result<TlsAcceptor, Complaint> {
+pub(crate) fn acceptor(
+    options: &Options,
+    ips: &[IpAddr],
+) -> Result<(TlsAcceptor, String), Complaint> {
     let generated = (options.data.join(CERTIFICATE_FILE), options.data.join(KEY_FILE));
     let (chain, key) = options.tcp.http_certificate.as_ref().unwrap_or(&generated);
     let open = || {
         if options.tcp.http_certificate.is_none() && !chain.exists() {
-            generate(names(&options.name, ip), chain, key)?;
+            let all: std::collections::BTreeSet<_> =
+                ips.iter().flat_map(|ip| names(&options.name, *ip)).collect();
+            generate(all.into_iter().collect(), chain, key)?;
         }
-        let chain = CertificateDer::pem_file_iter(chain)?.collect::<Result<_, _>>()?;
+        let chain: Vec<_> = CertificateDer::pem_file_iter(chain)?.collect::<Result<_, _>>()?;
+        // The file may hold the key too, so its text is never handed on.
+        let pem = chain
+            .iter()
+            .map(|it| {
+                format!(
+                    "-----BEGIN CERTIFICATE-----\n{}-----END CERTIFICATE-----\n",
+                    data_encoding::BASE64_MIME.encode(it).replace('\r', "")
+                )
+            })
+            .collect();
         let provider = Arc::new(rustls::crypto::aws_lc_rs::default_provider());
         let builder =
             ServerConfig::builder_with_provider(provider).with_safe_default_protocol_versions()?;
         let config = builder
             .with_no_client_auth()
             .with_single_cert(chain, PrivateKeyDer::from_pem_file(key)?)?;
-        Ok::<_, Box<dyn Error>>(TlsAcceptor::from(Arc::new(config)))
+        Ok::<_, Box<dyn Error>>((TlsAcceptor::from(Arc::new(config)), pem))
     };
     open().map_err(|error| {
         Complaint::new(
@@ -76,4 +91,35 @@ fn generate(names: Vec<String>, chain: &Path, key_file: &Path) -> Result<(), Box
         fs::rename(fresh, path)?;
     }
     Ok(())
+}
+
+/// Admits only clients with a certificate from this CA. Its own certificate is self-signed and
+/// not stored.
+pub fn acceptor_for_clients_of(ca: &Path, ip: IpAddr) -> Result<TlsAcceptor, Complaint> {
+    let open = || {
+        let mut roots = rustls::RootCertStore::empty();
+        for certificate in CertificateDer::pem_file_iter(ca)? {
+            roots.add(certificate?)?;
+        }
+        let provider = Arc::new(rustls::crypto::aws_lc_rs::default_provider());
+        let clients = rustls::server::WebPkiClientVerifier::builder_with_provider(
+            roots.into(),
+            provider.clone(),
+        )
+        .build()?;
+        let key = rcgen::KeyPair::generate()?;
+        let own = rcgen::CertificateParams::new([ip.to_string()])?.self_signed(&key)?;
+        let builder =
+            ServerConfig::builder_with_provider(provider).with_safe_default_protocol_versions()?;
+        let config = builder.with_client_cert_verifier(clients).with_single_cert(
+            vec![own.der().clone()],
+            PrivateKeyDer::Pkcs8(key.serialize_der().into()),
+        )?;
+        Ok::<_, Box<dyn Error>>(TlsAcceptor::from(Arc::new(config)))
+    };
+    open().map_err(|error| {
+        Complaint::new("certificate", format!("cannot use {}", ca.display()))
+            .because(error)
+            .hint("give a PEM file with the certificate of a CA")
+    })
 }

@@ -1,4 +1,5 @@
-//! The optional TCP listeners: HTTPS for `/v1` and the dashboard, Mesos, Marathon and ZooKeeper.
+//! The optional TCP listeners: HTTPS for `/v1` and the dashboard, Kubernetes, Mesos,
+//! Marathon and ZooKeeper. The Docker socket is opened with them.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -55,16 +56,30 @@ pub(super) fn bind(options: &Options) -> Result<TcpListeners, Complaint> {
             Complaint::new("listen", "--zk-listen has no Mesos listener to point clients to");
         return Err(complaint.hint("add --mesos-listen ADDR"));
     }
-    let tls =
-        addresses.get("http").map(|it| certificate::acceptor(options, it.ip())).transpose()?;
+    let secured: Vec<_> =
+        ["http", "kube"].iter().filter_map(|it| Some(addresses.get(*it)?.ip())).collect();
+    let (tls, certificate) = (!secured.is_empty())
+        .then(|| certificate::acceptor(options, &secured))
+        .transpose()?
+        .unzip();
+    let docker = options.tcp.docker_socket.as_deref().filter(|it| it.as_os_str() != "off");
+    let docker = docker
+        .map(super::unix::bind)
+        .transpose()
+        .map_err(|it| it.hint("choose another path with --docker-socket"))?;
     let allows_anonymous = options.tcp.allow_anonymous.unwrap_or(false);
     let start = move |service: &Service| {
         let gate = Gate { service: service.clone(), has_pages: false, allows_anonymous };
-        bound
-            .remove("http")
-            .zip(tls)
-            .into_iter()
-            .for_each(|(it, tls)| serve_https(service, it, tls));
+        if let Some((listener, tls)) = bound.remove("http").zip(tls.clone()) {
+            let gate = Gate { service: service.clone(), has_pages: true, allows_anonymous: false };
+            let api = crate::v1::router(service.clone(), Router::new())
+                .layer(from_fn_with_state(gate, authenticate));
+            serve_https(service, listener, tls, crate::dashboard::files().fallback_service(api));
+        }
+        if let Some((listener, tls)) = bound.remove("kube").zip(tls) {
+            serve_https(service, listener, tls, crate::kubernetes::router(service));
+        }
+        docker.into_iter().for_each(|it| crate::docker::serve(service, it, None));
         bound
             .remove("mesos")
             .into_iter()
@@ -79,14 +94,10 @@ pub(super) fn bind(options: &Options) -> Result<TcpListeners, Complaint> {
             });
         }
     };
-    Ok(TcpListeners { addresses, start: Box::new(start) })
+    Ok(TcpListeners { addresses, certificate, start: Box::new(start) })
 }
 
-fn serve_https(service: &Service, listener: TcpListener, tls: TlsAcceptor) {
-    let gate = Gate { service: service.clone(), has_pages: true, allows_anonymous: false };
-    let api = crate::v1::router(service.clone(), Router::new())
-        .layer(from_fn_with_state(gate, authenticate));
-    let router = crate::dashboard::files().fallback_service(api);
+fn serve_https(service: &Service, listener: TcpListener, tls: TlsAcceptor, router: Router) {
     accept(service, listener, move |service, stream, ends| {
         let (handshake, router) = (tls.accept(stream), router.clone());
         async move {

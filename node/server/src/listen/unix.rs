@@ -75,7 +75,18 @@ fn is_a_task(stream: &tokio::net::UnixStream) -> bool {
 
 /// Serves the local door until the agent goes down.
 pub(crate) async fn unix(listener: UnixListener, routes: Routes) {
-    let service = &routes.service;
+    let service = routes.service.clone();
+    accept(listener, &service, false, |stream, caller| connect(stream, routes.clone(), caller))
+        .await;
+}
+
+/// Hands each connection to `serve`, with its user, until the agent goes down.
+pub(crate) async fn accept<F: Future<Output = ()> + Send + 'static>(
+    listener: UnixListener,
+    service: &starling_agent::service::Service,
+    admits_tasks: bool,
+    serve: impl Fn(tokio::net::UnixStream, Principal) -> F,
+) {
     let room = Arc::new(Semaphore::new(CONNECTIONS_MAX));
     loop {
         let Ok(permit) = room.clone().acquire_owned().await else { return };
@@ -85,12 +96,12 @@ pub(crate) async fn unix(listener: UnixListener, routes: Routes) {
         };
         match accepted {
             // A task has no say, whoever it runs as.
-            Ok((stream, _)) if is_a_task(&stream) => drop((stream, permit)),
+            Ok((stream, _)) if !admits_tasks && is_a_task(&stream) => drop((stream, permit)),
             Ok((stream, _)) => {
-                let connection = routes.clone();
                 let caller = Principal::local(stream.peer_cred().ok().map(|peer| peer.uid()));
+                let served = serve(stream, caller);
                 service.tracker().spawn(async move {
-                    connect(stream, connection, caller).await;
+                    served.await;
                     drop(permit);
                 });
             }

@@ -1,11 +1,14 @@
-//! Routes for Mesos frameworks and the weights of their roles.
+//! Routes for Mesos frameworks the weights of their roles, and Kubernetes objects.
 
 use axum::extract::State;
 use axum::extract::rejection::JsonRejection;
 use axum::{Extension, Json};
+use serde_json::Value;
+use starling_agent::kubernetes::Target;
 use starling_agent::peer::http::{Path, Query};
 use starling_agent::service::error::{ErrorKind, ServiceError};
 use starling_agent::service::{Principal, Service};
+use starling_api::frameworks::kubernetes::Resource;
 use starling_api::frameworks::{FrameworkView, Weight};
 use starling_api::query::{AckQuery, Page, PageQuery};
 use starling_api::types::Accepted;
@@ -21,6 +24,11 @@ pub(super) fn routes() -> Vec<Route> {
         Route::delete("/v1/frameworks/{id}", remove_framework)
             .query::<AckQuery>()
             .returns::<Accepted>()
+            .uninterruptible(),
+        Route::get("/v1/certificate", certificate).returns::<Option<String>>(),
+        Route::get("/v1/kubernetes/{resource}", list_kubernetes).returns::<Vec<Value>>(),
+        Route::delete("/v1/kubernetes/{resource}/{namespace}/{name}", delete_kubernetes)
+            .returns::<Value>()
             .uninterruptible(),
         Route::get("/v1/weights", list_weights).query::<PageQuery>().returns::<Page<Weight>>(),
         Route::post("/v1/weights", set_weight)
@@ -64,4 +72,50 @@ async fn set_weight(
 ) -> Result<Json<Accepted>, ServiceError> {
     let weight = decode(body, ErrorKind::Invalid, "bad_weight", "invalid weight")?;
     service.set_weight(&principal, weight, query.ack).await.map(Json)
+}
+
+async fn certificate(
+    State(service): State<Service>,
+    Extension(principal): Extension<Principal>,
+) -> Result<Json<Option<String>>, ServiceError> {
+    Ok(Json(service.certificate(&principal)?.map(str::to_owned)))
+}
+
+/// The caller's role is checked before the resource is looked up.
+fn resource(
+    principal: &Principal,
+    role: starling_api::access::Role,
+    plural: &str,
+) -> Result<Resource, ServiceError> {
+    principal.authorize(role, "kubernetes")?;
+    let unknown = || {
+        starling_api::types::Complaint::new(
+            "no_such_resource",
+            format!("there is no resource {plural:?}"),
+        )
+        .hint("use a plural such as pods")
+    };
+    Resource::of_plural(plural).ok_or_else(|| ServiceError::new(ErrorKind::NotFound, unknown()))
+}
+
+async fn list_kubernetes(
+    State(service): State<Service>,
+    Extension(principal): Extension<Principal>,
+    Path(plural): Path<String>,
+) -> Result<Json<Vec<Value>>, ServiceError> {
+    let resource = resource(&principal, starling_api::access::Role::Viewer, &plural)?;
+    service.list_kubernetes(&principal, resource, None).await.map(Json)
+}
+
+async fn delete_kubernetes(
+    State(service): State<Service>,
+    Extension(principal): Extension<Principal>,
+    Path((plural, namespace, name)): Path<(String, String, String)>,
+) -> Result<Json<Value>, ServiceError> {
+    let target = Target {
+        resource: resource(&principal, starling_api::access::Role::Deployer, &plural)?,
+        namespace: &namespace,
+        name: &name,
+    };
+    service.delete_kubernetes(&principal, target, false).await.map(|it| Json(it.0))
 }

@@ -18,7 +18,7 @@ pub(crate) struct ListenerArgs {
     /// Serve the API and the dashboard over HTTPS [default port: 7829]
     #[arg(long, value_name = "ADDR", env = "STARLING_HTTP_LISTEN", value_parser = listen::<7829>, help_heading = HEADING)]
     http_listen: Option<Listen>,
-    /// PEM certificate chain for --http-listen [default: self-signed, in DATA/http-cert.pem]
+    /// PEM certificate chain for HTTPS listeners [default: self-signed, in DATA/http-cert.pem]
     #[arg(long, value_name = "FILE", env = "STARLING_HTTP_CERT", requires = "http_key", help_heading = HEADING)]
     http_cert: Option<PathBuf>,
     /// PEM private key of --http-cert
@@ -33,6 +33,12 @@ pub(crate) struct ListenerArgs {
     /// Point zk:// clients to this node's Mesos listener [default port: 2181]
     #[arg(long, value_name = "ADDR", env = "STARLING_ZK_LISTEN", value_parser = listen::<2181>, help_heading = HEADING)]
     zk_listen: Option<Listen>,
+    /// Serve a subset of the Kubernetes API over HTTPS [default port: 6443]
+    #[arg(long, value_name = "ADDR", env = "STARLING_KUBE_LISTEN", value_parser = listen::<6443>, help_heading = HEADING)]
+    kube_listen: Option<Listen>,
+    /// Serve the Docker Engine API on this Unix socket; its users are admins
+    #[arg(long, value_name = "PATH", env = "STARLING_DOCKER_SOCKET", help_heading = HEADING)]
+    docker_socket: Option<PathBuf>,
     /// Let Mesos and Marathon clients without a token act as deployers
     #[arg(long, value_name = "BOOL", env = "STARLING_ALLOW_ANONYMOUS", num_args = 0..=1, require_equals = true, default_missing_value = "true", help_heading = HEADING)]
     allow_anonymous: Option<bool>,
@@ -54,6 +60,7 @@ impl ListenerArgs {
             ("mesos", self.mesos_listen),
             ("marathon", self.marathon_listen),
             ("zk", self.zk_listen),
+            ("kube", self.kube_listen),
         ];
         let full = |path: Option<PathBuf>| path.map(|it| absolute(&it).unwrap_or(it));
         TcpOptions {
@@ -63,6 +70,9 @@ impl ListenerArgs {
                 .collect(),
             http_certificate: full(self.http_cert).zip(full(self.http_key)),
             allow_anonymous: self.allow_anonymous,
+            docker_socket: self
+                .docker_socket
+                .and_then(|it| if it.as_os_str() == "off" { Some(it) } else { full(Some(it)) }),
         }
     }
 }
@@ -74,6 +84,7 @@ pub(crate) fn arguments(options: &TcpOptions) -> Vec<OsString> {
     });
     let anonymous = options.allow_anonymous.map(|it| format!("--allow-anonymous={it}"));
     let mut all: Vec<OsString> = listeners.chain(anonymous).map(Into::into).collect();
+    all.extend(options.docker_socket.iter().flat_map(|it| ["--docker-socket".into(), it.into()]));
     if let Some((chain, key)) = &options.http_certificate {
         all.extend(["--http-cert".into(), chain.into(), "--http-key".into(), key.into()]);
     }

@@ -311,7 +311,7 @@ pub(in crate::cli) struct Done {
 }
 
 impl Done {
-    fn tell(&self, done: &str, out: Output) -> Result<u8, Failed> {
+    pub(in crate::cli) fn tell(&self, done: &str, out: Output) -> Result<u8, Failed> {
         if out.format == Format::Json {
             out.json(&self.line)?;
         } else {

@@ -18,9 +18,10 @@ use gossip_core::id::JobId;
 use gossip_core::spec::COUNT_MAX;
 use starling_agent::tasks::request::check_flags;
 use starling_api::actions::JobAction;
-use starling_api::deploy::Done;
+use starling_api::deploy::{ApplyReport, ApplyRequest, Done};
 use starling_api::file::build::{Context, Job, with_sidecars};
 use starling_api::file::{self, order, schema};
+use starling_api::frameworks::kubernetes;
 use starling_api::job::{Outside, listed};
 use starling_api::types::{Accepted, Complaint, JobDetail};
 
@@ -31,9 +32,9 @@ use crate::cli::job::run::{bounded, bounded_file, ship, warn_if_alone};
 use crate::cli::job::stop::first;
 use crate::cli::output::{Format, Output};
 use crate::client::jobs::{FileMode, act, job_path, send_file};
-use crate::client::{AckArgs, Client};
+use crate::client::{AckArgs, Client, Patience};
 
-pub(crate) use self::plan::{PlanArgs, plan};
+pub(crate) use self::plan::{PlanArgs, plan, show_plan};
 
 pub(crate) const EXAMPLES: &str = "The file has a table for each job, whose keys are the flags \
     of `starling run`:\n\n  \
@@ -48,7 +49,8 @@ pub(crate) const EXAMPLES: &str = "The file has a table for each job, whose keys
     command = [\"sh\", \"-c\", \"date; sleep 60\"]\n\n  \
     [web.sidecars.log]   # beside each replica of web, in its network\n  \
     image = \"shipper:2\"\n\n\
-    Paths are relative to the file. It may also be a Marathon app definition in JSON.\n\n\
+    Paths are relative to the file. It may also be a Compose file, a Kubernetes manifest or a \
+    Marathon app.\n\n\
     Examples:\n  \
     starling plan shop.toml\n  \
     starling deploy shop.toml";
@@ -89,7 +91,15 @@ pub(crate) async fn run(args: DeployArgs, client: &mut Client, out: Output) -> R
         return plan(PlanArgs { file: args.file }, client, out).await;
     }
     client.wait_for_disks(args.ack);
-    let jobs = read_jobs(&args.file, client, out)?;
+    let text = read(&args.file)?;
+    if file::compose::is_compose(&text) {
+        return crate::cli::compose::deploy(&args.file, &text, false, client, out).await;
+    }
+    if kubernetes::is_manifest(&text) {
+        let report = send_text(text, "/v1/apply", client).await?;
+        return show_report(report, out);
+    }
+    let jobs = read_jobs(&args.file, &text, client, out)?;
     let mut interrupts = Interrupts::catch()?;
     tokio::select! {
         exit = deploy(jobs, client, out) => exit,
@@ -103,12 +113,14 @@ pub(crate) fn schema(out: Output) -> Result<u8, Failed> {
 }
 
 /// The jobs of a file. What is wrong with one is said before anything is begun.
-fn read_jobs(path: &Path, client: &Client, out: Output) -> Result<Vec<Job>, Failed> {
-    let text = read(path)?;
-    if let Some(app) = file::marathon_app(&text) {
+fn read_jobs(path: &Path, text: &str, client: &Client, out: Output) -> Result<Vec<Job>, Failed> {
+    if let Some(dir) = path.parent().filter(|dir| !dir.as_os_str().is_empty()) {
+        std::env::set_current_dir(dir)?;
+    }
+    if let Some(app) = file::marathon_app(text) {
         return Ok(vec![app?]);
     }
-    let jobs = file::jobs(&text)?.into_iter();
+    let jobs = file::jobs(text)?.into_iter();
     let variable = |name: &str| std::env::var(name).ok();
     let outside = Outside { made_up: "", variable: &variable, file: &bounded_file };
     let here = client.door().local().and_then(|_socket| std::env::current_dir().ok());
@@ -127,11 +139,19 @@ fn read(path: &Path) -> Result<String, Failed> {
     let failed = |error: io::Error| unreadable(error.to_string());
     let is_piped = path == Path::new("-");
     let bytes = if is_piped { bounded(io::stdin()) } else { bounded_file(path) };
-    let text = listed::text(bytes.map_err(failed)?).map_err(unreadable)?;
-    if let Some(dir) = path.parent().filter(|dir| !dir.as_os_str().is_empty()) {
-        std::env::set_current_dir(dir).map_err(failed)?;
-    }
-    Ok(text)
+    Ok(listed::text(bytes.map_err(failed)?).map_err(unreadable)?)
+}
+
+/// Sends a file that the agent reads itself.
+async fn send_text(text: String, route: &str, client: &mut Client) -> Result<ApplyReport, Failed> {
+    client
+        .post(
+            route,
+            &ApplyRequest { file: Some(text), ..ApplyRequest::default() },
+            Patience::Unlimited,
+        )
+        .await?
+        .parse()
 }
 
 /// Uploads files and pulls images with a progress display, then has the agent apply the jobs.
@@ -161,7 +181,13 @@ async fn deploy(jobs: Vec<Job>, client: &mut Client, out: Output) -> Result<u8, 
         out.warn("no job was started or changed");
         return Ok(exit);
     }
-    for item in send_file(specs, FileMode::Apply, client).await?.items {
+    show_report(send_file(specs, FileMode::Apply, client).await?, out)
+}
+
+fn show_report(report: ApplyReport, out: Output) -> Result<u8, Failed> {
+    let mut exit = 0;
+    report.warnings.iter().for_each(|it| out.warn(&format!("warning: {it}")));
+    for item in report.items {
         if let Some(done) = item.done {
             say(&item.name, item.job, done, out)?;
         }
@@ -178,7 +204,7 @@ async fn deploy(jobs: Vec<Job>, client: &mut Client, out: Output) -> Result<u8, 
     Ok(exit)
 }
 
-fn say(name: &str, id: Option<JobId>, done: Done, out: Output) -> Result<(), Failed> {
+pub(crate) fn say(name: &str, id: Option<JobId>, done: Done, out: Output) -> Result<(), Failed> {
     match out.format {
         Format::Quiet => out.line(name),
         Format::Json => {

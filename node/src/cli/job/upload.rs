@@ -1,7 +1,7 @@
 //! Uploads the files of `--ship` to the agent.
 
 use std::io::BufWriter;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use gossip_core::id::ContentHash;
 use starling_api::job::ship::Shipment;
@@ -18,7 +18,15 @@ pub(crate) async fn send(
     client: &mut Client,
     out: Output,
 ) -> Result<(ContentHash, u64), Failed> {
-    let paths = shipment.into_paths();
+    send_paths(shipment.into_paths(), client, out).await
+}
+
+/// As [`send`], with the name that each path gets.
+pub(crate) async fn send_paths(
+    paths: Vec<(PathBuf, PathBuf)>,
+    client: &mut Client,
+    out: Output,
+) -> Result<(ContentHash, u64), Failed> {
     paths.iter().try_for_each(|(path, name)| readable(path, name))?;
     let path = "/v1/images/import?origin=needed";
     let pack =

@@ -24,24 +24,24 @@ const NOT_EXECUTABLE: u8 = 126;
 pub(crate) struct ExecArgs {
     /// Attach standard input
     #[arg(short, long)]
-    interactive: bool,
+    pub(crate) interactive: bool,
     /// Allocate a terminal
     #[arg(short, long)]
-    tty: bool,
+    pub(crate) tty: bool,
     /// Run as USER[:GROUP] in the container; defaults to the task's user
     #[arg(short, long)]
-    user: Option<String>,
+    pub(crate) user: Option<String>,
     /// Working directory in the container
     #[arg(short, long, value_name = "DIR")]
-    workdir: Option<String>,
+    pub(crate) workdir: Option<String>,
     /// Add an environment variable; NAME alone copies its current value
     #[arg(short, long, value_name = "NAME[=VALUE]", value_parser = variable)]
-    env: Vec<(String, Option<String>)>,
+    pub(crate) env: Vec<(String, Option<String>)>,
     /// A task as JOB.INDEX, or a job with a single task
-    task: String,
+    pub(crate) task: String,
     /// The program and its arguments
     #[arg(value_name = "CMD", trailing_var_arg = true, required = true)]
-    command: Vec<String>,
+    pub(crate) command: Vec<String>,
 }
 
 /// The flags of `attach`.

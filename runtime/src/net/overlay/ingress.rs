@@ -3,6 +3,7 @@
 //! Invariant: connections, their buffers and their idle time are bounded, whatever a client does.
 
 mod idle;
+mod limit;
 mod proxy;
 mod routes;
 
@@ -152,7 +153,7 @@ async fn serve(
     let service = service_fn(|request| {
         requested.notify_one();
         let proxy = Arc::clone(&proxy);
-        async move { Ok::<_, Infallible>(proxy.handle(client, request).await) }
+        async move { Ok::<_, Infallible>(proxy.answer(client, request).await) }
     });
     let mut server = auto::Builder::new(TokioExecutor::new());
     server

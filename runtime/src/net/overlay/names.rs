@@ -86,7 +86,9 @@ impl Names {
             for name in names.map(|it| it.to_ascii_lowercase()).collect::<BTreeSet<_>>() {
                 services.entry(name).or_default().push(at);
             }
-            for (number, replica) in service.replicas.iter().enumerate() {
+            for (number, replica) in
+                service.replicas.iter().enumerate().filter(|_| service.selection.is_none())
+            {
                 addresses.insert(replica.address, (at, number));
                 for name in replica.hostname.iter().chain([&replica_name(service, replica)]) {
                     hostnames.entry(name.to_ascii_lowercase()).or_default().push((at, number));
@@ -175,7 +177,10 @@ impl Names {
         let named = |name: &str| {
             let all =
                 self.services.get(name).into_iter().flatten().map(|at| &self.plan.services[*at]);
-            let found: Vec<_> = all.filter(|it| client.finds(it, namespace)).collect();
+            let mut found: Vec<_> = all.filter(|it| client.finds(it, namespace)).collect();
+            if found.iter().any(|it| it.selection.is_some()) {
+                found.retain(|it| it.selection.is_some());
+            }
             (!found.is_empty()).then_some(found)
         };
         let a = |address: Ipv4Addr| RData::A(A(address));
@@ -185,10 +190,17 @@ impl Names {
             }
             // A program may bind to its own name, or check its health through it.
             let address = |service: &Service| match (client, &service.replicas[..]) {
-                (Client::Task(own), [only]) if own.address == only.address => own.address,
-                _ => service.address,
+                _ if service.selection.as_ref().is_some_and(|it| it.is_headless) => {
+                    self.pools.get(&service.address).cloned().unwrap_or_default()
+                }
+                (Client::Task(own), [only])
+                    if own.address == only.address && service.selection.is_none() =>
+                {
+                    vec![own.address]
+                }
+                _ => vec![service.address],
             };
-            return Some(services.into_iter().map(address).map(a).collect());
+            return Some(services.into_iter().flat_map(address).map(a).collect());
         }
         let hosts = self.hostnames.get(name).into_iter().flatten().map(|it| self.replica(*it));
         let hosts = hosts.filter(|(service, _)| client.finds(service, namespace));

@@ -11,7 +11,7 @@ use crate::container::{Protocol, Publish};
 use crate::net::Subnet;
 
 /// Raise it when the documents change. An agent replaces a daemon of another version.
-const PROTOCOL: u32 = 1;
+const PROTOCOL: u32 = 2;
 
 /// What a daemon is started with. A change needs a new daemon.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -83,6 +83,17 @@ pub struct Service {
     /// Host ports that lead to it from every node.
     pub ingress: Vec<Publish>,
     pub replicas: Vec<Replica>,
+    /// Set if its replicas are those of other services. Its name then hides theirs.
+    #[serde(default)]
+    pub selection: Option<Selection>,
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Selection {
+    /// Whether its name resolves to the replicas rather than to its address.
+    pub is_headless: bool,
+    /// The ports of its address that lead to other ports of the replicas.
+    pub ports: Vec<Publish>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

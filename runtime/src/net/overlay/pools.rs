@@ -84,6 +84,7 @@ pub(super) mod tests {
             aliases: BTreeSet::new(),
             ports: BTreeSet::new(),
             ingress: Vec::new(),
+            selection: None,
         }
     }
 

@@ -43,7 +43,14 @@ fn balance(all: &mut Ruleset, config: &Config, plan: &Plan, pools: &Pools) {
     for service in &plan.services {
         let pool = pools.get(&service.address).map_or(&[][..], Vec::as_slice);
         let chain = format!("service-{}", service.address);
-        all.chain(&chain, None, choices(pool, None));
+        let mut rules = Vec::new();
+        for port in service.selection.iter().flat_map(|it| &it.ports) {
+            let mapped = format!("{chain}-{}-{}", port.protocol, port.host_port);
+            all.chain(&mapped, None, choices(pool, Some(port.port)));
+            rules.push(any().for_port(port.protocol, port.host_port).jump(&mapped));
+        }
+        rules.extend(choices(pool, None));
+        all.chain(&chain, None, rules);
         services.push(any().for_address(Must::Be, service.address.into()).jump(&chain));
         for port in &service.ingress {
             let chain = format!("ingress-{}-{}", port.protocol, port.host_port);

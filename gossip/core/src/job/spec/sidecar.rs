@@ -29,12 +29,17 @@ impl GroupSpec {
     /// node's where that one is.
     pub fn sidecars<'a>(&'a self, job: &'a str) -> impl Iterator<Item = TaskSpec> + 'a {
         let is_own = self.tasks.first().is_some_and(|main| main.run.has_network());
-        self.tasks.iter().skip(1).cloned().map(move |mut task| {
+        self.tasks.iter().skip(1).filter(|it| !runs_first(it)).cloned().map(move |mut task| {
             if let Program::Container(it) = &mut task.run {
                 it.network = if is_own { NetworkSpec::Job(job.into()) } else { NetworkSpec::Host };
             }
             task
         })
+    }
+
+    /// The tasks that run to completion, in order, before each start of the main task.
+    pub fn init_tasks(&self) -> impl Iterator<Item = &TaskSpec> {
+        self.tasks.iter().skip(1).filter(|it| runs_first(it))
     }
 
     /// How long a copy may take to end, in milliseconds: its sidecars are told after its first task.
@@ -82,6 +87,10 @@ fn flaw(task: &TaskSpec, main: &TaskSpec) -> Option<&'static str> {
         _ if task.restart.is_some() => "a sidecar always restarts; remove its restart policy",
         _ => return None,
     })
+}
+
+fn runs_first(task: &TaskSpec) -> bool {
+    task.run.container().is_some_and(|it| it.runs_first)
 }
 
 #[cfg(test)]

@@ -173,6 +173,14 @@ impl TaskSpec {
         })
     }
 
+    /// Its image and those of its shipped files.
+    pub fn images(&self) -> impl Iterator<Item = &ImageSpec> {
+        self.run
+            .image()
+            .into_iter()
+            .chain(self.run.container().into_iter().flat_map(ContainerSpec::shipped))
+    }
+
     /// The ports of its node that lead into it.
     pub fn ports(&self) -> &[PortSpec] {
         match &self.run {

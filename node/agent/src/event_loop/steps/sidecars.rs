@@ -6,6 +6,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use gossip_core::fact::TaskEnd;
+use gossip_core::spec::Program;
 use runtime::TaskId;
 use starling_core::core::SidecarFinds;
 use starling_core::effect::{Input, Launch};
@@ -57,6 +58,37 @@ impl Running {
             };
             Done::Told(Box::new(Input::Sidecar { id, name, start, end }))
         });
+    }
+
+    /// The tasks that run before this launch. They are listed with the sidecars, so that they
+    /// are removed with the replica.
+    pub(super) fn init_tasks(
+        &mut self,
+        main: &Launch,
+        start: u32,
+        under_way: &UnderWay,
+    ) -> Vec<(Launch, Storage)> {
+        let spec = self.core.state().spec(&main.generation.spec);
+        let tasks = spec
+            .and_then(|it| it.group(&main.id.slot.group))
+            .into_iter()
+            .flat_map(|it| it.init_tasks());
+        let mut all = Vec::new();
+        for mut task in tasks.cloned() {
+            if let (Program::Container(it), Some(main)) = (&mut task.run, main.task.run.container())
+            {
+                (it.network, it.names) = (main.network.clone(), main.names.clone());
+                it.networking.networks.clone_from(&main.networking.networks);
+            }
+            self.sidecars
+                .entry(main.id.clone())
+                .or_default()
+                .insert(task.name.clone(), (start, under_way.clone()));
+            let launch = Launch { task, gpus: Vec::new(), ..main.clone() };
+            let storage = Storage::of(&self.core, &launch, (Some(&launch.task.name), start));
+            all.push((launch, storage));
+        }
+        all
     }
 
     pub(super) fn stop_sidecar(&mut self, id: &AllocationId, name: &str, grace: Duration) {

@@ -164,6 +164,7 @@ impl Session {
 
     /// Compares the tasks of a node that has just been linked with those that it should have.
     pub(super) fn attached(&mut self, node: NodeId, tasks: Vec<Status>) -> Step {
+        self.links.entry(node).and_modify(|it| it.is_attached = true);
         self.tasks.0.retain(|_, it| it.node != node || !it.is_inherited);
         let mut expected: BTreeMap<_, _> =
             self.tasks.live_on(node).into_iter().map(|it| (it.task.clone(), it)).collect();
@@ -223,10 +224,11 @@ impl Session {
     pub(super) fn admit(
         &mut self,
         principal: &Principal,
-        node: Option<NodeId>,
+        named: Option<NodeId>,
         all: Vec<Operation>,
     ) -> Result<Vec<Operation>, End> {
-        let (node, mut admitted) = (node.filter(|it| self.links.contains_key(it)), Vec::new());
+        let node = named.filter(|it| self.links.get(it).is_some_and(|link| link.is_attached));
+        let mut admitted = Vec::new();
         for mut operation in all {
             if let Operation::Launch { executor, tasks, is_group } = &mut operation {
                 let invalid =
@@ -249,7 +251,7 @@ impl Session {
                     let status = |state| Status::new(info.id.clone(), state, wall_now());
                     match (&refusal, node) {
                         (Some((state, reason, why)), _) => {
-                            self.answer(node, status(*state).because(*reason, why))?
+                            self.answer(named, status(*state).because(*reason, why))?
                         }
                         (None, Some(node)) => {
                             let container = executor.is_none().then_some(job);

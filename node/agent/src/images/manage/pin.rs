@@ -119,6 +119,15 @@ pub(crate) async fn pin(
     let mut known: BTreeMap<(String, Option<String>), Pinned> = BTreeMap::new();
     let mut notices = Vec::new();
     for task in spec.groups.iter_mut().flat_map(|group| &mut group.tasks) {
+        if let Program::Container(container) = &mut task.run {
+            for files in container.shipped_mut() {
+                let id = files.id.map_or_else(
+                    || files.name.clone(),
+                    |id| Digest::new(*id.as_bytes()).to_string(),
+                );
+                files.bytes = Some(find(service, &id, Pull::Never, None).await?.bytes);
+            }
+        }
         let is_process = matches!(task.run, Program::Process { .. });
         let Some(image) = task.run.image_mut() else { continue };
         if let Some(id) = image.id {

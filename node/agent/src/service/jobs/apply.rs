@@ -1,16 +1,21 @@
 //! Applies a whole job file, or reports what applying it would do.
 
 use std::collections::BTreeSet;
+use std::time::Duration;
 
 use gossip_core::id::JobId;
 use gossip_core::spec::JobSpec;
 use starling_api::access::Role;
 use starling_api::deploy::{ApplyReport, ApplyRequest, JobReport, Step};
 use starling_api::file::build::{Job, self_contained};
-use starling_api::file::{self, JOBS_MAX, order};
-use starling_api::types::{Accepted, Change, JobDetail, Submission};
+use starling_api::file::resources::Recreate;
+use starling_api::file::{self, JOBS_MAX, compose, order};
+use starling_api::frameworks::kubernetes;
+use starling_api::query::StopQuery;
+use starling_api::types::{Accepted, Change, Submission};
 use starling_core::Core;
 use starling_core::effect::Ack;
+use starling_core::view::JobState;
 
 use super::forecast::{Reserved, predict};
 use super::{bad, check, find, job_detail, take};
@@ -28,7 +33,11 @@ impl Service {
     ) -> Result<ApplyReport, ServiceError> {
         principal.authorize(Role::Viewer, "diff")?;
         let (mut items, mut reserved) = (Vec::new(), Reserved::default());
-        for mut step in self.steps(principal, request, Step::for_diff).await? {
+        if let Some(objects) = manifests(&request)? {
+            return self.apply_manifests(principal, objects, true).await;
+        }
+        let (request, warnings) = self.with_compose_file(principal, request)?;
+        for (mut step, _) in self.steps(principal, request, true).await? {
             if let Some(proposal) = step.proposal() {
                 match predict(self, proposal, &mut reserved).await {
                     Ok(forecast) => step.report.forecast = Some(forecast),
@@ -39,7 +48,7 @@ impl Service {
             }
             items.push(step.report);
         }
-        Ok(ApplyReport { items })
+        Ok(ApplyReport { items, warnings })
     }
 
     /// Reports which jobs `apply` would write, so that a client can pull their images first.
@@ -49,8 +58,15 @@ impl Service {
         request: ApplyRequest,
     ) -> Result<ApplyReport, ServiceError> {
         principal.authorize(Role::Viewer, "check_apply")?;
-        let steps = self.steps(principal, request, Step::for_apply).await?;
-        Ok(ApplyReport { items: steps.into_iter().map(|step| step.report).collect() })
+        if let Some(objects) = manifests(&request)? {
+            return self.apply_manifests(principal, objects, true).await;
+        }
+        let (request, warnings) = self.with_compose_file(principal, request)?;
+        let steps = self.steps(principal, request, false).await?;
+        Ok(ApplyReport {
+            items: steps.into_iter().map(|(step, _)| step.report).collect(),
+            warnings,
+        })
     }
 
     /// Submits or updates each job, in dependency order.
@@ -64,8 +80,25 @@ impl Service {
         request: ApplyRequest,
     ) -> Result<ApplyReport, ServiceError> {
         principal.authorize(Role::Deployer, "apply")?;
+        if let Some(objects) = manifests(&request)? {
+            return self.apply_manifests(principal, objects, false).await;
+        }
+        let (mut request, warnings) = self.with_compose_file(principal, request)?;
+        if !request.prerequisites.is_empty() {
+            let has_jobs =
+                !request.specs.is_empty() || !request.jobs.is_empty() || request.file.is_some();
+            if has_jobs {
+                sorted_jobs(request.clone())?
+                    .into_iter()
+                    .try_for_each(|mut job| principal.admit(&mut job.spec))?;
+            }
+            self.provide(principal, ack, std::mem::take(&mut request.prerequisites)).await?;
+            if !has_jobs {
+                return Ok(ApplyReport::default());
+            }
+        }
         let mut ready = Vec::new();
-        for mut step in self.steps(principal, request, Step::for_apply).await? {
+        for (mut step, running) in self.steps(principal, request, false).await? {
             if let Some(error) = step.report.error.take() {
                 return Err(ServiceError::conflict(error));
             }
@@ -76,10 +109,13 @@ impl Service {
                 crate::service::objects::check_references(self, &step.spec).await?;
                 notices = manage::pin(self, &mut step.spec).await?;
             }
-            ready.push((step, notices));
+            ready.push((step, notices, running));
         }
-        let mut report = ApplyReport::default();
-        for (step, notices) in ready {
+        let mut report = ApplyReport { warnings, ..ApplyReport::default() };
+        for (step, notices, running) in ready {
+            if let Some(job) = running {
+                self.stop_job(principal, StopQuery { wait: true }, job.to_string(), ack).await?;
+            }
             let item = match report.blocked(&step.spec) {
                 Some(blocked) => blocked,
                 None if step.report.is_change() => {
@@ -137,36 +173,92 @@ impl Service {
         }
     }
 
+    /// Replaces a Compose file in the request by what it stands for, and returns its warnings.
+    fn with_compose_file(
+        &self,
+        principal: &Principal,
+        mut request: ApplyRequest,
+    ) -> Result<(ApplyRequest, Vec<String>), ServiceError> {
+        let Some(text) = request.file.take_if(|it| compose::is_compose(it)) else {
+            return Ok((request, Vec::new()));
+        };
+        let stack = compose::Project::of_text(
+            &text,
+            principal.default_namespace(),
+            &self.facts.node.to_string(),
+            check_flags,
+        );
+        let mut stack = stack.map_err(ServiceError::invalid)?;
+        let unreadable =
+            |_: &_| Err(std::io::Error::other("the agent cannot read the caller's files"));
+        request.prerequisites = stack.prerequisites(&unreadable).map_err(ServiceError::invalid)?;
+        request.recreate.get_or_insert(Recreate::AsNeeded);
+        let warnings = std::mem::take(&mut stack.warnings);
+        request.specs.extend(stack.into_specs());
+        Ok((request, warnings))
+    }
+
+    /// Each step comes with the job that must be stopped before it is written.
     #[tracing::instrument(skip_all)]
     async fn steps(
         &self,
         principal: &Principal,
         request: ApplyRequest,
-        decide: fn(JobSpec, Option<&JobDetail>) -> Step,
-    ) -> Result<Vec<Step>, ServiceError> {
+        dry_run: bool,
+    ) -> Result<Vec<(Step, Option<JobId>)>, ServiceError> {
+        let (decide, recreate) =
+            (if dry_run { Step::for_diff } else { Step::for_apply }, request.recreate);
         // A job that another node just accepted may be on its way. All lookups share one wait.
-        let deadline = tokio::time::Instant::now() + find::UNHEARD_FOR;
+        // Compose clients have listed the project's jobs just before, and apply in several rounds.
+        let deadline = tokio::time::Instant::now()
+            + if recreate.is_some() { Duration::ZERO } else { find::UNHEARD_FOR };
         let mut steps = Vec::new();
         for Job { mut spec, .. } in sorted_jobs(request)? {
             principal.admit(&mut spec)?;
             let reference = format!("{}/{}", spec.namespace, spec.name);
-            let known = match find::job_until(self, &reference, deadline).await {
+            let mut known = match find::job_until(self, &reference, deadline).await {
                 Ok(job) => self.agent.look(move |core, _| job_detail(core, job)).await?,
                 Err(error) if error.kind() == ErrorKind::NotFound => None,
                 Err(error) => {
                     let report = JobReport::failed(spec.reference(), error.complaint());
-                    steps.push(Step { spec, replaces: None, report });
+                    steps.push((Step { spec, replaces: None, report }, None));
                     continue;
                 }
             };
-            steps.push(decide(spec, known.as_ref()));
+            let mut running = None;
+            if let Some((recreate, known)) = recreate.zip(known.as_mut()) {
+                let (objects, since): (Vec<_>, _) =
+                    (spec.objects().collect(), known.view.submitted);
+                let is_stale = move |core: &Core, _| {
+                    objects
+                        .iter()
+                        .filter_map(|it| core.state().object(&it.id())?.current())
+                        .any(|(_, it)| it.at > since)
+                };
+                if recreate.replaces(&spec, known, self.agent.look(is_stale).await?, dry_run) {
+                    running = known.view.state.is_live().then_some(known.view.id);
+                    known.view.state = JobState::Stopped;
+                }
+            }
+            steps.push((decide(spec, known.as_ref()), running));
         }
         Ok(steps)
     }
 }
 
+/// The objects of the request's file, if that is a Kubernetes manifest.
+fn manifests(request: &ApplyRequest) -> Result<Option<Vec<serde_json::Value>>, ServiceError> {
+    let Some(text) = request.file.as_deref().filter(|it| kubernetes::is_manifest(it)) else {
+        return Ok(None);
+    };
+    if !request.jobs.is_empty() || !request.specs.is_empty() || !request.prerequisites.is_empty() {
+        return Err(bad("send a Kubernetes manifest in a request of its own".to_owned()));
+    }
+    kubernetes::manifests(text).map(Some).map_err(bad)
+}
+
 fn sorted_jobs(
-    ApplyRequest { jobs, mut specs, mut file }: ApplyRequest,
+    ApplyRequest { jobs, mut specs, mut file, .. }: ApplyRequest,
 ) -> Result<Vec<Job>, ServiceError> {
     if let Some(app) = file.as_deref().and_then(file::marathon_app) {
         specs.push(app.map_err(ServiceError::invalid)?.spec);

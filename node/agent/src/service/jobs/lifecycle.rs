@@ -86,6 +86,24 @@ impl Service {
         self.continue_job(principal, job, spec, ack).await
     }
 
+    /// As `start_job`, but with another spec.
+    pub async fn start_job_as(
+        &self,
+        principal: &Principal,
+        job: JobId,
+        mut spec: JobSpec,
+        ack: Ack,
+    ) -> Result<(Completion, Accepted), ServiceError> {
+        principal.authorize(Role::Deployer, "start_job")?;
+        let job = find::job(self, (principal, Role::Deployer), &job.to_string()).await?;
+        principal.admit(&mut spec)?;
+        super::check(&spec)?;
+        crate::service::objects::check_references(self, &spec).await?;
+        crate::images::manage::pin(self, &mut spec).await?;
+        spec.owner = super::view(self, job).await?.owner;
+        self.continue_job(principal, job, spec, ack).await
+    }
+
     /// Submits `spec` as the successor of a job that is over, so that it gets that job's storage.
     pub(super) async fn continue_job(
         &self,

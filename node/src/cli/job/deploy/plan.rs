@@ -1,15 +1,16 @@
 //! `plan`: what `deploy` would do with a file, where the copies would run, and what they may
 //! count on when a node is lost. Does nothing.
 
+use std::collections::BTreeMap;
 use std::path::PathBuf;
 
 use clap::Args;
-use starling_api::deploy::JobReport;
+use starling_api::deploy::{ApplyReport, JobReport};
 use starling_api::file::difference::Difference;
 use starling_api::types::Complaint;
 
 use crate::cli::errors::Failed;
-use crate::cli::job::deploy::read_jobs;
+use crate::cli::job::deploy::{read, read_jobs, send_text};
 use crate::cli::job::stop::first;
 use crate::cli::output::{Format, Output};
 use crate::client::Client;
@@ -24,35 +25,60 @@ pub(crate) struct PlanArgs {
 
 /// `starling plan`.
 pub(crate) async fn plan(args: PlanArgs, client: &mut Client, out: Output) -> Result<u8, Failed> {
+    let text = read(&args.file)?;
+    if starling_api::file::compose::is_compose(&text) {
+        return crate::cli::compose::deploy(&args.file, &text, true, client, out).await;
+    }
+    let report = if starling_api::frameworks::kubernetes::is_manifest(&text) {
+        send_text(text, "/v1/diff", client).await?
+    } else {
+        let specs =
+            read_jobs(&args.file, &text, client, out)?.into_iter().map(|job| job.spec).collect();
+        send_file(specs, FileMode::Diff, client).await?
+    };
+    show_plan(report, &BTreeMap::new(), out)
+}
+
+/// `notes` holds further lines for each job, by its name.
+pub(crate) fn show_plan(
+    report: ApplyReport,
+    notes: &BTreeMap<String, Vec<String>>,
+    out: Output,
+) -> Result<u8, Failed> {
     let mut exit = 0;
-    let specs = read_jobs(&args.file, client, out)?.into_iter().map(|job| job.spec).collect();
-    for item in send_file(specs, FileMode::Diff, client).await?.items {
-        if let Err(failed) = show(item, out) {
+    report.warnings.iter().for_each(|it| out.warn(&format!("warning: {it}")));
+    for item in report.items {
+        let notes = notes.get(&item.name).map_or(&[][..], Vec::as_slice);
+        if let Err(failed) = show(item, notes, out) {
             exit = first(exit, failed.report_one(out.format.failures())?);
         }
     }
     Ok(exit)
 }
 
-fn show(item: JobReport, out: Output) -> Result<(), Failed> {
+fn show(item: JobReport, notes: &[String], out: Output) -> Result<(), Failed> {
     let JobReport { name, job: id, done, error, changes, forecast, spec, .. } = item;
-    let Some((done, spec)) = done.zip(spec) else {
+    let Some(done) = done.filter(|_| error.is_none() || spec.is_some()) else {
         let missing = || Complaint::new("bad_answer", format!("the agent sent no plan for {name}"));
         return Err(error.unwrap_or_else(missing).into());
     };
     match out.format {
         Format::Quiet => out.line(&name),
         Format::Json => {
-            let document = serde_json::json!({
+            let mut document = serde_json::json!({
                 "name": name, "job": id, "done": done.word(), "dry_run": true,
                 "changes": changes, "forecast": forecast, "spec": spec,
             });
+            if !notes.is_empty() {
+                document["notes"] = notes.into();
+            }
             out.json(document.to_string().as_bytes())
         }
         Format::Human => {
             out.line(&done.foretell(&name))?;
             let lines = changes.iter().map(Difference::say);
-            let mut lines = lines.chain(forecast.iter().flat_map(|forecast| forecast.say(&spec)));
+            let places = forecast.iter().zip(&spec).flat_map(|(forecast, spec)| forecast.say(spec));
+            let mut lines = lines.chain(notes.iter().cloned()).chain(places);
             lines.try_for_each(|line| out.line(&format!("  {line}")))
         }
     }

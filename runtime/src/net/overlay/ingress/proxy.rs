@@ -21,6 +21,8 @@ use hyper_util::client::legacy::{self, connect::HttpConnector};
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
 use tokio::sync::watch;
 
+use super::BUFFER_BYTES;
+use super::limit::{Counted, Requests};
 use super::routes::{Routes, Target};
 
 const TRIES_MAX: usize = 3;
@@ -45,7 +47,8 @@ const HOP_BY_HOP: [&str; 7] = [
     "upgrade",
 ];
 
-type Reply = Response<Either<Incoming, Full<Bytes>>>;
+type Content = Either<Incoming, Full<Bytes>>;
+type Reply = Response<Content>;
 
 #[derive(Clone, Copy)]
 pub(super) struct Client {
@@ -54,6 +57,7 @@ pub(super) struct Client {
 }
 
 pub(super) struct Proxy {
+    requests: Requests,
     routes: watch::Receiver<Arc<Routes>>,
     http1: legacy::Client<HttpConnector, Resendable>,
     /// For gRPC, which needs HTTP/2 all the way.
@@ -70,22 +74,42 @@ impl Proxy {
         connector.set_keepalive_retries(Some(3));
         let mut builder = legacy::Client::builder(TokioExecutor::new());
         builder
+            .http1_max_buf_size(BUFFER_BYTES)
             .pool_timer(TokioTimer::new())
             .pool_idle_timeout(POOL_IDLE)
             .pool_max_idle_per_host(POOL_MAX);
         Self {
+            requests: Requests::new(),
             routes,
             http1: builder.build(connector.clone()),
             http2: builder.http2_only(true).build(connector),
         }
     }
 
-    pub(super) async fn handle(&self, client: Client, mut request: Request<Incoming>) -> Reply {
+    pub(super) async fn answer(
+        &self,
+        client: Client,
+        request: Request<Incoming>,
+    ) -> Response<Counted<Content>> {
+        let slot = self.requests.admit();
+        let reply = if slot.is_some() {
+            self.handle(client, request).await
+        } else {
+            text(StatusCode::SERVICE_UNAVAILABLE, "too many requests are in progress\n")
+        };
+        reply.map(|body| Counted::new(body, slot))
+    }
+
+    async fn handle(&self, client: Client, mut request: Request<Incoming>) -> Reply {
         let routes = Arc::clone(&self.routes.borrow());
         let named = || Authority::try_from(request.headers().get(header::HOST)?.as_bytes()).ok();
         let Some(authority) = request.uri().authority().cloned().or_else(named) else {
             return text(StatusCode::BAD_REQUEST, "the request names no host\n");
         };
+        // A replica would read the user name as the host, and a CONNECT has no path to route by.
+        if authority.as_str().contains('@') || request.method() == hyper::Method::CONNECT {
+            return text(StatusCode::BAD_REQUEST, "invalid request target\n");
+        }
         let host = authority.host().trim_end_matches('.').to_ascii_lowercase();
         let target = routes.target(&host, request.uri().path());
         // A route without TLS may belong to an application with an ACME client of its own.

@@ -49,9 +49,17 @@ impl Target {
     }
 
     fn covers(&self, path: &str) -> bool {
-        let rest = path.strip_prefix(self.path.trim_end_matches('/'));
-        rest.is_some_and(|rest| rest.is_empty() || rest.starts_with('/'))
+        let prefix = self.path.trim_end_matches('/');
+        let rest = path.strip_prefix(prefix).filter(|it| it.is_empty() || it.starts_with('/'));
+        rest.is_some_and(|rest| prefix.is_empty() || !has_parent_segment(rest))
     }
+}
+
+/// Whether a replica could resolve the path to one outside its route, as in `/api/../admin`.
+fn has_parent_segment(path: &str) -> bool {
+    let plain = path.to_ascii_lowercase().replace("%2e", ".");
+    let plain = plain.replace("%2f", "/").replace("%5c", "/");
+    plain.split(['/', '\\', ';']).any(|segment| segment == "..")
 }
 
 impl Routes {
@@ -152,6 +160,8 @@ mod tests {
             ("a.b", "/apis", Some(1)),
             ("a.b", "/api", Some(2)),
             ("a.b", "/api/v1", Some(2)),
+            ("a.b", "/api/../x", Some(1)),
+            ("b", "/x/.%2E%2fy", None),
             ("c.b", "/api", Some(3)),
             ("d.c.b", "/x/y", Some(4)),
             ("b", "/", None),

@@ -1,0 +1,286 @@
+//! Builds an image from a Dockerfile by driving an installed builder: Buildah, Docker or BuildKit.
+//!
+//! Base images that the cluster has are handed to the builder, so that no registry is needed.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::ffi::OsString;
+use std::path::{Path, PathBuf};
+use std::process::Stdio;
+
+use bytes::Bytes;
+use futures::StreamExt as _;
+use runtime::image::Reference;
+use starling_api::file::compose::{Build, interpolate};
+use starling_api::types::Complaint;
+use tempfile::TempDir;
+use tokio::process::Command;
+use tokio::sync::mpsc;
+use tokio_util::io::ReaderStream;
+
+/// The cluster's images, as the caller reaches them.
+pub trait Store {
+    /// The id of the image with this name, if the cluster has it.
+    fn id_of(&mut self, name: &str) -> impl Future<Output = Option<String>>;
+    /// Writes an archive as `docker save` does.
+    fn save(&mut self, name: &str, to: &Path) -> impl Future<Output = Result<(), Complaint>>;
+}
+
+/// The archive of a built image, named by the build's first tag. It is deleted when this is dropped.
+#[derive(Debug)]
+pub struct Built {
+    pub archive: PathBuf,
+    _directory: TempDir,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Builder {
+    Buildah,
+    Docker,
+    BuildKit,
+}
+
+fn failed(why: impl ToString) -> Complaint {
+    Complaint::new("build_failed", "the image was not built").because(why)
+}
+
+impl Builder {
+    fn program(self) -> &'static str {
+        match self {
+            Self::Buildah => "buildah",
+            Self::Docker => "docker",
+            Self::BuildKit => "buildctl",
+        }
+    }
+
+    async fn find() -> Result<Self, Complaint> {
+        for (builder, probe) in
+            [(Self::Buildah, "--version"), (Self::Docker, "info"), (Self::BuildKit, "du")]
+        {
+            if builder.quietly(&[probe]).await.is_ok() {
+                return Ok(builder);
+            }
+        }
+        let complaint = Complaint::new("no_builder", "there is no image builder on this host");
+        Err(complaint
+            .because("buildah is not installed, and no Docker or BuildKit daemon answers")
+            .hint("install Buildah, for example with `apt install buildah`"))
+    }
+
+    fn command(self) -> Command {
+        let mut command = Command::new(self.program());
+        command.stdin(Stdio::null()).kill_on_drop(true);
+        command
+    }
+
+    async fn quietly(self, arguments: &[&str]) -> Result<(), Complaint> {
+        let output = self.command().args(arguments).output().await.map_err(failed)?;
+        let said = || {
+            format!(
+                "{} {}: {}",
+                self.program(),
+                arguments.join(" "),
+                String::from_utf8_lossy(&output.stderr).trim()
+            )
+        };
+        output.status.success().then_some(()).ok_or_else(|| failed(said()))
+    }
+
+    /// Makes a base image available, and returns the arguments that select it.
+    async fn offer(
+        self,
+        name: &str,
+        store: &mut impl Store,
+        (directory, pull): (&Path, bool),
+    ) -> Result<Vec<String>, Complaint> {
+        let Ok(reference) = name.parse::<Reference>() else { return Ok(Vec::new()) };
+        let id = if pull || self == Self::BuildKit { None } else { store.id_of(name).await };
+        let file = directory.join("base.tar");
+        let path = file.to_string_lossy();
+        match (self, id) {
+            (Self::Buildah, Some(id)) => {
+                let id = id.trim_start_matches("sha256:");
+                if self.quietly(&["inspect", "--type=image", id]).await.is_err() {
+                    // Saved by id, it has no name that could replace one in the builder's store.
+                    store.save(&format!("sha256:{id}"), &file).await?;
+                    self.quietly(&["pull", "--quiet", &format!("docker-archive:{path}")]).await?;
+                }
+                Ok(vec![format!("--build-context={name}=container-image://{id}")])
+            }
+            // Unlike Docker, Buildah has no default registry.
+            (Self::Buildah, None) if !name.starts_with("localhost/") => {
+                Ok(vec![format!("--build-context={name}=container-image://{reference}")])
+            }
+            (Self::Docker, Some(_)) if self.quietly(&["image", "inspect", name]).await.is_err() => {
+                store.save(name, &file).await?;
+                self.quietly(&["load", "--quiet", "--input", &path]).await.map(|()| Vec::new())
+            }
+            _ => Ok(Vec::new()),
+        }
+    }
+
+    fn arguments(
+        self,
+        build: &Build,
+        dockerfile: &Path,
+        (id_file, archive): (&Path, &str),
+    ) -> Vec<OsString> {
+        let flag = |name: &str, path: &Path| {
+            [OsString::from(name), path.into()].join(std::ffi::OsStr::new("="))
+        };
+        let [arg, label, target, platform] = match self {
+            Self::BuildKit => {
+                ["--opt=build-arg:", "--opt=label:", "--opt=target=", "--opt=platform="]
+            }
+            Self::Buildah | Self::Docker => {
+                ["--build-arg=", "--label=", "--target=", "--platform="]
+            }
+        };
+        let mut words = vec!["build".to_owned()];
+        words.extend(build.args.iter().map(|(name, value)| format!("{arg}{name}={value}")));
+        words.extend(build.labels.iter().map(|(name, value)| format!("{label}{name}={value}")));
+        words.extend(build.target.iter().map(|it| format!("{target}{it}")));
+        words.extend(build.platform.iter().map(|it| format!("{platform}{it}")));
+        words.extend(build.secrets.iter().map(|it| format!("--secret={it}")));
+        words.extend(build.no_cache.then(|| "--no-cache".to_owned()));
+        let (own, pull): (&[&str], _) = match self {
+            // Docker's format keeps health checks. A network of its own would change the host's firewall.
+            Self::Buildah => (
+                &["--layers", "--format=docker", "--network=host", "--identity-label=false"],
+                "--pull-always",
+            ),
+            Self::Docker => (&[], "--pull"),
+            Self::BuildKit => {
+                (&["--frontend=dockerfile.v0", "--progress=plain"], "--opt=image-resolve-mode=pull")
+            }
+        };
+        words.extend(own.iter().copied().chain(build.pull.then_some(pull)).map(str::to_owned));
+        let name = build.tags.first().map_or("", String::as_str);
+        let paths = match self {
+            Self::BuildKit => vec![
+                flag("--local=context", &build.context),
+                flag("--local=dockerfile", dockerfile.parent().unwrap_or(dockerfile)),
+                flag("--opt=filename", Path::new(dockerfile.file_name().unwrap_or_default())),
+                format!("--output=type=docker,name={name},dest={archive}").into(),
+            ],
+            Self::Buildah | Self::Docker => vec![
+                flag("--iidfile", id_file),
+                flag("--file", dockerfile),
+                build.context.clone().into(),
+            ],
+        };
+        words.into_iter().map(OsString::from).chain(paths).collect()
+    }
+}
+
+/// Runs a build whose paths are absolute. The builder's output goes to `output`, and the build is
+/// given up when that is closed.
+pub async fn run(
+    build: &Build,
+    store: &mut impl Store,
+    output: &mpsc::Sender<Bytes>,
+) -> Result<Built, Complaint> {
+    let names = build
+        .tags
+        .iter()
+        .map(|tag| tag.parse::<Reference>().map_err(|bad| failed(format!("{tag}: {bad}"))));
+    let name = names.collect::<Result<Vec<_>, _>>()?.first().map(ToString::to_string);
+    let builder = Builder::find().await?;
+    let directory = tempfile::Builder::new().prefix("starling-build-").tempdir().map_err(failed)?;
+    let within = |name: &str| directory.path().join(name);
+    let mut dockerfile = build.dockerfile.clone();
+    if let Some(text) = &build.inline {
+        dockerfile = within("Dockerfile");
+        tokio::fs::write(&dockerfile, text).await.map_err(failed)?;
+    }
+    let text = tokio::fs::read(&dockerfile)
+        .await
+        .map_err(|error| failed(format!("cannot read {}: {error}", dockerfile.display())))?;
+    let (archive, id_file) = (within("image.tar"), within("id"));
+    let path = archive.to_string_lossy().into_owned();
+    let mut arguments = builder.arguments(build, &dockerfile, (&id_file, &path));
+    for base in base_images(&String::from_utf8_lossy(&text), &build.args) {
+        let offered = builder.offer(&base, store, (directory.path(), build.pull)).await?;
+        arguments.splice(1..1, offered.into_iter().map(OsString::from));
+    }
+    let mut child = builder
+        .command()
+        .args(arguments)
+        .stdout(Stdio::piped())
+        .stderr(Stdio::piped())
+        .spawn()
+        .map_err(failed)?;
+    if let Some((stdout, stderr)) = child.stdout.take().zip(child.stderr.take()) {
+        let mut pieces =
+            futures::stream::select(ReaderStream::new(stdout), ReaderStream::new(stderr));
+        while let Some(Ok(piece)) = pieces.next().await {
+            output.send(piece).await.map_err(|_closed| failed("the client left"))?;
+        }
+    }
+    let status = child.wait().await.map_err(failed)?;
+    if !status.success() {
+        return Err(failed(format!("{} ended with {status}", builder.program()))
+            .hint("see its output above"));
+    }
+    let id = tokio::fs::read_to_string(id_file).await.unwrap_or_default();
+    let id = id.trim().trim_start_matches("sha256:");
+    match (builder, name) {
+        (Builder::Buildah, name) => {
+            let name = name.map_or(String::new(), |it| format!(":{it}"));
+            builder
+                .quietly(&["push", "--quiet", id, &format!("docker-archive:{path}{name}")])
+                .await?;
+        }
+        (Builder::Docker, Some(name)) => {
+            builder.quietly(&["tag", id, &name]).await?;
+            builder.quietly(&["save", "--output", &path, &name]).await?;
+        }
+        (Builder::Docker, None) => builder.quietly(&["save", "--output", &path, id]).await?,
+        (Builder::BuildKit, _) => {}
+    }
+    Ok(Built { archive, _directory: directory })
+}
+
+/// The images that `FROM` and `--from` name. One that this misses is left to the builder to pull.
+fn base_images(dockerfile: &str, given: &BTreeMap<String, String>) -> BTreeSet<String> {
+    let (mut known, mut stages, mut found) =
+        (given.clone(), BTreeSet::from(["scratch".to_owned()]), BTreeSet::new());
+    let joined =
+        dockerfile.trim_start_matches('\u{feff}').replace("\r\n", "\n").replace("\\\n", " ");
+    for line in joined.lines() {
+        let words: Vec<_> = line.split_whitespace().collect();
+        let Some((instruction, rest)) = words.split_first() else { continue };
+        let plain: Vec<_> = rest.iter().filter(|it| !it.starts_with("--")).collect();
+        let (image, stage) = match instruction.to_ascii_uppercase().as_str() {
+            "FROM" => (plain.first().map(|it| **it), plain.get(2)),
+            "COPY" => (rest.iter().find_map(|it| it.strip_prefix("--from=")), None),
+            "ARG" => {
+                for (name, value) in rest.iter().filter_map(|it| it.split_once('=')) {
+                    known
+                        .entry(name.to_owned())
+                        .or_insert_with(|| value.trim_matches(['"', '\'']).to_owned());
+                }
+                continue;
+            }
+            _ => continue,
+        };
+        let image = image
+            .and_then(|it| interpolate(it, &|name| known.get(name).cloned(), &mut Vec::new()).ok());
+        found.extend(
+            image.filter(|it| !stages.contains(&it.to_lowercase()) && it.parse::<u32>().is_err()),
+        );
+        stages.extend(stage.map(|it| it.to_lowercase()));
+    }
+    found
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn base_images_are_told_from_stages() {
+        let text = "ARG V=1 W=\"3\"\r\nfrom --platform=linux/amd64 \\\r\n go:${V} AS Build\nFROM build\nFROM py:$W\nCOPY --from=0 a b\nCOPY --from=tools:2 a b\n# FROM no\nFROM scratch";
+        let found = base_images(text, &[("V".to_owned(), "2".to_owned())].into());
+        assert_eq!(Vec::from_iter(found), ["go:2", "py:3", "tools:2"]);
+    }
+}

@@ -1,0 +1,177 @@
+//! Deletes Kubernetes objects, with their jobs, values, volumes and the objects that they own.
+
+use std::collections::BTreeSet;
+
+use gossip_core::object::Kind;
+use serde_json::Value;
+use starling_api::Ack;
+use starling_api::access::Role;
+use starling_api::frameworks::kubernetes::{
+    Resource, TASK_ANNOTATION, admission, items, meta, value_name,
+};
+use starling_api::query::{RemoveQuery, SignalQuery};
+use starling_api::volumes::CopyQuery;
+
+use super::{Target, value_kind};
+use crate::service::error::{ErrorKind, ServiceError};
+use crate::service::{Principal, Service};
+
+/// A secret or config by its name, and whether it is a secret.
+type ValueName = (String, bool);
+
+pub(super) fn values_of(object: &Value) -> Vec<ValueName> {
+    let Some(kind) = Resource::of_object(object).and_then(value_kind) else { return Vec::new() };
+    admission::contents(object)
+        .iter()
+        .map(|(key, _)| (value_name(meta(object, "name"), key), kind == Kind::Secret))
+        .collect()
+}
+
+impl Service {
+    /// Returns the object as it was, and warnings. The pod of a workload is restarted instead.
+    pub async fn delete_kubernetes(
+        &self,
+        principal: &Principal,
+        target: Target<'_>,
+        dry_run: bool,
+    ) -> Result<(Value, Vec<String>), ServiceError> {
+        principal.authorize(Role::Deployer, "delete_kubernetes")?;
+        let Target { resource, namespace, .. } = target;
+        principal.check_namespace(namespace)?;
+        let _alone = self.manifests.lock().await;
+        let snapshot = self.kubernetes_snapshot(principal, resource).await?;
+        let object = snapshot
+            .list(resource)
+            .into_iter()
+            .find(|it| target.is(it))
+            .ok_or_else(|| target.not_found())?;
+        let local = || snapshot.documents.iter().filter(|it| it.namespace == namespace);
+        let is_named = |it: &Value| {
+            resource == Resource::Namespace
+                || (it["kind"] == resource.names().kind && target.is(it))
+        };
+        let mut doomed: Vec<_> = local().filter(|it| is_named(&it.value)).collect();
+        if dry_run {
+            return Ok((object, Vec::new()));
+        }
+        if let Some(task) = object["metadata"]["annotations"][TASK_ANNOTATION]
+            .as_str()
+            .filter(|_| doomed.is_empty())
+        {
+            self.control_task(
+                principal,
+                (task.to_owned(), "terminate".to_owned()),
+                SignalQuery { signal: None, main: true },
+            )
+            .await?;
+        }
+        let mut runs = snapshot.workloads.iter().filter(|it| {
+            doomed.is_empty() && resource == Resource::Job && it.spec.run_of.is_some()
+        });
+        if let Some(run) = runs.find(|it| {
+            starling_api::frameworks::kubernetes::uid_of(&it.view.id.to_string())
+                == meta(&object, "uid")
+        }) {
+            self.remove_job(
+                principal,
+                run.view.id.to_string(),
+                RemoveQuery { wait_s: 0 },
+                Ack::default(),
+            )
+            .await?;
+        }
+        loop {
+            let gone: BTreeSet<_> = doomed.iter().map(|it| meta(&it.value, "uid")).collect();
+            let is_owned = |it: &Value| {
+                items(&it["metadata"]["ownerReferences"])
+                    .any(|owner| gone.contains(owner["uid"].as_str().unwrap_or_default()))
+            };
+            let Some(owned) =
+                local().find(|it| !gone.contains(meta(&it.value, "uid")) && is_owned(&it.value))
+            else {
+                break;
+            };
+            doomed.push(owned);
+        }
+        // Workloads go before what they use.
+        doomed.sort_by_key(|it| std::cmp::Reverse(Resource::of_object(&it.value)));
+        let (mut values, mut warnings) = (Vec::new(), Vec::new());
+        for document in doomed {
+            for job in snapshot.jobs_of(&document.value) {
+                match self
+                    .remove_job(
+                        principal,
+                        job.view.id.to_string(),
+                        RemoveQuery { wait_s: 0 },
+                        Ack::Local,
+                    )
+                    .await
+                {
+                    Err(error) if error.kind() != ErrorKind::NotFound => return Err(error),
+                    _ => values.extend(
+                        job.spec.objects().map(|it| (it.name, it.kind == Kind::Secret.as_str())),
+                    ),
+                }
+            }
+            values.extend(values_of(&document.value));
+            if Resource::of_object(&document.value) == Some(Resource::Claim) {
+                let name = format!("{namespace}/{}", meta(&document.value, "name"));
+                match self.remove_volume(principal, &name, CopyQuery { node: None }).await {
+                    Err(error) if error.kind() != ErrorKind::NotFound => warnings.push(format!(
+                        "the volume {name} is kept ({}); `starling volume rm` deletes it",
+                        error.one_line()
+                    )),
+                    _ => {}
+                }
+            }
+            self.put_document(
+                principal,
+                (Kind::Kubernetes, namespace, &document.key),
+                None,
+                Ack::default(),
+            )
+            .await?;
+        }
+        self.audit(
+            principal,
+            "delete_kubernetes",
+            &format!("{namespace}/{}/{}", resource.names().plural, target.name),
+        );
+        self.collect_values(principal, namespace, values).await.map(|()| (object, warnings))
+    }
+
+    /// Removes those of these values that no object holds and no job uses.
+    pub(super) async fn collect_values(
+        &self,
+        principal: &Principal,
+        namespace: &str,
+        candidates: Vec<ValueName>,
+    ) -> Result<(), ServiceError> {
+        if candidates.is_empty() {
+            return Ok(());
+        }
+        let documents = self.list_documents(principal, Kind::Kubernetes).await?;
+        let held: BTreeSet<_> = documents
+            .iter()
+            .filter(|it| it.namespace == namespace)
+            .flat_map(|it| values_of(&it.value))
+            .collect();
+        for (name, is_secret) in
+            candidates.into_iter().filter(|it| it.0.starts_with("k8s") && !held.contains(it))
+        {
+            let kind = if is_secret { Kind::Secret } else { Kind::Config };
+            match self
+                .remove_object(principal, kind, &format!("{namespace}/{name}"), Ack::Local)
+                .await
+            {
+                Err(error)
+                    if !matches!(error.kind(), ErrorKind::NotFound | ErrorKind::Conflict) =>
+                {
+                    return Err(error);
+                }
+                _ => {}
+            }
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,85 @@
+//! Creates the networks, volumes, secrets and configs that the jobs of a file need.
+
+use gossip_core::object::Kind;
+use starling_api::file::resources::{NeededVolume, Prerequisites};
+
+use starling_api::types::Complaint;
+use starling_api::volumes::{CreateVolume, VolumesQuery};
+use starling_core::effect::Ack;
+use starling_core::view::volume_views::{CopyRole, VolumeView};
+
+use crate::service::error::{ErrorKind, ServiceError};
+use crate::service::{Principal, Service};
+
+impl Service {
+    pub(super) async fn provide(
+        &self,
+        principal: &Principal,
+        ack: Ack,
+        all: Prerequisites,
+    ) -> Result<(), ServiceError> {
+        for volume in all.volumes.iter().filter(|it| it.external || it.beside.is_some()) {
+            self.provide_volume(principal, volume).await?;
+        }
+        for network in all.networks {
+            match self.inspect_network(principal, &network.name).await {
+                Err(error) if error.kind() == ErrorKind::NotFound => {
+                    _ = self.create_network(principal, ack, network).await?
+                }
+                Ok(found) if found.internal != network.internal => {
+                    let complaint = Complaint::new(
+                        "network_differs",
+                        format!(
+                            "the network {} exists with another `internal` setting",
+                            network.name
+                        ),
+                    );
+                    return Err(ServiceError::conflict(
+                        complaint.hint("stop its jobs and remove it first"),
+                    ));
+                }
+                found => _ = found?,
+            }
+        }
+        for (kind, objects) in [(Kind::Secret, all.secrets), (Kind::Config, all.configs)] {
+            for object in objects {
+                self.put_object(principal, kind, ack, &object).await?;
+            }
+        }
+        Ok(())
+    }
+
+    async fn provide_volume(
+        &self,
+        principal: &Principal,
+        wanted: &NeededVolume,
+    ) -> Result<(), ServiceError> {
+        let (namespace, name) = starling_api::volumes::parse_name(&principal.qualify(&wanted.name))
+            .map_err(ServiceError::invalid)?;
+        let mut all = self.list_volumes(principal, VolumesQuery::default()).await?.items;
+        all.retain(|it| it.namespace == namespace);
+        if all.iter().any(|it| it.name == name) {
+            return Ok(());
+        }
+        let Some(beside) = wanted.beside.as_ref().filter(|_| !wanted.external) else {
+            let complaint = Complaint::new(
+                "no_such_volume",
+                format!("the external volume {} does not exist", wanted.name),
+            );
+            return Err(ServiceError::invalid(
+                complaint.hint("create it with `starling volume create`"),
+            ));
+        };
+        let home = |it: &VolumeView| {
+            it.copies.iter().find(|it| it.state == CopyRole::Current).map(|it| it.node_id)
+        };
+        let node = all
+            .iter()
+            .filter(|it| beside.contains(&it.name))
+            .find_map(home)
+            .unwrap_or(self.facts.node);
+        let request =
+            CreateVolume { name: wanted.name.clone(), node: Some(node.to_string()), cache: false };
+        self.create_volume(principal, request).await.map(drop)
+    }
+}

@@ -1,0 +1,494 @@
+//! Compose and stack files: reads them into the model that `docker compose config` prints, and
+//! translates that into jobs.
+//!
+//! Each file is parsed, interpolated and put into long syntax on its own. Only then are `extends`,
+//! `include` and override files merged. All file access goes through [`Files`].
+//!
+//! Invariant: every key is applied, or reported with its file and line.
+
+mod canonical;
+mod interpolate;
+mod merge;
+mod mounts;
+mod service;
+mod translate;
+mod yaml;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::path::{Path, PathBuf};
+
+use serde_json::{Map, Value, json};
+
+pub use self::interpolate::{Variables, dotenv, interpolate};
+pub use self::mounts::{LocalMount, LocalUse};
+pub use self::translate::{
+    Build, Condition, Content, PROJECT_LABEL, SERVICE_LABEL, Site, Stack, StackJob, StackObject,
+};
+pub use self::yaml::{Document, documents};
+use crate::job::mounts::in_full;
+use crate::types::Complaint;
+
+/// How deep `extends` and `include` may nest. It also ends a cycle.
+const NESTING_MAX: usize = 16;
+/// How many files one project may read.
+const READS_MAX: usize = 1000;
+
+const RESOURCES: [&str; 4] = ["networks", "volumes", "secrets", "configs"];
+
+/// Reads a text file. `Ok(None)` means that it does not exist.
+pub type Files<'a> = &'a dyn Fn(&Path) -> Result<Option<String>, String>;
+
+/// What the command line says of a project.
+#[derive(Clone, Debug, Default)]
+pub struct Options {
+    /// Absolute paths. Later files override earlier ones.
+    pub files: Vec<PathBuf>,
+    /// Relative paths in the files start here.
+    pub directory: PathBuf,
+    pub name: Option<String>,
+    /// Without any, `.env` in the directory is read if it exists.
+    pub env_files: Vec<PathBuf>,
+    pub profiles: Vec<String>,
+    /// Services that are enabled whatever their profiles.
+    pub services: Vec<String>,
+    /// The caller's environment. It wins over `.env`.
+    pub variables: Variables,
+}
+
+/// A loaded project.
+#[derive(Debug)]
+pub struct Project {
+    pub name: String,
+    pub directory: PathBuf,
+    pub warnings: Vec<String>,
+    /// The services that are defined, but whose profiles are off.
+    pub disabled: BTreeSet<String>,
+    document: Document,
+    variables: Variables,
+}
+
+/// Whether the text is meant as a Compose file rather than a job file.
+pub fn is_compose(text: &str) -> bool {
+    let is_section = |line: &str| ["services:", "include:"].iter().any(|it| line.starts_with(it));
+    let text = text.trim_start_matches('\u{feff}');
+    let is_json = || {
+        let services =
+            serde_json::from_str::<Value>(text).ok()?.get("services")?.as_object()?.clone();
+        services
+            .values()
+            .all(|it| it.get("image").or(it.get("build")).is_some())
+            .then_some(!services.is_empty())
+    };
+    text.lines().any(is_section) || is_json() == Some(true)
+}
+
+pub(crate) fn invalid(why: impl ToString) -> Complaint {
+    Complaint::new("bad_file", "invalid Compose file").because(why)
+}
+
+/// The entries of a mapping; none for anything else.
+fn entries(value: &Value) -> impl Iterator<Item = (&String, &Value)> {
+    value.as_object().into_iter().flatten()
+}
+
+/// The items of a list; none for anything else.
+fn items(value: &Value) -> impl Iterator<Item = &Value> {
+    value.as_array().into_iter().flatten()
+}
+
+struct Loader<'a> {
+    files: Files<'a>,
+    reads: usize,
+    warnings: Vec<String>,
+}
+
+impl Project {
+    pub fn load(options: &Options, files: Files<'_>) -> Result<Self, Complaint> {
+        let mut loader = Loader { files, reads: 0, warnings: Vec::new() };
+        let mut variables =
+            loader.environment(&options.env_files, &options.directory, &options.variables)?;
+        let name = loader.name(options, &variables)?;
+        variables.insert("COMPOSE_PROJECT_NAME".to_owned(), name.clone());
+        let document = loader.project(&options.files, &options.directory, &variables, 0)?;
+        let directory = options.directory.clone();
+        let mut project = Self {
+            name,
+            directory,
+            warnings: Vec::new(),
+            disabled: BTreeSet::new(),
+            document,
+            variables,
+        };
+        project.select(options);
+        project.complete(&mut loader)?;
+        project.warnings = loader.warnings;
+        project.warnings.dedup();
+        Ok(project)
+    }
+
+    /// The model as `docker compose config --format json` prints it.
+    pub fn config(&self) -> Value {
+        let mut model = self.document.value.clone();
+        canonical::for_printing(&mut model);
+        model
+    }
+
+    /// Translates a file that is sent as text. It can refer to no other file, variable or build.
+    pub fn of_text(
+        text: &str,
+        namespace: &str,
+        node: &str,
+        check: crate::job::Check,
+    ) -> Result<Stack, Complaint> {
+        // This directory gives the project no name, and holds no path of a node.
+        let path = PathBuf::from("compose.yaml");
+        let options =
+            Options { files: vec![path.clone()], directory: "/-".into(), ..Options::default() };
+        let project = Self::load(&options, &|it| Ok((it == path).then(|| text.to_owned())))?;
+        let site = Site {
+            namespace,
+            node,
+            can_bind: &|_| false,
+            is_file: &|_| false,
+            deployed: &|_| None,
+            volumes: &BTreeSet::new(),
+            check,
+        };
+        let mut stack = project.translate(&site)?;
+        if let Some(job) = stack.jobs.iter().find(|it| it.build.is_some() || !it.local.is_empty()) {
+            let why = format!(
+                "{} has a build or mounts a path of the project, and the agent cannot read the caller's files",
+                job.service
+            );
+            return Err(invalid(why).hint("use `starling compose up`"));
+        }
+        stack.warnings.extend(project.warnings);
+        Ok(stack)
+    }
+
+    pub fn services(&self) -> impl Iterator<Item = (&String, &Value)> {
+        entries(&self.document.value["services"])
+    }
+
+    /// Drops the services whose profiles are off.
+    fn select(&mut self, options: &Options) {
+        let listed = self.variables.get("COMPOSE_PROFILES").filter(|_| options.profiles.is_empty());
+        let mut active: BTreeSet<_> =
+            options.profiles.iter().map(|it| json!(it)).map(|it| it.to_string()).collect();
+        active.extend(
+            listed.iter().flat_map(|it| it.split(',')).map(|it| json!(it.trim()).to_string()),
+        );
+        let named =
+            options.services.iter().map(|name| &self.document.value["services"][name]["profiles"]);
+        active.extend(named.flat_map(items).map(Value::to_string));
+        let is_off = |service: &Value| {
+            let mut profiles = items(&service["profiles"]).peekable();
+            profiles.peek().is_some()
+                && !active.contains("\"*\"")
+                && !profiles.any(|it| active.contains(&it.to_string()))
+        };
+        self.disabled =
+            self.services().filter(|(_, it)| is_off(it)).map(|(name, _)| name.clone()).collect();
+        if let Some(services) = self.document.value["services"].as_object_mut() {
+            services.retain(|name, _| !self.disabled.contains(name));
+        }
+    }
+
+    /// Applies defaults, reads `env_file`s, checks references and drops unused resources.
+    fn complete(&mut self, loader: &mut Loader<'_>) -> Result<(), Complaint> {
+        let names: Vec<_> = self.services().map(|(name, _)| name.clone()).collect();
+        if names.is_empty() {
+            return Err(invalid("it has no service, or none whose profile is on")
+                .hint("enable one with --profile"));
+        }
+        let mut used = BTreeSet::new();
+        for name in &names {
+            let mut service = self.document.value["services"][name].take();
+            let at = |key: &str, why: String| {
+                invalid(self.document.locate(&format!("services.{name}.{key}"), &why))
+            };
+            loader
+                .read_env_files(&mut service, &self.variables)
+                .map_err(|why| at("env_file", why))?;
+            canonical::apply_defaults(&mut service, &self.directory, &self.variables);
+            if service
+                .get("image")
+                .or(service.get("build"))
+                .or(service["x-starling"].get("exec"))
+                .is_none()
+            {
+                return Err(at("image", "a service needs an image or a build".to_owned()));
+            }
+            for (other, how) in entries(&service["depends_on"]) {
+                if !names.contains(other) && how["required"] != false {
+                    return Err(at("depends_on", format!("there is no enabled service {other}")));
+                }
+            }
+            for (kind, resource) in canonical::references(&service) {
+                let is_implied = (kind, resource.as_str()) == ("networks", "default");
+                if !is_implied && self.document.value[kind].get(&resource).is_none() {
+                    return Err(at(
+                        kind,
+                        format!("{resource} is not defined under the top-level {kind}"),
+                    ));
+                }
+                used.insert((kind, resource));
+            }
+            self.document.value["services"][name] = service;
+        }
+        let Some(model) = self.document.value.as_object_mut() else { return Ok(()) };
+        for kind in RESOURCES {
+            let (mut defined, mut kept) = (model.remove(kind).unwrap_or_default(), Map::new());
+            for (_, key) in used.iter().filter(|it| it.0 == kind) {
+                let mut resource = defined
+                    .get_mut(key)
+                    .map(Value::take)
+                    .filter(Value::is_object)
+                    .unwrap_or(json!({}));
+                if resource.get("name").is_none() {
+                    resource["name"] = if resource["external"] == true {
+                        json!(key)
+                    } else {
+                        json!(format!("{}_{key}", self.name))
+                    };
+                }
+                kept.insert(key.clone(), resource);
+            }
+            model.extend((!kept.is_empty()).then(|| (kind.to_owned(), kept.into())));
+        }
+        model.remove("version");
+        model.insert("name".to_owned(), json!(self.name));
+        Ok(())
+    }
+}
+
+impl Loader<'_> {
+    fn read(&mut self, path: &Path) -> Result<Option<String>, String> {
+        self.reads += 1;
+        if self.reads > READS_MAX {
+            return Err(format!("a project may read at most {READS_MAX} files"));
+        }
+        (self.files)(path).map_err(|why| format!("cannot read {}: {why}", path.display()))
+    }
+
+    fn require(&mut self, path: &Path) -> Result<String, String> {
+        self.read(path)?.ok_or_else(|| format!("{} does not exist", path.display()))
+    }
+
+    fn environment(
+        &mut self,
+        files: &[PathBuf],
+        directory: &Path,
+        outer: &Variables,
+    ) -> Result<Variables, Complaint> {
+        let mut all = Variables::new();
+        let default = [directory.join(".env")];
+        for path in if files.is_empty() { &default } else { files } {
+            let text =
+                if files.is_empty() { self.read(path) } else { self.require(path).map(Some) };
+            let known = |name: &str| outer.get(name).or(all.get(name)).cloned();
+            let read = dotenv(&text.map_err(invalid)?.unwrap_or_default(), &known);
+            all.extend(read.map_err(|why| invalid(format!("{}:{why}", path.display())))?);
+        }
+        all.extend(outer.clone());
+        Ok(all)
+    }
+
+    fn name(&mut self, options: &Options, variables: &Variables) -> Result<String, Complaint> {
+        let mut name = options
+            .name
+            .clone()
+            .or_else(|| variables.get("COMPOSE_PROJECT_NAME").cloned())
+            .filter(|it| !it.is_empty());
+        for path in options.files.iter().rev() {
+            if name.is_none() {
+                let text = self.require(path).map_err(invalid)?;
+                let stated = documents(&text, path)
+                    .map_err(invalid)?
+                    .iter()
+                    .rev()
+                    .find_map(|it| Some(it.value["name"].as_str()?.to_owned()));
+                name = stated.and_then(|it| {
+                    interpolate(&it, &|name| variables.get(name).cloned(), &mut Vec::new()).ok()
+                });
+            }
+        }
+        let is_allowed =
+            |it: &char| it.is_ascii_lowercase() || it.is_ascii_digit() || "_-".contains(*it);
+        let folder =
+            || options.directory.file_name().unwrap_or_default().to_string_lossy().into_owned();
+        let name: String =
+            name.unwrap_or_else(folder).to_lowercase().chars().filter(is_allowed).collect();
+        let name = name.trim_start_matches(['_', '-']);
+        if name.is_empty() {
+            return Err(invalid("the project has no name")
+                .hint("set `name:` in the file, or use --project-name"));
+        }
+        Ok(name.to_owned())
+    }
+
+    /// The documents of one file, interpolated and in long syntax.
+    fn file(
+        &mut self,
+        path: &Path,
+        directory: &Path,
+        variables: &Variables,
+    ) -> Result<Vec<Document>, Complaint> {
+        let mut all = documents(&self.require(path).map_err(invalid)?, path).map_err(invalid)?;
+        for document in &mut all {
+            interpolate::document(document, variables, &mut self.warnings).map_err(invalid)?;
+            canonical::document(document, directory, variables.get("HOME")).map_err(invalid)?;
+        }
+        Ok(all)
+    }
+
+    fn project(
+        &mut self,
+        files: &[PathBuf],
+        directory: &Path,
+        variables: &Variables,
+        depth: usize,
+    ) -> Result<Document, Complaint> {
+        let mut whole = Document::empty();
+        for path in files {
+            for mut document in self.file(path, directory, variables)? {
+                let names: Vec<_> =
+                    entries(&document.value["services"]).map(|(name, _)| name.clone()).collect();
+                for name in names {
+                    self.extend(&mut document, &name, (directory, variables), depth)?;
+                }
+                let includes = document
+                    .value
+                    .as_object_mut()
+                    .and_then(|it| it.remove("include"))
+                    .unwrap_or_default();
+                for include in items(&includes) {
+                    let included = self.include(include, (directory, variables), depth + 1);
+                    merge::documents(
+                        &mut whole,
+                        included.map_err(|it| {
+                            it.because(document.locate("include", "included here"))
+                        })?,
+                    );
+                }
+                merge::documents(&mut whole, document);
+            }
+        }
+        Ok(whole)
+    }
+
+    fn include(
+        &mut self,
+        include: &Value,
+        (base, outer): (&Path, &Variables),
+        depth: usize,
+    ) -> Result<Document, Complaint> {
+        let paths = |value: &Value| -> Vec<_> {
+            value
+                .as_str()
+                .into_iter()
+                .chain(items(value).filter_map(Value::as_str))
+                .map(|it| resolve(base, it))
+                .collect()
+        };
+        let files = paths(if include.is_string() { include } else { &include["path"] });
+        let Some(first) = files.first().filter(|_| depth <= NESTING_MAX) else {
+            return Err(invalid(format!(
+                "an include needs a path, and includes nest at most {NESTING_MAX} deep"
+            )));
+        };
+        let directory =
+            paths(&include["project_directory"]).pop().unwrap_or_else(|| in_full(first, ".."));
+        let variables = self.environment(&paths(&include["env_file"]), &directory, outer)?;
+        let mut document = self.project(&files, &directory, &variables, depth)?;
+        document.value.as_object_mut().into_iter().for_each(|it| {
+            it.retain(|key, _| key == "services" || RESOURCES.contains(&key.as_str()))
+        });
+        Ok(document)
+    }
+
+    /// Replaces a service's `extends` by what it inherits.
+    fn extend(
+        &mut self,
+        document: &mut Document,
+        name: &str,
+        context: (&Path, &Variables),
+        depth: usize,
+    ) -> Result<(), Complaint> {
+        let service = document.value["services"].get_mut(name).and_then(Value::as_object_mut);
+        let Some(extends) = service.and_then(|it| it.remove("extends")) else { return Ok(()) };
+        let here = document.locate(&format!("services.{name}.extends"), "");
+        let Some(base) =
+            extends.as_str().or(extends["service"].as_str()).filter(|_| depth < NESTING_MAX)
+        else {
+            return Err(invalid(format!(
+                "{here}it needs a service, and nests at most {NESTING_MAX} deep"
+            )));
+        };
+        let source = match extends["file"].as_str().map(|it| resolve(context.0, it)) {
+            Some(path) => {
+                let directory = in_full(&path, "..");
+                let mut other =
+                    self.file(&path, &directory, context.1)?.pop().unwrap_or_else(Document::empty);
+                self.extend(&mut other, base, (&directory, context.1), depth + 1)?;
+                other.service(base, name)
+            }
+            None => {
+                // Left in place meanwhile, so that a cycle runs into the limit.
+                document.value["services"][name]["extends"] = extends.clone();
+                self.extend(document, base, context, depth + 1)?;
+                document.value["services"][name].as_object_mut().map(|it| it.remove("extends"));
+                document.service(base, name)
+            }
+        };
+        let mut merged =
+            source.ok_or_else(|| invalid(format!("{here}there is no service {base}")))?;
+        document.service(name, name).into_iter().for_each(|own| merge::documents(&mut merged, own));
+        document.value["services"][name] = merged.value["services"][name].take();
+        document.lines.extend(merged.lines);
+        Ok(())
+    }
+
+    fn read_env_files(&mut self, service: &mut Value, variables: &Variables) -> Result<(), String> {
+        let Some(files) = service.as_object_mut().and_then(|it| it.remove("env_file")) else {
+            return Ok(());
+        };
+        let mut all = BTreeMap::new();
+        for file in items(&files) {
+            let path = Path::new(file["path"].as_str().unwrap_or_default());
+            let text = if file["required"] == false {
+                self.read(path)?.unwrap_or_default()
+            } else {
+                self.require(path)?
+            };
+            let own = |name: &str| service["environment"][name].as_str().map(str::to_owned);
+            let known =
+                |name: &str| variables.get(name).or(all.get(name)).cloned().or_else(|| own(name));
+            let read = match file["format"].as_str() {
+                Some("raw") => {
+                    let lines = text
+                        .lines()
+                        .filter(|it| !it.starts_with('#'))
+                        .filter_map(|it| it.split_once('='));
+                    lines.map(|(name, value)| (name.to_owned(), value.to_owned())).collect()
+                }
+                _ => dotenv(&text, &known).map_err(|why| format!("{}:{why}", path.display()))?,
+            };
+            all.extend::<Variables>(read);
+        }
+        for (name, value) in all {
+            if service["environment"].get(&name).is_none() {
+                service["environment"][name] = value.into();
+            }
+        }
+        Ok(())
+    }
+}
+
+/// An absolute path without `.` and `..`.
+fn resolve(directory: &Path, path: &str) -> PathBuf {
+    in_full(if path.starts_with('/') { Path::new("/") } else { directory }, path)
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,140 @@
+//! Loading and translating small projects from memory.
+
+use gossip_core::container::{MountSpec, Provided};
+use gossip_core::spec::JobKind;
+
+use super::*;
+
+fn load(files: &[(&str, &str)]) -> Result<Project, Complaint> {
+    let names = files.iter().map(|it| Path::new("/app").join(it.0));
+    let options = Options {
+        files: names.filter(|it| it.to_string_lossy().starts_with("/app/compose")).collect(),
+        directory: "/app".into(),
+        variables: [("SET".to_owned(), "outer".to_owned())].into(),
+        ..Options::default()
+    };
+    let read = |path: &Path| {
+        Ok(files.iter().find(|it| Path::new("/app").join(it.0) == path).map(|it| it.1.to_owned()))
+    };
+    Project::load(&options, &read)
+}
+
+fn translate(text: &str, can_bind: bool, volumes: &[&str]) -> Result<Stack, Complaint> {
+    let site = Site {
+        namespace: "default",
+        node: "abc",
+        can_bind: &|_| can_bind,
+        is_file: &|path| path.extension().is_some(),
+        deployed: &|_| None,
+        volumes: &volumes.iter().map(|it| (*it).to_owned()).collect(),
+        check: |spec| spec.check().map_err(invalid),
+    };
+    load(&[("compose.yaml", text)])?.translate(&site)
+}
+
+#[test]
+fn variables_follow_the_rules_of_compose() {
+    let known = |name: &str| {
+        [("A", "a"), ("EMPTY", "")].iter().find(|it| it.0 == name).map(|it| it.1.to_owned())
+    };
+    for (text, expected) in [
+        ("$A ${A}b $$A $1 $", Some("a ab $A $1 $")),
+        ("${EMPTY:-x}|${EMPTY-x}|${NO-${A}}", Some("x||a")),
+        ("${A:+y}|${EMPTY:+y}|${EMPTY+y}", Some("y||y")),
+        ("${NO:-{\"k\":1}}", Some("{\"k\":1}")),
+        ("${EMPTY:?}", None),
+        ("${A", None),
+        ("${A/x}", None),
+    ] {
+        assert_eq!(interpolate(text, &known, &mut Vec::new()).ok().as_deref(), expected, "{text}");
+    }
+    let text =
+        "\u{feff}# c\r\nexport B=$A # c\r\nC='$A\\n'\nD=\"$B\\n\\$\n2\" # c\nE: x#y\nA\nNO\n";
+    let expected = [("A", "a"), ("B", "a"), ("C", "$A\\n"), ("D", "a\n$\n2"), ("E", "x#y")];
+    assert_eq!(
+        dotenv(text, &known),
+        Ok(expected.map(|(a, b)| (a.to_owned(), b.to_owned())).into())
+    );
+}
+
+#[test]
+fn overrides_extends_and_includes_merge_by_key() {
+    let project = load(&[
+        (
+            "compose.yaml",
+            "include: [sub/db.yaml]\nservices:\n  web:\n    extends: {file: sub/db.yaml, service: db}\n    ports: [80:80, 22:22]\n    command: a\n    dns: 1.1.1.1\n",
+        ),
+        (
+            "compose.override.yaml",
+            "services:\n  web:\n    ports: [81:80]\n    command: b c\n    dns: !reset\n    environment: [X=$SET]\n",
+        ),
+        ("sub/db.yaml", "services:\n  db: {image: x, environment: {Y: 1}, volumes: [./d:/d]}\n"),
+    ]);
+    let config = project.expect("loads").config();
+    let web = &config["services"]["web"];
+    assert_eq!(
+        items(&web["ports"]).map(|it| &it["published"]).collect::<Vec<_>>(),
+        ["80", "22", "81"]
+    );
+    assert_eq!((&web["command"], &web["dns"]), (&json!(["b", "c"]), &Value::Null));
+    assert_eq!(web["environment"], json!({ "X": "outer", "Y": "1" }));
+    assert_eq!(web["volumes"][0]["source"], "/app/sub/d");
+    assert_eq!(config["services"]["db"]["image"], "x");
+}
+
+#[test]
+fn bad_files_are_refused_with_their_line() {
+    let bomb: String = (1..30).map(|n| format!("x-{n}: &a{n} [*a{0}, *a{0}]\n", n - 1)).collect();
+    for (text, place) in [
+        ("services:\n  a:\n    image: x\n    prots: []\n", "compose.yaml:4"),
+        ("services:\n  a:\n    image: x\n    ports: [x]\n", "compose.yaml:4"),
+        ("services:\n  a:\n    image: x\n    image: y\n", "compose.yaml:4"),
+        ("services:\n  a:\n    image: x\n    cap_add: [[1]]\n", "compose.yaml:4"),
+        ("services:\n  a: {extends: b}\n  b: {extends: a}\n", "nests at most"),
+        ("services:\n  a: {image: x, depends_on: [a]}\n", "cycle"),
+        ("include: [compose.yaml]\n", "nest at most"),
+        (&format!("x-0: &a0 x\n{bomb}"), "16 MiB"),
+        (&format!("services: {}{}", "[".repeat(100), "]".repeat(100)), "compose.yaml:1"),
+    ] {
+        let error = translate(text, true, &[]).expect_err(text);
+        assert!(
+            error.code == "bad_file" && error.why.concat().contains(place),
+            "{text}: {error:?}"
+        );
+    }
+    let stack = translate("services:\n  a:\n    image: x\n    cpu_shares: 5\n", true, &[])
+        .expect("translates");
+    assert!(
+        matches!(&stack.warnings[..], [only] if only.contains("compose.yaml:4")),
+        "{:?}",
+        stack.warnings
+    );
+}
+
+#[test]
+fn a_local_path_is_shipped_bound_or_seeded_and_keeps_its_volume() {
+    let text = "services:\n  a:\n    image: x\n    restart: always\n    volumes: [./conf:/conf:ro, ./data:/data]\n";
+    let job = |can_bind, volumes: &[&str]| {
+        translate(text, can_bind, volumes).expect("translates").jobs.remove(0)
+    };
+    let (local, remote) = (job(true, &[]), job(false, &[]));
+    assert_eq!(
+        (local.spec.kind, &local.local[0].how, &local.local[1].how),
+        (JobKind::Service, &LocalUse::Shipped, &LocalUse::Bound)
+    );
+    assert!(local.is_pinned && !remote.is_pinned);
+    let LocalUse::Seeded(volume) = &remote.local[1].how else { panic!("not seeded") };
+    let again = job(true, &[volume]);
+    let container = again.spec.groups[0].tasks[0].run.container().expect("a container");
+    assert!(matches!(&container.mounts[..], [MountSpec::Volume { name, .. }] if name == volume));
+    assert!(matches!(container.provided[0].source, Provided::Files(_)));
+}
+
+#[test]
+fn volumes_that_services_connect_are_created_together() {
+    let text = "services:\n  a: {image: x, volumes: [v1:/1]}\n  b: {image: x, volumes: [v2:/2]}\n  c: {image: x, volumes: [v1:/1, v2:/2]}\n  d: {image: x, volumes: [v3:/3]}\nvolumes: {v1: , v2: , v3: }\n";
+    let stack = translate(text, true, &[]).expect("translates");
+    let sizes: Vec<_> =
+        stack.volumes.iter().map(|it| it.beside.as_ref().map(BTreeSet::len)).collect();
+    assert_eq!(sizes, [Some(2), Some(2), None]);
+}

@@ -1,0 +1,52 @@
+//! What the jobs of a file need before they start: networks, volumes, secrets and configs.
+
+use std::collections::BTreeSet;
+
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+
+use crate::network::CreateNetwork;
+use crate::objects::CreateObject;
+
+/// Each is created if it is missing. A secret or config is also updated if its value differs.
+#[derive(Clone, Debug, Default, Serialize, Deserialize, JsonSchema)]
+#[serde(default, deny_unknown_fields)]
+pub struct Prerequisites {
+    pub networks: Vec<CreateNetwork>,
+    pub volumes: Vec<NeededVolume>,
+    pub secrets: Vec<CreateObject>,
+    pub configs: Vec<CreateObject>,
+}
+
+#[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub struct NeededVolume {
+    /// `NAMESPACE/NAME`.
+    pub name: String,
+    /// It must exist already.
+    #[serde(default)]
+    pub external: bool,
+    /// If set, it is created on the node of one of these volumes of its namespace, or else on the
+    /// node that gets the request. Otherwise it is created where its first task is placed.
+    #[serde(default)]
+    pub beside: Option<BTreeSet<String>>,
+}
+
+/// Which existing jobs are stopped and started again, as Docker Compose does.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "kebab-case")]
+pub enum Recreate {
+    /// Those that have ended, and those that differ but cannot have a rolling update.
+    AsNeeded,
+    Always,
+}
+
+impl Prerequisites {
+    pub fn count(&self) -> usize {
+        self.networks.len() + self.volumes.len() + self.secrets.len() + self.configs.len()
+    }
+
+    pub fn is_empty(&self) -> bool {
+        self.count() == 0
+    }
+}

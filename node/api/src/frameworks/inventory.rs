@@ -1,0 +1,76 @@
+//! What the Docker and Kubernetes front ends read of the cluster: jobs with their tasks, and the
+//! documents that those front ends store.
+
+use std::net::Ipv4Addr;
+
+use gossip_core::container::ContainerSpec;
+use gossip_core::id::JobId;
+use gossip_core::moment::WallTime;
+use gossip_core::slot::Generation;
+use gossip_core::spec::{JobSpec, TaskSpec};
+use serde_json::Value;
+use starling_core::view::{JobView, TaskView};
+
+/// A stored document has at most this many bytes of JSON.
+pub const DOCUMENT_BYTES_MAX: usize = 500 * 1024;
+
+/// A replicated JSON value.
+#[derive(Clone, Debug)]
+pub struct Document {
+    pub namespace: String,
+    pub key: String,
+    pub version: u64,
+    pub updated: WallTime,
+    pub value: Value,
+}
+
+/// A job that is not removed and that no later job continues.
+#[derive(Clone, Debug)]
+pub struct Workload {
+    pub view: JobView,
+    pub spec: JobSpec,
+    pub generation: Generation,
+    /// The jobs that it continues, oldest first, and then its own id.
+    pub lineage: Vec<JobId>,
+    /// For each slot its live tasks, or else the one that ended last.
+    pub tasks: Vec<Instance>,
+}
+
+#[derive(Clone, Debug)]
+pub struct Instance {
+    pub view: TaskView,
+    pub address: Option<Ipv4Addr>,
+    pub is_ready: bool,
+}
+
+impl Workload {
+    /// The id that stays the same when the job is stopped and started.
+    pub fn origin(&self) -> JobId {
+        self.lineage.first().copied().unwrap_or(self.view.id)
+    }
+
+    pub fn main_task(&self) -> Option<&TaskSpec> {
+        self.spec.groups.first()?.tasks.first()
+    }
+
+    pub fn container(&self) -> Option<&ContainerSpec> {
+        self.main_task()?.run.container()
+    }
+
+    pub fn label(&self, name: &str) -> Option<&str> {
+        self.spec.labels.get(name).map(String::as_str)
+    }
+}
+
+impl Instance {
+    /// Whether it has processes.
+    pub fn is_running(&self) -> bool {
+        ["running", "paused", "stopping"].contains(&self.view.state.as_str())
+    }
+
+    /// Its name for operations on one task.
+    pub fn reference(&self) -> String {
+        let slot = &self.view.slot;
+        format!("{}.{}.{}", slot.job, slot.group, slot.index)
+    }
+}

@@ -1,0 +1,184 @@
+//! The Kubernetes subset: its kinds, and how their objects become jobs and report status. Pure.
+//!
+//! Objects are stored as they were sent, without status. Status is always derived from the jobs.
+
+pub mod admission;
+mod container;
+pub mod patch;
+pub mod pod;
+pub mod protobuf;
+pub mod selector;
+pub mod services;
+pub mod status;
+pub mod workloads;
+
+use std::path::Path;
+
+use gossip_core::id::ContentHash;
+use gossip_core::object_ref::check_object_name;
+use serde_json::Value;
+
+/// The label of a job that holds the uid of its object.
+pub const UID_LABEL: &str = "starling.kubernetes.uid";
+/// The annotation of a pod that names its task.
+pub const TASK_ANNOTATION: &str = "starling/task";
+const MANIFESTS_MAX: usize = 1000;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Resource {
+    Namespace,
+    ConfigMap,
+    Secret,
+    Claim,
+    Service,
+    Ingress,
+    NetworkPolicy,
+    Pod,
+    Deployment,
+    DaemonSet,
+    Job,
+    CronJob,
+    Node,
+    /// Always empty. `kubectl describe` lists it.
+    ReplicaSet,
+    /// Always empty.
+    Event,
+}
+
+/// How the API spells a resource.
+#[derive(Clone, Copy, Debug)]
+pub struct Names {
+    pub api_version: &'static str,
+    pub kind: &'static str,
+    pub plural: &'static str,
+    pub short: Option<&'static str>,
+}
+
+impl Resource {
+    pub const ALL: [Self; 15] = [
+        Self::Namespace,
+        Self::ConfigMap,
+        Self::Secret,
+        Self::Claim,
+        Self::Service,
+        Self::Ingress,
+        Self::NetworkPolicy,
+        Self::Pod,
+        Self::Deployment,
+        Self::DaemonSet,
+        Self::Job,
+        Self::CronJob,
+        Self::Node,
+        Self::ReplicaSet,
+        Self::Event,
+    ];
+
+    pub fn names(self) -> Names {
+        let (api_version, kind, plural, short) = match self {
+            Self::Namespace => ("v1", "Namespace", "namespaces", Some("ns")),
+            Self::ConfigMap => ("v1", "ConfigMap", "configmaps", Some("cm")),
+            Self::Secret => ("v1", "Secret", "secrets", None),
+            Self::Claim => ("v1", "PersistentVolumeClaim", "persistentvolumeclaims", Some("pvc")),
+            Self::Service => ("v1", "Service", "services", Some("svc")),
+            Self::Ingress => ("networking.k8s.io/v1", "Ingress", "ingresses", Some("ing")),
+            Self::NetworkPolicy => {
+                ("networking.k8s.io/v1", "NetworkPolicy", "networkpolicies", Some("netpol"))
+            }
+            Self::Pod => ("v1", "Pod", "pods", Some("po")),
+            Self::Deployment => ("apps/v1", "Deployment", "deployments", Some("deploy")),
+            Self::DaemonSet => ("apps/v1", "DaemonSet", "daemonsets", Some("ds")),
+            Self::Job => ("batch/v1", "Job", "jobs", None),
+            Self::CronJob => ("batch/v1", "CronJob", "cronjobs", Some("cj")),
+            Self::Node => ("v1", "Node", "nodes", Some("no")),
+            Self::ReplicaSet => ("apps/v1", "ReplicaSet", "replicasets", Some("rs")),
+            Self::Event => ("v1", "Event", "events", Some("ev")),
+        };
+        Names { api_version, kind, plural, short }
+    }
+
+    pub fn of_plural(plural: &str) -> Option<Self> {
+        Self::ALL.into_iter().find(|it| it.names().plural == plural)
+    }
+
+    pub fn of_object(object: &Value) -> Option<Self> {
+        Self::ALL.into_iter().find(|it| {
+            object["kind"] == it.names().kind && object["apiVersion"] == it.names().api_version
+        })
+    }
+
+    pub fn is_namespaced(self) -> bool {
+        !matches!(self, Self::Namespace | Self::Node)
+    }
+
+    pub fn is_writable(self) -> bool {
+        self < Self::Node
+    }
+
+    /// Whether each object is a job.
+    pub fn is_workload(self) -> bool {
+        (Self::Pod..=Self::CronJob).contains(&self)
+    }
+}
+
+/// A text field of an object's metadata; empty if it has none.
+pub fn meta<'a>(object: &'a Value, field: &str) -> &'a str {
+    object["metadata"][field].as_str().unwrap_or_default()
+}
+
+/// The entries of an object; none for anything else.
+pub fn entries(value: &Value) -> impl Iterator<Item = (&String, &Value)> {
+    value.as_object().into_iter().flatten()
+}
+
+/// The items of a list; none for anything else.
+pub fn items(value: &Value) -> impl Iterator<Item = &Value> + Clone {
+    value.as_array().into_iter().flatten()
+}
+
+/// The name of the secret or config that holds one key of a Secret or ConfigMap. A TLS Secret has
+/// one more, with an empty key, that holds its chain and its private key together.
+pub fn value_name(object: &str, key: &str) -> String {
+    let plain = format!("k8s.{object}_{key}");
+    if check_object_name(&plain).is_ok() { plain } else { shortened(&plain) }
+}
+
+/// A valid name that is as readable as it can be, and differs for different texts.
+fn shortened(text: &str) -> String {
+    let start: String =
+        text.chars().map(|it| if it.is_ascii_alphanumeric() { it } else { '-' }).take(50).collect();
+    format!("{start}-{}", &ContentHash::of(text.as_bytes()).to_string()[..12])
+}
+
+/// A UUID that is derived from a text.
+pub fn uid_of(text: &str) -> String {
+    let hex = ContentHash::of(text.as_bytes()).to_string();
+    [0..8, 8..12, 12..16, 16..20, 20..32].map(|part| &hex[part]).join("-")
+}
+
+/// Whether the text is meant as a Kubernetes manifest.
+pub fn is_manifest(text: &str) -> bool {
+    let text = text.trim_start_matches('\u{feff}');
+    let is_json = || {
+        serde_json::from_str::<Value>(text)
+            .is_ok_and(|it| it["apiVersion"].is_string() && it["kind"].is_string())
+    };
+    text.lines().any(|it| it.starts_with("apiVersion:")) || is_json()
+}
+
+/// The objects of a manifest, with lists unpacked.
+pub fn manifests(text: &str) -> Result<Vec<Value>, String> {
+    let mut all = Vec::new();
+    for document in crate::file::compose::documents(text, Path::new("manifest"))? {
+        match document.value {
+            list if list["kind"] == "List" => all.extend(items(&list["items"]).cloned()),
+            object => all.extend(entries(&object).next().is_some().then_some(object.clone())),
+        }
+    }
+    if all.len() > MANIFESTS_MAX {
+        return Err(format!("a manifest has at most {MANIFESTS_MAX} objects"));
+    }
+    Ok(all)
+}
+
+#[cfg(test)]
+mod tests;

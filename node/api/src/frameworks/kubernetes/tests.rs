@@ -1,0 +1,158 @@
+//! Manifests, from their text to their jobs.
+
+use gossip_core::container::ReplicaField;
+use gossip_core::moment::WallTime;
+use gossip_core::spec::JobKind;
+use rand::{RngExt as _, SeedableRng as _};
+use serde_json::{Value, json};
+
+use super::selector::Selector;
+use super::workloads::{Translated, translate};
+use super::*;
+use crate::frameworks::json::Bad;
+
+const WEB: &str = "
+apiVersion: apps/v1
+kind: Deployment
+metadata: {name: web}
+spec:
+  replicas: 4
+  selector: {matchLabels: {app: web}}
+  template:
+    metadata: {labels: {app: web}}
+    spec:
+      nodeSelector: {zone: attic}
+      initContainers: [{name: fill, image: tools, volumeMounts: [{name: html, mountPath: /html}]}]
+      containers:
+      - name: web
+        image: nginx
+        args: ['$(GREETING)', '$$(GREETING)', '$(UNSET)']
+        envFrom: [{configMapRef: {name: settings}}]
+        env: [{name: IP, valueFrom: {fieldRef: {fieldPath: status.podIP}}}]
+        ports: [{name: http, containerPort: 80}]
+        resources: {requests: {cpu: 250m, memory: 64Mi}, limits: {cpu: 1}}
+        readinessProbe: {httpGet: {port: http}}
+        volumeMounts: [{name: html, mountPath: /html}]
+      volumes: [{name: html, emptyDir: {}}]
+";
+
+fn job(object: &Value, others: &[&Value]) -> Result<Translated, Bad> {
+    let resource = Resource::of_object(object).unwrap_or(Resource::Deployment);
+    translate(
+        resource,
+        &admission::admit(resource, "shop", object, None, (WallTime(0), 1))?.object,
+        others,
+    )
+}
+
+fn web() -> Value {
+    manifests(WEB).expect("valid").remove(0)
+}
+
+#[test]
+fn a_deployment_becomes_a_service_once_its_config_map_exists() {
+    assert!(job(&web(), &[]).expect("valid").missing.is_some());
+    let settings = json!({ "kind": "ConfigMap", "metadata": { "name": "settings" }, "data": { "GREETING": "hi" } });
+    let Translated { spec, missing, warnings } = job(&web(), &[&settings]).expect("valid");
+    assert_eq!((missing, warnings.len()), (None, 0));
+    let (group, main) = (&spec.groups[0], &spec.groups[0].tasks[0]);
+    assert_eq!(
+        (spec.reference().as_str(), spec.kind, group.count),
+        ("shop/web", JobKind::Service, 4)
+    );
+    assert_eq!(
+        (main.resources.cpu_milli, main.resources.memory_bytes, main.limits.cpu_milli),
+        (250, 64 << 20, Some(1000))
+    );
+    let container = main.run.container().expect("a container");
+    assert_eq!(container.argv, ["hi", "$(GREETING)", "$(UNSET)"]);
+    assert_eq!(container.replica_env["IP"], ReplicaField::Address);
+    assert_eq!((group.init_tasks().count(), group.sidecars("web").count()), (1, 0));
+    assert_eq!(group.constraints[0].to_string(), "node.labels.zone==attic");
+}
+
+#[test]
+fn unknown_and_unsupported_fields_are_named() {
+    for (field, value) in [
+        ("replicaz", json!(1)),
+        (
+            "affinity",
+            json!({ "nodeAffinity": { "preferredDuringSchedulingIgnoredDuringExecution": [{ "weight": 1, "preference": {} }] } }),
+        ),
+    ] {
+        let mut object = web();
+        object["spec"]["template"]["spec"][field] = value;
+        assert!(
+            job(&object, &[])
+                .expect_err(field)
+                .to_string()
+                .contains(&format!("spec.template.spec.{field}"))
+        );
+    }
+}
+
+#[test]
+fn a_stored_secret_has_no_value() {
+    let applied = json!({ "stringData": { "a": "hunter2" } }).to_string();
+    let sent = json!({ "metadata": { "name": "s", "annotations": { "kubectl.kubernetes.io/last-applied-configuration": applied } }, "stringData": { "a": "hunter2" } });
+    let mut object = admission::admit(Resource::Secret, "shop", &sent, None, (WallTime(0), 1))
+        .expect("valid")
+        .object;
+    assert_eq!(admission::contents(&object), [("a".to_owned(), Some(b"hunter2".to_vec()))]);
+    admission::redact(&mut object);
+    assert!(["hunter2", "aHVudGVyMg"].iter().all(|it| !object.to_string().contains(it)));
+    assert_eq!(admission::contents(&object), [("a".to_owned(), None)]);
+}
+
+#[test]
+fn a_strategic_patch_merges_lists_by_key() {
+    let old = json!({ "containers": [{ "name": "a", "image": "1", "args": ["x"] }, { "name": "b" }], "gone": 1 });
+    let patch = json!({ "$setElementOrder/containers": [{ "name": "c" }, { "name": "a" }], "containers": [{ "name": "a", "args": ["y"] }, { "name": "b", "$patch": "delete" }, { "name": "c" }], "gone": null });
+    let new =
+        patch::apply("application/strategic-merge-patch+json", &old, patch.to_string().as_bytes());
+    assert_eq!(
+        new,
+        Some(Ok(
+            json!({ "containers": [{ "name": "c" }, { "name": "a", "image": "1", "args": ["y"] }] })
+        ))
+    );
+}
+
+#[test]
+fn selectors_follow_kubernetes() {
+    let object = json!({ "metadata": { "name": "p", "labels": { "a/b": "1", "c": "2" } } });
+    for (labels, expected) in [
+        ("a/b=1,c==2", true),
+        ("d!=true", true),
+        ("c!=2", false),
+        ("c in (1, 2),a/b", true),
+        ("c notin (2)", false),
+        ("!d", true),
+        ("d", false),
+    ] {
+        assert_eq!(
+            Selector::parse(labels, "metadata.name=p").expect(labels).matches(&object),
+            expected,
+            "{labels}"
+        );
+    }
+    assert!(Selector::parse("a in 1", "").is_err() && Selector::parse("", "spec.other=1").is_err());
+}
+
+#[test]
+fn a_damaged_manifest_is_refused_or_makes_a_valid_job() {
+    let mut random = rand::rngs::StdRng::seed_from_u64(42);
+    let mut accepted = 0;
+    for _ in 0..1000 {
+        let (mut text, at) = (WEB.to_owned(), random.random_range(0..WEB.len() - 4));
+        text.replace_range(
+            at..at + random.random_range(0..4),
+            ["", "0", "-1", "[]", "{}", "null", "x", "$("][random.random_range(0..8)],
+        );
+        for done in manifests(&text).into_iter().flatten().filter_map(|it| job(&it, &[]).ok()) {
+            assert_eq!(done.spec.check(), Ok(()), "{text}");
+            accepted += 1;
+        }
+    }
+    assert!((1..1000).contains(&accepted), "{accepted}");
+}

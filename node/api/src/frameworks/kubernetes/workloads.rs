@@ -1,0 +1,237 @@
+//! Translates Pods, Deployments, DaemonSets, Jobs and CronJobs into jobs.
+
+use gossip_core::slot::check_job_name;
+use gossip_core::spec::JobSpec;
+use serde_json::{Value, json};
+
+use super::pod::{self, Translation};
+use super::{Resource, UID_LABEL, entries, meta, shortened};
+use crate::frameworks::json::{Bad, Field};
+
+/// The label that `kubectl logs job/NAME` selects by.
+pub(super) const JOB_NAME_LABEL: &str = "batch.kubernetes.io/job-name";
+
+/// The label of a job that holds a hash of its template's annotations.
+pub const TEMPLATE_LABEL: &str = "starling.kubernetes.template";
+
+/// Fills in the defaults that clients rely on.
+pub(super) fn complete(resource: Resource, object: &mut Value) -> Result<(), Bad> {
+    Field::root(object).require("spec")?;
+    let name = json!(meta(object, "name"));
+    let (mut defaults, is_rolling) = (json!({}), object["spec"]["strategy"]["type"] != "Recreate");
+    match resource {
+        Resource::Deployment if is_rolling => {
+            defaults = json!({ "replicas": 1, "strategy": { "type": "RollingUpdate", "rollingUpdate": { "maxSurge": "25%", "maxUnavailable": "25%" } } })
+        }
+        Resource::Deployment => defaults = json!({ "replicas": 1 }),
+        Resource::DaemonSet => defaults = json!({ "updateStrategy": { "type": "RollingUpdate" } }),
+        Resource::Job => {
+            let labels = json!({ JOB_NAME_LABEL: name, "job-name": name });
+            defaults = json!({ "parallelism": 1, "backoffLimit": 6, "selector": { "matchLabels": { JOB_NAME_LABEL: name } }, "template": { "metadata": { "labels": labels } } });
+        }
+        Resource::CronJob => defaults = json!({ "suspend": false, "concurrencyPolicy": "Forbid" }),
+        _ => {}
+    }
+    json_patch::merge(&mut defaults, &object["spec"]);
+    if !is_rolling {
+        defaults["strategy"] = json!({ "type": "Recreate" });
+    }
+    object["spec"] = defaults;
+    Ok(())
+}
+
+/// The job of an object, and what the object lacks.
+#[derive(Debug)]
+pub struct Translated {
+    pub spec: JobSpec,
+    /// A ConfigMap, Secret or claim that it needs and that does not exist. It must not start yet.
+    pub missing: Option<String>,
+    pub warnings: Vec<String>,
+}
+
+/// The pod template of a workload. A Pod is its own.
+pub fn template(object: &Value) -> &Value {
+    ["/spec/jobTemplate/spec/template", "/spec/template"]
+        .iter()
+        .find_map(|it| object.pointer(it))
+        .unwrap_or(object)
+}
+
+/// `others` are the objects of its namespace.
+pub fn translate(resource: Resource, object: &Value, others: &[&Value]) -> Result<Translated, Bad> {
+    let (root, name) = (Field::root(object), meta(object, "name"));
+    let (mut it, spec) = (Translation::new(object, others), root.require("spec")?);
+    it.set("name", if check_job_name(name).is_ok() { name.to_owned() } else { shortened(name) });
+    it.set("namespace", meta(object, "namespace"));
+    let template = match resource {
+        Resource::Deployment | Resource::DaemonSet => service(&mut it, &spec, resource)?,
+        Resource::Job => batch(&mut it, &spec)?,
+        Resource::CronJob => {
+            spec.allow(&[
+                "schedule",
+                "timeZone",
+                "suspend",
+                "concurrencyPolicy",
+                "jobTemplate",
+                "successfulJobsHistoryLimit",
+                "failedJobsHistoryLimit",
+                "startingDeadlineSeconds",
+            ])?;
+            it.warn_of(
+                &spec,
+                &[
+                    "successfulJobsHistoryLimit",
+                    "failedJobsHistoryLimit",
+                    "startingDeadlineSeconds",
+                ],
+            )?;
+            if spec.text("concurrencyPolicy")?.is_some_and(|it| it != "Forbid") {
+                it.warn(&spec.get("concurrencyPolicy")?, "runs never overlap, as with Forbid");
+            }
+            let schedule = spec.require("schedule")?.as_text()?;
+            it.set(
+                "cron",
+                if spec.flag("suspend")? == Some(true) {
+                    gossip_core::schedule::NEVER
+                } else {
+                    schedule
+                },
+            );
+            it.set("time_zone", spec.text("timeZone")?);
+            batch(&mut it, &spec.require("jobTemplate")?.require("spec")?)?
+        }
+        _ => {
+            match spec.text("restartPolicy")?.unwrap_or("Always") {
+                "Always" => it.set("replicas", 1),
+                // Whoever created the pod replaces it if its node is lost.
+                "Never" => it.set("rerun", "never"),
+                "OnFailure" => it.set("restart", "on-failure"),
+                _ => {
+                    return Err(spec
+                        .get("restartPolicy")?
+                        .invalid("use Always, OnFailure or Never"));
+                }
+            }
+            root
+        }
+    };
+    let mut done = pod::translate(it, &template.require("spec")?)?;
+    let labels = entries(&template.value["metadata"]["labels"])
+        .filter_map(|(key, it)| Some((key.clone(), it.as_str()?.to_owned())));
+    done.spec.labels.extend(labels.chain([(UID_LABEL.to_owned(), meta(object, "uid").to_owned())]));
+    if let Some(annotations) =
+        template.value["metadata"].get("annotations").filter(|_| resource != Resource::Pod)
+    {
+        done.spec.labels.insert(TEMPLATE_LABEL.to_owned(), super::uid_of(&annotations.to_string()));
+    }
+    done.spec.update.canaries = (spec.flag("paused")? == Some(true)).then_some(0);
+    Ok(done)
+}
+
+fn service<'a>(
+    it: &mut Translation<'_>,
+    spec: &Field<'a>,
+    resource: Resource,
+) -> Result<Field<'a>, Bad> {
+    spec.allow(&[
+        "replicas",
+        "selector",
+        "template",
+        "strategy",
+        "updateStrategy",
+        "minReadySeconds",
+        "paused",
+        "revisionHistoryLimit",
+        "progressDeadlineSeconds",
+    ])?;
+    it.warn_of(spec, &["revisionHistoryLimit", "progressDeadlineSeconds"])?;
+    let (template, selector) = (spec.require("template")?, spec.require("selector")?);
+    selector.allow(&["matchLabels"])?;
+    if entries(selector.require("matchLabels")?.value)
+        .any(|(key, value)| template.value["metadata"]["labels"][key] != *value)
+    {
+        return Err(selector.invalid("it does not match the template's labels"));
+    }
+    if template.require("spec")?.text("restartPolicy")?.is_some_and(|it| it != "Always") {
+        return Err(template.get("spec")?.get("restartPolicy")?.invalid("it must be Always"));
+    }
+    it.set(
+        "update_monitor",
+        spec.integer::<u32>("minReadySeconds")?.filter(|it| *it > 0).map(|it| format!("{it}s")),
+    );
+    let replicas = spec.integer::<u32>("replicas")?.unwrap_or(1);
+    let strategy =
+        spec.get(if resource == Resource::DaemonSet { "updateStrategy" } else { "strategy" })?;
+    let amount = |name: &str, round: fn(f64) -> f64| {
+        let field = strategy.get("rollingUpdate")?.get(name)?;
+        let share = field
+            .value
+            .as_str()
+            .and_then(|it| it.strip_suffix('%')?.parse::<f64>().ok())
+            .map(|it| round(it * f64::from(replicas) / 100.0));
+        field
+            .value
+            .as_f64()
+            .or(share)
+            .filter(|it| *it >= 0.0)
+            .map(|it| it as u16)
+            .or((!field.is_set()).then_some(0))
+            .ok_or_else(|| field.invalid("use a number or a percentage"))
+    };
+    match (resource, strategy.text("type")?.unwrap_or("RollingUpdate")) {
+        (Resource::DaemonSet, "RollingUpdate") => {
+            strategy.get("rollingUpdate")?.allow(&["maxUnavailable"])?;
+            it.set("global", true);
+            it.set("update_parallelism", amount("maxUnavailable", f64::ceil)?.max(1));
+        }
+        (Resource::Deployment, "Recreate") => {
+            it.set("replicas", replicas);
+            it.set("update_parallelism", 0);
+        }
+        (Resource::Deployment, "RollingUpdate") => {
+            it.set("replicas", replicas);
+            it.rolling =
+                Some((amount("maxSurge", f64::ceil)?, amount("maxUnavailable", f64::floor)?));
+        }
+        _ => return Err(strategy.get("type")?.invalid("this value is not supported")),
+    }
+    Ok(template)
+}
+
+fn batch<'a>(it: &mut Translation<'_>, spec: &Field<'a>) -> Result<Field<'a>, Bad> {
+    spec.allow(&[
+        "template",
+        "selector",
+        "completions",
+        "parallelism",
+        "backoffLimit",
+        "activeDeadlineSeconds",
+        "completionMode",
+        "ttlSecondsAfterFinished",
+    ])?;
+    it.warn_of(spec, &["ttlSecondsAfterFinished"])?;
+    if spec.text("completionMode")?.is_some_and(|it| it != "NonIndexed") {
+        return Err(spec
+            .get("completionMode")?
+            .invalid("only NonIndexed is supported; each task has STARLING_INDEX, from 1"));
+    }
+    let (template, parallelism) =
+        (spec.require("template")?, spec.integer::<u32>("parallelism")?.unwrap_or(1));
+    if !matches!(template.require("spec")?.text("restartPolicy")?, Some("Never" | "OnFailure")) {
+        return Err(template
+            .get("spec")?
+            .get("restartPolicy")?
+            .invalid("it must be Never or OnFailure"));
+    }
+    let count = spec.integer::<u32>("completions")?.unwrap_or(parallelism);
+    it.set("array", (count != 1).then_some(count));
+    it.set("max_concurrent", (parallelism < count).then_some(parallelism));
+    it.set(
+        "restart",
+        Some(spec.integer::<u32>("backoffLimit")?.unwrap_or(6))
+            .filter(|it| *it > 0)
+            .map(|it| format!("on-failure:{it}")),
+    );
+    it.set("time_limit", spec.integer::<u32>("activeDeadlineSeconds")?.map(|it| format!("{it}s")));
+    Ok(template)
+}

@@ -1,0 +1,377 @@
+//! The Docker Engine API, on a Unix socket.
+//!
+//! A container is a stored document and, once it has been started, a job. The tasks of all other
+//! jobs are shown as containers too, and services are Swarm services.
+
+mod archive;
+mod attach;
+mod build;
+mod console;
+mod container;
+mod create;
+mod events;
+mod exec;
+mod filters;
+mod images;
+mod inspect;
+mod lifecycle;
+mod networks;
+mod objects;
+mod services;
+mod system;
+mod translate;
+mod usage;
+mod volumes;
+
+use std::sync::Arc;
+
+use axum::body::{Body, Bytes};
+use axum::extract::{Request, State};
+use axum::http::{HeaderMap, HeaderValue, Method, StatusCode};
+use axum::middleware::{from_fn, map_response};
+use axum::response::{IntoResponse, Response};
+use axum::routing::any;
+use axum::{Extension, Json, Router};
+use futures::TryStreamExt as _;
+use hyper::upgrade::OnUpgrade;
+use serde_json::{Value, json};
+use starling_agent::peer::http::{BODY_BYTES_MAX, Path, Query, serve_with, status_of};
+use starling_agent::peer::write_timeout::Impatience;
+use starling_agent::service::error::{ErrorKind, ServiceError};
+use starling_agent::service::{ByteStream, Principal, Service};
+use starling_api::access::Role;
+use starling_api::frameworks::json::Bad;
+use starling_api::frameworks::kubernetes::{entries, items};
+use tokio::net::UnixListener;
+
+use self::filters::Filters;
+
+const API_VERSION: &str = "1.51";
+/// The minor versions that a path may name. The oldest is what Traefik 2 asks for.
+const ACCEPTED: std::ops::RangeInclusive<u32> = 24..=56;
+
+/// What one socket knows beyond the cluster's state. It ends with the agent.
+#[derive(Debug, Default)]
+struct Engine {
+    consoles: console::Consoles,
+    execs: exec::Execs,
+    events: events::Log,
+    /// Held while a name is checked and taken.
+    names: tokio::sync::Mutex<()>,
+}
+
+/// Starts serving. Without a `principal`, each caller is an admin, as on the agent's own socket.
+pub(crate) fn serve(service: &Service, listener: UnixListener, principal: Option<Principal>) {
+    let announce = async |mut response: Response| {
+        for (name, value) in [
+            ("api-version", API_VERSION),
+            ("ostype", "linux"),
+            ("builder-version", "1"),
+            ("docker-experimental", "false"),
+            ("swarm", "active/manager"),
+        ] {
+            response.headers_mut().insert(name, HeaderValue::from_static(value));
+        }
+        response
+    };
+    let routes = Router::new()
+        .route("/{*path}", any(handle))
+        .layer(map_response(announce))
+        .layer(from_fn(crate::v1::trace));
+    let (router, service) = (routes.with_state((service.clone(), Arc::default())), service.clone());
+    service.tracker().clone().spawn(async move {
+        let connect = |stream, user| {
+            serve_with(
+                stream,
+                router.clone(),
+                principal.clone().unwrap_or(user),
+                service.shutdown().clone(),
+                None,
+            )
+        };
+        crate::listen::unix::accept(listener, &service, principal.is_some(), connect).await;
+    });
+}
+
+/// An error as Docker reports it.
+#[derive(Debug)]
+struct Refusal(StatusCode, String);
+
+type Reply = Result<Response, Refusal>;
+
+impl Refusal {
+    fn bad(message: impl ToString) -> Self {
+        Self(StatusCode::BAD_REQUEST, message.to_string())
+    }
+
+    fn conflict(message: impl ToString) -> Self {
+        Self(StatusCode::CONFLICT, message.to_string())
+    }
+
+    fn missing(what: &str, name: &str) -> Self {
+        Self(StatusCode::NOT_FOUND, format!("No such {what}: {name}"))
+    }
+
+    fn unsupported(what: impl std::fmt::Display, hint: &str) -> Self {
+        Self(StatusCode::NOT_IMPLEMENTED, format!("Starling does not support {what}; {hint}"))
+    }
+}
+
+impl IntoResponse for Refusal {
+    fn into_response(self) -> Response {
+        (self.0, Json(json!({ "message": self.1 }))).into_response()
+    }
+}
+
+impl From<ServiceError> for Refusal {
+    fn from(error: ServiceError) -> Self {
+        Self(
+            if error.kind() == ErrorKind::Invalid {
+                StatusCode::BAD_REQUEST
+            } else {
+                status_of(error.kind())
+            },
+            error.one_line(),
+        )
+    }
+}
+
+impl From<Bad> for Refusal {
+    fn from(bad: Bad) -> Self {
+        Self::bad(bad)
+    }
+}
+
+fn ok(body: Value) -> Reply {
+    Ok(Json(body).into_response())
+}
+
+fn created(body: Value) -> Reply {
+    Ok((StatusCode::CREATED, Json(body)).into_response())
+}
+
+fn no_content() -> Reply {
+    Ok(StatusCode::NO_CONTENT.into_response())
+}
+
+fn json_lines(body: Body) -> Reply {
+    Ok(([(axum::http::header::CONTENT_TYPE, "application/json")], body).into_response())
+}
+
+fn text(value: &Value) -> &str {
+    value.as_str().unwrap_or_default()
+}
+
+/// A list of strings, or one string.
+fn words(value: &Value) -> Vec<String> {
+    value
+        .as_str()
+        .into_iter()
+        .chain(items(value).filter_map(Value::as_str))
+        .map(str::to_owned)
+        .collect()
+}
+
+/// A 64-digit id that is derived from a text.
+fn id_of(text: &str) -> String {
+    gossip_core::id::ContentHash::of(text.as_bytes()).to_string()
+}
+
+/// One request.
+#[derive(Clone)]
+struct Call {
+    service: Service,
+    principal: Principal,
+    engine: Arc<Engine>,
+    query: Vec<(String, String)>,
+    headers: HeaderMap,
+    body: Bytes,
+}
+
+impl Call {
+    fn values<'a>(&'a self, name: &'a str) -> impl Iterator<Item = &'a str> {
+        self.query.iter().filter(move |it| it.0 == name && !it.1.is_empty()).map(|it| it.1.as_str())
+    }
+
+    fn value<'a>(&'a self, name: &'a str) -> Option<&'a str> {
+        self.values(name).next()
+    }
+
+    fn flag(&self, name: &str) -> bool {
+        self.value(name)
+            .is_some_and(|it| !["0", "no", "false", "none"].contains(&it.to_lowercase().as_str()))
+    }
+
+    fn number<T: std::str::FromStr>(&self, name: &str) -> Result<Option<T>, Refusal> {
+        self.value(name)
+            .map(|it| {
+                it.parse().map_err(|_bad| Refusal::bad(format!("invalid value for {name}: {it}")))
+            })
+            .transpose()
+    }
+
+    /// A time in seconds since 1970, as nanoseconds. Zero means none.
+    fn time(&self, name: &str) -> Result<Option<u64>, Refusal> {
+        Ok(self.number::<f64>(name)?.filter(|it| *it > 0.0).map(|it| (it * 1e9) as u64))
+    }
+
+    fn json(&self) -> Result<Value, Refusal> {
+        if self.body.is_empty() {
+            Ok(json!({}))
+        } else {
+            Ok(starling_api::frameworks::json::object(&self.body)?)
+        }
+    }
+
+    fn filters(&self, known: &[&str]) -> Result<Filters, Refusal> {
+        Filters::parse(self.value("filters").unwrap_or("{}"), known).map_err(Refusal::bad)
+    }
+
+    fn namespace(&self) -> &str {
+        self.principal.default_namespace()
+    }
+
+    /// The name of something in any namespace, as this caller sees it.
+    fn shown(&self, namespace: &str, name: &str) -> String {
+        if namespace == self.namespace() { name.to_owned() } else { format!("{namespace}.{name}") }
+    }
+}
+
+async fn handle(
+    State((service, engine)): State<(Service, Arc<Engine>)>,
+    (Extension(principal), Extension(impatience)): (Extension<Principal>, Extension<Impatience>),
+    Path(path): Path<String>,
+    Query(query): Query<Vec<(String, String)>>,
+    request: Request,
+) -> Reply {
+    let (mut head, body) = request.into_parts();
+    let mut parts: Vec<_> =
+        path.split('/').filter(|it| !it.is_empty()).map(str::to_owned).collect();
+    if let Some(minor) = parts.first().and_then(|it| it.strip_prefix("v1.")?.parse::<u32>().ok()) {
+        if !ACCEPTED.contains(&minor) {
+            return Err(Refusal::bad(format!(
+                "client version 1.{minor} is not supported; use 1.{} to {API_VERSION}",
+                ACCEPTED.start()
+            )));
+        }
+        parts.remove(0);
+    }
+    let is_reading = head.method == Method::GET
+        || head.method == Method::HEAD
+        || parts.last().is_some_and(|it| it == "wait");
+    principal.authorize(if is_reading { Role::Viewer } else { Role::Deployer }, "docker")?;
+    let (upgrade, method) = (head.extensions.remove::<OnUpgrade>(), head.method);
+    let mut call =
+        Call { service, principal, engine, query, headers: head.headers, body: Bytes::new() };
+    let upload = |body: Body| -> ByteStream {
+        Box::pin(body.into_data_stream().map_err(std::io::Error::other))
+    };
+    match (method.as_str(), &parts.iter().map(String::as_str).collect::<Vec<_>>()[..]) {
+        ("POST", ["images", "load"]) => return images::load(&call, upload(body)).await,
+        ("POST", ["images", "create"]) if call.value("fromSrc").is_some() => {
+            return images::import(&call, upload(body)).await;
+        }
+        ("GET", ["images", name @ .., "get"]) => {
+            return images::save(&call, &name.join("/"), impatience).await;
+        }
+        ("POST", ["build"]) => return build::build(call, upload(body)).await,
+        ("PUT", ["containers", name, "archive"]) => {
+            return archive::put(&call, name, upload(body)).await;
+        }
+        _ => {}
+    }
+    call.body = axum::body::to_bytes(body, BODY_BYTES_MAX)
+        .await
+        .map_err(|_long| Refusal::bad("the body is incomplete or larger than 1 MiB"))?;
+    let tracker = call.service.tracker().clone();
+    let answer = async move {
+        dispatch(
+            &call,
+            method.as_str(),
+            &parts.iter().map(String::as_str).collect::<Vec<_>>(),
+            upgrade,
+        )
+        .await
+    };
+    if is_reading {
+        return answer.await;
+    }
+    // A change is completed even if its client leaves.
+    tracker
+        .spawn(answer)
+        .await
+        .unwrap_or_else(|died| Err(Refusal(StatusCode::INTERNAL_SERVER_ERROR, died.to_string())))
+}
+
+async fn dispatch(call: &Call, method: &str, path: &[&str], upgrade: Option<OnUpgrade>) -> Reply {
+    let answer = match (method, path) {
+        ("GET" | "HEAD", ["_ping"]) => Some(Ok("OK".into_response())),
+        ("GET", ["events"]) => Some(events::stream(call)),
+        (_, ["containers", rest @ ..]) => Box::pin(containers(call, method, rest, upgrade)).await,
+        ("POST", ["exec", id, "start"]) => Some(exec::start(call, id, upgrade).await),
+        ("POST", ["exec", id, "resize"]) => Some(exec::resize(call, id).await),
+        ("GET", ["exec", id, "json"]) => Some(exec::inspect(call, id)),
+        (_, ["images", rest @ ..]) => Box::pin(images::dispatch(call, method, rest)).await,
+        (_, ["networks", rest @ ..]) => Box::pin(networks::dispatch(call, method, rest)).await,
+        (_, ["volumes", rest @ ..]) => Box::pin(volumes::dispatch(call, method, rest)).await,
+        (_, [kind @ ("secrets" | "configs"), rest @ ..]) => {
+            Box::pin(objects::dispatch(call, method, kind, rest)).await
+        }
+        (_, ["services" | "tasks", ..]) => Box::pin(services::dispatch(call, method, path)).await,
+        _ => Box::pin(system::dispatch(call, method, path)).await,
+    };
+    answer.unwrap_or_else(|| {
+        let hint = match path {
+            ["swarm", ..] => "hosts join with `starling invite` and `starling join`",
+            ["auth"] => "store credentials with `starling registry login`",
+            ["grpc" | "session"] | ["build", ..] => {
+                "build with DOCKER_BUILDKIT=0, or with `starling build`"
+            }
+            ["commit"] | ["containers", _, "export" | "changes"] => {
+                "copy files with `docker cp`, and build images from a Dockerfile"
+            }
+            _ => "the manual's page on Docker lists what it supports",
+        };
+        Err(Refusal::unsupported(format!("{method} /{}", path.join("/")), hint))
+    })
+}
+
+/// `None` for a route that does not exist.
+async fn containers(
+    call: &Call,
+    method: &str,
+    path: &[&str],
+    upgrade: Option<OnUpgrade>,
+) -> Option<Reply> {
+    let (name, verb) = match (method, path) {
+        ("GET", ["json"]) => return Some(inspect::list(call).await),
+        ("POST", ["create"]) => return Some(create::create(call).await),
+        ("POST", ["prune"]) => return Some(lifecycle::prune(call).await),
+        (_, [name]) => (*name, ""),
+        (_, [name, verb]) => (*name, *verb),
+        _ => return None,
+    };
+    let it = match container::find(call, name).await {
+        Ok(it) => it,
+        Err(refusal) => return Some(Err(refusal)),
+    };
+    Some(match (method, verb) {
+        ("GET", "json") => inspect::inspect(call, &it).await,
+        ("GET", "logs") => attach::logs(call, &it).await,
+        ("GET", "stats") => usage::stats(call, it).await,
+        ("GET", "top") => usage::top(call, &it).await,
+        ("GET" | "HEAD", "archive") => archive::get(call, &it).await,
+        ("POST", "attach") => attach::attach(call, it, upgrade),
+        ("POST", "resize") => attach::resize(call, &it).await,
+        ("POST", "exec") => exec::create(call, &it),
+        ("POST", "start") => lifecycle::start(call, &it).await,
+        ("POST", "stop") => lifecycle::stop(call, &it).await,
+        ("POST", "restart") => lifecycle::restart(call, &it).await,
+        ("POST", "kill") => lifecycle::kill(call, &it).await,
+        ("POST", "pause" | "unpause") => lifecycle::pause(call, &it, verb).await,
+        ("POST", "wait") => lifecycle::wait(call, it),
+        ("POST", "rename") => create::rename(call, it).await,
+        ("DELETE", "") => lifecycle::delete(call, &it).await,
+        _ => return None,
+    })
+}

@@ -1,0 +1,174 @@
+//! `docker events`. Starts, ends and health come from the cluster's events; the other actions are
+//! those that were requested on this socket.
+
+use std::collections::VecDeque;
+use std::sync::{Arc, Mutex, PoisonError};
+use std::time::Duration;
+
+use gossip_core::slot::SlotId;
+use serde_json::{Value, json};
+use starling_api::event::{Event, What};
+use tokio::sync::broadcast::{self, error::RecvError};
+
+use super::container::{self, Container, ID_LABEL};
+use super::filters::Filters;
+use super::{Call, Reply, json_lines, text};
+use crate::streams::{produced, send_line};
+
+const KEPT: usize = 256;
+
+#[derive(Debug)]
+pub(super) struct Log {
+    /// Each with its container's job, which may be removed before a reader gets to its events.
+    past: Mutex<VecDeque<(Value, Option<gossip_core::id::JobId>)>>,
+    live: broadcast::Sender<Value>,
+}
+
+impl Default for Log {
+    fn default() -> Self {
+        Self { past: Mutex::default(), live: broadcast::Sender::new(KEPT) }
+    }
+}
+
+fn now_ns() -> u64 {
+    u64::try_from(jiff::Timestamp::now().as_nanosecond()).unwrap_or(0)
+}
+
+fn event(kind: &str, action: &str, actor: Value, at_ns: u64) -> Value {
+    json!({ "Type": kind, "Action": action, "status": action, "id": actor["ID"], "from": actor["Attributes"]["image"], "Actor": actor, "scope": "local", "time": at_ns / 1_000_000_000, "timeNano": at_ns })
+}
+
+fn actor(it: &Container) -> Value {
+    let mut attributes = it.labels();
+    (attributes["name"], attributes["image"]) = (it.name.clone().into(), it.image().into());
+    json!({ "ID": it.id, "Attributes": attributes })
+}
+
+impl Log {
+    pub(super) fn container(&self, action: &str, it: &Container) {
+        self.add(
+            event("container", action, actor(it), now_ns()),
+            it.job.as_ref().filter(|it| it.label(ID_LABEL).is_some()).map(|it| it.view.id),
+        );
+    }
+
+    pub(super) fn other(&self, kind: &str, action: &str, id: &str, name: &str) {
+        self.add(
+            event(kind, action, json!({ "ID": id, "Attributes": { "name": name } }), now_ns()),
+            None,
+        );
+    }
+
+    fn add(&self, event: Value, job: Option<gossip_core::id::JobId>) {
+        let mut past = self.past.lock().unwrap_or_else(PoisonError::into_inner);
+        if past.len() == KEPT {
+            past.pop_front();
+        }
+        past.push_back((event.clone(), job));
+        let _no_reader = self.live.send(event);
+    }
+}
+
+/// Turns the cluster's events into those of containers that the caller can see.
+struct Mapper {
+    call: Call,
+    known: Vec<Container>,
+}
+
+impl Mapper {
+    fn find(&self, slot: &SlotId) -> Option<Value> {
+        let is_it = |it: &&Container| {
+            it.job.as_ref().is_some_and(|it| it.lineage.contains(&slot.job))
+                && it.task.as_ref().is_none_or(|it| it.view.slot.index == slot.index)
+        };
+        let past = self.call.engine.events.past.lock().unwrap_or_else(PoisonError::into_inner);
+        self.known.iter().find(is_it).map(actor).or_else(|| {
+            Some(past.iter().rev().find(|it| it.1 == Some(slot.job))?.0["Actor"].clone())
+        })
+    }
+
+    async fn map(&mut self, it: &Event, may_look: bool) -> Option<Value> {
+        let (slot, action, end) = match &it.what {
+            What::Running { slot, .. } => (slot, "start".to_owned(), None),
+            What::Ended { slot, end, .. } | What::Restarting { slot, end, .. } => {
+                (slot, "die".to_owned(), Some(end.exit_code()))
+            }
+            What::Checked { slot, health, .. } => {
+                (slot, format!("health_status: {}", health.state.as_str()), None)
+            }
+            _ => return None,
+        };
+        if may_look && self.find(slot).is_none() {
+            self.known = container::all(&self.call).await.ok()?;
+        }
+        let mut actor = self.find(slot)?;
+        end.into_iter().for_each(|code| actor["Attributes"]["exitCode"] = code.to_string().into());
+        Some(event("container", &action, actor, it.at.0 * 1_000_000 + 999_999))
+    }
+}
+
+fn passes(filters: &Filters, event: &Value) -> bool {
+    let (actor, action) = (&event["Actor"], text(&event["Action"]));
+    let is_named = |kind: &str| {
+        filters.any(kind, |it| {
+            event["Type"] == kind
+                && (text(&actor["ID"]).starts_with(it) || actor["Attributes"]["name"] == it)
+        })
+    };
+    filters.is("type", text(&event["Type"]))
+        && filters.any("event", |it| action == it || action.split(':').next() == Some(it))
+        && filters.any("image", |it| {
+            actor["Attributes"]["image"] == it || actor["Attributes"]["name"] == it
+        })
+        && filters.has_labels(&actor["Attributes"])
+        && ["container", "network", "volume"].into_iter().all(is_named)
+}
+
+pub(super) fn stream(call: &Call) -> Reply {
+    let filters =
+        call.filters(&["type", "event", "container", "image", "network", "volume", "label"])?;
+    let (since, until) = (call.time("since")?, call.time("until")?);
+    let (past, mut live): (Vec<Arc<Event>>, _) =
+        call.service.follow_task_events(&call.principal)?;
+    let (mut all, mut own): (Vec<_>, _) = {
+        let past = call.engine.events.past.lock().unwrap_or_else(PoisonError::into_inner);
+        (past.iter().map(|it| it.0.clone()).collect(), call.engine.events.live.subscribe())
+    };
+    let mut mapper = Mapper { call: call.clone(), known: Vec::new() };
+    json_lines(produced(&call.service, async move |to| {
+        let time = |it: &Value| it["timeNano"].as_u64().unwrap_or(0);
+        let is_wanted = |it: &Value| {
+            passes(&filters, it)
+                && since.is_none_or(|since| time(it) >= since)
+                && until.is_none_or(|until| time(it) <= until)
+        };
+        mapper.known = container::all(&mapper.call).await.ok()?;
+        for event in &past {
+            all.extend(mapper.map(event, false).await);
+        }
+        all.retain(|it| (since.is_some() || until.is_some()) && is_wanted(it));
+        all.sort_by_key(time);
+        for event in &all {
+            send_line(&to, event).await?;
+        }
+        let mut end = std::pin::pin!(tokio::time::sleep(
+            until.map_or(Duration::MAX, |it| Duration::from_nanos(it.saturating_sub(now_ns())))
+        ));
+        loop {
+            // The cluster's events come first, so that an end is told before the removal.
+            let event = tokio::select! {
+                biased;
+                event = live.recv() => match event {
+                    Ok(event) => mapper.map(&event, true).await,
+                    // A client that has missed events lists again when it reconnects.
+                    Err(RecvError::Lagged(_) | RecvError::Closed) => return None,
+                },
+                event = own.recv() => Some(event.ok()?),
+                () = &mut end => return Some(()),
+            };
+            if let Some(event) = event.filter(is_wanted) {
+                send_line(&to, &event).await?;
+            }
+        }
+    }))
+}

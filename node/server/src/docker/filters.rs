@@ -1,0 +1,71 @@
+//! The `filters` parameter of lists.
+
+use std::collections::BTreeMap;
+
+use serde_json::Value;
+
+use super::{entries, text, words};
+
+#[derive(Debug, Default)]
+pub(super) struct Filters(BTreeMap<String, Vec<String>>);
+
+impl Filters {
+    /// Each name has a list of values, or an object whose keys are the values.
+    pub(super) fn parse(json: &str, known: &[&str]) -> Result<Self, String> {
+        let given: BTreeMap<String, Value> =
+            serde_json::from_str(json).map_err(|error| format!("invalid filter: {error}"))?;
+        if let Some(unknown) = given.keys().find(|it| !known.contains(&it.as_str())) {
+            return Err(format!(
+                "invalid filter '{unknown}'; the supported ones are {}",
+                known.join(", ")
+            ));
+        }
+        let values = |value: &Value| {
+            words(value).into_iter().chain(entries(value).map(|it| it.0.clone())).collect()
+        };
+        Ok(Self(given.iter().map(|(name, value)| (name.clone(), values(value))).collect()))
+    }
+
+    pub(super) fn values(&self, name: &str) -> &[String] {
+        self.0.get(name).map_or(&[], Vec::as_slice)
+    }
+
+    /// Whether the filter is absent, or one of its values passes.
+    pub(super) fn any(&self, name: &str, passes: impl Fn(&str) -> bool) -> bool {
+        self.values(name).is_empty() || self.values(name).iter().any(|it| passes(it))
+    }
+
+    pub(super) fn is(&self, name: &str, value: &str) -> bool {
+        self.any(name, |it| it == value)
+    }
+
+    pub(super) fn is_true(&self, name: &str, value: bool) -> bool {
+        self.any(name, |it| ["true", "1"].contains(&it) == value)
+    }
+
+    /// Matches a part of a name. Of regular expressions, only `^` and `$` are understood.
+    pub(super) fn has_name(&self, name: &str) -> bool {
+        self.any("name", |pattern| {
+            let part = pattern
+                .trim_start_matches('^')
+                .trim_start_matches("/?")
+                .trim_start_matches('/')
+                .trim_end_matches('$')
+                .replace("\\.", ".");
+            match (pattern.starts_with('^'), pattern.ends_with('$')) {
+                (true, true) => name == part,
+                (true, false) => name.starts_with(&part),
+                (false, true) => name.ends_with(&part),
+                (false, false) => name.contains(&part),
+            }
+        })
+    }
+
+    pub(super) fn has_labels(&self, labels: &Value) -> bool {
+        let has = |wanted: &String| match wanted.split_once('=') {
+            Some((name, value)) => labels.get(name).is_some_and(|it| text(it) == value),
+            None => labels.get(wanted).is_some(),
+        };
+        self.values("label").iter().all(has) && !self.values("label!").iter().any(has)
+    }
+}

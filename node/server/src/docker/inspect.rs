@@ -1,0 +1,288 @@
+//! Describes containers, for `docker ps` and `docker inspect`.
+
+use gossip_core::container::{ContainerSpec, MountSpec, NetworkSpec};
+use gossip_core::spec::{JobKind, JobSpec, Program, Streams, TaskSpec};
+use serde_json::{Map, Value, json};
+use starling_agent::event_loop::handle::wall_now;
+use starling_api::query::Named;
+use starling_api::times::{age, timestamp};
+
+use super::container::{self, Container};
+use super::translate::is_unset;
+use super::{Call, Reply, create, entries, items, networks, ok, text, words};
+
+const NEVER: &str = "0001-01-01T00:00:00Z";
+
+/// The job that it runs as, or would.
+fn spec(it: &Container) -> Option<JobSpec> {
+    let planned = it
+        .record
+        .as_ref()
+        .filter(|_| !it.is_active())
+        .and_then(|record| create::job(record, &it.namespace, &[]).ok());
+    planned.map(|it| it.0).or_else(|| Some(it.job.as_ref()?.spec.clone()))
+}
+
+fn main_task(spec: Option<&JobSpec>) -> Option<&TaskSpec> {
+    spec?.groups.first()?.tasks.first()
+}
+
+fn health(it: &Container) -> Option<&'static str> {
+    Some(it.task.as_ref()?.view.health.as_ref()?.state.as_str())
+}
+
+fn image_id(it: &Container) -> String {
+    let pinned = || Some(format!("sha256:{}", it.job.as_ref()?.main_task()?.run.image()?.id?));
+    it.record
+        .as_ref()
+        .map(|it| it.image_id.clone())
+        .filter(|it| !it.is_empty())
+        .or_else(pinned)
+        .unwrap_or_default()
+}
+
+/// Each with the container's port, its protocol, and the address and port that lead to it.
+fn ports(it: &Container, own: Option<&ContainerSpec>) -> Vec<(u16, &'static str, String, u16)> {
+    let protocol = |udp| if udp { "udp" } else { "tcp" };
+    let running = it.task.iter().filter(|it| it.is_running());
+    let published = running.clone().flat_map(|it| &it.view.ports).map(|it| {
+        (
+            it.container,
+            protocol(it.udp),
+            it.host_ip.map_or("0.0.0.0".to_owned(), |it| it.to_string()),
+            it.host,
+        )
+    });
+    let ingress = running
+        .zip(own)
+        .flat_map(|it| &it.1.networking.ingress)
+        .map(|it| (it.target, protocol(it.udp), "0.0.0.0".to_owned(), it.published));
+    published.chain(ingress).collect()
+}
+
+fn mounts(own: Option<&ContainerSpec>) -> Vec<Value> {
+    let one = |mount: &MountSpec| match mount {
+        MountSpec::Bind { source, target, read_only, .. } => Some(
+            json!({ "Type": "bind", "Source": source, "Destination": target, "RW": !read_only, "Mode": "", "Propagation": "rprivate" }),
+        ),
+        // Compose would pass the name of an anonymous volume to the next container.
+        MountSpec::Volume { .. } if mount.is_anonymous() => None,
+        MountSpec::Volume { name, target, read_only, .. } => Some(
+            json!({ "Type": "volume", "Name": name, "Source": "", "Destination": target, "Driver": "local", "RW": !read_only, "Mode": "" }),
+        ),
+        MountSpec::Tmpfs { .. } => None,
+    };
+    own.iter().flat_map(|it| &it.mounts).filter_map(one).collect()
+}
+
+/// The name of its network mode, and its networks by name.
+fn endpoints(
+    call: &Call,
+    it: &Container,
+    own: Option<&ContainerSpec>,
+) -> (String, Map<String, Value>) {
+    let names = match own.map(|it| (&it.network, &it.networking)) {
+        Some((NetworkSpec::Bridge, networking)) => networking
+            .networks_in(&it.namespace)
+            .iter()
+            .map(|it| networks::shown(call, &it.namespace, &it.name))
+            .collect(),
+        Some((NetworkSpec::Job(owner), _)) => return (format!("container:{owner}"), Map::new()),
+        Some((NetworkSpec::None, _)) => vec!["none".to_owned()],
+        Some((NetworkSpec::Host, _)) | None => vec!["host".to_owned()],
+    };
+    let address =
+        it.task.as_ref().and_then(|it| it.address).map_or(String::new(), |it| it.to_string());
+    let endpoint = |name: &String| {
+        let aliases = own.map(|it| &it.networking.aliases);
+        (
+            name.clone(),
+            json!({ "NetworkID": networks::id(call, name), "EndpointID": it.id, "IPAddress": address, "IPPrefixLen": if address.is_empty() { 0 } else { 32 }, "Aliases": aliases, "DNSNames": aliases }),
+        )
+    };
+    (names.first().cloned().unwrap_or_default(), names.iter().map(endpoint).collect())
+}
+
+fn argv(task: Option<&TaskSpec>) -> (Option<Vec<String>>, Vec<String>) {
+    match task.map(|it| &it.run) {
+        Some(Program::Container(it)) => (it.entrypoint.clone(), it.argv.clone()),
+        Some(Program::Process { argv, .. }) => (None, argv.clone()),
+        None => (None, Vec::new()),
+    }
+}
+
+pub(super) fn summary(call: &Call, it: &Container) -> Value {
+    let spec = spec(it);
+    let (task, since) =
+        (main_task(spec.as_ref()), it.task.as_ref().map_or(it.created(), |it| it.view.since));
+    let (own, ago) = (task.and_then(|it| it.run.container()), age(wall_now(), since));
+    let status = match (it.state(), health(it)) {
+        ("running", Some("starting")) => format!("Up {ago} (health: starting)"),
+        ("running", Some(health)) => format!("Up {ago} ({health})"),
+        ("running", None) => format!("Up {ago}"),
+        ("paused", _) => format!("Up {ago} (Paused)"),
+        ("exited", _) => format!("Exited ({}) {ago} ago", it.exit_code()),
+        ("restarting", _) => format!("Restarting ({}) {ago} ago", it.exit_code()),
+        ("dead", _) => "Dead (its node is unreachable)".to_owned(),
+        _ => "Created".to_owned(),
+    };
+    let ((mode, networks), (entrypoint, arguments)) = (endpoints(call, it, own), argv(task));
+    let ports = ports(it, own).into_iter().map(|(port, protocol, ip, public)| json!({ "PrivatePort": port, "Type": protocol, "IP": ip, "PublicPort": public }));
+    json!({
+        "Id": it.id, "Names": [format!("/{}", it.name)], "Image": it.image(), "ImageID": image_id(it), "Command": ([entrypoint.unwrap_or_default(), arguments].concat().join(" ")),
+        "Created": it.created().0 / 1000, "Ports": ports.collect::<Vec<_>>(), "Labels": it.labels(), "State": it.state(), "Status": status,
+        "HostConfig": { "NetworkMode": mode }, "NetworkSettings": { "Networks": networks }, "Mounts": mounts(own),
+    })
+}
+
+pub(super) async fn list(call: &Call) -> Reply {
+    let filters = call.filters(&[
+        "id", "name", "label", "status", "ancestor", "exited", "health", "network", "volume",
+    ])?;
+    let limit =
+        call.number::<i64>("limit")?.and_then(|it| usize::try_from(it).ok()).filter(|it| *it > 0);
+    let with_ended = call.flag("all")
+        || limit.is_some()
+        || !filters.values("status").is_empty()
+        || !filters.values("exited").is_empty();
+    let is_wanted = |it: &&Container| {
+        (with_ended || ["running", "paused", "restarting"].contains(&it.state()))
+            && filters.any("id", |id| it.id.starts_with(id))
+            && filters.has_name(&it.name)
+            && filters.has_labels(&it.labels())
+            && filters.is("status", it.state())
+            && filters.any("ancestor", |name| {
+                it.image() == name
+                    || it.image() == format!("{name}:latest")
+                    || image_id(it).contains(name)
+            })
+            && filters
+                .any("exited", |code| it.state() == "exited" && it.exit_code().to_string() == code)
+            && filters.is("health", health(it).unwrap_or("none"))
+    };
+    let is_connected = |it: &Value| {
+        filters.any("network", |wanted| {
+            entries(&it["NetworkSettings"]["Networks"])
+                .any(|(name, it)| name == wanted || text(&it["NetworkID"]).starts_with(wanted))
+        }) && filters.any("volume", |wanted| {
+            items(&it["Mounts"]).any(|it| it["Name"] == wanted || it["Destination"] == wanted)
+        })
+    };
+    ok(container::all(call)
+        .await?
+        .iter()
+        .filter(is_wanted)
+        .map(|it| summary(call, it))
+        .filter(is_connected)
+        .take(limit.unwrap_or(usize::MAX))
+        .collect())
+}
+
+/// The configuration of a task that was not created through this API.
+fn derived(spec: &JobSpec, task: &TaskSpec) -> Value {
+    let (own, (entrypoint, arguments)) = (task.run.container(), argv(Some(task)));
+    let host = json!({
+        "RestartPolicy": { "Name": if spec.kind == JobKind::Service { "always" } else if task.restart.is_some() { "on-failure" } else { "no" } },
+        "Memory": task.limits.memory_bytes.unwrap_or(0), "NanoCpus": task.limits.cpu_milli.unwrap_or(0) * 1_000_000, "ReadonlyRootfs": own.is_some_and(|it| it.read_only),
+    });
+    json!({
+        "Env": task.env.iter().map(|(name, value)| format!("{name}={value}")).collect::<Vec<_>>(), "Cmd": arguments, "Entrypoint": entrypoint,
+        "User": own.and_then(|it| it.user.as_ref()), "WorkingDir": own.and_then(|it| it.directory.as_ref()),
+        "Tty": task.streams == Streams::Terminal, "OpenStdin": task.streams != Streams::Closed, "HostConfig": host,
+    })
+}
+
+/// Fills in what the image says where the container says nothing.
+fn inherit(config: &mut Value, image: &Value) {
+    let own = words(&config["Env"]);
+    let is_replaced =
+        |it: &String| own.iter().any(|own| own.split('=').next() == it.split('=').next());
+    config["Env"] = own
+        .iter()
+        .cloned()
+        .chain(words(&image["Env"]).into_iter().filter(|it| !is_replaced(it)))
+        .collect();
+    let has_entrypoint = !config["Entrypoint"].is_null();
+    for field in ["Cmd", "Entrypoint", "User", "WorkingDir", "Healthcheck", "StopSignal"] {
+        if is_unset(&config[field])
+            && !(has_entrypoint && ["Cmd", "Entrypoint"].contains(&field))
+            && !image[field].is_null()
+        {
+            config[field] = image[field].clone();
+        }
+    }
+    for field in
+        ["Labels", "ExposedPorts", "Volumes"].into_iter().filter(|it| !is_unset(&image[it]))
+    {
+        config[field] = entries(&image[field])
+            .chain(entries(&config[field]))
+            .map(|(key, it)| (key.clone(), it.clone()))
+            .collect();
+    }
+}
+
+pub(super) async fn inspect(call: &Call, it: &Container) -> Reply {
+    let spec = spec(it);
+    let (task, view) = (main_task(spec.as_ref()), it.task.as_ref().map(|it| &it.view));
+    let own = task.and_then(|it| it.run.container());
+    let mut config = it
+        .record
+        .as_ref()
+        .map(|it| it.config.clone())
+        .or(spec.as_ref().zip(task).map(|(spec, task)| derived(spec, task)))
+        .unwrap_or(json!({}));
+    let [_, host] = ["NetworkingConfig", "HostConfig"]
+        .map(|field| config.as_object_mut().and_then(|it| it.remove(field)));
+    let mut host = host.filter(Value::is_object).unwrap_or(json!({}));
+    (config["Image"], config["Labels"], config["Tty"]) =
+        (it.image().into(), it.labels(), it.has_terminal().into());
+    config["Hostname"] =
+        own.and_then(|it| it.hostname.clone()).unwrap_or_else(|| it.name.replace('.', "-")).into();
+    if let Ok(image) =
+        call.service.inspect_image(&call.principal, Named { name: image_id(it) }).await
+    {
+        inherit(&mut config, &image.config["config"]);
+    }
+    let (mode, networks) = endpoints(call, it, own);
+    if is_unset(&host["NetworkMode"]) {
+        host["NetworkMode"] = mode.into();
+    }
+    if is_unset(&host["LogConfig"]["Type"]) {
+        host["LogConfig"] = json!({ "Type": "local", "Config": {} });
+    }
+    let mut bindings: Map<_, _> = entries(&config["ExposedPorts"])
+        .filter(|_| it.is_active())
+        .map(|it| (it.0.clone(), Value::Null))
+        .collect();
+    for (port, protocol, ip, public) in ports(it, own) {
+        let all = bindings.entry(format!("{port}/{protocol}")).or_insert(Value::Null);
+        *all = items(all)
+            .cloned()
+            .chain([json!({ "HostIp": ip, "HostPort": public.to_string() })])
+            .collect();
+    }
+    let (state, command) =
+        (it.state(), [words(&config["Entrypoint"]), words(&config["Cmd"])].concat());
+    let started = view.filter(|_| state != "created").map(|view| {
+        if view.ended {
+            it.job.as_ref().map_or(view.since, |it| it.view.submitted)
+        } else {
+            view.since
+        }
+    });
+    let mut status = json!({
+        "Status": state, "Running": (["running", "paused", "restarting"].contains(&state)), "Paused": state == "paused", "Restarting": state == "restarting", "Dead": state == "dead",
+        "OOMKilled": view.is_some_and(|it| it.detail.contains("out of memory")), "ExitCode": it.exit_code(), "Error": "",
+        "StartedAt": started.map_or(NEVER.to_owned(), timestamp), "FinishedAt": view.filter(|it| it.ended).map_or(NEVER.to_owned(), |it| timestamp(it.since)),
+    });
+    if let Some(health) = view.and_then(|it| it.health.as_ref()) {
+        status["Health"] = json!({ "Status": health.state.as_str(), "Log": Vec::from_iter((!health.output.is_empty()).then(|| json!({ "Output": health.output }))) });
+    }
+    let address =
+        it.task.as_ref().and_then(|it| it.address).map_or(String::new(), |it| it.to_string());
+    ok(json!({
+        "Id": it.id, "Name": format!("/{}", it.name), "Created": timestamp(it.created()), "Path": command.first().map_or("", String::as_str), "Args": command.get(1..).unwrap_or_default(),
+        "State": status, "Image": image_id(it), "RestartCount": view.map_or(0, |it| it.restarts), "Driver": "starling", "Platform": "linux", "Config": config, "HostConfig": host, "Mounts": mounts(own),
+        "NetworkSettings": { "IPAddress": address, "Ports": bindings, "Networks": networks }, "Starling": { "Job": it.job.as_ref().map(|it| it.spec.reference()), "Node": view.map(|it| &it.node_name) },
+    }))
+}

@@ -1,0 +1,246 @@
+//! Networks. All of them span the cluster, and `bridge` is the caller's default network.
+
+use std::collections::BTreeMap;
+
+use axum::http::StatusCode;
+use axum::response::IntoResponse as _;
+use gossip_core::container::DEFAULT_NETWORK;
+use serde_json::{Value, json};
+use starling_api::Ack;
+use starling_api::network::CreateNetwork;
+
+use super::container::{self, Record};
+use super::translate::{network_name, set_fields};
+use super::{Call, Refusal, Reply, created, entries, id_of, inspect, no_content, ok, text};
+
+const BUILT_IN: [&str; 3] = ["bridge", "host", "none"];
+
+pub(super) async fn dispatch(call: &Call, method: &str, path: &[&str]) -> Option<Reply> {
+    Some(match (method, path) {
+        ("GET", []) => list(call).await,
+        ("POST", ["create"]) => create(call).await,
+        ("POST", ["prune"]) => prune(call).await,
+        ("GET", [name]) => inspect(call, name).await,
+        ("DELETE", [name]) => {
+            async { remove(call, &find(call, name).await?).await }.await.and_then(|()| no_content())
+        }
+        ("POST", [name, verb @ ("connect" | "disconnect")]) => {
+            connect(call, name, *verb == "connect").await
+        }
+        _ => return None,
+    })
+}
+
+pub(super) fn shown(call: &Call, namespace: &str, name: &str) -> String {
+    call.shown(namespace, if name == DEFAULT_NETWORK { "bridge" } else { name })
+}
+
+pub(super) fn id(call: &Call, shown: &str) -> String {
+    id_of(&format!("network {} {shown}", call.namespace()))
+}
+
+/// Each has its name in the cluster under `Options`.
+async fn all(call: &Call) -> Result<Vec<Value>, Refusal> {
+    let one = |name: &str,
+               driver: &str,
+               reference: String,
+               internal: bool,
+               labels: &BTreeMap<String, String>| {
+        json!({
+            "Name": name, "Id": id(call, name), "Created": "0001-01-01T00:00:00Z", "Scope": if driver == "overlay" { "swarm" } else { "local" }, "Driver": driver, "EnableIPv4": true, "EnableIPv6": false,
+            "IPAM": { "Driver": "default", "Config": [] }, "Internal": internal, "Attachable": true, "Ingress": false, "Containers": {}, "Options": { "starling.network": reference }, "Labels": labels,
+        })
+    };
+    let own = call.service.list_networks(&call.principal).await?.items;
+    let own = own.iter().map(|it| {
+        one(
+            &shown(call, &it.namespace, &it.name),
+            "overlay",
+            format!("{}/{}", it.namespace, it.name),
+            it.internal,
+            &it.labels,
+        )
+    });
+    Ok(own
+        .chain(
+            [("host", "host"), ("none", "null")]
+                .map(|(name, driver)| one(name, driver, name.to_owned(), false, &BTreeMap::new())),
+        )
+        .collect())
+}
+
+pub(super) async fn find(call: &Call, name: &str) -> Result<Value, Refusal> {
+    let (all, name) = (all(call).await?, network_name(name));
+    let found = all
+        .iter()
+        .find(|it| it["Name"] == name)
+        .or_else(|| all.iter().find(|it| text(&it["Id"]).starts_with(name)));
+    found
+        .cloned()
+        .ok_or_else(|| Refusal(StatusCode::NOT_FOUND, format!("network {name} not found")))
+}
+
+/// The name by which a job of the caller's namespace refers to a network.
+pub(super) async fn reference(call: &Call, name: &str) -> Result<String, Refusal> {
+    let network = find(call, name).await?;
+    let full = text(&network["Options"]["starling.network"]);
+    Ok(if full.starts_with(&format!("{}/", call.namespace())) {
+        text(&network["Name"])
+    } else {
+        full
+    }
+    .to_owned())
+}
+
+/// Replaces the ids of networks in a container's configuration by their names.
+pub(super) async fn use_names(call: &Call, config: &mut Value) -> Result<(), Refusal> {
+    let mode = text(&config["HostConfig"]["NetworkMode"]).to_owned();
+    if !BUILT_IN.contains(&network_name(&mode)) && !mode.starts_with("container:") {
+        config["HostConfig"]["NetworkMode"] = reference(call, &mode).await?.into();
+    }
+    if let Some(endpoints) =
+        config.pointer_mut("/NetworkingConfig/EndpointsConfig").and_then(Value::as_object_mut)
+    {
+        for (name, settings) in
+            std::mem::take(endpoints).into_iter().filter(|it| !it.0.starts_with("container:"))
+        {
+            endpoints.insert(
+                if BUILT_IN.contains(&network_name(&name)) {
+                    network_name(&name).to_owned()
+                } else {
+                    reference(call, &name).await?
+                },
+                settings,
+            );
+        }
+    }
+    Ok(())
+}
+
+async fn list(call: &Call) -> Reply {
+    let filters = call.filters(&["name", "id", "label", "driver", "scope", "type"])?;
+    let is_wanted = |it: &Value| {
+        filters.has_name(text(&it["Name"]))
+            && filters.has_labels(&it["Labels"])
+            && filters.any("id", |id| text(&it["Id"]).starts_with(id))
+            && filters.is("driver", text(&it["Driver"]))
+            && filters.is("scope", text(&it["Scope"]))
+            && filters.is(
+                "type",
+                if BUILT_IN.contains(&text(&it["Name"])) { "builtin" } else { "custom" },
+            )
+    };
+    ok(all(call).await?.into_iter().filter(is_wanted).collect())
+}
+
+async fn inspect(call: &Call, name: &str) -> Reply {
+    let mut network = find(call, name).await?;
+    for it in container::all(call).await?.iter().filter(|it| it.is_active()) {
+        if let Some(endpoint) =
+            inspect::summary(call, it)["NetworkSettings"]["Networks"].get(text(&network["Name"]))
+        {
+            let address = Some(text(&endpoint["IPAddress"]))
+                .filter(|it| !it.is_empty())
+                .map_or(String::new(), |it| format!("{it}/32"));
+            network["Containers"][&it.id] =
+                json!({ "Name": it.name, "EndpointID": it.id, "IPv4Address": address });
+        }
+    }
+    ok(network)
+}
+
+async fn create(call: &Call) -> Reply {
+    let body = call.json()?;
+    let name = text(&body["Name"]);
+    if !["", "bridge", "overlay"].contains(&text(&body["Driver"]))
+        || body["EnableIPv6"] == true
+        || body["Ingress"] == true
+        || body["IPAM"]["Config"][0].is_object()
+    {
+        return Err(Refusal::unsupported(
+            "other network drivers, IPv6, ingress networks or subnets",
+            "every network is part of the cluster's overlay",
+        ));
+    }
+    if BUILT_IN.contains(&network_name(name)) || name.contains('/') {
+        return Err(Refusal(
+            StatusCode::FORBIDDEN,
+            format!("{name} is a pre-defined network or no valid name"),
+        ));
+    }
+    let labels =
+        entries(&body["Labels"]).map(|(key, it)| (key.clone(), text(it).to_owned())).collect();
+    call.service
+        .create_network(
+            &call.principal,
+            Ack::Local,
+            CreateNetwork { name: name.to_owned(), internal: body["Internal"] == true, labels },
+        )
+        .await?;
+    call.engine.events.other("network", "create", &id(call, name), name);
+    let unused = set_fields(&body["Options"]);
+    created(
+        json!({ "Id": id(call, name), "Warning": if unused.is_empty() { String::new() } else { format!("these options have no effect: {}", unused.join(", ")) } }),
+    )
+}
+
+async fn remove(call: &Call, network: &Value) -> Result<(), Refusal> {
+    let name = text(&network["Name"]);
+    if BUILT_IN.contains(&name) {
+        return Err(Refusal(
+            StatusCode::FORBIDDEN,
+            format!("{name} is a pre-defined network and cannot be removed"),
+        ));
+    }
+    call.service
+        .remove_network(&call.principal, text(&network["Options"]["starling.network"]), Ack::Local)
+        .await?;
+    call.engine.events.other("network", "destroy", text(&network["Id"]), name);
+    Ok(())
+}
+
+async fn prune(call: &Call) -> Reply {
+    let (filters, mut removed) = (call.filters(&["label", "label!"])?, Vec::new());
+    let is_own = |it: &&Value| {
+        text(&it["Options"]["starling.network"]).starts_with(&format!("{}/", call.namespace()))
+    };
+    for network in
+        all(call).await?.iter().filter(is_own).filter(|it| filters.has_labels(&it["Labels"]))
+    {
+        match remove(call, network).await {
+            Err(Refusal(StatusCode::CONFLICT | StatusCode::FORBIDDEN, _)) => {}
+            done => removed.push(done.map(|()| network["Name"].clone())?),
+        }
+    }
+    ok(json!({ "NetworksDeleted": removed }))
+}
+
+async fn connect(call: &Call, name: &str, joins: bool) -> Reply {
+    let (body, name) = (call.json()?, reference(call, name).await?);
+    let it = container::find(call, text(&body["Container"])).await?;
+    let record = it.record.clone().filter(|_| !it.is_active());
+    let mut record: Record = record.ok_or_else(|| {
+        Refusal::unsupported("changing the networks of a running container", "stop it first")
+    })?;
+    let mode = network_name(text(&record.config["HostConfig"]["NetworkMode"])).to_owned();
+    let mut endpoints = record.config["NetworkingConfig"]["EndpointsConfig"]
+        .as_object()
+        .cloned()
+        .unwrap_or_default();
+    if mode != "none" && (mode != "bridge" || endpoints.is_empty()) {
+        endpoints.entry(mode).or_insert(json!({}));
+    }
+    if joins {
+        endpoints.insert(name, body["EndpointConfig"].clone());
+    } else if endpoints.remove(&name).is_none() {
+        return Err(Refusal::bad(format!(
+            "container {} is not connected to network {name}",
+            it.id
+        )));
+    }
+    record.config["HostConfig"]["NetworkMode"] =
+        endpoints.keys().next().map_or("none", String::as_str).into();
+    record.config["NetworkingConfig"] = json!({ "EndpointsConfig": endpoints });
+    super::create::job(&record, &it.namespace, &[])?;
+    it.store(call, Some(&record)).await.map(|()| StatusCode::OK.into_response())
+}

@@ -1,0 +1,286 @@
+//! Translates between a Swarm service's spec and a job.
+
+use gossip_core::container::ImageSpec;
+use gossip_core::spec::JobSpec;
+use serde_json::{Value, json};
+
+use crate::docker::container::user_labels;
+use crate::docker::translate::{Translation, set_fields};
+use crate::docker::{Call, Refusal, entries, items, networks, text, words};
+
+/// The label of a job that holds the spec that it was made from.
+const SPEC_LABEL: &str = "starling.docker.spec";
+const IMAGE: &str = "/TaskTemplate/ContainerSpec/Image";
+const REPLICAS: &str = "/Mode/Replicated/Replicas";
+const FORCE: &str = "/TaskTemplate/ForceUpdate";
+
+/// Fields of a service's container, and their places in the configuration of a plain one.
+const CONTAINER: [(&str, &str); 13] = [
+    ("Image", "Image"),
+    ("Args", "Cmd"),
+    ("Command", "Entrypoint"),
+    ("Env", "Env"),
+    ("Dir", "WorkingDir"),
+    ("User", "User"),
+    ("Hostname", "Hostname"),
+    ("TTY", "Tty"),
+    ("OpenStdin", "OpenStdin"),
+    ("StopSignal", "StopSignal"),
+    ("Healthcheck", "Healthcheck"),
+    ("Labels", "Labels"),
+    ("Mounts", "Mounts"),
+];
+const HOST: [(&str, &str); 11] = [
+    ("ReadOnly", "ReadonlyRootfs"),
+    ("Init", "Init"),
+    ("Groups", "GroupAdd"),
+    ("Sysctls", "Sysctls"),
+    ("CapabilityAdd", "CapAdd"),
+    ("CapabilityDrop", "CapDrop"),
+    ("Ulimits", "Ulimits"),
+    ("OomScoreAdj", "OomScoreAdj"),
+    ("DNSConfig/Nameservers", "Dns"),
+    ("DNSConfig/Search", "DnsSearch"),
+    ("DNSConfig/Options", "DnsOptions"),
+];
+
+/// What was sent, with what can also be changed elsewhere as it is now. A service that was not
+/// created through this API shows only those parts and its ports.
+pub(super) fn spec_of(call: &Call, job: &JobSpec) -> Value {
+    let (group, sent) = (
+        job.groups.first(),
+        job.labels.get(SPEC_LABEL).and_then(|it| serde_json::from_str::<Value>(it).ok()),
+    );
+    let task = group.and_then(|it| it.tasks.first());
+    let ingress = group.and_then(|it| it.networking()).into_iter().flat_map(|it| &it.ingress);
+    let ports = ingress.map(|it| json!({ "Protocol": if it.udp { "udp" } else { "tcp" }, "TargetPort": it.target, "PublishedPort": it.published, "PublishMode": "ingress" }));
+    let is_sound = |it: &Value| it["TaskTemplate"]["ContainerSpec"].is_object();
+    let mut spec = sent.filter(is_sound).unwrap_or_else(|| json!({ "Labels": user_labels(&job.labels), "EndpointSpec": { "Mode": "vip", "Ports": ports.collect::<Vec<_>>() } }));
+    spec["Name"] = call.shown(&job.namespace, &job.name).into();
+    spec["Mode"] = if job.global {
+        json!({ "Global": {} })
+    } else {
+        json!({ "Replicated": { "Replicas": group.map(|it| it.count) } })
+    };
+    spec["TaskTemplate"]["ContainerSpec"]["Image"] =
+        task.and_then(|it| it.run.image()).map_or("<process>", |it| &it.name).into();
+    spec["TaskTemplate"]["ForceUpdate"] = job.update.anew.into();
+    spec
+}
+
+fn take(spec: &mut Value, pointer: &str) -> Value {
+    spec.pointer_mut(pointer).map(Value::take).unwrap_or_default()
+}
+
+/// Changes the replicas, the image or the restart counter of a service that was not created here.
+fn adjust(call: &Call, mut wanted: Value, old: &JobSpec) -> Result<JobSpec, Refusal> {
+    let (mut shown, mut job) = (spec_of(call, old), old.as_asked());
+    let [(replicas, _), (image, old_image), (force, _)] =
+        [REPLICAS, IMAGE, FORCE].map(|it| (take(&mut wanted, it), take(&mut shown, it)));
+    let value =
+        |of: &Value, path: &String| of.pointer(&format!("/{}", path.replace('.', "/"))).cloned();
+    let is_same = |path: &String| {
+        path.starts_with("Labels.")
+            || value(&wanted, path) == value(&shown, path)
+            || ["TaskTemplate.Runtime", "TaskTemplate.ContainerSpec.Isolation"]
+                .contains(&path.as_str())
+    };
+    if !set_fields(&wanted).iter().chain(&set_fields(&shown)).all(is_same)
+        || entries(&wanted["Labels"]).ne(entries(&shown["Labels"]))
+    {
+        return Err(Refusal::unsupported(
+            "this change of a service that was not created through the Docker API",
+            "use `starling update`",
+        ));
+    }
+    job.groups.iter_mut().for_each(|it| {
+        it.count = replicas.as_u64().and_then(|it| it.try_into().ok()).unwrap_or(it.count)
+    });
+    job.update.anew = force.as_u64().and_then(|it| it.try_into().ok()).unwrap_or(0);
+    job.tasks_mut()
+        .take(1)
+        .filter_map(|it| it.run.image_mut())
+        .filter(|_| image != old_image)
+        .for_each(|it| *it = ImageSpec::named(text(&image).to_owned()));
+    Ok(job)
+}
+
+pub(super) async fn job(
+    call: &Call,
+    sent: Value,
+    old: Option<&JobSpec>,
+) -> Result<(JobSpec, Vec<String>), Refusal> {
+    if let Some(old) = old.filter(|it| !it.labels.contains_key(SPEC_LABEL)) {
+        return adjust(call, sent, old).map(|it| (it, Vec::new()));
+    }
+    let (mut left, mut config) = (sent.clone(), json!({ "HostConfig": {} }));
+    let mut of_container =
+        |name: &str| take(&mut left, &format!("/TaskTemplate/ContainerSpec/{name}"));
+    CONTAINER.into_iter().for_each(|(from, to)| config[to] = of_container(from));
+    HOST.into_iter().for_each(|(from, to)| config["HostConfig"][to] = of_container(from));
+    config["HostConfig"]["Mounts"] = config["Mounts"].take();
+    let hosts = words(&of_container("Hosts")).into_iter().filter_map(|line| {
+        line.split_once(' ').map(|(ip, names)| {
+            names.split_whitespace().map(|it| format!("{it}:{ip}")).collect::<Vec<_>>()
+        })
+    });
+    config["HostConfig"]["ExtraHosts"] = hosts.flatten().collect();
+    config["StopTimeout"] =
+        json!(of_container("StopGracePeriod").as_u64().map(|it| it.div_ceil(1_000_000_000)));
+    config["HostConfig"]["SecurityOpt"] = json!(
+        (of_container("Privileges/NoNewPrivileges") == true).then_some(["no-new-privileges"])
+    );
+    let (grants, _isolation) = (
+        [
+            ("secret", "SecretName", of_container("Secrets")),
+            ("config", "ConfigName", of_container("Configs")),
+        ],
+        of_container("Isolation"),
+    );
+    for (from, to) in [("NanoCPUs", "NanoCpus"), ("MemoryBytes", "Memory"), ("Pids", "PidsLimit")] {
+        config["HostConfig"][to] =
+            take(&mut left, &format!("/TaskTemplate/Resources/Limits/{from}"));
+    }
+    let driver = take(&mut left, "/TaskTemplate/LogDriver");
+    config["HostConfig"]["LogConfig"] =
+        json!({ "Type": driver["Name"], "Config": driver["Options"] });
+    config["Labels"] = entries(&take(&mut left, "/Labels"))
+        .chain(entries(&config["Labels"]))
+        .map(|(key, it)| (key.clone(), it.clone()))
+        .collect();
+    for network in items(&take(&mut left, "/TaskTemplate/Networks"))
+        .chain(items(&take(&mut left, "/Networks")))
+    {
+        let name = networks::reference(call, text(&network["Target"])).await?;
+        config["HostConfig"]["NetworkMode"] = name.clone().into();
+        config["NetworkingConfig"]["EndpointsConfig"][name] =
+            json!({ "Aliases": network["Aliases"] });
+    }
+    let mut it = Translation::new(&config);
+    for (field, name, grant) in
+        grants.iter().flat_map(|(field, name, all)| items(all).map(move |it| (field, name, it)))
+    {
+        let file = &grant["File"];
+        if !["", "0"].contains(&text(&file["UID"]))
+            || !["", "0"].contains(&text(&file["GID"]))
+            || file["Mode"].as_u64().is_some_and(|it| it != 0 && it != 0o444)
+        {
+            it.warnings.push(format!(
+                "the file of {} belongs to root and has mode 0444",
+                text(&grant[name])
+            ));
+        }
+        it.push(
+            field,
+            format!(
+                "source={},target={}",
+                text(&grant[name]),
+                file["Name"].as_str().unwrap_or(text(&grant[name]))
+            ),
+        );
+    }
+    let name = take(&mut left, "/Name")
+        .as_str()
+        .filter(|it| !it.is_empty())
+        .map_or_else(|| format!("service-{:08x}", rand::random::<u32>()), str::to_owned);
+    it.set("name", old.map_or(name, |it| it.name.clone()).into());
+    it.set("namespace", old.map_or(call.namespace(), |it| &it.namespace).into());
+    scheduling(&mut it, &mut left)?;
+    let force = take(&mut left, FORCE).as_u64().and_then(|it| it.try_into().ok()).unwrap_or(0);
+    let mut job = it.finish(None)?;
+    it.warnings.extend(
+        set_fields(&left)
+            .iter()
+            .map(|it| format!("{it} is not supported by Starling and has no effect")),
+    );
+    job.update.anew = force;
+    job.labels.insert(SPEC_LABEL.to_owned(), sent.to_string());
+    Ok((job, it.warnings))
+}
+
+fn scheduling(it: &mut Translation, left: &mut Value) -> Result<(), Refusal> {
+    let mode = take(left, "/Mode");
+    if mode.get("ReplicatedJob").or(mode.get("GlobalJob")).is_some() {
+        return Err(Refusal::unsupported("job modes", "use `starling run --array`"));
+    }
+    let replicas = mode["Replicated"]["Replicas"].as_u64().unwrap_or(1);
+    it.fields.extend([if mode.get("Global").is_some() {
+        ("global".to_owned(), true.into())
+    } else {
+        ("replicas".to_owned(), replicas.into())
+    }]);
+    let defaults = [
+        ("/TaskTemplate/RestartPolicy/Condition", "any"),
+        ("/TaskTemplate/Runtime", "container"),
+        ("/EndpointSpec/Mode", "vip"),
+    ];
+    for (pointer, default) in defaults {
+        left.pointer_mut(pointer).filter(|it| *it == default).map(Value::take);
+    }
+    // Every node runs Linux, and the image decides the architectures.
+    take(left, "/TaskTemplate/Placement/Platforms");
+    // All nodes are managers.
+    let constraints = words(&take(left, "/TaskTemplate/Placement/Constraints"))
+        .into_iter()
+        .filter(|it| it.replace(' ', "") != "node.role==manager");
+    it.set("constraint", constraints.collect());
+    items(&take(left, "/TaskTemplate/Placement/Preferences")).for_each(|each| {
+        it.push("placement_pref", format!("spread={}", text(&each["Spread"]["SpreadDescriptor"])))
+    });
+    it.set("replicas_max_per_node", take(left, "/TaskTemplate/Placement/MaxReplicas"));
+    it.set("reserve_memory", take(left, "/TaskTemplate/Resources/Reservations/MemoryBytes"));
+    it.set(
+        "reserve_cpu",
+        json!(
+            take(left, "/TaskTemplate/Resources/Reservations/NanoCPUs")
+                .as_f64()
+                .filter(|it| *it > 0.0)
+                .map(|it| format!("{:.3}", it / 1e9))
+        ),
+    );
+    for resource in items(&take(left, "/TaskTemplate/Resources/Reservations/GenericResources"))
+        .map(|it| &it["DiscreteResourceSpec"])
+    {
+        match text(&resource["Kind"]) {
+            "gpu" | "NVIDIA-GPU" => it.set("gpus", resource["Value"].clone()),
+            kind => it.push("generic_resource", format!("{kind}={}", resource["Value"])),
+        }
+    }
+    it.fields.extend(
+        take(left, "/UpdateConfig/Parallelism")
+            .as_u64()
+            .map(|count| ("update_parallelism".to_owned(), count.into())),
+    );
+    it.set("update_order", take(left, "/UpdateConfig/Order"));
+    it.set(
+        "update_monitor",
+        json!(
+            take(left, "/UpdateConfig/Monitor")
+                .as_u64()
+                .filter(|it| *it > 0)
+                .map(|it| format!("{}ms", it / 1_000_000))
+        ),
+    );
+    if left["UpdateConfig"]["FailureAction"] != "continue" {
+        it.set("update_failure_action", take(left, "/UpdateConfig/FailureAction"));
+    }
+    for port in items(&take(left, "/EndpointSpec/Ports")) {
+        let published = port["PublishedPort"]
+            .as_u64()
+            .filter(|it| *it > 0)
+            .map_or(String::new(), |it| format!("published={it},"));
+        let given = |name: &str, default: &'static str| {
+            port[name].as_str().filter(|it| !it.is_empty()).unwrap_or(default)
+        };
+        it.push(
+            "publish",
+            format!(
+                "{published}target={},protocol={},mode={}",
+                port["TargetPort"],
+                given("Protocol", "tcp"),
+                given("PublishMode", "ingress")
+            ),
+        );
+    }
+    Ok(())
+}

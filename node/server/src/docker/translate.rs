@@ -1,0 +1,474 @@
+//! Translates the configuration of a container into a job. Pure.
+//!
+//! Invariant: a field that is set is applied, refused, or named in a warning.
+
+use gossip_core::container::{
+    ApiAccess, MountOptions, MountSpec, Provided, ProvidedMount, normalize_path,
+};
+use gossip_core::health::{HealthSpec, HealthTest};
+use gossip_core::spec::{JobSpec, Program};
+use serde_json::{Map, Value, json};
+use starling_api::job::{JobRequest, Outside, mounts};
+
+use super::{Refusal, entries, items, text, words};
+
+/// The label with which an admin gives a container more than read access to the Docker socket.
+pub(super) const SOCKET_LABEL: &str = "starling.docker.socket";
+
+/// Fields whose value is that of a `JobRequest` field.
+const SAME: [(&str, &str); 34] = [
+    ("/Image", "image"),
+    ("/Hostname", "hostname"),
+    ("/User", "user"),
+    ("/WorkingDir", "workdir"),
+    ("/Tty", "tty"),
+    ("/OpenStdin", "interactive"),
+    ("/Env", "env"),
+    ("/Labels", "label"),
+    ("/StopSignal", "stop_signal"),
+    ("/HostConfig/CapAdd", "cap_add"),
+    ("/HostConfig/CapDrop", "cap_drop"),
+    ("/HostConfig/Dns", "dns"),
+    ("/HostConfig/DnsSearch", "dns_search"),
+    ("/HostConfig/DnsOptions", "dns_option"),
+    ("/HostConfig/ExtraHosts", "add_host"),
+    ("/HostConfig/GroupAdd", "group_add"),
+    ("/HostConfig/Privileged", "privileged"),
+    ("/HostConfig/PublishAllPorts", "publish_all"),
+    ("/HostConfig/ReadonlyRootfs", "read_only"),
+    ("/HostConfig/SecurityOpt", "security_opt"),
+    ("/HostConfig/Sysctls", "sysctl"),
+    ("/HostConfig/Init", "init"),
+    ("/HostConfig/ShmSize", "shm_size"),
+    ("/HostConfig/PidMode", "pid"),
+    ("/HostConfig/UTSMode", "uts"),
+    ("/HostConfig/UsernsMode", "userns"),
+    ("/HostConfig/OomScoreAdj", "oom_score_adj"),
+    ("/HostConfig/Memory", "memory"),
+    ("/HostConfig/MemoryReservation", "memory_reservation"),
+    ("/HostConfig/MemorySwap", "memory_swap"),
+    ("/HostConfig/CpusetCpus", "cpuset_cpus"),
+    ("/HostConfig/PidsLimit", "pids_limit"),
+    ("/HostConfig/BlkioWeight", "blkio_weight"),
+    ("/HostConfig/LogConfig/Type", "log_driver"),
+];
+/// Fields that the API's routes read, and that are no part of the job.
+const OF_CLIENTS: [&str; 8] = [
+    "/AttachStdin",
+    "/AttachStdout",
+    "/AttachStderr",
+    "/StdinOnce",
+    "/ArgsEscaped",
+    "/HostConfig/AutoRemove",
+    "/HostConfig/ConsoleSize",
+    "/HostConfig/ContainerIDFile",
+];
+/// Without these a container would not be what was asked for, so a warning is not enough.
+const REFUSED: [&str; 7] = [
+    "VolumeDriver",
+    "VolumesFrom",
+    "Links",
+    "Runtime",
+    "MaskedPaths",
+    "ReadonlyPaths",
+    "DeviceCgroupRules",
+];
+
+/// A configuration whose fields are taken out as they are translated.
+#[derive(Debug)]
+pub(super) struct Translation {
+    left: Value,
+    pub(super) fields: Map<String, Value>,
+    pub(super) warnings: Vec<String>,
+    /// Whether it uses a path, a port or a device of the host that its client is on.
+    pub(super) is_local: bool,
+}
+
+pub(super) fn is_unset(value: &Value) -> bool {
+    match value {
+        Value::Null => true,
+        Value::Bool(it) => !it,
+        Value::Number(it) => it.as_f64() == Some(0.0),
+        Value::String(it) => it.is_empty(),
+        Value::Array(all) => all.is_empty(),
+        Value::Object(all) => all.is_empty(),
+    }
+}
+
+/// The paths of the fields that are set.
+pub(super) fn set_fields(value: &Value) -> Vec<String> {
+    let of_field = |(name, inner): (&String, &Value)| match inner {
+        Value::Object(_) => {
+            set_fields(inner).into_iter().map(|it| format!("{name}.{it}")).collect()
+        }
+        _ => Vec::from_iter((!is_unset(inner)).then(|| name.clone())),
+    };
+    entries(value).flat_map(of_field).collect()
+}
+
+/// Docker's default network has two names.
+pub(super) fn network_name(name: &str) -> &str {
+    if ["", "default"].contains(&name) { "bridge" } else { name }
+}
+
+impl Translation {
+    pub(super) fn new(config: &Value) -> Self {
+        Self { left: config.clone(), fields: Map::new(), warnings: Vec::new(), is_local: false }
+    }
+
+    fn take(&mut self, pointer: &str) -> Value {
+        self.left.pointer_mut(pointer).map(Value::take).unwrap_or_default()
+    }
+
+    pub(super) fn set(&mut self, field: &str, value: Value) {
+        self.fields.extend((!is_unset(&value)).then(|| (field.to_owned(), value)));
+    }
+
+    pub(super) fn push(&mut self, field: &str, item: String) {
+        let all = self.fields.entry(field).or_insert(json!([]));
+        all.as_array_mut().into_iter().for_each(|it| it.push(item.clone().into()));
+    }
+
+    /// The job's container runs on `node` if it is local.
+    pub(super) fn finish(&mut self, node: Option<&str>) -> Result<JobSpec, Refusal> {
+        let access =
+            self.left["Labels"][SOCKET_LABEL].as_str().map_or(Ok(ApiAccess::Viewer), str::parse);
+        let access = access.map_err(|why| Refusal::bad(format!("{SOCKET_LABEL}: {why}")))?;
+        for (pointer, field) in SAME {
+            let value = self.take(pointer);
+            self.set(field, value);
+        }
+        OF_CLIENTS.into_iter().for_each(|it| _ = self.take(it));
+        let command = words(&self.take("/Cmd"));
+        self.set("command", command.into());
+        let (entrypoint, health) = (self.take("/Entrypoint"), self.health()?);
+        let (all_mounts, provided) = self.mounts(access).map_err(Refusal::bad)?;
+        self.limits();
+        self.network()?;
+        if let Some(node) = node.filter(|_| self.is_local) {
+            self.push("constraint", format!("node.id=={node}"));
+        }
+        let left = set_fields(&self.left);
+        if let Some(field) = left
+            .iter()
+            .find(|it| REFUSED.iter().any(|refused| it.rsplit('.').next() == Some(refused)))
+        {
+            return Err(Refusal::unsupported(field, "remove this option"));
+        }
+        self.warnings.extend(
+            left.iter().map(|it| format!("{it} is not supported by Starling and has no effect")),
+        );
+        let request = JobRequest::from_fields(&self.fields)
+            .map_err(|error| Refusal::bad(format!("{}: {}", error.field, error.reason)))?;
+        let invalid = |it| Refusal::bad(crate::streams::one_line(it));
+        let outside = Outside {
+            made_up: "",
+            variable: &|_| None,
+            file: &|_| Err(std::io::ErrorKind::Unsupported.into()),
+        };
+        let mut spec = request.spec(&outside, |_| Ok(())).map_err(invalid)?;
+        for task in spec.tasks_mut() {
+            task.health = Some(health.clone());
+            if let Program::Container(it) = &mut task.run {
+                it.entrypoint = (!is_unset(&entrypoint) || entrypoint.is_array())
+                    .then(|| words(&entrypoint).into_iter().filter(|it| !it.is_empty()).collect());
+                (it.mounts, it.provided) = (all_mounts.clone(), provided.clone());
+            }
+        }
+        starling_agent::tasks::request::check_flags(&spec).map(|()| spec).map_err(invalid)
+    }
+
+    /// As under Docker, a container that is unhealthy keeps running, unless it is a service's.
+    fn health(&mut self) -> Result<HealthSpec, Refusal> {
+        let given = words(&self.take("/Healthcheck/Test"));
+        let test = HealthTest::of_docker(&given);
+        if test.is_none() && !given.is_empty() {
+            return Err(Refusal::bad("Healthcheck.Test starts with CMD, CMD-SHELL or NONE"));
+        }
+        let mut number =
+            |name: &str| self.take(&format!("/Healthcheck/{name}")).as_u64().filter(|it| *it > 0);
+        let [interval_ms, timeout_ms, start_period_ms] = ["Interval", "Timeout", "StartPeriod"]
+            .map(|it| number(it).map(|ns| ns.div_ceil(1_000_000)));
+        let retries = number("Retries").map(|it| u32::try_from(it).unwrap_or(u32::MAX));
+        let interval_ms = interval_ms.map(|it| it.max(gossip_core::health::INTERVAL_MS_MIN));
+        Ok(HealthSpec {
+            test,
+            interval_ms,
+            timeout_ms,
+            start_period_ms,
+            retries,
+            spares: !self.fields.contains_key("replicas") && !self.fields.contains_key("global"),
+        })
+    }
+
+    fn limits(&mut self) {
+        let (period, quota) = (
+            self.take("/HostConfig/CpuPeriod").as_f64().filter(|it| *it > 0.0),
+            self.take("/HostConfig/CpuQuota").as_f64().filter(|it| *it > 0.0),
+        );
+        let cores = self
+            .take("/HostConfig/NanoCpus")
+            .as_f64()
+            .filter(|it| *it > 0.0)
+            .map(|it| it / 1e9)
+            .or(quota.map(|it| it / period.unwrap_or(100_000.0)));
+        self.set("cpus", json!(cores.map(|it| format!("{it:.3}"))));
+        let timeout = self
+            .take("/StopTimeout")
+            .as_i64()
+            .map(|it| format!("{}s", if it < 0 { 24 * 3600 } else { it }));
+        self.set("stop_timeout", json!(timeout));
+        let policy = self.take("/HostConfig/RestartPolicy");
+        let restart = if policy["Name"] == "on-failure" {
+            json!(format!("on-failure:{}", policy["MaximumRetryCount"].as_u64().unwrap_or(0)))
+        } else {
+            policy["Name"].clone()
+        };
+        self.set("restart", restart);
+        for (pointer, default) in [
+            ("/HostConfig/MemorySwappiness", json!(-1)),
+            ("/HostConfig/Runtime", json!("runc")),
+            ("/HostConfig/CgroupnsMode", json!("private")),
+            ("/HostConfig/IpcMode", json!("private")),
+        ] {
+            self.left.pointer_mut(pointer).filter(|it| **it == default).map(Value::take);
+        }
+        if self.left["HostConfig"]["IpcMode"] != "shareable" {
+            let ipc = self.take("/HostConfig/IpcMode");
+            self.set("ipc", ipc);
+        }
+        for (name, value) in entries(&self.take("/HostConfig/LogConfig/Config")) {
+            self.push("log_opt", format!("{name}={}", text(value)));
+        }
+        for it in items(&self.take("/HostConfig/Ulimits")) {
+            self.push("ulimit", format!("{}={}:{}", text(&it["Name"]), it["Soft"], it["Hard"]));
+        }
+        for (name, field) in [
+            ("ReadBps", "read_bps"),
+            ("WriteBps", "write_bps"),
+            ("ReadIOps", "read_iops"),
+            ("WriteIOps", "write_iops"),
+        ] {
+            items(&self.take(&format!("/HostConfig/BlkioDevice{name}"))).for_each(|it| {
+                self.push(
+                    &format!("device_{field}"),
+                    format!("{}:{}", text(&it["Path"]), it["Rate"]),
+                )
+            });
+        }
+        for it in items(&self.take("/HostConfig/Devices")) {
+            let part = |name: &str, default: &'static str| {
+                Some(text(&it[name])).filter(|it| !it.is_empty()).unwrap_or(default)
+            };
+            let target = Some(part("PathInContainer", ""))
+                .filter(|it| !it.is_empty())
+                .unwrap_or(part("PathOnHost", ""));
+            self.push(
+                "device",
+                format!("{}:{target}:{}", part("PathOnHost", ""), part("CgroupPermissions", "rwm")),
+            );
+            self.is_local = true;
+        }
+        if items(&self.left["HostConfig"]["DeviceRequests"])
+            .all(|it| items(&it["Capabilities"]).flat_map(items).any(|it| it == "gpu"))
+        {
+            for it in items(&self.take("/HostConfig/DeviceRequests")) {
+                let (ids, count) = (
+                    words(&it["DeviceIDs"]),
+                    it["Count"].as_u64().map_or("all".to_owned(), |it| it.to_string()),
+                );
+                self.set(
+                    "gpus",
+                    if ids.is_empty() { count } else { format!("\"device={}\"", ids.join(",")) }
+                        .into(),
+                );
+            }
+        }
+    }
+
+    fn mounts(
+        &mut self,
+        access: ApiAccess,
+    ) -> Result<(Vec<MountSpec>, Vec<ProvidedMount>), String> {
+        let mut all = words(&self.take("/HostConfig/Binds"))
+            .iter()
+            .map(|it| mounts::volume(it))
+            .collect::<Result<Vec<_>, _>>()?;
+        for (target, options) in entries(&self.take("/HostConfig/Tmpfs")) {
+            all.push(mounts::tmpfs(&format!("{target}:{}", text(options)))?);
+        }
+        for mount in items(&self.take("/HostConfig/Mounts")) {
+            all.push(long_mount(mount)?);
+        }
+        for (target, _) in entries(&self.take("/Volumes")) {
+            if all.iter().all(|it| normalize_path(it.target()) != normalize_path(target)) {
+                all.push(mounts::volume(target)?);
+            }
+        }
+        let is_socket = |it: &mut MountSpec| matches!(it, MountSpec::Bind { source, .. } if ApiAccess::is_socket(source));
+        let provided = all
+            .extract_if(.., is_socket)
+            .map(|it| ProvidedMount {
+                target: it.target().to_owned(),
+                read_only: true,
+                source: Provided::DockerApi(access),
+            })
+            .collect();
+        self.is_local |= all.iter().any(|it| matches!(it, MountSpec::Bind { .. }));
+        Ok((all, provided))
+    }
+
+    fn network(&mut self) -> Result<(), Refusal> {
+        let (mode, endpoints) =
+            (self.take("/HostConfig/NetworkMode"), self.take("/NetworkingConfig/EndpointsConfig"));
+        let mode =
+            if self.take("/NetworkDisabled") == true { "none" } else { network_name(text(&mode)) };
+        let (bindings, exposed) =
+            (self.take("/HostConfig/PortBindings"), self.take("/ExposedPorts"));
+        if ["host", "none"].contains(&mode) || mode.starts_with("container:") {
+            self.is_local |= mode == "host";
+            self.warnings.extend(
+                (!is_unset(&bindings))
+                    .then(|| "published ports have no effect in this network mode".to_owned()),
+            );
+            self.fields.retain(|field, _| {
+                !["network_alias", "publish_not_ready", "publish_all"].contains(&field.as_str())
+            });
+            self.set("network", mode.into());
+            return Ok(());
+        }
+        let mut networks: std::collections::BTreeSet<_> =
+            entries(&endpoints).map(|it| network_name(it.0)).collect();
+        networks.extend((mode != "bridge" || networks.is_empty()).then_some(mode));
+        networks.into_iter().for_each(|it| self.push("network", it.to_owned()));
+        for (name, endpoint) in entries(&endpoints) {
+            words(&endpoint["Aliases"]).into_iter().for_each(|it| self.push("network_alias", it));
+            for field in set_fields(endpoint)
+                .into_iter()
+                .filter(|it| !["Aliases", "NetworkID", "DNSNames"].contains(&it.as_str()))
+            {
+                if field.starts_with("IP") || field == "Links" {
+                    return Err(Refusal::unsupported(
+                        format!("{field} on the network {name}"),
+                        "addresses are assigned, and containers find each other by name",
+                    ));
+                }
+                self.warnings.push(format!(
+                    "{field} on the network {name} is not supported by Starling and has no effect"
+                ));
+            }
+        }
+        for (port, all) in entries(&bindings) {
+            let any = [json!({})];
+            for binding in
+                all.as_array().filter(|it| !it.is_empty()).map_or(&any[..], Vec::as_slice)
+            {
+                let address = match text(&binding["HostIp"]) {
+                    "" | "0.0.0.0" => String::new(),
+                    ip => {
+                        if ip.contains(':') {
+                            format!("[{ip}]:")
+                        } else {
+                            format!("{ip}:")
+                        }
+                    }
+                };
+                self.push(
+                    "publish",
+                    format!(
+                        "{address}{}:{port}",
+                        Some(text(&binding["HostPort"])).filter(|it| !it.is_empty()).unwrap_or("0")
+                    ),
+                );
+            }
+        }
+        if self.fields.contains_key("publish_all") {
+            entries(&exposed)
+                .filter(|it| bindings.get(it.0).is_none())
+                .for_each(|it| self.push("expose", it.0.clone()));
+        }
+        self.is_local |= !is_unset(&bindings) || self.fields.contains_key("publish_all");
+        Ok(())
+    }
+}
+
+fn long_mount(mount: &Value) -> Result<MountSpec, String> {
+    let known = [
+        "Type",
+        "Source",
+        "Target",
+        "ReadOnly",
+        "Consistency",
+        "BindOptions.Propagation",
+        "BindOptions.CreateMountpoint",
+        "VolumeOptions.NoCopy",
+        "TmpfsOptions.SizeBytes",
+        "TmpfsOptions.Mode",
+    ];
+    if let Some(field) = set_fields(mount)
+        .into_iter()
+        .find(|it| !known.contains(&it.as_str()) && !it.starts_with("VolumeOptions.Labels."))
+    {
+        return Err(format!("the mount option {field} is not supported"));
+    }
+    let (source, target, read_only) = (
+        text(&mount["Source"]),
+        mounts::target(text(&mount["Target"]))?,
+        mount["ReadOnly"] == true,
+    );
+    let mut options = MountOptions {
+        no_copy: mount["VolumeOptions"]["NoCopy"] == true,
+        ..MountOptions::default()
+    };
+    match text(&mount["Type"]) {
+        "volume" | "" => {
+            Ok(MountSpec::Volume { name: source.to_owned(), target, read_only, options })
+        }
+        "bind" => {
+            options.must_exist = mount["BindOptions"]["CreateMountpoint"] != true;
+            options.propagate = mount["BindOptions"]["Propagation"]
+                .as_str()
+                .filter(|it| !it.is_empty())
+                .map_or(Ok(false), mounts::propagation)?;
+            Ok(MountSpec::Bind { source: normalize_path(source), target, read_only, options })
+        }
+        "tmpfs" => {
+            let number = |name: &str| mount["TmpfsOptions"][name].as_u64().filter(|it| *it > 0);
+            Ok(MountSpec::Tmpfs {
+                target,
+                bytes: number("SizeBytes"),
+                mode: number("Mode").and_then(|it| it.try_into().ok()),
+                options,
+            })
+        }
+        other => Err(format!("the mount type {other} is not supported; use bind, volume or tmpfs")),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn translated(host: Value) -> Result<(JobSpec, Translation), Refusal> {
+        let mut it =
+            Translation::new(&json!({ "Image": "app", "Cmd": "date", "HostConfig": host }));
+        it.set("name", "a".into());
+        it.finish(Some("abc")).map(|spec| (spec, it))
+    }
+
+    #[test]
+    fn each_field_is_applied_refused_or_warned_of() {
+        let (spec, it) = translated(json!({ "Memory": 1 << 26, "CpuShares": 2, "MemorySwappiness": -1, "Binds": ["/var/run/docker.sock:/s"] })).expect("valid");
+        let task = &spec.groups[0].tasks[0];
+        assert_eq!(
+            (task.limits.memory_bytes, it.warnings.len(), it.is_local),
+            (Some(1 << 26), 1, false)
+        );
+        assert_eq!(task.run.container().and_then(|it| it.api_access()), Some(ApiAccess::Viewer));
+        assert_eq!(translated(json!({ "VolumesFrom": ["b"] })).expect_err("refused").0, 501);
+        let (spec, _) =
+            translated(json!({ "PortBindings": { "80/tcp": [{ "HostPort": "8080" }] } }))
+                .expect("valid");
+        assert_eq!(spec.groups[0].constraints[0].to_string(), "node.id==abc");
+    }
+}

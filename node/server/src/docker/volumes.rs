@@ -1,0 +1,125 @@
+//! The named volumes of the caller's namespace.
+
+use axum::http::StatusCode;
+use serde_json::{Value, json};
+use starling_api::times::timestamp;
+use starling_api::volumes::{CopyQuery, CreateVolume, VolumesQuery};
+
+use super::objects::Labels;
+use super::translate::is_unset;
+use super::{
+    Call, Refusal, Reply, container, created, id_of, inspect, items, no_content, ok, text,
+};
+
+pub(super) async fn dispatch(call: &Call, method: &str, path: &[&str]) -> Option<Reply> {
+    Some(match (method, path) {
+        ("GET", []) => list(call).await,
+        ("POST", ["create"]) => create(call).await,
+        ("POST", ["prune"]) => prune(call).await,
+        ("GET", [name]) => find(call, name).await.and_then(ok),
+        ("DELETE", [name]) => match remove(call, name).await {
+            Err(Refusal(StatusCode::NOT_FOUND, _)) if call.flag("force") => no_content(),
+            removed => removed.and_then(|()| no_content()),
+        },
+        _ => return None,
+    })
+}
+
+/// `UsageData.RefCount` counts the jobs and the containers that use each.
+pub(super) async fn all(call: &Call, sizes: bool) -> Result<Vec<Value>, Refusal> {
+    let (labels, containers) = (Labels::read(call).await?, container::all(call).await?);
+    let mounts: Vec<_> = containers
+        .iter()
+        .filter(|it| it.record.is_some() && it.namespace == call.namespace())
+        .map(|it| inspect::summary(call, it)["Mounts"].take())
+        .collect();
+    let all = call.service.list_volumes(&call.principal, VolumesQuery { sizes }).await?.items;
+    let described = all.iter().filter(|it| it.namespace == call.namespace() && !it.anonymous).map(|it| {
+        let (copy, users) = (it.copies.first(), mounts.iter().flat_map(items).filter(|mount| mount["Name"] == it.name).count());
+        json!({
+            "Name": it.name, "Driver": "local", "Scope": "local", "Options": null, "Labels": labels.of("volume", &it.name),
+            "Mountpoint": copy.map_or("", |it| &it.directory), "CreatedAt": copy.map(|it| timestamp(it.created)), "Status": { "Node": copy.map(|it| &it.node) },
+            "UsageData": { "Size": copy.and_then(|it| it.bytes).map_or(json!(-1), Value::from), "RefCount": users.max(it.used_by.len()) },
+        })
+    });
+    Ok(described.collect())
+}
+
+async fn find(call: &Call, name: &str) -> Result<Value, Refusal> {
+    all(call, false)
+        .await?
+        .into_iter()
+        .find(|it| it["Name"] == name)
+        .ok_or_else(|| Refusal(StatusCode::NOT_FOUND, format!("get {name}: no such volume")))
+}
+
+async fn list(call: &Call) -> Reply {
+    let filters = call.filters(&["name", "label", "driver", "dangling"])?;
+    let is_wanted = |it: &Value| {
+        filters.has_name(text(&it["Name"]))
+            && filters.has_labels(&it["Labels"])
+            && filters.is("driver", "local")
+            && filters.is_true("dangling", it["UsageData"]["RefCount"] == 0)
+    };
+    ok(
+        json!({ "Volumes": all(call, false).await?.into_iter().filter(is_wanted).collect::<Vec<_>>(), "Warnings": null }),
+    )
+}
+
+/// As under Docker, it is on the host that gets the request, and creating it again changes nothing.
+async fn create(call: &Call) -> Reply {
+    let body = call.json()?;
+    if !["", "local"].contains(&text(&body["Driver"])) || !is_unset(&body["DriverOpts"]) {
+        return Err(Refusal::unsupported(
+            "volume drivers and their options",
+            "mount the storage on the nodes and bind it",
+        ));
+    }
+    let name = Some(text(&body["Name"]).to_owned())
+        .filter(|it| !it.is_empty())
+        .unwrap_or_else(|| id_of(&rand::random::<u128>().to_string()));
+    if find(call, &name).await.is_err() {
+        let request = CreateVolume {
+            name: format!("{}/{name}", call.namespace()),
+            node: Some(call.service.node().to_string()),
+            cache: false,
+        };
+        call.service.create_volume(&call.principal, request).await?;
+        Labels::write(call, "volume", &name, &body["Labels"]).await?;
+        call.engine.events.other("volume", "create", &name, &name);
+    }
+    created(find(call, &name).await?)
+}
+
+async fn remove(call: &Call, name: &str) -> Result<(), Refusal> {
+    if find(call, name).await?["UsageData"]["RefCount"] != 0 {
+        return Err(Refusal::conflict(format!("remove {name}: volume is in use")));
+    }
+    call.service
+        .remove_volume(
+            &call.principal,
+            &format!("{}/{name}", call.namespace()),
+            CopyQuery { node: None },
+        )
+        .await?;
+    call.engine.events.other("volume", "destroy", name, name);
+    Labels::write(call, "volume", name, &Value::Null).await
+}
+
+/// As under Docker, named volumes go only with `all`.
+async fn prune(call: &Call) -> Reply {
+    let (filters, mut removed, mut bytes) =
+        (call.filters(&["all", "label", "label!"])?, Vec::new(), 0);
+    let is_unused = |it: &&Value| {
+        !filters.values("all").is_empty()
+            && filters.is_true("all", true)
+            && it["UsageData"]["RefCount"] == 0
+            && filters.has_labels(&it["Labels"])
+    };
+    for volume in all(call, true).await?.iter().filter(is_unused) {
+        remove(call, text(&volume["Name"])).await?;
+        removed.push(volume["Name"].clone());
+        bytes += volume["UsageData"]["Size"].as_u64().unwrap_or(0);
+    }
+    ok(json!({ "VolumesDeleted": removed, "SpaceReclaimed": bytes }))
+}

@@ -1,0 +1,115 @@
+//! `compose stop` and `compose down`.
+
+use clap::Args;
+use futures::future::try_join_all;
+use gossip_core::object::Kind;
+use starling_api::file::compose::{LocalUse, PROJECT_LABEL};
+use starling_api::network::NetworkView;
+use starling_api::text::segment;
+use starling_api::types::JobDetail;
+use starling_core::view::{JobView, Listing};
+
+use super::project::Deployment;
+use crate::cli::errors::Failed;
+use crate::cli::output::Output;
+use crate::client::Client;
+
+#[derive(Args, Clone, Debug)]
+pub(super) struct DownArgs {
+    /// Also delete the project's volumes and their data, but no external ones
+    #[arg(short, long)]
+    volumes: bool,
+    /// Has no effect: every job of the project is removed
+    #[arg(long)]
+    remove_orphans: bool,
+}
+
+pub(super) async fn stop(jobs: &[&JobView], client: &Client, out: Output) -> Result<(), Failed> {
+    let one = async |job: &&JobView| {
+        Client::new(client.door().clone())
+            .post_slowly(&format!("/v1/jobs/{}/stop?wait=true", job.id))
+            .await?;
+        out.note(&format!("{}: stopped", job.reference()));
+        Ok::<_, Failed>(())
+    };
+    try_join_all(jobs.iter().filter(|it| it.state.is_live()).map(one)).await.map(drop)
+}
+
+/// Removing a job deletes its anonymous volumes. Unless `with_data` is set, a job that has any is
+/// only stopped, and the next `up` continues with them.
+pub(super) async fn remove(
+    jobs: &[&JobView],
+    with_data: bool,
+    client: &mut Client,
+    out: Output,
+) -> Result<(), Failed> {
+    stop(jobs, client, out).await?;
+    for job in jobs {
+        let path = format!("/v1/jobs/{}", job.id);
+        let detail = match client.get(&path).await {
+            Err(failed) if failed.code() == Some("no_such_job") => continue,
+            answer => answer?.parse::<JobDetail>()?,
+        };
+        if !with_data && detail.spec.is_some_and(|it| it.has_anonymous_volumes()) {
+            out.note(&format!(
+                "{}: kept for its anonymous volumes; `down -v` deletes them",
+                job.reference()
+            ));
+        } else {
+            client.delete_slowly(&format!("{path}?wait_s=30")).await?;
+        }
+    }
+    Ok(())
+}
+
+pub(super) async fn down(
+    args: DownArgs,
+    deployment: &Deployment,
+    client: &mut Client,
+    out: Output,
+) -> Result<u8, Failed> {
+    let stack = match &deployment.project {
+        Some(project) => deployment
+            .translate_quietly(project, client)
+            .await
+            .inspect_err(|_| {
+                out.warn("warning: the file is invalid, so volumes, secrets and configs stay")
+            })
+            .ok(),
+        None => None,
+    };
+    remove(&deployment.jobs.iter().collect::<Vec<_>>(), args.volumes, client, out).await?;
+    let networks = client.get("/v1/networks").await?.parse::<Listing<NetworkView>>()?.items;
+    let own = networks.iter().filter(|it| {
+        it.namespace == deployment.namespace
+            && it.labels.get(PROJECT_LABEL) == Some(&deployment.name)
+    });
+    let mut all: Vec<_> =
+        own.map(|it| ("network", format!("{}/{}", it.namespace, it.name))).collect();
+    if let Some(stack) = &stack {
+        all.extend(stack.objects.iter().map(|it| {
+            (if it.kind == Kind::Secret { "secret" } else { "config" }, it.name.clone())
+        }));
+        let seeded = stack.jobs.iter().flat_map(|it| &it.local).filter_map(|it| match &it.how {
+            LocalUse::Seeded(volume) => Some(format!("{}/{volume}", deployment.namespace)),
+            LocalUse::Shipped | LocalUse::Bound => None,
+        });
+        let volumes =
+            stack.volumes.iter().filter(|it| !it.external).map(|it| it.name.clone()).chain(seeded);
+        all.extend(volumes.filter(|_| args.volumes).map(|it| ("volume", it)));
+    } else if args.volumes {
+        out.warn(
+            "warning: without the project's file, named volumes stay; see `starling volume ls`",
+        );
+    }
+    for (kind, name) in all {
+        match client.delete_slowly(&format!("/v1/{kind}s/{}", segment(&name))).await {
+            Err(failed) if failed.code().is_some_and(|it| it.starts_with("no_such_")) => {}
+            Err(failed) if failed.code().is_some_and(|it| it.ends_with("in_use")) => {
+                out.warn(&format!("warning: {kind} {name} stays, because other jobs use it"))
+            }
+            removed => removed.map(|_| out.note(&format!("{kind} {name}: removed")))?,
+        }
+    }
+    Ok(0)
+}

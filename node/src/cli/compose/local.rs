@@ -1,0 +1,108 @@
+//! Gets what a service needs from this machine into the cluster: its image, shipped files and the
+//! first content of seeded volumes.
+
+use std::io;
+use std::os::fd::OwnedFd;
+use std::path::{Path, PathBuf};
+
+use futures::{StreamExt as _, stream};
+use gossip_core::container::{Provided, SHIPPED_NAME};
+use gossip_core::spec::Program;
+use starling_agent::images::build::Store as _;
+use starling_api::file::compose::{LocalUse, StackJob};
+use starling_api::text::segment;
+use tokio_util::io::ReaderStream;
+
+use crate::cli::errors::Failed;
+use crate::cli::image::build::{self, Cluster};
+use crate::cli::image::ensure::ensure;
+use crate::cli::job::upload::send_paths;
+use crate::cli::output::Output;
+use crate::client::{Client, Patience};
+
+/// Which images with a `build` are built.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Builds {
+    None,
+    Missing,
+    All,
+}
+
+pub(super) async fn prepare(
+    jobs: &mut [StackJob],
+    builds: Builds,
+    client: &mut Client,
+    out: Output,
+) -> Result<(), Failed> {
+    // One service may run the image that another builds.
+    for job in jobs.iter().filter(|_| builds != Builds::None) {
+        let Some(build) = &job.build else { continue };
+        if builds == Builds::All
+            || build.always
+            || Cluster(client).id_of(&build.tags[0]).await.is_none()
+        {
+            out.note(&format!("{}: building {}", job.service, build.tags[0]));
+            build::image(build, client, out).await?;
+        }
+    }
+    for job in jobs.iter_mut() {
+        ensure(&mut job.spec, client, out).await?;
+        for mount in job.local.iter().filter(|it| it.how == LocalUse::Shipped) {
+            let (id, bytes) =
+                send_paths(vec![(mount.source.clone(), SHIPPED_NAME.into())], client, out).await?;
+            for task in job.spec.tasks_mut() {
+                let Program::Container(container) = &mut task.run else { continue };
+                for provided in container.provided.iter_mut().filter(|it| {
+                    it.target == gossip_core::container::normalize_path(&mount.target)
+                        || it.target == mount.target
+                }) {
+                    if let Provided::Files(files) = &mut provided.source {
+                        (files.id, files.bytes) = (Some(id), Some(bytes));
+                    }
+                }
+            }
+        }
+    }
+    for job in jobs {
+        for mount in &job.local {
+            let LocalUse::Seeded(volume) = &mount.how else { continue };
+            let route =
+                format!("/v1/volumes/{}", segment(&format!("{}/{volume}", job.spec.namespace)));
+            match client.get(&route).await {
+                // Without the directory there is nothing to copy, and the first task creates the volume.
+                Err(failed)
+                    if failed.code() == Some("no_such_volume") && !mount.source.exists() => {}
+                Err(failed) if failed.code() == Some("no_such_volume") => {
+                    out.note(&format!("{}: {}", job.service, mount.describe()));
+                    seed(&route, mount.source.join(""), client).await?;
+                }
+                found => _ = found?,
+            }
+        }
+    }
+    Ok(())
+}
+
+async fn seed(route: &str, directory: PathBuf, client: &mut Client) -> Result<(), Failed> {
+    let (reader, writer) = io::pipe()?;
+    let packing = tokio::task::spawn_blocking(move || {
+        runtime::pack(&directory, Path::new("."), io::BufWriter::new(writer))
+    });
+    // An archive that lacks files must not look complete.
+    let end = stream::once(packing).filter_map(async |packed| {
+        match packed.map_err(io::Error::other).flatten() {
+            Ok(left_out) => left_out.map(|why| Err(io::Error::other(why))),
+            Err(error) => Some(Err(error)),
+        }
+    });
+    let archive = ReaderStream::with_capacity(
+        tokio::fs::File::from_std(OwnedFd::from(reader).into()),
+        128 << 10,
+    );
+    client
+        .upload(&format!("{route}/import"), archive.chain(end), Patience::Unlimited)
+        .await?
+        .next()
+        .await
+        .map(drop)
+}

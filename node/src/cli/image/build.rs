@@ -1,0 +1,154 @@
+//! `starling build`: runs a builder on this host and loads the result into the cluster.
+
+use std::fs::File;
+use std::io;
+use std::path::{Path, PathBuf, absolute};
+
+use bytes::Bytes;
+use clap::Args;
+use starling_agent::images::build::{self, Store};
+use starling_api::file::compose::Build;
+use starling_api::image_types::ImageDetail;
+use starling_api::job::listed::Pair;
+use starling_api::job::{variable, variables};
+use starling_api::types::Complaint;
+use tokio::io::AsyncWriteExt as _;
+use tokio::sync::mpsc;
+
+use super::query;
+use super::transfer::{Done, upload};
+use crate::cli::errors::Failed;
+use crate::cli::interrupt::or_interrupt;
+use crate::cli::output::{Format, Output};
+use crate::client::Client;
+
+pub(crate) const ABOUT: &str = "It uses Buildah, or else Docker or BuildKit, on this host. Base images come from the cluster if it has them.\n\n\
+    Examples:\n  \
+    starling build -t app:1 .\n  \
+    starling build -t app:dev --target dev --build-arg VERSION=2 -f docker/Dockerfile .";
+
+#[derive(Args, Clone, Debug)]
+pub(crate) struct BuildArgs {
+    /// Name the image
+    #[arg(short, long, value_name = "NAME[:TAG]", required = true)]
+    tag: Vec<String>,
+    /// The Dockerfile [default: CONTEXT/Dockerfile]
+    #[arg(short, long, value_name = "PATH")]
+    file: Option<PathBuf>,
+    /// Set an ARG; without a value, take it from the environment
+    #[arg(long, value_name = "NAME[=VALUE]", value_parser = variable)]
+    build_arg: Vec<Pair>,
+    /// Set a label of the image
+    #[arg(long, value_name = "NAME=VALUE", value_parser = variable)]
+    label: Vec<Pair>,
+    /// Stop at this stage
+    #[arg(long, value_name = "STAGE")]
+    target: Option<String>,
+    /// Build for this platform, such as linux/arm64
+    #[arg(long)]
+    platform: Option<String>,
+    /// Expose a secret to RUN --mount=type=secret
+    #[arg(long, value_name = "id=NAME,src=FILE")]
+    secret: Vec<String>,
+    /// Do not use cached layers
+    #[arg(long)]
+    no_cache: bool,
+    /// Pull base images from their registries
+    #[arg(long)]
+    pull: bool,
+    /// The directory that COPY reads from
+    context: PathBuf,
+}
+
+pub(in crate::cli) async fn run(
+    args: BuildArgs,
+    client: &mut Client,
+    out: Output,
+) -> Result<u8, Failed> {
+    let context = absolute(args.context)?;
+    let build = Build {
+        dockerfile: args.file.map_or(Ok(context.join("Dockerfile")), absolute)?,
+        context,
+        tags: args.tag,
+        args: variables(args.build_arg, |name| std::env::var(name).ok()),
+        labels: variables(args.label, |_| Some(String::new())),
+        target: args.target,
+        platform: args.platform,
+        secrets: args.secret,
+        no_cache: args.no_cache,
+        pull: args.pull,
+        ..Build::default()
+    };
+    or_interrupt(async { image(&build, client, out).await?.tell("built", out) }).await
+}
+
+pub(in crate::cli) async fn image(
+    build: &Build,
+    client: &mut Client,
+    out: Output,
+) -> Result<Done, Failed> {
+    let (output, mut pieces) = mpsc::channel::<Bytes>(16);
+    let show = async {
+        let (mut kept, mut stderr) = (Vec::new(), tokio::io::stderr());
+        while let Some(piece) = pieces.recv().await {
+            if out.format == Format::Human {
+                let _closed = stderr.write_all(&piece).await.and(stderr.flush().await);
+            } else {
+                kept.extend(piece);
+                kept.drain(..kept.len().saturating_sub(4096));
+            }
+        }
+        kept
+    };
+    let building = async { build::run(build, &mut Cluster(client), &{ output }).await };
+    let (built, last_output) = tokio::join!(building, show);
+    let built = built.map_err(|it| {
+        if last_output.is_empty() { it } else { it.because(String::from_utf8_lossy(&last_output)) }
+    })?;
+    let mut file = File::open(&built.archive)?;
+    let size = file.metadata()?.len();
+    let done = upload(
+        "/v1/images/load",
+        Some(size),
+        move |to| io::copy(&mut file, to).map(drop),
+        client,
+        out,
+    )
+    .await?;
+    for (tag, image) in build.tags.iter().skip(1).zip(done.images.first().into_iter().cycle()) {
+        client
+            .post_slowly(&format!(
+                "/v1/images/tag?name={}&to={}",
+                query(&image.id.to_string()),
+                query(tag)
+            ))
+            .await?;
+    }
+    Ok(done)
+}
+
+pub(in crate::cli) struct Cluster<'a>(pub(in crate::cli) &'a mut Client);
+
+impl Store for Cluster<'_> {
+    async fn id_of(&mut self, name: &str) -> Option<String> {
+        let answer = self.0.get(&format!("/v1/images/inspect?name={}", query(name))).await.ok()?;
+        Some(answer.parse::<ImageDetail>().ok()?.image.id.to_string())
+    }
+
+    async fn save(&mut self, name: &str, to: &Path) -> Result<(), Complaint> {
+        let copy = async {
+            let mut archive =
+                self.0.download(&format!("/v1/images/save?name={}", query(name))).await?;
+            let mut file = tokio::fs::File::create(to).await?;
+            while let Some(piece) = archive.next().await? {
+                file.write_all(&piece).await?;
+            }
+            Ok::<_, Failed>(file.flush().await?)
+        };
+        copy.await.map_err(|failed| {
+            failed.into_item_error().unwrap_or_else(|_broken| {
+                Complaint::new("build_failed", format!("cannot fetch the base image {name}"))
+            })
+        })
+    }
+}

@@ -1,0 +1,88 @@
+//! `starling kubeconfig`.
+
+use std::net::{IpAddr, SocketAddr};
+use std::time::Duration;
+
+use clap::Args;
+use serde_json::json;
+use starling_api::access::{CreateToken, CreatedToken, Role};
+use starling_api::job::options::choice;
+use starling_api::times;
+use starling_api::types::{Complaint, Status};
+
+use crate::cli::errors::Failed;
+use crate::cli::output::{Format, Output};
+use crate::client::{Client, Patience};
+
+pub(crate) const ABOUT: &str = "The agent needs --kube-listen. `starling token revoke` withdraws the token.\n\n\
+    Examples:\n  \
+    starling kubeconfig --namespace spark > spark.kubeconfig";
+
+#[derive(Args, Clone, Debug)]
+pub(crate) struct KubeconfigArgs {
+    /// Limit the token to this namespace, and make it the default
+    #[arg(long)]
+    namespace: Option<String>,
+    /// What the token may do
+    #[arg(long, value_parser = choice::<Role>, default_value = "deployer")]
+    role: Role,
+    /// When the token expires, such as 30d [default: never]
+    #[arg(long, value_name = "TIME", value_parser = times::parse)]
+    ttl: Option<Duration>,
+    /// The server's URL [default: from the agent's listener]
+    #[arg(long, value_name = "URL")]
+    server: Option<String>,
+}
+
+/// The best of a node's addresses for other hosts.
+pub(super) fn address_of(status: &Status) -> Option<IpAddr> {
+    let all = status
+        .addresses
+        .iter()
+        .filter(|it| !it.contains("p2p-circuit"))
+        .filter_map(|it| it.split('/').nth(2)?.parse::<IpAddr>().ok());
+    all.min_by_key(|it| (it.is_loopback(), it.is_ipv6()))
+}
+
+pub(crate) async fn run(
+    args: KubeconfigArgs,
+    client: &mut Client,
+    out: Output,
+) -> Result<u8, Failed> {
+    let status: Status = client.get("/v1/status").await?.parse()?;
+    let Some(listener) = status.listeners.get("kube") else {
+        let complaint = Complaint::new(
+            "no_listener",
+            format!("{} does not serve the Kubernetes API", status.name),
+        );
+        return Err(complaint.hint("restart its agent with --kube-listen 0.0.0.0").into());
+    };
+    let ip = Some(listener.ip())
+        .filter(|it| !it.is_unspecified())
+        .or_else(|| address_of(&status))
+        .unwrap_or([127, 0, 0, 1].into());
+    let server =
+        args.server.unwrap_or_else(|| format!("https://{}", SocketAddr::new(ip, listener.port())));
+    let chain: Option<String> = client.get("/v1/certificate").await?.parse()?;
+    let request = CreateToken {
+        role: args.role,
+        namespace: args.namespace.clone(),
+        name: Some("kubeconfig".to_owned()),
+        ttl_s: args.ttl.map(|it| it.as_secs()),
+    };
+    let token: CreatedToken =
+        client.post("/v1/tokens", &request, Patience::Ordinary).await?.parse()?;
+    let config = json!({
+        "apiVersion": "v1", "kind": "Config", "current-context": "starling",
+        "clusters": [{ "name": "starling", "cluster": { "server": server, "certificate-authority-data": data_encoding::BASE64.encode(chain.unwrap_or_default().as_bytes()) } }],
+        "users": [{ "name": "starling", "user": { "token": token.token } }],
+        "contexts": [{ "name": "starling", "context": { "cluster": "starling", "user": "starling", "namespace": args.namespace.as_deref().unwrap_or("default") } }],
+    });
+    // JSON is YAML too, and every client reads it.
+    out.json(
+        if out.format == Format::Json { config.to_string() } else { format!("{config:#}") }
+            .as_bytes(),
+    )?;
+    out.note(&format!("it holds token {}; keep it private", token.view.id));
+    Ok(0)
+}
