@@ -55,10 +55,17 @@ fn every_example_has_a_test() {
     let tested = [
         "array.toml",
         "global.toml",
+        // These five and `shop` are run by `cargo testnet kubernetes`, `frameworks` and `compose`.
+        "kubernetes-control-plane.toml",
+        "kubernetes-credentials.sh",
+        "kubernetes-web.yaml",
+        "marathon-app.json",
+        "pi_framework.py",
         "pipeline.toml",
         "report.sh",
         "scheduled.toml",
         "service.toml",
+        "shop",
         "web.toml",
     ];
     assert_eq!(files, tested, "add a test for each new example, then list it here");

@@ -51,7 +51,7 @@ Link = tuple[Sequence[Arg], str]
 
 
 def main() -> int:
-    parser = argument_parser("bench-network", __doc__)
+    parser = argument_parser("bench network", __doc__)
     parser.add_argument("--seconds", type=int, default=3, help="length of a round (default: 3)")
     args = parser.parse_args()
     apt_install(*HOST_PACKAGES, *PACKAGES)

@@ -34,7 +34,7 @@ command = ["sleep", "1d"]
 
 
 def main() -> int:
-    parser = argument_parser("bench-plan", __doc__)
+    parser = argument_parser("bench plan", __doc__)
     parser.add_argument("--nodes", type=int, default=3, help="cluster size, 1 to 32 (default: 3)")
     args = parser.parse_args()
     if not 1 <= args.nodes <= 32:

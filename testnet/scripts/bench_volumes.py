@@ -68,7 +68,7 @@ class Measurement:
 
 
 def main() -> int:
-    parser = argument_parser("bench-volumes", __doc__)
+    parser = argument_parser("bench volumes", __doc__)
     parser.add_argument("--size", type=int, default=1024, metavar="MIB", help="(default: 1024)")
     parser.add_argument(
         "--rate", default="1gbit", help="link rate as `tc` writes it, or `none` (default: 1gbit)"

@@ -321,7 +321,7 @@ def inject_faults(
 
 
 def main() -> int:
-    parser = argument_parser("chaos --postgres", __doc__)
+    parser = argument_parser("chaos-postgres", __doc__)
     parser.add_argument("--minutes", type=float, default=10, help="duration (default: 10)")
     parser.add_argument("--seed", type=int, help="selects the faults (default: random)")
     args = parser.parse_args()

@@ -164,6 +164,30 @@ pub(crate) enum Command {
     /// Check the API against its OpenAPI document with schemathesis
     #[command(disable_help_flag = true, after_help = "Example:\n  testnet openapi")]
     Openapi(Script),
+    /// Test volumes through node loss, moves and power cuts
+    #[command(disable_help_flag = true, after_help = "Example:\n  testnet volumes partition")]
+    Volumes(Script),
+    /// Check that PostgreSQL keeps every committed row through ten minutes of faults
+    #[command(disable_help_flag = true, after_help = "Example:\n  testnet chaos-postgres --seed 7")]
+    ChaosPostgres(Script),
+    /// Test the Mesos and Marathon APIs with their clients, and tokens
+    #[command(disable_help_flag = true, after_help = "Example:\n  testnet frameworks")]
+    Frameworks(Script),
+    /// Test names, load balancing and ingress across nodes
+    #[command(disable_help_flag = true, after_help = "Example:\n  testnet network")]
+    Network(Script),
+    /// Test Compose projects and image builds
+    #[command(disable_help_flag = true, after_help = "Example:\n  testnet compose")]
+    Compose(Script),
+    /// Test the Docker Engine API with Docker's clients
+    #[command(disable_help_flag = true, after_help = "Example:\n  testnet docker sdk")]
+    Docker(Script),
+    /// Test the Kubernetes API and kube-node with kubectl
+    #[command(disable_help_flag = true, after_help = "Example:\n  testnet kubernetes real")]
+    Kubernetes(Script),
+    /// Scrape a cluster with Prometheus
+    #[command(disable_help_flag = true, after_help = "Example:\n  testnet prometheus")]
+    Prometheus(Script),
 
     /// Measure what a node costs among 10 to 10,000
     #[command(after_help = "Examples:\n  \

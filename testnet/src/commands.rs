@@ -77,7 +77,9 @@ impl Report {
 pub(crate) fn dispatch(dir: &Path, command: &Command) -> Result<Report, Complaint> {
     match command {
         Command::Up(args) => up::run(dir, args),
-        Command::Bench(args) => bench::run(args),
+        Command::Bench(args) => {
+            args.script.as_ref().map_or_else(|| bench::run(args), script::bench)
+        }
         Command::Down => down::run(dir),
         Command::Ls => ls::run(dir),
         Command::Cut(args) => cut::run(dir, args),
@@ -102,6 +104,14 @@ pub(crate) fn dispatch(dir: &Path, command: &Command) -> Result<Report, Complain
         Command::Host(args) => script::run("host", args),
         Command::Upgrade(args) => script::run("upgrade", args),
         Command::Openapi(args) => script::run("openapi", args),
+        Command::Volumes(args) => script::run("volumes", args),
+        Command::ChaosPostgres(args) => script::run("chaos_postgres", args),
+        Command::Frameworks(args) => script::run("frameworks", args),
+        Command::Network(args) => script::run("network", args),
+        Command::Compose(args) => script::run("compose", args),
+        Command::Docker(args) => script::run("docker", args),
+        Command::Kubernetes(args) => script::run("kubernetes", args),
+        Command::Prometheus(args) => script::run("prometheus", args),
 
         Command::Scale(args) => scale::run(args),
         Command::Crowd(args) => Ok(scale::crowd(args)),

@@ -72,6 +72,28 @@ pub enum Kind {
     Sealed,
     /// The value of `--secret`.
     ObjectRef,
+    /// A Compose file; what follows a line of `#env` is its `.env`.
+    Compose,
+    /// A Kubernetes manifest.
+    Manifest,
+    /// A Kubernetes object in protobuf.
+    Protobuf,
+    /// A strategic merge patch.
+    Patch,
+    /// A Kubernetes label selector.
+    Selector,
+    /// A call of a Mesos scheduler or executor.
+    MesosCall,
+    /// A Marathon app definition.
+    MarathonApp,
+    /// A ZooKeeper request.
+    ZooKeeper,
+    /// A DNS query.
+    Dns,
+    /// A link probe of the overlay.
+    Probe,
+    /// The value of `--route`.
+    Route,
 }
 
 /// Something to be read.
@@ -118,6 +140,17 @@ impl Input {
             Kind::ObjectBody,
             Kind::Sealed,
             Kind::ObjectRef,
+            Kind::Compose,
+            Kind::Manifest,
+            Kind::Protobuf,
+            Kind::Patch,
+            Kind::Selector,
+            Kind::MesosCall,
+            Kind::MarathonApp,
+            Kind::ZooKeeper,
+            Kind::Dns,
+            Kind::Probe,
+            Kind::Route,
         ];
         let kind = kinds.into_iter().find(|it| it.name() == kind)?;
         let pairs = (0..digits.len()).step_by(2).map(|at| digits.get(at..at + 2));
@@ -144,6 +177,17 @@ impl Kind {
             Self::ObjectBody => "object-body",
             Self::Sealed => "sealed",
             Self::ObjectRef => "object-ref",
+            Self::Compose => "compose",
+            Self::Manifest => "manifest",
+            Self::Protobuf => "protobuf",
+            Self::Patch => "patch",
+            Self::Selector => "selector",
+            Self::MesosCall => "mesos-call",
+            Self::MarathonApp => "marathon-app",
+            Self::ZooKeeper => "zookeeper",
+            Self::Dns => "dns",
+            Self::Probe => "probe",
+            Self::Route => "route",
         }
     }
 }
@@ -181,6 +225,17 @@ pub fn attempt(input: &Input) -> Result<Fate, String> {
         Kind::ObjectBody => parsers::objects::body(bytes),
         Kind::Sealed => parsers::objects::sealed(bytes),
         Kind::ObjectRef => parsers::objects::reference(&String::from_utf8_lossy(bytes)),
+        Kind::Compose => parsers::clients::compose(&String::from_utf8_lossy(bytes)),
+        Kind::Manifest => parsers::clients::manifest(&String::from_utf8_lossy(bytes)),
+        Kind::Protobuf => parsers::clients::protobuf(bytes),
+        Kind::Patch => parsers::clients::patch(bytes),
+        Kind::Selector => parsers::clients::selector(&String::from_utf8_lossy(bytes)),
+        Kind::MesosCall => parsers::clients::mesos_call(bytes),
+        Kind::MarathonApp => parsers::clients::marathon_app(&String::from_utf8_lossy(bytes)),
+        Kind::ZooKeeper => parsers::clients::zookeeper(bytes),
+        Kind::Dns => parsers::network::dns(bytes),
+        Kind::Probe => parsers::network::probe(bytes),
+        Kind::Route => parsers::network::route(&String::from_utf8_lossy(bytes)),
     };
     catch_unwind(AssertUnwindSafe(read)).unwrap_or_else(|_panic| Err("it panics".to_owned()))
 }

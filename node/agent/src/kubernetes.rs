@@ -313,7 +313,8 @@ impl Service {
         Ok(())
     }
 
-    /// Starts or updates the workloads that mention a ConfigMap, Secret or claim. Returns their failures.
+    /// Starts or updates the workloads that mention a ConfigMap, Secret or claim. Returns their
+    /// failures.
     async fn sync_users(
         &self,
         principal: &Principal,

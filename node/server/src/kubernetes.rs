@@ -58,7 +58,15 @@ impl Status {
     fn new(code: StatusCode, reason: &str, message: impl ToString) -> Self {
         Self(
             code,
-            json!({ "apiVersion": "v1", "kind": "Status", "metadata": {}, "status": "Failure", "reason": reason, "message": message.to_string(), "code": code.as_u16() }),
+            json!({
+                "apiVersion": "v1",
+                "kind": "Status",
+                "metadata": {},
+                "status": "Failure",
+                "reason": reason,
+                "message": message.to_string(),
+                "code": code.as_u16(),
+            }),
         )
     }
 
@@ -138,7 +146,8 @@ impl Call {
 
     fn object(&self) -> Result<Value, Status> {
         if self.header(header::CONTENT_TYPE).contains("protobuf") {
-            let message = "send this object as JSON; add `--dry-run=client -o yaml | kubectl apply -f -` to `kubectl create`";
+            let message = "send this object as JSON; add `--dry-run=client -o yaml | kubectl \
+                apply -f -` to `kubectl create`";
             let refusal =
                 || Status::new(StatusCode::UNSUPPORTED_MEDIA_TYPE, "UnsupportedMediaType", message);
             return protobuf::decode(&self.body).ok_or_else(refusal);
@@ -224,7 +233,12 @@ impl Call {
                 self.value("includeObject") == Some("Object"),
             );
         }
-        json!({ "apiVersion": names.api_version, "kind": format!("{}List", names.kind), "metadata": { "resourceVersion": version }, "items": all })
+        json!({
+            "apiVersion": names.api_version,
+            "kind": format!("{}List", names.kind),
+            "metadata": { "resourceVersion": version },
+            "items": all,
+        })
     }
 
     fn shown_alone(&self, resource: Resource, object: Value) -> Value {
@@ -414,6 +428,15 @@ fn scale(deployment: &Value) -> Value {
         .into_iter()
         .map(|it| (it.to_owned(), meta(deployment, it).into()))
         .collect();
-    let status = json!({ "replicas": deployment["status"]["replicas"].as_u64().unwrap_or(0), "selector": selector.join(",") });
-    json!({ "apiVersion": "autoscaling/v1", "kind": "Scale", "metadata": metadata, "spec": { "replicas": deployment["spec"]["replicas"] }, "status": status })
+    let status = json!({
+        "replicas": deployment["status"]["replicas"].as_u64().unwrap_or(0),
+        "selector": selector.join(","),
+    });
+    json!({
+        "apiVersion": "autoscaling/v1",
+        "kind": "Scale",
+        "metadata": metadata,
+        "spec": { "replicas": deployment["spec"]["replicas"] },
+        "status": status,
+    })
 }

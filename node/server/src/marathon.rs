@@ -143,8 +143,14 @@ async fn dispatch(
     let parts: Vec<_> = path.split('/').filter(|it| !it.is_empty()).collect();
     match (method.as_str(), &parts[..]) {
         ("GET", ["info"]) => ok(json!({
-            "name": "marathon", "version": VERSION, "elected": true, "leader": ends.local, "frameworkId": "marathon",
-            "marathon_config": {}, "zookeeper_config": {}, "http_config": { "http_port": ends.local.port() },
+            "name": "marathon",
+            "version": VERSION,
+            "elected": true,
+            "leader": ends.local,
+            "frameworkId": "marathon",
+            "marathon_config": {},
+            "zookeeper_config": {},
+            "http_config": { "http_port": ends.local.port() },
         })),
         ("GET", ["leader"]) => ok(json!({ "leader": ends.local })),
         ("GET", ["events"]) => Ok(events::stream(call, all, ends)),

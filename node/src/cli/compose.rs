@@ -18,7 +18,8 @@ use crate::cli::interrupt::or_interrupt;
 use crate::cli::output::{Format, Output};
 use crate::client::Client;
 
-pub(crate) const ABOUT: &str = "Examples:\n  starling compose up -d --wait\n  starling compose logs -f web\n  starling compose -f shop.yaml down";
+pub(crate) const ABOUT: &str = "Examples:\n  starling compose up -d --wait\n  starling compose \
+    logs -f web\n  starling compose -f shop.yaml down";
 
 #[derive(Args, Clone, Debug)]
 pub(crate) struct ComposeArgs {

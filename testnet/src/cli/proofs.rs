@@ -157,7 +157,10 @@ pub(crate) struct Vm {
 }
 
 #[derive(Debug, Args)]
+#[command(args_conflicts_with_subcommands = true, disable_help_subcommand = true)]
 pub(crate) struct Bench {
+    #[command(subcommand)]
+    pub(crate) script: Option<crate::commands::script::ScriptedBench>,
     /// What to measure [default: all, for an hour]
     #[arg(value_name = "NAME")]
     pub(crate) names: Vec<Benchmark>,

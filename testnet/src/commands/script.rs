@@ -26,3 +26,41 @@ pub(crate) fn run(name: &str, script: &Script) -> Result<Report, Complaint> {
     let error = command.env("PYTHONPATH", workspace().join("testnet")).exec();
     Err(Complaint::caused("cannot run python3", &error, "install Python 3.11 or later"))
 }
+
+/// The benchmarks that are scripts. They are not part of a run of all benchmarks.
+#[derive(clap::Subcommand, Clone, Debug)]
+pub(crate) enum ScriptedBench {
+    /// Planning a file of 200 jobs
+    #[command(disable_help_flag = true)]
+    Plan(Script),
+    /// Moving a volume, beside rsync
+    #[command(disable_help_flag = true)]
+    Volumes(Script),
+    /// Offers, task throughput and fairness
+    #[command(disable_help_flag = true)]
+    Frameworks(Script),
+    /// The overlay and ingress, beside wireguard-go, nebula and Caddy
+    #[command(disable_help_flag = true)]
+    Network(Script),
+    /// `docker run` and `compose up`, beside dockerd
+    #[command(disable_help_flag = true)]
+    Docker(Script),
+    /// Pods beside native replicas
+    #[command(disable_help_flag = true)]
+    Kubernetes(Script),
+    /// Page loads with 10,000 tasks
+    #[command(disable_help_flag = true)]
+    Dashboard(Script),
+}
+
+pub(crate) fn bench(which: &ScriptedBench) -> Result<Report, Complaint> {
+    match which {
+        ScriptedBench::Plan(script) => run("bench_plan", script),
+        ScriptedBench::Volumes(script) => run("bench_volumes", script),
+        ScriptedBench::Frameworks(script) => run("bench_frameworks", script),
+        ScriptedBench::Network(script) => run("bench_network", script),
+        ScriptedBench::Docker(script) => run("bench_docker", script),
+        ScriptedBench::Kubernetes(script) => run("bench_kubernetes", script),
+        ScriptedBench::Dashboard(script) => run("bench_dashboard", script),
+    }
+}

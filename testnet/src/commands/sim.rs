@@ -38,8 +38,13 @@ pub(crate) fn run(args: &Sim) -> Result<Report, Complaint> {
     let took = began.elapsed().as_secs_f64();
     let cores = std::thread::available_parallelism().map_or(1, |it| it.get() as u64).min(count);
     let speed = summary.simulated_ms() as f64 / 1000.0 / took / cores as f64;
-    let reached =
-        SITUATIONS.map(|(it, words)| (words, summary.reached.get(&it).copied().unwrap_or(0)));
+    let mixed =
+        sim::MIXED_SITUATIONS.into_iter().filter(|_| matches!(options.weather, Weather::Mixed));
+    let reached: Vec<_> = SITUATIONS
+        .into_iter()
+        .chain(mixed)
+        .map(|(it, words)| (words, summary.reached.get(&it).copied().unwrap_or(0)))
+        .collect();
     let mut text = text(args, &summary, took, speed) + "\n";
     let mut is_clean = summary.failed.is_empty();
     if let Weather::Trial(specs) = &options.weather {
@@ -63,7 +68,7 @@ pub(crate) fn run(args: &Sim) -> Result<Report, Complaint> {
         "acknowledged": summary.promised,
         "worst_copies": summary.worst_copies.0,
         "worst_heal_ms": summary.worst_heal_ms.0,
-        "reached": BTreeMap::from(reached),
+        "reached": BTreeMap::from_iter(reached),
         "jobs": summary.worst,
         "failed": failed,
     });

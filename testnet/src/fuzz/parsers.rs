@@ -2,7 +2,9 @@
 //!
 //! Each target checks properties that must hold for any input. No target reads the host's files.
 
+pub(super) mod clients;
 pub(super) mod jobs;
+pub(super) mod network;
 pub(super) mod objects;
 
 use std::net::IpAddr;
@@ -46,7 +48,12 @@ pub(super) fn seeds() -> Vec<Input> {
     let structures = structures
         .into_iter()
         .map(|(index, info)| Input { kind: Kind::Xtables, bytes: [vec![index], info].concat() });
-    texts.chain(structures).chain(objects::seeds()).collect()
+    texts
+        .chain(structures)
+        .chain(objects::seeds())
+        .chain(clients::seeds())
+        .chain(network::seeds())
+        .collect()
 }
 
 fn shorts(values: &[u16]) -> Vec<u8> {

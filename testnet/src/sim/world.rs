@@ -173,6 +173,8 @@ impl World {
                 air.bench.compare_reboots(air.now, &self.hosts);
             }
             Event::Impatient { ask, tries } => self.ask(ask, tries),
+            // Quotas, constraints and volumes keep some of the mixed jobs waiting on purpose.
+            Event::WarmedUp if self.air.bench.is_mixed => {}
             Event::WarmedUp => {
                 let room = self.room();
                 self.air.bench.compare_first_placements(WARM_UP, &room);

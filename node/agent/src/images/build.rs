@@ -25,7 +25,8 @@ pub trait Store {
     fn save(&mut self, name: &str, to: &Path) -> impl Future<Output = Result<(), Complaint>>;
 }
 
-/// The archive of a built image, named by the build's first tag. It is deleted when this is dropped.
+/// The archive of a built image, named by the build's first tag. It is deleted when this is
+/// dropped.
 #[derive(Debug)]
 pub struct Built {
     pub archive: PathBuf,
@@ -143,7 +144,8 @@ impl Builder {
         words.extend(build.secrets.iter().map(|it| format!("--secret={it}")));
         words.extend(build.no_cache.then(|| "--no-cache".to_owned()));
         let (own, pull): (&[&str], _) = match self {
-            // Docker's format keeps health checks. A network of its own would change the host's firewall.
+            // Docker's format keeps health checks. A network of its own would change the host's
+            // firewall.
             Self::Buildah => (
                 &["--layers", "--format=docker", "--network=host", "--identity-label=false"],
                 "--pull-always",
@@ -279,7 +281,8 @@ mod tests {
 
     #[test]
     fn base_images_are_told_from_stages() {
-        let text = "ARG V=1 W=\"3\"\r\nfrom --platform=linux/amd64 \\\r\n go:${V} AS Build\nFROM build\nFROM py:$W\nCOPY --from=0 a b\nCOPY --from=tools:2 a b\n# FROM no\nFROM scratch";
+        let text = "ARG V=1 W=\"3\"\r\nfrom --platform=linux/amd64 \\\r\n go:${V} AS Build\nFROM \
+            build\nFROM py:$W\nCOPY --from=0 a b\nCOPY --from=tools:2 a b\n# FROM no\nFROM scratch";
         let found = base_images(text, &[("V".to_owned(), "2".to_owned())].into());
         assert_eq!(Vec::from_iter(found), ["go:2", "py:3", "tools:2"]);
     }

@@ -157,7 +157,8 @@ impl Project {
         let mut stack = project.translate(&site)?;
         if let Some(job) = stack.jobs.iter().find(|it| it.build.is_some() || !it.local.is_empty()) {
             let why = format!(
-                "{} has a build or mounts a path of the project, and the agent cannot read the caller's files",
+                "{} has a build or mounts a path of the project, and the agent cannot read the \
+                 caller's files",
                 job.service
             );
             return Err(invalid(why).hint("use `starling compose up`"));

@@ -292,7 +292,8 @@ fn health_check(
         if index >= own.ports.len() {
             return Err(check.get("portIndex")?.invalid("the app has no such port"));
         }
-        // The check runs inside the task's network. Any number stands for a port that the node chooses.
+        // The check runs inside the task's network. Any number stands for a port that the node
+        // chooses.
         own.checked_port = task.ports().is_empty().then_some(index);
         Ok(task.ports().get(index).map_or(1, |it| it.container))
     };

@@ -58,9 +58,15 @@ fn stat(head: &[u8], path: &str) -> Option<Value> {
     };
     let target = link.map(|it| std::path::Path::new(path).with_file_name("").join(it));
     Some(json!({
-        "name": std::path::Path::new(path).file_name().map_or("/".into(), |it| it.to_string_lossy()), "size": entry.size(), "mode": kind | (header.mode().ok()? & 0o777),
-        "mtime": jiff::Timestamp::from_second(header.mtime().ok()?.try_into().ok()?).ok()?.to_string(),
-        "linkTarget": target.map_or(String::new(), |it| gossip_core::container::normalize_path(&it.to_string_lossy())),
+        "name": std::path::Path::new(path)
+            .file_name()
+            .map_or("/".into(), |it| it.to_string_lossy()),
+        "size": entry.size(),
+        "mode": kind | (header.mode().ok()? & 0o777),
+        "mtime": jiff::Timestamp::from_second(header.mtime().ok()?.try_into().ok()?)
+            .ok()?.to_string(),
+        "linkTarget":
+            target.map_or(String::new(), |it| gossip_core::container::normalize_path(&it.to_string_lossy())),
     }))
 }
 

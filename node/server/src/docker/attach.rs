@@ -73,7 +73,8 @@ pub(super) fn hijack<F: Future<Output: Send> + Send>(
         .into_response()
 }
 
-/// The output of these tasks or jobs, one after the other. `prefixes` has a text for each task's lines.
+/// The output of these tasks or jobs, one after the other. `prefixes` has a text for each task's
+/// lines.
 pub(super) async fn logs_of(
     call: &Call,
     sources: Vec<String>,

@@ -25,7 +25,8 @@ pub(super) async fn create(call: &Call) -> Reply {
             .any(|it| !config[it].is_object() && !config[it].is_null())
     {
         return Err(Refusal::bad(
-            "the configuration needs an Image, and its HostConfig and NetworkingConfig must be objects",
+            "the configuration needs an Image, and its HostConfig and NetworkingConfig must be \
+             objects",
         ));
     }
     // A caller that is limited to a namespace cannot look at images. Its start finds or pulls one.

@@ -35,7 +35,17 @@ fn now_ns() -> u64 {
 }
 
 fn event(kind: &str, action: &str, actor: Value, at_ns: u64) -> Value {
-    json!({ "Type": kind, "Action": action, "status": action, "id": actor["ID"], "from": actor["Attributes"]["image"], "Actor": actor, "scope": "local", "time": at_ns / 1_000_000_000, "timeNano": at_ns })
+    json!({
+        "Type": kind,
+        "Action": action,
+        "status": action,
+        "id": actor["ID"],
+        "from": actor["Attributes"]["image"],
+        "Actor": actor,
+        "scope": "local",
+        "time": at_ns / 1_000_000_000,
+        "timeNano": at_ns,
+    })
 }
 
 fn actor(it: &Container) -> Value {

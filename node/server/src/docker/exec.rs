@@ -204,8 +204,19 @@ pub(super) fn inspect(call: &Call, id: &str) -> Reply {
     let (state, argv, config) =
         (exec.state.borrow().clone(), words(&exec.config["Cmd"]), &exec.config);
     ok(json!({
-        "ID": id, "ContainerID": exec.container, "Running": matches!(state, State::Running(_)), "ExitCode": if let State::Exited(code) = state { Some(code) } else { None },
-        "OpenStdin": config["AttachStdin"] == true, "OpenStdout": config["AttachStdout"] == true, "OpenStderr": config["AttachStderr"] == true,
-        "ProcessConfig": { "entrypoint": argv.first(), "arguments": argv.get(1..), "tty": config["Tty"] == true, "user": text(&config["User"]), "privileged": false },
+        "ID": id,
+        "ContainerID": exec.container,
+        "Running": matches!(state, State::Running(_)),
+        "ExitCode": if let State::Exited(code) = state { Some(code) } else { None },
+        "OpenStdin": config["AttachStdin"] == true,
+        "OpenStdout": config["AttachStdout"] == true,
+        "OpenStderr": config["AttachStderr"] == true,
+        "ProcessConfig": {
+            "entrypoint": argv.first(),
+            "arguments": argv.get(1..),
+            "tty": config["Tty"] == true,
+            "user": text(&config["User"]),
+            "privileged": false,
+        },
     }))
 }

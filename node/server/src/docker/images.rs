@@ -82,10 +82,19 @@ pub(super) async fn list(call: &Call) -> Result<Vec<Value>, Refusal> {
             } else {
                 detail(call, &image.id.to_string()).await?.config["config"]["Labels"].take()
             };
-            all.extend(filters.has_labels(&labels).then(|| json!({
-                "Id": image.id, "ParentId": "", "RepoTags": tags, "RepoDigests": digests, "Created": seconds(image.created.as_deref().unwrap_or_default()),
-                "Size": image.bytes, "SharedSize": -1, "Containers": -1, "Labels": labels,
-            })));
+            all.extend(filters.has_labels(&labels).then(|| {
+                json!({
+                    "Id": image.id,
+                    "ParentId": "",
+                    "RepoTags": tags,
+                    "RepoDigests": digests,
+                    "Created": seconds(image.created.as_deref().unwrap_or_default()),
+                    "Size": image.bytes,
+                    "SharedSize": -1,
+                    "Containers": -1,
+                    "Labels": labels,
+                })
+            }));
         }
     }
     all.sort_by_key(|it| std::cmp::Reverse(it["Created"].as_i64()));
@@ -95,9 +104,20 @@ pub(super) async fn list(call: &Call) -> Result<Vec<Value>, Refusal> {
 fn inspect(ImageDetail { image, config, .. }: &ImageDetail) -> Value {
     let (tags, digests) = names(image);
     json!({
-        "Id": image.id, "RepoTags": tags, "RepoDigests": digests, "Parent": "", "Comment": "", "Created": image.created, "Author": text(&config["author"]),
-        "Config": config.get("config").unwrap_or(&json!({})), "Architecture": config["architecture"], "Variant": config["variant"], "Os": config["os"], "Size": image.bytes,
-        "RootFS": { "Type": "layers", "Layers": config["rootfs"]["diff_ids"] }, "Metadata": {},
+        "Id": image.id,
+        "RepoTags": tags,
+        "RepoDigests": digests,
+        "Parent": "",
+        "Comment": "",
+        "Created": image.created,
+        "Author": text(&config["author"]),
+        "Config": config.get("config").unwrap_or(&json!({})),
+        "Architecture": config["architecture"],
+        "Variant": config["variant"],
+        "Os": config["os"],
+        "Size": image.bytes,
+        "RootFS": { "Type": "layers", "Layers": config["rootfs"]["diff_ids"] },
+        "Metadata": {},
     })
 }
 
@@ -105,7 +125,13 @@ fn history(ImageDetail { image, config, .. }: &ImageDetail) -> Value {
     let mut sizes = image.layers.iter().map(|it| it.bytes);
     let step = |it: &Value| {
         let size = if it["empty_layer"] == true { None } else { sizes.next() };
-        json!({ "Id": "<missing>", "Created": seconds(text(&it["created"])), "CreatedBy": text(&it["created_by"]), "Comment": text(&it["comment"]), "Size": size.unwrap_or(0) })
+        json!({
+            "Id": "<missing>",
+            "Created": seconds(text(&it["created"])),
+            "CreatedBy": text(&it["created_by"]),
+            "Comment": text(&it["comment"]),
+            "Size": size.unwrap_or(0),
+        })
     };
     let mut all: Vec<_> = items(&config["history"]).map(step).collect();
     all.reverse();
@@ -140,9 +166,11 @@ async fn progress(
         let mut items = futures::stream::iter(first).chain(items);
         while let Some(item) = items.next().await {
             let lines = match item {
-                ImageItem::Progress(it) if shows_layers => vec![
-                    json!({ "id": it.layer, "status": it.stage, "progressDetail": { "current": it.bytes, "total": it.of } }),
-                ],
+                ImageItem::Progress(it) if shows_layers => vec![json!({
+                    "id": it.layer,
+                    "status": it.stage,
+                    "progressDetail": { "current": it.bytes, "total": it.of },
+                })],
                 ImageItem::Done { images, .. } => images
                     .iter()
                     .flat_map(|it| {
@@ -173,7 +201,12 @@ async fn pull(call: &Call) -> Reply {
         )
         .await?;
     call.engine.events.other("image", "pull", &name, &name);
-    progress(call, lines, true, |id, names| vec![json!({ "status": format!("Status: Image is up to date for {}", names.first().unwrap_or(&id)) })]).await
+    progress(call, lines, true, |id, names| {
+        vec![json!({
+            "status": format!("Status: Image is up to date for {}", names.first().unwrap_or(&id)),
+        })]
+    })
+    .await
 }
 
 async fn push(call: &Call, name: &str) -> Reply {
@@ -297,7 +330,8 @@ async fn remove(call: &Call, name: String) -> Reply {
 async fn prune(call: &Call) -> Reply {
     let all = !call.filters(&["dangling"])?.is_true("dangling", true);
     let removed = call.service.prune_images(&call.principal, Prune { all, unused_s: None }).await?;
-    ok(
-        json!({ "ImagesDeleted": deleted(&removed), "SpaceReclaimed": removed.on.iter().map(|it| it.removed.bytes).sum::<u64>() }),
-    )
+    ok(json!({
+        "ImagesDeleted": deleted(&removed),
+        "SpaceReclaimed": removed.on.iter().map(|it| it.removed.bytes).sum::<u64>(),
+    }))
 }

@@ -62,14 +62,25 @@ fn ports(it: &Container, own: Option<&ContainerSpec>) -> Vec<(u16, &'static str,
 
 fn mounts(own: Option<&ContainerSpec>) -> Vec<Value> {
     let one = |mount: &MountSpec| match mount {
-        MountSpec::Bind { source, target, read_only, .. } => Some(
-            json!({ "Type": "bind", "Source": source, "Destination": target, "RW": !read_only, "Mode": "", "Propagation": "rprivate" }),
-        ),
+        MountSpec::Bind { source, target, read_only, .. } => Some(json!({
+            "Type": "bind",
+            "Source": source,
+            "Destination": target,
+            "RW": !read_only,
+            "Mode": "",
+            "Propagation": "rprivate",
+        })),
         // Compose would pass the name of an anonymous volume to the next container.
         MountSpec::Volume { .. } if mount.is_anonymous() => None,
-        MountSpec::Volume { name, target, read_only, .. } => Some(
-            json!({ "Type": "volume", "Name": name, "Source": "", "Destination": target, "Driver": "local", "RW": !read_only, "Mode": "" }),
-        ),
+        MountSpec::Volume { name, target, read_only, .. } => Some(json!({
+            "Type": "volume",
+            "Name": name,
+            "Source": "",
+            "Destination": target,
+            "Driver": "local",
+            "RW": !read_only,
+            "Mode": "",
+        })),
         MountSpec::Tmpfs { .. } => None,
     };
     own.iter().flat_map(|it| &it.mounts).filter_map(one).collect()
@@ -97,7 +108,14 @@ fn endpoints(
         let aliases = own.map(|it| &it.networking.aliases);
         (
             name.clone(),
-            json!({ "NetworkID": networks::id(call, name), "EndpointID": it.id, "IPAddress": address, "IPPrefixLen": if address.is_empty() { 0 } else { 32 }, "Aliases": aliases, "DNSNames": aliases }),
+            json!({
+                "NetworkID": networks::id(call, name),
+                "EndpointID": it.id,
+                "IPAddress": address,
+                "IPPrefixLen": if address.is_empty() { 0 } else { 32 },
+                "Aliases": aliases,
+                "DNSNames": aliases,
+            }),
         )
     };
     (names.first().cloned().unwrap_or_default(), names.iter().map(endpoint).collect())
@@ -127,11 +145,28 @@ pub(super) fn summary(call: &Call, it: &Container) -> Value {
         _ => "Created".to_owned(),
     };
     let ((mode, networks), (entrypoint, arguments)) = (endpoints(call, it, own), argv(task));
-    let ports = ports(it, own).into_iter().map(|(port, protocol, ip, public)| json!({ "PrivatePort": port, "Type": protocol, "IP": ip, "PublicPort": public }));
+    let ports = ports(it, own).into_iter().map(|(port, protocol, ip, public)| {
+        json!({
+            "PrivatePort": port,
+            "Type": protocol,
+            "IP": ip,
+            "PublicPort": public,
+        })
+    });
     json!({
-        "Id": it.id, "Names": [format!("/{}", it.name)], "Image": it.image(), "ImageID": image_id(it), "Command": ([entrypoint.unwrap_or_default(), arguments].concat().join(" ")),
-        "Created": it.created().0 / 1000, "Ports": ports.collect::<Vec<_>>(), "Labels": it.labels(), "State": it.state(), "Status": status,
-        "HostConfig": { "NetworkMode": mode }, "NetworkSettings": { "Networks": networks }, "Mounts": mounts(own),
+        "Id": it.id,
+        "Names": [format!("/{}", it.name)],
+        "Image": it.image(),
+        "ImageID": image_id(it),
+        "Command": ([entrypoint.unwrap_or_default(), arguments].concat().join(" ")),
+        "Created": it.created().0 / 1000,
+        "Ports": ports.collect::<Vec<_>>(),
+        "Labels": it.labels(),
+        "State": it.state(),
+        "Status": status,
+        "HostConfig": { "NetworkMode": mode },
+        "NetworkSettings": { "Networks": networks },
+        "Mounts": mounts(own),
     })
 }
 
@@ -182,13 +217,23 @@ pub(super) async fn list(call: &Call) -> Reply {
 fn derived(spec: &JobSpec, task: &TaskSpec) -> Value {
     let (own, (entrypoint, arguments)) = (task.run.container(), argv(Some(task)));
     let host = json!({
-        "RestartPolicy": { "Name": if spec.kind == JobKind::Service { "always" } else if task.restart.is_some() { "on-failure" } else { "no" } },
-        "Memory": task.limits.memory_bytes.unwrap_or(0), "NanoCpus": task.limits.cpu_milli.unwrap_or(0) * 1_000_000, "ReadonlyRootfs": own.is_some_and(|it| it.read_only),
+        "RestartPolicy": {
+            "Name":
+                if spec.kind == JobKind::Service { "always" } else if task.restart.is_some() { "on-failure" } else { "no" },
+        },
+        "Memory": task.limits.memory_bytes.unwrap_or(0),
+        "NanoCpus": task.limits.cpu_milli.unwrap_or(0) * 1_000_000,
+        "ReadonlyRootfs": own.is_some_and(|it| it.read_only),
     });
     json!({
-        "Env": task.env.iter().map(|(name, value)| format!("{name}={value}")).collect::<Vec<_>>(), "Cmd": arguments, "Entrypoint": entrypoint,
-        "User": own.and_then(|it| it.user.as_ref()), "WorkingDir": own.and_then(|it| it.directory.as_ref()),
-        "Tty": task.streams == Streams::Terminal, "OpenStdin": task.streams != Streams::Closed, "HostConfig": host,
+        "Env": task.env.iter().map(|(name, value)| format!("{name}={value}")).collect::<Vec<_>>(),
+        "Cmd": arguments,
+        "Entrypoint": entrypoint,
+        "User": own.and_then(|it| it.user.as_ref()),
+        "WorkingDir": own.and_then(|it| it.directory.as_ref()),
+        "Tty": task.streams == Streams::Terminal,
+        "OpenStdin": task.streams != Streams::Closed,
+        "HostConfig": host,
     })
 }
 
@@ -271,18 +316,44 @@ pub(super) async fn inspect(call: &Call, it: &Container) -> Reply {
         }
     });
     let mut status = json!({
-        "Status": state, "Running": (["running", "paused", "restarting"].contains(&state)), "Paused": state == "paused", "Restarting": state == "restarting", "Dead": state == "dead",
-        "OOMKilled": view.is_some_and(|it| it.detail.contains("out of memory")), "ExitCode": it.exit_code(), "Error": "",
-        "StartedAt": started.map_or(NEVER.to_owned(), timestamp), "FinishedAt": view.filter(|it| it.ended).map_or(NEVER.to_owned(), |it| timestamp(it.since)),
+        "Status": state,
+        "Running": (["running", "paused", "restarting"].contains(&state)),
+        "Paused": state == "paused",
+        "Restarting": state == "restarting",
+        "Dead": state == "dead",
+        "OOMKilled": view.is_some_and(|it| it.detail.contains("out of memory")),
+        "ExitCode": it.exit_code(),
+        "Error": "",
+        "StartedAt": started.map_or(NEVER.to_owned(), timestamp),
+        "FinishedAt": view.filter(|it| it.ended).map_or(NEVER.to_owned(), |it| timestamp(it.since)),
     });
     if let Some(health) = view.and_then(|it| it.health.as_ref()) {
-        status["Health"] = json!({ "Status": health.state.as_str(), "Log": Vec::from_iter((!health.output.is_empty()).then(|| json!({ "Output": health.output }))) });
+        status["Health"] = json!({
+            "Status": health.state.as_str(),
+            "Log":
+                Vec::from_iter((!health.output.is_empty()).then(|| json!({ "Output": health.output }))),
+        });
     }
     let address =
         it.task.as_ref().and_then(|it| it.address).map_or(String::new(), |it| it.to_string());
     ok(json!({
-        "Id": it.id, "Name": format!("/{}", it.name), "Created": timestamp(it.created()), "Path": command.first().map_or("", String::as_str), "Args": command.get(1..).unwrap_or_default(),
-        "State": status, "Image": image_id(it), "RestartCount": view.map_or(0, |it| it.restarts), "Driver": "starling", "Platform": "linux", "Config": config, "HostConfig": host, "Mounts": mounts(own),
-        "NetworkSettings": { "IPAddress": address, "Ports": bindings, "Networks": networks }, "Starling": { "Job": it.job.as_ref().map(|it| it.spec.reference()), "Node": view.map(|it| &it.node_name) },
+        "Id": it.id,
+        "Name": format!("/{}", it.name),
+        "Created": timestamp(it.created()),
+        "Path": command.first().map_or("", String::as_str),
+        "Args": command.get(1..).unwrap_or_default(),
+        "State": status,
+        "Image": image_id(it),
+        "RestartCount": view.map_or(0, |it| it.restarts),
+        "Driver": "starling",
+        "Platform": "linux",
+        "Config": config,
+        "HostConfig": host,
+        "Mounts": mounts(own),
+        "NetworkSettings": { "IPAddress": address, "Ports": bindings, "Networks": networks },
+        "Starling": {
+            "Job": it.job.as_ref().map(|it| it.spec.reference()),
+            "Node": view.map(|it| &it.node_name),
+        },
     }))
 }

@@ -340,7 +340,8 @@ pub(super) async fn delete(call: &Call, it: &Container) -> Reply {
     }
     if it.is_active() && !call.flag("force") {
         return Err(Refusal::conflict(format!(
-            "cannot remove container \"/{}\": container is running: stop the container before removing or force remove",
+            "cannot remove container \"/{}\": container is running: stop the container before \
+             removing or force remove",
             it.name
         )));
     }

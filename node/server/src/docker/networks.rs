@@ -47,8 +47,20 @@ async fn all(call: &Call) -> Result<Vec<Value>, Refusal> {
                internal: bool,
                labels: &BTreeMap<String, String>| {
         json!({
-            "Name": name, "Id": id(call, name), "Created": "0001-01-01T00:00:00Z", "Scope": if driver == "overlay" { "swarm" } else { "local" }, "Driver": driver, "EnableIPv4": true, "EnableIPv6": false,
-            "IPAM": { "Driver": "default", "Config": [] }, "Internal": internal, "Attachable": true, "Ingress": false, "Containers": {}, "Options": { "starling.network": reference }, "Labels": labels,
+            "Name": name,
+            "Id": id(call, name),
+            "Created": "0001-01-01T00:00:00Z",
+            "Scope": if driver == "overlay" { "swarm" } else { "local" },
+            "Driver": driver,
+            "EnableIPv4": true,
+            "EnableIPv6": false,
+            "IPAM": { "Driver": "default", "Config": [] },
+            "Internal": internal,
+            "Attachable": true,
+            "Ingress": false,
+            "Containers": {},
+            "Options": { "starling.network": reference },
+            "Labels": labels,
         })
     };
     let own = call.service.list_networks(&call.principal).await?.items;
@@ -179,9 +191,11 @@ async fn create(call: &Call) -> Reply {
         .await?;
     call.engine.events.other("network", "create", &id(call, name), name);
     let unused = set_fields(&body["Options"]);
-    created(
-        json!({ "Id": id(call, name), "Warning": if unused.is_empty() { String::new() } else { format!("these options have no effect: {}", unused.join(", ")) } }),
-    )
+    created(json!({
+        "Id": id(call, name),
+        "Warning":
+            if unused.is_empty() { String::new() } else { format!("these options have no effect: {}", unused.join(", ")) },
+    }))
 }
 
 async fn remove(call: &Call, network: &Value) -> Result<(), Refusal> {

@@ -73,7 +73,13 @@ async fn all(call: &Call, kind: Kind) -> Result<Vec<Value>, Refusal> {
         (Labels::read(call).await?, call.service.list_objects(&call.principal, kind).await?.items);
     let described = all.iter().filter(|it| it.namespace == call.namespace()).map(|it| {
         let spec = json!({ "Name": it.name, "Labels": labels.of(kind.as_str(), &it.name) });
-        json!({ "ID": id(call, kind, &it.name), "Version": { "Index": it.version }, "CreatedAt": timestamp(it.updated), "UpdatedAt": timestamp(it.updated), "Spec": spec })
+        json!({
+            "ID": id(call, kind, &it.name),
+            "Version": { "Index": it.version },
+            "CreatedAt": timestamp(it.updated),
+            "UpdatedAt": timestamp(it.updated),
+            "Spec": spec,
+        })
     });
     Ok(described.collect())
 }

@@ -75,8 +75,18 @@ fn describe(call: &Call, job: &Workload) -> Value {
         json!({ "Spec": spec["EndpointSpec"], "Ports": spec["EndpointSpec"]["Ports"] }),
     );
     json!({
-        "ID": job.view.id, "Version": { "Index": job.generation.counter }, "CreatedAt": created, "UpdatedAt": created, "Spec": spec, "Endpoint": endpoint, "UpdateStatus": update,
-        "ServiceStatus": { "RunningTasks": job.view.running, "DesiredTasks": job.view.wanted, "CompletedTasks": 0 },
+        "ID": job.view.id,
+        "Version": { "Index": job.generation.counter },
+        "CreatedAt": created,
+        "UpdatedAt": created,
+        "Spec": spec,
+        "Endpoint": endpoint,
+        "UpdateStatus": update,
+        "ServiceStatus": {
+            "RunningTasks": job.view.running,
+            "DesiredTasks": job.view.wanted,
+            "CompletedTasks": 0,
+        },
     })
 }
 
@@ -200,12 +210,35 @@ async fn tasks(call: &Call) -> Result<Vec<(Value, Value, bool)>, Refusal> {
                 (timestamp(it.view.since), !it.view.ended && it.view.state != "stopping");
             let container =
                 id_of(&format!("{} {} {}", job.origin(), it.view.slot.group, it.view.slot.index));
-            let status = json!({ "Timestamp": since, "State": state, "Message": it.view.state, "Err": if state == "running" { "" } else { &it.view.detail }, "ContainerStatus": { "ContainerID": container } });
-            let task = json!({
-                "ID": task_id(it), "Version": { "Index": it.view.epoch }, "CreatedAt": since, "UpdatedAt": since, "Labels": {}, "Spec": spec["TaskTemplate"], "ServiceID": job.view.id,
-                "Slot": if job.spec.global { 0 } else { it.view.slot.index }, "NodeID": it.view.node, "Status": status, "DesiredState": if is_wanted { "running" } else { "shutdown" },
+            let status = json!({
+                "Timestamp": since,
+                "State": state,
+                "Message": it.view.state,
+                "Err": if state == "running" { "" } else { &it.view.detail },
+                "ContainerStatus": { "ContainerID": container },
             });
-            found.push((task, json!({ "Name": spec["Name"], "Labels": spec["Labels"], "Node": it.view.node_name }), !it.view.older));
+            let task = json!({
+                "ID": task_id(it),
+                "Version": { "Index": it.view.epoch },
+                "CreatedAt": since,
+                "UpdatedAt": since,
+                "Labels": {},
+                "Spec": spec["TaskTemplate"],
+                "ServiceID": job.view.id,
+                "Slot": if job.spec.global { 0 } else { it.view.slot.index },
+                "NodeID": it.view.node,
+                "Status": status,
+                "DesiredState": if is_wanted { "running" } else { "shutdown" },
+            });
+            found.push((
+                task,
+                json!({
+                    "Name": spec["Name"],
+                    "Labels": spec["Labels"],
+                    "Node": it.view.node_name,
+                }),
+                !it.view.older,
+            ));
         }
     }
     Ok(found)

@@ -34,7 +34,15 @@ fn kernel() -> String {
 }
 
 fn version() -> Value {
-    let mut all = json!({ "ApiVersion": API_VERSION, "MinAPIVersion": format!("1.{}", ACCEPTED.start()), "Os": "linux", "Arch": gossip_core::container::local_architecture(), "KernelVersion": kernel(), "GoVersion": "", "GitCommit": "" });
+    let mut all = json!({
+        "ApiVersion": API_VERSION,
+        "MinAPIVersion": format!("1.{}", ACCEPTED.start()),
+        "Os": "linux",
+        "Arch": gossip_core::container::local_architecture(),
+        "KernelVersion": kernel(),
+        "GoVersion": "",
+        "GitCommit": "",
+    });
     all["Components"] = json!([{ "Name": "Engine", "Version": VERSION, "Details": all }]);
     (all["Version"], all["Platform"]) =
         (VERSION.into(), json!({ "Name": concat!("Starling ", env!("CARGO_PKG_VERSION")) }));
@@ -45,13 +53,41 @@ async fn info(call: &Call) -> Reply {
     let (status, all) = (call.service.status(&call.principal).await?, container::all(call).await?);
     let count = |states: &[&str]| all.iter().filter(|it| states.contains(&it.state())).count();
     let images = call.service.list_images(&call.principal).await.map_or(0, |it| it.items.len());
-    let swarm = json!({ "NodeID": status.node, "LocalNodeState": "active", "ControlAvailable": true, "Nodes": status.view.known, "Managers": status.view.known, "Cluster": { "ID": status.cluster } });
+    let swarm = json!({
+        "NodeID": status.node,
+        "LocalNodeState": "active",
+        "ControlAvailable": true,
+        "Nodes": status.view.known,
+        "Managers": status.view.known,
+        "Cluster": { "ID": status.cluster },
+    });
     ok(json!({
-        "ID": status.node, "Name": status.name, "ServerVersion": VERSION, "OperatingSystem": concat!("Starling ", env!("CARGO_PKG_VERSION")), "OSType": "linux", "Architecture": std::env::consts::ARCH,
-        "KernelVersion": kernel(), "NCPU": status.cluster_capacity.cpu_milli.div_ceil(1000), "MemTotal": status.cluster_capacity.memory_bytes, "Images": images,
-        "Containers": all.len(), "ContainersRunning": count(&["running", "restarting"]), "ContainersPaused": count(&["paused"]), "ContainersStopped": count(&["created", "exited", "dead"]),
-        "Driver": "starling", "LoggingDriver": "local", "Debug": false, "IndexServerAddress": "https://index.docker.io/v1/", "SystemTime": jiff::Timestamp::now().to_string(),
-        "Plugins": { "Volume": ["local"], "Network": ["overlay", "host", "null"], "Log": ["local"] }, "Swarm": swarm, "Warnings": status.warnings,
+        "ID": status.node,
+        "Name": status.name,
+        "ServerVersion": VERSION,
+        "OperatingSystem": concat!("Starling ", env!("CARGO_PKG_VERSION")),
+        "OSType": "linux",
+        "Architecture": std::env::consts::ARCH,
+        "KernelVersion": kernel(),
+        "NCPU": status.cluster_capacity.cpu_milli.div_ceil(1000),
+        "MemTotal": status.cluster_capacity.memory_bytes,
+        "Images": images,
+        "Containers": all.len(),
+        "ContainersRunning": count(&["running", "restarting"]),
+        "ContainersPaused": count(&["paused"]),
+        "ContainersStopped": count(&["created", "exited", "dead"]),
+        "Driver": "starling",
+        "LoggingDriver": "local",
+        "Debug": false,
+        "IndexServerAddress": "https://index.docker.io/v1/",
+        "SystemTime": jiff::Timestamp::now().to_string(),
+        "Plugins": {
+            "Volume": ["local"],
+            "Network": ["overlay", "host", "null"],
+            "Log": ["local"],
+        },
+        "Swarm": swarm,
+        "Warnings": status.warnings,
     }))
 }
 
@@ -70,31 +106,66 @@ fn initialize(call: &Call) -> Reply {
 }
 
 async fn swarm(call: &Call) -> Reply {
-    ok(
-        json!({ "ID": call.service.status(&call.principal).await?.cluster, "Version": { "Index": 1 }, "Spec": { "Name": "default", "Labels": {} } }),
-    )
+    ok(json!({
+        "ID": call.service.status(&call.principal).await?.cluster,
+        "Version": { "Index": 1 },
+        "Spec": { "Name": "default", "Labels": {} },
+    }))
 }
 
 async fn disk_usage(call: &Call) -> Reply {
     let (images, volumes) = (images::list(call).await?, volumes::all(call, true).await?);
     let containers: Vec<_> =
         container::all(call).await?.iter().map(|it| inspect::summary(call, it)).collect();
-    ok(
-        json!({ "LayersSize": images.iter().filter_map(|it| it["Size"].as_u64()).sum::<u64>(), "Images": images, "Containers": containers, "Volumes": volumes, "BuildCache": [] }),
-    )
+    ok(json!({
+        "LayersSize": images.iter().filter_map(|it| it["Size"].as_u64()).sum::<u64>(),
+        "Images": images,
+        "Containers": containers,
+        "Volumes": volumes,
+        "BuildCache": [],
+    }))
 }
 
 async fn nodes(call: &Call) -> Result<Vec<Value>, Refusal> {
     let all = call.service.list_nodes(&call.principal, NodesQuery { all: false }).await?.items;
     let described = all.iter().map(|it| {
-        let address = it.addresses.iter().filter_map(|it| it.split('/').nth(2)?.parse::<std::net::IpAddr>().ok()).min_by_key(|it| (it.is_loopback(), it.is_ipv6()));
-        let architecture = it.details.as_ref().and_then(|it| gossip_core::container::architecture_of(it.platform.as_deref()?));
-        let resources = json!({ "NanoCPUs": it.capacity.cpu_milli * 1_000_000, "MemoryBytes": it.capacity.memory_bytes });
+        let address = it
+            .addresses
+            .iter()
+            .filter_map(|it| it.split('/').nth(2)?.parse::<std::net::IpAddr>().ok())
+            .min_by_key(|it| (it.is_loopback(), it.is_ipv6()));
+        let architecture = it
+            .details
+            .as_ref()
+            .and_then(|it| gossip_core::container::architecture_of(it.platform.as_deref()?));
+        let resources = json!({
+            "NanoCPUs": it.capacity.cpu_milli * 1_000_000,
+            "MemoryBytes": it.capacity.memory_bytes,
+        });
         json!({
-            "ID": it.id, "Version": { "Index": 1 }, "Spec": { "Role": "manager", "Labels": it.labels, "Availability": if it.draining { "drain" } else if it.cordoned { "pause" } else { "active" } },
-            "Description": { "Hostname": it.name, "Platform": { "OS": "linux", "Architecture": architecture }, "Resources": resources, "Engine": { "EngineVersion": it.version } },
-            "Status": { "State": if it.is_reachable() { "ready" } else { "down" }, "Addr": address },
-            "ManagerStatus": { "Leader": false, "Reachability": if it.is_reachable() { "reachable" } else { "unreachable" }, "Addr": address },
+            "ID": it.id,
+            "Version": { "Index": 1 },
+            "Spec": {
+                "Role": "manager",
+                "Labels": it.labels,
+                "Availability":
+                    if it.draining { "drain" } else if it.cordoned { "pause" } else { "active" },
+            },
+            "Description": {
+                "Hostname": it.name,
+                "Platform": { "OS": "linux", "Architecture": architecture },
+                "Resources": resources,
+                "Engine": { "EngineVersion": it.version },
+            },
+            "Status": {
+                "State": if it.is_reachable() { "ready" } else { "down" },
+                "Addr": address,
+            },
+            "ManagerStatus": {
+                "Leader": false,
+                "Reachability": if it.is_reachable() { "reachable" } else { "unreachable" },
+                "Addr": address,
+            },
         })
     });
     Ok(described.collect())

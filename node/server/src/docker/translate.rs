@@ -458,7 +458,13 @@ mod tests {
 
     #[test]
     fn each_field_is_applied_refused_or_warned_of() {
-        let (spec, it) = translated(json!({ "Memory": 1 << 26, "CpuShares": 2, "MemorySwappiness": -1, "Binds": ["/var/run/docker.sock:/s"] })).expect("valid");
+        let (spec, it) = translated(json!({
+            "Memory": 1 << 26,
+            "CpuShares": 2,
+            "MemorySwappiness": -1,
+            "Binds": ["/var/run/docker.sock:/s"],
+        }))
+        .expect("valid");
         let task = &spec.groups[0].tasks[0];
         assert_eq!(
             (task.limits.memory_bytes, it.warnings.len(), it.is_local),

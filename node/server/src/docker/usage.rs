@@ -26,9 +26,10 @@ pub(super) async fn top(call: &Call, it: &Container) -> Reply {
             it["command"]
         ])
     };
-    ok(
-        json!({ "Titles": ["UID", "PID", "STAT", "TIME", "CMD"], "Processes": items(&all["items"]).map(row).collect::<Vec<_>>() }),
-    )
+    ok(json!({
+        "Titles": ["UID", "PID", "STAT", "TIME", "CMD"],
+        "Processes": items(&all["items"]).map(row).collect::<Vec<_>>(),
+    }))
 }
 
 /// Network counters are not collected.
@@ -64,14 +65,36 @@ pub(super) async fn stats(call: &Call, it: Container) -> Reply {
                 u64::try_from(now.as_nanosecond() - i128::from(it.created().0) * 1_000_000)
                     .unwrap_or(0)
                     .saturating_mul(cores);
-            let throttling = json!({ "throttled_periods": number("throttled_periods"), "throttled_time": number("throttled_ns") });
+            let throttling = json!({
+                "throttled_periods": number("throttled_periods"),
+                "throttled_time": number("throttled_ns"),
+            });
             let sample = json!({
-                "id": it.id, "name": format!("/{}", it.name), "read": now.to_string(), "preread": before["read"].as_str().unwrap_or("0001-01-01T00:00:00Z"),
-                "cpu_stats": { "cpu_usage": { "total_usage": number("cpu_ns") }, "system_cpu_usage": all_cores, "online_cpus": cores, "throttling_data": throttling },
-                "precpu_stats": before.get("cpu_stats").unwrap_or(&json!({ "cpu_usage": { "total_usage": 0 } })),
-                "memory_stats": { "usage": number("memory_bytes"), "max_usage": number("memory_peak"), "limit": limit, "stats": { "inactive_file": number("inactive_file_bytes") } },
+                "id": it.id,
+                "name": format!("/{}", it.name),
+                "read": now.to_string(),
+                "preread": before["read"].as_str().unwrap_or("0001-01-01T00:00:00Z"),
+                "cpu_stats": {
+                    "cpu_usage": { "total_usage": number("cpu_ns") },
+                    "system_cpu_usage": all_cores,
+                    "online_cpus": cores,
+                    "throttling_data": throttling,
+                },
+                "precpu_stats": before.get("cpu_stats")
+                    .unwrap_or(&json!({ "cpu_usage": { "total_usage": 0 } })),
+                "memory_stats": {
+                    "usage": number("memory_bytes"),
+                    "max_usage": number("memory_peak"),
+                    "limit": limit,
+                    "stats": { "inactive_file": number("inactive_file_bytes") },
+                },
                 "pids_stats": { "current": number("pids") },
-                "blkio_stats": { "io_service_bytes_recursive": [{ "op": "read", "value": number("read_bytes") }, { "op": "write", "value": number("write_bytes") }] },
+                "blkio_stats": {
+                    "io_service_bytes_recursive": [
+                        { "op": "read", "value": number("read_bytes") },
+                        { "op": "write", "value": number("write_bytes") },
+                    ],
+                },
             });
             let is_last =
                 usage.is_null() || (!is_stream && (!before.is_null() || call.flag("one-shot")));

@@ -34,14 +34,27 @@ pub(super) async fn all(call: &Call, sizes: bool) -> Result<Vec<Value>, Refusal>
         .map(|it| inspect::summary(call, it)["Mounts"].take())
         .collect();
     let all = call.service.list_volumes(&call.principal, VolumesQuery { sizes }).await?.items;
-    let described = all.iter().filter(|it| it.namespace == call.namespace() && !it.anonymous).map(|it| {
-        let (copy, users) = (it.copies.first(), mounts.iter().flat_map(items).filter(|mount| mount["Name"] == it.name).count());
-        json!({
-            "Name": it.name, "Driver": "local", "Scope": "local", "Options": null, "Labels": labels.of("volume", &it.name),
-            "Mountpoint": copy.map_or("", |it| &it.directory), "CreatedAt": copy.map(|it| timestamp(it.created)), "Status": { "Node": copy.map(|it| &it.node) },
-            "UsageData": { "Size": copy.and_then(|it| it.bytes).map_or(json!(-1), Value::from), "RefCount": users.max(it.used_by.len()) },
-        })
-    });
+    let described =
+        all.iter().filter(|it| it.namespace == call.namespace() && !it.anonymous).map(|it| {
+            let (copy, users) = (
+                it.copies.first(),
+                mounts.iter().flat_map(items).filter(|mount| mount["Name"] == it.name).count(),
+            );
+            json!({
+                "Name": it.name,
+                "Driver": "local",
+                "Scope": "local",
+                "Options": null,
+                "Labels": labels.of("volume", &it.name),
+                "Mountpoint": copy.map_or("", |it| &it.directory),
+                "CreatedAt": copy.map(|it| timestamp(it.created)),
+                "Status": { "Node": copy.map(|it| &it.node) },
+                "UsageData": {
+                    "Size": copy.and_then(|it| it.bytes).map_or(json!(-1), Value::from),
+                    "RefCount": users.max(it.used_by.len()),
+                },
+            })
+        });
     Ok(described.collect())
 }
 
@@ -61,9 +74,10 @@ async fn list(call: &Call) -> Reply {
             && filters.is("driver", "local")
             && filters.is_true("dangling", it["UsageData"]["RefCount"] == 0)
     };
-    ok(
-        json!({ "Volumes": all(call, false).await?.into_iter().filter(is_wanted).collect::<Vec<_>>(), "Warnings": null }),
-    )
+    ok(json!({
+        "Volumes": all(call, false).await?.into_iter().filter(is_wanted).collect::<Vec<_>>(),
+        "Warnings": null,
+    }))
 }
 
 /// As under Docker, it is on the host that gets the request, and creating it again changes nothing.

@@ -8,11 +8,22 @@ const GROUPS: [&str; 3] = ["apps", "batch", "networking.k8s.io"];
 pub(super) fn document(path: &[&str]) -> Option<Value> {
     let group = |name: &str| {
         let version = json!({ "groupVersion": format!("{name}/v1"), "version": "v1" });
-        json!({ "apiVersion": "v1", "kind": "APIGroup", "name": name, "versions": [version], "preferredVersion": version })
+        json!({
+            "apiVersion": "v1",
+            "kind": "APIGroup",
+            "name": name,
+            "versions": [version],
+            "preferredVersion": version,
+        })
     };
     Some(match path {
         ["version"] => {
-            json!({ "major": "1", "minor": "34", "gitVersion": concat!("v1.34.0+starling-", env!("CARGO_PKG_VERSION")), "platform": format!("linux/{}", gossip_core::container::local_architecture()) })
+            json!({
+                "major": "1",
+                "minor": "34",
+                "gitVersion": concat!("v1.34.0+starling-", env!("CARGO_PKG_VERSION")),
+                "platform": format!("linux/{}", gossip_core::container::local_architecture()),
+            })
         }
         ["api"] => {
             json!({ "kind": "APIVersions", "versions": ["v1"], "serverAddressByClientCIDRs": [] })
@@ -26,7 +37,10 @@ pub(super) fn document(path: &[&str]) -> Option<Value> {
         ["openapi", "v3"] => {
             let paths =
                 GROUPS.iter().map(|it| format!("apis/{it}/v1")).chain(["api/v1".to_owned()]);
-            json!({ "paths": paths.map(|it| (it.clone(), json!({ "serverRelativeURL": format!("/openapi/v3/{it}") }))).collect::<Map<_, _>>() })
+            json!({
+                "paths": paths.map(|it| (it.clone(), json!({ "serverRelativeURL": format!("/openapi/v3/{it}") })))
+                    .collect::<Map<_, _>>(),
+            })
         }
         ["openapi", "v3", "api", "v1"] => openapi("v1"),
         ["openapi", "v3", "apis", name, "v1"] if GROUPS.contains(name) => {
@@ -47,10 +61,24 @@ fn resources(version: &str) -> Value {
         let verbs =
             ["get", "list", "watch", "create", "update", "patch", "delete", "deletecollection"];
         all.push(json!({
-            "name": names.plural, "singularName": names.kind.to_lowercase(), "kind": names.kind, "namespaced": resource.is_namespaced(), "shortNames": Vec::from_iter(names.short),
-            "verbs": &verbs[..if resource.is_writable() { 8 } else { 3 }], "categories": Vec::from_iter((resource.is_workload() || resource == Resource::Service).then_some("all")),
+            "name": names.plural,
+            "singularName": names.kind.to_lowercase(),
+            "kind": names.kind,
+            "namespaced": resource.is_namespaced(),
+            "shortNames": Vec::from_iter(names.short),
+            "verbs": &verbs[..if resource.is_writable() { 8 } else { 3 }],
+            "categories":
+                Vec::from_iter((resource.is_workload() || resource == Resource::Service).then_some("all")),
         }));
-        let part = |name: &str, kind: &str, verbs: &[&str]| json!({ "name": format!("{}/{name}", names.plural), "singularName": "", "kind": kind, "namespaced": true, "verbs": verbs });
+        let part = |name: &str, kind: &str, verbs: &[&str]| {
+            json!({
+                "name": format!("{}/{name}", names.plural),
+                "singularName": "",
+                "kind": kind,
+                "namespaced": true,
+                "verbs": verbs,
+            })
+        };
         if resource == Resource::Pod {
             all.extend([
                 part("log", "Pod", &["get"]),
@@ -62,19 +90,39 @@ fn resources(version: &str) -> Value {
             all.push(scale);
         }
     }
-    json!({ "apiVersion": "v1", "kind": "APIResourceList", "groupVersion": version, "resources": all })
+    json!({
+        "apiVersion": "v1",
+        "kind": "APIResourceList",
+        "groupVersion": version,
+        "resources": all,
+    })
 }
 
 /// It has no schemas. It only tells kubectl that the server validates fields.
 fn openapi(version: &str) -> Value {
     let operation = |resource: Resource| {
-        let kind = json!({ "group": version.strip_suffix("/v1").unwrap_or_default(), "version": "v1", "kind": resource.names().kind });
+        let kind = json!({
+            "group": version.strip_suffix("/v1").unwrap_or_default(),
+            "version": "v1",
+            "kind": resource.names().kind,
+        });
         let parameters =
             json!([{ "name": "fieldValidation", "in": "query", "schema": { "type": "string" } }]);
         (
             format!("/{version}/{}/{{name}}", resource.names().plural),
-            json!({ "patch": { "x-kubernetes-group-version-kind": kind, "parameters": parameters, "responses": {} } }),
+            json!({
+                "patch": {
+                    "x-kubernetes-group-version-kind": kind,
+                    "parameters": parameters,
+                    "responses": {},
+                },
+            }),
         )
     };
-    json!({ "openapi": "3.0.0", "info": { "title": "Starling", "version": version }, "paths": of_version(version).map(operation).collect::<Map<_, _>>(), "components": { "schemas": {} } })
+    json!({
+        "openapi": "3.0.0",
+        "info": { "title": "Starling", "version": version },
+        "paths": of_version(version).map(operation).collect::<Map<_, _>>(),
+        "components": { "schemas": {} },
+    })
 }

@@ -130,7 +130,13 @@ async fn relay(socket: WebSocket, session: DuplexStream, [stdout, stderr]: [bool
     };
     let output = async {
         let message = |channel: u8, bytes: &[u8]| Message::from([&[channel], bytes].concat());
-        let failure = |message: String| json!({ "status": "Failure", "reason": "InternalError", "message": message });
+        let failure = |message: String| {
+            json!({
+                "status": "Failure",
+                "reason": "InternalError",
+                "message": message,
+            })
+        };
         let result = loop {
             match session::receive(&mut from_task).await {
                 Ok(Some(Frame::Stdout(bytes))) if stdout => {
@@ -142,7 +148,12 @@ async fn relay(socket: WebSocket, session: DuplexStream, [stdout, stderr]: [bool
                 Ok(Some(Frame::Exit(0))) => break json!({ "status": "Success" }),
                 Ok(Some(Frame::Exit(code))) => {
                     let causes = json!([{ "reason": "ExitCode", "message": code.to_string() }]);
-                    break json!({ "status": "Failure", "reason": "NonZeroExitCode", "message": format!("command terminated with exit code {code}"), "details": { "causes": causes } });
+                    break json!({
+                        "status": "Failure",
+                        "reason": "NonZeroExitCode",
+                        "message": format!("command terminated with exit code {code}"),
+                        "details": { "causes": causes },
+                    });
                 }
                 Ok(Some(Frame::Failed(it))) => break failure(streams::one_line(*it)),
                 Ok(Some(_)) => {}

@@ -128,13 +128,31 @@ pub(super) fn of(resource: Resource, all: &[Value], version: &str, with_objects:
         ]
         .concat()
     };
-    let column = |(name, _): (&str, String)| json!({ "name": name.trim_start_matches('+'), "type": "string", "format": if name == "Name" { "name" } else { "" }, "description": "", "priority": u8::from(name.starts_with('+')) });
+    let column = |(name, _): (&str, String)| {
+        json!({
+            "name": name.trim_start_matches('+'),
+            "type": "string",
+            "format": if name == "Name" { "name" } else { "" },
+            "description": "",
+            "priority": u8::from(name.starts_with('+')),
+        })
+    };
     let rows = all.iter().map(|object| {
-        let partial = json!({ "apiVersion": "meta.k8s.io/v1", "kind": "PartialObjectMetadata", "metadata": object["metadata"] });
-        json!({ "cells": row(object).into_iter().map(|it| it.1).collect::<Vec<_>>(), "object": if with_objects { object } else { &partial } })
+        let partial = json!({
+            "apiVersion": "meta.k8s.io/v1",
+            "kind": "PartialObjectMetadata",
+            "metadata": object["metadata"],
+        });
+        json!({
+            "cells": row(object).into_iter().map(|it| it.1).collect::<Vec<_>>(),
+            "object": if with_objects { object } else { &partial },
+        })
     });
     json!({
-        "apiVersion": "meta.k8s.io/v1", "kind": "Table", "metadata": { "resourceVersion": version },
-        "columnDefinitions": row(&Value::Null).into_iter().map(column).collect::<Vec<_>>(), "rows": rows.collect::<Vec<_>>(),
+        "apiVersion": "meta.k8s.io/v1",
+        "kind": "Table",
+        "metadata": { "resourceVersion": version },
+        "columnDefinitions": row(&Value::Null).into_iter().map(column).collect::<Vec<_>>(),
+        "rows": rows.collect::<Vec<_>>(),
     })
 }

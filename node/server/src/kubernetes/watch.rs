@@ -74,11 +74,21 @@ pub(super) async fn stream(call: Call, resource: Resource, namespace: Option<Str
         .and_then(|it| it.parse::<u32>().ok())
         .filter(|it| *it > 0)
         .map_or(Duration::MAX, |it| Duration::from_secs(it.into()));
-    let body = produced(&call.service.clone(), async move |to| {
-        match known {
-        Some(known) => tokio::time::timeout(limit, follow(&call, (resource, namespace), known, first, &to)).await.ok().flatten(),
-        None => send_line(&to, &json!({ "type": "ERROR", "object": Status::new(StatusCode::GONE, "Expired", "too old resource version").1 })).await,
-    }
+    let body = produced(&call.service.clone(), async move |to| match known {
+        Some(known) => {
+            tokio::time::timeout(limit, follow(&call, (resource, namespace), known, first, &to))
+                .await
+                .ok()
+                .flatten()
+        }
+        None => send_line(
+            &to,
+            &json!({
+                "type": "ERROR",
+                "object": Status::new(StatusCode::GONE, "Expired", "too old resource version").1,
+            }),
+        )
+        .await,
     });
     Ok(([(header::CONTENT_TYPE, "application/json")], body).into_response())
 }
@@ -104,16 +114,38 @@ async fn follow(
             Some(old) => (meta(old, "resourceVersion") != meta(object, "resourceVersion"))
                 .then_some(("MODIFIED", object)),
         });
-        let events: Vec<_> = deleted.chain(changed).map(|(kind, it)| json!({ "type": kind, "object": call.shown_alone(resource, it.clone()) })).collect();
+        let events: Vec<_> = deleted
+            .chain(changed)
+            .map(|(kind, it)| {
+                json!({
+                    "type": kind,
+                    "object": call.shown_alone(resource, it.clone()),
+                })
+            })
+            .collect();
         for event in events {
             send_line(to, &event).await?;
         }
         if let Some(version) = bookmark.take() {
             let (names, metadata) = (
                 resource.names(),
-                json!({ "resourceVersion": version, "annotations": { "k8s.io/initial-events-end": "true" } }),
+                json!({
+                    "resourceVersion": version,
+                    "annotations": { "k8s.io/initial-events-end": "true" },
+                }),
             );
-            send_line(to, &json!({ "type": "BOOKMARK", "object": { "apiVersion": names.api_version, "kind": names.kind, "metadata": metadata } })).await?;
+            send_line(
+                to,
+                &json!({
+                    "type": "BOOKMARK",
+                    "object": {
+                        "apiVersion": names.api_version,
+                        "kind": names.kind,
+                        "metadata": metadata,
+                    },
+                }),
+            )
+            .await?;
         }
         pulse.next().await.ok()?;
         known = std::mem::replace(

@@ -37,9 +37,12 @@ pub(super) fn list(call: &Call, all: &Snapshot) -> Reply {
             && call.values("label").flat_map(|it| it.split(',')).all(|it| has_label(app, it))
     };
     let with_tasks = call.values("embed").any(|it| it.ends_with(".tasks"));
-    ok(
-        json!({ "apps": all.apps.values().filter(is_wanted).map(|it| all.describe(it, with_tasks)).collect::<Vec<_>>() }),
-    )
+    ok(json!({
+        "apps": all.apps.values()
+            .filter(is_wanted)
+            .map(|it| all.describe(it, with_tasks))
+            .collect::<Vec<_>>(),
+    }))
 }
 
 /// Refuses to change an app that is being deployed, unless the request has `force`.
@@ -89,7 +92,10 @@ pub(super) async fn deploy(
 
 /// The reply to a change that leaves no deployment to follow.
 pub(super) fn finished_result() -> Value {
-    json!({ "deploymentId": format!("{:032x}", rand::random::<u128>()), "version": view::timestamp(wall_now()) })
+    json!({
+        "deploymentId": format!("{:032x}", rand::random::<u128>()),
+        "version": view::timestamp(wall_now()),
+    })
 }
 
 async fn store(call: &Call, old: Option<&AppView>, mut spec: JobSpec) -> Result<(), Refusal> {

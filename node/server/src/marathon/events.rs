@@ -48,8 +48,14 @@ fn between(before: &Snapshot, now: &Snapshot) -> Vec<(&'static str, Value)> {
     };
     let update = |it: &Value, state: &Value| {
         let body = json!({
-            "taskId": it["id"], "taskStatus": state, "appId": it["appId"], "host": it["host"], "ports": it["ports"],
-            "slaveId": it["slaveId"], "version": it["version"], "message": "",
+            "taskId": it["id"],
+            "taskStatus": state,
+            "appId": it["appId"],
+            "host": it["host"],
+            "ports": it["ports"],
+            "slaveId": it["slaveId"],
+            "version": it["version"],
+            "message": "",
         });
         ("status_update_event", body)
     };
@@ -59,7 +65,12 @@ fn between(before: &Snapshot, now: &Snapshot) -> Vec<(&'static str, Value)> {
         events.extend((old["state"] != it["state"]).then(|| update(&it, &it["state"])));
         let alive = &it["healthCheckResults"][0]["alive"];
         if alive.is_boolean() && *alive != old["healthCheckResults"][0]["alive"] {
-            let body = json!({ "appId": it["appId"], "taskId": it["id"], "version": it["version"], "alive": alive });
+            let body = json!({
+                "appId": it["appId"],
+                "taskId": it["id"],
+                "version": it["version"],
+                "alive": alive,
+            });
             events.push(("health_status_changed_event", body));
         }
     }
@@ -77,7 +88,14 @@ fn between(before: &Snapshot, now: &Snapshot) -> Vec<(&'static str, Value)> {
         let same = before.apps.get(id).filter(|it| it.deployment_id() == app.deployment_id());
         if same.is_none() {
             let definition = view::definition(&app.spec, &app.current_version());
-            events.push(("api_post_event", json!({ "uri": format!("/v2/apps{id}"), "clientIp": "", "appDefinition": definition })));
+            events.push((
+                "api_post_event",
+                json!({
+                    "uri": format!("/v2/apps{id}"),
+                    "clientIp": "",
+                    "appDefinition": definition,
+                }),
+            ));
         }
         events.extend(
             (!app.is_deploying && same.is_none_or(|it| it.is_deploying))

@@ -20,9 +20,12 @@ pub(super) fn list(call: &Call, all: &Snapshot) -> Reply {
         call.values("status").map(|it| format!("TASK_{}", it.to_uppercase())).collect();
     let is_wanted =
         |task: &Value| states.is_empty() || states.iter().any(|it| task["state"] == **it);
-    ok(
-        json!({ "tasks": all.apps.values().flat_map(|it| all.tasks_of(it)).filter(is_wanted).collect::<Vec<_>>() }),
-    )
+    ok(json!({
+        "tasks": all.apps.values()
+            .flat_map(|it| all.tasks_of(it))
+            .filter(is_wanted)
+            .collect::<Vec<_>>(),
+    }))
 }
 
 pub(super) async fn kill_all(call: &Call, all: &Snapshot, app: &AppView) -> Reply {

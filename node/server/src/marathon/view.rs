@@ -55,7 +55,14 @@ pub(super) fn timestamp(at: WallTime) -> String {
 /// The stored definition with Marathon's defaults.
 pub(super) fn definition(spec: &JobSpec, version: &str) -> Value {
     let mut all = json!({
-        "cpus": 1, "mem": 128, "disk": 0, "gpus": 0, "env": {}, "labels": {}, "constraints": [], "healthChecks": [],
+        "cpus": 1,
+        "mem": 128,
+        "disk": 0,
+        "gpus": 0,
+        "env": {},
+        "labels": {},
+        "constraints": [],
+        "healthChecks": [],
     });
     for (name, value) in marathon::definition(spec).iter().flat_map(Value::as_object).flatten() {
         all[name] = value.clone();
@@ -113,8 +120,14 @@ impl AppView {
         };
         let actions = json!([{ "action": action, "app": self.id }]);
         json!({
-            "id": self.deployment_id(), "version": self.current_version(), "affectedApps": [self.id], "affectedPods": [],
-            "steps": [{ "actions": actions }], "currentActions": actions, "currentStep": 1, "totalSteps": 1,
+            "id": self.deployment_id(),
+            "version": self.current_version(),
+            "affectedApps": [self.id],
+            "affectedPods": [],
+            "steps": [{ "actions": actions }],
+            "currentActions": actions,
+            "currentStep": 1,
+            "totalSteps": 1,
         })
     }
 
@@ -153,13 +166,24 @@ impl Snapshot {
             it.ports.iter().map(|it| it.host).collect()
         };
         let health = it.health.iter().filter(|it| it.state != HealthState::Starting);
-        let health = health.map(|health| json!({ "alive": health.state == HealthState::Healthy, "taskId": app.task_id(it) }));
+        let health = health.map(|health| {
+            json!({
+                "alive": health.state == HealthState::Healthy,
+                "taskId": app.task_id(it),
+            })
+        });
         let host = agent.map_or(it.node_name.clone(), |it| it.ip.to_string());
         let protocol = if agent.is_some_and(|it| it.ip.is_ipv6()) { "IPv6" } else { "IPv4" };
         json!({
-            "id": app.task_id(it), "appId": app.id, "state": state, "host": host, "ports": ports,
-            "slaveId": it.node.map(|it| it.to_string()), "ipAddresses": [{ "ipAddress": host, "protocol": protocol }],
-            "stagedAt": timestamp(it.since), "startedAt": (state != "TASK_STAGING").then(|| timestamp(it.since)),
+            "id": app.task_id(it),
+            "appId": app.id,
+            "state": state,
+            "host": host,
+            "ports": ports,
+            "slaveId": it.node.map(|it| it.to_string()),
+            "ipAddresses": [{ "ipAddress": host, "protocol": protocol }],
+            "stagedAt": timestamp(it.since),
+            "startedAt": (state != "TASK_STAGING").then(|| timestamp(it.since)),
             "version": app.app.versions.iter().rev().nth(it.older.into()).map(|it| app.name_of(it)),
             "healthCheckResults": health.collect::<Vec<_>>(),
         })
@@ -190,7 +214,13 @@ impl Snapshot {
         let item = |app: &AppView| {
             let count = app.app.tasks.len() - app.launched().count();
             let delay = json!({ "timeLeftSeconds": 0, "overdue": true });
-            (count > 0).then(|| json!({ "app": definition(&app.spec, &app.current_version()), "count": count, "delay": delay }))
+            (count > 0).then(|| {
+                json!({
+                    "app": definition(&app.spec, &app.current_version()),
+                    "count": count,
+                    "delay": delay,
+                })
+            })
         };
         self.apps.values().filter_map(item).collect()
     }

@@ -80,7 +80,15 @@ async fn browse(
     };
     let entry = |it: SandboxEntry| {
         let path = format!("{}/{}", query.path.trim_end_matches('/'), it.name);
-        json!({ "path": path, "size": it.bytes, "mode": mode_text(it.mode), "mtime": it.modified.0 / 1000, "nlink": 1, "uid": "", "gid": "" })
+        json!({
+            "path": path,
+            "size": it.bytes,
+            "mode": mode_text(it.mode),
+            "mtime": it.modified.0 / 1000,
+            "nlink": 1,
+            "uid": "",
+            "gid": "",
+        })
     };
     Ok(Json(entries.into_iter().map(entry).collect()))
 }

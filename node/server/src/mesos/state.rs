@@ -39,8 +39,11 @@ fn resources(it: &Quantity) -> Value {
     let ports: Vec<_> =
         it.ports.ranges().iter().map(|(first, last)| format!("{first}-{last}")).collect();
     json!({
-        "cpus": in_units(it.resources.cpu_milli, 1000), "mem": in_units(it.resources.memory_bytes, MIB),
-        "disk": in_units(it.disk_bytes, MIB), "gpus": it.resources.gpus, "ports": format!("[{}]", ports.join(", ")),
+        "cpus": in_units(it.resources.cpu_milli, 1000),
+        "mem": in_units(it.resources.memory_bytes, MIB),
+        "disk": in_units(it.disk_bytes, MIB),
+        "gpus": it.resources.gpus,
+        "ports": format!("[{}]", ports.join(", ")),
     })
 }
 
@@ -54,8 +57,13 @@ fn split(all: &[&FrameworkTaskView]) -> (Vec<Value>, Vec<Value>) {
     let task = |it: &&FrameworkTaskView| {
         let state = events::state_name(it.status.state);
         json!({
-            "id": it.task.id, "name": it.task.name, "framework_id": it.task.framework, "slave_id": it.node.to_string(),
-            "executor_id": it.task.executor, "role": it.task.role, "state": state,
+            "id": it.task.id,
+            "name": it.task.name,
+            "framework_id": it.task.framework,
+            "slave_id": it.node.to_string(),
+            "executor_id": it.task.executor,
+            "role": it.task.role,
+            "state": state,
             "resources": resources(&it.task.resources.total()),
             "statuses": [events::status(None, &it.status, true)],
         })
@@ -68,9 +76,14 @@ fn split(all: &[&FrameworkTaskView]) -> (Vec<Value>, Vec<Value>) {
 
 fn describe_agent(it: &AgentInfo, tasks: &[FrameworkTaskView]) -> Value {
     json!({
-        "id": it.id.to_string(), "hostname": it.ip, "port": it.port, "version": VERSION, "active": !it.is_lost,
+        "id": it.id.to_string(),
+        "hostname": it.ip,
+        "port": it.port,
+        "version": VERSION,
+        "active": !it.is_lost,
         "pid": format!("slave(1)@{}", std::net::SocketAddr::new(it.ip, it.port)),
-        "resources": resources(&it.capacity), "attributes": it.attributes(),
+        "resources": resources(&it.capacity),
+        "attributes": it.attributes(),
         "used_resources": used(tasks.iter().filter(|task| task.node == it.id)),
     })
 }
@@ -102,8 +115,13 @@ async fn master(
         frameworks.into_iter().partition(|it| it.state == FrameworkState::Completed);
     let pid = format!("master@{}", ends.local);
     Ok(Json(json!({
-        "version": VERSION, "id": service.node().to_string(), "pid": pid, "leader": pid, "cluster": "starling",
-        "hostname": ends.local.ip(), "leader_info": events::master_info(&service.node(), ends.local),
+        "version": VERSION,
+        "id": service.node().to_string(),
+        "pid": pid,
+        "leader": pid,
+        "cluster": "starling",
+        "hostname": ends.local.ip(),
+        "leader_info": events::master_info(&service.node(), ends.local),
         "slaves": agents.iter().map(|it| describe_agent(it, &tasks)).collect::<Vec<_>>(),
         "frameworks": live.iter().map(framework).collect::<Vec<_>>(),
         "completed_frameworks": completed.iter().map(framework).collect::<Vec<_>>(),
@@ -130,15 +148,25 @@ async fn agent(
                 &mut running
             };
             list.push(json!({
-                "id": first.task.executor, "name": first.task.name, "directory": sandbox_path(first),
-                "container": first.status.container.map(|it| it.to_string()), "resources": used(own.iter().copied()),
-                "tasks": tasks, "completed_tasks": completed_tasks, "queued_tasks": [],
+                "id": first.task.executor,
+                "name": first.task.name,
+                "directory": sandbox_path(first),
+                "container": first.status.container.map(|it| it.to_string()),
+                "resources": used(own.iter().copied()),
+                "tasks": tasks,
+                "completed_tasks": completed_tasks,
+                "queued_tasks": [],
             }));
         }
         if running.len() + ended.len() > 0 {
             let list =
                 if it.state == FrameworkState::Completed { &mut completed } else { &mut live };
-            list.push(json!({ "id": it.id, "name": it.name, "executors": running, "completed_executors": ended }));
+            list.push(json!({
+                "id": it.id,
+                "name": it.name,
+                "executors": running,
+                "completed_executors": ended,
+            }));
         }
     }
     let mut state = agents

@@ -69,7 +69,8 @@ pub(super) async fn prepare(
             let route =
                 format!("/v1/volumes/{}", segment(&format!("{}/{volume}", job.spec.namespace)));
             match client.get(&route).await {
-                // Without the directory there is nothing to copy, and the first task creates the volume.
+                // Without the directory there is nothing to copy, and the first task creates the
+                // volume.
                 Err(failed)
                     if failed.code() == Some("no_such_volume") && !mount.source.exists() => {}
                 Err(failed) if failed.code() == Some("no_such_volume") => {

@@ -14,7 +14,8 @@ use crate::cli::errors::Failed;
 use crate::cli::output::{Format, Output};
 use crate::client::{Client, Patience};
 
-pub(crate) const ABOUT: &str = "The agent needs --kube-listen. `starling token revoke` withdraws the token.\n\n\
+pub(crate) const ABOUT: &str = "The agent needs --kube-listen. `starling token revoke` withdraws \
+    the token.\n\n\
     Examples:\n  \
     starling kubeconfig --namespace spark > spark.kubeconfig";
 
@@ -73,10 +74,30 @@ pub(crate) async fn run(
     let token: CreatedToken =
         client.post("/v1/tokens", &request, Patience::Ordinary).await?.parse()?;
     let config = json!({
-        "apiVersion": "v1", "kind": "Config", "current-context": "starling",
-        "clusters": [{ "name": "starling", "cluster": { "server": server, "certificate-authority-data": data_encoding::BASE64.encode(chain.unwrap_or_default().as_bytes()) } }],
+        "apiVersion": "v1",
+        "kind": "Config",
+        "current-context": "starling",
+        "clusters": [
+            {
+                "name": "starling",
+                "cluster": {
+                    "server": server,
+                    "certificate-authority-data":
+                        data_encoding::BASE64.encode(chain.unwrap_or_default().as_bytes()),
+                },
+            },
+        ],
         "users": [{ "name": "starling", "user": { "token": token.token } }],
-        "contexts": [{ "name": "starling", "context": { "cluster": "starling", "user": "starling", "namespace": args.namespace.as_deref().unwrap_or("default") } }],
+        "contexts": [
+            {
+                "name": "starling",
+                "context": {
+                    "cluster": "starling",
+                    "user": "starling",
+                    "namespace": args.namespace.as_deref().unwrap_or("default"),
+                },
+            },
+        ],
     });
     // JSON is YAML too, and every client reads it.
     out.json(

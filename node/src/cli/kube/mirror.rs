@@ -108,7 +108,8 @@ fn portable(mut spec: Value) -> Value {
                 .and_then(Value::as_array_mut)
                 .into_iter()
                 .for_each(|it| it.retain(is_kept));
-            // The API server fills in Always for `latest`, which an image that was only loaded cannot meet.
+            // The API server fills in Always for `latest`, which an image that was only loaded
+            // cannot meet.
             let is_latest = container["image"].as_str().is_some_and(|it| {
                 it.ends_with(":latest") || !it.rsplit('/').next().unwrap_or(it).contains(':')
             });
@@ -215,7 +216,11 @@ impl Mirror {
                     self.failed.insert(uid.to_owned(), Instant::now());
                     let Err(failed) = self.start(pod, client).await else { continue };
                     let complaint = failed.into_item_error()?;
-                    json!({ "phase": "Pending", "reason": "ProviderFailed", "message": ([vec![complaint.message], complaint.why].concat().join(": ")) })
+                    json!({
+                        "phase": "Pending",
+                        "reason": "ProviderFailed",
+                        "message": ([vec![complaint.message], complaint.why].concat().join(": ")),
+                    })
                 }
             };
             if self.reported.get(uid) != Some(&status) {
@@ -285,11 +290,20 @@ impl Mirror {
                 .into());
             }
             let annotations = json!({ NODE: self.node, ORIGINAL: meta(object, "uid") });
-            object["metadata"] = json!({ "name": meta(object, "name"), "namespace": namespace, "labels": object["metadata"]["labels"], "annotations": annotations });
+            object["metadata"] = json!({
+                "name": meta(object, "name"),
+                "namespace": namespace,
+                "labels": object["metadata"]["labels"],
+                "annotations": annotations,
+            });
             (object["apiVersion"], object["kind"], object["immutable"]) =
                 ("v1".into(), resource.names().kind.into(), Value::Null);
         }
-        let list = json!({ "apiVersion": "v1", "kind": "List", "items": all.into_iter().map(|it| it.1).collect::<Vec<_>>() });
+        let list = json!({
+            "apiVersion": "v1",
+            "kind": "List",
+            "items": all.into_iter().map(|it| it.1).collect::<Vec<_>>(),
+        });
         let request = ApplyRequest { file: Some(list.to_string()), ..ApplyRequest::default() };
         let report: ApplyReport =
             client.post("/v1/apply", &request, Patience::Unlimited).await?.parse()?;

@@ -27,7 +27,8 @@ const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(10);
 const SYNC_INTERVAL: Duration = Duration::from_millis(500);
 const PODS_MAX: u32 = 1000;
 
-pub(crate) const ABOUT: &str = "Pods that are bound to the node run as jobs, with this command's rights.\n\n\
+pub(crate) const ABOUT: &str = "Pods that are bound to the node run as jobs, with this command's \
+    rights.\n\n\
     Examples:\n  \
     starling kube-node --kubeconfig admin.conf\n  \
     starling kube-node --kubeconfig admin.conf --listen 192.168.1.20:10250 --client-ca ca.crt";
@@ -122,25 +123,55 @@ async fn heartbeat(
     client: &mut Client,
 ) -> Result<(), Failed> {
     let status: Status = client.get("/v1/status").await?.parse()?;
-    let labels = json!({ "type": "virtual-kubelet", "kubernetes.io/hostname": name, "kubernetes.io/os": "linux", "kubernetes.io/arch": gossip_core::container::local_architecture() });
-    let node = json!({ "apiVersion": "v1", "kind": "Node", "metadata": { "name": name, "labels": labels } });
+    let labels = json!({
+        "type": "virtual-kubelet",
+        "kubernetes.io/hostname": name,
+        "kubernetes.io/os": "linux",
+        "kubernetes.io/arch": gossip_core::container::local_architecture(),
+    });
+    let node = json!({
+        "apiVersion": "v1",
+        "kind": "Node",
+        "metadata": { "name": name, "labels": labels },
+    });
     nodes
         .patch(name, &PatchParams::apply("starling").force(), &Patch::Apply(node))
         .await
         .map_err(control_plane)?;
     let all = status.cluster_capacity;
-    let capacity = json!({ "cpu": format!("{}m", all.cpu_milli), "memory": all.memory_bytes.to_string(), "nvidia.com/gpu": all.gpus.to_string(), "pods": PODS_MAX.to_string() });
+    let capacity = json!({
+        "cpu": format!("{}m", all.cpu_milli),
+        "memory": all.memory_bytes.to_string(),
+        "nvidia.com/gpu": all.gpus.to_string(),
+        "pods": PODS_MAX.to_string(),
+    });
     let ip = listener
         .map(|it| it.ip())
         .filter(|it| !it.is_unspecified())
         .or_else(|| super::config::address_of(&status));
-    let report = json!({ "status": {
-        "capacity": capacity, "allocatable": capacity,
-        "conditions": [{ "type": "Ready", "status": "True", "reason": "KubeletReady", "lastHeartbeatTime": timestamp(wall_now()) }],
-        "addresses": Vec::from_iter(ip.map(|it| json!({ "type": "InternalIP", "address": it }))),
-        "daemonEndpoints": { "kubeletEndpoint": { "Port": listener.map_or(0, |it| it.port()) } },
-        "nodeInfo": { "kubeletVersion": format!("starling-{}", status.version), "operatingSystem": "linux" },
-    } });
+    let report = json!({
+        "status": {
+            "capacity": capacity,
+            "allocatable": capacity,
+            "conditions": [
+                {
+                    "type": "Ready",
+                    "status": "True",
+                    "reason": "KubeletReady",
+                    "lastHeartbeatTime": timestamp(wall_now()),
+                },
+            ],
+            "addresses":
+                Vec::from_iter(ip.map(|it| json!({ "type": "InternalIP", "address": it }))),
+            "daemonEndpoints": {
+                "kubeletEndpoint": { "Port": listener.map_or(0, |it| it.port()) },
+            },
+            "nodeInfo": {
+                "kubeletVersion": format!("starling-{}", status.version),
+                "operatingSystem": "linux",
+            },
+        },
+    });
     nodes
         .patch_status(name, &PatchParams::default(), &Patch::Merge(report))
         .await

@@ -21,28 +21,34 @@ const SERVICE: [(&str, Convert); 12] = [
     ("command entrypoint", short::words),
     ("environment build.args", short::optional_values),
     (
-        "labels annotations sysctls build.labels build.additional_contexts deploy.labels logging.options",
+        "labels annotations sysctls build.labels build.additional_contexts deploy.labels \
+         logging.options",
         short::values,
     ),
     ("dns dns_search tmpfs", short::list),
     ("extra_hosts build.extra_hosts", short::hosts),
     ("healthcheck.test", short::health_test),
     (
-        "attach init oom_kill_disable privileged read_only stdin_open tty healthcheck.disable build.no_cache \
-         build.pull depends_on.*.required depends_on.*.restart env_file.*.required volumes.*.read_only \
+        "attach init oom_kill_disable privileged read_only stdin_open tty healthcheck.disable \
+         build.no_cache \
+         build.pull depends_on.*.required depends_on.*.restart env_file.*.required \
+         volumes.*.read_only \
          volumes.*.volume.nocopy volumes.*.bind.create_host_path",
         boolean,
     ),
     (
-        "cpu_count cpu_period cpu_quota cpu_shares oom_score_adj pids_limit scale healthcheck.retries \
+        "cpu_count cpu_period cpu_quota cpu_shares oom_score_adj pids_limit scale \
+         healthcheck.retries \
          deploy.replicas deploy.placement.max_replicas_per_node deploy.restart_policy.max_attempts \
-         deploy.update_config.parallelism deploy.rollback_config.parallelism deploy.resources.*.pids \
+         deploy.update_config.parallelism deploy.rollback_config.parallelism \
+         deploy.resources.*.pids \
          ports.*.target ulimits.*.soft ulimits.*.hard volumes.*.tmpfs.mode",
         integer,
     ),
     ("cpus deploy.resources.*.cpus", float),
     (
-        "mem_limit mem_reservation memswap_limit shm_size build.shm_size deploy.resources.*.memory volumes.*.tmpfs.size",
+        "mem_limit mem_reservation memswap_limit shm_size build.shm_size \
+         deploy.resources.*.memory volumes.*.tmpfs.size",
         bytes,
     ),
     (
@@ -51,7 +57,8 @@ const SERVICE: [(&str, Convert); 12] = [
         duration,
     ),
     (
-        "user hostname image restart expose.* group_add.* ports.*.published secrets.*.uid secrets.*.gid",
+        "user hostname image restart expose.* group_add.* ports.*.published secrets.*.uid \
+         secrets.*.gid",
         |it| text(it).map(Value::from),
     ),
 ];
@@ -140,7 +147,8 @@ fn convert(model: &mut Value, absolute: &dyn Fn(&str) -> String) -> Result<(), (
     let path = |it: &Value| Ok(json!(absolute(&text(it)?)));
     apply(
         "",
-        "services services.* networks networks.* volumes volumes.* secrets secrets.* configs configs.*",
+        "services services.* networks networks.* volumes volumes.* secrets secrets.* configs \
+         configs.*",
         &mapping,
     )?;
     for kind in RESOURCES {
@@ -160,7 +168,8 @@ fn convert(model: &mut Value, absolute: &dyn Fn(&str) -> String) -> Result<(), (
         if short::is_remote(&text(it)?) { Ok(it.clone()) } else { path(it) }
     })?;
     service(
-        "deploy healthcheck logging ulimits x-starling deploy.resources deploy.placement deploy.update_config deploy.restart_policy",
+        "deploy healthcheck logging ulimits x-starling deploy.resources deploy.placement \
+         deploy.update_config deploy.restart_policy",
         &mapping,
     )?;
     service("depends_on", &short::dependencies)?;
@@ -175,7 +184,8 @@ fn convert(model: &mut Value, absolute: &dyn Fn(&str) -> String) -> Result<(), (
     let list =
         |it: &Value| it.is_array().then(|| it.clone()).ok_or_else(|| "expected a list".to_owned());
     service(
-        "volumes devices secrets configs profiles links cap_add cap_drop security_opt networks.*.aliases",
+        "volumes devices secrets configs profiles links cap_add cap_drop security_opt \
+         networks.*.aliases",
         &list,
     )?;
     service("volumes.*", &|it| short::volume(it, absolute))?;

@@ -144,7 +144,13 @@ pub(super) fn of(
             () if site.volumes.contains(&volume) => Some(LocalUse::Seeded(volume)),
             () if (site.can_bind)(path) => Some(LocalUse::Bound),
             () if (site.is_file)(path) => {
-                keys.warn("volumes", &format!("{service} gets {target} read-only, because the node cannot write to {source}; add :ro"));
+                keys.warn(
+                    "volumes",
+                    &format!(
+                        "{service} gets {target} read-only, because the \
+                    node cannot write to {source}; add :ro"
+                    ),
+                );
                 Some(LocalUse::Shipped)
             }
             () => Some(LocalUse::Seeded(volume)),

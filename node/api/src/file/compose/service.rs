@@ -50,11 +50,16 @@ const SAME: [(&str, &str); 33] = [
 ];
 
 /// The first parts of keys that the specification has. Those that are left over get a warning.
-const KNOWN: &str = "annotations attach blkio_config build cgroup cgroup_parent cpu_count cpu_percent cpu_period \
-    cpu_quota cpu_rt_period cpu_rt_runtime cpu_shares credential_spec deploy develop device_cgroup_rules domainname \
-    driver driver_opts enable_ipv4 enable_ipv6 external_links healthcheck ipam ipc isolation label_file logging \
-    mac_address mem_swappiness memswap_limit models networks oom_kill_disable post_start pre_stop provider \
-    pull_policy pull_refresh_after runtime stdin_open storage_opt template_driver tty use_api_socket";
+const KNOWN: &str = "annotations attach blkio_config build cgroup cgroup_parent cpu_count \
+    cpu_percent cpu_period \
+    cpu_quota cpu_rt_period cpu_rt_runtime cpu_shares credential_spec deploy develop \
+    device_cgroup_rules domainname \
+    driver driver_opts enable_ipv4 enable_ipv6 external_links healthcheck ipam ipc isolation \
+    label_file logging \
+    mac_address mem_swappiness memswap_limit models networks oom_kill_disable post_start \
+    pre_stop provider \
+    pull_policy pull_refresh_after runtime stdin_open storage_opt template_driver tty \
+    use_api_socket";
 
 /// The keys of a service or resource that are still to be translated, and the fields made so far.
 pub(super) struct Keys<'a> {

@@ -62,11 +62,13 @@ fn overrides_extends_and_includes_merge_by_key() {
     let project = load(&[
         (
             "compose.yaml",
-            "include: [sub/db.yaml]\nservices:\n  web:\n    extends: {file: sub/db.yaml, service: db}\n    ports: [80:80, 22:22]\n    command: a\n    dns: 1.1.1.1\n",
+            "include: [sub/db.yaml]\nservices:\n  web:\n    extends: {file: sub/db.yaml, \
+             service: db}\n    ports: [80:80, 22:22]\n    command: a\n    dns: 1.1.1.1\n",
         ),
         (
             "compose.override.yaml",
-            "services:\n  web:\n    ports: [81:80]\n    command: b c\n    dns: !reset\n    environment: [X=$SET]\n",
+            "services:\n  web:\n    ports: [81:80]\n    command: b c\n    dns: !reset\n    \
+             environment: [X=$SET]\n",
         ),
         ("sub/db.yaml", "services:\n  db: {image: x, environment: {Y: 1}, volumes: [./d:/d]}\n"),
     ]);
@@ -113,7 +115,8 @@ fn bad_files_are_refused_with_their_line() {
 
 #[test]
 fn a_local_path_is_shipped_bound_or_seeded_and_keeps_its_volume() {
-    let text = "services:\n  a:\n    image: x\n    restart: always\n    volumes: [./conf:/conf:ro, ./data:/data]\n";
+    let text = "services:\n  a:\n    image: x\n    restart: always\n    volumes: \
+        [./conf:/conf:ro, ./data:/data]\n";
     let job = |can_bind, volumes: &[&str]| {
         translate(text, can_bind, volumes).expect("translates").jobs.remove(0)
     };
@@ -132,7 +135,9 @@ fn a_local_path_is_shipped_bound_or_seeded_and_keeps_its_volume() {
 
 #[test]
 fn volumes_that_services_connect_are_created_together() {
-    let text = "services:\n  a: {image: x, volumes: [v1:/1]}\n  b: {image: x, volumes: [v2:/2]}\n  c: {image: x, volumes: [v1:/1, v2:/2]}\n  d: {image: x, volumes: [v3:/3]}\nvolumes: {v1: , v2: , v3: }\n";
+    let text = "services:\n  a: {image: x, volumes: [v1:/1]}\n  b: {image: x, volumes: \
+        [v2:/2]}\n  c: {image: x, volumes: [v1:/1, v2:/2]}\n  d: {image: x, volumes: \
+        [v3:/3]}\nvolumes: {v1: , v2: , v3: }\n";
     let stack = translate(text, true, &[]).expect("translates");
     let sizes: Vec<_> =
         stack.volumes.iter().map(|it| it.beside.as_ref().map(BTreeSet::len)).collect();

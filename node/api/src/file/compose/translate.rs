@@ -168,7 +168,11 @@ impl Project {
                         if !keys.take("driver").is_null()
                             || !keys.take("driver_opts").is_null() =>
                     {
-                        return Err(keys.fail("driver", "volume drivers and their options are not supported; mount the storage on the nodes and bind it"));
+                        return Err(keys.fail(
+                            "driver",
+                            "volume drivers and their options are not \
+                            supported; mount the storage on the nodes and bind it",
+                        ));
                     }
                     "volumes" => stack.volumes.push(NeededVolume {
                         name: format!("{}/{name}", site.namespace),

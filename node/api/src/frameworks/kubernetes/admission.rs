@@ -53,7 +53,11 @@ pub fn admit(
         Resource::Claim => claim(&Field::root(&object).require("spec")?, &mut warnings)?,
         Resource::Service => services::complete(&mut object, old)?,
         Resource::Ingress => _ = services::routes(&object)?,
-        Resource::NetworkPolicy => warnings.push("NetworkPolicies are stored but not enforced; only namespaces are isolated from each other".to_owned()),
+        Resource::NetworkPolicy => warnings.push(
+            "NetworkPolicies are stored but not enforced; \
+            only namespaces are isolated from each other"
+                .to_owned(),
+        ),
         _ if resource.is_workload() => workloads::complete(resource, &mut object)?,
         _ => {}
     }
@@ -277,6 +281,10 @@ fn claim(spec: &Field<'_>, warnings: &mut Vec<String>) -> Result<(), Bad> {
                 .to_owned(),
         );
     }
-    warnings.push("spec.resources: the claim is a volume on a node's disk; its size and class are not enforced".to_owned());
+    warnings.push(
+        "spec.resources: the claim is a volume on a node's disk; its size and class \
+        are not enforced"
+            .to_owned(),
+    );
     Ok(())
 }

@@ -90,7 +90,8 @@ impl Container {
         field.allow(&FIELDS)?;
         let mut it = Self::default();
         it.set("image", field.require("image")?.as_text()?);
-        // An image that was loaded into the cluster has no registry, so `latest` does not imply Always.
+        // An image that was loaded into the cluster has no registry, so `latest` does not imply
+        // Always.
         it.set(
             "pull",
             field.text("imagePullPolicy")?.map(|it| {
@@ -116,7 +117,10 @@ impl Container {
                 .chain(it.env.values())
                 .any(|it| it.contains(&format!("$({name})")))
         }) {
-            return Err(field.invalid("$(NAME) cannot refer to a Secret or to a field of the running pod; let a shell expand $NAME"));
+            return Err(field.invalid(
+                "$(NAME) cannot refer to a Secret or to a field of the \
+                running pod; let a shell expand $NAME",
+            ));
         }
         it.entrypoint = Some(entrypoint).filter(|it| !it.is_empty());
         it.set("command", arguments);

@@ -233,7 +233,12 @@ mod tests {
     #[test]
     fn a_secret_of_kubectl_is_converted() {
         let metadata = json!({ "name": "n" });
-        let secret = json!({ "apiVersion": "v1", "kind": "Secret", "metadata": metadata, "data": { "a": "MQ==" } });
+        let secret = json!({
+            "apiVersion": "v1",
+            "kind": "Secret",
+            "metadata": metadata,
+            "data": { "a": "MQ==" },
+        });
         assert_eq!(decode(SENT), Some(secret));
     }
 

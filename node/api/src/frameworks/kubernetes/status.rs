@@ -79,7 +79,16 @@ impl Snapshot {
                     .collect();
                 let implied =
                     used.into_iter().filter(|name| all.iter().all(|it| meta(it, "name") != *name));
-                implied.map(|name| json!({ "apiVersion": "v1", "kind": "Namespace", "metadata": { "name": name, "uid": uid_of(name) }, "status": { "phase": "Active" } })).collect()
+                implied
+                    .map(|name| {
+                        json!({
+                            "apiVersion": "v1",
+                            "kind": "Namespace",
+                            "metadata": { "name": name, "uid": uid_of(name) },
+                            "status": { "phase": "Active" },
+                        })
+                    })
+                    .collect()
             }
             _ => Vec::new(),
         };
@@ -95,11 +104,31 @@ impl Snapshot {
         self.stored(Resource::CronJob).flat_map(|document| {
             let parent = &document.value;
             self.jobs_of(parent).filter_map(move |job| {
-                let name = format!("{}-{}", meta(parent, "name"), job.spec.run_of.as_ref()?.due.0 / 60_000);
+                let name = format!(
+                    "{}-{}",
+                    meta(parent, "name"),
+                    job.spec.run_of.as_ref()?.due.0 / 60_000
+                );
                 let mut spec = parent["spec"]["jobTemplate"]["spec"].clone();
-                json_patch::merge(&mut spec, &json!({ "selector": { "matchLabels": { JOB_NAME_LABEL: name } }, "template": { "metadata": { "labels": { JOB_NAME_LABEL: name, "job-name": name } } } }));
+                json_patch::merge(
+                    &mut spec,
+                    &json!({
+                        "selector": { "matchLabels": { JOB_NAME_LABEL: name } },
+                        "template": {
+                            "metadata": { "labels": { JOB_NAME_LABEL: name, "job-name": name } },
+                        },
+                    }),
+                );
                 let metadata = child(parent, &name, &job.view.id.to_string(), job.view.submitted);
-                Some((json!({ "apiVersion": "batch/v1", "kind": "Job", "metadata": metadata, "spec": spec }), job))
+                Some((
+                    json!({
+                        "apiVersion": "batch/v1",
+                        "kind": "Job",
+                        "metadata": metadata,
+                        "spec": spec,
+                    }),
+                    job,
+                ))
             })
         })
     }
@@ -136,16 +165,33 @@ impl Snapshot {
             }
             (Resource::Job, Some(job)) => job_status(job),
             (Resource::CronJob, Some(_)) => {
-                json!({ "lastScheduleTime": self.jobs_of(&object).filter_map(|it| Some(it.spec.run_of.as_ref()?.due)).max().map(timestamp) })
+                json!({
+                    "lastScheduleTime": self.jobs_of(&object)
+                        .filter_map(|it| Some(it.spec.run_of.as_ref()?.due))
+                        .max()
+                        .map(timestamp),
+                })
             }
             (Resource::Deployment | Resource::DaemonSet | Resource::Job, None) => {
-                json!({ "conditions": [{ "type": "Progressing", "status": "False", "reason": "Waiting", "message": no_job() }] })
+                json!({
+                    "conditions": [
+                        {
+                            "type": "Progressing",
+                            "status": "False",
+                            "reason": "Waiting",
+                            "message": no_job(),
+                        },
+                    ],
+                })
             }
             (Resource::Claim, _) => {
                 let is_bound = self.volumes.iter().any(|it| {
                     it.name == name && it.namespace == namespace && !it.copies.is_empty()
                 });
-                json!({ "phase": if is_bound { "Bound" } else { "Pending" }, "accessModes": object["spec"]["accessModes"] })
+                json!({
+                    "phase": if is_bound { "Bound" } else { "Pending" },
+                    "accessModes": object["spec"]["accessModes"],
+                })
             }
             (Resource::Service, _) => {
                 if let Some(found) = self
@@ -183,8 +229,20 @@ fn versioned(mut object: Value, version: u64) -> Value {
 }
 
 fn child(owner: &Value, name: &str, identity: &str, created: WallTime) -> Value {
-    let reference = json!({ "apiVersion": owner["apiVersion"], "kind": owner["kind"], "name": meta(owner, "name"), "uid": meta(owner, "uid"), "controller": true });
-    json!({ "name": name, "namespace": meta(owner, "namespace"), "uid": uid_of(identity), "creationTimestamp": timestamp(created), "ownerReferences": [reference] })
+    let reference = json!({
+        "apiVersion": owner["apiVersion"],
+        "kind": owner["kind"],
+        "name": meta(owner, "name"),
+        "uid": meta(owner, "uid"),
+        "controller": true,
+    });
+    json!({
+        "name": name,
+        "namespace": meta(owner, "namespace"),
+        "uid": uid_of(identity),
+        "creationTimestamp": timestamp(created),
+        "ownerReferences": [reference],
+    })
 }
 
 fn condition(kind: &str, holds: bool) -> Value {
@@ -217,7 +275,12 @@ fn pods_of(owner: &Value, job: &Workload) -> Vec<Value> {
                 .collect();
         }
         pod(
-            json!({ "apiVersion": "v1", "kind": "Pod", "metadata": metadata, "spec": template(owner)["spec"] }),
+            json!({
+                "apiVersion": "v1",
+                "kind": "Pod",
+                "metadata": metadata,
+                "spec": template(owner)["spec"],
+            }),
             Some((job, task)),
             "",
         )
@@ -227,11 +290,24 @@ fn pods_of(owner: &Value, job: &Workload) -> Vec<Value> {
 
 /// Adds the status of its task to a pod. `why` says why it has none.
 fn pod(mut object: Value, placed: Option<(&Workload, &Instance)>, why: &str) -> Value {
-    let waiting = |reason: &str, message: &str| json!({ "waiting": { "reason": reason, "message": message } });
+    let waiting = |reason: &str, message: &str| {
+        json!({
+            "waiting": { "reason": reason, "message": message },
+        })
+    };
     let (phase, state) = match placed {
         None => ("Pending", waiting("CreateContainerConfigError", why)),
         Some((job, Instance { view, .. })) => {
-            let ended = |code: i32, reason: &str| json!({ "terminated": { "exitCode": code, "reason": reason, "message": view.detail, "finishedAt": timestamp(view.since) } });
+            let ended = |code: i32, reason: &str| {
+                json!({
+                    "terminated": {
+                        "exitCode": code,
+                        "reason": reason,
+                        "message": view.detail,
+                        "finishedAt": timestamp(view.since),
+                    },
+                })
+            };
             match (view.state.as_str(), view.exit_code.filter(|_| view.ended)) {
                 ("lost", _) if job.spec.reruns == Some(0) => ("Failed", ended(137, "NodeLost")),
                 ("lost", None) => ("Unknown", waiting("NodeLost", &view.detail)),
@@ -254,7 +330,17 @@ fn pod(mut object: Value, placed: Option<(&Workload, &Instance)>, why: &str) -> 
     let failed_init = task.and_then(|it| failed_init(&object, &it.view));
     let (is_ready, has_started) =
         (is_running && task.is_some_and(|it| it.is_ready), is_running || phase == "Succeeded");
-    let status = |container: &Value, state: &Value| json!({ "name": container["name"], "image": container["image"], "imageID": "", "ready": is_ready, "started": state.get("running").is_some(), "restartCount": task.map_or(0, |it| it.view.restarts), "state": state });
+    let status = |container: &Value, state: &Value| {
+        json!({
+            "name": container["name"],
+            "image": container["image"],
+            "imageID": "",
+            "ready": is_ready,
+            "started": state.get("running").is_some(),
+            "restartCount": task.map_or(0, |it| it.view.restarts),
+            "state": state,
+        })
+    };
     let done = json!({ "terminated": { "exitCode": 0, "reason": "Completed" } });
     let blocked = waiting("PodInitializing", "");
     let has_started = has_started
@@ -274,16 +360,28 @@ fn pod(mut object: Value, placed: Option<(&Workload, &Instance)>, why: &str) -> 
     let node = task.filter(|it| it.view.node.is_some()).map(|it| &it.view.node_name);
     let address = task.and_then(|it| it.address);
     let patch = json!({
-        "metadata": { "annotations": task.map(|it| json!({ TASK_ANNOTATION: it.reference() })).unwrap_or(json!({})) },
-        "spec": { "nodeName": node.map(|it| json!(it)).or(object["spec"].get("nodeName").cloned()) },
+        "metadata": {
+            "annotations": task.map(|it| json!({ TASK_ANNOTATION: it.reference() }))
+                .unwrap_or(json!({})),
+        },
+        "spec": {
+            "nodeName": node.map(|it| json!(it)).or(object["spec"].get("nodeName").cloned()),
+        },
         "status": {
             "phase": phase,
-            "conditions": [condition("PodScheduled", node.is_some()), condition("Initialized", has_started), condition("ContainersReady", is_ready), condition("Ready", is_ready)],
+            "conditions": [
+                condition("PodScheduled", node.is_some()),
+                condition("Initialized", has_started),
+                condition("ContainersReady", is_ready),
+                condition("Ready", is_ready),
+            ],
             "podIP": address,
             "podIPs": address.map(|it| [json!({ "ip": it })]),
             "startTime": placed.map(|it| timestamp(it.0.view.submitted)),
             "initContainerStatuses": init.collect::<Vec<_>>(),
-            "containerStatuses": items(&object["spec"]["containers"]).map(|it| status(it, main)).collect::<Vec<_>>(),
+            "containerStatuses": items(&object["spec"]["containers"])
+                .map(|it| status(it, main))
+                .collect::<Vec<_>>(),
         },
     });
     json_patch::merge(&mut object, &patch);
@@ -310,19 +408,32 @@ fn rollout(object: &Value, job: &Workload) -> Value {
     let generation = &object["metadata"]["generation"];
     if job.spec.global {
         return json!({
-            "observedGeneration": generation, "desiredNumberScheduled": all.max(job.view.wanted as usize), "currentNumberScheduled": all, "numberMisscheduled": 0,
-            "updatedNumberScheduled": updated, "numberReady": ready, "numberAvailable": ready,
+            "observedGeneration": generation,
+            "desiredNumberScheduled": all.max(job.view.wanted as usize),
+            "currentNumberScheduled": all,
+            "numberMisscheduled": 0,
+            "updatedNumberScheduled": updated,
+            "numberReady": ready,
+            "numberAvailable": ready,
         });
     }
     let stuck = job.view.updating.as_ref().filter(|it| it.stuck);
     let mut progressing = condition("Progressing", stuck.is_none());
     json_patch::merge(
         &mut progressing,
-        &json!({ "reason": stuck.map(|_| "ProgressDeadlineExceeded"), "message": stuck.map(|it| &it.waits_for) }),
+        &json!({
+            "reason": stuck.map(|_| "ProgressDeadlineExceeded"),
+            "message": stuck.map(|it| &it.waits_for),
+        }),
     );
     json!({
-        "observedGeneration": generation, "replicas": all, "updatedReplicas": updated, "readyReplicas": ready, "availableReplicas": ready,
-        "unavailableReplicas": (job.view.wanted as usize).saturating_sub(ready), "conditions": [condition("Available", ready >= job.view.wanted as usize), progressing],
+        "observedGeneration": generation,
+        "replicas": all,
+        "updatedReplicas": updated,
+        "readyReplicas": ready,
+        "availableReplicas": ready,
+        "unavailableReplicas": (job.view.wanted as usize).saturating_sub(ready),
+        "conditions": [condition("Available", ready >= job.view.wanted as usize), progressing],
     })
 }
 
@@ -334,8 +445,12 @@ fn job_status(job: &Workload) -> Value {
         JobState::Pending | JobState::Running | JobState::Scheduled => None,
     };
     json!({
-        "startTime": timestamp(view.submitted), "completionTime": last.filter(|_| end == Some("Complete")).map(timestamp),
-        "active": view.running, "succeeded": view.succeeded, "failed": view.failed, "conditions": Vec::from_iter(end.map(|it| condition(it, true))),
+        "startTime": timestamp(view.submitted),
+        "completionTime": last.filter(|_| end == Some("Complete")).map(timestamp),
+        "active": view.running,
+        "succeeded": view.succeeded,
+        "failed": view.failed,
+        "conditions": Vec::from_iter(end.map(|it| condition(it, true))),
     })
 }
 
@@ -347,13 +462,27 @@ fn node(view: &NodeView) -> Value {
     let mut labels = json!(view.labels);
     json_patch::merge(
         &mut labels,
-        &json!({ "kubernetes.io/hostname": view.name, "kubernetes.io/os": "linux", "kubernetes.io/arch": architecture }),
+        &json!({
+            "kubernetes.io/hostname": view.name,
+            "kubernetes.io/os": "linux",
+            "kubernetes.io/arch": architecture,
+        }),
     );
-    let capacity = json!({ "cpu": format!("{}m", view.capacity.cpu_milli), "memory": view.capacity.memory_bytes.to_string(), "nvidia.com/gpu": view.capacity.gpus.to_string() });
+    let capacity = json!({
+        "cpu": format!("{}m", view.capacity.cpu_milli),
+        "memory": view.capacity.memory_bytes.to_string(),
+        "nvidia.com/gpu": view.capacity.gpus.to_string(),
+    });
     json!({
-        "apiVersion": "v1", "kind": "Node",
+        "apiVersion": "v1",
+        "kind": "Node",
         "metadata": { "name": view.name, "uid": uid_of(&view.id.to_string()), "labels": labels },
         "spec": { "unschedulable": view.cordoned },
-        "status": { "capacity": capacity, "allocatable": capacity, "conditions": [condition("Ready", view.is_reachable())], "nodeInfo": { "kubeletVersion": format!("starling-{}", view.version) } },
+        "status": {
+            "capacity": capacity,
+            "allocatable": capacity,
+            "conditions": [condition("Ready", view.is_reachable())],
+            "nodeInfo": { "kubeletVersion": format!("starling-{}", view.version) },
+        },
     })
 }

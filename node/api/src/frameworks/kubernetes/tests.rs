@@ -52,7 +52,11 @@ fn web() -> Value {
 #[test]
 fn a_deployment_becomes_a_service_once_its_config_map_exists() {
     assert!(job(&web(), &[]).expect("valid").missing.is_some());
-    let settings = json!({ "kind": "ConfigMap", "metadata": { "name": "settings" }, "data": { "GREETING": "hi" } });
+    let settings = json!({
+        "kind": "ConfigMap",
+        "metadata": { "name": "settings" },
+        "data": { "GREETING": "hi" },
+    });
     let Translated { spec, missing, warnings } = job(&web(), &[&settings]).expect("valid");
     assert_eq!((missing, warnings.len()), (None, 0));
     let (group, main) = (&spec.groups[0], &spec.groups[0].tasks[0]);
@@ -77,7 +81,13 @@ fn unknown_and_unsupported_fields_are_named() {
         ("replicaz", json!(1)),
         (
             "affinity",
-            json!({ "nodeAffinity": { "preferredDuringSchedulingIgnoredDuringExecution": [{ "weight": 1, "preference": {} }] } }),
+            json!({
+                "nodeAffinity": {
+                    "preferredDuringSchedulingIgnoredDuringExecution": [
+                        { "weight": 1, "preference": {} },
+                    ],
+                },
+            }),
         ),
     ] {
         let mut object = web();
@@ -94,7 +104,13 @@ fn unknown_and_unsupported_fields_are_named() {
 #[test]
 fn a_stored_secret_has_no_value() {
     let applied = json!({ "stringData": { "a": "hunter2" } }).to_string();
-    let sent = json!({ "metadata": { "name": "s", "annotations": { "kubectl.kubernetes.io/last-applied-configuration": applied } }, "stringData": { "a": "hunter2" } });
+    let sent = json!({
+        "metadata": {
+            "name": "s",
+            "annotations": { "kubectl.kubernetes.io/last-applied-configuration": applied },
+        },
+        "stringData": { "a": "hunter2" },
+    });
     let mut object = admission::admit(Resource::Secret, "shop", &sent, None, (WallTime(0), 1))
         .expect("valid")
         .object;
@@ -106,8 +122,19 @@ fn a_stored_secret_has_no_value() {
 
 #[test]
 fn a_strategic_patch_merges_lists_by_key() {
-    let old = json!({ "containers": [{ "name": "a", "image": "1", "args": ["x"] }, { "name": "b" }], "gone": 1 });
-    let patch = json!({ "$setElementOrder/containers": [{ "name": "c" }, { "name": "a" }], "containers": [{ "name": "a", "args": ["y"] }, { "name": "b", "$patch": "delete" }, { "name": "c" }], "gone": null });
+    let old = json!({
+        "containers": [{ "name": "a", "image": "1", "args": ["x"] }, { "name": "b" }],
+        "gone": 1,
+    });
+    let patch = json!({
+        "$setElementOrder/containers": [{ "name": "c" }, { "name": "a" }],
+        "containers": [
+            { "name": "a", "args": ["y"] },
+            { "name": "b", "$patch": "delete" },
+            { "name": "c" },
+        ],
+        "gone": null,
+    });
     let new =
         patch::apply("application/strategic-merge-patch+json", &old, patch.to_string().as_bytes());
     assert_eq!(

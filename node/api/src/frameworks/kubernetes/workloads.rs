@@ -21,13 +21,24 @@ pub(super) fn complete(resource: Resource, object: &mut Value) -> Result<(), Bad
     let (mut defaults, is_rolling) = (json!({}), object["spec"]["strategy"]["type"] != "Recreate");
     match resource {
         Resource::Deployment if is_rolling => {
-            defaults = json!({ "replicas": 1, "strategy": { "type": "RollingUpdate", "rollingUpdate": { "maxSurge": "25%", "maxUnavailable": "25%" } } })
+            defaults = json!({
+                "replicas": 1,
+                "strategy": {
+                    "type": "RollingUpdate",
+                    "rollingUpdate": { "maxSurge": "25%", "maxUnavailable": "25%" },
+                },
+            })
         }
         Resource::Deployment => defaults = json!({ "replicas": 1 }),
         Resource::DaemonSet => defaults = json!({ "updateStrategy": { "type": "RollingUpdate" } }),
         Resource::Job => {
             let labels = json!({ JOB_NAME_LABEL: name, "job-name": name });
-            defaults = json!({ "parallelism": 1, "backoffLimit": 6, "selector": { "matchLabels": { JOB_NAME_LABEL: name } }, "template": { "metadata": { "labels": labels } } });
+            defaults = json!({
+                "parallelism": 1,
+                "backoffLimit": 6,
+                "selector": { "matchLabels": { JOB_NAME_LABEL: name } },
+                "template": { "metadata": { "labels": labels } },
+            });
         }
         Resource::CronJob => defaults = json!({ "suspend": false, "concurrencyPolicy": "Forbid" }),
         _ => {}

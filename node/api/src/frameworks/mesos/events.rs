@@ -56,7 +56,9 @@ pub fn master_info(node: &NodeId, address: SocketAddr) -> Value {
 
 pub fn subscribed(framework: &str, heartbeat_seconds: f64, master: Value) -> Value {
     let body = json!({
-        "framework_id": id(framework), "heartbeat_interval_seconds": heartbeat_seconds, "master_info": master,
+        "framework_id": id(framework),
+        "heartbeat_interval_seconds": heartbeat_seconds,
+        "master_info": master,
     });
     event("SUBSCRIBED", body)
 }
@@ -111,7 +113,8 @@ fn offer(agent: &AgentInfo, it: &Offer, framework: &Subscribed) -> Value {
         "agent_id": id(agent.id),
         "hostname": agent.ip,
         "url": { "scheme": "http", "address": address, "path": "/slave(1)", "query": [] },
-        "resources": resources::encode(&it.resources, &it.role, framework.info.has("RESERVATION_REFINEMENT")),
+        "resources":
+            resources::encode(&it.resources, &it.role, framework.info.has("RESERVATION_REFINEMENT")),
         "attributes": agent.attribute_list(),
         "executor_ids": it.executors.iter().map(id).collect::<Vec<_>>(),
         "allocation_info": { "role": it.role },
@@ -146,7 +149,8 @@ pub fn status(agent: Option<&AgentInfo>, it: &Status, is_partition_aware: bool) 
         "healthy": it.healthy,
         "timestamp": it.at.0 as f64 / 1000.0,
         "uuid": it.uuid.map(|it| data_encoding::BASE64.encode(&it)),
-        "container_status": it.container.map(|it| json!({ "container_id": id(it), "network_infos": networks })),
+        "container_status":
+            it.container.map(|it| json!({ "container_id": id(it), "network_infos": networks })),
     }));
     let sent = it.payload.as_deref().and_then(|it| serde_json::from_str(it).ok());
     let mut all: serde_json::Map<_, _> = sent.unwrap_or_default();
@@ -163,7 +167,10 @@ pub fn for_executor(it: ExecutorEvent, agent: &AgentInfo, container: JobId) -> V
             let mut body = parse(&payload);
             body["container_id"] = id(container);
             body["agent_info"] = json!({
-                "id": id(agent.id), "hostname": agent.ip, "port": agent.port, "attributes": agent.attribute_list(),
+                "id": id(agent.id),
+                "hostname": agent.ip,
+                "port": agent.port,
+                "attributes": agent.attribute_list(),
             });
             event("SUBSCRIBED", body)
         }

@@ -53,9 +53,21 @@ pub(super) fn spec_of(call: &Call, job: &JobSpec) -> Value {
     );
     let task = group.and_then(|it| it.tasks.first());
     let ingress = group.and_then(|it| it.networking()).into_iter().flat_map(|it| &it.ingress);
-    let ports = ingress.map(|it| json!({ "Protocol": if it.udp { "udp" } else { "tcp" }, "TargetPort": it.target, "PublishedPort": it.published, "PublishMode": "ingress" }));
+    let ports = ingress.map(|it| {
+        json!({
+            "Protocol": if it.udp { "udp" } else { "tcp" },
+            "TargetPort": it.target,
+            "PublishedPort": it.published,
+            "PublishMode": "ingress",
+        })
+    });
     let is_sound = |it: &Value| it["TaskTemplate"]["ContainerSpec"].is_object();
-    let mut spec = sent.filter(is_sound).unwrap_or_else(|| json!({ "Labels": user_labels(&job.labels), "EndpointSpec": { "Mode": "vip", "Ports": ports.collect::<Vec<_>>() } }));
+    let mut spec = sent.filter(is_sound).unwrap_or_else(|| {
+        json!({
+            "Labels": user_labels(&job.labels),
+            "EndpointSpec": { "Mode": "vip", "Ports": ports.collect::<Vec<_>>() },
+        })
+    });
     spec["Name"] = call.shown(&job.namespace, &job.name).into();
     spec["Mode"] = if job.global {
         json!({ "Global": {} })

@@ -119,9 +119,11 @@ pub(super) fn device(value: &Value) -> Result<Value, String> {
     let Some(text) = value.as_str() else { return mapping(value) };
     let mut parts = text.splitn(3, ':');
     let source = parts.next().unwrap_or_default();
-    Ok(
-        json!({ "source": source, "target": parts.next().unwrap_or(source), "permissions": parts.next().unwrap_or("rwm") }),
-    )
+    Ok(json!({
+        "source": source,
+        "target": parts.next().unwrap_or(source),
+        "permissions": parts.next().unwrap_or("rwm"),
+    }))
 }
 
 pub(super) fn ports(value: &Value) -> Result<Value, String> {

@@ -1,0 +1,191 @@
+//! Fuzz targets for what other systems' clients send: Compose, Kubernetes, Mesos and Marathon.
+
+use std::collections::BTreeSet;
+use std::path::Path;
+
+use gossip_core::moment::WallTime;
+use gossip_core::spec::JobSpec;
+use serde_json::{Value, json};
+use starling_api::file::{self, compose};
+use starling_api::frameworks::kubernetes::selector::Selector;
+use starling_api::frameworks::kubernetes::{self, Resource, admission, workloads};
+use starling_api::frameworks::mesos::calls;
+use starling_api::frameworks::{Subscribed, zookeeper};
+use starling_api::types::Complaint;
+
+use super::ensure;
+use crate::fuzz::{Fate, Input, Kind};
+
+const SUBSCRIBE: &str =
+    r#"{"type":"SUBSCRIBE","subscribe":{"framework_info":{"user":"u","name":"n"}}}"#;
+const TEXTS: [(Kind, &str); 9] = [
+    (
+        Kind::Compose,
+        "name: p\nx-a: &a {restart: always}\nservices:\n  web:\n    <<: *a\n    image: \
+         app:${TAG:-1}\n    \
+         ports: [8080:80, '127.0.0.1:53:53/udp']\n    volumes: [./conf:/conf:ro, data:/data]\n    \
+         healthcheck: {test: 'true', interval: 1m30s}\n    depends_on: [db]\n  \
+         db: {extends: {service: base}, deploy: {replicas: 2}}\n  base: {image: db}\n\
+         volumes: {data: }\n#env\nexport A='x'\nTAG=\"${A}2\" # note\n",
+    ),
+    (
+        Kind::Manifest,
+        "apiVersion: batch/v1\nkind: Job\nmetadata: {name: a}\nspec:\n  completions: 3\n  \
+         template:\n    \
+         spec:\n      restartPolicy: Never\n      containers:\n      - {name: a, image: b, args: \
+         [$(A)], \
+         env: [{name: A, value: x}], resources: {limits: {cpu: 500m, memory: 1Gi}}}\n",
+    ),
+    (
+        Kind::Manifest,
+        "apiVersion: v1\nkind: Service\nmetadata: {name: a}\n\
+         spec: {type: NodePort, selector: {a: b}, ports: [{port: 80, targetPort: http}]}\n",
+    ),
+    (
+        Kind::Patch,
+        r#"{"$setElementOrder/env":[{"name":"b"}],"env":[{"name":"a","$patch":"delete"},{"name":"b"}],"x":null}"#,
+    ),
+    (Kind::Selector, "a=1,b!=2,c in (3, 4),!d"),
+    (Kind::MesosCall, SUBSCRIBE),
+    (
+        Kind::MesosCall,
+        r#"{"type":"ACCEPT","framework_id":{"value":"f"},"accept":{"offer_ids":[{"value":"o"}],
+        "operations":[{"type":"LAUNCH","launch":{"task_infos":[{"name":"t","task_id":{"value":"1"},
+        "agent_id":{"value":"a"},"command":{"value":"true"},
+        "resources":[{"name":"cpus","type":"SCALAR","scalar":{"value":0.5}}]}]}}]}}"#,
+    ),
+    (
+        Kind::MarathonApp,
+        r#"{"id":"/a/b","cmd":"sleep 9","cpus":0.5,"mem":32,"instances":2,"constraints":[["hostname","UNIQUE"]]}"#,
+    ),
+    (Kind::ZooKeeper, "\0\0\0\x01\0\0\0\x08\0\0\0\x06/mesos\0"),
+];
+
+pub(super) fn seeds() -> Vec<Input> {
+    let protobuf = b"k8s\0\x0a\x0f\x0a\x02v1\x12\x09Namespace\x12\x05\x0a\x03\x0a\x01a";
+    let texts = TEXTS.into_iter().map(|(kind, text)| Input { kind, bytes: text.into() });
+    texts.chain([Input { kind: Kind::Protobuf, bytes: protobuf.into() }]).collect()
+}
+
+fn fate(is_taken: bool) -> Result<Fate, String> {
+    Ok(if is_taken { Fate::Taken } else { Fate::Refused })
+}
+
+fn check(spec: &JobSpec) -> Result<(), Complaint> {
+    spec.check().map_err(|bad| Complaint::new("bad_spec", bad.to_string()))
+}
+
+pub(crate) fn compose(text: &str) -> Result<Fate, String> {
+    let (main, env) = text.split_once("#env\n").unwrap_or((text, ""));
+    let options = compose::Options {
+        files: vec!["/p/c.yaml".into()],
+        directory: "/p".into(),
+        ..Default::default()
+    };
+    let load = |main: &str| {
+        let read = |path: &Path| {
+            Ok([("/p/c.yaml", main), ("/p/.env", env)]
+                .into_iter()
+                .find(|it| path == Path::new(it.0))
+                .map(|it| it.1.to_owned()))
+        };
+        compose::Project::load(&options, &read)
+    };
+    let Ok(project) = load(main) else { return Ok(Fate::Refused) };
+    if !main.starts_with('\u{feff}') {
+        let marked = load(&format!("\u{feff}{main}")).map(|it| it.config());
+        ensure(marked == Ok(project.config()), "a byte order mark changes the project")?;
+    }
+    let volumes = BTreeSet::new();
+    let site = compose::Site {
+        namespace: "default",
+        node: "n",
+        can_bind: &|_| true,
+        is_file: &|_| false,
+        deployed: &|_| None,
+        volumes: &volumes,
+        check,
+    };
+    let Ok(stack) = project.translate(&site) else { return Ok(Fate::Refused) };
+    ensure(stack.jobs.len() == project.services().count(), "a service has no job")
+        .map(|()| Fate::Taken)
+}
+
+fn object(sent: &Value) -> Result<Fate, String> {
+    let Some(resource) = Resource::of_object(sent) else { return Ok(Fate::Refused) };
+    let admit = |sent, old| {
+        admission::admit(resource, "default", sent, old, (WallTime(0), 1)).map(|it| it.object)
+    };
+    let Ok(stored) = admit(sent, None) else { return Ok(Fate::Refused) };
+    ensure(
+        admit(&stored, Some(&stored)).as_ref() == Ok(&stored),
+        "a stored object is not accepted as it is",
+    )?;
+    fate(!resource.is_workload() || workloads::translate(resource, &stored, &[]).is_ok())
+}
+
+pub(crate) fn manifest(text: &str) -> Result<Fate, String> {
+    let fates =
+        kubernetes::manifests(text).iter().flatten().map(object).collect::<Result<Vec<_>, _>>()?;
+    fate(fates.contains(&Fate::Taken))
+}
+
+pub(crate) fn protobuf(bytes: &[u8]) -> Result<Fate, String> {
+    kubernetes::protobuf::decode(bytes).map_or(Ok(Fate::Refused), |it| object(&it))
+}
+
+pub(crate) fn patch(bytes: &[u8]) -> Result<Fate, String> {
+    let old = json!({ "env": [{ "name": "a" }, { "name": "c" }], "x": 1, "untouched field": 2 });
+    let Some(Ok(new)) =
+        kubernetes::patch::apply("application/strategic-merge-patch+json", &old, bytes)
+    else {
+        return Ok(Fate::Refused);
+    };
+    let may_drop = ["$retainKeys", "$patch"].iter().any(|it| {
+        serde_json::from_slice::<Value>(bytes)
+            .is_ok_and(|patch| !patch.is_object() || patch.get(it).is_some())
+    });
+    ensure(may_drop || new["untouched field"] == 2, "a patch drops a field that it does not name")
+        .map(|()| Fate::Taken)
+}
+
+pub(crate) fn selector(text: &str) -> Result<Fate, String> {
+    let Ok(selector) = Selector::parse(text, "") else { return Ok(Fate::Refused) };
+    let object = json!({ "metadata": { "labels": { "a": "1", "c": "3" } } });
+    let narrowed = Selector::parse(&format!("a=1,{text}"), "")?;
+    ensure(
+        narrowed.matches(&object) == selector.matches(&object),
+        "a term that holds changes the result",
+    )
+    .map(|()| Fate::Taken)
+}
+
+pub(crate) fn mesos_call(bytes: &[u8]) -> Result<Fate, String> {
+    let Ok(body) = serde_json::from_slice::<Value>(bytes) else { return Ok(Fate::Refused) };
+    let first = serde_json::from_str(SUBSCRIBE).unwrap_or_default();
+    let Ok(calls::Envelope::Subscribe(info)) = calls::envelope(&first) else {
+        return Err("the seed is refused".to_owned());
+    };
+    let framework = Subscribed { id: "f".to_owned(), namespace: "default".to_owned(), info: *info };
+    let as_scheduler = calls::scheduler_call(&body, &framework, WallTime(0)).is_ok();
+    fate(
+        calls::executor_calls(&body, WallTime(0)).is_ok()
+            | calls::envelope(&body).is_ok()
+            | as_scheduler,
+    )
+}
+
+pub(crate) fn marathon_app(text: &str) -> Result<Fate, String> {
+    let Some(Ok(job)) = file::marathon_app(text) else { return Ok(Fate::Refused) };
+    ensure(job.shipment.is_none(), "an app ships the agent's files").map(|()| Fate::Taken)
+}
+
+pub(crate) fn zookeeper(bytes: &[u8]) -> Result<Fate, String> {
+    let _session = zookeeper::connected(bytes, 1);
+    let Some((reply, _)) =
+        zookeeper::reply(bytes, &zookeeper::Master { number: 1, info: "{}".to_owned() })
+    else {
+        return Ok(Fate::Refused);
+    };
+    ensure(reply.len() <= 1024, "a reply grows with its request").map(|()| Fate::Taken)
+}
