@@ -3,6 +3,7 @@
 import random
 import re
 import resource
+import select
 import socket
 import struct
 from collections.abc import Iterator
@@ -10,7 +11,7 @@ from contextlib import ExitStack, contextmanager, suppress
 from functools import partial
 from pathlib import Path
 
-from ..common import Failure, expect, run
+from ..common import Failure, expect, run, wait_until
 from ..volumes.cluster import TIMEOUT, eventually
 from .cluster import CURL, TUNNEL_PORT, WEB_HOST, Cluster, daemon_pid, nodes
 from .ingress import status
@@ -22,6 +23,7 @@ QUERY = struct.pack("!6H", 1, 0x100, 1, 0, 0, 0) + b"\x03web\x00\x00\x01\x00\x01
 # The preface and an empty SETTINGS frame.
 HTTP2_START = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n\0\0\0\x04\0\0\0\0\0"
 HEADERS, END_HEADERS = 1, 4
+FRAME_HEADER_BYTES = 9
 STREAMS = 128
 REQUESTS_MAX = 4096
 # The type and the length of each WireGuard message.
@@ -59,6 +61,12 @@ def mutations(valid: bytes, count: int) -> Iterator[bytes]:
 
 def frame(kind: int, flags: int, stream: int, payload: bytes) -> bytes:
     return len(payload).to_bytes(3) + struct.pack("!BBI", kind, flags, stream) + payload
+
+
+def frame_kinds(data: bytes) -> Iterator[int]:
+    while len(data) >= FRAME_HEADER_BYTES:
+        yield data[3]
+        data = data[FRAME_HEADER_BYTES + int.from_bytes(data[:3]) :]
 
 
 def send(address: tuple[str, int], data: bytes, half_close: bool = True) -> bytes:
@@ -174,10 +182,20 @@ def many_streams(cluster: Cluster) -> None:
     answer = partial(status, cluster.first, f"http://{WEB_HOST}")
     with unharmed(cluster, 256 * MIB):
         with ExitStack() as connections:
+            received: dict[socket.socket, bytes] = {}
             for _ in range(REQUESTS_MAX // STREAMS + 4):
                 client = socket.create_connection((cluster.first.address, 80), TIMEOUT)
                 connections.enter_context(client).sendall(HTTP2_START + streams)
-            eventually("the proxy to refuse requests", answer, "503")
+                received[client] = b""
+
+            def has_response() -> bool:
+                for client in select.select(list(received), [], [], 0)[0]:
+                    received[client] += client.recv(1 << 16)
+                return any(HEADERS in frame_kinds(it) for it in received.values())
+
+            # An earlier request could take one of the slots, and then free it.
+            wait_until("the proxy to refuse a stream", has_response, TIMEOUT)
+            expect("status of another request", answer(), "503")
         eventually("the proxy to recover", answer, "200")
 
 
