@@ -14,6 +14,8 @@ from .command import run
 from .debian import apt_install, base_rootfs, install_into
 from .recipes import BUSYBOX_CONFIG, BUSYBOX_SETUP, RECIPES
 
+EPOCH = "1970-01-01T00:00:00Z"
+
 # Cached layers and an OCI `config` object.
 Image = tuple[Sequence[Path], Mapping[str, object]]
 
@@ -78,6 +80,8 @@ def write_images(name: str, images: Mapping[str, Image]) -> Path:
                 "os": "linux",
                 "config": config,
                 "rootfs": {"type": "layers", "diff_ids": [digests[layer] for layer in layers]},
+                # Buildah cannot build on an image without one entry for each layer.
+                "history": [{"created": EPOCH, "created_by": name} for name in names],
             }
         with tarfile.open(archive, "w") as tar:
             for layer in digests:
@@ -86,7 +90,7 @@ def write_images(name: str, images: Mapping[str, Image]) -> Path:
                 archive.with_name(file).write_text(json.dumps(content))
                 tar.add(archive.with_name(file), file)
 
-    return cached(f"{name}.tar", images, build)
+    return cached(f"{name}.tar", (images, EPOCH), build)
 
 
 def _package_layer(application: str, base: Path) -> Path:
