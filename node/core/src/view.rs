@@ -244,6 +244,9 @@ pub struct NodeView {
     /// Whether a drain still has tasks or volumes to move off this node.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub draining: bool,
+    /// Whether it is cordoned because of a drain, which may have finished.
+    #[serde(skip)]
+    pub has_drain: bool,
     /// What people say of it.
     #[serde(default, skip_serializing_if = "Labels::is_empty")]
     pub labels: Labels,

@@ -9,6 +9,7 @@ mod build;
 mod console;
 mod container;
 mod create;
+mod detach;
 mod events;
 mod exec;
 mod filters;
@@ -247,10 +248,14 @@ async fn handle(
     let (mut head, body) = request.into_parts();
     let mut parts: Vec<_> =
         path.split('/').filter(|it| !it.is_empty()).map(str::to_owned).collect();
-    if let Some(minor) = parts.first().and_then(|it| it.strip_prefix("v1.")?.parse::<u32>().ok()) {
-        if !ACCEPTED.contains(&minor) {
+    let version = parts.first().and_then(|it| {
+        let (major, minor) = it.strip_prefix('v')?.split_once('.')?;
+        Some((major.parse::<u32>().ok()?, minor.parse::<u32>().ok()?))
+    });
+    if let Some((major, minor)) = version {
+        if major != 1 || !ACCEPTED.contains(&minor) {
             return Err(Refusal::bad(format!(
-                "client version 1.{minor} is not supported; use 1.{} to {API_VERSION}",
+                "client version {major}.{minor} is not supported; use 1.{} to {API_VERSION}",
                 ACCEPTED.start()
             )));
         }

@@ -74,6 +74,7 @@ impl View<'_> {
             cordoned: card.cordoned,
             draining: claims.iter().any(|claim| drain::is_to_leave(self.cluster, id, claim))
                 || moves::is_evacuating(self.cluster, id, card),
+            has_drain: card.emptied.is_some(),
             labels: card.labels.clone(),
             pools: card.offered(),
             capacity: card.capacity,

@@ -17,6 +17,7 @@ use tokio_util::io::ReaderStream;
 
 use super::console::Console;
 use super::container::Container;
+use super::detach::DetachKeys;
 use super::{Call, Refusal, Reply};
 use crate::streams::{self, LogFormat, produced, records};
 
@@ -143,6 +144,7 @@ pub(super) fn attach(call: &Call, it: Container, upgrade: Option<OnUpgrade>) -> 
             it.id
         )));
     }
+    let keys = DetachKeys::parse(call.value("detachKeys").unwrap_or_default(), it.has_terminal())?;
     let (console, own) = (call.engine.consoles.of(&it.id), call.clone());
     // This must happen before the reply, which lets the client start the container.
     let mut started = console.started.subscribe();
@@ -150,10 +152,11 @@ pub(super) fn attach(call: &Call, it: Container, upgrade: Option<OnUpgrade>) -> 
         let (placed, task) = watch::channel(it.running_task().ok());
         let (call, mut from) = (own, from);
         let input = async {
-            if call.flag("stdin") {
-                type_in(&call, &it, &console, task, &mut from).await;
+            if !call.flag("stdin")
+                || type_in(&call, &it, &console, task, (&mut from, keys)).await.is_none()
+            {
+                std::future::pending::<()>().await;
             }
-            std::future::pending().await
         };
         tokio::select! {
             _ = show(&call, &it, (&mut started, placed), &mut to) => {}
@@ -218,13 +221,14 @@ async fn show(
     Some(())
 }
 
-/// Until the container runs, what the client sends waits in the socket.
+/// Until the container runs, what the client sends waits in the socket. Returns `Some` if the
+/// client has detached.
 async fn type_in(
     call: &Call,
     it: &Container,
     console: &Console,
     mut task: watch::Receiver<Option<String>>,
-    from: &mut Input,
+    (from, keys): (&mut Input, DetachKeys),
 ) -> Option<()> {
     let task = task.wait_for(Option::is_some).await.ok()?.clone()?;
     let side = |at: usize| {
@@ -251,23 +255,35 @@ async fn type_in(
     let (mut from_task, to_task) = tokio::io::split(session);
     let drain = async { tokio::io::copy(&mut from_task, &mut tokio::io::sink()).await };
     tokio::select! {
-        _ = async { tokio::join!(read_input(from, frames, ends), forward(waiting, to_task)) } => {}
-        _ = drain => {}
+        Some(()) = read_input(from, frames, ends, keys) => Some(()),
+        () = forward(waiting, to_task) => None,
+        _ = drain => None,
     }
-    Some(())
 }
 
 /// Turns what a client sends into frames. `ends` says whether its end closes the program's input.
+/// Returns `Some` if the client has detached.
 pub(super) async fn read_input(
     from: &mut Input,
     frames: mpsc::Sender<Frame>,
     ends: bool,
+    mut keys: DetachKeys,
 ) -> Option<()> {
     let mut buffer = vec![0; PIECE_BYTES];
     while let Ok(count @ 1..) = from.read(&mut buffer).await {
-        frames.send(Frame::Input(buffer[..count].to_vec())).await.ok()?;
+        let (input, has_detached) = keys.scan(&buffer[..count]);
+        if !input.is_empty() {
+            frames.send(Frame::Input(input)).await.ok()?;
+        }
+        if has_detached {
+            // An empty queue means that the input before the keys has been passed on.
+            return frames.reserve_many(frames.max_capacity()).await.ok().map(drop);
+        }
     }
-    if ends { frames.send(Frame::InputEnd).await.ok() } else { None }
+    if ends {
+        frames.send(Frame::InputEnd).await.ok()?;
+    }
+    None
 }
 
 pub(super) async fn forward(mut frames: mpsc::Receiver<Frame>, mut to: impl AsyncWrite + Unpin) {

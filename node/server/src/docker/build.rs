@@ -24,6 +24,23 @@ use super::{Call, Refusal, Reply, images, json_lines};
 use crate::streams::{self, produced, records, send_line};
 
 const CONTEXT_BYTES_MAX: u64 = 16 << 30;
+/// How much of its last output a quiet build shows if it fails.
+const QUIET_BYTES_MAX: usize = 64 << 10;
+/// Parameters that the builder does not get.
+const UNUSED: [&str; 12] = [
+    "cachefrom",
+    "cgroupparent",
+    "cpuperiod",
+    "cpuquota",
+    "cpusetcpus",
+    "cpusetmems",
+    "cpushares",
+    "extrahosts",
+    "memory",
+    "memswap",
+    "shmsize",
+    "ulimits",
+];
 
 fn failed(error: io::Error) -> Complaint {
     Complaint::new("build_failed", "the image was not built").because(error)
@@ -128,14 +145,32 @@ pub(super) async fn build(mut call: Call, context: ByteStream) -> Reply {
     json_lines(produced(&call.service.clone(), async move |to| {
         let (_directory, is_quiet, (output, mut pieces)) =
             (directory, call.flag("q"), mpsc::channel::<Bytes>(16));
+        let is_set =
+            |name: &&str| call.value(name).is_some_and(|it| !["0", "null", "[]"].contains(&it));
+        let unused = UNUSED.into_iter().filter(is_set).collect::<Vec<_>>().join(", ");
         let show = async {
-            while let Some(piece) = pieces.recv().await {
-                if !is_quiet {
+            let mut held = Vec::<u8>::new();
+            let mut next = Some(Bytes::from(if unused.is_empty() {
+                String::new()
+            } else {
+                format!("WARNING: these options have no effect: {unused}\n")
+            }));
+            while let Some(piece) = next {
+                if is_quiet {
+                    held.extend_from_slice(&piece);
+                    held.drain(..held.len().saturating_sub(QUIET_BYTES_MAX));
+                } else if !piece.is_empty() {
                     send_line(&to, &json!({ "stream": String::from_utf8_lossy(&piece) })).await;
                 }
+                next = pieces.recv().await;
             }
+            held
         };
-        let lines = match tokio::join!(run(&mut call, &request, output), show).0 {
+        let (built, held) = tokio::join!(run(&mut call, &request, output), show);
+        if built.is_err() && !held.is_empty() {
+            send_line(&to, &json!({ "stream": String::from_utf8_lossy(&held) })).await;
+        }
+        let lines = match built {
             Ok(id) if is_quiet => vec![json!({ "stream": format!("{id}\n") })],
             Ok(id) => {
                 let (built, tagged) = (

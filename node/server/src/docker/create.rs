@@ -170,7 +170,11 @@ pub(super) fn job(
         .for_each(|name| it.push("network_alias", name.to_owned()));
     let mut spec = it.finish(Some(&record.node))?;
     spec.labels.insert(ID_LABEL.to_owned(), record.id.clone());
-    spec.reruns = (spec.kind == gossip_core::spec::JobKind::Batch).then_some(0);
+    if spec.kind == gossip_core::spec::JobKind::Batch {
+        let has_policy = spec.tasks_mut().any(|it| it.restart.is_some());
+        spec.on_loss = gossip_core::spec::OnLoss::Wait;
+        spec.reruns = (!has_policy).then_some(0);
+    }
     for task in spec.tasks_mut() {
         if let gossip_core::spec::Program::Container(it) = &mut task.run
             && it.network == gossip_core::container::NetworkSpec::Bridge

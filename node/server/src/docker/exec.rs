@@ -13,6 +13,7 @@ use tokio::sync::{mpsc, watch};
 
 use super::attach::{self, Input, Output, framed};
 use super::container::Container;
+use super::detach::DetachKeys;
 use super::{Call, Refusal, Reply, created, id_of, ok, text, words};
 use crate::streams;
 
@@ -53,6 +54,7 @@ pub(super) fn create(call: &Call, it: &Container) -> Reply {
     if words(&config["Cmd"]).is_empty() {
         return Err(Refusal::bad("No exec command specified"));
     }
+    DetachKeys::parse(text(&config["DetachKeys"]), true)?;
     if config["Privileged"] == true {
         return Err(Refusal::unsupported(
             "a privileged exec",
@@ -143,15 +145,20 @@ async fn run(
     session: DuplexStream,
     (frames, waiting): (mpsc::Sender<Frame>, mpsc::Receiver<Frame>),
     is_raw: bool,
-    (mut from, mut to): (Input, Output),
+    (mut from, to): (Input, Output),
 ) {
     let (mut from_task, to_task) = tokio::io::split(session);
+    let keys = DetachKeys::parse(text(&exec.config["DetachKeys"]), is_raw).unwrap_or_default();
+    let to = tokio::sync::Mutex::new(to);
     let input = async {
         let typed = async {
-            if exec.config["AttachStdin"] == true {
-                attach::read_input(&mut from, frames, !is_raw).await
-            } else {
-                None
+            if exec.config["AttachStdin"] == true
+                && attach::read_input(&mut from, frames, !is_raw, keys).await.is_some()
+            {
+                // The command runs on, and its output is dropped.
+                let sink: Output = Box::new(tokio::io::sink());
+                let mut client = std::mem::replace(&mut *to.lock().await, sink);
+                let _left = client.shutdown().await;
             }
         };
         tokio::join!(typed, attach::forward(waiting, to_task));
@@ -175,7 +182,8 @@ async fn run(
                 Ok(Some(_)) => continue,
                 Ok(None) | Err(_) => return 137,
             };
-            match (to.write_all(&framed(is_raw, stream, &bytes)).await, end) {
+            let written = to.lock().await.write_all(&framed(is_raw, stream, &bytes)).await;
+            match (written, end) {
                 (_, Some(code)) => return code,
                 (Err(_left), None) => return 137,
                 (Ok(()), None) => {}
@@ -187,7 +195,7 @@ async fn run(
         never = input => never,
     };
     exec.state.send_replace(State::Exited(code));
-    session::leave(from, to).await;
+    session::leave(from, to.into_inner()).await;
 }
 
 pub(super) async fn resize(call: &Call, id: &str) -> Reply {

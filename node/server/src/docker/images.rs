@@ -1,6 +1,6 @@
 //! The images of the cluster.
 
-use axum::body::Body;
+use axum::body::{Body, Bytes};
 use axum::http::{StatusCode, header};
 use axum::response::IntoResponse as _;
 use futures::StreamExt as _;
@@ -188,6 +188,43 @@ async fn progress(
     }))
 }
 
+/// Tells the client which parts of its pull or push have no effect.
+fn with_warnings(call: &Call, name: &str, reply: Reply) -> Reply {
+    let login = call.headers.get("x-registry-auth").and_then(|it| {
+        let encoded = it.to_str().ok()?.trim_end_matches('=');
+        serde_json::from_slice::<Value>(
+            &data_encoding::BASE64URL_NOPAD.decode(encoded.as_bytes()).ok()?,
+        )
+        .ok()
+    });
+    let has_login = login.is_some_and(|it| {
+        ["password", "auth", "identitytoken", "registrytoken"]
+            .into_iter()
+            .any(|key| !text(&it[key]).is_empty())
+    });
+    let has_tag = name.rsplit('/').next().is_some_and(|it| it.contains(':'));
+    let warnings = [
+        has_login.then_some(
+            "the client's credentials are not used; store them with `starling registry login`",
+        ),
+        (!has_tag).then_some("only the tag latest is transferred, not all tags"),
+    ];
+    let warnings = warnings.into_iter().flatten();
+    match reply {
+        Ok(response) => {
+            let lines: Vec<Result<Bytes, axum::Error>> = warnings
+                .map(|it| Ok(format!("{}\n", json!({ "status": format!("WARNING: {it}") })).into()))
+                .collect();
+            Ok(response.map(|body| {
+                Body::from_stream(futures::stream::iter(lines).chain(body.into_data_stream()))
+            }))
+        }
+        Err(Refusal(status, message)) => {
+            Err(Refusal(status, warnings.fold(message, |all, it| format!("{all}; {it}"))))
+        }
+    }
+}
+
 async fn pull(call: &Call) -> Reply {
     let name = tagged(
         call,
@@ -201,22 +238,18 @@ async fn pull(call: &Call) -> Reply {
         )
         .await?;
     call.engine.events.other("image", "pull", &name, &name);
-    progress(call, lines, true, |id, names| {
-        vec![json!({
-            "status": format!("Status: Image is up to date for {}", names.first().unwrap_or(&id)),
-        })]
+    let reply = progress(call, lines, true, |id, names| {
+        vec![json!({ "status": format!("Status: Image is up to date for {}", names.first().unwrap_or(&id)) })]
     })
-    .await
+    .await;
+    with_warnings(call, &name, reply)
 }
 
 async fn push(call: &Call, name: &str) -> Reply {
-    progress(
-        call,
-        call.service.push_image(&call.principal, Named { name: tagged(call, name) }).await?,
-        true,
-        |_, _| vec![json!({ "status": "Pushed" })],
-    )
-    .await
+    let name = tagged(call, name);
+    let lines = call.service.push_image(&call.principal, Named { name: name.clone() }).await?;
+    let reply = progress(call, lines, true, |_, _| vec![json!({ "status": "Pushed" })]).await;
+    with_warnings(call, &name, reply)
 }
 
 async fn accepted(upload: Result<ByteStream, RejectedUpload>) -> Result<ByteStream, Refusal> {

@@ -293,7 +293,10 @@ pub(super) async fn inspect(call: &Call, it: &Container) -> Reply {
         host["NetworkMode"] = mode.into();
     }
     if is_unset(&host["LogConfig"]["Type"]) {
-        host["LogConfig"] = json!({ "Type": "local", "Config": {} });
+        host["LogConfig"] = json!({ "Type": "local", "Config": host["LogConfig"]["Config"] });
+    }
+    if is_unset(&host["LogConfig"]["Config"]) {
+        host["LogConfig"]["Config"] = json!({});
     }
     let mut bindings: Map<_, _> = entries(&config["ExposedPorts"])
         .filter(|_| it.is_active())

@@ -167,6 +167,9 @@ async fn create(call: &Call) -> Reply {
     if !["", "bridge", "overlay"].contains(&text(&body["Driver"]))
         || body["EnableIPv6"] == true
         || body["Ingress"] == true
+        || body["EnableIPv4"] == false
+        || body["ConfigOnly"] == true
+        || !["", "default"].contains(&text(&body["IPAM"]["Driver"]))
         || body["IPAM"]["Config"][0].is_object()
     {
         return Err(Refusal::unsupported(

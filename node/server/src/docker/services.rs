@@ -82,11 +82,6 @@ fn describe(call: &Call, job: &Workload) -> Value {
         "Spec": spec,
         "Endpoint": endpoint,
         "UpdateStatus": update,
-        "ServiceStatus": {
-            "RunningTasks": job.view.running,
-            "DesiredTasks": job.view.wanted,
-            "CompletedTasks": 0,
-        },
     })
 }
 
@@ -101,7 +96,18 @@ async fn list(call: &Call) -> Reply {
                 if it["Spec"]["Mode"].get("Global").is_some() { "global" } else { "replicated" },
             )
     };
-    ok(all(call).await?.iter().map(|it| describe(call, it)).filter(is_wanted).collect())
+    let with_status = |job: &Workload| {
+        let mut service = describe(call, job);
+        if call.flag("status") {
+            service["ServiceStatus"] = json!({
+                "RunningTasks": job.view.running,
+                "DesiredTasks": job.view.wanted,
+                "CompletedTasks": 0,
+            });
+        }
+        service
+    };
+    ok(all(call).await?.iter().map(with_status).filter(is_wanted).collect())
 }
 
 async fn inspect(call: &Call, name: &str) -> Reply {

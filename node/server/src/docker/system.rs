@@ -1,5 +1,6 @@
 //! The version, the cluster as a whole, and its nodes. Every node is a manager, and none leads.
 
+use axum::http::StatusCode;
 use gossip_core::description::Drain;
 use serde_json::{Value, json};
 use starling_api::Description;
@@ -20,6 +21,15 @@ pub(super) async fn dispatch(call: &Call, method: &str, path: &[&str]) -> Option
         ("GET", ["system", "df"]) => disk_usage(call).await,
         ("GET", ["swarm"]) => swarm(call).await,
         ("POST", ["swarm", "init"]) => initialize(call),
+        // Clients expect this status from a node that cannot leave or join.
+        ("POST", ["swarm", "leave" | "join"]) => Err(Refusal(
+            StatusCode::SERVICE_UNAVAILABLE,
+            "this node is part of a Starling cluster; use `starling leave` or `starling join`"
+                .to_owned(),
+        )),
+        ("DELETE", ["nodes", name]) => node(call, name).await.and_then(|_| {
+            Err(Refusal::unsupported("removing a node through this API", "use `starling node rm`"))
+        }),
         ("GET", ["nodes"]) => list_nodes(call).await,
         ("GET", ["nodes", name]) => node(call, name).await.and_then(ok),
         ("POST", ["nodes", name, "update"]) => update_node(call, name).await,
@@ -149,7 +159,7 @@ async fn nodes(call: &Call) -> Result<Vec<Value>, Refusal> {
                 "Role": "manager",
                 "Labels": it.labels,
                 "Availability":
-                    if it.draining { "drain" } else if it.cordoned { "pause" } else { "active" },
+                    if it.has_drain { "drain" } else if it.cordoned { "pause" } else { "active" },
             },
             "Description": {
                 "Hostname": it.name,

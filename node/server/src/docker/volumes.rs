@@ -11,6 +11,9 @@ use super::{
     Call, Refusal, Reply, container, created, id_of, inspect, items, no_content, ok, text,
 };
 
+/// Docker's label for a volume that was created without a name.
+const ANONYMOUS_LABEL: &str = "com.docker.volume.anonymous";
+
 pub(super) async fn dispatch(call: &Call, method: &str, path: &[&str]) -> Option<Reply> {
     Some(match (method, path) {
         ("GET", []) => list(call).await,
@@ -83,9 +86,12 @@ async fn list(call: &Call) -> Reply {
 /// As under Docker, it is on the host that gets the request, and creating it again changes nothing.
 async fn create(call: &Call) -> Reply {
     let body = call.json()?;
-    if !["", "local"].contains(&text(&body["Driver"])) || !is_unset(&body["DriverOpts"]) {
+    if !["", "local"].contains(&text(&body["Driver"])) {
+        return Err(Refusal::missing("volume driver", text(&body["Driver"])));
+    }
+    if !is_unset(&body["DriverOpts"]) {
         return Err(Refusal::unsupported(
-            "volume drivers and their options",
+            "options of volume drivers",
             "mount the storage on the nodes and bind it",
         ));
     }
@@ -99,7 +105,11 @@ async fn create(call: &Call) -> Reply {
             cache: false,
         };
         call.service.create_volume(&call.principal, request).await?;
-        Labels::write(call, "volume", &name, &body["Labels"]).await?;
+        let mut labels = body["Labels"].as_object().cloned().unwrap_or_default();
+        if is_unset(&body["Name"]) {
+            labels.insert(ANONYMOUS_LABEL.to_owned(), "".into());
+        }
+        Labels::write(call, "volume", &name, &Value::Object(labels)).await?;
         call.engine.events.other("volume", "create", &name, &name);
     }
     created(find(call, &name).await?)
@@ -125,8 +135,8 @@ async fn prune(call: &Call) -> Reply {
     let (filters, mut removed, mut bytes) =
         (call.filters(&["all", "label", "label!"])?, Vec::new(), 0);
     let is_unused = |it: &&Value| {
-        !filters.values("all").is_empty()
-            && filters.is_true("all", true)
+        (it["Labels"].get(ANONYMOUS_LABEL).is_some()
+            || (!filters.values("all").is_empty() && filters.is_true("all", true)))
             && it["UsageData"]["RefCount"] == 0
             && filters.has_labels(&it["Labels"])
     };

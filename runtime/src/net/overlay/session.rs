@@ -217,9 +217,9 @@ impl Session {
         self.ports.retain(|key, (held, _)| wanted.get(key) == Some(held));
         let mut warnings = Vec::new();
         for (key, publish) in wanted {
-            if !self.ports.contains_key(&key) {
+            if let std::collections::btree_map::Entry::Vacant(place) = self.ports.entry(key) {
                 match Ports::hold(std::slice::from_ref(&publish)) {
-                    Ok(held) => _ = self.ports.insert(key, (publish, held)),
+                    Ok(held) => _ = place.insert((publish, held)),
                     Err(error) => {
                         warnings.push(format!("ingress is closed on this node: {}", chain(&error)))
                     }

@@ -139,7 +139,7 @@ fn on_a_full_disk_nothing_is_lost_nor_confirmed_before_its_time_and_it_comes_bac
     // What is said meanwhile waits, and everybody else is told at once that it is no use.
     bench.order(Order::Append { ticket: ticket + 1, entries: much() });
     let (answer, answered) = oneshot::channel();
-    bench.order(Order::Note { record: Record::Revoked { invitation: node() }, answer });
+    bench.order(Order::Note { record: Box::new(Record::Revoked { invitation: node() }), answer });
     assert!(!answered.blocking_recv().expect("an answer"));
     let (answer, answered) = oneshot::channel();
     bench.order(Order::Heed { removals: Vec::<Removal>::new(), answer: Some(answer) });

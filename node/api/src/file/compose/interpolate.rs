@@ -128,8 +128,13 @@ pub(super) fn document(
             }
             Value::Array(all) => pending.extend(all.iter_mut().map(|it| (path.clone(), it))),
             Value::Object(all) => {
-                let inner =
-                    |key| if path.is_empty() { format!("{key}") } else { format!("{path}.{key}") };
+                let inner = |key| {
+                    if path.is_empty() {
+                        ToString::to_string(&key)
+                    } else {
+                        format!("{path}.{key}")
+                    }
+                };
                 pending.extend(all.iter_mut().rev().map(|(key, it)| (inner(key), it)));
             }
             _ => {}

@@ -253,7 +253,7 @@ fn condition(kind: &str, holds: bool) -> Value {
 fn pods_of(owner: &Value, job: &Workload) -> Vec<Value> {
     let is_service = job.spec.kind == gossip_core::spec::JobKind::Service;
     let tasks = job.tasks.iter().filter(|it| {
-        !(is_service && it.view.ended) && !(job.spec.global && it.view.node.is_none())
+        !((is_service && it.view.ended) || (job.spec.global && it.view.node.is_none()))
     });
     let newest: BTreeMap<_, _> = tasks.map(|it| (it.view.slot.index, it)).collect();
     let one = |(index, task): (u32, &Instance)| {

@@ -177,7 +177,7 @@ fn a_damaged_manifest_is_refused_or_makes_a_valid_job() {
             ["", "0", "-1", "[]", "{}", "null", "x", "$("][random.random_range(0..8)],
         );
         for done in manifests(&text).into_iter().flatten().filter_map(|it| job(&it, &[]).ok()) {
-            assert_eq!(done.spec.check(), Ok(()), "{text}");
+            assert!(done.spec.check().is_ok(), "{text}");
             accepted += 1;
         }
     }

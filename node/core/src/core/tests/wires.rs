@@ -208,6 +208,7 @@ impl Cluster {
                         self.sidecars.remove(&(at, id.clone(), name.clone())).expect("runs");
                     self.late.push((at, Input::Sidecar { id, name, start, end }));
                 }
+                Effect::Framework(_) => {}
                 Effect::Prolong { id, until } => _ = self.ends.insert((at, id), until),
                 Effect::Fetch { id, of, .. } => {
                     self.fetches += 1;

@@ -1,7 +1,7 @@
 //! Translates between a Swarm service's spec and a job.
 
 use gossip_core::container::ImageSpec;
-use gossip_core::spec::JobSpec;
+use gossip_core::spec::{JobSpec, Streams};
 use serde_json::{Value, json};
 
 use crate::docker::container::user_labels;
@@ -84,6 +84,23 @@ fn take(spec: &mut Value, pointer: &str) -> Value {
     spec.pointer_mut(pointer).map(Value::take).unwrap_or_default()
 }
 
+/// Docker reads field names in any case, and docker-py sends some in lower case.
+fn capitalize(value: &mut Value) {
+    let Some(fields) = value.as_object_mut() else {
+        value.as_array_mut().into_iter().flatten().for_each(capitalize);
+        return;
+    };
+    for (mut name, mut inner) in std::mem::take(fields) {
+        if let Some(first) = name.get_mut(..1) {
+            first.make_ascii_uppercase();
+        }
+        if !["Labels", "Options", "DriverOpts", "Sysctls"].contains(&name.as_str()) {
+            capitalize(&mut inner);
+        }
+        fields.insert(name, inner);
+    }
+}
+
 /// Changes the replicas, the image or the restart counter of a service that was not created here.
 fn adjust(call: &Call, mut wanted: Value, old: &JobSpec) -> Result<JobSpec, Refusal> {
     let (mut shown, mut job) = (spec_of(call, old), old.as_asked());
@@ -119,11 +136,21 @@ fn adjust(call: &Call, mut wanted: Value, old: &JobSpec) -> Result<JobSpec, Refu
 
 pub(super) async fn job(
     call: &Call,
-    sent: Value,
+    mut sent: Value,
     old: Option<&JobSpec>,
 ) -> Result<(JobSpec, Vec<String>), Refusal> {
+    capitalize(&mut sent);
     if let Some(old) = old.filter(|it| !it.labels.contains_key(SPEC_LABEL)) {
         return adjust(call, sent, old).map(|it| (it, Vec::new()));
+    }
+    // `docker service update --network-rm` looks for a network by its id.
+    for pointer in ["/TaskTemplate/Networks", "/Networks"] {
+        let Some(all) = sent.pointer_mut(pointer).and_then(Value::as_array_mut) else { continue };
+        for attachment in all {
+            let Some(target) = attachment.get_mut("Target") else { continue };
+            let mut network = networks::find(call, text(target)).await?;
+            *target = network["Id"].take();
+        }
     }
     let (mut left, mut config) = (sent.clone(), json!({ "HostConfig": {} }));
     let mut of_container =
@@ -166,8 +193,14 @@ pub(super) async fn job(
         let name = networks::reference(call, text(&network["Target"])).await?;
         config["HostConfig"]["NetworkMode"] = name.clone().into();
         config["NetworkingConfig"]["EndpointsConfig"][name] =
-            json!({ "Aliases": network["Aliases"] });
+            json!({ "Aliases": network["Aliases"], "DriverOpts": network["DriverOpts"] });
     }
+    // A request for replicas cannot have these, because `starling run` would attach to them.
+    let streams = match (config["Tty"].take() == true, config["OpenStdin"].take() == true) {
+        (true, _) => Streams::Terminal,
+        (false, true) => Streams::Input,
+        (false, false) => Streams::Closed,
+    };
     let mut it = Translation::new(&config);
     for (field, name, grant) in
         grants.iter().flat_map(|(field, name, all)| items(all).map(move |it| (field, name, it)))
@@ -206,6 +239,7 @@ pub(super) async fn job(
             .map(|it| format!("{it} is not supported by Starling and has no effect")),
     );
     job.update.anew = force;
+    job.tasks_mut().for_each(|it| it.streams = streams);
     job.labels.insert(SPEC_LABEL.to_owned(), sent.to_string());
     Ok((job, it.warnings))
 }
@@ -236,9 +270,14 @@ fn scheduling(it: &mut Translation, left: &mut Value) -> Result<(), Refusal> {
         .into_iter()
         .filter(|it| it.replace(' ', "") != "node.role==manager");
     it.set("constraint", constraints.collect());
-    items(&take(left, "/TaskTemplate/Placement/Preferences")).for_each(|each| {
-        it.push("placement_pref", format!("spread={}", text(&each["Spread"]["SpreadDescriptor"])))
-    });
+    for preference in items(&take(left, "/TaskTemplate/Placement/Preferences")) {
+        let label = text(&preference["Spread"]["SpreadDescriptor"]);
+        if label.starts_with("node.") {
+            it.push("placement_pref", format!("spread={label}"));
+        } else {
+            it.warnings.push(format!("spreading over {label} has no effect; use node.labels.NAME"));
+        }
+    }
     it.set("replicas_max_per_node", take(left, "/TaskTemplate/Placement/MaxReplicas"));
     it.set("reserve_memory", take(left, "/TaskTemplate/Resources/Reservations/MemoryBytes"));
     it.set(
@@ -254,6 +293,7 @@ fn scheduling(it: &mut Translation, left: &mut Value) -> Result<(), Refusal> {
         .map(|it| &it["DiscreteResourceSpec"])
     {
         match text(&resource["Kind"]) {
+            "" => return Err(Refusal::unsupported("named generic resources", "ask for an amount")),
             "gpu" | "NVIDIA-GPU" => it.set("gpus", resource["Value"].clone()),
             kind => it.push("generic_resource", format!("{kind}={}", resource["Value"])),
         }

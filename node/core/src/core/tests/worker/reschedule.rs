@@ -7,7 +7,7 @@ use gossip_core::slot::SlotId;
 use gossip_core::spec::{JobKind, JobSpec};
 
 use crate::core::tests::wires::Cluster;
-use crate::core::tests::{job, keeping, spec};
+use crate::core::tests::{job, keeping, spec, stateless};
 use crate::effect::{Ask, Input};
 use crate::view::{Ended, JobState};
 use crate::worker::ledger::AllocationId;

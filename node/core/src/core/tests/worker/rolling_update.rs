@@ -13,7 +13,7 @@ use gossip_core::spec::{JobSpec, Program};
 
 use crate::core::Found;
 use crate::core::tests::wires::Cluster;
-use crate::core::tests::{job, keeping, spec, submit};
+use crate::core::tests::{job, keeping, spec, stateless, submit};
 use crate::effect::{Ack, Ask, Input, Reply};
 use crate::view::Ended;
 
