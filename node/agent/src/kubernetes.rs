@@ -73,6 +73,11 @@ impl Target<'_> {
     }
 }
 
+/// The caller, limited to a namespace that it may use. A snapshot then reads no other one.
+fn within(principal: &Principal, namespace: &str) -> Principal {
+    Principal { namespace: Some(namespace.to_owned()), ..principal.clone() }
+}
+
 fn value_kind(resource: Resource) -> Option<Kind> {
     [(Resource::Secret, Kind::Secret), (Resource::ConfigMap, Kind::Config)]
         .into_iter()
@@ -113,7 +118,8 @@ impl Service {
         namespace: Option<&str>,
     ) -> Result<Vec<Value>, ServiceError> {
         namespace.map_or(Ok(()), |it| principal.check_namespace(it))?;
-        let mut all = self.kubernetes_snapshot(principal, resource).await?.list(resource);
+        let reader = namespace.map_or_else(|| principal.clone(), |it| within(principal, it));
+        let mut all = self.kubernetes_snapshot(&reader, resource).await?.list(resource);
         all.retain(|it| match resource {
             Resource::Namespace => principal.sees(meta(it, "name")),
             Resource::Node => true,
@@ -137,7 +143,8 @@ impl Service {
             .map_err(|why| Bad::Invalid(format!("metadata.namespace: {why}")))?;
         principal.check_namespace(namespace)?;
         let _alone = self.manifests.lock().await;
-        let mut snapshot = self.kubernetes_snapshot(principal, resource).await?;
+        let reader = within(principal, namespace);
+        let mut snapshot = self.kubernetes_snapshot(&reader, resource).await?;
         let stored = target.document(&snapshot).cloned();
         if stored.is_none()
             && matches!(resource, Resource::Pod | Resource::Job)
@@ -181,6 +188,7 @@ impl Service {
             .iter()
             .flat_map(|it| &it.1)
             .flat_map(|it| &it.1)
+            .filter(|it| !it.is_empty())
             .try_for_each(|it| check_size(it))
             .map_err(ServiceError::invalid)?;
         match resource {
@@ -261,7 +269,7 @@ impl Service {
             )
             .await?;
         }
-        snapshot = self.kubernetes_snapshot(principal, resource).await?;
+        snapshot = self.kubernetes_snapshot(&reader, resource).await?;
         let object = Target { name: &name, ..target }
             .document(&snapshot)
             .map_or(object, |it| snapshot.with_status(resource, it));
@@ -322,7 +330,7 @@ impl Service {
         name: &str,
     ) -> Result<Vec<String>, ServiceError> {
         let (snapshot, quoted, mut failures) = (
-            self.kubernetes_snapshot(principal, Resource::Pod).await?,
+            self.kubernetes_snapshot(&within(principal, namespace), Resource::Pod).await?,
             format!("\"{name}\""),
             Vec::new(),
         );

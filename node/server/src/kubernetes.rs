@@ -6,18 +6,20 @@ mod table;
 mod watch;
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use axum::body::Bytes;
 use axum::extract::ws::rejection::WebSocketUpgradeRejection;
-use axum::extract::{DefaultBodyLimit, State, WebSocketUpgrade};
+use axum::extract::{DefaultBodyLimit, Request, State, WebSocketUpgrade};
 use axum::http::{HeaderMap, HeaderValue, Method, StatusCode, Uri, header};
-use axum::middleware::{from_fn, from_fn_with_state, map_response};
+use axum::middleware::{from_fn, from_fn_with_state, map_request, map_response};
 use axum::response::{IntoResponse, Response};
 use axum::{Extension, Json, Router};
 use serde_json::{Value, json};
 use starling_agent::kubernetes::{Target, Written};
 use starling_agent::peer::http::{BODY_BYTES_MAX, Query, finish, status_of};
 use starling_agent::service::error::{ErrorKind, ServiceError};
+use starling_agent::service::pulse::Pulse;
 use starling_agent::service::{Principal, Service};
 use starling_api::deploy::Done;
 use starling_api::frameworks::json::{self as body, Bad};
@@ -26,6 +28,9 @@ use starling_api::frameworks::kubernetes::{Resource, entries, meta, patch, proto
 use starling_api::types::Complaint;
 
 use crate::auth::token::{Credentials, Gate, authenticate};
+
+/// How long the deletion of a workload's pod delays its reply at most.
+const SUCCESSOR_WITHIN: Duration = Duration::from_secs(5);
 
 pub(crate) fn router(service: &Service) -> Router {
     let gate = Gate { service: service.clone(), has_pages: false, allows_anonymous: false };
@@ -42,10 +47,20 @@ pub(crate) fn router(service: &Service) -> Router {
         .fallback(dispatch)
         .layer(from_fn_with_state(service.clone(), finish))
         .layer(from_fn_with_state(gate, authenticate))
+        .layer(map_request(without_origin))
         .layer(map_response(as_status))
         .layer(DefaultBodyLimit::max(BODY_BYTES_MAX))
         .layer(from_fn(crate::v1::trace))
         .with_state((service.clone(), Arc::default()))
+}
+
+/// Java clients send an origin with each WebSocket. No page of another site can add a bearer token.
+async fn without_origin(mut request: Request) -> Request {
+    let headers = request.headers_mut();
+    if headers.get(header::AUTHORIZATION).is_some_and(|it| it.as_bytes().starts_with(b"Bearer ")) {
+        headers.remove(header::ORIGIN);
+    }
+    request
 }
 
 /// An error as Kubernetes reports it.
@@ -222,6 +237,22 @@ impl Call {
         Ok((object, warnings))
     }
 
+    /// A workload's next pod has the same name. If it appears while kubectl starts to watch for
+    /// the deletion, kubectl waits forever. Most containers exit at just that time.
+    async fn wait_for_successor(&self, target: Target<'_>, pod: &Value) {
+        if target.resource != Resource::Pod || pod["metadata"]["ownerReferences"].is_null() {
+            return;
+        }
+        let mut pulse = Pulse::new(&self.service);
+        let replaced = async {
+            while self.get(target).await.is_ok_and(|it| meta(&it, "uid") == meta(pod, "uid")) {
+                pulse.next().await.ok()?;
+            }
+            Some(())
+        };
+        let _still_stopping = tokio::time::timeout(SUCCESSOR_WITHIN, replaced).await;
+    }
+
     /// The objects as a list, or as the table that kubectl asks for.
     fn shown(&self, resource: Resource, all: Vec<Value>, version: &str) -> Value {
         let names = resource.names();
@@ -290,6 +321,8 @@ async fn dispatch(
         return Ok(Json(document).into_response());
     }
     let (version, rest) = match &parts[..] {
+        // kubectl checks a `List` against this protobuf document. An empty one has no schemas.
+        ["openapi", "v2"] => return Ok(Bytes::new().into_response()),
         ["healthz" | "livez" | "readyz"] => return Ok("ok".into_response()),
         ["api", "v1", rest @ ..] => ("v1".to_owned(), rest),
         ["apis", group, version, rest @ ..] => (format!("{group}/{version}"), rest),
@@ -361,7 +394,11 @@ async fn dispatch(
         ("GET", [name] | [name, "status"]) => {
             Ok(Json(call.shown_alone(resource, call.get(target(name)).await?)).into_response())
         }
-        ("DELETE", [name]) => reply(StatusCode::OK, call.delete(target(name)).await?),
+        ("DELETE", [name]) => {
+            let deleted = call.delete(target(name)).await?;
+            call.wait_for_successor(target(name), &deleted.0).await;
+            reply(StatusCode::OK, deleted)
+        }
         ("PUT" | "PATCH", [name]) => written(
             call.write(target(name), |old| changed(&call, &method, target(name), old)).await?,
         ),

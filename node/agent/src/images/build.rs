@@ -89,7 +89,7 @@ impl Builder {
     /// Makes a base image available, and returns the arguments that select it.
     async fn offer(
         self,
-        name: &str,
+        (written, name): (&str, &str),
         store: &mut impl Store,
         (directory, pull): (&Path, bool),
     ) -> Result<Vec<String>, Complaint> {
@@ -97,6 +97,12 @@ impl Builder {
         let id = if pull || self == Self::BuildKit { None } else { store.id_of(name).await };
         let file = directory.join("base.tar");
         let path = file.to_string_lossy();
+        // Some versions of Buildah look a base up before they expand its arguments, and some after.
+        let select = |image: &str| {
+            let keys = BTreeSet::from([written, name]).into_iter();
+            keys.map(|key| format!("--build-context={key}=container-image://{image}"))
+                .collect::<Vec<_>>()
+        };
         match (self, id) {
             (Self::Buildah, Some(id)) => {
                 let id = id.trim_start_matches("sha256:");
@@ -105,13 +111,14 @@ impl Builder {
                     store.save(&format!("sha256:{id}"), &file).await?;
                     self.quietly(&["pull", "--quiet", &format!("docker-archive:{path}")]).await?;
                 }
-                Ok(vec![format!("--build-context={name}=container-image://{id}")])
+                Ok(select(id))
             }
             // Unlike Docker, Buildah has no default registry.
             (Self::Buildah, None) if !name.starts_with("localhost/") => {
-                Ok(vec![format!("--build-context={name}=container-image://{reference}")])
+                Ok(select(&reference.to_string()))
             }
-            (Self::Docker, Some(_)) if self.quietly(&["image", "inspect", name]).await.is_err() => {
+            // Loading is repeated, because the name may stand for another image by now.
+            (Self::Docker, Some(_)) => {
                 store.save(name, &file).await?;
                 self.quietly(&["load", "--quiet", "--input", &path]).await.map(|()| Vec::new())
             }
@@ -200,8 +207,9 @@ pub async fn run(
     let (archive, id_file) = (within("image.tar"), within("id"));
     let path = archive.to_string_lossy().into_owned();
     let mut arguments = builder.arguments(build, &dockerfile, (&id_file, &path));
-    for base in base_images(&String::from_utf8_lossy(&text), &build.args) {
-        let offered = builder.offer(&base, store, (directory.path(), build.pull)).await?;
+    for (written, name) in base_images(&String::from_utf8_lossy(&text), &build.args) {
+        let offered =
+            builder.offer((&written, &name), store, (directory.path(), build.pull)).await?;
         arguments.splice(1..1, offered.into_iter().map(OsString::from));
     }
     let mut child = builder
@@ -242,10 +250,14 @@ pub async fn run(
     Ok(Built { archive, _directory: directory })
 }
 
-/// The images that `FROM` and `--from` name. One that this misses is left to the builder to pull.
-fn base_images(dockerfile: &str, given: &BTreeMap<String, String>) -> BTreeSet<String> {
+/// The images that `FROM`, `--from` and `--mount` name: as written, and with arguments expanded.
+/// One that this misses is left to the builder to pull.
+fn base_images(dockerfile: &str, given: &BTreeMap<String, String>) -> BTreeMap<String, String> {
     let (mut known, mut stages, mut found) =
-        (given.clone(), BTreeSet::from(["scratch".to_owned()]), BTreeSet::new());
+        (given.clone(), BTreeSet::from(["scratch".to_owned()]), BTreeMap::new());
+    let expand = |text: &str, known: &BTreeMap<String, String>| {
+        interpolate(text, &|name| known.get(name).cloned(), &mut Vec::new()).ok()
+    };
     let joined =
         dockerfile.trim_start_matches('\u{feff}').replace("\r\n", "\n").replace("\\\n", " ");
     for line in joined.lines() {
@@ -255,20 +267,24 @@ fn base_images(dockerfile: &str, given: &BTreeMap<String, String>) -> BTreeSet<S
         let (image, stage) = match instruction.to_ascii_uppercase().as_str() {
             "FROM" => (plain.first().map(|it| **it), plain.get(2)),
             "COPY" => (rest.iter().find_map(|it| it.strip_prefix("--from=")), None),
+            "RUN" => {
+                let mounts = rest.iter().filter_map(|it| it.strip_prefix("--mount="));
+                (mounts.flat_map(|it| it.split(',')).find_map(|it| it.strip_prefix("from=")), None)
+            }
             "ARG" => {
                 for (name, value) in rest.iter().filter_map(|it| it.split_once('=')) {
-                    known
-                        .entry(name.to_owned())
-                        .or_insert_with(|| value.trim_matches(['"', '\'']).to_owned());
+                    let value = expand(value.trim_matches(['"', '\'']), &known).unwrap_or_default();
+                    known.entry(name.to_owned()).or_insert(value);
                 }
                 continue;
             }
             _ => continue,
         };
-        let image = image
-            .and_then(|it| interpolate(it, &|name| known.get(name).cloned(), &mut Vec::new()).ok());
+        let image = image.and_then(|it| Some((it.to_owned(), expand(it, &known)?)));
         found.extend(
-            image.filter(|it| !stages.contains(&it.to_lowercase()) && it.parse::<u32>().is_err()),
+            image.filter(|(_, it)| {
+                !stages.contains(&it.to_lowercase()) && it.parse::<u32>().is_err()
+            }),
         );
         stages.extend(stage.map(|it| it.to_lowercase()));
     }
@@ -284,6 +300,6 @@ mod tests {
         let text = "ARG V=1 W=\"3\"\r\nfrom --platform=linux/amd64 \\\r\n go:${V} AS Build\nFROM \
             build\nFROM py:$W\nCOPY --from=0 a b\nCOPY --from=tools:2 a b\n# FROM no\nFROM scratch";
         let found = base_images(text, &[("V".to_owned(), "2".to_owned())].into());
-        assert_eq!(Vec::from_iter(found), ["go:2", "py:3", "tools:2"]);
+        assert_eq!(Vec::from_iter(found.into_values()), ["go:2", "py:3", "tools:2"]);
     }
 }

@@ -7,12 +7,12 @@ use serde_json::Value;
 use starling_api::Ack;
 use starling_api::access::Role;
 use starling_api::frameworks::kubernetes::{
-    Resource, TASK_ANNOTATION, admission, items, meta, value_name,
+    Resource, TASK_ANNOTATION, admission, is_value_name, items, meta, value_name,
 };
 use starling_api::query::{RemoveQuery, SignalQuery};
 use starling_api::volumes::CopyQuery;
 
-use super::{Target, value_kind};
+use super::{Target, value_kind, within};
 use crate::service::error::{ErrorKind, ServiceError};
 use crate::service::{Principal, Service};
 
@@ -39,7 +39,7 @@ impl Service {
         let Target { resource, namespace, .. } = target;
         principal.check_namespace(namespace)?;
         let _alone = self.manifests.lock().await;
-        let snapshot = self.kubernetes_snapshot(principal, resource).await?;
+        let snapshot = self.kubernetes_snapshot(&within(principal, namespace), resource).await?;
         let object = snapshot
             .list(resource)
             .into_iter()
@@ -157,7 +157,7 @@ impl Service {
             .flat_map(|it| values_of(&it.value))
             .collect();
         for (name, is_secret) in
-            candidates.into_iter().filter(|it| it.0.starts_with("k8s") && !held.contains(it))
+            candidates.into_iter().filter(|it| is_value_name(&it.0) && !held.contains(it))
         {
             let kind = if is_secret { Kind::Secret } else { Kind::Config };
             match self

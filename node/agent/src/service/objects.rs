@@ -11,6 +11,7 @@ use gossip_core::object::{Blob, Body, Kind, Object, ObjectId, ObjectKeys, Object
 use gossip_core::spec::JobSpec;
 use serde_json::json;
 use starling_api::access::Role;
+use starling_api::frameworks::kubernetes::is_value_name;
 use starling_api::objects::{
     Base64, CreateObject, ObjectView, UpdateObject, check_size, parse_name,
 };
@@ -203,7 +204,10 @@ impl Write {
         let invalid = |why: &str| Complaint::new("bad_value", "invalid value").because(why);
         let value = BASE64.decode(data.0.as_bytes()).ok();
         let value = value.ok_or_else(|| invalid("data must be base64 with padding"))?;
-        check_size(&value)?;
+        // The keys of ConfigMaps and Secrets may be empty.
+        if !value.is_empty() || !is_value_name(&self.name.name) {
+            check_size(&value)?;
+        }
         if self.kind == Kind::Registry && parse_credential(&value).is_none() {
             return Err(invalid("registry credentials need a user name and a password"));
         }

@@ -104,7 +104,7 @@ async fn among(
 ) -> Result<Spot, ServiceError> {
     let find::Reference { job, part } = find::reference(service, caller, text).await?;
     let tasks = service.agent.look(move |core, _| core.task_views(&job, Ended::Hidden)).await?;
-    let meant = |task: &TaskView| part.as_ref().is_none_or(|part| part.has(&task.slot));
+    let meant = |task: &TaskView| part.as_ref().is_none_or(|part| part.means(task));
     let tasks: Vec<_> = tasks.into_iter().filter(meant).collect();
     let running: Vec<_> = tasks.iter().filter(|task| is_alive(&task.state)).take(most).collect();
     match running.as_slice() {

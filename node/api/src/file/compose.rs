@@ -69,7 +69,8 @@ pub struct Project {
 
 /// Whether the text is meant as a Compose file rather than a job file.
 pub fn is_compose(text: &str) -> bool {
-    let is_section = |line: &str| ["services:", "include:"].iter().any(|it| line.starts_with(it));
+    let sections = ["services:", "\"services\":", "'services':", "include:"];
+    let is_section = |line: &str| sections.iter().any(|it| line.starts_with(it));
     let text = text.trim_start_matches('\u{feff}');
     let is_json = || {
         let services =
@@ -402,6 +403,10 @@ impl Loader<'_> {
             paths(&include["project_directory"]).pop().unwrap_or_else(|| in_full(first, ".."));
         let variables = self.environment(&paths(&include["env_file"]), &directory, outer)?;
         let mut document = self.project(&files, &directory, &variables, depth)?;
+        let services = document.value.get_mut("services").and_then(Value::as_object_mut);
+        for service in services.into_iter().flat_map(Map::values_mut) {
+            canonical::resolve_in(service, &directory, &variables);
+        }
         document.value.as_object_mut().into_iter().for_each(|it| {
             it.retain(|key, _| key == "services" || RESOURCES.contains(&key.as_str()))
         });

@@ -39,6 +39,8 @@ pub enum Resource {
     Job,
     CronJob,
     Node,
+    /// One for each Service.
+    EndpointSlice,
     /// Always empty. `kubectl describe` lists it.
     ReplicaSet,
     /// Always empty.
@@ -55,7 +57,7 @@ pub struct Names {
 }
 
 impl Resource {
-    pub const ALL: [Self; 15] = [
+    pub const ALL: [Self; 16] = [
         Self::Namespace,
         Self::ConfigMap,
         Self::Secret,
@@ -69,6 +71,7 @@ impl Resource {
         Self::Job,
         Self::CronJob,
         Self::Node,
+        Self::EndpointSlice,
         Self::ReplicaSet,
         Self::Event,
     ];
@@ -90,6 +93,7 @@ impl Resource {
             Self::Job => ("batch/v1", "Job", "jobs", None),
             Self::CronJob => ("batch/v1", "CronJob", "cronjobs", Some("cj")),
             Self::Node => ("v1", "Node", "nodes", Some("no")),
+            Self::EndpointSlice => ("discovery.k8s.io/v1", "EndpointSlice", "endpointslices", None),
             Self::ReplicaSet => ("apps/v1", "ReplicaSet", "replicasets", Some("rs")),
             Self::Event => ("v1", "Event", "events", Some("ev")),
         };
@@ -140,6 +144,11 @@ pub fn items(value: &Value) -> impl Iterator<Item = &Value> + Clone {
 pub fn value_name(object: &str, key: &str) -> String {
     let plain = format!("k8s.{object}_{key}");
     if check_object_name(&plain).is_ok() { plain } else { shortened(&plain) }
+}
+
+/// Whether a secret or config has a name that [`value_name`] gives.
+pub fn is_value_name(name: &str) -> bool {
+    name.starts_with("k8s.") || name.starts_with("k8s-")
 }
 
 /// A valid name that is as readable as it can be, and differs for different texts.

@@ -99,6 +99,11 @@ pub(crate) async fn authenticate(
         let error = ServiceError::new(ErrorKind::Unauthenticated, complaint);
         return Ok(([(header::WWW_AUTHENTICATE, challenge)], error).into_response());
     };
+    request
+        .extensions()
+        .get::<crate::listen::tcp::Admitted>()
+        .into_iter()
+        .for_each(|it| it.0.cancel());
     let credentials = Credentials(token);
     request.extensions_mut().insert(principal);
     request.extensions_mut().insert(credentials.clone());

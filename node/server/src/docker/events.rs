@@ -1,7 +1,7 @@
-//! `docker events`. Starts, ends and health come from the cluster's events; the other actions are
-//! those that were requested on this socket.
+//! `docker events`. Starts, ends and health come from the cluster's events, and creations and
+//! removals from its list of containers. The other actions are those requested on this socket.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
@@ -16,6 +16,8 @@ use super::{Call, Reply, json_lines, text};
 use crate::streams::{produced, send_line};
 
 const KEPT: usize = 256;
+/// How often a stream looks for containers that were created or removed elsewhere.
+const LIST_INTERVAL: Duration = Duration::from_millis(500);
 
 #[derive(Debug)]
 pub(super) struct Log {
@@ -54,6 +56,11 @@ fn actor(it: &Container) -> Value {
     json!({ "ID": it.id, "Attributes": attributes })
 }
 
+fn creation(it: &Container) -> Value {
+    let of_task = it.task.as_ref().filter(|_| it.record.is_none()).map(|it| it.view.since);
+    event("container", "create", actor(it), of_task.unwrap_or(it.created()).0 * 1_000_000)
+}
+
 impl Log {
     pub(super) fn container(&self, action: &str, it: &Container) {
         self.add(
@@ -83,9 +90,36 @@ impl Log {
 struct Mapper {
     call: Call,
     known: Vec<Container>,
+    /// The actors of the containers that exist as far as the client has been told, by id.
+    present: BTreeMap<String, Value>,
 }
 
 impl Mapper {
+    /// A creation or a removal is found twice if it was requested on this socket.
+    fn is_news(&mut self, event: &Value) -> bool {
+        let id = text(&event["Actor"]["ID"]);
+        match (text(&event["Type"]), text(&event["Action"])) {
+            ("container", "create") => {
+                self.present.insert(id.to_owned(), event["Actor"].clone()).is_none()
+            }
+            ("container", "destroy") => {
+                self.known.retain(|it| it.id != id);
+                self.present.remove(id).is_some()
+            }
+            _ => true,
+        }
+    }
+
+    fn creations(&self) -> Vec<Value> {
+        self.known.iter().filter(|it| !self.present.contains_key(&it.id)).map(creation).collect()
+    }
+
+    fn removals(&self) -> Vec<Value> {
+        let known: BTreeSet<&String> = self.known.iter().map(|it| &it.id).collect();
+        let gone = self.present.iter().filter(|it| !known.contains(it.0));
+        gone.map(|it| event("container", "destroy", it.1.clone(), now_ns())).collect()
+    }
+
     fn find(&self, slot: &SlotId) -> Option<Value> {
         let is_it = |it: &&Container| {
             it.job.as_ref().is_some_and(|it| it.lineage.contains(&slot.job))
@@ -140,11 +174,12 @@ pub(super) fn stream(call: &Call) -> Reply {
     let (since, until) = (call.time("since")?, call.time("until")?);
     let (past, mut live): (Vec<Arc<Event>>, _) =
         call.service.follow_task_events(&call.principal)?;
-    let (mut all, mut own): (Vec<_>, _) = {
+    let (mut all, mut own): (Vec<Value>, _) = {
         let past = call.engine.events.past.lock().unwrap_or_else(PoisonError::into_inner);
         (past.iter().map(|it| it.0.clone()).collect(), call.engine.events.live.subscribe())
     };
-    let mut mapper = Mapper { call: call.clone(), known: Vec::new() };
+    let mut mapper = Mapper { call: call.clone(), known: Vec::new(), present: BTreeMap::new() };
+    let (opened, mut changes) = (now_ns(), call.service.changes());
     json_lines(produced(&call.service, async move |to| {
         let time = |it: &Value| it["timeNano"].as_u64().unwrap_or(0);
         let is_wanted = |it: &Value| {
@@ -153,10 +188,18 @@ pub(super) fn stream(call: &Call) -> Reply {
                 && until.is_none_or(|until| time(it) <= until)
         };
         mapper.known = container::all(&mapper.call).await.ok()?;
+        for event in mapper.creations() {
+            mapper.is_news(&event);
+            if !all.iter().any(|it| it["Action"] == "create" && it["id"] == event["id"]) {
+                all.push(event);
+            }
+        }
         for event in &past {
             all.extend(mapper.map(event, false).await);
         }
-        all.retain(|it| (since.is_some() || until.is_some()) && is_wanted(it));
+        all.retain(|it| {
+            (since.is_some() || until.is_some() || time(it) >= opened) && is_wanted(it)
+        });
         all.sort_by_key(time);
         for event in &all {
             send_line(&to, event).await?;
@@ -164,20 +207,40 @@ pub(super) fn stream(call: &Call) -> Reply {
         let mut end = std::pin::pin!(tokio::time::sleep(
             until.map_or(Duration::MAX, |it| Duration::from_nanos(it.saturating_sub(now_ns())))
         ));
+        let mut ticks = tokio::time::interval(LIST_INTERVAL);
+        ticks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
         loop {
             // The cluster's events come first, so that an end is told before the removal.
-            let event = tokio::select! {
+            let found: Vec<Value> = tokio::select! {
                 biased;
                 event = live.recv() => match event {
-                    Ok(event) => mapper.map(&event, true).await,
+                    Ok(event) => {
+                        let mapped = mapper.map(&event, true).await;
+                        mapper.creations().into_iter().chain(mapped).collect()
+                    }
                     // A client that has missed events lists again when it reconnects.
                     Err(RecvError::Lagged(_) | RecvError::Closed) => return None,
                 },
-                event = own.recv() => Some(event.ok()?),
+                event = own.recv() => vec![event.ok()?],
                 () = &mut end => return Some(()),
+                _ = ticks.tick() => {
+                    if !changes.has_changed().ok()? {
+                        continue;
+                    }
+                    changes.mark_unchanged();
+                    let listed = container::all(&mapper.call).await.ok()?;
+                    if !live.is_empty() || !own.is_empty() {
+                        changes.mark_changed();
+                        continue;
+                    }
+                    mapper.known = listed;
+                    [mapper.creations(), mapper.removals()].concat()
+                }
             };
-            if let Some(event) = event.filter(is_wanted) {
-                send_line(&to, &event).await?;
+            for event in found {
+                if mapper.is_news(&event) && is_wanted(&event) {
+                    send_line(&to, &event).await?;
+                }
             }
         }
     }))

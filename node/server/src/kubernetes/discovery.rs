@@ -3,7 +3,7 @@
 use serde_json::{Map, Value, json};
 use starling_api::frameworks::kubernetes::Resource;
 
-const GROUPS: [&str; 3] = ["apps", "batch", "networking.k8s.io"];
+const GROUPS: [&str; 4] = ["apps", "batch", "discovery.k8s.io", "networking.k8s.io"];
 
 pub(super) fn document(path: &[&str]) -> Option<Value> {
     let group = |name: &str| {

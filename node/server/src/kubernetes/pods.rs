@@ -1,10 +1,10 @@
 //! The logs of a pod, and commands in it over a WebSocket.
 
 use axum::extract::WebSocketUpgrade;
-use axum::extract::ws::{Message, WebSocket};
+use axum::extract::ws::{CloseFrame, Message, WebSocket};
 use axum::http::header;
 use axum::response::IntoResponse as _;
-use futures::{SinkExt as _, StreamExt as _};
+use futures::{Sink, SinkExt as _, StreamExt as _};
 use serde_json::{Value, json};
 use starling_api::frameworks::json::Bad;
 use starling_api::frameworks::kubernetes::pod::task_of;
@@ -91,12 +91,21 @@ pub(super) async fn exec(
         &task_of(pod, call.value("container"))?,
         opening,
     )
-    .await?;
+    .await;
     let (service, wanted) = (call.service.clone(), [call.flag("stdout"), call.flag("stderr")]);
     let upgrade = upgrade
         .protocols(["v5.channel.k8s.io", "v4.channel.k8s.io"])
         .max_message_size(FRAME_BYTES_MAX);
-    Ok(upgrade.on_upgrade(async move |socket| {
+    Ok(upgrade.on_upgrade(async move |mut socket: WebSocket| {
+        // After a refused upgrade, kubectl tries SPDY and prints only the error of that attempt.
+        let session = match session {
+            Ok(session) => session,
+            Err(error) => {
+                let _gone =
+                    finish(&mut socket, &failure(streams::one_line(error.complaint()))).await;
+                return;
+            }
+        };
         tokio::select! {
             () = relay(socket, session, wanted) => {}
             () = credentials.revoked(service) => {}
@@ -129,14 +138,6 @@ async fn relay(socket: WebSocket, session: DuplexStream, [stdout, stderr]: [bool
         }
     };
     let output = async {
-        let message = |channel: u8, bytes: &[u8]| Message::from([&[channel], bytes].concat());
-        let failure = |message: String| {
-            json!({
-                "status": "Failure",
-                "reason": "InternalError",
-                "message": message,
-            })
-        };
         let result = loop {
             match session::receive(&mut from_task).await {
                 Ok(Some(Frame::Stdout(bytes))) if stdout => {
@@ -162,16 +163,27 @@ async fn relay(socket: WebSocket, session: DuplexStream, [stdout, stderr]: [bool
                 }
             }
         };
-        to_client.send(message(3, result.to_string().as_bytes())).await?;
-        to_client
-            .send(Message::Close(Some(axum::extract::ws::CloseFrame {
-                code: 1000,
-                reason: "".into(),
-            })))
-            .await
+        finish(&mut to_client, &result).await
     };
     tokio::select! {
         () = input => {}
         _ = output => {}
     }
+}
+
+fn message(channel: u8, bytes: &[u8]) -> Message {
+    Message::from([&[channel], bytes].concat())
+}
+
+fn failure(message: String) -> Value {
+    json!({ "status": "Failure", "reason": "InternalError", "message": message })
+}
+
+/// Sends the command's result and closes the socket.
+async fn finish(
+    to_client: &mut (impl Sink<Message, Error = axum::Error> + Unpin),
+    result: &Value,
+) -> Result<(), axum::Error> {
+    to_client.send(message(3, result.to_string().as_bytes())).await?;
+    to_client.send(Message::Close(Some(CloseFrame { code: 1000, reason: "".into() }))).await
 }

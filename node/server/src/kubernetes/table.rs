@@ -109,6 +109,9 @@ fn cells(resource: Resource, object: &Value) -> Vec<(&'static str, String)> {
             ("Status", if holds("Ready") { "Ready" } else { "NotReady" }.to_owned()),
             ("Version", text(&status["nodeInfo"]["kubeletVersion"])),
         ],
+        Resource::EndpointSlice => {
+            vec![("Endpoints", list(&object["endpoints"], &|it| text(&it["addresses"][0])))]
+        }
         Resource::NetworkPolicy | Resource::ReplicaSet | Resource::Event => Vec::new(),
     }
 }

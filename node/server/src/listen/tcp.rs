@@ -32,6 +32,10 @@ pub(crate) struct Ends {
     pub(crate) peer: SocketAddr,
 }
 
+/// Cancelled once a request on this connection has been authenticated.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Admitted(pub(crate) tokio_util::sync::CancellationToken);
+
 pub(super) fn bind(options: &Options) -> Result<TcpListeners, Complaint> {
     let (mut bound, mut addresses) = (BTreeMap::new(), BTreeMap::new());
     for (name, address) in
@@ -108,13 +112,21 @@ fn serve_https(service: &Service, listener: TcpListener, tls: TlsAcceptor, route
     });
 }
 
-/// Mesos clients keep an idle connection for their calls, and fail if it is closed.
+/// Mesos clients keep an idle connection for their calls, and fail if it is closed. So only a
+/// connection that has had no request admitted is closed.
 pub(crate) fn serve_http(service: &Service, listener: TcpListener, router: Router) {
     accept(service, listener, move |service, stream, ends| {
-        let router = router.clone();
+        let admitted = Admitted::default();
+        let router = router.clone().layer(axum::Extension(admitted.clone()));
         async move {
-            if tokio::time::timeout(HEADERS_FOR, stream.readable()).await.is_ok() {
-                serve_with(stream, router, ends, service.shutdown().clone(), None).await;
+            let stranger = async {
+                if tokio::time::timeout(HEADERS_FOR, admitted.0.cancelled()).await.is_ok() {
+                    std::future::pending::<()>().await;
+                }
+            };
+            tokio::select! {
+                () = serve_with(stream, router, ends, service.shutdown().clone(), None) => {}
+                () = stranger => {}
             }
         }
     });

@@ -8,11 +8,12 @@ use gossip_core::container::Pull;
 use gossip_core::health::HealthState;
 use gossip_core::id::JobId;
 use gossip_core::spec::{COUNT_MAX, JobKind};
-use starling_api::deploy::{ApplyReport, ApplyRequest};
+use starling_api::deploy::{ApplyReport, ApplyRequest, Done};
 use starling_api::file::compose::{Condition, Project, Stack, StackJob};
 use starling_api::file::resources::{Prerequisites, Recreate};
 use starling_api::job::listed::Pair;
 use starling_api::job::{variable, variables};
+use starling_api::objects::ObjectView;
 use starling_api::types::{Complaint, Launched};
 use starling_core::view::{JobState, JobView, Listing, TaskView};
 use tokio::time::Instant;
@@ -264,6 +265,12 @@ impl Rollout {
         mut prerequisites: Prerequisites,
         client: &mut Client,
     ) -> Result<(), Failed> {
+        // A new value of a secret or config rolls the services that use it, though their specs stay.
+        let mut kinds =
+            vec![("secrets", &prerequisites.secrets), ("configs", &prerequisites.configs)];
+        kinds.retain(|it| !it.1.is_empty());
+        let kinds: Vec<_> = kinds.into_iter().map(|it| it.0).collect();
+        let (before, mut rolled) = (object_uses(&kinds, client).await?, BTreeSet::new());
         while !left.is_empty() || !prerequisites.is_empty() {
             for (service, condition) in left.iter().flat_map(|it| &it.dependencies) {
                 self.check(service, *condition, true, client).await?;
@@ -287,12 +294,16 @@ impl Rollout {
                 recreate: Some(self.recreate),
                 ..ApplyRequest::default()
             };
-            for item in client
-                .post("/v1/apply", &request, Patience::Unlimited)
-                .await?
-                .parse::<ApplyReport>()?
-                .items
-            {
+            let report: ApplyReport =
+                client.post("/v1/apply", &request, Patience::Unlimited).await?.parse()?;
+            if !request.prerequisites.is_empty() && !before.is_empty() {
+                let after = object_uses(&kinds, client).await?;
+                rolled.extend(before.difference(&after).map(|it| it.0.clone()));
+            }
+            for mut item in report.items {
+                if item.done == Some(Done::Unchanged) && rolled.contains(&item.name) {
+                    item.done = Some(Done::Updated);
+                }
                 item.error.map_or(Ok(()), Err)?;
                 item.done
                     .filter(|_| self.lists_jobs)
@@ -388,6 +399,21 @@ impl Rollout {
         }
         Ok(is_reached)
     }
+}
+
+/// Each job that uses a secret or config, with that object and its version.
+async fn object_uses(
+    kinds: &[&str],
+    client: &mut Client,
+) -> Result<BTreeSet<(String, String)>, Failed> {
+    let mut all = BTreeSet::new();
+    for kind in kinds {
+        for it in client.get(&format!("/v1/{kind}")).await?.parse::<Listing<ObjectView>>()?.items {
+            let version = format!("{kind}/{}/{}/{}", it.namespace, it.name, it.version);
+            all.extend(it.used_by.into_iter().map(|job| (job, version.clone())));
+        }
+    }
+    Ok(all)
 }
 
 /// `Err` says why the condition will not be reached.

@@ -23,8 +23,15 @@ struct Config<'a> {
     #[serde(skip_serializing_if = "str::is_empty")]
     variant: &'a str,
     config: &'a Changes,
+    /// Buildah cannot build on an image that lacks an entry for a layer.
+    history: [Step; 1],
     os: &'a str,
     rootfs: Rootfs,
+}
+
+#[derive(serde::Serialize)]
+struct Step {
+    created_by: &'static str,
 }
 
 #[derive(serde::Serialize)]
@@ -60,6 +67,7 @@ pub fn import(
         architecture: here.architecture(),
         variant,
         config: changes,
+        history: [Step { created_by: "import" }],
         os: here.os(),
         rootfs: Rootfs { diff_ids: [staged.diff_id()], kind: "layers" },
     };

@@ -35,21 +35,32 @@ pub(crate) struct Reference {
 pub(crate) struct Part {
     group: Option<String>,
     index: u32,
+    /// Only the placement that this auction made.
+    tender: Option<u64>,
     /// Which of its tasks, where not the first.
     pub(crate) sidecar: Option<String>,
 }
 
 impl Part {
-    /// `JOB.INDEX` and `JOB.GROUP.INDEX`, with or without `/TASK`, apart.
+    /// `JOB.INDEX` and `JOB.GROUP.INDEX`, with or without `@AUCTION` and `/TASK`, apart.
     fn split(text: &str) -> Option<(&str, Self)> {
         let (rest, index) = text.rsplit_once('.')?;
         let (index, task) = index.split_once('/').unwrap_or((index, MAIN));
+        let (index, tender) = match index.split_once('@') {
+            Some((index, tender)) => (index, Some(u64::from_str_radix(tender, 16).ok()?)),
+            None => (index, None),
+        };
         let (index, sidecar) = (index.parse().ok()?, (task != MAIN).then(|| task.to_owned()));
         let (job, group) = match rest.split_once('.') {
             Some((job, group)) => (job, Some(group.to_owned())),
             None => (rest, None),
         };
-        Some((job, Self { group, index, sidecar }))
+        Some((job, Self { group, index, tender, sidecar }))
+    }
+
+    /// Whether a task is meant.
+    pub(crate) fn means(&self, task: &starling_core::view::TaskView) -> bool {
+        self.has(&task.slot) && self.tender.is_none_or(|it| it == task.tender)
     }
 
     /// Whether a slot is meant.
@@ -264,6 +275,7 @@ mod tests {
         let part = |group: Option<&str>, index| Part {
             group: group.map(str::to_owned),
             index,
+            tender: None,
             sidecar: None,
         };
         assert_eq!(Part::split("web.2"), Some(("web", part(None, 2))));

@@ -118,7 +118,7 @@ impl Follower {
         let views =
             self.service.agent.look(move |core, _| core.task_views(&job, Ended::Shown)).await;
         let mut tasks = views.ok()?;
-        tasks.retain(|task| self.part.as_ref().is_none_or(|part| part.has(&task.slot)));
+        tasks.retain(|task| self.part.as_ref().is_none_or(|part| part.means(task)));
         // What ran before comes before.
         tasks.sort_by(|a, b| (&a.slot, a.epoch).cmp(&(&b.slot, b.epoch)));
         Some(tasks)

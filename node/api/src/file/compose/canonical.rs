@@ -185,7 +185,7 @@ fn convert(model: &mut Value, absolute: &dyn Fn(&str) -> String) -> Result<(), (
         |it: &Value| it.is_array().then(|| it.clone()).ok_or_else(|| "expected a list".to_owned());
     service(
         "volumes devices secrets configs profiles links cap_add cap_drop security_opt \
-         networks.*.aliases",
+         volumes_from build.secrets build.tags deploy.placement.constraints networks.*.aliases",
         &list,
     )?;
     service("volumes.*", &|it| short::volume(it, absolute))?;
@@ -205,16 +205,15 @@ fn default(value: &mut Value, key: &str, default: Value) {
     }
 }
 
-/// For a service that is merged from all files.
-pub(super) fn apply_defaults(service: &mut Value, directory: &Path, variables: &Variables) {
-    service.as_object_mut().into_iter().for_each(|it| it.retain(|_, it| !it.is_null()));
+/// Fills in what depends on the directory and the variables of the project that defines a service.
+pub(super) fn resolve_in(service: &mut Value, directory: &Path, variables: &Variables) {
     let from_environment = |all: Option<&mut Value>| {
         let unset =
             all.and_then(Value::as_object_mut).into_iter().flatten().filter(|(_, it)| it.is_null());
         unset.for_each(|(name, it)| *it = json!(variables.get(name)));
     };
     from_environment(service.get_mut("environment"));
-    if let Some(build) = service.get_mut("build") {
+    if let Some(build) = service.get_mut("build").filter(|it| it.is_object()) {
         default(build, "context", json!(directory));
         if build.get("dockerfile_inline").is_none() {
             default(build, "dockerfile", json!("Dockerfile"));
@@ -226,6 +225,12 @@ pub(super) fn apply_defaults(service: &mut Value, directory: &Path, variables: &
             .into_iter()
             .for_each(|it| it.retain(|_, it| !it.is_null()));
     }
+}
+
+/// For a service that is merged from all files.
+pub(super) fn apply_defaults(service: &mut Value, directory: &Path, variables: &Variables) {
+    service.as_object_mut().into_iter().for_each(|it| it.retain(|_, it| !it.is_null()));
+    resolve_in(service, directory, variables);
     if service.get("network_mode").is_none() && entries(&service["networks"]).next().is_none() {
         service["networks"] = json!({ "default": null });
     }
@@ -256,6 +261,16 @@ pub(super) fn apply_defaults(service: &mut Value, directory: &Path, variables: &
     {
         let target = format!("/run/secrets/{}", secret["source"].as_str().unwrap_or_default());
         default(secret, "target", target.into());
+    }
+    for list in ["ports", "volumes", "secrets"] {
+        if let Some(all) = service.get_mut(list) {
+            super::merge::deduplicate(list, all);
+        }
+    }
+    // Zero means that the setting is absent.
+    let sizes = ["cpus", "cpu_shares", "mem_limit", "mem_reservation", "oom_score_adj", "shm_size"];
+    if let Some(all) = service.as_object_mut() {
+        all.retain(|key, it| !(sizes.contains(&key.as_str()) && (*it == 0 || *it == "0")));
     }
 }
 

@@ -1,6 +1,6 @@
 //! Merges a later Compose file over an earlier one. Both are in long syntax.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use serde_json::Value;
 
@@ -21,14 +21,23 @@ fn values(base: &mut Value, later: Value, path: &str, replaced: &BTreeSet<String
             let inner =
                 |key: &str| if path.is_empty() { key.to_owned() } else { format!("{path}.{key}") };
             base.retain(|key, _| !replaced.contains(&inner(key)));
+            // The options of one logging driver mean nothing to another.
+            if name == "logging"
+                && base.get("driver").zip(later.get("driver")).is_some_and(|(old, new)| old != new)
+            {
+                base.clear();
+            }
             for (key, value) in later {
                 let path = inner(&key);
                 values(base.entry(key).or_insert(Value::Null), value, &path, replaced);
             }
         }
         (Value::Array(base), Value::Array(later)) if !REPLACED.contains(&name) => {
+            let key = |item: &Value| serde_json::json!(identity(name, item)).to_string();
+            let mut places: BTreeMap<_, _> = base.iter().map(key).zip(0..).collect();
             for item in later {
-                match base.iter_mut().find(|it| identity(name, it) == identity(name, &item)) {
+                let place = *places.entry(key(&item)).or_insert(base.len());
+                match base.get_mut(place) {
                     Some(same) => *same = item,
                     None => base.push(item),
                 }
@@ -37,6 +46,12 @@ fn values(base: &mut Value, later: Value, path: &str, replaced: &BTreeSet<String
         (Value::Object(_), Value::Null) => {}
         (base, later) => *base = later,
     }
+}
+
+/// Of the items that are the same item, the last one wins.
+pub(super) fn deduplicate(name: &str, list: &mut Value) {
+    let all = std::mem::replace(list, Value::Array(Vec::new()));
+    values(list, all, name, &BTreeSet::new());
 }
 
 /// What makes two items of a list the same item.

@@ -64,7 +64,7 @@ pub(super) struct Mounts {
 
 pub(super) fn of(
     keys: &mut Keys<'_>,
-    (service, job): (&str, &str),
+    service: &str,
     site: &Site<'_>,
     docker_access: &Value,
 ) -> Result<Mounts, Complaint> {
@@ -99,7 +99,7 @@ pub(super) fn of(
                 .extend(volumes.iter().all(|it| it["target"] != mount["target"]).then_some(mount));
         }
     }
-    let deployed = (site.deployed)(job);
+
     for mount in &volumes {
         keys.warn_of_others(
             "volumes",
@@ -130,13 +130,22 @@ pub(super) fn of(
         let (path, volume) =
             (Path::new(source), seed_volume(&project.name, &project.directory, Path::new(source)));
         let is_local = mount[LOCAL] == true || path.starts_with(&project.directory);
-        let home = deployed.as_ref().and_then(|it| home_of(it, target)).filter(|_| !read_only);
+
         // Another service may write what this one reads, so both must get the same storage.
         let is_written = !read_only
             || project
                 .services()
                 .flat_map(|it| items(&it.1["volumes"]))
                 .any(|it| it["source"] == source && it["read_only"] != true);
+        let sharing = project
+            .services()
+            .filter(|it| if is_local { is_written } else { !read_only && it.0 == service });
+        let home = sharing
+            .flat_map(|(name, it)| items(&it["volumes"]).map(move |it| (name, it)))
+            .filter(|(_, it)| it["source"] == source)
+            .find_map(|(name, it)| {
+                home_of(&(site.deployed)(&project.job_name(name))?, it["target"].as_str()?)
+            });
         let how = match () {
             () if !is_local => None,
             () if !is_written => Some(LocalUse::Shipped),
@@ -184,7 +193,22 @@ pub(super) fn of(
             }
             Some(LocalUse::Bound) | None => {
                 all.is_pinned |= how.is_some() || !read_only;
-                all.home = all.home.or(home);
+                if let Some((node, old)) = home {
+                    // The caller's checkout is not the one that holds the data.
+                    if is_local && old != source && (node != site.node || !(site.can_bind)(path)) {
+                        keys.warn(
+                            "volumes",
+                            &format!("{target} stays {old} of the node that runs {service}"),
+                        );
+                        spec = MountSpec::Bind {
+                            source: old,
+                            target: spec.target().to_owned(),
+                            read_only,
+                            options,
+                        };
+                    }
+                    all.home.get_or_insert(node);
+                }
                 all.mounts.push(spec);
             }
         }
@@ -234,17 +258,18 @@ fn plain(keys: &Keys<'_>, mount: &Value) -> Result<MountSpec, String> {
     }
 }
 
-/// The node that a deployed job is pinned to, if it binds a path of that node at `target`.
-fn home_of(spec: &JobSpec, target: &str) -> Option<String> {
+/// The node that a deployed job is pinned to, and the path of that node that it binds at `target`.
+fn home_of(spec: &JobSpec, target: &str) -> Option<(String, String)> {
     let group = spec.groups.first()?;
     let mounts = &group.tasks.first()?.run.container()?.mounts;
-    mounts.iter().find(|it| {
-        matches!(it, MountSpec::Bind { read_only: false, .. }) && it.target() == target
+    let source = mounts.iter().find_map(|it| match it {
+        MountSpec::Bind { source, .. } if it.target() == target => Some(source),
+        _ => None,
     })?;
     group
         .constraints
         .iter()
-        .find_map(|it| Some(it.to_string().strip_prefix("node.id==")?.to_owned()))
+        .find_map(|it| Some((it.to_string().strip_prefix("node.id==")?.to_owned(), source.clone())))
 }
 
 /// Named after the path within the project, so that every checkout finds the same volume.

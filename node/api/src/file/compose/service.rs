@@ -113,7 +113,10 @@ impl<'a> Keys<'a> {
     }
 
     pub(super) fn push(&mut self, key: &str, field: &str, item: String) {
-        let mut all: Vec<_> = self.fields.get(field).into_iter().flat_map(items).cloned().collect();
+        let mut all = match self.fields.remove(field) {
+            Some(Value::Array(all)) => all,
+            other => Vec::from_iter(other),
+        };
         all.push(item.into());
         self.set(key, field, all.into());
     }
@@ -206,17 +209,20 @@ pub(super) fn job(
     }
     process(keys, service);
     let (entrypoint, health) = (keys.take("entrypoint"), health(keys)?);
-    let mounts = mounts::of(keys, (service, &name), site, &docker_access)?;
-    is_pinned =
-        (is_pinned || mounts.is_pinned) && !is_constrained && keys.fields.get("global").is_none();
-    if let Some(node) = mounts.home.as_deref().or(is_pinned.then_some(site.node)) {
-        keys.push("volumes", "constraint", format!("node.id=={node}"));
-    }
+    let mounts = mounts::of(keys, service, site, &docker_access)?;
+    // Constraints choose among nodes that all have a host path, but only one has the caller's files.
+    let is_bound = mounts.local.iter().any(|it| it.how == mounts::LocalUse::Bound);
+    is_pinned = (is_bound || ((is_pinned || mounts.is_pinned) && !is_constrained))
+        && keys.fields.get("global").is_none();
     keys.set("", "name", json!(name));
     keys.set("", "namespace", json!(site.namespace));
     entries(&extension).for_each(|(field, value)| {
         keys.set(&format!("x-starling.{field}"), &field.replace('-', "_"), value.clone())
     });
+
+    if let Some(node) = mounts.home.as_deref().or(is_pinned.then_some(site.node)) {
+        keys.push("volumes", "constraint", format!("node.id=={node}"));
+    }
 
     let request = JobRequest::from_fields(&keys.fields).map_err(|error| {
         keys.fail(keys.origins.get(&error.field).map_or("", String::as_str), &error.reason)
@@ -237,7 +243,7 @@ pub(super) fn job(
         let words = entrypoint.as_array().map(|all| {
             all.iter()
                 .filter_map(Value::as_str)
-                .filter(|it| !it.is_empty())
+                .skip_while(|it| it.is_empty())
                 .map(str::to_owned)
                 .collect::<Vec<_>>()
         });
@@ -266,8 +272,8 @@ fn lifecycle(keys: &mut Keys<'_>, is_scheduled: bool) -> Result<u64, Complaint> 
     let is_stack = ["replicas", "mode", "placement", "update_config", "restart_policy"]
         .iter()
         .any(|it| keys.left["deploy"].get(it).is_some());
-    let replicas =
-        keys.take("scale").as_u64().or(keys.take("deploy.replicas").as_u64()).unwrap_or(1);
+    let replicas = ["scale", "deploy.replicas"].map(|it| keys.take_if(it, Value::is_u64).as_u64());
+    let replicas = replicas[0].or(replicas[1]).unwrap_or(1);
     let mode = keys.take_if("deploy.mode", |it| {
         ["global", "replicated", "replicated-job"].iter().any(|known| it == known)
     });
@@ -305,7 +311,18 @@ fn lifecycle(keys: &mut Keys<'_>, is_scheduled: bool) -> Result<u64, Complaint> 
         keys.copy("stdin_open", "interactive");
         keys.copy("tty", "tty");
     }
-    keys.copy("deploy.placement.constraints", "constraint");
+    for constraint in
+        items(&keys.take("deploy.placement.constraints")).filter_map(|it| text(it).ok())
+    {
+        if constraint.trim_start().starts_with("node.role") {
+            keys.warn(
+                "deploy.placement.constraints",
+                "node.role has no effect: every node is manager and worker",
+            );
+        } else {
+            keys.push("deploy.placement.constraints", "constraint", constraint);
+        }
+    }
     keys.copy("deploy.placement.max_replicas_per_node", "replicas_max_per_node");
     for preference in items(&keys.take("deploy.placement.preferences")) {
         keys.push(
@@ -327,6 +344,9 @@ fn lifecycle(keys: &mut Keys<'_>, is_scheduled: bool) -> Result<u64, Complaint> 
 fn network(keys: &mut Keys<'_>, service: &str, replicas: u64) -> Result<bool, Complaint> {
     let project = keys.project;
     let mode = keys.text("network_mode").filter(|it| it != "bridge" && it != "default");
+    if mode.is_some() && entries(&keys.left["networks"]).next().is_some() {
+        return Err(keys.fail("networks", "a service has either networks or a network_mode"));
+    }
     let (container_name, ports) = (keys.text("container_name"), keys.take("ports"));
     keys.take("expose");
     keys.take("links");

@@ -143,3 +143,14 @@ fn volumes_that_services_connect_are_created_together() {
         stack.volumes.iter().map(|it| it.beside.as_ref().map(BTreeSet::len)).collect();
     assert_eq!(sizes, [Some(2), Some(2), None]);
 }
+
+#[test]
+fn comments_repeats_and_zeros_are_read_as_docker_compose_reads_them() {
+    let text = "# a\nservices: # b\n  a:\n    # c\n    image: x\n    shm_size: 0\n    ports:\n      \
+        - 80:80 # d\n      # e\n      - 80:80\n    environment: {ID: 12345678901234567890}\n";
+    let config = load(&[("compose.yaml", text)]).unwrap().config();
+    let service = &config["services"]["a"];
+    assert_eq!(items(&service["ports"]).count(), 1);
+    assert_eq!(service["environment"]["ID"], "12345678901234567890");
+    assert_eq!(service.get("shm_size"), None);
+}

@@ -64,7 +64,9 @@ pub fn documents(text: &str, file: &Path) -> Result<Vec<Document>, String> {
     if text.len() > TEXT_BYTES_MAX {
         return Err(format!("{file} is larger than 1 MiB"));
     }
-    let mut events = Parser::new_from_str(text.trim_start_matches('\u{feff}')).map(|it| match it {
+    let options = granit_parser::options! { emit_comments: false };
+    let parser = Parser::new_from_str_with_options(text.trim_start_matches('\u{feff}'), options);
+    let mut events = parser.map(|it| match it {
         Ok((event, span)) => Ok((event, span.start.line())),
         Err(error) => Err(format!("{file}:{}: {}", error.marker().line(), error.info())),
     });
@@ -223,6 +225,7 @@ fn scalar(text: &str) -> Value {
         ("false" | "False" | "FALSE", _) => false.into(),
         _ if !is_numeric => text.into(),
         (_, Some(integer)) => (sign * integer).into(),
+        _ if digits.parse::<u64>().is_ok() => json!(digits.parse::<u64>().ok()),
         _ => digits
             .parse::<f64>()
             .ok()

@@ -72,9 +72,10 @@ pub fn admit(
             pointer[1..].replace('/', ".")
         )));
     }
+    // The address of a Service is added when it is read, so its spec would never be the same.
+    let is_changed = resource != Resource::Service && !same(&object, "/spec");
     let generation = old.and_then(|it| it["metadata"]["generation"].as_u64());
-    object["metadata"]["generation"] =
-        generation.map_or(1, |it| it + u64::from(!same(&object, "/spec"))).into();
+    object["metadata"]["generation"] = generation.map_or(1, |it| it + u64::from(is_changed)).into();
     Ok(Admitted { object, warnings })
 }
 
@@ -116,7 +117,7 @@ fn check_schema(resource: Resource, object: &Value) -> Result<(), Bad> {
         Resource::DaemonSet => through::<apps::v1::DaemonSet>(object),
         Resource::Job => through::<batch::v1::Job>(object),
         Resource::CronJob => through::<batch::v1::CronJob>(object),
-        Resource::Node | Resource::ReplicaSet | Resource::Event => {
+        Resource::Node | Resource::EndpointSlice | Resource::ReplicaSet | Resource::Event => {
             Err(Bad::Invalid(format!("{} objects are read-only", resource.names().kind)))
         }
     }?;

@@ -9,7 +9,7 @@ use starling_core::view::volume_views::VolumeView;
 use starling_core::view::{JobState, NodeView, TaskView};
 
 use super::workloads::{JOB_NAME_LABEL, template, translate};
-use super::{Resource, TASK_ANNOTATION, UID_LABEL, entries, items, meta, uid_of};
+use super::{Resource, TASK_ANNOTATION, UID_LABEL, entries, items, meta, services, uid_of};
 use crate::frameworks::inventory::{Document, Instance, Workload};
 use crate::network::ServiceView;
 use crate::times::timestamp;
@@ -69,6 +69,10 @@ impl Snapshot {
             Resource::Job => {
                 self.runs().map(|(object, job)| with(object, job_status(job))).collect()
             }
+            Resource::EndpointSlice => {
+                let pods = self.list(Resource::Pod);
+                self.stored(Resource::Service).map(|it| self.endpoints(it, &pods)).collect()
+            }
             Resource::Node => self.nodes.iter().map(node).collect(),
             Resource::Namespace => {
                 let used: std::collections::BTreeSet<_> = self
@@ -97,6 +101,41 @@ impl Snapshot {
             (meta(a, "namespace"), meta(a, "name")).cmp(&(meta(b, "namespace"), meta(b, "name")))
         });
         all
+    }
+
+    /// The EndpointSlice of a Service.
+    fn endpoints(&self, document: &Document, pods: &[Value]) -> Value {
+        let (service, name) = (&document.value, meta(&document.value, "name"));
+        let job = self.workloads.iter().find(|it| services::selects(service, &it.spec));
+        let port = |it: services::Port| json!({ "name": it.name.unwrap_or_default(), "port": it.target, "protocol": if it.udp { "UDP" } else { "TCP" } });
+        let ports = services::ports(service, job.map(|it| &it.spec.labels)).into_iter().map(port);
+        let is_selected = |pod: &&Value| {
+            let mut selector = entries(&service["spec"]["selector"]);
+            job.is_some()
+                && meta(pod, "namespace") == document.namespace
+                && pod["status"]["podIP"].is_string()
+                && selector.all(|(key, it)| pod["metadata"]["labels"][key] == *it)
+        };
+        let endpoint = |pod: &Value| {
+            let is_ready =
+                items(&pod["status"]["conditions"]).any(|it| *it == condition("Ready", true));
+            json!({
+                "addresses": [pod["status"]["podIP"]],
+                "conditions": { "ready": is_ready },
+                "targetRef": { "kind": "Pod", "name": meta(pod, "name") },
+            })
+        };
+        let identity = format!("{} endpoints", meta(service, "uid"));
+        let mut metadata = child(service, name, &identity, document.updated);
+        metadata["labels"] = json!({ "kubernetes.io/service-name": name });
+        json!({
+            "apiVersion": "discovery.k8s.io/v1",
+            "kind": "EndpointSlice",
+            "metadata": metadata,
+            "addressType": "IPv4",
+            "ports": ports.collect::<Vec<_>>(),
+            "endpoints": pods.iter().filter(is_selected).map(endpoint).collect::<Vec<_>>(),
+        })
     }
 
     /// The Jobs that CronJobs have started.
@@ -361,7 +400,7 @@ fn pod(mut object: Value, placed: Option<(&Workload, &Instance)>, why: &str) -> 
     let address = task.and_then(|it| it.address);
     let patch = json!({
         "metadata": {
-            "annotations": task.map(|it| json!({ TASK_ANNOTATION: it.reference() }))
+            "annotations": task.map(|it| json!({ TASK_ANNOTATION: placement(it) }))
                 .unwrap_or(json!({})),
         },
         "spec": {
@@ -386,6 +425,14 @@ fn pod(mut object: Value, placed: Option<(&Workload, &Instance)>, why: &str) -> 
     });
     json_patch::merge(&mut object, &patch);
     object
+}
+
+/// Names this task alone, and not those that have its slot before or after it.
+fn placement(task: &Instance) -> String {
+    match task.view.node {
+        Some(_) => format!("{}@{:x}", task.reference(), task.view.tender),
+        None => task.reference(),
+    }
 }
 
 /// The position of the init container that kept the task from starting. Only its detail names it.

@@ -52,6 +52,9 @@ pub(super) fn values(value: &Value) -> Result<Value, String> {
 }
 
 pub(super) fn hosts(value: &Value) -> Result<Value, String> {
+    if !value.is_array() && !value.is_object() {
+        return Err("expected a mapping, or a list of NAME=ADDRESS".to_owned());
+    }
     let mut all = Vec::new();
     for (name, addresses) in entries(value) {
         for address in items(&list(addresses)?) {
@@ -63,7 +66,7 @@ pub(super) fn hosts(value: &Value) -> Result<Value, String> {
         all.push(if item.contains('=') { item } else { item.replacen(':', "=", 1) });
     }
     all.sort();
-    Ok(all.into())
+    Ok(all.iter().map(|it| it.replace(['[', ']'], "")).collect())
 }
 
 pub(super) fn health_test(value: &Value) -> Result<Value, String> {
@@ -179,6 +182,9 @@ fn port(text: &str) -> Option<Vec<Value>> {
 
 pub(super) fn volume(value: &Value, absolute: &dyn Fn(&str) -> String) -> Result<Value, String> {
     let mut mount = value.as_str().map_or_else(|| mapping(value), short_volume)?;
+    if mount["type"] == "bind" && mount["source"].as_str().is_none_or(str::is_empty) {
+        return Err("a bind mount needs a source".to_owned());
+    }
     let source =
         mount["source"].as_str().filter(|it| mount["type"] == "bind" && !it.starts_with('/'));
     if let Some(source) = source.map(absolute) {
