@@ -42,8 +42,26 @@ pub(crate) fn of(shared: &Shared, id: &TaskId) -> Result<Usage, ControlError> {
         usage.memory_bytes = usage.memory_bytes.filter(|bytes| *bytes > 0).or(seen.memory_bytes);
         usage.pids = usage.pids.filter(|pids| *pids > 0).or(seen.pids);
     }
+    (usage.received_bytes, usage.sent_bytes) = traffic(task).unzip();
     // The supervisor may have taken another task meanwhile.
     running().map(|_| usage)
+}
+
+/// The bytes that a task has received and sent; none if it uses the node's network.
+fn traffic(task: ProcessMark) -> Option<(u64, u64)> {
+    let namespace = fs::read_link(format!("/proc/{}/ns/net", task.pid)).ok()?;
+    if namespace == fs::read_link("/proc/self/ns/net").ok()? {
+        return None;
+    }
+    let table = fs::read_to_string(format!("/proc/{}/net/dev", task.pid)).ok()?;
+    let rows = table.lines().filter_map(|it| it.split_once(':')).filter(|it| it.0.trim() != "lo");
+    let (mut received, mut sent) = (0_u64, 0_u64);
+    for (_, counters) in rows {
+        let column = |at: usize| counters.split_ascii_whitespace().nth(at)?.parse::<u64>().ok();
+        received = received.saturating_add(column(0)?);
+        sent = sent.saturating_add(column(8)?);
+    }
+    Some((received, sent))
 }
 
 /// The sum over a task's living processes.

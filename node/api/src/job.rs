@@ -346,6 +346,15 @@ pub fn variables(
 /// Validates a finished spec. The caller supplies it, because the rules belong to the runtime.
 pub type Check = fn(&JobSpec) -> Result<(), Complaint>;
 
+impl Outside<'_> {
+    /// For a named request that refers to no variable or file of its sender.
+    pub const NONE: Self = Outside {
+        made_up: "",
+        variable: &|_| None,
+        file: &|_| Err(io::ErrorKind::Unsupported.into()),
+    };
+}
+
 impl std::fmt::Debug for Outside<'_> {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.debug_struct("Outside").field("made_up", &self.made_up).finish_non_exhaustive()

@@ -412,6 +412,11 @@ pub struct Complaint {
 }
 
 impl Complaint {
+    /// The message and its causes, for protocols that carry only a text.
+    pub fn one_line(&self) -> String {
+        [std::slice::from_ref(&self.message), &self.why].concat().join(": ")
+    }
+
     /// A complaint with one reason and a hint.
     pub fn new(code: &str, message: impl Into<String>) -> Self {
         Self { code: code.to_owned(), message: message.into(), why: Vec::new(), hint: None }

@@ -41,8 +41,7 @@ use starling_agent::peer::write_timeout::Impatience;
 use starling_agent::service::error::{ErrorKind, ServiceError};
 use starling_agent::service::{ByteStream, Principal, Service};
 use starling_api::access::Role;
-use starling_api::frameworks::json::Bad;
-use starling_api::frameworks::kubernetes::{entries, items};
+use starling_api::frameworks::json::{Bad, entries, items};
 use tokio::net::UnixListener;
 
 use self::filters::Filters;

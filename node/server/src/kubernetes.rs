@@ -117,7 +117,7 @@ impl From<ServiceError> for Status {
             (ErrorKind::Forbidden, _) => (status_of(kind), "Forbidden"),
             _ => (status_of(kind), "InternalError"),
         };
-        Self::new(code, reason, crate::streams::one_line(complaint))
+        Self::new(code, reason, complaint.one_line())
     }
 }
 

@@ -111,7 +111,3 @@ pub(crate) async fn open(
 pub(crate) fn exit_code(failure: &Complaint) -> i32 {
     if failure.code == "no_such_program" { 127 } else { 126 }
 }
-
-pub(crate) fn one_line(complaint: Complaint) -> String {
-    [vec![complaint.message], complaint.why].concat().join(": ")
-}

@@ -141,7 +141,7 @@ async fn manage(
     out: Output,
 ) -> Result<u8, Failed> {
     match command {
-        ComposeCommand::Down(args) => down::down(args, &deployment, client, out).await,
+        ComposeCommand::Down(args) => down::down(args, deployment, client, out).await,
         ComposeCommand::Stop { services } => {
             down::stop(&deployment.jobs_of(&services)?, client, out).await.map(|()| 0)
         }

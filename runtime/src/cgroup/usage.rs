@@ -38,6 +38,12 @@ pub struct Usage {
     pub read_bytes: Option<u64>,
     /// Bytes written to block devices.
     pub write_bytes: Option<u64>,
+    /// Bytes received in its network namespace, without loopback. It is read only on request.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub received_bytes: Option<u64>,
+    /// As `received_bytes`, but sent.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub sent_bytes: Option<u64>,
     /// Processes killed for want of memory; see [`Slot::oom_kills`].
     pub oom_kills: Option<u64>,
 }
@@ -63,6 +69,8 @@ impl Usage {
             pids: self.pids,
             read_bytes: rest(self.read_bytes, base.read_bytes),
             write_bytes: rest(self.write_bytes, base.write_bytes),
+            received_bytes: self.received_bytes,
+            sent_bytes: self.sent_bytes,
             oom_kills: rest(self.oom_kills, base.oom_kills),
         }
     }

@@ -39,7 +39,10 @@ pub fn flaw(labels: &Labels) -> Option<String> {
         !is_label(name) || is_cut || is_long || value.contains(char::is_control)
     };
     let (name, _) = labels.iter().find(is_bad)?;
-    Some(format!("{:?} cannot be a label with that value: it has to fit a line", shown(name)))
+    Some(format!(
+        "invalid label {:?}: its name and value must be short, single-line text",
+        shown(name)
+    ))
 }
 
 #[cfg(test)]

@@ -64,7 +64,7 @@ impl ServiceError {
 
     /// The message and its causes, for protocols that carry only a text.
     pub fn one_line(self) -> String {
-        [vec![self.complaint.message], self.complaint.why].concat().join(": ")
+        self.complaint.one_line()
     }
 
     pub fn no_such_job(reference: &str) -> Self {

@@ -25,6 +25,7 @@ pub use self::translate::{
     Build, Condition, Content, PROJECT_LABEL, SERVICE_LABEL, Site, Stack, StackJob, StackObject,
 };
 pub use self::yaml::{Document, documents};
+use crate::frameworks::json::{entries, items};
 use crate::job::mounts::in_full;
 use crate::types::Complaint;
 
@@ -85,16 +86,6 @@ pub fn is_compose(text: &str) -> bool {
 
 pub(crate) fn invalid(why: impl ToString) -> Complaint {
     Complaint::new("bad_file", "invalid Compose file").because(why)
-}
-
-/// The entries of a mapping; none for anything else.
-fn entries(value: &Value) -> impl Iterator<Item = (&String, &Value)> {
-    value.as_object().into_iter().flatten()
-}
-
-/// The items of a list; none for anything else.
-fn items(value: &Value) -> impl Iterator<Item = &Value> {
-    value.as_array().into_iter().flatten()
 }
 
 struct Loader<'a> {

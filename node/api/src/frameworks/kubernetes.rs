@@ -18,6 +18,8 @@ use gossip_core::id::ContentHash;
 use gossip_core::object_ref::check_object_name;
 use serde_json::Value;
 
+pub use super::json::{entries, items};
+
 /// The label of a job that holds the uid of its object.
 pub const UID_LABEL: &str = "starling.kubernetes.uid";
 /// The annotation of a pod that names its task.
@@ -127,16 +129,6 @@ impl Resource {
 /// A text field of an object's metadata; empty if it has none.
 pub fn meta<'a>(object: &'a Value, field: &str) -> &'a str {
     object["metadata"][field].as_str().unwrap_or_default()
-}
-
-/// The entries of an object; none for anything else.
-pub fn entries(value: &Value) -> impl Iterator<Item = (&String, &Value)> {
-    value.as_object().into_iter().flatten()
-}
-
-/// The items of a list; none for anything else.
-pub fn items(value: &Value) -> impl Iterator<Item = &Value> + Clone {
-    value.as_array().into_iter().flatten()
 }
 
 /// The name of the secret or config that holds one key of a Secret or ConfigMap. A TLS Secret has

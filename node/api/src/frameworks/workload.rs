@@ -171,7 +171,7 @@ fn from_flags(container: &Container) -> Result<TaskSpec, String> {
     fields.remove("label");
     let job = file::table("parameters", Some("task"), fields.into())
         .and_then(|table| self_contained(table, |_| Ok(())))
-        .map_err(|it| [vec![it.message], it.why].concat().join(": "))?;
+        .map_err(|it| it.one_line())?;
     let task = job.spec.groups.first().and_then(|it| it.tasks.first()).cloned();
     let is_all = |task: &TaskSpec| {
         task.restart.is_none()

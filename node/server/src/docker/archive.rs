@@ -28,7 +28,7 @@ async fn next(from: &mut (impl AsyncRead + Unpin)) -> Result<Option<Vec<u8>>, St
             }
             Ok(Some(Frame::Exit(0))) => return Ok(None),
             Ok(Some(Frame::Exit(_))) => return Err(said.trim().to_owned()),
-            Ok(Some(Frame::Failed(it))) => return Err(streams::one_line(*it)),
+            Ok(Some(Frame::Failed(it))) => return Err(it.one_line()),
             Ok(Some(_)) => {}
             Ok(None) | Err(_) => return Err("the connection to the container was lost".to_owned()),
         }

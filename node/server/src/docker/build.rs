@@ -21,7 +21,7 @@ use tokio::sync::mpsc;
 use tokio_util::io::{ReaderStream, StreamReader, SyncIoBridge};
 
 use super::{Call, Refusal, Reply, images, json_lines};
-use crate::streams::{self, produced, records, send_line};
+use crate::streams::{produced, records, send_line};
 
 const CONTEXT_BYTES_MAX: u64 = 16 << 30;
 /// How much of its last output a quiet build shows if it fails.
@@ -183,7 +183,7 @@ pub(super) async fn build(mut call: Call, context: ByteStream) -> Reply {
                     .collect()
             }
             Err(complaint) => vec![images::failure(
-                &[complaint.hint.clone().unwrap_or_default(), streams::one_line(complaint)]
+                &[complaint.hint.clone().unwrap_or_default(), complaint.one_line()]
                     .into_iter()
                     .rev()
                     .collect::<Vec<_>>()

@@ -50,7 +50,8 @@ impl Execs {
 }
 
 pub(super) fn create(call: &Call, it: &Container) -> Reply {
-    let (config, task) = (call.json()?, it.running_task()?);
+    let (mut config, task) = (call.json()?, it.running_task()?);
+    super::translate::capitalize(&mut config);
     if words(&config["Cmd"]).is_empty() {
         return Err(Refusal::bad("No exec command specified"));
     }
@@ -176,7 +177,7 @@ async fn run(
                 Ok(Some(Frame::Exit(code))) => return code,
                 Ok(Some(Frame::Failed(it))) => (
                     1,
-                    format!("{}\r\n", streams::one_line(*it.clone())).into_bytes(),
+                    format!("{}\r\n", it.one_line()).into_bytes(),
                     Some(streams::exit_code(&it)),
                 ),
                 Ok(Some(_)) => continue,

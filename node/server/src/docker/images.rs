@@ -12,7 +12,7 @@ use starling_api::image_types::{ImageDetail, ImageItem, ImageView, RemovedImages
 use starling_api::query::{Named, Prune, PullQuery, RemoveImageQuery, TagQuery};
 
 use super::{Call, Refusal, Reply, container, items, json_lines, ok, text};
-use crate::streams::{self, produced, records, send_line};
+use crate::streams::{produced, records, send_line};
 
 pub(super) async fn dispatch(call: &Call, method: &str, path: &[&str]) -> Option<Reply> {
     Some(match (method, path) {
@@ -159,7 +159,7 @@ async fn progress(
         let is_missing = error.code.starts_with("no_such");
         return Err(Refusal(
             if is_missing { StatusCode::NOT_FOUND } else { StatusCode::INTERNAL_SERVER_ERROR },
-            streams::one_line(error),
+            error.one_line(),
         ));
     }
     json_lines(produced(&call.service, async move |to| {
@@ -177,7 +177,7 @@ async fn progress(
                         done(it.id.to_string(), it.names.iter().map(|it| it.familiar()).collect())
                     })
                     .collect(),
-                ImageItem::Failed { error } => vec![failure(&streams::one_line(error))],
+                ImageItem::Failed { error } => vec![failure(&error.one_line())],
                 _ => Vec::new(),
             };
             for line in lines {
@@ -269,13 +269,12 @@ pub(super) async fn load(call: &Call, archive: ByteStream) -> Reply {
             names.iter().map(|it| json!({ "stream": format!("Loaded image: {it}\n") })).collect()
         }
     };
-    progress(
-        call,
-        whole(accepted(call.service.load_images(&call.principal, archive).await).await?).await,
-        false,
-        loaded,
-    )
-    .await
+    let lines =
+        whole(accepted(call.service.load_images(&call.principal, archive).await).await?).await;
+    // Docker reports a bad archive in the stream, and clients look for it there.
+    progress(call, lines, false, loaded)
+        .await
+        .or_else(|Refusal(_, message)| json_lines(format!("{}\n", failure(&message)).into()))
 }
 
 /// Only the result of an upload. Some clients stop sending once a reply begins.

@@ -105,7 +105,9 @@ fn endpoints(
     let address =
         it.task.as_ref().and_then(|it| it.address).map_or(String::new(), |it| it.to_string());
     let endpoint = |name: &String| {
-        let aliases = own.map(|it| &it.networking.aliases);
+        let dns_names = own.map(|it| &it.networking.aliases);
+        let given = &it.config()["NetworkingConfig"]["EndpointsConfig"][name]["Aliases"];
+        let aliases = if it.record.is_some() { given.clone() } else { json!(dns_names) };
         (
             name.clone(),
             json!({
@@ -114,7 +116,8 @@ fn endpoints(
                 "IPAddress": address,
                 "IPPrefixLen": if address.is_empty() { 0 } else { 32 },
                 "Aliases": aliases,
-                "DNSNames": aliases,
+                "DNSNames": dns_names,
+                "DriverOpts": null,
             }),
         )
     };
@@ -292,8 +295,9 @@ pub(super) async fn inspect(call: &Call, it: &Container) -> Reply {
     if is_unset(&host["NetworkMode"]) {
         host["NetworkMode"] = mode.into();
     }
+    // Both names mean Starling's own log, and docker-py's `run` returns no output for `local`.
     if is_unset(&host["LogConfig"]["Type"]) {
-        host["LogConfig"] = json!({ "Type": "local", "Config": host["LogConfig"]["Config"] });
+        host["LogConfig"] = json!({ "Type": "json-file", "Config": host["LogConfig"]["Config"] });
     }
     if is_unset(&host["LogConfig"]["Config"]) {
         host["LogConfig"]["Config"] = json!({});

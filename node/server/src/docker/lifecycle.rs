@@ -131,7 +131,8 @@ async fn launched(call: &Call, job: JobId) -> Result<(), Refusal> {
             Launched::Pending if Instant::now() < deadline => {}
             Launched::Pending => {
                 let why = call.service.explain_job(&call.principal, job.to_string()).await?;
-                let reasons: Vec<_> = why.opinions.iter().map(|it| json!(it).to_string()).collect();
+                let reasons: Vec<_> =
+                    why.opinions.iter().map(|it| format!("{}: {}", it.name, it.reason)).collect();
                 break Refusal(
                     StatusCode::SERVICE_UNAVAILABLE,
                     format!("no node can run the container: {}", reasons.join("; ")),
@@ -294,12 +295,17 @@ pub(super) fn wait(call: &Call, it: Container) -> Reply {
     let (call, console) = (call.clone(), call.engine.consoles.of(&it.id));
     json_lines(produced(&call.service.clone(), async move |to| {
         let job_of = |it: &Container| it.job.as_ref().map(|it| it.view.id);
+        let backoff = |it: &Container| {
+            it.task.as_ref().filter(|it| it.view.state == "restarting").map(|it| it.view.restarts)
+        };
         let mut last_code = it.exit_code();
         let is_reached = |now: &Container| {
             last_code = now.exit_code();
-            !now.is_active()
-                && condition != "removed"
-                && (condition == "not-running" || it.is_active() || job_of(now) != job_of(&it))
+            let has_ended = !now.is_active()
+                && (condition == "not-running" || it.is_active() || job_of(now) != job_of(&it));
+            // An exit counts even if a restart policy starts the program again.
+            let will_restart = backoff(now).is_some() && backoff(now) != backoff(&it);
+            condition != "removed" && (has_ended || will_restart)
         };
         let result = match watch(&call, &it.id, is_reached).await {
             Ok(Some(_)) => json!({ "StatusCode": last_code }),

@@ -1,4 +1,4 @@
-//! Swarm's services and tasks. Every service of the cluster is one, whoever created it.
+//! Swarm's services and tasks. Every service of the cluster is shown as one.
 
 mod translate;
 

@@ -87,7 +87,7 @@ async fn info(call: &Call) -> Reply {
         "ContainersPaused": count(&["paused"]),
         "ContainersStopped": count(&["created", "exited", "dead"]),
         "Driver": "starling",
-        "LoggingDriver": "local",
+        "LoggingDriver": "json-file",
         "Debug": false,
         "IndexServerAddress": "https://index.docker.io/v1/",
         "SystemTime": jiff::Timestamp::now().to_string(),

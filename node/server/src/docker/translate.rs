@@ -106,6 +106,23 @@ pub(super) fn set_fields(value: &Value) -> Vec<String> {
     entries(value).flat_map(of_field).collect()
 }
 
+/// Docker reads field names in any case, and docker-py sends some in lower case.
+pub(super) fn capitalize(value: &mut Value) {
+    let Some(fields) = value.as_object_mut() else {
+        value.as_array_mut().into_iter().flatten().for_each(capitalize);
+        return;
+    };
+    for (mut name, mut inner) in std::mem::take(fields) {
+        if let Some(first) = name.get_mut(..1) {
+            first.make_ascii_uppercase();
+        }
+        if !["Labels", "Options", "DriverOpts", "Sysctls"].contains(&name.as_str()) {
+            capitalize(&mut inner);
+        }
+        fields.insert(name, inner);
+    }
+}
+
 /// Docker's default network has two names.
 pub(super) fn network_name(name: &str) -> &str {
     if ["", "default"].contains(&name) { "bridge" } else { name }
@@ -134,6 +151,11 @@ impl Translation {
         let access =
             self.left["Labels"][SOCKET_LABEL].as_str().map_or(Ok(ApiAccess::Viewer), str::parse);
         let access = access.map_err(|why| Refusal::bad(format!("{SOCKET_LABEL}: {why}")))?;
+        if self.left["HostConfig"]["LogConfig"]["Type"] == "none" {
+            self.take("/HostConfig/LogConfig/Type");
+            self.warnings
+                .push("the log driver none has no effect; Starling keeps the output".to_owned());
+        }
         for (pointer, field) in SAME {
             let value = self.take(pointer);
             self.set(field, value);
@@ -160,13 +182,8 @@ impl Translation {
         );
         let request = JobRequest::from_fields(&self.fields)
             .map_err(|error| Refusal::bad(format!("{}: {}", error.field, error.reason)))?;
-        let invalid = |it| Refusal::bad(crate::streams::one_line(it));
-        let outside = Outside {
-            made_up: "",
-            variable: &|_| None,
-            file: &|_| Err(std::io::ErrorKind::Unsupported.into()),
-        };
-        let mut spec = request.spec(&outside, |_| Ok(())).map_err(invalid)?;
+        let invalid = |it: starling_api::types::Complaint| Refusal::bad(it.one_line());
+        let mut spec = request.spec(&Outside::NONE, |_| Ok(())).map_err(invalid)?;
         for task in spec.tasks_mut() {
             task.health = Some(health.clone());
             if let Program::Container(it) = &mut task.run {
@@ -227,6 +244,7 @@ impl Translation {
         self.set("restart", restart);
         for (pointer, default) in [
             ("/HostConfig/MemorySwappiness", json!(-1)),
+            ("/Runtime", json!("runc")),
             ("/HostConfig/Runtime", json!("runc")),
             ("/HostConfig/CgroupnsMode", json!("private")),
             ("/HostConfig/IpcMode", json!("private")),

@@ -32,7 +32,7 @@ pub(super) async fn top(call: &Call, it: &Container) -> Reply {
     }))
 }
 
-/// Network counters are not collected.
+/// The traffic of all interfaces is reported as that of `eth0`.
 pub(super) async fn stats(call: &Call, it: Container) -> Reply {
     let nodes = call.service.list_nodes(&call.principal, NodesQuery { all: false }).await?.items;
     let node = nodes
@@ -69,6 +69,9 @@ pub(super) async fn stats(call: &Call, it: Container) -> Reply {
                 "throttled_periods": number("throttled_periods"),
                 "throttled_time": number("throttled_ns"),
             });
+            let networks = usage.get("sent_bytes").map(|sent| {
+                json!({ "eth0": { "rx_bytes": number("received_bytes"), "tx_bytes": sent } })
+            });
             let sample = json!({
                 "id": it.id,
                 "name": format!("/{}", it.name),
@@ -88,6 +91,7 @@ pub(super) async fn stats(call: &Call, it: Container) -> Reply {
                     "limit": limit,
                     "stats": { "inactive_file": number("inactive_file_bytes") },
                 },
+                "networks": networks,
                 "pids_stats": { "current": number("pids") },
                 "blkio_stats": {
                     "io_service_bytes_recursive": [

@@ -102,7 +102,7 @@ pub(super) async fn exec(
             Ok(session) => session,
             Err(error) => {
                 let _gone =
-                    finish(&mut socket, &failure(streams::one_line(error.complaint()))).await;
+                    finish(&mut socket, &failure(error.complaint().one_line())).await;
                 return;
             }
         };
@@ -156,7 +156,7 @@ async fn relay(socket: WebSocket, session: DuplexStream, [stdout, stderr]: [bool
                         "details": { "causes": causes },
                     });
                 }
-                Ok(Some(Frame::Failed(it))) => break failure(streams::one_line(*it)),
+                Ok(Some(Frame::Failed(it))) => break failure(it.one_line()),
                 Ok(Some(_)) => {}
                 Ok(None) | Err(_) => {
                     break failure("the connection to the task was lost".to_owned());

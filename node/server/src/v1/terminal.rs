@@ -97,7 +97,7 @@ async fn relay(socket: WebSocket, session: DuplexStream, size: Size) {
                 }
                 Ok(Some(Frame::Exit(code))) => break json!({ "exit_code": code }),
                 Ok(Some(Frame::Failed(it))) => {
-                    break json!({ "error": ([vec![it.message], it.why].concat().join(": ")) });
+                    break json!({ "error": it.one_line() });
                 }
                 Ok(Some(_)) => {}
                 Ok(None) | Err(_) => {

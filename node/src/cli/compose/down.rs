@@ -1,5 +1,7 @@
 //! `compose stop` and `compose down`.
 
+use std::collections::BTreeSet;
+
 use clap::Args;
 use futures::future::try_join_all;
 use gossip_core::object::Kind;
@@ -64,7 +66,7 @@ pub(super) async fn remove(
 
 pub(super) async fn down(
     args: DownArgs,
-    deployment: &Deployment,
+    mut deployment: Deployment,
     client: &mut Client,
     out: Output,
 ) -> Result<u8, Failed> {
@@ -78,6 +80,16 @@ pub(super) async fn down(
             .ok(),
         None => None,
     };
+    // A service stops before those that it depends on, so that it can still finish its work.
+    let mut left: Vec<_> = stack.iter().flat_map(|it| &it.jobs).collect();
+    while !left.is_empty() {
+        let needed: BTreeSet<_> =
+            left.iter().flat_map(|it| it.dependencies.keys()).cloned().collect();
+        let free = left.extract_if(.., |it| !needed.contains(&it.service));
+        let names: Vec<_> = free.map(|it| it.service.clone()).collect();
+        stop(&deployment.jobs_of(&names)?, client, out).await?;
+    }
+    deployment.refresh(client).await?;
     remove(&deployment.jobs.iter().collect::<Vec<_>>(), args.volumes, client, out).await?;
     let networks = client.get("/v1/networks").await?.parse::<Listing<NetworkView>>()?.items;
     let own = networks.iter().filter(|it| {

@@ -17,7 +17,7 @@ use crate::cli::errors::Failed;
 use crate::cli::image::build::{self, Cluster};
 use crate::cli::image::ensure::ensure;
 use crate::cli::job::upload::send_paths;
-use crate::cli::output::Output;
+use crate::cli::output::{Format, Output};
 use crate::client::{Client, Patience};
 
 /// Which images with a `build` are built.
@@ -48,8 +48,8 @@ pub(super) async fn prepare(
     for job in jobs.iter_mut() {
         ensure(&mut job.spec, client, out).await?;
         for mount in job.local.iter().filter(|it| it.how == LocalUse::Shipped) {
-            let (id, bytes) =
-                send_paths(vec![(mount.source.clone(), SHIPPED_NAME.into())], client, out).await?;
+            let paths = vec![(mount.source.clone(), SHIPPED_NAME.into())];
+            let (id, bytes) = send_paths(paths, client, Output { format: Format::Quiet }).await?;
             for task in job.spec.tasks_mut() {
                 let Program::Container(container) = &mut task.run else { continue };
                 for provided in container.provided.iter_mut().filter(|it| {

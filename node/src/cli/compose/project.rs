@@ -7,7 +7,9 @@ use std::path::{Path, PathBuf, absolute};
 use gossip_core::container::{Use, is_guarded};
 use gossip_core::spec::DEFAULT_NAMESPACE;
 use starling_agent::tasks::request::check_flags;
-use starling_api::file::compose::{Options, PROJECT_LABEL, Project, SERVICE_LABEL, Site, Stack};
+use starling_api::file::compose::{
+    Options, PROJECT_LABEL, Project, SERVICE_LABEL, Site, Stack, dotenv,
+};
 use starling_api::job::listed;
 use starling_api::member_types::NodeDetail;
 use starling_api::text::segment;
@@ -60,7 +62,14 @@ pub(super) fn load_with(
     };
     let (here, stdin) = (std::env::current_dir()?, full(&"-".into())?);
     let given = args.project_directory.as_ref().map(full).transpose()?;
-    let files = match std::env::var_os("COMPOSE_FILE").filter(|it| !it.is_empty()) {
+    let in_env_file = || {
+        let default = given.as_ref().unwrap_or(&here).join(".env");
+        let text =
+            listed::text(bounded_file(args.env_file.last().unwrap_or(&default)).ok()?).ok()?;
+        dotenv(&text, &|name| std::env::var(name).ok()).ok()?.remove("COMPOSE_FILE")
+    };
+    let listed_files = std::env::var("COMPOSE_FILE").ok().or_else(in_env_file);
+    let files = match listed_files.filter(|it| !it.is_empty()) {
         _ if !args.file.is_empty() => args.file.clone(),
         Some(list) => std::env::split_paths(&list).collect(),
         None => default_files(given.as_ref().unwrap_or(&here)),

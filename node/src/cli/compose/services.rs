@@ -219,6 +219,9 @@ pub(super) struct RunArgs {
     /// Build the image even if the cluster has it
     #[arg(long)]
     build: bool,
+    /// Publish the service's ports
+    #[arg(short = 'P', long)]
+    service_ports: bool,
     /// Name the job
     #[arg(long, value_parser = job_name)]
     name: Option<String>,
@@ -294,11 +297,13 @@ fn one_off(mut spec: JobSpec, args: &RunArgs) -> JobSpec {
         let (argv, user, directory) = match &mut task.run {
             Program::Process { argv, user, directory, .. } => (argv, user, directory),
             Program::Container(it) => {
-                it.ports.clear();
-                it.networking = gossip_core::container::Networking {
-                    networks: it.networking.networks.clone(),
-                    ..Default::default()
-                };
+                let old = std::mem::take(&mut it.networking);
+                it.networking.networks = old.networks;
+                if args.service_ports {
+                    it.networking.ingress = old.ingress;
+                } else {
+                    it.ports.clear();
+                }
                 if let Some(line) = &args.entrypoint {
                     (it.entrypoint, it.argv) =
                         (Some(line.split_whitespace().map(str::to_owned).collect()), Vec::new());

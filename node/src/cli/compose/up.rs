@@ -64,6 +64,12 @@ pub(super) struct UpArgs {
     /// Override the number of replicas of a service
     #[arg(long, value_name = "SERVICE=N", value_parser = scale)]
     scale: Vec<(String, u32)>,
+    /// Stop all services when one of them exits, and return its exit code
+    #[arg(long, conflicts_with_all = ["detach", "wait"])]
+    abort_on_container_exit: bool,
+    /// Stop all services when this one exits, and return its exit code
+    #[arg(long, value_name = "SERVICE", conflicts_with_all = ["detach", "wait"])]
+    exit_code_from: Option<String>,
     /// Show the plan and change nothing
     #[arg(long)]
     dry_run: bool,
@@ -85,6 +91,14 @@ impl UpArgs {
 
     fn adjust(&self, stack: &mut Stack) -> Result<(), Complaint> {
         select(stack, &self.services, !self.no_deps);
+        if let Some(name) = &self.exit_code_from
+            && stack.jobs.iter().all(|it| it.service != *name)
+        {
+            return Err(Complaint::new(
+                "no_such_service",
+                format!("{name} is not among the services to start"),
+            ));
+        }
         for (service, count) in &self.scale {
             let refused =
                 |why| Complaint::new("usage", format!("cannot scale {service}")).because(why);
@@ -182,16 +196,47 @@ pub(super) async fn up(
     deployment.refresh(client).await?;
     let (mut interrupts, logs) =
         (Interrupts::catch()?, services::LogsArgs::following(names.clone()));
+    let client = &*client;
+    let abort = async {
+        if !args.abort_on_container_exit && args.exit_code_from.is_none() {
+            return Ok(0);
+        }
+        abort_on_exit(&deployment.jobs_of(&names)?, args.exit_code_from.as_deref(), client, out)
+            .await
+    };
     tokio::select! {
-        exit = services::logs(&logs, &deployment, client, out) => exit,
-        exit = interrupts.next() => {
-            out.note("stopping; press Ctrl-C again to exit immediately");
-            let jobs = deployment.jobs_of(&names)?;
-            tokio::select! {
-                stopped = down::stop(&jobs, client, out) => stopped.map(|()| exit),
-                exit = interrupts.next() => Ok(exit),
+    ended = futures::future::try_join(services::logs(&logs, &deployment, client, out), abort) => ended.map(|it| it.1),
+            exit = interrupts.next() => {
+                out.note("stopping; press Ctrl-C again to exit immediately");
+                let jobs = deployment.jobs_of(&names)?;
+                tokio::select! {
+                    stopped = down::stop(&jobs, client, out) => stopped.map(|()| exit),
+                    exit = interrupts.next() => Ok(exit),
+                }
             }
         }
+}
+
+/// Stops the jobs once this service has ended, or any if none is given. Returns its exit code.
+async fn abort_on_exit(
+    jobs: &[&JobView],
+    service: Option<&str>,
+    client: &Client,
+    out: Output,
+) -> Result<u8, Failed> {
+    let mut client = Client::new(client.door().clone());
+    loop {
+        let mut views: Vec<JobView> = Vec::new();
+        for job in jobs {
+            views.push(client.get(&format!("/v1/jobs/{}", job.id)).await?.parse()?);
+        }
+        let mut ended = views.iter().filter(|it| !it.state.is_live());
+        if let Some(job) = ended.find(|it| service.is_none_or(|name| name == service_of(it))) {
+            down::stop(&views.iter().collect::<Vec<_>>(), &client, out).await?;
+            let code = job.exit_code.unwrap_or(i32::from(job.state != JobState::Succeeded));
+            return Ok(u8::try_from(code).unwrap_or(1));
+        }
+        tokio::time::sleep(POLL_INTERVAL * 5).await;
     }
 }
 

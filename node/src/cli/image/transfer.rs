@@ -134,7 +134,7 @@ pub(super) async fn verify(
         out.json(&done.line)?;
     } else {
         if out.format == Format::Human {
-            sound.iter().try_for_each(|image| tell(image, "sound:", &done.node, out))?;
+            sound.iter().try_for_each(|image| tell(image, "intact:", &done.node, out))?;
         }
         damaged.iter().try_for_each(|image| tell(image, "DAMAGED:", &done.node, out))?;
     }

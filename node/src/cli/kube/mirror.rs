@@ -219,7 +219,7 @@ impl Mirror {
                     json!({
                         "phase": "Pending",
                         "reason": "ProviderFailed",
-                        "message": ([vec![complaint.message], complaint.why].concat().join(": ")),
+                        "message": complaint.one_line(),
                     })
                 }
             };

@@ -230,13 +230,8 @@ pub(super) fn job(
     if let Some(field) = request.client_only_field() {
         return Err(keys.fail("x-starling", &format!("{field} is not supported here")));
     }
-    let of_service = |it: Complaint| keys.fail("", &[vec![it.message], it.why].concat().join(": "));
-    let outside = Outside {
-        made_up: "",
-        variable: &|_| None,
-        file: &|_| Err(std::io::ErrorKind::Unsupported.into()),
-    };
-    let mut spec = request.spec(&outside, |_| Ok(())).map_err(of_service)?;
+    let of_service = |it: Complaint| keys.fail("", &it.one_line());
+    let mut spec = request.spec(&Outside::NONE, |_| Ok(())).map_err(of_service)?;
 
     for task in spec.tasks_mut().take(1) {
         task.health = task.health.take().or(health.clone());
@@ -496,6 +491,13 @@ fn dependencies(keys: &mut Keys<'_>) -> Result<BTreeMap<String, Condition>, Comp
             _ => return Err(keys.fail(&format!("depends_on.{other}"), "unknown condition")),
         };
         keys.warn_of_others(&format!("depends_on.{other}"), how, "condition required restart");
+        // `links` and `network_mode` imply this key, and then no file has it.
+        let key = format!("depends_on.{other}.restart");
+        if how["restart"] == true
+            && keys.project.document.lines.contains_key(&format!("{}.{key}", keys.path))
+        {
+            keys.warn(&key, "a service is not restarted when its dependency is replaced");
+        }
         all.extend(
             keys.project.services().any(|it| it.0 == other).then(|| (other.clone(), condition)),
         );

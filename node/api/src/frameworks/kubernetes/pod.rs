@@ -139,14 +139,8 @@ pub(super) fn translate(mut it: Translation<'_>, pod: &Field<'_>) -> Result<Tran
         }
         let request = JobRequest::from_fields(&container.fields)
             .map_err(|error| field.invalid(format!("{}: {}", error.field, error.reason)))?;
-        let outside = Outside {
-            made_up: "",
-            variable: &|_| None,
-            file: &|_| Err(std::io::ErrorKind::Unsupported.into()),
-        };
-        let mut spec = request
-            .spec(&outside, |_| Ok(()))
-            .map_err(|it| field.invalid([vec![it.message], it.why].concat().join(": ")))?;
+        let mut spec =
+            request.spec(&Outside::NONE, |_| Ok(())).map_err(|it| field.invalid(it.one_line()))?;
         spec.tasks_mut().for_each(|task| container.finish(task));
         let Some(job) = &mut job else {
             job = Some(spec);

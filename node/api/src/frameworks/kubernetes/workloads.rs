@@ -114,7 +114,7 @@ pub fn translate(resource: Resource, object: &Value, others: &[&Value]) -> Resul
         _ => {
             match spec.text("restartPolicy")?.unwrap_or("Always") {
                 "Always" => it.set("replicas", 1),
-                // Whoever created the pod replaces it if its node is lost.
+                // The client that created the pod replaces it if its node is lost.
                 "Never" => it.set("rerun", "never"),
                 "OnFailure" => it.set("restart", "on-failure"),
                 _ => {

@@ -5,7 +5,7 @@ use gossip_core::spec::{JobSpec, Streams};
 use serde_json::{Value, json};
 
 use crate::docker::container::user_labels;
-use crate::docker::translate::{Translation, set_fields};
+use crate::docker::translate::{Translation, capitalize, set_fields};
 use crate::docker::{Call, Refusal, entries, items, networks, text, words};
 
 /// The label of a job that holds the spec that it was made from.
@@ -82,23 +82,6 @@ pub(super) fn spec_of(call: &Call, job: &JobSpec) -> Value {
 
 fn take(spec: &mut Value, pointer: &str) -> Value {
     spec.pointer_mut(pointer).map(Value::take).unwrap_or_default()
-}
-
-/// Docker reads field names in any case, and docker-py sends some in lower case.
-fn capitalize(value: &mut Value) {
-    let Some(fields) = value.as_object_mut() else {
-        value.as_array_mut().into_iter().flatten().for_each(capitalize);
-        return;
-    };
-    for (mut name, mut inner) in std::mem::take(fields) {
-        if let Some(first) = name.get_mut(..1) {
-            first.make_ascii_uppercase();
-        }
-        if !["Labels", "Options", "DriverOpts", "Sysctls"].contains(&name.as_str()) {
-            capitalize(&mut inner);
-        }
-        fields.insert(name, inner);
-    }
 }
 
 /// Changes the replicas, the image or the restart counter of a service that was not created here.
