@@ -162,9 +162,12 @@ class Host(Agent):
 
 @contextmanager
 def host_cluster(
-    binary: Path, size: int, scratch: Path, disk_bytes: int = 4 << 30
+    binary: Path, size: int, scratch: Path, disk_bytes: int = 4 << 30, flags: Sequence[str] = ()
 ) -> Iterator[list[Host]]:
-    """Form a cluster on a new bridge. Call `enter_private_namespaces` first."""
+    """Form a cluster on a new bridge. Call `enter_private_namespaces` first.
+
+    `flags` go to `starling up` and `starling join` on every host.
+    """
     # Tasks run the binary as other users, who may be unable to reach the original.
     installed = Path(shutil.copy(binary, scratch / "starling"))
     run("ip", "link", "add", "lan", "address", "02:00:00:00:00:fe", "up", "type", "bridge")
@@ -173,6 +176,7 @@ def host_cluster(
     with ExitStack() as cleanup:
         for host in hosts:
             cleanup.callback(_shut_down, host)
+            host.flags = [*host.flags, *flags]
             host.power_on()
         hosts[0].up()
         for host in hosts[1:]:

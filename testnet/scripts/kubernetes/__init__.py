@@ -1,0 +1,1 @@
+"""Tests the Kubernetes API and the virtual node with kubectl."""

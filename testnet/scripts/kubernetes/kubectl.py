@@ -1,0 +1,159 @@
+"""Runs kubectl against one server and namespace, and builds manifests."""
+
+import base64
+import json
+import ssl
+from collections.abc import Callable
+from dataclasses import dataclass
+from pathlib import Path
+from typing import Any
+
+from ..common import Arg, expect, run, wait_until
+from ..common.command import Result
+from ..common.hosts import Host
+from ..frameworks.wire import Json, bearer, request
+
+EXAMPLES = Path(__file__).parents[3] / "node/examples"
+# Kubernetes always pulls the tag `latest`.
+IMAGE = "busybox:1.37"
+PORT = 6443
+LISTEN = f"--kube-listen=0.0.0.0:{PORT}"
+TIMEOUT = 60
+IDLE = "trap exit TERM; sleep 1d & wait"
+API_VERSIONS = {
+    "CronJob": "batch/v1",
+    "DaemonSet": "apps/v1",
+    "Deployment": "apps/v1",
+    "Ingress": "networking.k8s.io/v1",
+    "Job": "batch/v1",
+}
+
+
+def eventually(what: str, actual: Callable[[], object], expected: object) -> None:
+    def matches() -> bool:
+        expect("last value", actual(), expected)
+        return True
+
+    wait_until(what, matches, TIMEOUT, interval=0.4)
+
+
+def write_kubeconfig(host: Host, file: Path, *flags: str) -> Path:
+    """Create a token, and a client configuration for this host's listener."""
+    server = f"https://{host.address}:{PORT}"
+    file.write_text(host.cli("kubeconfig", "--server", server, *flags).stdout)
+    return file
+
+
+@dataclass(frozen=True)
+class Kubectl:
+    binary: Path
+    config: Path
+    namespace: str = "default"
+
+    def argv(self, *args: Arg) -> list[Arg]:
+        cache = self.config.with_name("kubectl-cache")
+        options = [f"--kubeconfig={self.config}", f"--cache-dir={cache}", "-n", self.namespace]
+        return [self.binary, *options, *args]
+
+    def run(self, *args: Arg, check: bool = True, stdin: str = "") -> Result:
+        return run(*self.argv(*args), check=check, stdin=stdin, timeout=TIMEOUT + 10)
+
+    def __call__(self, *args: Arg, stdin: str = "") -> str:
+        return self.run(*args, stdin=stdin).stdout
+
+    def apply(self, *objects: Json) -> None:
+        self("apply", "-f", "-", stdin="\n".join(map(json.dumps, objects)))
+
+    def get(self, *args: str) -> Any:
+        return json.loads(self("get", *args, "-o", "json"))
+
+    def names(self, *args: str) -> list[str]:
+        return sorted(it["metadata"]["name"] for it in self.get(*args)["items"])
+
+    def table(self, *args: str) -> list[dict[str, str]]:
+        """Return the rows that `kubectl get` prints, up to the first cell that has a space."""
+        header, *rows = (line.split() for line in self("get", *args).splitlines())
+        return [dict(zip(header, row, strict=False)) for row in rows]
+
+    def wait(self, condition: str, *args: str) -> None:
+        self("wait", f"--for={condition}", f"--timeout={TIMEOUT}s", *args)
+
+    def wait_for_phase(self, pod: str, phase: str) -> None:
+        self.wait(f"jsonpath={{.status.phase}}={phase}", f"pod/{pod}")
+
+    def rollout(self, workload: str) -> None:
+        self("rollout", "status", workload, f"--timeout={TIMEOUT}s")
+
+    def ready_pods(self, app: str, count: int) -> list[Json]:
+        """Wait until the app has exactly this many pods, all ready."""
+
+        def ready() -> list[Json]:
+            pods = self.get("pods", "-l", f"app={app}")["items"]
+            expect("readiness", [is_ready(it) for it in pods], [True] * count)
+            return list(pods)
+
+        return wait_until(f"{count} pods of {app}", ready, TIMEOUT, interval=0.4)
+
+    def output(self, name: str, script: str, container: Json | None = None, **spec: object) -> str:
+        """Run a script in a pod to completion and return its log."""
+        self.apply(pod(name, script, container, **spec))
+
+        def ended() -> str | None:
+            phase = self.get("pod", name)["status"]["phase"]
+            return phase if phase in ("Succeeded", "Failed") else None
+
+        phase = wait_until(f"the pod {name} to end", ended, TIMEOUT, interval=0.4)
+        log = self("logs", name)
+        expect(f"phase of {name}, whose log is {log!r}", phase, "Succeeded")
+        return log
+
+    def status(self, method: str, path: str, body: object = None, token: str | None = None) -> Json:
+        """Send a request that must fail, and return its `Status`, which kubectl does not print."""
+        config = json.loads(self("config", "view", "--raw", "-o", "json"))
+        cluster = config["clusters"][0]["cluster"]
+        authority = base64.b64decode(cluster["certificate-authority-data"]).decode()
+        headers = bearer(config["users"][0]["user"]["token"] if token is None else token)
+        address = cluster["server"].removeprefix("https://")
+        tls = ssl.create_default_context(cadata=authority)
+        reply = request(address, method, path, body, headers, tls)
+        what = f"{method} {path} ({reply.text[:300]})"
+        expect(f"{what} fails", reply.status >= 400 and reply.text.startswith("{"), True)
+        status: Json = json.loads(reply.text)
+        actual = [status.get(key) for key in ("kind", "status", "code")]
+        expect(what, actual, ["Status", "Failure", reply.status])
+        return status
+
+
+def is_ready(pod: Json) -> bool:
+    conditions = {it["type"]: it["status"] for it in pod["status"].get("conditions", [])}
+    return conditions.get("Ready") == "True" and "deletionTimestamp" not in pod["metadata"]
+
+
+def as_list(*objects: Json) -> str:
+    return json.dumps({"apiVersion": "v1", "kind": "List", "items": objects})
+
+
+def manifest(kind: str, name: str, **fields: object) -> Json:
+    metadata = {"name": name, "labels": {"app": name}}
+    return {"apiVersion": API_VERSIONS.get(kind, "v1"), "kind": kind, "metadata": metadata} | fields
+
+
+def shell(name: str, script: str, **fields: object) -> Json:
+    return {"name": name, "image": IMAGE, "command": ["sh", "-ec", script], **fields}
+
+
+def template(app: str, script: str, container: Json | None = None, **spec: object) -> Json:
+    containers = [shell("main", script, **(container or {}))]
+    return {"metadata": {"labels": {"app": app}}, "spec": {"containers": containers, **spec}}
+
+
+def pod(name: str, script: str, container: Json | None = None, **spec: object) -> Json:
+    spec = {"restartPolicy": "Never", **spec}
+    return manifest("Pod", name, spec=template(name, script, container, **spec)["spec"])
+
+
+def workload(kind: str, pods: Json, **spec: object) -> Json:
+    """Return a Deployment, DaemonSet or Job that is named after the template's app."""
+    labels = pods["metadata"]["labels"]
+    selector = {} if kind == "Job" else {"selector": {"matchLabels": labels}}
+    return manifest(kind, labels["app"], spec={**selector, "template": pods, **spec})
