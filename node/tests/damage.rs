@@ -23,7 +23,9 @@ fn a_member_with_a_damaged_journal_hears_from_the_others_what_was_in_it_and_keep
     damage(&hosts[1]);
     hosts[1].up();
     until("it is its own again", || {
-        let status = hosts[1].json(&["status"]);
+        // The agent starts once more when it has recovered, and has no socket meanwhile.
+        let status = hosts[1].run(&["--json", "status"]).out;
+        let status: serde_json::Value = serde_json::from_str(&status).unwrap_or_default();
         status["free"]["cpu_milli"] == 900 && status["tasks_running"] == 1
     });
     let after = hosts[1].json(&["ps", "s"])["items"][0].clone();

@@ -254,10 +254,12 @@ fn a_docker_that_starts_later_works_also_after_down() {
 }
 
 #[test]
-fn a_loopback_resolver_is_replaced_by_its_upstream_or_reported() {
+fn without_the_overlay_a_loopback_resolver_is_replaced_by_its_upstream_or_reported() {
     let Some(host) = Machine::new() else { return };
     host.sh("echo 'nameserver 127.0.0.1' >/etc/resolv.conf");
-    host.sh(UP);
+    assert_eq!(host.fixes("dns"), Vec::<String>::new());
+    host.sh("mount -t tmpfs none /dev/net");
+    host.sh(&format!("export STARLING_USERSPACE_WIREGUARD=1; {UP}"));
     assert_eq!(host.in_container("", "cat /etc/resolv.conf"), "");
     assert!(host.fixes("dns")[0].contains("--dns"));
     assert!(host.sh("starling --json status").contains("--dns"));
@@ -278,10 +280,14 @@ fn a_loopback_resolver_is_replaced_by_its_upstream_or_reported() {
 fn a_container_resolves_its_own_host_name_in_every_network_mode() {
     let Some(host) = Machine::new() else { return };
     host.sh(UP);
-    for (mode, address) in [("none", "127.0.0.1"), ("host", "127.0.0.1"), ("bridge", "10.81.0.2")] {
+    for mode in ["none", "host"] {
         let flags = format!("--network {mode} --hostname inner");
-        assert_eq!(host.in_container(&flags, "hostname -i").trim(), address, "{mode}");
+        assert_eq!(host.in_container(&flags, "hostname -i").trim(), "127.0.0.1", "{mode}");
     }
+    let script = "sh -c '/bin/busybox hostname -i; /bin/busybox ip -4 -o address show eth0'";
+    let output = host.in_container("--hostname inner", script);
+    let (address, interface) = output.split_once('\n').expect("two lines");
+    assert!(interface.contains(&format!(" inet {address}/")), "{output}");
 }
 
 #[test]

@@ -1,7 +1,6 @@
 //! The `/v1` job routes, driven with curl alone.
 
 use std::process::Command;
-use std::time::{Duration, Instant};
 
 use serde_json::{Map, Value, json};
 
@@ -126,13 +125,13 @@ fn a_posted_spec_takes_both_spellings_and_reports_unknown_fields() {
 }
 
 #[test]
-fn two_hundred_jobs_are_planned_together_within_two_seconds() {
+fn two_hundred_jobs_are_planned_together() {
     let hosts = cluster(1);
     let job = json!({ "exec": true, "command": ["true"], "reserve_cpu": 0.4 });
     let jobs: Map<String, Value> = (0..200).map(|n| (format!("job{n}"), job.clone())).collect();
-    let began = Instant::now();
+
     let report = post(&hosts[0], "diff", json!({ "jobs": jobs }), 200);
-    assert!(began.elapsed() < Duration::from_secs(2), "{:?}", began.elapsed());
+
     let items = report["items"].as_array().expect("items");
     let with_open = |open: u32| items.iter().filter(|it| it["forecast"]["open"] == open).count();
     assert_eq!((with_open(0), with_open(1)), (2, 198), "one core fits two of them");

@@ -539,7 +539,7 @@ fn an_award_of_somebody_who_did_not_call_spoils_nothing() {
 /// One replica of a container without volumes.
 fn stateless() -> JobSpec {
     let mut spec = JobSpec { heal: None, ..spec(100) };
-    let root = gossip_core::container::RootSpec::Path("/root".to_owned());
+    let root = gossip_core::container::RootSpec::Path("/srv/root".to_owned());
     let container = gossip_core::container::ContainerSpec::new(root, vec!["serve".to_owned()]);
     spec.groups[0].count = 1;
     spec.groups[0].tasks[0].run = Program::Container(Box::new(container));

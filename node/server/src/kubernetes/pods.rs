@@ -101,8 +101,7 @@ pub(super) async fn exec(
         let session = match session {
             Ok(session) => session,
             Err(error) => {
-                let _gone =
-                    finish(&mut socket, &failure(error.complaint().one_line())).await;
+                let _gone = finish(&mut socket, &failure(error.complaint().one_line())).await;
                 return;
             }
         };

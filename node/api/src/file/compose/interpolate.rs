@@ -146,7 +146,7 @@ pub(super) fn document(
 
 /// Reads a `.env` file. An error starts with its line number.
 pub fn dotenv(text: &str, outer: Lookup<'_>) -> Result<Variables, String> {
-    let text = text.trim_start_matches('\u{feff}').replace("\r\n", "\n");
+    let text = text.trim_start_matches('\u{feff}').replace("\r\n", "\n").replace('\r', "\n");
     let (mut all, mut rest, mut bytes) = (Variables::new(), text.as_str(), 0);
     loop {
         rest = rest.trim_start();

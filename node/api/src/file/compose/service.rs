@@ -183,6 +183,9 @@ pub(super) fn job(
         extension.as_object_mut().and_then(|it| it.remove("docker-socket")).unwrap_or_default();
     let is_constrained = items(&keys.left["deploy"]["placement"]["constraints"]).next().is_some()
         || extension.get("constraint").is_some();
+    // An empty search domain switches the node's domains off, which `.` does for the runtime.
+    let domains = keys.left.get_mut("dns_search").and_then(Value::as_array_mut);
+    domains.into_iter().flatten().filter(|it| **it == "").for_each(|it| *it = json!("."));
     SAME.iter().for_each(|(key, field)| keys.copy(key, field));
     let image = keys
         .text("image")

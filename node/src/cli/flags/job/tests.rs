@@ -245,7 +245,7 @@ fn what_cannot_be_a_job_is_refused_before_anybody_is_asked() {
         ("--exec -l =x x", "usage"),
         ("--security-opt no-new-privileges=maybe x", "usage"),
         ("--mount type=bind,source=x,target=/y x", "usage"),
-        ("--network mine x", "usage"),
+        ("--network no:such x", "usage"),
         ("--health-interval 5s --exec x", "bad_spec"),
         ("--health-cmd= --exec x", "bad_spec"),
         ("--health-cmd x --health-interval 50ms --exec x", "bad_spec"),
