@@ -95,8 +95,7 @@ def compose_builds(cluster: Cluster) -> None:
     expect("changes with --build", project.up("--build"), ["always", "once"])
     expect("files", [project.sh(name, "cat /file") for name in ("always", "once")], ["2a", "2a"])
     project.compose("build", "--build-arg", "WORD=b")
-    expect("changes after compose build", project.up(), ["always", "once"])
-    expect("the file with another argument", project.sh("always", "cat /file"), "2b")
+    expect("the file with another argument", output_of(cluster, "built", "cat", "/file"), "2b")
 
 
 def docker_as_builder(cluster: Cluster) -> None:

@@ -48,6 +48,9 @@ def service(script: str = ":", on: Host | None = None, **keys: object) -> Json:
     """Return a busybox service that runs a script and then waits for its stop signal."""
     command = ["sh", "-ec", f"trap exit TERM; {script}; sleep 1d & wait".replace("$", "$$")]
     placement = {"x-starling": {"constraint": [f"node.hostname=={on.name}"]}} if on else {}
+    if keys.get("restart") == "always":
+        # By default, a rolling update watches each new replica for 5 s.
+        keys["deploy"] = {"update_config": {"monitor": "100ms"}}
     return {"image": "busybox", "command": command, **placement, **keys}
 
 
