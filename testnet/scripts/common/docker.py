@@ -3,7 +3,7 @@
 import json
 import os
 import subprocess
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from contextlib import ExitStack
 from pathlib import Path
 from typing import Self
@@ -16,13 +16,23 @@ CGROUPS = Path("/sys/fs/cgroup")
 
 
 class Docker:
-    """`with Docker(...) as docker` runs dockerd. Call `enter_private_namespaces` first."""
+    """`with Docker(...) as docker` runs dockerd. Call `enter_private_namespaces` first.
 
-    def __init__(self, directory: Path, prefix: Sequence[Arg] = ()) -> None:
+    `settings` are added to daemon.json.
+    """
+
+    def __init__(
+        self,
+        directory: Path,
+        prefix: Sequence[Arg] = (),
+        settings: Mapping[str, object] | None = None,
+    ) -> None:
         directory.mkdir(parents=True, exist_ok=True)
         self.directory = directory
         self.prefix = prefix
-        self.env = {"HOME": str(directory), "DOCKER_HOST": f"unix://{directory}/api.sock"}
+        self.settings = settings or {}
+        self.socket = directory / "api.sock"
+        self.env = {"HOME": str(directory), "DOCKER_HOST": f"unix://{self.socket}"}
         self._cgroup = f"testnet-docker-{os.getpid()}"
         self._cleanup = ExitStack()
 
@@ -64,6 +74,7 @@ class Docker:
             "deprecated-key-path": str(self.directory / "key.json"),
             "exec-opts": ["native.cgroupdriver=cgroupfs"],
             "cgroup-parent": f"/{self._cgroup}",
+            **self.settings,
         }
         path = self.directory / "daemon.json"
         path.write_text(json.dumps(config))
