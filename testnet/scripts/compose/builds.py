@@ -102,7 +102,8 @@ def docker_as_builder(cluster: Cluster) -> None:
     project = cluster.remote_project("with-docker")
     (project.files.parent / "bin").mkdir()
     (project.files.parent / "bin/docker").symlink_to("/usr/bin/docker")
-    with Docker(cluster.scratch / "docker") as docker:
+    # In this network namespace, Docker's firewall rules would partition the hosts.
+    with Docker(cluster.scratch / "docker", prefix=["unshare", "--net"]) as docker:
         env = {"PATH": str(project.files.parent / "bin"), "DOCKER_HOST": docker.env["DOCKER_HOST"]}
         check_dockerfile(cluster, project, env)
 
