@@ -5,6 +5,8 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
+use gossip_core::fact::TaskEnd;
+use gossip_core::id::JobId;
 use gossip_core::slot::SlotId;
 use serde_json::{Value, json};
 use starling_api::event::{Event, What};
@@ -22,7 +24,7 @@ const LIST_INTERVAL: Duration = Duration::from_millis(500);
 #[derive(Debug)]
 pub(super) struct Log {
     /// Each with its container's job, which may be removed before a reader gets to its events.
-    past: Mutex<VecDeque<(Value, Option<gossip_core::id::JobId>)>>,
+    past: Mutex<VecDeque<(Value, Option<JobId>)>>,
     live: broadcast::Sender<Value>,
 }
 
@@ -76,7 +78,7 @@ impl Log {
         );
     }
 
-    fn add(&self, event: Value, job: Option<gossip_core::id::JobId>) {
+    fn add(&self, event: Value, job: Option<JobId>) {
         let mut past = self.past.lock().unwrap_or_else(PoisonError::into_inner);
         if past.len() == KEPT {
             past.pop_front();
@@ -92,6 +94,8 @@ struct Mapper {
     known: Vec<Container>,
     /// The actors of the containers that exist as far as the client has been told, by id.
     present: BTreeMap<String, Value>,
+    /// The submitted jobs of which no task has been seen to run or end.
+    unstarted: BTreeSet<JobId>,
 }
 
 impl Mapper {
@@ -131,7 +135,41 @@ impl Mapper {
         })
     }
 
-    async fn map(&mut self, it: &Event, may_look: bool) -> Option<Value> {
+    /// Whether this is the end of a program whose start has not reached this node. Gossip carries
+    /// only the newest state of a task, so that happens to short ones.
+    fn skips_start(&mut self, what: &What) -> bool {
+        match what {
+            What::JobSubmitted { job, .. } => _ = self.unstarted.insert(*job),
+            What::JobStopped { job } => _ = self.unstarted.remove(job),
+            What::Running { slot, .. } | What::Checked { slot, .. } => {
+                _ = self.unstarted.remove(&slot.job)
+            }
+            What::Ended { slot, end, .. } | What::Restarting { slot, end, .. } => {
+                return self.unstarted.remove(&slot.job)
+                    && matches!(
+                        end,
+                        TaskEnd::Exited { .. } | TaskEnd::Signalled { .. } | TaskEnd::OutOfMemory
+                    );
+            }
+            _ => {}
+        }
+        false
+    }
+
+    async fn map(&mut self, it: &Event, may_look: bool) -> Vec<Value> {
+        let skips_start = self.skips_start(&it.what);
+        let Some(found) = self.translate(it, may_look).await else { return Vec::new() };
+        let start = skips_start.then(|| {
+            let mut actor = found["Actor"].clone();
+            if let Some(attributes) = actor["Attributes"].as_object_mut() {
+                attributes.remove("exitCode");
+            }
+            event("container", "start", actor, found["timeNano"].as_u64().unwrap_or(0))
+        });
+        start.into_iter().chain([found]).collect()
+    }
+
+    async fn translate(&mut self, it: &Event, may_look: bool) -> Option<Value> {
         let (slot, action, end) = match &it.what {
             What::Running { slot, .. } => (slot, "start".to_owned(), None),
             What::Ended { slot, end, .. } | What::Restarting { slot, end, .. } => {
@@ -178,7 +216,12 @@ pub(super) fn stream(call: &Call) -> Reply {
         let past = call.engine.events.past.lock().unwrap_or_else(PoisonError::into_inner);
         (past.iter().map(|it| it.0.clone()).collect(), call.engine.events.live.subscribe())
     };
-    let mut mapper = Mapper { call: call.clone(), known: Vec::new(), present: BTreeMap::new() };
+    let mut mapper = Mapper {
+        call: call.clone(),
+        known: Vec::new(),
+        present: BTreeMap::new(),
+        unstarted: BTreeSet::new(),
+    };
     let (opened, mut changes) = (now_ns(), call.service.changes());
     json_lines(produced(&call.service, async move |to| {
         let time = |it: &Value| it["timeNano"].as_u64().unwrap_or(0);

@@ -102,7 +102,8 @@ pub(super) async fn stats(call: &Call, it: Container) -> Reply {
             });
             let is_last =
                 usage.is_null() || (!is_stream && (!before.is_null() || call.flag("one-shot")));
-            if (is_stream || is_last) && (send_line(&to, &sample).await.is_none() || is_last) {
+            let has_left = (is_stream || is_last) && send_line(&to, &sample).await.is_none();
+            if has_left || is_last {
                 return;
             }
             before = sample;

@@ -23,7 +23,7 @@ const LATE_MAX: u64 = 250_000;
 /// Most that the agent, here this process, may grow by; and most that the supervisor of
 /// a flood may hold, since it keeps nothing of what passes.
 const GROWTH_MAX: u64 = 32 << 20;
-const SUPERVISOR_MAX: u64 = 16 << 20;
+const SUPERVISOR_MAX: u64 = 8 << 20;
 
 pub(super) fn noise(ground: &mut Ground) -> io::Result<Vec<String>> {
     let root = ground.root()?;
@@ -72,9 +72,10 @@ fn late(said: Option<&str>) -> Option<u64> {
 }
 
 /// Bytes of memory that a process holds.
+/// Without the pages of the program itself, which all processes share and which grow with its code.
 fn resident(pid: u32) -> Option<u64> {
     let status = fs::read_to_string(format!("/proc/{pid}/status")).ok()?;
-    let line = status.lines().find_map(|line| line.strip_prefix("VmRSS:"))?;
+    let line = status.lines().find_map(|line| line.strip_prefix("RssAnon:"))?;
     line.trim().strip_suffix("kB")?.trim().parse::<u64>().ok().map(|kib| kib << 10)
 }
 

@@ -148,7 +148,7 @@ fn volumes_that_services_connect_are_created_together() {
 fn comments_repeats_and_zeros_are_read_as_docker_compose_reads_them() {
     let text = "# a\nservices: # b\n  a:\n    # c\n    image: x\n    shm_size: 0\n    ports:\n      \
         - 80:80 # d\n      # e\n      - 80:80\n    environment: {ID: 12345678901234567890}\n";
-    let config = load(&[("compose.yaml", text)]).unwrap().config();
+    let config = load(&[("compose.yaml", text)]).expect("valid").config();
     let service = &config["services"]["a"];
     assert_eq!(items(&service["ports"]).count(), 1);
     assert_eq!(service["environment"]["ID"], "12345678901234567890");
