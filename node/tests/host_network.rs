@@ -254,13 +254,14 @@ fn a_docker_that_starts_later_works_also_after_down() {
 }
 
 #[test]
-fn without_the_overlay_a_loopback_resolver_is_replaced_by_its_upstream_or_reported() {
+fn a_host_without_a_resolver_is_reported_unless_it_has_an_upstream() {
     let Some(host) = Machine::new() else { return };
     host.sh("echo 'nameserver 127.0.0.1' >/etc/resolv.conf");
+    host.sh(UP);
+    // The cluster's name server can ask a resolver on the host's loopback.
+    assert!(host.in_container("", "cat /etc/resolv.conf").starts_with("nameserver 169.254.1.1\n"));
     assert_eq!(host.fixes("dns"), Vec::<String>::new());
-    host.sh("mount -t tmpfs none /dev/net");
-    host.sh(&format!("export STARLING_USERSPACE_WIREGUARD=1; {UP}"));
-    assert_eq!(host.in_container("", "cat /etc/resolv.conf"), "");
+    host.sh(": >/etc/resolv.conf");
     assert!(host.fixes("dns")[0].contains("--dns"));
     assert!(host.sh("starling --json status").contains("--dns"));
     for (file, key, server) in [
@@ -270,10 +271,10 @@ fn without_the_overlay_a_loopback_resolver_is_replaced_by_its_upstream_or_report
         ("/run/systemd/resolve/resolv.conf", "nameserver ", "192.0.2.54"),
     ] {
         host.sh(&format!("mkdir -p $(dirname {file}); echo '{key}{server}' >{file}"));
-        assert_eq!(host.in_container("", "cat /etc/resolv.conf"), format!("nameserver {server}\n"));
+        assert_eq!(host.fixes("dns"), Vec::<String>::new(), "{file}");
+        assert!(!host.sh("starling --json status").contains("--dns"), "{file}");
+        host.sh(&format!("rm {file}"));
     }
-    assert_eq!(host.fixes("dns"), Vec::<String>::new());
-    assert!(!host.sh("starling --json status").contains("--dns"));
 }
 
 #[test]

@@ -53,7 +53,7 @@ fn copies_are_spread_over_what_a_label_says_and_no_node_has_more_than_it_may() {
     serve(&hosts[2], "apart", "4", &["--replicas-max-per-node", "1"]);
     until("one each", || hosts[0].places("apart") == ["h1", "h2", "h3"]);
     let why = hosts[1].run(&["why", "apart"]);
-    assert!(why.out.contains("per node: 1"), "{why:?}");
+    assert!(why.out.contains("as many copies as one node may have: 1"), "{why:?}");
     let why = hosts[0].run(&["why", "apart"]);
     assert!(format!("{why:?}").contains("raise --replicas-max-per-node"), "{why:?}");
     hosts[1].run(&["update", "apart", "--replicas-max-per-node", "0"]).ok();

@@ -29,8 +29,7 @@ pub fn bridge_resolv_conf(names: &Names) -> String {
 /// A warning if containers on the bridge get no name server by default.
 pub fn resolver_warning() -> Option<String> {
     // The cluster network's name server asks the host's resolver, also one on loopback.
-    let is_forwarded = Path::new("/dev/net/tun").exists()
-        && !super::files::name_servers(&read(RESOLV_CONF)).is_empty();
+    let is_forwarded = !super::files::name_servers(&read(RESOLV_CONF)).is_empty();
     (!is_forwarded && !has_reachable_server(&bridge_resolv_conf(&Names::default()))).then(|| {
         format!(
             "containers on the bridge have no DNS: {RESOLV_CONF} lists no name server that they \

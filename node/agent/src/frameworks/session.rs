@@ -243,7 +243,8 @@ impl Session {
         };
         match call {
             Call::Accept { offers, operations, refuse_ms } => {
-                let operations = self.admit(principal, node, operations)?;
+                let quota = self.quota_of(&operations).await?;
+                let operations = self.admit(principal, (node, quota), operations)?;
                 node.map_or(Ok(()), |node| {
                     self.send(node, Call::Accept { offers, operations, refuse_ms }, bytes)
                 })

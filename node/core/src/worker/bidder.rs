@@ -186,7 +186,7 @@ impl Bidder {
         let of_copies = spec.most_per_node(group).map(|most| {
             let reason = match spec.global {
                 true => "already runs a replica of this global job".to_owned(),
-                false => format!("already runs the most replicas allowed per node: {most}"),
+                false => format!("it has as many copies as one node may have: {most}"),
             };
             let left = (most as u64).saturating_sub(self.ledger.promised(job, &group.name));
             (left, Decline::NotBidding { reason })

@@ -140,6 +140,9 @@ async fn forward(mut servers: Vec<IpAddr>, query: Vec<u8>, protocol: Protocol) -
     if servers.is_empty() {
         servers = name_servers(&std::fs::read_to_string(RESOLV_CONF).unwrap_or_default());
     }
+    if servers.is_empty() {
+        servers = name_servers(&crate::net::bridge_resolv_conf(&Default::default()));
+    }
     for server in servers.into_iter().take(UPSTREAMS_MAX) {
         if let Ok(Ok(answer)) = timeout(UPSTREAM_TIMEOUT, ask(server, &query, protocol)).await {
             return Some(answer);

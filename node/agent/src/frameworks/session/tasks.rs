@@ -7,6 +7,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use gossip_core::id::NodeId;
+use gossip_core::quota::{Quota, Usage};
+use gossip_core::resources::Resources;
 use gossip_core::spec::FrameworkTaskKind;
 use starling_api::frameworks::{AgentInfo, SchedulerEvent};
 use starling_core::Core;
@@ -31,6 +33,8 @@ struct Known {
     since: Instant,
     /// Whether it comes from the replicated state, and its node has not confirmed it.
     is_inherited: bool,
+    /// What it reserves, if this subscription launched it.
+    ask: Option<Resources>,
 }
 
 impl Tasks {
@@ -42,7 +46,8 @@ impl Tasks {
             healthy: status.healthy,
             ..Status::new(task, status.state, status.at)
         };
-        let known = Known { node, status, since: Instant::now(), is_inherited: false };
+        let ask = self.0.get(&status.task).and_then(|it| it.ask);
+        let known = Known { node, status, since: Instant::now(), is_inherited: false, ask };
         self.0.insert(known.status.task.clone(), known);
     }
 
@@ -55,10 +60,33 @@ impl Tasks {
         live.map(|it| it.status.clone()).collect()
     }
 
+    /// Nodes enforce quotas, but do not know of the launches that go to other nodes at the same time.
+    fn check_quota(&self, quota: &Quota, new: &[Task]) -> Result<(), String> {
+        let counts = |it: &&Known| {
+            !it.status.state.is_terminal() && it.status.state != TaskState::Unreachable
+        };
+        let own = self.0.values().filter(counts).filter_map(|it| it.ask);
+        let mut used = own.fold(Usage::default(), |used, ask| used.with(&ask, 1));
+        for ask in new.iter().filter_map(ask_of) {
+            if quota.left(&used, &ask) == 0 {
+                return Err(format!(
+                    "the namespace's quota is used up: {}",
+                    quota.lacks(&used, &ask)
+                ));
+            }
+            used = used.with(&ask, 1);
+        }
+        Ok(())
+    }
+
     pub(super) fn forget_old(&mut self) {
         self.0
             .retain(|_, it| !it.status.state.is_terminal() || it.since.elapsed() < ENDED_KEPT_FOR);
     }
+}
+
+fn ask_of(task: &Task) -> Option<Resources> {
+    task.spec.groups.first().map(|it| it.ask())
 }
 
 impl Session {
@@ -102,7 +130,8 @@ impl Session {
     /// one is reported too.
     pub(super) async fn inherit_tasks(&mut self) -> Step {
         for (id, (node, status)) in self.replicated(None).await? {
-            let known = Known { node, status, since: Instant::now(), is_inherited: true };
+            let known =
+                Known { node, status, since: Instant::now(), is_inherited: true, ask: None };
             self.tasks.0.entry(id).or_insert(known);
         }
         let lost = self.agents.values().filter(|it| it.is_lost);
@@ -220,11 +249,22 @@ impl Session {
         self.emit(SchedulerEvent::NodeLost(agent.id), 0)
     }
 
+    /// The quota of the namespace in which these operations launch tasks.
+    pub(super) async fn quota_of(&self, all: &[Operation]) -> Result<Option<Quota>, End> {
+        let namespace = all.iter().find_map(|it| match it {
+            Operation::Launch { tasks, .. } => Some(tasks.first()?.spec.namespace.clone()),
+            _ => None,
+        });
+        let Some(namespace) = namespace else { return Ok(None) };
+        let look = move |core: &Core, _| core.state().quota(&namespace).copied();
+        self.service.agent.look(look).await.map_err(|_gone| End::Told(None))
+    }
+
     /// Reports the launches that the caller may not make or that cannot work, and returns the rest.
     pub(super) fn admit(
         &mut self,
         principal: &Principal,
-        named: Option<NodeId>,
+        (named, quota): (Option<NodeId>, Option<Quota>),
         all: Vec<Operation>,
     ) -> Result<Vec<Operation>, End> {
         let node = named.filter(|it| self.links.get(it).is_some_and(|link| link.is_attached));
@@ -233,30 +273,36 @@ impl Session {
             if let Operation::Launch { executor, tasks, is_group } = &mut operation {
                 let invalid =
                     if *is_group { Reason::TaskGroupInvalid } else { Reason::TaskInvalid };
-                let mut checks = tasks
+                let fits = quota.map_or(Ok(()), |it| self.tasks.check_quota(&it, tasks));
+                let checks = tasks
                     .iter_mut()
                     .chain(executor.as_deref_mut())
                     .map(|it| self.check(principal, it));
                 let refusal = match node {
-                    Some(_) => {
-                        checks.find_map(Result::err).map(|why| (TaskState::Error, invalid, why))
-                    }
+                    Some(_) => checks
+                        .chain([fits])
+                        .find_map(Result::err)
+                        .map(|why| (TaskState::Error, invalid, why)),
                     None => Some((
                         TaskState::Dropped,
                         Reason::InvalidOffers,
                         "Task launched with invalid offers".to_owned(),
                     )),
                 };
-                for (job, info) in tasks.iter().filter_map(|it| Some((it.job, it.info()?))) {
+                for (task, info) in tasks.iter().filter_map(|it| Some((it, it.info()?))) {
                     let status = |state| Status::new(info.id.clone(), state, wall_now());
                     match (&refusal, node) {
                         (Some((state, reason, why)), _) => {
                             self.answer(named, status(*state).because(*reason, why))?
                         }
                         (None, Some(node)) => {
-                            let container = executor.is_none().then_some(job);
+                            let container = executor.is_none().then_some(task.job);
                             self.tasks
                                 .set(node, &Status { container, ..status(TaskState::Staging) });
+                            self.tasks
+                                .0
+                                .entry(info.id.clone())
+                                .and_modify(|it| it.ask = ask_of(task));
                         }
                         (None, None) => {}
                     }
