@@ -42,6 +42,7 @@ EXCLUDED = (
     "read_logs",
     "follow_job",
     "open_session",
+    "import_volume",
     "load_images",
     "import_image",
 )
