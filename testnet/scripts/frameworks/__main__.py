@@ -60,7 +60,7 @@ def main() -> int:
         parser.error(f"no suite or test {name!r}; choose from {', '.join(suites)}")
 
     require_root()
-    apt_install("busybox", "curl", "openssl", *HOST_PACKAGES)
+    apt_install("busybox-static", "curl", "openssl", *HOST_PACKAGES)
     clients = install_clients()
     image_archive("busybox")
     enter_private_namespaces()
