@@ -23,7 +23,7 @@ use starling_core::view::JobState;
 
 use crate::event_loop::handle::wall_now;
 use crate::service::error::{ErrorKind, ServiceError};
-use crate::service::{Principal, Service};
+use crate::service::{Completion, Principal, Service};
 
 /// Names one object. That of a Namespace is in the namespace itself.
 #[derive(Clone, Copy, Debug)]
@@ -231,7 +231,7 @@ impl Service {
         }
         // The job comes first: if it is refused, nothing is stored.
         if let Some(job) = job {
-            self.sync_job(principal, &object, job, &snapshot).await?;
+            warnings.extend(self.sync_job(principal, &object, job, &snapshot).await?);
         }
         let name = meta(&object, "name").to_owned();
         match &stored {
@@ -276,32 +276,28 @@ impl Service {
         Ok(Written { object, done, warnings })
     }
 
-    /// Submits or updates the job of an object. One that runs to completion is never changed.
+    /// Submits or updates the job of an object, and returns the notices about it. One that runs to
+    /// completion is never changed.
     async fn sync_job(
         &self,
         principal: &Principal,
         object: &Value,
         job: Translated,
         snapshot: &Snapshot,
-    ) -> Result<(), ServiceError> {
+    ) -> Result<Vec<String>, ServiceError> {
         let (Translated { mut spec, missing, .. }, is_final) =
             (job, object["kind"] == "Pod" || object["kind"] == "Job");
         if missing.is_some() {
-            return Ok(());
+            return Ok(Vec::new());
         }
-        match snapshot.job_of(object) {
+        let (completion, accepted) = match snapshot.job_of(object) {
             None => {
-                _ = self
-                    .submit_spec(
-                        principal,
-                        Ack::Local,
-                        Submission::new(spec, is_final.then(|| meta(object, "uid").to_owned())),
-                    )
-                    .await?
+                let key = is_final.then(|| meta(object, "uid").to_owned());
+                self.submit_spec(principal, Ack::Local, Submission::new(spec, key)).await?
             }
-            Some(_) if is_final => {}
+            Some(_) if is_final => return Ok(Vec::new()),
             Some(old) if old.view.state == JobState::Stopped => {
-                _ = self.start_job_as(principal, old.view.id, spec, Ack::Local).await?
+                self.start_job_as(principal, old.view.id, spec, Ack::Local).await?
             }
             Some(old) => {
                 // `kubectl rollout restart` changes only an annotation of the template.
@@ -315,10 +311,10 @@ impl Service {
                     Ack::Local,
                     Change { spec, over: old.generation },
                 )
-                .await?;
+                .await?
             }
-        }
-        Ok(())
+        };
+        Ok(if completion == Completion::Accepted { accepted.notices } else { Vec::new() })
     }
 
     /// Starts or updates the workloads that mention a ConfigMap, Secret or claim. Returns their

@@ -78,6 +78,10 @@ pub(super) fn has_reachable_server(text: &str) -> bool {
     text.lines().any(|line| nameserver(line).is_some_and(reachable))
 }
 
+pub(super) fn has_server(text: &str) -> bool {
+    text.lines().any(|line| nameserver(line).is_some())
+}
+
 /// The name servers of a resolv.conf. With none, the C library asks the host itself.
 pub(super) fn name_servers(text: &str) -> Vec<IpAddr> {
     let all: Vec<_> = text.lines().filter_map(|line| nameserver(line)?.parse().ok()).collect();

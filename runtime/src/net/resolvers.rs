@@ -8,7 +8,9 @@ use std::io::Read as _;
 use std::net::IpAddr;
 use std::path::{Path, PathBuf};
 
-use super::files::{RESOLV_CONF, UPSTREAM_RESOLV_CONF, has_reachable_server, resolv_conf};
+use super::files::{
+    RESOLV_CONF, UPSTREAM_RESOLV_CONF, has_reachable_server, has_server, resolv_conf,
+};
 use crate::names::Names;
 
 /// Where systemd-resolved, NetworkManager and dnsmasq list their upstream servers.
@@ -26,11 +28,15 @@ pub fn bridge_resolv_conf(names: &Names) -> String {
     resolv_conf(&host, upstream.as_deref(), names)
 }
 
+/// The resolv.conf whose servers the cluster's name server asks. They may be on loopback.
+pub(super) fn forwarded_resolv_conf() -> String {
+    let host = read(RESOLV_CONF);
+    if has_server(&host) { host } else { upstream(&host).unwrap_or_default() }
+}
+
 /// A warning if containers on the bridge get no name server by default.
 pub fn resolver_warning() -> Option<String> {
-    // The cluster network's name server asks the host's resolver, also one on loopback.
-    let is_forwarded = !super::files::name_servers(&read(RESOLV_CONF)).is_empty();
-    (!is_forwarded && !has_reachable_server(&bridge_resolv_conf(&Names::default()))).then(|| {
+    (!has_server(&forwarded_resolv_conf())).then(|| {
         format!(
             "containers on the bridge have no DNS: {RESOLV_CONF} lists no name server that they \
              can reach; fix: starling run --dns ADDRESS IMAGE"

@@ -19,7 +19,7 @@ use tokio::time::timeout;
 
 use super::names::{Names, Reply};
 use crate::container::Protocol;
-use crate::net::files::{RESOLV_CONF, name_servers};
+use crate::net::files::name_servers;
 
 const PORT: u16 = 53;
 const UDP_BYTES: usize = 4096;
@@ -138,10 +138,7 @@ async fn write_message(stream: &mut TcpStream, message: &[u8]) -> io::Result<()>
 /// The answer of the first server that gives one.
 async fn forward(mut servers: Vec<IpAddr>, query: Vec<u8>, protocol: Protocol) -> Option<Vec<u8>> {
     if servers.is_empty() {
-        servers = name_servers(&std::fs::read_to_string(RESOLV_CONF).unwrap_or_default());
-    }
-    if servers.is_empty() {
-        servers = name_servers(&crate::net::bridge_resolv_conf(&Default::default()));
+        servers = name_servers(&crate::net::resolvers::forwarded_resolv_conf());
     }
     for server in servers.into_iter().take(UPSTREAMS_MAX) {
         if let Ok(Ok(answer)) = timeout(UPSTREAM_TIMEOUT, ask(server, &query, protocol)).await {
