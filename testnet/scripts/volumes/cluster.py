@@ -102,6 +102,10 @@ class Cluster:
 
         run("nft", "-f", "-", stdin=DROP_UDP)
         try:
+            # Two hosts that dialed each other at once can have both kinds of connection, and an
+            # unused QUIC one lasts until its idle timeout. The last host to join has such pairs.
+            self.hosts[-1].power_off()
+            self.hosts[-1].boot()
             eventually("the hosts to use TCP", transports, {("ready", "tcp")})
             yield
         finally:
