@@ -141,6 +141,7 @@ def rollout(target: Target) -> None:
     kept = _uids(kubectl.ready_pods("app", 2)) & _uids(pods)
     expect("pods that remain after one is deleted", kept, _uids(pods[1:]))
     kubectl("scale", "deployment/app", "--replicas=0")
+    eventually("the pods to be deleted", partial(kubectl.names, "pods"), [])
     eventually("the tasks to stop", target.tasks, [])
     kubectl("scale", "deployment/app", "--replicas=1")
     settle(1, "2")

@@ -8,6 +8,7 @@ use std::path::PathBuf;
 
 use serde_json::Value;
 use testnet::fabric::Host;
+use testnet::fabric::hosts::Census;
 
 use super::pulse::{Life, Stage, now};
 use crate::commands::dispatch;
@@ -91,6 +92,8 @@ fn left_on(host: &Host) -> Vec<String> {
     let links = links.lines().filter_map(|line| Some(line.split_once(':')?.0.trim()));
     // Its bridge is the host's own.
     let links = links.filter(|name| !["lo", "eth0"].contains(name) && !name.starts_with("star-"));
+    // So is one port of it, for the router of the cluster network.
+    let links = links.skip(usize::from(Census::take().has_network_daemon(host)));
     let mounts = mounts.lines().filter(|line| line.contains(&data));
     let held = (status["free"] != status["capacity"]).then_some("something in its ledger");
     links.chain(mounts).chain(held).map(|what| format!("{} has {what}", host.name)).collect()

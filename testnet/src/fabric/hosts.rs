@@ -9,8 +9,10 @@
 //! Must never touch the caller or the caller's ancestors.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::ffi::OsStr;
 use std::io;
 use std::os::fd::{AsFd, OwnedFd};
+use std::os::unix::ffi::OsStrExt as _;
 use std::path::Path;
 use std::time::{Duration, Instant};
 
@@ -80,8 +82,14 @@ impl<'a> Marks<'a> {
 
     fn fit(&self, entry: &Entry) -> bool {
         (self.netns.is_some() && self.netns == entry.netns)
-            || self.data.is_some_and(|data| entry.uses(data))
+            || self.data.is_some_and(|data| entry.uses(data) || is_network_daemon(entry, data))
     }
+}
+
+/// It has a network namespace of its own and no parent, so only its arguments tell its host.
+fn is_network_daemon(entry: &Entry, data: &Path) -> bool {
+    let is_below = |directory: &[u8]| Path::new(OsStr::from_bytes(directory)).starts_with(data);
+    matches!(&entry.arguments[..], [_, role, directory, ..] if role == b"network-daemon" && is_below(directory))
 }
 
 /// A process that cannot be mistaken for a later one.
@@ -181,6 +189,10 @@ impl Census {
             .position(|process| Some(process.pid) == listener)
             .or_else(|| processes.iter().position(|process| self.is_agent(process.pid)))?;
         Some(processes.swap_remove(at))
+    }
+
+    pub fn has_network_daemon(&self, host: &Host) -> bool {
+        self.0.iter().any(|entry| is_network_daemon(entry, &host.data))
     }
 
     fn is_agent(&self, pid: i32) -> bool {

@@ -442,9 +442,12 @@ fn failed_init(pod: &Value, task: &TaskView) -> Option<usize> {
 }
 
 fn rollout(object: &Value, job: &Workload) -> Value {
+    // As in Kubernetes, replicas that a scale-down is ending do not count.
+    let is_kept = |it: &&Instance| job.spec.global || it.view.slot.index <= job.view.wanted;
     let live = || {
         job.tasks
             .iter()
+            .filter(is_kept)
             .filter(|it| !it.view.ended && it.view.node.is_some() && it.view.state != "lost")
     };
     let (all, updated, ready) = (
