@@ -1,6 +1,7 @@
 //! Reads and changes Kubernetes objects. There is no controller: a write updates the jobs,
 //! secrets and volumes that the object stands for, and the cluster keeps those running.
 
+mod conflicts;
 mod delete;
 mod manifests;
 
@@ -193,6 +194,8 @@ impl Service {
             .map_err(ServiceError::invalid)?;
         match resource {
             Resource::Secret => admission::redact(&mut object),
+            Resource::Service => conflicts::check_service(self, &mut object, &sent).await?,
+            Resource::Ingress => conflicts::check_ingress(self, &object, old.as_ref()).await?,
             Resource::Claim => {
                 _ = volumes::parse_name(meta(&object, "name")).map_err(ServiceError::invalid)?
             }
@@ -201,6 +204,7 @@ impl Service {
         if object.to_string().len() > DOCUMENT_BYTES_MAX {
             return Err(Bad::Invalid("the object is larger than 500 KiB".to_owned()).into());
         }
+
         let mut job = resource
             .is_workload()
             .then(|| translate(resource, &object, &snapshot.in_namespace(namespace)))

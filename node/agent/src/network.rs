@@ -28,7 +28,7 @@ use gossip_core::sign::Key;
 use runtime::net::overlay::{Status, public_key};
 use tokio::time::Instant;
 
-pub(crate) use self::commands::check_conflicts;
+pub(crate) use self::commands::{check_conflicts, check_entrances};
 pub(crate) use self::directory::Addresses;
 use self::directory::Directory;
 pub(crate) use self::launch::provide;

@@ -145,6 +145,7 @@ def ingress(target: Target) -> None:
     kubectl = target.kubectl
     ports = [{"name": "http", "port": 80, "targetPort": 8080}]
     backend = {"service": {"name": "site", "port": {"name": "http"}}}
+    other = {"service": {"name": "other", "port": {"number": 80}}}
     paths = [{"path": "/", "pathType": "Prefix", "backend": backend}]
     kubectl.apply(
         workload("Deployment", template("site", SERVE, READY)),
@@ -161,6 +162,15 @@ def ingress(target: Target) -> None:
 
     eventually("every node to serve the page", pages, [name] * 3)
     expect("hosts", [it["HOSTS"] for it in kubectl.table("ingress")], ["site.test"])
+    rules = [{"host": "site.test", "http": {"paths": [{**paths[0], "backend": other}]}}]
+    taken = json.dumps(manifest("Ingress", "second", spec={"rules": rules}))
+    expect("a taken route", kubectl.run("create", "-f-", stdin=taken, check=False).returncode, 1)
+    spec = {"type": "NodePort", "selector": {"app": "site"}}
+    for service, code in (("first", 0), ("second", 1)):
+        wanted = spec | {"ports": [{"port": 80, "nodePort": 30999}]}
+        text = json.dumps(manifest("Service", service, spec=wanted))
+        result = kubectl.run("create", "-f-", stdin=text, check=False)
+        expect(f"the {service} Service with one node port", result.returncode, code)
     kubectl("delete", "ingress", "site")
     eventually("the route to be removed", pages, [""] * 3)
 

@@ -1,6 +1,7 @@
 //! Deletes Kubernetes objects, with their jobs, values, volumes and the objects that they own.
 
 use std::collections::BTreeSet;
+use std::time::Duration;
 
 use gossip_core::object::Kind;
 use serde_json::Value;
@@ -10,11 +11,16 @@ use starling_api::frameworks::kubernetes::{
     Resource, TASK_ANNOTATION, admission, is_value_name, items, meta, value_name,
 };
 use starling_api::query::{RemoveQuery, SignalQuery};
+use starling_api::types::Complaint;
 use starling_api::volumes::CopyQuery;
 
 use super::{Target, value_kind, within};
 use crate::service::error::{ErrorKind, ServiceError};
+use crate::service::pulse::Pulse;
 use crate::service::{Principal, Service};
+
+/// How long the deletion of a workload's pod waits for its replacement.
+const REPLACED_WITHIN: Duration = Duration::from_secs(120);
 
 /// A secret or config by its name, and whether it is a secret.
 type ValueName = (String, bool);
@@ -38,7 +44,7 @@ impl Service {
         principal.authorize(Role::Deployer, "delete_kubernetes")?;
         let Target { resource, namespace, .. } = target;
         principal.check_namespace(namespace)?;
-        let _alone = self.manifests.lock().await;
+        let alone = self.manifests.lock().await;
         let snapshot = self.kubernetes_snapshot(&within(principal, namespace), resource).await?;
         let object = snapshot
             .list(resource)
@@ -58,12 +64,9 @@ impl Service {
             .as_str()
             .filter(|_| doomed.is_empty())
         {
-            self.control_task(
-                principal,
-                (task.to_owned(), "terminate".to_owned()),
-                SignalQuery { signal: None, main: true },
-            )
-            .await?;
+            drop(alone);
+            self.replace_pod(principal, target, task, &object).await?;
+            return Ok((object, Vec::new()));
         }
         let mut runs = snapshot.workloads.iter().filter(|it| {
             doomed.is_empty() && resource == Resource::Job && it.spec.run_of.is_some()
@@ -138,6 +141,38 @@ impl Service {
             &format!("{namespace}/{}/{}", resource.names().plural, target.name),
         );
         self.collect_values(principal, namespace, values).await.map(|()| (object, warnings))
+    }
+
+    /// Restarts the task of a pod. Its replacement has the same name, so this returns only when that
+    /// exists: kubectl would wait forever if it appeared between two of its requests.
+    async fn replace_pod(
+        &self,
+        principal: &Principal,
+        target: Target<'_>,
+        task: &str,
+        pod: &Value,
+    ) -> Result<(), ServiceError> {
+        if let Some(job) = items(&pod["metadata"]["ownerReferences"]).find(|it| it["kind"] == "Job")
+        {
+            let name = job["name"].as_str().unwrap_or_default();
+            let why = format!("a pod of a Job cannot be deleted alone; delete the Job {name}");
+            return Err(ServiceError::invalid(Complaint::new("unsupported", why)));
+        }
+        let (what, signal) =
+            ((task.to_owned(), "terminate".to_owned()), SignalQuery { signal: None, main: true });
+        self.control_task(principal, what, signal).await?;
+        let (reader, mut pulse) = (within(principal, target.namespace), Pulse::new(self));
+        let replaced = async {
+            loop {
+                let pods =
+                    self.kubernetes_snapshot(&reader, Resource::Pod).await?.list(Resource::Pod);
+                if pods.iter().all(|it| meta(it, "uid") != meta(pod, "uid")) {
+                    return Ok(());
+                }
+                pulse.next().await?;
+            }
+        };
+        tokio::time::timeout(REPLACED_WITHIN, replaced).await.unwrap_or(Ok(()))
     }
 
     /// Removes those of these values that no object holds and no job uses.

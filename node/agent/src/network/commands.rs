@@ -275,7 +275,15 @@ fn service_view(entry: Entry, pool: Option<&BTreeSet<std::net::Ipv4Addr>>) -> Se
 /// Refuses an ingress port or a route that another job has.
 pub(crate) async fn check_conflicts(service: &Service, spec: &JobSpec) -> Result<(), ServiceError> {
     let Some(container) = container(spec) else { return Ok(()) };
-    let wanted = &container.networking;
+    check_entrances(service, (&spec.namespace, &spec.name, false), &container.networking).await
+}
+
+/// The same for a name in a namespace. `selects` is set for that of a Kubernetes Service.
+pub(crate) async fn check_entrances(
+    service: &Service,
+    (namespace, name, selects): (&str, &str, bool),
+    wanted: &gossip_core::container::Networking,
+) -> Result<(), ServiceError> {
     if wanted.ingress.is_empty() && wanted.routes.is_empty() {
         return Ok(());
     }
@@ -290,10 +298,9 @@ pub(crate) async fn check_conflicts(service: &Service, spec: &JobSpec) -> Result
     let proxy_ports = [directory.settings.http_port, directory.settings.https_port];
     let is_proxy_port =
         |it: &&gossip_core::container::IngressPort| !it.udp && proxy_ports.contains(&it.published);
-    let others = directory
-        .services
-        .iter()
-        .filter(|it| (&it.namespace, &it.name) != (&spec.namespace, &spec.name));
+    let others = directory.services.iter().filter(|it| {
+        it.namespace != namespace || it.name != name || it.selection.is_some() != selects
+    });
     for other in others {
         let name = reference(&other.namespace, &other.name);
         let same = |it: &&gossip_core::container::IngressPort| {
@@ -309,7 +316,7 @@ pub(crate) async fn check_conflicts(service: &Service, spec: &JobSpec) -> Result
             return taken(format!("ingress port {}", port.published), &name);
         }
         for (old, _) in &other.routes {
-            let is_foreign = other.namespace != spec.namespace && old.host != "*";
+            let is_foreign = other.namespace != namespace && old.host != "*";
             if wanted
                 .routes
                 .iter()
