@@ -60,6 +60,8 @@ pub enum Kind {
     Xtables,
     /// A dnsmasq configuration.
     Dnsmasq,
+    /// A frame of a volume transfer.
+    VolumeFrame,
     /// A JSON job request.
     JobRequest,
     /// A TOML or JSON job file.
@@ -134,6 +136,7 @@ impl Input {
             Kind::Cron,
             Kind::Xtables,
             Kind::Dnsmasq,
+            Kind::VolumeFrame,
             Kind::JobRequest,
             Kind::JobFile,
             Kind::Submission,
@@ -171,6 +174,7 @@ impl Kind {
             Self::Cron => "cron",
             Self::Xtables => "xtables",
             Self::Dnsmasq => "dnsmasq",
+            Self::VolumeFrame => "volume-frame",
             Self::JobRequest => "job-request",
             Self::JobFile => "job-file",
             Self::Submission => "submission",
@@ -218,6 +222,7 @@ pub fn attempt(input: &Input) -> Result<Fate, String> {
         Kind::Platform => parsers::platform(&String::from_utf8_lossy(bytes)),
         Kind::Cron => parsers::cron(&String::from_utf8_lossy(bytes)),
         Kind::Xtables => parsers::xtables(bytes),
+        Kind::VolumeFrame => parsers::volume_frame(bytes),
         Kind::Dnsmasq => parsers::dnsmasq(&String::from_utf8_lossy(bytes)),
         Kind::JobRequest => parsers::jobs::request(bytes),
         Kind::JobFile => parsers::jobs::job_file(&String::from_utf8_lossy(bytes)),

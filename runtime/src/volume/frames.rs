@@ -167,3 +167,9 @@ pub(super) fn each_block(
     }
     Ok(())
 }
+
+/// Decodes the first frame of a transfer and encodes it again, for fuzzing.
+pub fn reencode_frame(mut bytes: &[u8]) -> io::Result<Vec<u8>> {
+    let mut encoded = Vec::new();
+    Frame::read(&mut bytes)?.write(&mut encoded).map(|()| encoded)
+}

@@ -14,6 +14,7 @@ mod tests;
 mod tree;
 
 pub use self::archive::{export, import};
+pub use self::frames::reencode_frame;
 pub use self::receive::receive;
 pub use self::send::Sender;
 pub use self::store::Store;

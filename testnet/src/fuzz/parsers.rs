@@ -13,6 +13,7 @@ use gossip_core::container::{architecture_of, normalize_path};
 use gossip_core::moment::WallTime;
 use gossip_core::schedule::Schedule;
 use runtime::net::{dnsmasq_servers, xtables_matches};
+use runtime::volume::reencode_frame;
 
 use super::{Fate, Input, Kind};
 
@@ -21,6 +22,13 @@ const EXTENSIONS: [&str; 5] = ["conntrack", "addrtype", "udp", "tcp", "multiport
 
 /// 2027-03-28 and 2027-10-31 at 00:00 UTC, an hour before Europe's clocks change.
 const CLOCK_CHANGES: [WallTime; 2] = [WallTime(1_806_192_000_000), WallTime(1_824_940_800_000)];
+
+/// `Enter`, `HardLink` and `Hole`, each as a length and CBOR.
+const VOLUME_FRAMES: [&[u8]; 3] = [
+    b"\0\0\0\x0a\xa1\x65Enter\x81\x18a",
+    b"\0\0\0\x12\xa1\x68HardLink\x82\x81\x18a\x81\x81\x18b",
+    b"\0\0\0\x0e\xa1\x64Hole\xa1\x65index\x07",
+];
 
 /// Valid inputs that the fuzzer mutates.
 pub(super) fn seeds() -> Vec<Input> {
@@ -50,6 +58,7 @@ pub(super) fn seeds() -> Vec<Input> {
         .map(|(index, info)| Input { kind: Kind::Xtables, bytes: [vec![index], info].concat() });
     texts
         .chain(structures)
+        .chain(VOLUME_FRAMES.map(|it| Input { kind: Kind::VolumeFrame, bytes: it.to_vec() }))
         .chain(objects::seeds())
         .chain(clients::seeds())
         .chain(network::seeds())
@@ -89,6 +98,19 @@ pub(super) fn path(text: &str) -> Result<Fate, String> {
     ensure(normalize_path(&normal) == normal, "normalization is not idempotent")?;
     let detour = normalize_path(&format!("/../{text}/./child/.."));
     ensure(detour == normal, "equivalent paths normalize differently")?;
+    Ok(Fate::Taken)
+}
+
+pub(super) fn volume_frame(bytes: &[u8]) -> Result<Fate, String> {
+    let Ok(encoded) = reencode_frame(bytes) else { return Ok(Fate::Refused) };
+    ensure(
+        reencode_frame(&encoded).is_ok_and(|it| it == encoded),
+        "the frame does not round-trip",
+    )?;
+    ensure(
+        reencode_frame(&encoded[..encoded.len() - 1]).is_err(),
+        "a truncated frame is accepted",
+    )?;
     Ok(Fate::Taken)
 }
 
