@@ -96,7 +96,8 @@ async fn make(args: InviteArgs, client: &mut Client, out: Output) -> Result<u8, 
     }
     let plural = if args.uses == 1 { "" } else { "s" };
     let life = times::show_duration(args.ttl);
-    let place = if args.operator { "for an operator" } else { "run it on the other host" };
+    let place =
+        if args.operator { "for an operator" } else { "for `starling join` on the other host" };
     out.note(&format!("{place}; valid for {life} and {} use{plural}", args.uses));
     if let Some(id) = reply.id {
         out.note(&format!("starling invite --revoke {}   revokes it", id.short()));
