@@ -105,6 +105,6 @@ pub use refusal::{ControlError, LaunchError, RemoveError};
 pub use session::{
     Exec, Piece, ProcessRow, Session, SessionInput, SessionOutput, SessionOver, Typed,
 };
-pub use storage::Layer;
+pub use storage::{DiffFormat, Layer};
 pub use support::Support;
 pub use sys::{give_start_back, share_heaps, use_builtin_nss};

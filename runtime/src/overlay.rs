@@ -122,6 +122,19 @@ impl Runtime {
         blocking(move || shared.apply_overlay(&config, plan)).await.map_err(|it| it.to_string())?
     }
 
+    /// Cuts a running container off from all that is outside the cluster network, or undoes that.
+    pub async fn set_outside_access(&self, id: &TaskId, is_allowed: bool) -> Result<(), String> {
+        let (shared, id) = (Arc::clone(self.shared()), id.clone());
+        let set = move || {
+            shared
+                .loans
+                .bridge()?
+                .set_connected(id.as_str(), is_allowed)
+                .map_err(|error| crate::order::chain(&error))
+        };
+        blocking(set).await.map_err(|it| it.to_string())?
+    }
+
     /// Whether the daemon of an earlier agent still runs.
     pub fn has_overlay(&self) -> bool {
         Session::is_running(self.shared().caller.path())

@@ -13,14 +13,17 @@ use tokio::sync::mpsc;
 
 use crate::control::Runtime;
 use crate::inside::{self, Deed, ExecError};
-use crate::launch::{End, Streams, TaskId};
+use crate::launch::{End, Place, Streams, TaskId};
 use crate::record::{self, RecordError};
 use crate::refusal::ControlError;
 use crate::spare;
+use crate::storage::{Diff, DiffFormat};
 use crate::watch::blocking;
 
 /// Pieces that wait in either direction.
 pub(crate) const PIECES: usize = 16;
+/// The largest piece of a diff.
+const DIFF_PIECE_BYTES: usize = 32 << 10;
 
 /// Another program inside a task.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -83,6 +86,21 @@ pub struct SessionInput(pub(crate) mpsc::Sender<Typed>);
 /// The way out.
 #[derive(Debug)]
 pub struct SessionOutput(pub(crate) mpsc::Receiver<Piece>);
+
+/// Turns what a blocking thread writes into a session's standard output.
+struct PieceWriter(mpsc::Sender<Piece>);
+
+impl io::Write for PieceWriter {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        let length = bytes.len().min(DIFF_PIECE_BYTES);
+        let sent = self.0.blocking_send(Piece::Stdout(bytes[..length].to_vec()));
+        sent.map(|()| length).map_err(|_closed| io::ErrorKind::BrokenPipe.into())
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        Ok(())
+    }
+}
 
 /// What runs inside has ended.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
@@ -154,6 +172,32 @@ impl Runtime {
     /// Unpacks the tar archive that is sent as input into a directory of a task.
     pub async fn copy_in(&self, id: &TaskId, path: &Path) -> Result<Session, ExecError> {
         inside::open(self, id, Deed::CopyIn(path.to_owned())).await
+    }
+
+    /// What a container has changed in its image, as the pieces of standard output. It may be
+    /// paused. A failure is text on standard error and an exit code.
+    pub fn diff(&self, id: &TaskId, format: DiffFormat) -> Result<Session, ExecError> {
+        let failed = |source| ControlError::Io { id: id.clone(), source };
+        let dir = spare::hold(&self.shared().tasks, id).map_err(failed)?;
+        let ((input, _), (pieces, output)) = (mpsc::channel(1), mpsc::channel(PIECES));
+        tokio::task::spawn_blocking(move || {
+            let write = || {
+                let launch = record::read_launch(dir.as_fd()).map_err(io::Error::other)?;
+                let Place::Container(container) = launch.place else {
+                    return Err(io::Error::other("a plain process has no image"));
+                };
+                let writer =
+                    io::BufWriter::with_capacity(DIFF_PIECE_BYTES, PieceWriter(pieces.clone()));
+                Diff::open(dir.as_fd(), &container)?.write(format, writer)
+            };
+            let error = write().err().map(|it| Piece::Stderr(it.to_string().into_bytes()));
+            let end = Piece::Ended(End::Exited { code: error.is_some().into() });
+            for piece in error.into_iter().chain([end]) {
+                // The reader may have left.
+                let _ = pieces.blocking_send(piece);
+            }
+        });
+        Ok(Session { input: SessionInput(input), output: SessionOutput(output) })
     }
 
     /// Whether a task takes connections at a port of its own `localhost` and, with a path, answers

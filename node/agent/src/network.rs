@@ -5,6 +5,7 @@
 //! Invariant: a container starts only after the daemon knows its address and its networks.
 
 mod acme;
+mod attachments;
 mod commands;
 mod directory;
 mod forward;
@@ -237,5 +238,10 @@ async fn apply(
     let (plan, name_server) =
         (plan::of(service, directory, &mut updater.certificates), config.node_address());
     let (status, is_routed) = service.runtime.apply_overlay(config, plan).await?;
+    for (task, is_allowed) in &directory.outside_access {
+        if let Err(error) = service.runtime.set_outside_access(task, *is_allowed).await {
+            tracing::warn!(%task, error, "cannot change the container's access to outside networks");
+        }
+    }
     Ok((status, is_routed.then_some(name_server)))
 }

@@ -83,6 +83,12 @@ pub enum Opening {
         /// In the task.
         path: String,
     },
+    /// Read what a container has changed in its image.
+    Diff {
+        /// Whether as an image layer. Otherwise each path is preceded by `A` (added), `C`
+        /// (changed) or `D` (deleted), and followed by a NUL byte.
+        layer: bool,
+    },
     /// Unpack a tar archive, which is the input.
     CopyIn {
         /// A directory in the task.

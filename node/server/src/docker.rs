@@ -5,15 +5,19 @@
 
 mod archive;
 mod attach;
+mod attachments;
 mod build;
+mod commit;
 mod console;
 mod container;
 mod create;
 mod detach;
 mod events;
 mod exec;
+mod files;
 mod filters;
 mod images;
+mod inherit;
 mod inspect;
 mod lifecycle;
 mod networks;
@@ -183,6 +187,8 @@ struct Call {
     service: Service,
     principal: Principal,
     engine: Arc<Engine>,
+    /// The minor version of the API that the client asks for.
+    version: u32,
     query: Vec<(String, String)>,
     headers: HeaderMap,
     body: Bytes,
@@ -265,8 +271,15 @@ async fn handle(
         || parts.last().is_some_and(|it| it == "wait");
     principal.authorize(if is_reading { Role::Viewer } else { Role::Deployer }, "docker")?;
     let (upgrade, method) = (head.extensions.remove::<OnUpgrade>(), head.method);
-    let mut call =
-        Call { service, principal, engine, query, headers: head.headers, body: Bytes::new() };
+    let mut call = Call {
+        service,
+        principal,
+        engine,
+        version: version.map_or(*ACCEPTED.end(), |it| it.1),
+        query,
+        headers: head.headers,
+        body: Bytes::new(),
+    };
     let upload = |body: Body| -> ByteStream {
         Box::pin(body.into_data_stream().map_err(std::io::Error::other))
     };
@@ -311,6 +324,7 @@ async fn dispatch(call: &Call, method: &str, path: &[&str], upgrade: Option<OnUp
     let answer = match (method, path) {
         ("GET" | "HEAD", ["_ping"]) => Some(Ok("OK".into_response())),
         ("GET", ["events"]) => Some(events::stream(call)),
+        ("POST", ["commit"]) => Some(Box::pin(commit::commit(call)).await),
         (_, ["containers", rest @ ..]) => Box::pin(containers(call, method, rest, upgrade)).await,
         ("POST", ["exec", id, "start"]) => Some(exec::start(call, id, upgrade).await),
         ("POST", ["exec", id, "resize"]) => Some(exec::resize(call, id).await),
@@ -331,9 +345,7 @@ async fn dispatch(call: &Call, method: &str, path: &[&str], upgrade: Option<OnUp
             ["grpc" | "session"] | ["build", ..] => {
                 "build with DOCKER_BUILDKIT=0, or with `starling build`"
             }
-            ["commit"] | ["containers", _, "export" | "changes"] => {
-                "copy files with `docker cp`, and build images from a Dockerfile"
-            }
+            ["containers", _, "export"] => "use `docker cp`, or `docker commit` and `docker save`",
             _ => "the manual's page on Docker lists what it supports",
         };
         Err(Refusal::unsupported(format!("{method} /{}", path.join("/")), hint))
@@ -365,6 +377,8 @@ async fn containers(
         ("GET", "stats") => usage::stats(call, it).await,
         ("GET", "top") => usage::top(call, &it).await,
         ("GET" | "HEAD", "archive") => archive::get(call, &it).await,
+        ("GET", "changes") => commit::diff(call, &it).await,
+        ("POST", "update") => create::update(call, &it).await,
         ("POST", "attach") => attach::attach(call, it, upgrade),
         ("POST", "resize") => attach::resize(call, &it).await,
         ("POST", "exec") => exec::create(call, &it),
@@ -375,6 +389,7 @@ async fn containers(
         ("POST", "pause" | "unpause") => lifecycle::pause(call, &it, verb).await,
         ("POST", "wait") => lifecycle::wait(call, it),
         ("POST", "rename") => create::rename(call, it).await,
+        ("DELETE", alias) if call.flag("link") => attachments::unlink(call, &it, alias).await,
         ("DELETE", "") => lifecycle::delete(call, &it).await,
         _ => return None,
     })

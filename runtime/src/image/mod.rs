@@ -28,7 +28,7 @@ mod save;
 mod source;
 mod store;
 
-pub use archive::{Changes, LoadOptions, Loaded, import, load, pack_layout};
+pub use archive::{Changes, LoadOptions, Loaded, add_layer, import, load, pack_layout};
 pub use config::{HealthCheck, ImageConfig};
 pub use digest::{BadDigest, Digest};
 pub use documents::{

@@ -14,7 +14,7 @@ use super::wire::{Deed, Errand, Word};
 use super::{copy, probe};
 use crate::capability::{Capability, CapabilitySet};
 use crate::cgroup::Joining;
-use crate::launch::{End, Launch, Place, StartFault, Streams, TaskId};
+use crate::launch::{End, Launch, Place, Start, StartFault, Streams, TaskId};
 use crate::order;
 use crate::proc::{self, ProcessMark};
 use crate::record::{self, SCRATCH};
@@ -131,6 +131,10 @@ impl Site<'_> {
     }
 
     fn exec(&self, exec: Exec) -> Result<(Pid, Ours), Word> {
+        // A held process still has handles of the host, which no program of the image may reach.
+        if self.launch.start == Start::Held {
+            return Err(Word::Refused("its program has not been started".to_owned()));
+        }
         let launch = self.launch_of(exec)?;
         let failed = |error: Errno| refused("no streams", std::io::Error::from(error));
         let (ends, ours) = streams::open(&launch, self.null, None).map_err(failed)?;

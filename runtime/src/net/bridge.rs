@@ -211,6 +211,19 @@ impl Bridge {
         Ok(route::index(&mut state.hands.links, &self.names.bridge)?.is_some())
     }
 
+    /// Brings the host's end of a task's veth up or down. The task keeps its address and routes.
+    ///
+    /// # Errors
+    /// If the kernel refuses.
+    pub fn set_connected(&self, task: &str, is_connected: bool) -> Result<(), BridgeError> {
+        let wire = &mut self.state().hands.links;
+        let (bridge, links) = (route::index(wire, &self.names.bridge)?, route::links(wire)?);
+        let own = links
+            .iter()
+            .find(|it| it.on == bridge && super::executor::alias_task(&it.alias) == Some(task));
+        Ok(own.map_or(Ok(()), |it| route::set_up(wire, &it.name, is_connected))?)
+    }
+
     /// The tasks on the bridge, with their addresses.
     pub fn tasks(&self) -> BTreeMap<String, Ipv4Addr> {
         self.state().held.iter().map(|(task, held)| (task.clone(), held.address)).collect()

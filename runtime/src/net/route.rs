@@ -157,11 +157,16 @@ pub(super) fn raise(wire: &mut Wire, name: &str, traits: &[Trait<'_>]) -> Result
         }
         done => done?,
     }
-    let mut start = LinkMessage::default();
-    start.header.flags = LinkFlags::Up;
-    start.header.change_mask = LinkFlags::Up;
-    start.attributes = vec![LinkAttribute::IfName(name.to_owned())];
-    wire.ask(0, RouteNetlinkMessage::SetLink(start))
+    set_up(wire, name, true)
+}
+
+/// Brings an interface up or down.
+pub(super) fn set_up(wire: &mut Wire, name: &str, is_up: bool) -> Result<(), WireError> {
+    let mut message = LinkMessage::default();
+    message.header.flags = if is_up { LinkFlags::Up } else { LinkFlags::empty() };
+    message.header.change_mask = LinkFlags::Up;
+    message.attributes = vec![LinkAttribute::IfName(name.to_owned())];
+    wire.ask(0, RouteNetlinkMessage::SetLink(message))
 }
 
 /// One cable: the near end plugged into a bridge, the far end made in another

@@ -10,6 +10,7 @@
 //! when another revision replaces it.
 
 mod copies;
+mod diff;
 mod shift;
 
 use std::collections::BTreeSet;
@@ -22,6 +23,8 @@ use std::path::{Path, PathBuf};
 use serde::{Deserialize, Serialize};
 
 pub(crate) use self::copies::{Copies, Mutability, ShiftedCopy};
+pub(crate) use self::diff::Diff;
+pub use self::diff::DiffFormat;
 use crate::call::Caller;
 use crate::launch::TaskId;
 use crate::order::{self, TASKS};

@@ -14,52 +14,84 @@ use crate::unpack::{self, Bounds, Digest, Form, Options, Owners};
 
 /// Writes the archive. Blocks. Sockets are left out, as `tar` does.
 pub fn export(root: BorrowedFd<'_>, output: impl Write) -> io::Result<()> {
-    let (mut archive, mut directory) = (Builder::new(output), PathBuf::new());
-    tree::walk(root, &mut |entry| match entry {
-        Entry::Enter(name, metadata) => {
-            directory.push(OsStr::from_bytes(&name));
-            let mut header = header(&mut archive, &metadata, EntryType::Directory)?;
-            let path = if name.is_empty() { Path::new(".") } else { &directory };
-            archive.append_data(&mut header, path, io::empty())
-        }
-        Entry::Leave(_) => {
-            directory.pop();
-            Ok(())
-        }
-        Entry::File(name, metadata, file, _) => {
-            let mut header = header(&mut archive, &metadata, EntryType::Regular)?;
-            let content = Exact(file.take(metadata.size));
-            archive.append_data(&mut header, directory.join(OsStr::from_bytes(&name)), content)
-        }
-        Entry::HardLink(name, first) => {
-            let mut header = Header::new_gnu();
-            header.set_entry_type(EntryType::Link);
-            header.set_size(0);
-            header.set_mode(0o644);
-            header.set_uid(0);
-            header.set_gid(0);
-            let path = directory.join(OsStr::from_bytes(&name));
-            archive.append_link(&mut header, path, OsStr::from_bytes(&first.join(&b'/')))
-        }
-        Entry::Special(name, metadata) => {
-            let path = directory.join(OsStr::from_bytes(&name));
-            let kind = match metadata.kind() {
-                FileType::Symlink => EntryType::Symlink,
-                FileType::Fifo => EntryType::Fifo,
-                FileType::CharacterDevice => EntryType::Char,
-                FileType::BlockDevice => EntryType::Block,
-                _ => return Ok(()),
-            };
-            let mut header = header(&mut archive, &metadata, kind)?;
-            match kind {
-                EntryType::Symlink => {
-                    archive.append_link(&mut header, path, OsStr::from_bytes(&metadata.target))
+    let mut archiver = Archiver::new(output);
+    tree::walk(root, &mut |entry| archiver.add(entry))?;
+    archiver.finish()
+}
+
+/// Writes the entries of a walk as a tar archive.
+pub(crate) struct Archiver<W: Write> {
+    archive: Builder<W>,
+    directory: PathBuf,
+}
+
+impl<W: Write> Archiver<W> {
+    pub(crate) fn new(output: W) -> Self {
+        Self { archive: Builder::new(output), directory: PathBuf::new() }
+    }
+
+    /// Adds an empty file to the current directory.
+    pub(crate) fn add_marker(&mut self, name: &[u8]) -> io::Result<()> {
+        let path = self.directory.join(OsStr::from_bytes(name));
+        self.archive.append_data(&mut empty_header(EntryType::Regular), path, io::empty())
+    }
+
+    pub(crate) fn add(&mut self, entry: Entry) -> io::Result<()> {
+        let Self { archive, directory } = self;
+        match entry {
+            Entry::Enter(name, metadata) => {
+                directory.push(OsStr::from_bytes(&name));
+                let mut header = header(archive, &metadata, EntryType::Directory)?;
+                let path = if name.is_empty() { Path::new(".") } else { directory.as_path() };
+                archive.append_data(&mut header, path, io::empty())
+            }
+            Entry::Leave(_) => {
+                directory.pop();
+                Ok(())
+            }
+            Entry::File(name, metadata, file, _) => {
+                let mut header = header(archive, &metadata, EntryType::Regular)?;
+                let content = Exact(file.take(metadata.size));
+                archive.append_data(&mut header, directory.join(OsStr::from_bytes(&name)), content)
+            }
+            Entry::HardLink(name, first) => {
+                let mut header = empty_header(EntryType::Link);
+                let path = directory.join(OsStr::from_bytes(&name));
+                archive.append_link(&mut header, path, OsStr::from_bytes(&first.join(&b'/')))
+            }
+            Entry::Special(name, metadata) => {
+                let path = directory.join(OsStr::from_bytes(&name));
+                let kind = match metadata.kind() {
+                    FileType::Symlink => EntryType::Symlink,
+                    FileType::Fifo => EntryType::Fifo,
+                    FileType::CharacterDevice => EntryType::Char,
+                    FileType::BlockDevice => EntryType::Block,
+                    _ => return Ok(()),
+                };
+                let mut header = header(archive, &metadata, kind)?;
+                match kind {
+                    EntryType::Symlink => {
+                        archive.append_link(&mut header, path, OsStr::from_bytes(&metadata.target))
+                    }
+                    _ => archive.append_data(&mut header, path, io::empty()),
                 }
-                _ => archive.append_data(&mut header, path, io::empty()),
             }
         }
-    })?;
-    archive.into_inner()?.flush()
+    }
+
+    pub(crate) fn finish(self) -> io::Result<()> {
+        self.archive.into_inner()?.flush()
+    }
+}
+
+fn empty_header(kind: EntryType) -> Header {
+    let mut header = Header::new_gnu();
+    header.set_entry_type(kind);
+    header.set_size(0);
+    header.set_mode(0o644);
+    header.set_uid(0);
+    header.set_gid(0);
+    header
 }
 
 /// Writes the entry's extended attributes, and returns its header.

@@ -11,8 +11,9 @@ mod send;
 mod store;
 #[cfg(test)]
 mod tests;
-mod tree;
+pub(crate) mod tree;
 
+pub(crate) use self::archive::Archiver;
 pub use self::archive::{export, import};
 pub use self::frames::reencode_frame;
 pub use self::receive::receive;

@@ -21,26 +21,26 @@ pub(super) const DEPTH_MAX: usize = 255;
 /// The kernel's limit for an extended attribute, and for the list of their names.
 const XATTR_BYTES_MAX: usize = 64 << 10;
 
-pub(super) type Name = Vec<u8>;
+pub(crate) type Name = Vec<u8>;
 
 /// Everything about an entry except a file's content.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) struct Metadata {
+pub(crate) struct Metadata {
     /// With the type bits.
-    pub(super) mode: u32,
-    pub(super) uid: u32,
-    pub(super) gid: u32,
+    pub(crate) mode: u32,
+    pub(crate) uid: u32,
+    pub(crate) gid: u32,
     /// Zero unless it is a regular file.
     pub(super) size: u64,
     pub(super) modified: (i64, u32),
-    pub(super) device: u64,
+    pub(crate) device: u64,
     /// The target of a symbolic link.
     pub(super) target: Vec<u8>,
-    pub(super) xattrs: BTreeMap<Name, Vec<u8>>,
+    pub(crate) xattrs: BTreeMap<Name, Vec<u8>>,
 }
 
 /// What the walk found, in depth-first order. The root is entered with an empty name.
-pub(super) enum Entry {
+pub(crate) enum Entry {
     Enter(Name, Metadata),
     Leave(Metadata),
     File(Name, Metadata, File, Stat),
@@ -69,7 +69,7 @@ impl Metadata {
         })
     }
 
-    pub(super) fn kind(&self) -> FileType {
+    pub(crate) fn kind(&self) -> FileType {
         FileType::from_raw_mode(self.mode)
     }
 }
@@ -118,7 +118,7 @@ pub(super) fn names(dir: BorrowedFd<'_>) -> io::Result<Vec<Name>> {
 }
 
 /// Calls `visit` for each entry. Entries that vanish or change their type meanwhile are skipped.
-pub(super) fn walk(
+pub(crate) fn walk(
     root: BorrowedFd<'_>,
     visit: &mut dyn FnMut(Entry) -> io::Result<()>,
 ) -> io::Result<()> {

@@ -321,10 +321,7 @@ fn configs_that_cannot_be_are_refused() {
             assert_refused(&tar(&parts), reason);
         }
     }
-    let none = sample(&["empty:1"], Vec::new());
-    for (_, parts) in shapes::all(&none) {
-        assert_refused(&tar(&parts), "no layers");
-    }
+
     let packed = gzip(b"{}");
     let listed = descriptor(CONFIG, &packed);
     let archive = with_manifest(&good, |manifest| manifest["config"] = listed.clone());

@@ -18,7 +18,7 @@ from ..common import (
 )
 from ..common.hosts import HOST_PACKAGES
 from ..compose.shop import shop_images
-from . import api, compose, containers, images, mounted, sdk, swarm
+from . import api, changes, compose, containers, files, images, mounted, sdk, swarm
 from .client import Tools, install_tools
 from .cluster import docker_cluster
 from .registry import REGISTRY_PACKAGES
@@ -29,6 +29,8 @@ SUITES = {
     "swarm": swarm.SCENARIOS,
     "compose": compose.SCENARIOS,
     "mounted": mounted.SCENARIOS,
+    "files": files.SCENARIOS,
+    "changes": changes.SCENARIOS,
     "containers": containers.SCENARIOS,
 }
 SCENARIOS = {

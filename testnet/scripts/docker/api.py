@@ -9,7 +9,7 @@ from .client import Client
 from .cluster import BUSYBOX, Cluster
 
 UNSUPPORTED = [
-    ("POST", "/commit?container=idle"),
+    ("GET", "/containers/idle/export"),
     ("GET", "/containers/idle/checkpoints"),
     ("GET", "/images/search?term=busybox"),
     ("POST", "/plugins/pull?remote=nosuch"),

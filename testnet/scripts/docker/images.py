@@ -75,4 +75,28 @@ def classic_build(cluster: Cluster) -> None:
     expect("image of the failed build", first.rows("images", "built:2"), [])
 
 
-SCENARIOS = [load_and_save, pull_and_push, classic_build]
+def build_options(cluster: Cluster) -> None:
+    first, second, _ = cluster.clients
+    dockerfile = f"FROM {BUSYBOX}\nCOPY . /in\nRUN grep far /etc/hosts >/in/hosts\n"
+    files = {
+        "Dockerfile": dockerfile,
+        ".dockerignore": "\ufeff * \n! kept \n",
+        "kept": "",
+        "no": "",
+    }
+    first.cli("build", "--add-host=far:192.0.2.7", "-t", "hosts", cluster.write("spaces", files))
+    seen = first.output("run", "--rm", "hosts", "sh", "-c", "ls /in; cat /in/hosts").split()
+    expect("files and hosts", seen, ["hosts", "kept", "192.0.2.7", "far"])
+
+    first.cli("build", "-t", "empty", "-", stdin="FROM scratch\nLABEL a=b\n")
+    eventually(
+        "without layers", lambda: second.inspect("image", "empty")["Config"]["Labels"], {"a": "b"}
+    )
+    archive = cluster.scratch / "empty.tar"
+    second.cli("save", "-o", archive, "empty")
+    first.cli("rmi", "empty")
+    first.cli("load", "-i", archive)
+    expect("running it", first.exit_code("run", "--rm", "empty", "true"), 125)
+
+
+SCENARIOS = [load_and_save, pull_and_push, classic_build, build_options]

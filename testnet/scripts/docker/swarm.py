@@ -126,4 +126,15 @@ def stacks(cluster: Cluster) -> None:
         eventually(f"no {kind} of the stack", left, [])
 
 
-SCENARIOS = [nodes, services, secrets_and_configs, stacks]
+def jobs(cluster: Cluster) -> None:
+    client = cluster.clients[0]
+    mode = ["--mode", "replicated-job", "--replicas", "3", "--max-concurrent", "2"]
+    client.cli("service", "create", "-q", "--name", "batch", *mode, BUSYBOX, "echo", "done")
+    expect("output", client.output("service", "logs", "--raw", "batch").split(), ["done"] * 3)
+    states = [it.split()[0] for it in client.column("CurrentState", "service", "ps", "batch")]
+    expect("tasks", states, ["Complete"] * 3)
+    client.cli("service", "rm", "batch")
+    expect("services", client.rows("service", "ls"), [])
+
+
+SCENARIOS = [nodes, services, jobs, secrets_and_configs, stacks]

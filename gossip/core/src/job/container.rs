@@ -116,6 +116,10 @@ pub struct ContainerSpec {
     /// Whether it runs to completion before the main task starts, instead of beside it.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub runs_first: bool,
+    /// Whether it is set up and then waits without running its program, so that its files can be
+    /// read and written.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub held: bool,
 }
 
 /// Which network a container has.
@@ -179,6 +183,7 @@ impl ContainerSpec {
             provided: Vec::new(),
             replica_env: BTreeMap::new(),
             runs_first: false,
+            held: false,
         }
     }
 
@@ -263,6 +268,7 @@ impl ContainerSpec {
             || !self.provided.is_empty()
             || !self.replica_env.is_empty()
             || self.runs_first
+            || self.held
             || self.trust.iter().any(|it| *it > Trust::SystemPaths)
             || self.mounts.iter().any(|it| it.is_anonymous() || !it.options().is_default())
     }

@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 use std::process::Stdio;
 
 use bytes::Bytes;
-use futures::StreamExt as _;
+use futures::{StreamExt as _, TryStreamExt as _};
 use runtime::image::Reference;
 use starling_api::file::compose::{Build, interpolate};
 use starling_api::types::Complaint;
@@ -31,6 +31,13 @@ pub trait Store {
 pub struct Built {
     pub archive: PathBuf,
     _directory: TempDir,
+}
+
+/// A piece of what the builder prints.
+#[derive(Clone, Debug)]
+pub struct Printed {
+    pub bytes: Bytes,
+    pub is_stderr: bool,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -149,6 +156,12 @@ impl Builder {
         words.extend(build.target.iter().map(|it| format!("{target}{it}")));
         words.extend(build.platform.iter().map(|it| format!("{platform}{it}")));
         words.extend(build.secrets.iter().map(|it| format!("--secret={it}")));
+        if self != Self::BuildKit {
+            words.extend(build.hosts.iter().map(|it| format!("--add-host={it}")));
+        } else if !build.hosts.is_empty() {
+            let hosts: Vec<_> = build.hosts.iter().map(|it| it.replacen(':', "=", 1)).collect();
+            words.push(format!("--opt=add-hosts={}", hosts.join(",")));
+        }
         words.extend(build.no_cache.then(|| "--no-cache".to_owned()));
         let (own, pull): (&[&str], _) = match self {
             // Docker's format keeps health checks. A network of its own would change the host's
@@ -186,7 +199,7 @@ impl Builder {
 pub async fn run(
     build: &Build,
     store: &mut impl Store,
-    output: &mpsc::Sender<Bytes>,
+    output: &mpsc::Sender<Printed>,
 ) -> Result<Built, Complaint> {
     let names = build
         .tags
@@ -212,6 +225,13 @@ pub async fn run(
             builder.offer((&written, &name), store, (directory.path(), build.pull)).await?;
         arguments.splice(1..1, offered.into_iter().map(OsString::from));
     }
+    if builder == Builder::Buildah
+        && let Some(patterns) = ignored(build).await
+    {
+        tokio::fs::write(within("ignore"), patterns).await.map_err(failed)?;
+        arguments.splice(1..1, ["--ignorefile".into(), within("ignore").into()]);
+    }
+
     let mut child = builder
         .command()
         .args(arguments)
@@ -220,8 +240,11 @@ pub async fn run(
         .spawn()
         .map_err(failed)?;
     if let Some((stdout, stderr)) = child.stdout.take().zip(child.stderr.take()) {
-        let mut pieces =
-            futures::stream::select(ReaderStream::new(stdout), ReaderStream::new(stderr));
+        let printed = |is_stderr| move |bytes| Printed { bytes, is_stderr };
+        let mut pieces = futures::stream::select(
+            ReaderStream::new(stdout).map_ok(printed(false)),
+            ReaderStream::new(stderr).map_ok(printed(true)),
+        );
         while let Some(Ok(piece)) = pieces.next().await {
             output.send(piece).await.map_err(|_closed| failed("the client left"))?;
         }
@@ -248,6 +271,23 @@ pub async fn run(
         (Builder::BuildKit, _) => {}
     }
     Ok(Built { archive, _directory: directory })
+}
+
+/// The patterns of the build's ignore file without the spaces and the byte order mark that Docker
+/// drops and Buildah does not.
+async fn ignored(build: &Build) -> Option<String> {
+    let own = build.dockerfile.with_added_extension("dockerignore");
+    let text = match tokio::fs::read_to_string(own).await {
+        Ok(text) => text,
+        Err(_missing) => {
+            tokio::fs::read_to_string(build.context.join(".dockerignore")).await.ok()?
+        }
+    };
+    let pattern = |line: &str| match line.trim().strip_prefix('!') {
+        Some(kept) => format!("!{}\n", kept.trim()),
+        None => format!("{}\n", line.trim()),
+    };
+    Some(text.trim_start_matches('\u{feff}').lines().map(pattern).collect())
 }
 
 /// The images that `FROM`, `--from` and `--mount` name: as written, and with arguments expanded.

@@ -42,6 +42,16 @@ pub(crate) fn import(
     Ok(vec![told(loaded)])
 }
 
+pub(crate) fn add_layer(
+    images: &Images,
+    mut from: Outlet,
+    name: Option<Reference>,
+    config: serde_json::Value,
+    watcher: Watcher,
+) -> Result<Vec<ImageInfo>, ImageError> {
+    Ok(vec![told(image::add_layer(images, &mut from, name, config, watcher)?)])
+}
+
 /// The image, with the names that it was given just now.
 fn told(loaded: Loaded) -> ImageInfo {
     let Loaded { info, names, .. } = loaded;

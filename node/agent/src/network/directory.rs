@@ -17,6 +17,7 @@ use runtime::net::Subnet;
 use runtime::net::overlay::Readiness;
 use starling_core::Core;
 
+use super::attachments::Attachments;
 use super::{Leaving, acme};
 use crate::objects::StoredValue;
 
@@ -31,6 +32,8 @@ pub(super) struct Directory {
     /// The oldest comes first.
     pub(super) services: Vec<Entry>,
     pub(super) acme_account: Option<StoredValue>,
+    /// See [`Attachments::outside_access`].
+    pub(super) outside_access: Vec<(runtime::TaskId, bool)>,
 }
 
 /// Another node of the overlay.
@@ -73,6 +76,7 @@ pub(super) struct Replica {
     pub(super) networks: BTreeSet<String>,
     pub(super) readiness: Readiness,
     pub(super) resolvers: Vec<IpAddr>,
+    pub(super) links: BTreeMap<String, String>,
 }
 
 /// The first container of the job that is in the overlay.
@@ -143,13 +147,15 @@ impl Directory {
                 addresses,
             })
         };
-        let services = services(core, &settings, &blocks);
+        let attachments = Attachments::of(core);
+        let services = services(core, &settings, &blocks, &attachments);
         let has_acme =
             services.iter().flat_map(|it| &it.routes).any(|it| it.0.tls == Some(Tls::Acme));
         Self {
             own_block: blocks.get(&me).copied(),
             own_port: state.node(&me).and_then(|it| Some(it.overlay.as_ref()?.port)),
             has_tasks: !core.allocations().is_empty(),
+            outside_access: attachments.outside_access(core),
             peers: blocks.iter().filter(|_| !services.is_empty()).filter_map(member).collect(),
             acme_account: has_acme
                 .then(|| stored(core, &acme::account_object(&settings)))
@@ -176,6 +182,7 @@ fn replicas(
     core: &Core,
     settings: &OverlaySettings,
     blocks: &BTreeMap<NodeId, u32>,
+    attachments: &Attachments,
 ) -> BTreeMap<JobId, Vec<Replica>> {
     let (state, me) = (core.state(), core.me());
     let others = state.all_claims().filter(|(node, _)| **node != me);
@@ -188,14 +195,19 @@ fn replicas(
             let container = spec.group(&claim.slot.group)?.tasks.first()?.run.container()?;
             // A server on the container's loopback must not become one on the host's.
             let is_remote = |it: &&IpAddr| !it.to_canonical().is_loopback() && !it.is_unspecified();
+            let attached = attachments.apply(&claim.slot.job, &container.networking);
+            let links = attached.iter().flat_map(|it| &it.links);
             Some(Replica {
                 start: Leaving::of(claim),
+                links: links
+                    .map(|(alias, name)| (alias.to_lowercase(), name.to_lowercase()))
+                    .collect(),
                 job: claim.slot.job,
                 job_name: spec.name.clone(),
                 node_name: core.node_name(node),
                 address,
                 hostname: container.hostname.clone(),
-                networks: networks(&container.networking, &spec.namespace),
+                networks: attached.map(|it| networks(it, &spec.namespace)).unwrap_or_default(),
                 readiness: readiness(claim, &container.networking),
                 resolvers: container.names.servers.iter().filter(is_remote).copied().collect(),
             })
@@ -207,8 +219,13 @@ fn replicas(
     all
 }
 
-fn services(core: &Core, settings: &OverlaySettings, blocks: &BTreeMap<NodeId, u32>) -> Vec<Entry> {
-    let (state, mut replicas) = (core.state(), replicas(core, settings, blocks));
+fn services(
+    core: &Core,
+    settings: &OverlaySettings,
+    blocks: &BTreeMap<NodeId, u32>,
+    attachments: &Attachments,
+) -> Vec<Entry> {
+    let (state, mut replicas) = (core.state(), replicas(core, settings, blocks, attachments));
     let jobs = state.services().filter(|(_, spec)| container(spec).is_some()).map(|(job, _)| *job);
     let jobs: BTreeSet<_> = jobs
         .chain(replicas.keys().copied())
@@ -229,8 +246,10 @@ fn services(core: &Core, settings: &OverlaySettings, blocks: &BTreeMap<NodeId, u
         let entry = &mut all[places[&name]];
         entry.replicas.extend(replicas.remove(&job).into_iter().flatten());
         let Some(container) = container(spec) else { continue };
-        entry.networks.extend(networks(&container.networking, &spec.namespace));
-        entry.aliases.extend(container.networking.aliases.iter().cloned());
+        if let Some(attached) = attachments.apply(&job, &container.networking) {
+            entry.networks.extend(networks(attached, &spec.namespace));
+            entry.aliases.extend(attached.aliases.iter().cloned());
+        }
         entry.ports.extend(container.ports.iter().map(|it| (it.container, it.udp)));
         // A job that is stopping gives up its ports and routes at once.
         if state.job(&job).is_some_and(|it| it.is_live()) {

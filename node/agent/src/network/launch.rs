@@ -8,7 +8,6 @@ use std::os::unix::fs::{FileExt as _, PermissionsExt as _};
 use std::path::{Path, PathBuf};
 use std::sync::Mutex;
 
-use gossip_core::overlay::NetworkSettings;
 use runtime::net::RESOLV_CONF;
 use runtime::net::overlay::{DOMAIN, resolv_conf};
 use runtime::{Network, OverlayPort, Place};
@@ -49,9 +48,7 @@ pub(crate) async fn provide(
     let (id, hash, asked) = (launch.id.clone(), launch.generation.spec, networking.clone());
     let look = move |core: &Core, _| {
         let namespace = core.state().spec(&hash).map(|it| it.namespace.clone()).unwrap_or_default();
-        let is_internal =
-            |name| core.state().value(name).is_some_and(|it: NetworkSettings| it.internal);
-        let is_internal = asked.networks_in(&namespace).iter().all(is_internal);
+        let is_internal = super::attachments::is_internal(core, &asked, &namespace);
         Facts {
             namespace,
             number: core.allocations().get(&id).and_then(|it| it.claim.address),

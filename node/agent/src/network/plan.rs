@@ -88,6 +88,7 @@ fn described(entry: &Entry, withdrawn: &BTreeSet<Leaving>) -> overlay::Service {
         networks: it.networks.clone(),
         readiness: if withdrawn.contains(&it.start) { Readiness::No } else { it.readiness },
         resolvers: it.resolvers.clone(),
+        links: it.links.clone(),
     };
     let publish = |it: &IngressPort| Publish {
         host_ip: None,

@@ -9,7 +9,9 @@ use gossip_core::state::State;
 use serde_json::Value;
 use starling_api::Ack;
 use starling_api::access::Role;
-use starling_api::frameworks::inventory::{DOCUMENT_BYTES_MAX, Document, Instance, Workload};
+use starling_api::frameworks::inventory::{
+    DOCUMENT_BYTES_MAX, Document, Instance, Workload, is_held,
+};
 use starling_api::types::Complaint;
 use starling_core::Core;
 use starling_core::view::{Ended, TaskView};
@@ -33,7 +35,14 @@ impl Service {
             let present = state
                 .jobs()
                 .filter(|(job, it)| !it.removed && state.job(&State::successor(job)).is_none());
-            let workload = |job: &JobId| {
+            let workload = |last: &JobId| {
+                let mut lineage = state.lineage(last);
+                lineage.retain(|job| !state.spec_of(job).is_some_and(|it| is_held(it.1)));
+                let job = &lineage
+                    .last()
+                    .copied()
+                    .filter(|it| state.spec_of(it).is_some())
+                    .unwrap_or(*last);
                 let (generation, spec) = state.spec_of(job).filter(|(_, it)| {
                     it.quota.is_none() && caller.sees(&it.namespace) && is_wanted(it)
                 })?;
@@ -44,7 +53,9 @@ impl Service {
                     view: core.job_view(job)?,
                     spec: spec.clone(),
                     generation,
-                    lineage: state.lineage(job),
+                    lineage,
+                    last: *last,
+                    home: spec.slots(last).next().and_then(|it| Some(state.last_run(&it)?.0)),
                     tasks,
                 })
             };

@@ -13,8 +13,8 @@ use std::path::Path;
 use std::time::Duration;
 
 use runtime::{
-    Attached, ControlError, Exec, LogRecord, LogRequest, LogStream, Piece, Recipient, Runtime,
-    Session, SessionInput, SessionOutput, StartFault, TaskId, Typed,
+    Attached, ControlError, DiffFormat, Exec, LogRecord, LogRequest, LogStream, Piece, Recipient,
+    Runtime, Session, SessionInput, SessionOutput, StartFault, TaskId, Typed,
 };
 use starling_api::session::{Frame, Opening, Size, leave, receive, send};
 use starling_api::types::Complaint;
@@ -65,6 +65,7 @@ fn what(opening: &Opening) -> String {
     match opening {
         Opening::Exec { argv, .. } => format!("exec {}", argv.first().map_or("", String::as_str)),
         Opening::Attach { .. } => "attach".to_owned(),
+        Opening::Diff { .. } => "diff".to_owned(),
         Opening::CopyOut { path, .. } => format!("copy out {path}"),
         Opening::Look { path } => format!("look at {path}"),
         Opening::CopyIn { path } => format!("copy in {path}"),
@@ -84,6 +85,8 @@ async fn open(runtime: &Runtime, task: &TaskId, opening: Opening) -> Result<Sess
         }
         Opening::CopyOut { path, name } => runtime.copy_out(task, Path::new(&path), name).await,
         Opening::Look { path } => runtime.look_at(task, Path::new(&path)).await,
+        Opening::Diff { layer: true } => runtime.diff(task, DiffFormat::Layer),
+        Opening::Diff { layer: false } => runtime.diff(task, DiffFormat::List),
         Opening::CopyIn { path } => runtime.copy_in(task, Path::new(&path)).await,
         Opening::Attach { .. } => {
             return Err(Complaint::new("internal", "not a session of its own"));

@@ -190,6 +190,9 @@ fn draft(launch: &Launch, node: &str, id: TaskId, image: &ImageConfig) -> runtim
         Program::Container(spec) => {
             let call = image::call(task, spec, image);
             request.argv = call.argv;
+            if spec.held {
+                request.start = runtime::Start::Held;
+            }
             let mut container = container(spec, launch);
             request.env = environment(launch, node, container.hostname.as_deref(), &call.env);
             request.directory = call.directory;

@@ -3,11 +3,12 @@
 
 use std::net::Ipv4Addr;
 
-use gossip_core::container::ContainerSpec;
-use gossip_core::id::JobId;
+use gossip_core::container::{ContainerSpec, Networking};
+use gossip_core::id::{JobId, NodeId};
 use gossip_core::moment::WallTime;
 use gossip_core::slot::Generation;
 use gossip_core::spec::{JobSpec, TaskSpec};
+use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use starling_core::view::{JobView, TaskView};
 
@@ -24,14 +25,39 @@ pub struct Document {
     pub value: Value,
 }
 
-/// A job that is not removed and that no later job continues.
+/// The Docker document that replaces the networks of a running job.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct Attachment {
+    pub job: JobId,
+    /// None if it has left all networks.
+    pub networking: Option<Networking>,
+}
+
+impl Attachment {
+    /// What the keys of these documents start with.
+    pub const PREFIX: &str = "attachment/";
+}
+
+/// Whether a job only gives access to the files of the container whose job it continues.
+pub fn is_held(spec: &JobSpec) -> bool {
+    spec.groups
+        .iter()
+        .flat_map(|it| &it.tasks)
+        .any(|it| it.run.container().is_some_and(|it| it.held))
+}
+
+/// A job that is not removed and that no later job continues, other than held ones.
 #[derive(Clone, Debug)]
 pub struct Workload {
     pub view: JobView,
     pub spec: JobSpec,
     pub generation: Generation,
-    /// The jobs that it continues, oldest first, and then its own id.
+    /// The jobs that it continues, oldest first, and then its own id. Held ones are left out.
     pub lineage: Vec<JobId>,
+    /// The job that a start continues: this one, or a held one after it.
+    pub last: JobId,
+    /// Where its first replica last ran, in any of these jobs.
+    pub home: Option<NodeId>,
     /// For each slot its live tasks, or else the one that ended last.
     pub tasks: Vec<Instance>,
 }

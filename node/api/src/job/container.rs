@@ -313,6 +313,7 @@ impl ContainerOptions {
             ingress: self.publish.iter().filter_map(Ports::ingress).collect(),
             routes: self.route.clone(),
             publish_not_ready: self.publish_not_ready,
+            links: BTreeMap::new(),
         }
     }
 

@@ -1,4 +1,4 @@
-//! `docker cp`: tar archives out of and into a running container.
+//! `docker cp`: tar archives out of and into a container.
 
 use std::io;
 
@@ -11,14 +11,15 @@ use starling_api::session::{self, Frame, Opening, PIECE_BYTES};
 use tokio::io::AsyncRead;
 
 use super::container::{self, Container};
+use super::files::Access;
 use super::{Call, Refusal, Reply};
-use crate::streams::{self, produced};
+use crate::streams::produced;
 
 /// Enough of an archive to hold the first entry's headers, with a long name and a long link.
 const HEAD_BYTES: usize = 16 << 10;
 
 /// The next piece of output; none after a successful end.
-async fn next(from: &mut (impl AsyncRead + Unpin)) -> Result<Option<Vec<u8>>, String> {
+pub(super) async fn next(from: &mut (impl AsyncRead + Unpin)) -> Result<Option<Vec<u8>>, String> {
     let mut said = String::new();
     loop {
         match session::receive(from).await {
@@ -35,15 +36,9 @@ async fn next(from: &mut (impl AsyncRead + Unpin)) -> Result<Option<Vec<u8>>, St
     }
 }
 
-fn place(call: &Call, it: &Container) -> Result<(String, String), Refusal> {
+fn path(call: &Call) -> Result<String, Refusal> {
     let path = call.value("path").ok_or_else(|| Refusal::bad("path is required"))?;
-    let task = it.running_task().map_err(|_stopped| {
-        Refusal::unsupported(
-            "copying files of a container that is not running",
-            "start it first, or use a volume",
-        )
-    })?;
-    Ok((task, format!("/{}", path.trim_start_matches('/'))))
+    Ok(format!("/{}", path.trim_start_matches('/')))
 }
 
 /// What the first entry of an archive says of its file, with Go's mode bits.
@@ -71,15 +66,9 @@ fn stat(head: &[u8], path: &str) -> Option<Value> {
 }
 
 pub(super) async fn get(call: &Call, it: &Container) -> Reply {
-    let (task, path) = place(call, it)?;
+    let (path, access) = (path(call)?, Access::to(call, it).await?);
     let name = (path.ends_with("/.") || path == "/").then(|| ".".to_owned());
-    let mut session = streams::open(
-        &call.service,
-        &call.principal,
-        &task,
-        Opening::CopyOut { path: path.clone(), name },
-    )
-    .await?;
+    let mut session = access.open(Opening::CopyOut { path: path.clone(), name }).await?;
     let missing = |why: String| {
         Refusal(
             StatusCode::NOT_FOUND,
@@ -95,7 +84,7 @@ pub(super) async fn get(call: &Call, it: &Container) -> Reply {
         }
     };
     let body = produced(&call.service, async move |to| {
-        let mut piece = Ok(Some(head));
+        let (_access, mut piece) = (access, Ok(Some(head)));
         while let Some(item) = piece.map_err(io::Error::other).transpose() {
             let is_last = item.is_err();
             to.send(item.map(Into::into)).await.ok().filter(|()| !is_last)?;
@@ -115,10 +104,9 @@ pub(super) async fn get(call: &Call, it: &Container) -> Reply {
 }
 
 pub(super) async fn put(call: &Call, name: &str, mut archive: ByteStream) -> Reply {
-    let (task, path) = place(call, &container::find(call, name).await?)?;
-    let (mut from, mut to) = tokio::io::split(
-        streams::open(&call.service, &call.principal, &task, Opening::CopyIn { path }).await?,
-    );
+    let (path, access) =
+        (path(call)?, Access::to(call, &container::find(call, name).await?).await?);
+    let (mut from, mut to) = tokio::io::split(access.open(Opening::CopyIn { path }).await?);
     let send = async {
         while let Some(bytes) = archive.next().await {
             for piece in bytes?.chunks(PIECE_BYTES) {

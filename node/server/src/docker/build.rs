@@ -5,10 +5,9 @@ use std::collections::BTreeMap;
 use std::io::{self, BufRead as _, Read};
 use std::path::{Component, Path};
 
-use bytes::Bytes;
 use futures::StreamExt as _;
-use serde_json::json;
-use starling_agent::images::build::{self, Store};
+use serde_json::{Value, json};
+use starling_agent::images::build::{self, Printed, Store};
 use starling_agent::peer::write_timeout::Impatience;
 use starling_agent::service::ByteStream;
 use starling_agent::service::error::ServiceError;
@@ -27,7 +26,7 @@ const CONTEXT_BYTES_MAX: u64 = 16 << 30;
 /// How much of its last output a quiet build shows if it fails.
 const QUIET_BYTES_MAX: usize = 64 << 10;
 /// Parameters that the builder does not get.
-const UNUSED: [&str; 12] = [
+const UNUSED: [&str; 11] = [
     "cachefrom",
     "cgroupparent",
     "cpuperiod",
@@ -35,7 +34,6 @@ const UNUSED: [&str; 12] = [
     "cpusetcpus",
     "cpusetmems",
     "cpushares",
-    "extrahosts",
     "memory",
     "memswap",
     "shmsize",
@@ -132,6 +130,7 @@ pub(super) async fn build(mut call: Call, context: ByteStream) -> Reply {
         labels: pairs("labels")?,
         target: call.value("target").map(str::to_owned),
         platform: call.value("platform").map(str::to_owned),
+        hosts: call.values("extrahosts").map(str::to_owned).collect(),
         no_cache: call.flag("nocache"),
         pull: call.flag("pull"),
         ..Build::default()
@@ -142,33 +141,43 @@ pub(super) async fn build(mut call: Call, context: ByteStream) -> Reply {
         .map_err(io::Error::other)
         .flatten();
     unpacked.map_err(|error| Refusal::bad(format!("cannot read the build context: {error}")))?;
+    if !request.dockerfile.metadata().is_ok_and(|it| it.is_file() && it.len() > 0) {
+        return Err(Refusal::bad(format!(
+            "{} is missing or empty in the build context",
+            dockerfile.display()
+        )));
+    }
     json_lines(produced(&call.service.clone(), async move |to| {
         let (_directory, is_quiet, (output, mut pieces)) =
-            (directory, call.flag("q"), mpsc::channel::<Bytes>(16));
+            (directory, call.flag("q"), mpsc::channel(16));
         let is_set =
             |name: &&str| call.value(name).is_some_and(|it| !["0", "null", "[]"].contains(&it));
         let unused = UNUSED.into_iter().filter(is_set).collect::<Vec<_>>().join(", ");
         let show = async {
             let mut held = Vec::<u8>::new();
-            let mut next = Some(Bytes::from(if unused.is_empty() {
-                String::new()
-            } else {
-                format!("WARNING: these options have no effect: {unused}\n")
-            }));
-            while let Some(piece) = next {
-                if is_quiet {
-                    held.extend_from_slice(&piece);
-                    held.drain(..held.len().saturating_sub(QUIET_BYTES_MAX));
-                } else if !piece.is_empty() {
-                    send_line(&to, &json!({ "stream": String::from_utf8_lossy(&piece) })).await;
+            if !unused.is_empty() && !is_quiet {
+                let warning = format!("WARNING: these options have no effect: {unused}\n");
+                send_line(&to, &json!({ "stream": warning })).await;
+            }
+            while let Some(Printed { bytes, is_stderr }) = pieces.recv().await {
+                held.extend_from_slice(&bytes);
+                held.drain(..held.len().saturating_sub(QUIET_BYTES_MAX));
+                if !is_quiet {
+                    let text = String::from_utf8_lossy(&bytes);
+                    let text = if is_stderr {
+                        format!("\x1b[91m{text}\x1b[0m")
+                    } else {
+                        text.into_owned()
+                    };
+                    send_line(&to, &json!({ "stream": text })).await;
                 }
-                next = pieces.recv().await;
             }
             held
         };
         let (built, held) = tokio::join!(run(&mut call, &request, output), show);
-        if built.is_err() && !held.is_empty() {
-            send_line(&to, &json!({ "stream": String::from_utf8_lossy(&held) })).await;
+        let held = String::from_utf8_lossy(&held);
+        if built.is_err() && is_quiet && !held.is_empty() {
+            send_line(&to, &json!({ "stream": held })).await;
         }
         let lines = match built {
             Ok(id) if is_quiet => vec![json!({ "stream": format!("{id}\n") })],
@@ -182,13 +191,10 @@ pub(super) async fn build(mut call: Call, context: ByteStream) -> Reply {
                     .chain([built].into_iter().chain(tagged).map(|it| json!({ "stream": it })))
                     .collect()
             }
-            Err(complaint) => vec![images::failure(
-                &[complaint.hint.clone().unwrap_or_default(), complaint.one_line()]
-                    .into_iter()
-                    .rev()
-                    .collect::<Vec<_>>()
-                    .join("; "),
-            )],
+            Err(complaint) => vec![failed_command(&held).unwrap_or_else(|| {
+                let parts = [complaint.one_line()].into_iter().chain(complaint.hint.clone());
+                images::failure(&parts.collect::<Vec<_>>().join("; "))
+            })],
         };
         for line in lines {
             send_line(&to, &line).await;
@@ -196,11 +202,22 @@ pub(super) async fn build(mut call: Call, context: ByteStream) -> Reply {
     }))
 }
 
+/// The error for a `RUN` that failed under Buildah. The Docker CLI exits with its code.
+fn failed_command(output: &str) -> Option<Value> {
+    let (step, status) = output.rsplit_once("at STEP \"RUN ")?.1.rsplit_once("\": ")?;
+    let code: u8 = status.lines().next()?.rsplit_once("exit status ")?.1.parse().ok()?;
+    let shell = if step.starts_with('[') { "" } else { "/bin/sh -c " };
+    let mut line =
+        images::failure(&format!("The command '{shell}{step}' returned a non-zero code: {code}"));
+    line["errorDetail"]["code"] = code.into();
+    Some(line)
+}
+
 /// Returns the image's id.
 async fn run(
     call: &mut Call,
     request: &Build,
-    output: mpsc::Sender<Bytes>,
+    output: mpsc::Sender<Printed>,
 ) -> Result<String, Complaint> {
     let built = build::run(request, call, &output).await?;
     let archive = ReaderStream::with_capacity(

@@ -18,6 +18,8 @@ pub(super) struct Console {
     pub(super) input: watch::Sender<Option<mpsc::Sender<Frame>>>,
     /// Set while a restart is under way, during which `--rm` must not remove the container.
     pub(super) is_restarting: watch::Sender<bool>,
+    /// Held while a job is submitted for the container, and while its files are used without it.
+    pub(super) files: Arc<tokio::sync::Mutex<()>>,
 }
 
 /// By container id. A console lasts as long as a request holds it.

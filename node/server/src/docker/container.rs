@@ -1,16 +1,18 @@
 //! Finds containers: those that were created through this API, and the tasks of other jobs.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use gossip_core::id::JobId;
 use gossip_core::moment::WallTime;
 use gossip_core::object::Kind;
 use gossip_core::spec::Streams;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 use starling_api::Ack;
-use starling_api::frameworks::inventory::{Instance, Workload};
+use starling_api::frameworks::inventory::{Attachment, Instance, Workload, is_held};
 
+use super::inherit::Inherited;
 use super::{Call, Refusal, entries, id_of};
 
 /// The label of a job that holds its container's id.
@@ -27,6 +29,8 @@ pub(super) struct Record {
     pub(super) image_id: String,
     /// The body of the request that created it.
     pub(super) config: Value,
+    #[serde(default)]
+    pub(super) inherited: Inherited,
     #[serde(skip)]
     pub(super) key: String,
 }
@@ -40,6 +44,25 @@ pub(super) struct Container {
     /// Without its tasks. None until the container is first started.
     pub(super) job: Option<Arc<Workload>>,
     pub(super) task: Option<Instance>,
+    pub(super) last: Option<Last>,
+    /// Whether its networks were ever changed while it ran.
+    pub(super) has_attachment: bool,
+}
+
+/// The newest job of a container, which may be a held one.
+#[derive(Clone, Debug)]
+pub(super) struct Last {
+    pub(super) job: JobId,
+    pub(super) is_held: bool,
+    /// The job whose spec selects its writable layer.
+    pub(super) writer: Arc<Workload>,
+}
+
+impl Last {
+    fn of(job: &Arc<Workload>) -> Self {
+        let is_held = job.last != job.view.id || is_held(&job.spec);
+        Self { job: job.last, is_held, writer: Arc::clone(job) }
+    }
 }
 
 pub(super) async fn all(call: &Call) -> Result<Vec<Container>, Refusal> {
@@ -73,12 +96,22 @@ pub(super) async fn all(call: &Call) -> Result<Vec<Container>, Refusal> {
             namespace: job.spec.namespace.clone(),
             record: None,
             job: Some(job.clone()),
+            last: Some(Last::of(&job)),
             task: Some(task),
+            has_attachment: false,
         }));
     }
-    for document in call.service.list_documents(&call.principal, Kind::Docker).await? {
+    let documents = call.service.list_documents(&call.principal, Kind::Docker).await?;
+    let attached = documents.iter().filter_map(|it| {
+        Some((it.namespace.clone(), it.key.strip_prefix(Attachment::PREFIX)?.to_owned()))
+    });
+    let attached: BTreeSet<_> = attached.collect();
+    for document in documents {
         let Ok(record) = serde_json::from_value::<Record>(document.value) else { continue };
-        let (job, task) = started.remove(&(document.namespace.clone(), record.id.clone())).unzip();
+        let found = started.remove(&(document.namespace.clone(), record.id.clone()));
+        let last = found.as_ref().map(|it| Last::of(&it.0));
+        let (job, task) = found.filter(|it| !is_held(&it.0.spec)).unzip();
+        let has_attachment = attached.contains(&(document.namespace.clone(), document.key.clone()));
         let (id, name) = (record.id.clone(), call.shown(&document.namespace, &record.name));
         all.push(Container {
             id,
@@ -87,6 +120,8 @@ pub(super) async fn all(call: &Call) -> Result<Vec<Container>, Refusal> {
             record: Some(Record { key: document.key, ..record }),
             job,
             task: task.flatten(),
+            last,
+            has_attachment,
         });
     }
     all.sort_by_key(|it| std::cmp::Reverse(it.created()));

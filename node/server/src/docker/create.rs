@@ -10,8 +10,11 @@ use starling_api::Ack;
 use starling_api::query::Named;
 
 use super::container::{self, Container, ID_LABEL, Record};
-use super::translate::Translation;
-use super::{Call, Refusal, Reply, created, entries, id_of, lifecycle, networks, no_content, text};
+use super::translate::{Translation, is_unset};
+use super::{
+    Call, Refusal, Reply, created, entries, id_of, inherit, lifecycle, networks, no_content, ok,
+    text,
+};
 
 pub(super) async fn create(call: &Call) -> Reply {
     let (mut config, id) = (call.json()?, id_of(&rand::random::<u128>().to_string()));
@@ -44,6 +47,8 @@ pub(super) async fn create(call: &Call) -> Reply {
         Err(other) => return Err(other),
     };
     networks::use_names(call, &mut config).await?;
+    use_current_fields(&mut config);
+    let inherited = inherit::of(call, &mut config, &name).await?;
     let _alone = call.engine.names.lock().await;
     let others = container::all(call).await?;
     check_name(&name, &others)?;
@@ -58,6 +63,7 @@ pub(super) async fn create(call: &Call) -> Reply {
         node: call.service.node().to_string(),
         image_id,
         config,
+        inherited,
         key: String::new(),
     };
     let (mut spec, warnings) = job(&record, call.namespace(), &others)?;
@@ -70,10 +76,32 @@ pub(super) async fn create(call: &Call) -> Reply {
         (record.id.clone(), record.name.clone(), call.namespace().to_owned());
     call.engine.events.container(
         "create",
-        &Container { id, name, namespace, record: Some(record), job: None, task: None },
+        &Container {
+            id,
+            name,
+            namespace,
+            record: Some(record),
+            job: None,
+            task: None,
+            last: None,
+            has_attachment: false,
+        },
     );
     lifecycle::sweep(call, others);
     created(reply)
+}
+
+/// Renames the fields that docker-py spells or places differently.
+fn use_current_fields(config: &mut Value) {
+    for (old, new) in [
+        ("/Runtime", "Runtime"),
+        ("/HostConfig/CPURealtimePeriod", "CpuRealtimePeriod"),
+        ("/HostConfig/CPURealtimeRuntime", "CpuRealtimeRuntime"),
+    ] {
+        if let Some(value) = config.pointer_mut(old).map(Value::take).filter(|it| !is_unset(it)) {
+            config["HostConfig"][new] = value;
+        }
+    }
 }
 
 fn check_name(name: &str, others: &[Container]) -> Result<(), Refusal> {
@@ -125,6 +153,7 @@ pub(super) fn job(
     others: &[Container],
 ) -> Result<(JobSpec, Vec<String>), Refusal> {
     let mut config = record.config.clone();
+    record.inherited.apply(&mut config);
     let platform = config.as_object_mut().and_then(|it| it.remove("Platform"));
     if let Some(owner) = text(&config["HostConfig"]["NetworkMode"]).strip_prefix("container:") {
         let found = others
@@ -149,6 +178,7 @@ pub(super) fn job(
         .filter_map(|it| it.job.as_ref())
         .any(|it| it.spec.name == plain);
     let mut it = Translation::new(&config);
+    it.inherited_mounts.clone_from(&record.inherited.mounts);
     it.set(
         "name",
         own.unwrap_or_else(|| {
@@ -186,6 +216,40 @@ pub(super) fn job(
         }
     }
     Ok((spec, it.warnings))
+}
+
+/// Changes limits and the restart policy. They belong to the job, so they apply from the next start.
+pub(super) async fn update(call: &Call, it: &Container) -> Reply {
+    let _alone = call.engine.names.lock().await;
+    let it = &container::find(call, &it.id).await?;
+    let mut record = it.record.clone().ok_or_else(|| {
+        Refusal::unsupported("updating the task of a job", "use `starling update`")
+    })?;
+    let is_limit = |name: &str| {
+        ["Blkio", "Cpu", "Kernel", "Memory", "NanoCpus", "PidsLimit", "RestartPolicy"]
+            .iter()
+            .any(|it| name.starts_with(it))
+    };
+    let is_given = |(name, value): &(&String, &Value)| {
+        !is_unset(if *name == "RestartPolicy" { &value["Name"] } else { value })
+    };
+    for (name, value) in entries(&call.json()?).filter(is_given) {
+        if !is_limit(name) {
+            return Err(Refusal::bad(format!(
+                "{name} cannot be updated; create the container again"
+            )));
+        }
+        record.config["HostConfig"][name] = value.clone();
+    }
+    let (mut spec, mut warnings) = job(&record, &it.namespace, &container::all(call).await?)?;
+    call.principal.admit(&mut spec)?;
+    it.store(call, Some(&record)).await?;
+    call.engine.events.container("update", it);
+    warnings.extend(
+        it.is_active()
+            .then(|| format!("{0} keeps its old settings until `docker restart {0}`", it.name)),
+    );
+    ok(json!({ "Warnings": warnings }))
 }
 
 pub(super) async fn rename(call: &Call, mut it: Container) -> Reply {

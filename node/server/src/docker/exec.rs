@@ -27,6 +27,8 @@ struct Exec {
     task: String,
     config: Value,
     state: watch::Sender<State>,
+    /// The exit code for a program that does not exist.
+    missing_code: i32,
 }
 
 #[derive(Clone, Debug)]
@@ -84,6 +86,8 @@ pub(super) fn create(call: &Call, it: &Container) -> Reply {
         task,
         config,
         state: watch::Sender::new(State::Created),
+        // Docker changed it in the release of this API version.
+        missing_code: if call.version < 43 { 126 } else { 127 },
     }));
     created(json!({ "Id": id }))
 }
@@ -178,7 +182,7 @@ async fn run(
                 Ok(Some(Frame::Failed(it))) => (
                     1,
                     format!("{}\r\n", it.one_line()).into_bytes(),
-                    Some(streams::exit_code(&it)),
+                    Some(streams::exit_code(&it).min(exec.missing_code)),
                 ),
                 Ok(Some(_)) => continue,
                 Ok(None) | Err(_) => return 137,

@@ -32,7 +32,7 @@ pub(super) async fn dispatch(call: &Call, method: &str, path: &[&str]) -> Option
     })
 }
 
-async fn detail(call: &Call, name: &str) -> Result<ImageDetail, Refusal> {
+pub(super) async fn detail(call: &Call, name: &str) -> Result<ImageDetail, Refusal> {
     let found = call
         .service
         .inspect_image(&call.principal, Named { name: name.to_owned() })
@@ -44,7 +44,7 @@ async fn detail(call: &Call, name: &str) -> Result<ImageDetail, Refusal> {
 }
 
 /// `name` with the request's tag or digest.
-fn tagged(call: &Call, name: &str) -> String {
+pub(super) fn tagged(call: &Call, name: &str) -> String {
     call.value("tag").map_or(name.to_owned(), |tag| {
         format!("{name}{}{tag}", if tag.contains(':') { '@' } else { ':' })
     })
@@ -107,8 +107,10 @@ fn inspect(ImageDetail { image, config, .. }: &ImageDetail) -> Value {
         "Id": image.id,
         "RepoTags": tags,
         "RepoDigests": digests,
-        "Parent": "",
-        "Comment": "",
+        "Parent": text(&config["parent"]),
+        "Comment": text(&config["comment"]),
+        "Container": text(&config["container"]),
+        "ContainerConfig": config["container_config"],
         "Created": image.created,
         "Author": text(&config["author"]),
         "Config": config.get("config").unwrap_or(&json!({})),

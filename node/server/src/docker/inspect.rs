@@ -14,16 +14,16 @@ use super::{Call, Reply, create, entries, items, networks, ok, text, words};
 const NEVER: &str = "0001-01-01T00:00:00Z";
 
 /// The job that it runs as, or would.
-fn spec(it: &Container) -> Option<JobSpec> {
+pub(super) fn spec(it: &Container) -> Option<JobSpec> {
     let planned = it
         .record
         .as_ref()
-        .filter(|_| !it.is_active())
+        .filter(|_| !it.is_active() || it.has_attachment)
         .and_then(|record| create::job(record, &it.namespace, &[]).ok());
     planned.map(|it| it.0).or_else(|| Some(it.job.as_ref()?.spec.clone()))
 }
 
-fn main_task(spec: Option<&JobSpec>) -> Option<&TaskSpec> {
+pub(super) fn main_task(spec: Option<&JobSpec>) -> Option<&TaskSpec> {
     spec?.groups.first()?.tasks.first()
 }
 
@@ -31,7 +31,7 @@ fn health(it: &Container) -> Option<&'static str> {
     Some(it.task.as_ref()?.view.health.as_ref()?.state.as_str())
 }
 
-fn image_id(it: &Container) -> String {
+pub(super) fn image_id(it: &Container) -> String {
     let pinned = || Some(format!("sha256:{}", it.job.as_ref()?.main_task()?.run.image()?.id?));
     it.record
         .as_ref()
@@ -106,8 +106,8 @@ fn endpoints(
         it.task.as_ref().and_then(|it| it.address).map_or(String::new(), |it| it.to_string());
     let endpoint = |name: &String| {
         let dns_names = own.map(|it| &it.networking.aliases);
-        let given = &it.config()["NetworkingConfig"]["EndpointsConfig"][name]["Aliases"];
-        let aliases = if it.record.is_some() { given.clone() } else { json!(dns_names) };
+        let given = &it.config()["NetworkingConfig"]["EndpointsConfig"][name];
+        let aliases = if it.record.is_some() { given["Aliases"].clone() } else { json!(dns_names) };
         (
             name.clone(),
             json!({
@@ -117,7 +117,8 @@ fn endpoints(
                 "IPPrefixLen": if address.is_empty() { 0 } else { 32 },
                 "Aliases": aliases,
                 "DNSNames": dns_names,
-                "DriverOpts": null,
+                "DriverOpts": given["DriverOpts"],
+                "Links": given["Links"],
             }),
         )
     };
@@ -240,8 +241,14 @@ fn derived(spec: &JobSpec, task: &TaskSpec) -> Value {
     })
 }
 
+/// Its configuration, without what its image says.
+pub(super) fn settings(it: &Container) -> Value {
+    let of_job = || it.job.as_ref().and_then(|job| Some(derived(&job.spec, job.main_task()?)));
+    it.record.as_ref().map(|it| it.config.clone()).or_else(of_job).unwrap_or(json!({}))
+}
+
 /// Fills in what the image says where the container says nothing.
-fn inherit(config: &mut Value, image: &Value) {
+pub(super) fn inherit(config: &mut Value, image: &Value) {
     let own = words(&config["Env"]);
     let is_replaced =
         |it: &String| own.iter().any(|own| own.split('=').next() == it.split('=').next());
@@ -273,12 +280,7 @@ pub(super) async fn inspect(call: &Call, it: &Container) -> Reply {
     let spec = spec(it);
     let (task, view) = (main_task(spec.as_ref()), it.task.as_ref().map(|it| &it.view));
     let own = task.and_then(|it| it.run.container());
-    let mut config = it
-        .record
-        .as_ref()
-        .map(|it| it.config.clone())
-        .or(spec.as_ref().zip(task).map(|(spec, task)| derived(spec, task)))
-        .unwrap_or(json!({}));
+    let mut config = settings(it);
     let [_, host] = ["NetworkingConfig", "HostConfig"]
         .map(|field| config.as_object_mut().and_then(|it| it.remove(field)));
     let mut host = host.filter(Value::is_object).unwrap_or(json!({}));

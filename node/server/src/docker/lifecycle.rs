@@ -5,7 +5,7 @@ use std::time::Duration;
 use axum::http::StatusCode;
 use axum::response::IntoResponse as _;
 use gossip_core::id::JobId;
-use gossip_core::spec::JobKind;
+use gossip_core::spec::{JobKind, JobSpec};
 use serde_json::json;
 use starling_agent::event_loop::handle::wall_now;
 use starling_agent::service::pulse::Pulse;
@@ -14,8 +14,8 @@ use starling_api::query::{Named, RemoveQuery, SignalQuery, StopQuery};
 use starling_api::types::{Launched, Submission};
 use tokio::time::{Instant, timeout};
 
-use super::container::{self, Container};
-use super::{Call, Refusal, Reply, create, json_lines, no_content, ok};
+use super::container::{self, Container, Record};
+use super::{Call, Refusal, Reply, attachments, create, json_lines, no_content, ok};
 use crate::streams::{produced, send_line};
 
 /// How long a start waits for a node to take the container.
@@ -33,7 +33,7 @@ fn whole_job(it: &Container) -> Result<Option<JobId>, Refusal> {
             it.name
         )));
     }
-    Ok(it.job.as_ref().map(|it| it.view.id))
+    Ok(it.last.as_ref().map(|it| it.job))
 }
 
 /// Looks at a container until `is_reached`; none once it is gone.
@@ -56,7 +56,11 @@ pub(super) async fn start(call: &Call, it: &Container) -> Reply {
         return Ok(StatusCode::NOT_MODIFIED.into_response());
     }
     let console = call.engine.consoles.of(&it.id);
-    let submitted = submit(call, it, console.started.receiver_count() > 0).await;
+    let submitted = {
+        let _alone = console.files.lock().await;
+        let is_attached = console.started.receiver_count() > 0;
+        submit_start(call, it, is_attached).await
+    };
     console.started.send_replace(submitted.as_ref().ok().copied());
     let launched = match submitted {
         Ok(job) => launched(call, job).await,
@@ -82,38 +86,71 @@ pub(super) async fn start(call: &Call, it: &Container) -> Reply {
     launched.and_then(|()| no_content())
 }
 
-async fn submit(call: &Call, it: &Container, is_attached: bool) -> Result<JobId, Refusal> {
-    let (service, principal, ended) = (&call.service, &call.principal, whole_job(it)?);
+/// Stops the container's held job, if it has one.
+pub(super) async fn release(call: &Call, it: &Container) -> Result<(), Refusal> {
+    if let Some(last) = it.last.as_ref().filter(|it| it.is_held) {
+        call.service
+            .stop_job(&call.principal, StopQuery { wait: true }, last.job.to_string(), Ack::Local)
+            .await?;
+    }
+    Ok(())
+}
+
+async fn submit_start(call: &Call, it: &Container, is_attached: bool) -> Result<JobId, Refusal> {
+    let all = container::all(call).await?;
+    // A held job may have been added since the caller looked.
+    let it = all
+        .iter()
+        .find(|now| now.id == it.id && now.last.as_ref().is_some_and(|it| it.is_held))
+        .unwrap_or(it);
     let Some(record) = &it.record else {
-        return Ok(service
-            .start_job(principal, ended.map(|it| it.to_string()).unwrap_or_default(), Ack::Local)
-            .await?
-            .1
-            .job);
+        let job = whole_job(it)?.map(|it| it.to_string()).unwrap_or_default();
+        return Ok(call.service.start_job(&call.principal, job, Ack::Local).await?.1.job);
     };
-    let (mut spec, _) = create::job(record, &it.namespace, &container::all(call).await?)?;
-    for task in spec.tasks_mut() {
-        task.attached = is_attached;
-        // The container keeps its image when the name is given to another.
-        if let Some(image) = task.run.image_mut().filter(|_| !record.image_id.is_empty()) {
-            let present =
-                service.inspect_image(principal, Named { name: image.name.clone() }).await;
+    let mut spec = next_spec(call, it, record, &all).await?;
+    spec.tasks_mut().for_each(|it| it.attached = is_attached);
+    submit(call, it, spec).await
+}
+
+/// The job that a start submits. It keeps what selects the writable layer.
+pub(super) async fn next_spec(
+    call: &Call,
+    it: &Container,
+    record: &Record,
+    all: &[Container],
+) -> Result<JobSpec, Refusal> {
+    let (mut spec, _) = create::job(record, &it.namespace, all)?;
+    let before = it.last.as_ref().map(|it| &it.writer);
+    spec.update.anew = before.map_or(0, |it| it.spec.update.anew);
+    // The container keeps its image when the name is given to another.
+    for image in spec.tasks_mut().filter_map(|it| it.run.image_mut()) {
+        if let Some(pinned) = before.and_then(|it| it.container()?.image()) {
+            image.clone_from(pinned);
+        } else if !record.image_id.is_empty() {
+            let present = call
+                .service
+                .inspect_image(&call.principal, Named { name: image.name.clone() })
+                .await;
             if !present.is_ok_and(|it| it.image.id.to_string() == record.image_id) {
                 image.name.clone_from(&record.image_id);
             }
         }
     }
-    let accepted = match ended {
+    Ok(spec)
+}
+
+/// Submits the container's next job.
+pub(super) async fn submit(call: &Call, it: &Container, spec: JobSpec) -> Result<JobId, Refusal> {
+    release(call, it).await?;
+    let (service, principal) = (&call.service, &call.principal);
+    let accepted = match whole_job(it)? {
         Some(job) => service.start_job_as(principal, job, spec, Ack::Local).await?,
         None => {
             service
                 .submit_spec(
                     principal,
                     Ack::Local,
-                    Submission {
-                        nowhere_else: true,
-                        ..Submission::new(spec, Some(record.id.clone()))
-                    },
+                    Submission { nowhere_else: true, ..Submission::new(spec, Some(it.id.clone())) },
                 )
                 .await?
         }
@@ -122,7 +159,7 @@ async fn submit(call: &Call, it: &Container, is_attached: bool) -> Result<JobId,
 }
 
 /// Waits until the program runs. A job that cannot start is stopped.
-async fn launched(call: &Call, job: JobId) -> Result<(), Refusal> {
+pub(super) async fn launched(call: &Call, job: JobId) -> Result<(), Refusal> {
     let deadline = Instant::now() + PLACED_WITHIN;
     let refusal = loop {
         match call.service.wait_for_launch(&call.principal, job.to_string()).await? {
@@ -333,17 +370,22 @@ async fn remove(call: &Call, it: &Container) -> Result<(), Refusal> {
             removed => _ = removed?,
         }
     }
-    it.store(call, None).await?;
+    {
+        let _alone = call.engine.names.lock().await;
+        attachments::forget(call, it).await?;
+        it.store(call, None).await?;
+    }
     console.started.send_replace(None);
     call.engine.events.container("destroy", it);
     Ok(())
 }
 
 pub(super) async fn delete(call: &Call, it: &Container) -> Reply {
+    let console = call.engine.consoles.of(&it.id);
+    let _alone = console.files.lock().await;
+    let it = &container::find(call, &it.id).await?;
     whole_job(it)?;
-    if call.flag("link") {
-        return Err(Refusal::unsupported("links", "containers find each other by name"));
-    }
+
     if it.is_active() && !call.flag("force") {
         return Err(Refusal::conflict(format!(
             "cannot remove container \"/{}\": container is running: stop the container before \
@@ -353,14 +395,14 @@ pub(super) async fn delete(call: &Call, it: &Container) -> Reply {
     }
     signal_and_wait(call, it, SIGKILL, KILLED_WITHIN).await?;
     // Removing a job deletes its anonymous volumes. Without -v it stays, stopped, and keeps them.
-    let has_data = it.job.as_ref().filter(|job| {
-        job.spec.has_anonymous_volumes()
-            && it.record.is_some()
-            && it.config()["HostConfig"]["AutoRemove"] != true
-    });
-    if let Some(job) = has_data.filter(|_| !call.flag("v")) {
-        end_job(call, it, job.view.id).await?;
-        return remove(call, &Container { job: None, ..it.clone() })
+    let spec = it.job.as_ref().map(|it| it.spec.clone()).or_else(|| super::inspect::spec(it));
+    let has_data = spec.is_some_and(|it| it.has_anonymous_volumes())
+        && it.record.is_some()
+        && it.config()["HostConfig"]["AutoRemove"] != true;
+    if let Some(last) = it.last.as_ref().filter(|_| has_data && !call.flag("v")) {
+        release(call, it).await?;
+        end_job(call, it, last.job).await?;
+        return remove(call, &Container { job: None, last: None, ..it.clone() })
             .await
             .and_then(|()| no_content());
     }

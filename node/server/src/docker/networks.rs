@@ -3,17 +3,21 @@
 use std::collections::BTreeMap;
 
 use axum::http::StatusCode;
-use axum::response::IntoResponse as _;
+
 use gossip_core::container::DEFAULT_NETWORK;
 use serde_json::{Value, json};
 use starling_api::Ack;
 use starling_api::network::CreateNetwork;
 
-use super::container::{self, Record};
+use super::container::{self, user_labels};
 use super::translate::{network_name, set_fields};
-use super::{Call, Refusal, Reply, created, entries, id_of, inspect, no_content, ok, text};
+use super::{
+    Call, Refusal, Reply, attachments, created, entries, id_of, inspect, no_content, ok, text,
+};
 
 const BUILT_IN: [&str; 3] = ["bridge", "host", "none"];
+/// Marks a network that was created with the driver `bridge`, which clients expect to see again.
+const BRIDGE_LABEL: &str = "starling.docker.bridge";
 
 pub(super) async fn dispatch(call: &Call, method: &str, path: &[&str]) -> Option<Reply> {
     Some(match (method, path) {
@@ -25,7 +29,7 @@ pub(super) async fn dispatch(call: &Call, method: &str, path: &[&str]) -> Option
             async { remove(call, &find(call, name).await?).await }.await.and_then(|()| no_content())
         }
         ("POST", [name, verb @ ("connect" | "disconnect")]) => {
-            connect(call, name, *verb == "connect").await
+            attachments::connect(call, name, *verb == "connect").await
         }
         _ => return None,
     })
@@ -60,14 +64,14 @@ async fn all(call: &Call) -> Result<Vec<Value>, Refusal> {
             "Ingress": false,
             "Containers": {},
             "Options": { "starling.network": reference },
-            "Labels": labels,
+            "Labels": user_labels(labels),
         })
     };
     let own = call.service.list_networks(&call.principal).await?.items;
     let own = own.iter().map(|it| {
         one(
             &shown(call, &it.namespace, &it.name),
-            "overlay",
+            if it.labels.contains_key(BRIDGE_LABEL) { "bridge" } else { "overlay" },
             format!("{}/{}", it.namespace, it.name),
             it.internal,
             &it.labels,
@@ -147,6 +151,9 @@ async fn list(call: &Call) -> Reply {
 
 async fn inspect(call: &Call, name: &str) -> Reply {
     let mut network = find(call, name).await?;
+    if call.value("scope").is_some_and(|it| network["Scope"] != it) {
+        return Err(Refusal(StatusCode::NOT_FOUND, format!("network {name} not found")));
+    }
     for it in container::all(call).await?.iter().filter(|it| it.is_active()) {
         if let Some(endpoint) =
             inspect::summary(call, it)["NetworkSettings"]["Networks"].get(text(&network["Name"]))
@@ -183,8 +190,10 @@ async fn create(call: &Call) -> Reply {
             format!("{name} is a pre-defined network or no valid name"),
         ));
     }
+    let is_bridge = body["Driver"] != "overlay" && body["Scope"] != "swarm";
+    let labels = entries(&body["Labels"]).map(|(key, it)| (key.clone(), text(it).to_owned()));
     let labels =
-        entries(&body["Labels"]).map(|(key, it)| (key.clone(), text(it).to_owned())).collect();
+        labels.chain(is_bridge.then(|| (BRIDGE_LABEL.to_owned(), "true".to_owned()))).collect();
     call.service
         .create_network(
             &call.principal,
@@ -230,34 +239,4 @@ async fn prune(call: &Call) -> Reply {
         }
     }
     ok(json!({ "NetworksDeleted": removed }))
-}
-
-async fn connect(call: &Call, name: &str, joins: bool) -> Reply {
-    let (body, name) = (call.json()?, reference(call, name).await?);
-    let it = container::find(call, text(&body["Container"])).await?;
-    let record = it.record.clone().filter(|_| !it.is_active());
-    let mut record: Record = record.ok_or_else(|| {
-        Refusal::unsupported("changing the networks of a running container", "stop it first")
-    })?;
-    let mode = network_name(text(&record.config["HostConfig"]["NetworkMode"])).to_owned();
-    let mut endpoints = record.config["NetworkingConfig"]["EndpointsConfig"]
-        .as_object()
-        .cloned()
-        .unwrap_or_default();
-    if mode != "none" && (mode != "bridge" || endpoints.is_empty()) {
-        endpoints.entry(mode).or_insert(json!({}));
-    }
-    if joins {
-        endpoints.insert(name, body["EndpointConfig"].clone());
-    } else if endpoints.remove(&name).is_none() {
-        return Err(Refusal::bad(format!(
-            "container {} is not connected to network {name}",
-            it.id
-        )));
-    }
-    record.config["HostConfig"]["NetworkMode"] =
-        endpoints.keys().next().map_or("none", String::as_str).into();
-    record.config["NetworkingConfig"] = json!({ "EndpointsConfig": endpoints });
-    super::create::job(&record, &it.namespace, &[])?;
-    it.store(call, Some(&record)).await.map(|()| StatusCode::OK.into_response())
 }

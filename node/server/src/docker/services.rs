@@ -13,7 +13,7 @@ use starling_api::times::timestamp;
 use starling_api::types::{Change, Submission};
 
 use super::container::ID_LABEL;
-use super::{Call, Refusal, Reply, attach, created, id_of, ok, text};
+use super::{Call, Refusal, Reply, attach, created, entries, id_of, ok, text};
 
 pub(super) async fn dispatch(call: &Call, method: &str, path: &[&str]) -> Option<Reply> {
     Some(match (method, path) {
@@ -31,14 +31,15 @@ pub(super) async fn dispatch(call: &Call, method: &str, path: &[&str]) -> Option
 
 async fn all(call: &Call) -> Result<Vec<Workload>, Refusal> {
     let is_service = |it: &gossip_core::spec::JobSpec| {
-        it.kind == JobKind::Service && !it.labels.contains_key(ID_LABEL)
+        (it.kind == JobKind::Service || it.labels.contains_key(translate::SPEC_LABEL))
+            && !it.labels.contains_key(ID_LABEL)
     };
     Ok(call
         .service
         .list_workloads(&call.principal, is_service)
         .await?
         .into_iter()
-        .filter(|it| it.view.state.is_live())
+        .filter(|it| it.view.state.is_live() || it.spec.kind == JobKind::Batch)
         .collect())
 }
 
@@ -50,7 +51,7 @@ async fn find(call: &Call, name: &str) -> Result<Workload, Refusal> {
     let all = all(call).await?;
     let found = all
         .iter()
-        .find(|it| name_of(call, it) == name)
+        .rfind(|it| name_of(call, it) == name)
         .or_else(|| all.iter().find(|it| it.view.id.to_string().starts_with(name)));
     found
         .cloned()
@@ -74,8 +75,11 @@ fn describe(call: &Call, job: &Workload) -> Value {
         timestamp(job.view.submitted),
         json!({ "Spec": spec["EndpointSpec"], "Ports": spec["EndpointSpec"]["Ports"] }),
     );
+    let job_status = (job.spec.kind == JobKind::Batch)
+        .then(|| json!({ "JobIteration": { "Index": 0 }, "LastExecution": created }));
     json!({
         "ID": job.view.id,
+        "JobStatus": job_status,
         "Version": { "Index": job.generation.counter },
         "CreatedAt": created,
         "UpdatedAt": created,
@@ -93,7 +97,11 @@ async fn list(call: &Call) -> Reply {
             && filters.has_labels(&it["Spec"]["Labels"])
             && filters.is(
                 "mode",
-                if it["Spec"]["Mode"].get("Global").is_some() { "global" } else { "replicated" },
+                match entries(&it["Spec"]["Mode"]).next().map(|it| it.0.as_str()) {
+                    Some("Global") => "global",
+                    Some("ReplicatedJob") => "replicated-job",
+                    _ => "replicated",
+                },
             )
     };
     let with_status = |job: &Workload| {
@@ -102,7 +110,7 @@ async fn list(call: &Call) -> Reply {
             service["ServiceStatus"] = json!({
                 "RunningTasks": job.view.running,
                 "DesiredTasks": job.view.wanted,
-                "CompletedTasks": 0,
+                "CompletedTasks": job.tasks.iter().filter(|it| is_complete(it)).count(),
             });
         }
         service
@@ -113,6 +121,9 @@ async fn list(call: &Call) -> Reply {
 async fn inspect(call: &Call, name: &str) -> Reply {
     let job = find(call, name).await?;
     let mut service = describe(call, &job);
+    if call.flag("insertDefaults") {
+        translate::insert_defaults(&mut service["Spec"], &job.spec);
+    }
     service["PreviousSpec"] = json!(
         call.service
             .inspect_job(&call.principal, job.view.id.to_string())
@@ -125,6 +136,10 @@ async fn inspect(call: &Call, name: &str) -> Reply {
 
 async fn create(call: &Call) -> Reply {
     let (spec, warnings) = translate::job(call, call.json()?, None).await?;
+    // A job that has completed no longer reserves its name in the cluster.
+    if all(call).await?.iter().any(|it| it.spec.reference() == spec.reference()) {
+        return Err(Refusal::conflict(format!("service {} already exists", spec.name)));
+    }
     let (_, accepted) = call
         .service
         .submit_spec(&call.principal, Ack::default(), Submission::new(spec, None))
@@ -164,6 +179,10 @@ async fn remove(call: &Call, name: &str) -> Reply {
     Ok(StatusCode::OK.into_response())
 }
 
+fn is_complete(it: &Instance) -> bool {
+    it.view.ended && it.view.exit_code == Some(0)
+}
+
 fn task_id(it: &Instance) -> String {
     id_of(&format!("{} {}", it.reference(), it.view.tender))[..25].to_owned()
 }
@@ -198,6 +217,7 @@ async fn tasks(call: &Call) -> Result<Vec<(Value, Value, bool)>, Refusal> {
         let spec = translate::spec_of(call, &job.spec);
         for it in &job.tasks {
             let state = match it.view.state.as_str() {
+                _ if job.spec.kind == JobKind::Batch && is_complete(it) => "complete",
                 "running"
                     if it.view.health.as_ref().is_some_and(|it| {
                         it.state != gossip_core::health::HealthState::Healthy
@@ -231,10 +251,20 @@ async fn tasks(call: &Call) -> Result<Vec<(Value, Value, bool)>, Refusal> {
                 "Labels": {},
                 "Spec": spec["TaskTemplate"],
                 "ServiceID": job.view.id,
-                "Slot": if job.spec.global { 0 } else { it.view.slot.index },
+                // The slots of a job are counted from zero.
+                "Slot": match job.spec.kind {
+                    JobKind::Batch => it.view.slot.index.saturating_sub(1),
+                    _ if job.spec.global => 0,
+                    _ => it.view.slot.index,
+                },
                 "NodeID": it.view.node,
                 "Status": status,
-                "DesiredState": if is_wanted { "running" } else { "shutdown" },
+                "JobIteration": (job.spec.kind == JobKind::Batch).then(|| json!({ "Index": 0 })),
+                "DesiredState": match job.spec.kind {
+                    JobKind::Batch => "complete",
+                    _ if is_wanted => "running",
+                    _ => "shutdown",
+                },
             });
             found.push((
                 task,

@@ -2,6 +2,8 @@
 //!
 //! Invariant: a field that is set is applied, refused, or named in a warning.
 
+use std::collections::{BTreeMap, BTreeSet};
+
 use gossip_core::container::{
     ApiAccess, MountOptions, MountSpec, Provided, ProvidedMount, normalize_path,
 };
@@ -64,15 +66,8 @@ const OF_CLIENTS: [&str; 8] = [
     "/HostConfig/ContainerIDFile",
 ];
 /// Without these a container would not be what was asked for, so a warning is not enough.
-const REFUSED: [&str; 7] = [
-    "VolumeDriver",
-    "VolumesFrom",
-    "Links",
-    "Runtime",
-    "MaskedPaths",
-    "ReadonlyPaths",
-    "DeviceCgroupRules",
-];
+const REFUSED: [&str; 6] =
+    ["VolumesFrom", "Links", "Runtime", "MaskedPaths", "ReadonlyPaths", "DeviceCgroupRules"];
 
 /// A configuration whose fields are taken out as they are translated.
 #[derive(Debug)]
@@ -82,6 +77,9 @@ pub(super) struct Translation {
     pub(super) warnings: Vec<String>,
     /// Whether it uses a path, a port or a device of the host that its client is on.
     pub(super) is_local: bool,
+    /// Added where the configuration mounts nothing itself.
+    pub(super) inherited_mounts: Vec<MountSpec>,
+    links: BTreeMap<String, String>,
 }
 
 pub(super) fn is_unset(value: &Value) -> bool {
@@ -128,9 +126,22 @@ pub(super) fn network_name(name: &str) -> &str {
     if ["", "default"].contains(&name) { "bridge" } else { name }
 }
 
+/// The container and the alias of `NAME[:ALIAS]`, or of `/NAME:/OWNER/ALIAS`.
+pub(super) fn link(text: &str) -> (&str, &str) {
+    let (name, alias) = text.split_once(':').unwrap_or((text, text));
+    (name.trim_start_matches('/'), alias.rsplit('/').next().unwrap_or(alias))
+}
+
 impl Translation {
     pub(super) fn new(config: &Value) -> Self {
-        Self { left: config.clone(), fields: Map::new(), warnings: Vec::new(), is_local: false }
+        Self {
+            left: config.clone(),
+            fields: Map::new(),
+            warnings: Vec::new(),
+            is_local: false,
+            inherited_mounts: Vec::new(),
+            links: BTreeMap::new(),
+        }
     }
 
     fn take(&mut self, pointer: &str) -> Value {
@@ -156,6 +167,12 @@ impl Translation {
             self.warnings
                 .push("the log driver none has no effect; Starling keeps the output".to_owned());
         }
+        let driver = text(&self.left["HostConfig"]["LogConfig"]["Type"]);
+        if !["", "local", "json-file"].contains(&driver) {
+            return Err(Refusal::bad(format!(
+                "logger: no log driver named '{driver}' is registered"
+            )));
+        }
         for (pointer, field) in SAME {
             let value = self.take(pointer);
             self.set(field, value);
@@ -165,6 +182,14 @@ impl Translation {
         self.set("command", command.into());
         let (entrypoint, health) = (self.take("/Entrypoint"), self.health()?);
         let (all_mounts, provided) = self.mounts(access).map_err(Refusal::bad)?;
+        let has_volume = all_mounts.iter().any(|it| matches!(it, MountSpec::Volume { .. }));
+        match text(&self.left["HostConfig"]["VolumeDriver"]) {
+            "" | "local" => _ = self.take("/HostConfig/VolumeDriver"),
+            _ if has_volume => {
+                return Err(Refusal::unsupported("volume drivers", "remove this option"));
+            }
+            _ => {}
+        }
         self.limits();
         self.network()?;
         if let Some(node) = node.filter(|_| self.is_local) {
@@ -190,6 +215,7 @@ impl Translation {
                 it.entrypoint = (!is_unset(&entrypoint) || entrypoint.is_array())
                     .then(|| words(&entrypoint).into_iter().filter(|it| !it.is_empty()).collect());
                 (it.mounts, it.provided) = (all_mounts.clone(), provided.clone());
+                it.networking.links.clone_from(&self.links);
             }
         }
         starling_agent::tasks::request::check_flags(&spec).map(|()| spec).map_err(invalid)
@@ -318,6 +344,11 @@ impl Translation {
         for mount in items(&self.take("/HostConfig/Mounts")) {
             all.push(long_mount(mount)?);
         }
+        for mount in std::mem::take(&mut self.inherited_mounts) {
+            if all.iter().all(|it| normalize_path(it.target()) != normalize_path(mount.target())) {
+                all.push(mount);
+            }
+        }
         for (target, _) in entries(&self.take("/Volumes")) {
             if all.iter().all(|it| normalize_path(it.target()) != normalize_path(target)) {
                 all.push(mounts::volume(target)?);
@@ -355,17 +386,21 @@ impl Translation {
             self.set("network", mode.into());
             return Ok(());
         }
-        let mut networks: std::collections::BTreeSet<_> =
-            entries(&endpoints).map(|it| network_name(it.0)).collect();
+        let links = entries(&endpoints).flat_map(|it| words(&it.1["Links"]));
+        for given in links.chain(words(&self.take("/HostConfig/Links"))) {
+            let (name, alias) = link(&given);
+            self.links.insert(alias.to_owned(), name.to_owned());
+        }
+        let mut networks: BTreeSet<_> = entries(&endpoints).map(|it| network_name(it.0)).collect();
         networks.extend((mode != "bridge" || networks.is_empty()).then_some(mode));
         networks.into_iter().for_each(|it| self.push("network", it.to_owned()));
         for (name, endpoint) in entries(&endpoints) {
             words(&endpoint["Aliases"]).into_iter().for_each(|it| self.push("network_alias", it));
             for field in set_fields(endpoint)
                 .into_iter()
-                .filter(|it| !["Aliases", "NetworkID", "DNSNames"].contains(&it.as_str()))
+                .filter(|it| !["Aliases", "Links", "NetworkID", "DNSNames"].contains(&it.as_str()))
             {
-                if field.starts_with("IP") || field == "Links" {
+                if field.starts_with("IP") {
                     return Err(Refusal::unsupported(
                         format!("{field} on the network {name}"),
                         "addresses are assigned, and containers find each other by name",
@@ -489,7 +524,7 @@ mod tests {
             (Some(1 << 26), 1, false)
         );
         assert_eq!(task.run.container().and_then(|it| it.api_access()), Some(ApiAccess::Viewer));
-        assert_eq!(translated(json!({ "VolumesFrom": ["b"] })).expect_err("refused").0, 501);
+        assert_eq!(translated(json!({ "Runtime": "kata" })).expect_err("refused").0, 501);
         let (spec, _) =
             translated(json!({ "PortBindings": { "80/tcp": [{ "HostPort": "8080" }] } }))
                 .expect("valid");

@@ -4,7 +4,6 @@ use std::fs::File;
 use std::io;
 use std::path::{Path, PathBuf, absolute};
 
-use bytes::Bytes;
 use clap::Args;
 use starling_agent::images::build::{self, Store};
 use starling_api::file::compose::Build;
@@ -87,10 +86,10 @@ pub(in crate::cli) async fn image(
     client: &mut Client,
     out: Output,
 ) -> Result<Done, Failed> {
-    let (output, mut pieces) = mpsc::channel::<Bytes>(16);
+    let (output, mut pieces) = mpsc::channel(16);
     let show = async {
         let (mut kept, mut stderr) = (Vec::new(), tokio::io::stderr());
-        while let Some(piece) = pieces.recv().await {
+        while let Some(build::Printed { bytes: piece, .. }) = pieces.recv().await {
             if out.format == Format::Human {
                 let _closed = stderr.write_all(&piece).await.and(stderr.flush().await);
             } else {

@@ -82,6 +82,28 @@ pub fn import(
     Ok(Loaded { info, names, known })
 }
 
+/// Makes an image of a config whose layers are in the store, and one more layer. Blocks.
+///
+/// # Errors
+///
+/// If the archive is no valid layer, or a layer of the config is missing.
+pub fn add_layer(
+    images: &Images,
+    from: &mut dyn Read,
+    name: Option<Reference>,
+    mut config: serde_json::Value,
+    watcher: Watcher,
+) -> Result<Loaded, ImageError> {
+    let options = LoadOptions::default();
+    let staged = images.stage(from, "the layer", None, &options.bounds, watcher)?;
+    let layers = config.pointer_mut("/rootfs/diff_ids").and_then(|it| it.as_array_mut());
+    layers.into_iter().for_each(|all| all.push(staged.diff_id().to_string().into()));
+    let (config, names) = (config.to_string().into_bytes(), Vec::from_iter(name));
+    let known = images.get(&Digest::of(&config)).is_some();
+    let info = images.commit(&config, None, vec![staged], &names, options.origin)?;
+    Ok(Loaded { info, names, known })
+}
+
 /// Remembers how an archive begins and ends. A layer has a digest by which to tell whether it
 /// was cut off between two entries; a root has only its end.
 struct Ending<'a> {

@@ -26,7 +26,7 @@ use std::io::Read;
 use super::{ImageError, ImageInfo, Images, Origin, Reference, Watcher};
 use crate::unpack::Bounds;
 
-pub use import::{Changes, import};
+pub use import::{Changes, add_layer, import};
 pub use layout::pack_layout;
 
 pub(super) use budget::Budget;

@@ -56,9 +56,7 @@ impl Wanted {
             );
             return Err(bad_archive(why));
         }
-        if diff_ids.is_empty() {
-            return Err(bad_archive("one of its images has no layers"));
-        }
+
         let layers = files.into_iter().zip(diff_ids);
         let layers = layers.map(|(file, diff_id)| WantedLayer { file, diff_id }).collect();
         let id = Digest::of(&config);

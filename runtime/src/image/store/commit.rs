@@ -56,11 +56,7 @@ impl Images {
             }
         }
         let said = ImageConfig::parse(config)?;
-        // That they are not too many was seen when it was read.
-        if said.layers.is_empty() {
-            let why = "it has no layers".to_owned();
-            return Err(ImageError::Document { what: "the image's config".to_owned(), why });
-        }
+
         let (layers, _here) = self.0.gather(&said.layers, &staged)?;
         let record = ImageRecord {
             version: VERSION,

@@ -127,7 +127,8 @@ impl Names {
         let name = query.name.to_ascii().trim_end_matches('.').to_ascii_lowercase();
         let is_ours = name.ends_with(&format!(".{DOMAIN}"))
             || reversed(&name).is_some_and(|it| self.range.contains(it));
-        match self.records(client, &name, query) {
+        let linked = if let Client::Task(it) = client { it.links.get(&name) } else { None };
+        match self.records(client, linked.unwrap_or(&name), query) {
             Some(records) => {
                 let asked = records.into_iter().filter(|it| it.record_type() == query.query_type);
                 let record = |data| Record::from_rdata(query.name.clone(), TTL, data);

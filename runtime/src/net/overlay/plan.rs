@@ -1,6 +1,6 @@
 //! What the agent and the network daemon say to each other, one JSON document per line.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 
@@ -11,7 +11,7 @@ use crate::container::{Protocol, Publish};
 use crate::net::Subnet;
 
 /// Raise it when the documents change. An agent replaces a daemon of another version.
-const PROTOCOL: u32 = 2;
+const PROTOCOL: u32 = 3;
 
 /// What a daemon is started with. A change needs a new daemon.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -105,6 +105,8 @@ pub struct Replica {
     pub readiness: Readiness,
     /// Where its queries for other names go, instead of the host's resolver.
     pub resolvers: Vec<IpAddr>,
+    /// Names that only it resolves, each with the name that it stands for. All are in lower case.
+    pub links: BTreeMap<String, String>,
 }
 
 /// Whether a replica should get new connections.

@@ -74,6 +74,7 @@ pub(super) mod tests {
             networks: networks.clone(),
             readiness: *readiness,
             resolvers: Vec::new(),
+            links: BTreeMap::new(),
         };
         Service {
             name: name.to_owned(),

@@ -2,7 +2,7 @@
 //!
 //! Invariant: a checked value holds only names that are safe in DNS answers and HTTP headers.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::str::FromStr;
 
@@ -31,6 +31,9 @@ pub struct Networking {
     /// More DNS names of the job.
     #[serde(skip_serializing_if = "BTreeSet::is_empty")]
     pub aliases: BTreeSet<String>,
+    /// Names that only this job resolves, each with the name that it stands for.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub links: BTreeMap<String, String>,
     /// Ports that every node forwards to a ready replica.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub ingress: Vec<IngressPort>,
@@ -99,15 +102,21 @@ impl Networking {
     }
 
     pub(super) fn check(&self) -> Result<(), String> {
-        let counts =
-            [self.networks.len(), self.aliases.len(), self.ingress.len(), self.routes.len()];
+        let counts = [
+            self.networks.len(),
+            self.aliases.len(),
+            self.links.len(),
+            self.ingress.len(),
+            self.routes.len(),
+        ];
         if counts.into_iter().any(|count| count > PARTS_MAX) {
             return Err(format!(
-                "at most {PARTS_MAX} networks, aliases, ingress ports and routes are allowed"
+                "at most {PARTS_MAX} networks, aliases, links, ingress ports and routes are allowed"
             ));
         }
         self.networks.iter().try_for_each(|name| check_network(name))?;
-        self.aliases.iter().try_for_each(|name| check_dns_name(name))?;
+        let links = self.links.keys().chain(self.links.values());
+        self.aliases.iter().chain(links).try_for_each(|name| check_dns_name(name))?;
         let mut seen = BTreeSet::new();
         for IngressPort { published, target, udp } in &self.ingress {
             if *published == 0 || *target == 0 {

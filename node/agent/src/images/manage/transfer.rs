@@ -106,6 +106,31 @@ impl Service {
         }
     }
 
+    /// Makes an image of `base` and one more layer. `config` is the base's with the changes that
+    /// the caller wants, and `query` is as for an import.
+    pub async fn commit_image(
+        &self,
+        principal: &Principal,
+        (base, mut config): (&str, serde_json::Value),
+        query: Vec<(String, String)>,
+        layer: ByteStream,
+    ) -> Result<ByteStream, ServiceError> {
+        principal.authorize_cluster(Role::Deployer, "commit_image")?;
+        let (name, changes, _) = described(&query)?;
+        starling_api::image_config::merge(&mut config, &serde_json::json!(changes));
+        let (turn, held) =
+            (turn(self).await?, here(self, one(self, base).await?.view.id, base).await?);
+        self.audit(
+            principal,
+            "commit_image",
+            &name.as_ref().map(ToString::to_string).unwrap_or_default(),
+        );
+        Ok(take_in(self.clone(), turn, layer, move |images, from, watcher| {
+            let _held = held;
+            sources::add_layer(images, from, name, config, watcher)
+        }))
+    }
+
     /// `GET /v1/images/save?name=…&name=…`: an archive that `docker load` takes too.
     pub async fn save_images(
         &self,

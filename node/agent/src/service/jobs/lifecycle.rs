@@ -7,6 +7,7 @@ use gossip_core::fact::{ClaimState, TaskEnd};
 use gossip_core::id::JobId;
 use gossip_core::spec::{GroupSpec, JobSpec};
 use starling_api::access::Role;
+use starling_api::frameworks::inventory::is_held;
 use starling_api::query::{RemoveQuery, StopQuery};
 use starling_api::types::{Accepted, Complaint, Durable, Launched};
 use starling_core::Core;
@@ -73,7 +74,15 @@ impl Service {
                 .lineage(&named)
                 .pop()
                 .filter(|it| state.job(it).is_some_and(|it| !it.removed))?;
-            Some((job, state.spec_of(&job)?.1.as_asked(), core.is_over(&job)))
+            let mut specs =
+                state.lineage(&job).into_iter().rev().filter_map(|it| state.spec_of(&it));
+            let is_held_now = state.spec_of(&job).is_some_and(|it| is_held(it.1));
+            // A held job ends within moments, and the start waits for that.
+            Some((
+                job,
+                specs.find(|it| !is_held(it.1))?.1.as_asked(),
+                is_held_now || core.is_over(&job),
+            ))
         };
         let (job, spec, is_over) =
             self.agent.look(latest).await?.ok_or_else(|| ServiceError::no_such_job(&text))?;

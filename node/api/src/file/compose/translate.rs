@@ -107,6 +107,8 @@ pub struct Build {
     pub platform: Option<String>,
     /// The values of `--secret`.
     pub secrets: Vec<String>,
+    /// More entries of `/etc/hosts`, each as `NAME:ADDRESS`.
+    pub hosts: Vec<String>,
     pub no_cache: bool,
     pub pull: bool,
     /// Whether an image of this name does not make the build unnecessary.
@@ -245,6 +247,10 @@ impl Project {
             target: keys.text("build.target"),
             platform: None,
             secrets: items(&keys.take("build.secrets")).filter_map(secret).collect(),
+            hosts: items(&keys.take("build.extra_hosts"))
+                .filter_map(Value::as_str)
+                .map(|it| it.replacen('=', ":", 1))
+                .collect(),
             no_cache: keys.take("build.no_cache") == true,
             pull: keys.take("build.pull") == true,
             always: false,

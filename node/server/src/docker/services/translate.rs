@@ -1,7 +1,7 @@
 //! Translates between a Swarm service's spec and a job.
 
 use gossip_core::container::ImageSpec;
-use gossip_core::spec::{JobSpec, Streams};
+use gossip_core::spec::{JobKind, JobSpec, Streams};
 use serde_json::{Value, json};
 
 use crate::docker::container::user_labels;
@@ -9,7 +9,7 @@ use crate::docker::translate::{Translation, capitalize, set_fields};
 use crate::docker::{Call, Refusal, entries, items, networks, text, words};
 
 /// The label of a job that holds the spec that it was made from.
-const SPEC_LABEL: &str = "starling.docker.spec";
+pub(super) const SPEC_LABEL: &str = "starling.docker.spec";
 const IMAGE: &str = "/TaskTemplate/ContainerSpec/Image";
 const REPLICAS: &str = "/Mode/Replicated/Replicas";
 const FORCE: &str = "/TaskTemplate/ForceUpdate";
@@ -71,6 +71,8 @@ pub(super) fn spec_of(call: &Call, job: &JobSpec) -> Value {
     spec["Name"] = call.shown(&job.namespace, &job.name).into();
     spec["Mode"] = if job.global {
         json!({ "Global": {} })
+    } else if job.kind == JobKind::Batch {
+        json!({ "ReplicatedJob": { "MaxConcurrent": job.max_concurrent, "TotalCompletions": group.map(|it| it.count) } })
     } else {
         json!({ "Replicated": { "Replicas": group.map(|it| it.count) } })
     };
@@ -78,6 +80,21 @@ pub(super) fn spec_of(call: &Call, job: &JobSpec) -> Value {
         task.and_then(|it| it.run.image()).map_or("<process>", |it| &it.name).into();
     spec["TaskTemplate"]["ForceUpdate"] = job.update.anew.into();
     spec
+}
+
+/// Adds the update settings that are in effect. A rollback uses them too.
+pub(super) fn insert_defaults(spec: &mut Value, job: &JobSpec) {
+    let it = &job.update;
+    for (field, rolls_back) in [("UpdateConfig", it.rolls_back), ("RollbackConfig", false)] {
+        if spec[field].is_null() {
+            spec[field] = json!({
+                "Parallelism": it.parallelism,
+                "Monitor": it.monitor_ms.saturating_mul(1_000_000),
+                "FailureAction": if rolls_back { "rollback" } else { "pause" },
+                "Order": if it.starts_first { "start-first" } else { "stop-first" },
+            });
+        }
+    }
 }
 
 fn take(spec: &mut Value, pointer: &str) -> Value {
@@ -123,6 +140,9 @@ pub(super) async fn job(
     old: Option<&JobSpec>,
 ) -> Result<(JobSpec, Vec<String>), Refusal> {
     capitalize(&mut sent);
+    if old.is_some_and(|it| it.kind == JobKind::Batch) {
+        return Err(Refusal::unsupported("updating a job", "remove it and create it again"));
+    }
     if let Some(old) = old.filter(|it| !it.labels.contains_key(SPEC_LABEL)) {
         return adjust(call, sent, old).map(|it| (it, Vec::new()));
     }
@@ -229,15 +249,29 @@ pub(super) async fn job(
 
 fn scheduling(it: &mut Translation, left: &mut Value) -> Result<(), Refusal> {
     let mode = take(left, "/Mode");
-    if mode.get("ReplicatedJob").or(mode.get("GlobalJob")).is_some() {
-        return Err(Refusal::unsupported("job modes", "use `starling run --array`"));
+    if mode.get("GlobalJob").is_some() {
+        return Err(Refusal::unsupported("global jobs", "use the mode replicated-job"));
     }
-    let replicas = mode["Replicated"]["Replicas"].as_u64().unwrap_or(1);
-    it.fields.extend([if mode.get("Global").is_some() {
-        ("global".to_owned(), true.into())
+    if let Some(job) = mode.get("ReplicatedJob") {
+        let at_once = job["MaxConcurrent"].as_u64().unwrap_or(1);
+        it.fields
+            .insert("array".to_owned(), job["TotalCompletions"].as_u64().unwrap_or(at_once).into());
+        it.set("max_concurrent", at_once.into());
+        let policy = take(left, "/TaskTemplate/RestartPolicy");
+        if policy["Condition"] != "none" {
+            it.set(
+                "restart",
+                format!("on-failure:{}", policy["MaxAttempts"].as_u64().unwrap_or(0)).into(),
+            );
+        }
+    } else if mode.get("Global").is_some() {
+        it.set("global", true.into());
     } else {
-        ("replicas".to_owned(), replicas.into())
-    }]);
+        it.fields.insert(
+            "replicas".to_owned(),
+            mode["Replicated"]["Replicas"].as_u64().unwrap_or(1).into(),
+        );
+    }
     let defaults = [
         ("/TaskTemplate/RestartPolicy/Condition", "any"),
         ("/TaskTemplate/Runtime", "container"),

@@ -1,0 +1,56 @@
+//! Running containers whose networks were changed by `docker network connect` or `disconnect`.
+
+use std::collections::BTreeMap;
+
+use gossip_core::container::Networking;
+use gossip_core::id::JobId;
+use gossip_core::object::{Kind, Object};
+use gossip_core::overlay::NetworkSettings;
+use runtime::TaskId;
+use starling_api::frameworks::inventory::Attachment;
+use starling_core::Core;
+
+use crate::tasks::naming;
+
+/// What replaces the `networking` of these jobs. None for one that has left all networks.
+pub(super) struct Attachments(BTreeMap<JobId, Option<Networking>>);
+
+impl Attachments {
+    pub(super) fn of(core: &Core) -> Self {
+        let current = core.state().objects().filter_map(Object::current).map(|it| it.1);
+        let bodies = current.filter(|it| {
+            it.object.kind == Kind::Docker.as_str()
+                && it.object.name.starts_with(Attachment::PREFIX)
+        });
+        let all = bodies.filter_map(|body| {
+            let it: Attachment = serde_json::from_str(&body.value::<String>()?).ok()?;
+            let (_, spec) = core.state().spec_of(&it.job)?;
+            (spec.namespace == body.object.namespace).then_some((it.job, it.networking))
+        });
+        Self(all.collect())
+    }
+
+    /// The networking that is in effect for a job whose spec has `own`.
+    pub(super) fn apply<'a>(&'a self, job: &JobId, own: &'a Networking) -> Option<&'a Networking> {
+        self.0.get(job).map_or(Some(own), Option::as_ref)
+    }
+
+    /// Their tasks on this node, and whether each may reach what is outside the cluster network.
+    pub(super) fn outside_access(&self, core: &Core) -> Vec<(TaskId, bool)> {
+        let own = core.allocations().values().filter_map(|it| {
+            let networking = self.0.get(&it.id.slot.job)?;
+            let namespace = &core.state().spec_of(&it.id.slot.job)?.1.namespace;
+            let is_allowed =
+                networking.as_ref().is_some_and(|it| !is_internal(core, it, namespace));
+            Some((naming::task_id(&it.id, it.restarts)?, is_allowed))
+        });
+        own.collect()
+    }
+}
+
+/// Whether all of these networks are internal.
+pub(super) fn is_internal(core: &Core, networking: &Networking, namespace: &str) -> bool {
+    let is_internal =
+        |name| core.state().value(name).is_some_and(|it: NetworkSettings| it.internal);
+    networking.networks_in(namespace).iter().all(is_internal)
+}
