@@ -6,6 +6,7 @@
 
 mod acme;
 mod attachments;
+mod blocked;
 mod commands;
 mod directory;
 mod forward;
@@ -68,6 +69,7 @@ struct Updater {
     finished: u64,
     is_active: bool,
     certificates: plan::Certificates,
+    blocked: blocked::Blocked,
 }
 
 /// The result of the last update.
@@ -237,7 +239,9 @@ async fn apply(
     };
     let (plan, name_server) =
         (plan::of(service, directory, &mut updater.certificates), config.node_address());
-    let (status, is_routed) = service.runtime.apply_overlay(config, plan).await?;
+    let (mut status, is_routed) = service.runtime.apply_overlay(config, plan).await?;
+    let blocked = updater.blocked.update(service, directory, &status);
+    status.warnings.extend(blocked);
     for (task, is_allowed) in &directory.outside_access {
         if let Err(error) = service.runtime.set_outside_access(task, *is_allowed).await {
             tracing::warn!(%task, error, "cannot change the container's access to outside networks");

@@ -71,6 +71,19 @@ def relay(cluster: Cluster) -> None:
     cluster.expect_connected()
 
 
+def blocked_tunnel(cluster: Cluster) -> None:
+    host = cluster.hosts[0]
+
+    def warnings() -> int:
+        return len(json.loads(host.cli("network", "status", "--json").stdout)["warnings"])
+
+    before = warnings()
+    with dropping(f"udp dport {TUNNEL_PORT}", f"udp sport {TUNNEL_PORT}"):
+        eventually("a warning for each other node", warnings, before + 2)
+    eventually("the warnings to end", warnings, before)
+    cluster.expect_direct()
+
+
 def agent_restart(cluster: Cluster) -> None:
     n1, n2, n3 = cluster.hosts
     client, web, daemon = cluster.client(n1), cluster.tasks("web"), daemon_pid(n2)
@@ -196,5 +209,5 @@ def removed_node(cluster: Cluster) -> None:
 
 SCENARIOS = [
     *(encryption, relay, agent_restart, daemon_killed, firewalls, small_path_mtu),
-    *(subnet_change, removed_node),
+    *(blocked_tunnel, subnet_change, removed_node),
 ]

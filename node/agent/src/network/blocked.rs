@@ -1,0 +1,46 @@
+//! Finds the members that this agent reaches but its tunnel does not, as behind a firewall.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use gossip_core::id::NodeId;
+use runtime::net::overlay::Status;
+use tokio::time::Instant;
+
+use super::directory::Directory;
+use crate::service::Service;
+
+/// Longer than a tunnel takes to come up, and than it takes to detect a lost node.
+const REPORTED_AFTER: Duration = Duration::from_secs(10);
+
+/// Since when each has been in that state.
+#[derive(Debug, Default)]
+pub(super) struct Blocked(BTreeMap<NodeId, Instant>);
+
+impl Blocked {
+    /// Returns a warning for each member that has been blocked for a while.
+    pub(super) fn update(
+        &mut self,
+        service: &Service,
+        directory: &Directory,
+        status: &Status,
+    ) -> Vec<String> {
+        let (before, connected) = (std::mem::take(&mut self.0), service.gossip.peers());
+        let mut warnings = Vec::new();
+        for peer in &directory.peers {
+            let has_no_path = status
+                .links
+                .iter()
+                .any(|it| it.via.is_none() && it.block == directory.block(peer.block));
+            if !has_no_path || connected.iter().all(|it| it.node != peer.id) {
+                continue;
+            }
+            let since = before.get(&peer.id).copied().unwrap_or_else(Instant::now);
+            self.0.insert(peer.id, since);
+            warnings.extend((since.elapsed() >= REPORTED_AFTER).then(|| {
+                format!("containers cannot reach those of node {}, because the tunnel gets no reply; fix: allow UDP port {} to that node, and {} to this one", peer.name, peer.port, status.port)
+            }));
+        }
+        warnings
+    }
+}
