@@ -196,11 +196,11 @@ def check_tunnel(guest: Guest, kind: str) -> None:
     guest.upload(image_archive("busybox"), "/tmp/busybox.tar")
     try:
         guest.run("ip netns add a; ip netns add b")
-        guest.run("ip link add eth0 netns a type veth peer name eth0 netns b")
+        guest.run("ip link add lan-a netns a type veth peer name lan-b netns b")
         for number, node in enumerate(kinds, 1):
             guest.run(
-                f"ip -n {node} address add 198.51.100.{number}/24 dev eth0; "
-                f"ip -n {node} link set lo up; ip -n {node} link set eth0 up"
+                f"ip -n {node} address add 198.51.100.{number}/24 dev lan-{node}; "
+                f"ip -n {node} link set lo up; ip -n {node} link set lan-{node} up"
             )
         flags = "--no-service --mdns=false --name"
         guest.run(f"{cli['a']} up {flags} a; {cli['a']} invite -q | {cli['b']} join - {flags} b")
