@@ -1,5 +1,6 @@
 """The files of containers: `cp`, `diff`, `commit` and `--volumes-from`."""
 
+import json
 from functools import partial
 
 from ..common import expect
@@ -67,6 +68,16 @@ def copy_from_an_image(cluster: Cluster) -> None:
     eventually("jobs", partial(cluster.hosts[1].items, "jobs", "-a"), [])
 
 
+def inline_compose_config(cluster: Cluster) -> None:
+    client = cluster.clients[0]
+    service = {"image": BUSYBOX, "command": ["cat", "/greeting"], "configs": ["greeting"]}
+    project = {"services": {"show": service}, "configs": {"greeting": {"content": "hello"}}}
+    directory = cluster.write("inline", {"compose.yaml": json.dumps(project)})
+    client.cli("compose", "up", "--exit-code-from", "show", cwd=directory)
+    expect("output", client.output("logs", "inline-show-1"), "hello")
+    client.cli("compose", "down", cwd=directory)
+
+
 def diff_and_commit(cluster: Cluster) -> None:
     first, second, third = cluster.clients
     base = "mkdir -p /old/deep /again; touch /old/deep/a /again/b /again/c"
@@ -110,6 +121,7 @@ SCENARIOS = [
     copy_waits_for_the_layer,
     copy_after_a_native_update,
     copy_from_an_image,
+    inline_compose_config,
     diff_and_commit,
     volumes_from,
 ]

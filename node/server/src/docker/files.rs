@@ -68,7 +68,7 @@ impl Drop for Access {
 
 async fn held_spec(call: &Call, it: &Container, record: &Record) -> Result<JobSpec, Refusal> {
     let mut next = lifecycle::next_spec(call, it, record, &container::all(call).await?).await;
-    // Whoever may not start the container may not change its files either.
+    // Access to the files needs the right to start the container.
     if let Ok(spec) = &mut next {
         call.principal.admit(spec)?;
     }

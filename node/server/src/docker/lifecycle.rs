@@ -385,7 +385,6 @@ pub(super) async fn delete(call: &Call, it: &Container) -> Reply {
     let _alone = console.files.lock().await;
     let it = &container::find(call, &it.id).await?;
     whole_job(it)?;
-
     if it.is_active() && !call.flag("force") {
         return Err(Refusal::conflict(format!(
             "cannot remove container \"/{}\": container is running: stop the container before \
@@ -395,8 +394,7 @@ pub(super) async fn delete(call: &Call, it: &Container) -> Reply {
     }
     signal_and_wait(call, it, SIGKILL, KILLED_WITHIN).await?;
     // Removing a job deletes its anonymous volumes. Without -v it stays, stopped, and keeps them.
-    let spec = it.job.as_ref().map(|it| it.spec.clone()).or_else(|| super::inspect::spec(it));
-    let has_data = spec.is_some_and(|it| it.has_anonymous_volumes())
+    let has_data = it.last.as_ref().is_some_and(|it| it.writer.spec.has_anonymous_volumes())
         && it.record.is_some()
         && it.config()["HostConfig"]["AutoRemove"] != true;
     if let Some(last) = it.last.as_ref().filter(|_| has_data && !call.flag("v")) {
@@ -417,8 +415,11 @@ pub(super) async fn prune(call: &Call) -> Reply {
         .iter()
         .filter(|it| it.record.is_some() && !it.is_active() && filters.has_labels(&it.labels()))
     {
-        delete(call, it).await?;
-        removed.push(it.id.clone());
+        match delete(call, it).await {
+            // It was removed or started meanwhile.
+            Err(Refusal(StatusCode::NOT_FOUND | StatusCode::CONFLICT, _)) => {}
+            done => removed.push(done.map(|_| it.id.clone())?),
+        }
     }
     ok(json!({ "ContainersDeleted": removed, "SpaceReclaimed": 0 }))
 }
