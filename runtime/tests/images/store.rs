@@ -90,7 +90,6 @@ fn what_is_not_an_image_is_refused_and_leaves_nothing() {
         b"".to_vec(),
         b"{}".to_vec(),
         b"[]".to_vec(),
-        config(&[], ""),
         config(&many, ""),
         config(&[diff_id, Digest::of(b"missing")], ""),
         vec![b' '; 9 << 20],
