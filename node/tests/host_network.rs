@@ -191,6 +191,11 @@ fn the_host_does_not_route_while_containers_run_or_after_down() {
     host.sh("starling down --stop-tasks");
     let sysctls = "/proc/sys/net/ipv4/ip_forward /proc/sys/net/ipv6/conf/all/forwarding";
     assert_eq!(host.sh(&format!("cat {sysctls}; nft list ruleset")), "0\n0\n");
+    // What an agent leaves if it dies just after it has removed its bridge.
+    host.sh("nft 'add table ip starling_guard; add chain ip starling_guard forward; \
+             add rule ip starling_guard forward drop comment \"left\"'");
+    host.sh(&format!("echo 1 >/proc/sys/net/ipv4/ip_forward; {UP}; starling down --stop-tasks"));
+    assert_eq!(host.sh(&format!("cat {sysctls}; nft list ruleset")), "0\n0\n");
     host.sh(&format!("echo 1 | tee {sysctls}"));
     until("control: a router passes the pings", || host.routes() == [true; 2]);
 }

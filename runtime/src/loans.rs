@@ -325,7 +325,11 @@ impl Loans {
         }
         let tag = self.bridge_tag();
         match Bridge::remains(&tag) {
-            Ok(remains) if remains.is_empty() => {}
+            Ok(remains) if remains.is_empty() => {
+                if let Err(error) = net::release_unused_guard() {
+                    warn!(error = chain(&error), "IP forwarding may stay enabled and guarded");
+                }
+            }
             Ok(_) => {
                 let mut living = {
                     let lent = self.lent.lock().unwrap_or_else(PoisonError::into_inner);

@@ -103,6 +103,24 @@ impl Guard {
     }
 }
 
+/// Releases the guard of an agent that died just before it created its bridge, or just after it
+/// removed it.
+pub fn release_unused_guard() -> Result<(), BridgeError> {
+    let guarded = || {
+        let (mut wire, mut families) = (Wire::open(NETLINK_NETFILTER)?, Vec::new());
+        for family in [Family::V4, Family::V6] {
+            families.extend(is_guarded(&mut wire, family)?.then_some(family));
+        }
+        Ok::<_, WireError>(families)
+    };
+    if guarded()?.is_empty() {
+        return Ok(());
+    }
+    // Another agent may be between the same two steps.
+    let _turn = super::home::turn();
+    Guard(guarded()?).release()
+}
+
 fn install(wire: &mut Wire, family: Family, links: &[Link]) -> Result<(), WireError> {
     let (wanted, present) = (rules(links), nft::comments(wire, GUARD_TABLE, family)?);
     if wanted.iter().all(|(comment, _)| present.contains(comment)) {

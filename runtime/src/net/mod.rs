@@ -73,7 +73,7 @@ pub use files::{
     RESOLV_CONF, UPSTREAM_RESOLV_CONF, chosen, host_network_hosts, hosts, resolv_conf, with_hosts,
 };
 pub use firewall::{InputRules, PortAccess, xtables_matches};
-pub use forwarding::GUARD_TABLE;
+pub use forwarding::{GUARD_TABLE, release_unused_guard};
 pub(crate) use loopback::raise_loopback;
 pub use plan::{BadTag, PlanError};
 pub use publish::{Ports, PublishError};
