@@ -2,6 +2,8 @@
 //!
 //! `ImageInfo`, `Progress` and `Removed` are the store's own words, passed on.
 
+pub mod config;
+
 use std::collections::BTreeMap;
 
 use gossip_core::container::ImagePins;

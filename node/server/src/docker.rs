@@ -3,11 +3,8 @@
 //! A container is a stored document and, once it has been started, a job. The tasks of all other
 //! jobs are shown as containers too, and services are Swarm services.
 
-mod archive;
 mod attach;
-mod attachments;
 mod build;
-mod commit;
 mod console;
 mod container;
 mod create;
@@ -17,7 +14,6 @@ mod exec;
 mod files;
 mod filters;
 mod images;
-mod inherit;
 mod inspect;
 mod lifecycle;
 mod networks;
@@ -48,7 +44,9 @@ use starling_api::access::Role;
 use starling_api::frameworks::json::{Bad, entries, items};
 use tokio::net::UnixListener;
 
+use self::files::{archive, commit};
 use self::filters::Filters;
+use self::networks::attachments;
 
 const API_VERSION: &str = "1.51";
 /// The minor versions that a path may name. The oldest is what Traefik 2 asks for.

@@ -12,7 +12,7 @@ use serde_json::{Value, json};
 use starling_api::Ack;
 use starling_api::frameworks::inventory::{Attachment, Instance, Workload, is_held};
 
-use super::inherit::Inherited;
+use super::create::inherit::Inherited;
 use super::{Call, Refusal, entries, id_of};
 
 /// The label of a job that holds its container's id.

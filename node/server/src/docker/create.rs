@@ -1,5 +1,7 @@
 //! Creates and renames containers, and makes the job that a start submits.
 
+pub(super) mod inherit;
+
 use axum::http::StatusCode;
 use gossip_core::container::{Pull, check_dns_name};
 use gossip_core::object::Kind;
@@ -12,8 +14,7 @@ use starling_api::query::Named;
 use super::container::{self, Container, ID_LABEL, Record};
 use super::translate::{Translation, is_unset};
 use super::{
-    Call, Refusal, Reply, created, entries, id_of, inherit, lifecycle, networks, no_content, ok,
-    text,
+    Call, Refusal, Reply, created, entries, id_of, lifecycle, networks, no_content, ok, text,
 };
 
 pub(super) async fn create(call: &Call) -> Reply {

@@ -3,6 +3,9 @@
 //! A container that does not run is continued by a held job, which mounts its writable layer and
 //! its volumes but never runs the program. The scheduler thus finds the data as for a start.
 
+pub(super) mod archive;
+pub(super) mod commit;
+
 use std::sync::Arc;
 
 use gossip_core::container::{MountSpec, NetworkSpec};

@@ -15,7 +15,8 @@ use starling_api::types::{Launched, Submission};
 use tokio::time::{Instant, timeout};
 
 use super::container::{self, Container, Record};
-use super::{Call, Refusal, Reply, attachments, create, json_lines, no_content, ok};
+use super::networks::attachments;
+use super::{Call, Refusal, Reply, create, json_lines, no_content, ok};
 use crate::streams::{produced, send_line};
 
 /// How long a start waits for a node to take the container.

@@ -1,5 +1,7 @@
 //! Networks. All of them span the cluster, and `bridge` is the caller's default network.
 
+pub(super) mod attachments;
+
 use std::collections::BTreeMap;
 
 use axum::http::StatusCode;
@@ -11,9 +13,7 @@ use starling_api::network::CreateNetwork;
 
 use super::container::{self, user_labels};
 use super::translate::{network_name, set_fields};
-use super::{
-    Call, Refusal, Reply, attachments, created, entries, id_of, inspect, no_content, ok, text,
-};
+use super::{Call, Refusal, Reply, created, entries, id_of, inspect, no_content, ok, text};
 
 const BUILT_IN: [&str; 3] = ["bridge", "host", "none"];
 /// Marks a network that was created with the driver `bridge`, which clients expect to see again.

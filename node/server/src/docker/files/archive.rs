@@ -10,16 +10,18 @@ use starling_agent::service::ByteStream;
 use starling_api::session::{self, Frame, Opening, PIECE_BYTES};
 use tokio::io::AsyncRead;
 
-use super::container::{self, Container};
-use super::files::Access;
-use super::{Call, Refusal, Reply};
+use super::Access;
+use crate::docker::container::{self, Container};
+use crate::docker::{Call, Refusal, Reply};
 use crate::streams::produced;
 
 /// Enough of an archive to hold the first entry's headers, with a long name and a long link.
 const HEAD_BYTES: usize = 16 << 10;
 
 /// The next piece of output; none after a successful end.
-pub(super) async fn next(from: &mut (impl AsyncRead + Unpin)) -> Result<Option<Vec<u8>>, String> {
+pub(in crate::docker) async fn next(
+    from: &mut (impl AsyncRead + Unpin),
+) -> Result<Option<Vec<u8>>, String> {
     let mut said = String::new();
     loop {
         match session::receive(from).await {
@@ -65,7 +67,7 @@ fn stat(head: &[u8], path: &str) -> Option<Value> {
     }))
 }
 
-pub(super) async fn get(call: &Call, it: &Container) -> Reply {
+pub(in crate::docker) async fn get(call: &Call, it: &Container) -> Reply {
     let (path, access) = (path(call)?, Access::to(call, it).await?);
     let name = (path.ends_with("/.") || path == "/").then(|| ".".to_owned());
     let mut session = access.open(Opening::CopyOut { path: path.clone(), name }).await?;
@@ -103,7 +105,7 @@ pub(super) async fn get(call: &Call, it: &Container) -> Reply {
         .into_response())
 }
 
-pub(super) async fn put(call: &Call, name: &str, mut archive: ByteStream) -> Reply {
+pub(in crate::docker) async fn put(call: &Call, name: &str, mut archive: ByteStream) -> Reply {
     let (path, access) =
         (path(call)?, Access::to(call, &container::find(call, name).await?).await?);
     let (mut from, mut to) = tokio::io::split(access.open(Opening::CopyIn { path }).await?);

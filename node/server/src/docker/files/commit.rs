@@ -5,23 +5,23 @@ use std::io;
 use axum::http::StatusCode;
 use futures::StreamExt as _;
 use serde_json::{Value, json};
-use starling_api::image_config::merge;
 use starling_api::image_types::ImageItem;
+use starling_api::image_types::config::merge;
 use starling_api::query::SignalQuery;
 use starling_api::session::Opening;
 
+use super::Access;
 use super::archive::next;
-use super::container::{self, Container};
-use super::files::Access;
-use super::translate::is_unset;
-use super::{Call, Refusal, Reply, created, images, inspect, items, ok, words};
+use crate::docker::container::{self, Container};
+use crate::docker::translate::is_unset;
+use crate::docker::{Call, Refusal, Reply, created, images, inspect, items, ok, words};
 use crate::streams::records;
 
 fn failed(why: impl ToString) -> Refusal {
     Refusal(StatusCode::INTERNAL_SERVER_ERROR, why.to_string())
 }
 
-pub(super) async fn diff(call: &Call, it: &Container) -> Reply {
+pub(in crate::docker) async fn diff(call: &Call, it: &Container) -> Reply {
     let access = Access::to(call, it).await?;
     let (mut session, mut list) = (access.open(Opening::Diff { layer: false }).await?, Vec::new());
     while let Some(piece) = next(&mut session).await.map_err(failed)? {
@@ -35,7 +35,7 @@ pub(super) async fn diff(call: &Call, it: &Container) -> Reply {
     ok(list.split(|it| *it == 0).filter_map(change).collect())
 }
 
-pub(super) async fn commit(call: &Call) -> Reply {
+pub(in crate::docker) async fn commit(call: &Call) -> Reply {
     let name = call.value("container").ok_or_else(|| Refusal::bad("container is required"))?;
     let it = container::find(call, name).await?;
     let base = inspect::image_id(&it);

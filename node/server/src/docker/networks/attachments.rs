@@ -8,9 +8,9 @@ use serde_json::{Map, Value, json};
 use starling_api::Ack;
 use starling_api::frameworks::inventory::Attachment;
 
-use super::container::{self, Container, Record};
-use super::translate::{link, network_name};
-use super::{Call, Refusal, Reply, create, networks, no_content, text, words};
+use crate::docker::container::{self, Container, Record};
+use crate::docker::translate::{link, network_name};
+use crate::docker::{Call, Refusal, Reply, create, networks, no_content, text, words};
 
 fn record(it: &Container) -> Result<Record, Refusal> {
     it.record.clone().ok_or_else(|| {
@@ -30,7 +30,7 @@ fn endpoints(config: &Value) -> Map<String, Value> {
     all
 }
 
-pub(super) async fn connect(call: &Call, name: &str, joins: bool) -> Reply {
+pub(in crate::docker) async fn connect(call: &Call, name: &str, joins: bool) -> Reply {
     let (body, name) = (call.json()?, networks::reference(call, name).await?);
     let _alone = call.engine.names.lock().await;
     let it = container::find(call, text(&body["Container"])).await?;
@@ -65,7 +65,7 @@ pub(super) async fn connect(call: &Call, name: &str, joins: bool) -> Reply {
 }
 
 /// `docker rm --link NAME/ALIAS`.
-pub(super) async fn unlink(call: &Call, it: &Container, alias: &str) -> Reply {
+pub(in crate::docker) async fn unlink(call: &Call, it: &Container, alias: &str) -> Reply {
     let _alone = call.engine.names.lock().await;
     let it = &container::find(call, &it.id).await?;
     let mut record = record(it)?;
@@ -117,6 +117,6 @@ async fn store(call: &Call, it: &Container, value: Option<&Value>) -> Result<(),
 }
 
 /// Deletes what [`apply`] stored for a container that is being removed.
-pub(super) async fn forget(call: &Call, it: &Container) -> Result<(), Refusal> {
+pub(in crate::docker) async fn forget(call: &Call, it: &Container) -> Result<(), Refusal> {
     if it.has_attachment { store(call, it, None).await } else { Ok(()) }
 }

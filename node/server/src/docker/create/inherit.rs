@@ -7,18 +7,22 @@ use gossip_core::container::MountSpec;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
-use super::container::{self, Container};
-use super::translate::{is_unset, link, network_name};
-use super::{Call, Refusal, entries, images, inspect, text, words};
+use crate::docker::container::{self, Container};
+use crate::docker::translate::{is_unset, link, network_name};
+use crate::docker::{Call, Refusal, entries, images, inspect, text, words};
 
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
-pub(super) struct Inherited {
+pub(in crate::docker) struct Inherited {
     /// Each as `NAME=VALUE`.
-    pub(super) env: Vec<String>,
-    pub(super) mounts: Vec<MountSpec>,
+    pub(in crate::docker) env: Vec<String>,
+    pub(in crate::docker) mounts: Vec<MountSpec>,
 }
 
-pub(super) async fn of(call: &Call, config: &mut Value, name: &str) -> Result<Inherited, Refusal> {
+pub(in crate::docker) async fn of(
+    call: &Call,
+    config: &mut Value,
+    name: &str,
+) -> Result<Inherited, Refusal> {
     let (mut inherited, mut links) = (Inherited::default(), Vec::new());
     for given in words(&config["HostConfig"]["Links"]) {
         let (target, alias) = link(&given);
@@ -124,7 +128,7 @@ async fn mounts(call: &Call, given: &str) -> Result<Vec<MountSpec>, Refusal> {
 
 impl Inherited {
     /// Replaces the fields of a configuration that this was derived from.
-    pub(super) fn apply(&self, config: &mut Value) {
+    pub(in crate::docker) fn apply(&self, config: &mut Value) {
         config.pointer_mut("/HostConfig/VolumesFrom").map(Value::take);
         if !self.env.is_empty() {
             config["Env"] = [self.env.clone(), words(&config["Env"])].concat().into();
