@@ -117,7 +117,7 @@ impl Service {
     ) -> Result<ByteStream, ServiceError> {
         principal.authorize_cluster(Role::Deployer, "commit_image")?;
         let (name, changes, _) = described(&query)?;
-        starling_api::image_config::merge(&mut config, &serde_json::json!(changes));
+        starling_api::image_types::config::merge(&mut config, &serde_json::json!(changes));
         let (turn, held) =
             (turn(self).await?, here(self, one(self, base).await?.view.id, base).await?);
         self.audit(
