@@ -4,6 +4,7 @@
 //! in self-describing text (JSON) they travel as that hex, elsewhere as bytes.
 //! An id never changes meaning: nothing here is ever re-used for another thing.
 
+use std::cmp::Ordering;
 use std::fmt;
 use std::str::FromStr;
 
@@ -25,11 +26,37 @@ pub struct BadId {
 /// How many hex digits of an id people are shown.
 pub const SHORT_DIGITS: usize = 12;
 
+/// Byte order, without a call to `memcmp`: ids are the keys of most maps. `N` is a multiple of 16.
+#[inline]
+fn compare<const N: usize>(one: &[u8; N], other: &[u8; N]) -> Ordering {
+    const { assert!(N.is_multiple_of(16)) };
+    for (one, other) in one.as_chunks().0.iter().zip(other.as_chunks().0) {
+        if one != other {
+            return u128::from_be_bytes(*one).cmp(&u128::from_be_bytes(*other));
+        }
+    }
+    Ordering::Equal
+}
+
 macro_rules! fixed_bytes {
     ($(#[$doc:meta])* $name:ident, $len:literal, $what:literal) => {
         $(#[$doc])*
-        #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
+        #[derive(Clone, Copy, PartialEq, Eq, Hash)]
         pub struct $name([u8; $len]);
+
+        impl Ord for $name {
+            #[inline]
+            fn cmp(&self, other: &Self) -> Ordering {
+                compare(&self.0, &other.0)
+            }
+        }
+
+        impl PartialOrd for $name {
+            #[inline]
+            fn partial_cmp(&self, other: &Self) -> Option<Ordering> {
+                Some(self.cmp(other))
+            }
+        }
 
         impl $name {
             /// How many bytes such an id has.
@@ -184,6 +211,16 @@ mod tests {
         assert_eq!(id.short(), "abababababab");
         assert!("abc".parse::<JobId>().is_err());
         assert!("AB".repeat(16).parse::<JobId>().is_err(), "one printed form only");
+    }
+
+    #[test]
+    fn ids_are_ordered_like_their_bytes() {
+        let with = |at: usize, byte| std::array::from_fn(|it| if it == at { byte } else { 0x80 });
+        let all: Vec<[u8; 32]> =
+            (0..32).flat_map(|at| [with(at, 0), with(at, 0x80), with(at, 0xff)]).collect();
+        for (one, other) in all.iter().flat_map(|one| all.iter().map(move |other| (one, other))) {
+            assert_eq!(NodeId::new(*one).cmp(&NodeId::new(*other)), one.cmp(other));
+        }
     }
 
     #[test]

@@ -143,7 +143,7 @@ fn text(args: &Sim, summary: &Summary, took: f64, speed: f64) -> String {
         row("acknowledged", format!("{} asks", summary.promised)),
         row("worst copies", format!("{copies} of one slot (seed {copies_seed})")),
     ];
-    if args.job.is_none() {
+    if args.job.is_none() && !args.mixed {
         rows.push(row("worst heal", format!("{} (seed {heal_seed})", seconds(heal_ms))));
     }
     rows.extend(args.mutant.map(|mutant| row("mutant", mutant.name().to_owned())));

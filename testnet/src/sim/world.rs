@@ -361,7 +361,8 @@ impl World {
     }
 
     fn look(&mut self) {
-        if self.air.now > HEAL_AT && self.air.now < STOP_AT {
+        // These judges assume that a task may run wherever it fits.
+        if self.air.now > HEAL_AT && self.air.now < STOP_AT && !self.air.bench.is_mixed {
             let room = self.room();
             self.air.bench.compare(self.air.now, &room);
             self.air.bench.compare_priorities(self.air.now, &self.hosts, &room);

@@ -129,7 +129,11 @@ impl FromIterator<Part> for ResourceSet {
 
 impl ResourceSet {
     pub fn unreserved(quantity: Quantity) -> Self {
-        [(None, quantity)].into_iter().collect()
+        let mut set = Self::default();
+        if quantity != Quantity::default() {
+            set.0.insert(None, quantity);
+        }
+        set
     }
 
     pub fn is_empty(&self) -> bool {
@@ -148,7 +152,11 @@ impl ResourceSet {
 
     #[must_use]
     pub fn with(&self, other: &Self) -> Self {
-        self.0.clone().into_iter().chain(other.0.clone()).collect()
+        let mut sum = self.clone();
+        for (key, quantity) in &other.0 {
+            sum.0.entry(key.clone()).or_default().add(quantity);
+        }
+        sum
     }
 
     #[must_use]
@@ -156,16 +164,22 @@ impl ResourceSet {
         let left = |(key, own): (&Option<Reservation>, &Quantity)| {
             (key.clone(), other.0.get(key).map_or_else(|| own.clone(), |it| own.without(it)))
         };
-        self.0.iter().map(left).collect()
+        let mut set = Self::default();
+        set.0.extend(self.0.iter().map(left).filter(|it| it.1 != Quantity::default()));
+        set
     }
 
     pub fn contains(&self, other: &Self) -> bool {
-        other.without(self).is_empty()
+        other.0.iter().all(|(key, wanted)| {
+            self.0.get(key).is_some_and(|own| wanted.without(own) == Quantity::default())
+        })
     }
 
     #[must_use]
     pub fn filter(&self, keep: impl Fn(Option<&Reservation>) -> bool) -> Self {
-        Self(self.0.clone().into_iter().filter(|(key, _)| keep(key.as_ref())).collect())
+        let mut set = self.clone();
+        set.0.retain(|key, _| keep(key.as_ref()));
+        set
     }
 
     #[must_use]
