@@ -62,6 +62,10 @@ pub(super) struct Host {
     /// How far its time of day is off.
     pub(super) ahead_ms: i64,
     inbox: VecDeque<Mail>,
+    /// How often a user has described it.
+    descriptions: u64,
+    /// The request that ends its drain. A crash may undo it until it is answered.
+    uncordon_request: Option<u64>,
     /// Counts starts of the agent.
     starts: u64,
     /// Counts starts of the host.
@@ -103,6 +107,8 @@ impl Host {
             is_absent: false,
             ahead_ms: 0,
             inbox: VecDeque::new(),
+            descriptions: 0,
+            uncordon_request: None,
             starts: 0,
             boot: 0,
             rate,
@@ -270,12 +276,15 @@ impl Host {
                 .homes
                 .abandoned
                 .extend(said.drain.filter(|it| it.leaves_files).map(|_| self.index));
+            self.descriptions += 1;
+            let request = u64::MAX - self.descriptions;
             if said.drain.is_some() {
                 air.bench.emptied.insert(self.index);
+                self.uncordon_request = None;
             } else if said.cordoned == Some(false) {
-                air.bench.emptied.remove(&self.index);
+                self.uncordon_request = Some(request);
             }
-            self.step(air, asked(u64::MAX, Ask::Describe(said)));
+            self.step(air, asked(request, Ask::Describe(said)));
         }
     }
 

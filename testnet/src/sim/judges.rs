@@ -227,13 +227,13 @@ impl Bench {
             .flat_map(|it| &it.groups)
             .flat_map(|it| &it.tasks);
         if self.is_mixed && tasks.into_iter().all(|it| it.health.is_none()) {
-            self.healthy.0.insert((host, name.clone()), at);
+            self.healthy.begin(at, host, name);
         }
     }
 
     pub(super) fn task_ended(&mut self, at: u64, host: usize, name: &TaskName) {
         self.sight.vanished(at, host, name);
-        self.healthy.0.remove(&(host, name.clone()));
+        self.healthy.end(at, host, name);
         self.copy_ends(at, &name.0.slot);
         // Its agent has to write it down first.
         self.wrote(at);

@@ -115,6 +115,9 @@ impl Host {
                 Effect::Reply { request, reply } => {
                     air.note(Some(self.index), || format!("answers ask {request}: {reply:?}"));
                     air.bench.promises.replied(request, self.me(), &reply);
+                    if self.uncordon_request == Some(request) {
+                        air.bench.emptied.remove(&self.index);
+                    }
                 }
                 Effect::Tell(what) => {
                     air.note(Some(self.index), || format!("{what:?}"));
@@ -127,7 +130,7 @@ impl Host {
     }
 
     /// The last start of an allocation.
-    fn named(&self, id: AllocationId) -> TaskName {
+    pub(super) fn named(&self, id: AllocationId) -> TaskName {
         let names = self.agent.as_ref().map(|agent| &agent.names);
         let start = names.and_then(|names| names.get(&id)).copied().unwrap_or(0);
         (id, start)

@@ -66,6 +66,7 @@ impl Host {
         let current = self.sidecars.get_mut(&id).and_then(|it| it.get_mut(&name));
         if let Some((_, runs)) = current.filter(|it| **it == (start, true)) {
             *runs = end.is_none();
+            air.bench.checked(air.now, self.index, self.named(id.clone()), end.is_none());
             self.step(air, Input::Sidecar { id, name, start, end });
         }
     }

@@ -9,7 +9,7 @@ use super::{Bench, Judge};
 
 /// Another copy counts as running this long after it was seen: a probe is
 /// answered within its half second, and its answer is acted on at once.
-const SEEN_MS: u64 = 1500;
+pub(super) const SEEN_MS: u64 = 1500;
 
 impl Bench {
     /// A host's agent ordered its copy of a slot to stop.
