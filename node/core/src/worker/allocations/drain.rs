@@ -96,6 +96,11 @@ impl Allocations {
         emptying.is_some_and(|emptying| emptying.until <= now)
     }
 
+    /// Whether the drain of this node will stop the replica.
+    pub(super) fn is_draining(&self, cluster: &Cluster, it: &Allocation) -> bool {
+        self.emptying.is_some_and(|emptying| self.may_go(cluster, emptying, it))
+    }
+
     fn leaving(&self, cluster: &Cluster, emptying: Emptying) -> impl Iterator<Item = &Allocation> {
         self.by_id
             .values()

@@ -60,7 +60,12 @@ impl Allocations {
                 (_, Phase::Stranded) => ClaimState::Starting,
                 _ => claim.state.clone(),
             };
-            if claim.state != state {
+            let start = found.get(&id).map_or(0, |(start, _)| *start);
+            if claim.state != state || (state == ClaimState::Running && start > claim.restarts) {
+                // No check of this start has been recorded.
+                let check = group.and_then(|it| it.tasks.first()?.health.as_ref());
+                claim.health = check.filter(|it| it.has_test()).map(|_| Health::starting());
+                (claim.readiness, claim.restarts) = (None, claim.restarts.max(start));
                 (claim.state, claim.since, claim.on_trial) = (state, now.wall, true);
             }
             if claim.state != ClaimState::Running {
@@ -84,7 +89,7 @@ impl Allocations {
                 phase,
                 stop: None,
                 // The claim may be older: no restart may be called as one before it.
-                restarts: found.get(&id).map_or(0, |(start, _)| *start).max(claim.restarts),
+                restarts: start.max(claim.restarts),
                 streak: 0,
                 task: group.and_then(|group| group.tasks.first()).cloned(),
                 claim,
@@ -165,8 +170,9 @@ impl Allocations {
     /// Why a task was told to stop before this start, which nobody wrote down.
     fn recall_stop(&mut self, cluster: &Cluster, now: Moment, id: &AllocationId, end: &TaskEnd) {
         let Some(it) = self.by_id.get(id) else { return };
-        // An earlier claim may be that of a node which is long dead.
-        let is_heeded = |better| better > it.claim.rank(cluster.me()) || !end.is_success();
+        // An earlier claim may be that of a node which is long dead. Nobody ordered a power cut.
+        let may_be_ordered = !end.is_success() && !matches!(end, TaskEnd::Lost { .. });
+        let is_heeded = |better| better > it.claim.rank(cluster.me()) || may_be_ordered;
         let cause = if !cluster.state().is_wanted(&id.slot, &it.generation) {
             Cause::Unwanted
         } else if stop::better_claim(cluster, it).is_some_and(is_heeded) {
@@ -189,7 +195,10 @@ impl Allocations {
     /// node's key, what this one held may run there.
     pub(super) fn is_settled(&self, cluster: &Cluster, now: Now) -> bool {
         let heard = cluster.heard_since().is_some_and(|since| now.moment >= since + HEARD_FOR);
-        !cluster.is_turned_away() && (heard || now.moment >= self.settle_until)
+        // What it heard before a pause is out of date.
+        let resumed = cluster.liveness().listens_since();
+        let was_paused = resumed > cluster.started() && now.moment < resumed + HEARD_FOR;
+        !cluster.is_turned_away() && !was_paused && (heard || now.moment >= self.settle_until)
     }
 
     /// A spec came that claims from before a restart may have waited for: what they ask is known now.

@@ -8,14 +8,14 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use gossip_core::fact::TaskEnd;
+use gossip_core::fact::{Claim, TaskEnd};
 use gossip_core::id::{JobId, NodeId};
 use gossip_core::market::Message;
 use gossip_core::moment::Moment;
 use gossip_core::slot::{ClaimRank, SlotId};
 use gossip_core::spec::{Heal, JobKind, JobSpec};
 
-use super::{Allocations, AllocationsContext};
+use super::{Allocations, AllocationsContext, drain};
 use crate::cluster::Cluster;
 use crate::effect::{Dice, Effect, Now};
 use crate::event::What;
@@ -178,23 +178,28 @@ impl Allocations {
         out: &mut Outbox,
     ) {
         let me = cluster.me();
+        // Its claim may not have arrived yet. Then it may be ready, and may outlast a drain.
+        let prober = cluster.state().claims(&slot).find(|(node, _)| **node == from).map(|it| it.1);
         let runs = self.of_slot(&slot).any(|it| {
             let is_good =
                 matches!(it.phase, Phase::Running(_)) && it.trial.is_none() && it.over.is_none();
             // What serves is given up for nothing less.
-            let is_awaited = cluster.state().claims(&slot).any(|(node, other)| {
+            let is_service = job_status::is_service(cluster, &it.generation);
+            let is_awaited = prober.map_or(is_service, |other| {
                 let is_older =
                     other.generation < it.generation && replacement::serves_on(cluster, other);
-                let is_alike = other.generation == it.generation
-                    && job_status::is_service(cluster, &it.generation);
-                *node == from && (is_older || (is_alike && other.is_ready()))
+                is_older || (other.generation == it.generation && is_service && other.is_ready())
             });
             let is_good = is_good && (it.claim.is_ready() || !is_awaited);
             // One that is outranked may have been told to stop, by an agent that crashed since.
             let stays = it.stop.is_none() && better_claim(cluster, it).is_none();
+            let stays = stays && (prober.is_some() || !self.is_draining(cluster, it));
             it.claim.rank(me) == rank && stays && is_good
         });
         if runs {
+            // An answer to this node's own earlier probe must not stop both replicas.
+            let own = self.by_id.values_mut().filter(|it| it.id.slot == slot);
+            own.for_each(|it| it.probe = None);
             out.send(from, Message::Ready { slot, rank, nonce });
         }
     }
@@ -290,11 +295,26 @@ pub(super) fn better_claim(cluster: &Cluster, it: &Allocation) -> Option<ClaimRa
         claims.filter(|(node, claim)| **node != cluster.me() || claim.rank(cluster.me()) > own);
     // What its node lost has nothing that would be worth keeping, but for its files.
     let is_gone = it.phase == Phase::Stranded && !stays_for_files(cluster, it);
-    let is_better =
-        |rank: &ClaimRank| replacement::outranks(cluster, rank, &own) || (is_gone && *rank > own);
-    let better = claims.map(|(node, claim)| claim.rank(*node)).filter(is_better);
-    better
-        .reduce(|best, next| if replacement::outranks(cluster, &next, &best) { next } else { best })
+    let is_better = |other: &(NodeId, &Claim)| {
+        wins(cluster, *other, (cluster.me(), &it.claim)) || (is_gone && other.1.rank(other.0) > own)
+    };
+    let better = claims.map(|(node, claim)| (*node, claim)).filter(is_better);
+    let best = better.reduce(|best, next| if wins(cluster, next, best) { next } else { best });
+    best.map(|(node, claim)| claim.rank(node))
+}
+
+/// Whether the first claim stays. Being the original is no advantage on a draining node.
+fn wins(cluster: &Cluster, one: (NodeId, &Claim), other: (NodeId, &Claim)) -> bool {
+    let keeps_original =
+        |spec: &JobSpec| spec.heal == Some(Heal::Original) && spec.kind == JobKind::Service;
+    let leaves = |(node, claim): (NodeId, &Claim)| drain::is_to_leave(cluster, &node, claim);
+    if one.1.generation == other.1.generation
+        && leaves(one) != leaves(other)
+        && cluster.state().spec(&one.1.generation.spec).is_some_and(keeps_original)
+    {
+        return leaves(other);
+    }
+    replacement::outranks(cluster, &one.1.rank(one.0), &other.1.rank(other.0))
 }
 
 /// Whether a copy has files here for whose sake it is to outlast whatever replaced it.

@@ -1,9 +1,10 @@
 //! Which of two copies stays.
 
-use gossip_core::health::{Concern, Health};
+use gossip_core::health::{Concern, Health, HealthSpec, HealthState, HealthTest};
 use gossip_core::spec::Heal;
 
 use crate::core::tests::*;
+use crate::effect::{Description, Drain};
 
 /// Three copies on three nodes, the last of which was cut off for so long that there are four.
 fn doubled(heal: Heal) -> Cluster {
@@ -153,4 +154,80 @@ fn by_default_the_replicas_that_ran_all_along_stay() {
     assert_eq!(cluster.tasks, before);
     let (_, stored) = cluster.cores[0].state().spec_of(&job()).expect("known");
     assert_eq!(stored.heal, Some(Heal::Original), "older agents order claims by this field");
+}
+
+/// One replica that the last node ran before it was cut off, and its replacement on the first.
+/// Neither node has room for a second one.
+fn replaced(health: Option<HealthSpec>) -> Cluster {
+    let mut cluster = Cluster::new(&[100, 150]);
+    let mut spec = JobSpec { heal: None, ..spec(100) };
+    (spec.groups[0].count, spec.groups[0].tasks[0].health) = (1, health);
+    cluster.ask(0, Ask::Submit { job: job(), spec: Box::new(spec) });
+    assert_eq!(cluster.places(), [(1, 1)]);
+    cluster.dead.push(1);
+    cluster.run(9000);
+    assert_eq!(cluster.places(), [(0, 1)]);
+    cluster
+}
+
+fn allocation_on(cluster: &Cluster, at: usize) -> AllocationId {
+    cluster.cores[at].allocations().keys().next().expect("an allocation").clone()
+}
+
+#[test]
+fn an_original_on_a_draining_node_yields_to_its_replacement() {
+    let mut cluster = replaced(None);
+    let replacement = allocation_on(&cluster, 0);
+    let drain = Some(Drain { deadline_ms: 3_600_000, leaves_files: false, moves_volumes: false });
+    let ask = Ask::Describe(Description { drain, ..Description::default() });
+    cluster.mail.push_back((1, Input::Asked { request: 0, ask, ack: Ack::default() }));
+    cluster.mend();
+    cluster.run(3000);
+    assert_eq!(Vec::from_iter(cluster.tasks.into_keys()), [(0, replacement)]);
+}
+
+#[test]
+fn a_replacement_restarts_after_a_power_cut_while_the_original_is_still_unreachable() {
+    let mut cluster = replaced(None);
+    let id = allocation_on(&cluster, 0);
+    cluster.tasks.clear();
+    let end = TaskEnd::Lost { reason: "the host rebooted".to_owned() };
+    cluster.add(0, 100, 2, cluster.past(), &[(id.clone(), (0, Found::Ended(end)))].into());
+    cluster.run(4000);
+    assert_eq!(Vec::from_iter(cluster.tasks.into_keys()), [(0, id)]);
+}
+
+#[test]
+fn a_healthy_replacement_stays_until_the_original_has_passed_its_check() {
+    let test = Some(HealthTest::Port { port: 80, path: None });
+    let mut cluster = replaced(Some(HealthSpec { test, ..HealthSpec::default() }));
+    let pass = |cluster: &mut Cluster, at| {
+        let health = Health { state: HealthState::Healthy, output: String::new() };
+        let id = allocation_on(cluster, at);
+        cluster.mail.push_back((at, Input::Checked { id, concern: Concern::Health, health }));
+        cluster.run(3000);
+    };
+    pass(&mut cluster, 0);
+    // The original's node answers probes before it has the replacement's claim.
+    (cluster.dead, cluster.behind) = (Vec::new(), Some(1));
+    cluster.run(3000);
+    assert_eq!(cluster.places(), [(0, 1), (1, 1)]);
+    pass(&mut cluster, 1);
+    assert_eq!(cluster.places(), [(1, 1)]);
+}
+
+#[test]
+fn a_start_that_the_journal_missed_is_not_taken_for_healthy() {
+    let test = Some(HealthTest::Port { port: 80, path: None });
+    let mut cluster = replaced(Some(HealthSpec { test, ..HealthSpec::default() }));
+    let id = allocation_on(&cluster, 0);
+    let health = Health { state: HealthState::Healthy, output: String::new() };
+    cluster
+        .mail
+        .push_back((0, Input::Checked { id: id.clone(), concern: Concern::Health, health }));
+    cluster.run(10);
+    for (start, state) in [(0, HealthState::Healthy), (1, HealthState::Starting)] {
+        cluster.add(0, 100, 2, cluster.past(), &[(id.clone(), (start, Found::Running))].into());
+        assert_eq!(cluster.cores[0].allocations()[&id].claim.checked(Concern::Health), Some(state));
+    }
 }
