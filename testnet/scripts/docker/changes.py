@@ -57,6 +57,8 @@ def links(cluster: Cluster) -> None:
     expect("variables", seen, "1 tcp://store:80")
     client.cli("rm", "--link", "app/store")
     eventually("without the link", partial(page, client, "app", "store"), "")
+    isolated = client.cli("run", "--rm", "--network", "none", "--link", "db", BUSYBOX, "true")
+    expect("a warning without a network", "WARNING" in isolated.stderr, True)
     expect("a missing target", client.exit_code("run", "--link", "nosuch", BUSYBOX), 125)
 
 

@@ -376,6 +376,9 @@ impl Translation {
             (self.take("/HostConfig/PortBindings"), self.take("/ExposedPorts"));
         if ["host", "none"].contains(&mode) || mode.starts_with("container:") {
             self.is_local |= mode == "host";
+            if mode == "none" && !is_unset(&self.take("/HostConfig/Links")) {
+                self.warnings.push("links have no effect without a network".to_owned());
+            }
             self.warnings.extend(
                 (!is_unset(&bindings))
                     .then(|| "published ports have no effect in this network mode".to_owned()),

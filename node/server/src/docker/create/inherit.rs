@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
 use crate::docker::container::{self, Container};
-use crate::docker::translate::{is_unset, link, network_name};
+use crate::docker::translate::{link, network_name};
 use crate::docker::{Call, Refusal, entries, images, inspect, text, words};
 
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
@@ -132,11 +132,6 @@ impl Inherited {
         config.pointer_mut("/HostConfig/VolumesFrom").map(Value::take);
         if !self.env.is_empty() {
             config["Env"] = [self.env.clone(), words(&config["Env"])].concat().into();
-        }
-        if config["HostConfig"]["NetworkMode"] == "none"
-            && !is_unset(&config["HostConfig"]["Links"])
-        {
-            config["HostConfig"]["Links"].take();
         }
     }
 }
