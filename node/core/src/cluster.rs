@@ -6,6 +6,7 @@ mod adverts;
 mod backup;
 mod card;
 mod clocks;
+pub(crate) mod contact;
 pub mod liveness;
 mod notes;
 mod peers;
@@ -28,6 +29,7 @@ use gossip_core::state::{State, Touched};
 use gossip_core::twin::Twin;
 
 use self::backup::Restored;
+use self::contact::Contact;
 use self::liveness::{Liveness, Verdict};
 use self::verdicts::Verdicts;
 use crate::core::{ADVERT_MIN_GAP, Identity};
@@ -40,6 +42,7 @@ pub(crate) struct Cluster {
     card: NodeCard,
     state: State,
     liveness: Liveness,
+    contact: Contact,
     verdicts: Verdicts,
     adverts: ByNode<Arc<Advert>>,
     /// How far each peer's clock is ahead, in milliseconds, and when that was measured.
@@ -61,6 +64,7 @@ impl Cluster {
             me: identity.node,
             card: identity.card.clone(),
             liveness: Liveness::new(state.by_node()),
+            contact: Contact::default(),
             verdicts: Verdicts::default(),
             adverts: state.by_node(),
             clocks: state.by_node(),
@@ -74,6 +78,7 @@ impl Cluster {
             restored: identity.is_restored.then(Default::default),
             state,
         };
+        cluster.contact = Contact::new(cluster.has_met_nobody());
         for node in cluster.others().collect::<Vec<_>>() {
             cluster.liveness.watch(node, now.moment);
         }
@@ -94,6 +99,10 @@ impl Cluster {
 
     pub(crate) fn liveness(&self) -> &Liveness {
         &self.liveness
+    }
+
+    pub(crate) fn contact(&self) -> &Contact {
+        &self.contact
     }
 
     pub(crate) fn verdicts(&self) -> &Verdicts {
@@ -239,6 +248,7 @@ impl Cluster {
             return None;
         }
         self.heard_since.get_or_insert(now.moment);
+        self.contact.hear(node, now.moment);
         self.restored.iter_mut().for_each(|it| it.hear(node, now.moment));
         self.liveness.hear(node, now.moment)
     }

@@ -7,6 +7,7 @@ pub mod driver;
 pub(crate) mod election;
 pub mod fast_path;
 mod lost_tasks;
+mod new_volumes;
 mod pinned;
 mod placement;
 mod preempt;

@@ -3,7 +3,7 @@
 import secrets
 
 from ..common import expect, image_name, succeeds, wait_until
-from .cluster import TIMEOUT, Cluster, eventually, record
+from .cluster import BUSYBOX, RUN, TIMEOUT, Cluster, daemon, eventually, record
 
 
 def lost_node_keeps_its_data(cluster: Cluster) -> None:
@@ -77,6 +77,29 @@ def _diverged_copy_is_kept_until_removed(cluster: Cluster) -> None:
     cluster.expect_file("by-abandoned", {"n2": "n2"})
 
 
+def new_volume_needs_a_complete_view(cluster: Cluster) -> None:
+    """A restarted node cannot know whether the others have started the job meanwhile."""
+    n1, n2, n3 = cluster.hosts
+    for host in cluster.hosts:
+        host.cli("node", "cordon", host.name)
+    cluster.service("db", "-v", "ledger:/data", on_start=record("rows"))
+    eventually("n2 to know the job", lambda: len(n2.items("jobs")), 1)
+    for host in (n2, n3, n1):
+        host.power_off()
+    n2.boot()
+    n2.cli("node", "uncordon", n2.name)
+    wait_until("`why` to name the hosts", lambda: "node rm" in n2.cli("why", "db").stdout, TIMEOUT)
+    # A new job is this node's own, and needs nobody else.
+    other = ["-d", "--name", "other", "-v", "notes:/data", BUSYBOX, *daemon(record("notes"))]
+    expect("accepted, not replicated", n2.cli(*RUN, *other, check=False).returncode, 3)
+    cluster.expect_file("notes", {"n2": "n2"})
+    cluster.expect_file("rows", {})
+
+    # A majority is enough, without the node that accepted the job.
+    n3.boot()
+    cluster.expect_file("rows", {"n2": "n2"})
+
+
 def failover_needs_no_registry(cluster: Cluster) -> None:
     n1, n2, n3 = cluster.hosts
     token = secrets.token_hex()
@@ -108,4 +131,4 @@ def failover_needs_no_registry(cluster: Cluster) -> None:
     )
 
 
-SCENARIOS = [lost_node_keeps_its_data, failover_needs_no_registry]
+SCENARIOS = [lost_node_keeps_its_data, new_volume_needs_a_complete_view, failover_needs_no_registry]

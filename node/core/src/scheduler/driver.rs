@@ -41,6 +41,8 @@ pub struct Drive {
     taken: Option<Generation>,
     /// It knows of every award: the job is new, or no other driver was heard since it asked all.
     pub is_sure: bool,
+    /// It has had a complete view while slots were open, so a replica without recorded data has none.
+    pub knows_volumes: bool,
     /// It alone took the job, and until then nobody else can have begun to place it.
     pub hurries_until: Option<Moment>,
     /// Since when slots are open.
@@ -186,6 +188,7 @@ impl Drive {
 
     /// All wanted slots are claimed.
     pub fn rest(&mut self) {
+        self.knows_volumes = false;
         self.need_since = None;
         self.other = None;
         self.offer = None;

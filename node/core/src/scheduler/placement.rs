@@ -84,6 +84,10 @@ impl Scheduler {
             self.announce(cx.cluster, now, job, out);
             return;
         }
+        self.withhold_new_volumes(cx.cluster, now.moment, job, &mut open, out);
+        if open.is_empty() {
+            return self.lines.leave(job);
+        }
         let rank = election::rank(cx.cluster, job, &cx.cluster.me());
         let led_by = self.better_driver(cx.cluster, job, rank);
         if led_by.is_some_and(|node| !self.has_left_off(cx.cluster, &node)) {

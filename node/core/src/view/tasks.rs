@@ -17,6 +17,13 @@ impl View<'_> {
             return placer::lacks_placer(self.cluster, &slot.job)
                 .or_else(|| Some(volumes::wait_reason(self.cluster, slot, &home)));
         }
+        if let Some(doubt) = self
+            .scheduler
+            .volume_doubt(self.cluster, slot)
+            .filter(|_| !placer::leaves_placing(self.cluster, &slot.job))
+        {
+            return Some(doubt);
+        }
         if !placer::waits_for_lost(self.cluster, &slot.job) {
             let starts_together =
                 self.cluster.state().spec_of(&slot.job).is_some_and(|(_, spec)| spec.gang);

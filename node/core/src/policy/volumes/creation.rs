@@ -2,16 +2,26 @@
 
 use gossip_core::fact::OBJECTS;
 use gossip_core::id::JobId;
-use gossip_core::slot::GroupName;
+use gossip_core::slot::{Generation, GroupName, SlotId};
 use gossip_core::spec::JobSpec;
 use gossip_core::volume::Creator;
 
 use super::copies::{self, Volume};
+use crate::cluster::Cluster;
 use crate::effect::Now;
 use crate::view::View;
 
 /// How long a job yields to an older one that another node may be placing.
 const YIELD_MS: u64 = 2000;
+
+/// Whether the slot keeps data in a volume, and this node knows of none that it has.
+pub(crate) fn starts_empty(cluster: &Cluster, slot: &SlotId, generation: &Generation) -> bool {
+    let spec = cluster.state().spec(&generation.spec);
+    spec.is_some_and(|it| super::has_volumes(it) && !it.global && !it.abandons_volumes)
+        && super::keeps(cluster, slot, generation)
+        && super::last_placement(cluster, slot).is_none()
+        && super::required_home(cluster, slot).is_none()
+}
 
 /// How many slots of the group one call may cover.
 pub(crate) fn call_width(

@@ -128,3 +128,47 @@ fn a_node_is_draining_while_it_has_a_volume_to_move() {
         assert_eq!(views.iter().any(|it| it.draining), moves_volumes);
     }
 }
+
+#[test]
+fn a_node_that_has_the_job_but_not_the_claim_creates_no_volume() {
+    let mut cluster = on_second_node(keeping(true));
+    let before = cluster.tasks.clone();
+    let mut past = cluster.past();
+    past.retain(|(log, _)| *log != cluster.logs[1]);
+    cluster.add(2, 1000, 1, past, &BTreeMap::new());
+    cluster.run(10);
+    cluster.dead.extend([0, 1]);
+    cluster.run(60_000);
+    assert_eq!(cluster.tasks, before);
+    let tasks = cluster.cores[2].task_views(&job(), Ended::Hidden);
+    assert!(tasks[0].detail.contains("node rm --force n0"), "{tasks:?}");
+}
+
+#[test]
+fn a_new_volume_does_not_wait_for_the_node_that_accepted_its_job() {
+    // Node 1 has caught up with node 0, or else it needs a majority.
+    for (nodes, contact_ms, starts) in [(2, 8000, true), (3, 0, true), (2, 0, false)] {
+        let mut cluster = Cluster::new(&vec![1000; nodes]);
+        let cordon = |it| Ask::Describe(Description { cordoned: Some(it), ..Default::default() });
+        (0..nodes).for_each(|at| cluster.ask(at, cordon(true)));
+        cluster.run(contact_ms);
+        cluster.ask(0, Ask::Submit { job: job(), spec: Box::new(keeping(true)) });
+        let mut intent = cluster.intents[&job()].clone();
+        intent.took(intent.generation().expect("submitted"), cluster.logs[0].node);
+        let authored = vec![(cluster.logs[0], Update::Intent { job: job(), intent })];
+        cluster.mail.push_back((1, Input::Updates(authored)));
+        cluster.run(1000);
+        cluster.dead.push(0);
+        cluster.ask(1, cordon(false));
+        cluster.run(20_000);
+        assert_eq!(
+            cluster.places(),
+            Vec::from_iter(starts.then_some((1, 1))),
+            "{nodes} {contact_ms}"
+        );
+
+        cluster.ask(1, Ask::RemoveNode { node: cluster.logs[0].node, grants: Grants::Keep });
+        cluster.run(10_000);
+        assert_eq!(cluster.places(), [(1, 1)]);
+    }
+}
