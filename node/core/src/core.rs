@@ -19,7 +19,7 @@ pub(crate) mod tests;
 mod updates;
 mod volumes;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use gossip_core::fact::{Entry, NodeCard, OPEN_CLAIMS_MAX, Record, TaskEnd, Update};
@@ -269,9 +269,7 @@ impl Core {
             Verdict::Back(node) => (node, What::NodeBack { node }),
         };
         self.outbox.push(Effect::Tell(what));
-        let jobs: BTreeSet<_> =
-            self.cluster.state().holdings(&node).into_iter().map(|claim| claim.slot.job).collect();
-        self.mark(now, jobs);
+        self.mark_jobs_on(now, &node);
         self.mark_panels(now, &node);
         if matches!(verdict, Verdict::Back(_)) {
             self.scheduler.withdraw_offers();
@@ -289,8 +287,7 @@ impl Core {
         self.worker.bidding.tick(now);
         self.with_allocations(|it, cx, out| it.tick(cx, now, out));
         for node in self.leases.tick(&self.cluster, now) {
-            let jobs = self.cluster.state().holdings(&node).into_iter().map(|claim| claim.slot.job);
-            self.mark(now, jobs.collect::<BTreeSet<_>>());
+            self.mark_jobs_on(now, &node);
         }
         self.with_allocations(|it, cx, out| it.tick_leases(cx, now, dice, out));
         self.with_scheduler(|it, cx, out| it.tick(cx, now, out));

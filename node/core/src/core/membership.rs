@@ -62,8 +62,7 @@ impl Core {
             self.with_allocations(|it, cx, out| it.stop_all(cx, now, out));
         }
         for node in gone.union(back) {
-            let held = self.cluster.state().holdings(node);
-            self.mark(now, held.into_iter().map(|claim| claim.slot.job).collect::<BTreeSet<_>>());
+            self.mark_jobs_on(now, node);
         }
         // One node alone places some, and that may be another now; others may lack a witness.
         let jobs = self.cluster.state().jobs().map(|(job, _)| *job);

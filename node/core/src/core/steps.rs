@@ -1,6 +1,8 @@
 //! Lends each owner what it needs for one step, then applies the changes that it requested.
 
-use gossip_core::id::JobId;
+use std::collections::BTreeSet;
+
+use gossip_core::id::{JobId, NodeId};
 
 use super::Core;
 use crate::cluster::Cluster;
@@ -104,6 +106,12 @@ impl Core {
     /// Queues the jobs for reconciliation.
     pub(super) fn mark(&mut self, now: Now, jobs: impl IntoIterator<Item = JobId>) {
         self.outbox.mark(&self.cluster, &self.scheduler, now, jobs);
+    }
+
+    /// Queues the jobs of a node's claims for reconciliation.
+    pub(super) fn mark_jobs_on(&mut self, now: Now, node: &NodeId) {
+        let claims = self.cluster.state().holdings(node).into_iter();
+        self.mark(now, claims.map(|claim| claim.slot.job).collect::<BTreeSet<_>>());
     }
 
     fn apply_changes(&mut self) {

@@ -61,11 +61,10 @@ impl Core {
         if matches!(update, Update::Outcome(_)) {
             self.scheduler.retry_queued(now.moment);
         }
-        let drain = self.cluster.state().node(&log.node).and_then(|card| card.emptied);
-        if matches!(&update, Update::Card(card) if card.emptied != drain) {
+        let drain = || self.cluster.state().node(&log.node).and_then(|card| card.emptied);
+        if matches!(&update, Update::Card(card) if card.emptied != drain()) {
             // A drain changes which of two replicas stays.
-            let held = self.cluster.state().holdings(&log.node);
-            self.mark(now, held.into_iter().map(|claim| claim.slot.job).collect::<BTreeSet<_>>());
+            self.mark_jobs_on(now, &log.node);
         }
         let touched = self.cluster.apply(log, update);
         if matches!(touched, Touched::Node(..) | Touched::Members { .. }) {

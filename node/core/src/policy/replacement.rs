@@ -59,6 +59,11 @@ pub(crate) fn trial_of(cluster: &Cluster, generation: &Generation) -> Option<std
     Some(std::time::Duration::from_millis(ms))
 }
 
+/// Whether the job is a service whose original replicas stay after a partition.
+pub(crate) fn keeps_original(spec: &JobSpec) -> bool {
+    spec.kind == JobKind::Service && spec.heal == Some(Heal::Original)
+}
+
 /// Whether of two claims for a slot the one stays. Of one generation that is for its spec to say,
 /// and who does not know that yet says no.
 pub(crate) fn outranks(cluster: &Cluster, one: &ClaimRank, other: &ClaimRank) -> bool {

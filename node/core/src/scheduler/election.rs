@@ -93,14 +93,19 @@ impl Scheduler {
     }
 }
 
+/// The node that accepted the job's current version.
+pub(super) fn author<'a>(cluster: &'a Cluster, job: &JobId) -> Option<&'a NodeId> {
+    let intent = cluster.state().job(job)?;
+    intent.authors.get(&intent.generation()?)
+}
+
 /// A node's place among those who may drive a job: first whoever took it, as long as that one
 /// lives, so that those who wait for the same stand in one line.
 pub(super) fn rank(cluster: &Cluster, job: &JobId, node: &NodeId) -> usize {
     if placer::waits_for_lost(cluster, job) {
         return usize::from(placer::placer(cluster, job) != Some(*node));
     }
-    let intent = cluster.state().job(job);
-    let taker = intent.and_then(|it| it.authors.get(&it.generation()?));
+    let taker = author(cluster, job);
     if taker == Some(node) && *node == cluster.me() {
         return 0;
     }

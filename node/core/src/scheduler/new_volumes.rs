@@ -9,7 +9,7 @@ use gossip_core::id::{JobId, NodeId};
 use gossip_core::moment::Moment;
 use gossip_core::slot::{Generation, SlotId};
 
-use super::Scheduler;
+use super::{Scheduler, election};
 use crate::cluster::Cluster;
 use crate::cluster::contact::CATCH_UP;
 use crate::outbox::Outbox;
@@ -39,8 +39,6 @@ impl Scheduler {
         }
         let drive = self.drives.entry(*job).or_default();
         let has_caught_up = |node: &NodeId| cluster.contact().has_caught_up(node, now);
-        let intent = cluster.state().job(job);
-        let author = intent.and_then(|it| it.authors.get(&it.generation()?));
         // Records that follow the job's need time to arrive too.
         let has_waited = drive.need_since.is_some_and(|since| since + CATCH_UP <= now);
         let has_majority = || {
@@ -48,7 +46,7 @@ impl Scheduler {
                 (cluster.others().count() + 1, cluster.others().filter(has_caught_up).count() + 1);
             current * 2 > members
         };
-        if author.is_some_and(has_caught_up) {
+        if election::author(cluster, job).is_some_and(has_caught_up) {
             drive.knows_volumes = true;
         } else if has_waited && has_majority() {
             drive.knows_volumes = true;

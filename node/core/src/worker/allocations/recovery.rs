@@ -10,7 +10,7 @@ use gossip_core::fact::{Claim, ClaimState, TaskEnd};
 use gossip_core::health::{Health, HealthState};
 use gossip_core::id::ContentHash;
 use gossip_core::moment::Moment;
-use gossip_core::spec::{Heal, JobKind, JobSpec, STOP_GRACE_MS};
+use gossip_core::spec::{JobSpec, STOP_GRACE_MS};
 
 use super::lease_renewal::lease_left;
 use super::{Allocations, AllocationsContext, health_checks, stop};
@@ -158,9 +158,7 @@ impl Allocations {
             return;
         };
         let is_preferred = |spec: &JobSpec| {
-            spec.kind == JobKind::Service
-                && spec.heal == Some(Heal::Original)
-                && !spec.groups.iter().any(|it| it.keeps_files())
+            replacement::keeps_original(spec) && !spec.groups.iter().any(|it| it.keeps_files())
         };
         if cluster.state().spec(&it.generation.spec).is_some_and(is_preferred) {
             it.phase = Phase::Stranded;

@@ -13,7 +13,6 @@ use gossip_core::id::{JobId, NodeId};
 use gossip_core::market::Message;
 use gossip_core::moment::Moment;
 use gossip_core::slot::{ClaimRank, SlotId};
-use gossip_core::spec::{Heal, JobKind, JobSpec};
 
 use super::{Allocations, AllocationsContext, drain};
 use crate::cluster::Cluster;
@@ -305,12 +304,10 @@ pub(super) fn better_claim(cluster: &Cluster, it: &Allocation) -> Option<ClaimRa
 
 /// Whether the first claim stays. Being the original is no advantage on a draining node.
 fn wins(cluster: &Cluster, one: (NodeId, &Claim), other: (NodeId, &Claim)) -> bool {
-    let keeps_original =
-        |spec: &JobSpec| spec.heal == Some(Heal::Original) && spec.kind == JobKind::Service;
     let leaves = |(node, claim): (NodeId, &Claim)| drain::is_to_leave(cluster, &node, claim);
     if one.1.generation == other.1.generation
         && leaves(one) != leaves(other)
-        && cluster.state().spec(&one.1.generation.spec).is_some_and(keeps_original)
+        && cluster.state().spec(&one.1.generation.spec).is_some_and(replacement::keeps_original)
     {
         return leaves(other);
     }
@@ -319,7 +316,6 @@ fn wins(cluster: &Cluster, one: (NodeId, &Claim), other: (NodeId, &Claim)) -> bo
 
 /// Whether a copy has files here for whose sake it is to outlast whatever replaced it.
 fn stays_for_files(cluster: &Cluster, it: &Allocation) -> bool {
-    let stays = |spec: &JobSpec| spec.heal == Some(Heal::Original) && spec.kind == JobKind::Service;
-    cluster.state().spec(&it.generation.spec).is_some_and(stays)
+    cluster.state().spec(&it.generation.spec).is_some_and(replacement::keeps_original)
         && volumes::keeps(cluster, &it.id.slot, &it.generation)
 }
