@@ -129,6 +129,7 @@ fn how_far_an_image_is_can_be_seen_from_any_host() {
     let terminal = Terminal::of(&command, 24, 120);
     // From the host that fetches, and from the one that was not asked to.
     for host in [&other, &founder] {
+        until("the job has a task", || !host.tasks("web").is_empty());
         until("it is seen how far it is", || {
             let list = host.json(&["ps", "web"]);
             let fetching = &list["items"][0]["fetching"];
