@@ -8,19 +8,13 @@
 //!
 //! A frame is a big-endian length and CBOR. Frames name entries relative to the last `Enter`.
 
-use std::fs::File;
-use std::io::{self, Read, Write};
-use std::os::unix::fs::FileExt;
-
-use rustix::fs::SeekFrom;
-use rustix::io::Errno;
 use serde::{Deserialize, Serialize};
 use sha2::{Digest as _, Sha256};
+use std::io::{self, Read, Write};
+use std::ops::Range;
 
 use super::tree::{Entry, Metadata, Name};
-
-/// The unit in which files are compared and sent.
-pub(super) const BLOCK_BYTES: u64 = 128 << 10;
+use crate::image::chunks::Chunk;
 
 /// Leaves room for large extended attributes.
 const FRAME_BYTES_MAX: usize = 4 << 20;
@@ -30,26 +24,46 @@ pub(super) type Hash = [u8; 32];
 /// Equal stamps mean that a file has not changed: its inode and its change time.
 pub(super) type Stamp = (u64, i64, u32);
 
+/// A chunk and its position in a file.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct Extent {
+    pub(super) offset: u64,
+    pub(super) length: u32,
+    hash: Hash,
+}
+
+impl Extent {
+    pub(super) fn of(offset: u64, bytes: &[u8]) -> Self {
+        let chunk = Chunk::of(bytes);
+        Self { offset, length: chunk.bytes, hash: *chunk.digest.as_bytes() }
+    }
+
+    pub(super) fn range(&self) -> Range<u64> {
+        self.offset..self.offset.saturating_add(self.length.into())
+    }
+}
+
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) enum Frame {
     Enter(Name),
     Leave(Metadata),
-    /// Its blocks follow. The receiver keeps the existing content only if `patch` is set.
+    /// Its chunks follow. The receiver keeps the existing content only if `patch` is set.
     File {
         name: Name,
         metadata: Metadata,
         stamp: Option<Stamp>,
         patch: bool,
     },
-    /// In a transfer, the block's bytes follow the frame.
-    Block {
-        index: u64,
-        hash: Hash,
+    /// A chunk in a manifest.
+    Chunk(Extent),
+    /// A chunk in a transfer. `compressed` bytes follow the frame.
+    Data {
+        extent: Extent,
+        level: i32,
+        compressed: u32,
     },
-    /// A block that is now all zeros.
-    Hole {
-        index: u64,
-    },
+    /// A part of an old chunk that is now all zeros.
+    Hole(Range<u64>),
     HardLink(Name, Vec<Name>),
     Special(Name, Metadata),
     Remove(Name),
@@ -105,7 +119,7 @@ impl Frame {
     }
 }
 
-/// A hash of all names and metadata. Contents are verified block by block.
+/// A hash of all names and metadata. Contents are verified chunk by chunk.
 #[derive(Default)]
 pub(super) struct TreeDigest(Sha256);
 
@@ -124,48 +138,6 @@ impl TreeDigest {
     pub(super) fn finish(self) -> Hash {
         self.0.finalize().into()
     }
-}
-
-pub(super) fn hash(bytes: &[u8]) -> Hash {
-    Sha256::digest(bytes).into()
-}
-
-/// The length of a block in a file of `size` bytes. Zero beyond its end.
-pub(super) fn block_length(index: u64, size: u64) -> usize {
-    size.saturating_sub(index.saturating_mul(BLOCK_BYTES)).min(BLOCK_BYTES) as usize
-}
-
-pub(super) fn is_zero(bytes: &[u8]) -> bool {
-    static ZEROS: [u8; 4096] = [0; 4096];
-    bytes.chunks(ZEROS.len()).all(|chunk| *chunk == ZEROS[..chunk.len()])
-}
-
-/// Calls `visit` for each block that is not all zeros. A file that shrinks reads as zeros.
-pub(super) fn each_block(
-    file: &File,
-    size: u64,
-    visit: &mut dyn FnMut(u64, &[u8]) -> io::Result<()>,
-) -> io::Result<()> {
-    let (mut buffer, mut index) = (vec![0; block_length(0, size)], 0);
-    while index * BLOCK_BYTES < size {
-        index = match rustix::fs::seek(file, SeekFrom::Data(index * BLOCK_BYTES)) {
-            Err(Errno::NXIO) => break,
-            offset => offset? / BLOCK_BYTES,
-        };
-        let (block, mut filled) = (&mut buffer[..block_length(index, size)], 0);
-        while filled < block.len() {
-            match file.read_at(&mut block[filled..], index * BLOCK_BYTES + filled as u64)? {
-                0 => break,
-                length => filled += length,
-            }
-        }
-        block[filled..].fill(0);
-        if !is_zero(block) {
-            visit(index, block)?;
-        }
-        index += 1;
-    }
-    Ok(())
 }
 
 /// Decodes the first frame of a transfer and encodes it again, for fuzzing.

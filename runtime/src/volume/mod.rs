@@ -5,6 +5,7 @@
 //! have inside of containers, so a set-user-id program in one is root's.
 
 mod archive;
+mod chunks;
 mod frames;
 mod receive;
 mod send;

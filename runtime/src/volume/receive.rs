@@ -12,8 +12,10 @@ use rustix::fs::{
 };
 use rustix::io::Errno;
 
-use super::frames::{self, BLOCK_BYTES, Frame, Hash, TreeDigest, invalid};
+use super::chunks::{ChunkReader, each_chunk, is_zero};
+use super::frames::{Frame, Hash, TreeDigest, invalid};
 use super::tree::{self, DEPTH_MAX, Entry, Metadata, Name};
+use crate::image::chunks::CHUNK_BYTES_MAX;
 use crate::unpack::remove_tree;
 
 /// The smallest hole that is kept.
@@ -37,18 +39,17 @@ fn passes(root: BorrowedFd<'_>, input: &mut dyn Read, output: &mut dyn Write) ->
     tree::walk(root, &mut |entry| {
         Frame::of(&entry, None, false).write(output)?;
         let Entry::File(_, metadata, file, _) = entry else { return Ok(()) };
-        frames::each_block(&file, metadata.size, &mut |index, bytes| {
-            Frame::Block { index, hash: frames::hash(bytes) }.write(output)
-        })
+        each_chunk(&file, metadata.size, &mut |extent, _| Frame::Chunk(extent).write(output))
     })?;
-    let mut is_verified = false;
+    let (mut chunks, mut is_verified) = (ChunkReader::new()?, false);
     loop {
         Frame::End(None).write(output)?;
         output.flush()?;
         if is_verified {
             return Ok(());
         }
-        let expected = Receiver { root, directories: Vec::new(), file: None }.pass(input)?;
+        let receiver = Receiver { root, directories: Vec::new(), file: None };
+        let expected = receiver.pass(input, &mut chunks)?;
         rustix::fs::syncfs(root)?;
         if let Some(expected) = expected {
             let mut digest = TreeDigest::default();
@@ -75,23 +76,18 @@ struct OpenFile {
 }
 
 impl Receiver<'_> {
-    fn pass(mut self, input: &mut dyn Read) -> io::Result<Option<Hash>> {
-        let mut block = vec![0; BLOCK_BYTES as usize];
+    fn pass(mut self, input: &mut dyn Read, chunks: &mut ChunkReader) -> io::Result<Option<Hash>> {
+        let zeros = vec![0; CHUNK_BYTES_MAX as usize];
         loop {
             let frame = Frame::read(input)?;
             match (frame, &self.file) {
-                (Frame::Block { index, hash }, Some(open)) => {
-                    let bytes = &mut block[..frames::block_length(index, open.metadata.size)];
-                    input.read_exact(bytes)?;
-                    if frames::hash(bytes) != hash {
-                        return Err(invalid("a block does not match its hash"));
-                    }
-                    open.write(index, bytes)?;
+                (Frame::Data { extent, level, compressed }, Some(open)) => {
+                    open.write(extent.offset, chunks.read(extent, level, compressed, input)?)?;
                 }
-                (Frame::Hole { index }, Some(open)) => {
-                    let bytes = &mut block[..frames::block_length(index, open.metadata.size)];
-                    bytes.fill(0);
-                    open.write(index, bytes)?;
+                (Frame::Hole(range), Some(open)) => {
+                    let length = usize::try_from(range.end.saturating_sub(range.start));
+                    let bytes = length.ok().and_then(|length| zeros.get(..length));
+                    open.write(range.start, bytes.ok_or_else(|| invalid("a hole is too large"))?)?;
                 }
                 (Frame::End(digest), _) if self.directories.is_empty() => return Ok(digest),
                 (frame, _) => self.entry(frame)?,
@@ -178,11 +174,20 @@ impl OpenFile {
         Ok(Self { file, name, metadata, has_old_content: patch })
     }
 
-    /// Writes a block, leaving holes for its pages of zeros.
-    fn write(&self, index: u64, mut bytes: &[u8]) -> io::Result<()> {
-        let mut offset = index.saturating_mul(BLOCK_BYTES);
-        while let Some(is_hole) = bytes.chunks(PAGE_BYTES).next().map(frames::is_zero) {
-            let pages = bytes.chunks(PAGE_BYTES).take_while(|it| frames::is_zero(it) == is_hole);
+    /// Writes a chunk, leaving holes for its pages of zeros.
+    fn write(&self, offset: u64, bytes: &[u8]) -> io::Result<()> {
+        if offset.saturating_add(bytes.len() as u64) > self.metadata.size {
+            return Err(invalid("a chunk is beyond the end of its file"));
+        }
+        let to_page = offset.next_multiple_of(PAGE_BYTES as u64) - offset;
+        let (head, pages) = bytes.split_at(bytes.len().min(to_page as usize));
+        self.write_pages(offset, head)?;
+        self.write_pages(offset + head.len() as u64, pages)
+    }
+
+    fn write_pages(&self, mut offset: u64, mut bytes: &[u8]) -> io::Result<()> {
+        while let Some(is_hole) = bytes.chunks(PAGE_BYTES).next().map(is_zero) {
+            let pages = bytes.chunks(PAGE_BYTES).take_while(|it| is_zero(it) == is_hole);
             let (run, rest) = bytes.split_at(pages.map(<[u8]>::len).sum());
             let punch = || {
                 let flags = FallocateFlags::PUNCH_HOLE | FallocateFlags::KEEP_SIZE;

@@ -4,13 +4,16 @@
 
 use std::fs::File;
 use std::io::{self, BufReader, BufWriter, Read, Seek, Write};
+use std::ops::Range;
 use std::os::fd::{AsFd, OwnedFd};
 use std::time::{SystemTime, UNIX_EPOCH};
 
 use rustix::fs::Stat;
 
-use super::frames::{self, Frame, Stamp, TreeDigest, invalid};
+use super::chunks::{ChunkWriter, each_chunk};
+use super::frames::{Extent, Frame, Stamp, TreeDigest, invalid};
 use super::tree::{self, Entry, Name};
+use crate::image::chunks::level_for;
 
 /// Change times this close to the start of a pass are not trusted: their clock is coarse.
 const STAMP_MARGIN_S: i64 = 1;
@@ -24,6 +27,7 @@ pub struct Sender<R, W> {
     root: OwnedFd,
     input: R,
     output: W,
+    chunks: ChunkWriter,
     /// What the receiver has, and a spare file for the next manifest.
     manifests: [File; 2],
 }
@@ -41,7 +45,8 @@ impl<R: Read, W: Write> Sender<R, W> {
         }
         manifest.flush()?;
         drop(manifest);
-        Ok(Self { root, input, output, manifests: scratch })
+        let chunks = ChunkWriter::new(level_for(None))?;
+        Ok(Self { root, input, output, chunks, manifests: scratch })
     }
 
     /// Sends the changes since the last pass, and returns the bytes of content sent. With
@@ -60,6 +65,7 @@ impl<R: Read, W: Write> Sender<R, W> {
             base: Base::open(old)?,
             manifest: BufWriter::new(new),
             output: &mut self.output,
+            chunks: &mut self.chunks,
             settled_before: has_times.then(|| began.cast_signed() - STAMP_MARGIN_S),
             digest: TreeDigest::default(),
             sent: 0,
@@ -116,16 +122,16 @@ impl<'a> Base<'a> {
                 Frame::Leave(_) => depth = depth.saturating_sub(1),
                 _ => {}
             }
-            if depth == 0 && !matches!(self.next, Frame::Block { .. }) {
+            if depth == 0 && !matches!(self.next, Frame::Chunk(_)) {
                 return Ok(());
             }
         }
     }
 
-    /// The next block of the current file, if its index is below `end`.
-    fn block_before(&mut self, end: u64) -> io::Result<Option<(u64, frames::Hash)>> {
+    /// The next chunk of the current file, if it starts before `end`.
+    fn chunk_before(&mut self, end: u64) -> io::Result<Option<Extent>> {
         match self.next {
-            Frame::Block { index, hash } if index < end => self.take().map(|_| Some((index, hash))),
+            Frame::Chunk(extent) if extent.offset < end => self.take().map(|_| Some(extent)),
             _ => Ok(None),
         }
     }
@@ -135,6 +141,7 @@ struct Pass<'a> {
     base: Base<'a>,
     manifest: BufWriter<&'a mut File>,
     output: &'a mut dyn Write,
+    chunks: &'a mut ChunkWriter,
     /// Files that last changed before this second get a stamp.
     settled_before: Option<i64>,
     digest: TreeDigest,
@@ -150,14 +157,14 @@ impl Pass<'_> {
         let old = self.seek(&frame)?;
         match (entry, old) {
             (Entry::File(..), Some(old)) if stamp.is_some() && old == frame => {
-                while let Some((index, hash)) = self.base.block_before(u64::MAX)? {
-                    Frame::Block { index, hash }.write(&mut self.manifest)?;
+                while let Some(extent) = self.base.chunk_before(u64::MAX)? {
+                    Frame::Chunk(extent).write(&mut self.manifest)?;
                 }
                 Ok(())
             }
             (Entry::File(_, metadata, file, _), old) => {
                 Frame::of(entry, None, old.is_some()).write(self.output)?;
-                self.blocks(file, metadata.size)
+                self.content(file, metadata.size)
             }
             (Entry::Special(..), Some(old)) if old == frame => Ok(()),
             _ => frame.write(self.output),
@@ -194,27 +201,35 @@ impl Pass<'_> {
         Ok(None)
     }
 
-    fn blocks(&mut self, file: &File, size: u64) -> io::Result<()> {
-        frames::each_block(file, size, &mut |index, bytes| {
-            self.clear_before(index)?;
-            let hash = frames::hash(bytes);
-            let frame = Frame::Block { index, hash };
+    /// Sends each chunk that the receiver does not have at the same offset.
+    fn content(&mut self, file: &File, size: u64) -> io::Result<()> {
+        let (mut end, mut old) = (0, 0..0);
+        each_chunk(file, size, &mut |extent, bytes| {
+            self.clear(end..extent.offset, &mut old)?;
+            end = extent.range().end;
+            let frame = Frame::Chunk(extent);
             frame.write(&mut self.manifest)?;
-            if self.base.block_before(index + 1)? != Some((index, hash)) {
-                frame.write(self.output)?;
-                self.output.write_all(bytes)?;
+            if self.base.next != frame {
+                self.chunks.write(extent, bytes, self.output)?;
                 self.sent += bytes.len() as u64;
             }
             Ok(())
         })?;
-        self.clear_before(u64::MAX)
+        self.clear(end..size, &mut old)?;
+        while self.base.chunk_before(u64::MAX)?.is_some() {}
+        Ok(())
     }
 
-    fn clear_before(&mut self, end: u64) -> io::Result<()> {
-        while let Some((index, _)) = self.base.block_before(end)? {
-            Frame::Hole { index }.write(self.output)?;
+    /// Clears the receiver's data in a range of zeros. `old` is its last chunk seen so far.
+    fn clear(&mut self, zeros: Range<u64>, old: &mut Range<u64>) -> io::Result<()> {
+        loop {
+            let overlap = zeros.start.max(old.start)..zeros.end.min(old.end);
+            if !overlap.is_empty() {
+                Frame::Hole(overlap).write(self.output)?;
+            }
+            let Some(extent) = self.base.chunk_before(zeros.end)? else { return Ok(()) };
+            *old = extent.range();
         }
-        Ok(())
     }
 
     fn finish(mut self, verify: bool) -> io::Result<u64> {

@@ -8,8 +8,10 @@ use std::os::unix::net::UnixStream;
 use std::path::Path;
 use std::process::Command;
 
-use super::frames::{BLOCK_BYTES, Frame};
+use super::chunks::SEGMENT_BYTES;
+use super::frames::Frame;
 use super::{Sender, receive};
+use crate::image::chunks::CHUNK_BYTES_MAX;
 
 type Link = Sender<BufReader<UnixStream>, BufWriter<UnixStream>>;
 
@@ -30,9 +32,20 @@ fn assert_equal(from: &Path, to: &Path) {
     assert!(diff.status.success(), "{}", String::from_utf8_lossy(&diff.stdout));
 }
 
-fn next(seed: &mut u64, below: u64) -> u64 {
+pub(super) fn next(seed: &mut u64, below: u64) -> u64 {
     *seed = seed.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);
     (*seed >> 33) % below
+}
+
+/// Compressible bytes without a period, so that chunks vary in length.
+pub(super) fn text(seed: &mut u64, length: usize) -> Vec<u8> {
+    let mut bytes = Vec::new();
+    while bytes.len() < length {
+        let row = next(seed, 1 << 30);
+        bytes.extend_from_slice(format!("insert into ledger (id) values ({row});\n").as_bytes());
+    }
+    bytes.truncate(length);
+    bytes
 }
 
 /// Many changes fail, for example for a missing parent. The others are enough.
@@ -43,7 +56,7 @@ fn change(root: &Path, seed: &mut u64) {
     };
     let (one, other) = (path(), path());
     let open = || File::options().create(true).truncate(false).write(true).open(&one);
-    let offset = next(seed, 3 * BLOCK_BYTES);
+    let offset = next(seed, 400_000);
     let _failed = match next(seed, 10) {
         0 | 1 => fs::create_dir(&one),
         2 => fs::remove_file(&one).or_else(|_| fs::remove_dir_all(&one)),
@@ -72,23 +85,50 @@ fn any_changes_between_passes_and_interruptions_end_in_an_equal_copy() {
 }
 
 #[test]
-fn only_changed_blocks_are_sent_and_links_modes_and_holes_are_kept() {
+fn writes_that_move_chunk_boundaries_leave_no_old_data() {
+    for mut seed in 0..10 {
+        let [from, to] = [(); 2].map(|()| tempfile::tempdir().expect("a directory"));
+        let file = File::create(from.path().join("data")).expect("a file");
+        let mut edit = || {
+            let offset = next(&mut seed, 3 * SEGMENT_BYTES);
+            let length = next(&mut seed, SEGMENT_BYTES) as usize;
+            match next(&mut seed, 5) {
+                0 => file.set_len(offset),
+                1 | 2 => file.write_all_at(&vec![0; length], offset),
+                _ => file.write_all_at(&text(&mut seed, length), offset),
+            }
+        };
+        for _ in 0..2 {
+            transfer(from.path(), to.path(), |sender| {
+                for _ in 0..4 {
+                    (0..3).try_for_each(|_| edit()).expect("an edit");
+                    sender.pass(false).expect("a pass");
+                    assert_equal(from.path(), to.path());
+                }
+            });
+        }
+    }
+}
+
+#[test]
+fn only_changed_chunks_are_sent_and_links_modes_and_holes_are_kept() {
     let [from, to] = [(); 2].map(|()| tempfile::tempdir().expect("a directory"));
     let file = File::create(from.path().join("data")).expect("a file");
-    file.write_all_at(&vec![7; 8 * BLOCK_BYTES as usize], 1 << 30).expect("a write");
+    file.write_all_at(&text(&mut 1, 2 * SEGMENT_BYTES as usize), 1 << 30).expect("a write");
     file.set_permissions(fs::Permissions::from_mode(0o4750)).expect("a mode");
     fs::hard_link(from.path().join("data"), from.path().join("link")).expect("a link");
     transfer(from.path(), to.path(), |sender| {
-        assert_eq!(sender.pass(false).expect("a pass"), 8 * BLOCK_BYTES);
+        assert_eq!(sender.pass(false).expect("a pass"), 2 * SEGMENT_BYTES);
     });
     file.write_all_at(b"x", 1 << 30).expect("a write");
     transfer(from.path(), to.path(), |sender| {
-        assert_eq!(sender.pass(true).expect("a pass"), BLOCK_BYTES);
+        let sent = sender.pass(true).expect("a pass");
+        assert!((1..=CHUNK_BYTES_MAX.into()).contains(&sent), "{sent}");
     });
     let (original, copy) = (file.metadata(), fs::metadata(to.path().join("link")));
     let (original, copy) = (original.expect("metadata"), copy.expect("metadata"));
     assert_eq!((copy.nlink(), copy.mode(), copy.len()), (2, original.mode(), original.len()));
-    assert!(copy.blocks() * 512 < 16 * BLOCK_BYTES);
+    assert!(copy.blocks() * 512 < 3 * SEGMENT_BYTES);
 }
 
 #[test]

@@ -49,6 +49,20 @@ def move_keeps_metadata(cluster: Cluster) -> None:
     tree.expect_same("the moved tree", tree.snapshot(cluster.directory(n3, "marker")), expected)
 
 
+def move_compresses(cluster: Cluster) -> None:
+    n1, n2, n3 = cluster.hosts
+    cluster.create("ledger", n2)
+    cluster.batch(f"seq 2000000 | sed 's/.*/row &/' >/data/table; {record('marker')}", *MOUNT)
+    table = (cluster.directory(n2, "marker") / "table").read_bytes()
+
+    before = n3.received_bytes()
+    n1.cli("volume", "move", "ledger", n3.name)
+    received = n3.received_bytes() - before
+    expect(f"{received} bytes are under a quarter of the file", received < len(table) / 4, True)
+    moved = (cluster.directory(n3, "marker") / "table").read_bytes()
+    expect("the moved data is complete", moved == table, True)
+
+
 def move_sends_last_changes(cluster: Cluster) -> None:
     n1, n2, n3 = cluster.hosts
     control = cluster.scratch / "control"
@@ -261,6 +275,7 @@ def _expect_moved(cluster: Cluster, payload: bytes) -> None:
 
 SCENARIOS = [
     move_keeps_metadata,
+    move_compresses,
     move_sends_last_changes,
     move_anonymous_volume,
     move_takes_volumes_used_together,

@@ -27,7 +27,7 @@ const CLOCK_CHANGES: [WallTime; 2] = [WallTime(1_806_192_000_000), WallTime(1_82
 const VOLUME_FRAMES: [&[u8]; 3] = [
     b"\0\0\0\x0a\xa1\x65Enter\x81\x18a",
     b"\0\0\0\x12\xa1\x68HardLink\x82\x81\x18a\x81\x81\x18b",
-    b"\0\0\0\x0e\xa1\x64Hole\xa1\x65index\x07",
+    b"\0\0\0\x13\xa1\x64Hole\xa2\x65start\x07\x63end\x09",
 ];
 
 /// Valid inputs that the fuzzer mutates.

@@ -24,7 +24,6 @@ mod news;
 mod request;
 mod run;
 mod shares;
-mod wire;
 
 use std::io::{self, Read};
 use std::sync::Arc;
@@ -41,7 +40,6 @@ use crate::service::Service;
 
 pub(crate) use self::credit::Credit;
 pub(crate) use self::shares::Shares;
-pub(crate) use self::wire::{LEVEL_MAX, Packer, piece_bytes};
 
 pub(crate) use self::kin::{Kin, kin};
 

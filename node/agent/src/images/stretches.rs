@@ -13,13 +13,13 @@ use axum::{Extension, Router};
 use bytes::Bytes;
 use futures::stream;
 use runtime::image::LayerReader;
-use runtime::image::chunks::SpoolView;
+use runtime::image::chunks::{LEVEL_MAX, Packer, SpoolView, piece_bytes};
 use serde::Deserialize;
 use starling_api::types::Complaint;
 use tokio::sync::OwnedSemaphorePermit;
 
 use super::chunks::{bad, layer, missing};
-use super::download::{ASK_BYTES_MAX, Credit, LEVEL_MAX, Packer, piece_bytes};
+use super::download::{ASK_BYTES_MAX, Credit};
 use super::in_store;
 use crate::peer::http::{Member, Path, Query};
 use crate::peer::write_timeout::{Impatience, Impatient};

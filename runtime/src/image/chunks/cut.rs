@@ -5,7 +5,7 @@
 
 use std::io::{self, Read};
 
-use fastcdc::v2020::{self, Normalization, StreamCDC};
+use fastcdc::v2020::{self, FastCDC, Normalization, StreamCDC};
 
 use crate::image::Digest;
 
@@ -20,7 +20,10 @@ const CHUNK_BYTES_AIM: u32 = 32 * 1024;
 /// No chunk is larger: what is held in memory for each that is on its way.
 pub const CHUNK_BYTES_MAX: u32 = 256 * 1024;
 
-/// A piece of a layer's archive.
+const SIZES: [usize; 3] =
+    [CHUNK_BYTES_MIN as usize, CHUNK_BYTES_AIM as usize, CHUNK_BYTES_MAX as usize];
+
+/// A piece of a layer's archive, or of a volume's file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Chunk {
     /// Of its bytes.
@@ -48,8 +51,7 @@ impl<R: Read> std::fmt::Debug for Cutter<R> {
 impl<R: Read> Cutter<R> {
     /// Of an archive from its first byte.
     pub fn new(from: R) -> Self {
-        let [min, aim, max] =
-            [CHUNK_BYTES_MIN, CHUNK_BYTES_AIM, CHUNK_BYTES_MAX].map(|bytes| bytes as usize);
+        let [min, aim, max] = SIZES;
         Self(StreamCDC::with_level(from, min, aim, max, Normalization::Level1))
     }
 }
@@ -64,6 +66,13 @@ impl<R: Read> Iterator for Cutter<R> {
             other => io::Error::other(other),
         }))
     }
+}
+
+/// Splits bytes in memory where a [`Cutter`] would. Yields each chunk's offset and content.
+pub(crate) fn split(bytes: &[u8]) -> impl Iterator<Item = (usize, &[u8])> {
+    let [min, aim, max] = SIZES;
+    let cuts = FastCDC::with_level(bytes, min, aim, max, Normalization::Level1);
+    cuts.map(|cut| (cut.offset, &bytes[cut.offset..cut.offset + cut.length]))
 }
 
 #[cfg(test)]
@@ -102,6 +111,7 @@ pub(super) mod tests {
                 at = end;
             }
             assert_eq!(at, bytes);
+            assert_eq!(split(&all).map(|(_, it)| Chunk::of(it)).collect::<Vec<_>>(), chunks);
         }
         let usual = 3_000_000 / cut(&noise(1, 3_000_000)).len();
         assert!((30_000..60_000).contains(&usual), "{usual} bytes on average");

@@ -21,6 +21,9 @@ mod list;
 mod ranges;
 mod spool;
 mod spools;
+mod wire;
+
+pub(crate) use cut::split;
 
 pub use cut::{CHUNK_BYTES_MAX, CHUNK_BYTES_MIN, Chunk, Cutter};
 pub use kept::{KeptList, KeptLists, Making};
@@ -28,3 +31,4 @@ pub use list::{BadList, CHUNKS_MAX, ENTRY_BYTES, HEAD, ListReader, entry};
 pub use ranges::{BadRanges, Ranges};
 pub use spool::{Put, Spool, SpoolReader, SpoolView};
 pub use spools::{SpoolError, Spools};
+pub use wire::{LEVEL_MAX, Packer, Unpacker, level_for, piece_bytes};

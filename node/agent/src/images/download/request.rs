@@ -7,14 +7,13 @@ use std::time::Duration;
 use gossip_core::id::NodeId;
 use http_body_util::BodyExt as _;
 use runtime::image::Digest;
-use runtime::image::chunks::{Put, Spool};
+use runtime::image::chunks::{Put, Spool, Unpacker};
 use starling_core::fetch::{Came, Ended, Flow, Part, RequestId};
 use tokio::sync::{mpsc, watch};
 use tokio_util::sync::CancellationToken;
 
 use super::credit;
 use super::run::Event;
-use super::wire::Unpacker;
 use crate::images::{Giver, Meter};
 use crate::peer::{self, PeerError};
 use crate::service::Service;

@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use gossip_core::id::NodeId;
 use gossip_core::moment::Moment;
-use runtime::image::chunks::{ListReader, Ranges, Spool};
+use runtime::image::chunks::{ListReader, Ranges, Spool, level_for};
 use runtime::image::{Digest, Staged};
 use runtime::unpack::Bounds;
 use starling_core::fetch::{Action, Has, Part, Plan, RequestId};
@@ -23,7 +23,6 @@ use super::blame::{self, Verdict};
 use super::list::{self, Listing};
 use super::request::{Piece, Request};
 use super::shares::{Asking, Shown};
-use super::wire::level_for;
 use super::{Brought, Fault, Kin, Notes, Order, Rest, kin, news};
 use crate::images::Meter;
 use crate::service::Service;

@@ -1,4 +1,4 @@
-//! Bytes of layers as they go over the streams of the cluster: packed by how thin the link is.
+//! Compresses the chunks of layers and volumes in transit. Slower links get higher levels.
 //!
 //! ```text
 //! bytes ──pack──▶ zstd, flushed piece by piece ──▶ unpack ──▶ bytes, no more than were asked
@@ -19,7 +19,7 @@ use zstd::zstd_safe::CParameter;
 const WINDOW_LOG: u32 = 20;
 
 /// Packing harder than this takes several times the memory (4 MiB) and saves a hundredth.
-pub(crate) const LEVEL_MAX: i32 = 6;
+pub const LEVEL_MAX: i32 = 6;
 
 /// Packed at once on a thin link: lost at most when it breaks.
 const PIECE_THIN: usize = 32 * 1024;
@@ -31,7 +31,7 @@ const PIECE_FAST: usize = 256 * 1024;
 const OUT_BYTES: usize = 64 * 1024;
 
 /// How hard to pack for a link of so many bytes a second; 0 is not at all.
-pub(crate) fn level_for(rate: Option<u64>) -> i32 {
+pub fn level_for(rate: Option<u64>) -> i32 {
     match rate {
         None => 3,
         Some(..2_000_000) => LEVEL_MAX,
@@ -42,16 +42,16 @@ pub(crate) fn level_for(rate: Option<u64>) -> i32 {
 }
 
 /// How much is read and packed at once at that level.
-pub(crate) fn piece_bytes(level: i32) -> usize {
+pub fn piece_bytes(level: i32) -> usize {
     if level > 3 { PIECE_THIN } else { PIECE_FAST }
 }
 
 /// Packs a stream piece by piece.
-pub(crate) struct Packer(Option<Encoder<'static, Vec<u8>>>);
+pub struct Packer(Option<Encoder<'static, Vec<u8>>>);
 
 impl Packer {
     /// At that level, within the bounds of what a receiver takes.
-    pub(crate) fn new(level: i32) -> io::Result<Self> {
+    pub fn new(level: i32) -> io::Result<Self> {
         if level <= 0 {
             return Ok(Self(None));
         }
@@ -61,7 +61,7 @@ impl Packer {
     }
 
     /// The next piece; what comes out of it can be unpacked at once.
-    pub(crate) fn pack(&mut self, piece: Vec<u8>) -> io::Result<Vec<u8>> {
+    pub fn pack(&mut self, piece: Vec<u8>) -> io::Result<Vec<u8>> {
         let Some(encoder) = &mut self.0 else { return Ok(piece) };
         encoder.write_all(&piece)?;
         encoder.flush()?;
@@ -69,16 +69,28 @@ impl Packer {
     }
 }
 
+impl std::fmt::Debug for Packer {
+    fn fmt(&self, to: &mut std::fmt::Formatter) -> std::fmt::Result {
+        to.write_str("Packer")
+    }
+}
+
 /// Unpacks a stream as it comes.
-pub(crate) struct Unpacker {
+pub struct Unpacker {
     decoder: Option<raw::Decoder<'static>>,
     left: u64,
     out: Vec<u8>,
 }
 
+impl std::fmt::Debug for Unpacker {
+    fn fmt(&self, to: &mut std::fmt::Formatter) -> std::fmt::Result {
+        to.write_str("Unpacker")
+    }
+}
+
 impl Unpacker {
     /// Of a stream at that level with so many bytes in it.
-    pub(crate) fn new(level: i32, bytes: u64) -> io::Result<Self> {
+    pub fn new(level: i32, bytes: u64) -> io::Result<Self> {
         let mut decoder = if level > 0 { Some(raw::Decoder::new()?) } else { None };
         if let Some(decoder) = &mut decoder {
             decoder.set_parameter(DParameter::WindowLogMax(WINDOW_LOG))?;
@@ -92,7 +104,7 @@ impl Unpacker {
     /// # Errors
     ///
     /// If it cannot be unpacked, or is more than was asked for.
-    pub(crate) fn next(&mut self, wire: &mut &[u8]) -> io::Result<&[u8]> {
+    pub fn next(&mut self, wire: &mut &[u8]) -> io::Result<&[u8]> {
         let made = match &mut self.decoder {
             None => {
                 let now = wire.len().min(self.out.len());
