@@ -156,15 +156,18 @@ mod tests {
 
     #[test]
     fn the_level_follows_the_link_and_the_reader_follows_the_level() {
-        let (mut writer, mut reader) = (ChunkWriter::new(3).unwrap(), ChunkReader::new().unwrap());
+        let (mut writer, mut reader) =
+            (ChunkWriter::new(3).expect("a writer"), ChunkReader::new().expect("a reader"));
         let mut seed = 1;
         for (bytes_per_second, level) in [(1 << 10, LEVEL_MAX), (1 << 30, 0), (10 << 20, 3)] {
-            writer.adapt(bytes_per_second, SAMPLE_TIME).unwrap();
+            writer.adapt(bytes_per_second, SAMPLE_TIME).expect("a level");
             for _ in 0..3 {
                 let (bytes, mut wire) = (text(&mut seed, CHUNK_BYTES_MAX as usize), Vec::new());
-                writer.write(Extent::of(0, &bytes), &bytes, &mut wire).unwrap();
+                writer.write(Extent::of(0, &bytes), &bytes, &mut wire).expect("a write");
                 assert_eq!(wire.len() < bytes.len() / 2, level > 0);
-                assert!(read(&mut reader, &mut wire.as_slice()).unwrap() == (level, bytes));
+                assert!(
+                    read(&mut reader, &mut wire.as_slice()).expect("a chunk") == (level, bytes)
+                );
             }
         }
     }
@@ -173,20 +176,20 @@ mod tests {
     fn a_corrupted_chunk_is_refused_or_reads_as_it_was_sent() {
         for mut seed in 0..500 {
             let (bytes, mut wire) = (text(&mut seed, 2000), Vec::new());
-            let mut writer = ChunkWriter::new(next(&mut seed, 2) as i32).unwrap();
-            writer.write(Extent::of(0, &bytes), &bytes, &mut wire).unwrap();
+            let mut writer = ChunkWriter::new(next(&mut seed, 2) as i32).expect("a writer");
+            writer.write(Extent::of(0, &bytes), &bytes, &mut wire).expect("a write");
             let at = next(&mut seed, wire.len() as u64) as usize;
             wire[at] ^= 1 << next(&mut seed, 8);
-            let result = read(&mut ChunkReader::new().unwrap(), &mut wire.as_slice());
+            let result = read(&mut ChunkReader::new().expect("a reader"), &mut wire.as_slice());
             assert!(result.ok().is_none_or(|(_, read)| read == bytes));
         }
     }
 
     #[test]
     fn decompression_stops_at_the_declared_length() {
-        let (mut wire, mut reader) = (Vec::new(), ChunkReader::new().unwrap());
-        let mut writer = ChunkWriter::new(3).unwrap();
-        writer.write(Extent::of(0, &[0]), &vec![0; 16 << 20], &mut wire).unwrap();
+        let (mut wire, mut reader) = (Vec::new(), ChunkReader::new().expect("a reader"));
+        let mut writer = ChunkWriter::new(3).expect("a writer");
+        writer.write(Extent::of(0, &[0]), &vec![0; 16 << 20], &mut wire).expect("a write");
         assert!(read(&mut reader, &mut wire.as_slice()).is_err());
         assert!(reader.chunk.len() <= CHUNK_BYTES_MAX as usize);
     }
