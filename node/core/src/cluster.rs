@@ -215,6 +215,11 @@ impl Cluster {
         self.state.nodes().map(|(node, _)| *node).filter(|node| *node != self.me)
     }
 
+    /// Whether this node and the peers that pass the test are more than half of the members.
+    pub(crate) fn is_majority(&self, test: impl Fn(&NodeId) -> bool) -> bool {
+        2 * (self.others().filter(test).count() + 1) > self.others().count() + 1
+    }
+
     /// Those who may answer: neither lost, nor known to be unable to.
     pub(crate) fn alive(&self) -> BTreeSet<NodeId> {
         let is_gone = |node: &NodeId| self.is_lost(node) || self.verdicts.cannot_answer(node);

@@ -152,7 +152,7 @@ impl Core {
             self.with_bidding(|it, cx, out| it.draw(cx, now, out));
             self.look(now, dice);
             let Some(message) = self.outbox.next_local_message() else { break };
-            self.market(now, self.cluster.me(), message);
+            self.market(now, dice, self.cluster.me(), message);
         }
         if !self.worker.frameworks.is_idle() {
             self.with_frameworks((now, dice), |it, step| it.settle(step));
@@ -194,7 +194,7 @@ impl Core {
             Input::Judged(verdict) => self.judged(now, verdict),
             Input::Market { from, message } => {
                 self.hear(now, from);
-                self.market(now, from, message);
+                self.market(now, dice, from, message);
             }
             Input::Asked { request, ask, ack } => self.asked(now, (request, ack), ask),
             Input::Started(id) => {

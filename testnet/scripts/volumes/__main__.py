@@ -1,4 +1,4 @@
-"""Test volumes on three hosts: placement, commands, moves, node loss and power cuts.
+"""Test volumes on three hosts: placement, commands, moves, node loss, power cuts and healing.
 
 Checks of data read the hosts' disks, so they do not depend on what the agents report.
 """
@@ -15,12 +15,12 @@ from ..common import (
 from ..common.hosts import HOST_PACKAGES, host_cluster
 from ..common.images import busybox_layer, write_archive
 from ..common.recipes import BUSYBOX_CONFIG
-from . import commands, failures, moves, placement
+from . import commands, failures, healing, moves, placement
 from .cluster import Cluster
 
 SCENARIOS = {
     scenario.__name__.replace("_", "-"): scenario
-    for module in (commands, placement, moves, failures)
+    for module in (commands, placement, moves, failures, healing)
     for scenario in module.SCENARIOS
 }
 

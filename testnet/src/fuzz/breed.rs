@@ -189,6 +189,7 @@ pub(super) fn frames() -> Vec<Frame> {
         Message::Away { for_ms: 5 },
         Message::Probe { slot: slot.clone(), rank, nonce: 1 },
         Message::Ready { slot: slot.clone(), rank, nonce: 1 },
+        Message::ReadyFor { slot: slot.clone(), rank, ms: 1 },
         Message::Lease(Word::Ask { slot: slot.clone(), epoch, round: 1, holds: true }),
         Message::Lease(Word::AskAs {
             panel: gossip_core::panel::Panel { term: 1, witnesses: Vec::new() },

@@ -157,6 +157,15 @@ pub enum Message {
     MakeWay(Call),
     /// About slots of an array that a call left open.
     Draw(Draw),
+    /// Accompanies a probe: how long the sender's replica has been ready without a break.
+    ReadyFor {
+        /// The replica's slot.
+        slot: SlotId,
+        /// The sender's claim.
+        rank: ClaimRank,
+        /// Measured by the sender's monotonic clock.
+        ms: u64,
+    },
 }
 
 /// Late bids and awards, under the epoch of a call that found too little room.

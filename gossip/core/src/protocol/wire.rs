@@ -146,6 +146,7 @@ impl Frame {
             Frame::Market(message @ market::Message::Lease(_)) => framed(17, message),
             Frame::Market(message @ market::Message::MakeWay(_)) => framed(18, message),
             Frame::Market(message @ market::Message::Draw(_)) => framed(23, message),
+            Frame::Market(message @ market::Message::ReadyFor { .. }) => framed(25, message),
             Frame::Market(market::Message::Call(call)) if call.indices.len() > CALL_SLOTS_MAX => {
                 let rest = Call { indices: Indices::default(), ..call.clone() };
                 framed(24, &(rest, call.indices.runs()))
@@ -184,7 +185,7 @@ impl Frame {
             19 => Frame::Ping,
             20 => Frame::Echo(codec::from_bincode(payload)?),
             21 => Frame::Echoed(codec::from_bincode(payload)?),
-            16..=18 | 22 | 23 => Frame::Market(codec::from_bincode(payload)?),
+            16..=18 | 22 | 23 | 25 => Frame::Market(codec::from_bincode(payload)?),
             24 => {
                 let (rest, runs): (Call, _) = codec::from_bincode(payload)?;
                 let absurd = || CodecError::Decode("a call for too many slots".to_owned());
@@ -396,6 +397,21 @@ mod tests {
         let mut bytes = Frame::Vector(vec![]).encode().expect("encodes");
         bytes[1] = 2;
         assert_eq!(read(&bytes).expect("skips"), None);
+    }
+
+    #[test]
+    fn a_replicas_ready_time_has_a_kind_that_the_first_release_skips() {
+        use crate::id::JobId;
+        use crate::slot::{ClaimRank, Epoch, Generation, GroupName, SlotId};
+
+        let slot = SlotId { job: JobId::new([1; 16]), group: GroupName::main(), index: 1 };
+        let generation = Generation { counter: 1, spec: ContentHash::of(b"spec") };
+        let epoch = Epoch { counter: 1, tender: 1 };
+        let rank = ClaimRank { generation, epoch, node: NodeId::new([1; 32]) };
+        let frame = Frame::Market(market::Message::ReadyFor { slot, rank, ms: 7 });
+        let bytes = frame.encode().expect("encodes");
+        assert!(bytes[0] > 24);
+        assert_eq!(read(&bytes).expect("decodes"), Some(frame));
     }
 
     #[test]

@@ -37,14 +37,20 @@ impl Contact {
         self.is_newcomer &= now.since(*first) < CATCH_UP;
     }
 
+    pub(super) fn forget(&mut self, node: &NodeId) {
+        self.periods.remove(node);
+    }
+
     pub(crate) fn is_newcomer(&self) -> bool {
         self.is_newcomer
     }
 
+    pub(crate) fn is_current(&self, node: &NodeId, now: Moment) -> bool {
+        self.periods.get(node).is_some_and(|(_, last)| now.since(*last) <= GAP_MAX)
+    }
+
     pub(crate) fn has_caught_up(&self, node: &NodeId, now: Moment) -> bool {
-        let period = self.periods.get(node);
-        period.is_some_and(|(first, last)| {
-            last.since(*first) >= CATCH_UP && now.since(*last) <= GAP_MAX
-        })
+        let is_long = |(first, last): &(Moment, Moment)| last.since(*first) >= CATCH_UP;
+        self.is_current(node, now) && self.periods.get(node).is_some_and(is_long)
     }
 }

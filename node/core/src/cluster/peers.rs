@@ -37,6 +37,7 @@ impl Cluster {
     /// Forgets a removed member and reports the removal.
     pub(crate) fn remove_peer(&mut self, node: &NodeId, out: &mut Outbox) {
         self.liveness.forget(node);
+        self.contact.forget(node);
         self.verdicts.forget(node);
         self.adverts.remove(node);
         let by = self.state.standing_of(node).against().and_then(Removal::issuer);

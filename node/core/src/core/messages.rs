@@ -8,7 +8,7 @@ use gossip_core::market::{Call, Draw, Message};
 use gossip_core::spec::COUNT_MAX;
 
 use super::Core;
-use crate::effect::{Effect, Now};
+use crate::effect::{Dice, Effect, Now};
 use crate::event::What;
 
 impl Core {
@@ -70,7 +70,7 @@ impl Core {
         self.outbox.send(from, Message::Lease(word));
     }
 
-    pub(super) fn market(&mut self, now: Now, from: NodeId, message: Message) {
+    pub(super) fn market(&mut self, now: Now, dice: &mut dyn Dice, from: NodeId, message: Message) {
         match message {
             Message::Call(call) => self.called(now, from, &call),
             Message::Award { epoch, .. } | Message::Release { epoch }
@@ -102,10 +102,19 @@ impl Core {
             }
             Message::Probe { slot, rank, nonce } => self.worker.allocations.probed(
                 &self.cluster,
+                now.moment,
                 from,
-                slot,
-                rank,
+                (slot, rank),
                 nonce,
+                &mut self.outbox,
+            ),
+            Message::ReadyFor { rank, .. } if rank.node != from => {}
+            Message::ReadyFor { slot, rank, ms } => self.worker.allocations.compare_seniority(
+                &self.cluster,
+                now.moment,
+                dice,
+                (slot, rank),
+                Duration::from_millis(ms),
                 &mut self.outbox,
             ),
             Message::Ready { slot, rank, nonce } => {

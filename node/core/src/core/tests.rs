@@ -116,6 +116,8 @@ pub(crate) fn allocation() -> Allocation {
         doubled: None,
         unsettled: None,
         lagging: None,
+        isolated_restart: None,
+        ready_since: None,
         sidecars: BTreeMap::new(),
         over: None,
     }
@@ -400,6 +402,7 @@ fn a_winners_word_counts_only_for_a_while() {
         let mut out = Vec::new();
         cluster.cores[at].market(
             late,
+            &mut cluster.dice,
             other,
             Message::Ready { slot: id.slot.clone(), rank, nonce },
         );

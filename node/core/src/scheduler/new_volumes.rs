@@ -41,14 +41,9 @@ impl Scheduler {
         let has_caught_up = |node: &NodeId| cluster.contact().has_caught_up(node, now);
         // Records that follow the job's need time to arrive too.
         let has_waited = drive.need_since.is_some_and(|since| since + CATCH_UP <= now);
-        let has_majority = || {
-            let (members, current) =
-                (cluster.others().count() + 1, cluster.others().filter(has_caught_up).count() + 1);
-            current * 2 > members
-        };
         if election::author(cluster, job).is_some_and(has_caught_up) {
             drive.knows_volumes = true;
-        } else if has_waited && has_majority() {
+        } else if has_waited && cluster.is_majority(has_caught_up) {
             drive.knows_volumes = true;
             drive.go_beyond(UNSEEN_EPOCHS);
         } else {

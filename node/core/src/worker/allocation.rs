@@ -150,6 +150,10 @@ pub struct Allocation {
     pub unsettled: Option<Moment>,
     /// Since when it is not ready, and another node's copy is.
     pub lagging: Option<Moment>,
+    /// When its task was last restarted, if this node was not in contact with a majority then.
+    pub isolated_restart: Option<Moment>,
+    /// Since when its claim has been ready, as far as this start of the agent has seen.
+    pub ready_since: Option<Moment>,
     /// What runs beside its task, or did, by name.
     pub sidecars: BTreeMap<String, Sidecar>,
     /// How its task ended, while its sidecars have yet to.

@@ -15,6 +15,7 @@ mod rebalance;
 mod recovery;
 pub(crate) mod reschedule;
 mod rolling_update;
+mod seniority;
 pub(crate) mod shared_network;
 pub(crate) mod sidecars;
 pub(crate) mod stop;

@@ -67,7 +67,11 @@ impl Bench {
             self.complain(
                 Judge::Originals,
                 at,
-                format!("h{} stops {slot:?} for its replacement", host + 1),
+                format!(
+                    "h{} stops {slot:?}, healthy since {since} ms, for its replacements \
+                     (epoch, healthy since): {others:?}",
+                    host + 1
+                ),
             );
         } else if !others.is_empty() {
             self.reach(Situation::OriginalKept);

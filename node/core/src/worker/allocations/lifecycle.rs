@@ -17,7 +17,8 @@ use gossip_core::spec::{JobKind, JobSpec, TaskSpec};
 use super::lease_renewal::lease_for;
 use super::shared_network::Joins;
 use super::{
-    Allocations, AllocationsContext, duplicates, health_checks, lease_renewal, recovery, stop,
+    Allocations, AllocationsContext, duplicates, health_checks, lease_renewal, recovery, seniority,
+    stop,
 };
 use crate::cluster::Cluster;
 use crate::effect::{Effect, Now, Ticket};
@@ -150,6 +151,8 @@ impl Allocations {
                 doubled: None,
                 unsettled: None,
                 lagging: None,
+                isolated_restart: None,
+                ready_since: None,
                 sidecars: BTreeMap::new(),
                 over: None,
             };
@@ -227,6 +230,7 @@ impl Allocations {
             return;
         }
         it.phase = Phase::Starting;
+        seniority::note_launch(cx.cluster, now.moment, it);
         it.task = Some(task.clone());
         task.give(&it.claim.items);
         (it.joined, it.launched) = (joins, true);

@@ -106,6 +106,8 @@ impl Allocations {
                 doubled: None,
                 unsettled: None,
                 lagging: None,
+                isolated_restart: None,
+                ready_since: None,
                 sidecars: BTreeMap::new(),
                 over: None,
             };

@@ -14,7 +14,7 @@ use gossip_core::market::Message;
 use gossip_core::moment::Moment;
 use gossip_core::slot::{ClaimRank, SlotId};
 
-use super::{Allocations, AllocationsContext, drain};
+use super::{Allocations, AllocationsContext, drain, seniority};
 use crate::cluster::Cluster;
 use crate::effect::{Dice, Effect, Now};
 use crate::event::What;
@@ -29,7 +29,7 @@ use crate::worker::ledger::AllocationId;
 pub(super) const PROBE_EVERY: Duration = Duration::from_millis(500);
 
 /// How long a winner's word counts after it was asked for.
-const READY_FOR: Duration = Duration::from_secs(1);
+pub(super) const READY_FOR: Duration = Duration::from_secs(1);
 
 /// What the log says of a node that was silent for longer may be over: it may be starting anew.
 const HEARD_WITHIN: Duration = Duration::from_millis(1500);
@@ -55,7 +55,8 @@ impl Allocations {
         for id in mine {
             let is_overdue = self.is_overdue(now, &id, unsettled.contains(&id.slot), out);
             let is_late = self.is_late(cx.cluster, now, &id, out);
-            let Some(it) = self.by_id.get(&id) else { continue };
+            let Some(it) = self.by_id.get_mut(&id) else { continue };
+            seniority::note_readiness(now.moment, it);
             if is_overdue
                 || is_not_meant(cx.cluster, it)
                 || !cx.cluster.state().is_wanted(&id.slot, &it.generation)
@@ -76,7 +77,7 @@ impl Allocations {
                     None => self.outranked(cx, now, dice, &id, better, out),
                 }
             } else if let Some(it) = self.by_id.get_mut(&id) {
-                it.probe = None;
+                it.probe = it.probe.filter(|_| seniority::is_yielding(now.moment, it));
                 if let Some(roll) = roll.as_ref().filter(|roll| it.generation < roll.newest()) {
                     self.keep_up(cx.cluster, &id, roll.newest(), out);
                     self.make_way(cx, now, &id, roll, out);
@@ -163,6 +164,11 @@ impl Allocations {
         }
         let nonce = dice.roll();
         it.probe = Some((nonce, better, now.moment));
+        if let Some(ready_for) = seniority::ready_for(cx.cluster, now.moment, it, better) {
+            let ms = ready_for.as_millis().try_into().unwrap_or(u64::MAX);
+            let message = Message::ReadyFor { slot: id.slot.clone(), rank: it.claim.rank(me), ms };
+            out.push(Effect::Send { to: better.node, message });
+        }
         let message = Message::Probe { slot: id.slot.clone(), rank: better, nonce };
         out.push(Effect::Send { to: better.node, message });
     }
@@ -170,9 +176,9 @@ impl Allocations {
     pub(crate) fn probed(
         &mut self,
         cluster: &Cluster,
+        now: Moment,
         from: NodeId,
-        slot: SlotId,
-        rank: ClaimRank,
+        (slot, rank): (SlotId, ClaimRank),
         nonce: u64,
         out: &mut Outbox,
     ) {
@@ -191,8 +197,12 @@ impl Allocations {
             });
             let is_good = is_good && (it.claim.is_ready() || !is_awaited);
             // One that is outranked may have been told to stop, by an agent that crashed since.
-            let stays = it.stop.is_none() && better_claim(cluster, it).is_none();
+            let is_yielded_to = |better: ClaimRank| {
+                better.node == from && seniority::ready_for(cluster, now, it, better).is_some()
+            };
+            let stays = it.stop.is_none() && better_claim(cluster, it).is_none_or(is_yielded_to);
             let stays = stays && (prober.is_some() || !self.is_draining(cluster, it));
+            let stays = stays && !seniority::is_yielding(now, it);
             it.claim.rank(me) == rank && stays && is_good
         });
         if runs {
@@ -315,7 +325,7 @@ fn wins(cluster: &Cluster, one: (NodeId, &Claim), other: (NodeId, &Claim)) -> bo
 }
 
 /// Whether a copy has files here for whose sake it is to outlast whatever replaced it.
-fn stays_for_files(cluster: &Cluster, it: &Allocation) -> bool {
+pub(super) fn stays_for_files(cluster: &Cluster, it: &Allocation) -> bool {
     cluster.state().spec(&it.generation.spec).is_some_and(replacement::keeps_original)
         && volumes::keeps(cluster, &it.id.slot, &it.generation)
 }

@@ -183,6 +183,8 @@ fn an_original_on_a_draining_node_yields_to_its_replacement() {
     cluster.mail.push_back((1, Input::Asked { request: 0, ask, ack: Ack::default() }));
     cluster.mend();
     cluster.run(3000);
+    let counted: Duration = cluster.cores.iter().map(|core| core.ran_twice()).sum();
+    assert!((2..5).contains(&counted.as_secs()), "{counted:?}");
     assert_eq!(Vec::from_iter(cluster.tasks.into_keys()), [(0, replacement)]);
 }
 
@@ -195,6 +197,52 @@ fn a_replacement_restarts_after_a_power_cut_while_the_original_is_still_unreacha
     cluster.add(0, 100, 2, cluster.past(), &[(id.clone(), (0, Found::Ended(end)))].into());
     cluster.run(4000);
     assert_eq!(Vec::from_iter(cluster.tasks.into_keys()), [(0, id)]);
+}
+
+/// Cuts a node's power and boots it again, while no message passes between the two nodes.
+fn reboot_isolated(cluster: &mut Cluster, at: usize, cpu: u64) {
+    let id = allocation_on(cluster, at);
+    cluster.tasks.retain(|(node, _), _| *node != at);
+    let end = TaskEnd::Lost { reason: "the host rebooted".to_owned() };
+    let (mut known, node) = (cluster.past(), cluster.logs[at].node);
+    let own = cluster.cores[at].state().holdings(&node);
+    for (log, update) in &mut known {
+        if let Update::Opened { holdings, .. } = update {
+            *holdings = if log.node == node { own.clone() } else { Vec::new() };
+        }
+    }
+    cluster.dead = vec![1 - at];
+    cluster.add(at, cpu, 2, known, &[(id, (0, Found::Ended(end)))].into());
+    cluster.run(9000);
+    assert_eq!(cluster.places(), [(at, 1)]);
+}
+
+fn exchange_claims(cluster: &mut Cluster) {
+    cluster.dead.clear();
+    for (from, to) in [(0, 1), (1, 0)] {
+        let (log, state) = (cluster.logs[from], cluster.cores[from].state());
+        let card = state.node(&log.node).expect("its own card").clone();
+        let opened = Update::Opened { card, holdings: state.holdings(&log.node) };
+        cluster.mail.push_back((to, Input::Updates(vec![(log, opened)])));
+    }
+}
+
+#[test]
+fn an_original_that_rebooted_in_isolation_yields_only_to_an_older_replacement() {
+    let (original, replacement) = ((1, 150), (0, 100));
+    for (reboots, survivor) in
+        [(&[original][..], 0), (&[original, replacement], 1), (&[replacement, original], 0)]
+    {
+        let mut cluster = replaced(None);
+        for (at, cpu) in reboots {
+            reboot_isolated(&mut cluster, *at, *cpu);
+        }
+        let id = allocation_on(&cluster, survivor);
+        exchange_claims(&mut cluster);
+        cluster.run(3000);
+
+        assert_eq!(Vec::from_iter(cluster.tasks.into_keys()), [(survivor, id)]);
+    }
 }
 
 #[test]
