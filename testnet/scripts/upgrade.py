@@ -9,7 +9,7 @@ import signal
 import subprocess
 from collections.abc import Iterator
 from contextlib import contextmanager
-from itertools import product
+from itertools import permutations, product
 from pathlib import Path
 
 from .common import (
@@ -24,6 +24,7 @@ from .common import (
     scratch_dir,
     wait_until,
 )
+from .common.hosts import partitioned
 from .common.images import busybox_layer, write_archive
 from .common.recipes import BUSYBOX_CONFIG
 from .upgrade_build import build_commit, resolve_commit
@@ -77,6 +78,9 @@ def main() -> int:
             wait_for_members(nodes)
             check_stage(report, nodes, upgraded, pids)
             if upgraded == len(nodes) - 1:
+                for original, other in permutations(nodes[-2:]):
+                    with report.test(f"{original.name} keeps its replica when a partition heals"):
+                        check_heal(nodes[0], original, other)
                 with report.test("the last old node keeps working beside a secret"):
                     node.cli("secret", "create", "token", "-", stdin="value")
                     check_new_jobs(node, nodes[-1])
@@ -123,6 +127,7 @@ def start_services(node: Node) -> None:
     node.cli(*start, container, *flags, *IMAGE, "sh", "-c", SERVICE.format(server="httpd -fh /www"))
     for job in (process, container):
         wait_for_log(node, job, ["started"])
+        wait_for_place(node, job, node)
     # Written from outside, so that a restarted container cannot recreate the data.
     for name in DIRECTORIES:
         node.cli("exec", f"{container}.1", "sh", "-c", f"echo {node.name} {name} >/www/{name}/data")
@@ -136,6 +141,9 @@ def check_stage(report: Report, nodes: list[Node], upgraded: int, pids: dict[str
     for source, target in product(nodes, repeat=2):
         with report.test(f"{stage}: jobs submitted at {source.name} run on {target.name}"):
             check_new_jobs(source, target)
+    with report.test(f"{stage}: any node creates a volume on any node"):
+        for source, target in product(nodes, repeat=2):
+            check_new_volume(source, target, f"new-{upgraded}-{source.name}-{target.name}")
     with report.test(f"{stage}: old containers keep their ports, data and outbound traffic"):
         for node in nodes:
             check_data(node, DIRECTORIES)
@@ -169,6 +177,26 @@ def check_new_jobs(source: Node, target: Node) -> None:
         expect(what, (result.returncode, result.stdout), (7, f"{target.name}\n{OUTSIDE_PAGE}"))
 
 
+def check_new_volume(source: Node, target: Node, volume: str) -> None:
+    command = ["run", *pinned_to(target), "-v", f"{volume}:/data", *IMAGE, "sh", "-c"]
+    source.cli(*command, "echo $STARLING_NODE >/data/home", timeout=60)
+    result = target.cli(*command, "cat /data/home", timeout=60)
+    expect(f"the content of {volume}", result.stdout, f"{target.name}\n")
+
+
+def check_heal(client: Node, original: Node, other: Node) -> None:
+    client.cli("node", "cordon", client.name, other.name)
+    client.cli("run", "-d", "--name", "healed", "--replicas", "1", *PROCESS, "sleep", "1h")
+    wait_for_place(other, "healed", original)
+    client.cli("node", "uncordon", other.name)
+    with partitioned(original):
+        wait_for_place(other, "healed", other)
+    wait_for_place(other, "healed", original)
+    wait_for_members([client, original, other])
+    client.cli("rm", "healed")
+    client.cli("node", "uncordon", client.name)
+
+
 def check_data(node: Node, directories: list[str]) -> None:
     for name in directories:
         expect(f"{name} on {node.name}", get(node, name), f"{node.name} {name}\n")
@@ -183,6 +211,14 @@ def replace_container(node: Node, action: str) -> None:
         node.cli("restart", job)
     wait_until(f"a new container after {action}", lambda: main_pid(node, job) != before)
     wait_until(f"the published port after {action}", lambda: get(node, DIRECTORIES[0]))
+
+
+def wait_for_place(client: Node, job: str, node: Node) -> None:
+    def places() -> list[str]:
+        tasks = client.json("ps", job)["items"]
+        return [task["node_name"] for task in tasks if task["state"] == "running"]
+
+    wait_until(f"{job} to run on {node.name} alone", lambda: places() == [node.name])
 
 
 def wait_for_log(client: Node, job: str, lines: list[str]) -> None:

@@ -209,7 +209,7 @@ def wait_for_members(hosts: Sequence[Host]) -> None:
 
 
 @contextmanager
-def partitioned(host: Host) -> Iterator[None]:
+def partitioned(host: Agent) -> Iterator[None]:
     """Drop all traffic between this host and the others. The client still reaches every host."""
     table = f"table bridge partition_{host.name}"
     rules = f"""{table} {{
