@@ -196,10 +196,10 @@ impl Allocations {
                 is_older || (other.generation == it.generation && is_service && other.is_ready())
             });
             let is_good = is_good && (it.claim.is_ready() || !is_awaited);
-            // One that is outranked may have been told to stop, by an agent that crashed since.
             let is_yielded_to = |better: ClaimRank| {
                 better.node == from && seniority::ready_for(cluster, now, it, better).is_some()
             };
+            // One that is outranked may have been told to stop, by an agent that crashed since.
             let stays = it.stop.is_none() && better_claim(cluster, it).is_none_or(is_yielded_to);
             let stays = stays && (prober.is_some() || !self.is_draining(cluster, it));
             let stays = stays && !seniority::is_yielding(now, it);
