@@ -6,20 +6,25 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use gossip_core::fact::TaskEnd;
-use gossip_core::id::JobId;
+use gossip_core::id::{JobId, NodeId};
+use gossip_core::moment::WallTime;
 use gossip_core::slot::SlotId;
 use serde_json::{Value, json};
 use starling_api::event::{Event, What};
 use tokio::sync::broadcast::{self, error::RecvError};
+use tokio::time::timeout;
 
 use super::container::{self, Container, ID_LABEL};
 use super::filters::Filters;
-use super::{Call, Reply, json_lines, text};
+use super::{Call, Reply, json_lines, lifecycle, text};
 use crate::streams::{produced, send_line};
 
 const KEPT: usize = 256;
 /// How often a stream looks for containers that were created or removed elsewhere.
 const LIST_INTERVAL: Duration = Duration::from_millis(500);
+
+/// How long a `die` event waits for the journal to record the end.
+const RECORDED_WITHIN: Duration = Duration::from_secs(10);
 
 #[derive(Debug)]
 pub(super) struct Log {
@@ -159,6 +164,11 @@ impl Mapper {
     async fn map(&mut self, it: &Event, may_look: bool) -> Vec<Value> {
         let skips_start = self.skips_start(&it.what);
         let Some(found) = self.translate(it, may_look).await else { return Vec::new() };
+        if let What::Ended { slot, node, .. } = &it.what
+            && may_look
+        {
+            self.wait_until_recorded(text(&found["id"]), (slot, *node), it.at).await;
+        }
         let start = skips_start.then(|| {
             let mut actor = found["Actor"].clone();
             if let Some(attributes) = actor["Attributes"].as_object_mut() {
@@ -167,6 +177,21 @@ impl Mapper {
             event("container", "start", actor, found["timeNano"].as_u64().unwrap_or(0))
         });
         start.into_iter().chain([found]).collect()
+    }
+
+    /// A node reports its own task's end before the journal has it. Compose inspects a container
+    /// on `die`, and waits for another `die` if it is still listed as running.
+    async fn wait_until_recorded(&self, id: &str, (slot, node): (&SlotId, NodeId), at: WallTime) {
+        // Listing once per end would be too slow for the many tasks of native jobs.
+        if self.known.iter().any(|it| it.id == id && it.record.is_none()) {
+            return;
+        }
+        let is_recorded = |it: &Container| {
+            it.task.as_ref().map(|it| &it.view).is_none_or(|it| {
+                it.ended || it.slot != *slot || it.node != Some(node) || it.since > at
+            })
+        };
+        let _late = timeout(RECORDED_WITHIN, lifecycle::watch(&self.call, id, is_recorded)).await;
     }
 
     async fn translate(&mut self, it: &Event, may_look: bool) -> Option<Value> {

@@ -38,7 +38,7 @@ fn whole_job(it: &Container) -> Result<Option<JobId>, Refusal> {
 }
 
 /// Looks at a container until `is_reached`; none once it is gone.
-async fn watch(
+pub(super) async fn watch(
     call: &Call,
     id: &str,
     mut is_reached: impl FnMut(&Container) -> bool,
