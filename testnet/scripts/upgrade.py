@@ -214,11 +214,7 @@ def replace_container(node: Node, action: str) -> None:
 
 
 def wait_for_place(client: Node, job: str, node: Node) -> None:
-    def places() -> list[str]:
-        tasks = client.json("ps", job)["items"]
-        return [task["node_name"] for task in tasks if task["state"] == "running"]
-
-    wait_until(f"{job} to run on {node.name} alone", lambda: places() == [node.name])
+    wait_until(f"{job} to run on {node.name} alone", lambda: client.running_on(job) == [node.name])
 
 
 def wait_for_log(client: Node, job: str, lines: list[str]) -> None:

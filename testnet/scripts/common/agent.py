@@ -65,6 +65,14 @@ class Agent:
         """Run `starling ARGS --json` and parse its output."""
         return json.loads(self.cli(*args, "--json").stdout)
 
+    def items(self, *args: Arg) -> list[dict[str, Any]]:
+        """Return the items of a listing command."""
+        return list(self.json(*args)["items"])
+
+    def running_on(self, job: str) -> list[str]:
+        """Return the node of each running task of the job, as this host reports it."""
+        return [task["node_name"] for task in self.items("ps", job) if task["state"] == "running"]
+
     def load(self, application: str) -> str:
         """Load an application's image and return the image name."""
         self.cli("image", "load", "-i", image_archive(application), timeout=600)

@@ -14,11 +14,10 @@ import uuid
 from collections.abc import Iterator, Sequence
 from contextlib import ExitStack, contextmanager
 from pathlib import Path
-from typing import Any
 
 from .agent import Agent
 from .checks import Failure, expect, wait_until
-from .command import Arg, run
+from .command import run
 
 HOST_PACKAGES = ["e2fsprogs", "iproute2", "nftables"]
 GATEWAY = "192.0.2.254"
@@ -146,14 +145,6 @@ class Host(Agent):
     def received_bytes(self) -> int:
         link = json.loads(run("ip", "-json", "-stats", "link", "show", self.name).stdout)
         return int(link[0]["stats64"]["tx"]["bytes"])
-
-    def items(self, *args: Arg) -> list[dict[str, Any]]:
-        """Return the items of a listing command."""
-        return list(self.json(*args)["items"])
-
-    def running_on(self, job: str) -> list[str]:
-        """Return the node of each running task of the job, as this host reports it."""
-        return [task["node_name"] for task in self.items("ps", job) if task["state"] == "running"]
 
     def log_tail(self, lines: int = 20) -> str:
         log = self.path(self.data / "agent.log").read_text(errors="replace")
