@@ -8,10 +8,11 @@
 //!
 //! A frame is a big-endian length and CBOR. Frames name entries relative to the last `Enter`.
 
-use serde::{Deserialize, Serialize};
-use sha2::{Digest as _, Sha256};
 use std::io::{self, Read, Write};
 use std::ops::Range;
+
+use serde::{Deserialize, Serialize};
+use sha2::{Digest as _, Sha256};
 
 use super::tree::{Entry, Metadata, Name};
 use crate::image::chunks::Chunk;

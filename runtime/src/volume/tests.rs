@@ -11,7 +11,7 @@ use std::process::Command;
 use super::chunks::SEGMENT_BYTES;
 use super::frames::Frame;
 use super::{Sender, receive};
-use crate::image::chunks::CHUNK_BYTES_MAX;
+use crate::image::chunks::split;
 
 type Link = Sender<BufReader<UnixStream>, BufWriter<UnixStream>>;
 
@@ -114,7 +114,8 @@ fn writes_that_move_chunk_boundaries_leave_no_old_data() {
 fn only_changed_chunks_are_sent_and_links_modes_and_holes_are_kept() {
     let [from, to] = [(); 2].map(|()| tempfile::tempdir().expect("a directory"));
     let file = File::create(from.path().join("data")).expect("a file");
-    file.write_all_at(&text(&mut 1, 2 * SEGMENT_BYTES as usize), 1 << 30).expect("a write");
+    let content = text(&mut 1, 2 * SEGMENT_BYTES as usize);
+    file.write_all_at(&content, 1 << 30).expect("a write");
     file.set_permissions(fs::Permissions::from_mode(0o4750)).expect("a mode");
     fs::hard_link(from.path().join("data"), from.path().join("link")).expect("a link");
     transfer(from.path(), to.path(), |sender| {
@@ -122,8 +123,8 @@ fn only_changed_chunks_are_sent_and_links_modes_and_holes_are_kept() {
     });
     file.write_all_at(b"x", 1 << 30).expect("a write");
     transfer(from.path(), to.path(), |sender| {
-        let sent = sender.pass(true).expect("a pass");
-        assert!((1..=CHUNK_BYTES_MAX.into()).contains(&sent), "{sent}");
+        let (_, changed) = split(&content).next().expect("a chunk");
+        assert_eq!(sender.pass(true).expect("a pass"), changed.len() as u64);
     });
     let (original, copy) = (file.metadata(), fs::metadata(to.path().join("link")));
     let (original, copy) = (original.expect("metadata"), copy.expect("metadata"));
