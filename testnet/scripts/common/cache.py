@@ -5,7 +5,8 @@ import hashlib
 import os
 import sys
 import tempfile
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
 from pathlib import Path
 
 
@@ -17,6 +18,14 @@ def cache_dir(*parts: str) -> Path:
     return path
 
 
+@contextmanager
+def locked(name: str) -> Iterator[None]:
+    """Hold a lock that all users of the cache share."""
+    with (cache_dir("locks") / name).open("w") as lock:
+        fcntl.flock(lock, fcntl.LOCK_EX)
+        yield
+
+
 def cached(name: str, inputs: object, build: Callable[[Path], object]) -> Path:
     """Return the entry for `name` and `repr(inputs)`, building it on first use.
 
@@ -25,8 +34,7 @@ def cached(name: str, inputs: object, build: Callable[[Path], object]) -> Path:
     """
     key = hashlib.sha256(repr(inputs).encode()).hexdigest()[:12]
     entry = cache_dir("artifacts") / f"{key}-{name}"
-    with (cache_dir("locks") / name).open("w") as lock:
-        fcntl.flock(lock, fcntl.LOCK_EX)
+    with locked(name):
         if not entry.exists():
             print(f"building {entry}", file=sys.stderr, flush=True)
             with tempfile.TemporaryDirectory(prefix="partial-", dir=entry.parent) as scratch:

@@ -75,12 +75,12 @@ def argument_parser(name: str, description: str | None) -> argparse.ArgumentPars
     """Return a parser that has the `--starling` option."""
     parser = argparse.ArgumentParser(prog=f"cargo testnet {name}", description=description)
     parser.add_argument(
-        "--starling", required=True, type=_executable, metavar="BINARY", help="the binary to test"
+        "--starling", required=True, type=executable, metavar="BINARY", help="the binary to test"
     )
     return parser
 
 
-def _executable(text: str) -> Path:
+def executable(text: str) -> Path:
     path = Path(text).resolve()
     if not (path.is_file() and os.access(path, os.X_OK)):
         raise argparse.ArgumentTypeError(f"{text} is not an executable file; build it first")

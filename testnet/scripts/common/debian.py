@@ -4,7 +4,7 @@ import shlex
 from collections.abc import Sequence
 from pathlib import Path
 
-from .cache import cached
+from .cache import cached, locked
 from .checks import Failure, require_root
 from .command import run
 
@@ -40,9 +40,11 @@ def apt_install(*packages: str) -> None:
     missing = [package for package in packages if f"{package} installed" not in listing]
     if missing:
         require_root()
-        # An unrelated repository may be unreachable. The install reports what matters.
-        run(*APT_GET, "update", check=False, timeout=INSTALL_TIMEOUT)
-        run(*APT_GET, "install", *missing, env=APT_ENV, timeout=INSTALL_TIMEOUT)
+        # apt waits for dpkg's lock, but not for those of its own lists and downloads.
+        with locked("apt"):
+            # An unrelated repository may be unreachable. The install reports what matters.
+            run(*APT_GET, "update", check=False, timeout=INSTALL_TIMEOUT)
+            run(*APT_GET, "install", *missing, env=APT_ENV, timeout=INSTALL_TIMEOUT)
 
 
 def debian_mirror() -> str:

@@ -153,17 +153,23 @@ class Host(Agent):
 
 @contextmanager
 def host_cluster(
-    binary: Path, size: int, scratch: Path, disk_bytes: int = 4 << 30, flags: Sequence[str] = ()
+    binary: Path,
+    size: int,
+    scratch: Path,
+    disk_bytes: int = 4 << 30,
+    flags: Sequence[str] = (),
+    kinds: Sequence[type[Host]] = (),
 ) -> Iterator[list[Host]]:
-    """Form a cluster on a new bridge. Call `enter_private_namespaces` first.
+    """Form a cluster on a new bridge. Enter private namespaces first.
 
-    `flags` go to `starling up` and `starling join` on every host.
+    `flags` go to `starling up` and `starling join` on every host. `kinds` has each host's class.
     """
     # Tasks run the binary as other users, who may be unable to reach the original.
     installed = Path(shutil.copy(binary, scratch / "starling"))
     run("ip", "link", "add", "lan", "address", "02:00:00:00:00:fe", "up", "type", "bridge")
     run("ip", "address", "add", f"{GATEWAY}/24", "dev", "lan")
-    hosts = [Host(installed, scratch, number, disk_bytes) for number in range(1, size + 1)]
+    numbered = zip(range(1, size + 1), kinds or [Host] * size, strict=True)
+    hosts = [kind(installed, scratch, number, disk_bytes) for number, kind in numbered]
     with ExitStack() as cleanup:
         for host in hosts:
             cleanup.callback(_shut_down, host)

@@ -69,8 +69,9 @@ class Session:
 class Client:
     def __init__(self, tools: Tools, socket_path: Path, home: Path) -> None:
         plugin = home / ".docker/cli-plugins/docker-compose"
-        plugin.parent.mkdir(parents=True)
-        plugin.symlink_to(tools.compose)
+        if not plugin.exists():
+            plugin.parent.mkdir(parents=True)
+            plugin.symlink_to(tools.compose)
         self.binary = tools.docker
         self.socket = socket_path
         self.env = {

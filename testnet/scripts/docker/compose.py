@@ -4,7 +4,7 @@ from collections import Counter
 
 from ..common import Failure, expect
 from ..compose.shop import REPLICAS, copy_shop, list_orders, shop_images, use_shop
-from ..volumes.cluster import eventually
+from ..volumes.steps import eventually
 from .client import Client
 from .cluster import Cluster
 

@@ -7,7 +7,7 @@ import time
 from functools import partial
 
 from ..common import expect, run
-from ..volumes.cluster import eventually
+from ..volumes.steps import eventually
 from .client import COLUMNS, ROWS, Client
 from .cluster import BUSYBOX, Cluster, daemon, fetch, web_server
 

@@ -7,7 +7,7 @@ from ..common import expect
 from ..common.hosts import GATEWAY
 from ..common.images import busybox_layer, write_archive
 from ..common.recipes import BUSYBOX_CONFIG
-from ..volumes.cluster import eventually
+from ..volumes.steps import eventually
 from .cluster import BUSYBOX, Cluster
 from .registry import running_registry
 

@@ -10,7 +10,7 @@ from ..common import Failure, apt_install, cached, expect, run
 from ..common.conda import conda_program
 from ..common.images import busybox_layer, write_archive
 from ..common.recipes import BUSYBOX_CONFIG
-from ..volumes.cluster import eventually
+from ..volumes.steps import eventually
 from .cluster import BUSYBOX, Cluster, daemon, fetch, web_server
 
 MOUNT = "/var/run/docker.sock:/var/run/docker.sock"

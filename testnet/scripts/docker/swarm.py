@@ -4,7 +4,7 @@ import json
 from functools import partial
 
 from ..common import expect
-from ..volumes.cluster import eventually
+from ..volumes.steps import eventually
 from .client import Client
 from .cluster import BUSYBOX, Cluster, daemon, fetch, web_server
 

@@ -10,7 +10,7 @@ from functools import partial
 
 from ..common import expect, run
 from ..common.hosts import partitioned
-from ..volumes.cluster import TIMEOUT, eventually
+from ..volumes.steps import TIMEOUT, eventually
 from .cluster import (
     CHECKED,
     CURL,

@@ -19,7 +19,7 @@ from typing import Any
 from ..common import Agent, Arg, Failure, expect, run, wait_until
 from ..common.command import Result
 from ..common.hosts import Host, host_cluster, wait_for_members
-from ..volumes.cluster import RUN, TIMEOUT, eventually
+from ..volumes.steps import RUN, TIMEOUT, eventually
 from .lab import ACME_DIRECTORY, NatHost, background
 from .toolbox import TOOLBOX, UDP_PORT
 

@@ -6,7 +6,7 @@ from functools import partial
 
 from ..common import Agent, Arg, expect, run, wait_until
 from ..common.hosts import GATEWAY, Host
-from ..volumes.cluster import RUN, TIMEOUT, eventually, expect_error
+from ..volumes.steps import RUN, TIMEOUT, eventually, expect_error
 from .cluster import (
     CHECKED,
     CURL,

@@ -2,7 +2,7 @@
 
 from ..common import expect, run, wait_until
 from ..common.hosts import GATEWAY
-from ..volumes.cluster import RUN, TIMEOUT, eventually, expect_error
+from ..volumes.steps import RUN, TIMEOUT, eventually, expect_error
 from .cluster import CHECKED, CURL, IDLE, Cluster, on
 from .lab import background
 from .toolbox import TOOLBOX

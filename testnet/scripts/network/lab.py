@@ -97,6 +97,8 @@ def own_resolv_conf(scratch: Path) -> Iterator[None]:
     upper.mkdir()
     work.mkdir()
     (upper / "resolv.conf").write_text(f"nameserver {GATEWAY}\n")
+    # In a container this file is a mount, which the overlay would hide.
+    (upper / "hosts").write_text(Path("/etc/hosts").read_text())
     # A bind mount would follow a link into /run, which each host covers.
     options = f"lowerdir=/etc,upperdir={upper},workdir={work}"
     run("mount", "-t", "overlay", "-o", options, "overlay", "/etc")

@@ -12,7 +12,7 @@ from functools import partial
 from pathlib import Path
 
 from ..common import Failure, expect, run, wait_until
-from ..volumes.cluster import TIMEOUT, eventually
+from ..volumes.steps import TIMEOUT, eventually
 from .cluster import CURL, TUNNEL_PORT, WEB_HOST, Cluster, daemon_pid, nodes
 from .ingress import status
 

@@ -5,7 +5,7 @@ import os
 from pathlib import Path
 
 from ..common import Agent, expect, image_archive, image_name, run, wait_until
-from ..volumes.cluster import RUN, TIMEOUT
+from ..volumes.steps import RUN, TIMEOUT
 from .cluster import CHECKED, CURL, IDLE, WEB_PORT, Cluster, on, port_forward
 from .lab import OUTSIDE_ADDRESS, OUTSIDE_NAME
 from .toolbox import TOOLBOX, UDP_PORT

@@ -8,7 +8,7 @@ from ipaddress import ip_address, ip_network
 
 from ..common import Failure, expect, run, succeeds, wait_until
 from ..common.hosts import Host
-from ..volumes.cluster import TIMEOUT, eventually
+from ..volumes.steps import TIMEOUT, eventually
 from .cluster import CURL, TUNNEL_PORT, WEB_PORT, Cluster, Task, daemon_pid, nodes, sampling
 from .lab import background, dropping
 

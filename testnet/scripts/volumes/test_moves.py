@@ -3,10 +3,23 @@
 import os
 import time
 
+from ..cluster import Cluster
 from ..common import expect, image_name, wait_until
 from ..common.hosts import Host, partitioned
 from . import tree
-from .cluster import TIMEOUT, Cluster, eventually, record
+from .steps import (
+    TIMEOUT,
+    create_volume,
+    directory_of,
+    eventually,
+    expect_copies,
+    expect_file,
+    expect_running,
+    record,
+    run_batch,
+    start_service,
+    without_udp,
+)
 
 MOUNT = ["-v", "ledger:/data"]
 # On the slow link a payload takes 8 s, and the power is cut after its first MiB.
@@ -35,125 +48,127 @@ until [ -e /control/exit ]; do sleep 0.05; done
 """.strip()
 
 
-def move_keeps_metadata(cluster: Cluster) -> None:
+def test_move_keeps_metadata(cluster: Cluster) -> None:
     n1, n2, n3 = cluster.hosts
-    cluster.create("ledger", n2)
-    cluster.batch(record("marker"), *MOUNT)
-    source = cluster.directory(n2, "marker")
+    create_volume(cluster, "ledger", n2)
+    run_batch(cluster, record("marker"), *MOUNT)
+    source = directory_of(cluster, n2, "marker")
     tree.populate(source)
     expected = tree.snapshot(source)
 
     n1.cli("volume", "move", "ledger", n3.name)
-    cluster.expect_copies("ledger", ["n3 current"])
-    cluster.expect_file("marker", {"n3": "n2"})
-    tree.expect_same("the moved tree", tree.snapshot(cluster.directory(n3, "marker")), expected)
+    expect_copies(cluster, "ledger", ["n3 current"])
+    expect_file(cluster, "marker", {"n3": "n2"})
+    tree.expect_same("the moved tree", tree.snapshot(directory_of(cluster, n3, "marker")), expected)
 
 
-def move_compresses(cluster: Cluster) -> None:
+def test_move_compresses(cluster: Cluster) -> None:
     n1, n2, n3 = cluster.hosts
-    cluster.create("ledger", n2)
-    cluster.batch(f"seq 2000000 | sed 's/.*/row &/' >/data/table; {record('marker')}", *MOUNT)
-    table = (cluster.directory(n2, "marker") / "table").read_bytes()
+    create_volume(cluster, "ledger", n2)
+    run_batch(cluster, f"seq 2000000 | sed 's/.*/row &/' >/data/table; {record('marker')}", *MOUNT)
+    table = (directory_of(cluster, n2, "marker") / "table").read_bytes()
 
     before = n3.received_bytes()
     n1.cli("volume", "move", "ledger", n3.name)
     received = n3.received_bytes() - before
     expect(f"{received} bytes are under a quarter of the file", received < len(table) / 4, True)
-    moved = (cluster.directory(n3, "marker") / "table").read_bytes()
+    moved = (directory_of(cluster, n3, "marker") / "table").read_bytes()
     expect("the moved data is complete", moved == table, True)
 
 
-def move_sends_last_changes(cluster: Cluster) -> None:
+def test_move_sends_last_changes(cluster: Cluster) -> None:
     n1, n2, n3 = cluster.hosts
     control = cluster.scratch / "control"
     control.mkdir()
-    cluster.create("ledger", n2)
+    create_volume(cluster, "ledger", n2)
     flags = [*MOUNT, "-v", f"{control}:/control:ro", "--stop-timeout", str(TIMEOUT)]
     on_stop = f"if [ $STARLING_NODE = n2 ]; then {LAST_CHANGES}; fi"
-    cluster.service("db", *flags, on_start=record("marker"), on_stop=on_stop)
-    cluster.expect_file("marker", {"n2": "n2"})
-    source = cluster.directory(n2, "marker")
+    start_service(cluster, "db", *flags, on_start=record("marker"), on_stop=on_stop)
+    expect_file(cluster, "marker", {"n2": "n2"})
+    source = directory_of(cluster, n2, "marker")
     tree.populate(source)
 
     n1.cli("volume", "move", "-d", "ledger", n3.name)
     wait_until("the task's last changes", (source / "changed").exists, TIMEOUT)
     expected = tree.snapshot(source)
     (control / "exit").touch()
-    cluster.expect_file("marker", {"n3": "n2 n3"})
-    moved = tree.snapshot(cluster.directory(n3, "marker"))
+    expect_file(cluster, "marker", {"n3": "n2 n3"})
+    moved = tree.snapshot(directory_of(cluster, n3, "marker"))
     del moved["marker"], expected["marker"]
     tree.expect_same("the moved tree", moved, expected)
 
 
-def move_anonymous_volume(cluster: Cluster) -> None:
+def test_move_anonymous_volume(cluster: Cluster) -> None:
     n1, _, n3 = cluster.hosts
     with cluster.cordoned(n1, n3):
-        cluster.service("db", image=image_name("stateful"), on_start=record("rows"))
-        cluster.expect_file("rows", {"n2": "n2"})
+        start_service(cluster, "db", image=image_name("stateful"), on_start=record("rows"))
+        expect_file(cluster, "rows", {"n2": "n2"})
     [(name, volume)] = wait_until("the volume to be listed", cluster.volumes, TIMEOUT).items()
     expect("anonymous, and users", (volume["anonymous"], volume["used_by"]), (True, ["db"]))
 
     n1.cli("volume", "move", name, n3.name)
-    cluster.expect_file("rows", {"n3": "n2 n3"})
+    expect_file(cluster, "rows", {"n3": "n2 n3"})
     n1.cli("restart", "-d", "db")
-    cluster.expect_file("rows", {"n3": "n2 n3 n3"})
+    expect_file(cluster, "rows", {"n3": "n2 n3 n3"})
     n1.cli("rm", "db")
-    cluster.expect_file("rows", {})
-    cluster.expect_copies(name, [])
+    expect_file(cluster, "rows", {})
+    expect_copies(cluster, name, [])
 
 
-def move_takes_volumes_used_together(cluster: Cluster) -> None:
+def test_move_takes_volumes_used_together(cluster: Cluster) -> None:
     n1, n2, n3 = cluster.hosts
     for name in ("ledger", "journal", "unrelated"):
-        cluster.create(name, n2)
-    cluster.service("db", *MOUNT, "-v", "journal:/journal", on_start=record("rows"))
-    cluster.service("shipper", "-v", "journal:/data", on_start=record("shipped"))
+        create_volume(cluster, name, n2)
+    start_service(cluster, "db", *MOUNT, "-v", "journal:/journal", on_start=record("rows"))
+    start_service(cluster, "shipper", "-v", "journal:/data", on_start=record("shipped"))
     for file in ("rows", "shipped"):
-        cluster.expect_file(file, {"n2": "n2"})
+        expect_file(cluster, file, {"n2": "n2"})
 
     n1.cli("volume", "move", "ledger", n3.name)
     for file in ("rows", "shipped"):
-        cluster.expect_file(file, {"n3": "n2 n3"})
-    cluster.expect_copies("journal", ["n3 current"])
-    cluster.expect_copies("unrelated", ["n2 current"])
+        expect_file(cluster, file, {"n3": "n2 n3"})
+    expect_copies(cluster, "journal", ["n3 current"])
+    expect_copies(cluster, "unrelated", ["n2 current"])
 
 
-def drain_moves_volumes(cluster: Cluster) -> None:
+def test_drain_moves_volumes(cluster: Cluster) -> None:
     n1, n2, n3 = cluster.hosts
 
     def draining() -> list[str]:
         return [node["name"] for node in n1.items("node", "ls") if node.get("draining")]
 
-    cluster.create("ledger", n2)
-    cluster.create("idle", n2)
-    cluster.batch(record("archive"), "-v", "idle:/data")
-    cluster.service("db", *MOUNT, "--constraint", "node.hostname!=n1", on_start=record("rows"))
-    cluster.expect_file("rows", {"n2": "n2"})
+    create_volume(cluster, "ledger", n2)
+    create_volume(cluster, "idle", n2)
+    run_batch(cluster, record("archive"), "-v", "idle:/data")
+    start_service(
+        cluster, "db", *MOUNT, "--constraint", "node.hostname!=n1", on_start=record("rows")
+    )
+    expect_file(cluster, "rows", {"n2": "n2"})
 
     # The drain is unfinished while no node can take the volumes.
     with cluster.cordoned(n1, n3):
         n1.cli("node", "drain", n2.name, "--move-volumes")
         eventually("the draining nodes", draining, ["n2"])
     eventually("the draining nodes", draining, [])
-    cluster.expect_file("rows", {"n3": "n2 n3"})
-    cluster.expect_copies("ledger", ["n3 current"])
+    expect_file(cluster, "rows", {"n3": "n2 n3"})
+    expect_copies(cluster, "ledger", ["n3 current"])
     wait_until("the unused volume to leave", lambda: not n2.find("archive"), TIMEOUT)
-    expect("the unused volume", cluster.batch("cat /data/archive", "-v", "idle:/data"), "n2")
+    expect("the unused volume", run_batch(cluster, "cat /data/archive", "-v", "idle:/data"), "n2")
 
 
-def cancelled_move_changes_nothing(cluster: Cluster) -> None:
+def test_cancelled_move_changes_nothing(cluster: Cluster) -> None:
     n1, source, target = cluster.hosts
     _start_database(cluster, write_at_stop=False)
     _start_slow_move(cluster)
     n1.cli("volume", "move", "ledger", source.name)
     target.limit_download(None)
-    cluster.expect_copies("ledger", ["n2 current"])
+    expect_copies(cluster, "ledger", ["n2 current"])
     wait_until("the partial copy to be deleted", lambda: not target.find("payload"), TIMEOUT)
-    cluster.expect_file("rows", {"n2": "n2"})
-    cluster.expect_running("db", source)
+    expect_file(cluster, "rows", {"n2": "n2"})
+    expect_running(cluster, "db", source)
 
 
-def move_resumes_after_partition(cluster: Cluster) -> None:
+def test_move_resumes_after_partition(cluster: Cluster) -> None:
     """Uses TCP, where unlike in QUIC no idle timeout ends the interrupted transfer."""
     _, source, target = cluster.hosts
 
@@ -162,21 +177,21 @@ def move_resumes_after_partition(cluster: Cluster) -> None:
         return any(it["node"] == source.name and it["reachable"] for it in copies)
 
     payload = _start_database(cluster, write_at_stop=True)
-    with cluster.without_udp():
+    with without_udp(cluster):
         _start_slow_move(cluster)
         with partitioned(source):
             target.limit_download(None)
             eventually("the source's reachability", source_is_reachable, False)
             # The task stopped for the final pass, and must not wait for the target.
-            cluster.expect_file("rows", {"n2": "n2 n2", "n3": "n2"})
+            expect_file(cluster, "rows", {"n2": "n2 n2", "n3": "n2"})
         _expect_moved(cluster, payload)
 
 
-def move_resumes_after_short_outage(cluster: Cluster) -> None:
+def test_move_resumes_after_short_outage(cluster: Cluster) -> None:
     """The target returns before it counts as lost, and replaces the source's TCP connection."""
     target = cluster.hosts[2]
     payload = _start_database(cluster, write_at_stop=False)
-    with cluster.without_udp():
+    with without_udp(cluster):
         _start_slow_move(cluster)
         target.power_off()
         # Lets the source's retransmissions back off, or a reset would end the old connection first.
@@ -185,23 +200,23 @@ def move_resumes_after_short_outage(cluster: Cluster) -> None:
         _expect_moved(cluster, payload)
 
 
-def source_loses_power_in_first_copy(cluster: Cluster) -> None:
+def test_source_loses_power_in_first_copy(cluster: Cluster) -> None:
     _interrupted_move(cluster, cluster.hosts[1], write_at_stop=False)
 
 
-def target_loses_power_in_first_copy(cluster: Cluster) -> None:
+def test_target_loses_power_in_first_copy(cluster: Cluster) -> None:
     _interrupted_move(cluster, cluster.hosts[2], write_at_stop=False)
 
 
-def source_loses_power_in_final_copy(cluster: Cluster) -> None:
+def test_source_loses_power_in_final_copy(cluster: Cluster) -> None:
     _interrupted_move(cluster, cluster.hosts[1], write_at_stop=True)
 
 
-def target_loses_power_in_final_copy(cluster: Cluster) -> None:
+def test_target_loses_power_in_final_copy(cluster: Cluster) -> None:
     _interrupted_move(cluster, cluster.hosts[2], write_at_stop=True)
 
 
-def both_lose_power_after_move(cluster: Cluster) -> None:
+def test_both_lose_power_after_move(cluster: Cluster) -> None:
     n1, source, target = cluster.hosts
     payload = _start_database(cluster, write_at_stop=False)
     n1.cli("volume", "move", "ledger", target.name)
@@ -223,10 +238,10 @@ def _start_database(cluster: Cluster, write_at_stop: bool) -> bytes:
         on_stop = f"if [ $STARLING_NODE = n2 -a ! -e /data/payload ]; then {write}; fi"
     else:
         on_start, on_stop = f"if [ ! -e /data/rows ]; then {write}; fi", ":"
-    cluster.create("ledger", cluster.hosts[1])
+    create_volume(cluster, "ledger", cluster.hosts[1])
     flags = [*MOUNT, "-v", f"{payload.parent}:/input:ro"]
-    cluster.service("db", *flags, on_start=f"{on_start}; {record('rows')}", on_stop=on_stop)
-    cluster.expect_file("rows", {"n2": "n2"})
+    start_service(cluster, "db", *flags, on_start=f"{on_start}; {record('rows')}", on_stop=on_stop)
+    expect_file(cluster, "rows", {"n2": "n2"})
     return payload.read_bytes()
 
 
@@ -251,7 +266,7 @@ def _interrupted_move(cluster: Cluster, victim: Host, write_at_stop: bool) -> No
     victim.power_off()
 
     if victim is target:
-        kept = cluster.directory(source, "payload") / "payload"
+        kept = directory_of(cluster, source, "payload") / "payload"
         expect("the source's data is complete", kept.read_bytes() == payload, True)
     else:
         expect("tasks on the incomplete copy", target.processes("sleep", "1d"), [])
@@ -262,30 +277,12 @@ def _interrupted_move(cluster: Cluster, victim: Host, write_at_stop: bool) -> No
 
 def _expect_moved(cluster: Cluster, payload: bytes) -> None:
     _, source, target = cluster.hosts
-    cluster.expect_copies("ledger", ["n3 current"])
+    expect_copies(cluster, "ledger", ["n3 current"])
     wait_until("the task on the target", lambda: target.processes("sleep", "1d"), TIMEOUT)
     expect("tasks on the source", source.processes("sleep", "1d"), [])
     wait_until("the source to delete its copy", lambda: not source.find("payload"), TIMEOUT)
-    moved = cluster.directory(target, "payload")
+    moved = directory_of(cluster, target, "payload")
     expect("the moved data is complete", (moved / "payload").read_bytes() == payload, True)
     starts = (moved / "rows").read_text().split()
     expect("first and last start", (starts[0], starts[-1]), ("n2", "n3"))
     expect("order of starts", starts, sorted(starts))
-
-
-SCENARIOS = [
-    move_keeps_metadata,
-    move_compresses,
-    move_sends_last_changes,
-    move_anonymous_volume,
-    move_takes_volumes_used_together,
-    drain_moves_volumes,
-    cancelled_move_changes_nothing,
-    source_loses_power_in_first_copy,
-    target_loses_power_in_first_copy,
-    source_loses_power_in_final_copy,
-    target_loses_power_in_final_copy,
-    both_lose_power_after_move,
-    move_resumes_after_partition,
-    move_resumes_after_short_outage,
-]

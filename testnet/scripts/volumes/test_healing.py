@@ -3,16 +3,23 @@
 from collections.abc import Iterator
 from contextlib import contextmanager
 
+from ..cluster import Cluster
 from ..common import expect, wait_until
 from ..common.hosts import Host, partitioned
-from .cluster import BUSYBOX, RUN, TIMEOUT, Cluster, eventually
+from .steps import (
+    BUSYBOX,
+    RUN,
+    TIMEOUT,
+    eventually,
+    expect_running,
+)
 
 SERVER = ["httpd", "-f", "-h", "/www"]
 SERVE = f"mkdir -p /www; touch /www/ok; exec {' '.join(SERVER)}"
 HEALTH = ["--health-http", "80/ok", "--health-interval", "200ms", "--health-on-failure", "none"]
 
 
-def heal_keeps_healthy_original(cluster: Cluster) -> None:
+def test_heal_keeps_healthy_original(cluster: Cluster) -> None:
     _, n2, n3 = cluster.hosts
     original = _start_on_n2(cluster)
     with _replaced_on_n3(cluster):
@@ -20,7 +27,7 @@ def heal_keeps_healthy_original(cluster: Cluster) -> None:
     _expect_survivor(cluster, n2, original, loser=n3)
 
 
-def heal_drops_unhealthy_original(cluster: Cluster) -> None:
+def test_heal_drops_unhealthy_original(cluster: Cluster) -> None:
     _, n2, n3 = cluster.hosts
     _start_on_n2(cluster)
     with _replaced_on_n3(cluster) as replacement:
@@ -29,7 +36,7 @@ def heal_drops_unhealthy_original(cluster: Cluster) -> None:
     _expect_survivor(cluster, n3, replacement, loser=n2)
 
 
-def heal_drops_draining_original(cluster: Cluster) -> None:
+def test_heal_drops_draining_original(cluster: Cluster) -> None:
     _, n2, n3 = cluster.hosts
     _start_on_n2(cluster)
     with _replaced_on_n3(cluster) as replacement:
@@ -37,7 +44,7 @@ def heal_drops_draining_original(cluster: Cluster) -> None:
     _expect_survivor(cluster, n3, replacement, loser=n2)
 
 
-def heal_drops_rebooted_original(cluster: Cluster) -> None:
+def test_heal_drops_rebooted_original(cluster: Cluster) -> None:
     """The host boots before its link is back, and so starts its replica again."""
     _, n2, n3 = cluster.hosts
     _start_on_n2(cluster)
@@ -48,7 +55,7 @@ def heal_drops_rebooted_original(cluster: Cluster) -> None:
     _expect_survivor(cluster, n3, replacement, loser=n2)
 
 
-def replacement_restarts_while_original_is_lost(cluster: Cluster) -> None:
+def test_replacement_restarts_while_original_is_lost(cluster: Cluster) -> None:
     _, n2, n3 = cluster.hosts
     _start_on_n2(cluster)
     n2.power_off()
@@ -98,14 +105,5 @@ def _healthy_server(host: Host) -> list[str]:
 
 def _expect_survivor(cluster: Cluster, host: Host, server: list[str], loser: Host) -> None:
     wait_until(f"httpd on {loser.name} to stop", lambda: not loser.processes(*SERVER), TIMEOUT)
-    cluster.expect_running("web", host)
+    expect_running(cluster, "web", host)
     expect("the surviving process", host.processes(*SERVER)[:1], server)
-
-
-SCENARIOS = [
-    heal_keeps_healthy_original,
-    heal_drops_unhealthy_original,
-    heal_drops_draining_original,
-    heal_drops_rebooted_original,
-    replacement_restarts_while_original_is_lost,
-]
