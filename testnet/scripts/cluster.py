@@ -3,7 +3,7 @@
 import os
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import ExitStack, contextmanager
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import Any
 
@@ -105,7 +105,8 @@ class Cluster:
         self.recover()
         if LISTEN in self.first.flags:
             kinds = f"{KUBERNETES_WORKLOADS},persistentvolumeclaims"
-            self.kubectl()("delete", kinds, "--all", "--all-namespaces", "--wait=false")
+            kubectl = replace(self.kubectl(), namespace="")
+            kubectl("delete", kinds, "--all", "--all-namespaces", "--wait=false")
 
         def empty() -> bool:
             if jobs := [job["id"] for job in self.first.items("jobs", "-a")]:
