@@ -1,17 +1,29 @@
 """Writes the compatibility fixtures of a release: a data directory, a backup and a bundle.
 
 Run it once per release, with that release's binary. Never rewrite the fixtures of an earlier one.
-The binary runs in the QEMU guest, so the files hold no path, address or boot id of this machine.
-The key in them belongs to a cluster that no longer exists.
+The binary runs on a host with its own namespaces, so the files hold no path, address or boot id of
+this machine. The keys and tokens in them belong to a cluster that no longer exists.
 """
 
 import json
 import shutil
+from collections.abc import Iterable
 from pathlib import Path
 
-from .common import argument_parser, cached, expect, run, run_main, scratch_dir, wait_until
+from . import fixtures_objects as objects
+from .common import (
+    argument_parser,
+    cached,
+    enter_private_namespaces,
+    expect,
+    run,
+    run_main,
+    wait_until,
+)
 from .common.images import write_archive
-from .host_guest import Guest
+from .fixtures_answers import answers
+from .fixtures_host import ROOT, ReleaseHost, install_programs, release_host
+from .frameworks.install import install_clients
 
 # The image holds only text. Containers get their program from the host.
 # A spec lists the layers of 4 MiB and more (format 19), hence the padding.
@@ -24,7 +36,7 @@ SLEEP = "--exec -- sleep 1d"
 # No node matches, so these jobs stay pending.
 NOWHERE = "--constraint node.hostname==absent"
 
-# Job names and the arguments of `run`. Together with the quota they use spec formats 1 to 20.
+# Job names and the arguments of `run`. Each uses a feature that added a spec format.
 BATCHES = {
     "succeeded": "--label team=data --exec -- sh -c 'echo to stdout; echo to stderr >&2'",
     "failed": "--exec -- sh -c 'exit 3'",
@@ -55,7 +67,9 @@ WAITING = {
 }
 SLEEPER = {"exec": True, "command": ["sleep", "1d"]}
 JOB_FILE = {"sidecar": {**SLEEPER, "replicas": 1, "sidecars": {"metrics": SLEEPER}}}
-BUNDLED = "service scheduled shipped writer"
+BUNDLED = "service scheduled shipped writer vault"
+JOB_FIELDS = ["id", "name", "state", "exit_code", "spec"]
+OUTPUT = ROOT / "fixtures"
 
 
 def main() -> int:
@@ -64,18 +78,38 @@ def main() -> int:
     args = parser.parse_args()
     if args.output.exists():
         parser.error(f"{args.output} exists; each release gets a new directory")
-    with scratch_dir() as scratch, Guest(scratch, []) as guest:
-        guest.upload(args.starling, "/usr/local/bin/starling")
-        populate(guest)
-        guest.run("mkdir fixtures; starling backup fixtures/backup.tar")
-        # A backup holds no images, so a restored container service would contact a registry.
-        start_container(guest)
-        export(guest)
-        run("scp", "-rF", guest.ssh_config, "guest:fixtures", scratch)
-        shutil.copytree(scratch / "fixtures", args.output)
+    programs, clients, image = install_programs(), install_clients(), text_image()
+    enter_private_namespaces()
+    with release_host(args.starling, programs) as host:
+        OUTPUT.mkdir()
+        shutil.copy(image, ROOT / "notes.tar")
+        populate(host)
+        start_container(host)
+        native = job_ids(host)
+        objects.create_native(host)
+        objects.create_docker(host)
+        objects.create_compose(host)
+        objects.create_kubernetes(host)
+        objects.create_marathon(host, clients)
+        write_lines("framework.json", [objects.create_mesos(host, clients)])
+        write_lines("tokens.json", [host.tokens])
+        write_lines("answers.jsonl", answers(host, sorted(job_ids(host) - native)))
+        jobs = [host.get("native", f"/v1/jobs/{job}") for job in sorted(native)]
+        write_lines("jobs.jsonl", ({key: job.get(key) for key in JOB_FIELDS} for job in jobs))
+        export(host)
+        shutil.copytree(OUTPUT, args.output)
     for file in sorted(args.output.iterdir()):
         print(f"{file}: {file.stat().st_size} bytes")
     return 0
+
+
+def job_ids(host: ReleaseHost) -> set[str]:
+    return {job["id"] for job in host.items("jobs", "-a")}
+
+
+def write_lines(name: str, values: Iterable[object]) -> None:
+    lines = [json.dumps(value, separators=(",", ":")) + "\n" for value in values]
+    (OUTPUT / name).write_text("".join(lines))
 
 
 def text_image() -> Path:
@@ -88,10 +122,8 @@ def text_image() -> Path:
     return write_archive("notes", [layer], IMAGE_CONFIG)
 
 
-def populate(guest: Guest) -> None:
-    guest.upload(text_image(), "notes.tar")
-    guest.run(f"""
-        starling up --name released --listen 127.0.0.1:0 --mdns=false --cpus 1 --memory 1Gi
+def populate(host: ReleaseHost) -> None:
+    host.shell(f"""
         starling image load -i notes.tar
         starling node label released zone=attic
         starling quota set team --cpus 2 --memory 1g --tasks 5
@@ -100,54 +132,56 @@ def populate(guest: Guest) -> None:
         starling deploy jobs.json
     """)
     for name, arguments in (BATCHES | SERVICES | WAITING).items():
-        guest.run(f"starling run -d --name {name} {arguments}")
-    wait_for_states(guest, dict.fromkeys(BATCHES, "succeeded") | {"failed": "failed"})
-    wait_for_states(guest, dict.fromkeys([*SERVICES, *JOB_FILE], "running"))
-    guest.run(f"""
+        host.shell(f"starling run -d --name {name} {arguments}")
+    wait_for_states(host, dict.fromkeys(BATCHES, "succeeded") | {"failed": "failed"})
+    wait_for_states(host, dict.fromkeys([*SERVICES, *JOB_FILE], "running"))
+    host.shell(f"""
         starling update service -e LEVEL=debug
         starling update -d canary --canary 1 -e LEVEL=debug
         starling stop stopped
         starling run --rm --name removed {TRUE}
     """)
-    wait_for_states(guest, {"stopped": "stopped"})
+    wait_for_states(host, {"stopped": "stopped"})
 
 
-def start_container(guest: Guest) -> None:
-    guest.run(
+def start_container(host: ReleaseHost) -> None:
+    host.shell(
         f"starling run -d --name container --replicas 1 {CONTAINER} {SHELL} '/busybox sleep 1d'"
     )
-    wait_for_states(guest, {"container": "running"})
+    wait_for_states(host, {"container": "running"})
     write = "/busybox mkdir -p /state; echo kept >/state/row"
-    guest.run(f"starling exec container.1 /busybox sh -c '{write}'")
+    host.shell(f"starling exec container.1 /busybox sh -c '{write}'")
 
 
-def wait_for_states(guest: Guest, wanted: dict[str, str]) -> None:
+def wait_for_states(host: ReleaseHost, wanted: dict[str, str]) -> None:
     def reached() -> bool:
-        jobs = json.loads(guest.output("starling jobs -a --json"))["items"]
+        jobs = host.items("jobs", "-a")
         states = {job["name"]: job["state"] for job in jobs if job["name"] in wanted}
         expect("states", states, wanted)
         return True
 
-    wait_until("the jobs", reached, timeout=180, interval=2)
+    wait_until("the jobs", reached)
 
 
-def export(guest: Guest) -> None:
-    """Write the fixtures, and what the release reported about them, to ~/fixtures.
+def export(host: ReleaseHost) -> None:
+    """Write the backup, the bundle and the data directory to `OUTPUT`.
 
     The services are still running, so a reader finds the data directory as after a power cut.
     """
-    guest.run(f"""
-        cd fixtures
-        api() {{ curl -fsS --unix-socket /run/starling/api.sock "http://localhost/v1/$1"; }}
-        for id in $(starling jobs -a --json | jq -r '.items[].id'); do api jobs/$id; done |
-            jq -c '{{id, name, state, exit_code, spec}}' >jobs.jsonl
+    host.shell(f"""
+        cd {OUTPUT}
+        starling backup backup.tar
         starling status --json | jq '{{node, cluster}}' >identity.json
         starling bundle export -o jobs.bundle {BUNDLED}
         starling down
-        tar -C /var/lib/starling --numeric-owner --xattrs --xattrs-include='*' -cf data.tar .
+        # groups.json names this machine's cgroups, and an agent ignores it after a reboot.
+        tar -C $STARLING_DATA --numeric-owner --xattrs --xattrs-include='*' \
+            --exclude ./run/groups.json -cf data.tar .
         zstd -q -12 --rm backup.tar data.tar jobs.bundle
         chmod 644 *
     """)
+    # Only a running agent stops the tasks and removes their cgroups.
+    host.shell("starling up")
 
 
 if __name__ == "__main__":
