@@ -18,19 +18,19 @@ from .common import (
     argument_parser,
     enter_private_namespaces,
     expect,
-    image_name,
     run,
     run_main,
     scratch_dir,
+    succeeds,
     wait_until,
 )
 from .common.hosts import partitioned
 from .common.images import busybox_layer, write_archive
 from .common.recipes import BUSYBOX_CONFIG
 from .upgrade_build import build_commit, resolve_commit
-from .upgrade_cluster import GATEWAY, Node, cluster, wait_for_members
+from .upgrade_cluster import GATEWAY, IMAGE, Node, cluster, pinned_to, wait_for_members
+from .upgrade_features import Features
 
-IMAGE = ["--pull", "never", image_name("store")]
 PROCESS = ["--exec", "--"]
 PORT = 8080
 # Directories below the container's /www, which it serves over HTTP.
@@ -60,7 +60,7 @@ def main() -> int:
         parser.error(f"{args.old} is not an executable file; omit --old to build the commit")
     commit = resolve_commit(args.commit)
     old = args.old or build_commit(commit)
-    apt_install("busybox-static", "curl", "iproute2", "nftables")
+    apt_install("busybox-static", "curl", "iproute2", "nftables", "procps")
     layer = busybox_layer("mkdir -p " + " ".join(f"www/{name}" for name in DIRECTORIES))
     config = {**BUSYBOX_CONFIG, "Volumes": {"/www/image-volume": {}}}
     archive = write_archive("store", [layer], config)
@@ -69,14 +69,19 @@ def main() -> int:
     report = Report()
     with scratch_dir() as scratch, cluster(old, 3, scratch) as nodes, outside_server(scratch):
         nodes[0].cli("image", "load", "-i", archive)
+        # Cluster volumes, secrets and the cluster network came in the same release.
+        features = (
+            Features(nodes, scratch) if succeeds(nodes[0].binary, "secret", "--help") else None
+        )
         for node in nodes:
-            start_services(node)
+            # Before that release, each node had its own volume of a given name.
+            start_services(node, f"data-{node.name}" if features else "data")
         pids = service_pids(nodes)
-        check_stage(report, nodes, 0, pids)
+        check_stage(report, nodes, 0, pids, features)
         for upgraded, node in enumerate(nodes, start=1):
             node.upgrade(args.starling)
             wait_for_members(nodes)
-            check_stage(report, nodes, upgraded, pids)
+            check_stage(report, nodes, upgraded, pids, features)
             if upgraded == len(nodes) - 1:
                 for original, other in permutations(nodes[-2:]):
                     with report.test(f"{original.name} keeps its replica when a partition heals"):
@@ -95,6 +100,8 @@ def main() -> int:
                 for action in actions:
                     replace_container(node, action)
                     check_data(node, VOLUMES)
+        if features:
+            features.check_upgraded(report)
     return report.finish()
 
 
@@ -110,20 +117,16 @@ def outside_server(scratch: Path) -> Iterator[None]:
             server.kill()
 
 
-def pinned_to(node: Node) -> list[str]:
-    return ["--constraint", f"node.hostname=={node.name}"]
-
-
 def services(node: Node) -> tuple[str, str]:
     """Return the names of the node's process service and container service."""
     return f"process-{node.name}", f"container-{node.name}"
 
 
-def start_services(node: Node) -> None:
+def start_services(node: Node, volume: str) -> None:
     process, container = services(node)
     start = ["run", "-d", "--replicas", "1", *pinned_to(node), "--name"]
     node.cli(*start, process, *PROCESS, "sh", "-c", SERVICE.format(server="sleep 1h"))
-    flags = ["-p", f"{PORT}:80", "-v", "data:/www/named-volume", "-m", "64m"]
+    flags = ["-p", f"{PORT}:80", "-v", f"{volume}:/www/named-volume", "-m", "64m"]
     node.cli(*start, container, *flags, *IMAGE, "sh", "-c", SERVICE.format(server="httpd -fh /www"))
     for job in (process, container):
         wait_for_log(node, job, ["started"])
@@ -134,8 +137,16 @@ def start_services(node: Node) -> None:
     wait_until("the published port", lambda: get(node, DIRECTORIES[0]))
 
 
-def check_stage(report: Report, nodes: list[Node], upgraded: int, pids: dict[str, int]) -> None:
+def check_stage(
+    report: Report,
+    nodes: list[Node],
+    upgraded: int,
+    pids: dict[str, int],
+    features: Features | None,
+) -> None:
     stage = f"{upgraded} of {len(nodes)} upgraded"
+    if features:
+        features.check_stage(report, stage, upgraded)
     with report.test(f"{stage}: logs and exec work between all nodes"):
         check_logs_and_exec(nodes, signals=upgraded + 1)
     for source, target in product(nodes, repeat=2):

@@ -6,8 +6,9 @@ from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager
 from pathlib import Path
 
-from .common import Agent, expect, run, wait_until
+from .common import Agent, expect, image_name, run, wait_until
 
+IMAGE = ["--pull", "never", image_name("store")]
 GATEWAY = "192.0.2.254"
 # Overcommitted, so that placement does not depend on the size of this machine.
 CAPACITY = ["--cpus", "8", "--memory", "8Gi"]
@@ -47,6 +48,10 @@ class Node(Agent):
         reply = run("curl", "-fsS", "--unix-socket", self.socket, "http://localhost/v1/state")
         state_hash: str | None = json.loads(reply.stdout)["hash"]
         return state_hash
+
+
+def pinned_to(node: Node) -> list[str]:
+    return ["--constraint", f"node.hostname=={node.name}"]
 
 
 @contextmanager
