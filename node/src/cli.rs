@@ -48,7 +48,7 @@ use crate::client::door::Door;
 
 /// Turns a handful of machines into one computer: any peer takes a job, peers bid, the best one runs it
 #[derive(Debug, Parser)]
-#[command(name = "starling", version, subcommand_required = true, disable_help_subcommand = true)]
+#[command(name = "starling", version = version::FULL, subcommand_required = true, disable_help_subcommand = true)]
 struct Cli {
     #[command(flatten)]
     global: Global,

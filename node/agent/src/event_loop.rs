@@ -53,6 +53,8 @@ pub const RESTORED: &str = "restored";
 /// Everything that a start is told.
 #[derive(Debug)]
 pub struct Options {
+    /// The commit that the binary was built from.
+    pub commit: &'static str,
     /// Where identity, journal and tasks live.
     pub data: PathBuf,
     /// The local door.
@@ -258,6 +260,7 @@ async fn start_behind(
         addresses: gossip.addresses.clone(),
         capacity,
         version: env!("CARGO_PKG_VERSION").to_owned(),
+        commit: Some(options.commit.to_owned()),
         enforces_limits: host::enforces_limits(&cgroups),
         trusts_jobs: options.trust_jobs,
         disk_bytes: images::offered_disk(&options.data),
@@ -316,6 +319,7 @@ async fn start_behind(
         network,
     };
     let facts = handle::Facts {
+        commit: options.commit,
         node,
         key,
         name: options.name.clone(),

@@ -235,6 +235,7 @@ async fn apply(
         block: directory.block(block),
         secret_key: secret_key(&service.facts.key),
         listen: service.network.listen,
+        commit: service.facts.commit.to_owned(),
         userspace: std::env::var_os(USERSPACE).is_some(),
     };
     let (plan, name_server) =

@@ -24,6 +24,9 @@ pub struct NodeDetail {
     #[serde(flatten)]
     #[schemars(with = "Map<String, Value>")]
     pub view: NodeView,
+    /// The commit that its agent was built from. Null for version 0.1.0.
+    #[serde(default)]
+    pub commit: Option<String>,
     /// Who admitted whom, from the founder down to it.
     pub chain: Vec<NodeName>,
     /// Whether it trusts jobs with itself.

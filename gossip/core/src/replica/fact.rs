@@ -65,6 +65,9 @@ pub struct NodeCard {
     pub chain: Chain,
     /// Its program's version.
     pub version: String,
+    /// The commit that its program was built from. Version 0.1.0 does not state it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub commit: Option<String>,
     /// Whether it holds tasks to what they asked for.
     pub enforces_limits: bool,
     /// Whether it trusts jobs with itself: its own ids, its system's files.
@@ -117,6 +120,7 @@ impl NodeCard {
             capacity: Resources::default(),
             chain,
             version: String::new(),
+            commit: None,
             enforces_limits: false,
             trusts_jobs: false,
             labels: Labels::new(),

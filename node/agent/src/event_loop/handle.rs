@@ -121,6 +121,7 @@ impl Agent {
 /// What does not change while an agent runs.
 #[derive(Clone, Debug)]
 pub(crate) struct Facts {
+    pub(crate) commit: &'static str,
     /// This node.
     pub(crate) node: NodeId,
     /// Its private key, which decrypts secrets.

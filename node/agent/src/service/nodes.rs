@@ -158,6 +158,7 @@ fn detail(core: &Core, view: NodeView) -> NodeDetail {
     NodeDetail {
         chain: links.iter().map(|link| name(core, link.subject)).collect(),
         trusts_jobs: card.is_some_and(|card| card.trusts_jobs),
+        commit: card.and_then(|card| card.commit.clone()),
         connected_at: None,
         answered_us: None,
         removed: core.state().standing_of(&view.id).against().map(|it| removed_by(core, it)),

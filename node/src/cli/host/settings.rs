@@ -105,6 +105,7 @@ impl Settings {
     /// What an agent in these places is told.
     pub(crate) fn options(self, places: &Places, purpose: Purpose) -> Options {
         Options {
+            commit: crate::cli::version::COMMIT,
             data: places.data.clone(),
             socket: places.socket.clone(),
             name: self.name.unwrap_or_else(host_name),

@@ -25,6 +25,9 @@ pub struct Config {
     pub listen: SocketAddr,
     /// Whether to leave the kernel's WireGuard unused.
     pub userspace: bool,
+    /// The agent's build. An agent of another build replaces the daemon.
+    #[serde(default)]
+    pub commit: String,
 }
 
 impl Config {

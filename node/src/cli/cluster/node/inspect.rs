@@ -56,6 +56,9 @@ fn text(detail: &NodeDetail) -> String {
         line("removed", format!("{whom}, by {by}, {}", timestamp(removed.at)));
     }
     line("version", view.version.clone());
+    if let Some(commit) = &detail.commit {
+        line("commit", commit.clone());
+    }
     line(
         "offers",
         match view.free {
