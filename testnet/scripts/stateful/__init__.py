@@ -1,0 +1,1 @@
+"""A stateful property test: no ordinary command loses data."""

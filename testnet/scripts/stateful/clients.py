@@ -1,0 +1,74 @@
+"""The user's programs, each bound to one host. Their commands go into the trace."""
+
+import json
+import shlex
+from collections.abc import Callable, Mapping, Sequence
+from pathlib import Path
+from typing import Any
+
+from ..cluster import DOCKER_SOCKET
+from ..common import Arg, Failure, run
+from ..common.hosts import Host
+from ..docker.client import install_tools
+from ..kubernetes.install import install_kubectl
+from ..kubernetes.kubectl import write_kubeconfig
+
+
+class Clients:
+    """A command that fails raises `Failure`, unless its output contains a text of `accept`."""
+
+    def __init__(self, host: Host, log: Callable[[str], None]) -> None:
+        self.host = host
+        self._log = log
+        self._tools = install_tools()
+        self._kubectl = install_kubectl()
+        self._home = host.directory / "client"
+        self._home.mkdir()
+        self._kubeconfig = write_kubeconfig(host, self._home / "kubeconfig", "--role=admin")
+        self._logged_in = False
+
+    def starling(self, *args: Arg, stdin: str = "", accept: Sequence[str] = ()) -> str:
+        return self._run(self.host.binary, args, self.host.env, stdin, accept)
+
+    def operator(self, *args: Arg) -> str:
+        """Run `starling ARGS` as on a machine that is not a member."""
+        env = {"HOME": str(self._home), "STARLING_DATA": str(self._home / "data")}
+        if not self._logged_in:
+            token = self.starling("invite", "--operator", "-q").strip()
+            run(self.host.binary, "login", token, env=env)
+            self._logged_in = True
+        return self._run(self.host.binary, ["--peer", self.host.address, *args], env)
+
+    def docker(self, *args: Arg, accept: Sequence[str] = ()) -> str:
+        return self._run(self._tools.docker, args, self._docker_env(), accept=accept)
+
+    def docker_compose(self, *args: Arg) -> str:
+        return self._run(self._tools.compose, args, self._docker_env())
+
+    def kubectl(self, *args: Arg) -> str:
+        return self._run(self._kubectl, args, {"KUBECONFIG": str(self._kubeconfig)})
+
+    def query(self, *args: Arg) -> Any:
+        """Return the result of `starling ARGS --json`, without tracing the command."""
+        return json.loads(run(self.host.binary, *args, "--json", env=self.host.env).stdout)
+
+    def _docker_env(self) -> dict[str, str]:
+        return {"DOCKER_HOST": f"unix://{self.host.path(DOCKER_SOCKET)}"}
+
+    def _run(
+        self,
+        program: Path,
+        args: Sequence[Arg],
+        env: Mapping[str, str],
+        stdin: str = "",
+        accept: Sequence[str] = (),
+    ) -> str:
+        words = [arg.name if isinstance(arg, Path) else arg for arg in (program, *args)]
+        command = f"{self.host.name}$ {shlex.join(words)}"
+        self._log(command)
+        result = run(program, *args, check=False, stdin=stdin, env={"HOME": str(self._home), **env})
+        if result.returncode != 0 and not any(text in result.stderr for text in accept):
+            error = f"`{command}` failed: {' '.join(result.stderr.split())[-400:]}"
+            self._log(error)
+            raise Failure(error)
+        return result.stdout

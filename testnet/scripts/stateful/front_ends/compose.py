@@ -1,0 +1,142 @@
+"""Compose projects, under `starling compose` and under Docker Compose."""
+
+import json
+from abc import abstractmethod
+from typing import Any
+
+from ..model import Volume
+from ..store import ANONYMOUS, NAMED, SECRET, SHIPPED
+from ..workload import State, Workload
+
+SEEDED = "/seeded"
+
+
+class Project(Workload):
+    """The service `db`, and the service `tool` in a disabled profile with the volume `dumps`."""
+
+    def define(self) -> None:
+        self.file = self.directory / f"{self.name}.yaml"
+        self.dumps = Volume("/dumps", f"{self.name}_dumps", unused=True)
+        self.other_volumes.append(self.dumps)
+        self.mounts.append(Volume(NAMED, f"{self.name}_data"))
+        if "anonymous" in self.features:
+            self.mounts.append(Volume(ANONYMOUS, shared=False))
+
+    @abstractmethod
+    def compose(self, *args: str) -> str: ...
+
+    def document(self) -> dict[str, Any]:
+        image = {"image": self.load_image(), "pull_policy": "never"}
+        db = {
+            **image,
+            "restart": "unless-stopped",
+            "environment": {"INSTANCE": self.instance},
+            "volumes": [f"data:{NAMED}"],
+            "deploy": {"replicas": self.replicas, "update_config": {"monitor": "100ms"}},
+        }
+        tool = {**image, "profiles": ["tools"], "volumes": [f"dumps:{self.dumps.path}"]}
+        return {"services": {"db": db, "tool": tool}, "volumes": {"data": {}, "dumps": {}}}
+
+    def record_deletion(self) -> None:
+        """`down -v` covers neither a disabled profile nor a stand-in for a host directory."""
+        for volume in self.volumes:
+            volume.unused = True
+            if volume.path in (NAMED, ANONYMOUS):
+                volume.delete()
+
+    def run_tool(self, record: str) -> set[str]:
+        """Append a record to `dumps`, and return all records there."""
+        command = ["append", self.dumps.path, record]
+        return set(self.compose("run", "--rm", "-T", "tool", *command).split())
+
+    def create(self) -> None:
+        self.file.write_text(json.dumps(self.document()))
+        self.compose("up", "-d")
+
+    def stop(self) -> None:
+        self.compose("stop")
+
+    def update(self) -> None:
+        self.create()
+
+    def scale(self) -> None:
+        self.create()
+
+    def recreate(self) -> None:
+        self.compose("up", "-d", "--force-recreate")
+
+    def remove(self) -> None:
+        self.compose("down")
+
+    def delete(self) -> None:
+        self.compose("down", "-v")
+
+
+class StarlingCompose(Project):
+    # A `seeded` project comes from a remote operator and has a writable relative path.
+    VARIANTS = ("named", "named anonymous", "named replicated", "named seeded")
+
+    def define(self) -> None:
+        super().define()
+        self.files += [SECRET, SHIPPED]
+        self.needs_upload = False
+        if "seeded" in self.features:
+            (self.directory / "seed").mkdir()
+            (self.directory / "seed/file").write_text(self.name)
+            self.mounts.append(Volume(SEEDED))
+
+    def compose(self, *args: str) -> str:
+        client = self.clients.operator if "seeded" in self.features else self.clients.starling
+        return client("compose", "-f", self.file, *args)
+
+    def document(self) -> dict[str, Any]:
+        for name in ("key", "shipped.conf"):
+            (self.directory / name).write_text(self.file_content)
+        document = super().document()
+        document["secrets"] = {"key": {"file": "./key"}}
+        db = document["services"]["db"]
+        db["secrets"] = ["key"]
+        db["volumes"].append(f"./shipped.conf:{SHIPPED}:ro")
+        if "seeded" in self.features:
+            db["volumes"].append(f"./seed:{SEEDED}")
+        return document
+
+    def record_use(self) -> None:
+        """Starling reads the whole file, so it knows of the disabled profile."""
+        super().record_use()
+        self.dumps.unused = False
+
+    def record_removal(self) -> None:
+        """`down` only stops a service that has anonymous volumes."""
+        self.dumps.unused = True
+        if "anonymous" not in self.features:
+            super().record_removal()
+
+    def upload_again(self) -> None:
+        super().upload_again()
+        self.needs_upload = True
+        if self.state is State.RUNNING:
+            self.start()
+
+    def start(self) -> None:
+        if self.needs_upload:
+            self.create()
+            self.needs_upload = False
+        else:
+            # `up` would upload the files again, which hides that they were collected.
+            self.clients.starling("start", f"{self.name}-db")
+
+
+class DockerCompose(Project):
+    VARIANTS = ("named", "named anonymous", "named replicated")
+
+    def define(self) -> None:
+        super().define()
+        # Each container is a job of its own, so the replica index cannot tell them apart.
+        self.scalable = "anonymous" not in self.features
+
+    def compose(self, *args: str) -> str:
+        return self.clients.docker_compose("-f", self.file, *args)
+
+    def start(self) -> None:
+        self.compose("start")

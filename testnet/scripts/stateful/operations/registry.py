@@ -1,0 +1,57 @@
+"""How an operation is declared, and how it selects its arguments."""
+
+from collections.abc import Callable, Sequence
+from dataclasses import dataclass
+from itertools import cycle
+from typing import TypeVar
+
+from ..world import World
+
+T = TypeVar("T")
+
+
+class NotApplicable(Exception):
+    """The operation has nothing to act on and has changed nothing. It does not count as a step."""
+
+
+def only_if(condition: object) -> None:
+    if not condition:
+        raise NotApplicable
+
+
+class Choices:
+    """Selects arguments by numbers that Hypothesis drew before the step.
+
+    Placement and timing differ between runs. Since no draw depends on them, a seed always yields
+    the same sequence of operations to try.
+    """
+
+    def __init__(self, numbers: Sequence[int]) -> None:
+        self._numbers = cycle(numbers)
+
+    def __call__(self, candidates: Sequence[T]) -> T:
+        only_if(candidates)
+        return candidates[next(self._numbers) % len(candidates)]
+
+
+# Returns whether it took effect, rather than being refused or left unfinished.
+Action = Callable[[World, Choices], bool]
+
+
+@dataclass(frozen=True)
+class Operation:
+    run: Action
+    weight: int
+
+
+OPERATIONS: dict[str, Operation] = {}
+
+
+def operation(weight: int) -> Callable[[Action], Action]:
+    """Register an operation under its function's name. `weight` is its relative frequency."""
+
+    def register(action: Action) -> Action:
+        OPERATIONS[action.__name__.replace("_", "-")] = Operation(action, weight)
+        return action
+
+    return register
