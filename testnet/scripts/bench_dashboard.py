@@ -10,7 +10,7 @@ import statistics
 import subprocess
 import time
 from collections.abc import Iterator
-from contextlib import contextmanager
+from contextlib import ExitStack, contextmanager
 from pathlib import Path
 from typing import Any
 
@@ -25,8 +25,10 @@ from .common import (
     scratch_dir,
     wait_until,
 )
-from .prometheus import https_cluster, https_origin, viewer_token
+from .prometheus.access import https_origin, viewer_token
 
+NODES = ["n1", "n2", "n3"]
+FLAGS = ["--no-service", "--listen=127.0.0.1:0", "--http-listen=127.0.0.1:0"]
 DASHBOARD = Path(__file__).resolve().parents[2] / "node/server/dashboard"
 CAPACITY = ["--cpus=64", "--memory=256Gi"]
 REPLICAS_PER_JOB = 100
@@ -149,6 +151,25 @@ def report(name: str, value: float, target: float, unit: str) -> bool:
     verdict = "ok  " if value <= target else "MISS"
     print(f"{verdict} {name}: {value:.1f} {unit} (target {target} {unit})", flush=True)
     return value <= target
+
+
+@contextmanager
+def https_cluster(binary: Path, scratch: Path, capacity: list[str]) -> Iterator[list[Agent]]:
+    """Start three agents on loopback, each with an HTTPS listener."""
+    # Tasks run the binary as other users, who may be unable to reach the original.
+    installed = Path(shutil.copy(binary, scratch / "starling"))
+    agents = [Agent(installed, scratch / name, name, [*FLAGS, *capacity]) for name in NODES]
+    with ExitStack() as stack:
+        founder = stack.enter_context(agents[0])
+        for agent in agents[1:]:
+            stack.push(agent)
+            invitation = founder.cli("invite", "-q").stdout.strip()
+            agent.cli("join", invitation, "--name", agent.name, "--mdns=false", *agent.flags)
+        wait_until(
+            "all nodes to know each other",
+            lambda: all(it.json("status")["view"]["heard"] == len(NODES) for it in agents),
+        )
+        yield agents
 
 
 def main() -> int:

@@ -26,7 +26,7 @@ from .common import (
 from .common.docker import DOCKER_PACKAGES, Docker
 from .common.hosts import CAPACITY
 from .docker.client import Client, install_tools
-from .docker.cluster import BUSYBOX, daemon
+from .docker.steps import BUSYBOX, daemon
 
 MAX_RATIO = 0.3
 SERVICES = 10

@@ -15,6 +15,7 @@ from contextlib import ExitStack
 from functools import partial
 from pathlib import Path
 
+from .cluster import Cluster
 from .common import (
     Arg,
     Failure,
@@ -28,8 +29,19 @@ from .common import (
     wait_until,
 )
 from .common.hosts import HOST_PACKAGES, Host, host_cluster
-from .network.cluster import CHECKED, CURL, IDLE, Cluster, daemon_pid, on
 from .network.lab import background, own_resolv_conf
+from .network.steps import (
+    CHECKED,
+    CURL,
+    IDLE,
+    daemon_pid,
+    expect_direct,
+    on,
+    only_task,
+    ready_tasks,
+    service_view,
+    start_service,
+)
 from .network.toolbox import TOOLBOX, toolbox_archive
 
 PACKAGES = [
@@ -132,9 +144,9 @@ def idle_memory(cluster: Cluster) -> float:
     )
     time.sleep(SETTLE_SECONDS)
     before = anonymous_mib(n1, agent)
-    cluster.start("web", *on(n1), *CHECKED, "--route", "*:80")
-    cluster.ready("web")
-    cluster.expect_direct()
+    start_service(cluster, "web", *on(n1), *CHECKED, "--route", "*:80")
+    ready_tasks(cluster, "web")
+    expect_direct(cluster)
     run(*CURL, n1.address, n2.address)
     time.sleep(SETTLE_SECONDS)
     daemon, growth = anonymous_mib(n1, daemon_pid(n1)), anonymous_mib(n1, agent) - before
@@ -144,12 +156,12 @@ def idle_memory(cluster: Cluster) -> float:
 
 def starling(cluster: Cluster) -> dict[str, Link]:
     n1, n2 = cluster.hosts
-    cluster.start("server", *on(n2), command=["iperf3", "-s"])
-    cluster.start("client", *on(n1), "--cap-add", "NET_RAW", command=IDLE)
-    server, client = cluster.task("server"), cluster.task("client")
+    start_service(cluster, "server", *on(n2), command=["iperf3", "-s"])
+    start_service(cluster, "client", *on(n1), "--cap-add", "NET_RAW", command=IDLE)
+    server, client = only_task(cluster, "server"), only_task(cluster, "client")
     env = [f"{name}={value}" for name, value in n1.env.items()]
     prefix: list[Arg] = [*n1.prefix, "env", *env, n1.binary, "exec", client.name]
-    virtual = cluster.service("server")["address"]
+    virtual = service_view(cluster, "server")["address"]
     return {"starling": (prefix, server.address), "virtual address": (prefix, virtual)}
 
 
@@ -198,7 +210,7 @@ def proxies(cluster: Cluster, servers: ExitStack) -> dict[str, str]:
     host = cluster.first
     handler = {
         "handler": "reverse_proxy",
-        "upstreams": [{"dial": f"{cluster.task('web').address}:80"}],
+        "upstreams": [{"dial": f"{only_task(cluster, 'web').address}:80"}],
         "transport": {"protocol": "http", "keep_alive": {"max_idle_conns_per_host": 256}},
     }
     server = {

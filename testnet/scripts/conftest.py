@@ -20,6 +20,7 @@ SHARED = pytest.StashKey[SharedCluster]()
 
 def pytest_addoption(parser: pytest.Parser) -> None:
     parser.addoption("--starling", type=executable, metavar="BINARY", help="the binary to test")
+    parser.addoption("--seed", type=int, default=1, help="seeds the tests that generate input")
     parser.addoption(
         "--select",
         action="append",

@@ -82,7 +82,7 @@ class Application:
 
 
 @dataclass(frozen=True)
-class Cluster:
+class Submitter:
     hosts: Sequence[Host]
     scratch: Path
     home: Path

@@ -11,7 +11,7 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 from pathlib import Path
 
-from ..common import Agent, Failure, Report, apt_install, cached, run
+from ..common import Agent, Failure, apt_install, cached, run
 from ..common.docker import DOCKER_PACKAGES, Docker
 from ..common.hosts import CAPACITY
 from ..common.images import busybox_layer, write_archive
@@ -136,7 +136,8 @@ def against_starling(
         return suite.run(socket, scratch / "starling-client", selection)
 
 
-def compare(suite: Suite, binary: Path, scratch: Path, report: Report) -> None:
+def compare(suite: Suite, binary: Path, scratch: Path) -> float:
+    """Print the differences, and return Starling's share of the tests that dockerd passes."""
     with running_registry(scratch, MIRROR) as registry:
         for name, archive in suite.images.items():
             registry.publish(archive, *f"library/{name}".split(":"))
@@ -150,6 +151,5 @@ def compare(suite: Suite, binary: Path, scratch: Path, report: Report) -> None:
     passed = len(expected) - len(failed)
     share = passed / max(len(expected), 1)
     summary = f"dockerd passes {len(expected)} of {len(dockerd)}, and Starling {passed} of those"
-    with report.test(f"sdk: {summary} ({share:.1%})"):
-        if share < TARGET:
-            raise Failure(f"the target is {TARGET:.0%}")
+    print(f"{summary} ({share:.1%})")
+    return share

@@ -11,8 +11,8 @@ from typing import TypeVar
 
 from ..common import Arg, Failure, wait_until
 from . import messages
-from .cluster import CPUS, Cluster, Node
 from .install import PYTHON
+from .mesos import CPUS, Mesos, Node
 from .messages import TERMINAL, amount, value
 from .wire import SCHEDULER, TIMEOUT, Json, Reply, Subscription, request
 
@@ -59,35 +59,35 @@ class Inbox:
         return self.wait(kind, lambda: self.all(kind))[0]
 
 
-def start_program(cluster: Cluster, *argv: Arg, **env: str) -> subprocess.Popen[str]:
+def start_program(mesos: Mesos, *argv: Arg, **env: str) -> subprocess.Popen[str]:
     """Start a client program for the duration of the test. It logs to `clients.log`."""
-    paths = {"PYTHONPATH": cluster.clients.python_path, "NODE_PATH": cluster.clients.node_path}
-    with (cluster.scratch / "clients.log").open("a") as log:
+    paths = {"PYTHONPATH": mesos.clients.python_path, "NODE_PATH": mesos.clients.node_path}
+    with (mesos.scratch / "clients.log").open("a") as log:
         process = subprocess.Popen(
             argv,
             stdin=subprocess.PIPE,
             stdout=subprocess.PIPE,
             stderr=log,
             text=True,
-            cwd=cluster.scratch,
+            cwd=mesos.scratch,
             env={**os.environ, **{name: str(path) for name, path in paths.items()}, **env},
         )
-    cluster.cleanup.callback(process.wait)
-    cluster.cleanup.callback(process.kill)
+    mesos.cleanup.callback(process.wait)
+    mesos.cleanup.callback(process.kill)
     return process
 
 
-def remove_after_test(cluster: Cluster, framework_id: str) -> None:
-    cluster.cleanup.callback(cluster.cli, "framework", "rm", framework_id, check=False)
+def remove_after_test(mesos: Mesos, framework_id: str) -> None:
+    mesos.cleanup.callback(mesos.cli, "framework", "rm", framework_id, check=False)
 
 
 class Framework(ABC):
-    def __init__(self, cluster: Cluster, source: Iterable[Json]) -> None:
-        self.cluster = cluster
+    def __init__(self, mesos: Mesos, source: Iterable[Json]) -> None:
+        self.mesos = mesos
         self._answered: set[str] = set()
         self.inbox = Inbox(source)
         self.id: str = self.inbox.first("SUBSCRIBED")["framework_id"]["value"]
-        remove_after_test(cluster, self.id)
+        remove_after_test(mesos, self.id)
 
     @abstractmethod
     def _answer(self, offer_id: Json, operations: Sequence[Json], filters: Json) -> None:
@@ -167,7 +167,7 @@ class Framework(ABC):
         """Wait for the task's entry in `starling ps`."""
 
         def listed() -> list[Json]:
-            tasks = self.cluster.tasks(f"mesos.framework={self.id}", ended)
+            tasks = self.mesos.tasks(f"mesos.framework={self.id}", ended)
             return [task for task in tasks if task["labels"].get("mesos.task") == task_id]
 
         return wait_until(f"task {task_id} in ps", listed, TIMEOUT, interval=0.05)[0]
@@ -175,11 +175,11 @@ class Framework(ABC):
     def wait_for_output(self, task_id: str) -> str:
         """Wait until a running task has printed something."""
         job = self.native_task(task_id)["job"]
-        return wait_until("output", lambda: self.cluster.cli("logs", job).stdout, TIMEOUT, 0.05)
+        return wait_until("output", lambda: self.mesos.cli("logs", job).stdout, TIMEOUT, 0.05)
 
     def output(self, task_id: str) -> str:
         """Return `starling logs` of a task that has ended."""
-        return self.cluster.cli("logs", self.native_task(task_id, ended=True)["job"]).stdout
+        return self.mesos.cli("logs", self.native_task(task_id, ended=True)["job"]).stdout
 
 
 class Raw(Framework):
@@ -187,7 +187,7 @@ class Raw(Framework):
 
     def __init__(
         self,
-        cluster: Cluster,
+        mesos: Mesos,
         node: Node,
         token: str | None = None,
         acknowledge: bool = True,
@@ -195,10 +195,10 @@ class Raw(Framework):
     ) -> None:
         self.node = node
         self.info = {"user": "root", "name": "raw", "failover_timeout": 600, **info}
-        token = cluster.token if token is None else token
+        token = mesos.token if token is None else token
         self.subscription = Subscription(node.mesos, self.info, token)
-        cluster.cleanup.callback(self.subscription.disconnect)
-        super().__init__(cluster, self._events(acknowledge))
+        mesos.cleanup.callback(self.subscription.disconnect)
+        super().__init__(mesos, self._events(acknowledge))
 
     def _events(self, acknowledge: bool) -> Iterable[Json]:
         for event in self.subscription:
@@ -210,7 +210,7 @@ class Raw(Framework):
             yield event
 
     def resubscribe(self, node: Node, acknowledge: bool = True) -> "Raw":
-        return Raw(self.cluster, node, None, acknowledge, **{**self.info, "id": value(self.id)})
+        return Raw(self.mesos, node, None, acknowledge, **{**self.info, "id": value(self.id)})
 
     def send(self, kind: str, body: object = None) -> Reply:
         call = {"type": kind, "framework_id": value(self.id), kind.lower(): body}
@@ -237,14 +237,12 @@ class Raw(Framework):
 
 
 class Pymesos(Framework):
-    def __init__(self, cluster: Cluster, master: str, **info: object) -> None:
-        program = cluster.clients.programs / "pymesos_scheduler.py"
+    def __init__(self, mesos: Mesos, master: str, **info: object) -> None:
+        program = mesos.clients.programs / "pymesos_scheduler.py"
         framework = json.dumps({"user": "root", "name": "pymesos", **info})
-        self._process = start_program(
-            cluster, PYTHON, program, master, framework, TOKEN=cluster.token
-        )
+        self._process = start_program(mesos, PYTHON, program, master, framework, TOKEN=mesos.token)
         assert self._process.stdout
-        super().__init__(cluster, map(json.loads, self._process.stdout))
+        super().__init__(mesos, map(json.loads, self._process.stdout))
 
     def driver(self, method: str, *arguments: object) -> None:
         """Call a method of the MesosSchedulerDriver."""

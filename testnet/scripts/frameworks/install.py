@@ -37,9 +37,11 @@ class Clients:
 
     def copy_for_tasks(self, directory: Path) -> "Clients":
         """Copy what executors need to a directory that all users can read."""
-        python_path = shutil.copytree(self.python_path, directory / "python")
-        programs = shutil.copytree(self.programs, directory / "programs")
-        run("chmod", "-R", "a+rX", python_path, programs)
+        python_path, programs = directory / "python", directory / "programs"
+        if not programs.exists():
+            shutil.copytree(self.python_path, python_path)
+            shutil.copytree(self.programs, programs)
+            run("chmod", "-R", "a+rX", python_path, programs)
         return Clients(python_path, self.node_path, programs)
 
 

@@ -14,6 +14,7 @@ from ..common.hosts import Host
 from ..frameworks.wire import Json, bearer, request
 
 EXAMPLES = Path(__file__).parents[3] / "node/examples"
+WEB = EXAMPLES / "kubernetes-web.yaml"
 # Kubernetes always pulls the tag `latest`.
 IMAGE = "busybox:1.37"
 PORT = 6443

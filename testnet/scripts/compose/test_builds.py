@@ -1,0 +1,129 @@
+"""`starling build` and Compose's `build` with Buildah. No registry is reachable."""
+
+from dataclasses import replace
+
+import pytest
+
+from ..cluster import Cluster
+from ..common import Arg, apt_install, expect
+from ..common.docker import DOCKER_PACKAGES, Docker
+from ..common.images import busybox_layer
+from .steps import (
+    SETUP,
+    Project,
+    error_of,
+    new_project,
+    remote_project,
+    service,
+)
+
+STAGES = """ARG BASE=busybox
+FROM $BASE AS first
+ARG WORD=default
+RUN echo $WORD >/word && cat /proc/sys/kernel/random/uuid >/random
+COPY . /context
+CMD ["cat", "/word"]
+
+FROM busybox:latest
+COPY --from=first /word /copied
+USER app
+CMD ["sh", "-c", "echo $(id -un) $(cat /copied)"]
+"""
+
+
+def output_of(cluster: Cluster, image: str, *command: Arg) -> str:
+    """Run an image on a node that did not build it."""
+    flags = ["--rm", "--pull", "never", "--constraint", "node.hostname==n3"]
+    return cluster.hosts[2].cli("run", *flags, image, *command).stdout.strip()
+
+
+def check_dockerfile(cluster: Cluster, project: Project, env: dict[str, str]) -> None:
+    project.write({"Dockerfile": STAGES, ".dockerignore": "*.key\nDockerfile\n.*\n"})
+    project.write({"kept": "", "private.key": ""})
+    name = project.name
+
+    project.cli("build", "-t", name, "-t", f"{name}:2", "--build-arg", "WORD=given", ".", env=env)
+    expect("the last stage", output_of(cluster, name), "app given")
+    expect("the second tag", output_of(cluster, f"{name}:2"), "app given")
+
+    def first_stage(*flags: str) -> list[str]:
+        project.cli("build", "-t", name, "--target", "first", *flags, ".", env=env)
+        return output_of(cluster, name, "sh", "-c", "cat /random /word; ls -A /context").split()
+
+    random, *rest = first_stage()
+    expect("the default argument and the context", rest, ["default", "kept"])
+    project.write({"added": ""})
+    expect("a cached step before a new file", first_stage(), [random, "default", "added", "kept"])
+    expect("--no-cache reuses the step", first_stage("--no-cache")[0] == random, False)
+
+
+def test_arguments_targets_and_cache(cluster: Cluster) -> None:
+    check_dockerfile(cluster, new_project(cluster, "stages"), {})
+
+
+def test_base_from_the_cluster(cluster: Cluster) -> None:
+    """The builder has never seen the base, and its name then moves to another image."""
+    n2 = cluster.hosts[1]
+    project = new_project(cluster, "derived")
+    dockerfile = "FROM team/base:1\nRUN cp /version /copy\nRUN mv /copy /last\nCMD cat /last\n"
+    project.write({"docker/other.Dockerfile": dockerfile})
+    for version in ("1", "2"):
+        n2.cli("image", "import", busybox_layer(f"echo {version} >version"), "team/base:1")
+        project.cli("build", "-t", "derived", "-f", "docker/other.Dockerfile", ".")
+        expect("the base's version", output_of(cluster, "derived"), version)
+
+
+def test_failed_builds(cluster: Cluster) -> None:
+    project = new_project(cluster, "broken")
+    build = ["build", "-t", "broken", "."]
+    expect("without a Dockerfile", project.error(*build)["code"], "build_failed")
+    project.write({"Dockerfile": "FROM busybox\nRUN echo $((6 * 7))nd; false\n"})
+    error = project.error(*build)
+    expect("with a failing step", error["code"], "build_failed")
+    expect(f"{error} has the step's output", "42nd" in str(error), True)
+
+    error = error_of(project.cli("--json", *build, check=False, env={"PATH": "/nonexistent"}))
+    expect("without a builder", error["code"], "no_builder")
+    expect(f"{error} names a package", "buildah" in error["hint"], True)
+    expect("the image", project.error("image", "inspect", "broken")["code"], "no_such_image")
+
+
+def test_compose_builds(cluster: Cluster) -> None:
+    project = remote_project(cluster, "built")
+    dockerfile = "FROM busybox\nARG WORD\nCOPY file /file\nRUN echo $WORD >>/file\n"
+    project.write({"app/Dockerfile": dockerfile, "app/file": "1"})
+    build = {"context": "app", "args": {"WORD": "a"}}
+    services = {
+        "always": service(image="built", build=build, restart="always"),
+        "once": service(image="built"),
+        "other": service(),
+    }
+    project.define(services)
+    project.up()
+    expect("the built file", project.sh("always", "cat /file"), "1a")
+    expect("changes after a cached build", project.up("--build"), [])
+    project.write({"app/file": "2"})
+    expect("changes without --build", project.up(), [])
+    expect("changes with --build", project.up("--build"), ["always", "once"])
+    expect("files", [project.sh(name, "cat /file") for name in ("always", "once")], ["2a", "2a"])
+    project.compose("build", "--build-arg", "WORD=b")
+    expect("the file with another argument", output_of(cluster, "built", "cat", "/file"), "2b")
+
+
+def install_with_docker():
+    SETUP.install()
+    apt_install(*DOCKER_PACKAGES)
+
+
+@pytest.mark.on_request("docker")
+@pytest.mark.parametrize(
+    "cluster_setup", [replace(SETUP, install=install_with_docker)], ids=["dockerd"]
+)
+def test_docker_as_builder(cluster: Cluster) -> None:
+    project = remote_project(cluster, "with-docker")
+    (project.files.parent / "bin").mkdir()
+    (project.files.parent / "bin/docker").symlink_to("/usr/bin/docker")
+    # In this network namespace, Docker's firewall rules would partition the hosts.
+    with Docker(cluster.scratch / "docker", prefix=["unshare", "--net"]) as docker:
+        env = {"PATH": str(project.files.parent / "bin"), "DOCKER_HOST": docker.env["DOCKER_HOST"]}
+        check_dockerfile(cluster, project, env)

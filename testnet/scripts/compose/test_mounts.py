@@ -1,0 +1,105 @@
+"""Relative bind mounts and volumes. Each host has its own disk, so a file must really travel."""
+
+from ..cluster import Cluster
+from ..common import expect
+from .steps import eventually, names_of, new_project, remote_project, service
+
+
+def test_read_only_paths_are_shipped(cluster: Cluster) -> None:
+    project = new_project(cluster, "shipped")
+    project.write({"site/sub dir/page": "page", "site/tool": "#!/bin/sh\necho tool", "one": "one"})
+    (project.files / "site/tool").chmod(0o755)
+    (project.files / "site/link").symlink_to("sub dir/page")
+    (project.files / "alias").symlink_to("one")
+    volumes = ["./site:/site:ro", "./one:/etc/one:ro", "./alias:/alias:ro"]
+    project.define({"a": service(on=cluster.hosts[2], volumes=volumes, user="app")})
+    (plan,) = project.reports("plan", "compose.yaml").values()
+    expect("notes in the plan", len(plan["notes"]), len(volumes))
+    project.up()
+    expect("nodes", project.nodes(), {"a": ["n3"]})
+    content = project.sh("a", "/site/tool; cat /site/link /etc/one /alias")
+    expect("content", content, "tool\npageoneone")
+    for path in ("/site/new", "/etc/one"):
+        write = project.compose("exec", "-u", "root", "a", "touch", path, check=False)
+        expect(f"exit code of writing {path}", write.returncode, 1)
+
+
+def test_writable_path_pins_its_service(cluster: Cluster) -> None:
+    project = new_project(cluster, "pinned", cluster.hosts[1])
+    project.write({"data/host": "host"})
+    writer = service(volumes=["./data:/data", "./new:/new"], restart="always")
+    services = {"writer": writer, "reader": service(volumes=["./data:/data:ro"])}
+    project.define(services)
+    project.up()
+    expect("nodes", project.nodes(), {"writer": ["n2"], "reader": ["n2"]})
+    project.sh("writer", "cp /data/host /data/copy; cp /data/host /new/copy")
+    expect("the reader's view", project.sh("reader", "cat /data/copy"), "host")
+    for name in ("data/copy", "new/copy"):
+        expect(f"{name} on the host", (project.files / name).read_text(), "host")
+
+    # A checkout on another node must not move the service away from its data.
+    other = new_project(cluster, "pinned", cluster.hosts[2])
+    other.write({"data/copy": "other"})
+    other.define(services | {"writer": writer | {"environment": {"A": "1"}}})
+    expect("changes from another node", other.up(), ["writer"])
+    expect("nodes", other.nodes(), {"writer": ["n2"], "reader": ["n2"]})
+    expect("data after an update", other.sh("writer", "cat /data/copy"), "host")
+    project.compose("down", "-v")
+    expect("data after down -v", (project.files / "data/copy").read_text(), "host")
+
+
+def test_remote_path_seeds_a_volume_once(cluster: Cluster) -> None:
+    project = remote_project(cluster, "seeded")
+    project.write({"data/file": "seed"})
+    project.define({"a": service(volumes=["./data:/data", "./missing:/missing"])})
+    project.up()
+    expect("the first content", project.sh("a", "cat /data/file"), "seed")
+    project.sh("a", "echo written | tee /missing/file >/data/file")
+    expect("the operator's file", (project.files / "data/file").read_text(), "seed")
+
+    project.write({"data/file": "later", "missing/file": "later"})
+    project.compose("down")
+    project.up()
+    content = project.sh("a", "cat /data/file /missing/file").split()
+    expect("the content after down and up", content, ["written", "written"])
+    project.compose("down", "-v")
+    eventually("volumes after down -v", lambda: names_of(cluster, "volume"), [])
+
+
+def test_shared_volumes(cluster: Cluster) -> None:
+    project = new_project(cluster, "shared")
+    mounts = {"a": ["x"], "b": ["x", "y"], "c": ["y"], "d": ["z"], "e": ["z"], "f": ["z"]}
+    services = {
+        name: service(f"for it in /mnt/*; do touch $it/{name}; done", restart="always")
+        | {"volumes": [f"{volume}:/mnt/{volume}" for volume in volumes]}
+        for name, volumes in mounts.items()
+    }
+    project.define(services, volumes=dict.fromkeys("xyz"))
+    project.up()
+    nodes = project.nodes()
+    for group in ("abc", "def"):
+        expect(f"number of nodes of {group}", len({nodes[name][0] for name in group}), 1)
+    eventually("x and y", lambda: project.sh("b", "cd /mnt; echo */*"), "x/a x/b y/b y/c")
+    eventually("z", lambda: project.sh("d", "cd /mnt; echo */*"), "z/d z/e z/f")
+
+
+def test_down_keeps_volumes(cluster: Cluster) -> None:
+    project = new_project(cluster, "kept")
+    mounts = ["named:/mnt/named", "outside:/mnt/outside", "/mnt/anonymous"]
+    volumes = {"named": None, "outside": {"external": True}}
+    project.define({"a": service(volumes=mounts)}, volumes=volumes)
+    expect("error", project.error("compose", "up", "-d")["code"], "no_such_volume")
+    cluster.hosts[0].cli("volume", "create", "outside", "--node", "n3")
+    project.up()
+    expect("nodes", project.nodes(), {"a": ["n3"]})
+    project.sh("a", "for it in /mnt/*; do touch $it/file; done")
+    files = "anonymous/file named/file outside/file"
+
+    project.define({"a": service(volumes=mounts, environment={"A": "1"})}, volumes=volumes)
+    project.up()
+    expect("files after a change", project.sh("a", "cd /mnt; echo */*"), files)
+    project.compose("down")
+    project.up()
+    expect("files after down", project.sh("a", "cd /mnt; echo */*"), files)
+    project.compose("down", "-v")
+    eventually("volumes after down -v", lambda: names_of(cluster, "volume"), ["outside"])

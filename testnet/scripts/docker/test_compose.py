@@ -1,0 +1,42 @@
+"""Docker Compose runs the example project."""
+
+from collections import Counter
+
+from ..cluster import Cluster
+from ..common import Failure, expect
+from ..compose.shop import REPLICAS, copy_shop, list_orders, shop_images, use_shop
+from ..volumes.steps import eventually
+from .client import Client
+from .steps import clients
+
+SLOW = 300
+
+
+def test_shop(cluster: Cluster) -> None:
+    first, second, third = clients(cluster)
+    address = cluster.hosts[0].address
+    project = ["compose", "--project-directory", str(copy_shop(cluster.scratch))]
+    first.cli("load", "-i", shop_images(), timeout=SLOW)
+
+    def running(client: Client) -> Counter[str]:
+        return Counter(client.column("Service", *project, "ps", "--status", "running"))
+
+    try:
+        first.cli(*project, "up", "-d", "--wait", timeout=SLOW)
+    except Failure as failure:
+        logs = first.cli(*project, "logs", "--tail", "10", check=False).stdout
+        raise Failure(f"{failure}\n{logs}") from failure
+    orders = use_shop(address, "tea")
+    eventually("the services on another peer", lambda: running(second), REPLICAS)
+    query = ["psql", "-U", "postgres", "-Atc", "select item from orders"]
+    expect("the stored order", third.output(*project, "exec", "-T", "db", *query), "tea")
+    expect("the proxy's log", "POST /orders" in second.output(*project, "logs", "proxy"), True)
+
+    containers = first.column("ID", "ps")
+    first.cli(*project, "up", "-d")
+    expect("containers after a second `up`", first.column("ID", "ps"), containers)
+    expect("orders", list_orders(address), orders)
+    second.cli(*project, "down", "--volumes", "--timeout", "1")
+    label = ["--filter", "label=com.docker.compose.project=shop"]
+    for listing in (["ps", "-a"], ["network", "ls"], ["volume", "ls"]):
+        expect(f"`{' '.join(listing)}` after `down`", second.rows(*listing, *label), [])

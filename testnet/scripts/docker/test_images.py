@@ -1,0 +1,100 @@
+"""Image commands and the classic builder."""
+
+import json
+from functools import partial
+
+from ..cluster import Cluster
+from ..common import expect
+from ..common.hosts import GATEWAY
+from ..common.images import busybox_layer, write_archive
+from ..common.recipes import BUSYBOX_CONFIG
+from ..volumes.steps import eventually
+from .registry import running_registry
+from .steps import BUSYBOX, clients
+
+REGISTRY = f"{GATEWAY}:5000"
+DOCKERFILE = f"""FROM {BUSYBOX} AS wanted
+ARG WORD
+COPY . /context
+RUN echo $WORD >/word
+CMD cat /word; ls /context
+
+FROM wanted
+RUN false
+"""
+
+
+def test_load_and_save(cluster: Cluster) -> None:
+    first, second, third = clients(cluster)
+    config = {**BUSYBOX_CONFIG, "Cmd": ["echo", "loaded"]}
+    first.cli("load", "-i", write_archive("parcel", [busybox_layer()], config))
+    image = first.inspect("image", "parcel")
+    expect("command", image["Config"]["Cmd"], config["Cmd"])
+    listed = partial(second.column, "ID", "images", "--no-trunc", "parcel")
+    eventually("the image on another peer", listed, [image["Id"]])
+    expect("output", second.output("run", "--rm", "parcel"), "loaded")
+
+    second.cli("tag", "parcel", "team/parcel:2")
+    archive = cluster.scratch / "parcel.tar"
+    second.cli("save", "-o", archive, "team/parcel:2")
+    second.cli("rmi", "team/parcel:2", "parcel")
+    eventually("the removed image", listed, [])
+    third.cli("load", "-i", archive)
+    expect("id after save and load", third.inspect("image", "team/parcel:2")["Id"], image["Id"])
+
+
+def test_pull_and_push(cluster: Cluster) -> None:
+    first, second, third = clients(cluster)
+    for host in cluster.hosts:
+        host.path(host.data / "registries.json").write_text(json.dumps({"plain": [REGISTRY]}))
+    with running_registry(cluster.scratch, REGISTRY) as registry:
+        ids = {}
+        for name in ("pulled", "implicit"):
+            config = {**BUSYBOX_CONFIG, "Cmd": ["echo", name]}
+            ids[name] = registry.publish(write_archive(name, [busybox_layer()], config), name)
+        first.cli("pull", f"{REGISTRY}/pulled")
+        expect("id", first.inspect("image", f"{REGISTRY}/pulled")["Id"], ids["pulled"])
+        expect("run pulls", second.output("run", "--rm", f"{REGISTRY}/implicit"), "implicit")
+        expect("a missing tag", third.exit_code("pull", f"{REGISTRY}/pulled:nosuch"), 1)
+        first.cli("tag", f"{REGISTRY}/pulled", f"{REGISTRY}/pushed:1")
+        first.cli("push", f"{REGISTRY}/pushed:1")
+        expect("pushed image", registry.image_id("pushed", "1"), ids["pulled"])
+    expect("without the registry", third.output("run", "--rm", f"{REGISTRY}/pulled"), "pulled")
+
+
+def test_classic_build(cluster: Cluster) -> None:
+    first, second, _ = clients(cluster)
+    files = {"Dockerfile": DOCKERFILE, ".dockerignore": "secret\n", "kept": "", "secret": ""}
+    context = cluster.write("context", files)
+    build = ["build", "--build-arg", "WORD=built", "--label", "made=here"]
+    identifier = first.output(*build, "-q", "--target", "wanted", "-t", "built:1", context)
+    image = first.inspect("image", "built:1")
+    expect("id and label", (image["Id"], image["Config"]["Labels"]["made"]), (identifier, "here"))
+    output = partial(second.output, "run", "--rm", "--pull=never", "built:1")
+    eventually("the image on another peer", output, "built\nDockerfile\nkept")
+    expect("a failing step", first.exit_code(*build, "-t", "built:2", context), 1)
+    expect("image of the failed build", first.rows("images", "built:2"), [])
+
+
+def test_build_options(cluster: Cluster) -> None:
+    first, second, _ = clients(cluster)
+    dockerfile = f"FROM {BUSYBOX}\nCOPY . /in\nRUN grep far /etc/hosts >/in/hosts\n"
+    files = {
+        "Dockerfile": dockerfile,
+        ".dockerignore": "\ufeff * \n! kept \n",
+        "kept": "",
+        "no": "",
+    }
+    first.cli("build", "--add-host=far:192.0.2.7", "-t", "hosts", cluster.write("spaces", files))
+    seen = first.output("run", "--rm", "hosts", "sh", "-c", "ls /in; cat /in/hosts").split()
+    expect("files and hosts", seen, ["hosts", "kept", "192.0.2.7", "far"])
+
+    first.cli("build", "-t", "empty", "-", stdin="FROM scratch\nLABEL a=b\n")
+    eventually(
+        "without layers", lambda: second.inspect("image", "empty")["Config"]["Labels"], {"a": "b"}
+    )
+    archive = cluster.scratch / "empty.tar"
+    second.cli("save", "-o", archive, "empty")
+    first.cli("rmi", "empty")
+    first.cli("load", "-i", archive)
+    expect("running it", first.exit_code("run", "--rm", "empty", "true"), 125)

@@ -1,1 +1,0 @@
-"""Each module is a suite, and each of its `test_` functions takes a `Cluster`."""

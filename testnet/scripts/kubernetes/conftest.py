@@ -1,0 +1,70 @@
+from collections.abc import Iterator
+from dataclasses import replace
+
+import pytest
+
+from ..cluster import KUBERNETES_WORKLOADS, Cluster, Setup
+from ..common import apt_install
+from .install import install_control_plane, install_kubectl
+from .kubectl import IMAGE, LISTEN, Kubectl, eventually
+from .real import ADMIN_CONFIG, control_plane, debian_archive
+from .target import Target
+
+
+def install() -> None:
+    apt_install("curl", "openssl")
+    install_kubectl()
+
+
+def prepare(cluster: Cluster) -> None:
+    cluster.first.cli("image", "tag", cluster.first.load("busybox"), IMAGE)
+
+
+def install_real() -> None:
+    install()
+    install_control_plane()
+    debian_archive()
+
+
+def prepare_real(cluster: Cluster) -> None:
+    prepare(cluster)
+    programs = install_control_plane()
+    cluster.cleanup.enter_context(
+        control_plane(cluster.hosts, install_kubectl(), programs, cluster.scratch)
+    )
+
+
+@pytest.fixture
+def server() -> str:
+    """`subset` is Starling's listener, and `real` is Kubernetes with `starling kube-node`."""
+    return "subset"
+
+
+@pytest.fixture
+def cluster_setup(server: str) -> Setup:
+    subset = Setup(flags=[LISTEN], install=install, prepare=prepare, reset=Cluster.recover)
+    if server == "real":
+        return replace(subset, install=install_real, prepare=prepare_real)
+    return subset
+
+
+@pytest.fixture
+def target(request: pytest.FixtureRequest, cluster: Cluster, server: str) -> Iterator[Target]:
+    """A new namespace. After the test, deleting its workloads must stop all its tasks."""
+    real = server == "real"
+    name = request.function.__name__.removeprefix("test_").replace("_", "-")
+    if real:
+        kubectl = Kubectl(install_kubectl(), cluster.scratch / ADMIN_CONFIG)
+    else:
+        kubectl = cluster.kubectl(role="deployer")
+    kubectl = replace(kubectl, namespace=f"{server}-{name}")
+    target = Target(cluster.hosts, kubectl, cluster.scratch / kubectl.namespace, real)
+    target.scratch.mkdir()
+    kubectl("create", "namespace", kubectl.namespace)
+    if real:
+        kubectl.wait("create", "serviceaccount/default")
+    yield target
+    # pytest shows this only for a failed test.
+    print(kubectl.run("get", "pods", "-o", "wide", check=False).stdout)
+    kubectl("delete", KUBERNETES_WORKLOADS, "--all", "--wait=false")
+    eventually("all tasks to stop", target.nodes, [])
