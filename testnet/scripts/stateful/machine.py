@@ -188,7 +188,9 @@ def run_rounds(binary: Path, options: Options) -> list[str]:
                 print(f"ok   {label}: {round_.steps} steps", flush=True)
             except (Failure, Violation) as error:
                 failures.append(f"{label} --steps {round_.steps}: {error}")
-                report = [cluster.describe(), *round_.trace, f"FAIL {failures[-1]}"]
+                # A power cut leaves zeros in the agent's log.
+                state = cluster.describe().replace("\0", "")
+                report = [state, *round_.trace, f"FAIL {failures[-1]}"]
                 print("\n".join(report), flush=True)
         steps += round_.steps
         number += 1

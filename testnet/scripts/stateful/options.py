@@ -10,8 +10,9 @@ ROUND_STEPS = 125
 
 @dataclass(frozen=True)
 class Options:
-    steps: int = 80
-    seed: int = 1
+    steps: int = 115
+    # Its first round draws every kind of fault. Choose again after changing the operations.
+    seed: int = 12
     first_round: int = 1
     # Operations, front ends and words of their variants.
     without: Sequence[str] = ()

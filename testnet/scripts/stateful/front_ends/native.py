@@ -47,7 +47,11 @@ class Service(Workload):
     def update(self) -> None:
         old = f"--secret-rm={self.name}-key{self.version - 1}"
         image = f"--image={self.load_image()}"
-        self._cli("update", "-d", self.name, "--pull=never", image, old, self._create_secret())
+        flags = ["--pull=never", image, old, self._create_secret()]
+        self._cli("update", "-d", self.name, *flags, accept=["does not use secret"])
+
+    def wait_for_rollout(self) -> None:
+        self._cli("rollout", "status", self.name)
 
     def roll_back(self) -> None:
         self._cli("rollout", "undo", "-d", self.name)

@@ -24,8 +24,13 @@ def power_cut(world: World, choose: Choices) -> bool:
 
 @operation(weight=2)
 def partition(world: World, choose: Choices) -> bool:
-    # A fault can leave a new volume unplaced. Both sides would then create it, as documented.
+    # Both sides may create a volume that neither has heard of; see node/docs/volumes.md.
     only_if(world.healthy)
+    world.synchronize()
+    return _isolate(world, choose)
+
+
+def _isolate(world: World, choose: Choices) -> bool:
     host = world.isolated = choose(world.cluster.hosts)
     world.log(f"{host.name} is partitioned from the others")
     world.partition.enter_context(partitioned(host))
@@ -35,7 +40,7 @@ def partition(world: World, choose: Choices) -> bool:
 
 @operation(weight=1)
 def interrupt_move(world: World, choose: Choices) -> bool:
-    return bool(start_move(world, choose)) and choose([power_cut, partition])(world, choose)
+    return bool(start_move(world, choose)) and choose([power_cut, _isolate])(world, choose)
 
 
 @operation(weight=1)
@@ -66,9 +71,10 @@ def restore_node(world: World, choose: Choices) -> bool:
     # Without its image, a service could not even start on an empty volume.
     for workload in world.workloads:
         world.require(workload.load_images)
+    world.synchronize()
     world.wait(
         f"{host.name} to list {sorted(lost)} as missing",
-        lambda: lost <= set(world.volumes_on(host, "missing")),
+        lambda: lost.isdisjoint(world.volumes_on(host, "current")),
     )
     world.synchronize()
     return True

@@ -68,7 +68,10 @@ def run_profile(world: World, choose: Choices) -> bool:
 
 @operation(weight=6)
 def stop(world: World, choose: Choices) -> bool:
-    workload = choose(world.available(State.RUNNING))
+    return stop_workload(world, choose(world.available(State.RUNNING)))
+
+
+def stop_workload(world: World, workload: Workload) -> bool:
     workload.state = State.STOPPED
     workload.rollback_version = None
     return world.change(workload, workload.stop)
@@ -84,8 +87,11 @@ def start(world: World, choose: Choices) -> bool:
 @operation(weight=6)
 def update(world: World, choose: Choices) -> bool:
     workload = choose(world.available(State.RUNNING))
-    # Only a version that all replicas ran is a rollback target.
-    workload.rollback_version = workload.version if world.healthy else None
+    workload.rollback_version = None
+    if world.healthy and isinstance(workload, Service):
+        # Only a version that all replicas ran is a rollback target.
+        world.require(workload.wait_for_rollout)
+        workload.rollback_version = workload.version
     workload.version += 1
     return world.change(workload, workload.update, replaces=True)
 

@@ -7,12 +7,14 @@ from ..model import Violation
 from ..store import RECORDS
 from ..workload import State
 from ..world import PATIENCE, World
+from .lifecycle import stop_workload
 from .registry import Choices, only_if, operation
 
 
 def start_move(world: World, choose: Choices) -> tuple[str, str] | None:
     """Start moving any copy. Return its volume and target, or `None` if the move is refused."""
     only_if(world.healthy)
+    world.synchronize()
     host = choose(world.cluster.hosts)
     copies = [
         (volume["name"], copy["node"])
@@ -79,17 +81,19 @@ def _archived_records(archive: Path) -> set[str]:
     return set()
 
 
-@operation(weight=5)
+@operation(weight=3)
 def restore(world: World, choose: Choices) -> bool:
-    """Replace a stopped workload's data with its backup, which deletes the later records."""
+    """Stop a workload and replace its data with a backup, which deletes the later records."""
     only_if(world.healthy)
-    idle = world.available(State.STOPPED, State.REMOVED)
-    volumes = [volume for workload in idle for volume in workload.volumes]
-    name, archive, volume = choose(
-        [(each.name, each.backup, each) for each in volumes if each.name and each.backup]
-    )
+    volume = choose([volume for volume in world.volumes if volume.backup])
+    name, archive = volume.name, volume.backup
+    assert name and archive
     host = choose(world.cluster.hosts)
+    world.synchronize()
     only_if(len(world.homes(host, name)) == 1)
+    for workload in world.available(State.RUNNING):
+        if volume in workload.mounts:
+            stop_workload(world, workload)
     starling = world.clients[host].starling
     if not world.attempt(lambda: starling("volume", "import", "--replace", name, "-i", archive)):
         return False
