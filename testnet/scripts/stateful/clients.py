@@ -24,8 +24,12 @@ class Clients:
         self._kubectl = install_kubectl()
         self._home = host.directory / "client"
         self._home.mkdir()
-        self._kubeconfig = write_kubeconfig(host, self._home / "kubeconfig", "--role=admin")
+        self._kubeconfig = self._home / "kubeconfig"
         self._logged_in = False
+        self.configure_kubectl()
+
+    def configure_kubectl(self) -> None:
+        write_kubeconfig(self.host, self._kubeconfig, "--role=admin")
 
     def starling(self, *args: Arg, stdin: str = "", accept: Sequence[str] = ()) -> str:
         return self._run(self.host.binary, args, self.host.env, stdin, accept)

@@ -77,6 +77,8 @@ def restore_node(world: World, choose: Choices) -> bool:
         lambda: lost.isdisjoint(world.volumes_on(host, "current")),
     )
     world.synchronize()
+    # A backup omits the certificate of the Kubernetes listener.
+    world.require(world.clients[host].configure_kubectl)
     return True
 
 
