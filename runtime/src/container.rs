@@ -273,7 +273,7 @@ pub enum Mount {
         /// Whether it may be changed.
         access: Access,
     },
-    /// A named directory that the runtime keeps beyond the task's end.
+    /// A named directory that the runtime keeps beyond the task's end. It must exist.
     Volume {
         /// Its name: one for all tasks of this runtime.
         name: String,

@@ -247,11 +247,12 @@ async fn start_behind(
         memory_bytes: options.capacity_memory.unwrap_or_else(host::memory_bytes),
         gpus: u64::try_from(gpus.all.len()).unwrap_or(u64::MAX),
     };
-    let volumes = crate::volumes::found(&runtime.runtime, node).await.map_err(|error| {
-        Complaint::new("runtime", "cannot list the volumes of this host")
-            .because(error)
-            .hint("check the owner and permissions of DATA/run/volumes")
-    })?;
+    let volumes =
+        crate::volumes::found(&runtime.runtime, (gossip.cluster, node)).await.map_err(|error| {
+            Complaint::new("runtime", "cannot list the volumes of this host")
+                .because(error)
+                .hint("check the owner and permissions of DATA/run/volumes")
+        })?;
     let network = crate::network::Hub::new(&options.listen, &runtime.runtime);
     let card = NodeCard {
         overlay: network.card(&key),

@@ -48,7 +48,7 @@ pub(crate) use self::documents::{DOCUMENTS_BYTES_MAX, verified};
 pub(crate) use self::meter::{Giver, Meter, Meters, Reading, WeakMeter};
 pub(crate) use self::pipe::{Inlet, Outlet, pipe};
 pub(crate) use self::stock::{offered_disk, tell as tell_stock};
-pub(crate) use self::upkeep::{Need, hold, keep, needed};
+pub(crate) use self::upkeep::{hold, is_short, keep, needed};
 
 /// Archives that are read, written, pulled or pushed at a time for users: each takes a thread,
 /// and a disk is no faster for more of them.

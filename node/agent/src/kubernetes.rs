@@ -22,6 +22,7 @@ use starling_api::types::{Change, Complaint, Submission};
 use starling_api::volumes::{self, VolumesQuery};
 use starling_core::view::JobState;
 
+pub(crate) use self::delete::values_of;
 use crate::event_loop::handle::wall_now;
 use crate::service::error::{ErrorKind, ServiceError};
 use crate::service::{Completion, Principal, Service};
@@ -268,8 +269,7 @@ impl Service {
             warnings.extend(self.sync_users(principal, namespace, &name).await?);
             self.collect_values(
                 principal,
-                namespace,
-                stored.iter().flat_map(|it| delete::values_of(&it.value)).collect(),
+                stored.iter().flat_map(|it| values_of(namespace, &it.value)).collect(),
             )
             .await?;
         }

@@ -3,7 +3,8 @@
 //! Values are decrypted outside the event loop, for one use. They must never be logged or cached.
 
 pub(crate) mod delivery;
-pub(crate) mod resealing;
+mod resealing;
+pub(crate) mod retention;
 mod staging;
 pub(crate) mod values;
 
@@ -11,12 +12,19 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use gossip::sealing::ValueKey;
-use gossip_core::object::{Blob, Body, Kind, Object};
+use gossip_core::object::{Blob, Body, Kind, Object, ObjectName};
 use gossip_core::sign::Key;
 use runtime::image::Credential;
 use starling_core::Core;
 
 use crate::service::Service;
+
+/// Starts the background tasks.
+pub(crate) fn start(service: &Service) {
+    service.tasks.spawn(delivery::collect(service.clone()));
+    service.tasks.spawn(resealing::run(service.clone()));
+    service.tasks.spawn(retention::run(service.clone()));
+}
 
 /// The current version of an object, with the keys that were sealed for this node.
 #[derive(Debug)]
@@ -31,6 +39,10 @@ impl StoredValue {
         let (version, body) = object.current()?;
         let keys = object.keyring(&version).and_then(|it| it.sealed.get(&core.me()));
         Some(Self { body: Arc::clone(body), keys: keys.cloned().unwrap_or_default() })
+    }
+
+    pub(crate) fn named(core: &Core, name: &ObjectName) -> Option<Self> {
+        Self::of(core, core.state().object(&name.id())?)
     }
 
     fn decrypt(&self, node: &Key) -> Option<(ValueKey, Vec<u8>)> {

@@ -1,6 +1,7 @@
 //! Starts, checks and stops tasks through the runtime.
 
 pub(crate) mod calls;
+pub(crate) mod collector;
 pub(crate) mod health;
 pub(crate) mod inside;
 pub(crate) mod machine;
@@ -8,5 +9,5 @@ pub(crate) mod naming;
 pub(crate) mod provided;
 pub(crate) mod remains;
 pub mod request;
-pub(crate) mod storage;
+pub mod storage;
 pub mod words;

@@ -5,8 +5,12 @@
 //! or a verified copy has replaced it.
 
 mod commands;
+pub(crate) mod directories;
 mod holder;
 mod housekeeping;
+mod identity;
+pub(crate) mod problems;
+pub(crate) mod removal;
 mod transfer;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -14,15 +18,13 @@ use std::io;
 use std::sync::{Arc, Mutex, PoisonError, Weak};
 use std::time::Duration;
 
-use gossip_core::id::NodeId;
-use gossip_core::volume::{self, Copies, VolumeCopy};
+use gossip_core::volume::{Copies, VolumeCopy};
 use starling_api::types::Complaint;
 use starling_core::Core;
 use starling_core::effect::{Ack, Ask, Reply, VolumeChange};
 use tokio_util::sync::CancellationToken;
 
 pub(crate) use self::holder::routes;
-use crate::event_loop::handle::wall_now;
 use crate::service::Service;
 use crate::service::error::{ErrorKind, ServiceError, refusal};
 
@@ -31,19 +33,18 @@ const LOCK_INTERVAL: Duration = Duration::from_millis(20);
 
 /// Starts the background tasks.
 pub(crate) fn start(service: &Service) {
+    service.tasks.spawn(directories::run(service.clone()));
     service.tasks.spawn(housekeeping::run(service.clone()));
     service.tasks.spawn(transfer::run(service.clone()));
 }
 
 /// The volume directories on this host, for the core to adopt those that have no record.
-pub(crate) async fn found(runtime: &runtime::Runtime, me: NodeId) -> io::Result<Copies> {
+pub(crate) async fn found(
+    runtime: &runtime::Runtime,
+    holder: identity::Holder,
+) -> io::Result<Copies> {
     let store = runtime.volume_store();
-    let copy = |directory: String| {
-        let copy = VolumeCopy::new(&me, &directory, wall_now());
-        let name = volume::parse_directory(&directory).0.to_owned();
-        (directory, VolumeCopy { name, ..copy })
-    };
-    Ok(blocking(move || store.named()).await?.into_iter().map(copy).collect())
+    blocking(move || identity::found(&store, holder)).await
 }
 
 /// The ids of the copies that are being received or imported.
@@ -52,6 +53,8 @@ pub(crate) struct BusyCopies {
     ids: Arc<Mutex<BTreeSet<u64>>>,
     /// Held while an import records its copy and has not locked it yet.
     starting: Arc<tokio::sync::Mutex<()>>,
+    /// Held from the check of a directory until its result is recorded.
+    checking: Arc<tokio::sync::Mutex<()>>,
     /// The latest transfer of each copy.
     transfers: Arc<Mutex<BTreeMap<u64, Weak<CancellationToken>>>>,
 }
@@ -111,15 +114,16 @@ fn durable_copies(core: &Core) -> impl Iterator<Item = (&String, &VolumeCopy)> {
     core.state().node(&core.me()).into_iter().flat_map(|card| &card.volumes)
 }
 
-/// The directory of one of this node's copies.
-async fn directory(service: &Service, id: u64) -> Result<String, ServiceError> {
-    let find = move |core: &Core, _| {
-        core.volume_copies().iter().find(|(_, it)| it.id == id).map(|(name, _)| name.clone())
-    };
-    service.agent.look(find).await?.ok_or_else(|| {
-        let complaint = Complaint::new("no_such_volume", "the node no longer has this volume");
-        ServiceError::new(ErrorKind::NotFound, complaint)
-    })
+fn no_copy() -> ServiceError {
+    let complaint = Complaint::new("no_such_volume", "the node no longer has this volume");
+    ServiceError::new(ErrorKind::NotFound, complaint)
+}
+
+fn bad_archive(error: &io::Error) -> ServiceError {
+    let complaint = Complaint::new("bad_archive", "cannot import the volume")
+        .because(error)
+        .hint("pass a tar archive, such as the output of `starling volume export`");
+    ServiceError::invalid(complaint)
 }
 
 async fn blocking<T: Send + 'static>(
@@ -128,9 +132,9 @@ async fn blocking<T: Send + 'static>(
     tokio::task::spawn_blocking(work).await?
 }
 
-fn disk_error(error: &io::Error) -> ServiceError {
-    let complaint = Complaint::new("volume", "cannot read or write the volume").because(error);
-    ServiceError::conflict(complaint)
+pub(crate) fn disk_error(service: &Service, error: &io::Error) -> ServiceError {
+    let complaint = Complaint::new("volume", "cannot read or write the volume");
+    ServiceError::conflict(complaint.because(format!("on {}: {error}", service.facts.name)))
 }
 
 /// An error as one line, for a record or a log.

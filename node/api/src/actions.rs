@@ -22,7 +22,9 @@ fn spec_of(detail: &JobDetail) -> Result<(JobSpec, Generation), Complaint> {
 fn back(detail: &JobDetail) -> Result<JobSpec, Complaint> {
     let mut spec = detail.before.clone().ok_or_else(|| nothing_before(&detail.view.reference()))?;
     spec.update.canaries = None;
-    spec.update.went_back = spec.update.rolls_back.then_some(0);
+    // The mark also tells the agent to keep the target's values of secrets and configs.
+    let is_marked = spec.update.rolls_back || spec.object_refs().any(|used| used.version.is_none());
+    spec.update.went_back = is_marked.then_some(0);
     Ok(spec)
 }
 

@@ -135,6 +135,7 @@ fn bare(spec: &JobSpec, version: u32, dry_run: bool) -> JobSpec {
     let mut spec = JobSpec { owner: String::new(), resumes: None, version, ..spec.as_asked() };
     spec.count_no_nodes();
     spec.update.went_back = None;
+    spec.set_versions(|_| None);
     spec.labels.remove(crate::frameworks::marathon::TIME_LABEL);
     // Format 20 agents did not record this. A batch job that they stored must not run again for it.
     spec.abandons_volumes &= spec.kind == JobKind::Service || spec.schedule.is_some();
@@ -176,6 +177,9 @@ pub struct ApplyRequest {
     /// Without it, a batch job that has ended or still runs is left as it is.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub recreate: Option<Recreate>,
+    /// Replaces what is recorded for the profiles of a Compose project.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub profiles: Option<crate::file::resources::ProfileNeeds>,
 }
 
 /// One item for each job, in dependency order.

@@ -112,6 +112,9 @@ pub struct RemovedNode {
     pub durable: Durable,
     /// The names of the members that have it on disk, as far as known.
     pub on: Vec<String>,
+    /// The volumes whose data on that node was given up.
+    #[serde(default)]
+    pub volumes: Vec<String>,
     /// What whoever asked should know, each in a sentence.
     pub notices: Vec<String>,
 }

@@ -50,6 +50,13 @@ pub struct UpdateObject {
     pub data: Base64,
 }
 
+#[derive(Clone, Copy, Debug, Default, Deserialize, JsonSchema)]
+pub struct RemoveObjectQuery {
+    /// Ignore users that are not active, and keep no value for unreachable members.
+    #[serde(default)]
+    pub force: bool,
+}
+
 /// The current version of an object.
 #[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
 pub struct ObjectView {

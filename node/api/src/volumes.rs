@@ -40,6 +40,24 @@ pub struct CopyQuery {
     pub node: Option<String>,
 }
 
+#[derive(Clone, Debug, Default, Deserialize, JsonSchema)]
+pub struct RemoveVolumeQuery {
+    /// Delete only this node's copy.
+    pub node: Option<String>,
+    /// Ignore users that are not active, and do not wait for unreachable members.
+    #[serde(default)]
+    pub force: bool,
+}
+
+#[derive(Clone, Debug, Default, Deserialize, JsonSchema)]
+pub struct ImportVolumeQuery {
+    /// The home of a new volume, or the node whose copy is filled.
+    pub node: Option<String>,
+    /// Replace the data of an existing volume that no task is using.
+    #[serde(default)]
+    pub replace: bool,
+}
+
 #[derive(Clone, Copy, Debug, Default, Deserialize, JsonSchema)]
 pub struct VolumesQuery {
     /// Ask each node how large its copies are.
@@ -59,6 +77,13 @@ pub struct PruneVolumesQuery {
 pub struct VolumeReport {
     pub volumes: Vec<String>,
     pub notices: Vec<String>,
+}
+
+/// The volumes whose data the removal of a node gives up.
+pub fn given_up_with(node: gossip_core::id::NodeId, all: &[VolumeView]) -> Vec<String> {
+    let is_there = |copy: &CopyView| copy.node_id == node && copy.state != CopyRole::Moving;
+    let there = all.iter().filter(|volume| !volume.cache && volume.copies.iter().any(is_there));
+    there.map(VolumeView::reference).collect()
 }
 
 /// Splits `NAME` or `NAMESPACE/NAME`.

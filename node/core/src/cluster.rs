@@ -27,6 +27,7 @@ use gossip_core::resources::Resources;
 use gossip_core::room::Room;
 use gossip_core::state::{State, Touched};
 use gossip_core::twin::Twin;
+use gossip_core::volume::Copies;
 
 use self::backup::Restored;
 use self::contact::Contact;
@@ -56,6 +57,8 @@ pub(crate) struct Cluster {
     draining: bool,
     is_rescued: bool,
     restored: Option<Restored>,
+    /// The volumes on the latest known card of this node's earlier starts.
+    former_volumes: Option<(LogId, Copies)>,
 }
 
 impl Cluster {
@@ -76,8 +79,12 @@ impl Cluster {
             draining: false,
             is_rescued: identity.is_rescued,
             restored: identity.is_restored.then(Default::default),
+            former_volumes: state
+                .log_of(&identity.node)
+                .zip(state.node(&identity.node).map(|card| card.volumes.clone())),
             state,
         };
+        cluster.card.restoring = identity.is_restored && cluster.others().next().is_some();
         cluster.contact = Contact::new(cluster.has_met_nobody());
         for node in cluster.others().collect::<Vec<_>>() {
             cluster.liveness.watch(node, now.moment);

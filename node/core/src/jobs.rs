@@ -4,6 +4,7 @@ pub(crate) mod cron;
 pub(crate) mod gc;
 pub(crate) mod objects;
 pub(crate) mod requests;
+mod rotation;
 
 use gossip_core::moment::Moment;
 
@@ -14,13 +15,14 @@ use crate::effect::Now;
 #[derive(Debug)]
 pub(crate) struct Jobs {
     asks: Asks,
+    pub(crate) merges: rotation::Merges,
     /// When finished jobs were last collected.
     cleared: Moment,
 }
 
 impl Jobs {
     pub(crate) fn new(now: Now) -> Self {
-        Self { asks: Asks::default(), cleared: now.moment }
+        Self { asks: Asks::default(), merges: rotation::Merges::default(), cleared: now.moment }
     }
 
     pub(crate) fn deadline(&self) -> Option<Moment> {

@@ -30,6 +30,7 @@ use std::fmt::Write as _;
 use std::net::Ipv4Addr;
 
 pub use self::daemon::daemon_main;
+pub use self::ingress::check_certificate;
 pub use self::links::{Probe, parse_probe};
 pub use self::names::{Names as Resolver, Reply as DnsReply};
 pub use self::plan::{

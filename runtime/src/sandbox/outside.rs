@@ -309,7 +309,6 @@ impl Outside<'_> {
     fn open_volume(&self, name: &str) -> Result<OwnedFd, Failure> {
         let none = || Failure::because("this runtime keeps no volumes");
         let volumes = self.order.volumes.ok_or_else(none)?;
-        make_directory(volumes, name, 0o755)?;
         Ok(below(volumes, name, OFlags::PATH | OFlags::DIRECTORY)?)
     }
 

@@ -81,7 +81,7 @@ impl Layer {
 }
 
 /// The owner in the name of a layer or an anonymous volume.
-pub(crate) fn owner_of(name: &str) -> Option<&str> {
+fn owner_of(name: &str) -> Option<&str> {
     let (owner, rest) = name.split_once('-')?;
     (owner.len() == PART_BYTES && rest.len() == PART_BYTES).then_some(owner)
 }

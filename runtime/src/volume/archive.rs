@@ -14,9 +14,25 @@ use crate::unpack::{self, Bounds, Digest, Form, Options, Owners};
 
 /// Writes the archive. Blocks. Sockets are left out, as `tar` does.
 pub fn export(root: BorrowedFd<'_>, output: impl Write) -> io::Result<()> {
-    let mut archiver = Archiver::new(output);
-    tree::walk(root, &mut |entry| archiver.add(entry))?;
+    let mut archiver = Archiver::new(Closable(Some(output)));
+    if let Err(error) = tree::walk(root, &mut |entry| archiver.add(entry)) {
+        // A dropped builder writes the end marker, and the archive would then look complete.
+        archiver.archive.get_mut().0 = None;
+        return Err(error);
+    }
     archiver.finish()
+}
+
+struct Closable<W>(Option<W>);
+
+impl<W: Write> Write for Closable<W> {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        self.0.as_mut().ok_or(io::ErrorKind::BrokenPipe)?.write(bytes)
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        self.0.as_mut().map_or(Ok(()), Write::flush)
+    }
 }
 
 /// Writes the entries of a walk as a tar archive.

@@ -19,7 +19,7 @@ pub use self::archive::{export, import};
 pub use self::frames::reencode_frame;
 pub use self::receive::receive;
 pub use self::send::Sender;
-pub use self::store::Store;
+pub use self::store::{Directory, Store};
 pub use self::tree::disk_usage;
 
 use std::collections::BTreeSet;

@@ -79,7 +79,7 @@ pub(super) fn path_in(dir: BorrowedFd<'_>, name: &[u8]) -> PathBuf {
     PathBuf::from(format!("/proc/self/fd/{}", dir.as_raw_fd())).join(OsStr::from_bytes(name))
 }
 
-/// The extended attributes, except SELinux labels, which each host assigns itself.
+/// The extended attributes, except SELinux labels and volume labels, which each host assigns itself.
 pub(super) fn xattrs(dir: BorrowedFd<'_>, name: &[u8]) -> io::Result<BTreeMap<Name, Vec<u8>>> {
     let path = path_in(dir, name);
     let mut all = BTreeMap::new();
@@ -90,7 +90,8 @@ pub(super) fn xattrs(dir: BorrowedFd<'_>, name: &[u8]) -> io::Result<BTreeMap<Na
     let (mut list, mut value) = (vec![0_u8; XATTR_BYTES_MAX], vec![0_u8; XATTR_BYTES_MAX]);
     let length = rustix::fs::llistxattr(&path, &mut list[..])?;
     let keys = list[..length].split(|byte| *byte == 0);
-    for key in keys.filter(|key| !key.is_empty() && *key != b"security.selinux") {
+    let skipped = [&b""[..], b"security.selinux", super::store::LABEL.as_bytes()];
+    for key in keys.filter(|key| !skipped.contains(key)) {
         match rustix::fs::lgetxattr(&path, key, &mut value[..]) {
             Err(Errno::NODATA) => {}
             length => _ = all.insert(key.to_vec(), value[..length?].to_vec()),

@@ -96,6 +96,7 @@ async fn nothing_is_mounted_on_the_kernels_file_systems() {
     let image = Image::of(&stage);
     image.link("/proc/sys", "data");
     image.link("../../proc/self/fd", "data2");
+    std::fs::create_dir_all(stage.path().join("volumes/v")).expect("made");
     for target in ["/data", "/data2/9"] {
         let launch = image.script(&target[1..].replace('/', "-"), "true", |container| {
             let (name, target) = ("v".to_owned(), target.into());

@@ -69,6 +69,7 @@ async fn a_volume_keeps_its_files_and_their_owners() {
     }
     let mut stage = Stage::set().await;
     let image = Image::of(&stage);
+    fs::create_dir_all(stage.path().join("volumes/data")).expect("made");
     let volume = |access| Mount::Volume { name: "data".into(), target: "/data".into(), access };
     let script =
         "touch /data/root; touch /data/app; chown 1000:1001 /data/app; echo 1 > /data/root";
@@ -112,6 +113,9 @@ async fn an_empty_volume_gets_what_the_image_has_there_and_no_other_does() {
     let look = "ls -A /data; cat /data/link; stat -c %a:%u /data";
     let all = format!("link\nsub\nfirst\n750:{}\n", if is_root { 1000 } else { 0 });
     let script = format!("{look}; rm -r /data/sub");
+    let early = image.script("early", "true", |container| container.mounts = vec![data("new")]);
+    refused(&mut stage, early).await;
+    fs::create_dir(stage.path().join("volumes/new")).expect("a launch creates no volume");
     let first = image.script("a", &script, |container| container.mounts = vec![data("new")]);
     assert_eq!(told(&mut stage, first).await, all);
     let next = image.script("b", "ls -A /data", |container| container.mounts = vec![data("new")]);

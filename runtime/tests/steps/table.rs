@@ -60,6 +60,7 @@ impl Ground {
     async fn new(kind: Kind) -> Self {
         let home = Stage::set().await;
         let image = (!matches!(kind, Kind::Process)).then(|| Image::of(&home));
+        std::fs::create_dir_all(home.path().join("volumes/data")).expect("made");
         Self { kind, home, image }
     }
 

@@ -6,6 +6,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::job::container::normalize_path;
 use crate::job::labels::shown;
+use crate::job::slot::Generation;
 use crate::job::spec::{JobSpec, TaskSpec};
 use crate::replica::object::{Kind, ObjectName};
 
@@ -27,6 +28,40 @@ pub struct ObjectRef {
     /// Whether the target is an environment variable.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub env: bool,
+    /// The version that a service's replicas get. The accepting node sets it from level 5 on.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub version: Option<Generation>,
+}
+
+/// Why an earlier value is kept. Each is an object of its own, because nodes drop the superseded
+/// versions of an object without asking who needs them.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Retained {
+    /// For the services whose references name this version, or name none.
+    Version(Option<Generation>),
+    /// The object was removed while a member was unreachable.
+    Removed,
+}
+
+impl Retained {
+    /// The object that holds this value of `original`.
+    pub fn object(self, original: &ObjectName) -> ObjectName {
+        let suffix = match self {
+            Self::Version(Some(version)) => format!("{}-{}", version.counter, version.spec),
+            Self::Version(None) => "unversioned".to_owned(),
+            Self::Removed => "removed".to_owned(),
+        };
+        let name = format!("{}/{}@{suffix}", original.kind, original.name);
+        ObjectName::new(Kind::Retained, &original.namespace, &name)
+    }
+
+    /// Reverses [`Self::object`].
+    pub fn original(retained: &ObjectName) -> Option<(Kind, ObjectName)> {
+        let (kind, name) = retained.name.split_once('@')?.0.split_once('/')?;
+        let kind = [Kind::Secret, Kind::Config].into_iter().find(|known| known.as_str() == kind)?;
+        (retained.kind == Kind::Retained.as_str())
+            .then(|| (kind, ObjectName::new(kind, &retained.namespace, name)))
+    }
 }
 
 /// Validates the name of a secret or config.
@@ -74,7 +109,7 @@ impl ObjectRef {
             path if kind == Kind::Config || path.starts_with('/') => normalize_path(path),
             path => normalize_path(&format!("/run/secrets/{path}")),
         };
-        let parsed = Self { kind, source: source.to_owned(), target, env };
+        let parsed = Self { kind, source: source.to_owned(), target, env, version: None };
         parsed.check()?;
         Ok(parsed)
     }
@@ -130,8 +165,24 @@ pub(crate) fn check_all(task: &TaskSpec) -> Result<(), String> {
 impl JobSpec {
     /// The objects that its tasks refer to.
     pub fn objects(&self) -> impl Iterator<Item = ObjectName> {
-        let tasks = self.groups.iter().flat_map(|group| &group.tasks);
-        tasks.flat_map(|task| &task.object_refs).map(|it| it.object(&self.namespace))
+        self.object_refs().map(|it| it.object(&self.namespace))
+    }
+
+    pub fn object_refs(&self) -> impl Iterator<Item = &ObjectRef> {
+        self.groups.iter().flat_map(|group| &group.tasks).flat_map(|task| &task.object_refs)
+    }
+
+    /// The version of an object that its references name.
+    pub fn version_of(&self, object: &ObjectName) -> Option<Generation> {
+        self.object_refs().find(|reference| reference.object(&self.namespace) == *object)?.version
+    }
+
+    /// Sets the version of every reference.
+    pub fn set_versions(&mut self, version: impl Fn(&ObjectName) -> Option<Generation>) {
+        let namespace = self.namespace.clone();
+        for reference in self.tasks_mut().flat_map(|task| &mut task.object_refs) {
+            reference.version = version(&reference.object(&namespace));
+        }
     }
 }
 

@@ -115,6 +115,9 @@ const DOCKER_VERSION: u32 = 21;
 /// The namespace of jobs of which nobody said one.
 pub const DEFAULT_NAMESPACE: &str = "default";
 
+/// The label of a job that holds the id of its Docker container.
+pub const CONTAINER_LABEL: &str = "starling.docker.id";
+
 /// How much a job matters of which nobody said it, as with Nomad.
 pub const PRIORITY: u8 = 50;
 
@@ -445,6 +448,11 @@ impl JobSpec {
     /// The first job of those that it continues. A run copies its schedule's spec, but continues nothing.
     pub fn origin(&self) -> Option<JobId> {
         self.resumes.filter(|_| self.run_of.is_none())
+    }
+
+    /// All images that it needs, including those that hold its shipped files.
+    pub fn images(&self) -> impl Iterator<Item = &crate::container::ImageSpec> {
+        self.groups.iter().flat_map(|group| &group.tasks).flat_map(TaskSpec::images)
     }
 
     /// The tasks of all groups.

@@ -32,7 +32,10 @@ use crate::replica::object::{ObjectChange, ObjectId, ObjectKeys, ObjectUpdate};
 use crate::volume::Copies;
 
 /// Which rules this version knows of those that all must follow alike.
-pub const LEVEL: u32 = OBJECTS;
+pub const LEVEL: u32 = RETENTION;
+
+/// From this level on a node verifies its volumes, confirms removals and reads retained values.
+pub const RETENTION: u32 = 5;
 
 /// From this level on a node reads objects, states its volumes and makes offers.
 pub const OBJECTS: u32 = 4;
@@ -100,6 +103,9 @@ pub struct NodeCard {
     /// The volume copies on its disk.
     #[serde(default, skip_serializing_if = "Copies::is_empty")]
     pub volumes: Copies,
+    /// Whether `volumes` comes from a backup, and may lack the volumes created since.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub restoring: bool,
     /// What frameworks have reserved on it.
     #[serde(default, skip_serializing_if = "ResourceSet::is_empty")]
     pub reservations: ResourceSet,
@@ -132,6 +138,7 @@ impl NodeCard {
             level: LEVEL,
             votes: Votes::new(),
             volumes: Copies::new(),
+            restoring: false,
             reservations: ResourceSet::default(),
             listeners: BTreeMap::new(),
             overlay: None,

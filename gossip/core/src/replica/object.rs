@@ -60,6 +60,10 @@ pub enum Kind {
     Kubernetes,
     /// A container or service of the Docker Engine API, as JSON.
     Docker,
+    /// The encrypted earlier value of a secret or config; see [`Retained`](crate::object_ref::Retained).
+    Retained,
+    /// What the optional services of a Compose project need.
+    Project,
 }
 
 impl Kind {
@@ -80,17 +84,19 @@ impl Kind {
             Self::Acme => "acme",
             Self::Kubernetes => "kubernetes",
             Self::Docker => "docker",
+            Self::Retained => "retained",
+            Self::Project => "project",
         }
     }
 
     /// Whether the data of its bodies is ciphertext.
     pub fn is_encrypted(self) -> bool {
-        matches!(self, Self::Secret | Self::Registry | Self::Acme)
+        matches!(self, Self::Secret | Self::Registry | Self::Acme | Self::Retained)
     }
 }
 
 /// The full name of an object.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct ObjectName {
     /// Text instead of a [`Kind`], so that later versions can add kinds.
     pub kind: String,

@@ -399,6 +399,11 @@ impl State {
         specs.flat_map(|spec| &spec.groups).flat_map(|group| &group.avoid)
     }
 
+    /// Whether the job has concurrent changes.
+    pub fn is_disputed(&self, job: &JobId) -> bool {
+        self.apart.contains_key(job)
+    }
+
     /// Whether what is written as a job is a quota.
     pub fn is_quota(&self, job: &JobId) -> bool {
         self.quotas.contains(job)

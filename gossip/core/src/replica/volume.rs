@@ -16,6 +16,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::id::{ContentHash, JobId, NodeId};
 use crate::moment::WallTime;
+use crate::object::{Kind, ObjectName};
 use crate::slot::GroupName;
 use crate::spec::DEFAULT_NAMESPACE;
 
@@ -48,17 +49,59 @@ pub struct VolumeCopy {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub error: Option<String>,
     pub created: WallTime,
+    #[serde(default)]
+    pub on_disk: OnDisk,
+    /// Set while the directory fails its check.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub missing: Option<Missing>,
+    /// Whether tasks have only ever mounted it read-only.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub unwritten: bool,
+    /// Of a removed copy: the members that may have started to use it before they saw the removal.
+    /// The data stays until each has confirmed that it did not.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub unconfirmed: BTreeSet<NodeId>,
 }
 
-/// What created a copy.
+/// What is known of a copy's directory.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum OnDisk {
+    /// It should exist, but has no identity yet: it was adopted, or recorded before level 5.
+    #[default]
+    Unidentified,
+    /// It has yet to be created. No other copy's directory is ever created.
+    Planned,
+    /// It was last seen with this fingerprint.
+    Identified(u64),
+}
+
+/// Why a recorded copy cannot be used.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum Missing {
+    Absent,
+    Replaced,
+}
+
+impl std::fmt::Display for Missing {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str(match self {
+            Self::Absent => "its directory does not exist",
+            Self::Replaced => "another directory is in its place",
+        })
+    }
+}
+
+/// Whose data a copy holds.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Creator {
-    /// A command or a batch job.
+    /// All tasks share it.
     User,
     /// The service or gang of this name. Each of its replicas may have a copy.
     Replicas(String),
-    /// A global service. Each node has its own copy.
+    /// A global service, which has a copy on each node. Other jobs do not follow it.
     EachNode,
     /// An anonymous volume of this job's lineage.
     Anonymous { origin: JobId, group: GroupName },
@@ -111,6 +154,10 @@ impl VolumeCopy {
             moves: 0,
             error: None,
             created,
+            on_disk: OnDisk::Planned,
+            missing: None,
+            unwritten: false,
+            unconfirmed: BTreeSet::new(),
         }
     }
 
@@ -129,18 +176,50 @@ impl VolumeCopy {
         matches!(self.creator, Creator::Anonymous { .. })
     }
 
+    /// Whether a task may run in it.
+    pub fn is_usable(&self) -> bool {
+        self.state.is_usable() && self.missing.is_none()
+    }
+
+    /// Takes the fingerprint of its directory, or why that failed its check. True if that is news.
+    pub fn note_check(&mut self, result: Result<u64, Missing>) -> bool {
+        let before = (self.on_disk, self.missing);
+        self.on_disk = result.map_or(self.on_disk, OnDisk::Identified);
+        self.missing = result.err();
+        before != (self.on_disk, self.missing)
+    }
+
+    /// Whether a mount of this name means this copy's volume.
+    pub fn answers_to(&self, name: &str) -> bool {
+        self.name == name || (self.name.len() == name.len() + 1 && mount_name(&self.name) == name)
+    }
+
     /// A directory for it beside `others`. The default namespace keeps the plain name where it
     /// can. Other names contain a hash of the namespace, so they can be adopted without a journal.
     pub fn directory(&self, others: &Copies) -> String {
         let namespace = self.namespaces.first().map_or(DEFAULT_NAMESPACE, String::as_str);
-        let is_plain = namespace == DEFAULT_NAMESPACE
-            && !self.name.starts_with(PREFIX)
-            && !others.contains_key(&self.name);
-        if is_plain || self.is_anonymous() {
+        let is_plain = namespace == DEFAULT_NAMESPACE && !self.name.starts_with(PREFIX);
+        if (is_plain || self.is_anonymous()) && !others.contains_key(&self.name) {
             return self.name.clone();
         }
         format!("{PREFIX}{}.{:016x}.{}", namespace_tag(namespace), self.id, self.name)
     }
+}
+
+/// The origin of the job that an anonymous volume of this name belongs to.
+pub fn anonymous_owner(name: &str) -> Option<JobId> {
+    name.split_once('-').filter(|(_, rest)| rest.len() == 32)?.0.parse().ok()
+}
+
+/// The name by which other jobs mount a volume. For an anonymous one it is 64 hex digits, as under
+/// Docker, because its own name is too long for a mount.
+pub fn mount_name(name: &str) -> String {
+    if anonymous_owner(name).is_some() { name.replace('-', "") } else { name.to_owned() }
+}
+
+/// The document of the Kubernetes claim for a volume.
+pub fn claim_object(namespace: &str, name: &str) -> ObjectName {
+    ObjectName::new(Kind::Kubernetes, namespace, &format!("persistentvolumeclaims/{name}"))
 }
 
 fn short_hash(text: &str) -> u64 {
@@ -168,15 +247,23 @@ pub fn parse_directory(directory: &str) -> (&str, Option<&str>) {
 pub struct VolumeSettings {
     /// Whether a task may start with an empty copy on any node.
     pub cache: bool,
+    /// Whether a command created it, so that all tasks share one copy.
+    pub declared: bool,
     /// The ids of the copies that the user gave up.
     pub abandoned: BTreeSet<u64>,
 }
 
 impl VolumeSettings {
+    /// Before level 5, only `volume create` wrote settings that abandon nothing.
+    pub fn is_declared(&self) -> bool {
+        self.declared || self.abandoned.is_empty()
+    }
+
     /// Merges concurrent versions. A volume is a cache only if all agree.
     #[must_use]
     pub fn merge(mut self, other: Self) -> Self {
         self.cache &= other.cache;
+        self.declared = self.is_declared() || other.is_declared();
         self.abandoned.extend(other.abandoned);
         self
     }

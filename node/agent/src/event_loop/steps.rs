@@ -48,14 +48,14 @@ use super::signals::Signals;
 use super::unsent::Unsent;
 use crate::images::download::Shares;
 use crate::images::{self, Supply};
-use crate::objects::{delivery, resealing};
+use crate::objects::delivery;
 use crate::service::Service;
 use crate::systemd;
 use crate::tasks::machine::{self, UnderWay};
 use crate::tasks::naming;
 use crate::tasks::remains::{Remains, Spare};
 use crate::tasks::request::Here;
-use crate::tasks::storage::{self, Storage};
+use crate::tasks::storage::Storage;
 
 /// How soon a full queue is tried again.
 const BUSY_RETRY: Duration = Duration::from_millis(5);
@@ -254,9 +254,8 @@ impl Running {
         (frontend.start)(&service, socket, operators);
         (tcp.start)(&service);
         service.tasks.spawn(super::settling::settle(service.clone()));
-        service.tasks.spawn(storage::collect(service.clone()));
-        service.tasks.spawn(delivery::collect(service.clone()));
-        service.tasks.spawn(resealing::run(service.clone()));
+        service.tasks.spawn(crate::tasks::collector::run(service.clone()));
+        crate::objects::start(&service);
         service.tasks.spawn(images::keep(service.clone()));
         service.tasks.spawn(images::standby::run(service.clone()));
         service.tasks.spawn(crate::tasks::provided::maintain(service.clone()));

@@ -182,8 +182,10 @@ async fn destroy(service: Service, volumes: ResourceSet) {
         let name =
             format!("{}/{}", it.namespace, volume_name(&service.facts.node, &it.role, volume));
         let principal = Principal::admin(format!("role:{}", it.role));
+        // The journal may still show the reservation that the framework has just destroyed.
+        let query = starling_api::volumes::RemoveVolumeQuery { node: None, force: true };
         // A volume that no task ever used does not exist.
-        if let Err(error) = service.remove_volume(&principal, &name, Default::default()).await {
+        if let Err(error) = service.remove_volume(&principal, &name, query).await {
             tracing::info!(name, why = error.one_line(), "a destroyed volume was not removed");
         }
     }

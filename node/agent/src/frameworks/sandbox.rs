@@ -57,14 +57,12 @@ pub(crate) async fn provide(
             let (name, store) =
                 (volume(&id.slot.job, id.slot.index), service.runtime.volume_store());
             let own = name.clone();
+            crate::volumes::directories::create_unlisted(service, name.clone()).await?;
             // The image's user is not known here.
-            let create = move || {
-                io::Result::Ok(rustix::fs::fchmod(
-                    store.create(&own)?,
-                    Mode::from_raw_mode(0o1777),
-                )?)
+            let share = move || {
+                io::Result::Ok(rustix::fs::fchmod(store.open(&own)?, Mode::from_raw_mode(0o1777))?)
             };
-            tokio::task::spawn_blocking(create).await??;
+            tokio::task::spawn_blocking(share).await??;
             container.mounts.push(Mount::Volume {
                 name,
                 target: CONTAINER_SANDBOX.into(),

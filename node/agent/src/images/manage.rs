@@ -39,7 +39,7 @@ use starling_api::types::{Complaint, Failure};
 use self::bring::here;
 use self::census::Whom;
 use self::pin::{Others, unknown};
-use super::{DOCUMENTS_BYTES_MAX, Need, change_store, hold, in_store, needed, verified};
+use super::{DOCUMENTS_BYTES_MAX, change_store, hold, in_store, needed, verified};
 use crate::event_loop::chain;
 use crate::event_loop::handle::wall_now;
 use crate::peer;
@@ -260,7 +260,7 @@ impl Service {
         let mut having = Vec::new();
         let mut ids = std::collections::BTreeSet::new();
         let mut versions: BTreeMap<Digest, Vec<String>> = BTreeMap::new();
-        let live = needed(self, Need::All).await?;
+        let live = needed(self).await?;
         let (mut used, mut is_needed) = (Vec::new(), false);
         for (node, node_name, images) in &census.held {
             for info in images {
@@ -299,12 +299,12 @@ impl Service {
         }
         if (is_needed || !used.is_empty()) && !force {
             let why = match used.is_empty() {
-                true => "an active job uses it".to_owned(),
+                true => "a job, container or rollback that can still run uses it; see `starling jobs -a`".to_owned(),
                 false => format!("tasks use it on {}", used.join(", ")),
             };
             let complaint =
                 Complaint::new("in_use", format!("{name} is in use")).because(why).hint(
-                    "stop them first, or untag it with --force so that it is removed when they end",
+                    "remove them first, or use --force; running tasks then keep it until they end",
                 );
             return Err(ServiceError::new(ErrorKind::Conflict, complaint));
         }
@@ -333,7 +333,7 @@ impl Service {
         let path = format!("/v1/local/images/prune?all={}{unused}", wish.all);
         let nodes = ready.into_iter().map(|node| (node.id, node.name)).collect();
         let own = local::before(&wish);
-        let needed = needed(self, Need::All).await?;
+        let needed = needed(self).await?;
         let here = move |images: &runtime::image::Images| {
             let _held = hold(images, &needed);
             images.prune(wish.all, own)

@@ -6,21 +6,20 @@
 use std::path::Path;
 use std::time::Duration;
 
-use gossip_core::spec::Program;
 use runtime::image::{Digest, Held, ImageError, Images, Removed};
-use starling_core::Core;
 use tokio::time::Instant;
 
 use super::{change_store, in_store};
 use crate::event_loop::chain;
 use crate::event_loop::handle::Gone;
 use crate::service::Service;
+use crate::usage::{Item, Usage};
 
 /// How long an image that no task runs from stays: over a long weekend, so that Monday's
 /// runs of a weekly job's image do not fetch it again.
 const UNUSED_FOR: Duration = Duration::from_secs(7 * 24 * 3600);
 
-/// How long files stay that plain processes brought along and that no live job needs: each
+/// How long files stay that plain processes brought along and that no job refers to: each
 /// run sends them anew, so that they are only kept for the next few of a loop.
 const SHIPPED_UNUSED_FOR: Duration = Duration::from_secs(10 * 60);
 
@@ -55,7 +54,7 @@ pub(crate) async fn keep(service: Service) {
         }
         old_at = Instant::now() + OLD_EVERY;
         let wanted = room.map_or(0, |(_, wanted)| wanted);
-        let Ok(needed) = needed(&service, Need::Files).await else { return };
+        let Ok(needed) = needed(&service).await else { return };
         let collect = move |images: &Images| {
             let _held = hold(images, &needed);
             images.collect(UNUSED_FOR, wanted)
@@ -75,13 +74,13 @@ fn tell(removed: Result<Removed, ImageError>) {
     }
 }
 
-/// Removes the files of processes whose job is over.
+/// Removes the files of processes whose job was removed.
 async fn collect_shipped(service: &Service, age: Duration) -> Result<(), Gone> {
     let old = match in_store(service, move |images| Ok(images.shipped(age))).await {
         Ok(old) if !old.is_empty() => old,
         _ => return Ok(()),
     };
-    let needed = needed(service, Need::Files).await?;
+    let needed = needed(service).await?;
     let collect = move |images: &Images| {
         let _held = hold(images, &needed);
         images.collect_shipped(&old, age)
@@ -90,35 +89,15 @@ async fn collect_shipped(service: &Service, age: Duration) -> Result<(), Gone> {
     Ok(())
 }
 
-/// What live jobs need to start anew.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Need {
-    /// The files that they bring along. Whoever submitted one may have the only copy until
-    /// another node has fetched it, and no registry has any.
-    Files,
-    /// And the images that they run from: a node that runs none of them may have the only copy.
-    All,
-}
-
-/// What the live jobs of the cluster need of this.
-pub(crate) async fn needed(service: &Service, need: Need) -> Result<Vec<Digest>, Gone> {
-    let look = move |core: &Core, _| {
-        let state = core.state();
-        let live = state.jobs().filter(|(_, intent)| intent.is_live());
-        let specs = live.filter_map(|(job, _)| Some((job, state.spec_of(job)?.1)));
-        let ids = specs.flat_map(|(job, spec)| {
-            let tasks = spec.groups.iter().flat_map(|group| &group.tasks);
-            let ids = tasks.flat_map(move |task| {
-                let is_skipped = need == Need::Files && matches!(task.run, Program::Container(_));
-                task.images()
-                    .skip(usize::from(is_skipped && task.run.image().is_some()))
-                    .map(|it| it.ids())
-            });
-            ids.flatten().map(move |id| (job, Digest::new(*id.as_bytes())))
-        });
-        ids.filter(|(job, _)| !core.is_over(job)).map(|(_, id)| id).collect()
+/// The images and shipped files that have a user. This node may have the only copy of any.
+pub(crate) async fn needed(service: &Service) -> Result<Vec<Digest>, Gone> {
+    let usage = service.agent.look(|core, _| Usage::of(core)).await?;
+    let id = |item: &Item| match item {
+        Item::Image(id) => Some(Digest::new(*id.as_bytes())),
+        Item::ImageName(name) => Some(service.runtime.images().find(name).ok()?.id),
+        Item::Volume { .. } | Item::Storage(_) | Item::Object(_) => None,
     };
-    service.agent.look(look).await
+    Ok(usage.items().filter_map(id).collect())
 }
 
 /// Keeps those of them that are here.
@@ -127,7 +106,7 @@ pub(crate) fn hold(images: &Images, needed: &[Digest]) -> Vec<Held> {
 }
 
 /// Whether images would be collected to free the disk.
-pub(super) fn is_short(dir: &Path) -> bool {
+pub(crate) fn is_short(dir: &Path) -> bool {
     room(dir).is_some_and(|(free, wanted)| free < wanted)
 }
 

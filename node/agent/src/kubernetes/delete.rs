@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use gossip_core::object::Kind;
+use gossip_core::object::{Kind, ObjectName};
 use serde_json::Value;
 use starling_api::Ack;
 use starling_api::access::Role;
@@ -12,25 +12,28 @@ use starling_api::frameworks::kubernetes::{
 };
 use starling_api::query::{RemoveQuery, SignalQuery};
 use starling_api::types::Complaint;
-use starling_api::volumes::CopyQuery;
+use starling_api::volumes::RemoveVolumeQuery;
 
 use super::{Target, value_kind, within};
 use crate::service::error::{ErrorKind, ServiceError};
 use crate::service::pulse::Pulse;
 use crate::service::{Principal, Service};
+use crate::usage::{Item, Usage};
 
 /// How long the deletion of a workload's pod waits for its replacement.
 const REPLACED_WITHIN: Duration = Duration::from_secs(120);
 
-/// A secret or config by its name, and whether it is a secret.
-type ValueName = (String, bool);
+/// Kubernetes refuses to delete these namespaces.
+const PERMANENT: [&str; 3] = ["default", "kube-system", "kube-public"];
 
-pub(super) fn values_of(object: &Value) -> Vec<ValueName> {
-    let Some(kind) = Resource::of_object(object).and_then(value_kind) else { return Vec::new() };
-    admission::contents(object)
-        .iter()
-        .map(|(key, _)| (value_name(meta(object, "name"), key), kind == Kind::Secret))
-        .collect()
+/// The secrets or configs that hold the values of a Secret or ConfigMap.
+pub(crate) fn values_of(namespace: &str, object: &Value) -> impl Iterator<Item = ObjectName> {
+    let kind = Resource::of_object(object).and_then(value_kind);
+    kind.into_iter().flat_map(move |kind| {
+        admission::contents(object).into_iter().map(move |(key, _)| {
+            ObjectName::new(kind, namespace, &value_name(meta(object, "name"), &key))
+        })
+    })
 }
 
 impl Service {
@@ -44,6 +47,10 @@ impl Service {
         principal.authorize(Role::Deployer, "delete_kubernetes")?;
         let Target { resource, namespace, .. } = target;
         principal.check_namespace(namespace)?;
+        if resource == Resource::Namespace && PERMANENT.contains(&target.name) {
+            let why = format!("namespaces {:?} is forbidden: it cannot be deleted", target.name);
+            return Err(ServiceError::new(ErrorKind::Forbidden, Complaint::new("forbidden", why)));
+        }
         let alone = self.manifests.lock().await;
         let snapshot = self.kubernetes_snapshot(&within(principal, namespace), resource).await?;
         let object = snapshot
@@ -101,6 +108,9 @@ impl Service {
         let (mut values, mut warnings) = (Vec::new(), Vec::new());
         for document in doomed {
             for job in snapshot.jobs_of(&document.value) {
+                let id = job.view.id;
+                let rollback = self.agent.look(move |core, _| core.before(&id)).await?;
+                values.extend(rollback.iter().flat_map(|spec| spec.objects()));
                 match self
                     .remove_job(
                         principal,
@@ -111,15 +121,15 @@ impl Service {
                     .await
                 {
                     Err(error) if error.kind() != ErrorKind::NotFound => return Err(error),
-                    _ => values.extend(
-                        job.spec.objects().map(|it| (it.name, it.kind == Kind::Secret.as_str())),
-                    ),
+                    _ => values.extend(job.spec.objects()),
                 }
             }
-            values.extend(values_of(&document.value));
+            values.extend(values_of(namespace, &document.value));
+            let key = (Kind::Kubernetes, namespace, document.key.as_str());
+            self.put_document(principal, key, None, Ack::default()).await?;
             if Resource::of_object(&document.value) == Some(Resource::Claim) {
                 let name = format!("{namespace}/{}", meta(&document.value, "name"));
-                match self.remove_volume(principal, &name, CopyQuery { node: None }).await {
+                match self.remove_volume(principal, &name, RemoveVolumeQuery::default()).await {
                     Err(error) if error.kind() != ErrorKind::NotFound => warnings.push(format!(
                         "the volume {name} is kept ({}); `starling volume rm` deletes it",
                         error.one_line()
@@ -127,20 +137,13 @@ impl Service {
                     _ => {}
                 }
             }
-            self.put_document(
-                principal,
-                (Kind::Kubernetes, namespace, &document.key),
-                None,
-                Ack::default(),
-            )
-            .await?;
         }
         self.audit(
             principal,
             "delete_kubernetes",
             &format!("{namespace}/{}/{}", resource.names().plural, target.name),
         );
-        self.collect_values(principal, namespace, values).await.map(|()| (object, warnings))
+        self.collect_values(principal, values).await.map(|()| (object, warnings))
     }
 
     /// Restarts the task of a pod. Its replacement has the same name, so this returns only when that
@@ -179,26 +182,20 @@ impl Service {
     pub(super) async fn collect_values(
         &self,
         principal: &Principal,
-        namespace: &str,
-        candidates: Vec<ValueName>,
+        candidates: Vec<ObjectName>,
     ) -> Result<(), ServiceError> {
         if candidates.is_empty() {
             return Ok(());
         }
-        let documents = self.list_documents(principal, Kind::Kubernetes).await?;
-        let held: BTreeSet<_> = documents
-            .iter()
-            .filter(|it| it.namespace == namespace)
-            .flat_map(|it| values_of(&it.value))
-            .collect();
-        for (name, is_secret) in
-            candidates.into_iter().filter(|it| is_value_name(&it.0) && !held.contains(it))
-        {
-            let kind = if is_secret { Kind::Secret } else { Kind::Config };
-            match self
-                .remove_object(principal, kind, &format!("{namespace}/{name}"), Ack::Local)
-                .await
-            {
+        let usage = self.agent.look(|core, _| Usage::of(core)).await?;
+        for value in BTreeSet::from_iter(candidates) {
+            if !is_value_name(&value.name) || usage.is_used(&Item::Object(value.clone())) {
+                continue;
+            }
+            let kind =
+                if value.kind == Kind::Secret.as_str() { Kind::Secret } else { Kind::Config };
+            let name = format!("{}/{}", value.namespace, value.name);
+            match self.remove_object(principal, kind, &name, Default::default(), Ack::Local).await {
                 Err(error)
                     if !matches!(error.kind(), ErrorKind::NotFound | ErrorKind::Conflict) =>
                 {

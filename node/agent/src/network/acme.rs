@@ -32,7 +32,7 @@ use crate::event_loop::chain;
 use crate::event_loop::handle::{Gone, wall_now};
 use crate::objects::StoredValue;
 use crate::service::Service;
-use crate::service::objects::store_encrypted;
+use crate::service::objects::store_managed;
 
 const CHECK_EVERY: Duration = Duration::from_secs(2);
 /// How long each member waits for the one ranked before it.
@@ -182,7 +182,7 @@ fn client(settings: &OverlaySettings) -> Result<AccountBuilder, Failure> {
 }
 
 async fn store(service: &Service, name: ObjectName, value: &impl Serialize) -> Result<(), Failure> {
-    Ok(store_encrypted(service, Kind::Acme, name, &serde_json::to_vec(value)?)
+    Ok(store_managed(service, Kind::Acme, name, Some(&serde_json::to_vec(value)?))
         .await
         .map_err(|it| it.one_line())?)
 }

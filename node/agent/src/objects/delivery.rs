@@ -7,14 +7,14 @@ use std::io;
 use std::path::Path;
 use std::time::Duration;
 
-use gossip_core::object::Object;
+use gossip_core::object::{Kind, Object};
 use runtime::{Access, Mount, Place};
 use starling_core::Core;
 use starling_core::effect::Launch;
 use tokio::task::spawn_blocking;
 use tokio::time::{Instant, sleep};
 
-use super::{StoredValue, staging};
+use super::{StoredValue, retention, staging};
 use crate::service::Service;
 use crate::tasks::naming;
 
@@ -45,9 +45,9 @@ pub(crate) async fn provide(
 ) -> Result<(), String> {
     let refs = &launch.task.object_refs;
     let mut values = Vec::new();
-    for (it, stored) in refs.iter().zip(wait_for_values(service, launch).await?) {
+    for (it, (kind, stored)) in refs.iter().zip(wait_for_values(service, launch).await?) {
         let name = &stored.body.object;
-        let value = stored.plaintext(it.kind, &service.facts.key);
+        let value = stored.plaintext(kind, &service.facts.key);
         let value = value.ok_or_else(|| format!("cannot decrypt {name}; update it"))?;
         if it.env {
             check_variable(&value).map_err(|why| format!("{name}: {why}"))?;
@@ -79,12 +79,15 @@ pub(crate) async fn provide(
 
 /// An award can overtake replication. A rolling update is written after the value that caused it,
 /// so a node that has the launch's generation also has that value.
-async fn wait_for_values(service: &Service, launch: &Launch) -> Result<Vec<StoredValue>, String> {
+async fn wait_for_values(
+    service: &Service,
+    launch: &Launch,
+) -> Result<Vec<(Kind, StoredValue)>, String> {
     let deadline = Instant::now() + REPLICATION_TIMEOUT;
     let (job, generation) = (launch.id.slot.job, launch.generation);
     loop {
         let (refs, is_late) = (launch.task.object_refs.clone(), Instant::now() >= deadline);
-        let look = move |core: &Core, _| -> Result<Vec<StoredValue>, String> {
+        let look = move |core: &Core, _| -> Result<Vec<_>, String> {
             let known = core.state().spec_of(&job).filter(|(it, _)| *it >= generation);
             let (_, spec) = known.ok_or("the job has not been replicated to this node yet")?;
             let mut values = Vec::new();
@@ -92,17 +95,22 @@ async fn wait_for_values(service: &Service, launch: &Launch) -> Result<Vec<Store
                 let name = it.object(&spec.namespace);
                 let object = core.state().object(&name.id());
                 // The rest may never arrive if its author is lost, so this only delays the launch.
-                if !is_late && object.is_some_and(Object::is_incomplete) {
+                let is_behind = |object: &Object| {
+                    object.is_incomplete()
+                        || it.version.is_some_and(|pinned| pinned.counter >= object.next_counter())
+                };
+                if !is_late && object.is_some_and(is_behind) {
                     return Err(format!("{name} is being replicated"));
                 }
-                let value = object.and_then(|object| StoredValue::of(core, object));
-                let value = value.ok_or_else(|| format!("{name} does not exist; create it"))?;
-                if it.kind.is_encrypted() && value.keys.is_empty() {
+                let value = retention::value_for(core, spec, it);
+                let (kind, value) =
+                    value.ok_or_else(|| format!("{name} does not exist; create it"))?;
+                if kind.is_encrypted() && value.keys.is_empty() {
                     return Err(format!(
                         "this node has no key for {name}; start a node that has one, or update it"
                     ));
                 }
-                values.push(value);
+                values.push((kind, value));
             }
             Ok(values)
         };

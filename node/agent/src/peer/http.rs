@@ -157,6 +157,7 @@ pub fn local_routes() -> Router<Service> {
             "/v1/local/tasks/{tender}/{index}/{verb}",
             get(tasks::local_look).post(tasks::local_act),
         )
+        .route(crate::usage::confirm::PATH, post(crate::usage::confirm::answer))
         .merge(manage::local_routes())
         .merge(chunks::local_routes())
         .merge(stretches::local_routes())

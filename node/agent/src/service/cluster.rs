@@ -25,6 +25,7 @@ impl Service {
     pub async fn status(&self, principal: &Principal) -> Result<Status, ServiceError> {
         principal.authorize(Role::Viewer, "status")?;
         let (facts, flaws) = (self.facts.clone(), self.flaws.all());
+        let caller = principal.clone();
         let paths = super::nodes::paths(&self.gossip.peers());
         let network = [self.runtime.network_warnings(), self.network.warnings()].concat();
         let status = self
@@ -47,6 +48,8 @@ impl Service {
                     format!("{count} jobs have conflicting changes; see `starling conflicts`")
                 }));
                 warnings.extend(super::objects::conflict_warning(core));
+                warnings.extend(crate::volumes::problems::warnings(core, &caller));
+                warnings.extend(super::objects::missing_warnings(core, &caller));
                 let is_member = |author: &NodeId| core.state().node(author).is_some();
                 let flaws = flaws.into_iter().filter(|(author, _)| is_member(author));
                 warnings

@@ -111,6 +111,7 @@ impl Service {
             )]
         } else {
             objects::check_references(self, &spec).await?;
+            spec = objects::pin_versions(self, spec).await?;
             // From here on the job means content, whatever its images' names come to mean.
             let mut notices = manage::pin(self, &mut spec).await?;
             notices.extend(manage::apply_config(self, &mut spec).await?);
@@ -176,6 +177,7 @@ impl Service {
         spec.owner.clone_from(&old.owner);
         keep_pulls(&mut spec, &old);
         keep_volume_marks(&mut spec, &old);
+        let mut spec = objects::pin_update(self, (job, &old), spec).await?;
         // A way back stays one until it runs something else.
         if spec.runs_like(&old) {
             spec.update.went_back = old.update.went_back;

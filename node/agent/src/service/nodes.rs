@@ -100,7 +100,8 @@ impl Service {
         let candidate = move |core: &Core, now: Now| {
             candidate(core, now, find(core, now.moment, &text)?, query.force)
         };
-        let Candidate { view, outranks, mut notices } = self.agent.look(candidate).await??;
+        let Candidate { view, outranks, volumes, mut notices } =
+            self.agent.look(candidate).await??;
         let admitted = self.gossip.admitted_by(view.id).await;
         let grants = grants(self, &view, &admitted, query.grants).await?;
         if outranks {
@@ -117,7 +118,7 @@ impl Service {
         };
         tracing::info!(node = %view.id.short(), name = view.name, caller, "removed from the cluster");
         self.audit(principal, "remove_node", &view.name);
-        let removed = RemovedNode { node: view.id, name: view.name, durable, on, notices };
+        let removed = RemovedNode { node: view.id, name: view.name, durable, on, volumes, notices };
         Ok((Completion::Done, removed))
     }
 }
@@ -224,6 +225,7 @@ struct Candidate {
     view: NodeView,
     /// Whether it is nearer to the founder than whoever removes it.
     outranks: bool,
+    volumes: Vec<String>,
     notices: Vec<String>,
 }
 
@@ -264,13 +266,18 @@ fn candidate(
             .hint("use --force to confirm that the node is down");
         return Err(conflict(complaint));
     }
+    let volumes = starling_api::volumes::given_up_with(view.id, &core.volume_views());
     let mut notices = Vec::new();
     if view.tasks > 0 {
         if matches!(view.state.as_str(), "ready" | "suspect") && !force {
             let complaint = Complaint::new("node_busy", format!("{name} has running tasks"))
                 .because(format!("{} of them; a removed node stops them", view.tasks))
                 .hint("--force removes it anyway and reschedules its tasks");
-            return Err(conflict(complaint));
+            return Err(conflict(match volumes.is_empty() {
+                true => complaint,
+                false => complaint
+                    .because(format!("it also has the volumes {}", few(volumes).join(", "))),
+            }));
         }
         notices.push(format!("{} of its tasks are rescheduled if their policy allows", view.tasks));
     }
@@ -280,7 +287,7 @@ fn candidate(
     let own_rank = core.state().node(&core.me()).map_or(u32::MAX, |card| card.chain.rank());
     let place = |rank: u32, id: &NodeId| (rank, ContentHash::of(id.as_bytes()));
     let outranks = place(view.rank, &view.id) < place(own_rank, &core.me());
-    Ok(Candidate { view, outranks, notices })
+    Ok(Candidate { view, outranks, volumes, notices })
 }
 
 /// What becomes of those whom it admitted: nobody guesses where it matters.

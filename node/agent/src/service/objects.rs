@@ -2,18 +2,18 @@
 //!
 //! A value is encrypted here, before the core or the journal sees it. No method returns a secret.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
 use data_encoding::BASE64;
 use gossip::sealing::{SealError, ValueKey};
 use gossip_core::id::{JobId, NodeId};
-use gossip_core::object::{Blob, Body, Kind, Object, ObjectId, ObjectKeys, ObjectName};
+use gossip_core::object::{Blob, Body, Kind, Object, ObjectKeys, ObjectName};
 use gossip_core::spec::JobSpec;
 use serde_json::json;
 use starling_api::access::Role;
 use starling_api::frameworks::kubernetes::is_value_name;
 use starling_api::objects::{
-    Base64, CreateObject, ObjectView, UpdateObject, check_size, parse_name,
+    Base64, CreateObject, ObjectView, RemoveObjectQuery, UpdateObject, check_size, parse_name,
 };
 use starling_api::types::{Accepted, Complaint, Side};
 use starling_core::Core;
@@ -25,7 +25,8 @@ use super::jobs::accepted;
 use super::{Principal, Service};
 use crate::event_loop::handle::wall_now;
 use crate::objects::delivery::check_variable;
-use crate::objects::parse_credential;
+use crate::objects::{StoredValue, parse_credential, retention};
+use crate::usage::{Item, Usage};
 
 impl Service {
     /// Lists the objects of one kind, without their values.
@@ -37,7 +38,7 @@ impl Service {
         principal.authorize(Role::Viewer, "list_objects")?;
         let caller = principal.clone();
         let look = move |core: &Core, now: Now| {
-            let usage = usage(core);
+            let usage = Usage::of(core);
             let all = core.state().objects().filter_map(|object| view(core, kind, object, &usage));
             let mut items: Vec<_> = all.filter(|it| caller.sees(&it.namespace)).collect();
             items.sort_by(|a, b| (&a.namespace, &a.name).cmp(&(&b.namespace, &b.name)));
@@ -60,7 +61,7 @@ impl Service {
             let object = core.state().object(&id)?;
             let data = object.current()?.1.data.as_ref().filter(|_| !kind.is_encrypted());
             let data = data.map(|it| Base64(BASE64.encode(&it.0)));
-            Some(ObjectView { data, ..view(core, kind, object, &usage(core))? })
+            Some(ObjectView { data, ..view(core, kind, object, &Usage::of(core))? })
         };
         self.agent.look(look).await?.ok_or_else(|| not_found(&name))
     }
@@ -81,7 +82,7 @@ impl Service {
                 complaint.hint("update it, or choose another name"),
             ));
         }
-        write.commit(self, Some(&request.data), ack).await
+        write.commit(self, &request.data, ack).await
     }
 
     /// Replaces a value, and starts a rolling update of the services that use it.
@@ -98,15 +99,16 @@ impl Service {
         if !write.exists {
             return Err(not_found(&write.name));
         }
-        write.commit(self, Some(&request.data), ack).await
+        write.commit(self, &request.data, ack).await
     }
 
-    /// Deletes an object that no active job uses.
+    /// Deletes an object that has no user.
     pub async fn remove_object(
         &self,
         principal: &Principal,
         kind: Kind,
         name: &str,
+        RemoveObjectQuery { force }: RemoveObjectQuery,
         ack: Ack,
     ) -> Result<Accepted, ServiceError> {
         principal.authorize(Role::Deployer, "remove_object")?;
@@ -114,14 +116,13 @@ impl Service {
         if !write.exists {
             return Err(not_found(&write.name));
         }
-        if !write.usage.jobs.is_empty() {
-            let jobs = Vec::from_iter(write.usage.jobs).join(", ");
-            let complaint = Complaint::new("in_use", format!("{} is in use", write.name))
-                .because(format!("used by {jobs}"))
-                .hint(format!("stop these jobs, or update them with --{}-rm", kind.as_str()));
-            return Err(ServiceError::conflict(complaint));
+        let usage = self.agent.look(|core, _| Usage::of(core)).await?;
+        usage.check_removal(&Item::Object(write.name.clone()), &write.name.to_string(), force)?;
+        let mut notices = Vec::new();
+        if !force && kind != Kind::Registry {
+            notices.extend(retention::before_removal(self, kind, &write.name).await?);
         }
-        write.commit(self, None, ack).await
+        Ok(Accepted { notices, ..write.store(self, None, ack).await? })
     }
 
     /// Creates an object, or updates it if its value differs.
@@ -134,18 +135,15 @@ impl Service {
     ) -> Result<(), ServiceError> {
         principal.authorize(Role::Deployer, "put_object")?;
         let write = Write::prepare(self, principal, kind, &request.name).await?;
-        let id = write.name.id();
-        let stored = self
-            .agent
-            .look(move |core, _| crate::objects::StoredValue::of(core, core.state().object(&id)?))
-            .await?;
+        let name = write.name.clone();
+        let stored = self.agent.look(move |core, _| StoredValue::named(core, &name)).await?;
         if stored
             .and_then(|it| it.plaintext(kind, &self.facts.key))
             .is_some_and(|it| Base64::of(&it).0 == request.data.0)
         {
             return Ok(());
         }
-        write.commit(self, Some(&request.data), ack).await.map(drop)
+        write.commit(self, &request.data, ack).await.map(drop)
     }
 }
 
@@ -156,7 +154,8 @@ struct Write {
     name: ObjectName,
     exists: bool,
     counter: u64,
-    usage: Usage,
+    as_variable: bool,
+    as_certificate: bool,
     members: BTreeSet<NodeId>,
     removals: BTreeSet<NodeId>,
     notices: Vec<String>,
@@ -185,12 +184,20 @@ impl Write {
         let look = move |core: &Core, _| {
             let state = core.state();
             let object = state.object(&name.id());
+            let is_active = |uses: &dyn Fn(&JobSpec) -> bool| {
+                let mut specs =
+                    state.jobs().filter_map(|(job, _)| Some((job, state.spec_of(job)?.1)));
+                specs.any(|(job, spec)| uses(spec) && !core.is_over(job))
+            };
             Self {
                 principal,
                 kind,
                 exists: object.and_then(Object::current).is_some(),
                 counter: object.map_or(1, Object::next_counter),
-                usage: usage(core).remove(&name.id()).unwrap_or_default(),
+                as_variable: is_active(&|spec| {
+                    spec.object_refs().any(|used| used.env && used.object(&spec.namespace) == name)
+                }),
+                as_certificate: is_active(&|spec| network_objects(spec).any(|used| used == name)),
                 members: state.nodes().map(|(node, _)| *node).chain([core.me()]).collect(),
                 removals: state.removals().subjects(),
                 notices: rollout_notices(core, &name),
@@ -211,20 +218,41 @@ impl Write {
         if self.kind == Kind::Registry && parse_credential(&value).is_none() {
             return Err(invalid("registry credentials need a user name and a password"));
         }
-        if self.usage.as_variable {
+        if self.as_certificate {
+            runtime::net::overlay::check_certificate(&String::from_utf8_lossy(&value)).map_err(
+                |why| {
+                    invalid(&format!("a route uses it as its certificate, but {why}"))
+                        .hint("store the chain and its private key together, as PEM")
+                },
+            )?;
+        }
+        if self.as_variable {
             check_variable(&value).map_err(invalid)?;
         }
         Ok(value)
     }
 
-    /// Stores a value, or a deletion if there is none.
+    /// Validates a user's value and stores it.
     async fn commit(
         self,
         service: &Service,
-        data: Option<&Base64>,
+        data: &Base64,
         ack: Ack,
     ) -> Result<Accepted, ServiceError> {
-        let value = data.map(|it| self.decode(it)).transpose().map_err(ServiceError::invalid)?;
+        let value = self.decode(data).map_err(ServiceError::invalid)?;
+        if self.exists {
+            retention::before_update(service, self.kind, &self.name).await?;
+        }
+        self.store(service, Some(value), ack).await
+    }
+
+    /// Stores a value, or a deletion if there is none.
+    async fn store(
+        self,
+        service: &Service,
+        value: Option<Vec<u8>>,
+        ack: Ack,
+    ) -> Result<Accepted, ServiceError> {
         let (object, name) = (self.name.id(), self.name.to_string());
         let (data, sealed) = match value {
             Some(value) if self.kind.is_encrypted() => {
@@ -302,34 +330,52 @@ pub(crate) async fn check_references(
     }
 }
 
-/// How active jobs use one object.
-#[derive(Default)]
-struct Usage {
-    jobs: BTreeSet<String>,
-    as_variable: bool,
+/// Ties a new service to the current values of its secrets and configs.
+pub(super) async fn pin_versions(
+    service: &Service,
+    mut spec: JobSpec,
+) -> Result<JobSpec, ServiceError> {
+    if spec.object_refs().next().is_none() {
+        return Ok(spec);
+    }
+    let pin = move |core: &Core, _| {
+        core.state().pin_versions(&mut spec);
+        spec
+    };
+    Ok(service.agent.look(pin).await?)
 }
 
-/// Replicas that an update has not replaced yet count too, because they may restart.
-fn usage(core: &Core) -> BTreeMap<ObjectId, Usage> {
-    let state = core.state();
-    let wanted = state.jobs().filter_map(|(job, intent)| Some((*job, intent.generation()?)));
-    let claims = state.all_claims().filter(|(node, _)| !core.is_lost(node));
-    let versions: BTreeSet<_> =
-        wanted.chain(claims.map(|(_, it)| (it.slot.job, it.generation))).collect();
-    let mut all = BTreeMap::<ObjectId, Usage>::new();
-    for (job, generation) in versions {
-        let Some(spec) = state.spec(&generation.spec) else { continue };
-        let tasks = spec.groups.iter().flat_map(|group| &group.tasks);
-        for name in network_objects(spec).filter(|_| !core.is_over(&job)) {
-            all.entry(name.id()).or_default().jobs.insert(spec.reference());
-        }
-        for it in tasks.flat_map(|task| &task.object_refs).filter(|_| !core.is_over(&job)) {
-            let usage = all.entry(it.object(&spec.namespace).id()).or_default();
-            usage.jobs.insert(spec.reference());
-            usage.as_variable |= it.env;
-        }
+/// A rollback keeps the values of its target, and an update that replaces no replica keeps those
+/// of `old`. Any other update gets the current ones.
+pub(super) async fn pin_update(
+    service: &Service,
+    (job, old): (JobId, &JobSpec),
+    mut spec: JobSpec,
+) -> Result<JobSpec, ServiceError> {
+    if spec.object_refs().next().is_none() {
+        return Ok(spec);
     }
-    all
+    let target = service.agent.look(move |core, _| core.before(&job)).await?;
+    let is_restart = spec.update.anew != old.update.anew;
+    // A file names no versions either, so only a marked spec returns to a target without them.
+    let is_explicit =
+        spec.update.went_back.is_some() || spec.object_refs().any(|used| used.version.is_some());
+    if is_explicit && !is_restart && target.is_some_and(|target| spec.runs_like(&target)) {
+        return Ok(spec);
+    }
+    spec.set_versions(|name| old.version_of(name));
+    if spec.runs_like(old) && !is_restart { Ok(spec) } else { pin_versions(service, spec).await }
+}
+
+/// The warnings of `status` about services whose secret or config was removed.
+pub(super) fn missing_warnings(core: &Core, caller: &Principal) -> BTreeSet<String> {
+    let services = core.state().services().filter(|(_, spec)| caller.sees(&spec.namespace));
+    let used = services.flat_map(|(_, spec)| spec.objects().map(move |name| (spec, name)));
+    used.filter(|(_, name)| core.state().version_of(name).is_none())
+        .map(|(spec, name)| {
+            format!("{} uses {name}, which does not exist; create it", spec.reference())
+        })
+        .collect()
 }
 
 fn rollout_notices(core: &Core, name: &ObjectName) -> Vec<String> {
@@ -344,15 +390,10 @@ fn rollout_notices(core: &Core, name: &ObjectName) -> Vec<String> {
         format!("{}: {effect}", spec.reference())
     };
     let users = core.state().services().filter(|(_, spec)| spec.objects().any(|it| it == *name));
-    users.map(notice).collect()
+    users.filter(|_| core.state().version_of(name).is_some()).map(notice).collect()
 }
 
-fn view(
-    core: &Core,
-    kind: Kind,
-    object: &Object,
-    usage: &BTreeMap<ObjectId, Usage>,
-) -> Option<ObjectView> {
+fn view(core: &Core, kind: Kind, object: &Object, usage: &Usage) -> Option<ObjectView> {
     let (version, body) = object.current().filter(|(_, it)| it.object.kind == kind.as_str())?;
     let holders = object.keyring(&version).into_iter().flat_map(|it| it.sealed.keys());
     let mut sealed_for: Vec<_> = holders.map(|node| core.node_name(node)).collect();
@@ -364,21 +405,16 @@ fn view(
         updated: body.at,
         updated_by: object.author(&version).map(|node| core.node_name(node)),
         conflict: object.has_conflict(),
-        used_by: usage
-            .get(&body.object.id())
-            .into_iter()
-            .flat_map(|it| &it.jobs)
-            .cloned()
-            .collect(),
+        used_by: usage.names(&Item::Object(body.object.clone())).into_iter().collect(),
         sealed_for,
         data: None,
     })
 }
 
-/// Concurrent versions of a framework are merged, so nobody has to choose between them.
+/// Concurrent versions of these kinds are merged or equivalent, so nobody has to choose one.
 fn needs_decision(object: &Object) -> bool {
-    object.has_conflict()
-        && object.heads().any(|(_, it)| it.object.kind != Kind::Framework.as_str())
+    let automatic = [Kind::Framework, Kind::Retained, Kind::Project].map(Kind::as_str);
+    object.has_conflict() && object.heads().any(|(_, it)| !automatic.contains(&&*it.object.kind))
 }
 
 /// The concurrent versions of all objects, without their values.
@@ -415,15 +451,15 @@ fn network_objects(spec: &JobSpec) -> impl Iterator<Item = ObjectName> {
         .flat_map(|it| it.objects_in(&spec.namespace))
 }
 
-/// Writes a value that the agent itself manages.
-pub(crate) async fn store_encrypted(
+/// Writes or deletes a value that the agent itself manages.
+pub(crate) async fn store_managed(
     service: &Service,
     kind: Kind,
     name: ObjectName,
-    value: &[u8],
+    value: Option<&[u8]>,
 ) -> Result<(), ServiceError> {
     let write =
         Write::of(service, Principal::admin(format!("node:{}", service.facts.name)), kind, name)
             .await?;
-    write.commit(service, Some(&Base64(BASE64.encode(value))), Ack::Local).await.map(drop)
+    write.store(service, value.map(<[u8]>::to_vec), Ack::Local).await.map(drop)
 }

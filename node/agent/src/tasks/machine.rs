@@ -108,9 +108,9 @@ pub(crate) async fn launch(
         }
     };
     let is_listed = storage.is_listed;
-    let directories = storage.apply(&mut request, &launch.task, &config);
-    if is_listed && !directories.is_empty() {
-        let register = VolumeChange::Register { slot: id.slot.clone(), directories };
+    let names = storage.apply(&mut request, &launch.task, &config);
+    if is_listed && !names.is_empty() {
+        let register = VolumeChange::Register { slot: id.slot.clone(), names };
         // Without the record the replica still stays on this node, by its last placement.
         if crate::volumes::change(&service, register).await.is_err() {
             tracing::warn!("cannot list the task's anonymous volumes");
@@ -149,6 +149,12 @@ pub(crate) async fn launch(
                 return Input::Ended { id, end: TaskEnd::Lost { reason } };
             }
         }
+    }
+    // Last, so that a task which fails earlier leaves no new volume on this node.
+    if let Err(error) = crate::volumes::directories::provide(&service, &id, &mut request).await {
+        let reason = naming::short(&error.one_line());
+        // The core has already withdrawn a task whose volume is missing, and that task waits.
+        return Fault::Machines(not_started(125, reason)).input(id);
     }
     // It may have been prolonged while its image came.
     request.deadline_boot_ns = under_way.ends();

@@ -3,12 +3,12 @@
 //! Both belong to the job's origin, so they survive `stop` and `start`. The layer is replaced when
 //! the task changes or on `restart`. Volumes are never deleted before the job is removed.
 
-use std::collections::{BTreeMap, BTreeSet};
-use std::time::Duration;
+use std::collections::BTreeSet;
 
 use gossip_core::codec;
 use gossip_core::container::{RootSpec, normalize_path};
 use gossip_core::id::{ContentHash, JobId};
+use gossip_core::slot::GroupName;
 use gossip_core::spec::TaskSpec;
 use runtime::image::ImageConfig;
 use runtime::{Access, Changes, Layer, Mount, Place, TaskId};
@@ -16,10 +16,6 @@ use starling_core::Core;
 use starling_core::effect::Launch;
 
 use super::naming;
-use crate::service::Service;
-
-/// The least time between two searches for storage of removed jobs.
-const COLLECT_INTERVAL: Duration = Duration::from_secs(2);
 
 /// What the cluster state says about the storage of one task.
 #[derive(Debug, Default)]
@@ -34,8 +30,6 @@ pub(crate) struct Storage {
     is_continued: bool,
     /// Whether the replica ran on another node before.
     pub(crate) has_moved: bool,
-    /// The directory of each named volume.
-    directories: BTreeMap<String, String>,
     /// Whether its anonymous volumes are listed and can be moved. Arrays have too many.
     pub(crate) is_listed: bool,
 }
@@ -59,10 +53,9 @@ impl Storage {
         let elsewhere = state.claims(slot).any(|(node, _)| *node != me);
         Self {
             owner: launch.origin.to_string(),
-            directories: core.volume_directories(launch),
             is_listed: !(is_global || (launch.is_batch && launch.count > 1))
                 && state.spec(&launch.generation.spec).is_some_and(|spec| !spec.remove),
-            replica: format!("{} {index} {}", slot.group, sidecar.unwrap_or_default()),
+            replica: replica(&slot.group, index, sidecar),
             revision: revision(launch),
             previous,
             is_continued: start > 0 || last_here.is_some_and(|it| it.slot.job != slot.job),
@@ -70,8 +63,7 @@ impl Storage {
         }
     }
 
-    /// Adds the layer and the image's volumes to a launch, and resolves the names of its volumes.
-    /// Returns the directories of the anonymous ones.
+    /// Adds the layer and the image's volumes to a launch. Returns the names of its anonymous ones.
     pub(crate) fn apply(
         self,
         request: &mut runtime::Launch,
@@ -89,8 +81,6 @@ impl Storage {
             if wanted.is_anonymous() {
                 *name = self.name(&normalize_path(wanted.target()));
                 anonymous.push(name.clone());
-            } else if let Some(directory) = self.directories.get(name) {
-                name.clone_from(directory);
             }
         }
         container.mounts.extend(declared.iter().map(|target| Mount::Volume {
@@ -110,6 +100,16 @@ impl Storage {
     fn name(&self, target: &str) -> String {
         format!("{}-{}", self.owner, short_hash(format!("{} {target}", self.replica).as_bytes()))
     }
+}
+
+fn replica(group: &GroupName, index: u32, sidecar: Option<&str>) -> String {
+    format!("{group} {index} {}", sidecar.unwrap_or_default())
+}
+
+/// The name of the anonymous volume that the main task of a replica mounts at `target`.
+pub fn anonymous_volume(origin: JobId, (group, index): (&GroupName, u32), target: &str) -> String {
+    let (owner, replica) = (origin.to_string(), replica(group, index, None));
+    Storage { owner, replica, ..Storage::default() }.name(&normalize_path(target))
 }
 
 /// The volumes that an image declares and that none of the task's mounts replaces.
@@ -145,43 +145,4 @@ fn revision(launch: &Launch) -> Option<TaskId> {
 
 fn short_hash(bytes: &[u8]) -> String {
     ContentHash::of(bytes).to_string().chars().take(32).collect()
-}
-
-/// Deletes the storage of removed jobs until the agent stops.
-pub(crate) async fn collect(service: Service) {
-    let mut changes = service.agent.changes();
-    let forever = async {
-        loop {
-            if let Err(error) = collect_once(&service).await {
-                tracing::warn!(%error, "cannot delete the storage of removed jobs");
-            }
-            tokio::time::sleep(COLLECT_INTERVAL).await;
-            if changes.changed().await.is_err() {
-                return;
-            }
-        }
-    };
-    service.stop.run_until_cancelled(forever).await;
-}
-
-/// Whether all jobs of a lineage were removed, and none of them has a task here.
-pub(crate) fn is_unused(core: &Core, origin: JobId) -> bool {
-    let state = core.state();
-    // An unknown job is not a removed one: the journal may still be catching up.
-    let is_removed = |job: &JobId| state.job(job).is_some_and(|it| it.removed);
-    let is_active = |job: &JobId| core.allocations().keys().any(|id| id.slot.job == *job);
-    state.lineage(&origin).iter().all(|job| is_removed(job) && !is_active(job))
-        && !state.jobs().any(|(job, it)| !it.removed && state.origin(job) == origin)
-}
-
-async fn collect_once(service: &Service) -> std::io::Result<()> {
-    let mut owners = service.runtime.storage_owners().await?;
-    if owners.is_empty() {
-        return Ok(());
-    }
-    let removed = move |core: &Core, _| {
-        owners.retain(|owner| owner.parse().is_ok_and(|origin| is_unused(core, origin)));
-        owners
-    };
-    service.runtime.remove_storage(service.agent.look(removed).await.unwrap_or_default()).await
 }

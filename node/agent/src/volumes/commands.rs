@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use futures::future::join_all;
-use gossip_core::fact::OBJECTS;
+use gossip_core::fact::{OBJECTS, RETENTION};
 use gossip_core::id::NodeId;
 use gossip_core::object::{Kind, ObjectName};
 use gossip_core::spec::reference;
@@ -12,19 +12,20 @@ use gossip_core::volume::VolumeSettings;
 use starling_api::access::Role;
 use starling_api::types::Complaint;
 use starling_api::volumes::{
-    self, CopyQuery, CopyRole, CopyView, CreateVolume, MoveVolume, VolumeReport, VolumeView,
-    VolumesQuery,
+    self, CopyQuery, CopyRole, CopyView, CreateVolume, ImportVolumeQuery, MoveVolume,
+    RemoveVolumeQuery, VolumeReport, VolumeView, VolumesQuery,
 };
 use starling_core::Core;
 use starling_core::effect::{Ack, Now};
 use starling_core::view::Listing;
 
 use super::holder::{self, Call};
-use super::summary;
+use super::{problems, summary};
 use crate::event_loop::handle::wall_now;
 use crate::objects::values;
 use crate::service::error::{ErrorKind, ServiceError};
 use crate::service::{ByteStream, Principal, Service, nodes};
+use crate::usage::{Item, Usage};
 
 /// How long a reply waits until this node has the holder's record of the change.
 const VISIBLE_WITHIN: Duration = Duration::from_secs(2);
@@ -39,7 +40,7 @@ impl Service {
     ) -> Result<Listing<VolumeView>, ServiceError> {
         principal.authorize(Role::Viewer, "list_volumes")?;
         let look = |core: &Core, now: Now| Listing {
-            items: core.volume_views(),
+            items: views(core),
             as_of: wall_now(),
             view: core.freshness(now.moment),
         };
@@ -74,19 +75,31 @@ impl Service {
             holder::call(self, self.holder_named(node).await?, call).await?;
             self.await_volume(&name, has_current_copy).await;
         }
-        self.edit_settings(&name, move |settings| settings.cache = request.cache).await?;
+        self.edit_settings(&name, move |settings| {
+            (settings.cache, settings.declared) = (request.cache, true)
+        })
+        .await?;
         Ok(self.changed(principal, "create_volume", &name))
     }
 
-    /// Deletes a volume, or only its copies on one node. Refuses what an active job needs.
+    /// Deletes a volume, or only its copies on one node. Refuses what has a user.
     pub async fn remove_volume(
         &self,
         principal: &Principal,
         name: &str,
-        query: CopyQuery,
+        query: RemoveVolumeQuery,
     ) -> Result<VolumeReport, ServiceError> {
         principal.authorize(Role::Deployer, "remove_volume")?;
         let name = parse(principal, name)?;
+        if query.force && query.node.is_none() {
+            let retired = self.retired(&name).await?;
+            for copy in &retired {
+                holder::call(self, copy.holder, Call::Purge(copy.id)).await?;
+            }
+            if !retired.is_empty() && self.find_volume(&name).await?.is_none() {
+                return Ok(self.changed(principal, "remove_volume", &name));
+            }
+        }
         let volume = self.volume(&name).await?;
         let mut copies = self.copies_on(&volume, query.node.as_deref()).await?;
         // On a node with a diverged and a current copy, the user means the diverged one.
@@ -95,18 +108,25 @@ impl Service {
         }
         let is_needed =
             query.node.is_none() || copies.iter().any(|it| it.state != CopyRole::Diverged);
-        if is_needed && !volume.used_by.is_empty() {
-            let jobs = Vec::from_iter(volume.used_by.iter().map(String::as_str)).join(", ");
-            return Err(in_use(&volume, format!("used by {jobs}"), "remove these jobs first"));
+        // Tasks fall back to another copy then, and the node refuses a copy that is mounted.
+        let is_spare = query.node.is_some()
+            && (volume.split
+                || (copies.iter().all(|copy| copy.per_node)
+                    && volume.copies.iter().any(|copy| copy.is_needed() && !copy.per_node)));
+        if is_needed && !is_spare {
+            let usage = self.agent.look(|core, _| Usage::of(core)).await?;
+            let shown = format!("volume {}", volume.reference());
+            usage.check_removal(&Item::volume(&name.0, &name.1), &shown, query.force)?;
         }
         if is_needed && volume.copies.iter().any(|it| it.moving_to.is_some()) {
             return Err(in_use(&volume, "it is being moved".into(), "wait for the move to end"));
         }
-        self.delete(&name, &copies, query.node.is_none()).await?;
-        Ok(self.changed(principal, "remove_volume", &name))
+        self.delete(&name, &copies, &query).await?;
+        let notices = self.retired(&name).await?.into_iter().map(|copy| copy.notice).collect();
+        Ok(VolumeReport { notices, ..self.changed(principal, "remove_volume", &name) })
     }
 
-    /// Deletes, or only lists, the unused volumes that have no diverged or moving copy.
+    /// Deletes, or only lists, the unused volumes whose copies are all current.
     pub async fn prune_volumes(
         &self,
         principal: &Principal,
@@ -115,20 +135,30 @@ impl Service {
         principal.authorize(Role::Deployer, "prune_volumes")?;
         let mut report = VolumeReport::default();
         for volume in self.list_volumes(principal, VolumesQuery::default()).await?.items {
-            let name = (volume.namespace.clone(), volume.name.clone());
+            let name = format!("{}/{}", volume.namespace, volume.name);
             let is_plain = |it: &CopyView| it.state == CopyRole::Current && it.moving_to.is_none();
             if !volume.used_by.is_empty() {
                 continue;
             } else if !volume.copies.iter().all(is_plain) {
-                report
-                    .notices
-                    .push(format!("kept {}: a copy has diverged or is moving", volume.reference()));
+                report.notices.push(format!(
+                    "kept {}: a copy is diverged, missing or moving",
+                    volume.reference()
+                ));
             } else if !force {
                 report.volumes.push(volume.reference());
-            } else if let Err(error) = self.delete(&name, &volume.copies, true).await {
-                report.notices.push(format!("kept {}: {}", volume.reference(), summary(error)));
             } else {
-                report.volumes.extend(self.changed(principal, "remove_volume", &name).volumes);
+                // This checks again: a user may have appeared while the others were deleted.
+                match self.remove_volume(principal, &name, RemoveVolumeQuery::default()).await {
+                    Ok(removed) => {
+                        report.volumes.extend(removed.volumes);
+                        report.notices.extend(removed.notices);
+                    }
+                    Err(error) => report.notices.push(format!(
+                        "kept {}: {}",
+                        volume.reference(),
+                        summary(error)
+                    )),
+                }
             }
         }
         Ok(report)
@@ -145,7 +175,10 @@ impl Service {
         let name = parse(principal, name)?;
         let (volume, to) = (self.volume(&name).await?, self.holder_named(&request.node).await?);
         let copy = self.one_copy(&volume, request.from.as_deref(), "--from").await?;
-        if copy.state != CopyRole::Current {
+        if copy.node_id != to {
+            self.check_copy(&copy).await?;
+        }
+        if !copy.is_needed() {
             let complaint = Complaint::new("volume", "only a current copy can be moved")
                 .hint("use `starling volume export --node` and `import` for a diverged one");
             return Err(ServiceError::conflict(complaint));
@@ -171,10 +204,11 @@ impl Service {
         principal.authorize(Role::Deployer, "abandon_volume")?;
         let name = parse(principal, name)?;
         let mut volume = self.volume(&name).await?;
-        if query.node.is_none()
-            && volume.copies.iter().any(|it| !it.reachable && it.state != CopyRole::Diverged)
-        {
-            volume.copies.retain(|it| !it.reachable);
+        let is_awaited = |copy: &CopyView| {
+            copy.state == CopyRole::Missing || (!copy.reachable && copy.state != CopyRole::Diverged)
+        };
+        if query.node.is_none() && volume.copies.iter().any(is_awaited) {
+            volume.copies.retain(is_awaited);
         }
         let copy = self.one_copy(&volume, query.node.as_deref(), "--node").await?;
         // A copy that this one replaced must not become current again.
@@ -183,7 +217,9 @@ impl Service {
         let ids: BTreeSet<_> = older.chain([copy.key()]).collect();
         self.edit_settings(&name, move |settings| settings.abandoned.extend(&ids)).await?;
         let mut report = self.changed(principal, "abandon_volume", &name);
-        report.notices.push(format!("the data stays on {} as a diverged copy", copy.node));
+        if copy.state != CopyRole::Missing {
+            report.notices.push(format!("the data stays on {} as a diverged copy", copy.node));
+        }
         Ok(report)
     }
 
@@ -195,33 +231,95 @@ impl Service {
     ) -> Result<ByteStream, ServiceError> {
         principal.authorize(Role::Deployer, "export_volume")?;
         let mut volume = self.volume(&parse(principal, name)?).await?;
-        volume.copies.retain(|it| it.state != CopyRole::Moving);
+        volume.copies.retain(|it| it.state != CopyRole::Moving || it.moving_to.is_some());
         let copy = self.one_copy(&volume, query.node.as_deref(), "--node").await?;
+        self.check_copy(&copy).await?;
         holder::export(self, copy.node_id, copy.key()).await
     }
 
-    /// Creates a volume from a tar archive, on this node by default.
+    /// Creates a volume from a tar archive, on this node by default, or refills an existing one.
     pub async fn import_volume(
         &self,
         principal: &Principal,
         name: &str,
-        query: CopyQuery,
+        query: ImportVolumeQuery,
         archive: ByteStream,
     ) -> Result<VolumeReport, ServiceError> {
         let archive = holder::drain_on_drop(self, archive);
         principal.authorize(Role::Deployer, "import_volume")?;
-        let name = self.unused_name(principal, name).await?;
-        let node = self.holder_named(&query.node.unwrap_or(self.facts.node.to_string())).await?;
-        holder::import(self, node, name.clone(), archive).await?;
-        self.await_volume(&name, has_current_copy).await;
-        Ok(self.changed(principal, "import_volume", &name))
+        let (text, name) = (name, parse(principal, name)?);
+        let existing = self.find_volume(&name).await?;
+        let is_fillable = |copy: &CopyView| match copy.state {
+            CopyRole::Missing => true,
+            CopyRole::Current => query.replace,
+            CopyRole::Diverged | CopyRole::Moving => false,
+        };
+        let mut notices = Vec::new();
+        match existing {
+            Some(mut volume) if volume.copies.iter().any(is_fillable) => {
+                volume.copies.retain(is_fillable);
+                notices = self.refill(&volume, query, archive).await?;
+            }
+            existing => {
+                if !query.replace || existing.is_none_or(|volume| volume.anonymous) {
+                    self.unused_name(principal, text).await?;
+                }
+                let node = query.node.unwrap_or(self.facts.node.to_string());
+                holder::import(self, self.holder_named(&node).await?, name.clone(), archive)
+                    .await?;
+                self.await_volume(&name, has_current_copy).await;
+                self.edit_settings(&name, |settings| settings.declared = true).await?;
+            }
+        }
+        Ok(VolumeReport { notices, ..self.changed(principal, "import_volume", &name) })
+    }
+
+    async fn refill(
+        &self,
+        volume: &VolumeView,
+        query: ImportVolumeQuery,
+        archive: ByteStream,
+    ) -> Result<Vec<String>, ServiceError> {
+        let copy = self.one_copy(volume, query.node.as_deref(), "--node").await?;
+        if !copy.reachable {
+            let hint =
+                "wait for it, or stop the volume's jobs and run `starling volume abandon` first";
+            return Err(unreachable(&copy, hint));
+        }
+        if self.level_of(&copy).await? < RETENTION {
+            return Err(older_version(&copy.node));
+        }
+        let notices =
+            holder::refill(self, copy.node_id, (copy.key(), query.replace), archive).await?;
+        let is_back = |now: &VolumeView| {
+            now.copies.iter().any(|it| it.id == copy.id && it.state == CopyRole::Current)
+        };
+        self.await_volume(&(volume.namespace.clone(), volume.name.clone()), is_back).await;
+        Ok(notices)
+    }
+
+    async fn level_of(&self, copy: &CopyView) -> Result<u32, ServiceError> {
+        Ok(self.node_named(&copy.node_id.to_string()).await?.1)
+    }
+
+    /// Fails if the copy's node finds it missing.
+    async fn check_copy(&self, copy: &CopyView) -> Result<(), ServiceError> {
+        if self.level_of(copy).await? >= RETENTION {
+            holder::call(self, copy.node_id, Call::Check(copy.key())).await?;
+        }
+        Ok(())
+    }
+
+    async fn retired(&self, name: &Name) -> Result<Vec<problems::Retired>, ServiceError> {
+        let all = self.agent.look(|core, _| problems::retired(core)).await?;
+        Ok(all.into_iter().filter(|copy| copy.name == *name).collect())
     }
 
     async fn find_volume(
         &self,
         (namespace, name): &Name,
     ) -> Result<Option<VolumeView>, ServiceError> {
-        let mut all = self.agent.look(|core, _| core.volume_views()).await?.into_iter();
+        let mut all = self.agent.look(|core, _| views(core)).await?.into_iter();
         Ok(all.find(|it| it.namespace == *namespace && it.name == *name))
     }
 
@@ -239,7 +337,7 @@ impl Service {
         let Some(volume) = self.find_volume(&name).await? else { return Ok(name) };
         let complaint =
             Complaint::new("name_taken", format!("volume {} exists", volume.reference()))
-                .hint("choose another name, or remove it with `starling volume rm`");
+                .hint("choose another name, or overwrite its data with `volume import --replace`");
         Err(ServiceError::conflict(complaint))
     }
 
@@ -254,9 +352,7 @@ impl Service {
 
     async fn holder_named(&self, text: &str) -> Result<NodeId, ServiceError> {
         let (node, level) = self.node_named(text).await?;
-        let old =
-            || Complaint::new("volume", format!("{text} runs an older version")).hint("upgrade it");
-        (level >= OBJECTS).then_some(node).ok_or_else(|| ServiceError::conflict(old()))
+        (level >= OBJECTS).then_some(node).ok_or_else(|| older_version(text))
     }
 
     /// The copies on a node, or all.
@@ -273,7 +369,7 @@ impl Service {
         Some(copies).filter(|it| !it.is_empty()).ok_or_else(missing)
     }
 
-    /// The only copy that fits, or the only current one.
+    /// The only copy that fits, or the only one that tasks follow.
     async fn one_copy(
         &self,
         volume: &VolumeView,
@@ -281,8 +377,11 @@ impl Service {
         flag: &str,
     ) -> Result<CopyView, ServiceError> {
         let mut copies = self.copies_on(volume, node).await?;
-        if has_current(&copies) {
-            copies.retain(|it| it.state == CopyRole::Current);
+        if copies.iter().any(CopyView::is_needed) {
+            copies.retain(CopyView::is_needed);
+        }
+        if copies.iter().any(|copy| !copy.per_node) {
+            copies.retain(|copy| !copy.per_node);
         }
         if copies.len() > 1 {
             let nodes = Vec::from_iter(copies.iter().map(|it| it.node.as_str())).join(", ");
@@ -301,17 +400,19 @@ impl Service {
         &self,
         name: &Name,
         copies: &[CopyView],
-        is_whole: bool,
+        query: &RemoveVolumeQuery,
     ) -> Result<(), ServiceError> {
         if let Some(copy) = copies.iter().find(|it| !it.reachable) {
-            let complaint =
-                Complaint::new("unreachable_node", format!("{} is unreachable", copy.node))
-                    .because("it has a copy of the volume")
-                    .hint("wait for it, or remove the other copies with --node");
-            return Err(ServiceError::new(ErrorKind::Upstream, complaint));
+            return Err(unreachable(copy, "wait for it, or remove the other copies with --node"));
         }
+        let is_whole = query.node.is_none();
         for copy in copies {
-            holder::call(self, copy.node_id, Call::Remove(copy.key())).await?;
+            let is_final = query.force || !is_whole || !copy.is_needed();
+            let call = match is_final && self.level_of(copy).await? >= RETENTION {
+                true => Call::Purge(copy.key()),
+                false => Call::Remove(copy.key()),
+            };
+            holder::call(self, copy.node_id, call).await?;
         }
         let gone: BTreeSet<_> = copies.iter().map(|it| (it.node_id, it.key())).collect();
         let is_gone = move |it: &VolumeView| {
@@ -331,8 +432,9 @@ impl Service {
     ) -> Result<(), ServiceError> {
         let (namespace, volume) = name.clone();
         let next = move |core: &Core| {
-            let mut settings =
-                core.state().volume_settings(&namespace, &volume).cloned().unwrap_or_default();
+            let known = core.state().volume_settings(&namespace, &volume);
+            let declared = known.is_some_and(VolumeSettings::is_declared);
+            let mut settings = VolumeSettings { declared, ..known.cloned().unwrap_or_default() };
             edit(&mut settings);
             Ok(Some(settings))
         };
@@ -384,12 +486,30 @@ fn object((namespace, name): &Name) -> ObjectName {
     ObjectName::new(Kind::Volume, namespace, name)
 }
 
-fn has_current(copies: &[CopyView]) -> bool {
-    copies.iter().any(|it| it.state == CopyRole::Current)
+/// All volumes with their users.
+fn views(core: &Core) -> Vec<VolumeView> {
+    let (mut all, usage) = (core.volume_views(), std::cell::LazyCell::new(|| Usage::of(core)));
+    for volume in &mut all {
+        volume.used_by = usage.names(&Item::volume(&volume.namespace, &volume.name));
+    }
+    all
 }
 
 fn has_current_copy(volume: &VolumeView) -> bool {
-    has_current(&volume.copies)
+    volume.copies.iter().any(|it| it.state == CopyRole::Current)
+}
+
+fn older_version(node: &str) -> ServiceError {
+    let complaint = Complaint::new("volume", format!("{node} runs an older version"));
+    ServiceError::conflict(complaint.hint("upgrade it"))
+}
+
+fn unreachable(copy: &CopyView, hint: &str) -> ServiceError {
+    let complaint = Complaint::new("unreachable_node", format!("{} is unreachable", copy.node));
+    ServiceError::new(
+        ErrorKind::Upstream,
+        complaint.because("it has a copy of the volume").hint(hint),
+    )
 }
 
 fn no_such_volume(message: String) -> ServiceError {

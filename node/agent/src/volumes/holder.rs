@@ -21,7 +21,7 @@ use starling_core::effect::VolumeChange;
 use tokio::sync::mpsc;
 use tokio_util::io::{StreamReader, SyncIoBridge};
 
-use super::{blocking, change, directory, disk_error, transfer};
+use super::{bad_archive, blocking, change, directories, no_copy, removal, transfer};
 use crate::peer::http::{Path, decode_reply, switching, upgrade};
 use crate::peer::{self, PeerError};
 use crate::service::error::{ErrorKind, ServiceError};
@@ -37,8 +37,16 @@ const DRAIN_FOR: Duration = Duration::from_secs(5);
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(super) enum Call {
-    Create { namespace: String, name: String },
+    Create {
+        namespace: String,
+        name: String,
+    },
+    /// From level 5 on, the data stays until all members have confirmed that it is unused.
     Remove(u64),
+    /// Level 5: deletes the data without asking the members.
+    Purge(u64),
+    /// Level 5: fails if the copy is missing.
+    Check(u64),
     Move(u64, NodeId),
     Measure(Vec<u64>),
 }
@@ -52,6 +60,7 @@ pub(crate) fn routes() -> Router<Service> {
         .route(transfer::RECEIVE_PATH, get(receiving))
         .route("/v1/local/volumes/export/{id}", get(exporting))
         .route("/v1/local/volumes/import/{namespace}/{name}", post(importing))
+        .route("/v1/local/volumes/refill/{id}/{replace}", post(refilling))
 }
 
 fn unreachable(error: &PeerError) -> ServiceError {
@@ -88,21 +97,20 @@ async fn perform(service: &Service, call: Call) -> Result<Sizes, ServiceError> {
     match call {
         Call::Create { namespace, name } => {
             change(service, VolumeChange::Create { namespace, name, is_import: false }).await?;
+            directories::survey(service).await;
         }
-        Call::Remove(id) => change(service, VolumeChange::Remove(id)).await?,
+        Call::Remove(id) => removal::retire(service, id).await?,
+        Call::Purge(id) => {
+            let _already_removed = directories::check(service, id).await;
+            change(service, VolumeChange::Remove(id)).await?;
+        }
+        Call::Check(id) => _ = directories::open(service, id).await?,
         Call::Move(id, to) => change(service, VolumeChange::Move(id, to)).await?,
         Call::Measure(ids) => {
             for id in ids {
-                let Ok(name) = directory(service, id).await else { continue };
-                let store = service.runtime.volume_store();
-                match blocking(move || runtime::volume::disk_usage(store.open(&name)?.as_fd()))
-                    .await
-                {
-                    Err(error) if error.kind() == io::ErrorKind::NotFound => {
-                        _ = sizes.insert(id, 0)
-                    }
-                    bytes => sizes.extend(bytes.ok().map(|bytes| (id, bytes))),
-                }
+                let Ok(root) = directories::open(service, id).await else { continue };
+                let bytes = blocking(move || runtime::volume::disk_usage(root.as_fd())).await;
+                sizes.extend(bytes.ok().map(|bytes| (id, bytes)));
             }
         }
     }
@@ -135,14 +143,12 @@ pub(super) async fn export(
             response.map_err(|error| unreachable(&error))?.into_body(),
         )));
     }
-    let (name, store) = (directory(service, id).await?, service.runtime.volume_store());
+    let root = directories::open(service, id).await?;
     let (pieces, mut queue) = mpsc::channel(4);
     service.tasks.spawn_blocking(move || {
         let output = BufWriter::with_capacity(PIECE_BYTES, Pieces(&pieces));
-        if let Err(error) =
-            store.create(&name).and_then(|it| runtime::volume::export(it.as_fd(), output))
-        {
-            tracing::warn!(%error, volume = name, "an export is incomplete");
+        if let Err(error) = runtime::volume::export(root.as_fd(), output) {
+            tracing::warn!(%error, copy = id, "an export is incomplete");
             let _disconnected = pieces.blocking_send(Err(error));
         }
     });
@@ -217,28 +223,23 @@ pub(super) async fn import(
         let mut own =
             core.volume_copies().iter().filter(|(_, it)| it.state == CopyState::Incoming(node));
         let found = own.find(|(_, it)| it.name == named && it.namespaces.contains(&of));
-        found.map(|(directory, copy)| (directory.clone(), copy.id))
+        found.map(|(_, copy)| copy.id)
     };
     // The id is not known in advance, so housekeeping is held off until the copy is locked.
     let starting = service.busy_copies.starting.lock().await;
     change(service, VolumeChange::Create { namespace, name, is_import: true }).await?;
     let found = service.agent.look(find).await?;
-    let locked =
-        found.and_then(|(directory, id)| Some((directory, id, service.busy_copies.lock(id)?)));
-    let (directory, id, _lock) =
-        locked.ok_or_else(|| disk_error(&io::Error::other("it was removed")))?;
+    let locked = found.and_then(|id| Some((id, service.busy_copies.lock(id)?)));
+    let (id, _lock) = locked.ok_or_else(no_copy)?;
     drop(starting);
-    let (store, input) =
-        (service.runtime.volume_store(), SyncIoBridge::new(StreamReader::new(archive)));
-    let unpack = move || runtime::volume::import(store.create(&directory)?.as_fd(), input);
+    let (root, input) =
+        (directories::open(service, id).await?, SyncIoBridge::new(StreamReader::new(archive)));
+    let unpack = move || runtime::volume::import(root.as_fd(), input);
     match blocking(unpack).await {
         Ok(()) => change(service, VolumeChange::Accept(id)).await,
         Err(error) => {
             change(service, VolumeChange::Remove(id)).await?;
-            let complaint = Complaint::new("bad_archive", "cannot import the volume")
-                .because(error)
-                .hint("pass a tar archive, such as the output of `starling volume export`");
-            Err(ServiceError::invalid(complaint))
+            Err(bad_archive(&error))
         }
     }
 }
@@ -250,4 +251,30 @@ async fn importing(
 ) -> Result<Json<()>, ServiceError> {
     let archive = drain_on_drop(&service, stream_of(body));
     import(&service, service.facts.node, name, archive).await.map(Json)
+}
+
+/// Runs [`directories::refill`] on the copy's node.
+pub(super) async fn refill(
+    service: &Service,
+    node: NodeId,
+    (id, replace): (u64, bool),
+    archive: ByteStream,
+) -> Result<Vec<String>, ServiceError> {
+    if node == service.facts.node {
+        let archive = SyncIoBridge::new(StreamReader::new(archive));
+        return directories::refill(service, (id, replace), archive).await;
+    }
+    let path = format!("/v1/local/volumes/refill/{id}/{replace}");
+    let reply = peer::upload(service, node, &path, archive, Duration::MAX).await;
+    let (status, body) = reply.map_err(|error| unreachable(&error))?;
+    decode_reply(status, &body)
+}
+
+async fn refilling(
+    State(service): State<Service>,
+    Path(copy): Path<(u64, bool)>,
+    body: Body,
+) -> Result<Json<Vec<String>>, ServiceError> {
+    let archive = drain_on_drop(&service, stream_of(body));
+    refill(&service, service.facts.node, copy, archive).await.map(Json)
 }

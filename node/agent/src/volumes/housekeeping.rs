@@ -3,14 +3,13 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use gossip_core::volume::{CopyState, Creator, VolumeCopy};
+use gossip_core::volume::{CopyState, VolumeCopy};
 use starling_core::Core;
 use starling_core::effect::VolumeChange;
 
-use super::{blocking, change, disk_error, durable_copies, summary};
+use super::{blocking, change, directories, disk_error, durable_copies, summary};
 use crate::service::Service;
 use crate::service::error::ServiceError;
-use crate::tasks::storage;
 
 /// The least time between two checks. It adds to the downtime of a move.
 const INTERVAL: Duration = Duration::from_millis(50);
@@ -26,21 +25,25 @@ enum Chore {
 fn chore(core: &Core, directory: &str, copy: &VolumeCopy) -> Option<Chore> {
     let twin = |node| core.state().node(node)?.volumes.values().find(|it| it.id == copy.id);
     let remove = Chore::Change(VolumeChange::Remove(copy.id));
-    match (&copy.state, &copy.creator) {
-        (CopyState::Deleting, _) => Some(Chore::Delete(directory.to_owned())),
-        (_, Creator::Anonymous { origin, .. }) if storage::is_unused(core, *origin) => Some(remove),
+    match &copy.state {
+        CopyState::Deleting if !copy.unconfirmed.is_empty() => None,
+        // Whatever is in the place of a missing copy is not this volume's to delete.
+        CopyState::Deleting if copy.missing.is_some() => {
+            Some(Chore::Change(VolumeChange::Forget(BTreeSet::from([copy.id]))))
+        }
+        CopyState::Deleting => Some(Chore::Delete(directory.to_owned())),
         // The import was interrupted, or else it would hold the lock.
-        (CopyState::Incoming(from), _) if *from == core.me() => Some(remove),
-        (CopyState::Incoming(from), _) => {
+        CopyState::Incoming(from) if *from == core.me() => Some(remove),
+        CopyState::Incoming(from) => {
             let source = twin(from).filter(|source| source.moves >= copy.moves)?;
             if source.state == CopyState::HandedOver(core.me()) {
                 return Some(Chore::Change(VolumeChange::Accept(copy.id)));
             }
             (source.state.target() != Some(core.me())).then_some(remove)
         }
-        (CopyState::HandedOver(to), _) => {
+        CopyState::HandedOver(to) => {
             let mut later = core.state().nodes().filter_map(|(node, _)| twin(node));
-            if later.any(|it| it.epoch > copy.epoch && it.state.is_usable()) {
+            if later.any(|it| it.epoch > copy.epoch && it.is_usable()) {
                 return Some(remove);
             }
             let (ids, error) = (BTreeSet::from([copy.id]), "the target was removed".to_owned());
@@ -87,8 +90,15 @@ async fn perform(service: &Service, id: u64) -> Result<(), ServiceError> {
     match service.agent.look(decide).await? {
         Some(Chore::Delete(directory)) => {
             let store = service.runtime.volume_store();
-            blocking(move || store.remove(&directory)).await.map_err(|it| disk_error(&it))?;
+            blocking(move || store.remove(&directory))
+                .await
+                .map_err(|it| disk_error(service, &it))?;
             change(service, VolumeChange::Forget(BTreeSet::from([id]))).await
+        }
+        // The source deletes its data once this copy is accepted, unless it is marked as missing.
+        Some(Chore::Change(accept @ VolumeChange::Accept(_))) => {
+            directories::check(service, id).await?;
+            change(service, accept).await
         }
         Some(Chore::Change(next)) => change(service, next).await,
         None => Ok(()),

@@ -4,7 +4,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::{self, BufReader, BufWriter};
-use std::os::fd::AsFd;
+use std::os::fd::{AsFd, OwnedFd};
 use std::time::Duration;
 
 use futures::future::try_join_all;
@@ -23,7 +23,7 @@ use tokio_util::io::SyncIoBridge;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::AbortOnDropHandle;
 
-use super::{blocking, change, directory, durable_copies, summary};
+use super::{blocking, change, directories, durable_copies, summary};
 use crate::peer::{self, frames};
 use crate::service::Service;
 use crate::tasks::machine;
@@ -205,6 +205,10 @@ async fn send(service: &Service, batch: &Batch) -> Result<(), String> {
         }
     }
     try_join_all(links.into_iter().map(|link| link.pass(true))).await?;
+    // A directory that was deleted during the move would have arrived as a valid, empty one.
+    for id in batch.ids() {
+        directories::open(service, id).await.map_err(summary)?;
+    }
     change(service, VolumeChange::HandOver(batch.ids())).await.map_err(summary)
 }
 
@@ -240,13 +244,13 @@ impl Link {
         frames::write(&mut stream, header).await.map_err(|error| error.to_string())?;
         let reply: io::Result<Result<(), String>> = frames::read(&mut stream).await;
         reply.map_err(|error| error.to_string())??;
-        let name = directory(service, header.copy.id).await.map_err(summary)?;
+        let root = directories::open(service, header.copy.id).await.map_err(summary)?;
         let (store, (input, output, pump)) = (service.runtime.volume_store(), bridge(stream));
         let start = move || {
             let scratch = [store.scratch_file()?, store.scratch_file()?];
-            Sender::start(store.create(&name)?, input, output, scratch)
+            Sender::start(root, input, output, scratch)
         };
-        Ok(Self { sender: blocking(start).await.map_err(|error| error.to_string())?, pump })
+        Ok(Self { sender: blocking(start).await.map_err(pass_error)?, pump })
     }
 
     async fn pass(self, verify: bool) -> Result<Self, String> {
@@ -258,7 +262,15 @@ impl Link {
             }
             Err(error) => Err(error),
         };
-        Ok(Self { sender: blocking(pass).await.map_err(|error| error.to_string())?, pump })
+        Ok(Self { sender: blocking(pass).await.map_err(pass_error)?, pump })
+    }
+}
+
+/// The receiver's errors arrive as text that names it, so a system error is the source's.
+fn pass_error(error: io::Error) -> String {
+    match error.raw_os_error() {
+        Some(_) => format!("on the source's disk: {error}"),
+        None => error.to_string(),
     }
 }
 
@@ -278,11 +290,11 @@ pub(super) async fn receive(service: &Service, connection: OnUpgrade) -> io::Res
     let (from, superseded) = (header.from, service.busy_copies.begin_transfer(header.copy.id));
     let prepared = prepare(service, header, &superseded).await;
     frames::write(&mut stream, &prepared.as_ref().map(|_| ())).await?;
-    let (name, lock) = prepared.map_err(io::Error::other)?;
-    let (store, (input, output, pump)) = (service.runtime.volume_store(), bridge(stream));
+    let (root, lock) = prepared.map_err(io::Error::other)?;
+    let (input, output, pump) = bridge(stream);
     let received = blocking(move || {
         let _lock = lock;
-        runtime::volume::receive(store.create(&name)?.as_fd(), input, output)
+        runtime::volume::receive(root.as_fd(), input, output)
     });
     let result = tokio::select! {
         result = received => result,
@@ -299,7 +311,7 @@ async fn prepare(
     service: &Service,
     header: Header,
     superseded: &CancellationToken,
-) -> Result<(String, super::CopyLock), String> {
+) -> Result<(OwnedFd, super::CopyLock), String> {
     let Header { from, copy, images } = header;
     let (id, moves, store) = (copy.id, copy.moves, service.runtime.volume_store());
     let take_lock = || superseded.run_until_cancelled(service.busy_copies.wait_for_lock(id));
@@ -324,9 +336,11 @@ async fn prepare(
     }
     let lock = take_lock().await.ok_or(SUPERSEDED)?;
     let incoming = move |core: &Core, _| {
-        let (name, copy) = core.volume_copies().iter().find(|(_, it)| it.id == id)?;
-        (copy.state == CopyState::Incoming(from) && copy.moves == moves).then(|| name.clone())
+        let mut own = core.volume_copies().values();
+        own.any(|copy| (copy.id, copy.state, copy.moves) == (id, CopyState::Incoming(from), moves))
     };
-    let name = service.agent.look(incoming).await.ok().flatten();
-    Ok((name.ok_or("the move was cancelled")?, lock))
+    if !service.agent.look(incoming).await.unwrap_or(false) {
+        return Err("the move was cancelled".to_owned());
+    }
+    Ok((directories::open(service, id).await.map_err(summary)?, lock))
 }

@@ -25,6 +25,7 @@ pub use self::translate::{
     Build, Condition, Content, PROJECT_LABEL, SERVICE_LABEL, Site, Stack, StackJob, StackObject,
 };
 pub use self::yaml::{Document, documents};
+use crate::file::resources::ProfileNeeds;
 use crate::frameworks::json::{entries, items};
 use crate::job::mounts::in_full;
 use crate::types::Complaint;
@@ -64,6 +65,7 @@ pub struct Project {
     pub warnings: Vec<String>,
     /// The services that are defined, but whose profiles are off.
     pub disabled: BTreeSet<String>,
+    profile_needs: ProfileNeeds,
     document: Document,
     variables: Variables,
 }
@@ -88,6 +90,15 @@ pub(crate) fn invalid(why: impl ToString) -> Complaint {
     Complaint::new("bad_file", "invalid Compose file").because(why)
 }
 
+/// The cluster's name for a network, volume, secret or config of a project.
+fn full_name(project: &str, key: &str, resource: &Value) -> String {
+    match resource["name"].as_str() {
+        Some(name) => name.to_owned(),
+        None if resource["external"] == true => key.to_owned(),
+        None => format!("{project}_{key}"),
+    }
+}
+
 struct Loader<'a> {
     files: Files<'a>,
     reads: usize,
@@ -108,9 +119,11 @@ impl Project {
             directory,
             warnings: Vec::new(),
             disabled: BTreeSet::new(),
+            profile_needs: ProfileNeeds::default(),
             document,
             variables,
         };
+        project.profile_needs = project.needs_of_profiles();
         project.select(options);
         project.complete(&mut loader)?;
         project.warnings = loader.warnings;
@@ -163,16 +176,46 @@ impl Project {
         entries(&self.document.value["services"])
     }
 
-    /// Drops the services whose profiles are off.
-    fn select(&mut self, options: &Options) {
-        let listed = self.variables.get("COMPOSE_PROFILES").filter(|_| options.profiles.is_empty());
+    /// The name of the image that is built for a service that names none.
+    fn built_image(&self, service: &str) -> String {
+        format!("{}-{}", self.name, service.to_lowercase())
+    }
+
+    fn needs_of_profiles(&self) -> ProfileNeeds {
+        let mut needs = ProfileNeeds { project: self.name.clone(), ..ProfileNeeds::default() };
+        for (name, service) in self.services().filter(|it| items(&it.1["profiles"]).count() > 0) {
+            let image = service["image"].as_str().map(str::to_owned);
+            needs.images.insert(image.unwrap_or_else(|| self.built_image(name)));
+            let binds = items(&service["volumes"]).filter(|mount| mount["type"] == "bind");
+            needs.volumes.extend(binds.filter_map(|mount| {
+                Some(mounts::seed_volume(
+                    &self.name,
+                    &self.directory,
+                    mount["source"].as_str()?.as_ref(),
+                ))
+            }));
+            for (kind, key) in canonical::references(service) {
+                let name = full_name(&self.name, &key, &self.document.value[kind][&key]);
+                match kind {
+                    "volumes" => needs.volumes.insert(name),
+                    "secrets" => needs.secrets.insert(name),
+                    "configs" => needs.configs.insert(name),
+                    _ => continue,
+                };
+            }
+        }
+        needs
+    }
+
+    /// The services that neither these profiles enable, nor those of these services.
+    pub fn disabled_by(&self, profiles: &[String], services: &[String]) -> BTreeSet<String> {
+        let listed = self.variables.get("COMPOSE_PROFILES").filter(|_| profiles.is_empty());
         let mut active: BTreeSet<_> =
-            options.profiles.iter().map(|it| json!(it)).map(|it| it.to_string()).collect();
+            profiles.iter().map(|it| json!(it)).map(|it| it.to_string()).collect();
         active.extend(
             listed.iter().flat_map(|it| it.split(',')).map(|it| json!(it.trim()).to_string()),
         );
-        let named =
-            options.services.iter().map(|name| &self.document.value["services"][name]["profiles"]);
+        let named = services.iter().map(|name| &self.document.value["services"][name]["profiles"]);
         active.extend(named.flat_map(items).map(Value::to_string));
         let is_off = |service: &Value| {
             let mut profiles = items(&service["profiles"]).peekable();
@@ -180,8 +223,12 @@ impl Project {
                 && !active.contains("\"*\"")
                 && !profiles.any(|it| active.contains(&it.to_string()))
         };
-        self.disabled =
-            self.services().filter(|(_, it)| is_off(it)).map(|(name, _)| name.clone()).collect();
+        self.services().filter(|(_, it)| is_off(it)).map(|(name, _)| name.clone()).collect()
+    }
+
+    /// Drops the services whose profiles are off.
+    fn select(&mut self, options: &Options) {
+        self.disabled = self.disabled_by(&options.profiles, &options.services);
         if let Some(services) = self.document.value["services"].as_object_mut() {
             services.retain(|name, _| !self.disabled.contains(name));
         }
@@ -239,11 +286,7 @@ impl Project {
                     .filter(Value::is_object)
                     .unwrap_or(json!({}));
                 if resource.get("name").is_none() {
-                    resource["name"] = if resource["external"] == true {
-                        json!(key)
-                    } else {
-                        json!(format!("{}_{key}", self.name))
-                    };
+                    resource["name"] = full_name(&self.name, key, &resource).into();
                 }
                 kept.insert(key.clone(), resource);
             }

@@ -32,6 +32,25 @@ pub struct NeededVolume {
     pub beside: Option<BTreeSet<String>>,
 }
 
+/// What the services with a profile refer to. It stays in use while their project has any job,
+/// although those services may have none.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(default)]
+pub struct ProfileNeeds {
+    pub namespace: String,
+    pub project: String,
+    pub volumes: BTreeSet<String>,
+    pub secrets: BTreeSet<String>,
+    pub configs: BTreeSet<String>,
+    pub images: BTreeSet<String>,
+}
+
+impl ProfileNeeds {
+    pub fn is_empty(&self) -> bool {
+        [&self.volumes, &self.secrets, &self.configs, &self.images].iter().all(|all| all.is_empty())
+    }
+}
+
 /// Which existing jobs are stopped and started again, as Docker Compose does.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "kebab-case")]

@@ -82,6 +82,7 @@ impl Core {
 
     /// That is over once half of the others have told it of their jobs, and none of those lacks a word.
     pub(super) fn tick_restored(&mut self) {
+        self.cluster.finish_recall(&mut self.outbox);
         let Some(restored) = self.cluster.restored().filter(|_| self.cluster.twin().is_none())
         else {
             return;

@@ -18,6 +18,9 @@ impl Core {
         let mut has_voted = false;
         for job in due {
             self.outbox.begin_reconcile(now, job);
+            if self.jobs.merges.write(&self.cluster, now, job, &mut self.outbox) {
+                continue;
+            }
             has_voted |=
                 self.with_leases(|it, cluster, out| it.look_at_panel(cluster, now, &job, out));
             self.with_allocations(|it, cx, out| it.look_at_holdings(cx, now, dice, &job, out));

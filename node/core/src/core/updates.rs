@@ -51,6 +51,9 @@ impl Core {
                 &mut self.outbox,
             );
         }
+        if let Update::Card(card) | Update::Opened { card, .. } = &update {
+            self.recall_volumes(log, card);
+        }
         if let Update::Intent { job, intent } = &update
             && !intent.is_live()
             && self.cluster.state().job(job).is_some_and(gossip_core::intent::JobIntent::is_live)

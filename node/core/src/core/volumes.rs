@@ -2,18 +2,20 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use gossip_core::fact::{Entry, Record};
+use gossip_core::fact::{Entry, NodeCard, Record};
 use gossip_core::id::NodeId;
+use gossip_core::log::LogId;
 use gossip_core::slot::SlotId;
 use gossip_core::spec::JobSpec;
 use gossip_core::volume::Copies;
 
 use super::Core;
-use crate::effect::{Launch, Now};
+use crate::effect::Now;
 use crate::policy::volumes::copies::Volume;
 use crate::policy::volumes::records::{self, TaskEvent, VolumeChange};
-use crate::policy::volumes::{has_volumes, moves};
+use crate::policy::volumes::{has_volumes, moves, recovery};
 use crate::view::volume_views::VolumeView;
+use crate::worker::ledger::AllocationId;
 
 impl Core {
     /// All volumes of the cluster.
@@ -26,13 +28,11 @@ impl Core {
         &self.cluster.card().volumes
     }
 
-    /// The directory of each named volume of a launch.
-    pub fn volume_directories(&self, launch: &Launch) -> BTreeMap<String, String> {
-        let spec = self.cluster.state().spec(&launch.generation.spec);
-        let volumes = spec.map(|spec| Volume::of_slot(&self.cluster, spec, &launch.id.slot));
-        let directory =
-            |it: Volume<'_>| Some((it.name().to_owned(), it.local_copy()?.directory.to_owned()));
-        volumes.into_iter().flatten().filter_map(directory).collect()
+    /// The id of the copy that an allocation mounts, for each of its recorded volumes.
+    pub fn mounted_copies(&self, id: &AllocationId) -> Option<BTreeMap<String, u64>> {
+        let spec = self.cluster.state().spec(&self.allocations().get(id)?.generation.spec)?;
+        let copy = |it: Volume<'_>| Some((it.name().to_owned(), it.local_copy()?.copy.id));
+        Volume::of_slot(&self.cluster, spec, &id.slot).into_iter().map(copy).collect()
     }
 
     /// Whether a task of this node has one of these copies.
@@ -77,7 +77,7 @@ impl Core {
         if self.cluster.is_rescued() {
             return;
         }
-        self.cluster.set_volumes(records::adopted(&self.cluster, found));
+        self.cluster.set_volumes(recovery::adopted(&self.cluster, found));
         for it in self.worker.allocations.all().values() {
             let spec = self.cluster.state().spec(&it.generation.spec).filter(|it| has_volumes(it));
             let Some(spec) = spec else { continue };
@@ -88,6 +88,20 @@ impl Core {
                 let copies = records::after_task(self.view(), now.wall, task, TaskEvent::Claimed);
                 self.cluster.set_volumes(copies);
             }
+        }
+        if self.cluster.is_restored() {
+            let mut copies = self.volume_copies().clone();
+            copies.values_mut().for_each(recovery::assume_written);
+            self.cluster.set_volumes(copies);
+        }
+    }
+
+    /// Takes over the volumes on a card that this node wrote after its backup was taken.
+    pub(super) fn recall_volumes(&mut self, log: LogId, card: &NodeCard) {
+        let Some(before) = self.cluster.replace_former_card(log, card) else { return };
+        let copies = recovery::recalled(self.volume_copies().clone(), &before, &card.volumes);
+        if self.cluster.set_volumes(copies) {
+            self.cluster.publish_card(&mut self.outbox);
         }
     }
 

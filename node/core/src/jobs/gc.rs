@@ -12,6 +12,8 @@ use gossip_core::fact::Entry;
 use gossip_core::id::JobId;
 use gossip_core::intent::Edit;
 use gossip_core::rendezvous;
+use gossip_core::spec::{CONTAINER_LABEL, JobKind};
+use gossip_core::state::State;
 
 use super::Jobs;
 use crate::cluster::Cluster;
@@ -70,7 +72,12 @@ pub(crate) fn look_at_remains(cluster: &Cluster, job: &JobId, out: &mut Outbox) 
 fn has_stopped_data(cluster: &Cluster, job: &JobId) -> bool {
     let is_stopped = cluster.state().job(job).is_some_and(|intent| intent.stopped);
     cluster.state().spec_of(job).is_some_and(|(_, spec)| {
-        spec.has_anonymous_volumes()
+        let can_resume = (spec.kind == JobKind::Service
+            || spec.schedule.is_some()
+            || spec.labels.contains_key(CONTAINER_LABEL))
+            && cluster.state().job(&State::successor(job)).is_none();
+        can_resume
+            || spec.has_anonymous_volumes()
             || (is_stopped && spec.groups.iter().any(|it| it.keeps_files()))
     })
 }

@@ -3,7 +3,7 @@
 //! Both are one append, so a crash cannot store the value and lose the updates. The core only ever
 //! sees the ciphertext of a secret.
 
-use gossip_core::fact::{Entry, Record};
+use gossip_core::fact::{Entry, RETENTION, Record};
 use gossip_core::id::JobId;
 use gossip_core::intent::Edit;
 use gossip_core::object::{Body, Object, ObjectKeys, ObjectName};
@@ -28,8 +28,10 @@ impl Jobs {
     ) -> Result<Vec<Entry>, Reply> {
         let id = body.object.id();
         let known = cluster.state().object(&id);
-        let restarts = match body.data {
-            Some(_) => restarts(cluster.state(), &body.object)?,
+        let (generation, bytes) = body.encode().map_err(invalid)?;
+        // Recreating an object restarts nothing: its users either have a value or wait for one.
+        let restarts = match body.data.as_ref().and(known).and_then(Object::current) {
+            Some(_) => restarts(cluster.state(), &body.object, generation)?,
             None => Vec::new(),
         };
         if body.counter != known.map_or(1, Object::next_counter)
@@ -38,7 +40,6 @@ impl Jobs {
         {
             return Err(Reply::ChangedBefore { job: id.0 });
         }
-        let (generation, bytes) = body.encode().map_err(invalid)?;
         let over = known.into_iter().flat_map(Object::heads).map(|(version, _)| version).collect();
         let mut entries = vec![Entry::Fact(Record::ObjectBody(bytes))];
         entries.extend(keys.map(Record::ObjectKeys).map(Entry::Fact));
@@ -55,13 +56,21 @@ impl Jobs {
 fn restarts(
     state: &State,
     object: &ObjectName,
+    version: Generation,
 ) -> Result<Vec<(JobId, Generation, Vec<u8>)>, Reply> {
     let mut all = Vec::new();
     for (job, _) in state.services().filter(|(_, spec)| spec.objects().any(|it| it == *object)) {
         let intent = state.job(job).filter(|it| it.latest().count() == 1);
         let Some(current) = intent.and_then(|it| it.generation()) else { continue };
-        let Some(mut spec) = state.spec(&current.spec).cloned() else { continue };
+        let Some(old) = state.spec(&current.spec) else { continue };
+        let mut spec = old.clone();
         spec.update.anew = spec.update.anew.wrapping_add(1);
+        spec.update.went_back = None;
+        if state.level() >= RETENTION {
+            spec.set_versions(
+                |name| if name == object { Some(version) } else { old.version_of(name) },
+            );
+        }
         let (spec, blob) = spec.to_blob().map_err(invalid)?;
         all.push((*job, Generation { counter: current.counter.saturating_add(1), spec }, blob));
     }

@@ -179,7 +179,14 @@ pub(crate) fn has_successor(
         && bears(view.cluster, holder, slot, next);
     // A replica that waits for its node takes no other node and preempts nothing.
     if let Some(home) = volumes::required_home(view.cluster, slot) {
-        return is_there && home == *holder;
+        let can_follow = || {
+            !(old.writes_host_paths() && next.writes_host_paths())
+                && view.cluster.state().spec(&new.spec).is_some_and(|spec| !spec.global)
+                && !view.cluster.is_lost(&home)
+                && would_take(view, &home, slot, next)
+        };
+        return volumes::unavailable(view.cluster, slot).is_none()
+            && if home == *holder { is_there } else { can_follow() };
     }
     let is_global = view.cluster.state().spec(&new.spec).is_some_and(|spec| spec.global);
     if !is_global && volumes::successor_stays(view.cluster, holder, slot, (old, next)) {

@@ -12,6 +12,7 @@ pub(crate) mod copies;
 pub(crate) mod creation;
 pub(crate) mod moves;
 pub(crate) mod records;
+pub(crate) mod recovery;
 
 use std::collections::BTreeSet;
 
@@ -52,7 +53,12 @@ pub(crate) fn written_by<'a>(
 
 /// The only node that may run the slot, whether or not that node is reachable or has capacity.
 pub(crate) fn required_home(cluster: &Cluster, slot: &SlotId) -> Option<NodeId> {
-    let (_, spec) = cluster.state().spec_of(&slot.job).filter(|(_, it)| !it.global)?;
+    let (_, spec) = cluster.state().spec_of(&slot.job)?;
+    if spec.global {
+        let volumes = Volume::of_slot(cluster, spec, slot);
+        let mut single = volumes.iter().filter(|it| it.is_shared() && it.live().count() == 1);
+        return single.find_map(|volume| Some(binding_copy(cluster, volume, spec, slot)?.home()));
+    }
     volume_home(cluster, slot, spec).or_else(|| {
         // A replica that shares this one's network could not follow it to another node.
         cluster.state().joining(spec).find_map(|(job, other)| {
@@ -86,12 +92,11 @@ fn binding_copy<'a>(
         let is_possible = || {
             let card = cluster.state().node(&home).zip(spec.group(&slot.group));
             !cluster.is_lost(&home)
-                && (!cluster.declines(&home) || !held.copy.state.is_usable())
+                && (!cluster.declines(&home) || !held.copy.is_usable())
                 && card.is_some_and(|(card, group)| group.may_be_on(&home, card))
         };
         let has_run_there = || last_placement(cluster, slot).is_some_and(|it| it.node == home);
-        !spec.abandons_volumes
-            || (is_possible() && !(held.copy.state.is_usable() && has_run_there()))
+        !spec.abandons_volumes || (is_possible() && !(held.copy.is_usable() && has_run_there()))
     })
 }
 
@@ -219,6 +224,18 @@ pub(crate) fn obstacle(cluster: &Cluster, spec: &JobSpec, slot: &SlotId) -> Opti
             cluster.node_name(&home)
         ));
     }
+    if spec.has_anonymous_volumes()
+        && !volumes.iter().any(Volume::is_anonymous)
+        && let Some(reason) = creation::restore_in_progress(cluster)
+    {
+        return Some(reason);
+    }
+    let mut new = volumes.iter().filter(|it| !it.is_cache() && it.for_slot(spec, slot).is_none());
+    if let Some(reason) = new.find_map(|volume| {
+        creation::obstacle(cluster, &slot.job, volume).filter(|_| volume.local_copy().is_none())
+    }) {
+        return Some(reason);
+    }
     volumes.iter().filter(|_| unstated.is_none()).find_map(|volume| {
         let name = volume.name();
         let has_any_here = || volume.live().any(|it| it.home() == me);
@@ -227,6 +244,9 @@ pub(crate) fn obstacle(cluster: &Cluster, spec: &JobSpec, slot: &SlotId) -> Opti
         match (home, volume.local_copy()) {
             (Some(held), _) if held.home() != me => {
                 Some(format!("volume {name} is on {}", cluster.node_name(&held.home())))
+            }
+            (_, Some(own)) if own.copy.missing.is_some() => {
+                missing_reason(cluster, &spec.namespace, &own)
             }
             (_, Some(own)) if own.copy.state.is_usable() => None,
             (Some(_), _) | (_, Some(_)) => {
@@ -239,37 +259,67 @@ pub(crate) fn obstacle(cluster: &Cluster, spec: &JobSpec, slot: &SlotId) -> Opti
 }
 
 /// Whether an allocation of this node must stop, because a copy that it uses is in the last phase
-/// of a move or was abandoned.
+/// of a move, was abandoned or is missing.
 pub(crate) fn is_withdrawn(cluster: &Cluster, it: &Allocation) -> bool {
     let spec = cluster.state().spec(&it.generation.spec).filter(|it| has_volumes(it));
     let volumes = spec.map(|spec| Volume::of_slot(cluster, spec, &it.id.slot)).unwrap_or_default();
     volumes.iter().any(|volume| match volume.local_copy() {
+        Some(own) if own.copy.missing.is_some() => true,
         Some(own) => matches!(own.copy.state, CopyState::Frozen(_) | CopyState::HandedOver(_)),
         None => volume.copies.iter().any(|it| it.holder == cluster.me()),
     })
 }
 
+/// Describes a missing copy, with the commands that resolve it.
+pub(crate) fn missing_reason(
+    cluster: &Cluster,
+    namespace: &str,
+    held: &Held<'_>,
+) -> Option<String> {
+    let (cause, node) = (held.copy.missing?, cluster.node_name(&held.holder));
+    let volume = gossip_core::spec::reference(namespace, &held.copy.name);
+    Some(format!(
+        "volume {volume} is missing on {node}: {cause}; put DATA/run/volumes/{} back, refill it \
+         with `starling volume import {volume}`, or start empty with `starling volume abandon \
+         {volume}`",
+        held.directory
+    ))
+}
+
+/// Why no node at all can give the slot the volumes of its newest spec.
+pub(crate) fn unavailable(cluster: &Cluster, slot: &SlotId) -> Option<String> {
+    let (_, spec) = cluster.state().spec_of(&slot.job).filter(|(_, spec)| has_volumes(spec))?;
+    let (volumes, home) = (Volume::of_slot(cluster, spec, slot), required_home(cluster, slot)?);
+    let mut held = volumes.iter().filter_map(|volume| binding_copy(cluster, volume, spec, slot));
+    held.find_map(|held| {
+        let volume = gossip_core::spec::reference(&spec.namespace, &held.copy.name);
+        if held.copy.missing.is_some() {
+            missing_reason(cluster, &spec.namespace, &held)
+        } else if held.home() != home {
+            let node = cluster.node_name(&home);
+            Some(format!(
+                "its volumes are on different nodes; run `starling volume move {volume} {node}`"
+            ))
+        } else {
+            (!held.copy.is_usable())
+                .then(|| format!("waiting for volume {volume}, which is being moved or imported"))
+        }
+    })
+}
+
 /// Explains a wait for the home node, with the command that ends it.
 pub(crate) fn wait_reason(cluster: &Cluster, slot: &SlotId, home: &NodeId) -> String {
+    if let Some(reason) = unavailable(cluster, slot) {
+        return reason;
+    }
     let name = cluster.node_name(home);
     if let Some((_, spec)) = cluster.state().spec_of(&slot.job) {
         let volumes = Volume::of_slot(cluster, spec, slot);
         let held: Vec<_> = volumes.iter().filter_map(|it| it.for_slot(spec, slot)).collect();
         let reference =
             |it: &Held<'_>| gossip_core::spec::reference(&spec.namespace, &it.copy.name);
-        if let Some(apart) = held.iter().find(|it| it.home() != *home) {
-            let volume = reference(apart);
-            return format!(
-                "its volumes are on different nodes; run `starling volume move {volume} {name}`"
-            );
-        }
         if let Some(volume) = held.first().map(reference) {
             let (state, next) = match cluster.is_lost(home) {
-                _ if held.iter().any(|it| !it.copy.state.is_usable()) => {
-                    return format!(
-                        "waiting for volume {volume}, which is being moved or imported"
-                    );
-                }
                 true => (
                     " and is unreachable",
                     format!(

@@ -85,7 +85,8 @@ impl View<'_> {
                     "which keeps running until another node runs its replacement (start-first)";
                 return (format!("{copy}, {waits}"), false);
             }
-            if let Some(why) = placer::update_blocker(self.cluster, &slot.job) {
+            let blocker = placer::update_blocker(self.cluster, &slot.job);
+            if let Some(why) = blocker.or_else(|| volumes::unavailable(self.cluster, slot)) {
                 return (format!("{copy}, which keeps running: {why}"), true);
             }
             let is_told = self.cluster.state().node(node).is_some_and(|card| card.cordoned);

@@ -1,17 +1,17 @@
 //! Volumes as users see them.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
 use gossip_core::id::NodeId;
 use gossip_core::moment::WallTime;
 use gossip_core::object::{Kind, Object, ObjectName};
 use gossip_core::spec::{DEFAULT_NAMESPACE, reference};
-use gossip_core::volume::{CopyState, Creator, VolumeSettings};
+use gossip_core::volume::{self, CopyState, VolumeSettings};
 use serde::{Deserialize, Serialize};
 
 use super::View;
-use crate::policy::job_status;
 use crate::policy::volumes::copies::{self, Held, Volume};
+use crate::policy::volumes::missing_reason;
 
 /// A volume and its copies.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
@@ -22,7 +22,10 @@ pub struct VolumeView {
     pub anonymous: bool,
     /// Whether its settings were changed concurrently.
     pub conflict: bool,
-    /// The active jobs that name it. An anonymous volume is used until its job is removed.
+    /// Whether it should be one volume, but has several copies that tasks use.
+    #[serde(default)]
+    pub split: bool,
+    /// Everything that can run again and refers to it. The agent fills this in.
     pub used_by: BTreeSet<String>,
     pub copies: Vec<CopyView>,
 }
@@ -37,8 +40,11 @@ pub struct CopyView {
     pub reachable: bool,
     pub replicas: BTreeSet<u32>,
     pub state: CopyRole,
+    /// Whether it is one of a global service's copies, which no other job follows.
+    #[serde(default)]
+    pub per_node: bool,
     pub moving_to: Option<String>,
-    /// Why the last move failed, or is being retried.
+    /// Why it is missing, or why the last move failed or is being retried.
     pub error: Option<String>,
     /// The directory's name under `DATA/run/volumes`.
     pub directory: String,
@@ -57,6 +63,8 @@ pub enum CopyRole {
     Diverged,
     /// It is incomplete, or left over from a move.
     Moving,
+    /// Tasks need it, but its data is not on the disk.
+    Missing,
 }
 
 impl VolumeView {
@@ -66,54 +74,55 @@ impl VolumeView {
 }
 
 impl CopyView {
+    /// Whether tasks run in it or wait for it.
+    pub fn is_needed(&self) -> bool {
+        matches!(self.state, CopyRole::Current | CopyRole::Missing)
+    }
+
     /// The id as nodes state it.
     pub fn key(&self) -> u64 {
         u64::from_str_radix(&self.id, 16).unwrap_or(0)
     }
 }
 
-impl View<'_> {
+impl<'a> View<'a> {
     /// All volumes. One that belongs to no namespace yet is listed in the default one.
     pub(crate) fn volume_views(self) -> Vec<VolumeView> {
         let state = self.cluster.state();
         let mut names = BTreeSet::new();
-        for Held { copy, .. } in
+        for Held { copy, directory, .. } in
             copies::all(self.cluster).filter(|it| it.copy.state != CopyState::Deleting)
         {
-            let default = copy.namespaces.is_empty().then_some(DEFAULT_NAMESPACE);
+            let default =
+                copy.namespaces.is_empty().then(|| self.namespace_of(directory)).flatten();
             let namespaces = copy.namespaces.iter().map(String::as_str).chain(default);
             names.extend(namespaces.map(|namespace| (namespace, copy.name.as_str())));
         }
         let objects = state.values::<VolumeSettings>(Kind::Volume);
         names.extend(objects.map(|(it, _)| (it.namespace.as_str(), it.name.as_str())));
-        let mut users = BTreeMap::<_, BTreeSet<_>>::new();
-        let wanted = state.jobs().filter_map(|(job, _)| Some((job, state.spec_of(job)?.1)));
-        let wanted = wanted.filter(|(job, _)| !job_status::is_over(self.cluster, job));
-        let claims = state.all_claims().filter(|(node, _)| !self.cluster.is_lost(node));
-        let running = claims.filter_map(|(_, it)| state.spec(&it.generation.spec));
-        for spec in wanted.map(|(_, spec)| spec).chain(running) {
-            for (name, _) in spec.groups.iter().flat_map(|group| group.volumes()) {
-                users.entry((spec.namespace.as_str(), name)).or_default().insert(spec.reference());
-            }
-        }
-        let view =
-            |key: (&str, &str)| self.volume_view(key, users.get(&key).cloned().unwrap_or_default());
-        names.into_iter().map(view).collect()
+        names.into_iter().map(|name| self.volume_view(name)).collect()
     }
 
-    fn volume_view(
-        self,
-        (namespace, name): (&str, &str),
-        mut used_by: BTreeSet<String>,
-    ) -> VolumeView {
+    /// Where an adopted directory is listed. `None` until a job or a volume has its namespace.
+    fn namespace_of(self, directory: &str) -> Option<&'a str> {
+        let Some(tag) = volume::parse_directory(directory).1 else {
+            return Some(DEFAULT_NAMESPACE);
+        };
+        let state = self.cluster.state();
+        let cards = state.nodes().chain(state.former_nodes()).map(|(_, card)| card);
+        let of_copies = cards.flat_map(|card| card.volumes.values()).flat_map(|it| &it.namespaces);
+        let of_jobs = state.jobs().filter_map(|(job, _)| Some(&state.spec_of(job)?.1.namespace));
+        let mut known = of_copies.chain(of_jobs).map(String::as_str).chain([DEFAULT_NAMESPACE]);
+        known.find(|namespace| volume::namespace_tag(namespace) == tag)
+    }
+
+    fn volume_view(self, (namespace, name): (&str, &str)) -> VolumeView {
         let (state, volume) = (self.cluster.state(), Volume::find(self.cluster, namespace, name));
-        let listed = volume.copies.iter().filter(|it| it.copy.state != CopyState::Deleting);
-        for held in listed.clone() {
-            if let Creator::Anonymous { origin, .. } = &held.copy.creator {
-                let last = state.lineage(origin).pop();
-                used_by.extend(last.and_then(|job| Some(state.spec_of(&job)?.1.reference())));
-            }
-        }
+        let shadowed =
+            volume.shadowed.iter().filter(|it| self.namespace_of(it.directory) == Some(namespace));
+        let listed = volume.copies.iter().chain(shadowed);
+        let listed = listed.filter(|it| it.copy.state != CopyState::Deleting);
+        let copies: Vec<_> = listed.map(|held| self.copy_view(namespace, &volume, held)).collect();
         let object = state.object(&ObjectName::new(Kind::Volume, namespace, name).id());
         VolumeView {
             namespace: namespace.to_owned(),
@@ -121,23 +130,26 @@ impl View<'_> {
             cache: volume.is_cache(),
             anonymous: volume.is_anonymous(),
             conflict: object.is_some_and(Object::has_conflict),
-            used_by,
-            copies: listed.map(|held| self.copy_view(&volume, held)).collect(),
+            split: volume.is_shared() && copies.iter().filter(|it| it.is_needed()).count() > 1,
+            used_by: BTreeSet::new(),
+            copies,
         }
     }
 
-    fn copy_view(
-        self,
-        volume: &Volume<'_>,
-        Held { holder, directory, copy }: &Held<'_>,
-    ) -> CopyView {
+    fn copy_view(self, namespace: &str, volume: &Volume<'_>, held: &Held<'_>) -> CopyView {
+        let Held { holder, directory, copy } = held;
         let is_this = |it: Held<'_>| it.holder == *holder && it.copy.id == copy.id;
         let is_chosen = |index: &u32| volume.for_replica(*index, None).is_some_and(is_this);
+        let is_needed = match volume.is_cache() || held.is_per_node() {
+            true => volume.live().any(is_this),
+            false => copy.replicas.iter().any(is_chosen),
+        };
         let state = match copy.state {
+            _ if volume.is_orphaned(copy) => CopyRole::Diverged,
             CopyState::Incoming(_) | CopyState::HandedOver(_) => CopyRole::Moving,
-            _ if volume.is_local() && volume.live().any(is_this) => CopyRole::Current,
-            _ if copy.replicas.iter().any(is_chosen) => CopyRole::Current,
-            _ => CopyRole::Diverged,
+            _ if !is_needed => CopyRole::Diverged,
+            _ if copy.missing.is_some() => CopyRole::Missing,
+            _ => CopyRole::Current,
         };
         CopyView {
             id: format!("{:016x}", copy.id),
@@ -147,7 +159,8 @@ impl View<'_> {
             replicas: copy.replicas.clone(),
             state,
             moving_to: copy.state.target().map(|to| self.cluster.node_name(&to)),
-            error: copy.error.clone(),
+            per_node: held.is_per_node(),
+            error: missing_reason(self.cluster, namespace, held).or_else(|| copy.error.clone()),
             directory: (*directory).to_owned(),
             created: copy.created,
             bytes: None,

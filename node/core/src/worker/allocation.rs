@@ -57,7 +57,7 @@ pub enum Cause {
     Parted,
     /// Another node has fewer copies.
     Moved,
-    /// Its volume is moving to another node, or was abandoned.
+    /// Its volume is moving to another node, was abandoned or is missing.
     VolumeWithdrawn,
 }
 
@@ -282,9 +282,9 @@ impl Allocation {
             (Some(Cause::Moved), _) => {
                 TaskEnd::Lost { reason: "rebalanced to a node with fewer replicas".to_owned() }
             }
-            (Some(Cause::VolumeWithdrawn), _) => {
-                TaskEnd::Lost { reason: "its volume was moved or abandoned".to_owned() }
-            }
+            (Some(Cause::VolumeWithdrawn), _) => TaskEnd::Lost {
+                reason: "its volume was moved or abandoned, or is missing".to_owned(),
+            },
             (None, end) => end,
         }
     }

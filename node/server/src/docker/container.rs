@@ -6,6 +6,7 @@ use std::sync::Arc;
 use gossip_core::id::JobId;
 use gossip_core::moment::WallTime;
 use gossip_core::object::Kind;
+pub(super) use gossip_core::spec::CONTAINER_LABEL as ID_LABEL;
 use gossip_core::spec::Streams;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
@@ -14,9 +15,6 @@ use starling_api::frameworks::inventory::{Attachment, Instance, Workload, is_hel
 
 use super::create::inherit::Inherited;
 use super::{Call, Refusal, entries, id_of};
-
-/// The label of a job that holds its container's id.
-pub(super) const ID_LABEL: &str = "starling.docker.id";
 
 /// The stored document of a container.
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -27,6 +25,9 @@ pub(super) struct Record {
     /// The node that it was created on, whose paths and ports it means.
     pub(super) node: String,
     pub(super) image_id: String,
+    /// The paths that its image declares as volumes, if its creator could read the image.
+    #[serde(default)]
+    pub(super) image_volumes: Option<BTreeSet<String>>,
     /// The body of the request that created it.
     pub(super) config: Value,
     #[serde(default)]

@@ -34,14 +34,17 @@ pub(super) async fn create(call: &Call) -> Reply {
         ));
     }
     // A caller that is limited to a namespace cannot look at images. Its start finds or pulls one.
-    let image_id = match call
+    let (image_id, image_volumes) = match call
         .service
         .inspect_image(&call.principal, Named { name: text(&config["Image"]).to_owned() })
         .await
         .map_err(Refusal::from)
     {
-        Ok(detail) => detail.image.id.to_string(),
-        Err(Refusal(StatusCode::FORBIDDEN, _)) => String::new(),
+        Ok(detail) => {
+            let paths = entries(&detail.config["config"]["Volumes"]).map(|(path, _)| path.clone());
+            (detail.image.id.to_string(), Some(paths.collect()))
+        }
+        Err(Refusal(StatusCode::FORBIDDEN, _)) => (String::new(), None),
         Err(Refusal(StatusCode::NOT_FOUND, _)) => {
             return Err(Refusal::missing("image", text(&config["Image"])));
         }
@@ -63,6 +66,7 @@ pub(super) async fn create(call: &Call) -> Reply {
         created: wall_now(),
         node: call.service.node().to_string(),
         image_id,
+        image_volumes,
         config,
         inherited,
         key: String::new(),

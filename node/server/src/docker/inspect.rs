@@ -1,9 +1,11 @@
 //! Describes containers, for `docker ps` and `docker inspect`.
 
-use gossip_core::container::{ContainerSpec, MountSpec, NetworkSpec};
+use gossip_core::container::{ContainerSpec, MountSpec, NetworkSpec, normalize_path};
 use gossip_core::spec::{JobKind, JobSpec, Program, Streams, TaskSpec};
+use gossip_core::volume::mount_name;
 use serde_json::{Map, Value, json};
 use starling_agent::event_loop::handle::wall_now;
+use starling_agent::tasks::storage::anonymous_volume;
 use starling_api::query::Named;
 use starling_api::times::{age, timestamp};
 
@@ -60,7 +62,32 @@ fn ports(it: &Container, own: Option<&ContainerSpec>) -> Vec<(u16, &'static str,
     published.chain(ingress).collect()
 }
 
-fn mounts(own: Option<&ContainerSpec>) -> Vec<Value> {
+/// Its anonymous volumes under the names by which Compose passes them to the next container.
+async fn anonymous_mounts(call: &Call, it: &Container) -> Option<Vec<MountSpec>> {
+    let job = &it.last.as_ref()?.writer;
+    let slot = it.task.as_ref().map(|task| task.view.slot.clone());
+    let slot = slot.or_else(|| job.spec.slots(&job.view.id).next())?;
+    let task = job.spec.group(&slot.group).filter(|_| !job.spec.global)?.tasks.first()?;
+    let own = task.run.container()?;
+    let declared = match it.record.as_ref().and_then(|record| record.image_volumes.clone()) {
+        None if task.has_image_volumes => call.service.image_volumes(task).await,
+        known => known,
+    };
+    let declared = declared.into_iter().flatten().map(|path| normalize_path(&path));
+    let explicit = own.mounts.iter().filter(|mount| mount.is_anonymous());
+    let targets = explicit
+        .map(|mount| (mount.target().to_owned(), !mount.is_kept()))
+        .chain(declared.filter(|path| !own.has_mount_at(path)).map(|path| (path, false)));
+    let origin = job.spec.origin().unwrap_or(job.view.id);
+    let mount = |(target, read_only): (String, bool)| {
+        let name = mount_name(&anonymous_volume(origin, (&slot.group, slot.index), &target));
+        MountSpec::Volume { name, target, read_only, options: Default::default() }
+    };
+    Some(targets.map(mount).collect())
+}
+
+async fn mounts(call: &Call, it: &Container, own: Option<&ContainerSpec>) -> Vec<Value> {
+    let anonymous = anonymous_mounts(call, it).await.unwrap_or_default();
     let one = |mount: &MountSpec| match mount {
         MountSpec::Bind { source, target, read_only, .. } => Some(json!({
             "Type": "bind",
@@ -70,7 +97,6 @@ fn mounts(own: Option<&ContainerSpec>) -> Vec<Value> {
             "Mode": "",
             "Propagation": "rprivate",
         })),
-        // Compose would pass the name of an anonymous volume to the next container.
         MountSpec::Volume { .. } if mount.is_anonymous() => None,
         MountSpec::Volume { name, target, read_only, .. } => Some(json!({
             "Type": "volume",
@@ -83,7 +109,7 @@ fn mounts(own: Option<&ContainerSpec>) -> Vec<Value> {
         })),
         MountSpec::Tmpfs { .. } => None,
     };
-    own.iter().flat_map(|it| &it.mounts).filter_map(one).collect()
+    own.iter().flat_map(|it| &it.mounts).chain(&anonymous).filter_map(one).collect()
 }
 
 /// The name of its network mode, and its networks by name.
@@ -133,11 +159,21 @@ fn argv(task: Option<&TaskSpec>) -> (Option<Vec<String>>, Vec<String>) {
     }
 }
 
-pub(super) fn summary(call: &Call, it: &Container) -> Value {
+/// The networks that it is connected to, by name.
+pub(super) fn connections(call: &Call, it: &Container) -> Map<String, Value> {
+    endpoints(call, it, main_task(spec(it).as_ref()).and_then(|task| task.run.container())).1
+}
+
+pub(super) async fn summaries(call: &Call, all: &[Container]) -> Vec<Value> {
+    futures::future::join_all(all.iter().map(|container| summary(call, container))).await
+}
+
+async fn summary(call: &Call, it: &Container) -> Value {
     let spec = spec(it);
     let (task, since) =
         (main_task(spec.as_ref()), it.task.as_ref().map_or(it.created(), |it| it.view.since));
     let (own, ago) = (task.and_then(|it| it.run.container()), age(wall_now(), since));
+    let mounts = mounts(call, it, own).await;
     let status = match (it.state(), health(it)) {
         ("running", Some("starting")) => format!("Up {ago} (health: starting)"),
         ("running", Some(health)) => format!("Up {ago} ({health})"),
@@ -170,7 +206,7 @@ pub(super) fn summary(call: &Call, it: &Container) -> Value {
         "Status": status,
         "HostConfig": { "NetworkMode": mode },
         "NetworkSettings": { "Networks": networks },
-        "Mounts": mounts(own),
+        "Mounts": mounts,
     })
 }
 
@@ -184,7 +220,7 @@ pub(super) async fn list(call: &Call) -> Reply {
         || limit.is_some()
         || !filters.values("status").is_empty()
         || !filters.values("exited").is_empty();
-    let is_wanted = |it: &&Container| {
+    let is_wanted = |it: &Container| {
         (with_ended || ["running", "paused", "restarting"].contains(&it.state()))
             && filters.any("id", |id| it.id.starts_with(id))
             && filters.has_name(&it.name)
@@ -207,11 +243,11 @@ pub(super) async fn list(call: &Call) -> Reply {
             items(&it["Mounts"]).any(|it| it["Name"] == wanted || it["Destination"] == wanted)
         })
     };
-    ok(container::all(call)
-        .await?
-        .iter()
-        .filter(is_wanted)
-        .map(|it| summary(call, it))
+    let mut all = container::all(call).await?;
+    all.retain(is_wanted);
+    ok(summaries(call, &all)
+        .await
+        .into_iter()
         .filter(is_connected)
         .take(limit.unwrap_or(usize::MAX))
         .collect())
@@ -280,6 +316,7 @@ pub(super) async fn inspect(call: &Call, it: &Container) -> Reply {
     let spec = spec(it);
     let (task, view) = (main_task(spec.as_ref()), it.task.as_ref().map(|it| &it.view));
     let own = task.and_then(|it| it.run.container());
+    let mounts = mounts(call, it, own).await;
     let mut config = settings(it);
     let [_, host] = ["NetworkingConfig", "HostConfig"]
         .map(|field| config.as_object_mut().and_then(|it| it.remove(field)));
@@ -358,7 +395,7 @@ pub(super) async fn inspect(call: &Call, it: &Container) -> Reply {
         "Platform": "linux",
         "Config": config,
         "HostConfig": host,
-        "Mounts": mounts(own),
+        "Mounts": mounts,
         "NetworkSettings": { "IPAddress": address, "Ports": bindings, "Networks": networks },
         "Starling": {
             "Job": it.job.as_ref().map(|it| it.spec.reference()),

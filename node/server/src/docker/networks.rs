@@ -155,9 +155,7 @@ async fn inspect(call: &Call, name: &str) -> Reply {
         return Err(Refusal(StatusCode::NOT_FOUND, format!("network {name} not found")));
     }
     for it in container::all(call).await?.iter().filter(|it| it.is_active()) {
-        if let Some(endpoint) =
-            inspect::summary(call, it)["NetworkSettings"]["Networks"].get(text(&network["Name"]))
-        {
+        if let Some(endpoint) = inspect::connections(call, it).get(text(&network["Name"])) {
             let address = Some(text(&endpoint["IPAddress"]))
                 .filter(|it| !it.is_empty())
                 .map_or(String::new(), |it| format!("{it}/32"));

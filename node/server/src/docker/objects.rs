@@ -152,6 +152,8 @@ async fn update(call: &Call, kind: Kind, name: &str) -> Reply {
 async fn remove(call: &Call, kind: Kind, name: &str) -> Reply {
     let found = find(call, kind, name).await?;
     let name = text(&found["Spec"]["Name"]);
-    call.service.remove_object(&call.principal, kind, name, Ack::default()).await?;
+    call.service
+        .remove_object(&call.principal, kind, name, Default::default(), Ack::default())
+        .await?;
     Labels::write(call, kind.as_str(), name, &Value::Null).await.and_then(|()| no_content())
 }

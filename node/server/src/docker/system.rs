@@ -125,8 +125,7 @@ async fn swarm(call: &Call) -> Reply {
 
 async fn disk_usage(call: &Call) -> Reply {
     let (images, volumes) = (images::list(call).await?, volumes::all(call, true).await?);
-    let containers: Vec<_> =
-        container::all(call).await?.iter().map(|it| inspect::summary(call, it)).collect();
+    let containers: Vec<_> = inspect::summaries(call, &container::all(call).await?).await;
     ok(json!({
         "LayersSize": images.iter().filter_map(|it| it["Size"].as_u64()).sum::<u64>(),
         "Images": images,

@@ -1,15 +1,14 @@
-//! The named volumes of the caller's namespace.
+//! The volumes of the caller's namespace.
 
 use axum::http::StatusCode;
+use gossip_core::volume::mount_name;
 use serde_json::{Value, json};
 use starling_api::times::timestamp;
-use starling_api::volumes::{CopyQuery, CreateVolume, VolumesQuery};
+use starling_api::volumes::{CreateVolume, RemoveVolumeQuery, VolumesQuery};
 
 use super::objects::Labels;
 use super::translate::is_unset;
-use super::{
-    Call, Refusal, Reply, container, created, id_of, inspect, items, no_content, ok, text,
-};
+use super::{Call, Refusal, Reply, created, id_of, no_content, ok, text};
 
 /// Docker's label for a volume that was created without a name.
 const ANONYMOUS_LABEL: &str = "com.docker.volume.anonymous";
@@ -30,34 +29,33 @@ pub(super) async fn dispatch(call: &Call, method: &str, path: &[&str]) -> Option
 
 /// `UsageData.RefCount` counts the jobs and the containers that use each.
 pub(super) async fn all(call: &Call, sizes: bool) -> Result<Vec<Value>, Refusal> {
-    let (labels, containers) = (Labels::read(call).await?, container::all(call).await?);
-    let mounts: Vec<_> = containers
-        .iter()
-        .filter(|it| it.record.is_some() && it.namespace == call.namespace())
-        .map(|it| inspect::summary(call, it)["Mounts"].take())
-        .collect();
+    let labels = Labels::read(call).await?;
     let all = call.service.list_volumes(&call.principal, VolumesQuery { sizes }).await?.items;
-    let described =
-        all.iter().filter(|it| it.namespace == call.namespace() && !it.anonymous).map(|it| {
-            let (copy, users) = (
-                it.copies.first(),
-                mounts.iter().flat_map(items).filter(|mount| mount["Name"] == it.name).count(),
-            );
-            json!({
-                "Name": it.name,
-                "Driver": "local",
-                "Scope": "local",
-                "Options": null,
-                "Labels": labels.of("volume", &it.name),
-                "Mountpoint": copy.map_or("", |it| &it.directory),
-                "CreatedAt": copy.map(|it| timestamp(it.created)),
-                "Status": { "Node": copy.map(|it| &it.node) },
-                "UsageData": {
-                    "Size": copy.and_then(|it| it.bytes).map_or(json!(-1), Value::from),
-                    "RefCount": users.max(it.used_by.len()),
-                },
-            })
-        });
+    let described = all.iter().filter(|it| it.namespace == call.namespace()).map(|it| {
+        let copy = it.copies.iter().find(|copy| copy.is_needed()).or(it.copies.first());
+        let labels = match it.anonymous {
+            true => json!({ ANONYMOUS_LABEL: "" }),
+            false => labels.of("volume", &it.name),
+        };
+        json!({
+            "Name": mount_name(&it.name),
+            "Driver": "local",
+            "Scope": "local",
+            "Options": null,
+            "Labels": labels,
+            "Mountpoint": copy.map_or("", |it| &it.directory),
+            "CreatedAt": copy.map(|it| timestamp(it.created)),
+            "Status": {
+                "Node": copy.map(|it| &it.node),
+                "State": copy.map(|it| it.state),
+                "Volume": it.reference(),
+            },
+            "UsageData": {
+                "Size": copy.and_then(|it| it.bytes).map_or(json!(-1), Value::from),
+                "RefCount": it.used_by.len(),
+            },
+        })
+    });
     Ok(described.collect())
 }
 
@@ -116,14 +114,15 @@ async fn create(call: &Call) -> Reply {
 }
 
 async fn remove(call: &Call, name: &str) -> Result<(), Refusal> {
-    if find(call, name).await?["UsageData"]["RefCount"] != 0 {
+    let volume = find(call, name).await?;
+    if volume["UsageData"]["RefCount"] != 0 {
         return Err(Refusal::conflict(format!("remove {name}: volume is in use")));
     }
     call.service
         .remove_volume(
             &call.principal,
-            &format!("{}/{name}", call.namespace()),
-            CopyQuery { node: None },
+            text(&volume["Status"]["Volume"]),
+            RemoveVolumeQuery::default(),
         )
         .await?;
     call.engine.events.other("volume", "destroy", name, name);
@@ -134,14 +133,22 @@ async fn remove(call: &Call, name: &str) -> Result<(), Refusal> {
 async fn prune(call: &Call) -> Reply {
     let (filters, mut removed, mut bytes) =
         (call.filters(&["all", "label", "label!"])?, Vec::new(), 0);
+    let prunable = call.service.prune_volumes(&call.principal, false).await?.volumes;
     let is_unused = |it: &&Value| {
         (it["Labels"].get(ANONYMOUS_LABEL).is_some()
             || (!filters.values("all").is_empty() && filters.is_true("all", true)))
-            && it["UsageData"]["RefCount"] == 0
+            && prunable.iter().any(|name| it["Status"]["Volume"] == *name)
             && filters.has_labels(&it["Labels"])
     };
     for volume in all(call, true).await?.iter().filter(is_unused) {
-        remove(call, text(&volume["Name"])).await?;
+        match remove(call, text(&volume["Name"])).await {
+            // It has got a user meanwhile, or its node is unreachable.
+            Err(Refusal(
+                StatusCode::NOT_FOUND | StatusCode::CONFLICT | StatusCode::BAD_GATEWAY,
+                _,
+            )) => continue,
+            done => done?,
+        }
         removed.push(volume["Name"].clone());
         bytes += volume["UsageData"]["Size"].as_u64().unwrap_or(0);
     }

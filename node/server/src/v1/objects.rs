@@ -8,7 +8,7 @@ use gossip_core::object::Kind;
 use starling_agent::peer::http::{Path, Query};
 use starling_agent::service::error::ServiceError;
 use starling_agent::service::{Principal, Service};
-use starling_api::objects::{CreateObject, ObjectView, UpdateObject, too_large};
+use starling_api::objects::{CreateObject, ObjectView, RemoveObjectQuery, UpdateObject, too_large};
 use starling_api::query::{AckQuery, Page, PageQuery};
 use starling_api::types::{Accepted, Complaint};
 
@@ -59,8 +59,9 @@ macro_rules! object_routes {
             Extension(principal): Extension<Principal>,
             Path(name): Path<String>,
             Query(query): Query<AckQuery>,
+            Query(removal): Query<RemoveObjectQuery>,
         ) -> Result<Json<Accepted>, ServiceError> {
-            service.remove_object(&principal, $kind, &name, query.ack).await.map(Json)
+            service.remove_object(&principal, $kind, &name, removal, query.ack).await.map(Json)
         }
 
         let one = concat!($path, "/{name}");
@@ -69,7 +70,7 @@ macro_rules! object_routes {
             write_route(Route::post($path, $create).body::<CreateObject>()),
             Route::get(one, $get).returns::<ObjectView>(),
             write_route(Route::post(one, $set).body::<UpdateObject>()),
-            write_route(Route::delete(one, $rm)),
+            write_route(Route::delete(one, $rm).query::<RemoveObjectQuery>()),
         ]
     }};
 }

@@ -11,7 +11,8 @@ use starling_agent::service::error::{ErrorKind, ServiceError};
 use starling_agent::service::{Principal, Service};
 use starling_api::query::{Page, PageQuery};
 use starling_api::volumes::{
-    CopyQuery, CreateVolume, MoveVolume, PruneVolumesQuery, VolumeReport, VolumeView, VolumesQuery,
+    CopyQuery, CreateVolume, ImportVolumeQuery, MoveVolume, PruneVolumesQuery, RemoveVolumeQuery,
+    VolumeReport, VolumeView, VolumesQuery,
 };
 
 use super::route::Route;
@@ -27,7 +28,7 @@ pub(super) fn routes() -> Vec<Route> {
         change(Route::post("/v1/volumes", create_volume).body::<CreateVolume>()),
         change(Route::delete("/v1/volumes", prune_volumes).query::<PruneVolumesQuery>()),
         Route::get("/v1/volumes/{name}", inspect_volume).returns::<Value>(),
-        change(Route::delete("/v1/volumes/{name}", remove_volume).query::<CopyQuery>()),
+        change(Route::delete("/v1/volumes/{name}", remove_volume).query::<RemoveVolumeQuery>()),
         Route::post("/v1/volumes/{name}/move", move_volume)
             .body::<MoveVolume>()
             .returns::<Value>()
@@ -36,7 +37,7 @@ pub(super) fn routes() -> Vec<Route> {
         Route::get("/v1/volumes/{name}/export", export_volume).query::<CopyQuery>().produces(TAR),
         change(
             Route::post("/v1/volumes/{name}/import", import_volume)
-                .query::<CopyQuery>()
+                .query::<ImportVolumeQuery>()
                 .consumes(TAR),
         ),
     ]
@@ -80,7 +81,7 @@ async fn remove_volume(
     State(service): State<Service>,
     Extension(principal): Extension<Principal>,
     Path(name): Path<String>,
-    Query(query): Query<CopyQuery>,
+    Query(query): Query<RemoveVolumeQuery>,
 ) -> Result<Json<VolumeReport>, ServiceError> {
     service.remove_volume(&principal, &name, query).await.map(Json)
 }
@@ -117,7 +118,7 @@ async fn import_volume(
     State(service): State<Service>,
     Extension(principal): Extension<Principal>,
     Path(name): Path<String>,
-    Query(query): Query<CopyQuery>,
+    Query(query): Query<ImportVolumeQuery>,
     body: Body,
 ) -> Result<Response, ServiceError> {
     let report = service.import_volume(&principal, &name, query, images::archive(body)).await?;

@@ -19,7 +19,7 @@ use starling_api::types::{Complaint, JobDetail, Status};
 use starling_core::view::{JobView, Listing};
 
 use super::entry::{self, END};
-use super::head::{self, BundledImage, BundledJob, Head, images, images_mut};
+use super::head::{self, BundledImage, BundledJob, Head, images_mut};
 use super::{counted, left_behind};
 use crate::cli::errors::Failed;
 use crate::cli::image::ensure::bring;
@@ -142,10 +142,15 @@ async fn jobs(
             // One that was submitted before images were pinned means what its name means now.
             image.id = digest.map(|id| ContentHash::new(*id.as_bytes()));
         }
+        for image in job.spec.images() {
+            if let Some(id) = head::digest(image).filter(|id| !found.images.contains_key(id)) {
+                found.named(&image.name, Some(id), client).await?;
+            }
+        }
         jobs.push(job);
     }
     for job in &jobs {
-        found.needed_by(&job.spec.name, images(&job.spec).map(|image| image.name.as_str()));
+        found.needed_by(&job.spec.name, job.spec.images().map(|image| image.name.as_str()));
     }
     Ok(jobs)
 }

@@ -192,6 +192,7 @@ impl BundledJob {
     /// A job as it goes into a bundle.
     pub(super) fn of(id: JobId, mut spec: JobSpec) -> Self {
         spec.owner.clear();
+        spec.set_versions(|_| None);
         Self { id, spec }
     }
 
@@ -205,7 +206,7 @@ impl BundledJob {
 
     /// What it needs of whichever node runs it, and no bundle has.
     pub(super) fn left_behind(&self) -> Vec<String> {
-        let mut paths = BTreeSet::new();
+        let mut paths: BTreeSet<_> = self.spec.objects().map(|name| name.to_string()).collect();
         for task in self.spec.groups.iter().flat_map(|group| &group.tasks) {
             match &task.run {
                 Program::Process { directory, .. } => paths.extend(directory.clone()),
@@ -225,8 +226,8 @@ impl BundledJob {
     }
 }
 
-/// The images that a job runs from.
-pub(super) fn images(spec: &JobSpec) -> impl Iterator<Item = &ImageSpec> {
+/// The images that a job runs from. Bundles of 0.1.0 lack its shipped files, and still open.
+fn images(spec: &JobSpec) -> impl Iterator<Item = &ImageSpec> {
     let tasks = spec.groups.iter().flat_map(|group| &group.tasks);
     tasks.filter_map(|task| task.run.image())
 }

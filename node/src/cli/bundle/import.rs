@@ -170,7 +170,7 @@ async fn is_same(spec: &JobSpec, id: &JobId, client: &mut Client) -> Result<Opti
         Err(failed) => return Err(failed),
     };
     let there = answer.parse::<JobDetail>()?.spec;
-    Ok(Some(there.is_some_and(|there| JobSpec { owner: String::new(), ..there } == *spec)))
+    Ok(Some(there.is_some_and(|there| BundledJob::of(*id, there).spec == *spec)))
 }
 
 /// Sends the whole file, where it has images. Answers those.

@@ -59,6 +59,9 @@ pub(crate) enum ObjectCommand {
         /// NAME or NAMESPACE/NAME
         #[arg(value_name = "NAME", required = true)]
         names: Vec<String>,
+        /// Ignore stopped jobs and other inactive users
+        #[arg(short, long)]
+        force: bool,
         #[command(flatten)]
         ack: AckArgs,
     },
@@ -128,11 +131,12 @@ pub(crate) async fn run(
             out.json(client.get(&path(kind, &name)).await?.bytes())?;
             Ok(0)
         }
-        ObjectCommand::Rm { names, ack } => {
+        ObjectCommand::Rm { names, force, ack } => {
             client.wait_for_disks(ack);
             let mut code = 0_u8;
             for name in names {
-                let answer = client.delete(&path(kind, &name)).await?;
+                let answer =
+                    client.delete_slowly(&format!("{}?force={force}", path(kind, &name))).await?;
                 code = code.max(report(&answer, &name, "removed", out)?);
             }
             Ok(code)
@@ -150,7 +154,8 @@ pub(crate) async fn registry(
     match command {
         RegistryCommand::Ls => run(kind, ObjectCommand::Ls, client, out).await,
         RegistryCommand::Logout { registry, ack } => {
-            run(kind, ObjectCommand::Rm { names: vec![registry], ack }, client, out).await
+            run(kind, ObjectCommand::Rm { names: vec![registry], force: false, ack }, client, out)
+                .await
         }
         RegistryCommand::Login { registry, username, password_stdin, ack } => {
             let host = parse_name(kind, &registry)?.name;

@@ -53,7 +53,7 @@ pub(crate) enum VolumeCommand {
         /// NAME or NAMESPACE/NAME
         name: String,
     },
-    /// Delete volumes that no active job uses, with their data
+    /// Delete unused volumes with their data
     Rm {
         /// NAME or NAMESPACE/NAME
         #[arg(value_name = "NAME", required = true)]
@@ -61,8 +61,11 @@ pub(crate) enum VolumeCommand {
         /// Delete only this node's copy
         #[arg(long)]
         node: Option<String>,
+        /// Ignore stopped jobs and other inactive users, and do not wait for unreachable nodes
+        #[arg(short, long)]
+        force: bool,
     },
-    /// List the volumes that no active job uses, or delete them
+    /// List the volumes that nothing refers to, or delete them
     Prune {
         /// Delete them
         #[arg(short, long)]
@@ -76,16 +79,19 @@ pub(crate) enum VolumeCommand {
         #[arg(short, long, value_name = "FILE")]
         output: Option<PathBuf>,
     },
-    /// Create a volume from a tar archive
+    /// Create a volume from a tar archive, or refill a missing one
     Import {
         /// NAME or NAMESPACE/NAME
         name: String,
-        /// Its home node [default: the agent's]
+        /// Its home node, or the node whose copy is filled [default: the agent's]
         #[arg(long)]
         node: Option<String>,
         /// Read this file instead of standard input
         #[arg(short, long, value_name = "FILE")]
         input: Option<PathBuf>,
+        /// Replace the data of an existing volume; its tasks must be stopped
+        #[arg(long)]
+        replace: bool,
     },
     /// Move a volume and its tasks to another node
     Move {
@@ -118,6 +124,10 @@ fn path(name: &str, verb: &str, node: Option<&str>) -> String {
     format!("/v1/volumes/{}{verb}{node}", segment(name))
 }
 
+fn with_flag(path: &str, flag: &str, value: bool) -> String {
+    format!("{path}{}{flag}={value}", if path.contains('?') { '&' } else { '?' })
+}
+
 pub(crate) async fn run(
     command: VolumeCommand,
     client: &mut Client,
@@ -139,10 +149,17 @@ pub(crate) async fn run(
         VolumeCommand::Inspect { name } => {
             out.json(client.wait_for(&path(&name, "", None)).await?.bytes())?
         }
-        VolumeCommand::Rm { names, node } => {
+        VolumeCommand::Rm { names, node, force } => {
             for name in names {
                 report(
-                    client.delete_slowly(&path(&name, "", node.as_deref())).await?.bytes(),
+                    client
+                        .delete_slowly(&with_flag(
+                            &path(&name, "", node.as_deref()),
+                            "force",
+                            force,
+                        ))
+                        .await?
+                        .bytes(),
                     "removed",
                     out,
                 )?;
@@ -153,9 +170,9 @@ pub(crate) async fn run(
             report(answer.bytes(), if force { "removed" } else { "--force would remove" }, out)?;
         }
         VolumeCommand::Export { copy, output } => export(&copy, output, client).await?,
-        VolumeCommand::Import { name, node, input } => {
+        VolumeCommand::Import { name, node, input, replace } => {
             let archive = ReaderStream::with_capacity(open(input).await?, 128 << 10);
-            let route = path(&name, "/import", node.as_deref());
+            let route = with_flag(&path(&name, "/import", node.as_deref()), "replace", replace);
             // The reply begins only after the whole archive is unpacked.
             let mut reply = client.upload(&route, archive, Patience::Unlimited).await?;
             report(&reply.next().await?.unwrap_or_default(), "imported", out)?;
@@ -287,8 +304,10 @@ fn table(list: &Listing<VolumeView>) -> Table {
         }
         for copy in &volume.copies {
             let state = match (&copy.moving_to, copy.state) {
+                (_, CopyRole::Missing) => "missing".to_owned(),
                 (Some(to), _) => format!("moving to {to}"),
                 (None, CopyRole::Current) if volume.cache => "cache".to_owned(),
+                (None, CopyRole::Current) if volume.split => "current (split)".to_owned(),
                 (None, CopyRole::Current) => "current".to_owned(),
                 (None, CopyRole::Diverged) => "diverged".to_owned(),
                 (None, CopyRole::Moving) => "incoming".to_owned(),

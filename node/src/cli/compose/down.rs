@@ -5,20 +5,20 @@ use std::collections::BTreeSet;
 use clap::Args;
 use futures::future::try_join_all;
 use gossip_core::object::Kind;
-use starling_api::file::compose::{LocalUse, PROJECT_LABEL};
+use starling_api::file::compose::{LocalUse, PROJECT_LABEL, StackJob};
 use starling_api::network::NetworkView;
 use starling_api::text::segment;
 use starling_api::types::JobDetail;
 use starling_core::view::{JobView, Listing};
 
-use super::project::Deployment;
+use super::project::{Deployment, service_of};
 use crate::cli::errors::Failed;
 use crate::cli::output::Output;
 use crate::client::Client;
 
 #[derive(Args, Clone, Debug)]
 pub(super) struct DownArgs {
-    /// Also delete the project's volumes and their data, but no external ones
+    /// Also delete the volumes of the enabled services, except external ones and seeded ones
     #[arg(short, long)]
     volumes: bool,
     /// Has no effect: every job of the project is removed
@@ -90,7 +90,10 @@ pub(super) async fn down(
         stop(&deployment.jobs_of(&names)?, client, out).await?;
     }
     deployment.refresh(client).await?;
-    remove(&deployment.jobs.iter().collect::<Vec<_>>(), args.volumes, client, out).await?;
+    let (disabled, enabled): (Vec<_>, Vec<_>) =
+        deployment.jobs.iter().partition(|job| deployment.disabled.contains(service_of(job)));
+    remove(&disabled, false, client, out).await?;
+    remove(&enabled, args.volumes, client, out).await?;
     let networks = client.get("/v1/networks").await?.parse::<Listing<NetworkView>>()?.items;
     let own = networks.iter().filter(|it| {
         it.namespace == deployment.namespace
@@ -102,13 +105,20 @@ pub(super) async fn down(
         all.extend(stack.objects.iter().map(|it| {
             (if it.kind == Kind::Secret { "secret" } else { "config" }, it.name.clone())
         }));
-        let seeded = stack.jobs.iter().flat_map(|it| &it.local).filter_map(|it| match &it.how {
-            LocalUse::Seeded(volume) => Some(format!("{}/{volume}", deployment.namespace)),
-            LocalUse::Shipped | LocalUse::Bound => None,
-        });
-        let volumes =
-            stack.volumes.iter().filter(|it| !it.external).map(|it| it.name.clone()).chain(seeded);
-        all.extend(volumes.filter(|_| args.volumes).map(|it| ("volume", it)));
+        let mut mounted = BTreeSet::new();
+        let is_deleted =
+            |job: &&StackJob| args.volumes && !deployment.disabled.contains(&job.service);
+        for job in stack.jobs.iter().filter(is_deleted) {
+            let names = job.spec.groups.iter().flat_map(|group| group.volumes());
+            mounted.extend(names.map(|(name, _)| format!("{}/{name}", deployment.namespace)));
+            for mount in &job.local {
+                let LocalUse::Seeded(volume) = &mount.how else { continue };
+                let path = mount.source.display();
+                out.note(&format!("volume {volume}: kept, because it stands in for {path}"));
+            }
+        }
+        let own = stack.volumes.iter().filter(|it| !it.external && mounted.contains(&it.name));
+        all.extend(own.map(|volume| ("volume", volume.name.clone())));
     } else if args.volumes {
         out.warn(
             "warning: without the project's file, named volumes stay; see `starling volume ls`",
@@ -118,7 +128,7 @@ pub(super) async fn down(
         match client.delete_slowly(&format!("/v1/{kind}s/{}", segment(&name))).await {
             Err(failed) if failed.code().is_some_and(|it| it.starts_with("no_such_")) => {}
             Err(failed) if failed.code().is_some_and(|it| it.ends_with("in_use")) => {
-                out.warn(&format!("warning: {kind} {name} stays, because other jobs use it"))
+                out.warn(&format!("warning: {kind} {name} stays, because it is still in use"))
             }
             removed => removed.map(|_| out.note(&format!("{kind} {name}: removed")))?,
         }

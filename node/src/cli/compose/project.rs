@@ -131,6 +131,8 @@ pub(super) struct Deployment {
     pub(super) jobs: Vec<JobView>,
     /// Its files, if the command was given or found any.
     pub(super) project: Option<Project>,
+    /// The services in those files whose profiles the command did not enable.
+    pub(super) disabled: BTreeSet<String>,
 }
 
 impl Deployment {
@@ -148,7 +150,8 @@ impl Deployment {
             (project, _) => {
                 let project = project?;
                 let found = Self::of(args, &project.name, client).await?;
-                Ok(Self { project: Some(project), ..found })
+                let disabled = project.disabled_by(&args.profile, &[]);
+                Ok(Self { project: Some(project), disabled, ..found })
             }
         }
     }
@@ -159,7 +162,13 @@ impl Deployment {
         client: &mut Client,
     ) -> Result<Self, Failed> {
         let namespace = args.namespace.clone().unwrap_or_else(|| DEFAULT_NAMESPACE.to_owned());
-        let mut it = Self { name: name.to_owned(), namespace, jobs: Vec::new(), project: None };
+        let mut it = Self {
+            name: name.to_owned(),
+            namespace,
+            jobs: Vec::new(),
+            project: None,
+            disabled: BTreeSet::new(),
+        };
         it.refresh(client).await.map(|()| it)
     }
 

@@ -251,7 +251,7 @@ pub(super) async fn run(
     // Its dependencies come before it.
     let Some(job) = stack.jobs.pop() else { return Ok(0) };
     let mut rollout = Rollout::new(Recreate::AsNeeded, None, out).beside_output();
-    rollout.start(stack.jobs, prerequisites, client).await?;
+    rollout.start(stack.jobs, prerequisites, stack.profiles, client).await?;
     rollout.wait(job.dependencies, client).await?;
     let (spec, keyboard) = (
         one_off(job.spec, &args),

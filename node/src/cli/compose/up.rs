@@ -10,7 +10,7 @@ use gossip_core::id::JobId;
 use gossip_core::spec::{COUNT_MAX, JobKind};
 use starling_api::deploy::{ApplyReport, ApplyRequest, Done};
 use starling_api::file::compose::{Condition, Project, Stack, StackJob};
-use starling_api::file::resources::{Prerequisites, Recreate};
+use starling_api::file::resources::{Prerequisites, ProfileNeeds, Recreate};
 use starling_api::job::listed::Pair;
 use starling_api::job::{variable, variables};
 use starling_api::objects::ObjectView;
@@ -184,7 +184,7 @@ pub(super) async fn up(
         let prerequisites = stack.prerequisites(&bounded_file)?;
         local::prepare(&mut stack.jobs, builds, client, out).await?;
         let mut rollout = Rollout::new(recreate, args.wait_timeout, out);
-        rollout.start(stack.jobs, prerequisites, client).await?;
+        rollout.start(stack.jobs, prerequisites, stack.profiles, client).await?;
         let condition = if args.wait { Condition::Healthy } else { Condition::Started };
         rollout.wait(names.iter().map(|it| (it.clone(), condition)).collect(), client).await?;
         Ok(rollout.exit)
@@ -308,6 +308,7 @@ impl Rollout {
         &mut self,
         mut left: Vec<StackJob>,
         mut prerequisites: Prerequisites,
+        profiles: ProfileNeeds,
         client: &mut Client,
     ) -> Result<(), Failed> {
         // A new value of a secret or config rolls the services that use it, though their specs stay.
@@ -316,6 +317,7 @@ impl Rollout {
         kinds.retain(|it| !it.1.is_empty());
         let kinds: Vec<_> = kinds.into_iter().map(|it| it.0).collect();
         let (before, mut rolled) = (object_uses(&kinds, client).await?, BTreeSet::new());
+        let mut profiles = Some(profiles);
         while !left.is_empty() || !prerequisites.is_empty() {
             for (service, condition) in left.iter().flat_map(|it| &it.dependencies) {
                 self.check(service, *condition, true, client).await?;
@@ -337,6 +339,7 @@ impl Rollout {
                 specs,
                 prerequisites: std::mem::take(&mut prerequisites),
                 recreate: Some(self.recreate),
+                profiles: profiles.take(),
                 ..ApplyRequest::default()
             };
             let report: ApplyReport =

@@ -109,12 +109,15 @@ pub(in crate::cli) enum Target {
 impl Target {
     pub(in crate::cli) fn open(path: Option<PathBuf>) -> Result<Self, Failed> {
         let Some(path) = path else { return Ok(Self::Stdout) };
-        let mut part = path.clone().into_os_string();
-        part.push(".part");
         // What is no file, like /dev/null, is written where it is.
-        let is_other = path.metadata().is_ok_and(|found| !found.is_file());
-        let part = if is_other { path.clone() } else { PathBuf::from(part) };
-        let file = File::create(&part).map_err(|error| unwritten(&path, &error))?;
+        let (part, file) = if path.metadata().is_ok_and(|found| !found.is_file()) {
+            (path.clone(), File::create(&path))
+        } else {
+            // Two commands with one output must not write into each other's archive.
+            let part = path.with_added_extension(format!("{:08x}.part", rand::random::<u32>()));
+            (part.clone(), File::create_new(part))
+        };
+        let file = file.map_err(|error| unwritten(&path, &error))?;
         Ok(Self::File { file, part, path })
     }
 
@@ -146,6 +149,9 @@ impl Target {
                 let done = file.sync_all().and_then(|()| std::fs::rename(&*part, &*path));
                 done.map_err(|error| unwritten(path, &error))?;
                 *part = path.clone();
+                // Not every file system can sync a directory.
+                let _unsupported =
+                    File::open(path.with_file_name(".")).and_then(|dir| dir.sync_all());
                 Ok(())
             }
         }

@@ -28,6 +28,7 @@ use tokio_rustls::TlsAcceptor;
 
 use self::idle::Idle;
 use self::proxy::{Client, Proxy};
+pub use self::routes::check_certificate;
 use self::routes::{Certificates, Routes};
 use super::plan::Ingress;
 use super::pools::Pools;

@@ -5,10 +5,12 @@ use std::collections::{BTreeMap, BTreeSet};
 use serde::de::DeserializeOwned;
 
 use super::{State, Touched};
-use crate::fact::LEVEL;
+use crate::fact::{LEVEL, RETENTION};
 use crate::id::{JobId, NodeId};
 use crate::object::{Body, Keyring, Kind, Object, ObjectId, ObjectName, ObjectUpdate};
 use crate::quota::Quota;
+use crate::slot::Generation;
+use crate::spec::{JobKind, JobSpec};
 use crate::volume::VolumeSettings;
 
 /// Decoded when an object changes, because every call for bids reads them.
@@ -72,6 +74,17 @@ impl State {
         let bodies = self.objects().filter_map(|object| Some(object.current()?.1));
         let bodies = bodies.filter(move |body| body.object.kind == kind.as_str());
         bodies.filter_map(|body| Some((&body.object, body.value()?)))
+    }
+
+    /// The version in effect, unless the object is unknown or deleted.
+    pub fn version_of(&self, name: &ObjectName) -> Option<Generation> {
+        Some(self.object(&name.id())?.current()?.0)
+    }
+
+    /// Ties a service to the current versions of its secrets and configs, once all members can.
+    pub fn pin_versions(&self, spec: &mut JobSpec) {
+        let is_pinned = spec.kind == JobKind::Service && self.level() >= RETENTION;
+        spec.set_versions(|name| self.version_of(name).filter(|_| is_pinned));
     }
 
     /// The level that all members support.

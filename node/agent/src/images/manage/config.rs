@@ -1,9 +1,10 @@
 //! Copies into a job what scheduling must know about its pinned images: volumes and ports.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use gossip_core::container::{NetworkSpec, PortSpec};
-use gossip_core::spec::{JobSpec, Program};
+use gossip_core::spec::{JobSpec, Program, TaskSpec};
 use runtime::image::{Digest, ImageConfig};
 
 use super::census::{self, Whom};
@@ -42,6 +43,14 @@ pub(crate) async fn apply_config(
     }
     jobs::check(spec)?;
     Ok(notices)
+}
+
+impl Service {
+    /// The paths at which the image of a job's task gives it anonymous volumes.
+    pub async fn image_volumes(&self, task: &TaskSpec) -> Option<BTreeSet<String>> {
+        let id = task.run.container()?.image()?.local_id()?;
+        Some(image_volumes(task, &*find(self, Digest::new(*id.as_bytes())).await?))
+    }
 }
 
 /// Adds exposed ports such as `80/tcp` that are not published yet.

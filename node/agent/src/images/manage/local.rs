@@ -18,7 +18,7 @@ use starling_api::image_types::{Documents, HeldImages};
 use starling_api::query::Prune;
 
 use super::{census, failed};
-use crate::images::{Need, change_store, hold, in_store, needed};
+use crate::images::{change_store, hold, in_store, needed};
 use crate::peer::http::{Path, Query};
 use crate::peer::write_timeout::Impatience;
 use crate::service::Service;
@@ -137,7 +137,7 @@ pub(super) async fn prune(
     Query(wish): Query<Prune>,
 ) -> Result<Json<Removed>, ServiceError> {
     let before = before(&wish);
-    let needed = needed(&service, Need::All).await?;
+    let needed = needed(&service).await?;
     let removed = change_store(&service, move |images| {
         let _held = hold(images, &needed);
         images.prune(wish.all, before)

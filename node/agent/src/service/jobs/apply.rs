@@ -84,6 +84,9 @@ impl Service {
             return self.apply_manifests(principal, objects, false).await;
         }
         let (mut request, warnings) = self.with_compose_file(principal, request)?;
+        if let Some(needs) = request.profiles.take() {
+            self.record_profiles(principal, needs).await?;
+        }
         if !request.prerequisites.is_empty() {
             let has_jobs =
                 !request.specs.is_empty() || !request.jobs.is_empty() || request.file.is_some();
@@ -192,6 +195,7 @@ impl Service {
         let unreadable =
             |_: &_| Err(std::io::Error::other("the agent cannot read the caller's files"));
         request.prerequisites = stack.prerequisites(&unreadable).map_err(ServiceError::invalid)?;
+        request.profiles = Some(stack.profiles.clone());
         request.recreate.get_or_insert(Recreate::AsNeeded);
         let warnings = std::mem::take(&mut stack.warnings);
         request.specs.extend(stack.into_specs());

@@ -1,12 +1,12 @@
 //! Creates the networks, volumes, secrets and configs that the jobs of a file need.
 
 use gossip_core::object::Kind;
-use starling_api::file::resources::{NeededVolume, Prerequisites};
+use starling_api::file::resources::{NeededVolume, Prerequisites, ProfileNeeds};
 
 use starling_api::types::Complaint;
 use starling_api::volumes::{CreateVolume, VolumesQuery};
 use starling_core::effect::Ack;
-use starling_core::view::volume_views::{CopyRole, VolumeView};
+use starling_core::view::volume_views::VolumeView;
 
 use crate::service::error::{ErrorKind, ServiceError};
 use crate::service::{Principal, Service};
@@ -49,6 +49,29 @@ impl Service {
         Ok(())
     }
 
+    pub(super) async fn record_profiles(
+        &self,
+        principal: &Principal,
+        needs: ProfileNeeds,
+    ) -> Result<(), ServiceError> {
+        let value = (!needs.is_empty()).then(|| serde_json::json!(needs));
+        let ProfileNeeds { namespace, project, .. } = &needs;
+        let all = self.list_documents(principal, Kind::Project).await?;
+        let stored = all.iter().find(|it| it.namespace == *namespace && it.key == *project);
+        if stored.map(|document| &document.value) == value.as_ref() {
+            return Ok(());
+        }
+        starling_api::job::namespace(namespace).map_err(|why| super::bad(why.to_string()))?;
+        gossip_core::object_ref::check_object_name(project).map_err(super::bad)?;
+        self.put_document(
+            principal,
+            (Kind::Project, namespace, project),
+            value.as_ref(),
+            Ack::Local,
+        )
+        .await
+    }
+
     async fn provide_volume(
         &self,
         principal: &Principal,
@@ -70,9 +93,8 @@ impl Service {
                 complaint.hint("create it with `starling volume create`"),
             ));
         };
-        let home = |it: &VolumeView| {
-            it.copies.iter().find(|it| it.state == CopyRole::Current).map(|it| it.node_id)
-        };
+        let home =
+            |it: &VolumeView| it.copies.iter().find(|it| it.is_needed()).map(|it| it.node_id);
         let node = all
             .iter()
             .filter(|it| beside.contains(&it.name))

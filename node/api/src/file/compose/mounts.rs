@@ -273,7 +273,7 @@ fn home_of(spec: &JobSpec, target: &str) -> Option<(String, String)> {
 }
 
 /// Named after the path within the project, so that every checkout finds the same volume.
-fn seed_volume(project: &str, directory: &Path, source: &Path) -> String {
+pub(super) fn seed_volume(project: &str, directory: &Path, source: &Path) -> String {
     let within = source.strip_prefix(directory).unwrap_or(source).to_string_lossy();
     let plain: String =
         within.chars().map(|it| if it.is_ascii_alphanumeric() { it } else { '-' }).collect();

@@ -187,9 +187,7 @@ pub(super) fn job(
     let domains = keys.left.get_mut("dns_search").and_then(Value::as_array_mut);
     domains.into_iter().flatten().filter(|it| **it == "").for_each(|it| *it = json!("."));
     SAME.iter().for_each(|(key, field)| keys.copy(key, field));
-    let image = keys
-        .text("image")
-        .unwrap_or_else(|| format!("{}-{}", project.name, service.to_lowercase()));
+    let image = keys.text("image").unwrap_or_else(|| project.built_image(service));
     let policy = keys.take_if("pull_policy", |it| {
         ["always", "never", "missing", "build"].iter().any(|known| it == known)
     });

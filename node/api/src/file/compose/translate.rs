@@ -12,7 +12,7 @@ use serde_json::Value;
 use super::mounts::LocalMount;
 use super::service::{self, Keys};
 use super::{Project, entries, invalid, items};
-use crate::file::resources::{NeededVolume, Prerequisites};
+use crate::file::resources::{NeededVolume, Prerequisites, ProfileNeeds};
 use crate::job::Check;
 use crate::network::CreateNetwork;
 use crate::objects::{Base64, CreateObject, check_size};
@@ -49,6 +49,7 @@ pub struct Stack {
     pub networks: Vec<CreateNetwork>,
     pub volumes: Vec<NeededVolume>,
     pub objects: Vec<StackObject>,
+    pub profiles: ProfileNeeds,
     /// Each comes after those that it depends on.
     pub jobs: Vec<StackJob>,
     pub warnings: Vec<String>,
@@ -127,7 +128,9 @@ impl Project {
     }
 
     pub fn translate(&self, site: &Site<'_>) -> Result<Stack, Complaint> {
-        let mut stack = Stack::default();
+        let profiles =
+            ProfileNeeds { namespace: site.namespace.to_owned(), ..self.profile_needs.clone() };
+        let mut stack = Stack { profiles, ..Stack::default() };
         self.resources(site, &mut stack)?;
         let mut left = Vec::new();
         for (name, value) in self.services() {

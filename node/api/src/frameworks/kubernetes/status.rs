@@ -224,11 +224,20 @@ impl Snapshot {
                 })
             }
             (Resource::Claim, _) => {
-                let is_bound = self.volumes.iter().any(|it| {
-                    it.name == name && it.namespace == namespace && !it.copies.is_empty()
-                });
+                let volume =
+                    self.volumes.iter().find(|it| it.name == name && it.namespace == namespace);
+                let phase = match volume.map_or(&[][..], |volume| &volume.copies) {
+                    [] => "Pending",
+                    all if all
+                        .iter()
+                        .any(|copy| copy.state == crate::volumes::CopyRole::Missing) =>
+                    {
+                        "Lost"
+                    }
+                    _ => "Bound",
+                };
                 json!({
-                    "phase": if is_bound { "Bound" } else { "Pending" },
+                    "phase": phase,
                     "accessModes": object["spec"]["accessModes"],
                 })
             }

@@ -1,14 +1,15 @@
 //! Finds the copies of a volume, and the one that holds a replica's data.
 //!
-//! The service that created a volume has a copy for each replica. Replica N of any other job uses
-//! copy N if there is one, and otherwise the first.
+//! A declared volume or a claim has one copy. Of any other volume, the service that writes it has a
+//! copy for each replica. Replica N of another job uses copy N if there is one, and otherwise the
+//! first. Read-only mounts and the per-node copies of global services decide nothing for others.
 
 use std::cmp::Reverse;
 
 use gossip_core::id::NodeId;
 use gossip_core::slot::SlotId;
 use gossip_core::spec::{GroupSpec, JobKind, JobSpec};
-use gossip_core::volume::{CopyState, Creator, VolumeCopy};
+use gossip_core::volume::{self, CopyState, Creator, VolumeCopy};
 
 use crate::cluster::Cluster;
 
@@ -21,6 +22,10 @@ pub(crate) struct Held<'a> {
 }
 
 impl Held<'_> {
+    pub(crate) fn is_per_node(&self) -> bool {
+        self.copy.creator == Creator::EachNode
+    }
+
     /// The node that has the authoritative data.
     pub(crate) fn home(&self) -> NodeId {
         match self.copy.state {
@@ -46,16 +51,28 @@ pub(crate) struct Volume<'a> {
     namespace: &'a str,
     name: &'a str,
     pub(crate) copies: Vec<Held<'a>>,
+    /// Adopted directories of the same name, which no task of this namespace uses.
+    pub(crate) shadowed: Vec<Held<'a>>,
 }
 
 impl<'a> Volume<'a> {
     /// A namespace without such a volume gets the one that belongs to no namespace yet.
     pub(crate) fn find(cluster: &'a Cluster, namespace: &'a str, name: &'a str) -> Self {
-        let mut copies: Vec<_> = all(cluster).filter(|it| it.copy.name == name).collect();
-        let is_own = |it: &Held<'_>| it.copy.namespaces.contains(namespace);
-        let has_own = copies.iter().any(is_own);
-        copies.retain(|it| if has_own { is_own(it) } else { it.copy.namespaces.is_empty() });
-        Self { cluster, namespace, name, copies }
+        let mut copies: Vec<_> = all(cluster).filter(|it| it.copy.answers_to(name)).collect();
+        copies.retain(|held| match volume::parse_directory(held.directory).1 {
+            _ if !held.copy.namespaces.is_empty() => held.copy.namespaces.contains(namespace),
+            Some(tag) => tag == volume::namespace_tag(namespace),
+            None => true,
+        });
+        let has_own = copies.iter().any(|held| !held.copy.namespaces.is_empty());
+        let shadowed =
+            copies.extract_if(.., |held| has_own && held.copy.namespaces.is_empty()).collect();
+        Self { cluster, namespace, name, copies, shadowed }
+    }
+
+    /// The volume that a copy belongs to.
+    pub(crate) fn of_copy(cluster: &'a Cluster, copy: &'a VolumeCopy) -> Self {
+        Self::find(cluster, copy.namespaces.first().map_or("", String::as_str), &copy.name)
     }
 
     /// The named volumes of a group, and the anonymous ones that nodes have stated for the slot.
@@ -78,20 +95,40 @@ impl<'a> Volume<'a> {
     }
 
     pub(crate) fn is_anonymous(&self) -> bool {
-        self.copies.iter().any(|it| it.copy.is_anonymous())
+        self.copies.iter().any(|it| it.copy.is_anonymous() && it.copy.name == self.name)
     }
 
     pub(crate) fn is_cache(&self) -> bool {
         self.cluster.state().volume_settings(self.namespace, self.name).is_some_and(|it| it.cache)
     }
 
-    /// Whether a task may use it on any node, with that node's own copy.
-    pub(crate) fn is_local(&self) -> bool {
-        self.is_cache() || self.live().any(|it| it.copy.creator == Creator::EachNode)
+    /// Whether a command or a Kubernetes claim made it one volume for all tasks.
+    pub(crate) fn is_shared(&self) -> bool {
+        let state = self.cluster.state();
+        let settings = state.volume_settings(self.namespace, self.name);
+        !self.is_cache()
+            && (settings.is_some_and(|settings| settings.is_declared())
+                || state.version_of(&volume::claim_object(self.namespace, self.name)).is_some())
+    }
+
+    /// Whether the copy is what a removed node had sent of an unfinished move.
+    pub(crate) fn is_orphaned(&self, copy: &VolumeCopy) -> bool {
+        let CopyState::Incoming(from) = copy.state else { return false };
+        let mut sent = self.cluster.state().node(&from).into_iter().flat_map(|card| &card.volumes);
+        self.cluster.state().is_out(&from)
+            && !sent.any(|(_, source)| {
+                source.id == copy.id && matches!(source.state, CopyState::HandedOver(_))
+            })
+    }
+
+    /// The live copies that tie tasks to their node.
+    pub(crate) fn binding(&self) -> impl Iterator<Item = Held<'a>> {
+        let is_cache = self.is_cache();
+        self.live().filter(move |held| !is_cache && !held.is_per_node())
     }
 
     pub(crate) fn is_abandoned(&self, copy: &VolumeCopy) -> bool {
-        let settings = self.cluster.state().volume_settings(self.namespace, self.name);
+        let settings = self.cluster.state().volume_settings(self.namespace, &copy.name);
         settings.is_some_and(|it| it.abandoned.contains(&copy.id))
     }
 
@@ -105,8 +142,8 @@ impl<'a> Volume<'a> {
             let is_authoritative = match it.copy.state {
                 CopyState::Deleting => false,
                 // The source's last record may arrive before the target's.
-                CopyState::Incoming(from) => {
-                    !self.cluster.state().is_out(&from)
+                CopyState::Incoming(_) => {
+                    !self.is_orphaned(it.copy)
                         && twins.all(|other| other.copy.state == CopyState::Deleting)
                 }
                 _ => !twins.any(|other| {
@@ -124,7 +161,7 @@ impl<'a> Volume<'a> {
     /// The copy for a replica. Of several, the one on `preferred`, in use, or latest.
     pub(crate) fn for_replica(&self, index: u32, preferred: Option<NodeId>) -> Option<Held<'a>> {
         let candidates: Vec<_> =
-            self.live().filter(|it| it.copy.replicas.contains(&index)).collect();
+            self.binding().filter(|it| it.copy.replicas.contains(&index)).collect();
         if let [only] = candidates.as_slice() {
             return Some(*only);
         }
@@ -153,23 +190,49 @@ impl<'a> Volume<'a> {
 
     /// The copy that the slot must use. `None` if it may create one.
     pub(crate) fn for_slot(&self, spec: &JobSpec, slot: &SlotId) -> Option<Held<'a>> {
-        if self.is_local() {
+        let group = spec.group(&slot.group).filter(|_| !self.is_cache())?;
+        let creator = self.creator_for(spec, group);
+        let per_node: Vec<_> = self.live().filter(Held::is_per_node).collect();
+        let is_unwritten = self.binding().all(|held| held.copy.unwritten);
+        if spec.global && (!per_node.is_empty() || (creator == Creator::EachNode && is_unwritten)) {
             return None;
         }
-        let (index, last) = (self.index(spec, slot), super::last_placement(self.cluster, slot));
-        let last = last.map(|it| it.node);
-        self.for_replica(index, last).or_else(|| {
-            let creator = creator(spec);
-            let may_add =
-                creator != Creator::User && self.copies.iter().any(|it| it.copy.creator == creator);
-            let first = self.live().filter_map(|it| it.copy.replicas.first()).min()?;
-            self.for_replica(*first, last).filter(|_| !may_add && !self.is_anonymous())
-        })
+        let last = super::last_placement(self.cluster, slot).map(|rank| rank.node);
+        let is_writer = writes(group, self.name);
+        let has_own = self.is_anonymous()
+            || (matches!(creator, Creator::Replicas(_))
+                && (is_unwritten
+                    || self.copies.iter().any(|held| held.copy.creator == creator)
+                    || (is_writer && last.is_none() && spec.most_per_node(group) == Some(1))));
+        let bound = self.for_replica(self.index(spec, slot), last).or_else(|| {
+            let first = self.binding().filter_map(|it| it.copy.replicas.first()).min()?;
+            self.for_replica(*first, last).filter(|_| !has_own)
+        });
+        let Some(bound) = bound else {
+            // Before level 5, a node does not record that a task wrote to a per-node copy.
+            return per_node.into_iter().find(|held| is_writer && Some(held.home()) == last);
+        };
+        // A job that is constrained to another node means what a global service wrote there.
+        let allows = |node: NodeId| {
+            self.cluster.state().node(&node).is_some_and(|card| group.may_be_on(&node, card))
+        };
+        let means_another = per_node.iter().any(|held| !held.copy.unwritten && allows(held.home()))
+            && last != Some(bound.home())
+            && !allows(bound.home());
+        (!means_another).then_some(bound)
+    }
+
+    /// Whose data a copy holds that a task of this group creates, or is the first to write.
+    pub(crate) fn creator_for(&self, spec: &JobSpec, group: &GroupSpec) -> Creator {
+        let needs_several_nodes = spec.most_per_node(group).is_some()
+            || group.tasks.iter().any(|task| !task.ports().is_empty());
+        let is_reader = !writes(group, self.name) && !needs_several_nodes;
+        if self.is_shared() || is_reader { Creator::User } else { creator(spec) }
     }
 
     /// The replica number under which the slot's data is recorded.
     pub(crate) fn index(&self, spec: &JobSpec, slot: &SlotId) -> u32 {
-        let has_own = matches!(creator(spec), Creator::Replicas(_)) && !self.is_local();
+        let has_own = matches!(creator(spec), Creator::Replicas(_)) && !self.is_cache();
         if has_own || self.is_anonymous() { slot.index } else { 1 }
     }
 
@@ -179,6 +242,8 @@ impl<'a> Volume<'a> {
             it.holder == self.cluster.me()
                 && it.copy.state != CopyState::Deleting
                 && !self.is_abandoned(it.copy)
+                && !self.is_orphaned(it.copy)
+                && !(it.copy.missing.is_some() && it.copy.replicas.is_empty())
         });
         own.max_by_key(|it| (!it.copy.replicas.is_empty(), it.copy.epoch)).copied()
     }
@@ -192,7 +257,11 @@ pub(crate) fn names(group: &GroupSpec, volume: &str) -> bool {
     group.volumes().any(|(name, _)| name == volume)
 }
 
-/// What a job is recorded as when it creates a named volume.
+pub(crate) fn writes(group: &GroupSpec, volume: &str) -> bool {
+    group.volumes().any(|(name, is_written)| is_written && name == volume)
+}
+
+/// What a job is recorded as when it writes a volume that nobody declared.
 pub(crate) fn creator(spec: &JobSpec) -> Creator {
     match spec.kind {
         _ if spec.global => Creator::EachNode,

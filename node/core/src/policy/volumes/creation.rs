@@ -32,12 +32,16 @@ pub(crate) fn call_width(
     group: &GroupName,
 ) -> usize {
     let state = view.cluster.state();
-    let named = spec.group(group).into_iter().flat_map(|it| it.volumes());
-    let is_new = |name: &&str| {
+    let Some(group) = spec.group(group) else { return usize::MAX };
+    let if_new = |(name, is_written): (_, bool)| {
         let volume = Volume::find(view.cluster, &spec.namespace, name);
-        !volume.is_cache() && volume.live().next().is_none()
+        let has_copy = match is_written && !spec.global {
+            true => volume.binding().next().is_some(),
+            false => volume.live().next().is_some(),
+        };
+        (!volume.is_cache() && !has_copy).then_some(volume)
     };
-    let new: Vec<_> = named.map(|(name, _)| name).filter(is_new).collect();
+    let new: Vec<_> = group.volumes().filter_map(if_new).collect();
     // Older nodes state no copies, so the wait would never end.
     if new.is_empty() || state.level() < OBJECTS {
         return usize::MAX;
@@ -53,14 +57,41 @@ pub(crate) fn call_width(
     };
     let shares = |other: &JobSpec| {
         other.namespace == spec.namespace
-            && other.groups.iter().any(|it| new.iter().any(|name| copies::names(it, name)))
+            && other.groups.iter().any(|it| new.iter().any(|new| copies::names(it, new.name())))
     };
     let mut others = state.jobs().filter(|(other, intent)| *other != job && intent.is_live());
     if others.any(|(it, _)| state.spec_of(it).is_some_and(|(_, of)| shares(of)) && goes_first(it)) {
         return 0;
     }
-    match copies::creator(spec) {
-        Creator::User => usize::from(!is_being_placed(job)),
-        _ => usize::MAX,
+    let is_single = |volume: &&Volume<'_>| volume.creator_for(spec, group) == Creator::User;
+    let Some(single) = new.iter().find(is_single) else { return usize::MAX };
+    // A node records a new copy just after the claim that creates it.
+    let is_being_recorded = single.copies.is_empty()
+        && state.claims_in(*job, &group.name).any(|(node, claim)| {
+            let claimed = state.spec(&claim.generation.spec).and_then(|of| of.group(&group.name));
+            !view.cluster.is_lost(node)
+                && claimed.is_some_and(|of| copies::names(of, single.name()))
+        });
+    usize::from(!is_being_placed(job) && !is_being_recorded)
+}
+
+/// Why the job may not create a volume yet: one of that name may be about to reappear.
+pub(crate) fn obstacle(cluster: &Cluster, job: &JobId, volume: &Volume<'_>) -> Option<String> {
+    let intent = cluster.state().job(job);
+    let author = intent.and_then(|intent| intent.authors.get(&intent.generation()?));
+    let mut unconfirmed = volume.copies.iter().flat_map(|held| &held.copy.unconfirmed);
+    if unconfirmed.any(|node| author.is_none_or(|author| author == node)) {
+        return Some(format!("waiting for the removal of volume {} to be undone", volume.name()));
     }
+    restore_in_progress(cluster)
+}
+
+pub(crate) fn restore_in_progress(cluster: &Cluster) -> Option<String> {
+    let mut cards = cluster.state().nodes().map(|(_, card)| card).chain([cluster.card()]);
+    cards.find(|card| card.restoring).map(|card| {
+        format!(
+            "{} was restored and has yet to learn from a member which volumes it had",
+            card.name
+        )
+    })
 }

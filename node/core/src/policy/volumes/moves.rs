@@ -67,6 +67,10 @@ pub(crate) fn obstacle(
     if cluster.state().node(to).is_none_or(|card| card.level < OBJECTS) {
         return Some(format!("{name} runs an older version; upgrade it first"));
     }
+    let mut own = cluster.card().volumes.values();
+    if let Some(copy) = own.find(|copy| ids.contains(&copy.id) && copy.missing.is_some()) {
+        return Some(format!("the data of {} is missing", copy.name));
+    }
     if let Some(volume) = clash(cluster, ids, to) {
         return Some(format!("{name} already has a copy of {volume}"));
     }
@@ -96,12 +100,12 @@ pub(crate) fn obstacle(
 fn clash<'a>(cluster: &'a Cluster, ids: &BTreeSet<u64>, to: &NodeId) -> Option<&'a str> {
     let mut moving = cluster.card().volumes.values().filter(|it| ids.contains(&it.id));
     let clashing = moving.find(|copy| {
-        let namespace = copy.namespaces.first().map_or("", String::as_str);
-        let volume = Volume::find(cluster, namespace, &copy.name);
+        let volume = Volume::of_copy(cluster, copy);
         volume.copies.iter().any(|it| {
             it.holder == *to
                 && it.copy.id != copy.id
                 && it.copy.state != CopyState::Deleting
+                && !it.copy.unwritten
                 && (copy.is_anonymous() || !volume.is_abandoned(it.copy))
         })
     });
@@ -111,9 +115,9 @@ fn clash<'a>(cluster: &'a Cluster, ids: &BTreeSet<u64>, to: &NodeId) -> Option<&
 /// Whether a drain with `--move-volumes` has not moved all of the node's volumes yet.
 pub(crate) fn is_evacuating(cluster: &Cluster, node: &NodeId, card: &NodeCard) -> bool {
     let is_left = |copy: &VolumeCopy| {
-        let namespace = copy.namespaces.first().map_or("", String::as_str);
-        let volume = Volume::find(cluster, namespace, &copy.name);
-        !volume.is_local() && volume.live().any(|it| it.holder == *node && it.copy.id == copy.id)
+        Volume::of_copy(cluster, copy)
+            .binding()
+            .any(|it| it.holder == *node && it.copy.id == copy.id)
     };
     card.emptied.is_some_and(|it| it.moves_volumes) && card.volumes.values().any(is_left)
 }
@@ -127,9 +131,7 @@ pub(crate) fn for_drain(view: View<'_>) -> Vec<(u64, Option<NodeId>)> {
     }
     let (users, mut all) = (users(view), Vec::new());
     for copy in cluster.card().volumes.values().filter(|it| it.state == CopyState::Current) {
-        let namespace = copy.namespaces.first().map_or("", String::as_str);
-        let volume = Volume::find(cluster, namespace, &copy.name);
-        if volume.is_local() || volume.live().all(|it| it.copy.id != copy.id) {
+        if Volume::of_copy(cluster, copy).binding().all(|it| it.copy.id != copy.id) {
             continue;
         }
         let ids = companions(&users, BTreeSet::from([copy.id]));

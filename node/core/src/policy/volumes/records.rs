@@ -2,17 +2,16 @@
 //!
 //! Each function returns the new copies for the card. None of them drops a copy that holds data.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use gossip_core::id::NodeId;
 use gossip_core::moment::WallTime;
 use gossip_core::slot::SlotId;
 use gossip_core::spec::JobSpec;
-use gossip_core::volume::{self, COPIES_MAX, Copies, CopyState, Creator, VolumeCopy};
+use gossip_core::volume::{COPIES_MAX, Copies, CopyState, Creator, Missing, OnDisk, VolumeCopy};
 
 use super::copies::{self, Volume};
 use super::moves;
-use crate::cluster::Cluster;
 use crate::view::View;
 
 /// What happened to a task that has volumes.
@@ -32,10 +31,18 @@ pub(crate) enum TaskEvent {
 pub enum VolumeChange {
     /// A new volume. An imported one is unusable until [`Self::Accept`].
     Create { namespace: String, name: String, is_import: bool },
-    /// The directories of an allocation's anonymous volumes.
-    Register { slot: SlotId, directories: Vec<String> },
+    /// The names of an allocation's anonymous volumes.
+    Register { slot: SlotId, names: Vec<String> },
     /// Marks a copy for deletion, unless a task uses it.
     Remove(u64),
+    /// The same, but the data stays until these members have confirmed that they do not use it.
+    Retire(u64, BTreeSet<NodeId>),
+    /// Undoes [`Self::Retire`].
+    Reinstate(u64),
+    /// The fingerprint of each directory that passed its check, or why it failed.
+    Checked(BTreeMap<u64, Result<u64, Missing>>),
+    /// An import is about to replace the copy's data. Refused while a task or a move uses it.
+    Refill { id: u64, replace: bool },
     /// The directories of these copies are gone.
     Forget(BTreeSet<u64>),
     /// Starts a move, with all copies that tasks use together with this one. A move to this node
@@ -61,17 +68,21 @@ pub(crate) fn after_task(
 ) -> Copies {
     let cluster = view.cluster;
     let mut all = cluster.card().volumes.clone();
+    let Some(group) = spec.group(&slot.group) else { return all };
     for volume in Volume::of_slot(cluster, spec, slot) {
         let index = volume.index(spec, slot);
+        let is_writer = volume.is_anonymous() || copies::writes(group, volume.name());
+        let creator = match volume.is_anonymous() {
+            true => copies::anonymous(spec, slot),
+            false => volume.creator_for(spec, group),
+        };
         let Some(own) = volume.local_copy() else {
             if event == TaskEvent::Claimed {
                 let copy = VolumeCopy::new(&cluster.me(), volume.name(), now);
                 let copy = VolumeCopy {
-                    replicas: BTreeSet::from([index]),
-                    creator: match volume.is_anonymous() {
-                        true => copies::anonymous(spec, slot),
-                        false => copies::creator(spec),
-                    },
+                    replicas: BTreeSet::from([if creator == Creator::User { 1 } else { index }]),
+                    creator,
+                    unwritten: !is_writer,
                     state: CopyState::Provisional,
                     ..copy.in_namespace(&spec.namespace, volume.epoch())
                 };
@@ -88,6 +99,18 @@ pub(crate) fn after_task(
                     Some(home) => home.copy.id == copy.id,
                     None => copy.replicas.contains(&index),
                 };
+                let is_first_write = is_writer && std::mem::take(&mut copy.unwritten);
+                if own.is_per_node() {
+                    // From now on it holds this replica's data, and the replica follows it.
+                    if is_writer && !spec.global && volume.for_replica(index, None).is_none() {
+                        (copy.creator, copy.replicas) = (creator, BTreeSet::from([index]));
+                        copy.epoch = volume.epoch().saturating_add(1);
+                    }
+                    continue;
+                }
+                if is_first_write {
+                    copy.creator = creator;
+                }
                 if !is_home && !spec.global {
                     copy.replicas.insert(index);
                     copy.epoch = volume.epoch().saturating_add(1);
@@ -95,11 +118,17 @@ pub(crate) fn after_task(
             }
             TaskEvent::Ran if is_provisional => copy.state = CopyState::Current,
             TaskEvent::NeverRan if is_provisional && !is_mounted(view, copy.id) => {
-                all.remove(own.directory);
+                copy.state = CopyState::Current;
+                if copy.on_disk == OnDisk::Planned {
+                    all.remove(own.directory);
+                }
             }
             TaskEvent::Superseded => {
-                let mut others = volume.live().filter(|it| it.copy.id != copy.id);
-                if !volume.is_local() && others.any(|it| it.copy.replicas.contains(&index)) {
+                let mut others = volume.binding().filter(|it| it.copy.id != copy.id);
+                if !spec.global
+                    && !own.is_per_node()
+                    && others.any(|it| it.copy.replicas.contains(&index))
+                {
                     copy.replicas.remove(&index);
                 }
                 copy.state = if is_provisional { CopyState::Current } else { copy.state };
@@ -120,44 +149,6 @@ pub(crate) fn is_mounted(view: View<'_>, id: u64) -> bool {
     })
 }
 
-/// Adds the directories that have no record: from before level 4, or after the journal was lost.
-pub(crate) fn adopted(cluster: &Cluster, found: Copies) -> Copies {
-    let (state, mut all) = (cluster.state(), cluster.card().volumes.clone());
-    let claims = state.all_claims().map(|(node, it)| (*node, &it.slot, &it.generation));
-    let ended = state.all_outcomes().filter(|(_, it)| it.end.has_run());
-    let placements = claims.chain(ended.map(|(rank, it)| (rank.node, &it.slot, &it.generation)));
-    let own = placements.filter(|(node, ..)| *node == cluster.me());
-    let own: Vec<_> = own.filter_map(|(_, slot, it)| Some((slot, state.spec(&it.spec)?))).collect();
-    for (directory, mut copy) in found {
-        if all.contains_key(&directory) || all.len() >= COPIES_MAX {
-            continue;
-        }
-        let tag = volume::parse_directory(&directory).1;
-        let is_tagged = |spec: &JobSpec| tag == Some(&volume::namespace_tag(&spec.namespace));
-        let mut replicas = BTreeSet::new();
-        for (slot, spec) in own.iter().filter(|(_, spec)| tag.is_none() || is_tagged(spec)) {
-            if !spec.group(&slot.group).is_some_and(|it| copies::names(it, &copy.name)) {
-                continue;
-            }
-            copy.namespaces.insert(spec.namespace.clone());
-            let creator = copies::creator(spec);
-            let is_last =
-                super::last_placement(cluster, slot).is_none_or(|it| it.node == cluster.me());
-            if creator != Creator::User && copy.creator != Creator::EachNode {
-                copy.creator = creator;
-                replicas.extend(is_last.then_some(slot.index));
-            }
-        }
-        if matches!(copy.creator, Creator::Replicas(_)) {
-            copy.replicas = replicas;
-        }
-        let mut specs = state.jobs().filter_map(|(job, _)| Some(state.spec_of(job)?.1));
-        copy.namespaces.extend(specs.find(|it| is_tagged(it)).map(|it| it.namespace.clone()));
-        all.insert(directory, copy);
-    }
-    all
-}
-
 pub(crate) fn after_change(
     view: View<'_>,
     now: WallTime,
@@ -176,26 +167,51 @@ pub(crate) fn after_change(
             copy.state = if is_import { CopyState::Incoming(me) } else { CopyState::Current };
             all.insert(copy.directory(&all), copy);
         }
-        VolumeChange::Register { slot, directories } => {
+        VolumeChange::Register { slot, names } => {
             let spec = view.allocations.of_slot(&slot).next().map(|it| &it.generation.spec);
             let spec = spec.and_then(|it| cluster.state().spec(it)).ok_or("the task has ended")?;
-            for name in directories {
-                let epoch = Volume::find(cluster, &spec.namespace, &name).epoch();
+            for name in names {
+                let volume = Volume::find(cluster, &spec.namespace, &name);
+                if volume.local_copy().is_some() {
+                    continue;
+                }
+                let epoch = volume.epoch();
                 let copy = VolumeCopy {
                     replicas: BTreeSet::from([slot.index]),
                     creator: copies::anonymous(spec, &slot),
                     state: CopyState::Provisional,
                     ..VolumeCopy::new(&me, &name, now).in_namespace(&spec.namespace, epoch)
                 };
-                all.entry(name).or_insert(copy);
+                all.insert(copy.directory(&all), copy);
             }
         }
-        VolumeChange::Remove(id) => {
+        VolumeChange::Remove(id) => retire(view, find(&mut all, id)?, BTreeSet::new())?,
+        VolumeChange::Retire(id, unconfirmed) => retire(view, find(&mut all, id)?, unconfirmed)?,
+        VolumeChange::Reinstate(id) => {
             let copy = find(&mut all, id)?;
-            if copy.state.is_usable() && is_mounted(view, id) {
-                return Err("a task is using the volume".to_owned());
+            if std::mem::take(&mut copy.unconfirmed).is_empty() {
+                return Err("the copy is not awaiting a confirmation".to_owned());
             }
-            copy.state = CopyState::Deleting;
+            let volume = Volume::of_copy(cluster, copy);
+            let is_free = |index: &u32| volume.for_replica(*index, None).is_none();
+            copy.replicas = copy.replicas.iter().copied().filter(is_free).collect();
+            copy.state = CopyState::Current;
+        }
+        VolumeChange::Checked(results) => {
+            for copy in all.values_mut() {
+                let Some(result) = results.get(&copy.id) else { continue };
+                copy.note_check(*result);
+            }
+        }
+        VolumeChange::Refill { id, replace } => {
+            let copy = find(&mut all, id)?;
+            if !replace && copy.missing.is_none() {
+                return Err("its data is not missing; use --replace to overwrite it".to_owned());
+            }
+            if is_mounted(view, id) || copy.state != CopyState::Current {
+                return Err("a task or a move is using the volume".to_owned());
+            }
+            copy.unwritten = false;
         }
         VolumeChange::Forget(ids) => all.retain(|_, copy| !ids.contains(&copy.id)),
         VolumeChange::Move(id, to) => start_move(view, &mut all, id, to)?,
@@ -241,6 +257,22 @@ pub(crate) fn after_change(
         ));
     }
     Ok(all)
+}
+
+fn retire(
+    view: View<'_>,
+    copy: &mut VolumeCopy,
+    unconfirmed: BTreeSet<NodeId>,
+) -> Result<(), &'static str> {
+    if copy.state.is_usable() && is_mounted(view, copy.id) {
+        return Err("a task is using the volume");
+    }
+    // An incomplete or partly deleted copy must never be reinstated.
+    if copy.state.is_usable() || !copy.unconfirmed.is_empty() {
+        copy.unconfirmed = unconfirmed;
+    }
+    copy.state = CopyState::Deleting;
+    Ok(())
 }
 
 fn find(all: &mut Copies, id: u64) -> Result<&mut VolumeCopy, &'static str> {
@@ -290,7 +322,8 @@ fn start_move(view: View<'_>, all: &mut Copies, id: u64, to: NodeId) -> Result<(
 
 fn receive(all: &mut Copies, copy: VolumeCopy, from: NodeId) -> Result<(), String> {
     let epoch = copy.epoch.saturating_add(1);
-    let copy = VolumeCopy { state: CopyState::Incoming(from), epoch, error: None, ..copy };
+    let (state, on_disk) = (CopyState::Incoming(from), OnDisk::Planned);
+    let copy = VolumeCopy { state, epoch, on_disk, error: None, missing: None, ..copy };
     let directory = match all.iter().find(|(_, it)| it.id == copy.id) {
         Some((directory, old)) if old.state == copy.state && old.moves <= copy.moves => {
             directory.clone()
@@ -300,6 +333,10 @@ fn receive(all: &mut Copies, copy: VolumeCopy, from: NodeId) -> Result<(), Strin
             .filter(|directory| !all.contains_key(directory))
             .ok_or("another copy of the volume is here")?,
     };
+    let is_displaced = |other: &&mut VolumeCopy| {
+        other.unwritten && other.name == copy.name && other.namespaces == copy.namespaces
+    };
+    all.values_mut().filter(is_displaced).for_each(|other| other.replicas.clear());
     all.insert(directory, copy);
     Ok(())
 }

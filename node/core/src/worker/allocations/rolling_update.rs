@@ -25,7 +25,7 @@ use crate::event::What;
 use crate::jobs::requests;
 use crate::outbox::Outbox;
 use crate::policy::rollout::{Roll, does_the_same};
-use crate::policy::{feasibility, replacement, rollback};
+use crate::policy::{feasibility, replacement, rollback, volumes};
 use crate::worker::allocation::{Ahead, Allocation, Cause, Phase};
 use crate::worker::ledger::AllocationId;
 
@@ -81,7 +81,7 @@ impl Allocations {
             // One that works is not given up for one that nobody can run.
             return out.look_again(id.slot.job, now.moment + feasibility::LOOK_EVERY);
         }
-        let is_prepared = is_told || self.is_prepared(cx, id, roll.newest(), out);
+        let is_prepared = is_told || self.is_prepared(cx, now, id, roll.newest(), out);
         let turn = roll.generation(&id.slot);
         if is_prepared && self.by_id.get(id).is_some_and(|it| it.generation < turn) {
             self.stop_in_turn(cx, now, id, Cause::Unwanted, out);
@@ -131,6 +131,7 @@ impl Allocations {
     fn is_prepared(
         &mut self,
         cx: &mut AllocationsContext<'_>,
+        now: Now,
         id: &AllocationId,
         newest: Generation,
         out: &mut Outbox,
@@ -144,6 +145,14 @@ impl Allocations {
         };
         let Some(it) = self.by_id.get_mut(id) else { return false };
         match it.ahead {
+            // No other node can take over, so the old replica stays and the fetch is repeated.
+            Some((_, Ahead::InVain))
+                if volumes::required_home(cx.cluster, &id.slot) == Some(cx.cluster.me()) =>
+            {
+                it.ahead = None;
+                out.look_again(id.slot.job, now.moment + feasibility::LOOK_EVERY);
+                false
+            }
             Some((of, ahead)) if of == newest => ahead == Ahead::InVain,
             _ => {
                 it.ahead = Some((newest, Ahead::Coming(image.local_id())));

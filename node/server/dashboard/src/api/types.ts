@@ -169,7 +169,7 @@ export interface Framework {
 export interface VolumeCopy {
   id: string;
   node: string;
-  state: "current" | "diverged" | "moving";
+  state: "current" | "diverged" | "moving" | "missing";
   reachable: boolean;
   moving_to: string | null;
   bytes: number | null;

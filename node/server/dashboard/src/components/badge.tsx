@@ -8,7 +8,17 @@ const STATES: Record<Exclude<Tone, "neutral">, string[]> = {
     ...["pending", "starting", "stopping", "restarting", "paused", "updating", "moving"],
     ...["suspect", "cordoned", "draining", "disconnected", "relayed", "not ready"],
   ],
-  bad: ["failed", "lost", "unhealthy", "dead", "unreachable", "diverged", "conflict", "down"],
+  bad: [
+    "failed",
+    "lost",
+    "unhealthy",
+    "dead",
+    "unreachable",
+    "diverged",
+    "missing",
+    "conflict",
+    "down",
+  ],
 };
 
 export function toneOf(state: string): Tone {

@@ -1,12 +1,15 @@
 //! `node rm`: the end of a membership.
 //!
-//! Nothing is asked back: what a removal takes along has to be said with it,
-//! where there is something.
+//! On a terminal it asks before it gives up volumes. Scripts are never asked, and get a warning.
+
+use std::io::{self, IsTerminal as _, Write as _};
 
 use clap::Args;
-use starling_api::member_types::RemovedNode;
+use starling_api::member_types::{NodeDetail, RemovedNode};
 use starling_api::text::segment;
-use starling_api::types::Durable;
+use starling_api::types::{Complaint, Durable};
+use starling_api::volumes::{VolumeView, given_up_with};
+use starling_core::view::Listing;
 
 use crate::cli::errors::{Failed, NOT_REPLICATED};
 use crate::cli::output::{Format, Output};
@@ -20,7 +23,7 @@ pub(super) const EXAMPLES: &str = "Examples:\n  starling node rm h3\n  \
 pub(crate) struct RmArgs {
     /// Name, id or id prefix
     node: String,
-    /// Remove the node even if it runs tasks; they are stopped and rescheduled
+    /// Remove the node even if it runs tasks, and do not ask before giving up its volumes
     #[arg(short, long)]
     force: bool,
     /// Keep the hosts and operators that the node invited
@@ -38,6 +41,9 @@ pub(super) async fn run(args: RmArgs, client: &mut Client, out: Output) -> Resul
         (false, true) => "&grants=drop",
         (false, false) => "",
     };
+    if !args.force && io::stdin().is_terminal() && io::stderr().is_terminal() {
+        confirm(&args.node, client).await?;
+    }
     let path = format!("/v1/nodes/{}?force={}{grants}", segment(&args.node), args.force);
     let answer = client.delete(&path).await?;
     let removed: RemovedNode = answer.parse()?;
@@ -49,6 +55,14 @@ pub(super) async fn run(args: RmArgs, client: &mut Client, out: Output) -> Resul
             removed.notices.iter().for_each(|notice| out.note(&format!("note: {notice}")));
         }
     }
+    if !removed.volumes.is_empty() {
+        out.warn(&format!(
+            "warning: the data of these volumes was given up, and their tasks start without it: \
+             {}; if {} rejoins, `starling volume export --node` can save it",
+            removed.volumes.join(", "),
+            removed.name
+        ));
+    }
     if removed.durable == Durable::NotReplicated {
         out.warn(&format!(
             "warning: no other member confirmed the removal in time; only {} has it",
@@ -57,4 +71,31 @@ pub(super) async fn run(args: RmArgs, client: &mut Client, out: Output) -> Resul
         return Ok(NOT_REPLICATED);
     }
     Ok(0)
+}
+
+async fn confirm(node: &str, client: &mut Client) -> Result<(), Failed> {
+    let NodeDetail { view, .. } =
+        client.wait_for(&format!("/v1/nodes/{}", segment(node))).await?.parse()?;
+    let all: Listing<VolumeView> = match client.get("/v1/volumes").await {
+        // The first release has no such route.
+        Err(failed) if failed.code() == Some("no_such_route") => return Ok(()),
+        answer => answer?.parse()?,
+    };
+    let volumes = given_up_with(view.id, &all.items);
+    if volumes.is_empty() || view.me {
+        return Ok(());
+    }
+    let (name, volumes) = (view.name, volumes.join("\n  "));
+    write!(
+        io::stderr(),
+        "Removing {name} gives up these volumes, and their tasks start without the data:\n  \
+         {volumes}\nRemove {name}? [y/N] "
+    )?;
+    let mut answer = String::new();
+    io::stdin().read_line(&mut answer)?;
+    if ["y", "yes"].contains(&answer.trim().to_lowercase().as_str()) {
+        return Ok(());
+    }
+    let hint = format!("`starling node drain {name} --move-volumes` moves them to other nodes");
+    Err(Complaint::new("cancelled", format!("{name} was not removed")).hint(hint).into())
 }

@@ -116,6 +116,11 @@ fn lookup<T>(host: &str, find: impl Fn(&str) -> Option<T>) -> Option<T> {
     find(host).or_else(|| find(&format!("*.{}", host.split_once('.')?.1))).or_else(|| find("*"))
 }
 
+/// Checks that the text holds a certificate chain and its private key.
+pub fn check_certificate(pem: &str) -> Result<(), String> {
+    parse(pem).map(drop)
+}
+
 fn parse(pem: &str) -> Result<Arc<CertifiedKey>, String> {
     let chain: Result<_, _> = CertificateDer::pem_slice_iter(pem.as_bytes()).collect();
     let chain = chain.map_err(|error| error.to_string())?;

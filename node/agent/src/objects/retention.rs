@@ -1,0 +1,159 @@
+//! Keeps earlier values of secrets and configs for as long as something can run with them.
+//!
+//! A value is copied to an object of its own before it is replaced or removed. Old replicas and
+//! rollbacks read that copy. A removal that turns out to have met a concurrent use is undone from it.
+
+use std::time::Duration;
+
+use gossip_core::fact::RETENTION;
+use gossip_core::object::{Kind, ObjectName};
+use gossip_core::object_ref::{ObjectRef, Retained};
+use gossip_core::spec::{JobKind, JobSpec};
+use starling_core::Core;
+
+use super::StoredValue;
+use crate::service::Service;
+use crate::service::error::ServiceError;
+use crate::service::objects::store_managed;
+use crate::usage::{Item, Usage, confirm};
+
+/// The least time between two reviews.
+const INTERVAL: Duration = Duration::from_secs(2);
+
+/// The value that a task of this spec gets, and the kind that it is stored as.
+pub(super) fn value_for(
+    core: &Core,
+    spec: &JobSpec,
+    reference: &ObjectRef,
+) -> Option<(Kind, StoredValue)> {
+    let name = reference.object(&spec.namespace);
+    let retained =
+        |why: Retained| Some((Kind::Retained, StoredValue::named(core, &why.object(&name))?));
+    let own = retained(Retained::Version(reference.version));
+    own.filter(|_| spec.kind == JobKind::Service)
+        .or_else(|| Some((reference.kind, StoredValue::named(core, &name)?)))
+        .or_else(|| retained(Retained::Removed))
+}
+
+/// Keeps the current value for the services that have it.
+pub(crate) async fn before_update(
+    service: &Service,
+    kind: Kind,
+    name: &ObjectName,
+) -> Result<(), ServiceError> {
+    let original = name.clone();
+    let wanted = move |core: &Core, _| {
+        let (state, usage) = (core.state(), Usage::of(core));
+        let versions = state.version_of(&original).into_iter().flat_map(|now| [Some(now), None]);
+        let copies = versions.filter(|_| state.level() >= RETENTION).filter_map(|version| {
+            let copy = Retained::Version(version).object(&original);
+            let is_needed = usage.is_used(&Item::Object(copy.clone()));
+            (is_needed && state.version_of(&copy).is_none()).then_some(copy)
+        });
+        copies.collect::<Vec<_>>()
+    };
+    for retained in service.agent.look(wanted).await? {
+        copy_value(service, (kind, name), (Kind::Retained, retained)).await?;
+    }
+    Ok(())
+}
+
+/// Keeps the value unless all members confirm that it is unused. Returns a notice if it does.
+pub(crate) async fn before_removal(
+    service: &Service,
+    kind: Kind,
+    name: &ObjectName,
+) -> Result<Option<String>, ServiceError> {
+    let item = Item::Object(name.clone());
+    if confirm::ask(service, &vec![item.clone()], |_| true).await?.unconfirmed(&item).is_empty() {
+        return Ok(None);
+    }
+    copy_value(service, (kind, name), (Kind::Retained, Retained::Removed.object(name))).await?;
+    Ok(Some(format!("{name} returns if an unreachable member has started to use it")))
+}
+
+/// Does nothing if this node cannot decrypt the value: replacing such a value must stay possible.
+async fn copy_value(
+    service: &Service,
+    (kind, from): (Kind, &ObjectName),
+    to: (Kind, ObjectName),
+) -> Result<(), ServiceError> {
+    let from = from.clone();
+    let stored = service.agent.look(move |core, _| StoredValue::named(core, &from)).await?;
+    match stored.and_then(|stored| stored.plaintext(kind, &service.facts.key)) {
+        Some(value) => store_managed(service, to.0, to.1, Some(&value)).await,
+        None => Ok(()),
+    }
+}
+
+#[derive(Default)]
+struct Review {
+    /// Removed objects that have a user.
+    restore: Vec<(Kind, ObjectName)>,
+    /// Retained values, each with the item that no member may use if it is to go.
+    unused: Vec<(ObjectName, Item)>,
+}
+
+/// Of the reachable members, the one with the lowest id does the work.
+fn review(core: &Core) -> Review {
+    let (state, mut review) = (core.state(), Review::default());
+    let mut able =
+        state.nodes().filter(|(node, card)| card.level >= RETENTION && !core.is_lost(node));
+    if able.any(|(node, _)| *node < core.me()) {
+        return review;
+    }
+    let usage = std::cell::LazyCell::new(|| Usage::of(core));
+    for (_, body) in state.objects().filter_map(|object| object.current()) {
+        let Some((kind, original)) = Retained::original(&body.object) else { continue };
+        let is_removed = state.version_of(&original).is_none();
+        let is_removal = body.object == Retained::Removed.object(&original);
+        let needed = if is_removal && is_removed { &original } else { &body.object };
+        let item = Item::Object(needed.clone());
+        if is_removal && is_removed && usage.is_used(&item) {
+            review.restore.push((kind, original));
+        } else if is_removed || !usage.is_used(&item) {
+            review.unused.push((body.object.clone(), item));
+        }
+    }
+    review.unused.truncate(confirm::ITEMS_MAX);
+    review
+}
+
+/// Returns whether nothing is left waiting.
+async fn settle(service: &Service) -> Result<bool, ServiceError> {
+    let look = |core: &Core, _| (review(core), confirm::all_are_reachable(core));
+    let (Review { restore, unused }, can_confirm) = service.agent.look(look).await?;
+    for (kind, original) in restore {
+        tracing::info!(%original, "restoring a removed value that is in use");
+        let retained = Retained::Removed.object(&original);
+        copy_value(service, (Kind::Retained, &retained), (kind, original)).await?;
+    }
+    if can_confirm {
+        let items = unused.iter().map(|(_, item)| item.clone()).collect();
+        let answers = confirm::ask(service, &items, |_| true).await?;
+        for (retained, item) in &unused {
+            if answers.unconfirmed(item).is_empty() {
+                store_managed(service, Kind::Retained, retained.clone(), None).await?;
+            }
+        }
+    }
+    Ok(unused.is_empty())
+}
+
+/// Runs until the agent stops.
+pub(super) async fn run(service: Service) {
+    let mut changes = service.agent.changes();
+    let forever = async {
+        loop {
+            tokio::time::sleep(INTERVAL).await;
+            let is_done = settle(&service).await.unwrap_or_else(|error| {
+                tracing::debug!(error = error.one_line(), "cannot update the retained values");
+                false
+            });
+            if is_done && changes.changed().await.is_err() {
+                return;
+            }
+        }
+    };
+    service.stop.run_until_cancelled(forever).await;
+}

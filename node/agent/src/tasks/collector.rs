@@ -1,0 +1,114 @@
+//! Deletes the writable layers and anonymous volumes of removed jobs.
+//!
+//! A member that was unreachable may have started such a job again, so the members are asked first.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use gossip_core::id::JobId;
+use gossip_core::spec::JobSpec;
+use gossip_core::volume::{CopyState, anonymous_owner};
+use starling_core::Core;
+
+use crate::service::Service;
+use crate::service::error::ServiceError;
+use crate::usage::{Item, Usage, confirm};
+use crate::volumes::removal;
+
+/// The least time between two searches.
+const INTERVAL: Duration = Duration::from_secs(2);
+
+/// How soon storage that waits for a member is looked at again if nothing changes.
+const RETRY_AFTER: Duration = Duration::from_secs(10);
+
+/// Runs until the agent stops.
+pub(crate) async fn run(service: Service) {
+    let mut changes = service.agent.changes();
+    let forever = async {
+        loop {
+            let is_done = collect(&service).await.unwrap_or_else(|error| {
+                tracing::warn!(
+                    error = error.one_line(),
+                    "cannot delete the storage of removed jobs"
+                );
+                false
+            });
+            tokio::time::sleep(INTERVAL).await;
+            let limit = if is_done { Duration::MAX } else { RETRY_AFTER };
+            if let Ok(Err(_stopped)) = tokio::time::timeout(limit, changes.changed()).await {
+                return;
+            }
+        }
+    };
+    service.stop.run_until_cancelled(forever).await;
+}
+
+#[derive(Default)]
+struct Garbage {
+    /// The ids of recorded anonymous volumes.
+    copies: Vec<u64>,
+    /// Origins whose jobs nobody can start again.
+    ephemeral: Vec<JobId>,
+    restartable: Vec<JobId>,
+    can_confirm: bool,
+}
+
+fn garbage(core: &Core, mut owners: BTreeSet<JobId>) -> Garbage {
+    let state = core.state();
+    let recorded = || {
+        core.volume_copies().values().filter_map(|copy| Some((anonymous_owner(&copy.name)?, copy)))
+    };
+    owners.extend(recorded().map(|(origin, _)| origin));
+    // An unknown job is not a removed one: the journal may still be catching up.
+    let is_gone = |job: &JobId| {
+        state.job(job).is_some_and(|intent| intent.removed)
+            && core.allocations().keys().all(|id| id.slot.job != *job)
+    };
+    owners.retain(|origin| state.lineage(origin).iter().all(is_gone));
+    if owners.is_empty() {
+        return Garbage::default();
+    }
+    let usage = Usage::of(core);
+    let unused = recorded().filter(|(origin, copy)| {
+        owners.contains(origin)
+            && copy.state != CopyState::Deleting
+            && !usage.is_used(&removal::item(copy))
+    });
+    let copies = unused.map(|(_, copy)| copy.id).collect();
+    // The runtime deletes all directories of an owner, so the recorded ones must be gone first.
+    recorded().for_each(|(origin, _)| _ = owners.remove(&origin));
+    owners.retain(|origin| !usage.is_used(&Item::Storage(*origin)));
+    let is_ephemeral = |spec: &JobSpec| spec.remove || spec.run_of.is_some();
+    let (ephemeral, restartable) = owners
+        .into_iter()
+        .partition(|origin| state.spec_of(origin).is_some_and(|(_, spec)| is_ephemeral(spec)));
+    Garbage { copies, ephemeral, restartable, can_confirm: confirm::all_are_reachable(core) }
+}
+
+/// Returns whether nothing is left waiting.
+async fn collect(service: &Service) -> Result<bool, ServiceError> {
+    let failed = |error| crate::volumes::disk_error(service, &error);
+    let owners = service.runtime.storage_owners().await.map_err(failed)?;
+    let owners = owners.iter().filter_map(|owner| owner.parse().ok()).collect();
+    let Garbage { copies, ephemeral: mut doomed, mut restartable, can_confirm } =
+        service.agent.look(move |core, _| garbage(core, owners)).await?;
+    if can_confirm {
+        let asked = restartable.len().min(confirm::ITEMS_MAX);
+        let items = restartable[..asked].iter().copied().map(Item::Storage).collect();
+        let answers = confirm::ask(service, &items, |_| true).await?;
+        let is_unused =
+            |origin: &mut JobId| answers.unconfirmed(&Item::Storage(*origin)).is_empty();
+        doomed.extend(restartable.extract_if(..asked, is_unused));
+    } else if !restartable.is_empty() && crate::images::is_short(&service.facts.data) {
+        // The layers of removed jobs must not fill the disk while a member is away.
+        doomed.append(&mut restartable);
+    }
+    if !doomed.is_empty() {
+        let owners = doomed.iter().map(JobId::to_string).collect();
+        service.runtime.remove_storage(owners).await.map_err(failed)?;
+    }
+    for id in copies {
+        removal::retire(service, id).await?;
+    }
+    Ok(restartable.is_empty())
+}

@@ -1,0 +1,235 @@
+//! Decides what is unused. Every prune, removal and collector asks here.
+//!
+//! Whatever can run again is a user, not only what runs. The answer derives from replicated state,
+//! so it lacks what an unreachable member did; [`confirm`] covers that.
+
+pub(crate) mod confirm;
+mod documents;
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use gossip_core::id::{ContentHash, JobId, NodeId};
+use gossip_core::object::ObjectName;
+use gossip_core::object_ref::Retained;
+use gossip_core::spec::{CONTAINER_LABEL, JobKind, JobSpec};
+use gossip_core::state::State;
+use gossip_core::volume::{anonymous_owner, mount_name};
+use serde::{Deserialize, Serialize};
+use starling_api::file::compose::PROJECT_LABEL;
+use starling_api::frameworks::mesos::resources::volume_name;
+use starling_api::types::Complaint;
+use starling_core::Core;
+
+use crate::service::error::ServiceError;
+use crate::service::nodes::few;
+
+/// Something that can be deleted.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub(crate) enum Item {
+    Volume {
+        namespace: String,
+        name: String,
+    },
+    /// The writable layers and anonymous volumes of the jobs of this origin.
+    Storage(JobId),
+    /// An image, or shipped files.
+    Image(ContentHash),
+    /// Whichever image has this name.
+    ImageName(String),
+    /// A secret or config, or an earlier value of one.
+    Object(ObjectName),
+}
+
+impl Item {
+    pub(crate) fn volume(namespace: &str, name: &str) -> Self {
+        Self::Volume { namespace: namespace.to_owned(), name: name.to_owned() }
+    }
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+enum UserKind {
+    /// A job that runs, is pending or has a schedule.
+    ActiveJob,
+    EndedJob,
+    RollbackTarget,
+    /// A container, a Kubernetes object, a Compose project or a Mesos role.
+    Object,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct User {
+    /// The reference of a job, or else `KIND NAME`.
+    name: String,
+    kind: UserKind,
+    /// The member that accepted it.
+    pub(crate) author: Option<NodeId>,
+}
+
+impl User {
+    fn describe(&self) -> String {
+        let note = match self.kind {
+            UserKind::ActiveJob | UserKind::Object => "",
+            UserKind::EndedJob => " (stopped or finished)",
+            UserKind::RollbackTarget => " (the version that `rollout undo` returns to)",
+        };
+        format!("{}{note}", self.name)
+    }
+}
+
+/// The users of everything, at one moment.
+#[derive(Debug, Default)]
+pub(crate) struct Usage(BTreeMap<Item, BTreeSet<User>>);
+
+impl Usage {
+    pub(crate) fn of(core: &Core) -> Self {
+        let (state, mut usage) = (core.state(), Self::default());
+        let mut containers = documents::Containers::of(state);
+        let mut projects = BTreeSet::new();
+        for (job, intent) in state.jobs().filter(|(_, intent)| !intent.removed) {
+            let Some((_, spec)) = state.spec_of(job) else { continue };
+            let is_over = core.is_over(job);
+            if is_over && !can_run_again(state, (job, spec), &containers) {
+                continue;
+            }
+            containers.name_after(spec);
+            projects.extend(spec.labels.get(PROJECT_LABEL).map(|name| (&spec.namespace, name)));
+            let kind = if is_over { UserKind::EndedJob } else { UserKind::ActiveJob };
+            // Each side of a conflict may be the one that is chosen.
+            for generation in intent.latest() {
+                let author = intent.authors.get(generation).copied();
+                usage.add_job(job, state.spec(&generation.spec).unwrap_or(spec), kind, author);
+            }
+            if !is_over
+                && intent.generations.len() > 1
+                && let Some(target) = core.before(job)
+            {
+                usage.add_job(job, &target, UserKind::RollbackTarget, None);
+            }
+        }
+        // A replica restarts with its own version until an update has replaced it.
+        let claims = state.all_claims().filter(|(node, claim)| {
+            !core.is_lost(node) || state.job(&claim.slot.job).is_some_and(|job| job.is_live())
+        });
+        let running: BTreeSet<_> =
+            claims.map(|(_, claim)| (claim.slot.job, claim.generation)).collect();
+        for (job, generation) in running {
+            let Some(spec) = state.spec(&generation.spec) else { continue };
+            if state.job(&job).is_none_or(|intent| intent.is_live()) {
+                usage.add_job(&job, spec, UserKind::ActiveJob, None);
+            } else {
+                // A task that is stopping still writes to its volumes, but never starts again.
+                let user = User { name: spec.reference(), kind: UserKind::ActiveJob, author: None };
+                usage.add(&user, volumes(spec));
+            }
+        }
+        containers.add_to(&mut usage);
+        documents::add_kubernetes(state, &mut usage);
+        documents::add_profiles(state, &projects, &mut usage);
+        usage.add_reservations(state);
+        usage
+    }
+
+    fn add(&mut self, user: &User, items: impl IntoIterator<Item = Item>) {
+        for item in items {
+            self.0.entry(item).or_default().insert(user.clone());
+        }
+    }
+
+    fn add_job(&mut self, job: &JobId, spec: &JobSpec, kind: UserKind, author: Option<NodeId>) {
+        let (user, namespace) = (User { name: spec.reference(), kind, author }, &spec.namespace);
+        self.add(&user, [Item::Storage(spec.origin().unwrap_or(*job))]);
+        self.add(&user, spec.objects().map(Item::Object));
+        self.add(&user, volumes(spec));
+        self.add(&user, spec.images().flat_map(|image| image.ids()).map(Item::Image));
+        for group in &spec.groups {
+            let routed = group.networking().into_iter().flat_map(|net| net.objects_in(namespace));
+            self.add(&user, routed.map(Item::Object));
+        }
+        // `start` gives a stopped service the current values.
+        if spec.kind == JobKind::Service && kind != UserKind::EndedJob {
+            let values = spec.object_refs().map(|reference| {
+                Retained::Version(reference.version).object(&reference.object(namespace))
+            });
+            self.add(&user, values.map(Item::Object));
+        }
+    }
+
+    fn add_reservations(&mut self, state: &State) {
+        for (node, card) in state.nodes() {
+            for reserved in card.reservations.parts().flat_map(|(reserved, _)| reserved) {
+                let Some(volume) = &reserved.volume else { continue };
+                let name = format!("role {}", reserved.role);
+                let user = User { name, kind: UserKind::Object, author: Some(*node) };
+                let volume = volume_name(node, &reserved.role, volume);
+                self.add(&user, [Item::volume(&reserved.namespace, &volume)]);
+            }
+        }
+    }
+
+    /// Everything that has a user.
+    pub(crate) fn items(&self) -> impl Iterator<Item = &Item> {
+        self.0.keys()
+    }
+
+    /// An anonymous volume is used by its own job, and by those that mount it by name.
+    pub(crate) fn users(&self, item: &Item) -> impl Iterator<Item = &User> + use<'_> {
+        let (named, owner) = match item {
+            Item::Volume { namespace, name } => {
+                (self.0.get(&Item::volume(namespace, &mount_name(name))), anonymous_owner(name))
+            }
+            other => (self.0.get(other), None),
+        };
+        let owners = owner.and_then(|origin| self.0.get(&Item::Storage(origin)));
+        named.into_iter().chain(owners).flatten()
+    }
+
+    pub(crate) fn is_used(&self, item: &Item) -> bool {
+        self.users(item).next().is_some()
+    }
+
+    pub(crate) fn names(&self, item: &Item) -> BTreeSet<String> {
+        self.users(item).map(|user| user.name.clone()).collect()
+    }
+
+    /// Refuses to remove an item that has users. `force` ignores all but active jobs.
+    pub(crate) fn check_removal(
+        &self,
+        item: &Item,
+        shown: &str,
+        force: bool,
+    ) -> Result<(), ServiceError> {
+        let is_active = |user: &&User| user.kind == UserKind::ActiveJob;
+        let mut users: Vec<_> = self.users(item).filter(|user| !force || is_active(user)).collect();
+        users.dedup_by_key(|user| &user.name);
+        if users.is_empty() {
+            return Ok(());
+        }
+        let hint = match users.iter().any(is_active) {
+            true => "remove these jobs first, or update them not to use it",
+            false => "remove these first, or remove it anyway with --force",
+        };
+        let names = few(users.into_iter().map(User::describe).collect()).join(", ");
+        let complaint = Complaint::new("in_use", format!("{shown} is in use"));
+        Err(ServiceError::conflict(complaint.because(format!("used by {names}")).hint(hint)))
+    }
+}
+
+fn volumes(spec: &JobSpec) -> impl Iterator<Item = Item> {
+    let named = spec.groups.iter().flat_map(|group| group.volumes());
+    named.map(|(name, _)| Item::volume(&spec.namespace, name))
+}
+
+/// Whether a job that is over can be started, and no other job stands for it.
+fn can_run_again(
+    state: &State,
+    (job, spec): (&JobId, &JobSpec),
+    containers: &documents::Containers,
+) -> bool {
+    let mut tasks = spec.groups.iter().flat_map(|group| &group.tasks);
+    !spec.remove
+        && spec.run_of.is_none()
+        && tasks.all(|task| task.framework.is_none())
+        && state.spec_of(&State::successor(job)).is_none()
+        // `docker rm` without `-v` leaves the job, only to keep its anonymous volumes.
+        && spec.labels.get(CONTAINER_LABEL).is_none_or(|id| containers.contains(id))
+}

@@ -1,0 +1,76 @@
+//! Asks the other members before data is destroyed, so that a use wins over a concurrent removal.
+//!
+//! A member answers for the users that it accepted itself. One that does not answer may have any.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use axum::Json;
+use axum::extract::State;
+use futures::future::join_all;
+use gossip_core::fact::RETENTION;
+use gossip_core::id::NodeId;
+use starling_core::Core;
+
+use super::{Item, Usage};
+use crate::peer;
+use crate::peer::http::decode_reply;
+use crate::service::Service;
+use crate::service::error::ServiceError;
+
+pub(crate) const PATH: &str = "/v1/local/usage";
+
+const ANSWER_WITHIN: Duration = Duration::from_secs(3);
+
+/// The most items of one question. Callers take the others in their next round.
+pub(crate) const ITEMS_MAX: usize = 1000;
+
+/// The items that each other member uses, or `None` where it did not answer.
+#[derive(Debug)]
+pub(crate) struct Answers(Vec<(NodeId, Option<BTreeSet<Item>>)>);
+
+impl Answers {
+    /// The members that use the item, or may.
+    pub(crate) fn unconfirmed(&self, item: &Item) -> BTreeSet<NodeId> {
+        let may_use =
+            |used: &Option<BTreeSet<Item>>| used.as_ref().is_none_or(|all| all.contains(item));
+        self.0.iter().filter(|(_, used)| may_use(used)).map(|(node, _)| *node).collect()
+    }
+}
+
+pub(crate) fn all_are_reachable(core: &Core) -> bool {
+    core.state().nodes().all(|(node, _)| !core.is_lost(node))
+}
+
+/// Asks the members that `is_asked` selects. An older agent confirms by being reachable.
+pub(crate) async fn ask(
+    service: &Service,
+    items: &Vec<Item>,
+    is_asked: impl Fn(&NodeId) -> bool,
+) -> Result<Answers, ServiceError> {
+    let members = |core: &Core, _| -> Vec<_> {
+        let others = core.state().nodes().filter(|(node, _)| **node != core.me());
+        others.map(|(node, card)| (*node, core.is_lost(node), card.level)).collect()
+    };
+    let mut members = service.agent.look(members).await?;
+    members.retain(|(node, ..)| !items.is_empty() && is_asked(node));
+    let ask_one = |(node, is_lost, level): (NodeId, bool, u32)| async move {
+        if is_lost || level < RETENTION {
+            return (node, (!is_lost).then(BTreeSet::new));
+        }
+        match tokio::time::timeout(ANSWER_WITHIN, peer::tell(service, node, PATH, items)).await {
+            Ok(Ok((status, body))) => (node, decode_reply(status, &body).ok()),
+            _ => (node, None),
+        }
+    };
+    Ok(Answers(join_all(members.into_iter().map(ask_one)).await))
+}
+
+pub(crate) async fn answer(
+    State(service): State<Service>,
+    Json(mut items): Json<Vec<Item>>,
+) -> Result<Json<Vec<Item>>, ServiceError> {
+    let usage = service.agent.look(|core, _| Usage::of(core)).await?;
+    items.retain(|item| usage.users(item).any(|user| user.author == Some(service.facts.node)));
+    Ok(Json(items))
+}

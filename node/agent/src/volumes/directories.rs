@@ -1,0 +1,287 @@
+//! The one place that creates volume directories, and that checks them before every use.
+//!
+//! Invariant: a directory is created only for a copy that is recorded as planned, or for a cache.
+//! Its identity is on disk before anything uses it. Any other copy without its directory is missing.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::io::{self, Read};
+use std::os::fd::{AsFd, OwnedFd};
+use std::time::Duration;
+
+use gossip_core::volume::{CopyState, Missing, OnDisk, VolumeCopy, anonymous_owner};
+use runtime::volume::Store;
+use runtime::{Mount, Place};
+use starling_api::types::Complaint;
+use starling_core::Core;
+use starling_core::effect::VolumeChange;
+use starling_core::ledger::AllocationId;
+
+use super::identity::{self, Holder, Label, Verdict};
+use super::{bad_archive, blocking, change, disk_error, no_copy, summary};
+use crate::service::Service;
+use crate::service::error::ServiceError;
+
+/// How often all directories are checked, so that `status` is true and waiting tasks recover.
+const CHECK_INTERVAL: Duration = Duration::from_secs(2);
+
+/// A copy with the result of its check.
+pub(super) struct Checked {
+    pub(super) directory: String,
+    pub(super) copy: VolumeCopy,
+    may_create: bool,
+    label: Option<Vec<u8>>,
+}
+
+impl Checked {
+    /// Updates the copy from the disk. Returns the result if it differs from the record. Blocks.
+    fn run(
+        &mut self,
+        store: &Store,
+        expects_labels: bool,
+    ) -> io::Result<Option<Result<u64, Missing>>> {
+        let Self { directory, copy, .. } = self;
+        let mut found = store.identify(directory)?;
+        if self.may_create && (found.is_none() || copy.on_disk == OnDisk::Planned) {
+            if found.is_none() {
+                store.create(directory)?;
+            }
+            store.sync()?;
+            found = store.identify(directory)?;
+        }
+        let result = match &found {
+            None => Err(Missing::Absent),
+            Some(found) => match identity::compare(copy, found, expects_labels) {
+                _ if self.may_create => Ok(found.fingerprint),
+                Verdict::Original => Ok(found.fingerprint),
+                Verdict::OriginalUnlessEmpty if store.has_files(directory)? => {
+                    Ok(found.fingerprint)
+                }
+                Verdict::OriginalUnlessEmpty | Verdict::Foreign => Err(Missing::Replaced),
+            },
+        };
+        self.label = found.and_then(|found| found.label);
+        Ok(copy.note_check(result).then_some(result))
+    }
+
+    /// The directory's name, unless the data is missing.
+    fn present(&self, service: &Service) -> Result<String, ServiceError> {
+        let Some(cause) = self.copy.missing else { return Ok(self.directory.clone()) };
+        let message = format!("volume {} is missing on {}", self.copy.name, service.facts.name);
+        let complaint = Complaint::new("volume_missing", message).because(cause);
+        Err(ServiceError::conflict(complaint.hint("`starling status` shows how to recover it")))
+    }
+}
+
+fn holder(service: &Service) -> Holder {
+    (service.facts.cluster, service.facts.node)
+}
+
+/// Checks these copies, or all if none is named, and records the results.
+async fn check_all(
+    service: &Service,
+    ids: BTreeSet<u64>,
+) -> Result<BTreeMap<u64, Checked>, ServiceError> {
+    let _alone = service.busy_copies.checking.lock().await;
+    let is_survey = ids.is_empty();
+    let select = move |core: &Core, _| -> Vec<Checked> {
+        let selected = core.volume_copies().iter().filter(|(_, copy)| match copy.state {
+            CopyState::Deleting => false,
+            _ if !is_survey => ids.contains(&copy.id),
+            // Its task or transfer creates it, and may yet be called off.
+            CopyState::Provisional | CopyState::Incoming(_) => copy.on_disk != OnDisk::Planned,
+            _ => true,
+        });
+        let unchecked = |(directory, copy): (&String, &VolumeCopy)| {
+            let settings = |namespace: &String| core.state().volume_settings(namespace, &copy.name);
+            let is_cache = copy.namespaces.first().and_then(settings).is_some_and(|set| set.cache);
+            let may_create = is_cache || copy.on_disk == OnDisk::Planned;
+            Checked { directory: directory.clone(), copy: copy.clone(), may_create, label: None }
+        };
+        selected.map(unchecked).collect()
+    };
+    let (selected, store) = (service.agent.look(select).await?, service.runtime.volume_store());
+    if selected.is_empty() {
+        return Ok(BTreeMap::new());
+    }
+    let creates = selected.iter().any(|one| one.copy.on_disk == OnDisk::Planned);
+    let run = move || {
+        let (is_labelled, mut all, mut changes) =
+            (store.is_labelled()?, Vec::new(), BTreeMap::new());
+        for mut one in selected {
+            match one.run(&store, is_labelled) {
+                // One unreadable directory must not hide the state of the others.
+                Err(error) if is_survey => tracing::debug!(%error, one.directory, "cannot check"),
+                result => {
+                    changes.extend(result?.map(|result| (one.copy.id, result)));
+                    all.push(one);
+                }
+            }
+        }
+        Ok((store, is_labelled, all, changes))
+    };
+    let (store, is_labelled, all, changes) =
+        blocking(run).await.map_err(|error| disk_error(service, &error))?;
+    let by_id = |all: Vec<Checked>| all.into_iter().map(|one| (one.copy.id, one)).collect();
+    if !changes.is_empty()
+        && let Err(error) = change(service, VolumeChange::Checked(changes)).await
+    {
+        // Existing data stays readable while the journal's disk is full.
+        return if creates { Err(error) } else { Ok(by_id(all)) };
+    }
+    let holder = holder(service);
+    // Without labels the fingerprints still identify the directories, so failures are ignored.
+    let write_labels = move || {
+        for one in all.iter().filter(|one| one.copy.missing.is_none()) {
+            let label = Label::encode(holder, &one.directory, &one.copy);
+            if one.label.as_ref() != Some(&label) {
+                let _unsupported = store.set_label(&one.directory, &label);
+            }
+        }
+        // The first volume of a new store is as good as a survey.
+        if !is_labelled && (is_survey || store.names()?.len() == all.len()) {
+            let _unsupported = store.mark_labelled();
+        }
+        Ok(by_id(all))
+    };
+    blocking(write_labels).await.map_err(|error| disk_error(service, &error))
+}
+
+pub(super) async fn check(service: &Service, id: u64) -> Result<Checked, ServiceError> {
+    check_all(service, BTreeSet::from([id])).await?.remove(&id).ok_or_else(no_copy)
+}
+
+/// Opens a copy that passes its check.
+pub(super) async fn open(service: &Service, id: u64) -> Result<OwnedFd, ServiceError> {
+    let (directory, store) =
+        (check(service, id).await?.present(service)?, service.runtime.volume_store());
+    blocking(move || store.open(&directory)).await.map_err(|error| disk_error(service, &error))
+}
+
+/// Replaces the name of each volume of a launch by that of its checked directory.
+pub(crate) async fn provide(
+    service: &Service,
+    allocation: &AllocationId,
+    request: &mut runtime::Launch,
+) -> Result<(), ServiceError> {
+    let Place::Container(container) = &mut request.place else { return Ok(()) };
+    let names = container.mounts.iter_mut().filter_map(|mount| match mount {
+        Mount::Volume { name, .. } => Some(name),
+        _ => None,
+    });
+    let (names, allocation): (Vec<_>, _) = (names.collect(), allocation.clone());
+    if names.is_empty() {
+        return Ok(());
+    }
+    let recorded = service.agent.look(move |core, _| core.mounted_copies(&allocation)).await?;
+    let recorded = recorded.ok_or_else(no_copy)?;
+    let ids: BTreeSet<_> = names.iter().filter_map(|name| recorded.get(*name)).copied().collect();
+    let checked = if ids.is_empty() { BTreeMap::new() } else { check_all(service, ids).await? };
+    for name in names {
+        match recorded.get(name) {
+            Some(id) => *name = checked.get(id).ok_or_else(no_copy)?.present(service)?,
+            None => {
+                let created = create_unlisted(service, name.clone()).await;
+                created.map_err(|error| disk_error(service, &error))?;
+            }
+        }
+    }
+    Ok(())
+}
+
+/// Creates a sandbox, or an anonymous volume that has no record. It is deleted with its job.
+pub(crate) async fn create_unlisted(service: &Service, name: String) -> io::Result<()> {
+    anonymous_owner(&name).ok_or_else(|| io::Error::other("the volume has no record"))?;
+    let store = service.runtime.volume_store();
+    blocking(move || match store.identify(&name)? {
+        Some(_) => Ok(()),
+        None => store.create(&name).map(drop),
+    })
+    .await
+}
+
+/// Replaces a copy's data with an archive's, all at once and only if the archive is complete.
+/// Without `replace`, only missing data is replaced. Returns the notices for the user.
+pub(super) async fn refill(
+    service: &Service,
+    (id, replace): (u64, bool),
+    archive: impl Read + Send + 'static,
+) -> Result<Vec<String>, ServiceError> {
+    let busy = || disk_error(service, &io::Error::other("another import is writing it"));
+    let _lock = service.busy_copies.lock(id).ok_or_else(busy)?;
+    let Checked { directory, copy, .. } = check(service, id).await?;
+    if service.agent.look(move |core, _| core.mounts_any(&BTreeSet::from([id]))).await? {
+        let complaint = Complaint::new("in_use", format!("a task is using volume {}", copy.name));
+        return Err(ServiceError::conflict(complaint.hint("stop its job first")));
+    }
+    let (store, name) = (service.runtime.volume_store(), directory.clone());
+    let label = Label::encode(holder(service), &directory, &copy);
+    let unpack = move || runtime::volume::import(store.stage(&name, &label)?.as_fd(), archive);
+    let result = match blocking(unpack).await {
+        Ok(()) => swap(service, (id, replace)).await,
+        Err(error) => Err(bad_archive(&error)),
+    };
+    discard_staged(service, directory).await;
+    result
+}
+
+async fn swap(service: &Service, (id, replace): (u64, bool)) -> Result<Vec<String>, ServiceError> {
+    let Checked { directory, copy, .. } = check(service, id).await?;
+    // A task that is claimed from here on waits for this lock before it mounts anything.
+    let _alone = service.busy_copies.checking.lock().await;
+    change(service, VolumeChange::Refill { id, replace }).await?;
+    let store = service.runtime.volume_store();
+    let swap = move || {
+        let mut notices = Vec::new();
+        if copy.missing.is_some() && store.has_files(&directory)? {
+            let aside = format!("found-{:08x}", rand::random::<u32>());
+            store.rename(&directory, &aside)?;
+            notices
+                .push(format!("the files that were in its place are in DATA/run/volumes/{aside}"));
+        }
+        store.swap_staged(&directory)?;
+        Ok((store.identify(&directory)?, notices))
+    };
+    let (found, notices) = blocking(swap).await.map_err(|error| disk_error(service, &error))?;
+    let result = found.map(|found| found.fingerprint).ok_or(Missing::Absent);
+    change(service, VolumeChange::Checked(BTreeMap::from([(id, result)]))).await.map(|()| notices)
+}
+
+async fn discard_staged(service: &Service, directory: String) {
+    let store = service.runtime.volume_store();
+    if let Err(error) = blocking(move || store.discard_staged(&directory)).await {
+        tracing::warn!(%error, "cannot delete what an import left");
+    }
+}
+
+/// Checks all directories now.
+pub(super) async fn survey(service: &Service) {
+    if let Err(error) = check_all(service, BTreeSet::new()).await {
+        tracing::debug!(error = summary(error), "cannot check the volumes");
+    }
+}
+
+/// Runs until the agent stops.
+pub(super) async fn run(service: Service) {
+    let mut changes = service.agent.changes();
+    let forever = async {
+        survey(&service).await;
+        let own = service.agent.look(|core, _| core.volume_copies().clone()).await;
+        for (directory, copy) in own.unwrap_or_default() {
+            if let Some(_lock) = service.busy_copies.lock(copy.id) {
+                discard_staged(&service, directory).await;
+            }
+        }
+        while let Ok(is_idle) = service.agent.look(|core, _| core.volume_copies().is_empty()).await
+        {
+            if is_idle && changes.changed().await.is_err() {
+                return;
+            }
+            tokio::time::sleep(CHECK_INTERVAL).await;
+            survey(&service).await;
+            if let Err(error) = super::removal::settle(&service).await {
+                tracing::debug!(error = summary(error), "cannot finish the removal of a volume");
+            }
+        }
+    };
+    service.stop.run_until_cancelled(forever).await;
+}

@@ -1,0 +1,55 @@
+//! Removes this node's copies without destroying what an unreachable member has started to use.
+//!
+//! ```text
+//! Current ─▶ Deleting, unconfirmed ──all confirm──▶ Deleting ─▶ deleted by housekeeping
+//!    ▲                │
+//!    └──one of them uses it
+//! ```
+
+use std::collections::BTreeSet;
+
+use gossip_core::id::NodeId;
+use gossip_core::spec::DEFAULT_NAMESPACE;
+use gossip_core::volume::VolumeCopy;
+use starling_core::Core;
+use starling_core::effect::VolumeChange;
+
+use super::{change, directories};
+use crate::service::Service;
+use crate::service::error::ServiceError;
+use crate::usage::{Item, Usage, confirm};
+
+pub(crate) fn item(copy: &VolumeCopy) -> Item {
+    Item::volume(copy.namespaces.first().map_or(DEFAULT_NAMESPACE, String::as_str), &copy.name)
+}
+
+/// Removes a copy that has no user here. Its data stays until all members agree.
+pub(crate) async fn retire(service: &Service, id: u64) -> Result<(), ServiceError> {
+    let item = item(&directories::check(service, id).await?.copy);
+    let answers = confirm::ask(service, &vec![item.clone()], |_| true).await?;
+    change(service, VolumeChange::Retire(id, answers.unconfirmed(&item))).await
+}
+
+/// Asks the members that have returned, and reinstates the copies that they use.
+pub(super) async fn settle(service: &Service) -> Result<(), ServiceError> {
+    let pending = |core: &Core, _| {
+        let is_due = |node: &NodeId| !core.is_lost(node) || core.state().is_out(node);
+        let due = core.volume_copies().values().filter(|copy| copy.unconfirmed.iter().any(is_due));
+        let due: Vec<_> = due.take(confirm::ITEMS_MAX).cloned().collect();
+        (!due.is_empty()).then(|| (due, Usage::of(core)))
+    };
+    let Some((copies, usage)) = service.agent.look(pending).await? else { return Ok(()) };
+    let awaited: BTreeSet<_> = copies.iter().flat_map(|copy| &copy.unconfirmed).copied().collect();
+    let items = copies.iter().map(item).collect();
+    let answers = confirm::ask(service, &items, |node| awaited.contains(node)).await?;
+    for (copy, item) in copies.iter().zip(&items) {
+        // A user that another member accepted came after the removal, and means a new volume.
+        let authors: BTreeSet<_> = usage.users(item).filter_map(|user| user.author).collect();
+        let next = match authors.is_disjoint(&copy.unconfirmed) {
+            true => VolumeChange::Retire(copy.id, &answers.unconfirmed(item) & &copy.unconfirmed),
+            false => VolumeChange::Reinstate(copy.id),
+        };
+        change(service, next).await?;
+    }
+    Ok(())
+}
