@@ -167,6 +167,12 @@ pub(crate) enum Command {
     /// Test volumes through node loss, moves and power cuts
     #[command(disable_help_flag = true, after_help = "Example:\n  testnet volumes partition")]
     Volumes(Script),
+    /// Test that no command of any front end loses data
+    #[command(disable_help_flag = true, after_help = "Example:\n  testnet data prune")]
+    Data(Script),
+    /// Combine random commands and faults, and check that every record survives
+    #[command(disable_help_flag = true, after_help = "Example:\n  testnet stateful --steps 1000")]
+    Stateful(Script),
     /// Check that PostgreSQL keeps every committed row through ten minutes of faults
     #[command(disable_help_flag = true, after_help = "Example:\n  testnet chaos-postgres --seed 7")]
     ChaosPostgres(Script),

@@ -105,6 +105,8 @@ pub(crate) fn dispatch(dir: &Path, command: &Command) -> Result<Report, Complain
         Command::Upgrade(args) => script::run("upgrade", args),
         Command::Openapi(args) => script::run("openapi", args),
         Command::Volumes(args) => script::run("volumes", args),
+        Command::Data(args) => script::run("data", args),
+        Command::Stateful(args) => script::run("stateful", args),
         Command::ChaosPostgres(args) => script::run("chaos_postgres", args),
         Command::Frameworks(args) => script::run("frameworks", args),
         Command::Network(args) => script::run("network", args),

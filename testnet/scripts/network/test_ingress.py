@@ -103,6 +103,7 @@ def test_certificate_from_secret(cluster: Cluster) -> None:
     n1.cli("secret", "create", "site", "-", stdin=chain.read_text() + key.read_text())
     start_service(cluster, "site", *on(n3), *CHECKED, "--route", "site.test:80,tls=secret:site")
     ready_tasks(cluster, "site")
+    expect_error(n1, "bad_value", "secret", "update", "site", chain)
     for host in (n1, n2):
         for flag, version in (("--http1.1", "1.1"), ("--http2", "2")):
             flags = ["--cacert", str(chain), flag, "-w", "|%{http_version}"]

@@ -1,0 +1,1 @@
+"""Tests that no ordinary command loses data."""

@@ -1,0 +1,86 @@
+"""A change that cannot work leaves the service running."""
+
+import shutil
+
+import pytest
+
+from ..common import run
+from ..common.hosts import wait_for_members
+from ..volumes.steps import create_volume, eventually, expect_running, record, start_service
+from .steps import MOUNT, expect_output, expect_rows, isolated, on, start_database
+
+QUICK = ["--update-monitor", "100ms"]
+
+
+def test_update_waits_for_a_distant_volume(cluster):
+    n1, n2, n3 = cluster.hosts
+    start_database(cluster, n2)
+    create_volume(cluster, "spare", n3)
+    [before] = n1.items("ps", "db")
+    assert n1.cli("update", "db", "-v", "spare:/spare", check=False).returncode != 0
+    [job] = n1.items("jobs")
+    assert job["updating"]["stuck"] and "spare" in job["updating"]["waits_for"]
+    assert [task["tender"] for task in n1.items("ps", "db")] == [before["tender"]]
+    n1.cli("volume", "move", "spare", "n2")
+    expect_output(n1, "db", "ls /spare; cat /data/rows", "old")
+
+
+def test_update_follows_a_backup_on_another_node(cluster):
+    n1, n2, n3 = cluster.hosts
+    start_database(cluster, n2)
+    archive = cluster.scratch / "backup.tar"
+    n1.cli("volume", "export", "ledger", "-o", archive)
+    n1.cli("volume", "import", "restored", "--node", "n3", "-i", archive)
+    n1.cli("update", "db", "-v", "restored:/data")
+    expect_running(cluster, "db", n3)
+    expect_rows(cluster)
+
+
+@pytest.mark.parametrize("kind", ["config", "secret"])
+def test_old_replicas_and_rollbacks_keep_their_value(cluster, kind):
+    n1, n2, _ = cluster.hosts
+    n1.cli(kind, "create", "site", "-", stdin="good")
+    flags = [f"--{kind}", "site,target=/site", "--update-monitor", "2s", *on(n2)]
+    start_service(cluster, "web", *flags, on_start="grep -q good /site", replicas=2)
+    expect_running(cluster, "web", n2, n2)
+    n1.cli(kind, "update", "site", "-", stdin="bad")
+    assert n1.cli("rollout", "status", "web", check=False).returncode != 0
+    n2.power_off()
+    n2.boot()
+    expect_output(n2, "web.2", "cat /site", "good")
+    wait_for_members(cluster.hosts)
+    n1.cli("rollout", "undo", "web")
+    n1.cli("scale", "web=3")
+    for index in (1, 2, 3):
+        expect_output(n1, f"web.{index}", "cat /site", "good")
+    n1.cli(kind, "update", "site", "-", stdin="good again")
+    expect_output(n1, "web.1", "cat /site", "good again")
+
+
+def test_rotation_does_not_revert_a_concurrent_deployment(cluster):
+    n1, _, n3 = cluster.hosts
+    n1.cli("secret", "create", "key", "-", stdin="first")
+    create_volume(cluster, "ledger", n3)
+    flags = [*MOUNT, *QUICK, "--secret", "key", "-e", "RELEASE=1"]
+    start_service(cluster, "db", *flags, on_start=record("rows", "$RELEASE$(cat /run/secrets/key)"))
+    expect_rows(cluster, "1first")
+    with isolated(cluster, n3):
+        for value in ("second", "third"):
+            n1.cli("secret", "update", "key", "-", stdin=value)
+        n3.cli("update", "db", "-e", "RELEASE=2", "--ack", "local")
+    expect_output(n1, "db", "tail -n 1 /data/rows", "2third")
+    expect_output(n1, "db", "grep ^1 /data/rows", "1first")
+    eventually("the conflicts", lambda: n1.items("conflicts"), [])
+
+
+@pytest.mark.destroys_cluster
+def test_volume_leaves_a_full_disk(cluster):
+    n1, n2, n3 = cluster.hosts
+    start_database(cluster, n2)
+    for block in ("1M", "4k"):
+        filler = n2.path(n2.disk / f"filler-{block}")
+        run("dd", "if=/dev/zero", f"of={filler}", f"bs={block}", "conv=fsync", check=False)
+    assert shutil.disk_usage(n2.path(n2.disk)).free < 1 << 16
+    n1.cli("volume", "move", "ledger", "n3")
+    expect_running(cluster, "db", n3)
+    expect_rows(cluster)

@@ -1,0 +1,169 @@
+"""Nothing is deleted in passing while anything that can run again refers to it."""
+
+import json
+
+from ..common import image_name
+from ..volumes.steps import (
+    BUSYBOX,
+    RUN,
+    archives,
+    daemon,
+    eventually,
+    expect_error,
+    expect_file,
+    record,
+    run_batch,
+    start_service,
+)
+from .conftest import load_images
+from .steps import (
+    MOUNT,
+    claim,
+    expect_everywhere,
+    expect_output,
+    expect_rows,
+    isolated,
+    on,
+    warns_of,
+)
+
+
+def test_everything_that_can_run_again_is_a_user(cluster):
+    n1, docker, kubectl = cluster.first, cluster.docker(), cluster.kubectl()
+    jobs = ["stopped", "finished", "scheduled", "rollback"]
+    used = [*jobs, "created", "claimed"]
+    for name in [*used, "unused"]:
+        n1.cli("volume", "create", name, "--node", "n1")
+    for name in jobs:
+        n1.cli("secret", "create", name, "-", stdin=name)
+
+    def uses(name):
+        return ["-v", f"{name}:/data", "--secret", name]
+
+    start_service(cluster, "stopped", *uses("stopped"))
+    n1.cli("stop", "stopped")
+    n1.cli(*RUN, "--name", "finished", *uses("finished"), BUSYBOX, "true")
+    n1.cli(*RUN, "--name", "scheduled", "--cron", "@never", *uses("scheduled"), BUSYBOX, "true")
+    start_service(cluster, "rollback", "--update-monitor", "100ms", *uses("rollback"))
+    n1.cli("update", "rollback", "--mount-rm", "/data", "--secret-rm", "rollback")
+    docker.cli("create", "-v", "created:/data", BUSYBOX, "true")
+    kubectl.apply(claim("claimed"))
+
+    assert n1.json("volume", "prune", "--force")["volumes"] == ["unused"]
+    docker.cli("volume", "prune", "-af")
+    assert kubectl.status("DELETE", "/api/v1/namespaces/default")["code"] == 403
+    for name in used:
+        expect_error(n1, "in_use", "volume", "rm", name)
+    for name in jobs:
+        expect_error(n1, "in_use", "secret", "rm", name)
+    assert sorted(cluster.volumes()) == sorted(used)
+    for kind in ("volume", "secret"):
+        expect_error(n1, "in_use", kind, "rm", "--force", "scheduled")
+        n1.cli(kind, "rm", "--force", "finished")
+
+
+def project(cluster, name, services, files, **top):
+    """Write a project, and return a function that runs `starling compose` on it."""
+    defaults = {"image": BUSYBOX, "pull_policy": "never", "command": daemon()}
+    services = {key: {**defaults, **service} for key, service in services.items()}
+    text = json.dumps({"services": services, **top})
+    file = cluster.write(name, {"compose.yaml": text, **files}) / "compose.yaml"
+    return lambda *args: cluster.first.cli("compose", "-f", file, *args).stdout
+
+
+def test_images_and_shipped_files_stay_and_are_bundled(cluster):
+    n1, docker = cluster.first, cluster.docker()
+    app = {"restart": "always", "volumes": ["./app.conf:/app.conf:ro"]}
+    project(cluster, "site", {"app": app}, {"app.conf": "setting"})("up", "-d")
+    n1.cli("stop", "site-app")
+    n1.cli("image", "load", "-i", archives()["rare"])
+    docker.cli("create", "--name", "later", image_name("rare"), "ls", "/rare")
+    n1.cli("image", "prune", "-a")
+    expect_error(n1, "in_use", "image", "rm", image_name("rare"))
+    assert docker.output("start", "-a", "later") == "/rare"
+    n1.cli("start", "site-app")
+    expect_output(n1, "site-app", "cat /app.conf", "setting")
+
+    bundle = cluster.scratch / "site.bundle"
+    n1.cli("bundle", "export", "site-app", "-o", bundle)
+    cluster.reset()
+
+    def left_after_prune():
+        n1.cli("image", "prune", "-a")
+        return n1.items("image", "ls")
+
+    eventually("all images to be pruned", left_after_prune, [])
+    n1.cli("bundle", "import", bundle)
+    expect_output(n1, "site-app", "cat /app.conf", "setting")
+    load_images(cluster)
+
+
+def test_disabled_profile_keeps_its_volume(cluster):
+    services = {
+        "db": {"volumes": ["own:/data"]},
+        "backup": {"profiles": ["tools"], "volumes": ["dumps:/data"]},
+    }
+    compose = project(cluster, "shop", services, {}, volumes={"own": {}, "dumps": {}})
+    compose("up", "-d")
+    compose("run", "--rm", "backup", "touch", "/data/monday")
+    eventually("its users", lambda: cluster.volumes()["shop_dumps"]["used_by"], ["project shop"])
+    assert cluster.first.json("volume", "prune", "--force")["volumes"] == []
+    compose("down", "-v")
+    assert list(cluster.volumes()) == ["shop_dumps"]
+    assert compose("run", "--rm", "backup", "ls", "/data") == "monday\n"
+    compose("--profile", "tools", "down", "-v")
+    assert cluster.volumes() == {}
+
+
+def test_down_keeps_a_volume_that_stands_in_for_a_directory(cluster):
+    n1 = cluster.first
+    # A node binds nothing below /run for a job, so the directory seeds a volume.
+    service = {"image": BUSYBOX, "command": daemon(), "volumes": ["./data:/data"]}
+    directory = n1.path("/run/notes")
+    (directory / "data").mkdir(parents=True)
+    (directory / "compose.yaml").write_text(json.dumps({"services": {"db": service}}))
+    compose = ["compose", "-f", "/run/notes/compose.yaml"]
+    n1.cli(*compose, "up", "-d")
+    n1.cli("exec", "notes-db", "sh", "-ec", record("rows", "old"))
+    n1.cli(*compose, "down", "-v")
+    assert len(cluster.volumes()) == 1
+    n1.cli(*compose, "up", "-d")
+    expect_rows(cluster, task="notes-db")
+
+
+def test_use_wins_over_removal_across_a_partition(cluster):
+    n1, _, n3 = cluster.hosts
+    for volume in ("ledger", "junk", "reused"):
+        run_batch(cluster, record(volume, "old"), "-v", f"{volume}:/data", *on(n1))
+    start_service(cluster, "resumed", *on(n1), image=image_name("stateful"))
+    expect_output(n1, "resumed", "touch /data/volume /layer", "")
+    n1.cli("stop", "resumed")
+    for name in ("licence", "obsolete"):
+        n1.cli("secret", "create", name, "-", stdin="value")
+    expect_everywhere(cluster, "obsolete", "secret", "ls")
+
+    with isolated(cluster, n3):
+        n1.cli("rm", "resumed")
+        n1.cli("volume", "rm", "ledger", "junk", "reused")
+        n1.cli("secret", "rm", "licence", "obsolete")
+        # This side has seen the removal, so it means a new volume.
+        assert run_batch(cluster, "ls /data", "-v", "reused:/data") == ""
+        start_service(cluster, "db", *MOUNT, "--secret", "licence", "--ack", "local", through=n3)
+        n3.cli("start", "resumed", check=False)
+
+    expect_output(n1, "db", "cat /data/ledger /run/secrets/licence", "old value")
+    expect_output(n1, "resumed", "ls /data/volume /layer", "/data/volume /layer")
+    expect_everywhere(cluster, "licence", "secret", "ls")
+    expect_error(n1, "no_such_object", "secret", "inspect", "obsolete")
+    for volume in ("junk", "reused"):
+        expect_file(cluster, volume, {})
+
+
+def test_force_deletes_data_without_an_unreachable_node(cluster):
+    n1, _, n3 = cluster.hosts
+    run_batch(cluster, record("rows"), *MOUNT, *on(n1))
+    n3.power_off()
+    n1.cli("volume", "rm", "ledger")
+    assert n1.find("rows") and warns_of(n1, "ledger")
+    n1.cli("volume", "rm", "--force", "ledger")
+    expect_file(cluster, "rows", {})
