@@ -227,6 +227,8 @@ fn an_image_of_a_service_between_two_starts_is_in_use() {
         "{told:?}"
     );
     host.run(&["stop", "web"]).ok();
+    assert_eq!(host.run(&["image", "rm", "app:1"]).code, 1, "a stopped job uses it");
+    host.run(&["rm", "web"]).ok();
     until("it is free", || host.run(&["image", "rm", "app:1"]).code == 0);
 }
 

@@ -104,7 +104,8 @@ fn an_update_rolls_a_container_and_no_plaintext_is_stored_or_shown() {
     host.line("update web --secret-rm db --config-rm site").ok();
     assert_ne!(host.sh("exec web.1", "test -e /run/secrets/db").code, 0);
     until("the staged values are deleted", || staged(&host) == 0);
-    host.line("secret rm db").ok();
+    assert_refused(host.line("--json secret rm db"), "in_use");
+    host.line("secret rm --force db").ok();
 }
 
 #[test]

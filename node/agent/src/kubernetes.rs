@@ -231,6 +231,7 @@ impl Service {
                 kind,
                 Ack::Local,
                 &CreateObject { name, data: Base64::of(value) },
+                |spec| spec.labels.contains_key(UID_LABEL),
             )
             .await?;
         }

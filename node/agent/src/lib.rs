@@ -11,5 +11,5 @@ pub mod peer;
 pub mod service;
 pub mod systemd;
 pub mod tasks;
-mod usage;
+pub mod usage;
 mod volumes;

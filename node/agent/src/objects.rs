@@ -7,6 +7,7 @@ mod resealing;
 pub(crate) mod retention;
 mod staging;
 pub(crate) mod values;
+pub(crate) mod versions;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;

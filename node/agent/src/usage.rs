@@ -61,8 +61,8 @@ pub(crate) struct User {
     /// The reference of a job, or else `KIND NAME`.
     name: String,
     kind: UserKind,
-    /// The member that accepted it.
-    pub(crate) author: Option<NodeId>,
+    /// The members that accepted it or a change of it.
+    pub(crate) authors: BTreeSet<NodeId>,
 }
 
 impl User {
@@ -73,6 +73,23 @@ impl User {
             UserKind::RollbackTarget => " (the version that `rollout undo` returns to)",
         };
         format!("{}{note}", self.name)
+    }
+}
+
+/// The users that do not prevent a removal.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Ignoring {
+    Nothing,
+    /// As Swarm does. A secret or config then returns if its service is rolled back.
+    Rollbacks,
+    /// All but active jobs.
+    Inactive,
+}
+
+impl Ignoring {
+    /// What a request's `force` flag means.
+    pub fn forced(force: bool) -> Self {
+        if force { Self::Inactive } else { Self::Nothing }
     }
 }
 
@@ -96,14 +113,14 @@ impl Usage {
             let kind = if is_over { UserKind::EndedJob } else { UserKind::ActiveJob };
             // Each side of a conflict may be the one that is chosen.
             for generation in intent.latest() {
-                let author = intent.authors.get(generation).copied();
-                usage.add_job(job, state.spec(&generation.spec).unwrap_or(spec), kind, author);
+                let authors = state.authors(job).copied().collect();
+                usage.add_job(job, state.spec(&generation.spec).unwrap_or(spec), kind, authors);
             }
             if !is_over
                 && intent.generations.len() > 1
                 && let Some(target) = core.before(job)
             {
-                usage.add_job(job, &target, UserKind::RollbackTarget, None);
+                usage.add_job(job, &target, UserKind::RollbackTarget, BTreeSet::new());
             }
         }
         // A replica restarts with its own version until an update has replaced it.
@@ -115,10 +132,14 @@ impl Usage {
         for (job, generation) in running {
             let Some(spec) = state.spec(&generation.spec) else { continue };
             if state.job(&job).is_none_or(|intent| intent.is_live()) {
-                usage.add_job(&job, spec, UserKind::ActiveJob, None);
+                usage.add_job(&job, spec, UserKind::ActiveJob, BTreeSet::new());
             } else {
                 // A task that is stopping still writes to its volumes, but never starts again.
-                let user = User { name: spec.reference(), kind: UserKind::ActiveJob, author: None };
+                let user = User {
+                    name: spec.reference(),
+                    kind: UserKind::ActiveJob,
+                    authors: BTreeSet::new(),
+                };
                 usage.add(&user, volumes(spec));
             }
         }
@@ -135,8 +156,8 @@ impl Usage {
         }
     }
 
-    fn add_job(&mut self, job: &JobId, spec: &JobSpec, kind: UserKind, author: Option<NodeId>) {
-        let (user, namespace) = (User { name: spec.reference(), kind, author }, &spec.namespace);
+    fn add_job(&mut self, job: &JobId, spec: &JobSpec, kind: UserKind, authors: BTreeSet<NodeId>) {
+        let (user, namespace) = (User { name: spec.reference(), kind, authors }, &spec.namespace);
         self.add(&user, [Item::Storage(spec.origin().unwrap_or(*job))]);
         self.add(&user, spec.objects().map(Item::Object));
         self.add(&user, volumes(spec));
@@ -159,7 +180,7 @@ impl Usage {
             for reserved in card.reservations.parts().flat_map(|(reserved, _)| reserved) {
                 let Some(volume) = &reserved.volume else { continue };
                 let name = format!("role {}", reserved.role);
-                let user = User { name, kind: UserKind::Object, author: Some(*node) };
+                let user = User { name, kind: UserKind::Object, authors: [*node].into() };
                 let volume = volume_name(node, &reserved.role, volume);
                 self.add(&user, [Item::volume(&reserved.namespace, &volume)]);
             }
@@ -183,6 +204,14 @@ impl Usage {
         named.into_iter().chain(owners).flatten()
     }
 
+    pub(crate) fn users_but(&self, item: &Item, ignoring: Ignoring) -> impl Iterator<Item = &User> {
+        self.users(item).filter(move |user| match ignoring {
+            Ignoring::Nothing => true,
+            Ignoring::Rollbacks => user.kind != UserKind::RollbackTarget,
+            Ignoring::Inactive => user.kind == UserKind::ActiveJob,
+        })
+    }
+
     pub(crate) fn is_used(&self, item: &Item) -> bool {
         self.users(item).next().is_some()
     }
@@ -191,15 +220,15 @@ impl Usage {
         self.users(item).map(|user| user.name.clone()).collect()
     }
 
-    /// Refuses to remove an item that has users. `force` ignores all but active jobs.
+    /// Refuses to remove an item that has users.
     pub(crate) fn check_removal(
         &self,
         item: &Item,
         shown: &str,
-        force: bool,
+        ignoring: Ignoring,
     ) -> Result<(), ServiceError> {
         let is_active = |user: &&User| user.kind == UserKind::ActiveJob;
-        let mut users: Vec<_> = self.users(item).filter(|user| !force || is_active(user)).collect();
+        let mut users: Vec<_> = self.users_but(item, ignoring).collect();
         users.dedup_by_key(|user| &user.name);
         if users.is_empty() {
             return Ok(());

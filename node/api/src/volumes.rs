@@ -41,6 +41,13 @@ pub struct CopyQuery {
 }
 
 #[derive(Clone, Debug, Default, Deserialize, JsonSchema)]
+pub struct ExportVolumeQuery {
+    pub node: Option<String>,
+    /// The id of a copy, where a node has several.
+    pub copy: Option<String>,
+}
+
+#[derive(Clone, Debug, Default, Deserialize, JsonSchema)]
 pub struct RemoveVolumeQuery {
     /// Delete only this node's copy.
     pub node: Option<String>,

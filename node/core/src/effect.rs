@@ -220,7 +220,7 @@ pub enum Ask {
     /// The same of a node that cannot be reached, for when it is back.
     Note(NodeId, Description),
     /// Write the next version of an object, with its keys if it is encrypted.
-    WriteObject(Box<(Body, Option<ObjectKeys>)>),
+    WriteObject(Box<(Body, Option<ObjectKeys>, std::collections::BTreeSet<JobId>)>),
     /// Give more members the key of an existing version.
     ShareKeys(Box<ObjectKeys>),
     /// Change this node's volume copies.

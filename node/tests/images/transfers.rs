@@ -71,8 +71,8 @@ fn images_and_what_runs_from_them_outlive_the_agent() {
     until("it is found", || host.running("web") == 1);
     assert_eq!(places(&host, &id), [("h1".to_owned(), "loaded, in use".to_owned())]);
     assert_eq!(host.run(&["image", "rm", "app:1"]).code, 1, "it is in use still");
-    assert_eq!(run(&host, &["app:1"]).ok(), "of the image\n");
-    host.run(&["stop", "web"]).ok();
+    assert_eq!(run(&host, &["--rm", "app:1"]).ok(), "of the image\n");
+    host.run(&["rm", "web"]).ok();
     until("it is free", || host.run(&["image", "rm", "app:1"]).code == 0);
     assert_eq!(host.run(&["-q", "image", "ls"]).ok(), "");
 }

@@ -33,6 +33,7 @@ pub struct Directory {
     pub fingerprint: u64,
     /// A copy has it too, if extended attributes were copied.
     pub label: Option<Vec<u8>>,
+    pub is_mount_point: bool,
 }
 
 /// The volumes of one runtime.
@@ -63,6 +64,7 @@ impl Store {
         let found = Directory {
             fingerprint: born ^ stat.stx_ino.reverse_bits(),
             label: label(&root, name)?,
+            is_mount_point: stat.stx_attributes.contains(rustix::fs::StatxAttributes::MOUNT_ROOT),
         };
         Ok(FileType::from_raw_mode(stat.stx_mode.into()).is_dir().then_some(found))
     }
@@ -119,6 +121,11 @@ impl Store {
 
     /// Creates an empty directory that can later replace the volume.
     pub fn stage(&self, name: &str, label: &[u8]) -> io::Result<OwnedFd> {
+        if self.identify(name)?.is_some_and(|found| found.is_mount_point) {
+            return Err(io::Error::other(
+                "its directory is a mount point; stop its jobs and unpack the archive there with tar",
+            ));
+        }
         self.discard_staged(name)?;
         let staged = self.make(&format!("{STAGED}{name}"))?;
         let _unsupported = rustix::fs::fsetxattr(&staged, LABEL, label, XattrFlags::empty());
@@ -140,10 +147,11 @@ impl Store {
         storage::discard(&self.0.caller, &path)
     }
 
-    /// Fails if the new name is taken.
-    pub fn rename(&self, name: &str, to: &str) -> io::Result<()> {
-        let (root, flags) = (self.root()?, RenameFlags::NOREPLACE);
-        Ok(rustix::fs::renameat_with(&root, checked(name)?, &root, checked(to)?, flags)?)
+    /// Gives a directory a new name, which is returned. Nothing takes it for a volume again.
+    pub fn set_aside(&self, name: &str) -> io::Result<String> {
+        let (root, aside) = (self.root()?, format!(".found-{name}-{}", record::unix_ns()));
+        rustix::fs::renameat(&root, checked(name)?, &root, &aside)?;
+        Ok(aside)
     }
 
     /// Deletes a volume. A missing one is no error.

@@ -60,7 +60,6 @@ impl Ground {
     async fn new(kind: Kind) -> Self {
         let home = Stage::set().await;
         let image = (!matches!(kind, Kind::Process)).then(|| Image::of(&home));
-        std::fs::create_dir_all(home.path().join("volumes/data")).expect("made");
         Self { kind, home, image }
     }
 
@@ -125,6 +124,7 @@ fn agent(dir: &Path, launches: &[PathBuf]) -> Child {
 async fn one(ground: &Ground, murder: Option<Murder>) -> Seen {
     let dir = tempfile::Builder::new().prefix("starling-steps-").tempdir().expect("a directory");
     let path = dir.path().canonicalize().expect("a path");
+    std::fs::create_dir_all(path.join("volumes/data")).expect("made");
     let launches = [Some(ground.launch(&path)), ground.first(&path)].into_iter().flatten();
     let written = launches.enumerate().map(|(at, launch)| {
         let file = ground.home.path().join(format!("launch-{at}.json"));

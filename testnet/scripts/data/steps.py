@@ -1,6 +1,7 @@
 """Common steps of the data tests."""
 
-from collections.abc import Iterator
+import json
+from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from typing import Any
 
@@ -8,7 +9,7 @@ from ..cluster import Cluster
 from ..common import Arg
 from ..common.hosts import Host, partitioned, wait_for_members
 from ..kubernetes.kubectl import IDLE, IMAGE
-from ..volumes.steps import eventually, expect_running, record, start_service
+from ..volumes.steps import BUSYBOX, daemon, eventually, expect_running, record, start_service
 
 MOUNT = ["-v", "ledger:/data"]
 
@@ -76,3 +77,14 @@ def workload(kind: str, name: str, claimed: str, **spec: object) -> dict[str, An
     pod = {"metadata": {"labels": labels}, "spec": {"containers": [main], "volumes": [volume]}}
     spec = {"selector": {"matchLabels": labels}, "template": pod, **spec}
     return {"apiVersion": "apps/v1", "kind": kind, "metadata": {"name": name}, "spec": spec}
+
+
+def project(
+    cluster: Cluster, name: str, services: dict[str, Any], files: dict[str, str], **top: object
+) -> Callable[..., str]:
+    """Write a project, and return a function that runs `starling compose` on it."""
+    defaults = {"image": BUSYBOX, "pull_policy": "never", "command": daemon()}
+    services = {key: {**defaults, **service} for key, service in services.items()}
+    text = json.dumps({"services": services, **top})
+    file = cluster.write(name, {"compose.yaml": text, **files}) / "compose.yaml"
+    return lambda *args: cluster.first.cli("compose", "-f", file, *args).stdout

@@ -79,6 +79,22 @@ def test_cache_is_created_again(cluster):
     assert run_batch(cluster, "ls /data", *MOUNT, *on(n2)) == ""
 
 
+def test_volume_can_get_a_disk_of_its_own(cluster):
+    n1, n2, _ = cluster.hosts
+    start_database(cluster, n2)
+    n1.cli("stop", "db")
+    [copy] = cluster.volumes()["ledger"]["copies"]
+    directory, disk = n2.data / "run/volumes" / copy["directory"], n2.disk / "second"
+    n2.path(disk).mkdir()
+    n2.path(directory / "rows").rename(n2.path(disk / "rows"))
+    run(*n2.prefix, "mount", "--bind", disk, directory)
+    n1.cli("start", "db")
+    expect_rows(cluster)
+    run(*n2.prefix, "umount", directory)
+    expect_copies(cluster, "ledger", ["n2 missing"])
+    shutil.rmtree(n2.path(disk))
+
+
 def test_store_can_be_copied_without_attributes(cluster):
     n2 = cluster.hosts[1]
     start_database(cluster, n2)
@@ -156,6 +172,9 @@ def test_node_removal_asks_and_the_data_can_be_exported_after_rejoining(cluster)
     start_database(cluster, n2)
     n1.cli("stop", "db")
     run_batch(cluster, record("rows", "old"), "--namespace", "shop", *MOUNT, *on(n2))
+    start_service(cluster, "tied", *on(n2), image=image_name("stateful"), on_start=record("rows"))
+    expect_rows(cluster, "n2", "tied")
+    n1.cli("stop", "tied")
     question, code = answer_removal(n1, "")
     assert ("shop/ledger" in question, code != 0) == (True, True)
     assert len(n1.items("node", "ls")) == 3
@@ -172,6 +191,10 @@ def test_node_removal_asks_and_the_data_can_be_exported_after_rejoining(cluster)
     for volume in ("ledger", "shop/ledger"):
         n1.cli("volume", "export", volume, "--node", "n2", "-o", archive)
         assert run("tar", "-xOf", archive, "rows").stdout == "old\n"
+    n1.cli("start", "tied")
+    expect_rows(cluster, "n2 n2", "tied")
+    [anonymous] = [name for name, volume in cluster.volumes().items() if volume["anonymous"]]
+    expect_copies(cluster, anonymous, ["n2 current"])
 
 
 @pytest.mark.destroys_cluster
@@ -188,3 +211,8 @@ def test_partial_copy_of_a_removed_source_blocks_nothing(cluster):
     assert n1.json("node", "rm", "--force", "n2")["volumes"] == ["ledger"]
     expect_rows(cluster, "")
     expect_copies(cluster, "ledger", ["n3 current", "n3 diverged"])
+    export = ["volume", "export", "ledger", "-o", cluster.scratch / "part.tar"]
+    expect_error(n1, "ambiguous", *export, "--node", "n3")
+    copies = {copy["state"]: copy["id"] for copy in cluster.volumes()["ledger"]["copies"]}
+    n1.cli(*export, "--copy", copies["diverged"])
+    assert run("tar", "-xOf", export[-1], "rows").stdout == "old\n"

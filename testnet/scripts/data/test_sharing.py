@@ -22,6 +22,7 @@ from .steps import (
     MOUNT,
     claim,
     expect_rows,
+    project,
     start_database,
     workload,
 )
@@ -113,3 +114,14 @@ def test_recreated_container_keeps_its_anonymous_volumes(cluster):
     compose(3, "down", "-v")
     docker.cli("volume", "prune", "-f")
     eventually("all volumes to be deleted", cluster.volumes, {})
+
+
+def test_replicas_share_a_compose_volume(cluster):
+    web = {
+        "restart": "always",
+        "volumes": ["files:/data"],
+        "command": daemon(record("rows", "row")),
+    }
+    compose = project(cluster, "wiki", {"web": web}, {}, volumes={"files": {}})
+    compose("up", "-d", "--scale", "web=3")
+    expect_rows(cluster, "row row row", "wiki-web.3")

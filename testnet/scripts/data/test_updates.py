@@ -6,8 +6,17 @@ import pytest
 
 from ..common import run
 from ..common.hosts import wait_for_members
-from ..volumes.steps import create_volume, eventually, expect_running, record, start_service
-from .steps import MOUNT, expect_output, expect_rows, isolated, on, start_database
+from ..volumes.steps import (
+    BUSYBOX,
+    create_volume,
+    daemon,
+    eventually,
+    expect_error,
+    expect_running,
+    record,
+    start_service,
+)
+from .steps import MOUNT, expect_output, expect_rows, isolated, on, project, start_database
 
 QUICK = ["--update-monitor", "100ms"]
 
@@ -17,6 +26,7 @@ def test_update_waits_for_a_distant_volume(cluster):
     start_database(cluster, n2)
     create_volume(cluster, "spare", n3)
     [before] = n1.items("ps", "db")
+    expect_error(n1, "no_such_path", "update", "db", "--mount", "type=bind,src=/srv/none,dst=/x")
     assert n1.cli("update", "db", "-v", "spare:/spare", check=False).returncode != 0
     [job] = n1.items("jobs")
     assert job["updating"]["stuck"] and "spare" in job["updating"]["waits_for"]
@@ -84,3 +94,41 @@ def test_volume_leaves_a_full_disk(cluster):
     n1.cli("volume", "move", "ledger", "n3")
     expect_running(cluster, "db", n3)
     expect_rows(cluster)
+
+
+def test_one_rollback_undoes_a_whole_compose_change(cluster):
+    def deploy(release):
+        app = {"restart": "always", "secrets": ["key"], "environment": {"RELEASE": release}}
+        secrets = {"key": {"file": "key"}}
+        project(cluster, "till", {"app": app}, {"key": release}, secrets=secrets)("up", "-d")
+
+    script = "echo $RELEASE; cat /run/secrets/key"
+    for release in ("one", "two"):
+        deploy(release)
+        expect_output(cluster.first, "till-app", script, f"{release} {release}")
+    cluster.first.cli("rollout", "undo", "till-app")
+    expect_output(cluster.first, "till-app", script, "one one")
+
+
+def test_volumes_of_a_stopped_service_move_together(cluster):
+    n1, n2, n3 = cluster.hosts
+    start_database(cluster, n2, "-v", "/anonymous")
+    n1.cli("stop", "db")
+    n1.cli("volume", "move", "ledger", "n3")
+    n1.cli("start", "db")
+    expect_running(cluster, "db", n3)
+    expect_rows(cluster)
+
+
+def test_swarm_rotation_can_remove_the_old_secret_and_still_roll_back(cluster):
+    n1, docker = cluster.first, cluster.docker()
+    for name in ("one", "two"):
+        docker.cli("secret", "create", name, "-", stdin=name)
+    docker.cli("service", "create", "-d", "--name", "app", "--secret", "one", BUSYBOX, *daemon())
+    expect_output(n1, "app", "cat /run/secrets/*", "one")
+    docker.cli("service", "update", "-d", "--secret-rm", "one", "--secret-add", "two", "app")
+    expect_output(n1, "app", "cat /run/secrets/*", "two")
+    docker.cli("secret", "rm", "one")
+    assert "one" not in docker.column("Name", "secret", "ls")
+    docker.cli("service", "rollback", "-d", "app")
+    expect_output(n1, "app", "cat /run/secrets/*", "one")

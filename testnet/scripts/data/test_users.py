@@ -2,10 +2,11 @@
 
 import json
 
-from ..common import image_name
+from ..common import image_name, wait_until
 from ..volumes.steps import (
     BUSYBOX,
     RUN,
+    TIMEOUT,
     archives,
     daemon,
     eventually,
@@ -24,6 +25,7 @@ from .steps import (
     expect_rows,
     isolated,
     on,
+    project,
     warns_of,
 )
 
@@ -60,15 +62,6 @@ def test_everything_that_can_run_again_is_a_user(cluster):
     for kind in ("volume", "secret"):
         expect_error(n1, "in_use", kind, "rm", "--force", "scheduled")
         n1.cli(kind, "rm", "--force", "finished")
-
-
-def project(cluster, name, services, files, **top):
-    """Write a project, and return a function that runs `starling compose` on it."""
-    defaults = {"image": BUSYBOX, "pull_policy": "never", "command": daemon()}
-    services = {key: {**defaults, **service} for key, service in services.items()}
-    text = json.dumps({"services": services, **top})
-    file = cluster.write(name, {"compose.yaml": text, **files}) / "compose.yaml"
-    return lambda *args: cluster.first.cli("compose", "-f", file, *args).stdout
 
 
 def test_images_and_shipped_files_stay_and_are_bundled(cluster):
@@ -162,8 +155,26 @@ def test_use_wins_over_removal_across_a_partition(cluster):
 def test_force_deletes_data_without_an_unreachable_node(cluster):
     n1, _, n3 = cluster.hosts
     run_batch(cluster, record("rows"), *MOUNT, *on(n1))
+    n1.cli("image", "load", "-i", archives()["rare"])
+    n1.cli(*RUN, "--name", "report", *on(n1), image_name("rare"), "true")
     n3.power_off()
     n1.cli("volume", "rm", "ledger")
     assert n1.find("rows") and warns_of(n1, "ledger")
     n1.cli("volume", "rm", "--force", "ledger")
     expect_file(cluster, "rows", {})
+    wait_until("n3 to be lost", lambda: n1.json("status")["view"]["silent"], TIMEOUT)
+    n1.cli("rm", "report")
+    expect_error(n1, "in_use", "image", "rm", image_name("rare"))
+
+
+def test_inherited_anonymous_volume_outlives_both_containers(cluster):
+    docker, image = cluster.docker(), image_name("stateful")
+    for name in ("first", "control"):
+        docker.cli("run", "--name", name, image, "sh", "-ec", record(f"by-{name}", "old"))
+    [mount] = docker.inspect("container", "first")["Mounts"]
+    read = ["run", "--rm", "-v", f"{mount['Name']}:/data", BUSYBOX, "cat", "/data/by-first"]
+    assert docker.output(*read) == "old"
+    docker.cli("rm", "-v", "first")
+    docker.cli("rm", "-v", "control")
+    expect_file(cluster, "by-control", {})
+    assert docker.output(*read) == "old"

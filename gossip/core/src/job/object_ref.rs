@@ -39,7 +39,7 @@ pub struct ObjectRef {
 pub enum Retained {
     /// For the services whose references name this version, or name none.
     Version(Option<Generation>),
-    /// The object was removed while a member was unreachable.
+    /// The object was removed while a rollback or an unreachable member might need it.
     Removed,
 }
 

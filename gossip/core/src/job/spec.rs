@@ -118,6 +118,9 @@ pub const DEFAULT_NAMESPACE: &str = "default";
 /// The label of a job that holds the id of its Docker container.
 pub const CONTAINER_LABEL: &str = "starling.docker.id";
 
+/// The label of a job that names its Compose project.
+pub const PROJECT_LABEL: &str = "com.docker.compose.project";
+
 /// How much a job matters of which nobody said it, as with Nomad.
 pub const PRIORITY: u8 = 50;
 

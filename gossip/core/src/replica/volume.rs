@@ -57,6 +57,9 @@ pub struct VolumeCopy {
     /// Whether tasks have only ever mounted it read-only.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub unwritten: bool,
+    /// Whether another job has mounted this anonymous volume by name. It then outlives its own job.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub inherited: bool,
     /// Of a removed copy: the members that may have started to use it before they saw the removal.
     /// The data stays until each has confirmed that it did not.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
@@ -157,6 +160,7 @@ impl VolumeCopy {
             on_disk: OnDisk::Planned,
             missing: None,
             unwritten: false,
+            inherited: false,
             unconfirmed: BTreeSet::new(),
         }
     }

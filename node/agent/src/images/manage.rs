@@ -299,7 +299,7 @@ impl Service {
         }
         if (is_needed || !used.is_empty()) && !force {
             let why = match used.is_empty() {
-                true => "a job, container or rollback that can still run uses it; see `starling jobs -a`".to_owned(),
+                true => "a job or container refers to it, or may on an unreachable node".to_owned(),
                 false => format!("tasks use it on {}", used.join(", ")),
             };
             let complaint =

@@ -13,7 +13,7 @@ use super::{change_store, in_store};
 use crate::event_loop::chain;
 use crate::event_loop::handle::Gone;
 use crate::service::Service;
-use crate::usage::{Item, Usage};
+use crate::usage::{Item, Usage, confirm};
 
 /// How long an image that no task runs from stays: over a long weekend, so that Monday's
 /// runs of a weekly job's image do not fetch it again.
@@ -91,13 +91,17 @@ async fn collect_shipped(service: &Service, age: Duration) -> Result<(), Gone> {
 
 /// The images and shipped files that have a user. This node may have the only copy of any.
 pub(crate) async fn needed(service: &Service) -> Result<Vec<Digest>, Gone> {
-    let usage = service.agent.look(|core, _| Usage::of(core)).await?;
+    let (usage, mut unconfirmed) =
+        service.agent.look(|core, _| (Usage::of(core), confirm::unconfirmed_images(core))).await?;
+    if is_short(&service.facts.data) {
+        unconfirmed.clear();
+    }
     let id = |item: &Item| match item {
         Item::Image(id) => Some(Digest::new(*id.as_bytes())),
         Item::ImageName(name) => Some(service.runtime.images().find(name).ok()?.id),
         Item::Volume { .. } | Item::Storage(_) | Item::Object(_) => None,
     };
-    Ok(usage.items().filter_map(id).collect())
+    Ok(usage.items().chain(&unconfirmed).filter_map(id).collect())
 }
 
 /// Keeps those of them that are here.

@@ -18,7 +18,7 @@ use super::{Target, value_kind, within};
 use crate::service::error::{ErrorKind, ServiceError};
 use crate::service::pulse::Pulse;
 use crate::service::{Principal, Service};
-use crate::usage::{Item, Usage};
+use crate::usage::{Ignoring, Item, Usage};
 
 /// How long the deletion of a workload's pod waits for its replacement.
 const REPLACED_WITHIN: Duration = Duration::from_secs(120);
@@ -195,7 +195,7 @@ impl Service {
             let kind =
                 if value.kind == Kind::Secret.as_str() { Kind::Secret } else { Kind::Config };
             let name = format!("{}/{}", value.namespace, value.name);
-            match self.remove_object(principal, kind, &name, Default::default(), Ack::Local).await {
+            match self.remove_object(principal, kind, &name, Ignoring::Nothing, Ack::Local).await {
                 Err(error)
                     if !matches!(error.kind(), ErrorKind::NotFound | ErrorKind::Conflict) =>
                 {

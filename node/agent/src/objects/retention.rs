@@ -15,7 +15,7 @@ use super::StoredValue;
 use crate::service::Service;
 use crate::service::error::ServiceError;
 use crate::service::objects::store_managed;
-use crate::usage::{Item, Usage, confirm};
+use crate::usage::{Ignoring, Item, Usage, confirm};
 
 /// The least time between two reviews.
 const INTERVAL: Duration = Duration::from_secs(2);
@@ -61,15 +61,18 @@ pub(crate) async fn before_update(
 /// Keeps the value unless all members confirm that it is unused. Returns a notice if it does.
 pub(crate) async fn before_removal(
     service: &Service,
+    usage: &Usage,
     kind: Kind,
     name: &ObjectName,
 ) -> Result<Option<String>, ServiceError> {
     let item = Item::Object(name.clone());
-    if confirm::ask(service, &vec![item.clone()], |_| true).await?.unconfirmed(&item).is_empty() {
+    if !usage.is_used(&item)
+        && confirm::ask(service, &vec![item.clone()], |_| true).await?.unconfirmed(&item).is_empty()
+    {
         return Ok(None);
     }
     copy_value(service, (kind, name), (Kind::Retained, Retained::Removed.object(name))).await?;
-    Ok(Some(format!("{name} returns if an unreachable member has started to use it")))
+    Ok(Some(format!("{name} returns if a rollback or an unreachable member needs it")))
 }
 
 /// Does nothing if this node cannot decrypt the value: replacing such a value must stay possible.
@@ -109,9 +112,11 @@ fn review(core: &Core) -> Review {
         let is_removal = body.object == Retained::Removed.object(&original);
         let needed = if is_removal && is_removed { &original } else { &body.object };
         let item = Item::Object(needed.clone());
-        if is_removal && is_removed && usage.is_used(&item) {
+        let is_forced =
+            is_removed && state.version_of(&Retained::Removed.object(&original)).is_none();
+        if is_removal && is_removed && usage.users_but(&item, Ignoring::Rollbacks).count() > 0 {
             review.restore.push((kind, original));
-        } else if is_removed || !usage.is_used(&item) {
+        } else if is_forced || !usage.is_used(&item) {
             review.unused.push((body.object.clone(), item));
         }
     }

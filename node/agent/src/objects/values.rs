@@ -49,7 +49,11 @@ pub(crate) async fn update<T: Serialize>(
         };
         let body = service.agent.look(body).await??;
         tries += 1;
-        match service.agent.ask(Ask::WriteObject(Box::new((body, None))), ack).await? {
+        match service
+            .agent
+            .ask(Ask::WriteObject(Box::new((body, None, Default::default()))), ack)
+            .await?
+        {
             Reply::ChangedBefore { .. } if tries < TRIES_MAX => tokio::time::sleep(PAUSE).await,
             reply => return accepted(service, reply, name.to_string()).await,
         }

@@ -34,7 +34,7 @@ use super::local;
 use super::write_timeout::{Impatience, TAKES_WITHIN, Taking};
 use crate::images::{chunks, fetching, manage, stretches};
 use crate::service::error::{ErrorKind, ServiceError};
-use crate::service::jobs::forecast;
+use crate::service::jobs::{forecast, host_paths};
 use crate::service::{Service, describing, sessions, tasks};
 
 /// The most connections of one member at once: two of its users following the output of
@@ -158,6 +158,7 @@ pub fn local_routes() -> Router<Service> {
             get(tasks::local_look).post(tasks::local_act),
         )
         .route(crate::usage::confirm::PATH, post(crate::usage::confirm::answer))
+        .route(host_paths::PATH, post(host_paths::local))
         .merge(manage::local_routes())
         .merge(chunks::local_routes())
         .merge(stretches::local_routes())

@@ -5,6 +5,7 @@ mod apply;
 pub(crate) mod conflicts;
 pub(crate) mod find;
 pub(crate) mod forecast;
+pub(crate) mod host_paths;
 mod lifecycle;
 mod prerequisites;
 mod why;
@@ -28,6 +29,7 @@ use super::pulse::Pulse;
 use super::{Completion, Principal, Service, objects};
 use crate::event_loop::handle::wall_now;
 use crate::images::{fetching, manage};
+use crate::objects::versions;
 use crate::tasks::request::vet;
 use crate::tasks::words::{Fault, Reader};
 
@@ -111,7 +113,7 @@ impl Service {
             )]
         } else {
             objects::check_references(self, &spec).await?;
-            spec = objects::pin_versions(self, spec).await?;
+            spec = versions::pin(self, spec).await?;
             // From here on the job means content, whatever its images' names come to mean.
             let mut notices = manage::pin(self, &mut spec).await?;
             notices.extend(manage::apply_config(self, &mut spec).await?);
@@ -177,7 +179,7 @@ impl Service {
         spec.owner.clone_from(&old.owner);
         keep_pulls(&mut spec, &old);
         keep_volume_marks(&mut spec, &old);
-        let mut spec = objects::pin_update(self, (job, &old), spec).await?;
+        let mut spec = versions::pin_update(self, (job, &old), spec).await?;
         // A way back stays one until it runs something else.
         if spec.runs_like(&old) {
             spec.update.went_back = old.update.went_back;
@@ -194,6 +196,7 @@ impl Service {
         }
         notices.extend(unenforced_limits(self, &spec).await?);
         objects::check_references(self, &spec).await?;
+        host_paths::check(self, (job, &old), &spec).await?;
         let reply = self.agent.ask(Ask::Update { job, spec: Box::new(spec), over }, ack).await?;
         let accepted = accepted(self, reply, name).await?;
         self.audit(principal, "update_job", &accepted.name);

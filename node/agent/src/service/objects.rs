@@ -8,12 +8,13 @@ use data_encoding::BASE64;
 use gossip::sealing::{SealError, ValueKey};
 use gossip_core::id::{JobId, NodeId};
 use gossip_core::object::{Blob, Body, Kind, Object, ObjectKeys, ObjectName};
+use gossip_core::object_ref::Retained;
 use gossip_core::spec::JobSpec;
 use serde_json::json;
 use starling_api::access::Role;
 use starling_api::frameworks::kubernetes::is_value_name;
 use starling_api::objects::{
-    Base64, CreateObject, ObjectView, RemoveObjectQuery, UpdateObject, check_size, parse_name,
+    Base64, CreateObject, ObjectView, UpdateObject, check_size, parse_name,
 };
 use starling_api::types::{Accepted, Complaint, Side};
 use starling_core::Core;
@@ -26,7 +27,7 @@ use super::{Principal, Service};
 use crate::event_loop::handle::wall_now;
 use crate::objects::delivery::check_variable;
 use crate::objects::{StoredValue, parse_credential, retention};
-use crate::usage::{Item, Usage};
+use crate::usage::{Ignoring, Item, Usage};
 
 impl Service {
     /// Lists the objects of one kind, without their values.
@@ -108,7 +109,7 @@ impl Service {
         principal: &Principal,
         kind: Kind,
         name: &str,
-        RemoveObjectQuery { force }: RemoveObjectQuery,
+        ignoring: Ignoring,
         ack: Ack,
     ) -> Result<Accepted, ServiceError> {
         principal.authorize(Role::Deployer, "remove_object")?;
@@ -117,21 +118,28 @@ impl Service {
             return Err(not_found(&write.name));
         }
         let usage = self.agent.look(|core, _| Usage::of(core)).await?;
-        usage.check_removal(&Item::Object(write.name.clone()), &write.name.to_string(), force)?;
+        usage.check_removal(
+            &Item::Object(write.name.clone()),
+            &write.name.to_string(),
+            ignoring,
+        )?;
         let mut notices = Vec::new();
-        if !force && kind != Kind::Registry {
-            notices.extend(retention::before_removal(self, kind, &write.name).await?);
+        if ignoring != Ignoring::Inactive && kind != Kind::Registry {
+            notices.extend(retention::before_removal(self, &usage, kind, &write.name).await?);
         }
         Ok(Accepted { notices, ..write.store(self, None, ack).await? })
     }
 
-    /// Creates an object, or updates it if its value differs.
+    /// Creates an object, or updates it if its value differs. The caller goes on to update the
+    /// services that `is_updated` selects. They then get all changes as one version, which one
+    /// rollback undoes.
     pub async fn put_object(
         &self,
         principal: &Principal,
         kind: Kind,
         ack: Ack,
         request: &CreateObject,
+        is_updated: impl Fn(&JobSpec) -> bool + Send + 'static,
     ) -> Result<(), ServiceError> {
         principal.authorize(Role::Deployer, "put_object")?;
         let write = Write::prepare(self, principal, kind, &request.name).await?;
@@ -143,6 +151,16 @@ impl Service {
         {
             return Ok(());
         }
+        let name = write.name.clone();
+        let spared = move |core: &Core, _| {
+            let is_spared = |spec| is_updated(spec) && spec.version_of(&name).is_some();
+            core.state()
+                .services()
+                .filter(|(_, spec)| is_spared(spec))
+                .map(|(job, _)| *job)
+                .collect()
+        };
+        let write = Write { spared: self.agent.look(spared).await?, ..write };
         write.commit(self, &request.data, ack).await.map(drop)
     }
 }
@@ -156,6 +174,8 @@ struct Write {
     counter: u64,
     as_variable: bool,
     as_certificate: bool,
+    /// The services that the write does not restart.
+    spared: BTreeSet<JobId>,
     members: BTreeSet<NodeId>,
     removals: BTreeSet<NodeId>,
     notices: Vec<String>,
@@ -198,6 +218,7 @@ impl Write {
                     spec.object_refs().any(|used| used.env && used.object(&spec.namespace) == name)
                 }),
                 as_certificate: is_active(&|spec| network_objects(spec).any(|used| used == name)),
+                spared: BTreeSet::new(),
                 members: state.nodes().map(|(node, _)| *node).chain([core.me()]).collect(),
                 removals: state.removals().subjects(),
                 notices: rollout_notices(core, &name),
@@ -261,12 +282,12 @@ impl Write {
             }
             value => (value.map(Blob), None),
         };
-        let Self { name: full_name, counter, removals, notices, principal, .. } = self;
+        let Self { name: full_name, counter, removals, notices, principal, spared, .. } = self;
         let operation = if data.is_some() { "write_object" } else { "remove_object" };
         let body = Body { object: full_name, counter, at: wall_now(), data };
         let (version, _) = body.encode().map_err(|error| internal(&error))?;
         let keys = sealed.map(|sealed| ObjectKeys { object, version, sealed, removals });
-        match service.agent.ask(Ask::WriteObject(Box::new((body, keys))), ack).await? {
+        match service.agent.ask(Ask::WriteObject(Box::new((body, keys, spared))), ack).await? {
             Reply::ChangedBefore { .. } => {
                 let message = format!("{name} or a service that uses it was changed concurrently");
                 Err(ServiceError::conflict(
@@ -319,52 +340,21 @@ pub(crate) async fn check_references(
     if names.is_empty() {
         return Ok(());
     }
+    let spec = spec.clone();
     let look = move |core: &Core, _| {
-        names
-            .into_iter()
-            .find(|it| core.state().object(&it.id()).and_then(Object::current).is_none())
+        let exists = |name: &ObjectName| core.state().version_of(name).is_some();
+        let is_rollback = || {
+            let mut targets =
+                core.state().jobs_named(&spec.name).filter_map(|job| core.before(job));
+            targets.any(|target| target.namespace == spec.namespace && target.runs_like(&spec))
+        };
+        let returns = |name: &ObjectName| exists(&Retained::Removed.object(name)) && is_rollback();
+        names.into_iter().find(|name| !exists(name) && !returns(name))
     };
     match service.agent.look(look).await? {
         Some(missing) => Err(ServiceError::invalid(not_found(&missing).complaint())),
         None => Ok(()),
     }
-}
-
-/// Ties a new service to the current values of its secrets and configs.
-pub(super) async fn pin_versions(
-    service: &Service,
-    mut spec: JobSpec,
-) -> Result<JobSpec, ServiceError> {
-    if spec.object_refs().next().is_none() {
-        return Ok(spec);
-    }
-    let pin = move |core: &Core, _| {
-        core.state().pin_versions(&mut spec);
-        spec
-    };
-    Ok(service.agent.look(pin).await?)
-}
-
-/// A rollback keeps the values of its target, and an update that replaces no replica keeps those
-/// of `old`. Any other update gets the current ones.
-pub(super) async fn pin_update(
-    service: &Service,
-    (job, old): (JobId, &JobSpec),
-    mut spec: JobSpec,
-) -> Result<JobSpec, ServiceError> {
-    if spec.object_refs().next().is_none() {
-        return Ok(spec);
-    }
-    let target = service.agent.look(move |core, _| core.before(&job)).await?;
-    let is_restart = spec.update.anew != old.update.anew;
-    // A file names no versions either, so only a marked spec returns to a target without them.
-    let is_explicit =
-        spec.update.went_back.is_some() || spec.object_refs().any(|used| used.version.is_some());
-    if is_explicit && !is_restart && target.is_some_and(|target| spec.runs_like(&target)) {
-        return Ok(spec);
-    }
-    spec.set_versions(|name| old.version_of(name));
-    if spec.runs_like(old) && !is_restart { Ok(spec) } else { pin_versions(service, spec).await }
 }
 
 /// The warnings of `status` about services whose secret or config was removed.

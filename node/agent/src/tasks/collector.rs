@@ -72,6 +72,7 @@ fn garbage(core: &Core, mut owners: BTreeSet<JobId>) -> Garbage {
     let unused = recorded().filter(|(origin, copy)| {
         owners.contains(origin)
             && copy.state != CopyState::Deleting
+            && !copy.inherited
             && !usage.is_used(&removal::item(copy))
     });
     let copies = unused.map(|(_, copy)| copy.id).collect();

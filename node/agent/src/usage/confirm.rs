@@ -42,6 +42,18 @@ pub(crate) fn all_are_reachable(core: &Core) -> bool {
     core.state().nodes().all(|(node, _)| !core.is_lost(node))
 }
 
+/// The images that an unreachable member may need without having them: those of removed jobs,
+/// which it can still start.
+pub(crate) fn unconfirmed_images(core: &Core) -> BTreeSet<Item> {
+    if all_are_reachable(core) {
+        return BTreeSet::new();
+    }
+    let removed = core.state().jobs().filter(|(_, intent)| intent.removed);
+    let specs = removed.filter_map(|(job, _)| Some(core.state().spec_of(job)?.1));
+    let images = specs.filter(|spec| !spec.remove).flat_map(|spec| spec.images());
+    images.flat_map(|image| image.ids()).map(Item::Image).collect()
+}
+
 /// Asks the members that `is_asked` selects. An older agent confirms by being reachable.
 pub(crate) async fn ask(
     service: &Service,
@@ -71,6 +83,6 @@ pub(crate) async fn answer(
     Json(mut items): Json<Vec<Item>>,
 ) -> Result<Json<Vec<Item>>, ServiceError> {
     let usage = service.agent.look(|core, _| Usage::of(core)).await?;
-    items.retain(|item| usage.users(item).any(|user| user.author == Some(service.facts.node)));
+    items.retain(|item| usage.users(item).any(|user| user.authors.contains(&service.facts.node)));
     Ok(Json(items))
 }

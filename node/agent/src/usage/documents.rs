@@ -21,12 +21,12 @@ use crate::kubernetes::values_of;
 fn documents<T: DeserializeOwned>(
     state: &State,
     kind: Kind,
-) -> impl Iterator<Item = (&Body, Option<NodeId>, T)> {
+) -> impl Iterator<Item = (&Body, BTreeSet<NodeId>, T)> {
     state.objects().filter_map(move |object| {
         let (version, body) =
             object.current().filter(|(_, body)| body.object.kind == kind.as_str())?;
         let value = serde_json::from_str(&body.value::<String>()?).ok()?;
-        Some((&**body, object.author(&version).copied(), value))
+        Some((&**body, object.author(&version).into_iter().copied().collect(), value))
     })
 }
 
@@ -50,8 +50,11 @@ impl Container {
     /// These include host paths, which are not the name of any volume.
     fn mount_sources(&self) -> impl Iterator<Item = &str> {
         let host = &self.config["HostConfig"];
+        // The Docker CLI takes a name of one letter for a Windows drive, and sends it in `Volumes`.
+        let declared = self.config["Volumes"].as_object().into_iter().flat_map(|all| all.keys());
         let short =
-            items(&host["Binds"]).filter_map(|bind| Some(bind.as_str()?.split_once(':')?.0));
+            items(&host["Binds"]).filter_map(Value::as_str).chain(declared.map(String::as_str));
+        let short = short.filter_map(|mount| Some(mount.split_once(':')?.0));
         let long = items(&host["Mounts"]).filter_map(|mount| mount["Source"].as_str());
         let inherited = self.inherited.mounts.iter().filter_map(|mount| match mount {
             MountSpec::Volume { name, .. } => Some(name.as_str()),
@@ -73,12 +76,12 @@ pub(super) struct Containers(BTreeMap<String, (User, Vec<Item>)>);
 
 impl Containers {
     pub(super) fn of(state: &State) -> Self {
-        let all = documents::<Container>(state, Kind::Docker).map(|(body, author, container)| {
+        let all = documents::<Container>(state, Kind::Docker).map(|(body, authors, container)| {
             let namespace = &body.object.namespace;
             let volumes = container.mount_sources().map(|source| Item::volume(namespace, source));
             let items = volumes.chain(container.image()).collect();
             let name = format!("container {}", container.name);
-            (container.id, (User { name, kind: UserKind::Object, author }, items))
+            (container.id, (User { name, kind: UserKind::Object, authors }, items))
         });
         Self(all.collect())
     }
@@ -100,11 +103,11 @@ impl Containers {
 }
 
 pub(super) fn add_kubernetes(state: &State, usage: &mut Usage) {
-    for (body, author, object) in documents::<Value>(state, Kind::Kubernetes) {
+    for (body, authors, object) in documents::<Value>(state, Kind::Kubernetes) {
         let Some(resource) = Resource::of_object(&object) else { continue };
         let (namespace, name) = (&body.object.namespace, meta(&object, "name"));
         let shown = format!("{} {name}", resource.names().kind.to_lowercase());
-        let user = User { name: shown, kind: UserKind::Object, author };
+        let user = User { name: shown, kind: UserKind::Object, authors };
         usage.add(&user, (resource == Resource::Claim).then(|| Item::volume(namespace, name)));
         usage.add(&user, values_of(namespace, &object).map(Item::Object));
         // A workload has no job while it waits for a Secret, a ConfigMap or a claim.
@@ -123,12 +126,12 @@ pub(super) fn add_profiles(
     projects: &BTreeSet<(&String, &String)>,
     usage: &mut Usage,
 ) {
-    for (body, author, needs) in documents::<ProfileNeeds>(state, Kind::Project) {
+    for (body, authors, needs) in documents::<ProfileNeeds>(state, Kind::Project) {
         let ObjectName { namespace, name, .. } = &body.object;
         if !projects.contains(&(namespace, name)) {
             continue;
         }
-        let user = User { name: format!("project {name}"), kind: UserKind::Object, author };
+        let user = User { name: format!("project {name}"), kind: UserKind::Object, authors };
         usage.add(&user, needs.volumes.iter().map(|volume| Item::volume(namespace, volume)));
         usage.add(&user, needs.images.into_iter().map(Item::ImageName));
         for (kind, names) in [(Kind::Secret, needs.secrets), (Kind::Config, needs.configs)] {

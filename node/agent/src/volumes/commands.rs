@@ -12,8 +12,8 @@ use gossip_core::volume::VolumeSettings;
 use starling_api::access::Role;
 use starling_api::types::Complaint;
 use starling_api::volumes::{
-    self, CopyQuery, CopyRole, CopyView, CreateVolume, ImportVolumeQuery, MoveVolume,
-    RemoveVolumeQuery, VolumeReport, VolumeView, VolumesQuery,
+    self, CopyQuery, CopyRole, CopyView, CreateVolume, ExportVolumeQuery, ImportVolumeQuery,
+    MoveVolume, RemoveVolumeQuery, VolumeReport, VolumeView, VolumesQuery,
 };
 use starling_core::Core;
 use starling_core::effect::{Ack, Now};
@@ -25,7 +25,7 @@ use crate::event_loop::handle::wall_now;
 use crate::objects::values;
 use crate::service::error::{ErrorKind, ServiceError};
 use crate::service::{ByteStream, Principal, Service, nodes};
-use crate::usage::{Item, Usage};
+use crate::usage::{Ignoring, Item, Usage};
 
 /// How long a reply waits until this node has the holder's record of the change.
 const VISIBLE_WITHIN: Duration = Duration::from_secs(2);
@@ -116,7 +116,11 @@ impl Service {
         if is_needed && !is_spare {
             let usage = self.agent.look(|core, _| Usage::of(core)).await?;
             let shown = format!("volume {}", volume.reference());
-            usage.check_removal(&Item::volume(&name.0, &name.1), &shown, query.force)?;
+            usage.check_removal(
+                &Item::volume(&name.0, &name.1),
+                &shown,
+                Ignoring::forced(query.force),
+            )?;
         }
         if is_needed && volume.copies.iter().any(|it| it.moving_to.is_some()) {
             return Err(in_use(&volume, "it is being moved".into(), "wait for the move to end"));
@@ -227,11 +231,28 @@ impl Service {
         &self,
         principal: &Principal,
         name: &str,
-        query: CopyQuery,
+        query: ExportVolumeQuery,
     ) -> Result<ByteStream, ServiceError> {
         principal.authorize(Role::Deployer, "export_volume")?;
         let mut volume = self.volume(&parse(principal, name)?).await?;
         volume.copies.retain(|it| it.state != CopyRole::Moving || it.moving_to.is_some());
+        if let Some(id) = &query.copy {
+            volume.copies.retain(|copy| copy.id == *id);
+            let unknown = || no_such_volume(format!("{} has no such copy", volume.reference()));
+            volume.copies.first().ok_or_else(unknown)?;
+        }
+        // `rm --node` would delete the diverged one, so the user must know which one is saved.
+        let there = self.copies_on(&volume, query.node.as_deref()).await?;
+        if query.node.is_some() && there.len() > 1 {
+            let ids = there.iter().map(|copy| {
+                format!("{} is {}", copy.id, if copy.is_needed() { "in use" } else { "diverged" })
+            });
+            let complaint =
+                Complaint::new("ambiguous", "the node has several copies of the volume")
+                    .because(Vec::from_iter(ids).join(", "))
+                    .hint("choose one with --copy ID");
+            return Err(ServiceError::conflict(complaint));
+        }
         let copy = self.one_copy(&volume, query.node.as_deref(), "--node").await?;
         self.check_copy(&copy).await?;
         holder::export(self, copy.node_id, copy.key()).await

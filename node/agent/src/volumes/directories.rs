@@ -215,7 +215,9 @@ pub(super) async fn refill(
     }
     let (store, name) = (service.runtime.volume_store(), directory.clone());
     let label = Label::encode(holder(service), &directory, &copy);
-    let unpack = move || runtime::volume::import(store.stage(&name, &label)?.as_fd(), archive);
+    let staged = blocking(move || store.stage(&name, &label)).await;
+    let staged = staged.map_err(|error| disk_error(service, &error))?;
+    let unpack = move || runtime::volume::import(staged.as_fd(), archive);
     let result = match blocking(unpack).await {
         Ok(()) => swap(service, (id, replace)).await,
         Err(error) => Err(bad_archive(&error)),
@@ -233,8 +235,7 @@ async fn swap(service: &Service, (id, replace): (u64, bool)) -> Result<Vec<Strin
     let swap = move || {
         let mut notices = Vec::new();
         if copy.missing.is_some() && store.has_files(&directory)? {
-            let aside = format!("found-{:08x}", rand::random::<u32>());
-            store.rename(&directory, &aside)?;
+            let aside = store.set_aside(&directory)?;
             notices
                 .push(format!("the files that were in its place are in DATA/run/volumes/{aside}"));
         }

@@ -59,7 +59,8 @@ pub(super) fn compare(copy: &VolumeCopy, found: &Directory, expects_labels: bool
         (OnDisk::Planned | OnDisk::Unidentified, _) => Verdict::Original,
         (_, Some(label)) if label.id != copy.id => Verdict::Foreign,
         (known, Some(label)) if label.on_disk == known => Verdict::Original,
-        (_, None) if expects_labels => Verdict::Foreign,
+        // Mounting a disk there is deliberate.
+        (_, None) if expects_labels && !found.is_mount_point => Verdict::Foreign,
         _ => Verdict::OriginalUnlessEmpty,
     }
 }
@@ -116,7 +117,7 @@ mod tests {
             ("a damaged label", 11, Some(b"{".to_vec()), true, Verdict::Foreign),
             ("rsync of the store", 11, None, false, Verdict::OriginalUnlessEmpty),
         ] {
-            let found = Directory { fingerprint, label };
+            let found = Directory { fingerprint, label, is_mount_point: false };
             assert_eq!(compare(&record(1, 10), &found, expects_labels), verdict, "{case}");
         }
     }

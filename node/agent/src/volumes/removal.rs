@@ -8,7 +8,6 @@
 
 use std::collections::BTreeSet;
 
-use gossip_core::id::NodeId;
 use gossip_core::spec::DEFAULT_NAMESPACE;
 use gossip_core::volume::VolumeCopy;
 use starling_core::Core;
@@ -33,8 +32,7 @@ pub(crate) async fn retire(service: &Service, id: u64) -> Result<(), ServiceErro
 /// Asks the members that have returned, and reinstates the copies that they use.
 pub(super) async fn settle(service: &Service) -> Result<(), ServiceError> {
     let pending = |core: &Core, _| {
-        let is_due = |node: &NodeId| !core.is_lost(node) || core.state().is_out(node);
-        let due = core.volume_copies().values().filter(|copy| copy.unconfirmed.iter().any(is_due));
+        let due = core.volume_copies().values().filter(|copy| !copy.unconfirmed.is_empty());
         let due: Vec<_> = due.take(confirm::ITEMS_MAX).cloned().collect();
         (!due.is_empty()).then(|| (due, Usage::of(core)))
     };
@@ -44,7 +42,8 @@ pub(super) async fn settle(service: &Service) -> Result<(), ServiceError> {
     let answers = confirm::ask(service, &items, |node| awaited.contains(node)).await?;
     for (copy, item) in copies.iter().zip(&items) {
         // A user that another member accepted came after the removal, and means a new volume.
-        let authors: BTreeSet<_> = usage.users(item).filter_map(|user| user.author).collect();
+        let authors: BTreeSet<_> =
+            usage.users(item).flat_map(|user| &user.authors).copied().collect();
         let next = match authors.is_disjoint(&copy.unconfirmed) {
             true => VolumeChange::Retire(copy.id, &answers.unconfirmed(item) & &copy.unconfirmed),
             false => VolumeChange::Reinstate(copy.id),

@@ -59,8 +59,15 @@ impl Core {
                 Err(reply) => return self.outbox.push(Effect::Reply { request, reply }),
             },
             Ask::WriteObject(write) => {
-                let (body, keys) = *write;
-                match self.jobs.write_object(&self.cluster, now, &body, keys, &mut self.outbox) {
+                let (body, keys, spared) = *write;
+                match self.jobs.write_object(
+                    &self.cluster,
+                    now,
+                    &body,
+                    keys,
+                    &spared,
+                    &mut self.outbox,
+                ) {
                     Ok(entries) => (body.object.id().0, entries),
                     Err(reply) => return self.outbox.push(Effect::Reply { request, reply }),
                 }

@@ -3,6 +3,8 @@
 //! Both are one append, so a crash cannot store the value and lose the updates. The core only ever
 //! sees the ciphertext of a secret.
 
+use std::collections::BTreeSet;
+
 use gossip_core::fact::{Entry, RETENTION, Record};
 use gossip_core::id::JobId;
 use gossip_core::intent::Edit;
@@ -17,13 +19,15 @@ use crate::effect::{Now, Reply};
 use crate::outbox::Outbox;
 
 impl Jobs {
-    /// The entries to append. Refuses a body that is not the object's next version.
+    /// The entries to append. Refuses a body that is not the object's next version. The caller
+    /// updates the `spared` services itself.
     pub(crate) fn write_object(
         &self,
         cluster: &Cluster,
         now: Now,
         body: &Body,
         keys: Option<ObjectKeys>,
+        spared: &BTreeSet<JobId>,
         out: &mut Outbox,
     ) -> Result<Vec<Entry>, Reply> {
         let id = body.object.id();
@@ -31,7 +35,7 @@ impl Jobs {
         let (generation, bytes) = body.encode().map_err(invalid)?;
         // Recreating an object restarts nothing: its users either have a value or wait for one.
         let restarts = match body.data.as_ref().and(known).and_then(Object::current) {
-            Some(_) => restarts(cluster.state(), &body.object, generation)?,
+            Some(_) => restarts(cluster.state(), (&body.object, generation), spared)?,
             None => Vec::new(),
         };
         if body.counter != known.map_or(1, Object::next_counter)
@@ -55,12 +59,12 @@ impl Jobs {
 /// left out, because a new generation would resolve the conflict unasked.
 fn restarts(
     state: &State,
-    object: &ObjectName,
-    version: Generation,
+    (object, version): (&ObjectName, Generation),
+    spared: &BTreeSet<JobId>,
 ) -> Result<Vec<(JobId, Generation, Vec<u8>)>, Reply> {
     let mut all = Vec::new();
     for (job, _) in state.services().filter(|(_, spec)| spec.objects().any(|it| it == *object)) {
-        let intent = state.job(job).filter(|it| it.latest().count() == 1);
+        let intent = state.job(job).filter(|it| it.latest().count() == 1 && !spared.contains(job));
         let Some(current) = intent.and_then(|it| it.generation()) else { continue };
         let Some(old) = state.spec(&current.spec) else { continue };
         let mut spec = old.clone();

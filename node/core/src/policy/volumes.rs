@@ -224,16 +224,7 @@ pub(crate) fn obstacle(cluster: &Cluster, spec: &JobSpec, slot: &SlotId) -> Opti
             cluster.node_name(&home)
         ));
     }
-    if spec.has_anonymous_volumes()
-        && !volumes.iter().any(Volume::is_anonymous)
-        && let Some(reason) = creation::restore_in_progress(cluster)
-    {
-        return Some(reason);
-    }
-    let mut new = volumes.iter().filter(|it| !it.is_cache() && it.for_slot(spec, slot).is_none());
-    if let Some(reason) = new.find_map(|volume| {
-        creation::obstacle(cluster, &slot.job, volume).filter(|_| volume.local_copy().is_none())
-    }) {
+    if let Some(reason) = creation::obstacle(cluster, (spec, slot), &volumes) {
         return Some(reason);
     }
     volumes.iter().filter(|_| unstated.is_none()).find_map(|volume| {
@@ -296,9 +287,10 @@ pub(crate) fn unavailable(cluster: &Cluster, slot: &SlotId) -> Option<String> {
         if held.copy.missing.is_some() {
             missing_reason(cluster, &spec.namespace, &held)
         } else if held.home() != home {
-            let node = cluster.node_name(&home);
+            let (node, other) = (cluster.node_name(&home), cluster.node_name(&held.home()));
             Some(format!(
-                "its volumes are on different nodes; run `starling volume move {volume} {node}`"
+                "its volumes are on different nodes; run `starling volume move {volume} {node}`, \
+                 or move the others to {other}"
             ))
         } else {
             (!held.copy.is_usable())

@@ -2,6 +2,7 @@
 
 use gossip_core::object::Kind;
 use serde_json::{Value, json};
+use starling_agent::usage::Ignoring;
 use starling_api::Ack;
 use starling_api::frameworks::inventory::Document;
 use starling_api::objects::{Base64, CreateObject};
@@ -141,7 +142,7 @@ async fn update(call: &Call, kind: Kind, name: &str) -> Reply {
     }
     if !is_unset(&body["Data"]) {
         call.service
-            .put_object(&call.principal, kind, Ack::default(), &request(call, &body)?)
+            .put_object(&call.principal, kind, Ack::default(), &request(call, &body)?, |_| false)
             .await?;
     }
     Labels::write(call, kind.as_str(), text(&body["Name"]), &body["Labels"])
@@ -153,7 +154,7 @@ async fn remove(call: &Call, kind: Kind, name: &str) -> Reply {
     let found = find(call, kind, name).await?;
     let name = text(&found["Spec"]["Name"]);
     call.service
-        .remove_object(&call.principal, kind, name, Default::default(), Ack::default())
+        .remove_object(&call.principal, kind, name, Ignoring::Rollbacks, Ack::default())
         .await?;
     Labels::write(call, kind.as_str(), name, &Value::Null).await.and_then(|()| no_content())
 }

@@ -8,6 +8,7 @@ use gossip_core::object::Kind;
 use starling_agent::peer::http::{Path, Query};
 use starling_agent::service::error::ServiceError;
 use starling_agent::service::{Principal, Service};
+use starling_agent::usage::Ignoring;
 use starling_api::objects::{CreateObject, ObjectView, RemoveObjectQuery, UpdateObject, too_large};
 use starling_api::query::{AckQuery, Page, PageQuery};
 use starling_api::types::{Accepted, Complaint};
@@ -61,7 +62,8 @@ macro_rules! object_routes {
             Query(query): Query<AckQuery>,
             Query(removal): Query<RemoveObjectQuery>,
         ) -> Result<Json<Accepted>, ServiceError> {
-            service.remove_object(&principal, $kind, &name, removal, query.ack).await.map(Json)
+            let ignoring = Ignoring::forced(removal.force);
+            service.remove_object(&principal, $kind, &name, ignoring, query.ack).await.map(Json)
         }
 
         let one = concat!($path, "/{name}");

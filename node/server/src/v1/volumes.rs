@@ -11,8 +11,8 @@ use starling_agent::service::error::{ErrorKind, ServiceError};
 use starling_agent::service::{Principal, Service};
 use starling_api::query::{Page, PageQuery};
 use starling_api::volumes::{
-    CopyQuery, CreateVolume, ImportVolumeQuery, MoveVolume, PruneVolumesQuery, RemoveVolumeQuery,
-    VolumeReport, VolumeView, VolumesQuery,
+    CopyQuery, CreateVolume, ExportVolumeQuery, ImportVolumeQuery, MoveVolume, PruneVolumesQuery,
+    RemoveVolumeQuery, VolumeReport, VolumeView, VolumesQuery,
 };
 
 use super::route::Route;
@@ -34,7 +34,9 @@ pub(super) fn routes() -> Vec<Route> {
             .returns::<Value>()
             .uninterruptible(),
         change(Route::post("/v1/volumes/{name}/abandon", abandon_volume).query::<CopyQuery>()),
-        Route::get("/v1/volumes/{name}/export", export_volume).query::<CopyQuery>().produces(TAR),
+        Route::get("/v1/volumes/{name}/export", export_volume)
+            .query::<ExportVolumeQuery>()
+            .produces(TAR),
         change(
             Route::post("/v1/volumes/{name}/import", import_volume)
                 .query::<ImportVolumeQuery>()
@@ -109,7 +111,7 @@ async fn export_volume(
     State(service): State<Service>,
     Extension(principal): Extension<Principal>,
     Path(name): Path<String>,
-    Query(query): Query<CopyQuery>,
+    Query(query): Query<ExportVolumeQuery>,
 ) -> Result<Response, ServiceError> {
     Ok(streamed(TAR, service.export_volume(&principal, &name, query).await?))
 }

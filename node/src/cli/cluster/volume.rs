@@ -75,6 +75,9 @@ pub(crate) enum VolumeCommand {
     Export {
         #[command(flatten)]
         copy: CopyArgs,
+        /// Use the copy with this id, if a node has several
+        #[arg(long = "copy", value_name = "ID")]
+        id: Option<String>,
         /// Write to this file instead of standard output
         #[arg(short, long, value_name = "FILE")]
         output: Option<PathBuf>,
@@ -124,7 +127,7 @@ fn path(name: &str, verb: &str, node: Option<&str>) -> String {
     format!("/v1/volumes/{}{verb}{node}", segment(name))
 }
 
-fn with_flag(path: &str, flag: &str, value: bool) -> String {
+fn with_flag(path: &str, flag: &str, value: impl std::fmt::Display) -> String {
     format!("{path}{}{flag}={value}", if path.contains('?') { '&' } else { '?' })
 }
 
@@ -169,7 +172,7 @@ pub(crate) async fn run(
             let answer = client.delete_slowly(&format!("/v1/volumes?force={force}")).await?;
             report(answer.bytes(), if force { "removed" } else { "--force would remove" }, out)?;
         }
-        VolumeCommand::Export { copy, output } => export(&copy, output, client).await?,
+        VolumeCommand::Export { copy, id, output } => export(&copy, id, output, client).await?,
         VolumeCommand::Import { name, node, input, replace } => {
             let archive = ReaderStream::with_capacity(open(input).await?, 128 << 10);
             let route = with_flag(&path(&name, "/import", node.as_deref()), "replace", replace);
@@ -225,13 +228,18 @@ fn no_terminal(flag: &str) -> Complaint {
 
 async fn export(
     copy: &CopyArgs,
+    id: Option<String>,
     output: Option<PathBuf>,
     client: &mut Client,
 ) -> Result<(), Failed> {
     if output.is_none() && io::stdout().is_terminal() {
         return Err(no_terminal("-o").into());
     }
-    let mut archive = client.download(&path(&copy.name, "/export", copy.node.as_deref())).await?;
+    let mut route = path(&copy.name, "/export", copy.node.as_deref());
+    if let Some(id) = id {
+        route = with_flag(&route, "copy", segment(&id));
+    }
+    let mut archive = client.download(&route).await?;
     let mut target = Target::open(output)?;
     target.for_owner_only()?;
     while let Some(piece) = archive.next().await? {

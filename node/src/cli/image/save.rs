@@ -109,6 +109,8 @@ pub(in crate::cli) enum Target {
 impl Target {
     pub(in crate::cli) fn open(path: Option<PathBuf>) -> Result<Self, Failed> {
         let Some(path) = path else { return Ok(Self::Stdout) };
+        // The target of a symbolic link is replaced, not the link.
+        let path = path.canonicalize().ok().filter(|real| real.is_file()).unwrap_or(path);
         // What is no file, like /dev/null, is written where it is.
         let (part, file) = if path.metadata().is_ok_and(|found| !found.is_file()) {
             (path.clone(), File::create(&path))

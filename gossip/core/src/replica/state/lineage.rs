@@ -33,6 +33,14 @@ impl State {
         JobId::new(hash.as_bytes().first_chunk().copied().unwrap_or_default())
     }
 
+    /// The nodes that accepted a known version of the job, or of one that it continues.
+    pub fn authors(&self, job: &JobId) -> impl Iterator<Item = &NodeId> {
+        self.lineage(job)
+            .into_iter()
+            .filter_map(|job| self.job(&job))
+            .flat_map(|it| it.authors.values())
+    }
+
     /// Where and how a slot last ran, in its own job or in one that it continues.
     pub fn last_run(&self, slot: &SlotId) -> Option<(NodeId, &Outcome)> {
         self.lineage(&slot.job).into_iter().rev().find_map(|job| {

@@ -84,6 +84,7 @@ impl Service {
             return self.apply_manifests(principal, objects, false).await;
         }
         let (mut request, warnings) = self.with_compose_file(principal, request)?;
+        let project = request.profiles.as_ref().map(|needs| needs.project.clone());
         if let Some(needs) = request.profiles.take() {
             self.record_profiles(principal, needs).await?;
         }
@@ -95,7 +96,8 @@ impl Service {
                     .into_iter()
                     .try_for_each(|mut job| principal.admit(&mut job.spec))?;
             }
-            self.provide(principal, ack, std::mem::take(&mut request.prerequisites)).await?;
+            self.provide(principal, ack, std::mem::take(&mut request.prerequisites), project)
+                .await?;
             if !has_jobs {
                 return Ok(ApplyReport::default());
             }

@@ -129,7 +129,7 @@ impl Service {
         spec.tasks_mut().for_each(|task| task.attached = false);
         (spec.resumes, spec.update.canaries) = (Some(origin), None);
         let notices = crate::images::manage::apply_config(self, &mut spec).await?;
-        let spec = crate::service::objects::pin_versions(self, spec).await?;
+        let spec = crate::objects::versions::pin(self, spec).await?;
         let job = gossip_core::state::State::successor(&job);
         let reply = self
             .agent

@@ -1,6 +1,7 @@
 //! Creates the networks, volumes, secrets and configs that the jobs of a file need.
 
 use gossip_core::object::Kind;
+use gossip_core::spec::{JobSpec, PROJECT_LABEL};
 use starling_api::file::resources::{NeededVolume, Prerequisites, ProfileNeeds};
 
 use starling_api::types::Complaint;
@@ -17,6 +18,7 @@ impl Service {
         principal: &Principal,
         ack: Ack,
         all: Prerequisites,
+        project: Option<String>,
     ) -> Result<(), ServiceError> {
         for volume in all.volumes.iter().filter(|it| it.external || it.beside.is_some()) {
             self.provide_volume(principal, volume).await?;
@@ -43,7 +45,11 @@ impl Service {
         }
         for (kind, objects) in [(Kind::Secret, all.secrets), (Kind::Config, all.configs)] {
             for object in objects {
-                self.put_object(principal, kind, ack, &object).await?;
+                let project = project.clone();
+                let is_own = move |spec: &JobSpec| {
+                    project.is_some() && spec.labels.get(PROJECT_LABEL) == project.as_ref()
+                };
+                self.put_object(principal, kind, ack, &object, is_own).await?;
             }
         }
         Ok(())

@@ -18,7 +18,7 @@ use crate::network::CreateNetwork;
 use crate::objects::{Base64, CreateObject, check_size};
 use crate::types::Complaint;
 
-pub const PROJECT_LABEL: &str = "com.docker.compose.project";
+pub use gossip_core::spec::PROJECT_LABEL;
 pub const SERVICE_LABEL: &str = "com.docker.compose.service";
 
 /// Where and by whom a project is brought up.

@@ -8,7 +8,7 @@ use std::cmp::Reverse;
 
 use gossip_core::id::NodeId;
 use gossip_core::slot::SlotId;
-use gossip_core::spec::{GroupSpec, JobKind, JobSpec};
+use gossip_core::spec::{GroupSpec, JobKind, JobSpec, PROJECT_LABEL};
 use gossip_core::volume::{self, CopyState, Creator, VolumeCopy};
 
 use crate::cluster::Cluster;
@@ -226,8 +226,10 @@ impl<'a> Volume<'a> {
     pub(crate) fn creator_for(&self, spec: &JobSpec, group: &GroupSpec) -> Creator {
         let needs_several_nodes = spec.most_per_node(group).is_some()
             || group.tasks.iter().any(|task| !task.ports().is_empty());
-        let is_reader = !writes(group, self.name) && !needs_several_nodes;
-        if self.is_shared() || is_reader { Creator::User } else { creator(spec) }
+        // A Compose file declares its volumes. One that already has a copy per replica stays so.
+        let is_declared = spec.labels.contains_key(PROJECT_LABEL) && self.binding().count() <= 1;
+        let can_share = (is_declared || !writes(group, self.name)) && !needs_several_nodes;
+        if self.is_shared() || can_share { Creator::User } else { creator(spec) }
     }
 
     /// The replica number under which the slot's data is recorded.

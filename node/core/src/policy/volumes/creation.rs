@@ -9,6 +9,7 @@ use gossip_core::volume::Creator;
 use super::copies::{self, Volume};
 use crate::cluster::Cluster;
 use crate::effect::Now;
+use crate::policy::job_status;
 use crate::view::View;
 
 /// How long a job yields to an older one that another node may be placing.
@@ -75,23 +76,47 @@ pub(crate) fn call_width(
     usize::from(!is_being_placed(job) && !is_being_recorded)
 }
 
-/// Why the job may not create a volume yet: one of that name may be about to reappear.
-pub(crate) fn obstacle(cluster: &Cluster, job: &JobId, volume: &Volume<'_>) -> Option<String> {
-    let intent = cluster.state().job(job);
-    let author = intent.and_then(|intent| intent.authors.get(&intent.generation()?));
-    let mut unconfirmed = volume.copies.iter().flat_map(|held| &held.copy.unconfirmed);
-    if unconfirmed.any(|node| author.is_none_or(|author| author == node)) {
+/// Why the slot must wait although it seems to have no data elsewhere: some may be about to reappear.
+pub(crate) fn obstacle(
+    cluster: &Cluster,
+    (spec, slot): (&JobSpec, &SlotId),
+    volumes: &[Volume<'_>],
+) -> Option<String> {
+    let mut data = volumes.iter().filter(|volume| !volume.is_cache());
+    if let Some(volume) = data.clone().find(|it| may_be_reinstated(cluster, (spec, slot), it)) {
         return Some(format!("waiting for the removal of volume {} to be undone", volume.name()));
     }
-    restore_in_progress(cluster)
+    let mut cards = cluster.state().nodes().map(|(_, card)| card).chain([cluster.card()]);
+    let restored = &cards.find(|card| card.restoring)?.name;
+    let stays = super::last_placement(cluster, slot).is_some_and(|last| last.node == cluster.me());
+    let is_known = (!spec.has_anonymous_volumes() || volumes.iter().any(Volume::is_anonymous))
+        && data.all(|volume| stays && volume.for_slot(spec, slot).is_some());
+    (!is_known).then(|| {
+        format!("{restored} was restored and has yet to learn from a member which volumes it had")
+    })
 }
 
-pub(crate) fn restore_in_progress(cluster: &Cluster) -> Option<String> {
-    let mut cards = cluster.state().nodes().map(|(_, card)| card).chain([cluster.card()]);
-    cards.find(|card| card.restoring).map(|card| {
-        format!(
-            "{} was restored and has yet to learn from a member which volumes it had",
-            card.name
-        )
-    })
+/// Whether the volume was removed, and a member that had not seen that gave it a user.
+fn may_be_reinstated(
+    cluster: &Cluster,
+    (spec, slot): (&JobSpec, &SlotId),
+    volume: &Volume<'_>,
+) -> bool {
+    let state = cluster.state();
+    let unconfirmed: Vec<_> = volume.copies.iter().flat_map(|it| &it.copy.unconfirmed).collect();
+    if unconfirmed.is_empty() || volume.for_slot(spec, slot).is_some() {
+        return false;
+    }
+    let is_user = |job: &JobId| {
+        let names_it = |other: &JobSpec| {
+            other.namespace == spec.namespace
+                && other.groups.iter().any(|group| copies::names(group, volume.name()))
+        };
+        *job == slot.job
+            || (state.spec_of(job).is_some_and(|(_, other)| names_it(other))
+                && !job_status::is_over(cluster, job))
+    };
+    let users = state.jobs().map(|(job, _)| job).filter(|job| is_user(job));
+    state.job(&slot.job).is_none()
+        || users.flat_map(|job| state.authors(job)).any(|author| unconfirmed.contains(&author))
 }

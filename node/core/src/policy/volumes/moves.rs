@@ -6,7 +6,8 @@ use gossip_core::fact::{NodeCard, OBJECTS};
 use gossip_core::id::NodeId;
 use gossip_core::resources::Resources;
 use gossip_core::slot::SlotId;
-use gossip_core::spec::JobSpec;
+use gossip_core::spec::{CONTAINER_LABEL, JobSpec};
+use gossip_core::state::State;
 use gossip_core::volume::{CopyState, Creator, VolumeCopy};
 
 use super::copies::{self, Volume};
@@ -14,10 +15,12 @@ use crate::cluster::Cluster;
 use crate::policy::{feasibility, job_status};
 use crate::view::View;
 
-/// A slot of an active job, with the ids of the copies that it uses on this node.
+/// A slot of a job, with the ids of the copies that it uses on this node.
 pub(crate) struct User<'a> {
     pub(crate) spec: &'a JobSpec,
     slot: SlotId,
+    /// A stopped job keeps its volumes together, but need not be able to run on the target.
+    is_stopped: bool,
     pub(crate) copies: BTreeSet<u64>,
 }
 
@@ -28,18 +31,24 @@ pub(crate) fn users(view: View<'_>) -> Vec<User<'_>> {
         let Some(spec) = cluster.state().spec(&it.generation.spec) else { continue };
         let volumes = Volume::of_slot(cluster, spec, &it.id.slot);
         let copies = volumes.iter().filter_map(|it| Some(it.local_copy()?.copy.id)).collect();
-        all.push(User { spec, slot: it.id.slot.clone(), copies });
+        all.push(User { spec, slot: it.id.slot.clone(), is_stopped: false, copies });
     }
-    for (job, _) in cluster.state().jobs() {
+    for (job, intent) in cluster.state().jobs().filter(|(_, intent)| !intent.removed) {
         let spec = cluster.state().spec_of(job).map(|(_, spec)| spec);
-        let spec = spec.filter(|it| super::has_volumes(it) && !job_status::is_over(cluster, job));
-        let Some(spec) = spec else { continue };
+        let Some(spec) = spec.filter(|it| super::has_volumes(it)) else { continue };
+        let is_stopped = job_status::is_over(cluster, job);
+        let is_lasting = intent.stopped
+            || spec.has_anonymous_volumes()
+            || spec.labels.contains_key(CONTAINER_LABEL);
+        if is_stopped && (!is_lasting || cluster.state().job(&State::successor(job)).is_some()) {
+            continue;
+        }
         let has_own = copies::creator(spec) != Creator::User;
         for slot in spec.slots(job).filter(|slot| has_own || slot.index == 1) {
             let volumes = Volume::of_slot(cluster, spec, &slot);
             let held = volumes.iter().filter_map(|it| it.for_slot(spec, &slot));
             let copies = held.filter(|it| it.holder == cluster.me()).map(|it| it.copy.id).collect();
-            all.push(User { spec, slot, copies });
+            all.push(User { spec, slot, is_stopped, copies });
         }
     }
     all.retain(|user| !user.copies.is_empty());
@@ -75,7 +84,9 @@ pub(crate) fn obstacle(
         return Some(format!("{name} already has a copy of {volume}"));
     }
     let (mut needed, mut counted) = (Resources::default(), BTreeSet::new());
-    for User { spec, slot, .. } in users.iter().filter(|it| !it.copies.is_disjoint(ids)) {
+    for User { spec, slot, .. } in
+        users.iter().filter(|it| !it.is_stopped && !it.copies.is_disjoint(ids))
+    {
         let (job, group) = (spec.reference(), spec.group(&slot.group)?);
         let is_running = view.allocations.of_slot(slot).next().is_some();
         if spec.global || group.writes_host_paths() {

@@ -99,6 +99,7 @@ pub(crate) fn after_task(
                     Some(home) => home.copy.id == copy.id,
                     None => copy.replicas.contains(&index),
                 };
+                copy.inherited |= copy.name != volume.name();
                 let is_first_write = is_writer && std::mem::take(&mut copy.unwritten);
                 if own.is_per_node() {
                     // From now on it holds this replica's data, and the replica follows it.
@@ -172,10 +173,14 @@ pub(crate) fn after_change(
             let spec = spec.and_then(|it| cluster.state().spec(it)).ok_or("the task has ended")?;
             for name in names {
                 let volume = Volume::find(cluster, &spec.namespace, &name);
-                if volume.local_copy().is_some() {
+                let epoch = volume.epoch();
+                if let Some(own) = volume.local_copy().and_then(|own| all.get_mut(own.directory)) {
+                    // A diverged copy becomes current again when its replica returns to it.
+                    if own.replicas.insert(slot.index) {
+                        own.epoch = epoch.saturating_add(1);
+                    }
                     continue;
                 }
-                let epoch = volume.epoch();
                 let copy = VolumeCopy {
                     replicas: BTreeSet::from([slot.index]),
                     creator: copies::anonymous(spec, &slot),

@@ -106,12 +106,18 @@ pub(crate) fn assume_written(copy: &mut VolumeCopy) {
 }
 
 /// Applies the change between two cards that this node wrote after its backup was taken. A copy
-/// whose data is on disk stays as it is.
+/// whose data is on disk is never dropped.
 pub(crate) fn recalled(mut own: Copies, before: &Copies, after: &Copies) -> Copies {
     let is_changed = |directory: &String| before.get(directory) != after.get(directory);
     own.retain(|directory, copy| copy.missing.is_none() || !is_changed(directory));
     for (directory, copy) in after.iter().filter(|(directory, _)| is_changed(directory)) {
-        if copy.state != CopyState::Deleting && !own.contains_key(directory) {
+        if let Some(known) = own.get_mut(directory) {
+            if known.id == copy.id {
+                let VolumeCopy { state, on_disk, missing, .. } = *known;
+                let unconfirmed = std::mem::take(&mut known.unconfirmed);
+                *known = VolumeCopy { state, on_disk, missing, unconfirmed, ..copy.clone() };
+            }
+        } else if copy.state != CopyState::Deleting {
             let mut copy = VolumeCopy { missing: Some(volume::Missing::Absent), ..copy.clone() };
             assume_written(&mut copy);
             own.insert(directory.clone(), copy);
