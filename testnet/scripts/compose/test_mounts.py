@@ -63,7 +63,13 @@ def test_remote_path_seeds_a_volume_once(cluster: Cluster) -> None:
     content = project.sh("a", "cat /data/file /missing/file").split()
     expect("the content after down and up", content, ["written", "written"])
     project.compose("down", "-v")
-    eventually("volumes after down -v", lambda: names_of(cluster, "volume"), [])
+    project.up()
+    content = project.sh("a", "cat /data/file /missing/file").split()
+    expect("the content after down -v and up", content, ["written", "written"])
+    project.compose("down")
+    for name in names_of(cluster, "volume"):
+        cluster.hosts[0].cli("volume", "rm", name)
+    eventually("volumes after volume rm", lambda: names_of(cluster, "volume"), [])
 
 
 def test_shared_volumes(cluster: Cluster) -> None:

@@ -1,6 +1,7 @@
 """The `volume` commands, each given to a host that does not hold the volume."""
 
 import json
+import os
 
 from ..cluster import Cluster
 from ..common import expect, run
@@ -82,6 +83,7 @@ def test_export_is_read_by_gnu_tar(cluster: Cluster) -> None:
     extracted.mkdir()
     expect("warnings of tar", run(*TAR, "-C", extracted, "-xf", archive).stderr, "")
     tree.expect_same("the extracted tree", tree.snapshot(extracted), expected)
+    expect("the identity is exported", tree.IDENTITY_XATTR in os.listxattr(extracted), False)
 
     n1.cli("volume", "import", "restored", "-i", archive, "--node", n2.name)
     restored = tree.snapshot(directory_of(cluster, n2, "marker"))

@@ -12,6 +12,8 @@ MIB = 1 << 20
 SPARSE_BYTES = 32 * MIB
 # A whole second, because not every tar format stores fractions.
 MTIME = 1_700_000_000
+# Identifies one copy of a volume, so it is neither moved nor exported.
+IDENTITY_XATTR = "trusted.starling.volume"
 
 Snapshot = dict[str, dict[str, object]]
 
@@ -62,6 +64,8 @@ def snapshot(root: Path) -> Snapshot:
         name = str(path.relative_to(root))
         status = path.lstat()
         xattrs = os.listxattr(path, follow_symlinks=False)
+        if path == root and IDENTITY_XATTR in xattrs:
+            xattrs.remove(IDENTITY_XATTR)
         entry = entries[name] = {
             "mode": stat.filemode(status.st_mode),
             "owner": (status.st_uid, status.st_gid),
