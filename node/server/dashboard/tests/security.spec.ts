@@ -128,6 +128,8 @@ test("another site cannot act for a logged-in user", async ({ dashboard, page, c
     await expect(call).rejects.toThrow();
     const [response] = await Promise.all([
       page.waitForResponse(stop),
+      // The page must not be closed while it is still navigating.
+      page.waitForURL(stop),
       page.getByRole("button").click(),
     ]);
     expect(response.status()).toBe(403);
