@@ -48,6 +48,9 @@ pub(crate) enum ScriptedBench {
     /// Pods beside native replicas
     #[command(disable_help_flag = true)]
     Kubernetes(Script),
+    /// Cost per operation as a node fills, and the idle footprint, beside dockerd
+    #[command(disable_help_flag = true)]
+    Growth(Script),
     /// Page loads with 10,000 tasks
     #[command(disable_help_flag = true)]
     Dashboard(Script),
@@ -61,6 +64,7 @@ pub(crate) fn bench(which: &ScriptedBench) -> Result<Report, Complaint> {
         ScriptedBench::Network(script) => run("bench_network", script),
         ScriptedBench::Docker(script) => run("bench_docker", script),
         ScriptedBench::Kubernetes(script) => run("bench_kubernetes", script),
+        ScriptedBench::Growth(script) => run("bench_growth", script),
         ScriptedBench::Dashboard(script) => run("bench_dashboard", script),
     }
 }
