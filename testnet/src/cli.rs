@@ -170,6 +170,9 @@ pub(crate) enum Command {
     /// Test that no command of any front end loses data
     #[command(disable_help_flag = true, after_help = "Example:\n  testnet data prune")]
     Data(Script),
+    /// Test that all front ends report what runs, also after crashes and partitions
+    #[command(disable_help_flag = true, after_help = "Example:\n  testnet store crashes")]
+    Store(Script),
     /// Combine random commands and faults, and check that every record survives
     #[command(disable_help_flag = true, after_help = "Example:\n  testnet stateful --steps 1000")]
     Stateful(Script),

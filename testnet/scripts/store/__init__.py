@@ -1,0 +1,1 @@
+"""Tests that all front ends share one store and report what runs."""
