@@ -75,7 +75,16 @@ impl Principal {
         }
     }
 
-    pub(crate) fn sees(&self, namespace: &str) -> bool {
+    /// The name of something in any namespace, as a client without namespaces sees it.
+    pub fn flat_name(&self, namespace: &str, name: &str) -> String {
+        if namespace == self.default_namespace() {
+            name.to_owned()
+        } else {
+            format!("{namespace}.{name}")
+        }
+    }
+
+    pub fn sees(&self, namespace: &str) -> bool {
         self.namespace.as_deref().is_none_or(|own| own == namespace)
     }
 

@@ -4,25 +4,28 @@
 mod conflicts;
 mod delete;
 mod manifests;
+mod read;
+mod watch;
 
 use gossip_core::object::Kind;
 use serde_json::Value;
 use starling_api::Ack;
 use starling_api::access::Role;
 use starling_api::deploy::Done;
-use starling_api::frameworks::inventory::{DOCUMENT_BYTES_MAX, Document};
+use starling_api::frameworks::document::{DOCUMENT_BYTES_MAX, Document};
 use starling_api::frameworks::json::Bad;
 use starling_api::frameworks::kubernetes::admission::{self, Admitted};
 use starling_api::frameworks::kubernetes::status::{Snapshot, VERSION_UNIT};
 use starling_api::frameworks::kubernetes::workloads::{TEMPLATE_LABEL, Translated, translate};
 use starling_api::frameworks::kubernetes::{Resource, UID_LABEL, meta, value_name};
 use starling_api::objects::{Base64, CreateObject, check_size};
-use starling_api::query::NodesQuery;
 use starling_api::types::{Change, Complaint, Submission};
-use starling_api::volumes::{self, VolumesQuery};
+use starling_api::volumes::{self};
 use starling_core::view::JobState;
 
 pub(crate) use self::delete::values_of;
+use self::read::Scope;
+pub use self::watch::{Delta, ObjectWatch};
 use crate::event_loop::handle::wall_now;
 use crate::service::error::{ErrorKind, ServiceError};
 use crate::service::{Completion, Principal, Service};
@@ -88,46 +91,25 @@ fn value_kind(resource: Resource) -> Option<Kind> {
 }
 
 impl Service {
+    /// All objects of the caller's namespace, for a write.
     async fn kubernetes_snapshot(
         &self,
         principal: &Principal,
         resource: Resource,
     ) -> Result<Snapshot, ServiceError> {
-        let mut it = Snapshot {
-            documents: self.list_documents(principal, Kind::Kubernetes).await?,
-            ..Snapshot::default()
-        };
-        it.workloads =
-            self.list_workloads(principal, |it| it.labels.contains_key(UID_LABEL)).await?;
-        match resource {
-            Resource::Node => {
-                it.nodes = self.list_nodes(principal, NodesQuery { all: false }).await?.items
-            }
-            Resource::Claim => {
-                it.volumes = self.list_volumes(principal, VolumesQuery::default()).await?.items
-            }
-            Resource::Service => it.services = self.list_services(principal).await?.items,
-            _ => {}
-        }
-        Ok(it)
-    }
-
-    /// The objects of one resource with their status, in one namespace or in all of the caller's.
-    pub async fn list_kubernetes(
-        &self,
-        principal: &Principal,
-        resource: Resource,
-        namespace: Option<&str>,
-    ) -> Result<Vec<Value>, ServiceError> {
-        namespace.map_or(Ok(()), |it| principal.check_namespace(it))?;
-        let reader = namespace.map_or_else(|| principal.clone(), |it| within(principal, it));
-        let mut all = self.kubernetes_snapshot(&reader, resource).await?.list(resource);
-        all.retain(|it| match resource {
-            Resource::Namespace => principal.sees(meta(it, "name")),
-            Resource::Node => true,
-            _ => namespace.is_none_or(|only| meta(it, "namespace") == only),
-        });
-        Ok(all)
+        let (scope, only) = (Scope::list(principal, None)?, principal.namespace.clone());
+        let all = self
+            .store
+            .read(move |reader| {
+                read::snapshot_of(reader, read::documents(reader, Resource::ALL, only.as_deref()))
+            })
+            .await?;
+        Ok(Snapshot {
+            dependencies: all.documents.clone(),
+            documents: all.documents,
+            workloads: all.workloads,
+            ..self.snapshot(principal, resource, scope).await?
+        })
     }
 
     /// Creates or replaces an object with what `change` makes of the present one.
@@ -165,7 +147,7 @@ impl Service {
         });
         let mut sent = change(old.as_ref())?;
         let seen = meta(&sent, "resourceVersion").parse::<u64>().ok().map(|it| it / VERSION_UNIT);
-        if seen.zip(stored.as_ref()).is_some_and(|(seen, it)| seen != it.version) {
+        if seen.zip(stored.as_ref()).is_some_and(|(seen, it)| seen != it.version.counter) {
             return Err(ServiceError::conflict(Complaint::new(
                 "changed_before",
                 "the object has been modified; apply your changes to the latest version",

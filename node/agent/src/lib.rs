@@ -1,6 +1,7 @@
 //! The agent: the event loop, and the `Service` that every front end calls.
 
 pub mod access;
+pub mod containers;
 pub mod event_loop;
 pub mod frameworks;
 pub mod images;
@@ -9,6 +10,7 @@ mod network;
 mod objects;
 pub mod peer;
 pub mod service;
+pub mod store;
 pub mod systemd;
 pub mod tasks;
 pub mod usage;

@@ -31,14 +31,15 @@ use runtime::net::overlay::{Status, public_key};
 use tokio::time::Instant;
 
 pub(crate) use self::commands::{check_conflicts, check_entrances};
-pub(crate) use self::directory::Addresses;
+
 use self::directory::Directory;
 pub(crate) use self::launch::provide;
 pub(crate) use self::plan::host;
 pub(crate) use self::withdrawal::{Leaving, withdraw};
-use crate::event_loop::handle::Gone;
 use crate::service::Service;
-use crate::service::pulse::Pulse;
+use crate::store::Gone;
+use crate::store::Interest;
+use crate::store::pulse::{LOOK_EVERY, Pace};
 
 /// The tunnel's UDP port is the member port plus this.
 const PORT_OFFSET: u16 = 2;
@@ -171,16 +172,17 @@ pub(crate) async fn close(service: &Service, keeps_serving: bool) {
 }
 
 async fn follow(service: Service) -> Result<(), Gone> {
-    let mut pulse = Pulse::new(&service);
+    let (mut watch, mut pace) = (service.store.watch(Interest::Everything), Pace::new());
     loop {
-        pulse.turn().await;
+        pace.turn().await;
+        watch.take();
         let began = Instant::now();
         update(&service).await?;
-        tokio::time::sleep((began.elapsed() * REST_FACTOR).min(crate::service::pulse::LOOK_EVERY))
-            .await;
+        tokio::time::sleep((began.elapsed() * REST_FACTOR).min(LOOK_EVERY)).await;
         let is_polling =
             locked(&service.network.seen).status.is_some() || service.network.resolvers.is_used();
-        if is_polling { pulse.changed().await? } else { pulse.next_change().await? }
+        let limit = if is_polling { LOOK_EVERY } else { std::time::Duration::MAX };
+        tokio::time::timeout(limit, watch.next()).await.ok().transpose()?;
     }
 }
 
@@ -194,7 +196,7 @@ async fn update(service: &Service) -> Result<(), Gone> {
         return Ok(());
     }
     let number = hub.begun.fetch_add(1, Ordering::SeqCst) + 1;
-    let directory = service.agent.look(|core, _| Directory::of(core)).await?;
+    let directory = service.store.read(Directory::of).await?;
     let has_services = !directory.services.is_empty();
     updater.is_active |= has_services && hub.obstacle.is_none();
     let (status, name_server) = match &hub.obstacle {
@@ -208,7 +210,7 @@ async fn update(service: &Service) -> Result<(), Gone> {
     if let Some(Ok(status)) = &status
         && directory.own_port != Some(status.port)
     {
-        service.agent.overlay_port(status.port).await?;
+        service.store.overlay_port(status.port).await?;
     }
     hub.resolvers.refresh(&service.facts.data, name_server);
     let before = hub.warnings();

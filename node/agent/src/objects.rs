@@ -73,7 +73,7 @@ pub(crate) async fn registry_credentials(service: &Service) -> BTreeMap<String, 
         all.filter(|it| it.body.object.kind == Kind::Registry.as_str()).collect::<Vec<_>>()
     };
     let mut credentials = BTreeMap::new();
-    for stored in service.agent.look(look).await.unwrap_or_default() {
+    for stored in service.store.look(look).await.unwrap_or_default() {
         let host = stored.body.object.name.clone();
         let value = stored.plaintext(Kind::Registry, &service.facts.key);
         match value.as_deref().and_then(parse_credential) {

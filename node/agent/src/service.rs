@@ -13,7 +13,7 @@ pub(crate) mod logs;
 mod metrics;
 pub(crate) mod nodes;
 pub(crate) mod objects;
-pub mod pulse;
+
 pub(crate) mod quotas;
 pub mod sessions;
 pub(crate) mod spot;
@@ -28,23 +28,24 @@ use gossip_core::wire::gate;
 use runtime::Runtime;
 use starling_api::access::Role;
 use starling_core::event::Event;
-use tokio::sync::{broadcast, watch};
+use tokio::sync::broadcast;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
 use crate::event_loop::flaws::Flaws;
-use crate::event_loop::handle::{Agent, Events, Facts};
+use crate::event_loop::handle::{Events, Facts};
 use crate::images::Supply;
 use crate::images::download::Shares;
 use crate::peer::http::Turns;
+use crate::store::{Interest, Store, Transitions, Watch};
 
 pub use crate::access::Principal;
 
 /// What every door is given.
 #[derive(Clone, Debug)]
 pub struct Service {
-    /// To ask the agent.
-    pub(crate) agent: Agent,
+    pub(crate) store: Store,
+    pub(crate) containers: Arc<crate::containers::Hub>,
     /// To reach other members.
     pub(crate) gossip: Gossip,
     /// To read logs.
@@ -85,14 +86,13 @@ impl Service {
         Ok(self.events.follow())
     }
 
-    /// As [`Self::follow_events`], for a front end that passes on only the events of jobs that it
-    /// finds in [`Self::list_workloads`].
-    pub fn follow_task_events(
+    /// The transitions of all namespaces. A front end passes on those that [`Principal::sees`].
+    pub fn follow_transitions(
         &self,
         principal: &Principal,
-    ) -> Result<EventFeed, error::ServiceError> {
-        principal.authorize(Role::Viewer, "follow_task_events")?;
-        Ok(self.events.follow())
+    ) -> Result<Transitions, error::ServiceError> {
+        principal.authorize(Role::Viewer, "follow_transitions")?;
+        Ok(self.store.transitions())
     }
 
     /// The certificate chain of the HTTPS listeners.
@@ -116,9 +116,9 @@ impl Service {
         &self.stop
     }
 
-    /// Signals each change of the cluster state.
-    pub fn changes(&self) -> watch::Receiver<u64> {
-        self.agent.changes()
+    /// Yields the ids of what changes from now on.
+    pub fn watch(&self) -> Watch {
+        self.store.watch(Interest::Everything)
     }
 
     /// Checks an operator's grant or invitation.

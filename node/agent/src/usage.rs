@@ -18,10 +18,10 @@ use serde::{Deserialize, Serialize};
 use starling_api::file::compose::PROJECT_LABEL;
 use starling_api::frameworks::mesos::resources::volume_name;
 use starling_api::types::Complaint;
-use starling_core::Core;
 
 use crate::service::error::ServiceError;
 use crate::service::nodes::few;
+use crate::store::Reader;
 
 /// Something that can be deleted.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -98,9 +98,9 @@ impl Ignoring {
 pub(crate) struct Usage(BTreeMap<Item, BTreeSet<User>>);
 
 impl Usage {
-    pub(crate) fn of(core: &Core) -> Self {
+    pub(crate) fn of(Reader { core, documents, .. }: Reader<'_>) -> Self {
         let (state, mut usage) = (core.state(), Self::default());
-        let mut containers = documents::Containers::of(state);
+        let mut containers = documents::Containers::of(documents);
         let mut projects = BTreeSet::new();
         for (job, intent) in state.jobs().filter(|(_, intent)| !intent.removed) {
             let Some((_, spec)) = state.spec_of(job) else { continue };
@@ -144,8 +144,8 @@ impl Usage {
             }
         }
         containers.add_to(&mut usage);
-        documents::add_kubernetes(state, &mut usage);
-        documents::add_profiles(state, &projects, &mut usage);
+        documents::add_kubernetes(documents, &mut usage);
+        documents::add_profiles(documents, &projects, &mut usage);
         usage.add_reservations(state);
         usage
     }

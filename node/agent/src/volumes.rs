@@ -98,7 +98,7 @@ impl Drop for CopyLock {
 
 /// Changes this node's copies, and returns once that is on disk.
 pub(crate) async fn change(service: &Service, change: VolumeChange) -> Result<(), ServiceError> {
-    match service.agent.ask(Ask::Volumes(change), Ack::Local).await? {
+    match service.store.ask(Ask::Volumes(change), Ack::Local).await? {
         Reply::Described => Ok(()),
         Reply::NotDescribed { reason } => Err(ServiceError::conflict(
             Complaint::new("volume", "cannot change the volume")

@@ -1,5 +1,7 @@
 //! Mesos frameworks and Marathon apps: the service's types, and their JSON forms.
 
+pub mod docker;
+pub mod document;
 pub mod inventory;
 pub mod json;
 pub mod kubernetes;

@@ -29,6 +29,7 @@ use gossip_core::market::Message;
 use gossip_core::room::Room;
 use gossip_core::state::State;
 
+use crate::changes::Changed;
 use crate::cluster::Cluster;
 use crate::cluster::liveness::Verdict;
 use crate::effect::{Dice, Effect, Input, Now};
@@ -95,6 +96,7 @@ pub struct Core {
     worker: Worker,
     leases: Leases,
     outbox: Outbox,
+    changed: Changed,
 }
 
 impl Core {
@@ -131,6 +133,7 @@ impl Core {
             worker: Worker::new(identity, &cluster, now),
             leases: Leases::new(&cluster, now),
             outbox: Outbox::new(cluster.me()),
+            changed: Changed::default(),
             cluster,
         };
         core.recover(now, found, sidecars);
@@ -140,6 +143,7 @@ impl Core {
 
     /// Takes one input whole. Effects are to be performed in order.
     pub fn handle(&mut self, now: Now, dice: &mut dyn Dice, input: Input, out: &mut Vec<Effect>) {
+        self.changed = Changed::default();
         self.judge(now);
         self.route(now, dice, input);
         // Before any bid can take the reserved resources that a task has just freed.
@@ -191,7 +195,10 @@ impl Core {
                 self.tick(now, dice);
             }
             Input::Listening(addresses) => self.cluster.listens(addresses, &mut self.outbox),
-            Input::Judged(verdict) => self.judged(now, verdict),
+            Input::Judged(verdict) => {
+                self.changed.nodes.insert(verdict.node);
+                self.judged(now, verdict)
+            }
             Input::Market { from, message } => {
                 self.hear(now, from);
                 self.market(now, dice, from, message);
@@ -269,6 +276,7 @@ impl Core {
             Verdict::Back(node) => (node, What::NodeBack { node }),
         };
         self.outbox.push(Effect::Tell(what));
+        self.changed.add_node(self.cluster.state(), node);
         self.mark_jobs_on(now, &node);
         self.mark_panels(now, &node);
         if matches!(verdict, Verdict::Back(_)) {

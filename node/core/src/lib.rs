@@ -8,6 +8,7 @@
 //!
 //! *Invariant:* no clock, no randomness of its own, no I/O, no async.
 
+pub mod changes;
 pub mod cluster;
 pub mod core;
 pub mod effect;

@@ -7,6 +7,7 @@ mod forecast;
 mod nodes;
 mod opinion;
 mod probes;
+mod task_state;
 mod tasks;
 mod updating;
 pub mod volume_views;
@@ -15,7 +16,7 @@ use std::collections::BTreeMap;
 
 use gossip_core::advert::Details;
 use gossip_core::container::PortSpec;
-use gossip_core::fact::{Claim, ClaimState, TaskEnd};
+use gossip_core::fact::{Claim, ClaimState};
 use gossip_core::health::{Health, HealthState};
 use gossip_core::id::{JobId, NodeId};
 use gossip_core::labels::Labels;
@@ -38,6 +39,7 @@ use crate::worker::bidding::Bidding;
 
 pub use self::forecast::Question;
 pub use self::opinion::Opinion;
+pub use self::task_state::{EndCause, TaskState};
 pub use updating::Updating;
 
 /// A list, and how fresh the view behind it is.
@@ -188,7 +190,10 @@ pub struct TaskView {
     /// That node's name.
     pub node_name: String,
     /// In one word.
-    pub state: String,
+    pub state: TaskState,
+    /// Why it ended; of one that is restarting, why it ended last.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub cause: Option<EndCause>,
     /// In a sentence, where a word is not enough.
     pub detail: String,
     /// Of an ended task; of one that is started again, how it ended last.
@@ -415,27 +420,28 @@ impl View<'_> {
         view.ports = task.map(|it| it.ports_with(&claim.items)).unwrap_or_default();
         let (state, detail) = match &claim.state {
             ClaimState::Starting => (
-                "starting",
+                TaskState::Starting,
                 self.leases.lacks_witnesses(self.cluster, &slot.job).unwrap_or_default(),
             ),
-            ClaimState::Running if claim.paused => ("paused", String::new()),
+            ClaimState::Running if claim.paused => (TaskState::Paused, String::new()),
             ClaimState::Running => {
                 let detail =
                     probes::health_failure(task, claim).or_else(|| updating::unready(task, claim));
                 let detail =
                     detail.or_else(|| drain::lingers(self, &node, claim).map(str::to_owned));
-                ("running", detail.unwrap_or_default())
+                (TaskState::Running, detail.unwrap_or_default())
             }
             ClaimState::Waiting { last } => {
                 view.exit_code = Some(last.exit_code());
-                ("restarting", last.to_string())
+                view.cause = Some(last.into());
+                (TaskState::Restarting, last.to_string())
             }
-            ClaimState::Stopping => ("stopping", String::new()),
+            ClaimState::Stopping => (TaskState::Stopping, String::new()),
         };
-        view.state = state.to_owned();
+        view.state = state;
         view.detail = detail;
         if self.cluster.is_lost(&node) {
-            view.state = "lost".to_owned();
+            view.state = TaskState::Lost;
             let waits = if placer::waits_for_lost(self.cluster, &slot.job) {
                 "; waiting for it to return"
             } else {
@@ -466,7 +472,8 @@ impl View<'_> {
             labels: spec.labels.clone(),
             node: None,
             node_name: String::new(),
-            state: String::new(),
+            state: TaskState::Pending,
+            cause: None,
             detail: String::new(),
             exit_code: None,
             since: WallTime(0),
@@ -496,21 +503,5 @@ fn job_state(live: bool, view: &JobView) -> JobState {
         JobState::Running
     } else {
         JobState::Pending
-    }
-}
-
-fn end_word(end: &TaskEnd) -> &'static str {
-    match end {
-        TaskEnd::Exited { code: 0 } => "succeeded",
-        TaskEnd::Exited { .. }
-        | TaskEnd::Signalled { .. }
-        | TaskEnd::OutOfMemory
-        | TaskEnd::Expired
-        | TaskEnd::TimedOut
-        | TaskEnd::NotStarted { .. } => "failed",
-        TaskEnd::Stopped => "stopped",
-        TaskEnd::Superseded => "superseded",
-        TaskEnd::Lost { .. } => "lost",
-        TaskEnd::GivenBack { .. } => "given back",
     }
 }

@@ -6,7 +6,7 @@
 mod attach;
 mod build;
 mod console;
-mod container;
+
 mod create;
 mod detach;
 mod events;
@@ -36,11 +36,13 @@ use axum::{Extension, Json, Router};
 use futures::TryStreamExt as _;
 use hyper::upgrade::OnUpgrade;
 use serde_json::{Value, json};
+use starling_agent::containers::Container;
 use starling_agent::peer::http::{BODY_BYTES_MAX, Path, Query, serve_with, status_of};
 use starling_agent::peer::write_timeout::Impatience;
 use starling_agent::service::error::{ErrorKind, ServiceError};
 use starling_agent::service::{ByteStream, Principal, Service};
 use starling_api::access::Role;
+use starling_api::frameworks::docker::{id_of, text, words};
 use starling_api::frameworks::json::{Bad, entries, items};
 use tokio::net::UnixListener;
 
@@ -160,25 +162,6 @@ fn json_lines(body: Body) -> Reply {
     Ok(([(axum::http::header::CONTENT_TYPE, "application/json")], body).into_response())
 }
 
-fn text(value: &Value) -> &str {
-    value.as_str().unwrap_or_default()
-}
-
-/// A list of strings, or one string.
-fn words(value: &Value) -> Vec<String> {
-    value
-        .as_str()
-        .into_iter()
-        .chain(items(value).filter_map(Value::as_str))
-        .map(str::to_owned)
-        .collect()
-}
-
-/// A 64-digit id that is derived from a text.
-fn id_of(text: &str) -> String {
-    gossip_core::id::ContentHash::of(text.as_bytes()).to_string()
-}
-
 /// One request.
 #[derive(Clone)]
 struct Call {
@@ -231,13 +214,21 @@ impl Call {
         Filters::parse(self.value("filters").unwrap_or("{}"), known).map_err(Refusal::bad)
     }
 
+    async fn container(&self, name: &str) -> Result<Container, Refusal> {
+        Ok(self.service.find_container(&self.principal, name).await?)
+    }
+
+    async fn containers(&self) -> Result<Vec<Container>, Refusal> {
+        Ok(self.service.list_containers(&self.principal, true).await?)
+    }
+
     fn namespace(&self) -> &str {
         self.principal.default_namespace()
     }
 
     /// The name of something in any namespace, as this caller sees it.
     fn shown(&self, namespace: &str, name: &str) -> String {
-        if namespace == self.namespace() { name.to_owned() } else { format!("{namespace}.{name}") }
+        self.principal.flat_name(namespace, name)
     }
 }
 
@@ -365,7 +356,7 @@ async fn containers(
         (_, [name, verb]) => (*name, *verb),
         _ => return None,
     };
-    let it = match container::find(call, name).await {
+    let it = match call.container(name).await {
         Ok(it) => it,
         Err(refusal) => return Some(Err(refusal)),
     };

@@ -6,7 +6,6 @@ mod table;
 mod watch;
 
 use std::sync::Arc;
-use std::time::Duration;
 
 use axum::body::Bytes;
 use axum::extract::ws::rejection::WebSocketUpgradeRejection;
@@ -19,7 +18,7 @@ use serde_json::{Value, json};
 use starling_agent::kubernetes::{Target, Written};
 use starling_agent::peer::http::{BODY_BYTES_MAX, Query, finish, status_of};
 use starling_agent::service::error::{ErrorKind, ServiceError};
-use starling_agent::service::pulse::Pulse;
+
 use starling_agent::service::{Principal, Service};
 use starling_api::deploy::Done;
 use starling_api::frameworks::json::{self as body, Bad};
@@ -28,9 +27,6 @@ use starling_api::frameworks::kubernetes::{Resource, entries, meta, patch, proto
 use starling_api::types::Complaint;
 
 use crate::auth::token::{Credentials, Gate, authenticate};
-
-/// How long the deletion of a workload's pod delays its reply at most.
-const SUCCESSOR_WITHIN: Duration = Duration::from_secs(5);
 
 pub(crate) fn router(service: &Service) -> Router {
     let gate = Gate { service: service.clone(), has_pages: false, allows_anonymous: false };
@@ -184,15 +180,7 @@ impl Call {
     }
 
     async fn get(&self, target: Target<'_>) -> Result<Value, Status> {
-        let all = self
-            .service
-            .list_kubernetes(
-                &self.principal,
-                target.resource,
-                target.resource.is_namespaced().then_some(target.namespace),
-            )
-            .await?;
-        Ok(all.into_iter().find(|it| target.is(it)).ok_or_else(|| target.not_found())?)
+        Ok(self.service.get_kubernetes(&self.principal, target).await?)
     }
 
     async fn write(
@@ -235,22 +223,6 @@ impl Call {
             warnings.push("gracePeriodSeconds: the pod's own grace period applies".to_owned());
         }
         Ok((object, warnings))
-    }
-
-    /// A workload's next pod has the same name. If it appears while kubectl starts to watch for
-    /// the deletion, kubectl waits forever. Most containers exit at just that time.
-    async fn wait_for_successor(&self, target: Target<'_>, pod: &Value) {
-        if target.resource != Resource::Pod || pod["metadata"]["ownerReferences"].is_null() {
-            return;
-        }
-        let mut pulse = Pulse::new(&self.service);
-        let replaced = async {
-            while self.get(target).await.is_ok_and(|it| meta(&it, "uid") == meta(pod, "uid")) {
-                pulse.next().await.ok()?;
-            }
-            Some(())
-        };
-        let _still_stopping = tokio::time::timeout(SUCCESSOR_WITHIN, replaced).await;
     }
 
     /// The objects as a list, or as the table that kubectl asks for.
@@ -394,11 +366,7 @@ async fn dispatch(
         ("GET", [name] | [name, "status"]) => {
             Ok(Json(call.shown_alone(resource, call.get(target(name)).await?)).into_response())
         }
-        ("DELETE", [name]) => {
-            let deleted = call.delete(target(name)).await?;
-            call.wait_for_successor(target(name), &deleted.0).await;
-            reply(StatusCode::OK, deleted)
-        }
+        ("DELETE", [name]) => reply(StatusCode::OK, call.delete(target(name)).await?),
         ("PUT" | "PATCH", [name]) => written(
             call.write(target(name), |old| changed(&call, &method, target(name), old)).await?,
         ),

@@ -6,7 +6,7 @@ mod groups;
 mod tasks;
 mod view;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use axum::body::Bytes;
@@ -16,6 +16,7 @@ use axum::middleware::{from_fn, from_fn_with_state};
 use axum::response::{IntoResponse, Response};
 use axum::routing::{any, get};
 use axum::{Extension, Json, Router};
+use gossip_core::id::JobId;
 use serde_json::{Value, json};
 use starling_agent::peer::http::{BODY_BYTES_MAX, Path, Query, finish, status_of};
 use starling_agent::service::error::ServiceError;
@@ -108,16 +109,21 @@ impl Call {
     }
 
     async fn snapshot(&self) -> Result<Snapshot, Refusal> {
-        let (apps, agents) = (
-            self.service.list_apps(&self.principal).await?,
-            self.service.list_agents(&self.principal).await?,
-        );
-        let apps: BTreeMap<_, _> = apps
-            .into_iter()
-            .filter_map(|it| view::AppView::new(it, &self.finished))
-            .map(|it| (it.id.clone(), it))
-            .collect();
-        Ok(Snapshot { apps, agents })
+        Ok(Snapshot {
+            apps: self.apps(None).await?,
+            agents: self.service.list_agents(&self.principal).await?,
+        })
+    }
+
+    async fn apps(
+        &self,
+        only: Option<BTreeSet<JobId>>,
+    ) -> Result<BTreeMap<String, view::AppView>, Refusal> {
+        let apps = self.service.list_apps(&self.principal, only).await?.into_iter();
+        Ok(apps
+            .filter_map(|app| view::AppView::new(app, &self.finished))
+            .map(|app| (app.id.clone(), app))
+            .collect())
     }
 }
 
@@ -137,6 +143,7 @@ async fn dispatch(
     if call.flag("dryRun") == Some(true) {
         return Err(Refusal::new(StatusCode::BAD_REQUEST, "dryRun is not supported"));
     }
+    let watch = call.service.watch();
     let all = call.snapshot().await?;
     let id = |parts: &[&str]| absolute_id(&parts.join("/"), "/");
     let app = |parts: &[&str]| all.app(&id(parts)?);
@@ -153,7 +160,7 @@ async fn dispatch(
             "http_config": { "http_port": ends.local.port() },
         })),
         ("GET", ["leader"]) => ok(json!({ "leader": ends.local })),
-        ("GET", ["events"]) => Ok(events::stream(call, all, ends)),
+        ("GET", ["events"]) => Ok(events::stream(call, (all, watch), ends)),
 
         ("GET", ["apps"]) => apps::list(&call, &all),
         ("POST", ["apps"]) => apps::create(&call, &all).await,

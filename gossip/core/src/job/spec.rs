@@ -118,6 +118,12 @@ pub const DEFAULT_NAMESPACE: &str = "default";
 /// The label of a job that holds the id of its Docker container.
 pub const CONTAINER_LABEL: &str = "starling.docker.id";
 
+/// The label of a job that holds the uid of its Kubernetes object.
+pub const UID_LABEL: &str = "starling.kubernetes.uid";
+
+/// The labels that tie a job to the document that owns it.
+pub const OWNER_LABELS: [&str; 2] = [CONTAINER_LABEL, UID_LABEL];
+
 /// The label of a job that names its Compose project.
 pub const PROJECT_LABEL: &str = "com.docker.compose.project";
 
@@ -461,6 +467,11 @@ impl JobSpec {
     /// The tasks of all groups.
     pub fn tasks_mut(&mut self) -> impl Iterator<Item = &mut TaskSpec> {
         self.groups.iter_mut().flat_map(|group| &mut group.tasks)
+    }
+
+    /// The id of the Docker container or Kubernetes object that it belongs to.
+    pub fn document_id(&self) -> Option<&str> {
+        OWNER_LABELS.iter().find_map(|label| self.labels.get(*label)).map(String::as_str)
     }
 
     /// As people refer to it.

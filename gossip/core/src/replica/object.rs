@@ -29,7 +29,7 @@ pub const NAME_BYTES_MAX: usize = 255;
 pub struct ObjectId(pub JobId);
 
 /// The kinds that this version uses. Bodies of other kinds are replicated all the same.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Kind {
     /// An encrypted value for tasks.

@@ -91,8 +91,8 @@ pub enum Touched {
         /// Those whose removal turned out to be void.
         back: BTreeSet<NodeId>,
     },
-    /// The settings of a volume, a quota or a framework.
-    Settings,
+    /// An object, and whether scheduling reads what changed: a quota or a volume's settings.
+    Object { id: ObjectId, is_setting: bool },
     /// Nothing: it was no news.
     Nothing,
 }
@@ -128,7 +128,7 @@ impl State {
             Update::Round(round) => self.keep_round(round, log.node),
             Update::Spec { hash, spec, blob } => {
                 self.blobs.extend(blob.map(|blob| (hash, blob)));
-                self.index.knows(&spec.name, hash);
+                self.index.knows(&spec, hash);
                 self.specs.insert(hash, spec);
                 let apart: Vec<_> = self.apart.keys().copied().collect();
                 let waiting: Vec<_> = self.index.of_spec(&hash).copied().collect();
@@ -263,7 +263,7 @@ impl State {
         for hash in &specs {
             self.blobs.remove(hash);
             if let Some(spec) = self.specs.remove(hash) {
-                self.index.forgets(&spec.name, hash);
+                self.index.forgets(&spec, hash);
             }
         }
     }

@@ -41,7 +41,7 @@ impl Service {
     pub async fn authenticate(&self, secret: &str) -> Result<Option<Principal>, ServiceError> {
         let hash = ContentHash::of(secret.as_bytes());
         let name = object(&id_of(&hash));
-        let token = self.agent.look(move |core, _| core.state().value::<Token>(&name)).await?;
+        let token = self.store.look(move |core, _| core.state().value::<Token>(&name)).await?;
         let view = token.filter(|it| it.hash == hash).map(|it| it.view);
         Ok(view.filter(|it| it.expires.is_none_or(|end| wall_now() < end)).map(|view| Principal {
             name: view
@@ -95,7 +95,7 @@ impl Service {
             let items = core.state().values::<Token>(Kind::Token).map(|(_, it)| it.view).collect();
             Listing { items, as_of: wall_now(), view: core.freshness(now.moment) }
         };
-        Ok(self.agent.look(look).await?)
+        Ok(self.store.look(look).await?)
     }
 
     pub async fn revoke_token(

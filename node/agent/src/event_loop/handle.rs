@@ -1,8 +1,4 @@
-//! How doors reach the agent: questions in, answers out, and a feed of events.
-//!
-//! A door never holds the core. It sends an ask or a reading question into a
-//! bounded queue and waits for the answer; a full queue is an error that the
-//! user sees, never a pile-up.
+//! What does not change while an agent runs, and its feed of events.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::path::PathBuf;
@@ -11,112 +7,15 @@ use std::time::SystemTime;
 
 use gossip_core::id::{ClusterId, NodeId};
 use gossip_core::moment::WallTime;
-use starling_core::Core;
-use starling_core::effect::{Ack, Ask, Now, Reply};
-use starling_core::event::{Event, What};
-use starling_core::worker::frameworks::protocol::FrameworkInput;
-use tokio::sync::{broadcast, mpsc, oneshot, watch};
 
-/// How many asks and questions may wait for the loop.
-pub(crate) const QUESTIONS_MAX: usize = 1024;
+use starling_core::event::{Event, What};
+use tokio::sync::broadcast;
 
 /// How many past events are kept for those who come later.
 const EVENTS_KEPT: usize = 4096;
 
 /// How far behind a follower of events may fall before it misses some.
 const EVENTS_BEHIND: usize = 4096;
-
-/// Reads the core as it is; must be quick.
-type Look = Box<dyn FnOnce(&Core, Now) + Send>;
-
-/// What a door sends into the loop.
-pub(crate) enum Question {
-    /// Change something.
-    Ask(Ask, Ack, oneshot::Sender<Reply>),
-    /// Look at something; must be quick and change nothing.
-    Look(Look),
-    /// A task of this node was held still, or goes on.
-    Held(runtime::TaskId, bool),
-    /// A framework did something.
-    Framework(Box<FrameworkInput>),
-    /// The overlay's tunnel listens on this port.
-    OverlayPort(u16),
-    /// Go down.
-    Down(How, oneshot::Sender<()>),
-}
-
-/// How an agent goes down.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum How {
-    /// Its tasks go on.
-    TasksStay,
-    /// Its tasks are stopped first; what is still wanted runs elsewhere.
-    TasksStop,
-}
-
-/// The agent does not answer any more.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("the agent is shutting down")]
-pub struct Gone;
-
-/// A way to ask the agent.
-#[derive(Clone, Debug)]
-pub(crate) struct Agent {
-    questions: mpsc::Sender<Question>,
-    changed: watch::Receiver<u64>,
-}
-
-impl Agent {
-    pub(crate) fn new(questions: mpsc::Sender<Question>, changed: watch::Receiver<u64>) -> Self {
-        Self { questions, changed }
-    }
-
-    /// Changes something; answered when it is on as many disks as `ack` says.
-    pub(crate) async fn ask(&self, ask: Ask, ack: Ack) -> Result<Reply, Gone> {
-        let (answer, reply) = oneshot::channel();
-        self.questions.send(Question::Ask(ask, ack, answer)).await.map_err(|_closed| Gone)?;
-        reply.await.map_err(|_dropped| Gone)
-    }
-
-    /// Looks at the core as it is now.
-    pub(crate) async fn look<T: Send + 'static>(
-        &self,
-        look: impl FnOnce(&Core, Now) -> T + Send + 'static,
-    ) -> Result<T, Gone> {
-        let (answer, seen) = oneshot::channel();
-        let question = Question::Look(Box::new(move |core, now| {
-            // Whoever asked may have left.
-            let _ = answer.send(look(core, now));
-        }));
-        self.questions.send(question).await.map_err(|_closed| Gone)?;
-        seen.await.map_err(|_dropped| Gone)
-    }
-
-    /// Tells that a task of this node was held still, or goes on.
-    pub(crate) async fn held(&self, task: runtime::TaskId, paused: bool) -> Result<(), Gone> {
-        self.questions.send(Question::Held(task, paused)).await.map_err(|_closed| Gone)
-    }
-
-    pub(crate) async fn framework(&self, input: FrameworkInput) -> Result<(), Gone> {
-        self.questions.send(Question::Framework(input.into())).await.map_err(|_closed| Gone)
-    }
-
-    pub(crate) async fn overlay_port(&self, port: u16) -> Result<(), Gone> {
-        self.questions.send(Question::OverlayPort(port)).await.map_err(|_closed| Gone)
-    }
-
-    /// Ends the agent; answered when everything is done.
-    pub(crate) async fn down(&self, how: How) -> Result<(), Gone> {
-        let (done, wait) = oneshot::channel();
-        self.questions.send(Question::Down(how, done)).await.map_err(|_closed| Gone)?;
-        wait.await.map_err(|_dropped| Gone)
-    }
-
-    /// Changes whenever the replicated state did.
-    pub(crate) fn changes(&self) -> watch::Receiver<u64> {
-        self.changed.clone()
-    }
-}
 
 /// What does not change while an agent runs.
 #[derive(Clone, Debug)]

@@ -31,6 +31,6 @@ pub(crate) async fn settle(service: Service) {
 }
 
 async fn quiet(service: &Service) {
-    let mut changes = service.agent.changes();
+    let mut changes = service.store.changes();
     while let Ok(Ok(())) = timeout(QUIET, changes.changed()).await {}
 }

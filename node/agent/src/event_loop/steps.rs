@@ -28,12 +28,11 @@ use starling_core::Core;
 use starling_core::allocation::Allocation;
 use starling_core::core::{Found, Identity, SidecarFinds};
 use starling_core::effect::{Dice, Effect, Input, Now, Reply};
-use starling_core::event::What;
 use starling_core::health::Answer;
 use starling_core::ledger::AllocationId;
 use starling_core::stock::Stock;
 use tokio::net::UnixListener;
-use tokio::sync::{mpsc, oneshot, watch};
+use tokio::sync::{mpsc, oneshot};
 use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
@@ -42,7 +41,7 @@ use self::shutdown::Shutdown;
 use super::Ready;
 use super::clock::Asleep;
 use super::flaws::Flaws;
-use super::handle::{Agent, Events, Facts, How, QUESTIONS_MAX, Question, wall_now};
+use super::handle::{Events, Facts, wall_now};
 use super::reports::Reports;
 use super::signals::Signals;
 use super::unsent::Unsent;
@@ -50,6 +49,7 @@ use crate::images::download::Shares;
 use crate::images::{self, Supply};
 use crate::objects::delivery;
 use crate::service::Service;
+use crate::store::{How, Publisher, Question, Store};
 use crate::systemd;
 use crate::tasks::machine::{self, UnderWay};
 use crate::tasks::naming;
@@ -112,7 +112,7 @@ pub(crate) struct Running {
     runtime_events: mpsc::Receiver<runtime::Event>,
     questions: mpsc::Receiver<Question>,
     stocks: mpsc::Receiver<Stock>,
-    changed: watch::Sender<u64>,
+    publisher: Publisher,
     service: Service,
     routes: crate::peer::http::Routes,
     work: JoinSet<Done>,
@@ -181,11 +181,15 @@ impl Running {
     ) -> Self {
         let Listeners { socket, socket_path, operators, tcp, frontend } = listeners;
         let (frameworks, framework_effects) = crate::frameworks::Hub::new(frontend.serve_executors);
-        let (questions, asked) = mpsc::channel(QUESTIONS_MAX);
-        let (changed, changes) = watch::channel(0);
+        let mut effects = Vec::new();
+        let now = Now { moment: super::moment(parts.origin), wall: wall_now() };
+        let (state, found) = (parts.past.into_iter().collect(), (&parts.found, &parts.sidecars));
+        let core = Core::start_from(now, parts.identity, state, found, &mut effects);
+        let (store, publisher, asked) = Store::open(&core);
         let (stock, stocks) = mpsc::channel(1);
         let service = Service {
-            agent: Agent::new(questions, changes),
+            store,
+            containers: Arc::default(),
             gossip: parts.gossip.clone(),
             runtime: parts.runtime.clone(),
             events: Events::new(),
@@ -203,10 +207,6 @@ impl Running {
             document_keys: Arc::default(),
             manifests: Arc::default(),
         };
-        let mut effects = Vec::new();
-        let now = Now { moment: super::moment(parts.origin), wall: wall_now() };
-        let (state, found) = (parts.past.into_iter().collect(), (&parts.found, &parts.sidecars));
-        let core = Core::start_from(now, parts.identity, state, found, &mut effects);
         let restore = crate::frameworks::start(&service, &core, framework_effects);
         let mut running = Self {
             core,
@@ -220,7 +220,7 @@ impl Running {
             runtime_events: parts.runtime_events,
             questions: asked,
             stocks,
-            changed,
+            publisher,
             service: service.clone(),
             routes: crate::peer::http::Routes::new(service.clone()),
             work: JoinSet::new(),
@@ -333,12 +333,11 @@ impl Running {
 
     fn step(&mut self, inputs: Vec<Input>) {
         let mut effects = Vec::new();
-        let mut changed = false;
+
         let mut started = Vec::new();
         let mut removed = BTreeSet::new();
         let slept = self.asleep.since().map(Input::Slept);
         for input in slept.into_iter().chain(inputs) {
-            changed |= matches!(&input, Input::Updates(_));
             match &input {
                 Input::Updates(updates) => {
                     removed.extend(updates.iter().flat_map(tasks::removed_jobs))
@@ -349,29 +348,17 @@ impl Running {
             }
             let now = self.now();
             self.core.handle(now, &mut Thrown, input, &mut effects);
+            self.publisher.publish(&self.core);
         }
         started.iter().for_each(|id| self.begin_checks(id));
         // Deadlines that fall due are handled whatever woke the loop.
         let now = self.now();
         if self.core.deadline(now.moment) <= now.moment {
             self.core.handle(now, &mut Thrown, Input::Tick, &mut effects);
+            self.publisher.publish(&self.core);
         }
         self.forget_tasks(self.over_by(&effects), &removed);
-        let judged = |effect: &Effect| {
-            let Effect::Tell(what) = effect else { return false };
-            matches!(
-                what,
-                What::NodeLost { .. }
-                    | What::NodeBack { .. }
-                    | What::NodeJudged { .. }
-                    | What::NodeRemoved { .. }
-            )
-        };
-        changed |= effects.iter().any(judged);
         self.perform(effects);
-        if changed {
-            self.changed.send_modify(|version| *version += 1);
-        }
     }
 
     fn wake_at(&self) -> Instant {
@@ -507,7 +494,7 @@ impl Running {
                 vec![Input::Asked { request: self.requests, ask, ack }]
             }
             Question::Look(look) => {
-                look(&self.core, self.now());
+                look(self.publisher.reader(&self.core, self.now()));
                 Vec::new()
             }
             Question::Framework(input) => vec![Input::Framework(input)],

@@ -1,5 +1,8 @@
 //! What Marathon's API needs beyond the operations on jobs: app histories and groups.
 
+use std::collections::BTreeSet;
+
+use gossip_core::id::JobId;
 use gossip_core::object::{Kind, ObjectName};
 use starling_api::Ack;
 use starling_api::access::Role;
@@ -11,18 +14,29 @@ use starling_core::view::Ended;
 use crate::objects::values;
 use crate::service::error::ServiceError;
 use crate::service::{Principal, Service};
+use crate::store::Reader;
 
 impl Service {
-    /// The live services of the caller's namespace that were made from app definitions.
-    pub async fn list_apps(&self, principal: &Principal) -> Result<Vec<App>, ServiceError> {
+    /// The live services of the caller's namespace that were made from app definitions: all, or
+    /// `only` those among these jobs.
+    pub async fn list_apps(
+        &self,
+        principal: &Principal,
+        only: Option<BTreeSet<JobId>>,
+    ) -> Result<Vec<App>, ServiceError> {
         principal.authorize(Role::Viewer, "list_apps")?;
         let namespace = principal.default_namespace().to_owned();
-        let look = move |core: &Core, _| {
+        let look = move |Reader { core, counters, .. }: Reader<'_>| {
             let state = core.state();
-            let apps = state.services().filter(|(_, it)| {
-                it.namespace == namespace && it.labels.contains_key(marathon::ID_LABEL)
+            let jobs = only.unwrap_or_else(|| {
+                counters.listings.inc();
+                state.services().map(|(job, _)| *job).collect()
             });
+            let apps = jobs.iter().filter_map(|job| Some((job, state.spec_of(job)?.1))).filter(
+                |(_, it)| it.namespace == namespace && it.labels.contains_key(marathon::ID_LABEL),
+            );
             let app = |(job, spec): (&_, &gossip_core::spec::JobSpec)| {
+                counters.jobs_read.inc();
                 let intent = state.job(job).filter(|it| it.is_live())?;
                 let versions = intent
                     .generations
@@ -45,7 +59,7 @@ impl Service {
             };
             apps.filter_map(app).collect()
         };
-        Ok(self.agent.look(look).await?)
+        Ok(self.store.read(look).await?)
     }
 
     pub async fn list_groups(&self, principal: &Principal) -> Result<Groups, ServiceError> {
@@ -55,7 +69,7 @@ impl Service {
             let own = core.state().values(Kind::Group).filter(|(it, _)| it.namespace == namespace);
             own.map(|(it, dependencies)| (it.name.clone(), dependencies)).collect()
         };
-        Ok(self.agent.look(look).await?)
+        Ok(self.store.look(look).await?)
     }
 
     /// Stores a group's dependencies, or deletes the group. Its apps are jobs of their own.

@@ -51,7 +51,7 @@ pub(super) async fn resume(service: Service) {
             core.allocations().values().filter_map(|it| it.task.as_ref()?.framework.as_ref());
         tasks.any(|it| it.kind == FrameworkTaskKind::Executor)
     };
-    if service.agent.look(has_executors).await == Ok(true)
+    if service.store.look(has_executors).await == Ok(true)
         && let Err(error) = endpoint(&service).await
     {
         tracing::warn!(%error, "cannot listen for executors");
@@ -76,7 +76,7 @@ impl Service {
             })?;
             Some((it.id.slot.job, naming::task_id(&it.id, it.restarts)?))
         };
-        let found = self.agent.look(look).await?.zip(self.frameworks.endpoint.get().copied());
+        let found = self.store.look(look).await?.zip(self.frameworks.endpoint.get().copied());
         let Some(((job, task), own)) = found else { return Ok(None) };
         let processes = self.runtime.processes(&task).await.unwrap_or_default();
         let check = move || {
@@ -104,14 +104,14 @@ impl Service {
         for call in calls {
             if matches!(call, ExecutorCall::Subscribe(_)) {
                 let own = self
-                    .agent
+                    .store
                     .look(|core, _| views::agents(core).into_iter().find(|it| it.id == core.me()));
                 let (sender, events) = queue::channel();
                 stream = own.await?.map(|agent| ExecutorStream { agent, events });
                 self.tasks.spawn(watch(self.clone(), job, sender.closed()));
                 self.frameworks.executors.lock().insert(job, sender);
             }
-            self.agent.framework(FrameworkInput::Executor(job, call)).await?;
+            self.store.framework(FrameworkInput::Executor(job, call)).await?;
         }
         Ok(stream)
     }
@@ -124,7 +124,7 @@ async fn watch(service: Service, job: JobId, closed: impl Future<Output = ()>) {
         service.frameworks.executors.lock().get(&job).is_some_and(|it| !it.is_closed());
     if !is_replaced {
         let _shutting_down =
-            service.agent.framework(FrameworkInput::Executor(job, ExecutorCall::Disconnect)).await;
+            service.store.framework(FrameworkInput::Executor(job, ExecutorCall::Disconnect)).await;
     }
 }
 

@@ -46,10 +46,10 @@ pub(super) async fn serve_link(service: Service, stream: impl AsyncRead + AsyncW
     service.frameworks.links.lock().insert(link, sender);
     let read = async {
         let subscriber: Subscriber = frames::read(&mut reader).await.ok()?;
-        service.agent.framework(FrameworkInput::Attach(link, subscriber)).await.ok()?;
+        service.store.framework(FrameworkInput::Attach(link, subscriber)).await.ok()?;
         while let Ok(mut call) = frames::read(&mut reader).await {
             prepare(&service, link, &mut call).await;
-            service.agent.framework(FrameworkInput::Call(link, call)).await.ok()?;
+            service.store.framework(FrameworkInput::Call(link, call)).await.ok()?;
         }
         Some(())
     };
@@ -64,7 +64,7 @@ pub(super) async fn serve_link(service: Service, stream: impl AsyncRead + AsyncW
         () = service.stop.cancelled() => {}
     }
     service.frameworks.links.lock().remove(&link);
-    let _shutting_down = service.agent.framework(FrameworkInput::Detach(link)).await;
+    let _shutting_down = service.store.framework(FrameworkInput::Detach(link)).await;
 }
 
 /// Pins the images of the tasks to launch, and takes out the launches for which that fails.
@@ -79,7 +79,7 @@ async fn prepare(service: &Service, link: Link, call: &mut Call) {
                 if needs_more && !std::mem::replace(&mut is_extended, true) {
                     let extend =
                         FrameworkInput::Call(link, Call::Extend { offers: offers.clone() });
-                    let _shutting_down = service.agent.framework(extend).await;
+                    let _shutting_down = service.store.framework(extend).await;
                 }
                 if needs_more && outcome.is_ok() {
                     outcome = pin(service, task).await;
@@ -119,7 +119,7 @@ pub(super) async fn perform_effects(service: Service, mut store: Store, mut effe
                     jobs.retain(|job: &JobId| core.state().job(job).is_none_or(|it| it.removed));
                     jobs
                 };
-                store.forget(&service.agent.look(gone).await.unwrap_or_default());
+                store.forget(&service.store.look(gone).await.unwrap_or_default());
             }
             let write = move || (store.write(streams), store);
             let Ok((written, back)) = tokio::task::spawn_blocking(write).await else { return };

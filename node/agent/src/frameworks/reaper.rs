@@ -10,8 +10,8 @@ use starling_core::worker::frameworks::protocol::FrameworkInput;
 use tokio::time::Instant;
 
 use super::record::{self, Record, SessionId};
-use crate::event_loop::handle::Gone;
 use crate::service::Service;
+use crate::store::Gone;
 
 const LOOK_EVERY: Duration = Duration::from_millis(100);
 /// The shortest timeout if the framework's gateway failed, which is not the framework's fault.
@@ -37,7 +37,7 @@ struct Seen {
 }
 
 pub(super) async fn run(service: Service) {
-    let (mut changes, mut reaper) = (service.agent.changes(), Reaper::default());
+    let (mut changes, mut reaper) = (service.store.changes(), Reaper::default());
     let forever = async {
         while let Ok(deadline) = reaper.look(&service).await {
             tokio::time::sleep(LOOK_EVERY).await;
@@ -65,13 +65,13 @@ fn see(core: &Core) -> Seen {
 
 impl Reaper {
     async fn look(&mut self, service: &Service) -> Result<Option<Instant>, Gone> {
-        let Seen { all, has_majority, is_deputy } = service.agent.look(|core, _| see(core)).await?;
+        let Seen { all, has_majority, is_deputy } = service.store.look(|core, _| see(core)).await?;
         let (mut completed, live): (Vec<_>, Vec<_>) =
             all.into_iter().partition(|it| it.1.state == FrameworkState::Completed);
         let removed: BTreeSet<_> = completed.iter().map(|it| it.0.clone()).collect();
         if removed != self.told {
             let ids = removed.iter().cloned().collect();
-            service.agent.framework(FrameworkInput::Removed(ids)).await?;
+            service.store.framework(FrameworkInput::Removed(ids)).await?;
         }
         self.told = removed;
         completed.sort_by_key(|it| std::cmp::Reverse(it.1.session));

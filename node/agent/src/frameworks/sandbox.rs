@@ -79,7 +79,7 @@ pub(crate) async fn provide(
     let mut env = vec![("MESOS_SANDBOX", sandbox.clone())];
     if let Some(app) = task.env.get("MARATHON_APP_ID").filter(|_| task.marathon.is_some()) {
         let ip =
-            service.agent.look(|core, _| core.state().node(&core.me()).map(views::node_ip)).await;
+            service.store.look(|core, _| core.state().node(&core.me()).map(views::node_ip)).await;
         env.extend(ip.ok().flatten().map(|ip| ("HOST", ip.to_string())));
         env.push((
             "MESOS_TASK_ID",
@@ -128,7 +128,7 @@ impl Service {
     ) -> Result<SandboxReply, ServiceError> {
         principal.authorize(Role::Viewer, "read_sandbox")?;
         find::job(self, (principal, Role::Viewer), &job.to_string()).await?;
-        let task = self.agent.look(move |core, _| views::task_of(core, job)).await?;
+        let task = self.store.look(move |core, _| views::task_of(core, job)).await?;
         let node = task.ok_or_else(|| missing("no framework launched this job"))?.node;
         if node == self.facts.node {
             return read_here(self, job, request).await;
@@ -164,7 +164,7 @@ async fn read_here(
         Some((task, spec.groups.first()?.tasks.first()?.run.container().is_some()))
     };
     let (task, is_container) =
-        service.agent.look(look).await?.ok_or_else(|| missing("the task is not known here"))?;
+        service.store.look(look).await?.ok_or_else(|| missing("the task is not known here"))?;
     let stream = STREAMS.iter().find(|it| it.0 == request.path).map(|it| it.1);
     if let Some((stream, (offset, length))) = stream.zip(request.range) {
         let (bytes, file_bytes) =

@@ -120,7 +120,7 @@ impl Session {
             )
         };
         let (stored, has_conflict, agents) =
-            self.service.agent.look(look).await.map_err(|_gone| End::Told(None))?;
+            self.service.store.look(look).await.map_err(|_gone| End::Told(None))?;
         let id = &self.gateway.framework.id;
         let is_current = self
             .service

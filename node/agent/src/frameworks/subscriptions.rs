@@ -76,7 +76,7 @@ impl Service {
                 .count();
             (record::find(core.state(), &own), live)
         };
-        let (known, live) = self.agent.look(look).await?;
+        let (known, live) = self.store.look(look).await?;
         if known.is_none() && live >= FRAMEWORKS_MAX {
             let complaint = Complaint::new(
                 "too_many_frameworks",
@@ -133,7 +133,7 @@ impl Service {
             return principal.check_namespace(&gateway.framework.namespace).map(|()| Ok(gateway));
         }
         let id = id.to_owned();
-        let known = self.agent.look(move |core, _| record::find(core.state(), &id)).await?;
+        let known = self.store.look(move |core, _| record::find(core.state(), &id)).await?;
         let is_known = known.is_some_and(|it| it.state != FrameworkState::Completed);
         Ok(Err(if is_known { NotSubscribed::Disconnected } else { NotSubscribed::Unknown }))
     }

@@ -177,7 +177,7 @@ impl Service {
             });
             (Listing { items, as_of: wall_now(), view: core.freshness(now.moment) }, gateways)
         };
-        let (mut listing, gateways) = self.agent.look(look).await?;
+        let (mut listing, gateways) = self.store.look(look).await?;
         let ask = |node| async move {
             match node == self.facts.node {
                 true => Some(local_offers(State(self.clone())).await.0),
@@ -227,12 +227,12 @@ impl Service {
             all.sort_by_key(|it| it.status.at);
             all
         };
-        Ok(self.agent.look(look).await?)
+        Ok(self.store.look(look).await?)
     }
 
     pub async fn list_agents(&self, principal: &Principal) -> Result<Vec<AgentInfo>, ServiceError> {
         principal.authorize(Role::Viewer, "list_agents")?;
-        Ok(self.agent.look(|core, _| agents(core)).await?)
+        Ok(self.store.look(|core, _| agents(core)).await?)
     }
 
     pub async fn list_weights(
@@ -248,7 +248,7 @@ impl Service {
             });
             Listing { items: items.collect(), as_of: wall_now(), view: core.freshness(now.moment) }
         };
-        Ok(self.agent.look(look).await?)
+        Ok(self.store.look(look).await?)
     }
 
     pub async fn set_weight(

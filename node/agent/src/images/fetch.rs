@@ -137,7 +137,7 @@ enum Unsure {
 }
 
 async fn holders(service: &Service, id: &Digest, tried: &mut Tried) -> Result<Found, Missing> {
-    let nodes = service.agent.look(|core, now| core.node_views(now.moment)).await;
+    let nodes = service.store.look(|core, now| core.node_views(now.moment)).await;
     let nodes = nodes.map_err(|gone| Missing {
         why: vec![gone.to_string()],
         for_now: true,

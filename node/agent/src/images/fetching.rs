@@ -19,13 +19,13 @@ use runtime::image::Digest;
 use starling_api::image_types::{Fetch, Fetches};
 use starling_core::Core;
 use starling_core::fetch::Fetching;
-use starling_core::view::TaskView;
+use starling_core::view::{TaskState, TaskView};
 
 use super::{Giver, Reading};
-use crate::event_loop::handle::Gone;
 use crate::peer;
 use crate::service::Service;
 use crate::service::error::ServiceError;
+use crate::store::Gone;
 
 /// Tasks of one list that are looked after: as many as people read.
 const TASKS_MAX: usize = 256;
@@ -70,19 +70,22 @@ pub(crate) async fn own(service: &Service) -> Result<Fetches, Gone> {
         };
         Fetches { items: readings.into_iter().map(fetch).collect() }
     };
-    service.agent.look(told).await
+    service.store.look(told).await
 }
 
 /// Writes beside tasks that start how far the image is that they wait for, and beside those of
 /// an older version how far that of the next is.
 pub(crate) async fn fill(service: &Service, tasks: &mut [TaskView]) -> Result<(), Gone> {
-    let mut starting: Vec<&mut TaskView> =
-        tasks.iter_mut().filter(|it| it.state == "starting" || it.older).take(TASKS_MAX).collect();
+    let mut starting: Vec<&mut TaskView> = tasks
+        .iter_mut()
+        .filter(|it| it.state == TaskState::Starting || it.older)
+        .take(TASKS_MAX)
+        .collect();
     let slots: Vec<SlotId> = starting.iter().map(|task| task.slot.clone()).collect();
     if slots.is_empty() {
         return Ok(());
     }
-    let images = service.agent.look(move |core, _| images(core, &slots)).await?;
+    let images = service.store.look(move |core, _| images(core, &slots)).await?;
     let waits = |(task, image): (&&mut TaskView, &Option<_>)| image.as_ref().and(task.node);
     let nodes: BTreeSet<NodeId> = starting.iter().zip(&images).filter_map(waits).collect();
     let told = ask(service, nodes).await?;

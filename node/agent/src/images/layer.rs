@@ -225,7 +225,7 @@ async fn read(
             Err(_elapsed) => {
                 silent += LOOK_EVERY;
                 let node = holder.node;
-                let lost = service.agent.look(move |core, _| core.is_lost(&node)).await;
+                let lost = service.store.look(move |core, _| core.is_lost(&node)).await;
                 if lost.unwrap_or(true) {
                     return Err(PeerError::Lost);
                 }

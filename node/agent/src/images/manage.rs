@@ -228,7 +228,7 @@ impl Service {
     pub async fn list_images(&self, principal: &Principal) -> Result<ImageList, ServiceError> {
         principal.authorize_cluster(Role::Viewer, "list_images")?;
         let census = census::take(self, Whom::All, None).await?;
-        let view = self.agent.look(|core, now| core.freshness(now.moment)).await?;
+        let view = self.store.look(|core, now| core.freshness(now.moment)).await?;
         let unheard = census.unheard.clone();
         Ok(ImageList { items: census.merged(), as_of: wall_now(), view, unheard })
     }
@@ -326,7 +326,7 @@ impl Service {
         wish: Prune,
     ) -> Result<RemovedImages, ServiceError> {
         principal.authorize_cluster(Role::Admin, "prune_images")?;
-        let nodes = self.agent.look(|core, now| core.node_views(now.moment)).await?;
+        let nodes = self.store.look(|core, now| core.node_views(now.moment)).await?;
         let (ready, silent): (Vec<_>, Vec<_>) =
             nodes.into_iter().partition(|node| node.me || node.state == "ready");
         let unused = wish.unused_s.map_or(String::new(), |s| format!("&unused_s={s}"));

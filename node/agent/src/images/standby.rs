@@ -20,12 +20,12 @@ const RETRY_AFTER: Duration = Duration::from_secs(60);
 
 /// Runs until the agent stops.
 pub(crate) async fn run(service: Service) {
-    let mut changes = service.agent.changes();
+    let mut changes = service.store.changes();
     let mut tried = BTreeMap::new();
     let wanted = |core: &Core, _| core.standby_images();
     let forever = async {
         let mut before: Vec<ImageSpec> = Vec::new();
-        while let Ok(images) = service.agent.look(wanted).await {
+        while let Ok(images) = service.store.look(wanted).await {
             tried.retain(|_, at: &mut Instant| at.elapsed() < RETRY_AFTER);
             for image in images.iter().filter(|it| before.contains(it)) {
                 if !upkeep::is_short(&service.facts.data) && !tried.contains_key(&image.local_id())

@@ -11,8 +11,8 @@ use tokio::time::Instant;
 
 use super::{change_store, in_store};
 use crate::event_loop::chain;
-use crate::event_loop::handle::Gone;
 use crate::service::Service;
+use crate::store::Gone;
 use crate::usage::{Item, Usage, confirm};
 
 /// How long an image that no task runs from stays: over a long weekend, so that Monday's
@@ -91,8 +91,10 @@ async fn collect_shipped(service: &Service, age: Duration) -> Result<(), Gone> {
 
 /// The images and shipped files that have a user. This node may have the only copy of any.
 pub(crate) async fn needed(service: &Service) -> Result<Vec<Digest>, Gone> {
-    let (usage, mut unconfirmed) =
-        service.agent.look(|core, _| (Usage::of(core), confirm::unconfirmed_images(core))).await?;
+    let (usage, mut unconfirmed) = service
+        .store
+        .read(|reader| (Usage::of(reader), confirm::unconfirmed_images(reader.core)))
+        .await?;
     if is_short(&service.facts.data) {
         unconfirmed.clear();
     }

@@ -17,7 +17,7 @@ pub(super) async fn check_service(
     object: &mut Value,
     sent: &Value,
 ) -> Result<(), ServiceError> {
-    for at in 0..services::ports(object, None).len() {
+    for at in 0..services::Endpoint::of(object).ports(None).len() {
         let mut tries =
             if sent["spec"]["ports"][at]["nodePort"].is_null() { NODE_PORT_TRIES } else { 1 };
         while let Err(taken) = check_port(service, object, at).await {
@@ -31,7 +31,9 @@ pub(super) async fn check_service(
 }
 
 async fn check_port(service: &Service, object: &Value, at: usize) -> Result<(), ServiceError> {
-    let Some(port) = services::ports(object, None).into_iter().nth(at) else { return Ok(()) };
+    let Some(port) = services::Endpoint::of(object).ports(None).into_iter().nth(at) else {
+        return Ok(());
+    };
     let open = |it: &u16| IngressPort { published: *it, target: port.target, udp: port.udp };
     let wanted =
         Networking { ingress: port.published.iter().map(open).collect(), ..Networking::default() };

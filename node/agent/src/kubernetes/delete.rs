@@ -16,7 +16,6 @@ use starling_api::volumes::RemoveVolumeQuery;
 
 use super::{Target, value_kind, within};
 use crate::service::error::{ErrorKind, ServiceError};
-use crate::service::pulse::Pulse;
 use crate::service::{Principal, Service};
 use crate::usage::{Ignoring, Item, Usage};
 
@@ -75,7 +74,7 @@ impl Service {
             self.replace_pod(principal, target, task, &object).await?;
             return Ok((object, Vec::new()));
         }
-        let mut runs = snapshot.workloads.iter().filter(|it| {
+        let mut runs = snapshot.workloads.values().flatten().filter(|it| {
             doomed.is_empty() && resource == Resource::Job && it.spec.run_of.is_some()
         });
         if let Some(run) = runs.find(|it| {
@@ -109,7 +108,7 @@ impl Service {
         for document in doomed {
             for job in snapshot.jobs_of(&document.value) {
                 let id = job.view.id;
-                let rollback = self.agent.look(move |core, _| core.before(&id)).await?;
+                let rollback = self.store.look(move |core, _| core.before(&id)).await?;
                 values.extend(rollback.iter().flat_map(|spec| spec.objects()));
                 match self
                     .remove_job(
@@ -164,16 +163,19 @@ impl Service {
         let (what, signal) =
             ((task.to_owned(), "terminate".to_owned()), SignalQuery { signal: None, main: true });
         self.control_task(principal, what, signal).await?;
-        let (reader, mut pulse) = (within(principal, target.namespace), Pulse::new(self));
         let replaced = async {
-            loop {
-                let pods =
-                    self.kubernetes_snapshot(&reader, Resource::Pod).await?.list(Resource::Pod);
-                if pods.iter().all(|it| meta(it, "uid") != meta(pod, "uid")) {
-                    return Ok(());
-                }
-                pulse.next().await?;
+            let (mut pods, mut watch) = self
+                .watch_kubernetes(
+                    principal,
+                    Resource::Pod,
+                    Some(target.namespace),
+                    Some(target.name),
+                )
+                .await?;
+            while pods.iter().any(|other| meta(other, "uid") == meta(pod, "uid")) {
+                pods = watch.next().await?.objects;
             }
+            Ok(())
         };
         tokio::time::timeout(REPLACED_WITHIN, replaced).await.unwrap_or(Ok(()))
     }
@@ -187,7 +189,7 @@ impl Service {
         if candidates.is_empty() {
             return Ok(());
         }
-        let usage = self.agent.look(|core, _| Usage::of(core)).await?;
+        let usage = self.store.read(Usage::of).await?;
         for value in BTreeSet::from_iter(candidates) {
             if !is_value_name(&value.name) || usage.is_used(&Item::Object(value.clone())) {
                 continue;

@@ -29,10 +29,11 @@ use tokio::time::{Instant, sleep, timeout};
 use super::directory::{container, stored};
 use super::locked;
 use crate::event_loop::chain;
-use crate::event_loop::handle::{Gone, wall_now};
+use crate::event_loop::handle::wall_now;
 use crate::objects::StoredValue;
 use crate::service::Service;
 use crate::service::objects::store_managed;
+use crate::store::Gone;
 
 const CHECK_EVERY: Duration = Duration::from_secs(2);
 /// How long each member waits for the one ranked before it.
@@ -112,11 +113,11 @@ fn hosts(core: &Core) -> BTreeMap<String, (usize, Option<StoredValue>)> {
 }
 
 pub(super) async fn run(service: Service) -> Result<(), Gone> {
-    let (mut changes, mut due) = (service.agent.changes(), BTreeMap::<String, Attempts>::new());
+    let (mut changes, mut due) = (service.store.changes(), BTreeMap::<String, Attempts>::new());
     let mut settings_before = None;
     while service.network.obstacle.is_none() {
         let look = |core: &Core, _| (core.state().overlay_settings(), hosts(core));
-        let (settings, mut hosts) = service.agent.look(look).await?;
+        let (settings, mut hosts) = service.store.look(look).await?;
         let is_idle = hosts.is_empty();
         hosts.retain(|_, (_, stored)| {
             stored.as_ref().is_none_or(|it| is_due(&service, it, &settings))
@@ -190,7 +191,7 @@ async fn store(service: &Service, name: ObjectName, value: &impl Serialize) -> R
 async fn account(service: &Service, settings: &OverlaySettings) -> Result<Account, Failure> {
     let name = account_object(settings);
     let wanted = name.clone();
-    if let Some(known) = service.agent.look(move |core, _| stored(core, &wanted)).await? {
+    if let Some(known) = service.store.look(move |core, _| stored(core, &wanted)).await? {
         let bytes = known
             .plaintext(Kind::Acme, &service.facts.key)
             .ok_or("this node cannot read the account yet")?;

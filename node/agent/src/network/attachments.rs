@@ -4,28 +4,24 @@ use std::collections::BTreeMap;
 
 use gossip_core::container::Networking;
 use gossip_core::id::JobId;
-use gossip_core::object::{Kind, Object};
 use gossip_core::overlay::NetworkSettings;
 use runtime::TaskId;
-use starling_api::frameworks::inventory::Attachment;
+use starling_api::frameworks::document::{Collection, Content};
 use starling_core::Core;
 
+use crate::store::Reader;
 use crate::tasks::naming;
 
 /// What replaces the `networking` of these jobs. None for one that has left all networks.
 pub(super) struct Attachments(BTreeMap<JobId, Option<Networking>>);
 
 impl Attachments {
-    pub(super) fn of(core: &Core) -> Self {
-        let current = core.state().objects().filter_map(Object::current).map(|it| it.1);
-        let bodies = current.filter(|it| {
-            it.object.kind == Kind::Docker.as_str()
-                && it.object.name.starts_with(Attachment::PREFIX)
-        });
-        let all = bodies.filter_map(|body| {
-            let it: Attachment = serde_json::from_str(&body.value::<String>()?).ok()?;
-            let (_, spec) = core.state().spec_of(&it.job)?;
-            (spec.namespace == body.object.namespace).then_some((it.job, it.networking))
+    pub(super) fn of(reader: Reader<'_>) -> Self {
+        let all = reader.documents.list(Collection::Attachments, None).filter_map(|document| {
+            let Content::Attachment(attachment) = &document.content else { return None };
+            let (_, spec) = reader.core.state().spec_of(&attachment.job)?;
+            (spec.namespace == document.namespace)
+                .then(|| (attachment.job, attachment.networking.clone()))
         });
         Self(all.collect())
     }

@@ -23,6 +23,7 @@ use crate::objects::values;
 use crate::service::error::ServiceError;
 use crate::service::objects::{not_found, permitted_name};
 use crate::service::{Principal, Service};
+use crate::store::Reader;
 
 /// Values of `--network` that are no networks.
 const MODES: [&str; 4] = [DEFAULT_NETWORK, "bridge", "host", "none"];
@@ -40,7 +41,7 @@ impl Service {
             let items = networks(core, own).into_values().filter(|it| caller.sees(&it.namespace));
             Listing { items: items.collect(), as_of: wall_now(), view: core.freshness(now.moment) }
         };
-        Ok(self.agent.look(look).await?)
+        Ok(self.store.look(look).await?)
     }
 
     pub async fn inspect_network(
@@ -50,7 +51,7 @@ impl Service {
     ) -> Result<NetworkView, ServiceError> {
         principal.authorize(Role::Viewer, "inspect_network")?;
         let name = permitted_name(principal, Kind::Network, name)?;
-        self.agent.look(move |core, _| network(core, &name)).await?
+        self.store.look(move |core, _| network(core, &name)).await?
     }
 
     pub async fn create_network(
@@ -112,8 +113,10 @@ impl Service {
     ) -> Result<Listing<ServiceView>, ServiceError> {
         principal.authorize(Role::Viewer, "list_services")?;
         update(self).await?;
-        let look = |core: &Core, now: Now| (Directory::of(core), core.freshness(now.moment));
-        let (directory, view) = self.agent.look(look).await?;
+        let look = |reader @ Reader { core, now, .. }: Reader<'_>| {
+            (Directory::of(reader), core.freshness(now.moment))
+        };
+        let (directory, view) = self.store.read(look).await?;
         let pool = locked(&self.network.seen).status.clone().and_then(Result::ok).map(|it| it.pool);
         let visible = directory.services.into_iter().filter(|it| principal.sees(&it.namespace));
         let mut items: Vec<_> = visible.map(|it| service_view(it, pool.as_ref())).collect();
@@ -127,7 +130,7 @@ impl Service {
     ) -> Result<OverlayView, ServiceError> {
         principal.authorize(Role::Viewer, "inspect_overlay")?;
         update(self).await?;
-        let directory = self.agent.look(|core, _| Directory::of(core)).await?;
+        let directory = self.store.read(Directory::of).await?;
         let seen = locked(&self.network.seen).clone();
         let status = seen.status.and_then(Result::ok);
         let name_of = |block| {
@@ -287,7 +290,7 @@ pub(crate) async fn check_entrances(
     if wanted.ingress.is_empty() && wanted.routes.is_empty() {
         return Ok(());
     }
-    let directory = service.agent.look(|core, _| Directory::of(core)).await?;
+    let directory = service.store.read(Directory::of).await?;
     let taken = |what: String, by: &str| {
         let complaint = Complaint::new("port_taken", format!("{what} is in use"))
             .because(format!("{by} has it"));

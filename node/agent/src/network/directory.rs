@@ -11,7 +11,7 @@ use gossip_core::fact::{Claim, ClaimState};
 use gossip_core::health::HealthState;
 use gossip_core::id::{JobId, NodeId};
 use gossip_core::object::{Kind, ObjectName};
-use gossip_core::overlay::{BLOCK_PREFIX, OverlaySettings, block_owners};
+use gossip_core::overlay::{BLOCK_PREFIX, OverlaySettings};
 use gossip_core::spec::{JobSpec, reference};
 use runtime::net::Subnet;
 use runtime::net::overlay::Readiness;
@@ -20,6 +20,7 @@ use starling_core::Core;
 use super::attachments::Attachments;
 use super::{Leaving, acme};
 use crate::objects::StoredValue;
+use crate::store::{Addresses, Reader};
 
 #[derive(Debug)]
 pub(super) struct Directory {
@@ -111,27 +112,9 @@ pub(super) fn readiness(claim: &Claim, networking: &Networking) -> Readiness {
     }
 }
 
-/// Finds the overlay addresses of tasks.
-#[derive(Debug)]
-pub(crate) struct Addresses {
-    settings: OverlaySettings,
-    blocks: BTreeMap<NodeId, u32>,
-}
-
-impl Addresses {
-    pub(crate) fn of(core: &Core) -> Self {
-        let settings = core.state().overlay_settings();
-        let owners = block_owners(settings.subnet, core.state().overlay_cards());
-        Self { blocks: owners.into_iter().map(|(block, node)| (node, block)).collect(), settings }
-    }
-
-    pub(crate) fn of_task(&self, node: &NodeId, claim: &Claim) -> Option<Ipv4Addr> {
-        Some(self.settings.subnet.address(*self.blocks.get(node)?, claim.address?))
-    }
-}
-
 impl Directory {
-    pub(super) fn of(core: &Core) -> Self {
+    pub(super) fn of(reader: Reader<'_>) -> Self {
+        let core = reader.core;
         let (state, me) = (core.state(), core.me());
         let Addresses { settings, blocks } = Addresses::of(core);
         let member = |(id, block): (&NodeId, &u32)| {
@@ -147,8 +130,8 @@ impl Directory {
                 addresses,
             })
         };
-        let attachments = Attachments::of(core);
-        let services = services(core, &settings, &blocks, &attachments);
+        let attachments = Attachments::of(reader);
+        let services = services(reader, &settings, &blocks, &attachments);
         let has_acme =
             services.iter().flat_map(|it| &it.routes).any(|it| it.0.tls == Some(Tls::Acme));
         Self {
@@ -220,11 +203,12 @@ fn replicas(
 }
 
 fn services(
-    core: &Core,
+    reader: Reader<'_>,
     settings: &OverlaySettings,
     blocks: &BTreeMap<NodeId, u32>,
     attachments: &Attachments,
 ) -> Vec<Entry> {
+    let core = reader.core;
     let (state, mut replicas) = (core.state(), replicas(core, settings, blocks, attachments));
     let jobs = state.services().filter(|(_, spec)| container(spec).is_some()).map(|(job, _)| *job);
     let jobs: BTreeSet<_> = jobs
@@ -256,7 +240,7 @@ fn services(
             entry.take_entrances(core, &container.networking, &mut taken);
         }
     }
-    let selectors = super::selectors::entries(core, settings, &all, &mut taken);
+    let selectors = super::selectors::entries(reader, settings, &all, &mut taken);
     all.extend(selectors);
     all
 }

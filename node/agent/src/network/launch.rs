@@ -55,7 +55,7 @@ pub(crate) async fn provide(
             is_internal,
         }
     };
-    let facts = service.agent.look(look).await.map_err(|gone| gone.to_string())?;
+    let facts = service.store.look(look).await.map_err(|gone| gone.to_string())?;
     if !launch.is_batch || matches!(request.place, Place::Container(_)) {
         update(service).await.map_err(|gone| gone.to_string())?;
     }

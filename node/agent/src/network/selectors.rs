@@ -1,40 +1,36 @@
 //! The directory's entries for Kubernetes Services, with the routes of their Ingresses. Pure.
 
 use gossip_core::container::{IngressPort, Networking, Route};
-use gossip_core::object::{Kind, Object};
 use gossip_core::overlay::OverlaySettings;
 use runtime::net::overlay::Selection;
 use runtime::{Protocol, Publish};
-use serde_json::Value;
-use starling_api::frameworks::kubernetes::{meta, services};
-use starling_core::Core;
+use starling_api::frameworks::document::{Collection, Content};
+use starling_api::frameworks::kubernetes::{Resource, services};
 
 use super::directory::{Entry, Taken, networks};
-
-/// Oldest first.
-fn stored(core: &Core, prefix: &str) -> Vec<Value> {
-    let current = core.state().objects().filter_map(Object::current).map(|it| it.1);
-    let bodies = current.filter(|it| {
-        it.object.kind == Kind::Kubernetes.as_str() && it.object.name.starts_with(prefix)
-    });
-    let mut all: Vec<Value> =
-        bodies.filter_map(|it| serde_json::from_str(&it.value::<String>()?).ok()).collect();
-    all.sort_by(|a, b| meta(a, "creationTimestamp").cmp(meta(b, "creationTimestamp")));
-    all
-}
+use crate::store::Reader;
 
 /// `jobs` are the entries of the jobs, which have the first claim to ports and routes.
 pub(super) fn entries(
-    core: &Core,
+    Reader { core, documents, .. }: Reader<'_>,
     settings: &OverlaySettings,
     jobs: &[Entry],
     taken: &mut Taken,
 ) -> Vec<Entry> {
-    let all = stored(core, "services/");
-    let ingresses = if all.is_empty() { Vec::new() } else { stored(core, "ingresses/") };
-    let mut found = Vec::new();
-    for service in &all {
-        let (namespace, name) = (meta(service, "namespace"), meta(service, "name"));
+    let (mut all, mut ingresses, mut found) = (Vec::new(), Vec::new(), Vec::new());
+    let list = |resource| documents.list(Collection::Kubernetes(resource), None);
+    for document in list(Resource::Service).chain(list(Resource::Ingress)) {
+        match &document.content {
+            Content::Endpoint(endpoint) => all.push((document, endpoint)),
+            Content::Routes { created, rules } => ingresses.push((document, created, rules)),
+            _ => {}
+        }
+    }
+    // Released agents break ties by the object's id, and all nodes must agree.
+    all.sort_by_cached_key(|(document, service)| (&service.created, document.object().id()));
+    ingresses.sort_by_cached_key(|(document, created, _)| (*created, document.object().id()));
+    for (document, service) in all {
+        let (namespace, name) = (document.namespace.as_str(), document.name.as_str());
         let Some(address) = settings
             .subnet
             .service_address(&format!("{namespace}/service/{name}"), &taken.addresses)
@@ -43,9 +39,8 @@ pub(super) fn entries(
         };
         taken.addresses.insert(address);
         let mut entry = Entry::new(namespace, name, address);
-        let spec_of = |job| {
-            core.state().spec_of(job).map(|it| it.1).filter(|it| services::selects(service, it))
-        };
+        let spec_of =
+            |job| core.state().spec_of(job).map(|it| it.1).filter(|it| service.selects(it));
         entry.replicas = jobs
             .iter()
             .flat_map(|it| &it.replicas)
@@ -58,11 +53,11 @@ pub(super) fn entries(
             .first()
             .and_then(|it| core.state().spec_of(&it.job))
             .map(|it| &it.1.labels);
-        let ports = services::ports(service, labels);
+        let ports = service.ports(labels);
         let rules = ingresses
             .iter()
-            .filter(|it| meta(it, "namespace") == namespace)
-            .flat_map(|it| services::routes(it).unwrap_or_default());
+            .filter(|(ingress, ..)| ingress.namespace == namespace)
+            .flat_map(|(.., rules)| rules.iter().cloned());
         let route = |rule: services::Rule| {
             let port = ports.iter().find(|it| {
                 if rule.port_name.is_some() {
@@ -96,8 +91,7 @@ pub(super) fn entries(
             protocol: if it.udp { Protocol::Udp } else { Protocol::Tcp },
         };
         let ports = ports.iter().filter(|it| it.port != it.target).map(mapped).collect();
-        entry.selection =
-            Some(Selection { is_headless: service["spec"]["clusterIP"] == "None", ports });
+        entry.selection = Some(Selection { is_headless: service.is_headless, ports });
         found.push(entry);
     }
     found

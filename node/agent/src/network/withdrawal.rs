@@ -65,7 +65,7 @@ pub(crate) async fn withdraw(service: &Service, replicas: Vec<Leaving>) {
     };
     // When the host shuts down, the event loop has ended, and the connected members are told.
     let connected = || service.gossip.peers().into_iter().map(|it| it.node).collect();
-    let members: Vec<_> = service.agent.look(members).await.unwrap_or_else(|_gone| connected());
+    let members: Vec<_> = service.store.look(members).await.unwrap_or_else(|_gone| connected());
     let tell = |node| peer::tell(service, node, "/v1/local/network/withdraw", &replicas);
     let others = futures::future::join_all(members.into_iter().map(tell));
     let all = async { tokio::join!(remove(service, replicas.clone()), others) };

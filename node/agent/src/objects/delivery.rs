@@ -114,7 +114,7 @@ async fn wait_for_values(
             }
             Ok(values)
         };
-        let values = service.agent.look(look).await.map_err(|gone| gone.to_string())?;
+        let values = service.store.look(look).await.map_err(|gone| gone.to_string())?;
         if values.is_ok() || is_late {
             return values;
         }
@@ -125,13 +125,13 @@ async fn wait_for_values(
 /// Deletes the files of ended allocations until the agent stops.
 pub(crate) async fn collect(service: Service) {
     let Ok(root) = staging::root(&service.facts.data) else { return };
-    let mut changes = service.agent.changes();
+    let mut changes = service.store.changes();
     let forever = async {
         loop {
             // Listing comes first: a directory that is created later is not mistaken for garbage.
             let staged = staging::tasks(&root);
             if !staged.is_empty()
-                && let Ok(Some(active)) = service.agent.look(|core, _| active(core)).await
+                && let Ok(Some(active)) = service.store.look(|core, _| active(core)).await
             {
                 remove_ended(&root, &staged, &active);
             }

@@ -13,8 +13,8 @@ use starling_core::effect::{Ack, Ask, Reply};
 use tokio::time::sleep;
 
 use super::StoredValue;
-use crate::event_loop::handle::Gone;
 use crate::service::Service;
+use crate::store::Gone;
 
 /// The least time between two checks, and between the turns of two members.
 const INTERVAL: Duration = Duration::from_millis(500);
@@ -54,7 +54,7 @@ fn delay(core: &Core) -> Option<Duration> {
 
 /// Runs until the agent stops.
 pub(crate) async fn run(service: Service) {
-    let mut changes = service.agent.changes();
+    let mut changes = service.store.changes();
     let forever = async {
         while let Ok(is_done) = reseal(&service).await {
             sleep(INTERVAL).await;
@@ -68,16 +68,16 @@ pub(crate) async fn run(service: Service) {
 
 /// Returns false if a write was refused, for example on a full disk.
 async fn reseal(service: &Service) -> Result<bool, Gone> {
-    let Some(wait) = service.agent.look(|core, _| delay(core)).await? else { return Ok(true) };
+    let Some(wait) = service.store.look(|core, _| delay(core)).await? else { return Ok(true) };
     sleep(wait).await;
-    for Share { value, members, record } in service.agent.look(|core, _| pending(core)).await? {
+    for Share { value, members, record } in service.store.look(|core, _| pending(core)).await? {
         let key = value.decrypt(&service.facts.key).map(|(key, _)| key);
         let Some(sealed) = key.and_then(|key| key.seal_for(&members).ok()) else {
             tracing::warn!(object = %value.body.object, "cannot seal the key for new members");
             continue;
         };
         let ask = Ask::ShareKeys(Box::new(ObjectKeys { sealed, ..record }));
-        if !matches!(service.agent.ask(ask, Ack::Local).await?, Reply::Noted { .. }) {
+        if !matches!(service.store.ask(ask, Ack::Local).await?, Reply::Noted { .. }) {
             return Ok(false);
         }
     }

@@ -15,6 +15,7 @@ use super::StoredValue;
 use crate::service::Service;
 use crate::service::error::ServiceError;
 use crate::service::objects::store_managed;
+use crate::store::Reader;
 use crate::usage::{Ignoring, Item, Usage, confirm};
 
 /// The least time between two reviews.
@@ -42,8 +43,8 @@ pub(crate) async fn before_update(
     name: &ObjectName,
 ) -> Result<(), ServiceError> {
     let original = name.clone();
-    let wanted = move |core: &Core, _| {
-        let (state, usage) = (core.state(), Usage::of(core));
+    let wanted = move |reader @ Reader { core, .. }: Reader<'_>| {
+        let (state, usage) = (core.state(), Usage::of(reader));
         let versions = state.version_of(&original).into_iter().flat_map(|now| [Some(now), None]);
         let copies = versions.filter(|_| state.level() >= RETENTION).filter_map(|version| {
             let copy = Retained::Version(version).object(&original);
@@ -52,7 +53,7 @@ pub(crate) async fn before_update(
         });
         copies.collect::<Vec<_>>()
     };
-    for retained in service.agent.look(wanted).await? {
+    for retained in service.store.read(wanted).await? {
         copy_value(service, (kind, name), (Kind::Retained, retained)).await?;
     }
     Ok(())
@@ -82,7 +83,7 @@ async fn copy_value(
     to: (Kind, ObjectName),
 ) -> Result<(), ServiceError> {
     let from = from.clone();
-    let stored = service.agent.look(move |core, _| StoredValue::named(core, &from)).await?;
+    let stored = service.store.look(move |core, _| StoredValue::named(core, &from)).await?;
     match stored.and_then(|stored| stored.plaintext(kind, &service.facts.key)) {
         Some(value) => store_managed(service, to.0, to.1, Some(&value)).await,
         None => Ok(()),
@@ -98,15 +99,16 @@ struct Review {
 }
 
 /// Of the reachable members, the one with the lowest id does the work.
-fn review(core: &Core) -> Review {
+fn review(reader: Reader<'_>) -> Review {
+    let core = reader.core;
     let (state, mut review) = (core.state(), Review::default());
     let mut able =
         state.nodes().filter(|(node, card)| card.level >= RETENTION && !core.is_lost(node));
     if able.any(|(node, _)| *node < core.me()) {
         return review;
     }
-    let usage = std::cell::LazyCell::new(|| Usage::of(core));
-    for (_, body) in state.objects().filter_map(|object| object.current()) {
+    let usage = std::cell::LazyCell::new(|| Usage::of(reader));
+    for (_, body) in state.objects_of(Kind::Retained).filter_map(|object| object.current()) {
         let Some((kind, original)) = Retained::original(&body.object) else { continue };
         let is_removed = state.version_of(&original).is_none();
         let is_removal = body.object == Retained::Removed.object(&original);
@@ -126,8 +128,10 @@ fn review(core: &Core) -> Review {
 
 /// Returns whether nothing is left waiting.
 async fn settle(service: &Service) -> Result<bool, ServiceError> {
-    let look = |core: &Core, _| (review(core), confirm::all_are_reachable(core));
-    let (Review { restore, unused }, can_confirm) = service.agent.look(look).await?;
+    let look = |reader @ Reader { core, .. }: Reader<'_>| {
+        (review(reader), confirm::all_are_reachable(core))
+    };
+    let (Review { restore, unused }, can_confirm) = service.store.read(look).await?;
     for (kind, original) in restore {
         tracing::info!(%original, "restoring a removed value that is in use");
         let retained = Retained::Removed.object(&original);
@@ -147,7 +151,7 @@ async fn settle(service: &Service) -> Result<bool, ServiceError> {
 
 /// Runs until the agent stops.
 pub(super) async fn run(service: Service) {
-    let mut changes = service.agent.changes();
+    let mut changes = service.store.changes();
     let forever = async {
         loop {
             tokio::time::sleep(INTERVAL).await;

@@ -47,10 +47,10 @@ pub(crate) async fn update<T: Serialize>(
             let counter = core.state().object(&object.id()).map_or(1, Object::next_counter);
             Ok::<_, ServiceError>(Body { object, counter, at: wall_now(), data: data.map(Blob) })
         };
-        let body = service.agent.look(body).await??;
+        let body = service.store.look(body).await??;
         tries += 1;
         match service
-            .agent
+            .store
             .ask(Ask::WriteObject(Box::new((body, None, Default::default()))), ack)
             .await?
         {

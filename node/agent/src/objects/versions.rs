@@ -16,7 +16,7 @@ pub(crate) async fn pin(service: &Service, mut spec: JobSpec) -> Result<JobSpec,
         core.state().pin_versions(&mut spec);
         spec
     };
-    Ok(service.agent.look(pin).await?)
+    Ok(service.store.look(pin).await?)
 }
 
 /// A rollback keeps the values of its target, and an update that replaces no replica keeps those
@@ -29,7 +29,7 @@ pub(crate) async fn pin_update(
     if spec.object_refs().next().is_none() {
         return Ok(spec);
     }
-    let target = service.agent.look(move |core, _| core.before(&job)).await?;
+    let target = service.store.look(move |core, _| core.before(&job)).await?;
     let is_restart = spec.update.anew != old.update.anew;
     // A file names no versions either, so only a marked spec returns to a target without them.
     let is_explicit =

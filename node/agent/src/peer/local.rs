@@ -20,7 +20,7 @@ pub(crate) async fn opinion(
     Path(job): Path<String>,
 ) -> Result<Json<Opinion>, ServiceError> {
     let id: JobId = job.parse().map_err(|_not_an_id| ServiceError::no_such_job(&job))?;
-    let opinion = service.agent.look(move |core, now| core.opinion_on(now.moment, &id)).await?;
+    let opinion = service.store.look(move |core, now| core.opinion_on(now.moment, &id)).await?;
     opinion.map(Json).ok_or_else(|| ServiceError::no_such_job(&job))
 }
 

@@ -67,7 +67,7 @@ pub(crate) async fn send(
 }
 
 async fn is_lost(service: &Service, node: NodeId) -> bool {
-    service.agent.look(move |core, _| core.is_lost(&node)).await.unwrap_or(true)
+    service.store.look(move |core, _| core.is_lost(&node)).await.unwrap_or(true)
 }
 
 async fn read(

@@ -18,7 +18,7 @@ use super::jobs::conflicts;
 use super::nodes::removed_by;
 use super::{Principal, Service};
 use crate::event_loop::flaws::Flaw;
-use crate::event_loop::handle::How;
+use crate::store::How;
 
 impl Service {
     /// `GET /v1/status`.
@@ -29,7 +29,7 @@ impl Service {
         let paths = super::nodes::paths(&self.gossip.peers());
         let network = [self.runtime.network_warnings(), self.network.warnings()].concat();
         let status = self
-            .agent
+            .store
             .look(move |core, now| {
                 let nodes = core.node_views(now.moment);
                 let ready = || nodes.iter().filter(|node| node.state == "ready");
@@ -92,7 +92,7 @@ impl Service {
         let heads = self.gossip.heads().await.into_iter();
         let heads =
             heads.map(|(log, next)| (format!("{}/{}/{:x}", log.node, log.start, log.nonce), next));
-        let hash = self.agent.look(|core, _| core.state().canonical_hash().ok()).await?;
+        let hash = self.store.look(|core, _| core.state().canonical_hash().ok()).await?;
         Ok(Replica { hash, heads: heads.collect() })
     }
 
@@ -120,7 +120,7 @@ impl Service {
         principal.authorize_cluster(Role::Admin, "shut_down")?;
         let how = if request.stop_tasks { How::TasksStop } else { How::TasksStay };
         self.audit(principal, "shut_down", &self.facts.name);
-        self.agent.down(how).await?;
+        self.store.down(how).await?;
         Ok(())
     }
 }

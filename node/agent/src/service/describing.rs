@@ -41,7 +41,7 @@ impl Service {
         said: Description,
     ) -> Result<(Completion, Described), ServiceError> {
         principal.authorize_cluster(Role::Admin, "update_node")?;
-        let view = self.agent.look(move |core, now| nodes::find(core, now.moment, &text)).await??;
+        let view = self.store.look(move |core, now| nodes::find(core, now.moment, &text)).await??;
         let audit = |_: &_| self.audit(principal, "update_node", &view.name);
         if view.me {
             return own(self, said)
@@ -87,7 +87,7 @@ pub(crate) async fn local(
 
 async fn own(service: &Service, said: Description) -> Result<Described, ServiceError> {
     let drain = said.drain;
-    match service.agent.ask(Ask::Describe(said), Ack::Local).await? {
+    match service.store.ask(Ask::Describe(said), Ack::Local).await? {
         Reply::Described => {}
         other => return Err(refusal(&other)),
     }
@@ -97,7 +97,7 @@ async fn own(service: &Service, said: Description) -> Result<Described, ServiceE
             .unwrap_or_default();
         Described { notices, ..as_known(core, core.me()) }
     };
-    Ok(service.agent.look(described).await?)
+    Ok(service.store.look(described).await?)
 }
 
 async fn noted(
@@ -105,12 +105,12 @@ async fn noted(
     node: NodeId,
     said: Description,
 ) -> Result<Described, ServiceError> {
-    let kept = match service.agent.ask(Ask::Note(node, said), Ack::Replicated).await? {
+    let kept = match service.store.ask(Ask::Note(node, said), Ack::Replicated).await? {
         Reply::Noted { kept } => kept,
         other => return Err(refusal(&other)),
     };
     let alone = || "not replicated: only the host that received the request has it".to_owned();
-    let known = service.agent.look(move |core, _| as_known(core, node)).await?;
+    let known = service.store.look(move |core, _| as_known(core, node)).await?;
     Ok(Described { pending: true, notices: Vec::from_iter((!kept.is_enough).then(alone)), ..known })
 }
 

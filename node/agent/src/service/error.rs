@@ -6,7 +6,7 @@ use starling_api::types::Complaint;
 use starling_core::effect::{Fate, Reply};
 
 use super::Service;
-use crate::event_loop::handle::Gone;
+use crate::store::Gone;
 use crate::tasks::words::{Fault, Reader};
 
 /// A failure with its status.
@@ -157,7 +157,7 @@ pub(crate) fn no_room(fate: Fate) -> ServiceError {
 
 /// Refuses what would be written on a full disk.
 pub(crate) async fn check_room(service: &Service) -> Result<(), ServiceError> {
-    match service.agent.look(|core, _| core.room()).await? {
+    match service.store.look(|core, _| core.room()).await? {
         Room::Enough => Ok(()),
         Room::Reserve | Room::Nothing => Err(no_room(Fate::Dropped)),
     }

@@ -35,7 +35,7 @@ impl Service {
         principal.authorize_cluster(Access::Admin, "list_invitations")?;
         let known = self.gossip.invitations().await;
         let listing = self
-            .agent
+            .store
             .look(move |core, now| {
                 let as_of = wall_now();
                 let mut items: Vec<_> = known.iter().map(|it| view(core, it, as_of)).collect();

@@ -25,11 +25,12 @@ use starling_core::effect::{Ack, Ask, Kept, Reply};
 use starling_core::view::{Ended, JobState, JobView, Listing, TaskView};
 
 use super::error::{ErrorKind, ServiceError, refusal};
-use super::pulse::Pulse;
 use super::{Completion, Principal, Service, objects};
 use crate::event_loop::handle::wall_now;
 use crate::images::{fetching, manage};
 use crate::objects::versions;
+use crate::store::Interest;
+use crate::store::pulse::Pulse;
 use crate::tasks::request::vet;
 use crate::tasks::words::{Fault, Reader};
 
@@ -105,7 +106,7 @@ impl Service {
         };
         find::trace(job);
         spec.owner = owner;
-        let mut notices = if let Some(known) = self.agent.look(known).await? {
+        let mut notices = if let Some(known) = self.store.look(known).await? {
             spec = known;
             vec![format!(
                 "{} was already submitted with this key and is unchanged",
@@ -124,11 +125,11 @@ impl Service {
             let said = spec.clone();
             let is_pinned =
                 move |core: &Core, _| core.vetted(&job, &said).is_ok_and(|it| it.is_pinned());
-            notices.extend(self.agent.look(is_pinned).await?.then(|| PINNED.to_owned()));
+            notices.extend(self.store.look(is_pinned).await?.then(|| PINNED.to_owned()));
         }
         notices.extend(unenforced_limits(self, &spec).await?);
         let ask = Ask::SubmitOnce { job, spec: Box::new(spec), nowhere_else };
-        let reply = self.agent.ask(ask, ack).await?;
+        let reply = self.store.ask(ask, ack).await?;
         let accepted = accepted(self, reply, name).await?;
         self.audit(principal, "submit_job", &accepted.name);
         Ok((Completion::Accepted, Accepted { notices, ..accepted }))
@@ -152,7 +153,7 @@ impl Service {
             let old = core.state().spec(&over.spec).filter(|_| is_current)?;
             Some((old.clone(), intent.latest().count() > 1))
         };
-        let Some((old, is_disputed)) = self.agent.look(seen).await? else {
+        let Some((old, is_disputed)) = self.store.look(seen).await? else {
             return Err(refusal(&Reply::ChangedBefore { job }));
         };
         let stays = [&old, &spec].map(|it| (it.name.clone(), it.namespace.clone(), it.kind));
@@ -197,7 +198,7 @@ impl Service {
         notices.extend(unenforced_limits(self, &spec).await?);
         objects::check_references(self, &spec).await?;
         host_paths::check(self, (job, &old), &spec).await?;
-        let reply = self.agent.ask(Ask::Update { job, spec: Box::new(spec), over }, ack).await?;
+        let reply = self.store.ask(Ask::Update { job, spec: Box::new(spec), over }, ack).await?;
         let accepted = accepted(self, reply, name).await?;
         self.audit(principal, "update_job", &accepted.name);
         Ok((Completion::Accepted, Accepted { notices, ..accepted }))
@@ -212,7 +213,7 @@ impl Service {
         principal.authorize(Role::Viewer, "list_jobs")?;
         let (as_of, caller) = (wall_now(), principal.clone());
         let listing = self
-            .agent
+            .store
             .look(move |core, now| {
                 let mut items = core.job_views();
                 items.retain(|view| query.all || is_recent(view, as_of));
@@ -239,7 +240,7 @@ impl Service {
     ) -> Result<JobDetail, ServiceError> {
         principal.authorize(Role::Viewer, "inspect_job")?;
         let job = find::job(self, (principal, Role::Viewer), &text).await?;
-        let detail = self.agent.look(move |core, _| job_detail(core, job)).await?;
+        let detail = self.store.look(move |core, _| job_detail(core, job)).await?;
         detail.ok_or_else(|| ServiceError::no_such_job(&text))
     }
 
@@ -253,7 +254,7 @@ impl Service {
         principal.authorize(Role::Viewer, "wait_for_job")?;
         let job = find::job(self, (principal, Role::Viewer), &text).await?;
         let limit = query.timeout_s.map_or(WAIT_MAX, Duration::from_secs).min(WAIT_MAX);
-        let mut pulse = Pulse::new(self);
+        let mut pulse = Pulse::new(self.store.watch(Interest::Job(job)));
         let over = async {
             let mut done = 0;
             loop {
@@ -261,7 +262,7 @@ impl Service {
                 // A view looks at every slot, and of an array most have ended long before the last.
                 let first_wanted =
                     move |core: &Core, _| core.state().wanted_after(&job, done).next();
-                if let Some(slot) = self.agent.look(first_wanted).await? {
+                if let Some(slot) = self.store.look(first_wanted).await? {
                     done = slot.index - 1;
                     pulse.changed().await?;
                     continue;
@@ -299,7 +300,7 @@ impl Service {
         let ended = if query.all { Ended::Shown } else { Ended::Hidden };
         let caller = principal.clone();
         let mut listing = self
-            .agent
+            .store
             .look(move |core, now| {
                 let wanted = |job: &JobId| only.is_none_or(|only| only == *job);
                 let labelled = |job: &JobId| {
@@ -353,7 +354,7 @@ async fn unenforced_limits(
         });
         nodes.map(|(_, card)| card.name.as_str()).collect::<Vec<_>>().join(", ")
     };
-    let names = service.agent.look(names).await?;
+    let names = service.store.look(names).await?;
     Ok((!names.is_empty())
         .then(|| format!("limits are not fully enforced on {names}; run `starling doctor` there")))
 }
@@ -406,13 +407,13 @@ pub(crate) async fn kept_on(
         Kept { .. } => Durable::Replicated,
     };
     let named = move |core: &Core, _| kept.by.iter().map(|it| core.node_name(it)).collect();
-    let others: Vec<_> = service.agent.look(named).await?;
+    let others: Vec<_> = service.store.look(named).await?;
     Ok((durable, [vec![service.facts.name.clone()], others].concat()))
 }
 
 /// One job as it is now.
 pub(crate) async fn view(service: &Service, job: JobId) -> Result<JobView, ServiceError> {
-    let view = service.agent.look(move |core, _| core.job_view(&job)).await?;
+    let view = service.store.look(move |core, _| core.job_view(&job)).await?;
     view.ok_or_else(|| ServiceError::no_such_job(&job.short()))
 }
 
@@ -423,7 +424,7 @@ pub(crate) async fn written_by(service: &Service, job: JobId) -> Result<JobId, S
         let schedule = spec.schedule.clone()?;
         Some((schedule, spec.name.clone(), core.last_run(&job)))
     };
-    let (schedule, name) = match service.agent.look(timed).await? {
+    let (schedule, name) = match service.store.look(timed).await? {
         None => return Ok(job),
         Some((.., Some(last))) => return Ok(last),
         Some((schedule, name, None)) => (schedule, name),

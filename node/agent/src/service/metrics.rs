@@ -14,6 +14,7 @@ use starling_core::view::JobState;
 use super::error::ServiceError;
 use super::{Principal, Service};
 use crate::images::download::Shares;
+use crate::store::Reader;
 
 impl Service {
     /// The nodes that serve `/v1` over HTTPS, for Prometheus's HTTP service discovery.
@@ -36,7 +37,7 @@ impl Service {
             Some(ScrapeTarget { targets: vec![address.to_string()], labels })
         };
         Ok(self
-            .agent
+            .store
             .look(move |core, _| core.state().nodes().filter_map(|it| target(it.1)).collect())
             .await?)
     }
@@ -48,9 +49,19 @@ impl Service {
         let shares = self.shares.clone();
         let tasks = task_usage(self).await?;
         let text = self
-            .agent
-            .look(move |core, now| {
+            .store
+            .read(move |Reader { core, now, counters, .. }| {
                 let mut page = Page::default();
+                page.0.register(
+                    "starling_store_jobs_read",
+                    "Jobs that front ends have read",
+                    counters.jobs_read.clone(),
+                );
+                page.0.register(
+                    "starling_store_listings",
+                    "Reads of all workloads of a front end",
+                    counters.listings.clone(),
+                );
                 let version = env!("CARGO_PKG_VERSION");
                 page.gauges("starling_build_info", "Build information")
                     .get_or_create(&[("version", version)])
@@ -186,7 +197,7 @@ async fn task_usage(service: &Service) -> Result<Vec<(TaskLabels, runtime::Usage
         tasks.collect::<std::collections::BTreeMap<_, _>>()
     };
     let mut all = Vec::new();
-    for (labels, task) in service.agent.look(running).await? {
+    for (labels, task) in service.store.look(running).await? {
         all.extend(service.runtime.usage(&task).await.map(|usage| (labels, usage)));
     }
     Ok(all)

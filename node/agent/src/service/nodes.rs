@@ -38,7 +38,7 @@ impl Service {
     ) -> Result<Listing<NodeView>, ServiceError> {
         principal.authorize(Role::Viewer, "list_nodes")?;
         let mut listing = self
-            .agent
+            .store
             .look(move |core, now| {
                 let mut items = core.node_views(now.moment);
                 if query.all {
@@ -64,7 +64,7 @@ impl Service {
     ) -> Result<NodeDetail, ServiceError> {
         principal.authorize_cluster(Role::Viewer, "inspect_node")?;
         let detail = self
-            .agent
+            .store
             .look(move |core, now| {
                 let view = find(core, now.moment, &text)?;
                 Ok::<_, ServiceError>(detail(core, view))
@@ -101,7 +101,7 @@ impl Service {
             candidate(core, now, find(core, now.moment, &text)?, query.force)
         };
         let Candidate { view, outranks, volumes, mut notices } =
-            self.agent.look(candidate).await??;
+            self.store.look(candidate).await??;
         let admitted = self.gossip.admitted_by(view.id).await;
         let grants = grants(self, &view, &admitted, query.grants).await?;
         if outranks {
@@ -112,7 +112,7 @@ impl Service {
             ));
         }
         let ask = Ask::RemoveNode { node: view.id, grants };
-        let (durable, on) = match self.agent.ask(ask, Ack::default()).await? {
+        let (durable, on) = match self.store.ask(ask, Ack::default()).await? {
             Reply::NodeRemoved { kept, .. } => kept_on(self, kept).await?,
             other => return Err(refusal(&other)),
         };
@@ -304,7 +304,7 @@ async fn grants(
     }
     let ids = admitted.to_vec();
     let names = service
-        .agent
+        .store
         .look(move |core, _| {
             let known = |id: &NodeId| core.state().node(id).map(|card| card.name.clone());
             let mut names: Vec<_> = ids.iter().filter_map(known).collect();

@@ -18,7 +18,7 @@ use starling_api::objects::{
 };
 use starling_api::types::{Accepted, Complaint, Side};
 use starling_core::Core;
-use starling_core::effect::{Ack, Ask, Now, Reply};
+use starling_core::effect::{Ack, Ask, Reply};
 use starling_core::view::Listing;
 
 use super::error::{ErrorKind, ServiceError};
@@ -27,6 +27,7 @@ use super::{Principal, Service};
 use crate::event_loop::handle::wall_now;
 use crate::objects::delivery::check_variable;
 use crate::objects::{StoredValue, parse_credential, retention};
+use crate::store::Reader;
 use crate::usage::{Ignoring, Item, Usage};
 
 impl Service {
@@ -38,14 +39,15 @@ impl Service {
     ) -> Result<Listing<ObjectView>, ServiceError> {
         principal.authorize(Role::Viewer, "list_objects")?;
         let caller = principal.clone();
-        let look = move |core: &Core, now: Now| {
-            let usage = Usage::of(core);
-            let all = core.state().objects().filter_map(|object| view(core, kind, object, &usage));
+        let look = move |reader @ Reader { core, now, .. }: Reader<'_>| {
+            let usage = Usage::of(reader);
+            let all =
+                core.state().objects_of(kind).filter_map(|object| view(core, kind, object, &usage));
             let mut items: Vec<_> = all.filter(|it| caller.sees(&it.namespace)).collect();
             items.sort_by(|a, b| (&a.namespace, &a.name).cmp(&(&b.namespace, &b.name)));
             Listing { items, as_of: wall_now(), view: core.freshness(now.moment) }
         };
-        Ok(self.agent.look(look).await?)
+        Ok(self.store.read(look).await?)
     }
 
     /// Describes one object. Only a config includes its value.
@@ -58,13 +60,13 @@ impl Service {
         principal.authorize(Role::Viewer, "inspect_object")?;
         let name = permitted_name(principal, kind, name)?;
         let id = name.id();
-        let look = move |core: &Core, _| {
+        let look = move |reader @ Reader { core, .. }: Reader<'_>| {
             let object = core.state().object(&id)?;
             let data = object.current()?.1.data.as_ref().filter(|_| !kind.is_encrypted());
             let data = data.map(|it| Base64(BASE64.encode(&it.0)));
-            Some(ObjectView { data, ..view(core, kind, object, &Usage::of(core))? })
+            Some(ObjectView { data, ..view(core, kind, object, &Usage::of(reader))? })
         };
-        self.agent.look(look).await?.ok_or_else(|| not_found(&name))
+        self.store.read(look).await?.ok_or_else(|| not_found(&name))
     }
 
     /// Creates an object whose name is unused or was deleted.
@@ -117,7 +119,7 @@ impl Service {
         if !write.exists {
             return Err(not_found(&write.name));
         }
-        let usage = self.agent.look(|core, _| Usage::of(core)).await?;
+        let usage = self.store.read(Usage::of).await?;
         usage.check_removal(
             &Item::Object(write.name.clone()),
             &write.name.to_string(),
@@ -144,7 +146,7 @@ impl Service {
         principal.authorize(Role::Deployer, "put_object")?;
         let write = Write::prepare(self, principal, kind, &request.name).await?;
         let name = write.name.clone();
-        let stored = self.agent.look(move |core, _| StoredValue::named(core, &name)).await?;
+        let stored = self.store.look(move |core, _| StoredValue::named(core, &name)).await?;
         if stored
             .and_then(|it| it.plaintext(kind, &self.facts.key))
             .is_some_and(|it| Base64::of(&it).0 == request.data.0)
@@ -160,7 +162,7 @@ impl Service {
                 .map(|(job, _)| *job)
                 .collect()
         };
-        let write = Write { spared: self.agent.look(spared).await?, ..write };
+        let write = Write { spared: self.store.look(spared).await?, ..write };
         write.commit(self, &request.data, ack).await.map(drop)
     }
 }
@@ -225,7 +227,7 @@ impl Write {
                 name,
             }
         };
-        Ok(service.agent.look(look).await?)
+        Ok(service.store.look(look).await?)
     }
 
     fn decode(&self, data: &Base64) -> Result<Vec<u8>, Complaint> {
@@ -287,7 +289,7 @@ impl Write {
         let body = Body { object: full_name, counter, at: wall_now(), data };
         let (version, _) = body.encode().map_err(|error| internal(&error))?;
         let keys = sealed.map(|sealed| ObjectKeys { object, version, sealed, removals });
-        match service.agent.ask(Ask::WriteObject(Box::new((body, keys, spared))), ack).await? {
+        match service.store.ask(Ask::WriteObject(Box::new((body, keys, spared))), ack).await? {
             Reply::ChangedBefore { .. } => {
                 let message = format!("{name} or a service that uses it was changed concurrently");
                 Err(ServiceError::conflict(
@@ -351,7 +353,7 @@ pub(crate) async fn check_references(
         let returns = |name: &ObjectName| exists(&Retained::Removed.object(name)) && is_rollback();
         names.into_iter().find(|name| !exists(name) && !returns(name))
     };
-    match service.agent.look(look).await? {
+    match service.store.look(look).await? {
         Some(missing) => Err(ServiceError::invalid(not_found(&missing).complaint())),
         None => Ok(()),
     }

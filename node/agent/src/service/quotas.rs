@@ -41,7 +41,7 @@ impl Service {
             });
             Listing { items: items.collect(), as_of: wall_now(), view: core.freshness(now.moment) }
         };
-        let mut listing: Listing<NamespaceView> = self.agent.look(look).await?;
+        let mut listing: Listing<NamespaceView> = self.store.look(look).await?;
         listing.items.retain(|it| principal.sees(&it.namespace));
         Ok(listing)
     }
@@ -65,9 +65,9 @@ impl Service {
             core.state().level() < OBJECTS || core.state().job(&job).is_some()
         };
         let name = format!("the quota of {namespace}");
-        if self.agent.look(needs_job).await? {
+        if self.store.look(needs_job).await? {
             let reply =
-                self.agent.ask(Ask::Submit { job, spec: Box::new(spec) }, Ack::Local).await?;
+                self.store.ask(Ask::Submit { job, spec: Box::new(spec) }, Ack::Local).await?;
             accepted(self, reply, name.clone()).await?;
         }
         let object = ObjectName::new(Kind::Quota, &namespace, "");

@@ -10,7 +10,7 @@ use starling_core::view::{Ended, TaskView};
 use super::Service;
 use super::error::{ErrorKind, ServiceError};
 use super::jobs::find::{self, Part};
-use crate::event_loop::handle::Gone;
+use crate::store::Gone;
 use crate::tasks::naming::task_name;
 
 /// How many names of tasks are listed where one is asked for.
@@ -103,10 +103,10 @@ async fn among(
     most: usize,
 ) -> Result<Spot, ServiceError> {
     let find::Reference { job, part } = find::reference(service, caller, text).await?;
-    let tasks = service.agent.look(move |core, _| core.task_views(&job, Ended::Hidden)).await?;
+    let tasks = service.store.look(move |core, _| core.task_views(&job, Ended::Hidden)).await?;
     let meant = |task: &TaskView| part.as_ref().is_none_or(|part| part.means(task));
     let tasks: Vec<_> = tasks.into_iter().filter(meant).collect();
-    let running: Vec<_> = tasks.iter().filter(|task| is_alive(&task.state)).take(most).collect();
+    let running: Vec<_> = tasks.iter().filter(|task| task.state.is_alive()).take(most).collect();
     match running.as_slice() {
         [task] => {
             let node = task.node.ok_or_else(|| not_running(text, "it is not placed yet"))?;
@@ -129,11 +129,6 @@ async fn among(
     }
 }
 
-/// Whether a task in this state has processes.
-pub(crate) fn is_alive(state: &str) -> bool {
-    matches!(state, "running" | "paused")
-}
-
 fn not_running(text: &str, why: &str) -> ServiceError {
     let complaint = Complaint::new("not_running", format!("{text:?} is not running"))
         .because(why)
@@ -152,7 +147,7 @@ pub(crate) async fn restarts(service: &Service, which: &Which) -> Result<Option<
             None => held.restarts,
         })
     };
-    service.agent.look(look).await
+    service.store.look(look).await
 }
 
 /// What this node's runtime calls a task, if it holds it.

@@ -124,11 +124,11 @@ async fn done(
     match verb {
         "pause" => {
             service.runtime.pause(task).await.map_err(|error| failed(&error))?;
-            service.agent.held(task.clone(), true).await?;
+            service.store.held(task.clone(), true).await?;
         }
         "resume" => {
             service.runtime.resume(task).await.map_err(|error| failed(&error))?;
-            service.agent.held(task.clone(), false).await?;
+            service.store.held(task.clone(), false).await?;
         }
         "signal" => {
             let signal = wish.signal.ok_or_else(|| {
@@ -143,7 +143,7 @@ async fn done(
         // Its stop signal and grace period. The restart policy decides what follows.
         "terminate" => {
             let wanted = task.clone();
-            let grace = service.agent.look(move |core, _| stop_grace(core, &wanted)).await?;
+            let grace = service.store.look(move |core, _| stop_grace(core, &wanted)).await?;
             let stopped = service.runtime.stop(task, grace.ok_or_else(|| no_such(verb))?).await;
             stopped.map_err(|error| failed(&error))?;
         }

@@ -8,10 +8,10 @@ use std::time::Duration;
 use gossip_core::id::JobId;
 use gossip_core::spec::JobSpec;
 use gossip_core::volume::{CopyState, anonymous_owner};
-use starling_core::Core;
 
 use crate::service::Service;
 use crate::service::error::ServiceError;
+use crate::store::Reader;
 use crate::usage::{Item, Usage, confirm};
 use crate::volumes::removal;
 
@@ -23,7 +23,7 @@ const RETRY_AFTER: Duration = Duration::from_secs(10);
 
 /// Runs until the agent stops.
 pub(crate) async fn run(service: Service) {
-    let mut changes = service.agent.changes();
+    let mut changes = service.store.changes();
     let forever = async {
         loop {
             let is_done = collect(&service).await.unwrap_or_else(|error| {
@@ -53,8 +53,8 @@ struct Garbage {
     can_confirm: bool,
 }
 
-fn garbage(core: &Core, mut owners: BTreeSet<JobId>) -> Garbage {
-    let state = core.state();
+fn garbage(reader: Reader<'_>, mut owners: BTreeSet<JobId>) -> Garbage {
+    let (core, state) = (reader.core, reader.core.state());
     let recorded = || {
         core.volume_copies().values().filter_map(|copy| Some((anonymous_owner(&copy.name)?, copy)))
     };
@@ -68,7 +68,7 @@ fn garbage(core: &Core, mut owners: BTreeSet<JobId>) -> Garbage {
     if owners.is_empty() {
         return Garbage::default();
     }
-    let usage = Usage::of(core);
+    let usage = Usage::of(reader);
     let unused = recorded().filter(|(origin, copy)| {
         owners.contains(origin)
             && copy.state != CopyState::Deleting
@@ -92,7 +92,7 @@ async fn collect(service: &Service) -> Result<bool, ServiceError> {
     let owners = service.runtime.storage_owners().await.map_err(failed)?;
     let owners = owners.iter().filter_map(|owner| owner.parse().ok()).collect();
     let Garbage { copies, ephemeral: mut doomed, mut restartable, can_confirm } =
-        service.agent.look(move |core, _| garbage(core, owners)).await?;
+        service.store.read(move |reader| garbage(reader, owners)).await?;
     if can_confirm {
         let asked = restartable.len().min(confirm::ITEMS_MAX);
         let items = restartable[..asked].iter().copied().map(Item::Storage).collect();

@@ -231,10 +231,7 @@ pub(crate) async fn run_init_tasks(
         }
         let end = match under_way.stop.run_until_cancelled(end_of(&service.runtime, &task)).await {
             Some(Some(0)) => continue,
-            Some(Some(code)) => TaskEnd::NotStarted {
-                code,
-                reason: format!("the init container {name} exited with code {code}"),
-            },
+            Some(Some(code)) => TaskEnd::of_init_container(&name, code),
             Some(None) => TaskEnd::Lost { reason: format!("the init container {name} was lost") },
             None => {
                 stop(service.runtime.clone(), task.clone(), grace).await;

@@ -22,9 +22,9 @@ use tokio::net::UnixListener;
 use super::{machine, naming};
 use crate::access::Principal;
 use crate::images::Wanted;
-use crate::network::Addresses;
 use crate::objects::delivery::active;
 use crate::service::Service;
+use crate::store::Addresses;
 
 /// Below the data directory.
 const SCRATCH: &str = "scratch";
@@ -102,7 +102,7 @@ pub(super) async fn provide(
             .and_then(|it| Addresses::of(core).of_task(&core.me(), &it.claim));
         (core.state().spec(&hash).map(|it| it.namespace.clone()), address)
     };
-    let (namespace, address) = service.agent.look(look).await.map_err(|gone| gone.to_string())?;
+    let (namespace, address) = service.store.look(look).await.map_err(|gone| gone.to_string())?;
     let mut held = Vec::new();
     for mount in &spec.provided {
         let failed = |error: io::Error| format!("cannot provide {}: {error}", mount.target);
@@ -166,10 +166,10 @@ fn node_address(service: &Service) -> Option<String> {
 /// Restarts the services whose sockets ended with the previous agent, and then deletes the scratch
 /// directories of ended replicas until this agent stops.
 pub(crate) async fn maintain(service: Service) {
-    let mut changes = service.agent.changes();
+    let mut changes = service.store.changes();
     let forever = async {
         for (task, grace) in
-            service.agent.look(|core, _| disconnected(core)).await.unwrap_or_default()
+            service.store.look(|core, _| disconnected(core)).await.unwrap_or_default()
         {
             service.tasks.spawn(machine::stop(service.runtime.clone(), task, grace));
         }
@@ -181,7 +181,7 @@ pub(crate) async fn maintain(service: Service) {
                 .flatten()
                 .collect();
             if !found.is_empty()
-                && let Ok(Some(active)) = service.agent.look(|core, _| active(core)).await
+                && let Ok(Some(active)) = service.store.look(|core, _| active(core)).await
             {
                 for entry in found {
                     let task = entry.file_name().to_str().and_then(|it| it.parse().ok());

@@ -64,7 +64,7 @@ pub(crate) async fn ask(
         let others = core.state().nodes().filter(|(node, _)| **node != core.me());
         others.map(|(node, card)| (*node, core.is_lost(node), card.level)).collect()
     };
-    let mut members = service.agent.look(members).await?;
+    let mut members = service.store.look(members).await?;
     members.retain(|(node, ..)| !items.is_empty() && is_asked(node));
     let ask_one = |(node, is_lost, level): (NodeId, bool, u32)| async move {
         if is_lost || level < RETENTION {
@@ -82,7 +82,7 @@ pub(crate) async fn answer(
     State(service): State<Service>,
     Json(mut items): Json<Vec<Item>>,
 ) -> Result<Json<Vec<Item>>, ServiceError> {
-    let usage = service.agent.look(|core, _| Usage::of(core)).await?;
+    let usage = service.store.read(Usage::of).await?;
     items.retain(|item| usage.users(item).any(|user| user.authors.contains(&service.facts.node)));
     Ok(Json(items))
 }

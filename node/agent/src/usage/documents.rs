@@ -3,85 +3,61 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use gossip_core::container::MountSpec;
-use gossip_core::id::{ContentHash, NodeId};
-use gossip_core::object::{Body, Kind, ObjectName};
+use gossip_core::id::ContentHash;
+use gossip_core::object::{Kind, ObjectName};
 use gossip_core::spec::{CONTAINER_LABEL, JobSpec};
-use gossip_core::state::State;
 use runtime::image::Digest;
 use serde::Deserialize;
-use serde::de::DeserializeOwned;
 use serde_json::Value;
 use starling_api::file::resources::ProfileNeeds;
-use starling_api::frameworks::kubernetes::{Resource, items, meta};
+use starling_api::frameworks::docker::Record;
+use starling_api::frameworks::document::{Collection, Document};
+use starling_api::frameworks::kubernetes::{Resource, items};
 
 use super::{Item, Usage, User, UserKind};
 use crate::kubernetes::values_of;
+use crate::store::Documents;
 
-/// The documents of one kind that have the shape of `T`, each with its author.
-fn documents<T: DeserializeOwned>(
-    state: &State,
-    kind: Kind,
-) -> impl Iterator<Item = (&Body, BTreeSet<NodeId>, T)> {
-    state.objects().filter_map(move |object| {
-        let (version, body) =
-            object.current().filter(|(_, body)| body.object.kind == kind.as_str())?;
-        let value = serde_json::from_str(&body.value::<String>()?).ok()?;
-        Some((&**body, object.author(&version).into_iter().copied().collect(), value))
-    })
+/// These include host paths, which are not the name of any volume.
+fn mount_sources(container: &Record) -> impl Iterator<Item = &str> {
+    let host = &container.config["HostConfig"];
+    // The Docker CLI takes a name of one letter for a Windows drive, and sends it in `Volumes`.
+    let declared = container.config["Volumes"].as_object().into_iter().flat_map(|all| all.keys());
+    let short = items(&host["Binds"]).filter_map(Value::as_str).chain(declared.map(String::as_str));
+    let short = short.filter_map(|mount| Some(mount.split_once(':')?.0));
+    let long = items(&host["Mounts"]).filter_map(|mount| mount["Source"].as_str());
+    let inherited = container.inherited.mounts.iter().filter_map(|mount| match mount {
+        MountSpec::Volume { name, .. } => Some(name.as_str()),
+        MountSpec::Bind { .. } | MountSpec::Tmpfs { .. } => None,
+    });
+    short.chain(long).chain(inherited)
 }
 
-/// The part of a container's document that refers to other things.
-#[derive(Deserialize)]
-struct Container {
-    id: String,
-    name: String,
-    image_id: String,
-    config: Value,
-    #[serde(default)]
-    inherited: Inherited,
-}
-
-#[derive(Default, Deserialize)]
-struct Inherited {
-    mounts: Vec<MountSpec>,
-}
-
-impl Container {
-    /// These include host paths, which are not the name of any volume.
-    fn mount_sources(&self) -> impl Iterator<Item = &str> {
-        let host = &self.config["HostConfig"];
-        // The Docker CLI takes a name of one letter for a Windows drive, and sends it in `Volumes`.
-        let declared = self.config["Volumes"].as_object().into_iter().flat_map(|all| all.keys());
-        let short =
-            items(&host["Binds"]).filter_map(Value::as_str).chain(declared.map(String::as_str));
-        let short = short.filter_map(|mount| Some(mount.split_once(':')?.0));
-        let long = items(&host["Mounts"]).filter_map(|mount| mount["Source"].as_str());
-        let inherited = self.inherited.mounts.iter().filter_map(|mount| match mount {
-            MountSpec::Volume { name, .. } => Some(name.as_str()),
-            MountSpec::Bind { .. } | MountSpec::Tmpfs { .. } => None,
-        });
-        short.chain(long).chain(inherited)
+fn image(container: &Record) -> Option<Item> {
+    match container.image_id.parse::<Digest>() {
+        Ok(id) => Some(Item::Image(ContentHash::new(*id.as_bytes()))),
+        Err(_) => Some(Item::ImageName(container.config["Image"].as_str()?.to_owned())),
     }
+}
 
-    fn image(&self) -> Option<Item> {
-        match self.image_id.parse::<Digest>() {
-            Ok(id) => Some(Item::Image(ContentHash::new(*id.as_bytes()))),
-            Err(_) => Some(Item::ImageName(self.config["Image"].as_str()?.to_owned())),
-        }
-    }
+fn user(name: String, document: &Document) -> User {
+    User { name, kind: UserKind::Object, authors: document.author.into_iter().collect() }
 }
 
 /// What each container refers to, by its id.
 pub(super) struct Containers(BTreeMap<String, (User, Vec<Item>)>);
 
 impl Containers {
-    pub(super) fn of(state: &State) -> Self {
-        let all = documents::<Container>(state, Kind::Docker).map(|(body, authors, container)| {
-            let namespace = &body.object.namespace;
-            let volumes = container.mount_sources().map(|source| Item::volume(namespace, source));
-            let items = volumes.chain(container.image()).collect();
-            let name = format!("container {}", container.name);
-            (container.id, (User { name, kind: UserKind::Object, authors }, items))
+    pub(super) fn of(documents: &Documents) -> Self {
+        let all = documents.list(Collection::Containers, None).filter_map(|document| {
+            let container = document.record()?;
+            let volumes =
+                mount_sources(container).map(|source| Item::volume(&document.namespace, source));
+            let items = volumes.chain(image(container)).collect();
+            Some((
+                container.id.clone(),
+                (user(format!("container {}", container.name), document), items),
+            ))
         });
         Self(all.collect())
     }
@@ -102,14 +78,14 @@ impl Containers {
     }
 }
 
-pub(super) fn add_kubernetes(state: &State, usage: &mut Usage) {
-    for (body, authors, object) in documents::<Value>(state, Kind::Kubernetes) {
-        let Some(resource) = Resource::of_object(&object) else { continue };
-        let (namespace, name) = (&body.object.namespace, meta(&object, "name"));
+pub(super) fn add_kubernetes(documents: &Documents, usage: &mut Usage) {
+    for document in documents.iter() {
+        let Some(resource) = document.resource() else { continue };
+        let Document { namespace, name, value: object, .. } = &**document;
         let shown = format!("{} {name}", resource.names().kind.to_lowercase());
-        let user = User { name: shown, kind: UserKind::Object, authors };
+        let user = user(shown, document);
         usage.add(&user, (resource == Resource::Claim).then(|| Item::volume(namespace, name)));
-        usage.add(&user, values_of(namespace, &object).map(Item::Object));
+        usage.add(&user, values_of(namespace, object).map(Item::Object));
         // A workload has no job while it waits for a Secret, a ConfigMap or a claim.
         let pods = ["/spec", "/spec/template/spec", "/spec/jobTemplate/spec/template/spec"];
         let pods = pods.into_iter().filter_map(|path| object.pointer(path));
@@ -122,16 +98,17 @@ pub(super) fn add_kubernetes(state: &State, usage: &mut Usage) {
 
 /// `projects` are the namespace and the name of each project that has a job.
 pub(super) fn add_profiles(
-    state: &State,
+    documents: &Documents,
     projects: &BTreeSet<(&String, &String)>,
     usage: &mut Usage,
 ) {
-    for (body, authors, needs) in documents::<ProfileNeeds>(state, Kind::Project) {
-        let ObjectName { namespace, name, .. } = &body.object;
+    for document in documents.list(Collection::Projects, None) {
+        let Document { namespace, name, value, .. } = &**document;
+        let Ok(needs) = ProfileNeeds::deserialize(value) else { continue };
         if !projects.contains(&(namespace, name)) {
             continue;
         }
-        let user = User { name: format!("project {name}"), kind: UserKind::Object, authors };
+        let user = user(format!("project {name}"), document);
         usage.add(&user, needs.volumes.iter().map(|volume| Item::volume(namespace, volume)));
         usage.add(&user, needs.images.into_iter().map(Item::ImageName));
         for (kind, names) in [(Kind::Secret, needs.secrets), (Kind::Config, needs.configs)] {

@@ -25,6 +25,7 @@ use crate::event_loop::handle::wall_now;
 use crate::objects::values;
 use crate::service::error::{ErrorKind, ServiceError};
 use crate::service::{ByteStream, Principal, Service, nodes};
+use crate::store::Reader;
 use crate::usage::{Ignoring, Item, Usage};
 
 /// How long a reply waits until this node has the holder's record of the change.
@@ -39,12 +40,12 @@ impl Service {
         query: VolumesQuery,
     ) -> Result<Listing<VolumeView>, ServiceError> {
         principal.authorize(Role::Viewer, "list_volumes")?;
-        let look = |core: &Core, now: Now| Listing {
-            items: views(core),
+        let look = |reader @ Reader { core, now, .. }: Reader<'_>| Listing {
+            items: views(reader),
             as_of: wall_now(),
             view: core.freshness(now.moment),
         };
-        let mut listing = self.agent.look(look).await?;
+        let mut listing = self.store.read(look).await?;
         listing.items.retain(|it| principal.sees(&it.namespace));
         if query.sizes {
             self.measure(&mut listing.items).await;
@@ -114,7 +115,7 @@ impl Service {
                 || (copies.iter().all(|copy| copy.per_node)
                     && volume.copies.iter().any(|copy| copy.is_needed() && !copy.per_node)));
         if is_needed && !is_spare {
-            let usage = self.agent.look(|core, _| Usage::of(core)).await?;
+            let usage = self.store.read(Usage::of).await?;
             let shown = format!("volume {}", volume.reference());
             usage.check_removal(
                 &Item::volume(&name.0, &name.1),
@@ -332,7 +333,7 @@ impl Service {
     }
 
     async fn retired(&self, name: &Name) -> Result<Vec<problems::Retired>, ServiceError> {
-        let all = self.agent.look(|core, _| problems::retired(core)).await?;
+        let all = self.store.look(|core, _| problems::retired(core)).await?;
         Ok(all.into_iter().filter(|copy| copy.name == *name).collect())
     }
 
@@ -340,7 +341,7 @@ impl Service {
         &self,
         (namespace, name): &Name,
     ) -> Result<Option<VolumeView>, ServiceError> {
-        let mut all = self.agent.look(|core, _| views(core)).await?.into_iter();
+        let mut all = self.store.read(views).await?.into_iter();
         Ok(all.find(|it| it.namespace == *namespace && it.name == *name))
     }
 
@@ -368,7 +369,7 @@ impl Service {
             let id = nodes::find(core, now.moment, &text)?.id;
             Ok((id, core.state().node(&id).map_or(0, |card| card.level)))
         };
-        self.agent.look(find).await?
+        self.store.look(find).await?
     }
 
     async fn holder_named(&self, text: &str) -> Result<NodeId, ServiceError> {
@@ -463,10 +464,10 @@ impl Service {
     }
 
     async fn await_volume(&self, name: &Name, is_visible: impl Fn(&VolumeView) -> bool) {
-        let mut changes = self.agent.changes();
+        let mut changes = self.store.changes();
         let (namespace, name) = name;
         let visible = async {
-            while let Ok(all) = self.agent.look(|core, _| core.volume_views()).await {
+            while let Ok(all) = self.store.look(|core, _| core.volume_views()).await {
                 let found =
                     all.into_iter().find(|it| it.namespace == *namespace && it.name == *name);
                 if is_visible(&found.unwrap_or_default()) || changes.changed().await.is_err() {
@@ -508,8 +509,9 @@ fn object((namespace, name): &Name) -> ObjectName {
 }
 
 /// All volumes with their users.
-fn views(core: &Core) -> Vec<VolumeView> {
-    let (mut all, usage) = (core.volume_views(), std::cell::LazyCell::new(|| Usage::of(core)));
+fn views(reader: Reader<'_>) -> Vec<VolumeView> {
+    let (mut all, usage) =
+        (reader.core.volume_views(), std::cell::LazyCell::new(|| Usage::of(reader)));
     for volume in &mut all {
         volume.used_by = usage.names(&Item::volume(&volume.namespace, &volume.name));
     }

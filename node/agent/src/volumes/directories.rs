@@ -99,7 +99,7 @@ async fn check_all(
         };
         selected.map(unchecked).collect()
     };
-    let (selected, store) = (service.agent.look(select).await?, service.runtime.volume_store());
+    let (selected, store) = (service.store.look(select).await?, service.runtime.volume_store());
     if selected.is_empty() {
         return Ok(BTreeMap::new());
     }
@@ -172,7 +172,7 @@ pub(crate) async fn provide(
     if names.is_empty() {
         return Ok(());
     }
-    let recorded = service.agent.look(move |core, _| core.mounted_copies(&allocation)).await?;
+    let recorded = service.store.look(move |core, _| core.mounted_copies(&allocation)).await?;
     let recorded = recorded.ok_or_else(no_copy)?;
     let ids: BTreeSet<_> = names.iter().filter_map(|name| recorded.get(*name)).copied().collect();
     let checked = if ids.is_empty() { BTreeMap::new() } else { check_all(service, ids).await? };
@@ -209,7 +209,7 @@ pub(super) async fn refill(
     let busy = || disk_error(service, &io::Error::other("another import is writing it"));
     let _lock = service.busy_copies.lock(id).ok_or_else(busy)?;
     let Checked { directory, copy, .. } = check(service, id).await?;
-    if service.agent.look(move |core, _| core.mounts_any(&BTreeSet::from([id]))).await? {
+    if service.store.look(move |core, _| core.mounts_any(&BTreeSet::from([id]))).await? {
         let complaint = Complaint::new("in_use", format!("a task is using volume {}", copy.name));
         return Err(ServiceError::conflict(complaint.hint("stop its job first")));
     }
@@ -263,16 +263,16 @@ pub(super) async fn survey(service: &Service) {
 
 /// Runs until the agent stops.
 pub(super) async fn run(service: Service) {
-    let mut changes = service.agent.changes();
+    let mut changes = service.store.changes();
     let forever = async {
         survey(&service).await;
-        let own = service.agent.look(|core, _| core.volume_copies().clone()).await;
+        let own = service.store.look(|core, _| core.volume_copies().clone()).await;
         for (directory, copy) in own.unwrap_or_default() {
             if let Some(_lock) = service.busy_copies.lock(copy.id) {
                 discard_staged(&service, directory).await;
             }
         }
-        while let Ok(is_idle) = service.agent.look(|core, _| core.volume_copies().is_empty()).await
+        while let Ok(is_idle) = service.store.look(|core, _| core.volume_copies().is_empty()).await
         {
             if is_idle && changes.changed().await.is_err() {
                 return;

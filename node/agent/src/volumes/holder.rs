@@ -228,7 +228,7 @@ pub(super) async fn import(
     // The id is not known in advance, so housekeeping is held off until the copy is locked.
     let starting = service.busy_copies.starting.lock().await;
     change(service, VolumeChange::Create { namespace, name, is_import: true }).await?;
-    let found = service.agent.look(find).await?;
+    let found = service.store.look(find).await?;
     let locked = found.and_then(|id| Some((id, service.busy_copies.lock(id)?)));
     let (id, _lock) = locked.ok_or_else(no_copy)?;
     drop(starting);

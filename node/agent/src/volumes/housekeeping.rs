@@ -56,13 +56,13 @@ fn chore(core: &Core, directory: &str, copy: &VolumeCopy) -> Option<Chore> {
 
 /// Runs until the agent stops.
 pub(super) async fn run(service: Service) {
-    let mut changes = service.agent.changes();
+    let mut changes = service.store.changes();
     let due = |core: &Core, _| -> Vec<u64> {
         let all = durable_copies(core).filter(|(name, copy)| chore(core, name, copy).is_some());
         all.map(|(_, copy)| copy.id).collect()
     };
     let forever = async {
-        while let Ok(ids) = service.agent.look(due).await {
+        while let Ok(ids) = service.store.look(due).await {
             let mut pause = INTERVAL;
             for id in &ids {
                 if let Err(error) = perform(&service, *id).await {
@@ -87,7 +87,7 @@ async fn perform(service: &Service, id: u64) -> Result<(), ServiceError> {
         let (directory, copy) = core.volume_copies().iter().find(|(_, it)| it.id == id)?;
         chore(core, directory, copy)
     };
-    match service.agent.look(decide).await? {
+    match service.store.look(decide).await? {
         Some(Chore::Delete(directory)) => {
             let store = service.runtime.volume_store();
             blocking(move || store.remove(&directory))

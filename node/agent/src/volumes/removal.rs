@@ -10,12 +10,12 @@ use std::collections::BTreeSet;
 
 use gossip_core::spec::DEFAULT_NAMESPACE;
 use gossip_core::volume::VolumeCopy;
-use starling_core::Core;
 use starling_core::effect::VolumeChange;
 
 use super::{change, directories};
 use crate::service::Service;
 use crate::service::error::ServiceError;
+use crate::store::Reader;
 use crate::usage::{Item, Usage, confirm};
 
 pub(crate) fn item(copy: &VolumeCopy) -> Item {
@@ -31,12 +31,12 @@ pub(crate) async fn retire(service: &Service, id: u64) -> Result<(), ServiceErro
 
 /// Asks the members that have returned, and reinstates the copies that they use.
 pub(super) async fn settle(service: &Service) -> Result<(), ServiceError> {
-    let pending = |core: &Core, _| {
+    let pending = |reader @ Reader { core, .. }: Reader<'_>| {
         let due = core.volume_copies().values().filter(|copy| !copy.unconfirmed.is_empty());
         let due: Vec<_> = due.take(confirm::ITEMS_MAX).cloned().collect();
-        (!due.is_empty()).then(|| (due, Usage::of(core)))
+        (!due.is_empty()).then(|| (due, Usage::of(reader)))
     };
-    let Some((copies, usage)) = service.agent.look(pending).await? else { return Ok(()) };
+    let Some((copies, usage)) = service.store.read(pending).await? else { return Ok(()) };
     let awaited: BTreeSet<_> = copies.iter().flat_map(|copy| &copy.unconfirmed).copied().collect();
     let items = copies.iter().map(item).collect();
     let answers = confirm::ask(service, &items, |node| awaited.contains(node)).await?;

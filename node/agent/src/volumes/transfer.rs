@@ -103,10 +103,10 @@ fn images(core: &Core, copy: &VolumeCopy) -> Vec<ImageSpec> {
 
 /// Runs this node's moves until the agent stops.
 pub(super) async fn run(service: Service) {
-    let mut changes = service.agent.changes();
+    let mut changes = service.store.changes();
     let (mut failures, mut drained) = (0, BTreeMap::new());
     let forever = async {
-        while let Ok(batch) = service.agent.look(|core, _| next_batch(core)).await {
+        while let Ok(batch) = service.store.look(|core, _| next_batch(core)).await {
             if let Some(batch) = batch {
                 failures = attempt(&service, &batch, failures).await;
                 continue;
@@ -125,7 +125,7 @@ pub(super) async fn run(service: Service) {
 
 /// Starts the next move of a drain. Returns whether any copies are left.
 async fn evacuate(service: &Service, tried: &mut BTreeMap<u64, Instant>) -> bool {
-    let left = service.agent.look(|core, _| core.volumes_to_evacuate()).await.unwrap_or_default();
+    let left = service.store.look(|core, _| core.volumes_to_evacuate()).await.unwrap_or_default();
     tried.retain(|_, at| at.elapsed() < DRAIN_RETRY_AFTER);
     let mut possible = left.iter().filter_map(|(id, to)| Some((*id, (*to)?)));
     if let Some((id, to)) = possible.find(|(id, _)| !tried.contains_key(id)) {
@@ -147,7 +147,7 @@ async fn attempt(service: &Service, batch: &Batch, failures: u32) -> u32 {
     let Err(error) = result else { return 0 };
     let to = batch.to;
     let target = move |core: &Core, _| (core.is_lost(&to), core.state().is_out(&to));
-    let (is_lost, is_out) = service.agent.look(target).await.unwrap_or_default();
+    let (is_lost, is_out) = service.store.look(target).await.unwrap_or_default();
     let failures = if is_lost { 0 } else { failures + 1 };
     let retry = !is_out && failures < FAILURES_MAX;
     tracing::debug!(error, retry, "a volume move failed");
@@ -175,7 +175,7 @@ async fn interrupted(service: &Service, batch: &Batch) -> String {
                 false => (moving.count() < ids.len()).then(|| "the move was changed".to_owned()),
             }
         };
-        if let Ok(Some(why)) = service.agent.look(check).await {
+        if let Ok(Some(why)) = service.store.look(check).await {
             return why;
         }
         sleep(CHECK_INTERVAL).await;
@@ -199,7 +199,7 @@ async fn send(service: &Service, batch: &Batch) -> Result<(), String> {
     change(service, VolumeChange::Freeze(batch.ids())).await.map_err(summary)?;
     loop {
         let ids = batch.ids();
-        match service.agent.look(move |core, _| core.mounts_any(&ids)).await {
+        match service.store.look(move |core, _| core.mounts_any(&ids)).await {
             Ok(false) => break,
             _ => sleep(STOP_INTERVAL).await,
         }
@@ -277,7 +277,7 @@ fn pass_error(error: io::Error) -> String {
 async fn until_lost(service: &Service, node: NodeId) {
     loop {
         sleep(CHECK_INTERVAL).await;
-        if service.agent.look(move |core, _| core.is_lost(&node)).await.unwrap_or(true) {
+        if service.store.look(move |core, _| core.is_lost(&node)).await.unwrap_or(true) {
             return;
         }
     }
@@ -321,7 +321,7 @@ async fn prepare(
         let all = core.volume_copies();
         all.values().all(|it| it.id != id).then(|| unrecorded.directory(all))
     };
-    if let Ok(Some(name)) = service.agent.look(is_new).await
+    if let Ok(Some(name)) = service.store.look(is_new).await
         && blocking(move || store.has_files(&name)).await.map_err(|error| error.to_string())?
     {
         return Err("the target has other files in the volume's directory".to_owned());
@@ -339,7 +339,7 @@ async fn prepare(
         let mut own = core.volume_copies().values();
         own.any(|copy| (copy.id, copy.state, copy.moves) == (id, CopyState::Incoming(from), moves))
     };
-    if !service.agent.look(incoming).await.unwrap_or(false) {
+    if !service.store.look(incoming).await.unwrap_or(false) {
         return Err("the move was cancelled".to_owned());
     }
     Ok((directories::open(service, id).await.map_err(summary)?, lock))

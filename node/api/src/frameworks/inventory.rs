@@ -1,42 +1,14 @@
-//! What the Docker and Kubernetes front ends read of the cluster: jobs with their tasks, and the
-//! documents that those front ends store.
+//! What the Docker and Kubernetes front ends read of the cluster: jobs with their tasks.
 
 use std::net::Ipv4Addr;
 
-use gossip_core::container::{ContainerSpec, Networking};
+use gossip_core::container::ContainerSpec;
 use gossip_core::id::{JobId, NodeId};
-use gossip_core::moment::WallTime;
+
 use gossip_core::slot::Generation;
 use gossip_core::spec::{JobSpec, TaskSpec};
-use serde::{Deserialize, Serialize};
-use serde_json::Value;
+pub use starling_core::view::{EndCause, TaskState};
 use starling_core::view::{JobView, TaskView};
-
-/// A stored document has at most this many bytes of JSON.
-pub const DOCUMENT_BYTES_MAX: usize = 500 * 1024;
-
-/// A replicated JSON value.
-#[derive(Clone, Debug)]
-pub struct Document {
-    pub namespace: String,
-    pub key: String,
-    pub version: u64,
-    pub updated: WallTime,
-    pub value: Value,
-}
-
-/// The Docker document that replaces the networks of a running job.
-#[derive(Clone, Debug, Serialize, Deserialize)]
-pub struct Attachment {
-    pub job: JobId,
-    /// None if it has left all networks.
-    pub networking: Option<Networking>,
-}
-
-impl Attachment {
-    /// What the keys of these documents start with.
-    pub const PREFIX: &str = "attachment/";
-}
 
 /// Whether a job only gives access to the files of the container whose job it continues.
 pub fn is_held(spec: &JobSpec) -> bool {
@@ -67,6 +39,8 @@ pub struct Instance {
     pub view: TaskView,
     pub address: Option<Ipv4Addr>,
     pub is_ready: bool,
+    /// The spec that it runs, if an update has not replaced it yet.
+    pub older: Option<Box<JobSpec>>,
 }
 
 impl Workload {
@@ -91,7 +65,7 @@ impl Workload {
 impl Instance {
     /// Whether it has processes.
     pub fn is_running(&self) -> bool {
-        ["running", "paused", "stopping"].contains(&self.view.state.as_str())
+        self.view.state.is_alive() || self.view.state == TaskState::Stopping
     }
 
     /// Its name for operations on one task.

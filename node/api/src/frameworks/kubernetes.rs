@@ -16,12 +16,11 @@ use std::path::Path;
 
 use gossip_core::id::ContentHash;
 use gossip_core::object_ref::check_object_name;
+pub use gossip_core::spec::UID_LABEL;
 use serde_json::Value;
 
 pub use super::json::{entries, items};
 
-/// The label of a job that holds the uid of its object.
-pub const UID_LABEL: &str = "starling.kubernetes.uid";
 /// The annotation of a pod that names its task.
 pub const TASK_ANNOTATION: &str = "starling/task";
 const MANIFESTS_MAX: usize = 1000;

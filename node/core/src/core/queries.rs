@@ -41,6 +41,11 @@ impl Core {
         self.cluster.state()
     }
 
+    /// What the last input changed in the state.
+    pub fn changed(&self) -> &crate::changes::Changed {
+        &self.changed
+    }
+
     /// The node this is.
     pub fn me(&self) -> NodeId {
         self.cluster.me()

@@ -69,7 +69,9 @@ impl Core {
             // A drain changes which of two replicas stays.
             self.mark_jobs_on(now, &log.node);
         }
+        self.changed.add_steps(self.cluster.state(), log.node, &update);
         let touched = self.cluster.apply(log, update);
+        self.changed.add(self.cluster.state(), &touched);
         if matches!(touched, Touched::Node(..) | Touched::Members { .. }) {
             let jobs: Vec<_> = self.cluster.state().global_jobs().copied().collect();
             self.mark(now, jobs);
@@ -110,13 +112,13 @@ impl Core {
                 let waiting: Vec<_> = self.cluster.state().jobs_of_spec(&hash).copied().collect();
                 self.mark(now, waiting);
             }
-            Touched::Settings => {
+            Touched::Object { is_setting: true, .. } => {
                 // A replica may no longer have to wait for a lost node.
                 let claims = self.cluster.state().all_claims().map(|(_, claim)| claim.slot.job);
                 self.mark(now, claims.collect::<BTreeSet<_>>());
                 self.poke(now);
             }
-            Touched::Nothing => {}
+            Touched::Object { .. } | Touched::Nothing => {}
         }
     }
 

@@ -6,7 +6,7 @@ use gossip_core::id::JobId;
 use gossip_core::slot::SlotId;
 use gossip_core::spec::JobKind;
 
-use super::{Ended, TaskView, View, end_word};
+use super::{Ended, TaskState, TaskView, View};
 use crate::policy::rollout::does_the_same;
 use crate::policy::{dependencies, network, placer, volumes};
 
@@ -92,7 +92,8 @@ impl View<'_> {
                         self.cluster.state().claimants(&slot, &rank.generation).remove(&rank.epoch);
                     view.node = holder.or(Some(rank.node));
                     view.node_name = self.cluster.node_name(&holder.unwrap_or(rank.node));
-                    view.state = end_word(&outcome.end).to_owned();
+                    view.state = TaskState::of_end(&outcome.end);
+                    view.cause = Some((&outcome.end).into());
                     view.detail = outcome.end.to_string();
                     view.exit_code = Some(outcome.end.exit_code());
                     view.since = outcome.at;
@@ -105,7 +106,7 @@ impl View<'_> {
             }
             if open && !settled {
                 let mut view = self.blank_view(spec, &slot);
-                view.state = "pending".to_owned();
+
                 let other = waits_for_other
                     .clone()
                     .or_else(|| network::alone(self.cluster, &slot, &generation));

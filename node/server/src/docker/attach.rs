@@ -7,6 +7,7 @@ use axum::http::{StatusCode, header};
 use axum::response::{IntoResponse as _, Response};
 use futures::StreamExt as _;
 use hyper::upgrade::OnUpgrade;
+use starling_agent::containers::Container;
 use starling_agent::service::sessions::upgraded;
 use starling_api::query::{FollowQuery, LogQuery};
 use starling_api::session::{self, Frame, Opening, PIECE_BYTES, Size};
@@ -16,7 +17,6 @@ use tokio::sync::{mpsc, watch};
 use tokio_util::io::ReaderStream;
 
 use super::console::Console;
-use super::container::Container;
 use super::detach::DetachKeys;
 use super::{Call, Refusal, Reply};
 use crate::streams::{self, LogFormat, produced, records};

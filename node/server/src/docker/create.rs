@@ -5,13 +5,15 @@ pub(super) mod inherit;
 use axum::http::StatusCode;
 use gossip_core::container::{Pull, check_dns_name};
 use gossip_core::object::Kind;
+use gossip_core::spec::CONTAINER_LABEL;
 use gossip_core::spec::JobSpec;
 use serde_json::{Value, json};
+use starling_agent::containers::Container;
 use starling_agent::event_loop::handle::wall_now;
 use starling_api::Ack;
+use starling_api::frameworks::docker::Record;
 use starling_api::query::Named;
 
-use super::container::{self, Container, ID_LABEL, Record};
 use super::translate::{Translation, is_unset};
 use super::{
     Call, Refusal, Reply, created, entries, id_of, lifecycle, networks, no_content, ok, text,
@@ -54,7 +56,7 @@ pub(super) async fn create(call: &Call) -> Reply {
     use_current_fields(&mut config);
     let inherited = inherit::of(call, &mut config, &name).await?;
     let _alone = call.engine.names.lock().await;
-    let others = container::all(call).await?;
+    let others = call.containers().await?;
     check_name(&name, &others)?;
     choose_ports(&mut config, &others);
     if let Some(platform) = call.value("platform") {
@@ -69,7 +71,6 @@ pub(super) async fn create(call: &Call) -> Reply {
         image_volumes,
         config,
         inherited,
-        key: String::new(),
     };
     let (mut spec, warnings) = job(&record, call.namespace(), &others)?;
     call.principal.admit(&mut spec)?;
@@ -77,21 +78,6 @@ pub(super) async fn create(call: &Call) -> Reply {
         .add_document(&call.principal, (Kind::Docker, call.namespace()), &json!(record), Ack::Local)
         .await?;
     let reply = json!({ "Id": record.id, "Warnings": warnings });
-    let (id, name, namespace) =
-        (record.id.clone(), record.name.clone(), call.namespace().to_owned());
-    call.engine.events.container(
-        "create",
-        &Container {
-            id,
-            name,
-            namespace,
-            record: Some(record),
-            job: None,
-            task: None,
-            last: None,
-            has_attachment: false,
-        },
-    );
     lifecycle::sweep(call, others);
     created(reply)
 }
@@ -204,7 +190,7 @@ pub(super) fn job(
         .filter(|it| check_dns_name(it).is_ok())
         .for_each(|name| it.push("network_alias", name.to_owned()));
     let mut spec = it.finish(Some(&record.node))?;
-    spec.labels.insert(ID_LABEL.to_owned(), record.id.clone());
+    spec.labels.insert(CONTAINER_LABEL.to_owned(), record.id.clone());
     if spec.kind == gossip_core::spec::JobKind::Batch {
         let has_policy = spec.tasks_mut().any(|it| it.restart.is_some());
         spec.on_loss = gossip_core::spec::OnLoss::Wait;
@@ -226,8 +212,8 @@ pub(super) fn job(
 /// Changes limits and the restart policy. They belong to the job, so they apply from the next start.
 pub(super) async fn update(call: &Call, it: &Container) -> Reply {
     let _alone = call.engine.names.lock().await;
-    let it = &container::find(call, &it.id).await?;
-    let mut record = it.record.clone().ok_or_else(|| {
+    let it = &call.container(&it.id).await?;
+    let mut record = it.record.as_deref().cloned().ok_or_else(|| {
         Refusal::unsupported("updating the task of a job", "use `starling update`")
     })?;
     let is_limit = |name: &str| {
@@ -246,9 +232,9 @@ pub(super) async fn update(call: &Call, it: &Container) -> Reply {
         }
         record.config["HostConfig"][name] = value.clone();
     }
-    let (mut spec, mut warnings) = job(&record, &it.namespace, &container::all(call).await?)?;
+    let (mut spec, mut warnings) = job(&record, &it.namespace, &call.containers().await?)?;
     call.principal.admit(&mut spec)?;
-    it.store(call, Some(&record)).await?;
+    crate::docker::create::store(it, call, Some(&record)).await?;
     call.engine.events.container("update", it);
     warnings.extend(
         it.is_active()
@@ -259,13 +245,31 @@ pub(super) async fn update(call: &Call, it: &Container) -> Reply {
 
 pub(super) async fn rename(call: &Call, mut it: Container) -> Reply {
     let name = call.value("name").unwrap_or_default().trim_start_matches('/');
-    let record = it.record.clone().ok_or_else(|| {
+    let record = it.record.as_deref().cloned().ok_or_else(|| {
         Refusal::unsupported("renaming the task of a job", "deploy the job under another name")
     })?;
     let _alone = call.engine.names.lock().await;
-    check_name(name, &container::all(call).await?)?;
-    it.store(call, Some(&Record { name: name.to_owned(), ..record })).await?;
+    check_name(name, &call.containers().await?)?;
+    crate::docker::create::store(&it, call, Some(&Record { name: name.to_owned(), ..record }))
+        .await?;
     name.clone_into(&mut it.name);
     call.engine.events.container("rename", &it);
     no_content()
+}
+
+pub(super) async fn store(
+    it: &Container,
+    call: &Call,
+    record: Option<&Record>,
+) -> Result<(), Refusal> {
+    let Some(old) = &it.document else { return Ok(()) };
+    Ok(call
+        .service
+        .put_document(
+            &call.principal,
+            (Kind::Docker, &it.namespace, &old.key),
+            record.map(|it| json!(it)).as_ref(),
+            Ack::Local,
+        )
+        .await?)
 }

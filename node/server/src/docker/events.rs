@@ -1,35 +1,24 @@
-//! `docker events`. Starts, ends and health come from the cluster's events, and creations and
-//! removals from its list of containers. The other actions are those requested on this socket.
+//! `docker events`. Creations, starts, health, exits and removals come from the store. The other
+//! actions are those requested on this socket.
 
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
-use std::sync::{Arc, Mutex, PoisonError};
-use std::time::Duration;
+use std::collections::{BTreeSet, VecDeque};
+use std::sync::{Mutex, PoisonError};
+use std::time::{Duration, UNIX_EPOCH};
 
-use gossip_core::fact::TaskEnd;
-use gossip_core::id::{JobId, NodeId};
-use gossip_core::moment::WallTime;
-use gossip_core::slot::SlotId;
 use serde_json::{Value, json};
-use starling_api::event::{Event, What};
-use tokio::sync::broadcast::{self, error::RecvError};
-use tokio::time::timeout;
+use starling_agent::containers::Container;
+use starling_agent::store::{Step, Transition};
+use tokio::sync::broadcast;
 
-use super::container::{self, Container, ID_LABEL};
 use super::filters::Filters;
-use super::{Call, Reply, json_lines, lifecycle, text};
+use super::{Call, Reply, json_lines, text};
 use crate::streams::{produced, send_line};
 
 const KEPT: usize = 256;
-/// How often a stream looks for containers that were created or removed elsewhere.
-const LIST_INTERVAL: Duration = Duration::from_millis(500);
-
-/// How long a `die` event waits for the journal to record the end.
-const RECORDED_WITHIN: Duration = Duration::from_secs(10);
 
 #[derive(Debug)]
 pub(super) struct Log {
-    /// Each with its container's job, which may be removed before a reader gets to its events.
-    past: Mutex<VecDeque<(Value, Option<JobId>)>>,
+    past: Mutex<VecDeque<Value>>,
     live: broadcast::Sender<Value>,
 }
 
@@ -70,148 +59,45 @@ fn creation(it: &Container) -> Value {
 
 impl Log {
     pub(super) fn container(&self, action: &str, it: &Container) {
-        self.add(
-            event("container", action, actor(it), now_ns()),
-            it.job.as_ref().filter(|it| it.label(ID_LABEL).is_some()).map(|it| it.view.id),
-        );
+        self.add(event("container", action, actor(it), now_ns()));
     }
 
     pub(super) fn other(&self, kind: &str, action: &str, id: &str, name: &str) {
-        self.add(
-            event(kind, action, json!({ "ID": id, "Attributes": { "name": name } }), now_ns()),
-            None,
-        );
+        self.add(event(
+            kind,
+            action,
+            json!({ "ID": id, "Attributes": { "name": name } }),
+            now_ns(),
+        ));
     }
 
-    fn add(&self, event: Value, job: Option<JobId>) {
+    fn add(&self, event: Value) {
         let mut past = self.past.lock().unwrap_or_else(PoisonError::into_inner);
         if past.len() == KEPT {
             past.pop_front();
         }
-        past.push_back((event.clone(), job));
+        past.push_back(event.clone());
         let _no_reader = self.live.send(event);
     }
 }
 
-/// Turns the cluster's events into those of containers that the caller can see.
-struct Mapper {
-    call: Call,
-    known: Vec<Container>,
-    /// The actors of the containers that exist as far as the client has been told, by id.
-    present: BTreeMap<String, Value>,
-    /// The submitted jobs of which no task has been seen to run or end.
-    unstarted: BTreeSet<JobId>,
-}
-
-impl Mapper {
-    /// A creation or a removal is found twice if it was requested on this socket.
-    fn is_news(&mut self, event: &Value) -> bool {
-        let id = text(&event["Actor"]["ID"]);
-        match (text(&event["Type"]), text(&event["Action"])) {
-            ("container", "create") => {
-                self.present.insert(id.to_owned(), event["Actor"].clone()).is_none()
-            }
-            ("container", "destroy") => {
-                self.known.retain(|it| it.id != id);
-                self.present.remove(id).is_some()
-            }
-            _ => true,
+/// `None` if the caller may not see its subject.
+fn of_transition(call: &Call, Transition { at, subject, step }: &Transition) -> Option<Value> {
+    let mut attributes = call.principal.sees(&subject.namespace).then(|| subject.labels.clone())?;
+    attributes["name"] = call.shown(&subject.namespace, &subject.name).into();
+    attributes["image"] = subject.image.as_deref().unwrap_or("<process>").into();
+    let action = match step {
+        Step::Created => "create",
+        Step::Started => "start",
+        Step::Checked(health) => &format!("health_status: {}", health.as_str()),
+        Step::Exited(code) => {
+            attributes["exitCode"] = code.to_string().into();
+            "die"
         }
-    }
-
-    fn creations(&self) -> Vec<Value> {
-        self.known.iter().filter(|it| !self.present.contains_key(&it.id)).map(creation).collect()
-    }
-
-    fn removals(&self) -> Vec<Value> {
-        let known: BTreeSet<&String> = self.known.iter().map(|it| &it.id).collect();
-        let gone = self.present.iter().filter(|it| !known.contains(it.0));
-        gone.map(|it| event("container", "destroy", it.1.clone(), now_ns())).collect()
-    }
-
-    fn find(&self, slot: &SlotId) -> Option<Value> {
-        let is_it = |it: &&Container| {
-            it.job.as_ref().is_some_and(|it| it.lineage.contains(&slot.job))
-                && it.task.as_ref().is_none_or(|it| it.view.slot.index == slot.index)
-        };
-        let past = self.call.engine.events.past.lock().unwrap_or_else(PoisonError::into_inner);
-        self.known.iter().find(is_it).map(actor).or_else(|| {
-            Some(past.iter().rev().find(|it| it.1 == Some(slot.job))?.0["Actor"].clone())
-        })
-    }
-
-    /// Whether this is the end of a program whose start has not reached this node. Gossip carries
-    /// only the newest state of a task, so that happens to short ones.
-    fn skips_start(&mut self, what: &What) -> bool {
-        match what {
-            What::JobSubmitted { job, .. } => _ = self.unstarted.insert(*job),
-            What::JobStopped { job } => _ = self.unstarted.remove(job),
-            What::Running { slot, .. } | What::Checked { slot, .. } => {
-                _ = self.unstarted.remove(&slot.job)
-            }
-            What::Ended { slot, end, .. } | What::Restarting { slot, end, .. } => {
-                return self.unstarted.remove(&slot.job)
-                    && matches!(
-                        end,
-                        TaskEnd::Exited { .. } | TaskEnd::Signalled { .. } | TaskEnd::OutOfMemory
-                    );
-            }
-            _ => {}
-        }
-        false
-    }
-
-    async fn map(&mut self, it: &Event, may_look: bool) -> Vec<Value> {
-        let skips_start = self.skips_start(&it.what);
-        let Some(found) = self.translate(it, may_look).await else { return Vec::new() };
-        if let What::Ended { slot, node, .. } = &it.what
-            && may_look
-        {
-            self.wait_until_recorded(text(&found["id"]), (slot, *node), it.at).await;
-        }
-        let start = skips_start.then(|| {
-            let mut actor = found["Actor"].clone();
-            if let Some(attributes) = actor["Attributes"].as_object_mut() {
-                attributes.remove("exitCode");
-            }
-            event("container", "start", actor, found["timeNano"].as_u64().unwrap_or(0))
-        });
-        start.into_iter().chain([found]).collect()
-    }
-
-    /// A node reports its own task's end before the journal has it. Compose inspects a container
-    /// on `die`, and waits for another `die` if it is still listed as running.
-    async fn wait_until_recorded(&self, id: &str, (slot, node): (&SlotId, NodeId), at: WallTime) {
-        // Listing once per end would be too slow for the many tasks of native jobs.
-        if self.known.iter().any(|it| it.id == id && it.record.is_none()) {
-            return;
-        }
-        let is_recorded = |it: &Container| {
-            it.task.as_ref().map(|it| &it.view).is_none_or(|it| {
-                it.ended || it.slot != *slot || it.node != Some(node) || it.since > at
-            })
-        };
-        let _late = timeout(RECORDED_WITHIN, lifecycle::watch(&self.call, id, is_recorded)).await;
-    }
-
-    async fn translate(&mut self, it: &Event, may_look: bool) -> Option<Value> {
-        let (slot, action, end) = match &it.what {
-            What::Running { slot, .. } => (slot, "start".to_owned(), None),
-            What::Ended { slot, end, .. } | What::Restarting { slot, end, .. } => {
-                (slot, "die".to_owned(), Some(end.exit_code()))
-            }
-            What::Checked { slot, health, .. } => {
-                (slot, format!("health_status: {}", health.state.as_str()), None)
-            }
-            _ => return None,
-        };
-        if may_look && self.find(slot).is_none() {
-            self.known = container::all(&self.call).await.ok()?;
-        }
-        let mut actor = self.find(slot)?;
-        end.into_iter().for_each(|code| actor["Attributes"]["exitCode"] = code.to_string().into());
-        Some(event("container", &action, actor, it.at.0 * 1_000_000 + 999_999))
-    }
+        Step::Removed => "destroy",
+    };
+    let at_ns = at.duration_since(UNIX_EPOCH).ok()?.as_nanos().try_into().ok()?;
+    Some(event("container", action, json!({ "ID": subject.id, "Attributes": attributes }), at_ns))
 }
 
 fn passes(filters: &Filters, event: &Value) -> bool {
@@ -235,80 +121,54 @@ pub(super) fn stream(call: &Call) -> Reply {
     let filters =
         call.filters(&["type", "event", "container", "image", "network", "volume", "label"])?;
     let (since, until) = (call.time("since")?, call.time("until")?);
-    let (past, mut live): (Vec<Arc<Event>>, _) =
-        call.service.follow_task_events(&call.principal)?;
+    let (past, mut live) = call.service.follow_transitions(&call.principal)?;
     let (mut all, mut own): (Vec<Value>, _) = {
         let past = call.engine.events.past.lock().unwrap_or_else(PoisonError::into_inner);
-        (past.iter().map(|it| it.0.clone()).collect(), call.engine.events.live.subscribe())
+        (past.iter().cloned().collect(), call.engine.events.live.subscribe())
     };
-    let mut mapper = Mapper {
-        call: call.clone(),
-        known: Vec::new(),
-        present: BTreeMap::new(),
-        unstarted: BTreeSet::new(),
-    };
-    let (opened, mut changes) = (now_ns(), call.service.changes());
-    json_lines(produced(&call.service, async move |to| {
+    let (call, opened) = (call.clone(), now_ns());
+    json_lines(produced(&call.service.clone(), async move |to| {
         let time = |it: &Value| it["timeNano"].as_u64().unwrap_or(0);
         let is_wanted = |it: &Value| {
             passes(&filters, it)
                 && since.is_none_or(|since| time(it) >= since)
                 && until.is_none_or(|until| time(it) <= until)
         };
-        mapper.known = container::all(&mapper.call).await.ok()?;
-        for event in mapper.creations() {
-            mapper.is_news(&event);
-            if !all.iter().any(|it| it["Action"] == "create" && it["id"] == event["id"]) {
-                all.push(event);
+        if since.is_some() || until.is_some() {
+            all.extend(past.iter().filter_map(|transition| of_transition(&call, transition)));
+            // The history starts with the agent, and is bounded.
+            let created: BTreeSet<_> = all
+                .iter()
+                .filter(|event| event["Action"] == "create")
+                .map(|event| text(&event["id"]).to_owned())
+                .collect();
+            let older = call
+                .containers()
+                .await
+                .ok()?
+                .into_iter()
+                .filter(|container| !created.contains(&container.id));
+            all.extend(
+                older.map(|container| creation(&container)).filter(|event| time(event) < opened),
+            );
+            all.sort_by_key(time);
+            for event in all.iter().filter(|event| is_wanted(event)) {
+                send_line(&to, event).await?;
             }
-        }
-        for event in &past {
-            all.extend(mapper.map(event, false).await);
-        }
-        all.retain(|it| {
-            (since.is_some() || until.is_some() || time(it) >= opened) && is_wanted(it)
-        });
-        all.sort_by_key(time);
-        for event in &all {
-            send_line(&to, event).await?;
         }
         let mut end = std::pin::pin!(tokio::time::sleep(
             until.map_or(Duration::MAX, |it| Duration::from_nanos(it.saturating_sub(now_ns())))
         ));
-        let mut ticks = tokio::time::interval(LIST_INTERVAL);
-        ticks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
         loop {
-            // The cluster's events come first, so that an end is told before the removal.
-            let found: Vec<Value> = tokio::select! {
+            // A client that has missed events is disconnected, and lists again.
+            let event = tokio::select! {
                 biased;
-                event = live.recv() => match event {
-                    Ok(event) => {
-                        let mapped = mapper.map(&event, true).await;
-                        mapper.creations().into_iter().chain(mapped).collect()
-                    }
-                    // A client that has missed events lists again when it reconnects.
-                    Err(RecvError::Lagged(_) | RecvError::Closed) => return None,
-                },
-                event = own.recv() => vec![event.ok()?],
+                transition = live.recv() => of_transition(&call, &*transition.ok()?),
+                event = own.recv() => Some(event.ok()?),
                 () = &mut end => return Some(()),
-                _ = ticks.tick() => {
-                    if !changes.has_changed().ok()? {
-                        continue;
-                    }
-                    changes.mark_unchanged();
-                    let listed = container::all(&mapper.call).await.ok()?;
-                    if !live.is_empty() || !own.is_empty() {
-                        changes.mark_changed();
-                        continue;
-                    }
-                    mapper.known = listed;
-                    [mapper.creations(), mapper.removals()].concat()
-                }
             };
-            for event in found {
-                if mapper.is_news(&event) && is_wanted(&event) {
-                    send_line(&to, &event).await?;
-                }
+            if let Some(event) = event.filter(is_wanted) {
+                send_line(&to, &event).await?;
             }
         }
     }))

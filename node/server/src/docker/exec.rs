@@ -7,12 +7,12 @@ use axum::http::StatusCode;
 use axum::response::IntoResponse as _;
 use hyper::upgrade::OnUpgrade;
 use serde_json::{Value, json};
+use starling_agent::containers::Container;
 use starling_api::session::{self, Frame, Opening, Size};
 use tokio::io::{AsyncWriteExt as _, DuplexStream};
 use tokio::sync::{mpsc, watch};
 
 use super::attach::{self, Input, Output, framed};
-use super::container::Container;
 use super::detach::DetachKeys;
 use super::{Call, Refusal, Reply, created, id_of, ok, text, words};
 use crate::streams;

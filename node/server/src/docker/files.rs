@@ -12,12 +12,13 @@ use gossip_core::container::{MountSpec, NetworkSpec};
 use gossip_core::health::{HealthSpec, HealthTest};
 use gossip_core::id::NodeId;
 use gossip_core::spec::{JobKind, JobSpec, OnLoss, Program, TaskSpec, UpdateSpec};
+use starling_agent::containers::Container;
+use starling_api::frameworks::docker::Record;
 use starling_api::session::Opening;
 use tokio::io::DuplexStream;
 use tokio::sync::OwnedMutexGuard;
 
 use super::console::Console;
-use super::container::{self, Container, Record};
 use super::{Call, Refusal, lifecycle};
 use crate::streams;
 
@@ -36,7 +37,7 @@ impl Access {
     pub(super) async fn to(call: &Call, it: &Container) -> Result<Self, Refusal> {
         let console = call.engine.consoles.of(&it.id);
         let alone = Arc::clone(&console.files).lock_owned().await;
-        let it = container::find(call, &it.id).await?;
+        let it = call.container(&it.id).await?;
         let Some(record) = it.record.as_ref().filter(|_| !it.is_active()) else {
             return Ok(Self { call: call.clone(), task: it.running_task()?, held: None });
         };
@@ -60,8 +61,7 @@ impl Drop for Access {
         };
         self.call.service.tracker().spawn(async move {
             let _locked = (console, alone);
-            let release =
-                async { lifecycle::release(&call, &container::find(&call, &id).await?).await };
+            let release = async { lifecycle::release(&call, &call.container(&id).await?).await };
             if let Err(Refusal(_, why)) = release.await {
                 tracing::debug!(why, id, "the container's next start ends its held job");
             }
@@ -70,7 +70,7 @@ impl Drop for Access {
 }
 
 async fn held_spec(call: &Call, it: &Container, record: &Record) -> Result<JobSpec, Refusal> {
-    let mut next = lifecycle::next_spec(call, it, record, &container::all(call).await?).await;
+    let mut next = lifecycle::next_spec(call, it, record, &call.containers().await?).await;
     // Access to the files needs the right to start the container.
     if let Ok(spec) = &mut next {
         call.principal.admit(spec)?;

@@ -11,7 +11,7 @@ use starling_agent::service::ByteStream;
 use starling_api::image_types::{ImageDetail, ImageItem, ImageView, RemovedImages};
 use starling_api::query::{Named, Prune, PullQuery, RemoveImageQuery, TagQuery};
 
-use super::{Call, Refusal, Reply, container, items, json_lines, ok, text};
+use super::{Call, Refusal, Reply, items, json_lines, ok, text};
 use crate::streams::{produced, records, send_line};
 
 pub(super) async fn dispatch(call: &Call, method: &str, path: &[&str]) -> Option<Reply> {
@@ -336,10 +336,11 @@ fn deleted(removed: &RemovedImages) -> Vec<Value> {
 
 async fn remove(call: &Call, name: String) -> Reply {
     let image = detail(call, &name).await?.image;
-    let is_user = |it: &container::Container| {
+    let is_user = |it: &starling_agent::containers::Container| {
         it.record.as_ref().is_some_and(|it| it.image_id == image.id.to_string())
     };
-    if let Some(user) = container::all(call)
+    if let Some(user) = call
+        .containers()
         .await?
         .into_iter()
         .find(is_user)

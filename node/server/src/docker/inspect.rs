@@ -4,12 +4,13 @@ use gossip_core::container::{ContainerSpec, MountSpec, NetworkSpec, normalize_pa
 use gossip_core::spec::{JobKind, JobSpec, Program, Streams, TaskSpec};
 use gossip_core::volume::mount_name;
 use serde_json::{Map, Value, json};
+use starling_agent::containers::Container;
 use starling_agent::event_loop::handle::wall_now;
 use starling_agent::tasks::storage::anonymous_volume;
+use starling_api::frameworks::inventory::EndCause;
 use starling_api::query::Named;
 use starling_api::times::{age, timestamp};
 
-use super::container::{self, Container};
 use super::translate::is_unset;
 use super::{Call, Reply, create, entries, items, networks, ok, text, words};
 
@@ -20,9 +21,9 @@ pub(super) fn spec(it: &Container) -> Option<JobSpec> {
     let planned = it
         .record
         .as_ref()
-        .filter(|_| !it.is_active() || it.has_attachment)
+        .filter(|_| !it.is_active() || it.attachment.is_some())
         .and_then(|record| create::job(record, &it.namespace, &[]).ok());
-    planned.map(|it| it.0).or_else(|| Some(it.job.as_ref()?.spec.clone()))
+    planned.map(|it| it.0).or_else(|| it.spec().cloned())
 }
 
 pub(super) fn main_task(spec: Option<&JobSpec>) -> Option<&TaskSpec> {
@@ -34,7 +35,7 @@ fn health(it: &Container) -> Option<&'static str> {
 }
 
 pub(super) fn image_id(it: &Container) -> String {
-    let pinned = || Some(format!("sha256:{}", it.job.as_ref()?.main_task()?.run.image()?.id?));
+    let pinned = || Some(format!("sha256:{}", it.main_task()?.run.image()?.id?));
     it.record
         .as_ref()
         .map(|it| it.image_id.clone())
@@ -243,7 +244,7 @@ pub(super) async fn list(call: &Call) -> Reply {
             items(&it["Mounts"]).any(|it| it["Name"] == wanted || it["Destination"] == wanted)
         })
     };
-    let mut all = container::all(call).await?;
+    let mut all = call.service.list_containers(&call.principal, with_ended).await?;
     all.retain(is_wanted);
     ok(summaries(call, &all)
         .await
@@ -279,7 +280,7 @@ fn derived(spec: &JobSpec, task: &TaskSpec) -> Value {
 
 /// Its configuration, without what its image says.
 pub(super) fn settings(it: &Container) -> Value {
-    let of_job = || it.job.as_ref().and_then(|job| Some(derived(&job.spec, job.main_task()?)));
+    let of_job = || Some(derived(it.spec()?, it.main_task()?));
     it.record.as_ref().map(|it| it.config.clone()).or_else(of_job).unwrap_or(json!({}))
 }
 
@@ -367,7 +368,7 @@ pub(super) async fn inspect(call: &Call, it: &Container) -> Reply {
         "Paused": state == "paused",
         "Restarting": state == "restarting",
         "Dead": state == "dead",
-        "OOMKilled": view.is_some_and(|it| it.detail.contains("out of memory")),
+        "OOMKilled": view.is_some_and(|it| it.cause == Some(EndCause::OutOfMemory)),
         "ExitCode": it.exit_code(),
         "Error": "",
         "StartedAt": started.map_or(NEVER.to_owned(), timestamp),

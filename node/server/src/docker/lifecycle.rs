@@ -7,14 +7,16 @@ use axum::response::IntoResponse as _;
 use gossip_core::id::JobId;
 use gossip_core::spec::{JobKind, JobSpec};
 use serde_json::json;
+use starling_agent::containers::Container;
 use starling_agent::event_loop::handle::wall_now;
-use starling_agent::service::pulse::Pulse;
+
 use starling_api::Ack;
+use starling_api::frameworks::docker::Record;
+use starling_api::frameworks::inventory::TaskState;
 use starling_api::query::{Named, RemoveQuery, SignalQuery, StopQuery};
 use starling_api::types::{Launched, Submission};
 use tokio::time::{Instant, timeout};
 
-use super::container::{self, Container, Record};
 use super::networks::attachments;
 use super::{Call, Refusal, Reply, create, json_lines, no_content, ok};
 use crate::streams::{produced, send_line};
@@ -40,16 +42,10 @@ fn whole_job(it: &Container) -> Result<Option<JobId>, Refusal> {
 /// Looks at a container until `is_reached`; none once it is gone.
 pub(super) async fn watch(
     call: &Call,
-    id: &str,
-    mut is_reached: impl FnMut(&Container) -> bool,
+    it: &Container,
+    is_reached: impl FnMut(&Container) -> bool,
 ) -> Result<Option<Container>, Refusal> {
-    let mut pulse = Pulse::new(&call.service);
-    loop {
-        match container::all(call).await?.into_iter().find(|it| it.id == id) {
-            Some(it) if !is_reached(&it) => pulse.next().await?,
-            found => return Ok(found),
-        }
-    }
+    Ok(call.service.watch_container(&call.principal, it, is_reached).await?)
 }
 
 pub(super) async fn start(call: &Call, it: &Container) -> Reply {
@@ -68,15 +64,16 @@ pub(super) async fn start(call: &Call, it: &Container) -> Reply {
         Err(refusal) => Err(refusal),
     };
     if it.config()["HostConfig"]["AutoRemove"] == true {
-        let (call, id) = (call.clone(), it.id.clone());
+        let (call, id, it) = (call.clone(), it.id.clone(), it.clone());
         call.service.tracker().clone().spawn(
             call.service.shutdown().clone().run_until_cancelled_owned(async move {
-                let ended = watch(&call, &id, |it| !it.is_active()).await.ok()??;
+                let ended = watch(&call, &it, |it| !it.is_active()).await.ok()??;
                 let _late = timeout(READ_WITHIN, console.started.closed()).await;
                 let is_same = |it: &Container| {
                     it.job.as_ref().map(|it| it.view.id) == ended.job.as_ref().map(|it| it.view.id)
                 };
-                let now = container::find(&call, &id)
+                let now = call
+                    .container(&id)
                     .await
                     .ok()
                     .filter(|it| is_same(it) && !*console.is_restarting.borrow())?;
@@ -98,7 +95,7 @@ pub(super) async fn release(call: &Call, it: &Container) -> Result<(), Refusal> 
 }
 
 async fn submit_start(call: &Call, it: &Container, is_attached: bool) -> Result<JobId, Refusal> {
-    let all = container::all(call).await?;
+    let all = call.containers().await?;
     // A held job may have been added since the caller looked.
     let it = all
         .iter()
@@ -224,7 +221,7 @@ async fn signal_and_wait(
     let start = |it: &Container| {
         it.task.as_ref().filter(|it| it.is_running()).map(|it| (it.view.tender, it.view.restarts))
     };
-    Ok(timeout(limit, watch(call, &it.id, |now| start(now) != start(it))).await.is_ok())
+    Ok(timeout(limit, watch(call, it, |now| start(now) != start(it))).await.is_ok())
 }
 
 async fn halt(call: &Call, it: &Container) -> Result<(), Refusal> {
@@ -257,7 +254,7 @@ async fn halt(call: &Call, it: &Container) -> Result<(), Refusal> {
 
 /// Stops the job unless it has ended by itself.
 async fn end_job(call: &Call, it: &Container, job: JobId) -> Result<(), Refusal> {
-    if container::find(call, &it.id).await.is_ok_and(|it| it.is_active()) {
+    if call.container(&it.id).await.is_ok_and(|it| it.is_active()) {
         call.service
             .stop_job(&call.principal, StopQuery { wait: true }, job.to_string(), Ack::Local)
             .await?;
@@ -279,7 +276,7 @@ pub(super) async fn restart(call: &Call, it: &Container) -> Reply {
         if it.is_active() {
             halt(call, it).await?;
         }
-        start(call, &container::find(call, &it.id).await?).await
+        start(call, &call.container(&it.id).await?).await
     };
     let restarted = restarted.await;
     console.is_restarting.send_replace(false);
@@ -319,7 +316,7 @@ pub(super) async fn pause(call: &Call, it: &Container, verb: &str) -> Reply {
             SignalQuery::default(),
         )
         .await?;
-    let _late = timeout(KILLED_WITHIN, watch(call, &it.id, |now| now.state() != it.state())).await;
+    let _late = timeout(KILLED_WITHIN, watch(call, it, |now| now.state() != it.state())).await;
     call.engine.events.container(verb, it);
     no_content()
 }
@@ -334,7 +331,10 @@ pub(super) fn wait(call: &Call, it: Container) -> Reply {
     json_lines(produced(&call.service.clone(), async move |to| {
         let job_of = |it: &Container| it.job.as_ref().map(|it| it.view.id);
         let backoff = |it: &Container| {
-            it.task.as_ref().filter(|it| it.view.state == "restarting").map(|it| it.view.restarts)
+            it.task
+                .as_ref()
+                .filter(|it| it.view.state == TaskState::Restarting)
+                .map(|it| it.view.restarts)
         };
         let mut last_code = it.exit_code();
         let is_reached = |now: &Container| {
@@ -345,7 +345,7 @@ pub(super) fn wait(call: &Call, it: Container) -> Reply {
             let will_restart = backoff(now).is_some() && backoff(now) != backoff(&it);
             condition != "removed" && (has_ended || will_restart)
         };
-        let result = match watch(&call, &it.id, is_reached).await {
+        let result = match watch(&call, &it, is_reached).await {
             Ok(Some(_)) => json!({ "StatusCode": last_code }),
             Ok(None) => json!({ "StatusCode": console.exit.borrow().unwrap_or(last_code) }),
             Err(Refusal(_, message)) => {
@@ -374,17 +374,17 @@ async fn remove(call: &Call, it: &Container) -> Result<(), Refusal> {
     {
         let _alone = call.engine.names.lock().await;
         attachments::forget(call, it).await?;
-        it.store(call, None).await?;
+        crate::docker::create::store(it, call, None).await?;
     }
     console.started.send_replace(None);
-    call.engine.events.container("destroy", it);
+
     Ok(())
 }
 
 pub(super) async fn delete(call: &Call, it: &Container) -> Reply {
     let console = call.engine.consoles.of(&it.id);
     let _alone = console.files.lock().await;
-    let it = &container::find(call, &it.id).await?;
+    let it = &call.container(&it.id).await?;
     whole_job(it)?;
     if it.is_active() && !call.flag("force") {
         return Err(Refusal::conflict(format!(
@@ -411,7 +411,8 @@ pub(super) async fn delete(call: &Call, it: &Container) -> Reply {
 /// Removes only containers that were created through this API.
 pub(super) async fn prune(call: &Call) -> Reply {
     let (filters, mut removed) = (call.filters(&["label", "label!"])?, Vec::new());
-    for it in container::all(call)
+    for it in call
+        .containers()
         .await?
         .iter()
         .filter(|it| it.record.is_some() && !it.is_active() && filters.has_labels(&it.labels()))

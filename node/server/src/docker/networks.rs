@@ -9,9 +9,9 @@ use axum::http::StatusCode;
 use gossip_core::container::DEFAULT_NETWORK;
 use serde_json::{Value, json};
 use starling_api::Ack;
+use starling_api::frameworks::docker::user_labels;
 use starling_api::network::CreateNetwork;
 
-use super::container::{self, user_labels};
 use super::translate::{network_name, set_fields};
 use super::{Call, Refusal, Reply, created, entries, id_of, inspect, no_content, ok, text};
 
@@ -154,7 +154,7 @@ async fn inspect(call: &Call, name: &str) -> Reply {
     if call.value("scope").is_some_and(|it| network["Scope"] != it) {
         return Err(Refusal(StatusCode::NOT_FOUND, format!("network {name} not found")));
     }
-    for it in container::all(call).await?.iter().filter(|it| it.is_active()) {
+    for it in call.containers().await?.iter().filter(|it| it.is_active()) {
         if let Some(endpoint) = inspect::connections(call, it).get(text(&network["Name"])) {
             let address = Some(text(&endpoint["IPAddress"]))
                 .filter(|it| !it.is_empty())

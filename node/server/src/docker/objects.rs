@@ -4,7 +4,7 @@ use gossip_core::object::Kind;
 use serde_json::{Value, json};
 use starling_agent::usage::Ignoring;
 use starling_api::Ack;
-use starling_api::frameworks::inventory::Document;
+use starling_api::frameworks::document::{Collection, Document};
 use starling_api::objects::{Base64, CreateObject};
 use starling_api::times::timestamp;
 
@@ -12,11 +12,11 @@ use super::translate::is_unset;
 use super::{Call, Refusal, Reply, created, id_of, no_content, ok, text};
 
 /// The cluster's objects have no labels, so these are documents of their own.
-pub(super) struct Labels(Vec<Document>);
+pub(super) struct Labels(Vec<std::sync::Arc<Document>>);
 
 impl Labels {
     pub(super) async fn read(call: &Call) -> Result<Self, Refusal> {
-        let all = call.service.list_documents(&call.principal, Kind::Docker).await?;
+        let all = call.service.list_documents(&call.principal, Collection::Labels).await?;
         Ok(Self(all.into_iter().filter(|it| it.namespace == call.namespace()).collect()))
     }
 

@@ -4,15 +4,17 @@ mod translate;
 
 use axum::http::StatusCode;
 use axum::response::IntoResponse as _;
+use gossip_core::spec::CONTAINER_LABEL;
 use gossip_core::spec::JobKind;
 use serde_json::{Value, json};
 use starling_api::Ack;
+use starling_api::frameworks::docker::replica_id;
+use starling_api::frameworks::inventory::TaskState;
 use starling_api::frameworks::inventory::{Instance, Workload};
 use starling_api::query::RemoveQuery;
 use starling_api::times::timestamp;
 use starling_api::types::{Change, Submission};
 
-use super::container::ID_LABEL;
 use super::{Call, Refusal, Reply, attach, created, entries, id_of, ok, text};
 
 pub(super) async fn dispatch(call: &Call, method: &str, path: &[&str]) -> Option<Reply> {
@@ -32,7 +34,7 @@ pub(super) async fn dispatch(call: &Call, method: &str, path: &[&str]) -> Option
 async fn all(call: &Call) -> Result<Vec<Workload>, Refusal> {
     let is_service = |it: &gossip_core::spec::JobSpec| {
         (it.kind == JobKind::Service || it.labels.contains_key(translate::SPEC_LABEL))
-            && !it.labels.contains_key(ID_LABEL)
+            && !it.labels.contains_key(CONTAINER_LABEL)
     };
     Ok(call
         .service
@@ -216,26 +218,26 @@ async fn tasks(call: &Call) -> Result<Vec<(Value, Value, bool)>, Refusal> {
     for job in all(call).await? {
         let spec = translate::spec_of(call, &job.spec);
         for it in &job.tasks {
-            let state = match it.view.state.as_str() {
+            let state = match it.view.state {
                 _ if job.spec.kind == JobKind::Batch && is_complete(it) => "complete",
-                "running"
+                TaskState::Running
                     if it.view.health.as_ref().is_some_and(|it| {
                         it.state != gossip_core::health::HealthState::Healthy
                     }) =>
                 {
                     "starting"
                 }
-                "running" | "paused" | "stopping" => "running",
-                "starting" => "preparing",
-                "restarting" | "failed" => "failed",
-                "pending" => "pending",
-                "lost" => "orphaned",
+                TaskState::Running | TaskState::Paused | TaskState::Stopping => "running",
+                TaskState::Starting => "preparing",
+                TaskState::Restarting | TaskState::Failed => "failed",
+                TaskState::Pending => "pending",
+                TaskState::Lost => "orphaned",
                 _ => "shutdown",
             };
             let (since, is_wanted) =
-                (timestamp(it.view.since), !it.view.ended && it.view.state != "stopping");
-            let container =
-                id_of(&format!("{} {} {}", job.origin(), it.view.slot.group, it.view.slot.index));
+                (timestamp(it.view.since), !it.view.ended && it.view.state != TaskState::Stopping);
+            let container = replica_id(job.origin(), &it.view.slot);
+            let older = it.older.as_ref().map(|older| translate::spec_of(call, older));
             let status = json!({
                 "Timestamp": since,
                 "State": state,
@@ -249,7 +251,7 @@ async fn tasks(call: &Call) -> Result<Vec<(Value, Value, bool)>, Refusal> {
                 "CreatedAt": since,
                 "UpdatedAt": since,
                 "Labels": {},
-                "Spec": spec["TaskTemplate"],
+                "Spec": older.as_ref().unwrap_or(&spec)["TaskTemplate"],
                 "ServiceID": job.view.id,
                 // The slots of a job are counted from zero.
                 "Slot": match job.spec.kind {

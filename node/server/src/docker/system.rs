@@ -7,8 +7,7 @@ use starling_api::Description;
 use starling_api::query::NodesQuery;
 
 use super::{
-    ACCEPTED, API_VERSION, Call, Refusal, Reply, container, entries, images, inspect, ok, text,
-    volumes,
+    ACCEPTED, API_VERSION, Call, Refusal, Reply, entries, images, inspect, ok, text, volumes,
 };
 
 /// The release of Docker whose API this follows. Some clients compare it.
@@ -60,7 +59,7 @@ fn version() -> Value {
 }
 
 async fn info(call: &Call) -> Reply {
-    let (status, all) = (call.service.status(&call.principal).await?, container::all(call).await?);
+    let (status, all) = (call.service.status(&call.principal).await?, call.containers().await?);
     let count = |states: &[&str]| all.iter().filter(|it| states.contains(&it.state())).count();
     let images = call.service.list_images(&call.principal).await.map_or(0, |it| it.items.len());
     let swarm = json!({
@@ -125,7 +124,7 @@ async fn swarm(call: &Call) -> Reply {
 
 async fn disk_usage(call: &Call) -> Reply {
     let (images, volumes) = (images::list(call).await?, volumes::all(call, true).await?);
-    let containers: Vec<_> = inspect::summaries(call, &container::all(call).await?).await;
+    let containers: Vec<_> = inspect::summaries(call, &call.containers().await?).await;
     ok(json!({
         "LayersSize": images.iter().filter_map(|it| it["Size"].as_u64()).sum::<u64>(),
         "Images": images,

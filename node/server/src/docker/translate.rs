@@ -10,12 +10,10 @@ use gossip_core::container::{
 use gossip_core::health::{HealthSpec, HealthTest};
 use gossip_core::spec::{JobSpec, Program};
 use serde_json::{Map, Value, json};
+use starling_api::frameworks::docker::SOCKET_LABEL;
 use starling_api::job::{JobRequest, Outside, mounts};
 
 use super::{Refusal, entries, items, text, words};
-
-/// The label with which an admin gives a container more than read access to the Docker socket.
-pub(super) const SOCKET_LABEL: &str = "starling.docker.socket";
 
 /// Fields whose value is that of a `JobRequest` field.
 const SAME: [(&str, &str); 34] = [

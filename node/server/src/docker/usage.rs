@@ -3,9 +3,9 @@
 use std::time::Duration;
 
 use serde_json::{Value, json};
+use starling_agent::containers::Container;
 use starling_api::query::NodesQuery;
 
-use super::container::Container;
 use super::{Call, Reply, items, json_lines, ok};
 use crate::streams::{produced, send_line};
 

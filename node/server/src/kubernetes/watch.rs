@@ -1,4 +1,4 @@
-//! Watches: the differences between successive lists.
+//! Watches: encodes changed objects as events.
 //!
 //! There is no history. A watch can continue only from a list that this agent answered recently;
 //! any other version gets 410, which makes clients list again.
@@ -10,7 +10,7 @@ use std::time::Duration;
 use axum::http::{StatusCode, header};
 use axum::response::IntoResponse as _;
 use serde_json::{Value, json};
-use starling_agent::service::pulse::Pulse;
+use starling_agent::kubernetes::{Delta, ObjectWatch};
 use starling_api::frameworks::kubernetes::{Resource, meta};
 
 use super::{Call, Reply, Status};
@@ -57,7 +57,12 @@ impl Lists {
 }
 
 pub(super) async fn stream(call: Call, resource: Resource, namespace: Option<String>) -> Reply {
-    let first = call.list(resource, namespace.as_deref()).await?;
+    let selector = call.selector()?;
+    let (mut first, watch) = call
+        .service
+        .watch_kubernetes(&call.principal, resource, namespace.as_deref(), selector.name())
+        .await?;
+    first.retain(|object| selector.matches(object));
     let known = match call
         .value("resourceVersion")
         .filter(|it| !["", "0"].contains(it) && !call.flag("sendInitialEvents"))
@@ -76,7 +81,7 @@ pub(super) async fn stream(call: Call, resource: Resource, namespace: Option<Str
         .map_or(Duration::MAX, |it| Duration::from_secs(it.into()));
     let body = produced(&call.service.clone(), async move |to| match known {
         Some(known) => {
-            tokio::time::timeout(limit, follow(&call, (resource, namespace), known, first, &to))
+            tokio::time::timeout(limit, follow(&call, (resource, watch), known, first, &to))
                 .await
                 .ok()
                 .flatten()
@@ -99,17 +104,18 @@ fn by_uid(all: Vec<Value>) -> Known {
 
 async fn follow(
     call: &Call,
-    (resource, namespace): (Resource, Option<String>),
+    (resource, mut watch): (Resource, ObjectWatch),
     mut known: Known,
     first: Vec<Value>,
     to: &Sender,
 ) -> Option<()> {
-    let mut pulse = Pulse::new(&call.service);
+    let selector = call.selector().ok()?;
     let mut bookmark = call.flag("sendInitialEvents").then(|| call.lists.remember(&first));
-    let mut now = by_uid(first);
+    let (mut before, mut now) = (std::mem::take(&mut known), by_uid(first));
     loop {
-        let deleted = known.iter().filter(|it| !now.contains_key(it.0)).map(|it| ("DELETED", it.1));
-        let changed = now.iter().filter_map(|(uid, object)| match known.get(uid) {
+        let deleted =
+            before.iter().filter(|it| !now.contains_key(it.0)).map(|it| ("DELETED", it.1));
+        let changed = now.iter().filter_map(|(uid, object)| match before.get(uid) {
             None => Some(("ADDED", object)),
             Some(old) => (meta(old, "resourceVersion") != meta(object, "resourceVersion"))
                 .then_some(("MODIFIED", object)),
@@ -147,10 +153,10 @@ async fn follow(
             )
             .await?;
         }
-        pulse.next().await.ok()?;
-        known = std::mem::replace(
-            &mut now,
-            by_uid(call.list(resource, namespace.as_deref()).await.ok()?),
-        );
+        known.extend(now);
+        let Delta { replaced, mut objects } = watch.next().await.ok()?;
+        objects.retain(|object| selector.matches(object));
+        before = replaced.iter().filter_map(|uid| known.remove_entry(uid)).collect();
+        now = by_uid(objects);
     }
 }

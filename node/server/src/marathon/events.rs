@@ -9,6 +9,7 @@ use axum::response::{IntoResponse, Response};
 use futures::{StreamExt as _, stream};
 use serde_json::{Value, json};
 use starling_agent::event_loop::handle::wall_now;
+use starling_agent::store::{Changes, Watch};
 
 use super::Call;
 use super::view::{self, AppView, Snapshot};
@@ -17,15 +18,13 @@ use crate::listen::tcp::Ends;
 /// Changes within this time are merged.
 const LOOK_EVERY: Duration = Duration::from_millis(100);
 
-pub(super) fn stream(call: Call, first: Snapshot, ends: Ends) -> Response {
+pub(super) fn stream(call: Call, (first, watch): (Snapshot, Watch), ends: Ends) -> Response {
     let wanted: Vec<_> = call.values("event_type").map(str::to_owned).collect();
-    let (mut changes, stop) = (call.service.changes(), call.service.shutdown().clone());
-    changes.mark_changed();
-    let later = stream::unfold((call, first, changes), async |(call, before, mut changes)| {
+    let stop = call.service.shutdown().clone();
+    let later = stream::unfold((call, first, watch), async |(call, mut known, mut watch)| {
         tokio::time::sleep(LOOK_EVERY).await;
-        changes.changed().await.ok()?;
-        let now = call.snapshot().await.ok()?;
-        Some((stream::iter(between(&before, &now)), (call, now, changes)))
+        let events = update(&call, &mut known, watch.next().await.ok()?).await?;
+        Some((stream::iter(events), (call, known, watch)))
     });
     let attached = ("event_stream_attached", json!({ "remoteAddress": ends.peer.ip() }));
     let all = stream::iter([attached]).chain(later.flatten());
@@ -39,6 +38,29 @@ pub(super) fn stream(call: Call, first: Snapshot, ends: Ends) -> Response {
     Sse::new(all.take_until(stop.cancelled_owned()))
         .keep_alive(KeepAlive::default())
         .into_response()
+}
+
+/// Reads the apps that changed into `known`, and returns their events.
+async fn update(
+    call: &Call,
+    known: &mut Snapshot,
+    changes: Changes,
+) -> Option<Vec<(&'static str, Value)>> {
+    let is_changed = |app: &AppView| changes.has_lagged || changes.jobs.contains(&app.app.job);
+    let before = Snapshot {
+        apps: known.apps.extract_if(.., |_, app| is_changed(app)).collect(),
+        agents: known.agents.clone(),
+    };
+    if changes.has_lagged || !changes.nodes.is_empty() {
+        known.agents = call.service.list_agents(&call.principal).await.ok()?;
+    }
+    let now = Snapshot {
+        apps: call.apps((!changes.has_lagged).then_some(changes.jobs)).await.ok()?,
+        agents: known.agents.clone(),
+    };
+    let events = between(&before, &now);
+    known.apps.extend(now.apps);
+    Some(events)
 }
 
 fn between(before: &Snapshot, now: &Snapshot) -> Vec<(&'static str, Value)> {

@@ -12,6 +12,7 @@ use gossip_core::slot::Generation;
 use gossip_core::spec::JobSpec;
 use serde_json::{Value, json};
 use starling_api::frameworks::AgentInfo;
+use starling_api::frameworks::inventory::TaskState;
 use starling_api::frameworks::marathon::{self, App, Replica, groups};
 
 use super::Refusal;
@@ -137,7 +138,10 @@ impl AppView {
 
     /// The replicas that have a process or are about to.
     pub(super) fn launched(&self) -> impl Iterator<Item = &Replica> {
-        self.app.tasks.iter().filter(|it| !["pending", "restarting"].contains(&it.state.as_str()))
+        self.app
+            .tasks
+            .iter()
+            .filter(|it| !matches!(it.state, TaskState::Pending | TaskState::Restarting))
     }
 }
 
@@ -148,10 +152,10 @@ impl Snapshot {
 
     pub(super) fn task(&self, app: &AppView, it: &Replica) -> Value {
         let agent = self.agents.iter().find(|agent| Some(agent.id) == it.node);
-        let state = match it.state.as_str() {
+        let state = match it.state {
             _ if agent.is_some_and(|it| it.is_lost) => "TASK_UNREACHABLE",
-            "running" | "paused" => "TASK_RUNNING",
-            "stopping" => "TASK_KILLING",
+            TaskState::Running | TaskState::Paused => "TASK_RUNNING",
+            TaskState::Stopping => "TASK_KILLING",
             _ => "TASK_STAGING",
         };
         let chosen = it

@@ -64,7 +64,7 @@ pub(super) async fn ps(
             task.task,
             service.unwrap_or_default(),
             task.node_name,
-            task.state,
+            task.state.to_string(),
             health.unwrap_or_default(),
             task.detail,
         ]);

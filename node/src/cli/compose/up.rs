@@ -15,7 +15,7 @@ use starling_api::job::listed::Pair;
 use starling_api::job::{variable, variables};
 use starling_api::objects::ObjectView;
 use starling_api::types::{Complaint, Launched};
-use starling_core::view::{JobState, JobView, Listing, TaskView};
+use starling_core::view::{JobState, JobView, Listing, TaskState, TaskView};
 use tokio::time::Instant;
 
 use super::local::{self, Builds};
@@ -410,7 +410,7 @@ impl Rollout {
         {
             return Err(failed(reason));
         }
-        let pending = tasks.iter().find(|it| it.state == "pending");
+        let pending = tasks.iter().find(|it| it.state == TaskState::Pending);
         let is_reached = match progress(&view, &tasks, condition).map_err(failed)? {
             false if self.deadline.is_some_and(|it| Instant::now() > it) => {
                 return Err(failed("the time to wait is over".to_owned()));
@@ -489,12 +489,12 @@ fn progress(job: &JobView, tasks: &[TaskView], condition: Condition) -> Result<b
         }
         (_, Condition::Completed) => Ok(false),
         (_, Condition::Started) => {
-            Ok(tasks.iter().all(|it| !["pending", "starting"].contains(&it.state.as_str())))
+            Ok(tasks.iter().all(|it| !matches!(it.state, TaskState::Pending | TaskState::Starting)))
         }
         (_, Condition::Healthy) => {
             let is_well = |it: &TaskView| {
                 !it.older
-                    && it.state == "running"
+                    && it.state == TaskState::Running
                     && health(it).is_none_or(|it| it == HealthState::Healthy)
             };
             Ok(job.updating.is_none() && tasks.iter().all(is_well))

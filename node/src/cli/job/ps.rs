@@ -8,7 +8,7 @@ use gossip_core::spec::JobKind;
 use starling_agent::tasks::words::HINT;
 use starling_api::text::segment;
 use starling_api::times::age;
-use starling_core::view::{JobState, JobView, Listing, TaskView};
+use starling_core::view::{JobState, JobView, Listing, TaskState, TaskView};
 
 use crate::cli::errors::Failed;
 use crate::cli::output::table::Table;
@@ -86,12 +86,12 @@ fn ends(list: &Listing<TaskView>) -> Vec<String> {
     let told = |task: &TaskView| {
         let (name, job, times) = (&task.task, &task.job_name, task.restarts);
         let what = task.detail.split(HINT).next().unwrap_or_default();
-        match task.state.as_str() {
-            "lost" => {
+        match task.state {
+            TaskState::Lost => {
                 Some(format!("{name} was lost: {}", what.strip_prefix("lost: ").unwrap_or(what)))
             }
-            "running" if !what.is_empty() => Some(format!("{name} is not ready: {what}")),
-            "restarting" if times > 1 => Some(format!(
+            TaskState::Running if !what.is_empty() => Some(format!("{name} is not ready: {what}")),
+            TaskState::Restarting if times > 1 => Some(format!(
                 "{name} ended {times} times, last: {what}; starling logs {job}, starling why {job}"
             )),
             _ => None,

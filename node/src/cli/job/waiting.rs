@@ -4,6 +4,7 @@
 use std::time::Duration;
 
 use starling_api::types::Why;
+use starling_core::view::TaskState;
 use tokio::time::{Instant, sleep_until};
 
 use crate::client::Client;
@@ -71,7 +72,8 @@ impl Waiting {
 
 /// What keeps it from being offered to any node.
 fn held(why: &Why) -> Option<String> {
-    let waits = why.tasks.iter().find(|task| task.state == "pending" && !task.detail.is_empty());
+    let waits =
+        why.tasks.iter().find(|task| task.state == TaskState::Pending && !task.detail.is_empty());
     waits.map(|task| task.detail.clone())
 }
 

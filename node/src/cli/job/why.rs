@@ -8,7 +8,7 @@ use gossip_core::round::{Bid, Round};
 use gossip_core::spec::PRIORITY;
 use starling_api::times;
 use starling_api::types::{Placed, Why};
-use starling_core::view::TaskView;
+use starling_core::view::{TaskState, TaskView};
 
 use crate::cli::errors::Failed;
 use crate::cli::job::advice;
@@ -90,25 +90,25 @@ fn tasks(why: &Why) -> Table {
         task.health.as_ref().filter(|health| health.state == HealthState::Unhealthy).cloned()
     };
     // A slot that is listed for an earlier attempt also shows its current task.
-    let ended = why.tasks.iter().filter(|task| task.ended && task.state != "succeeded");
+    let ended = why.tasks.iter().filter(|task| task.ended && task.state != TaskState::Succeeded);
     let retried: BTreeSet<_> = ended.map(|task| &task.slot).collect();
     let odd = why.tasks.iter().filter(|task| {
-        let is_ailing = task.state == "running" && !task.detail.is_empty();
+        let is_ailing = task.state == TaskState::Running && !task.detail.is_empty();
         is_ailing
             || retried.contains(&task.slot)
             || ill(task).is_some()
-            || !matches!(task.state.as_str(), "running" | "paused" | "succeeded")
+            || !(task.state.is_alive() || task.state == TaskState::Succeeded)
     });
     for task in odd {
         let mut state = state_word(task);
-        let detail = match (task.detail.as_str(), task.state.as_str(), &task.fetching) {
+        let detail = match (task.detail.as_str(), task.state, &task.fetching) {
             (_, _, Some(fetching)) => {
-                state = task.state.clone();
+                state = task.state.to_string();
                 let from = fetching.from.join(", ");
                 let from = if from.is_empty() { from } else { format!(" from {from}") };
                 format!("{fetching}{from}")
             }
-            ("", "pending", None) => "not placed yet".to_owned(),
+            ("", TaskState::Pending, None) => "not placed yet".to_owned(),
             (detail, _, None) => match ill(&task).filter(|_| detail.is_empty()) {
                 Some(health) if health.output.is_empty() => "its check failed".to_owned(),
                 Some(health) => format!("its check failed: {}", health.output),

@@ -173,7 +173,7 @@ async fn sample(tasks: &[String], client: &mut Client) -> Result<Sample, Failed>
 
 async fn running(client: &mut Client) -> Result<Vec<String>, Failed> {
     let listing: Listing<TaskView> = client.get("/v1/tasks").await?.parse()?;
-    let alive = |task: &TaskView| matches!(task.state.as_str(), "running" | "paused");
+    let alive = |task: &TaskView| task.state.is_alive();
     Ok(listing.items.into_iter().filter(alive).map(|it| it.task).collect())
 }
 

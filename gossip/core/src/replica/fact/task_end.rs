@@ -55,7 +55,22 @@ impl TaskEnd {
         Self::GivenBack { reason, rescheduled: false }
     }
 
-    /// Whether it is such an end.
+    /// Of a task whose init container failed. Released agents reject new variants, so the reason
+    /// holds the name.
+    pub fn of_init_container(name: &str, code: i32) -> Self {
+        Self::NotStarted {
+            code,
+            reason: format!("the init container {name} exited with code {code}"),
+        }
+    }
+
+    /// Reverses [`Self::of_init_container`].
+    pub fn failed_init_container(&self) -> Option<&str> {
+        let Self::NotStarted { reason, .. } = self else { return None };
+        Some(reason.strip_prefix("the init container ")?.split_once(" exited")?.0)
+    }
+
+    /// Whether its node took the task and did not start it.
     pub fn is_unstarted(&self) -> bool {
         matches!(self, Self::GivenBack { rescheduled: false, .. })
     }

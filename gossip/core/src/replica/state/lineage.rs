@@ -26,6 +26,11 @@ impl State {
         all
     }
 
+    /// The jobs with this [`document_id`](crate::spec::JobSpec::document_id), including removed ones.
+    pub fn jobs_owned_by(&self, id: &str) -> impl Iterator<Item = &JobId> + use<'_> {
+        self.index.owned_by(id)
+    }
+
     /// The id of the job that continues this one. Every node derives the same id, so two
     /// concurrent starts create one job.
     pub fn successor(job: &JobId) -> JobId {

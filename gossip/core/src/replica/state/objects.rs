@@ -41,14 +41,14 @@ fn replace<T: PartialEq>(all: &mut BTreeMap<ObjectId, T>, id: ObjectId, new: Opt
 
 impl State {
     pub(super) fn update_object(&mut self, id: ObjectId, update: ObjectUpdate) -> Touched {
+        if let ObjectUpdate::Body(_, body) = &update {
+            self.index.add_object(&body.object, id);
+        }
         let object = self.objects.entry(id).or_default();
         object.apply(update);
         // Between a change and its body the object has no version. The last one stays in effect.
         let is_between = object.heads().next().is_none();
-        match !is_between && self.settings.update(id, object) {
-            true => Touched::Settings,
-            false => Touched::Nothing,
-        }
+        Touched::Object { id, is_setting: !is_between && self.settings.update(id, object) }
     }
 
     /// One object, which may be deleted.
@@ -61,6 +61,11 @@ impl State {
         self.objects.values()
     }
 
+    /// The objects of one kind, including deleted ones.
+    pub fn objects_of(&self, kind: Kind) -> impl Iterator<Item = &Object> {
+        self.index.objects(kind).filter_map(|id| self.objects.get(id))
+    }
+
     /// The current value of an unencrypted object.
     pub fn value<T: DeserializeOwned>(&self, name: &ObjectName) -> Option<T> {
         self.object(&name.id())?.current()?.1.value()
@@ -71,8 +76,7 @@ impl State {
         &self,
         kind: Kind,
     ) -> impl Iterator<Item = (&ObjectName, T)> {
-        let bodies = self.objects().filter_map(|object| Some(object.current()?.1));
-        let bodies = bodies.filter(move |body| body.object.kind == kind.as_str());
+        let bodies = self.objects_of(kind).filter_map(|object| Some(object.current()?.1));
         bodies.filter_map(|body| Some((&body.object, body.value()?)))
     }
 

@@ -8,7 +8,7 @@ use starling_core::effect::Input;
 use tokio::sync::oneshot;
 
 use super::Running;
-use crate::event_loop::handle::{How, Question};
+use crate::store::{How, Question};
 
 /// How many inputs are taken in a row before effects are performed.
 const INPUTS_AT_ONCE: usize = 64;

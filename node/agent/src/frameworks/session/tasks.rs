@@ -123,7 +123,7 @@ impl Session {
             let tasks = found.into_iter().filter(|it| it.task.kind != FrameworkTaskKind::Executor);
             tasks.map(|it| (it.task.id, (it.node, it.status))).collect()
         };
-        self.service.agent.look(look).await.map_err(|_gone| End::Told(None))
+        self.service.store.look(look).await.map_err(|_gone| End::Told(None))
     }
 
     /// Notes the tasks of earlier subscriptions, so that the loss of a node that never answers this
@@ -257,7 +257,7 @@ impl Session {
         });
         let Some(namespace) = namespace else { return Ok(None) };
         let look = move |core: &Core, _| core.state().quota(&namespace).copied();
-        self.service.agent.look(look).await.map_err(|_gone| End::Told(None))
+        self.service.store.look(look).await.map_err(|_gone| End::Told(None))
     }
 
     /// Reports the launches that the caller may not make or that cannot work, and returns the rest.

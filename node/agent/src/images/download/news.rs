@@ -72,7 +72,7 @@ pub(super) async fn follow(
             }
             Err(PeerError::Status(404)) => (News::Nothing, PAUSE_FAILED),
             Err(_unreachable) => {
-                let lost = service.agent.look(move |core, _| core.is_lost(&node)).await;
+                let lost = service.store.look(move |core, _| core.is_lost(&node)).await;
                 let news = if lost.unwrap_or(true) { News::Lost } else { News::Silent };
                 (news, PAUSE_FAILED)
             }

@@ -10,10 +10,10 @@ use starling_api::image_types::{HeldImages, ImagePlace, ImageView};
 use starling_api::text::segment;
 
 use crate::event_loop::chain;
-use crate::event_loop::handle::Gone;
 use crate::images::in_store;
 use crate::peer;
 use crate::service::Service;
+use crate::store::Gone;
 
 /// The largest list of one member: some ten thousand layers.
 const LIST_BYTES_MAX: usize = 16 << 20;
@@ -42,7 +42,7 @@ pub(super) async fn take(
     whom: Whom,
     meant: Option<&str>,
 ) -> Result<Census, Gone> {
-    let nodes = service.agent.look(|core, now| core.node_views(now.moment)).await?;
+    let nodes = service.store.look(|core, now| core.node_views(now.moment)).await?;
     let query = meant.map_or(String::new(), |text| format!("?name={}", segment(text)));
     let path = format!("/v1/local/images{query}");
     let path = path.as_str();

@@ -34,7 +34,7 @@ impl Targets {
                 .hint("use a value such as linux/arm64");
             return Err(ServiceError::new(ErrorKind::Malformed, complaint));
         }
-        let nodes = service.agent.look(|core, now| core.node_views(now.moment)).await?;
+        let nodes = service.store.look(|core, now| core.node_views(now.moment)).await?;
         let platforms = nodes.into_iter().filter_map(|node| node.details?.platform);
         Ok(Self { platform, members: platforms.filter_map(|it| architecture_of(&it)).collect() })
     }

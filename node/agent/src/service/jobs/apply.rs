@@ -170,7 +170,7 @@ impl Service {
             let (_, old) = core.state().spec_of(&job)?;
             old.has_anonymous_volumes().then(|| (job, old.owner.clone()))
         };
-        match self.agent.look(with_data).await? {
+        match self.store.look(with_data).await? {
             Some((job, owner)) => {
                 self.continue_job(principal, job, JobSpec { owner, ..spec }, ack).await
             }
@@ -223,7 +223,7 @@ impl Service {
             principal.admit(&mut spec)?;
             let reference = format!("{}/{}", spec.namespace, spec.name);
             let mut known = match find::job_until(self, &reference, deadline).await {
-                Ok(job) => self.agent.look(move |core, _| job_detail(core, job)).await?,
+                Ok(job) => self.store.look(move |core, _| job_detail(core, job)).await?,
                 Err(error) if error.kind() == ErrorKind::NotFound => None,
                 Err(error) => {
                     let report = JobReport::failed(spec.reference(), error.complaint());
@@ -241,7 +241,7 @@ impl Service {
                         .filter_map(|it| core.state().object(&it.id())?.current())
                         .any(|(_, it)| it.at > since)
                 };
-                if recreate.replaces(&spec, known, self.agent.look(is_stale).await?, dry_run) {
+                if recreate.replaces(&spec, known, self.store.look(is_stale).await?, dry_run) {
                     running = known.view.state.is_live().then_some(known.view.id);
                     known.view.state = JobState::Stopped;
                 }

@@ -34,7 +34,7 @@ impl Service {
                 .collect();
             Listing { items, as_of: wall_now(), view: core.freshness(now.moment) }
         };
-        Ok(self.agent.look(look).await?)
+        Ok(self.store.look(look).await?)
     }
 }
 

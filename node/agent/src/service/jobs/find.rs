@@ -136,7 +136,7 @@ pub(crate) async fn job(
         let all = [current].into_iter().chain(running.iter().filter_map(|hash| state.spec(hash)));
         Some(all.cloned().collect::<Vec<_>>())
     };
-    let specs = service.agent.look(specs).await?;
+    let specs = service.store.look(specs).await?;
     let specs = specs.filter(|all| all.iter().all(|spec| principal.sees(&spec.namespace)));
     for spec in specs.ok_or_else(|| ServiceError::no_such_job(text))? {
         if role > Role::Viewer {
@@ -157,11 +157,11 @@ pub(crate) async fn job_until(
     text: &str,
     patience: tokio::time::Instant,
 ) -> Result<JobId, ServiceError> {
-    let mut changes = service.agent.changes();
+    let mut changes = service.store.changes();
     loop {
         changes.mark_unchanged();
         let reference = text.to_owned();
-        let found = service.agent.look(move |core, _| search(core, &reference)).await?;
+        let found = service.store.look(move |core, _| search(core, &reference)).await?;
         // Another member may have acknowledged it a moment ago.
         let unheard = matches!(found, Found::None | Found::Elsewhere(_));
         if !unheard || tokio::time::timeout_at(patience, changes.changed()).await.is_err() {
@@ -181,7 +181,7 @@ pub(crate) async fn reference(
     };
     let job = job(service, caller, name).await?;
     let asked = part.clone();
-    match service.agent.look(move |core, _| asked.lacking(core, &job)).await? {
+    match service.store.look(move |core, _| asked.lacking(core, &job)).await? {
         None => Ok(Reference { job, part: Some(part) }),
         Some(why) => {
             let complaint = Complaint::new("no_such_task", format!("there is no task {text:?}"))

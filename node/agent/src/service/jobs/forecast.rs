@@ -23,10 +23,10 @@ use starling_core::promise::Promise;
 use starling_core::view::{NodeView, Question};
 
 use super::{bad, check, take};
-use crate::event_loop::handle::Gone;
 use crate::peer;
 use crate::service::error::{ServiceError, refusal};
 use crate::service::{Principal, Service};
+use crate::store::Gone;
 
 impl Service {
     /// `POST /v1/plan`.
@@ -74,7 +74,7 @@ pub(crate) async fn predict(
     let job = old.unwrap_or_else(|| JobId::new(rand::random()));
     let wanted = with_image_volumes(service, spec.clone()).await;
     let (vetted, before, nodes) = service
-        .agent
+        .store
         .look(move |core, now| {
             let before = core.state().spec_of(&job).map(|(_, spec)| spec.clone());
             (core.vetted(&job, &wanted), before, core.node_views(now.moment))
@@ -179,7 +179,7 @@ async fn add_places(
         let places = core.forecast(now.moment, &question, answers);
         places.into_iter().map(|(node, count)| (node, core.node_name(&node), count)).collect()
     };
-    let places: Vec<(NodeId, String, u32)> = service.agent.look(seen).await?;
+    let places: Vec<(NodeId, String, u32)> = service.store.look(seen).await?;
     let placed: u32 = places.iter().map(|(.., count)| count).sum();
     forecast.open = forecast.open.saturating_add(more.saturating_sub(placed));
     for (node, name, count) in places {
@@ -216,7 +216,7 @@ async fn estimate(
 }
 
 async fn own(service: &Service, question: Question) -> Result<Answer, Gone> {
-    service.agent.look(move |core, now| core.estimate(now.moment, &question)).await
+    service.store.look(move |core, now| core.estimate(now.moment, &question)).await
 }
 
 /// `POST /v1/local/estimate`.

@@ -84,7 +84,7 @@ pub(super) async fn check(
             continue;
         }
         let (stays, group) = (before.keeps_files() && group.keeps_files(), group.clone());
-        let nodes = service.agent.look(move |core, _| candidates(core, job, &group, stays)).await?;
+        let nodes = service.store.look(move |core, _| candidates(core, job, &group, stays)).await?;
         let paths = &paths;
         let answers = nodes.iter().map(|(node, name)| async move {
             let path = tokio::time::timeout(ANSWER_WITHIN, lacking(service, *node, paths)).await;

@@ -17,8 +17,9 @@ use tokio::time::{Instant, timeout_at};
 
 use super::{accepted, find, take, view};
 use crate::service::error::{ErrorKind, ServiceError};
-use crate::service::pulse::Pulse;
 use crate::service::{Completion, Principal, Service};
+use crate::store::Interest;
+use crate::store::pulse::Pulse;
 
 /// How long tasks may take to end beyond their stop timeout.
 const STOP_MARGIN: Duration = Duration::from_secs(30);
@@ -49,7 +50,7 @@ impl Service {
         if wait {
             wait_until_stopped(self, job).await?;
             let tasks =
-                self.agent.look(move |core, _| core.task_views(&job, Ended::Hidden)).await?;
+                self.store.look(move |core, _| core.task_views(&job, Ended::Hidden)).await?;
             let nodes: BTreeSet<_> =
                 tasks.iter().filter(|it| it.node.is_some()).map(|it| &it.node_name).collect();
             accepted.notices.extend(nodes.iter().map(|node| {
@@ -85,7 +86,7 @@ impl Service {
             ))
         };
         let (job, spec, is_over) =
-            self.agent.look(latest).await?.ok_or_else(|| ServiceError::no_such_job(&text))?;
+            self.store.look(latest).await?.ok_or_else(|| ServiceError::no_such_job(&text))?;
         let name = spec.reference();
         if !is_over {
             let notices = vec![format!("{name} is already started")];
@@ -123,7 +124,7 @@ impl Service {
     ) -> Result<(Completion, Accepted), ServiceError> {
         principal.check_spec(&spec)?;
         let (name, origin) =
-            (spec.reference(), self.agent.look(move |core, _| core.state().origin(&job)).await?);
+            (spec.reference(), self.store.look(move |core, _| core.state().origin(&job)).await?);
         wait_until_stopped(self, job).await?;
         take(&mut spec, None);
         spec.tasks_mut().for_each(|task| task.attached = false);
@@ -132,7 +133,7 @@ impl Service {
         let spec = crate::objects::versions::pin(self, spec).await?;
         let job = gossip_core::state::State::successor(&job);
         let reply = self
-            .agent
+            .store
             .ask(Ask::SubmitOnce { job, spec: Box::new(spec), nowhere_else: false }, ack)
             .await?;
         let accepted = accepted(self, reply, name).await?;
@@ -148,10 +149,10 @@ impl Service {
     ) -> Result<Launched, ServiceError> {
         principal.authorize(Role::Viewer, "wait_for_launch")?;
         let job = find::job(self, (principal, Role::Viewer), &text).await?;
-        let (began, mut pulse) = (Instant::now(), Pulse::new(self));
+        let (began, mut pulse) = (Instant::now(), Pulse::new(self.store.watch(Interest::Job(job))));
         loop {
             pulse.turn().await;
-            let state = self.agent.look(move |core, _| launched(core, &job)).await?;
+            let state = self.store.look(move |core, _| launched(core, &job)).await?;
             let limit = match state {
                 Launched::Pending => PLACED_WITHIN,
                 Launched::Starting { .. } => STARTED_WITHIN,
@@ -179,7 +180,7 @@ impl Service {
                 .filter(|it| core.state().job(it).is_some_and(|it| !it.removed))
                 .collect::<Vec<_>>()
         };
-        for earlier in self.agent.look(continued).await? {
+        for earlier in self.store.look(continued).await? {
             let _accepted = change(self, earlier, Ask::Remove(earlier), Ack::Local).await?;
         }
         let (status, mut accepted) = change(self, job, Ask::Remove(job), ack).await?;
@@ -205,7 +206,7 @@ async fn wait_until_stopped(service: &Service, job: JobId) -> Result<(), Service
     let grace = move |core: &Core, _| {
         core.state().spec_of(&job)?.1.groups.iter().map(GroupSpec::grace_ms).max()
     };
-    let grace = Duration::from_millis(service.agent.look(grace).await?.unwrap_or(0));
+    let grace = Duration::from_millis(service.store.look(grace).await?.unwrap_or(0));
     let Some(node) = left(service, job, grace + STOP_MARGIN).await?.pop_first() else {
         return Ok(());
     };
@@ -252,7 +253,7 @@ async fn left(
     limit: Duration,
 ) -> Result<BTreeSet<String>, ServiceError> {
     let deadline = Instant::now() + limit;
-    let mut pulse = Pulse::new(service);
+    let mut pulse = Pulse::new(service.store.watch(Interest::Job(job)));
     loop {
         pulse.turn().await;
         let having = move |core: &Core, _| {
@@ -260,7 +261,7 @@ async fn left(
             let held = views.filter(|task| task.node.is_some_and(|node| !core.is_lost(&node)));
             held.map(|task| task.node_name).collect::<BTreeSet<_>>()
         };
-        let left = service.agent.look(having).await?;
+        let left = service.store.look(having).await?;
         if left.is_empty() {
             return Ok(left);
         }
@@ -278,6 +279,6 @@ async fn change(
     ack: Ack,
 ) -> Result<(Completion, Accepted), ServiceError> {
     let name = view(service, job).await?.reference();
-    let reply = service.agent.ask(ask, ack).await?;
+    let reply = service.store.ask(ask, ack).await?;
     accepted(service, reply, name).await.map(|accepted| (Completion::Accepted, accepted))
 }

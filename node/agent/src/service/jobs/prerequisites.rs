@@ -3,6 +3,7 @@
 use gossip_core::object::Kind;
 use gossip_core::spec::{JobSpec, PROJECT_LABEL};
 use starling_api::file::resources::{NeededVolume, Prerequisites, ProfileNeeds};
+use starling_api::frameworks::document::Collection;
 
 use starling_api::types::Complaint;
 use starling_api::volumes::{CreateVolume, VolumesQuery};
@@ -62,7 +63,7 @@ impl Service {
     ) -> Result<(), ServiceError> {
         let value = (!needs.is_empty()).then(|| serde_json::json!(needs));
         let ProfileNeeds { namespace, project, .. } = &needs;
-        let all = self.list_documents(principal, Kind::Project).await?;
+        let all = self.list_documents(principal, Collection::Projects).await?;
         let stored = all.iter().find(|it| it.namespace == *namespace && it.key == *project);
         if stored.map(|document| &document.value) == value.as_ref() {
             return Ok(());

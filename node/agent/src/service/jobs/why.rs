@@ -29,7 +29,7 @@ impl Service {
     ) -> Result<Why, ServiceError> {
         principal.authorize(Role::Viewer, "explain_job")?;
         let job = find::job(self, (principal, Role::Viewer), &text).await?;
-        let seen = self.agent.look(move |core, now| {
+        let seen = self.store.look(move |core, now| {
             Some((known_here(core, now.moment, &job)?, core.node_views(now.moment)))
         });
         let (mut why, mut others) = seen.await?.ok_or_else(|| ServiceError::no_such_job(&text))?;

@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use gossip_core::id::{JobId, NodeId};
 use starling_api::types::LogItem;
-use starling_core::view::{Ended, JobState, TaskView};
+use starling_core::view::{Ended, JobState, TaskState, TaskView};
 use tokio::sync::Semaphore;
 use tokio::task::JoinSet;
 use tokio::time::Instant;
@@ -20,9 +20,10 @@ use super::starting::Starting;
 use super::{Left, Lines, Source, starts};
 use crate::peer::relay::{self, Passed};
 use crate::service::jobs::find::Part;
-use crate::service::pulse::Pulse;
-use crate::service::spot::{self, Which};
+use crate::service::spot::Which;
 use crate::service::{Service, jobs};
+use crate::store::Interest;
+use crate::store::pulse::Pulse;
 use crate::tasks::words::HINT;
 
 /// How many running tasks of other members one follower reads at once.
@@ -116,7 +117,7 @@ impl Follower {
     async fn tasks(&self) -> Option<Vec<TaskView>> {
         let job = self.job;
         let views =
-            self.service.agent.look(move |core, _| core.task_views(&job, Ended::Shown)).await;
+            self.service.store.look(move |core, _| core.task_views(&job, Ended::Shown)).await;
         let mut tasks = views.ok()?;
         tasks.retain(|task| self.part.as_ref().is_none_or(|part| part.means(task)));
         // What ran before comes before.
@@ -135,8 +136,8 @@ impl Follower {
         if self.tail.is_some() {
             // The last lines of a task are those of the last copy that ran.
             let has_run = |task: &&TaskView| match task.ended {
-                true => task.state != "given back",
-                false => spot::is_alive(&task.state) || task.state == "restarting",
+                true => task.state != TaskState::GivenBack,
+                false => task.state.is_alive() || task.state == TaskState::Restarting,
             };
             let last: BTreeMap<_, _> =
                 tasks.iter().filter(has_run).map(|task| (task.slot.clone(), task.epoch)).collect();
@@ -161,7 +162,7 @@ impl Follower {
 
     /// Until the job is over and everything was sent.
     async fn follow(&mut self) -> Result<(), Left> {
-        let mut pulse = Pulse::new(&self.service);
+        let mut pulse = Pulse::new(self.service.store.watch(Interest::Job(self.job)));
         loop {
             pulse.turn().await;
             let Some(tasks) = self.tasks().await else { return Ok(()) };
@@ -208,7 +209,7 @@ impl Follower {
     async fn read_new(&mut self, tasks: &[TaskView]) -> Result<(), Left> {
         for task in tasks {
             let Some(place) = place(task) else { continue };
-            let begun = task.ended || spot::is_alive(&task.state) || task.state == "restarting";
+            let begun = task.ended || task.state.is_alive() || task.state == TaskState::Restarting;
             let passed = match self.progress.get(&place) {
                 _ if !begun => continue,
                 None => Passed::default(),
@@ -282,7 +283,7 @@ impl Follower {
 
     /// A task that is started again and again without a word would look like one that runs.
     async fn tell_restarts(&mut self, tasks: &[TaskView]) -> Result<(), Left> {
-        for task in tasks.iter().filter(|task| task.state == "restarting") {
+        for task in tasks.iter().filter(|task| task.state == TaskState::Restarting) {
             let Some(place) = place(task) else { continue };
             let before = self.restarts.insert(place, task.restarts).unwrap_or(0);
             if before < task.restarts {
@@ -312,7 +313,7 @@ impl Follower {
     }
 
     async fn is_done(&self, tasks: &[TaskView]) -> Option<LogItem> {
-        let is_lost = |task: &TaskView| !task.ended && task.state == "lost";
+        let is_lost = |task: &TaskView| !task.ended && task.state == TaskState::Lost;
         let unread =
             |task: &TaskView| task.ended && place(task).is_some_and(|at| !self.is_read(&at));
         if tasks.iter().any(|task| (!task.ended && !is_lost(task)) || unread(task)) {

@@ -9,7 +9,7 @@ use std::time::Duration;
 use gossip_core::id::NodeId;
 use starling_api::types::LogItem;
 use starling_core::fetch::Fetching;
-use starling_core::view::TaskView;
+use starling_core::view::{TaskState, TaskView};
 use tokio::time::Instant;
 
 use super::{Left, Lines};
@@ -39,7 +39,8 @@ impl Starting {
 
     /// Tells what is new of those that start.
     pub(crate) async fn tell(&mut self, tasks: &[TaskView]) -> Result<(), Left> {
-        let is_starting = |task: &&TaskView| task.state == "starting" && task.node.is_some();
+        let is_starting =
+            |task: &&TaskView| task.state == TaskState::Starting && task.node.is_some();
         let mut starting: Vec<TaskView> =
             tasks.iter().filter(is_starting).take(TASKS_MAX).cloned().collect();
         if starting.is_empty() {

@@ -76,7 +76,7 @@ struct Starts<'a> {
 
 impl Starts<'_> {
     async fn send(&self, follow: bool) -> Result<(), Stopped> {
-        let mut changes = self.service.agent.changes();
+        let mut changes = self.service.store.changes();
         let mut next = 0;
         // Asked first: of one that is over no start comes that is not in the plan.
         let is_over = self.held().await.is_none();
@@ -251,6 +251,6 @@ impl Starts<'_> {
             let mut all = core.state().all_outcomes().map(|(_, it)| it);
             all.find(|it| it.epoch.tender == tender && it.slot.index == index).cloned()
         };
-        self.service.agent.look(look).await.ok().flatten()
+        self.service.store.look(look).await.ok().flatten()
     }
 }

@@ -40,6 +40,12 @@ impl Selector {
         Ok(Self(all))
     }
 
+    /// The only name that it matches, if it asks for one.
+    pub fn name(&self) -> Option<&str> {
+        let term = self.0.iter().find(|term| term.path == "/metadata/name" && !term.is_negated)?;
+        if let [only] = term.values.as_deref()? { Some(only) } else { None }
+    }
+
     pub fn matches(&self, object: &Value) -> bool {
         self.0.iter().all(|term| {
             let value = object.pointer(&term.path).and_then(Value::as_str);

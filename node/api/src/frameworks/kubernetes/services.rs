@@ -101,36 +101,63 @@ pub(super) fn complete(object: &mut Value, old: Option<&Value>) -> Result<(), Ba
     Ok(())
 }
 
-/// Whether a Service leads to the pods of a job.
-pub fn selects(service: &Value, job: &JobSpec) -> bool {
-    let mut selector = entries(&service["spec"]["selector"]).peekable();
-    job.namespace == meta(service, "namespace")
-        && job.labels.contains_key(UID_LABEL)
-        && selector.peek().is_some()
-        && selector.all(|(key, value)| job.labels.get(key).is_some_and(|it| value == it))
+/// What the cluster network needs of a Service.
+#[derive(Clone, Debug)]
+pub struct Endpoint {
+    /// An RFC 3339 time. The older of two Services gets a port that both ask for.
+    pub created: String,
+    pub is_headless: bool,
+    namespace: String,
+    selector: BTreeMap<String, String>,
+    /// Each with the name of its target, if that is no number.
+    ports: Vec<(Port, Option<String>)>,
 }
 
-/// `labels` are those of a job that it selects. They resolve the names of target ports.
-pub fn ports(service: &Value, labels: Option<&BTreeMap<String, String>>) -> Vec<Port> {
-    let kind = &service["spec"]["type"];
-    let port = |it: &Value| {
-        let (port, named) = (number(&it["port"])?, || {
-            labels?.get(&format!("{PORT_LABEL}{}", it["targetPort"].as_str()?))?.parse().ok()
-        });
-        let published = number(&it["nodePort"])
-            .filter(|_| kind != "ClusterIP")
-            .into_iter()
-            .chain((kind == "LoadBalancer").then_some(port))
-            .collect();
-        Some(Port {
-            name: it["name"].as_str().map(str::to_owned),
-            port,
-            target: number(&it["targetPort"]).or_else(named).unwrap_or(port),
-            udp: it["protocol"] == "UDP",
-            published,
-        })
-    };
-    items(&service["spec"]["ports"]).filter_map(port).collect()
+impl Endpoint {
+    pub fn of(service: &Value) -> Self {
+        let (spec, text) = (&service["spec"], |value: &Value| value.as_str().map(str::to_owned));
+        let port = |given: &Value| {
+            let port = number(&given["port"])?;
+            let node_port = number(&given["nodePort"]).filter(|_| spec["type"] != "ClusterIP");
+            let published = node_port
+                .into_iter()
+                .chain((spec["type"] == "LoadBalancer").then_some(port))
+                .collect();
+            let (target, udp) =
+                (number(&given["targetPort"]).unwrap_or(port), given["protocol"] == "UDP");
+            Some((
+                Port { name: text(&given["name"]), port, target, udp, published },
+                text(&given["targetPort"]),
+            ))
+        };
+        Self {
+            created: meta(service, "creationTimestamp").to_owned(),
+            is_headless: spec["clusterIP"] == "None",
+            namespace: meta(service, "namespace").to_owned(),
+            selector: entries(&spec["selector"])
+                .filter_map(|(key, value)| Some((key.clone(), text(value)?)))
+                .collect(),
+            ports: items(&spec["ports"]).filter_map(port).collect(),
+        }
+    }
+
+    /// Whether it leads to the pods of a job.
+    pub fn selects(&self, job: &JobSpec) -> bool {
+        job.namespace == self.namespace
+            && job.labels.contains_key(UID_LABEL)
+            && !self.selector.is_empty()
+            && self.selector.iter().all(|(key, value)| job.labels.get(key) == Some(value))
+    }
+
+    /// `labels` are those of a job that it selects. They resolve the names of target ports.
+    pub fn ports(&self, labels: Option<&BTreeMap<String, String>>) -> Vec<Port> {
+        let named = |name: &String| labels?.get(&format!("{PORT_LABEL}{name}"))?.parse().ok();
+        let resolve = |(port, target): &(Port, Option<String>)| Port {
+            target: target.as_ref().and_then(named).unwrap_or(port.target),
+            ..port.clone()
+        };
+        self.ports.iter().map(resolve).collect()
+    }
 }
 
 /// A rule of an Ingress.

@@ -1,16 +1,18 @@
 //! Derives the objects that clients see from the stored ones and the state of their jobs.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
 use gossip_core::id::ContentHash;
 use gossip_core::moment::WallTime;
 use serde_json::{Value, json};
 use starling_core::view::volume_views::VolumeView;
-use starling_core::view::{JobState, NodeView, TaskView};
+use starling_core::view::{EndCause, JobState, NodeView, TaskState, TaskView};
 
 use super::workloads::{JOB_NAME_LABEL, template, translate};
-use super::{Resource, TASK_ANNOTATION, UID_LABEL, entries, items, meta, services, uid_of};
-use crate::frameworks::inventory::{Document, Instance, Workload};
+use super::{Resource, TASK_ANNOTATION, entries, items, meta, services, uid_of};
+use crate::frameworks::document::Document;
+use crate::frameworks::inventory::{Instance, Workload};
 use crate::network::ServiceView;
 use crate::times::timestamp;
 
@@ -20,8 +22,11 @@ pub const VERSION_UNIT: u64 = 1_000_000_000;
 /// One node's view of the cluster. A list needs only the parts that its resource depends on.
 #[derive(Debug, Default)]
 pub struct Snapshot {
-    pub documents: Vec<Document>,
-    pub workloads: Vec<Workload>,
+    pub documents: Vec<Arc<Document>>,
+    /// By the uid of their object, oldest first.
+    pub workloads: BTreeMap<String, Vec<Workload>>,
+    /// The ConfigMaps, Secrets and claims that workloads may refer to.
+    pub dependencies: Vec<Arc<Document>>,
     pub nodes: Vec<NodeView>,
     pub volumes: Vec<VolumeView>,
     pub services: Vec<ServiceView>,
@@ -30,9 +35,13 @@ pub struct Snapshot {
 impl Snapshot {
     /// The stored objects of one resource. Of two with one name, the newer counts.
     pub fn stored(&self, resource: Resource) -> impl Iterator<Item = &Document> {
-        let mut all: Vec<_> =
-            self.documents.iter().filter(|it| it.value["kind"] == resource.names().kind).collect();
-        all.sort_by_key(|it| it.updated);
+        let mut all: Vec<_> = self
+            .documents
+            .iter()
+            .map(Arc::as_ref)
+            .filter(|it| it.resource() == Some(resource))
+            .collect();
+        all.sort_by_key(|it| (it.updated, &it.key));
         all.into_iter()
             .map(|it| ((&it.namespace, meta(&it.value, "name")), it))
             .collect::<BTreeMap<_, _>>()
@@ -40,15 +49,16 @@ impl Snapshot {
     }
 
     pub fn in_namespace(&self, namespace: &str) -> Vec<&Value> {
-        self.documents.iter().filter(|it| it.namespace == namespace).map(|it| &it.value).collect()
+        self.dependencies
+            .iter()
+            .filter(|it| it.namespace == namespace)
+            .map(|it| &it.value)
+            .collect()
     }
 
     /// The jobs of an object, oldest first. A CronJob has its schedule and its runs.
     pub fn jobs_of<'a>(&'a self, object: &'a Value) -> impl Iterator<Item = &'a Workload> {
-        self.workloads.iter().filter(|it| {
-            it.label(UID_LABEL) == Some(meta(object, "uid"))
-                && it.spec.namespace == meta(object, "namespace")
-        })
+        self.workloads.get(meta(object, "uid")).into_iter().flatten()
     }
 
     pub fn job_of<'a>(&'a self, object: &'a Value) -> Option<&'a Workload> {
@@ -106,9 +116,10 @@ impl Snapshot {
     /// The EndpointSlice of a Service.
     fn endpoints(&self, document: &Document, pods: &[Value]) -> Value {
         let (service, name) = (&document.value, meta(&document.value, "name"));
-        let job = self.workloads.iter().find(|it| services::selects(service, &it.spec));
+        let wanted = services::Endpoint::of(service);
+        let job = self.workloads.values().flatten().find(|job| wanted.selects(&job.spec));
         let port = |it: services::Port| json!({ "name": it.name.unwrap_or_default(), "port": it.target, "protocol": if it.udp { "UDP" } else { "TCP" } });
-        let ports = services::ports(service, job.map(|it| &it.spec.labels)).into_iter().map(port);
+        let ports = wanted.ports(job.map(|it| &it.spec.labels)).into_iter().map(port);
         let is_selected = |pod: &&Value| {
             let mut selector = entries(&service["spec"]["selector"]);
             job.is_some()
@@ -193,7 +204,7 @@ impl Snapshot {
                         job.zip(task),
                         &if job.is_none() { no_job() } else { String::new() },
                     ),
-                    document.version,
+                    document.version.counter,
                 );
             }
             (Resource::Deployment | Resource::DaemonSet, Some(job)) => {
@@ -256,7 +267,7 @@ impl Snapshot {
             (Resource::Namespace, _) => json!({ "phase": "Active" }),
             _ => Value::Null,
         };
-        versioned(with(object, status), document.version)
+        versioned(with(object, status), document.version.counter)
     }
 }
 
@@ -356,20 +367,28 @@ fn pod(mut object: Value, placed: Option<(&Workload, &Instance)>, why: &str) -> 
                     },
                 })
             };
-            match (view.state.as_str(), view.exit_code.filter(|_| view.ended)) {
-                ("lost", _) if job.spec.reruns == Some(0) => ("Failed", ended(137, "NodeLost")),
-                ("lost", None) => ("Unknown", waiting("NodeLost", &view.detail)),
+            match (view.state, view.exit_code.filter(|_| view.ended)) {
+                (TaskState::Lost, _) if job.spec.reruns == Some(0) => {
+                    ("Failed", ended(137, "NodeLost"))
+                }
+                (TaskState::Lost, None) => ("Unknown", waiting("NodeLost", &view.detail)),
                 (_, Some(0)) => ("Succeeded", ended(0, "Completed")),
                 (_, Some(code)) => (
                     "Failed",
                     ended(
                         code,
-                        if view.detail.contains("out of memory") { "OOMKilled" } else { "Error" },
+                        if view.cause == Some(EndCause::OutOfMemory) {
+                            "OOMKilled"
+                        } else {
+                            "Error"
+                        },
                     ),
                 ),
-                ("pending", _) => ("Pending", waiting("Pending", &view.detail)),
-                ("starting", _) => ("Pending", waiting("ContainerCreating", &view.detail)),
-                ("restarting", _) => ("Running", waiting("CrashLoopBackOff", &view.detail)),
+                (TaskState::Pending, _) => ("Pending", waiting("Pending", &view.detail)),
+                (TaskState::Starting, _) => ("Pending", waiting("ContainerCreating", &view.detail)),
+                (TaskState::Restarting, _) => {
+                    ("Running", waiting("CrashLoopBackOff", &view.detail))
+                }
                 _ => ("Running", json!({ "running": { "startedAt": timestamp(view.since) } })),
             }
         }
@@ -444,20 +463,19 @@ fn placement(task: &Instance) -> String {
     }
 }
 
-/// The position of the init container that kept the task from starting. Only its detail names it.
+/// The position of the init container that kept the task from starting.
 fn failed_init(pod: &Value, task: &TaskView) -> Option<usize> {
-    let (name, _) = task.detail.split_once("the init container ")?.1.split_once(" exited")?;
-    items(&pod["spec"]["initContainers"]).position(|it| it["name"] == name)
+    let EndCause::InitContainerFailed { container } = task.cause.as_ref()? else { return None };
+    items(&pod["spec"]["initContainers"]).position(|init| init["name"] == *container)
 }
 
 fn rollout(object: &Value, job: &Workload) -> Value {
     // As in Kubernetes, replicas that a scale-down is ending do not count.
     let is_kept = |it: &&Instance| job.spec.global || it.view.slot.index <= job.view.wanted;
     let live = || {
-        job.tasks
-            .iter()
-            .filter(is_kept)
-            .filter(|it| !it.view.ended && it.view.node.is_some() && it.view.state != "lost")
+        job.tasks.iter().filter(is_kept).filter(|it| {
+            !it.view.ended && it.view.node.is_some() && it.view.state != TaskState::Lost
+        })
     };
     let (all, updated, ready) = (
         live().count(),

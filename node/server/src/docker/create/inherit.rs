@@ -4,19 +4,12 @@
 
 use axum::http::StatusCode;
 use gossip_core::container::MountSpec;
-use serde::{Deserialize, Serialize};
 use serde_json::Value;
+use starling_agent::containers::Container;
+use starling_api::frameworks::docker::Inherited;
 
-use crate::docker::container::{self, Container};
 use crate::docker::translate::{link, network_name};
 use crate::docker::{Call, Refusal, entries, images, inspect, text, words};
-
-#[derive(Clone, Debug, Default, Serialize, Deserialize)]
-pub(in crate::docker) struct Inherited {
-    /// Each as `NAME=VALUE`.
-    pub(in crate::docker) env: Vec<String>,
-    pub(in crate::docker) mounts: Vec<MountSpec>,
-}
 
 pub(in crate::docker) async fn of(
     call: &Call,
@@ -26,7 +19,7 @@ pub(in crate::docker) async fn of(
     let (mut inherited, mut links) = (Inherited::default(), Vec::new());
     for given in words(&config["HostConfig"]["Links"]) {
         let (target, alias) = link(&given);
-        let other = container::find(call, target).await?;
+        let other = call.container(target).await?;
         links.push(format!("{}:{alias}", other.name));
         // As under Docker, links on other networks give only the name.
         if network_name(text(&config["HostConfig"]["NetworkMode"])) == "bridge" {
@@ -91,7 +84,7 @@ async fn mounts(call: &Call, given: &str) -> Result<Vec<MountSpec>, Refusal> {
         Some((name, mode @ ("ro" | "rw"))) => (name, mode == "ro"),
         Some(_) => return Err(Refusal::bad(format!("invalid mode in {given}; use ro or rw"))),
     };
-    let other = container::find(call, name).await?;
+    let other = call.container(name).await?;
     let spec = inspect::spec(&other);
     let own = inspect::main_task(spec.as_ref()).and_then(|it| it.run.container());
     let own = own.ok_or_else(|| Refusal::bad(format!("{name} is not a container")))?;
@@ -124,14 +117,4 @@ async fn mounts(call: &Call, given: &str) -> Result<Vec<MountSpec>, Refusal> {
         }
     }
     Ok(all)
-}
-
-impl Inherited {
-    /// Replaces the fields of a configuration that this was derived from.
-    pub(in crate::docker) fn apply(&self, config: &mut Value) {
-        config.pointer_mut("/HostConfig/VolumesFrom").map(Value::take);
-        if !self.env.is_empty() {
-            config["Env"] = [self.env.clone(), words(&config["Env"])].concat().into();
-        }
-    }
 }

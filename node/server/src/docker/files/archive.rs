@@ -6,12 +6,12 @@ use axum::http::{StatusCode, header};
 use axum::response::IntoResponse as _;
 use futures::StreamExt as _;
 use serde_json::{Value, json};
+use starling_agent::containers::Container;
 use starling_agent::service::ByteStream;
 use starling_api::session::{self, Frame, Opening, PIECE_BYTES};
 use tokio::io::AsyncRead;
 
 use super::Access;
-use crate::docker::container::{self, Container};
 use crate::docker::{Call, Refusal, Reply};
 use crate::streams::produced;
 
@@ -106,8 +106,7 @@ pub(in crate::docker) async fn get(call: &Call, it: &Container) -> Reply {
 }
 
 pub(in crate::docker) async fn put(call: &Call, name: &str, mut archive: ByteStream) -> Reply {
-    let (path, access) =
-        (path(call)?, Access::to(call, &container::find(call, name).await?).await?);
+    let (path, access) = (path(call)?, Access::to(call, &call.container(name).await?).await?);
     let (mut from, mut to) = tokio::io::split(access.open(Opening::CopyIn { path }).await?);
     let send = async {
         while let Some(bytes) = archive.next().await {

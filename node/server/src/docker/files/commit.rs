@@ -5,6 +5,7 @@ use std::io;
 use axum::http::StatusCode;
 use futures::StreamExt as _;
 use serde_json::{Value, json};
+use starling_agent::containers::Container;
 use starling_api::image_types::ImageItem;
 use starling_api::image_types::config::merge;
 use starling_api::query::SignalQuery;
@@ -12,7 +13,6 @@ use starling_api::session::Opening;
 
 use super::Access;
 use super::archive::next;
-use crate::docker::container::{self, Container};
 use crate::docker::translate::is_unset;
 use crate::docker::{Call, Refusal, Reply, created, images, inspect, items, ok, words};
 use crate::streams::records;
@@ -37,7 +37,7 @@ pub(in crate::docker) async fn diff(call: &Call, it: &Container) -> Reply {
 
 pub(in crate::docker) async fn commit(call: &Call) -> Reply {
     let name = call.value("container").ok_or_else(|| Refusal::bad("container is required"))?;
-    let it = container::find(call, name).await?;
+    let it = call.container(name).await?;
     let base = inspect::image_id(&it);
     let config = config(call, &it, &base).await?;
     let access = Access::to(call, &it).await?;

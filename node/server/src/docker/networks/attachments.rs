@@ -5,15 +5,16 @@ use axum::response::IntoResponse as _;
 use gossip_core::container::NetworkSpec;
 use gossip_core::object::Kind;
 use serde_json::{Map, Value, json};
+use starling_agent::containers::Container;
 use starling_api::Ack;
-use starling_api::frameworks::inventory::Attachment;
+use starling_api::frameworks::docker::Attachment;
+use starling_api::frameworks::docker::Record;
 
-use crate::docker::container::{self, Container, Record};
 use crate::docker::translate::{link, network_name};
 use crate::docker::{Call, Refusal, Reply, create, networks, no_content, text, words};
 
 fn record(it: &Container) -> Result<Record, Refusal> {
-    it.record.clone().ok_or_else(|| {
+    it.record.as_deref().cloned().ok_or_else(|| {
         Refusal::unsupported("changing the networks of a job's task", "update its service")
     })
 }
@@ -33,7 +34,7 @@ fn endpoints(config: &Value) -> Map<String, Value> {
 pub(in crate::docker) async fn connect(call: &Call, name: &str, joins: bool) -> Reply {
     let (body, name) = (call.json()?, networks::reference(call, name).await?);
     let _alone = call.engine.names.lock().await;
-    let it = container::find(call, text(&body["Container"])).await?;
+    let it = call.container(text(&body["Container"])).await?;
     let mut record = record(&it)?;
     let mut all = endpoints(&record.config);
     let was_connected = match joins {
@@ -67,7 +68,7 @@ pub(in crate::docker) async fn connect(call: &Call, name: &str, joins: bool) -> 
 /// `docker rm --link NAME/ALIAS`.
 pub(in crate::docker) async fn unlink(call: &Call, it: &Container, alias: &str) -> Reply {
     let _alone = call.engine.names.lock().await;
-    let it = &container::find(call, &it.id).await?;
+    let it = &call.container(&it.id).await?;
     let mut record = record(it)?;
     let mut links = words(&record.config["HostConfig"]["Links"]);
     if links.extract_if(.., |it| link(it).1 == alias).count() == 0 {
@@ -104,11 +105,11 @@ async fn apply(call: &Call, it: &Container, record: &Record) -> Result<(), Refus
         }
         store(call, it, Some(&json!(Attachment { job: job.view.id, networking: wanted }))).await?;
     }
-    it.store(call, Some(record)).await
+    crate::docker::create::store(it, call, Some(record)).await
 }
 
 async fn store(call: &Call, it: &Container, value: Option<&Value>) -> Result<(), Refusal> {
-    let Some(record) = &it.record else { return Ok(()) };
+    let Some(record) = &it.document else { return Ok(()) };
     let key = format!("{}{}", Attachment::PREFIX, record.key);
     Ok(call
         .service
@@ -118,5 +119,5 @@ async fn store(call: &Call, it: &Container, value: Option<&Value>) -> Result<(),
 
 /// Deletes what [`apply`] stored for a container that is being removed.
 pub(in crate::docker) async fn forget(call: &Call, it: &Container) -> Result<(), Refusal> {
-    if it.has_attachment { store(call, it, None).await } else { Ok(()) }
+    if it.attachment.is_some() { store(call, it, None).await } else { Ok(()) }
 }

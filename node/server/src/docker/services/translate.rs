@@ -3,8 +3,8 @@
 use gossip_core::container::ImageSpec;
 use gossip_core::spec::{JobKind, JobSpec, Streams};
 use serde_json::{Value, json};
+use starling_api::frameworks::docker::user_labels;
 
-use crate::docker::container::user_labels;
 use crate::docker::translate::{Translation, capitalize, set_fields};
 use crate::docker::{Call, Refusal, entries, items, networks, text, words};
 

@@ -235,7 +235,7 @@ fn who_would_have_to_fetch_the_image_takes_the_slot_only_if_nobody_has_it() {
     cluster.run(500);
     assert_eq!(cluster.places(), [(holder, 1)], "where its image was fetched");
     let views = cluster.cores[0].task_views(&job(), Ended::Hidden);
-    assert!(views.len() == 1 && views[0].state == "running", "{views:?}");
+    assert!(views.len() == 1 && views[0].state == crate::view::TaskState::Running, "{views:?}");
 }
 
 #[test]

@@ -50,7 +50,7 @@ fn who_shares_a_network_starts_anew_with_it_and_leaves_with_it() {
     cluster.run(1000);
     let restarts = |cluster: &Cluster, id: u8| {
         let views = cluster.cores[0].task_views(&JobId::new([id; 16]), crate::view::Ended::Hidden);
-        (views[0].restarts, views[0].state.clone())
+        (views[0].restarts, views[0].state.to_string())
     };
     let (at, id) = cluster
         .tasks

@@ -1,0 +1,174 @@
+//! Reads Kubernetes objects with their status, from only the documents and jobs that they depend on.
+
+use std::sync::Arc;
+
+use serde_json::Value;
+use starling_api::access::Role;
+use starling_api::frameworks::document::{Collection, Document, Name};
+use starling_api::frameworks::kubernetes::status::Snapshot;
+use starling_api::frameworks::kubernetes::{Resource, meta};
+use starling_api::volumes::VolumesQuery;
+
+use super::Target;
+use crate::service::error::ServiceError;
+use crate::service::{Principal, Service};
+use crate::store::Reader;
+
+/// What pods refer to.
+pub(super) const DEPENDENCIES: [Resource; 3] =
+    [Resource::ConfigMap, Resource::Secret, Resource::Claim];
+
+/// The documents to read.
+#[derive(Clone, Debug)]
+pub(super) enum Scope {
+    /// All that the resource depends on, in one namespace or in all.
+    List(Option<String>),
+    Named(Vec<Name>),
+}
+
+impl Scope {
+    /// The caller's own namespace stands in for all.
+    pub(super) fn list(
+        principal: &Principal,
+        namespace: Option<&str>,
+    ) -> Result<Self, ServiceError> {
+        namespace.map_or(Ok(()), |namespace| principal.check_namespace(namespace))?;
+        Ok(Self::List(namespace.map(str::to_owned).or_else(|| principal.namespace.clone())))
+    }
+
+    /// An object, and those that it may derive from. A child is named `PARENT-NUMBER`.
+    pub(super) fn of(target: Target<'_>) -> Self {
+        if matches!(target.resource, Resource::Namespace | Resource::EndpointSlice) {
+            return Self::List(Some(target.namespace.to_owned()));
+        }
+        let name = |source: Resource| {
+            let suffixes = match (target.resource, source) {
+                (own, source) if own == source => 0,
+                (Resource::Pod, Resource::CronJob) => 2,
+                _ => 1,
+            };
+            let name = target.name.rsplitn(suffixes + 1, '-').nth(suffixes)?;
+            Some(Name::new(Collection::Kubernetes(source), target.namespace, name))
+        };
+        Self::Named(sources(target.resource).filter_map(name).collect())
+    }
+}
+
+/// The resources whose documents give objects of this one.
+pub(super) fn sources(resource: Resource) -> impl Iterator<Item = Resource> {
+    Resource::ALL.into_iter().filter(move |source| match resource {
+        Resource::Namespace => true,
+        Resource::Pod => source.is_workload(),
+        Resource::EndpointSlice => source.is_workload() || *source == Resource::Service,
+        Resource::Job => matches!(source, Resource::Job | Resource::CronJob),
+        _ => *source == resource,
+    })
+}
+
+pub(super) fn documents(
+    reader: Reader<'_>,
+    of: impl IntoIterator<Item = Resource>,
+    namespace: Option<&str>,
+) -> Vec<Arc<Document>> {
+    of.into_iter()
+        .flat_map(|resource| reader.documents.list(Collection::Kubernetes(resource), namespace))
+        .cloned()
+        .collect()
+}
+
+/// These documents with their jobs.
+pub(super) fn snapshot_of(reader: Reader<'_>, all: Vec<Arc<Document>>) -> Snapshot {
+    let mut snapshot = Snapshot::default();
+    let mut waiting = std::collections::BTreeSet::new();
+    for document in
+        all.iter().filter(|document| document.resource().is_some_and(Resource::is_workload))
+    {
+        let jobs = reader.owned_by(document);
+        waiting.extend(jobs.is_empty().then_some(document.namespace.as_str()));
+        snapshot.workloads.insert(document.id().to_owned(), jobs);
+    }
+    // The status of a workload without a job names what it lacks.
+    snapshot.dependencies = waiting
+        .into_iter()
+        .flat_map(|namespace| documents(reader, DEPENDENCIES, Some(namespace)))
+        .collect();
+    Snapshot { documents: all, ..snapshot }
+}
+
+/// The objects that the caller may see.
+pub(super) fn visible(
+    principal: &Principal,
+    resource: Resource,
+    snapshot: &Snapshot,
+) -> Vec<Value> {
+    let mut all = snapshot.list(resource);
+    all.retain(|object| resource != Resource::Namespace || principal.sees(meta(object, "name")));
+    all
+}
+
+impl Service {
+    pub(super) async fn snapshot(
+        &self,
+        principal: &Principal,
+        resource: Resource,
+        scope: Scope,
+    ) -> Result<Snapshot, ServiceError> {
+        let read = move |reader: Reader<'_>| {
+            let documents = match &scope {
+                Scope::Named(names) => {
+                    names.iter().flat_map(|name| reader.documents.named(name)).cloned().collect()
+                }
+                Scope::List(namespace) => {
+                    reader.counters.listings.inc();
+                    documents(reader, sources(resource), namespace.as_deref())
+                }
+            };
+            match resource {
+                Resource::Node => Snapshot {
+                    nodes: reader.core.node_views(reader.now.moment),
+                    ..Snapshot::default()
+                },
+                Resource::Namespace => Snapshot { documents, ..Snapshot::default() },
+                _ => snapshot_of(reader, documents),
+            }
+        };
+        let mut snapshot = self.store.read(read).await?;
+        match resource {
+            _ if snapshot.documents.is_empty() => {}
+            Resource::Claim => {
+                snapshot.volumes =
+                    self.list_volumes(principal, VolumesQuery::default()).await?.items
+            }
+            Resource::Service => snapshot.services = self.list_services(principal).await?.items,
+            _ => {}
+        }
+        Ok(snapshot)
+    }
+
+    /// The objects of one resource, in one namespace or in all of the caller's.
+    pub async fn list_kubernetes(
+        &self,
+        principal: &Principal,
+        resource: Resource,
+        namespace: Option<&str>,
+    ) -> Result<Vec<Value>, ServiceError> {
+        principal.authorize(Role::Viewer, "list_kubernetes")?;
+        let snapshot =
+            self.snapshot(principal, resource, Scope::list(principal, namespace)?).await?;
+        Ok(visible(principal, resource, &snapshot))
+    }
+
+    pub async fn get_kubernetes(
+        &self,
+        principal: &Principal,
+        target: Target<'_>,
+    ) -> Result<Value, ServiceError> {
+        principal.authorize(Role::Viewer, "get_kubernetes")?;
+        if target.resource.is_namespaced() {
+            principal.check_namespace(target.namespace)?;
+        }
+        let snapshot = self.snapshot(principal, target.resource, Scope::of(target)).await?;
+        let mut all = visible(principal, target.resource, &snapshot).into_iter();
+        all.find(|object| target.is(object)).ok_or_else(|| target.not_found())
+    }
+}

@@ -1,0 +1,169 @@
+//! Watches a Kubernetes resource. A change reads only the objects that derive from its document.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use serde_json::Value;
+use starling_api::access::Role;
+use starling_api::frameworks::document::{Collection, Name};
+use starling_api::frameworks::inventory::Workload;
+use starling_api::frameworks::kubernetes::status::Snapshot;
+use starling_api::frameworks::kubernetes::{Resource, meta};
+use starling_core::view::JobState;
+use tokio::time::{Instant, timeout_at};
+
+use super::read::{Scope, sources, visible};
+use crate::service::error::ServiceError;
+use crate::service::{Principal, Service};
+use crate::store::pulse::Pace;
+use crate::store::{Changes, Interest, Watch};
+
+/// How often a pending workload is read. Why it waits changes without a record of its own.
+const PENDING_INTERVAL: Duration = Duration::from_secs(2);
+
+/// Objects that were read again.
+#[derive(Debug, Default)]
+pub struct Delta {
+    /// The uids of the objects that `objects` replace.
+    pub replaced: Vec<String>,
+    pub objects: Vec<Value>,
+}
+
+#[derive(Debug)]
+pub struct ObjectWatch {
+    service: Service,
+    principal: Principal,
+    resource: Resource,
+    whole: Scope,
+    watch: Watch,
+    pace: Pace,
+    /// The uids of the objects of each document. Those of no single document are under `None`.
+    uids: BTreeMap<Option<Name>, Vec<String>>,
+    pending: BTreeSet<Name>,
+    pending_due: Instant,
+}
+
+impl Service {
+    /// The present objects, and a watch that continues from them. With a `name`, objects of other
+    /// names may be left out.
+    pub async fn watch_kubernetes(
+        &self,
+        principal: &Principal,
+        resource: Resource,
+        namespace: Option<&str>,
+        name: Option<&str>,
+    ) -> Result<(Vec<Value>, ObjectWatch), ServiceError> {
+        principal.authorize(Role::Viewer, "watch_kubernetes")?;
+        let list = Scope::list(principal, namespace)?;
+        let whole = namespace.zip(name).map_or(list, |(namespace, name)| {
+            Scope::of(super::Target { resource, namespace, name })
+        });
+        let mut watch = ObjectWatch {
+            service: self.clone(),
+            principal: principal.clone(),
+            resource,
+            whole,
+            watch: self.store.watch(Interest::Everything),
+            pace: Pace::new(),
+            uids: BTreeMap::new(),
+            pending: BTreeSet::new(),
+            pending_due: Instant::now() + PENDING_INTERVAL,
+        };
+        Ok((watch.read(None).await?.objects, watch))
+    }
+}
+
+impl ObjectWatch {
+    /// Waits until objects may have changed.
+    pub async fn next(&mut self) -> Result<Delta, ServiceError> {
+        self.pace.turn().await;
+        loop {
+            let changes = match self.pending.is_empty() {
+                true => self.watch.next().await?,
+                false => timeout_at(self.pending_due, self.watch.next())
+                    .await
+                    .unwrap_or_else(|_due| Ok(Changes::default()))?,
+            };
+            let mut names: BTreeSet<_> = changes
+                .documents
+                .into_iter()
+                .map(|(name, _)| name)
+                .filter(|name| self.covers(name))
+                .collect();
+            if self.pending_due <= Instant::now() {
+                self.pending_due = Instant::now() + PENDING_INTERVAL;
+                names.append(&mut self.pending);
+            }
+            let reads_nodes = matches!(self.resource, Resource::Node | Resource::Claim);
+            if changes.has_lagged || (reads_nodes && !changes.nodes.is_empty()) {
+                return self.read(None).await;
+            }
+            if !names.is_empty() {
+                return self.read(self.is_by_document().then_some(names)).await;
+            }
+        }
+    }
+
+    fn covers(&self, name: &Name) -> bool {
+        match &self.whole {
+            Scope::Named(names) => names.contains(name),
+            Scope::List(namespace) => {
+                namespace.as_ref().is_none_or(|only| *only == name.namespace)
+                    && sources(self.resource)
+                        .any(|source| name.collection == Collection::Kubernetes(source))
+            }
+        }
+    }
+
+    /// Whether each object derives from one document.
+    fn is_by_document(&self) -> bool {
+        !matches!(self.resource, Resource::Node | Resource::Namespace | Resource::EndpointSlice)
+    }
+
+    /// Reads these documents, or all.
+    async fn read(&mut self, only: Option<BTreeSet<Name>>) -> Result<Delta, ServiceError> {
+        let (scope, replaced) = match only {
+            None => (
+                self.whole.clone(),
+                std::mem::take(&mut self.uids).into_values().flatten().collect(),
+            ),
+            Some(names) => {
+                let replaced = names
+                    .iter()
+                    .filter_map(|name| self.uids.remove(&Some(name.clone())))
+                    .flatten()
+                    .collect();
+                (Scope::Named(names.into_iter().collect()), replaced)
+            }
+        };
+        let mut snapshot = self.service.snapshot(&self.principal, self.resource, scope).await?;
+        if !self.is_by_document() {
+            return Ok(Delta { replaced, objects: self.list(None, &snapshot) });
+        }
+        let (documents, mut objects) = (std::mem::take(&mut snapshot.documents), Vec::new());
+        for same in documents.chunk_by(|a, b| a.full_name() == b.full_name()) {
+            let name = same[0].full_name();
+            let is_pending =
+                |job: &Workload| job.view.state == JobState::Pending || job.view.updating.is_some();
+            if snapshot
+                .workloads
+                .get(same[0].id())
+                .is_some_and(|jobs| jobs.is_empty() || jobs.iter().any(is_pending))
+            {
+                self.pending.insert(name.clone());
+            } else {
+                self.pending.remove(&name);
+            }
+            snapshot.documents = same.to_vec();
+            objects.extend(self.list(Some(name), &snapshot));
+        }
+        Ok(Delta { replaced, objects })
+    }
+
+    fn list(&mut self, source: Option<Name>, snapshot: &Snapshot) -> Vec<Value> {
+        let objects = visible(&self.principal, self.resource, snapshot);
+        self.uids
+            .insert(source, objects.iter().map(|object| meta(object, "uid").to_owned()).collect());
+        objects
+    }
+}

@@ -1,0 +1,156 @@
+//! `Store`: reads, watches and changes the cluster's state.
+//!
+//! The event loop owns the state. Each request waits in a bounded queue, and sees one moment.
+//!
+//! Invariant: a change is announced only once a read shows it.
+
+mod addresses;
+mod documents;
+mod history;
+mod publisher;
+pub(crate) mod pulse;
+mod reader;
+mod watchers;
+
+use std::sync::Arc;
+
+use starling_core::Core;
+use starling_core::effect::{Ack, Ask, Now, Reply};
+use starling_core::worker::frameworks::protocol::FrameworkInput;
+use tokio::sync::{mpsc, oneshot, watch};
+
+pub(crate) use self::addresses::Addresses;
+pub(crate) use self::documents::Documents;
+pub use self::history::{Step, Subject, Transition, Transitions};
+pub(crate) use self::publisher::Publisher;
+pub(crate) use self::reader::Reader;
+pub(crate) use self::watchers::Interest;
+pub use self::watchers::{Changes, Watch};
+
+/// How many asks and questions may wait for the loop.
+const QUESTIONS_MAX: usize = 1024;
+
+/// Reads the core as it is; must be quick.
+type Look = Box<dyn FnOnce(Reader<'_>) + Send>;
+
+/// What a door sends into the loop.
+pub(crate) enum Question {
+    /// Change something.
+    Ask(Ask, Ack, oneshot::Sender<Reply>),
+    /// Look at something; must be quick and change nothing.
+    Look(Look),
+    /// A task of this node was held still, or goes on.
+    Held(runtime::TaskId, bool),
+    /// A framework did something.
+    Framework(Box<FrameworkInput>),
+    /// The overlay's tunnel listens on this port.
+    OverlayPort(u16),
+    /// Go down.
+    Down(How, oneshot::Sender<()>),
+}
+
+/// How an agent goes down.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum How {
+    /// Its tasks go on.
+    TasksStay,
+    /// Its tasks are stopped first; what is still wanted runs elsewhere.
+    TasksStop,
+}
+
+/// The agent does not answer any more.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("the agent is shutting down")]
+pub struct Gone;
+
+#[derive(Clone, Debug)]
+pub(crate) struct Store {
+    questions: mpsc::Sender<Question>,
+    changed: watch::Receiver<u64>,
+    shared: Arc<Shared>,
+}
+
+/// What the event loop's [`Publisher`] writes for all handles.
+#[derive(Debug, Default)]
+struct Shared {
+    watchers: watchers::Watchers,
+    history: history::History,
+}
+
+impl Store {
+    /// The handle, and the event loop's two ends of it.
+    pub(crate) fn open(core: &Core) -> (Self, Publisher, mpsc::Receiver<Question>) {
+        let ((questions, queue), (version, changed)) =
+            (mpsc::channel(QUESTIONS_MAX), watch::channel(0));
+        let shared = Arc::<Shared>::default();
+        (
+            Self { questions, changed, shared: Arc::clone(&shared) },
+            Publisher::new(core, version, shared),
+            queue,
+        )
+    }
+
+    /// Changes something; answered when it is on as many disks as `ack` says.
+    pub(crate) async fn ask(&self, ask: Ask, ack: Ack) -> Result<Reply, Gone> {
+        let (answer, reply) = oneshot::channel();
+        self.questions.send(Question::Ask(ask, ack, answer)).await.map_err(|_closed| Gone)?;
+        reply.await.map_err(|_dropped| Gone)
+    }
+
+    /// Looks at the core as it is now.
+    pub(crate) async fn look<T: Send + 'static>(
+        &self,
+        look: impl FnOnce(&Core, Now) -> T + Send + 'static,
+    ) -> Result<T, Gone> {
+        self.read(|reader| look(reader.core, reader.now)).await
+    }
+
+    /// Reads jobs and documents as of one moment. `read` runs on the event loop, so it must be quick.
+    pub(crate) async fn read<T: Send + 'static>(
+        &self,
+        read: impl FnOnce(Reader<'_>) -> T + Send + 'static,
+    ) -> Result<T, Gone> {
+        let (answer, seen) = oneshot::channel();
+        let question = Question::Look(Box::new(move |reader| {
+            // Whoever asked may have left.
+            let _ = answer.send(read(reader));
+        }));
+        self.questions.send(question).await.map_err(|_closed| Gone)?;
+        seen.await.map_err(|_dropped| Gone)
+    }
+
+    /// Tells that a task of this node was held still, or goes on.
+    pub(crate) async fn held(&self, task: runtime::TaskId, paused: bool) -> Result<(), Gone> {
+        self.questions.send(Question::Held(task, paused)).await.map_err(|_closed| Gone)
+    }
+
+    pub(crate) async fn framework(&self, input: FrameworkInput) -> Result<(), Gone> {
+        self.questions.send(Question::Framework(input.into())).await.map_err(|_closed| Gone)
+    }
+
+    pub(crate) async fn overlay_port(&self, port: u16) -> Result<(), Gone> {
+        self.questions.send(Question::OverlayPort(port)).await.map_err(|_closed| Gone)
+    }
+
+    /// Ends the agent; answered when everything is done.
+    pub(crate) async fn down(&self, how: How) -> Result<(), Gone> {
+        let (done, wait) = oneshot::channel();
+        self.questions.send(Question::Down(how, done)).await.map_err(|_closed| Gone)?;
+        wait.await.map_err(|_dropped| Gone)
+    }
+
+    /// Yields what changes from now on. Call it before the first read, so that nothing is missed.
+    pub(crate) fn watch(&self, interest: Interest) -> Watch {
+        self.shared.watchers.add(interest, self.questions.clone())
+    }
+
+    /// The recent transitions of containers and tasks, and those that follow them.
+    pub(crate) fn transitions(&self) -> Transitions {
+        self.shared.history.follow()
+    }
+
+    /// Changes whenever the replicated state did.
+    pub(crate) fn changes(&self) -> watch::Receiver<u64> {
+        self.changed.clone()
+    }
+}

@@ -1,0 +1,134 @@
+//! Reads jobs with their tasks: by id, by name, by owner, or as a list.
+
+use std::cell::LazyCell;
+use std::collections::{BTreeMap, BTreeSet};
+
+use gossip_core::id::JobId;
+use gossip_core::spec::JobSpec;
+use gossip_core::state::State;
+use prometheus_client::metrics::counter::Counter;
+use starling_api::frameworks::document::Document;
+use starling_api::frameworks::inventory::{Instance, Workload, is_held};
+use starling_core::Core;
+use starling_core::effect::Now;
+use starling_core::view::{Ended, TaskView};
+
+use super::{Addresses, Documents};
+
+/// What reads have cost.
+#[derive(Debug, Default)]
+pub(crate) struct Counters {
+    pub(crate) jobs_read: Counter,
+    /// Reads of all workloads of a front end.
+    pub(crate) listings: Counter,
+}
+
+/// The state at one moment.
+#[derive(Clone, Copy)]
+pub(crate) struct Reader<'a> {
+    pub(crate) core: &'a Core,
+    pub(crate) now: Now,
+    pub(crate) documents: &'a Documents,
+    pub(crate) counters: &'a Counters,
+}
+
+impl Reader<'_> {
+    /// The workload whose lineage has this job.
+    pub(crate) fn get(self, job: &JobId) -> Option<Workload> {
+        self.workloads(self.core.state().lineage(job).last(), |_| true).pop()
+    }
+
+    pub(crate) fn named(self, namespace: &str, name: &str) -> Vec<Workload> {
+        self.workloads(self.core.state().jobs_named(name), |spec| spec.namespace == namespace)
+    }
+
+    pub(crate) fn owned_by(self, owner: &Document) -> Vec<Workload> {
+        self.workloads(self.core.state().jobs_owned_by(owner.id()), |spec| {
+            spec.namespace == owner.namespace
+        })
+    }
+
+    /// With `Ended::Hidden`, only jobs that have a task on some node.
+    pub(crate) fn list(self, ended: Ended, is_wanted: impl Fn(&JobSpec) -> bool) -> Vec<Workload> {
+        self.counters.listings.inc();
+        let state = self.core.state();
+        match ended {
+            Ended::Shown => self.workloads(state.jobs().map(|(job, _)| job), is_wanted),
+            Ended::Hidden => self.workloads(
+                state.all_claims().map(|(_, claim)| &claim.slot.job).collect::<BTreeSet<_>>(),
+                is_wanted,
+            ),
+        }
+    }
+
+    /// Those of the jobs that are neither removed nor continued, oldest first.
+    fn workloads<'j>(
+        self,
+        jobs: impl IntoIterator<Item = &'j JobId>,
+        is_wanted: impl Fn(&JobSpec) -> bool,
+    ) -> Vec<Workload> {
+        let (core, state) = (self.core, self.core.state());
+        let addresses = LazyCell::new(|| Addresses::of(core));
+        let workload = |last: &JobId| {
+            self.counters.jobs_read.inc();
+            if state.job(last)?.removed
+                || state.is_quota(last)
+                || !is_wanted(state.spec_of(last)?.1)
+                || state.job(&State::successor(last)).is_some()
+            {
+                return None;
+            }
+            let mut lineage = state.lineage(last);
+            lineage.retain(|job| !state.spec_of(job).is_some_and(|(_, spec)| is_held(spec)));
+            let job =
+                lineage.last().copied().filter(|job| state.spec_of(job).is_some()).unwrap_or(*last);
+            let (generation, spec) = state.spec_of(&job)?;
+            let tasks = latest(core.task_views(&job, Ended::Shown));
+            Some(Workload {
+                view: core.job_view(&job)?,
+                spec: spec.clone(),
+                generation,
+                lineage,
+                last: *last,
+                home: spec.slots(last).next().and_then(|slot| Some(state.last_run(&slot)?.0)),
+                tasks: tasks.map(|view| instance(core, &addresses, view)).collect(),
+            })
+        };
+        let mut all: Vec<_> = jobs.into_iter().filter_map(workload).collect();
+        all.sort_by_key(|job| (job.view.submitted, job.view.id));
+        all
+    }
+}
+
+/// Drops ended tasks, but for the last of each slot that has no other.
+fn latest(all: Vec<TaskView>) -> impl Iterator<Item = TaskView> {
+    let (mut ended, mut kept): (Vec<_>, Vec<_>) = all.into_iter().partition(|it| it.ended);
+    let taken: BTreeSet<_> = kept.iter().map(|it| it.slot.clone()).collect();
+    ended.sort_by_key(|it| it.epoch);
+    let last: BTreeMap<_, _> = ended
+        .into_iter()
+        .filter(|it| !taken.contains(&it.slot))
+        .map(|it| (it.slot.clone(), it))
+        .collect();
+    kept.extend(last.into_values());
+    kept.sort_by(|a, b| (&a.slot, a.epoch).cmp(&(&b.slot, b.epoch)));
+    kept.into_iter()
+}
+
+fn instance(core: &Core, addresses: &Addresses, view: TaskView) -> Instance {
+    let slot = view.slot.clone();
+    let mut claims = core.state().claims(&slot);
+    let claim = claims
+        .find(|(node, it)| Some(**node) == view.node && it.epoch.tender == view.tender)
+        .filter(|_| !view.ended);
+    Instance {
+        address: claim.and_then(|(node, it)| addresses.of_task(node, it)),
+        older: claim
+            .filter(|_| view.older)
+            .and_then(|(_, claim)| core.state().spec(&claim.generation.spec))
+            .cloned()
+            .map(Box::new),
+        is_ready: claim.is_some_and(|(node, it)| it.is_ready() && !core.is_lost(node)),
+        view,
+    }
+}

@@ -1,0 +1,108 @@
+//! The documents that the Docker Engine API stores.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use gossip_core::container::{MountSpec, Networking};
+use gossip_core::id::JobId;
+use gossip_core::moment::WallTime;
+use gossip_core::slot::SlotId;
+use serde::{Deserialize, Serialize};
+use serde_json::{Value, json};
+
+use super::json::{entries, items};
+
+/// The label with which an admin gives a container more than read access to the Docker socket.
+pub const SOCKET_LABEL: &str = "starling.docker.socket";
+
+/// The stored document of a container.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct Record {
+    pub id: String,
+    pub name: String,
+    pub created: WallTime,
+    /// The node that it was created on, whose paths and ports it means.
+    pub node: String,
+    pub image_id: String,
+    /// The paths that its image declares as volumes, if its creator could read the image.
+    #[serde(default)]
+    pub image_volumes: Option<BTreeSet<String>>,
+    /// The body of the request that created it.
+    pub config: Value,
+    #[serde(default)]
+    pub inherited: Inherited,
+}
+
+impl Record {
+    pub fn labels(&self) -> Value {
+        entries(&self.config["Labels"]).map(|(key, value)| (key.clone(), value.clone())).collect()
+    }
+
+    /// Whether it was created with `--rm`.
+    pub fn is_removed_at_exit(&self) -> bool {
+        self.config["HostConfig"]["AutoRemove"] == true
+    }
+}
+
+/// What a container took from others at its creation: links and `--volumes-from`.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+pub struct Inherited {
+    /// Each as `NAME=VALUE`.
+    pub env: Vec<String>,
+    pub mounts: Vec<MountSpec>,
+}
+
+impl Inherited {
+    /// Replaces the fields of a configuration that this was derived from.
+    pub fn apply(&self, config: &mut Value) {
+        config.pointer_mut("/HostConfig/VolumesFrom").map(Value::take);
+        if !self.env.is_empty() {
+            config["Env"] = [self.env.clone(), words(&config["Env"])].concat().into();
+        }
+    }
+}
+
+/// The Docker document that replaces the networks of a running job.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct Attachment {
+    pub job: JobId,
+    /// None if it has left all networks.
+    pub networking: Option<Networking>,
+}
+
+impl Attachment {
+    /// What the keys of these documents start with.
+    pub const PREFIX: &str = "attachment/";
+}
+
+pub fn text(value: &Value) -> &str {
+    value.as_str().unwrap_or_default()
+}
+
+/// A list of strings, or one string.
+pub fn words(value: &Value) -> Vec<String> {
+    value
+        .as_str()
+        .into_iter()
+        .chain(items(value).filter_map(Value::as_str))
+        .map(str::to_owned)
+        .collect()
+}
+
+/// A 64-digit id that is derived from a text.
+pub fn id_of(text: &str) -> String {
+    gossip_core::id::ContentHash::of(text.as_bytes()).to_string()
+}
+
+/// The id under which a replica of any other job is shown as a container.
+pub fn replica_id(origin: JobId, slot: &SlotId) -> String {
+    id_of(&format!("{origin} {} {}", slot.group, slot.index))
+}
+
+/// Labels as users gave them.
+pub fn user_labels(labels: &BTreeMap<String, String>) -> Value {
+    labels
+        .iter()
+        .filter(|it| !it.0.starts_with("starling.docker.") || it.0 == SOCKET_LABEL)
+        .map(|(key, it)| (key.clone(), json!(it)))
+        .collect()
+}

@@ -1,0 +1,162 @@
+//! The JSON objects that front ends store, decoded.
+
+use std::sync::Arc;
+
+use gossip_core::id::NodeId;
+use gossip_core::moment::WallTime;
+use gossip_core::object::{Body, Kind, Object, ObjectName};
+use gossip_core::slot::Generation;
+use serde_json::Value;
+
+use super::docker::{Attachment, Record};
+use super::kubernetes::services::{self, Endpoint, Rule};
+use super::kubernetes::{Resource, meta};
+
+/// A stored document has at most this many bytes of JSON.
+pub const DOCUMENT_BYTES_MAX: usize = 500 * 1024;
+/// The kinds of objects that are documents.
+pub const KINDS: [Kind; 3] = [Kind::Docker, Kind::Kubernetes, Kind::Project];
+
+/// What users call a document. Unlike its key, it need not be unique after a partition.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Name {
+    pub collection: Collection,
+    pub namespace: String,
+    pub name: String,
+}
+
+impl Name {
+    pub fn new(collection: Collection, namespace: &str, name: &str) -> Self {
+        Self { collection, namespace: namespace.to_owned(), name: name.to_owned() }
+    }
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Collection {
+    Containers,
+    /// Each is named after the key of its container.
+    Attachments,
+    /// The Docker labels of volumes, secrets and configs. Each is named `KIND/NAME`.
+    Labels,
+    Projects,
+    Kubernetes(Resource),
+}
+
+impl Collection {
+    pub fn kind(self) -> Kind {
+        match self {
+            Self::Containers | Self::Attachments | Self::Labels => Kind::Docker,
+            Self::Projects => Kind::Project,
+            Self::Kubernetes(_) => Kind::Kubernetes,
+        }
+    }
+}
+
+/// One version of a document.
+#[derive(Clone, Debug)]
+pub struct Document {
+    pub collection: Collection,
+    pub namespace: String,
+    pub name: String,
+    /// The name of the object that holds it.
+    pub key: String,
+    pub version: Generation,
+    pub updated: WallTime,
+    pub author: Option<NodeId>,
+    /// Null where `content` holds all of it.
+    pub value: Value,
+    pub content: Content,
+    /// Whether its key was written or deleted concurrently.
+    pub has_conflict: bool,
+    /// The concurrent versions that lost.
+    pub rivals: Vec<Document>,
+}
+
+/// What the agent reads of a document.
+#[derive(Clone, Debug)]
+pub enum Content {
+    Container(Arc<Record>),
+    Attachment(Attachment),
+    Endpoint(Endpoint),
+    Routes { created: String, rules: Vec<Rule> },
+    Other,
+}
+
+impl Document {
+    /// The version in effect. `None` for a deleted object, or one that is no document.
+    pub fn of(object: &Object) -> Option<Self> {
+        let mut heads =
+            object.heads().filter_map(|(version, body)| Self::decode(object, version, body));
+        let winner = heads.next()?;
+        Some(Self { rivals: heads.collect(), ..winner })
+    }
+
+    fn decode(object: &Object, version: Generation, body: &Body) -> Option<Self> {
+        let ObjectName { kind, namespace, name: key } = &body.object;
+        let kind = KINDS.into_iter().find(|known| known.as_str() == kind)?;
+        let mut value: Value = serde_json::from_str(&body.value::<String>()?).ok()?;
+        let (collection, name, content) = match (kind, key.strip_prefix(Attachment::PREFIX)) {
+            (Kind::Kubernetes, _) => {
+                let resource = Resource::of_object(&value)?;
+                let content = match resource {
+                    Resource::Service => Content::Endpoint(Endpoint::of(&value)),
+                    Resource::Ingress => Content::Routes {
+                        created: meta(&value, "creationTimestamp").to_owned(),
+                        rules: services::routes(&value).unwrap_or_default(),
+                    },
+                    _ => Content::Other,
+                };
+                (Collection::Kubernetes(resource), meta(&value, "name").to_owned(), content)
+            }
+            (Kind::Project, _) => (Collection::Projects, key.clone(), Content::Other),
+            (_, Some(container)) => {
+                let attachment = serde_json::from_value(value.take()).ok()?;
+                (Collection::Attachments, container.to_owned(), Content::Attachment(attachment))
+            }
+            _ if key.contains('/') => (Collection::Labels, key.clone(), Content::Other),
+            _ => {
+                let record: Record = serde_json::from_value(value.take()).ok()?;
+                (Collection::Containers, record.name.clone(), Content::Container(record.into()))
+            }
+        };
+        Some(Self {
+            collection,
+            namespace: namespace.clone(),
+            name,
+            key: key.clone(),
+            version,
+            updated: body.at,
+            author: object.author(&version).copied(),
+            value,
+            content,
+            has_conflict: object.has_conflict(),
+            rivals: Vec::new(),
+        })
+    }
+
+    pub fn full_name(&self) -> Name {
+        Name::new(self.collection, &self.namespace, &self.name)
+    }
+
+    pub fn object(&self) -> ObjectName {
+        ObjectName::new(self.collection.kind(), &self.namespace, &self.key)
+    }
+
+    /// The id by which its jobs refer to it. Empty if it can have none.
+    pub fn id(&self) -> &str {
+        self.record().map_or_else(|| meta(&self.value, "uid"), |record| &record.id)
+    }
+
+    pub fn record(&self) -> Option<&Arc<Record>> {
+        if let Content::Container(record) = &self.content { Some(record) } else { None }
+    }
+
+    pub fn resource(&self) -> Option<Resource> {
+        if let Collection::Kubernetes(resource) = self.collection { Some(resource) } else { None }
+    }
+
+    /// The stored JSON of a container or a Kubernetes object.
+    pub fn to_value(&self) -> Value {
+        self.record().map_or_else(|| self.value.clone(), |record| serde_json::json!(**record))
+    }
+}

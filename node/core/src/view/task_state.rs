@@ -1,0 +1,108 @@
+//! The state of a task, and the cause of its end.
+
+use std::fmt;
+
+use gossip_core::fact::TaskEnd;
+use serde::{Deserialize, Serialize};
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub enum TaskState {
+    Pending,
+    Starting,
+    Running,
+    Paused,
+    Restarting,
+    Stopping,
+    Lost,
+    Succeeded,
+    Failed,
+    Stopped,
+    Superseded,
+    #[serde(rename = "given back")]
+    GivenBack,
+}
+
+impl TaskState {
+    pub(super) fn of_end(end: &TaskEnd) -> Self {
+        match end {
+            TaskEnd::Exited { code: 0 } => Self::Succeeded,
+            TaskEnd::Exited { .. }
+            | TaskEnd::Signalled { .. }
+            | TaskEnd::OutOfMemory
+            | TaskEnd::Expired
+            | TaskEnd::TimedOut
+            | TaskEnd::NotStarted { .. } => Self::Failed,
+            TaskEnd::Stopped => Self::Stopped,
+            TaskEnd::Superseded => Self::Superseded,
+            TaskEnd::Lost { .. } => Self::Lost,
+            TaskEnd::GivenBack { .. } => Self::GivenBack,
+        }
+    }
+
+    /// Whether it has processes and is not being stopped.
+    pub fn is_alive(self) -> bool {
+        matches!(self, Self::Running | Self::Paused)
+    }
+
+    /// The spelling in JSON.
+    pub fn as_str(self) -> &'static str {
+        match self {
+            Self::Pending => "pending",
+            Self::Starting => "starting",
+            Self::Running => "running",
+            Self::Paused => "paused",
+            Self::Restarting => "restarting",
+            Self::Stopping => "stopping",
+            Self::Lost => "lost",
+            Self::Succeeded => "succeeded",
+            Self::Failed => "failed",
+            Self::Stopped => "stopped",
+            Self::Superseded => "superseded",
+            Self::GivenBack => "given back",
+        }
+    }
+}
+
+impl fmt::Display for TaskState {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.pad(self.as_str())
+    }
+}
+
+/// Why a task ended.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(tag = "kind", rename_all = "kebab-case")]
+pub enum EndCause {
+    Exited,
+    Signalled { signal: i32 },
+    OutOfMemory,
+    LeaseExpired,
+    TimedOut,
+    InitContainerFailed { container: String },
+    NotStarted,
+    Stopped,
+    Superseded,
+    Lost,
+    GivenBack,
+}
+
+impl From<&TaskEnd> for EndCause {
+    fn from(end: &TaskEnd) -> Self {
+        match end {
+            TaskEnd::Exited { .. } => Self::Exited,
+            TaskEnd::Signalled { signal } => Self::Signalled { signal: *signal },
+            TaskEnd::OutOfMemory => Self::OutOfMemory,
+            TaskEnd::Expired => Self::LeaseExpired,
+            TaskEnd::TimedOut => Self::TimedOut,
+            TaskEnd::NotStarted { .. } => match end.failed_init_container() {
+                Some(name) => Self::InitContainerFailed { container: name.to_owned() },
+                None => Self::NotStarted,
+            },
+            TaskEnd::Stopped => Self::Stopped,
+            TaskEnd::Superseded => Self::Superseded,
+            TaskEnd::Lost { .. } => Self::Lost,
+            TaskEnd::GivenBack { .. } => Self::GivenBack,
+        }
+    }
+}
