@@ -80,9 +80,12 @@ fn every_judge_catches_its_mutant() {
     for (name, mutant, judge) in MUTANTS {
         let weather = match judge {
             Judge::Bounds => trial(),
-            Judge::Data | Judge::Originals | Judge::Rules | Judge::Offers | Judge::Deliveries => {
-                Weather::Mixed
-            }
+            Judge::Commits
+            | Judge::Data
+            | Judge::Originals
+            | Judge::Rules
+            | Judge::Offers
+            | Judge::Deliveries => Weather::Mixed,
             _ => Weather::Storm,
         };
         let options = Options { weather, ..options(Some(mutant)) };

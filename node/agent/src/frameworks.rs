@@ -92,6 +92,9 @@ pub(crate) fn start(
     let exists = |job: &JobId| core.state().job(job).is_some_and(|it| !it.removed);
     let (store, restore) = store::Store::open(&service.facts.data, exists);
     service.tasks.spawn(node::perform_effects(service.clone(), store, effects));
+    service.tasks.spawn(
+        service.stop.clone().run_until_cancelled_owned(apps::stop_duplicates(service.clone())),
+    );
     service.tasks.spawn(reaper::run(service.clone()));
     service.tasks.spawn(executors::resume(service.clone()));
     starling_core::effect::Input::Framework(Box::new(restore))

@@ -3,11 +3,13 @@
 //! Values are decrypted outside the event loop, for one use. They must never be logged or cached.
 
 pub(crate) mod delivery;
+pub(crate) mod references;
 mod resealing;
 pub(crate) mod retention;
 mod staging;
 pub(crate) mod values;
 pub(crate) mod versions;
+pub(crate) mod write;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -15,6 +17,7 @@ use std::sync::Arc;
 use gossip::sealing::ValueKey;
 use gossip_core::object::{Blob, Body, Kind, Object, ObjectName};
 use gossip_core::sign::Key;
+use gossip_core::slot::Generation;
 use runtime::image::Credential;
 use starling_core::Core;
 
@@ -37,9 +40,17 @@ pub(crate) struct StoredValue {
 impl StoredValue {
     /// `None` if the object is deleted.
     pub(crate) fn of(core: &Core, object: &Object) -> Option<Self> {
-        let (version, body) = object.current()?;
+        Some(Self::of_head(core, object, object.current()?))
+    }
+
+    /// Any of the versions of an object that was changed concurrently.
+    pub(crate) fn of_head(
+        core: &Core,
+        object: &Object,
+        (version, body): (Generation, &Arc<Body>),
+    ) -> Self {
         let keys = object.keyring(&version).and_then(|it| it.sealed.get(&core.me()));
-        Some(Self { body: Arc::clone(body), keys: keys.cloned().unwrap_or_default() })
+        Self { body: Arc::clone(body), keys: keys.cloned().unwrap_or_default() }
     }
 
     pub(crate) fn named(core: &Core, name: &ObjectName) -> Option<Self> {

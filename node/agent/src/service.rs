@@ -73,8 +73,6 @@ pub struct Service {
     pub(crate) network: Arc<crate::network::Hub>,
     /// The Docker API sockets that tasks mount.
     pub(crate) task_sockets: Arc<crate::tasks::provided::Sockets>,
-    /// Held while a free document key is chosen and written.
-    pub(crate) document_keys: Arc<tokio::sync::Mutex<()>>,
     /// Held while Kubernetes objects are changed, so that each change sees the one before.
     pub(crate) manifests: Arc<tokio::sync::Mutex<()>>,
 }

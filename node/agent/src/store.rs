@@ -5,6 +5,7 @@
 //! Invariant: a change is announced only once a read shows it.
 
 mod addresses;
+pub(crate) mod commit;
 mod documents;
 mod history;
 mod publisher;
@@ -20,6 +21,7 @@ use starling_core::worker::frameworks::protocol::FrameworkInput;
 use tokio::sync::{mpsc, oneshot, watch};
 
 pub(crate) use self::addresses::Addresses;
+pub(crate) use self::commit::{Commit, Retries};
 pub(crate) use self::documents::Documents;
 pub use self::history::{Step, Subject, Transition, Transitions};
 pub(crate) use self::publisher::Publisher;
@@ -75,6 +77,7 @@ pub(crate) struct Store {
 struct Shared {
     watchers: watchers::Watchers,
     history: history::History,
+    keys: commit::ReservedKeys,
 }
 
 impl Store {

@@ -98,14 +98,21 @@ impl Ignoring {
 pub(crate) struct Usage(BTreeMap<Item, BTreeSet<User>>);
 
 impl Usage {
-    pub(crate) fn of(Reader { core, documents, .. }: Reader<'_>) -> Self {
+    pub(crate) fn of(reader: Reader<'_>) -> Self {
+        Self::without(reader, &BTreeSet::new())
+    }
+
+    /// As it will be once the Kubernetes objects with these uids are deleted.
+    pub(crate) fn without(reader: Reader<'_>, deleted: &BTreeSet<String>) -> Self {
+        let Reader { core, documents, .. } = reader;
+        let is_deleted = |spec: &JobSpec| spec.document_id().is_some_and(|id| deleted.contains(id));
         let (state, mut usage) = (core.state(), Self::default());
         let mut containers = documents::Containers::of(documents);
         let mut projects = BTreeSet::new();
         for (job, intent) in state.jobs().filter(|(_, intent)| !intent.removed) {
             let Some((_, spec)) = state.spec_of(job) else { continue };
             let is_over = core.is_over(job);
-            if is_over && !can_run_again(state, (job, spec), &containers) {
+            if is_deleted(spec) || (is_over && !can_run_again(state, (job, spec), &containers)) {
                 continue;
             }
             containers.name_after(spec);
@@ -131,7 +138,7 @@ impl Usage {
             claims.map(|(_, claim)| (claim.slot.job, claim.generation)).collect();
         for (job, generation) in running {
             let Some(spec) = state.spec(&generation.spec) else { continue };
-            if state.job(&job).is_none_or(|intent| intent.is_live()) {
+            if state.job(&job).is_none_or(|intent| intent.is_live()) && !is_deleted(spec) {
                 usage.add_job(&job, spec, UserKind::ActiveJob, BTreeSet::new());
             } else {
                 // A task that is stopping still writes to its volumes, but never starts again.
@@ -144,7 +151,7 @@ impl Usage {
             }
         }
         containers.add_to(&mut usage);
-        documents::add_kubernetes(documents, &mut usage);
+        documents::add_kubernetes(reader, deleted, &mut usage);
         documents::add_profiles(documents, &projects, &mut usage);
         usage.add_reservations(state);
         usage

@@ -59,7 +59,7 @@ pub fn check_updatable(detail: &JobDetail) -> Result<(), Complaint> {
 }
 
 /// The same batch, to run now and once.
-fn once_more(like: JobSpec) -> Result<JobSpec, Complaint> {
+fn once_more(mut like: JobSpec) -> Result<JobSpec, Complaint> {
     if like.kind == JobKind::Service {
         let complaint =
             Complaint::new("not_a_batch", format!("{} cannot be dispatched", like.name));
@@ -67,6 +67,8 @@ fn once_more(like: JobSpec) -> Result<JobSpec, Complaint> {
             .because("it is a service, not a batch job")
             .hint(format!("starling scale {0}=N, starling restart {0}", like.name)));
     }
+    // The new job belongs to no container or Kubernetes object.
+    like.labels.retain(|name, _| !gossip_core::spec::OWNER_LABELS.contains(&name.as_str()));
     Ok(JobSpec { schedule: None, run_of: None, ..like })
 }
 

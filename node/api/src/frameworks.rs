@@ -1,5 +1,6 @@
 //! Mesos frameworks and Marathon apps: the service's types, and their JSON forms.
 
+pub mod definitions;
 pub mod docker;
 pub mod document;
 pub mod inventory;
@@ -7,6 +8,7 @@ pub mod json;
 pub mod kubernetes;
 pub mod marathon;
 pub mod mesos;
+pub mod rebase;
 mod workload;
 pub mod zookeeper;
 

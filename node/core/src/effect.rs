@@ -18,7 +18,7 @@ use gossip_core::id::{JobId, NodeId};
 use gossip_core::log::LogId;
 use gossip_core::market::Message;
 use gossip_core::moment::{Moment, WallTime};
-use gossip_core::object::{Body, ObjectKeys};
+use gossip_core::object::ObjectKeys;
 use gossip_core::resources::Resources;
 use gossip_core::room::Room;
 use gossip_core::slot::Generation;
@@ -28,6 +28,7 @@ use gossip_core::watch::Verdict;
 use serde::{Deserialize, Serialize};
 
 use crate::event::What;
+pub use crate::jobs::commit::{Commit, JobEdit, ObjectWrite, SealedKeys};
 use crate::worker::ledger::AllocationId;
 use crate::worker::stock::Stock;
 
@@ -219,8 +220,8 @@ pub enum Ask {
     Describe(Description),
     /// The same of a node that cannot be reached, for when it is back.
     Note(NodeId, Description),
-    /// Write the next version of an object, with its keys if it is encrypted.
-    WriteObject(Box<(Body, Option<ObjectKeys>, std::collections::BTreeSet<JobId>)>),
+    /// Store several changes together.
+    Commit(Box<Commit>),
     /// Give more members the key of an existing version.
     ShareKeys(Box<ObjectKeys>),
     /// Change this node's volume copies.

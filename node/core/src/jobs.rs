@@ -1,8 +1,9 @@
 //! Writes job intent: user requests, scheduled runs and garbage collection.
 
+pub(crate) mod commit;
 pub(crate) mod cron;
 pub(crate) mod gc;
-pub(crate) mod objects;
+
 pub(crate) mod requests;
 mod rotation;
 

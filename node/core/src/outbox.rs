@@ -32,6 +32,8 @@ pub(crate) enum Change {
     Pin(JobId),
     /// A new job may use the fast path until the given time.
     StartFastPath(JobId, Moment),
+    /// Another node may have been asked for the same job.
+    EndFastPath(Now, JobId),
     /// This node wrote the generation and schedules it.
     Schedule(JobId, Generation),
     /// The job's leases have a new witness panel.
@@ -85,6 +87,12 @@ impl Outbox {
     pub(crate) fn flush(&mut self, out: &mut Vec<Effect>) {
         debug_assert!(self.changes.is_empty(), "unapplied changes: {:?}", self.changes);
         out.append(&mut self.effects);
+    }
+
+    /// Takes over the effects and changes of a step that could still have been refused.
+    pub(crate) fn absorb(&mut self, staged: Self) {
+        self.effects.extend(staged.effects);
+        self.changes.extend(staged.changes);
     }
 
     pub(crate) fn request(&mut self, change: Change) {

@@ -15,7 +15,7 @@ use axum::middleware::{from_fn, from_fn_with_state, map_request, map_response};
 use axum::response::{IntoResponse, Response};
 use axum::{Extension, Json, Router};
 use serde_json::{Value, json};
-use starling_agent::kubernetes::{Target, Written};
+use starling_agent::kubernetes::{Target, WriteMode, Written};
 use starling_agent::peer::http::{BODY_BYTES_MAX, Query, finish, status_of};
 use starling_agent::service::error::{ErrorKind, ServiceError};
 
@@ -190,7 +190,12 @@ impl Call {
     ) -> Result<Written, Status> {
         Ok(self
             .service
-            .write_kubernetes(&self.principal, target, self.value("dryRun").is_some(), change)
+            .write_kubernetes(
+                &self.principal,
+                target,
+                if self.value("dryRun").is_some() { WriteMode::DryRun } else { WriteMode::Edit },
+                change,
+            )
             .await?)
     }
 

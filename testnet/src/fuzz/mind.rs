@@ -142,6 +142,11 @@ impl Mind {
 
     fn update(&mut self, item: Item) -> Update {
         match item {
+            Item::EditObject(object, edit) => {
+                let history = self.intents.entry(object.0).or_default();
+                history.apply(&edit);
+                Update::Object(object, gossip_core::object::ObjectUpdate::History(history.clone()))
+            }
             Item::Fact(update) => update,
             Item::Edit { job, edit } => {
                 let intent = self.intents.entry(job).or_default();

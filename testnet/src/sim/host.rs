@@ -388,7 +388,9 @@ impl Host {
             Mail::Ask(number) => {
                 let Some(ask) = air.bench.promises.ask(number) else { return };
                 let request = number as u64;
-                self.step(air, asked(request, Ask::clone(&ask)));
+                let Some(core) = self.core() else { return };
+                let ask = air.bench.with_document(core.state(), Ask::clone(&ask));
+                self.step(air, asked(request, ask));
             }
         }
     }

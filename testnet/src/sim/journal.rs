@@ -13,6 +13,7 @@ use gossip_core::id::JobId;
 use gossip_core::intent::{Edit, JobIntent};
 use gossip_core::log::{LogId, Vector};
 use gossip_core::moment::WallTime;
+use gossip_core::object::{Body, ObjectId, ObjectUpdate};
 use gossip_core::spec::JobSpec;
 use gossip_core::state::State;
 
@@ -26,9 +27,19 @@ pub(crate) enum Item {
     Fact(Update),
     /// A change of one job's intent, to be merged.
     Edit { job: JobId, edit: Edit },
+    /// A change of one object's history, to be merged.
+    EditObject(ObjectId, Edit),
 }
 
 impl Item {
+    /// What a core is told of the document that this edit changed.
+    fn merged(&self, job: JobId, intent: JobIntent) -> Update {
+        match self {
+            Item::EditObject(object, _) => Update::Object(*object, ObjectUpdate::History(intent)),
+            Item::Fact(_) | Item::Edit { .. } => Update::Intent { job, intent },
+        }
+    }
+
     /// What a core asked to be written; nothing for what no core writes.
     pub(crate) fn of(entry: Entry) -> Option<Self> {
         Some(Item::Fact(match entry {
@@ -42,6 +53,14 @@ impl Item {
                 Update::of_spec(blob, spec)
             }
             Entry::Fact(Record::Removal(removal)) => Update::Removal(removal),
+            Entry::Fact(Record::ObjectBody(bytes)) => {
+                let (version, body) = Body::decode(&bytes).ok()?;
+                Update::Object(body.object.id(), ObjectUpdate::Body(version, body.into()))
+            }
+            Entry::Fact(Record::ObjectKeys(keys)) => {
+                Update::Object(keys.object, ObjectUpdate::Keys(keys))
+            }
+            Entry::EditObject(object, edit) => return Some(Item::EditObject(object, edit)),
             // A core writes none of these, and asks for removals only where a user does.
             Entry::Fact(
                 Record::Intent { .. }
@@ -51,12 +70,9 @@ impl Item {
                 | Record::Checkpoint { .. }
                 | Record::FormerIntent { .. }
                 | Record::Buried(_)
-                | Record::ObjectBody(_)
                 | Record::ObjectChange(_)
-                | Record::ObjectKeys(_)
                 | Record::CheckpointEnd { .. },
             )
-            | Entry::EditObject(..)
             | Entry::Remove { .. } => return None,
             Entry::Edit { job, edit } => return Some(Item::Edit { job, edit }),
         }))
@@ -172,13 +188,13 @@ impl Journal {
         self.logs.entry(run.log).or_default().extend(run.items.iter().cloned());
         let update = |item: &Rc<Item>| match &**item {
             Item::Fact(update) => update.clone(),
-            Item::Edit { job, edit } => {
+            Item::Edit { job, edit } | Item::EditObject(ObjectId(job), edit) => {
                 let intent = self.intents.entry(*job).or_default();
                 merge(intent, edit);
                 if let Edit::Submit { generation, .. } = edit {
                     intent.took(*generation, run.log.node);
                 }
-                Update::Intent { job: *job, intent: intent.clone() }
+                item.merged(*job, intent.clone())
             }
         };
         run.items.iter().map(update).map(|update| (run.log, update)).collect()
@@ -234,9 +250,9 @@ impl Journal {
             for item in items {
                 past.push(match &**item {
                     Item::Fact(update) => (*log, update.clone()),
-                    Item::Edit { job, .. } => {
+                    Item::Edit { job, .. } | Item::EditObject(ObjectId(job), _) => {
                         let intent = self.intents.get(job).cloned().unwrap_or_default();
-                        (*log, Update::Intent { job: *job, intent })
+                        (*log, item.merged(*job, intent))
                     }
                 });
             }

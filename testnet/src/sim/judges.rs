@@ -7,6 +7,7 @@
 
 pub(super) mod bounds;
 pub(super) mod capacity;
+pub(super) mod commits;
 pub(super) mod copies;
 mod data;
 mod exits;
@@ -18,7 +19,7 @@ mod joined;
 mod once;
 mod originals;
 pub(super) mod priorities;
-pub(super) mod promises;
+mod promises;
 mod reboots;
 mod replicas;
 mod residue;
@@ -73,6 +74,8 @@ pub enum Judge {
     Gaps,
     /// What was acknowledged is known everywhere at the end.
     Promises,
+    /// A job and its document are stored together.
+    Commits,
     /// Replicas that exchanged everything are equal.
     Replicas,
     /// What every node shows is what runs.
@@ -113,6 +116,7 @@ impl fmt::Display for Judge {
             Judge::Updates => "one after the other",
             Judge::Gaps => "no avoidable gap",
             Judge::Promises => "no lost promise",
+            Judge::Commits => "no split commit",
             Judge::Replicas => "equal replicas",
             Judge::Views => "true views",
             Judge::Residue => "no residue",

@@ -75,10 +75,13 @@ pub enum Mutant {
     IgnoreDetach,
     /// After a restart it takes all status updates for acknowledged.
     ForgetUpdates,
+    /// It appends the objects and the jobs of a commit separately.
+    SplitCommit,
 }
 
 /// All flaws with their names and the judge that catches each.
-pub const MUTANTS: [(&str, Mutant, super::Judge); 27] = [
+pub const MUTANTS: [(&str, Mutant, super::Judge); 28] = [
+    ("split-commit", Mutant::SplitCommit, super::Judge::Commits),
     ("ignore-volumes", Mutant::IgnoreVolumes, super::Judge::Data),
     ("keep-replacement", Mutant::KeepReplacement, super::Judge::Originals),
     ("no-rollback", Mutant::NoRollback, super::Judge::Rules),

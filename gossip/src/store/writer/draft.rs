@@ -7,10 +7,11 @@
 //! changes nothing but the draft, and what was checked cannot fail any more.
 //! Nothing here writes, and of all entries only a removal is signed here.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use gossip_core::fact::{RECORD_BYTES_MAX, Record, Update};
 use gossip_core::log::{BATCH_BYTES_MAX, BATCH_RECORDS_MAX, LogId};
+use gossip_core::object::ObjectId;
 
 use crate::api::Entry;
 use crate::replication::document::{Chapter, Resting};
@@ -28,7 +29,7 @@ pub(super) struct Draft {
     steps: Vec<Step>,
     /// What the edits make of the documents.
     tried: BTreeMap<Chapter, Resting>,
-    edits_object: bool,
+    objects: BTreeSet<ObjectId>,
 }
 
 #[derive(Debug)]
@@ -50,7 +51,7 @@ impl Draft {
             return Err("a log starts with its opening".to_owned());
         }
         let (records, steps, tried) = (Vec::new(), Vec::new(), BTreeMap::new());
-        let mut draft = Self { log, first, records, steps, tried, edits_object: false };
+        let mut draft = Self { log, first, records, steps, tried, objects: BTreeSet::new() };
         for (at, entry) in (1..).zip(entries) {
             draft
                 .add(entry, author, knowledge)
@@ -89,8 +90,8 @@ impl Draft {
             }
             Entry::EditObject(object, edit) => {
                 // A second change would not build on the first, which is not applied yet.
-                if std::mem::replace(&mut self.edits_object, true) {
-                    return Err("an append can change only one object".to_owned());
+                if !self.objects.insert(object) {
+                    return Err("an append can change each object only once".to_owned());
                 }
                 let change = knowledge.draft_object_change(&self.log, object, &edit)?;
                 let bytes = encode(&Record::ObjectChange(change.clone()))?;

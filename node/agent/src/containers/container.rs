@@ -7,6 +7,7 @@ use gossip_core::id::JobId;
 use gossip_core::moment::WallTime;
 use gossip_core::spec::{CONTAINER_LABEL, JobSpec, Streams, TaskSpec};
 use serde_json::{Value, json};
+use starling_api::frameworks::definitions::show_in_container;
 use starling_api::frameworks::docker::{Record, replica_id, user_labels};
 use starling_api::frameworks::document::{Collection, Document, Name};
 use starling_api::frameworks::inventory::{Instance, TaskState, Workload, is_held};
@@ -82,6 +83,12 @@ impl Container {
             if !is_held(&job.spec) {
                 own.job = Some(Arc::clone(&job));
                 own.task = tasks.extract_if(.., |task| task.view.slot.index == 1).last();
+            }
+            // An update, a rollback or a conflict may have left it with another program than it was made with.
+            if let Some(task) = own.main_task().filter(|_| job.generation.counter > 1).cloned()
+                && let Some(record) = &mut own.record
+            {
+                show_in_container(Arc::make_mut(record), &task);
             }
         }
         // `docker rm` without `-v` leaves a stopped job, only to keep its anonymous volumes.

@@ -204,7 +204,7 @@ impl Running {
             stop,
             network: Arc::new(parts.network),
             task_sockets: Arc::new(crate::tasks::provided::Sockets::new(frontend.serve_docker)),
-            document_keys: Arc::default(),
+
             manifests: Arc::default(),
         };
         let restore = crate::frameworks::start(&service, &core, framework_effects);
@@ -260,6 +260,7 @@ impl Running {
         service.tasks.spawn(images::standby::run(service.clone()));
         service.tasks.spawn(crate::tasks::provided::maintain(service.clone()));
         crate::volumes::start(&service);
+        crate::kubernetes::start(&service);
         crate::network::start(&service);
         service.tasks.spawn(images::tell_stock(service.clone(), stock));
         let here = running.here.clone();

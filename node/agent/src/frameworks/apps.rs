@@ -1,20 +1,23 @@
 //! What Marathon's API needs beyond the operations on jobs: app histories and groups.
 
 use std::collections::BTreeSet;
+use std::time::Duration;
 
 use gossip_core::id::JobId;
 use gossip_core::object::{Kind, ObjectName};
+use gossip_core::spec::reference;
 use starling_api::Ack;
 use starling_api::access::Role;
 use starling_api::frameworks::marathon::groups::Groups;
 use starling_api::frameworks::marathon::{self, App};
 use starling_core::Core;
+use starling_core::effect::JobEdit;
 use starling_core::view::Ended;
 
 use crate::objects::values;
 use crate::service::error::ServiceError;
 use crate::service::{Principal, Service};
-use crate::store::Reader;
+use crate::store::{Commit, Gone, Interest, Reader};
 
 impl Service {
     /// The live services of the caller's namespace that were made from app definitions: all, or
@@ -85,4 +88,42 @@ impl Service {
         self.audit(principal, "set_group", id);
         Ok(())
     }
+}
+
+/// The least time between two searches for duplicates.
+const INTERVAL: Duration = Duration::from_secs(1);
+
+/// Of two apps with one id, which were created concurrently, stops the older. Marathon's API can
+/// show only one.
+pub(super) async fn stop_duplicates(service: Service) -> Result<(), Gone> {
+    let mut watch = service.store.watch(Interest::Everything);
+    loop {
+        tokio::time::sleep(INTERVAL).await;
+        watch.take();
+        let commit = service.store.read(duplicates).await?;
+        if commit.is_empty()
+            || service.commit(&service.own_principal(), commit, Ack::Local).await.is_ok()
+        {
+            watch.next().await?;
+        }
+    }
+}
+
+fn duplicates(reader: Reader<'_>) -> Commit {
+    let (state, mut commit) = (reader.core.state(), Commit::default());
+    let apps = state.services().filter_map(|(job, spec)| {
+        Some((
+            (&spec.namespace, spec.labels.get(marathon::ID_LABEL)?, &spec.name),
+            state.job(job)?.submitted,
+            *job,
+        ))
+    });
+    let mut seen = BTreeSet::new();
+    for (app @ (namespace, id, name), _, job) in apps.collect::<BTreeSet<_>>().into_iter().rev() {
+        if !seen.insert(app) && reader.leads(id) {
+            commit.edit(JobEdit::Stop(job));
+            commit.operations.push(("stop_job", reference(namespace, name)));
+        }
+    }
+    commit
 }

@@ -20,7 +20,7 @@ use crate::images::manage;
 use crate::peer::frames;
 use crate::peer::http::{switching, upgrade};
 use crate::service::error::ServiceError;
-use crate::service::{Principal, Service, objects};
+use crate::service::{Principal, Service};
 
 /// The most effects whose streams are written at once.
 const BATCH_MAX: usize = 1024;
@@ -100,7 +100,7 @@ async fn prepare(service: &Service, link: Link, call: &mut Call) {
 }
 
 async fn pin(service: &Service, task: &mut Task) -> Result<(), ServiceError> {
-    objects::check_references(service, &task.spec).await?;
+    crate::service::jobs::stage::check_references(service, &task.spec, &Default::default()).await?;
     manage::pin(service, &mut task.spec).await?;
     manage::apply_config(service, &mut task.spec).await.map(drop)
 }

@@ -1,23 +1,29 @@
 //! Deletes Kubernetes objects, with their jobs, values, volumes and the objects that they own.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 use std::time::Duration;
 
-use gossip_core::object::{Kind, ObjectName};
+use gossip_core::id::JobId;
+use gossip_core::object::ObjectName;
 use serde_json::Value;
 use starling_api::Ack;
 use starling_api::access::Role;
+use starling_api::frameworks::document::Document;
 use starling_api::frameworks::kubernetes::{
-    Resource, TASK_ANNOTATION, admission, is_value_name, items, meta, value_name,
+    Resource, TASK_ANNOTATION, items, meta, uid_of, values_of,
 };
-use starling_api::query::{RemoveQuery, SignalQuery};
+use starling_api::query::SignalQuery;
 use starling_api::types::Complaint;
 use starling_api::volumes::RemoveVolumeQuery;
 
-use super::{Target, value_kind, within};
+use super::Target;
+use super::read::{self, Scope};
+use super::values::bundle_of;
 use crate::service::error::{ErrorKind, ServiceError};
+use crate::service::jobs::owners;
 use crate::service::{Principal, Service};
-use crate::usage::{Ignoring, Item, Usage};
+use crate::store::{Commit, Reader};
 
 /// How long the deletion of a workload's pod waits for its replacement.
 const REPLACED_WITHIN: Duration = Duration::from_secs(120);
@@ -25,14 +31,72 @@ const REPLACED_WITHIN: Duration = Duration::from_secs(120);
 /// Kubernetes refuses to delete these namespaces.
 const PERMANENT: [&str; 3] = ["default", "kube-system", "kube-public"];
 
-/// The secrets or configs that hold the values of a Secret or ConfigMap.
-pub(crate) fn values_of(namespace: &str, object: &Value) -> impl Iterator<Item = ObjectName> {
-    let kind = Resource::of_object(object).and_then(value_kind);
-    kind.into_iter().flat_map(move |kind| {
-        admission::contents(object).into_iter().map(move |(key, _)| {
-            ObjectName::new(kind, namespace, &value_name(meta(object, "name"), &key))
-        })
-    })
+/// The deletion of some objects, with those that they own and with their jobs.
+struct Deletion {
+    commit: Commit,
+    documents: Vec<Arc<Document>>,
+    /// What they and their jobs refer to.
+    values: BTreeSet<ObjectName>,
+}
+
+impl Deletion {
+    fn of(
+        reader: Reader<'_>,
+        caller: &Principal,
+        documents: Vec<Arc<Document>>,
+        run: Option<JobId>,
+    ) -> Result<Self, ServiceError> {
+        let (state, documents) = (reader.core.state(), with_dependents(reader, documents));
+        let (mut commit, mut values) = (Commit::default(), BTreeSet::new());
+        let mut jobs = Vec::from_iter(run.and_then(|run| reader.get(&run)));
+        for document in &documents {
+            commit.replace(document, None)?;
+            let bundle = bundle_of(&document.value);
+            if document.resource() == Some(Resource::Secret)
+                && let Some(version) = state.version_of(&bundle)
+            {
+                commit.put(bundle, Some(version), None::<()>)?;
+            }
+            // The rival of a pod is another pod, which stays.
+            let rivals =
+                document.rivals.iter().filter(|_| document.resource() != Some(Resource::Pod));
+            for version in rivals.chain([&**document]) {
+                values.extend(values_of(&version.namespace, &version.value));
+                jobs.extend(reader.owned_by(version));
+            }
+        }
+        for (last, job) in jobs.into_iter().map(|job| (job.last, job)).collect::<BTreeMap<_, _>>() {
+            job.tasks
+                .iter()
+                .filter_map(|task| task.older.as_deref())
+                .chain([&job.spec])
+                .try_for_each(|spec| caller.check_spec(spec))?;
+            values.extend(
+                reader.core.before(&last).iter().chain([&job.spec]).flat_map(|spec| spec.objects()),
+            );
+            owners::stage_removal(state, last, &mut commit);
+        }
+        Ok(Self { commit, documents, values })
+    }
+}
+
+/// Adds the objects of their namespace whose `ownerReferences` lead to one of these.
+fn with_dependents(reader: Reader<'_>, mut all: Vec<Arc<Document>>) -> Vec<Arc<Document>> {
+    let Some(first) = all.first() else { return all };
+    let mut others = read::documents(reader, Resource::ALL, Some(&first.namespace));
+    loop {
+        let gone: BTreeSet<_> = all.iter().map(|document| document.id()).collect();
+        others.retain(|other| !gone.contains(other.id()));
+        let is_owned = |other: &&Arc<Document>| {
+            items(&other.value["metadata"]["ownerReferences"])
+                .any(|owner| owner["uid"].as_str().is_some_and(|uid| gone.contains(uid)))
+        };
+        let owned: Vec<_> = others.iter().filter(is_owned).cloned().collect();
+        if owned.is_empty() {
+            return all;
+        }
+        all.extend(owned);
+    }
 }
 
 impl Service {
@@ -51,18 +115,17 @@ impl Service {
             return Err(ServiceError::new(ErrorKind::Forbidden, Complaint::new("forbidden", why)));
         }
         let alone = self.manifests.lock().await;
-        let snapshot = self.kubernetes_snapshot(&within(principal, namespace), resource).await?;
+        let snapshot = self.snapshot(principal, resource, Scope::of(target)).await?;
         let object = snapshot
             .list(resource)
             .into_iter()
             .find(|it| target.is(it))
             .ok_or_else(|| target.not_found())?;
-        let local = || snapshot.documents.iter().filter(|it| it.namespace == namespace);
-        let is_named = |it: &Value| {
+        let is_named = |document: &&Arc<Document>| {
             resource == Resource::Namespace
-                || (it["kind"] == resource.names().kind && target.is(it))
+                || (document.resource() == Some(resource) && document.name == target.name)
         };
-        let mut doomed: Vec<_> = local().filter(|it| is_named(&it.value)).collect();
+        let doomed: Vec<_> = snapshot.documents.iter().filter(is_named).cloned().collect();
         if dry_run {
             return Ok((object, Vec::new()));
         }
@@ -74,75 +137,45 @@ impl Service {
             self.replace_pod(principal, target, task, &object).await?;
             return Ok((object, Vec::new()));
         }
-        let mut runs = snapshot.workloads.values().flatten().filter(|it| {
-            doomed.is_empty() && resource == Resource::Job && it.spec.run_of.is_some()
-        });
-        if let Some(run) = runs.find(|it| {
-            starling_api::frameworks::kubernetes::uid_of(&it.view.id.to_string())
-                == meta(&object, "uid")
-        }) {
-            self.remove_job(
-                principal,
-                run.view.id.to_string(),
-                RemoveQuery { wait_s: 0 },
-                Ack::default(),
-            )
-            .await?;
-        }
-        loop {
-            let gone: BTreeSet<_> = doomed.iter().map(|it| meta(&it.value, "uid")).collect();
-            let is_owned = |it: &Value| {
-                items(&it["metadata"]["ownerReferences"])
-                    .any(|owner| gone.contains(owner["uid"].as_str().unwrap_or_default()))
-            };
-            let Some(owned) =
-                local().find(|it| !gone.contains(meta(&it.value, "uid")) && is_owned(&it.value))
-            else {
-                break;
-            };
-            doomed.push(owned);
-        }
-        // Workloads go before what they use.
-        doomed.sort_by_key(|it| std::cmp::Reverse(Resource::of_object(&it.value)));
-        let (mut values, mut warnings) = (Vec::new(), Vec::new());
-        for document in doomed {
-            for job in snapshot.jobs_of(&document.value) {
-                let id = job.view.id;
-                let rollback = self.store.look(move |core, _| core.before(&id)).await?;
-                values.extend(rollback.iter().flat_map(|spec| spec.objects()));
-                match self
-                    .remove_job(
-                        principal,
-                        job.view.id.to_string(),
-                        RemoveQuery { wait_s: 0 },
-                        Ack::Local,
-                    )
-                    .await
-                {
-                    Err(error) if error.kind() != ErrorKind::NotFound => return Err(error),
-                    _ => values.extend(job.spec.objects()),
-                }
-            }
-            values.extend(values_of(namespace, &document.value));
-            let key = (Kind::Kubernetes, namespace, document.key.as_str());
-            self.put_document(principal, key, None, Ack::default()).await?;
-            if Resource::of_object(&document.value) == Some(Resource::Claim) {
-                let name = format!("{namespace}/{}", meta(&document.value, "name"));
-                match self.remove_volume(principal, &name, RemoveVolumeQuery::default()).await {
-                    Err(error) if error.kind() != ErrorKind::NotFound => warnings.push(format!(
-                        "the volume {name} is kept ({}); `starling volume rm` deletes it",
-                        error.one_line()
-                    )),
-                    _ => {}
-                }
-            }
-        }
-        self.audit(
-            principal,
+        // A Job that a CronJob started has no document.
+        let run = snapshot
+            .workloads
+            .values()
+            .flatten()
+            .map(|job| job.view.id)
+            .find(|job| doomed.is_empty() && uid_of(&job.to_string()) == meta(&object, "uid"));
+        let caller = principal.clone();
+        let Deletion { mut commit, documents, values } =
+            self.store.read(move |reader| Deletion::of(reader, &caller, doomed, run)).await??;
+        self.stage_unused(
+            values,
+            documents.iter().map(|document| document.id().to_owned()).collect(),
+            &mut commit,
+        )
+        .await?;
+        commit.operations.push((
             "delete_kubernetes",
-            &format!("{namespace}/{}/{}", resource.names().plural, target.name),
-        );
-        self.collect_values(principal, values).await.map(|()| (object, warnings))
+            format!("{namespace}/{}/{}", resource.names().plural, target.name),
+        ));
+        if !commit.is_empty() {
+            self.commit(principal, commit, Ack::default()).await?;
+        }
+        // Only its node can delete a volume. A crash before that keeps the data.
+        let mut warnings = Vec::new();
+        for claim in &documents {
+            if claim.resource() != Some(Resource::Claim) {
+                continue;
+            }
+            let name = format!("{namespace}/{}", claim.name);
+            match self.remove_volume(principal, &name, RemoveVolumeQuery::default()).await {
+                Err(error) if error.kind() != ErrorKind::NotFound => warnings.push(format!(
+                    "the volume {name} is kept ({}); `starling volume rm` deletes it",
+                    error.one_line()
+                )),
+                _ => {}
+            }
+        }
+        Ok((object, warnings))
     }
 
     /// Restarts the task of a pod. Its replacement has the same name, so this returns only when that
@@ -178,34 +211,5 @@ impl Service {
             Ok(())
         };
         tokio::time::timeout(REPLACED_WITHIN, replaced).await.unwrap_or(Ok(()))
-    }
-
-    /// Removes those of these values that no object holds and no job uses.
-    pub(super) async fn collect_values(
-        &self,
-        principal: &Principal,
-        candidates: Vec<ObjectName>,
-    ) -> Result<(), ServiceError> {
-        if candidates.is_empty() {
-            return Ok(());
-        }
-        let usage = self.store.read(Usage::of).await?;
-        for value in BTreeSet::from_iter(candidates) {
-            if !is_value_name(&value.name) || usage.is_used(&Item::Object(value.clone())) {
-                continue;
-            }
-            let kind =
-                if value.kind == Kind::Secret.as_str() { Kind::Secret } else { Kind::Config };
-            let name = format!("{}/{}", value.namespace, value.name);
-            match self.remove_object(principal, kind, &name, Ignoring::Nothing, Ack::Local).await {
-                Err(error)
-                    if !matches!(error.kind(), ErrorKind::NotFound | ErrorKind::Conflict) =>
-                {
-                    return Err(error);
-                }
-                _ => {}
-            }
-        }
-        Ok(())
     }
 }

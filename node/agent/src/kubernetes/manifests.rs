@@ -5,7 +5,7 @@ use starling_api::deploy::{ApplyReport, JobReport};
 use starling_api::frameworks::json::Bad;
 use starling_api::frameworks::kubernetes::{Resource, meta};
 
-use super::Target;
+use super::{Target, WriteMode};
 use crate::service::error::ServiceError;
 use crate::service::{Principal, Service};
 
@@ -47,7 +47,12 @@ impl Service {
             report = ApplyReport::default();
             for (target, object, name) in &all {
                 match self
-                    .write_kubernetes(principal, *target, is_trial, |_| Ok((*object).clone()))
+                    .write_kubernetes(
+                        principal,
+                        *target,
+                        if is_trial { WriteMode::DryRun } else { WriteMode::Deploy },
+                        |_| Ok((*object).clone()),
+                    )
                     .await
                 {
                     Ok(written) => {

@@ -107,6 +107,14 @@ pub(super) fn visible(
 }
 
 impl Service {
+    pub(super) async fn dependencies(
+        &self,
+        namespace: &str,
+    ) -> Result<Vec<Arc<Document>>, ServiceError> {
+        let namespace = namespace.to_owned();
+        Ok(self.store.read(move |reader| documents(reader, DEPENDENCIES, Some(&namespace))).await?)
+    }
+
     pub(super) async fn snapshot(
         &self,
         principal: &Principal,

@@ -31,8 +31,8 @@ use super::locked;
 use crate::event_loop::chain;
 use crate::event_loop::handle::wall_now;
 use crate::objects::StoredValue;
+use crate::objects::write::store_managed;
 use crate::service::Service;
-use crate::service::objects::store_managed;
 use crate::store::Gone;
 
 const CHECK_EVERY: Duration = Duration::from_secs(2);

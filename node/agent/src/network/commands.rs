@@ -19,9 +19,9 @@ use starling_core::view::Listing;
 use super::directory::{Directory, Entry, Member, container};
 use super::{locked, update};
 use crate::event_loop::handle::wall_now;
+use crate::objects::references::{not_found, permitted_name};
 use crate::objects::values;
 use crate::service::error::ServiceError;
-use crate::service::objects::{not_found, permitted_name};
 use crate::service::{Principal, Service};
 use crate::store::Reader;
 

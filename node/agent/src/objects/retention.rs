@@ -12,9 +12,9 @@ use gossip_core::spec::{JobKind, JobSpec};
 use starling_core::Core;
 
 use super::StoredValue;
+use crate::objects::write::store_managed;
 use crate::service::Service;
 use crate::service::error::ServiceError;
-use crate::service::objects::store_managed;
 use crate::store::Reader;
 use crate::usage::{Ignoring, Item, Usage, confirm};
 

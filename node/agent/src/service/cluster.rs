@@ -19,6 +19,7 @@ use super::nodes::removed_by;
 use super::{Principal, Service};
 use crate::event_loop::flaws::Flaw;
 use crate::store::How;
+use crate::store::Reader;
 
 impl Service {
     /// `GET /v1/status`.
@@ -30,7 +31,7 @@ impl Service {
         let network = [self.runtime.network_warnings(), self.network.warnings()].concat();
         let status = self
             .store
-            .look(move |core, now| {
+            .read(move |reader @ Reader { core, now, .. }| {
                 let nodes = core.node_views(now.moment);
                 let ready = || nodes.iter().filter(|node| node.state == "ready");
                 let jobs = core.job_views();
@@ -47,7 +48,7 @@ impl Service {
                 warnings.extend(unsettled.map(|count| {
                     format!("{count} jobs have conflicting changes; see `starling conflicts`")
                 }));
-                warnings.extend(super::objects::conflict_warning(core));
+                warnings.extend(conflicts::conflict_warning(reader));
                 warnings.extend(crate::volumes::problems::warnings(core, &caller));
                 warnings.extend(super::objects::missing_warnings(core, &caller));
                 let is_member = |author: &NodeId| core.state().node(author).is_some();

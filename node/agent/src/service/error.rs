@@ -21,6 +21,10 @@ impl ServiceError {
         self.kind
     }
 
+    pub fn code(&self) -> &str {
+        &self.complaint.code
+    }
+
     /// The request was understood, and its content is not acceptable.
     pub fn invalid(complaint: Complaint) -> Self {
         Self::new(ErrorKind::Invalid, complaint)

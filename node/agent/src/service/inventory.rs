@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use gossip_core::object::{Kind, Object, ObjectName};
+use gossip_core::object::{Kind, ObjectName};
 use gossip_core::spec::JobSpec;
 use serde_json::Value;
 use starling_api::Ack;
@@ -10,7 +10,6 @@ use starling_api::access::Role;
 use starling_api::frameworks::document::{Collection, DOCUMENT_BYTES_MAX, Document};
 use starling_api::frameworks::inventory::Workload;
 use starling_api::types::Complaint;
-use starling_core::Core;
 use starling_core::view::Ended;
 
 use super::error::ServiceError;
@@ -78,18 +77,9 @@ impl Service {
         value: &Value,
         ack: Ack,
     ) -> Result<String, ServiceError> {
-        let _alone = self.document_keys.lock().await;
-        let (node, within) = (self.facts.node.short(), namespace.to_owned());
-        let free = move |core: &Core, _| {
-            let is_free = |key: &String| {
-                core.state()
-                    .object(&ObjectName::new(kind, &within, key).id())
-                    .and_then(Object::current)
-                    .is_none()
-            };
-            (0..u32::MAX).map(|number| format!("{node}-{number}")).find(is_free).unwrap_or_default()
-        };
-        let key = self.store.look(free).await?;
-        self.put_document(principal, (kind, namespace, &key), Some(value), ack).await.map(|()| key)
+        let key = self.store.free_key(kind, namespace).await?;
+        self.put_document(principal, (kind, namespace, &key.name), Some(value), ack)
+            .await
+            .map(|()| key.name.clone())
     }
 }

@@ -6,29 +6,30 @@ pub(crate) mod conflicts;
 pub(crate) mod find;
 pub(crate) mod forecast;
 pub(crate) mod host_paths;
-mod lifecycle;
+pub(crate) mod lifecycle;
+pub(crate) mod owners;
 mod prerequisites;
+pub(crate) mod stage;
 mod why;
 
 use std::collections::BTreeMap;
 use std::time::Duration;
 
 use gossip_core::id::JobId;
-use gossip_core::limits::TaskLimits;
 use gossip_core::moment::WallTime;
-use gossip_core::spec::{JobKind, JobSpec, OnLoss};
+use gossip_core::spec::JobSpec;
 use starling_api::access::Role;
 use starling_api::query::{ListQuery, WaitQuery};
 use starling_api::types::{Accepted, Change, Complaint, Durable, JobDetail, Submission};
 use starling_core::Core;
-use starling_core::effect::{Ack, Ask, Kept, Reply};
+use starling_core::effect::Ack;
 use starling_core::view::{Ended, JobState, JobView, Listing, TaskView};
 
-use super::error::{ErrorKind, ServiceError, refusal};
-use super::{Completion, Principal, Service, objects};
+use super::error::{ErrorKind, ServiceError};
+use super::{Completion, Principal, Service};
 use crate::event_loop::handle::wall_now;
-use crate::images::{fetching, manage};
-use crate::objects::versions;
+use crate::images::fetching;
+use crate::store::Commit;
 use crate::store::Interest;
 use crate::store::pulse::Pulse;
 use crate::tasks::request::vet;
@@ -36,10 +37,6 @@ use crate::tasks::words::{Fault, Reader};
 
 /// Finished jobs are listed this long without being asked for.
 const RECENT_MS: u64 = 3600 * 1000;
-
-/// Said of a job that is never to run twice, and has too few witnesses.
-const PINNED: &str = "never-twice needs 3 nodes and this cluster has fewer; as with --on-loss \
-    wait, a replica waits until its node returns or is removed";
 
 /// The longest idempotency key.
 const KEY_LENGTH_MAX: usize = 256;
@@ -92,50 +89,16 @@ impl Service {
         submission: Submission,
     ) -> Result<(Completion, Accepted), ServiceError> {
         principal.authorize(Role::Deployer, "submit_spec")?;
-        let owner = principal.name.clone();
-        let Submission { mut spec, key, nowhere_else } = submission;
-        principal.admit(&mut spec)?;
-        take(&mut spec, None);
+        let (Submission { spec, key, nowhere_else }, mut commit) = (submission, Commit::default());
         if key.is_empty() || key.len() > KEY_LENGTH_MAX {
             return Err(bad(format!("its key has {} bytes, not 1 to {KEY_LENGTH_MAX}", key.len())));
         }
-        check(&spec)?;
-        let job = JobId::derive(&self.facts.cluster, &owner, &key);
-        let known = move |core: &Core, _| {
-            core.state().spec(&core.state().job(&job)?.generation()?.spec).cloned()
-        };
-        find::trace(job);
-        spec.owner = owner;
-        let mut notices = if let Some(known) = self.store.look(known).await? {
-            spec = known;
-            vec![format!(
-                "{} was already submitted with this key and is unchanged",
-                spec.reference()
-            )]
-        } else {
-            objects::check_references(self, &spec).await?;
-            spec = versions::pin(self, spec).await?;
-            // From here on the job means content, whatever its images' names come to mean.
-            let mut notices = manage::pin(self, &mut spec).await?;
-            notices.extend(manage::apply_config(self, &mut spec).await?);
-            notices
-        };
-        let name = spec.reference();
-        if spec.on_loss == OnLoss::NeverTwice || spec.is_pinned() {
-            let said = spec.clone();
-            let is_pinned =
-                move |core: &Core, _| core.vetted(&job, &said).is_ok_and(|it| it.is_pinned());
-            notices.extend(self.store.look(is_pinned).await?.then(|| PINNED.to_owned()));
-        }
-        notices.extend(unenforced_limits(self, &spec).await?);
-        let ask = Ask::SubmitOnce { job, spec: Box::new(spec), nowhere_else };
-        let reply = self.store.ask(ask, ack).await?;
-        let accepted = accepted(self, reply, name).await?;
-        self.audit(principal, "submit_job", &accepted.name);
-        Ok((Completion::Accepted, Accepted { notices, ..accepted }))
+        let job = JobId::derive(&self.facts.cluster, &principal.name, &key);
+        self.stage_submit(principal, (job, spec), nowhere_else, &mut commit).await?;
+        Ok((Completion::Accepted, self.commit(principal, commit, ack).await?))
     }
 
-    /// `POST /v1/jobs/{job}/update`.
+    /// `POST /v1/jobs/{job}/update`. The job's definition in another front end changes with it.
     pub async fn update_job(
         &self,
         principal: &Principal,
@@ -145,63 +108,17 @@ impl Service {
     ) -> Result<(Completion, Accepted), ServiceError> {
         principal.authorize(Role::Deployer, "update_job")?;
         let job = find::job(self, (principal, Role::Deployer), &text).await?;
-        let Change { mut spec, over } = change;
-        principal.admit(&mut spec)?;
-        let seen = move |core: &Core, _| {
-            let intent = core.state().job(&job)?;
-            let is_current = intent.generation() == Some(over);
-            let old = core.state().spec(&over.spec).filter(|_| is_current)?;
-            Some((old.clone(), intent.latest().count() > 1))
-        };
-        let Some((old, is_disputed)) = self.store.look(seen).await? else {
-            return Err(refusal(&Reply::ChangedBefore { job }));
-        };
-        let stays = [&old, &spec].map(|it| (it.name.clone(), it.namespace.clone(), it.kind));
-        let goes_on = |spec: &JobSpec| spec.kind == JobKind::Service || spec.schedule.is_some();
-        if !goes_on(&old) || !goes_on(&spec) || stays[0] != stays[1] {
-            return Err(
-                bad("only a service can be updated, and its name cannot change".to_owned()),
-            );
+        let mut commit = Commit::default();
+        self.stage_update(principal, (job, change), stage::Author::Other, &mut commit).await?;
+        if commit.is_empty() {
+            let name = view(self, job).await?.reference();
+            let (notices, on) = (vec![format!("{name}: unchanged")], vec![self.facts.name.clone()]);
+            return Ok((
+                Completion::Done,
+                Accepted { job, name, durable: Durable::Local, on, notices },
+            ));
         }
-        take(&mut spec, Some(&old));
-        check(&spec)?;
-        if old.has_anonymous_volumes() && spec.asks_to_move() && !spec.abandons_volumes {
-            return Err(bad("moving replicas would leave the data in their volumes behind; \
-                    deploy the job with on-loss = \"replace\" to accept that"
-                .to_owned()));
-        }
-        // The image cannot be read while its only holder is unreachable.
-        for (task, before) in spec.tasks_mut().zip(old.groups.iter().flat_map(|it| &it.tasks)) {
-            task.has_image_volumes |= before.has_image_volumes
-                && task.run.container().is_some_and(|it| it.image().is_some());
-        }
-        let mut notices = manage::pin(self, &mut spec).await?;
-        notices.extend(manage::apply_config(self, &mut spec).await?);
-        spec.owner.clone_from(&old.owner);
-        keep_pulls(&mut spec, &old);
-        keep_volume_marks(&mut spec, &old);
-        let mut spec = versions::pin_update(self, (job, &old), spec).await?;
-        // A way back stays one until it runs something else.
-        if spec.runs_like(&old) {
-            spec.update.went_back = old.update.went_back;
-        } else if spec.update.went_back == old.update.went_back {
-            spec.update.went_back = None;
-        }
-        let name = spec.reference();
-        // The format follows from what is asked for. Where the job was changed apart, the same once more
-        // settles it.
-        if !is_disputed && (JobSpec { version: old.version, ..spec.as_asked() }) == old.as_asked() {
-            let notices = vec![format!("{name}: unchanged")];
-            let (durable, on) = (Durable::Local, vec![self.facts.name.clone()]);
-            return Ok((Completion::Done, Accepted { job, name, durable, on, notices }));
-        }
-        notices.extend(unenforced_limits(self, &spec).await?);
-        objects::check_references(self, &spec).await?;
-        host_paths::check(self, (job, &old), &spec).await?;
-        let reply = self.store.ask(Ask::Update { job, spec: Box::new(spec), over }, ack).await?;
-        let accepted = accepted(self, reply, name).await?;
-        self.audit(principal, "update_job", &accepted.name);
-        Ok((Completion::Accepted, Accepted { notices, ..accepted }))
+        Ok((Completion::Accepted, self.commit(principal, commit, ack).await?))
     }
 
     /// `GET /v1/jobs`.
@@ -330,85 +247,6 @@ impl Service {
         fetching::fill(self, &mut listing.items).await?;
         Ok(listing)
     }
-}
-
-/// Names the eligible nodes that would run the job without its CPU, memory or process limit.
-async fn unenforced_limits(
-    service: &Service,
-    spec: &JobSpec,
-) -> Result<Option<String>, ServiceError> {
-    let is_limited =
-        |it: &TaskLimits| it.cpu_milli.is_some() || it.memory_bytes.is_some() || it.pids.is_some();
-    let groups: Vec<_> = spec
-        .groups
-        .iter()
-        .filter(|group| group.tasks.iter().any(|it| is_limited(&it.limits)))
-        .cloned()
-        .collect();
-    if groups.is_empty() {
-        return Ok(None);
-    }
-    let names = move |core: &Core, _| {
-        let nodes = core.state().nodes().filter(|(node, card)| {
-            !card.enforces_limits && groups.iter().any(|it| it.may_be_on(node, card))
-        });
-        nodes.map(|(_, card)| card.name.as_str()).collect::<Vec<_>>().join(", ")
-    };
-    let names = service.store.look(names).await?;
-    Ok((!names.is_empty())
-        .then(|| format!("limits are not fully enforced on {names}; run `starling doctor` there")))
-}
-
-/// A job stored by a format 20 agent lacks `has_image_volumes`. Adding it must not replace replicas
-/// that would otherwise keep running.
-fn keep_volume_marks(spec: &mut JobSpec, old: &JobSpec) {
-    let mut unmarked = spec.clone();
-    unmarked.tasks_mut().for_each(|task| task.has_image_volumes = false);
-    if unmarked.runs_like(old) && spec.update.anew == old.update.anew {
-        *spec = unmarked;
-    }
-}
-
-/// When an image was to be asked for at its registry makes no other copies of it.
-fn keep_pulls(spec: &mut JobSpec, old: &JobSpec) {
-    let images = |spec: &JobSpec| {
-        let tasks = spec.groups.iter().flat_map(|group| &group.tasks);
-        tasks.filter_map(|task| task.run.image().cloned()).collect::<Vec<_>>()
-    };
-    let old = images(old);
-    let tasks = spec.groups.iter_mut().flat_map(|group| &mut group.tasks);
-    for image in tasks.filter_map(|task| task.run.image_mut()) {
-        if let Some(same) =
-            old.iter().find(|it| it.has_same_content(image) && it.name == image.name)
-        {
-            image.clone_from(same);
-        }
-    }
-}
-
-pub(crate) async fn accepted(
-    service: &Service,
-    reply: Reply,
-    name: String,
-) -> Result<Accepted, ServiceError> {
-    let Reply::Accepted { job, kept } = reply else { return Err(refusal(&reply)) };
-    let (durable, on) = kept_on(service, kept).await?;
-    Ok(Accepted { job, name, durable, on, notices: Vec::new() })
-}
-
-/// How safe a change is, and the names of those who have it, this host's first.
-pub(crate) async fn kept_on(
-    service: &Service,
-    kept: Kept,
-) -> Result<(Durable, Vec<String>), ServiceError> {
-    let durable = match kept {
-        Kept { is_enough: false, .. } => Durable::NotReplicated,
-        Kept { ref by, .. } if by.is_empty() => Durable::Local,
-        Kept { .. } => Durable::Replicated,
-    };
-    let named = move |core: &Core, _| kept.by.iter().map(|it| core.node_name(it)).collect();
-    let others: Vec<_> = service.store.look(named).await?;
-    Ok((durable, [vec![service.facts.name.clone()], others].concat()))
 }
 
 /// One job as it is now.

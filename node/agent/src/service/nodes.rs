@@ -19,7 +19,7 @@ use starling_core::effect::{Ack, Ask, Now, Reply};
 use starling_core::view::{Listing, NodeView};
 
 use super::error::{ErrorKind, ServiceError, refusal};
-use super::jobs::kept_on;
+
 use super::{Completion, Principal, Service};
 use crate::event_loop::handle::wall_now;
 
@@ -113,7 +113,7 @@ impl Service {
         }
         let ask = Ask::RemoveNode { node: view.id, grants };
         let (durable, on) = match self.store.ask(ask, Ack::default()).await? {
-            Reply::NodeRemoved { kept, .. } => kept_on(self, kept).await?,
+            Reply::NodeRemoved { kept, .. } => self.store.kept_on(kept).await?,
             other => return Err(refusal(&other)),
         };
         tracing::info!(node = %view.id.short(), name = view.name, caller, "removed from the cluster");

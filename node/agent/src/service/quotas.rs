@@ -9,13 +9,13 @@ use starling_api::access::Role;
 use starling_api::member_types::NamespaceView;
 use starling_api::types::{Accepted, Complaint};
 use starling_core::Core;
-use starling_core::effect::{Ack, Ask};
+use starling_core::effect::{Ack, JobEdit};
 use starling_core::view::Listing;
 
 use super::error::ServiceError;
-use super::jobs::accepted;
 use super::{Principal, Service};
 use crate::event_loop::handle::wall_now;
+use crate::store::Commit;
 
 use gossip_core::fact::OBJECTS;
 use gossip_core::object::{Kind, ObjectName};
@@ -66,9 +66,9 @@ impl Service {
         };
         let name = format!("the quota of {namespace}");
         if self.store.look(needs_job).await? {
-            let reply =
-                self.store.ask(Ask::Submit { job, spec: Box::new(spec) }, Ack::Local).await?;
-            accepted(self, reply, name.clone()).await?;
+            let mut commit = Commit::default();
+            commit.edit(JobEdit::Submit { job, spec: Box::new(spec) });
+            self.store.commit(commit, Ack::Local).await?;
         }
         let object = ObjectName::new(Kind::Quota, &namespace, "");
         let written = values::put(self, object, ack, Some(quota)).await?;

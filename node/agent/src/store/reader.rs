@@ -3,7 +3,9 @@
 use std::cell::LazyCell;
 use std::collections::{BTreeMap, BTreeSet};
 
+use gossip_core::fact::RETENTION;
 use gossip_core::id::JobId;
+use gossip_core::rendezvous;
 use gossip_core::spec::JobSpec;
 use gossip_core::state::State;
 use prometheus_client::metrics::counter::Counter;
@@ -33,6 +35,33 @@ pub(crate) struct Reader<'a> {
 }
 
 impl Reader<'_> {
+    /// Whether this node repairs `subject`: it is the first of the reachable members in rendezvous
+    /// order. Released agents repair nothing.
+    pub(crate) fn leads(self, subject: &str) -> bool {
+        let able = self
+            .core
+            .state()
+            .nodes()
+            .filter(|(node, card)| card.level >= RETENTION && !self.core.is_lost(node));
+        rendezvous::rank(subject.as_bytes(), &self.core.me(), able.map(|(node, _)| node)) == 0
+    }
+
+    /// The last job of a document, if that job and all its others were removed.
+    pub(crate) fn removed_job_of(self, owner: &Document) -> Option<JobId> {
+        let state = self.core.state();
+        let own = state.jobs_owned_by(owner.id()).filter(|job| {
+            state
+                .spec_of(job)
+                .is_some_and(|(_, spec)| spec.namespace == owner.namespace && spec.run_of.is_none())
+        });
+        let mut lasts: BTreeSet<_> =
+            own.filter(|job| state.job(&State::successor(job)).is_none()).copied().collect();
+        lasts
+            .iter()
+            .all(|job| state.job(job).is_some_and(|intent| intent.removed))
+            .then(|| lasts.pop_last())?
+    }
+
     /// The workload whose lineage has this job.
     pub(crate) fn get(self, job: &JobId) -> Option<Workload> {
         self.workloads(self.core.state().lineage(job).last(), |_| true).pop()

@@ -12,11 +12,11 @@ use serde_json::Value;
 use starling_api::file::resources::ProfileNeeds;
 use starling_api::frameworks::docker::Record;
 use starling_api::frameworks::document::{Collection, Document};
-use starling_api::frameworks::kubernetes::{Resource, items};
+use starling_api::frameworks::kubernetes::{Resource, items, values_of};
 
 use super::{Item, Usage, User, UserKind};
-use crate::kubernetes::values_of;
-use crate::store::Documents;
+
+use crate::store::{Documents, Reader};
 
 /// These include host paths, which are not the name of any volume.
 fn mount_sources(container: &Record) -> impl Iterator<Item = &str> {
@@ -78,14 +78,17 @@ impl Containers {
     }
 }
 
-pub(super) fn add_kubernetes(documents: &Documents, usage: &mut Usage) {
-    for document in documents.iter() {
+pub(super) fn add_kubernetes(reader: Reader<'_>, deleted: &BTreeSet<String>, usage: &mut Usage) {
+    for document in reader.documents.iter().filter(|document| !deleted.contains(document.id())) {
         let Some(resource) = document.resource() else { continue };
         let Document { namespace, name, value: object, .. } = &**document;
         let shown = format!("{} {name}", resource.names().kind.to_lowercase());
         let user = user(shown, document);
         usage.add(&user, (resource == Resource::Claim).then(|| Item::volume(namespace, name)));
         usage.add(&user, values_of(namespace, object).map(Item::Object));
+        // An edit wins over a concurrent deletion, and the job returns with its storage.
+        let returning = document.has_conflict.then(|| reader.removed_job_of(document)).flatten();
+        usage.add(&user, returning.map(|job| Item::Storage(reader.core.state().origin(&job))));
         // A workload has no job while it waits for a Secret, a ConfigMap or a claim.
         let pods = ["/spec", "/spec/template/spec", "/spec/jobTemplate/spec/template/spec"];
         let pods = pods.into_iter().filter_map(|path| object.pointer(path));

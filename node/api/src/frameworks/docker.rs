@@ -14,6 +14,9 @@ use super::json::{entries, items};
 /// The label with which an admin gives a container more than read access to the Docker socket.
 pub const SOCKET_LABEL: &str = "starling.docker.socket";
 
+/// The label of a job that holds the Swarm spec that it was made from.
+pub const SPEC_LABEL: &str = "starling.docker.spec";
+
 /// The stored document of a container.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct Record {
@@ -30,6 +33,10 @@ pub struct Record {
     pub config: Value,
     #[serde(default)]
     pub inherited: Inherited,
+    /// Set once another front end has changed its job: the `config` that this job stands for. The next
+    /// start applies only what differs from it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub baseline: Option<Value>,
 }
 
 impl Record {
@@ -102,7 +109,11 @@ pub fn replica_id(origin: JobId, slot: &SlotId) -> String {
 pub fn user_labels(labels: &BTreeMap<String, String>) -> Value {
     labels
         .iter()
-        .filter(|it| !it.0.starts_with("starling.docker.") || it.0 == SOCKET_LABEL)
+        .filter(|it| {
+            (!it.0.starts_with("starling.docker.")
+                && it.0 != super::kubernetes::applied::SPEC_LABEL)
+                || it.0 == SOCKET_LABEL
+        })
         .map(|(key, it)| (key.clone(), json!(it)))
         .collect()
 }

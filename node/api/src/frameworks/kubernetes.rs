@@ -3,6 +3,7 @@
 //! Objects are stored as they were sent, without status. Status is always derived from the jobs.
 
 pub mod admission;
+pub mod applied;
 mod container;
 pub mod patch;
 pub mod pod;
@@ -15,6 +16,7 @@ pub mod workloads;
 use std::path::Path;
 
 use gossip_core::id::ContentHash;
+use gossip_core::object::{Kind, ObjectName};
 use gossip_core::object_ref::check_object_name;
 pub use gossip_core::spec::UID_LABEL;
 use serde_json::Value;
@@ -135,6 +137,24 @@ pub fn meta<'a>(object: &'a Value, field: &str) -> &'a str {
 pub fn value_name(object: &str, key: &str) -> String {
     let plain = format!("k8s.{object}_{key}");
     if check_object_name(&plain).is_ok() { plain } else { shortened(&plain) }
+}
+
+/// How the values of a Secret or ConfigMap are stored.
+pub fn value_kind(resource: Resource) -> Option<Kind> {
+    [(Resource::Secret, Kind::Secret), (Resource::ConfigMap, Kind::Config)]
+        .into_iter()
+        .find(|it| it.0 == resource)
+        .map(|it| it.1)
+}
+
+/// The secrets or configs that hold the values of a Secret or ConfigMap.
+pub fn values_of(namespace: &str, object: &Value) -> impl Iterator<Item = ObjectName> {
+    let kind = Resource::of_object(object).and_then(value_kind);
+    kind.into_iter().flat_map(move |kind| {
+        admission::contents(object).into_iter().map(move |(key, _)| {
+            ObjectName::new(kind, namespace, &value_name(meta(object, "name"), &key))
+        })
+    })
 }
 
 /// Whether a secret or config has a name that [`value_name`] gives.

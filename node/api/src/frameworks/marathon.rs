@@ -24,7 +24,7 @@ use super::mesos::resources::MIB;
 use super::workload::Workload;
 
 pub const ID_LABEL: &str = "marathon.id";
-const DEFINITION_LABEL: &str = "marathon.app";
+pub(super) const DEFINITION_LABEL: &str = "marathon.app";
 /// When the API stored this version, in milliseconds since 1970.
 pub const TIME_LABEL: &str = "marathon.time";
 

@@ -2,13 +2,11 @@
 
 use gossip_core::description::Note;
 use gossip_core::fact::{Entry, Record};
-use gossip_core::intent::{Edit, JobIntent};
 use gossip_core::room::Room;
 
 use super::Core;
-use crate::effect::{Ack, Ask, Description, Effect, Fate, Now, Reply};
+use crate::effect::{Ack, Ask, Description, Effect, Fate, JobEdit, Now, Reply};
 use crate::jobs::requests::About;
-use crate::jobs::{cron, gc, requests};
 
 impl Core {
     pub(super) fn asked(&mut self, now: Now, (request, ack): (u64, Ack), ask: Ask) {
@@ -20,68 +18,28 @@ impl Core {
         }
         // To stop something makes room, and to have no more come, and the reserve is for that too.
         let makes_room =
-            matches!(&ask, Ask::Stop(_) | Ask::Remove(_) | Ask::Describe(_) | Ask::Volumes(_));
+            matches!(&ask, Ask::Stop(_) | Ask::Remove(_) | Ask::Describe(_) | Ask::Volumes(_))
+                || matches!(&ask, Ask::Commit(commit) if commit.only_frees());
         if self.cluster.room() == Room::Nothing
             || (self.cluster.room() == Room::Reserve && !makes_room)
         {
             let reply = Reply::NoRoom { fate: Fate::Dropped };
             return self.outbox.push(Effect::Reply { request, reply });
         }
-        let label = match &ask {
-            Ask::Submit { spec, .. } | Ask::SubmitOnce { spec, .. } => {
-                Some((spec.namespace.clone(), spec.name.clone()))
-            }
-            Ask::Update { .. } | Ask::Stop(_) | Ask::Remove(_) => None,
-            Ask::RemoveNode { .. } | Ask::Describe(_) | Ask::Note(..) => None,
-            Ask::WriteObject(_) | Ask::ShareKeys(_) | Ask::Volumes(_) => None,
-        };
-        let (job, mut entries) = match ask {
-            Ask::Submit { job, spec } => {
-                match self.with_jobs(|it, view, out| it.submission(view, now, job, &spec, out)) {
-                    Ok(entries) => (job, entries),
-                    Err(reply) => return self.outbox.push(Effect::Reply { request, reply }),
-                }
-            }
+        let commit = match ask {
+            Ask::Commit(commit) => *commit,
+            Ask::Submit { job, spec } => JobEdit::Submit { job, spec }.into(),
             Ask::SubmitOnce { job, spec, nowhere_else } => {
-                let known = self.cluster.state().job(&job).and_then(JobIntent::generation);
-                let known = known.and_then(|it| self.cluster.state().spec(&it.spec)).cloned();
-                let ask = Ask::Submit { job, spec: known.map_or(spec, Box::new) };
-                self.asked(now, (request, ack), ask);
-                if !nowhere_else {
-                    self.scheduler.end_fast_path(now, job);
-                }
-                return;
+                JobEdit::SubmitOnce { job, spec, nowhere_else }.into()
             }
-            Ask::Update { job, spec, over } => match self
-                .with_jobs(|_, view, out| requests::update(view, now, job, &spec, over, out))
-            {
-                Ok(entries) => (job, entries),
-                Err(reply) => return self.outbox.push(Effect::Reply { request, reply }),
-            },
-            Ask::WriteObject(write) => {
-                let (body, keys, spared) = *write;
-                match self.jobs.write_object(
-                    &self.cluster,
-                    now,
-                    &body,
-                    keys,
-                    &spared,
-                    &mut self.outbox,
-                ) {
-                    Ok(entries) => (body.object.id().0, entries),
-                    Err(reply) => return self.outbox.push(Effect::Reply { request, reply }),
-                }
-            }
+            Ask::Update { job, spec, over } => JobEdit::Update { job, spec, over }.into(),
+            Ask::Stop(job) => JobEdit::Stop(job).into(),
+            Ask::Remove(job) => JobEdit::Remove(job).into(),
             Ask::ShareKeys(keys) => {
                 let (about, entries) =
                     ((About::Note, None), vec![Entry::Fact(Record::ObjectKeys(*keys))]);
                 return self.jobs.wait_for(now, (request, ack), about, entries, &mut self.outbox);
             }
-            Ask::Stop(job) if gc::is_removed_at_its_end(&self.cluster, &job) => {
-                (job, vec![Entry::Edit { job, edit: Edit::Remove }])
-            }
-            Ask::Stop(job) => (job, vec![Entry::Edit { job, edit: Edit::Stop }]),
-            Ask::Remove(job) => (job, vec![Entry::Edit { job, edit: Edit::Remove }]),
             Ask::RemoveNode { node, grants } => {
                 let entries = vec![Entry::Remove { node, grants, at: now.wall }];
                 let about = (About::Node(node), None);
@@ -110,21 +68,21 @@ impl Core {
                 return self.reply_to_card_edit(now, request, edited);
             }
         };
-        let submits = entries.iter().any(|entry| matches!(entry, Entry::Fact(_)));
-        if !submits && self.cluster.state().job(&job).is_none() {
-            let reply = Reply::NoSuchJob { job };
-            return self.outbox.push(Effect::Reply { request, reply });
+        let subject = commit
+            .subject()
+            .ok_or_else(|| Reply::BadSpec { reason: "the commit is empty".to_owned() });
+        match subject.and_then(|job| {
+            Ok((job, self.with_jobs(|jobs, view, out| jobs.commit(view, now, commit, out))?))
+        }) {
+            Ok((job, (entries, writes))) => self.jobs.wait_for(
+                now,
+                (request, ack),
+                (About::Job(job), Some(writes)),
+                entries,
+                &mut self.outbox,
+            ),
+            Err(reply) => self.outbox.push(Effect::Reply { request, reply }),
         }
-        if !submits {
-            entries.extend(cron::call_off_runs(&self.cluster, &job));
-        }
-        self.jobs.wait_for(
-            now,
-            (request, ack),
-            (About::Job(job), label),
-            entries,
-            &mut self.outbox,
-        );
     }
 
     /// Replies once the edit is on this node's disk.

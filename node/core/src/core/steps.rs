@@ -124,6 +124,7 @@ impl Core {
                     self.cluster.set_reservations(all, &mut self.outbox)
                 }
                 Change::StartFastPath(job, until) => self.scheduler.start_fast_path(job, until),
+                Change::EndFastPath(now, job) => self.scheduler.end_fast_path(now, job),
                 Change::Schedule(job, generation) => self.scheduler.schedule(job, generation),
                 Change::SetPanel(job, panel) => {
                     self.worker.allocations.set_panel(&self.cluster, job, &panel)

@@ -35,12 +35,20 @@ pub(super) struct Asks {
     waiting: BTreeMap<Ticket, Waiting>,
 }
 
+/// What an append changes.
+#[derive(Debug, Default)]
+pub(crate) struct Writes {
+    /// Those of jobs and of objects.
+    pub(super) ids: BTreeSet<JobId>,
+    /// The namespace and name of each submitted job.
+    pub(super) names: BTreeMap<(String, String), JobId>,
+}
+
 #[derive(Debug)]
 struct Waiting {
     request: u64,
     about: About,
-    /// Namespace and name of a submission.
-    label: Option<(String, String)>,
+    writes: Writes,
     durable: bool,
     ack: Ack,
     persisted: BTreeSet<NodeId>,
@@ -87,19 +95,27 @@ impl Jobs {
         &mut self,
         now: Now,
         (request, ack): (u64, Ack),
-        (about, label): (About, Option<(String, String)>),
+        (about, writes): (About, Option<Writes>),
         entries: Vec<Entry>,
         out: &mut Outbox,
     ) {
         let ticket = out.append(entries);
         let until = now.moment + REPLICATE_FOR;
         let (durable, persisted) = (false, BTreeSet::new());
-        let waiting = Waiting { request, about, label, durable, ack, persisted, until };
+        let waiting = Waiting {
+            request,
+            about,
+            writes: writes.unwrap_or_default(),
+            durable,
+            ack,
+            persisted,
+            until,
+        };
         self.asks.waiting.insert(ticket, waiting);
     }
 
     pub(crate) fn submission(
-        &mut self,
+        &self,
         view: View<'_>,
         now: Now,
         job: JobId,
@@ -138,12 +154,11 @@ impl Jobs {
 
     /// Another job of that label whose submission is not durable yet.
     fn waiting_job(&self, job: &JobId, label: &(String, String)) -> Option<JobId> {
-        let other = |ask: &Waiting| match ask.about {
-            About::Job(other) if other != *job => Some(other),
-            About::Job(_) | About::Node(_) | About::Card | About::Note => None,
-        };
-        let mut same = self.asks.waiting.values().filter(|ask| ask.label.as_ref() == Some(label));
-        same.find_map(other)
+        self.asks
+            .waiting
+            .values()
+            .filter_map(|ask| ask.writes.names.get(label).copied())
+            .find(|other| other != job)
     }
 
     pub(crate) fn ask_durable(&mut self, cluster: &Cluster, ticket: Ticket, out: &mut Outbox) {
@@ -221,7 +236,7 @@ impl Jobs {
 
     /// Whether a change of this document is on its way to the journal.
     pub(super) fn is_writing(&self, id: JobId) -> bool {
-        self.asks.waiting.values().any(|ask| !ask.durable && ask.about == About::Job(id))
+        self.asks.waiting.values().any(|ask| !ask.durable && ask.writes.ids.contains(&id))
     }
 
     /// Whether too many requests await replication to accept another.

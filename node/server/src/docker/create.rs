@@ -71,6 +71,7 @@ pub(super) async fn create(call: &Call) -> Reply {
         image_volumes,
         config,
         inherited,
+        baseline: None,
     };
     let (mut spec, warnings) = job(&record, call.namespace(), &others)?;
     call.principal.admit(&mut spec)?;

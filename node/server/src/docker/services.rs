@@ -8,7 +8,7 @@ use gossip_core::spec::CONTAINER_LABEL;
 use gossip_core::spec::JobKind;
 use serde_json::{Value, json};
 use starling_api::Ack;
-use starling_api::frameworks::docker::replica_id;
+use starling_api::frameworks::docker::{SPEC_LABEL, replica_id};
 use starling_api::frameworks::inventory::TaskState;
 use starling_api::frameworks::inventory::{Instance, Workload};
 use starling_api::query::RemoveQuery;
@@ -33,7 +33,7 @@ pub(super) async fn dispatch(call: &Call, method: &str, path: &[&str]) -> Option
 
 async fn all(call: &Call) -> Result<Vec<Workload>, Refusal> {
     let is_service = |it: &gossip_core::spec::JobSpec| {
-        (it.kind == JobKind::Service || it.labels.contains_key(translate::SPEC_LABEL))
+        (it.kind == JobKind::Service || it.labels.contains_key(SPEC_LABEL))
             && !it.labels.contains_key(CONTAINER_LABEL)
     };
     Ok(call
@@ -161,7 +161,7 @@ async fn update(call: &Call, name: &str) -> Reply {
         call.service.rollback(&call.principal, job.view.id.to_string(), Ack::default()).await?;
         return ok(json!({}));
     }
-    let (spec, warnings) = translate::job(call, call.json()?, Some(&job.spec)).await?;
+    let (spec, warnings) = translate::update(call, call.json()?, &job.spec).await?;
     call.service
         .update_job(
             &call.principal,

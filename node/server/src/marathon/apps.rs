@@ -10,6 +10,7 @@ use starling_api::Ack;
 use starling_api::frameworks::json::{Bad, Field};
 use starling_api::frameworks::marathon::groups::{self, Groups, id_of};
 use starling_api::frameworks::marathon::{self, absolute_id};
+use starling_api::frameworks::rebase::{rebase, unpin_images};
 use starling_api::query::StopQuery;
 use starling_api::types::{Change, Submission};
 
@@ -157,17 +158,25 @@ pub(super) fn changed(
     let base = old.filter(|_| is_partial).and_then(|it| marathon::definition(&it.spec));
     let mut definition = marathon::merged(base.unwrap_or(json!({})), change);
     definition["id"] = id.into();
-    let mut spec = marathon::service(&definition, "/", &all.agents)?;
+    let new = marathon::service(&definition, "/", &all.agents)?;
+    // A partial update keeps what another front end has changed and the definition does not show.
+    let translate =
+        |app: &AppView| marathon::service(&marathon::definition(&app.spec)?, "/", &all.agents).ok();
+    let Some((current, before)) =
+        old.filter(|_| is_partial).and_then(|app| Some((app, translate(app)?)))
+    else {
+        return Ok(new);
+    };
+    let mut spec = rebase(&before, &new, &current.spec);
     // Scaling must not replace tasks because a tag has moved.
-    let images = old
-        .into_iter()
-        .flat_map(|it| &it.spec.groups)
-        .flat_map(|it| &it.tasks)
-        .map(|it| it.run.image());
-    for (new, old) in
-        spec.tasks_mut().zip(images).filter(|_| is_partial && change["container"].is_null())
+    if !change["container"].is_null() {
+        unpin_images(&mut spec, &new);
+    }
+    // Constraints on host names may match other nodes by now.
+    for (group, new) in
+        spec.groups.iter_mut().zip(new.groups).filter(|(_, new)| !new.constraints.is_empty())
     {
-        new.run.image_mut().zip(old).into_iter().for_each(|(new, old)| new.clone_from(old));
+        group.constraints = new.constraints;
     }
     Ok(spec)
 }

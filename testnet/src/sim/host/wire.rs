@@ -104,6 +104,7 @@ impl Host {
         let Some((write, updates)) = self.journal.written() else { return };
         self.step(air, Input::Updates(updates));
         if let Some(ticket) = write.ticket {
+            air.bench.check_commit(air.now, &write.run.items);
             self.step(air, Input::Durable(ticket));
             let run = Rc::new(write.run);
             for to in self.others() {
@@ -119,6 +120,13 @@ impl Host {
 
     pub(super) fn append(&mut self, air: &mut Air, ticket: u64, mut entries: Vec<Entry>) {
         let Some(log) = self.agent.as_ref().map(|agent| agent.log) else { return };
+        if air.mutant == Some(Mutant::SplitCommit)
+            && let Some(last) =
+                entries.iter().rposition(|entry| matches!(entry, Entry::EditObject(..)))
+            && last + 1 < entries.len()
+        {
+            self.append(air, u64::MAX, entries.drain(..=last).collect());
+        }
         if let Some(mutant) = air.mutant {
             entries = mutant.journal(entries);
         }

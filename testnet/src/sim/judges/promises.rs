@@ -48,8 +48,13 @@ impl Promises {
             asked.kept_by.extend(kept.by.iter().chain([&by]));
         }
         // A node that did not hear of a job yet is not the last one asked.
-        asked.answered |=
-            !matches!(reply, Reply::NoSuchJob { .. } | Reply::Busy | Reply::NoRoom { .. });
+        asked.answered |= !matches!(
+            reply,
+            Reply::NoSuchJob { .. }
+                | Reply::Busy
+                | Reply::ChangedBefore { .. }
+                | Reply::NoRoom { .. }
+        );
     }
 
     /// How many asks were acknowledged.
@@ -102,6 +107,6 @@ fn broken(core: &Core, ask: &Ask) -> Option<String> {
             .then(|| format!("the removal of {node:?} is lost")),
         // No plan of the simulator has one: its users change a job by submitting it again.
         Ask::Update { .. } | Ask::Describe(_) | Ask::Note(..) => None,
-        Ask::WriteObject(_) | Ask::ShareKeys(_) | Ask::Volumes(_) => None,
+        Ask::Commit(_) | Ask::ShareKeys(_) | Ask::Volumes(_) => None,
     }
 }

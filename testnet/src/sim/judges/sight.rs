@@ -190,7 +190,7 @@ impl Sight {
                 let id = AllocationId { slot: claim.slot.clone(), epoch: claim.epoch };
                 self.claimed.insert(id, claim.generation);
             }
-            Item::Fact(_) => {}
+            Item::Fact(_) | Item::EditObject(..) => {}
         }
     }
 

@@ -111,7 +111,7 @@ impl Service {
             if step.report.is_change() {
                 take(&mut step.spec, None);
                 check(&step.spec)?;
-                crate::service::objects::check_references(self, &step.spec).await?;
+                super::stage::check_references(self, &step.spec, &Default::default()).await?;
                 notices = manage::pin(self, &mut step.spec).await?;
             }
             ready.push((step, notices, running));

@@ -11,15 +11,16 @@ use starling_api::frameworks::inventory::is_held;
 use starling_api::query::{RemoveQuery, StopQuery};
 use starling_api::types::{Accepted, Complaint, Durable, Launched};
 use starling_core::Core;
-use starling_core::effect::{Ack, Ask};
+use starling_core::effect::{Ack, JobEdit};
 use starling_core::view::Ended;
 use tokio::time::{Instant, timeout_at};
 
-use super::{accepted, find, take, view};
+use super::{find, owners, view};
 use crate::service::error::{ErrorKind, ServiceError};
 use crate::service::{Completion, Principal, Service};
 use crate::store::Interest;
 use crate::store::pulse::Pulse;
+use crate::store::{Commit, Retries};
 
 /// How long tasks may take to end beyond their stop timeout.
 const STOP_MARGIN: Duration = Duration::from_secs(30);
@@ -45,8 +46,10 @@ impl Service {
     ) -> Result<(Completion, Accepted), ServiceError> {
         principal.authorize(Role::Deployer, "stop_job")?;
         let job = find::job(self, (principal, Role::Deployer), &text).await?;
-        let (status, mut accepted) = change(self, job, Ask::Stop(job), ack).await?;
-        self.audit(principal, "stop_job", &accepted.name);
+        let mut commit = Commit::default();
+        commit.edit(JobEdit::Stop(job));
+        commit.operations.push(("stop_job", view(self, job).await?.reference()));
+        let mut accepted = self.commit(principal, commit, ack).await?;
         if wait {
             wait_until_stopped(self, job).await?;
             let tasks =
@@ -57,7 +60,7 @@ impl Service {
                 format!("node {node} is unreachable; its tasks stop when it reconnects")
             }));
         }
-        Ok((status, accepted))
+        Ok((Completion::Accepted, accepted))
     }
 
     /// `POST /v1/jobs/{job}/start`: continues a job that is over with a new one of the same origin.
@@ -96,49 +99,31 @@ impl Service {
         self.continue_job(principal, job, spec, ack).await
     }
 
-    /// As `start_job`, but with another spec.
-    pub async fn start_job_as(
-        &self,
-        principal: &Principal,
-        job: JobId,
-        mut spec: JobSpec,
-        ack: Ack,
-    ) -> Result<(Completion, Accepted), ServiceError> {
-        principal.authorize(Role::Deployer, "start_job")?;
-        let job = find::job(self, (principal, Role::Deployer), &job.to_string()).await?;
-        principal.admit(&mut spec)?;
-        super::check(&spec)?;
-        crate::service::objects::check_references(self, &spec).await?;
-        crate::images::manage::pin(self, &mut spec).await?;
-        spec.owner = super::view(self, job).await?.owner;
-        self.continue_job(principal, job, spec, ack).await
-    }
-
     /// Submits `spec` as the successor of a job that is over, so that it gets that job's storage.
     pub(super) async fn continue_job(
         &self,
         principal: &Principal,
         job: JobId,
-        mut spec: JobSpec,
+        spec: JobSpec,
         ack: Ack,
     ) -> Result<(Completion, Accepted), ServiceError> {
-        principal.check_spec(&spec)?;
-        let (name, origin) =
-            (spec.reference(), self.store.look(move |core, _| core.state().origin(&job)).await?);
-        wait_until_stopped(self, job).await?;
-        take(&mut spec, None);
-        spec.tasks_mut().for_each(|task| task.attached = false);
-        (spec.resumes, spec.update.canaries) = (Some(origin), None);
-        let notices = crate::images::manage::apply_config(self, &mut spec).await?;
-        let spec = crate::objects::versions::pin(self, spec).await?;
-        let job = gossip_core::state::State::successor(&job);
-        let reply = self
-            .store
-            .ask(Ask::SubmitOnce { job, spec: Box::new(spec), nowhere_else: false }, ack)
-            .await?;
-        let accepted = accepted(self, reply, name).await?;
-        self.audit(principal, "start_job", &accepted.name);
-        Ok((Completion::Accepted, Accepted { notices, ..accepted }))
+        let mut commit = Commit::default();
+        self.stage_successor(principal, (job, spec), &mut commit).await?;
+        Ok((Completion::Accepted, self.commit(principal, commit, ack).await?))
+    }
+
+    /// As `start_job`, but with another spec.
+    pub async fn start_job_as(
+        &self,
+        principal: &Principal,
+        job: JobId,
+        spec: JobSpec,
+        ack: Ack,
+    ) -> Result<(Completion, Accepted), ServiceError> {
+        principal.authorize(Role::Deployer, "start_job")?;
+        let mut commit = Commit::default();
+        self.stage_start(principal, (job, spec), &mut commit).await?;
+        Ok((Completion::Accepted, self.commit(principal, commit, ack).await?))
     }
 
     /// `GET /v1/jobs/{job}/launch`.
@@ -164,7 +149,7 @@ impl Service {
         }
     }
 
-    /// `DELETE /v1/jobs/{job}`.
+    /// `DELETE /v1/jobs/{job}`. Its container or Kubernetes object goes with it.
     pub async fn remove_job(
         &self,
         principal: &Principal,
@@ -174,17 +159,19 @@ impl Service {
     ) -> Result<(Completion, Accepted), ServiceError> {
         principal.authorize(Role::Deployer, "remove_job")?;
         let job = find::job(self, (principal, Role::Deployer), &text).await?;
-        let continued = move |core: &Core, _| {
-            let earlier = core.state().lineage(&job).into_iter().take_while(|it| *it != job);
-            earlier
-                .filter(|it| core.state().job(it).is_some_and(|it| !it.removed))
-                .collect::<Vec<_>>()
+        let mut retries = Retries::default();
+        let mut accepted = loop {
+            let result = self
+                .commit(
+                    principal,
+                    self.store.read(move |reader| owners::removal(reader, job)).await??,
+                    ack,
+                )
+                .await;
+            if !retries.again(&result).await {
+                break result?;
+            }
         };
-        for earlier in self.store.look(continued).await? {
-            let _accepted = change(self, earlier, Ask::Remove(earlier), Ack::Local).await?;
-        }
-        let (status, mut accepted) = change(self, job, Ask::Remove(job), ack).await?;
-        self.audit(principal, "remove_job", &accepted.name);
         if wait_s > 0 {
             let limit = Duration::from_secs(wait_s).min(GONE_WITHIN_MAX);
             let left = left(self, job, limit).await?;
@@ -198,11 +185,11 @@ impl Service {
                 accepted.notices.push(notice);
             }
         }
-        Ok((status, accepted))
+        Ok((Completion::Accepted, accepted))
     }
 }
 
-async fn wait_until_stopped(service: &Service, job: JobId) -> Result<(), ServiceError> {
+pub(super) async fn wait_until_stopped(service: &Service, job: JobId) -> Result<(), ServiceError> {
     let grace = move |core: &Core, _| {
         core.state().spec_of(&job)?.1.groups.iter().map(GroupSpec::grace_ms).max()
     };
@@ -247,7 +234,7 @@ fn launched(core: &Core, job: &JobId) -> Launched {
 
 /// Waits until no member has a task of a job any more; the names of those that still have one
 /// when the time is over. One that is lost is not waited for.
-async fn left(
+pub(crate) async fn left(
     service: &Service,
     job: JobId,
     limit: Duration,
@@ -270,15 +257,4 @@ async fn left(
             return Ok(left);
         }
     }
-}
-
-async fn change(
-    service: &Service,
-    job: JobId,
-    ask: Ask,
-    ack: Ack,
-) -> Result<(Completion, Accepted), ServiceError> {
-    let name = view(service, job).await?.reference();
-    let reply = service.store.ask(ask, ack).await?;
-    accepted(service, reply, name).await.map(|accepted| (Completion::Accepted, accepted))
 }

@@ -10,7 +10,7 @@ use starling_core::view::volume_views::VolumeView;
 use starling_core::view::{EndCause, JobState, NodeView, TaskState, TaskView};
 
 use super::workloads::{JOB_NAME_LABEL, template, translate};
-use super::{Resource, TASK_ANNOTATION, entries, items, meta, services, uid_of};
+use super::{Resource, TASK_ANNOTATION, applied, entries, items, meta, services, uid_of};
 use crate::frameworks::document::Document;
 use crate::frameworks::inventory::{Instance, Workload};
 use crate::network::ServiceView;
@@ -73,7 +73,10 @@ impl Snapshot {
             .flat_map(|it| self.stored(it));
         let derived: Vec<_> = match resource {
             Resource::Pod => {
-                let own = owners.filter_map(|it| Some((it.value.clone(), self.job_of(&it.value)?)));
+                let own = owners.filter_map(|it| {
+                    let job = self.job_of(&it.value)?;
+                    Some((applied::of(&it.value, &job.spec), job))
+                });
                 own.chain(self.runs()).flat_map(|(owner, job)| pods_of(&owner, job)).collect()
             }
             Resource::Job => {
@@ -159,7 +162,8 @@ impl Snapshot {
                     meta(parent, "name"),
                     job.spec.run_of.as_ref()?.due.0 / 60_000
                 );
-                let mut spec = parent["spec"]["jobTemplate"]["spec"].clone();
+                let mut spec =
+                    applied::of(parent, &job.spec)["spec"]["jobTemplate"]["spec"].clone();
                 json_patch::merge(
                     &mut spec,
                     &json!({
@@ -184,7 +188,8 @@ impl Snapshot {
     }
 
     pub fn with_status(&self, resource: Resource, document: &Document) -> Value {
-        let (mut object, job) = (document.value.clone(), self.job_of(&document.value));
+        let job = self.job_of(&document.value);
+        let mut object = applied::shown(&document.value, job.map(|job| &job.spec));
         let (name, namespace) = (meta(&document.value, "name"), document.namespace.as_str());
         let no_job = || {
             let missing = translate(resource, &document.value, &self.in_namespace(namespace))
@@ -208,10 +213,14 @@ impl Snapshot {
                 );
             }
             (Resource::Deployment | Resource::DaemonSet, Some(job)) => {
-                if resource == Resource::Deployment {
-                    object["spec"]["replicas"] = job.spec.groups.first().map(|it| it.count).into();
+                let mut status = rollout(&object, job);
+                if applied::is_waiting(&document.value) {
+                    status["observedGeneration"] = object["metadata"]["generation"]
+                        .as_u64()
+                        .map(|number| number.saturating_sub(1))
+                        .into();
                 }
-                rollout(&object, job)
+                status
             }
             (Resource::Job, Some(job)) => job_status(job),
             (Resource::CronJob, Some(_)) => {
@@ -316,6 +325,8 @@ fn pods_of(owner: &Value, job: &Workload) -> Vec<Value> {
     });
     let newest: BTreeMap<_, _> = tasks.map(|it| (it.view.slot.index, it)).collect();
     let one = |(index, task): (u32, &Instance)| {
+        let older = task.older.as_ref().map(|older| applied::of(owner, older));
+        let owner = older.as_ref().unwrap_or(owner);
         let identity = format!(
             "{} {index} {} {}",
             job.view.id,

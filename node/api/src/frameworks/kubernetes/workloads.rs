@@ -136,6 +136,7 @@ pub fn translate(resource: Resource, object: &Value, others: &[&Value]) -> Resul
         done.spec.labels.insert(TEMPLATE_LABEL.to_owned(), super::uid_of(&annotations.to_string()));
     }
     done.spec.update.canaries = (spec.flag("paused")? == Some(true)).then_some(0);
+    super::applied::label(&mut done.spec, object);
     Ok(done)
 }
 

@@ -3,13 +3,13 @@
 use gossip_core::container::ImageSpec;
 use gossip_core::spec::{JobKind, JobSpec, Streams};
 use serde_json::{Value, json};
+use starling_api::frameworks::docker::SPEC_LABEL;
 use starling_api::frameworks::docker::user_labels;
+use starling_api::frameworks::rebase::{rebase, unpin_images, unpin_values};
 
 use crate::docker::translate::{Translation, capitalize, set_fields};
 use crate::docker::{Call, Refusal, entries, items, networks, text, words};
 
-/// The label of a job that holds the spec that it was made from.
-pub(super) const SPEC_LABEL: &str = "starling.docker.spec";
 const IMAGE: &str = "/TaskTemplate/ContainerSpec/Image";
 const REPLICAS: &str = "/Mode/Replicated/Replicas";
 const FORCE: &str = "/TaskTemplate/ForceUpdate";
@@ -132,6 +132,26 @@ fn adjust(call: &Call, mut wanted: Value, old: &JobSpec) -> Result<JobSpec, Refu
         .filter(|_| image != old_image)
         .for_each(|it| *it = ImageSpec::named(text(&image).to_owned()));
     Ok(job)
+}
+
+/// An update keeps what another front end has changed and the Swarm spec does not show.
+pub(super) async fn update(
+    call: &Call,
+    sent: Value,
+    current: &JobSpec,
+) -> Result<(JobSpec, Vec<String>), Refusal> {
+    let (new, warnings) = job(call, sent, Some(current)).await?;
+    let old = job(call, spec_of(call, current), Some(current)).await.ok();
+    let Some((old, _)) = old.filter(|_| current.labels.contains_key(SPEC_LABEL)) else {
+        return Ok((new, warnings));
+    };
+    let mut merged = rebase(&old, &new, current);
+    let is_scaled = old.groups.iter().zip(&new.groups).any(|(old, new)| old.count != new.count);
+    if !is_scaled || !old.runs_like(&new) || old.update.anew != new.update.anew {
+        unpin_images(&mut merged, &new);
+        unpin_values(&mut merged);
+    }
+    Ok((merged, warnings))
 }
 
 pub(super) async fn job(

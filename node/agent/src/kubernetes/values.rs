@@ -1,0 +1,154 @@
+//! Stores the keys of ConfigMaps and Secrets, each as a config or secret of its own.
+//!
+//! Those merge one by one, so after a conflict they are set again from the winning object. The
+//! document of a Secret has no values. Each of its versions therefore comes with an encrypted bundle.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use gossip_core::codec;
+use gossip_core::object::{Blob, Kind, ObjectName};
+use serde_json::Value;
+use starling_api::frameworks::document::Document;
+use starling_api::frameworks::json::Bad;
+use starling_api::frameworks::kubernetes::{admission, is_value_name, meta, value_name, values_of};
+use starling_core::Core;
+
+use crate::objects::write::Write;
+use crate::objects::{StoredValue, retention};
+use crate::service::Service;
+use crate::service::error::ServiceError;
+use crate::store::Commit;
+use crate::usage::{Item, Usage};
+
+/// A bundle must fit into one journal record. Kubernetes limits a Secret to 1 MiB.
+const BUNDLE_BYTES_MAX: usize = 1000 * 1024;
+
+/// The values that a client sent, by key. `None` keeps the stored one.
+type Sent = Vec<(String, Option<Vec<u8>>)>;
+type Bundle = BTreeMap<String, Blob>;
+
+pub(super) fn bundle_of(secret: &Value) -> ObjectName {
+    ObjectName::new(
+        Kind::Retained,
+        meta(secret, "namespace"),
+        &format!("kubernetes/secrets/{}", meta(secret, "name")),
+    )
+}
+
+fn value_of(object: &Value, kind: Kind, key: &str) -> ObjectName {
+    ObjectName::new(kind, meta(object, "namespace"), &value_name(meta(object, "name"), key))
+}
+
+impl Service {
+    /// Adds the values that differ. `is_changed` is set if the document is written in any case.
+    pub(super) async fn stage_values(
+        &self,
+        (object, stored): (&Value, Option<&Document>),
+        (kind, values): (Kind, Sent),
+        is_changed: bool,
+        commit: &mut Commit,
+    ) -> Result<(), ServiceError> {
+        let mut bundle = match stored.filter(|stored| stored.has_conflict) {
+            Some(stored) => self.contents(stored, kind).await?,
+            None => Bundle::new(),
+        };
+        bundle.retain(|key, _| values.iter().any(|(kept, _)| kept == key));
+        for (key, sent) in values {
+            let write = Write::of(self, kind, value_of(object, kind, &key)).await?;
+            let Some(value) =
+                sent.or_else(|| Some(bundle.remove(&key)?.0)).or_else(|| write.value(self))
+            else {
+                continue;
+            };
+            if !write.has(self, &value) && !commit.writes(&write.name) {
+                write.stage_update(self, value.clone(), commit).await?;
+            }
+            bundle.insert(key, Blob(value));
+        }
+        if kind == Kind::Secret && (is_changed || !commit.is_empty()) {
+            let bytes =
+                codec::to_cbor(&bundle).ok().filter(|bytes| bytes.len() <= BUNDLE_BYTES_MAX);
+            let bytes = bytes.ok_or_else(|| {
+                Bad::Invalid(
+                    "data: the values are larger than 1000 KiB; split the Secret".to_owned(),
+                )
+            })?;
+            Write::of(self, Kind::Retained, bundle_of(object)).await?.stage(Some(bytes), commit)?;
+        }
+        let Some(stored) = stored else { return Ok(()) };
+        let before: BTreeSet<_> = stored
+            .rivals
+            .iter()
+            .chain([stored])
+            .flat_map(|old| values_of(&old.namespace, &old.value))
+            .collect();
+        let dropped = &before - &values_of(&stored.namespace, object).collect();
+        self.stage_unused(dropped, [stored.id().to_owned()].into(), commit).await
+    }
+
+    /// Deletes those of these values that have no user but the objects with the `deleted` uids.
+    pub(super) async fn stage_unused(
+        &self,
+        mut values: BTreeSet<ObjectName>,
+        deleted: BTreeSet<String>,
+        commit: &mut Commit,
+    ) -> Result<(), ServiceError> {
+        values.retain(|value| is_value_name(&value.name));
+        if values.is_empty() {
+            return Ok(());
+        }
+        let usage = self.store.read(move |reader| Usage::without(reader, &deleted)).await?;
+        values.retain(|value| !usage.is_used(&Item::Object(value.clone())));
+        for value in values {
+            let kind =
+                if value.kind == Kind::Secret.as_str() { Kind::Secret } else { Kind::Config };
+            let write = Write::of(self, kind, value).await?;
+            if write.exists() {
+                retention::before_removal(self, &usage, kind, &write.name).await?;
+                write.stage(None, commit)?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Sets the values to those of the version that won a conflict.
+    pub(super) async fn stage_winning_values(
+        &self,
+        winner: &Document,
+        kind: Kind,
+        commit: &mut Commit,
+    ) -> Result<(), ServiceError> {
+        let newest = winner.rivals.iter().map(|rival| rival.updated).fold(winner.updated, Ord::max);
+        for (key, Blob(value)) in self.contents(winner, kind).await? {
+            let write = Write::of(self, kind, value_of(&winner.value, kind, &key)).await?;
+            if !write.has(self, &value) && !write.is_settled_after(newest) {
+                write.stage_update(self, value, commit).await?;
+            }
+        }
+        Ok(())
+    }
+
+    /// The values of one version. Empty for a Secret that a released agent wrote.
+    async fn contents(&self, document: &Document, kind: Kind) -> Result<Bundle, ServiceError> {
+        if kind != Kind::Secret {
+            return Ok(admission::contents(&document.value)
+                .into_iter()
+                .filter_map(|(key, value)| Some((key, Blob(value?))))
+                .collect());
+        }
+        let (id, commit) = (bundle_of(&document.value).id(), (document.updated, document.author));
+        let find = move |core: &Core, _| {
+            let bundle = core.state().object(&id)?;
+            let head = bundle
+                .heads()
+                .find(|(version, body)| (body.at, bundle.author(version).copied()) == commit)?;
+            Some(StoredValue::of_head(core, bundle, head))
+        };
+        let bytes = self
+            .store
+            .look(find)
+            .await?
+            .and_then(|stored| stored.plaintext(Kind::Retained, &self.facts.key));
+        Ok(bytes.and_then(|bytes| codec::from_cbor(&bytes).ok()).unwrap_or_default())
+    }
+}

@@ -1,0 +1,217 @@
+//! Adds to a commit what makes the job of a workload match its object.
+
+use gossip_core::id::JobId;
+use gossip_core::spec::{JobKind, JobSpec, Program};
+use serde_json::Value;
+use starling_api::access::Role;
+use starling_api::frameworks::document::Document;
+use starling_api::frameworks::inventory;
+use starling_api::frameworks::kubernetes::workloads::{TEMPLATE_LABEL, translate};
+use starling_api::frameworks::kubernetes::{Resource, applied, is_value_name, meta};
+use starling_api::frameworks::rebase::{rebase, unpin_images, unpin_values};
+use starling_api::types::Change;
+use starling_core::view::JobState;
+
+use super::read::{documents, snapshot_of, sources};
+use crate::service::error::ServiceError;
+use crate::service::jobs::find;
+use crate::service::jobs::stage::Author;
+use crate::service::{Principal, Service};
+use crate::store::{Commit, Reader};
+
+/// What a job gets from its object.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Refresh {
+    /// Only the object's metadata has changed, so a stopped job stays stopped.
+    Metadata,
+    /// What differs from the job's version of the object.
+    Changes,
+    /// Also the present values of ConfigMaps and Secrets. A stopped job stays stopped.
+    Values,
+    /// Also the images that its tags name now.
+    Everything,
+}
+
+#[derive(Clone, Copy)]
+pub(super) struct Workload<'a> {
+    pub(super) resource: Resource,
+    pub(super) object: &'a Value,
+    pub(super) stored: Option<&'a Document>,
+    pub(super) job: Option<&'a inventory::Workload>,
+    pub(super) dependencies: &'a [&'a Value],
+}
+
+/// Whether the spec of these objects is immutable.
+pub(super) fn is_final(resource: Resource) -> bool {
+    matches!(resource, Resource::Pod | Resource::Job)
+}
+
+/// `current` with the changes of its object. `None` if those need something that is missing.
+fn next_spec(
+    workload: Workload<'_>,
+    current: &JobSpec,
+    refresh: Refresh,
+) -> Result<Option<JobSpec>, ServiceError> {
+    let Workload { resource, object, stored, dependencies, .. } = workload;
+    let new = translate(resource, object, dependencies)?;
+    let before = applied::of(stored.map_or(object, |stored| &stored.value), current);
+    let old = translate(resource, &before, dependencies).ok();
+    // `kubectl rollout restart` changes only an annotation of the template.
+    let is_restart = old.as_ref().map_or(current, |old| &old.spec).labels.get(TEMPLATE_LABEL)
+        != new.spec.labels.get(TEMPLATE_LABEL);
+    let replaces = is_restart
+        || old
+            .as_ref()
+            .is_none_or(|old| !old.spec.runs_like(&new.spec) || old.missing != new.missing);
+    if new.missing.is_some() && replaces {
+        return Ok(None);
+    }
+    let mut spec =
+        old.map_or_else(|| new.spec.clone(), |old| rebase(&old.spec, &new.spec, current));
+    spec.update.anew =
+        current.update.anew.wrapping_add(u32::from(is_restart && spec.kind == JobKind::Service));
+    if replaces || refresh == Refresh::Everything {
+        unpin_images(&mut spec, &new.spec);
+    }
+    if new.missing.is_none()
+        && (replaces || matches!(refresh, Refresh::Values | Refresh::Everything))
+    {
+        for (task, new) in
+            spec.tasks_mut().zip(new.spec.groups.into_iter().flat_map(|group| group.tasks))
+        {
+            task.object_refs.retain(|reference| !is_value_name(&reference.source));
+            task.object_refs.splice(..0, new.object_refs);
+            task.env = new.env;
+            if let (Program::Container(own), Program::Container(new)) = (&mut task.run, new.run) {
+                (own.entrypoint, own.argv) = (new.entrypoint, new.argv);
+            }
+        }
+        unpin_values(&mut spec);
+    }
+    Ok(Some(spec))
+}
+
+impl Service {
+    /// Submits, starts or updates the job. Returns whether it must wait for a dependency instead.
+    pub(super) async fn stage_workload(
+        &self,
+        principal: &Principal,
+        workload: Workload<'_>,
+        refresh: Refresh,
+        commit: &mut Commit,
+    ) -> Result<bool, ServiceError> {
+        let Workload { resource, object, stored, job, dependencies } = workload;
+        let Some(job) = job else {
+            let new = translate(resource, object, dependencies)?;
+            if new.missing.is_none() {
+                // Nodes that start the same waiting object submit the same job.
+                let key = format!(
+                    "{} {}",
+                    meta(object, "uid"),
+                    stored.map_or(0, |stored| stored.version.counter)
+                );
+                let job = JobId::derive(&self.facts.cluster, "kubernetes", &key);
+                self.stage_submit(principal, (job, new.spec), stored.is_none(), commit).await?;
+            }
+            return Ok(new.missing.is_some());
+        };
+        let is_stopped = job.view.state == JobState::Stopped;
+        if is_final(resource) {
+            return Ok(false);
+        }
+        if is_stopped && matches!(refresh, Refresh::Metadata | Refresh::Values) {
+            return Ok(stored.is_some_and(|stored| applied::is_waiting(&stored.value)));
+        }
+        let Some(spec) = next_spec(
+            workload,
+            &job.spec,
+            if is_stopped && refresh == Refresh::Changes { Refresh::Values } else { refresh },
+        )?
+        else {
+            return Ok(true);
+        };
+        if is_stopped {
+            self.stage_start(principal, (job.last, spec), commit).await?;
+        } else {
+            let id = find::job(self, (principal, Role::Deployer), &job.view.id.to_string()).await?;
+            self.stage_update(
+                principal,
+                (id, Change { spec, over: job.generation }),
+                Author::Owner,
+                commit,
+            )
+            .await?;
+        }
+        Ok(false)
+    }
+
+    /// Brings the job of a stored object up to date, and notes if it no longer waits.
+    pub(super) async fn stage_stored(
+        &self,
+        principal: &Principal,
+        workload: Workload<'_>,
+        refresh: Refresh,
+        commit: &mut Commit,
+    ) -> Result<(), ServiceError> {
+        let waits = self.stage_workload(principal, workload, refresh, commit).await?;
+        match workload.stored {
+            Some(stored)
+                if !waits && (applied::is_waiting(&stored.value) || workload.job.is_none()) =>
+            {
+                commit.replace(stored, Some(workload.object))
+            }
+            _ => Ok(()),
+        }
+    }
+
+    /// Starts or updates the workloads that mention a ConfigMap, Secret or claim, as `changed` has
+    /// it. Their failures become notices.
+    pub(super) async fn stage_users(
+        &self,
+        principal: &Principal,
+        changed: &Value,
+        commit: &mut Commit,
+    ) -> Result<(), ServiceError> {
+        let (namespace, name) =
+            (meta(changed, "namespace").to_owned(), meta(changed, "name").to_owned());
+        let others = self.dependencies(&namespace).await?;
+        // A translation takes the first object of a name.
+        let dependencies: Vec<_> =
+            [changed].into_iter().chain(others.iter().map(|other| &other.value)).collect();
+        let users = move |reader: Reader<'_>| {
+            let mut all = documents(reader, sources(Resource::Pod), Some(&namespace));
+            all.retain(|document| mentions(&document.value["spec"], &name));
+            snapshot_of(reader, all)
+        };
+        let users = self.store.read(users).await?;
+        for resource in sources(Resource::Pod) {
+            for stored in users.stored(resource).collect::<Vec<_>>() {
+                let job = users.job_of(&stored.value);
+                let object = &applied::shown(&stored.value, job.map(|job| &job.spec));
+                let workload = Workload {
+                    resource,
+                    object,
+                    stored: Some(stored),
+                    job,
+                    dependencies: &dependencies,
+                };
+                let result = self.stage_stored(principal, workload, Refresh::Values, commit).await;
+                commit.spare(
+                    job.filter(|_| result.is_err() || is_final(resource)).map(|job| job.view.id),
+                );
+                commit.notices.extend(result.err().map(|error| {
+                    format!("{} {}: {}", resource.names().kind, stored.name, error.one_line())
+                }));
+            }
+        }
+        Ok(())
+    }
+}
+
+pub(super) fn mentions(value: &Value, name: &str) -> bool {
+    match value {
+        Value::Array(all) => all.iter().any(|item| mentions(item, name)),
+        Value::Object(all) => all.values().any(|item| mentions(item, name)),
+        other => other == name,
+    }
+}

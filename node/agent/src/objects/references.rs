@@ -1,0 +1,64 @@
+//! Resolves the names of objects, and checks that those of a job exist.
+
+use gossip_core::object::{Kind, ObjectName};
+use gossip_core::object_ref::Retained;
+use gossip_core::spec::JobSpec;
+use starling_api::objects::parse_name;
+use starling_api::types::Complaint;
+use starling_core::Core;
+
+use crate::service::error::{ErrorKind, ServiceError};
+use crate::service::{Principal, Service};
+use crate::store::Commit;
+
+pub(crate) fn permitted_name(
+    principal: &Principal,
+    kind: Kind,
+    text: &str,
+) -> Result<ObjectName, ServiceError> {
+    let text = if kind == Kind::Registry { text.to_owned() } else { principal.qualify(text) };
+    let name = parse_name(kind, &text).map_err(ServiceError::invalid)?;
+    principal.check_namespace(&name.namespace).map(|()| name)
+}
+
+pub(crate) fn not_found(name: &ObjectName) -> ServiceError {
+    let complaint = Complaint::new("no_such_object", format!("there is no {name}"))
+        .hint(format!("`starling {} ls` lists those that exist", name.kind));
+    ServiceError::new(ErrorKind::NotFound, complaint)
+}
+
+/// Refuses a job that refers to a missing secret or config that `commit` does not add.
+pub(crate) async fn check_references(
+    service: &Service,
+    spec: &JobSpec,
+    commit: &Commit,
+) -> Result<(), ServiceError> {
+    let names: Vec<_> =
+        spec.objects().chain(network_objects(spec)).filter(|name| !commit.writes(name)).collect();
+    if names.is_empty() {
+        return Ok(());
+    }
+    let spec = spec.clone();
+    let look = move |core: &Core, _| {
+        let exists = |name: &ObjectName| core.state().version_of(name).is_some();
+        let is_rollback = || {
+            let mut targets =
+                core.state().jobs_named(&spec.name).filter_map(|job| core.before(job));
+            targets.any(|target| target.namespace == spec.namespace && target.runs_like(&spec))
+        };
+        let returns = |name: &ObjectName| exists(&Retained::Removed.object(name)) && is_rollback();
+        names.into_iter().find(|name| !exists(name) && !returns(name))
+    };
+    match service.store.look(look).await? {
+        Some(missing) => Err(ServiceError::invalid(not_found(&missing).complaint())),
+        None => Ok(()),
+    }
+}
+
+/// The networks of a job, and the secrets of its routes.
+pub(super) fn network_objects(spec: &JobSpec) -> impl Iterator<Item = ObjectName> {
+    spec.groups
+        .iter()
+        .filter_map(|it| it.networking())
+        .flat_map(|it| it.objects_in(&spec.namespace))
+}
