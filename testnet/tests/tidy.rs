@@ -196,3 +196,12 @@ fn no_source_folder_has_over_twenty_files() {
     counts.retain(|_, count| *count > 20);
     assert!(counts.is_empty(), "split these folders: {counts:?}");
 }
+
+#[test]
+fn front_ends_neither_write_documents_nor_poll() {
+    for (path, text) in sources_in("node/server/src") {
+        for name in ["put_document", "add_document", "Pulse", "detail.contains"] {
+            assert!(!text.contains(name), "{} uses {name}", path.display());
+        }
+    }
+}

@@ -1,21 +1,82 @@
 //! Docker containers. Each is a document and, once it has been started, a job.
 
+mod console;
 mod container;
+mod files;
 mod find;
+mod labels;
+mod names;
+mod reaper;
+mod remove;
+mod start;
+mod stop;
 
 use std::collections::BTreeMap;
-use std::sync::Mutex;
+use std::sync::{Arc, Mutex};
 
 use gossip_core::id::JobId;
+use gossip_core::spec::JobSpec;
+use starling_api::access::Role;
+use starling_api::frameworks::docker::Record;
 use starling_api::types::Complaint;
+use tokio::sync::OwnedMutexGuard;
 
+pub use self::console::Console;
 pub use self::container::{Container, Last};
+pub use self::files::Files;
+pub use self::names::JobNames;
+pub(crate) use self::reaper::run as reap;
+pub use self::remove::RemoveOptions;
+pub use self::stop::StopOptions;
 use crate::service::error::{ErrorKind, ServiceError};
+use crate::service::{Principal, Service};
 
 #[derive(Debug, Default)]
 pub(crate) struct Hub {
     /// The job of each replica that was listed. A replica's id is a hash, so it leads to no job.
     replicas: Mutex<BTreeMap<String, JobId>>,
+    consoles: console::Consoles,
+    /// Held while a name or a port is checked and taken.
+    names: tokio::sync::Mutex<()>,
+}
+
+/// Makes the job of a container in a namespace, with warnings about its configuration.
+pub type Translate = fn(&Record, &str, &JobNames) -> Result<(JobSpec, Vec<String>), ServiceError>;
+
+/// A container that no other request to this agent changes until this is dropped.
+#[derive(Debug)]
+pub struct Locked {
+    container: Container,
+    console: Arc<Console>,
+    _guard: OwnedMutexGuard<()>,
+}
+
+impl std::ops::Deref for Locked {
+    type Target = Container;
+
+    fn deref(&self) -> &Container {
+        &self.container
+    }
+}
+
+impl Service {
+    pub fn console_of(&self, container: &Container) -> Arc<Console> {
+        self.containers.consoles.of(&container.id)
+    }
+
+    /// Waits for other changes of the container, and reads it again.
+    pub async fn lock_container(
+        &self,
+        principal: &Principal,
+        container: &Container,
+    ) -> Result<Locked, ServiceError> {
+        principal.authorize(Role::Viewer, "lock_container")?;
+        let console = self.console_of(container);
+        let guard = Arc::clone(&console.lock).lock_owned().await;
+        let container =
+            self.reread(principal, container).await?.ok_or_else(|| not_found(&container.id))?;
+        Ok(Locked { container, console, _guard: guard })
+    }
 }
 
 // Docker's clients show these messages as they are, and some match on them.

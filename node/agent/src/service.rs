@@ -6,7 +6,7 @@
 mod cluster;
 pub(crate) mod describing;
 pub mod error;
-mod inventory;
+
 mod invitations;
 pub(crate) mod jobs;
 pub(crate) mod logs;

@@ -5,7 +5,6 @@
 
 mod attach;
 mod build;
-mod console;
 
 mod create;
 mod detach;
@@ -57,11 +56,8 @@ const ACCEPTED: std::ops::RangeInclusive<u32> = 24..=56;
 /// What one socket knows beyond the cluster's state. It ends with the agent.
 #[derive(Debug, Default)]
 struct Engine {
-    consoles: console::Consoles,
     execs: exec::Execs,
     events: events::Log,
-    /// Held while a name is checked and taken.
-    names: tokio::sync::Mutex<()>,
 }
 
 /// Starts serving. Without a `principal`, each caller is an admin, as on the agent's own socket.
@@ -130,13 +126,27 @@ impl IntoResponse for Refusal {
 impl From<ServiceError> for Refusal {
     fn from(error: ServiceError) -> Self {
         Self(
-            if error.kind() == ErrorKind::Invalid {
+            if error.code() == NOT_IMPLEMENTED {
+                StatusCode::NOT_IMPLEMENTED
+            } else if error.kind() == ErrorKind::Invalid {
                 StatusCode::BAD_REQUEST
             } else {
                 status_of(error.kind())
             },
             error.one_line(),
         )
+    }
+}
+
+/// The code of an error that Docker's clients get as status 501.
+const NOT_IMPLEMENTED: &str = "not_implemented";
+
+/// For the errors of a translation, which the agent passes back.
+impl From<Refusal> for ServiceError {
+    fn from(Refusal(status, message): Refusal) -> Self {
+        let code =
+            if status == StatusCode::NOT_IMPLEMENTED { NOT_IMPLEMENTED } else { "container" };
+        Self::invalid(starling_api::types::Complaint::new(code, message))
     }
 }
 

@@ -474,6 +474,14 @@ impl JobSpec {
         OWNER_LABELS.iter().find_map(|label| self.labels.get(*label)).map(String::as_str)
     }
 
+    /// Whether it only gives access to the files of the container whose job it continues.
+    pub fn is_held(&self) -> bool {
+        self.groups
+            .iter()
+            .flat_map(|group| &group.tasks)
+            .any(|task| task.run.container().is_some_and(|container| container.held))
+    }
+
     /// As people refer to it.
     pub fn reference(&self) -> String {
         reference(&self.namespace, &self.name)

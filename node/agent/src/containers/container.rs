@@ -10,7 +10,7 @@ use serde_json::{Value, json};
 use starling_api::frameworks::definitions::show_in_container;
 use starling_api::frameworks::docker::{Record, replica_id, user_labels};
 use starling_api::frameworks::document::{Collection, Document, Name};
-use starling_api::frameworks::inventory::{Instance, TaskState, Workload, is_held};
+use starling_api::frameworks::inventory::{Instance, TaskState, Workload};
 
 use super::conflict;
 use crate::access::Principal;
@@ -44,7 +44,7 @@ pub struct Last {
 
 impl Last {
     fn of(job: &Arc<Workload>) -> Self {
-        let is_held = job.last != job.view.id || is_held(&job.spec);
+        let is_held = job.last != job.view.id || job.spec.is_held();
         Self { job: job.last, is_held, writer: Arc::clone(job) }
     }
 }
@@ -80,7 +80,7 @@ impl Container {
             .and_then(|owner| Self::of_document(reader, caller, owner));
         if let Some(own) = &mut own {
             own.last = Some(Last::of(&job));
-            if !is_held(&job.spec) {
+            if !job.spec.is_held() {
                 own.job = Some(Arc::clone(&job));
                 own.task = tasks.extract_if(.., |task| task.view.slot.index == 1).last();
             }
@@ -94,7 +94,7 @@ impl Container {
         // `docker rm` without `-v` leaves a stopped job, only to keep its anonymous volumes.
         let is_hidden = |task: &Instance| {
             task.view.node.is_none()
-                || is_held(&job.spec)
+                || job.spec.is_held()
                 || (task.view.ended && job.label(CONTAINER_LABEL).is_some())
         };
         let newest: BTreeMap<_, _> = tasks
@@ -171,6 +171,21 @@ impl Container {
         self.job.as_ref().is_none_or(|it| {
             !it.spec.global && it.spec.groups.iter().map(|it| it.count).sum::<u32>() == 1
         })
+    }
+
+    /// Its newest job, if stopping or removing that affects no replica of another owner.
+    pub(super) fn own_job(&self) -> Result<Option<JobId>, ServiceError> {
+        if self.record.is_none() && !self.is_whole_job() {
+            return Err(conflict(format!(
+                "{} is one of several replicas; use `docker service` or `starling scale`",
+                self.name
+            )));
+        }
+        Ok(self.last.as_ref().map(|last| last.job))
+    }
+
+    pub(super) fn is_removed_at_exit(&self) -> bool {
+        self.record.as_ref().is_some_and(|record| record.is_removed_at_exit())
     }
 
     pub fn exit_code(&self) -> i32 {

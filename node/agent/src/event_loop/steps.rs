@@ -261,6 +261,7 @@ impl Running {
         service.tasks.spawn(crate::tasks::provided::maintain(service.clone()));
         crate::volumes::start(&service);
         crate::kubernetes::start(&service);
+        service.tasks.spawn(crate::containers::reap(service.clone()));
         crate::network::start(&service);
         service.tasks.spawn(images::tell_stock(service.clone(), stock));
         let here = running.here.clone();

@@ -19,6 +19,7 @@ use gossip_core::id::JobId;
 use gossip_core::moment::WallTime;
 use gossip_core::spec::JobSpec;
 use starling_api::access::Role;
+use starling_api::frameworks::inventory::Workload;
 use starling_api::query::{ListQuery, WaitQuery};
 use starling_api::types::{Accepted, Change, Complaint, Durable, JobDetail, Submission};
 use starling_core::Core;
@@ -147,6 +148,20 @@ impl Service {
             })
             .await?;
         Ok(listing)
+    }
+
+    /// The caller's jobs that `is_wanted` selects, oldest first.
+    pub async fn list_workloads(
+        &self,
+        principal: &Principal,
+        is_wanted: impl Fn(&JobSpec) -> bool + Send + 'static,
+    ) -> Result<Vec<Workload>, ServiceError> {
+        principal.authorize(Role::Viewer, "list_workloads")?;
+        let caller = principal.clone();
+        let list = move |reader: crate::store::Reader<'_>| {
+            reader.list(Ended::Shown, |spec| caller.sees(&spec.namespace) && is_wanted(spec))
+        };
+        Ok(self.store.read(list).await?)
     }
 
     /// `GET /v1/jobs/{job}`.

@@ -9,7 +9,7 @@ use gossip_core::object::{Blob, Kind, ObjectName};
 use gossip_core::slot::Generation;
 use serde::Serialize;
 use serde_json::Value;
-use starling_api::frameworks::document::{Collection, DOCUMENT_BYTES_MAX, Document};
+use starling_api::frameworks::document::{Collection, DOCUMENT_BYTES_MAX, Document, Name};
 use starling_api::frameworks::kubernetes::Resource;
 use starling_api::types::{Accepted, Complaint, Durable};
 use starling_core::Core;
@@ -81,7 +81,10 @@ impl Commit {
         for rival in displaced_by(old) {
             let name = ObjectName { name: rival.id().to_owned(), ..rival.object() };
             if self.displaced.iter().all(|write| write.name != name) {
-                let data = Some(encode(&text_of(&rival.to_value())?)?);
+                let value = rival
+                    .record()
+                    .map_or_else(|| rival.value.clone(), |record| serde_json::json!(**record));
+                let data = Some(encode(&text_of(&value)?)?);
                 self.displaced.push(ObjectWrite { name, expected: None, data, keys: None });
             }
         }
@@ -97,7 +100,7 @@ pub(crate) fn displaced_by(document: &Document) -> impl Iterator<Item = &Documen
     document.rivals.iter().filter(move |rival| is_reused && rival.id() != document.id())
 }
 
-pub(crate) fn text_of(document: &Value) -> Result<String, ServiceError> {
+fn text_of(document: &Value) -> Result<String, ServiceError> {
     let too_large =
         || ServiceError::invalid(Complaint::new("too_large", "the object is larger than 500 KiB"));
     Some(document.to_string()).filter(|text| text.len() <= DOCUMENT_BYTES_MAX).ok_or_else(too_large)
@@ -145,6 +148,36 @@ impl Store {
                 ))
             }
             other => Err(refusal(&other)),
+        }
+    }
+
+    /// Sets or deletes a document whose key is its name, whatever its version. An equal one stays.
+    pub(crate) async fn set(
+        &self,
+        name: Name,
+        value: Option<Value>,
+        ack: Ack,
+    ) -> Result<(), ServiceError> {
+        let mut retries = Retries::default();
+        loop {
+            let (wanted, mut commit) = (name.clone(), Commit::default());
+            match (
+                self.read(move |reader| reader.documents.named(&wanted).next().cloned()).await?,
+                &value,
+            ) {
+                (Some(old), new) if old.has_conflict || new.as_ref() != Some(&old.value) => {
+                    commit.replace(&old, new.as_ref())?
+                }
+                (None, Some(new)) => commit.create(
+                    ObjectName::new(name.collection.kind(), &name.namespace, &name.name),
+                    new,
+                )?,
+                _ => return Ok(()),
+            }
+            let result = self.commit(commit, ack).await;
+            if !retries.again(&result).await {
+                return result.map(drop);
+            }
         }
     }
 

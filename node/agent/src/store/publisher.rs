@@ -4,7 +4,6 @@ use std::sync::Arc;
 
 use gossip_core::state::State;
 use starling_api::frameworks::document::Document;
-use starling_api::frameworks::inventory::is_held;
 use starling_core::Core;
 use starling_core::changes::{Changed, Step};
 use starling_core::effect::Now;
@@ -79,7 +78,7 @@ impl Publisher {
 
     fn record_tasks(&self, state: &State, changed: &Changed, replaced: &[Arc<Document>]) {
         for (slot, step) in &changed.steps {
-            let Some((_, spec)) = state.spec_of(&slot.job).filter(|(_, spec)| !is_held(spec))
+            let Some((_, spec)) = state.spec_of(&slot.job).filter(|(_, spec)| !spec.is_held())
             else {
                 continue;
             };

@@ -10,7 +10,7 @@ use gossip_core::spec::JobSpec;
 use gossip_core::state::State;
 use prometheus_client::metrics::counter::Counter;
 use starling_api::frameworks::document::Document;
-use starling_api::frameworks::inventory::{Instance, Workload, is_held};
+use starling_api::frameworks::inventory::{Instance, Workload};
 use starling_core::Core;
 use starling_core::effect::Now;
 use starling_core::view::{Ended, TaskView};
@@ -108,7 +108,7 @@ impl Reader<'_> {
                 return None;
             }
             let mut lineage = state.lineage(last);
-            lineage.retain(|job| !state.spec_of(job).is_some_and(|(_, spec)| is_held(spec)));
+            lineage.retain(|job| !state.spec_of(job).is_some_and(|(_, spec)| spec.is_held()));
             let job =
                 lineage.last().copied().filter(|job| state.spec_of(job).is_some()).unwrap_or(*last);
             let (generation, spec) = state.spec_of(&job)?;

@@ -154,9 +154,4 @@ impl Document {
     pub fn resource(&self) -> Option<Resource> {
         if let Collection::Kubernetes(resource) = self.collection { Some(resource) } else { None }
     }
-
-    /// The stored JSON of a container or a Kubernetes object.
-    pub fn to_value(&self) -> Value {
-        self.record().map_or_else(|| self.value.clone(), |record| serde_json::json!(**record))
-    }
 }

@@ -10,14 +10,6 @@ use gossip_core::spec::{JobSpec, TaskSpec};
 pub use starling_core::view::{EndCause, TaskState};
 use starling_core::view::{JobView, TaskView};
 
-/// Whether a job only gives access to the files of the container whose job it continues.
-pub fn is_held(spec: &JobSpec) -> bool {
-    spec.groups
-        .iter()
-        .flat_map(|it| &it.tasks)
-        .any(|it| it.run.container().is_some_and(|it| it.held))
-}
-
 /// A job that is not removed and that no later job continues, other than held ones.
 #[derive(Clone, Debug)]
 pub struct Workload {

@@ -12,7 +12,7 @@ use gossip_core::fact::Entry;
 use gossip_core::id::JobId;
 use gossip_core::intent::Edit;
 use gossip_core::rendezvous;
-use gossip_core::spec::{CONTAINER_LABEL, JobKind};
+use gossip_core::spec::{JobKind, JobSpec};
 use gossip_core::state::State;
 
 use super::Jobs;
@@ -72,14 +72,23 @@ pub(crate) fn look_at_remains(cluster: &Cluster, job: &JobId, out: &mut Outbox) 
 fn has_stopped_data(cluster: &Cluster, job: &JobId) -> bool {
     let is_stopped = cluster.state().job(job).is_some_and(|intent| intent.stopped);
     cluster.state().spec_of(job).is_some_and(|(_, spec)| {
-        let can_resume = (spec.kind == JobKind::Service
-            || spec.schedule.is_some()
-            || spec.labels.contains_key(CONTAINER_LABEL))
+        let can_resume = (spec.kind == JobKind::Service || spec.schedule.is_some())
             && cluster.state().job(&State::successor(job)).is_none();
         can_resume
+            || is_shown_by_owner(cluster.state(), job, spec)
             || spec.has_anonymous_volumes()
             || (is_stopped && spec.groups.iter().any(|it| it.keeps_files()))
     })
+}
+
+/// Whether a container or Kubernetes object takes its state from this job. The owner's deletion
+/// removes it. A held job only opens the files of the one before.
+fn is_shown_by_owner(state: &State, job: &JobId, spec: &JobSpec) -> bool {
+    let next = |job: &JobId| Some(State::successor(job)).filter(|next| state.job(next).is_some());
+    spec.document_id().is_some()
+        && spec.run_of.is_none()
+        && std::iter::successors(next(job), next)
+            .all(|later| state.spec_of(&later).is_none_or(|(_, spec)| spec.is_held()))
 }
 
 /// Whether it goes when it is stopped, too.

@@ -7,7 +7,7 @@ use axum::http::{StatusCode, header};
 use axum::response::{IntoResponse as _, Response};
 use futures::StreamExt as _;
 use hyper::upgrade::OnUpgrade;
-use starling_agent::containers::Container;
+use starling_agent::containers::{Console, Container};
 use starling_agent::service::sessions::upgraded;
 use starling_api::query::{FollowQuery, LogQuery};
 use starling_api::session::{self, Frame, Opening, PIECE_BYTES, Size};
@@ -16,7 +16,6 @@ use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
 use tokio::sync::{mpsc, watch};
 use tokio_util::io::ReaderStream;
 
-use super::console::Console;
 use super::detach::DetachKeys;
 use super::{Call, Refusal, Reply};
 use crate::streams::{self, LogFormat, produced, records};
@@ -145,7 +144,7 @@ pub(super) fn attach(call: &Call, it: Container, upgrade: Option<OnUpgrade>) -> 
         )));
     }
     let keys = DetachKeys::parse(call.value("detachKeys").unwrap_or_default(), it.has_terminal())?;
-    let (console, own) = (call.engine.consoles.of(&it.id), call.clone());
+    let (console, own) = (call.service.console_of(&it), call.clone());
     // This must happen before the reply, which lets the client start the container.
     let mut started = console.started.subscribe();
     Ok(hijack(call, upgrade, it.has_terminal(), async move |from, mut to| {
@@ -302,8 +301,7 @@ pub(super) fn size(call: &Call) -> Result<Size, Refusal> {
 
 pub(super) async fn resize(call: &Call, it: &Container) -> Reply {
     let (size, task) = (size(call)?, it.running_task()?);
-    let attached =
-        call.engine.consoles.of(&it.id).input.borrow().clone().filter(|it| !it.is_closed());
+    let attached = call.service.console_of(it).input.borrow().clone().filter(|it| !it.is_closed());
     match attached {
         Some(frames) => _ = frames.send(Frame::Resize(size)).await,
         None => {

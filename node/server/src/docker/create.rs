@@ -4,20 +4,17 @@ pub(super) mod inherit;
 
 use axum::http::StatusCode;
 use gossip_core::container::{Pull, check_dns_name};
-use gossip_core::object::Kind;
 use gossip_core::spec::CONTAINER_LABEL;
 use gossip_core::spec::JobSpec;
 use serde_json::{Value, json};
-use starling_agent::containers::Container;
+use starling_agent::containers::{Container, JobNames};
 use starling_agent::event_loop::handle::wall_now;
-use starling_api::Ack;
+use starling_agent::service::error::ServiceError;
 use starling_api::frameworks::docker::Record;
 use starling_api::query::Named;
 
 use super::translate::{Translation, is_unset};
-use super::{
-    Call, Refusal, Reply, created, entries, id_of, lifecycle, networks, no_content, ok, text,
-};
+use super::{Call, Refusal, Reply, created, entries, id_of, networks, no_content, ok, text};
 
 pub(super) async fn create(call: &Call) -> Reply {
     let (mut config, id) = (call.json()?, id_of(&rand::random::<u128>().to_string()));
@@ -55,15 +52,11 @@ pub(super) async fn create(call: &Call) -> Reply {
     networks::use_names(call, &mut config).await?;
     use_current_fields(&mut config);
     let inherited = inherit::of(call, &mut config, &name).await?;
-    let _alone = call.engine.names.lock().await;
-    let others = call.containers().await?;
-    check_name(&name, &others)?;
-    choose_ports(&mut config, &others);
     if let Some(platform) = call.value("platform") {
         config["Platform"] = platform.into();
     }
     let record = Record {
-        id,
+        id: id.clone(),
         name,
         created: wall_now(),
         node: call.service.node().to_string(),
@@ -73,14 +66,8 @@ pub(super) async fn create(call: &Call) -> Reply {
         inherited,
         baseline: None,
     };
-    let (mut spec, warnings) = job(&record, call.namespace(), &others)?;
-    call.principal.admit(&mut spec)?;
-    call.service
-        .add_document(&call.principal, (Kind::Docker, call.namespace()), &json!(record), Ack::Local)
-        .await?;
-    let reply = json!({ "Id": record.id, "Warnings": warnings });
-    lifecycle::sweep(call, others);
-    created(reply)
+    let warnings = call.service.create_container(&call.principal, record, job).await?;
+    created(json!({ "Id": id, "Warnings": warnings }))
 }
 
 /// Renames the fields that docker-py spells or places differently.
@@ -96,92 +83,23 @@ fn use_current_fields(config: &mut Value) {
     }
 }
 
-fn check_name(name: &str, others: &[Container]) -> Result<(), Refusal> {
-    let is_valid = (2..=200).contains(&name.len())
-        && name.starts_with(|it: char| it.is_ascii_alphanumeric())
-        && name.bytes().all(|it| it.is_ascii_alphanumeric() || b"_.-".contains(&it));
-    if !is_valid {
-        return Err(Refusal::bad(format!(
-            "Invalid container name ({name}), only [a-zA-Z0-9][a-zA-Z0-9_.-] are allowed"
-        )));
-    }
-    match others.iter().find(|it| it.name == name) {
-        Some(other) => Err(Refusal::conflict(format!(
-            "Conflict. The container name \"/{name}\" is already in use by container \"{}\".",
-            other.id
-        ))),
-        None => Ok(()),
-    }
-}
-
-/// Replaces a range of host ports for one port by one of them that no other container asks for.
-fn choose_ports(config: &mut Value, others: &[Container]) {
-    let bindings = others
-        .iter()
-        .flat_map(|it| entries(&it.config()["HostConfig"]["PortBindings"]))
-        .flat_map(|it| super::items(it.1));
-    let taken: Vec<u16> = bindings.filter_map(|it| text(&it["HostPort"]).parse().ok()).collect();
-    let own = config
-        .pointer_mut("/HostConfig/PortBindings")
-        .and_then(Value::as_object_mut)
-        .into_iter()
-        .flat_map(|it| it.values_mut());
-    for binding in own.filter_map(Value::as_array_mut).flatten() {
-        let range = text(&binding["HostPort"])
-            .split_once('-')
-            .and_then(|(first, last)| Some(first.parse::<u16>().ok()?..=last.parse().ok()?));
-        if let Some(port) =
-            range.and_then(|it| it.clone().find(|it| !taken.contains(it)).or(it.min()))
-        {
-            binding["HostPort"] = port.to_string().into();
-        }
-    }
-}
-
 /// The job of a container, and the warnings about its configuration.
 pub(super) fn job(
     record: &Record,
     namespace: &str,
-    others: &[Container],
-) -> Result<(JobSpec, Vec<String>), Refusal> {
+    names: &JobNames,
+) -> Result<(JobSpec, Vec<String>), ServiceError> {
     let mut config = record.config.clone();
     record.inherited.apply(&mut config);
     let platform = config.as_object_mut().and_then(|it| it.remove("Platform"));
     if let Some(owner) = text(&config["HostConfig"]["NetworkMode"]).strip_prefix("container:") {
-        let found = others
-            .iter()
-            .find(|it| it.name == owner || it.id.starts_with(owner))
-            .ok_or_else(|| Refusal::missing("container", owner))?;
-        let name = found
-            .job
-            .as_ref()
-            .map_or_else(|| found.name.replace('.', "-"), |it| it.spec.name.clone());
+        let name =
+            names.network_owner.as_ref().ok_or_else(|| Refusal::missing("container", owner))?;
         config["HostConfig"]["NetworkMode"] = format!("container:{name}").into();
     }
-    let own = others
-        .iter()
-        .find(|it| it.id == record.id)
-        .and_then(|it| it.job.as_ref())
-        .map(|it| it.spec.name.clone());
-    let plain = record.name.replace('.', "-");
-    let is_taken = others
-        .iter()
-        .filter(|it| it.id != record.id && it.namespace == namespace)
-        .filter_map(|it| it.job.as_ref())
-        .any(|it| it.spec.name == plain);
     let mut it = Translation::new(&config);
     it.inherited_mounts.clone_from(&record.inherited.mounts);
-    it.set(
-        "name",
-        own.unwrap_or_else(|| {
-            if is_taken || plain.len() > 63 {
-                format!("{plain:.50}-{:.12}", record.id)
-            } else {
-                plain
-            }
-        })
-        .into(),
-    );
+    it.set("name", names.own.clone().unwrap_or_else(|| format!("{:.12}", record.id)).into());
     it.set("namespace", namespace.into());
     it.set("platform", platform.unwrap_or_default());
     // Docker publishes a container whatever its health, and never runs it a second time elsewhere.
@@ -212,8 +130,7 @@ pub(super) fn job(
 
 /// Changes limits and the restart policy. They belong to the job, so they apply from the next start.
 pub(super) async fn update(call: &Call, it: &Container) -> Reply {
-    let _alone = call.engine.names.lock().await;
-    let it = &call.container(&it.id).await?;
+    let it = &call.service.lock_container(&call.principal, it).await?;
     let mut record = it.record.as_deref().cloned().ok_or_else(|| {
         Refusal::unsupported("updating the task of a job", "use `starling update`")
     })?;
@@ -233,9 +150,9 @@ pub(super) async fn update(call: &Call, it: &Container) -> Reply {
         }
         record.config["HostConfig"][name] = value.clone();
     }
-    let (mut spec, mut warnings) = job(&record, &it.namespace, &call.containers().await?)?;
-    call.principal.admit(&mut spec)?;
-    crate::docker::create::store(it, call, Some(&record)).await?;
+    let (_, mut warnings) =
+        call.service.plan_container(&call.principal, (&record, &it.namespace), job).await?;
+    call.service.update_container(&call.principal, it, &record, None).await?;
     call.engine.events.container("update", it);
     warnings.extend(
         it.is_active()
@@ -246,31 +163,22 @@ pub(super) async fn update(call: &Call, it: &Container) -> Reply {
 
 pub(super) async fn rename(call: &Call, mut it: Container) -> Reply {
     let name = call.value("name").unwrap_or_default().trim_start_matches('/');
-    let record = it.record.as_deref().cloned().ok_or_else(|| {
+    let locked = call.service.lock_container(&call.principal, &it).await?;
+    let record = locked.record.as_deref().cloned().ok_or_else(|| {
         Refusal::unsupported("renaming the task of a job", "deploy the job under another name")
     })?;
-    let _alone = call.engine.names.lock().await;
-    check_name(name, &call.containers().await?)?;
-    crate::docker::create::store(&it, call, Some(&Record { name: name.to_owned(), ..record }))
+    if name == record.name {
+        return Err(Refusal::conflict(format!("the container is already named {name}")));
+    }
+    call.service
+        .update_container(
+            &call.principal,
+            &locked,
+            &Record { name: name.to_owned(), ..record },
+            None,
+        )
         .await?;
     name.clone_into(&mut it.name);
     call.engine.events.container("rename", &it);
     no_content()
-}
-
-pub(super) async fn store(
-    it: &Container,
-    call: &Call,
-    record: Option<&Record>,
-) -> Result<(), Refusal> {
-    let Some(old) = &it.document else { return Ok(()) };
-    Ok(call
-        .service
-        .put_document(
-            &call.principal,
-            (Kind::Docker, &it.namespace, &old.key),
-            record.map(|it| json!(it)).as_ref(),
-            Ack::Local,
-        )
-        .await?)
 }

@@ -22,7 +22,7 @@ pub(super) fn spec(it: &Container) -> Option<JobSpec> {
         .record
         .as_ref()
         .filter(|_| !it.is_active() || it.attachment.is_some())
-        .and_then(|record| create::job(record, &it.namespace, &[]).ok());
+        .and_then(|record| create::job(record, &it.namespace, &Default::default()).ok());
     planned.map(|it| it.0).or_else(|| it.spec().cloned())
 }
 

@@ -4,7 +4,6 @@ use gossip_core::object::Kind;
 use serde_json::{Value, json};
 use starling_agent::usage::Ignoring;
 use starling_api::Ack;
-use starling_api::frameworks::document::{Collection, Document};
 use starling_api::objects::{Base64, CreateObject};
 use starling_api::times::timestamp;
 
@@ -12,19 +11,15 @@ use super::translate::is_unset;
 use super::{Call, Refusal, Reply, created, id_of, no_content, ok, text};
 
 /// The cluster's objects have no labels, so these are documents of their own.
-pub(super) struct Labels(Vec<std::sync::Arc<Document>>);
+pub(super) struct Labels(std::collections::BTreeMap<String, Value>);
 
 impl Labels {
     pub(super) async fn read(call: &Call) -> Result<Self, Refusal> {
-        let all = call.service.list_documents(&call.principal, Collection::Labels).await?;
-        Ok(Self(all.into_iter().filter(|it| it.namespace == call.namespace()).collect()))
+        Ok(Self(call.service.list_docker_labels(&call.principal).await?))
     }
 
     pub(super) fn of(&self, kind: &str, name: &str) -> Value {
-        self.0
-            .iter()
-            .find(|it| it.key == format!("{kind}/{name}"))
-            .map_or(json!({}), |it| it.value["Labels"].clone())
+        self.0.get(&format!("{kind}/{name}")).cloned().unwrap_or(json!({}))
     }
 
     pub(super) async fn write(
@@ -33,18 +28,7 @@ impl Labels {
         name: &str,
         labels: &Value,
     ) -> Result<(), Refusal> {
-        let value = (labels.is_object() && !is_unset(labels)).then(|| json!({ "Labels": labels }));
-        if value.is_some() || !is_unset(&Self::read(call).await?.of(kind, name)) {
-            call.service
-                .put_document(
-                    &call.principal,
-                    (Kind::Docker, call.namespace(), &format!("{kind}/{name}")),
-                    value.as_ref(),
-                    Ack::default(),
-                )
-                .await?;
-        }
-        Ok(())
+        Ok(call.service.set_docker_labels(&call.principal, kind, name, labels).await?)
     }
 }
 

@@ -7,7 +7,6 @@ use gossip_core::fact::{ClaimState, TaskEnd};
 use gossip_core::id::JobId;
 use gossip_core::spec::{GroupSpec, JobSpec};
 use starling_api::access::Role;
-use starling_api::frameworks::inventory::is_held;
 use starling_api::query::{RemoveQuery, StopQuery};
 use starling_api::types::{Accepted, Complaint, Durable, Launched};
 use starling_core::Core;
@@ -80,11 +79,11 @@ impl Service {
                 .filter(|it| state.job(it).is_some_and(|it| !it.removed))?;
             let mut specs =
                 state.lineage(&job).into_iter().rev().filter_map(|it| state.spec_of(&it));
-            let is_held_now = state.spec_of(&job).is_some_and(|it| is_held(it.1));
+            let is_held_now = state.spec_of(&job).is_some_and(|it| it.1.is_held());
             // A held job ends within moments, and the start waits for that.
             Some((
                 job,
-                specs.find(|it| !is_held(it.1))?.1.as_asked(),
+                specs.find(|it| !it.1.is_held())?.1.as_asked(),
                 is_held_now || core.is_over(&job),
             ))
         };
@@ -109,20 +108,6 @@ impl Service {
     ) -> Result<(Completion, Accepted), ServiceError> {
         let mut commit = Commit::default();
         self.stage_successor(principal, (job, spec), &mut commit).await?;
-        Ok((Completion::Accepted, self.commit(principal, commit, ack).await?))
-    }
-
-    /// As `start_job`, but with another spec.
-    pub async fn start_job_as(
-        &self,
-        principal: &Principal,
-        job: JobId,
-        spec: JobSpec,
-        ack: Ack,
-    ) -> Result<(Completion, Accepted), ServiceError> {
-        principal.authorize(Role::Deployer, "start_job")?;
-        let mut commit = Commit::default();
-        self.stage_start(principal, (job, spec), &mut commit).await?;
         Ok((Completion::Accepted, self.commit(principal, commit, ack).await?))
     }
 

@@ -3,7 +3,7 @@
 use gossip_core::object::Kind;
 use gossip_core::spec::{JobSpec, PROJECT_LABEL};
 use starling_api::file::resources::{NeededVolume, Prerequisites, ProfileNeeds};
-use starling_api::frameworks::document::Collection;
+use starling_api::frameworks::document::{Collection, Name};
 
 use starling_api::types::Complaint;
 use starling_api::volumes::{CreateVolume, VolumesQuery};
@@ -63,20 +63,14 @@ impl Service {
     ) -> Result<(), ServiceError> {
         let value = (!needs.is_empty()).then(|| serde_json::json!(needs));
         let ProfileNeeds { namespace, project, .. } = &needs;
-        let all = self.list_documents(principal, Collection::Projects).await?;
-        let stored = all.iter().find(|it| it.namespace == *namespace && it.key == *project);
-        if stored.map(|document| &document.value) == value.as_ref() {
+        if value.is_some() {
+            starling_api::job::namespace(namespace).map_err(|why| super::bad(why.to_string()))?;
+            gossip_core::object_ref::check_object_name(project).map_err(super::bad)?;
+            principal.check_namespace(namespace)?;
+        } else if !principal.sees(namespace) {
             return Ok(());
         }
-        starling_api::job::namespace(namespace).map_err(|why| super::bad(why.to_string()))?;
-        gossip_core::object_ref::check_object_name(project).map_err(super::bad)?;
-        self.put_document(
-            principal,
-            (Kind::Project, namespace, project),
-            value.as_ref(),
-            Ack::Local,
-        )
-        .await
+        self.store.set(Name::new(Collection::Projects, namespace, project), value, Ack::Local).await
     }
 
     async fn provide_volume(

@@ -3,10 +3,8 @@
 use axum::http::StatusCode;
 use axum::response::IntoResponse as _;
 use gossip_core::container::NetworkSpec;
-use gossip_core::object::Kind;
 use serde_json::{Map, Value, json};
-use starling_agent::containers::Container;
-use starling_api::Ack;
+use starling_agent::containers::{Container, Locked};
 use starling_api::frameworks::docker::Attachment;
 use starling_api::frameworks::docker::Record;
 
@@ -33,8 +31,9 @@ fn endpoints(config: &Value) -> Map<String, Value> {
 
 pub(in crate::docker) async fn connect(call: &Call, name: &str, joins: bool) -> Reply {
     let (body, name) = (call.json()?, networks::reference(call, name).await?);
-    let _alone = call.engine.names.lock().await;
+
     let it = call.container(text(&body["Container"])).await?;
+    let it = call.service.lock_container(&call.principal, &it).await?;
     let mut record = record(&it)?;
     let mut all = endpoints(&record.config);
     let was_connected = match joins {
@@ -67,8 +66,7 @@ pub(in crate::docker) async fn connect(call: &Call, name: &str, joins: bool) -> 
 
 /// `docker rm --link NAME/ALIAS`.
 pub(in crate::docker) async fn unlink(call: &Call, it: &Container, alias: &str) -> Reply {
-    let _alone = call.engine.names.lock().await;
-    let it = &call.container(&it.id).await?;
+    let it = &call.service.lock_container(&call.principal, it).await?;
     let mut record = record(it)?;
     let mut links = words(&record.config["HostConfig"]["Links"]);
     if links.extract_if(.., |it| link(it).1 == alias).count() == 0 {
@@ -79,9 +77,10 @@ pub(in crate::docker) async fn unlink(call: &Call, it: &Container, alias: &str) 
 }
 
 /// Stores the configuration for the next start, and puts it into effect if the container runs.
-async fn apply(call: &Call, it: &Container, record: &Record) -> Result<(), Refusal> {
-    let (mut spec, _) = create::job(record, &it.namespace, &[])?;
-    call.principal.admit(&mut spec)?;
+async fn apply(call: &Call, it: &Locked, record: &Record) -> Result<(), Refusal> {
+    let (spec, _) =
+        call.service.plan_container(&call.principal, (record, &it.namespace), create::job).await?;
+    let mut attachment = None;
     if let Some(job) = it.job.as_ref().filter(|_| it.is_active()) {
         let wanted = spec.groups.first().and_then(|it| it.networking()).cloned();
         let own = job.container().filter(|it| it.network == NetworkSpec::Bridge);
@@ -103,21 +102,7 @@ async fn apply(call: &Call, it: &Container, record: &Record) -> Result<(), Refus
                 "stop it first",
             ));
         }
-        store(call, it, Some(&json!(Attachment { job: job.view.id, networking: wanted }))).await?;
+        attachment = Some(Attachment { job: job.view.id, networking: wanted });
     }
-    crate::docker::create::store(it, call, Some(record)).await
-}
-
-async fn store(call: &Call, it: &Container, value: Option<&Value>) -> Result<(), Refusal> {
-    let Some(record) = &it.document else { return Ok(()) };
-    let key = format!("{}{}", Attachment::PREFIX, record.key);
-    Ok(call
-        .service
-        .put_document(&call.principal, (Kind::Docker, &it.namespace, &key), value, Ack::Local)
-        .await?)
-}
-
-/// Deletes what [`apply`] stored for a container that is being removed.
-pub(in crate::docker) async fn forget(call: &Call, it: &Container) -> Result<(), Refusal> {
-    if it.attachment.is_some() { store(call, it, None).await } else { Ok(()) }
+    Ok(call.service.update_container(&call.principal, it, record, attachment).await?)
 }

@@ -8,18 +8,25 @@ use starling_api::session::Frame;
 use tokio::sync::{mpsc, watch};
 
 #[derive(Debug, Default)]
-pub(super) struct Console {
+pub struct Console {
     /// Changes at each start: its job, or none if it failed or the container was removed.
     /// Its receivers are the attached clients.
-    pub(super) started: watch::Sender<Option<JobId>>,
+    pub started: watch::Sender<Option<JobId>>,
     /// The exit code, kept for those who wait when the container is removed.
     pub(super) exit: watch::Sender<Option<i32>>,
     /// Leads to the container's input while a client is attached to it.
-    pub(super) input: watch::Sender<Option<mpsc::Sender<Frame>>>,
-    /// Set while a restart is under way, during which `--rm` must not remove the container.
-    pub(super) is_restarting: watch::Sender<bool>,
-    /// Held while a job is submitted for the container, and while its files are used without it.
-    pub(super) files: Arc<tokio::sync::Mutex<()>>,
+    pub input: watch::Sender<Option<mpsc::Sender<Frame>>>,
+    /// Its receivers are the starts and restarts under way, during which `--rm` must not remove it.
+    pub(super) starting: watch::Sender<()>,
+    /// Held while the container is changed, and while its files are used without it.
+    pub(super) lock: Arc<tokio::sync::Mutex<()>>,
+}
+
+impl Console {
+    /// The exit code of a container that was removed.
+    pub fn exit_code(&self) -> Option<i32> {
+        *self.exit.borrow()
+    }
 }
 
 /// By container id. A console lasts as long as a request holds it.

@@ -1,0 +1,193 @@
+//! Creates and changes the documents of containers, and gives out their names and ports.
+
+use std::collections::BTreeSet;
+
+use gossip_core::object::{Kind, ObjectName};
+use gossip_core::spec::JobSpec;
+use serde_json::{Value, json};
+use starling_api::Ack;
+use starling_api::access::Role;
+use starling_api::frameworks::docker::{Attachment, Record, text};
+use starling_api::frameworks::document::Collection;
+use starling_api::frameworks::json::{entries, items};
+
+use super::{Container, Locked, Translate, conflict, error, find, not_found};
+use crate::service::error::{ErrorKind, ServiceError};
+use crate::service::{Principal, Service};
+use crate::store::{Commit, Reader};
+
+/// What the job of a container must know of other jobs.
+#[derive(Debug, Default)]
+pub struct JobNames {
+    /// The name of its own job.
+    pub own: Option<String>,
+    /// That of the job whose network it shares.
+    pub network_owner: Option<String>,
+}
+
+/// The longest name of a job.
+const JOB_NAME_BYTES_MAX: usize = 63;
+
+impl Service {
+    /// Stores a container in the caller's namespace, and returns the warnings about it.
+    pub async fn create_container(
+        &self,
+        principal: &Principal,
+        mut record: Record,
+        translate: Translate,
+    ) -> Result<Vec<String>, ServiceError> {
+        principal.authorize(Role::Deployer, "create_container")?;
+        let (_alone, namespace) =
+            (self.containers.names.lock().await, principal.default_namespace());
+        self.check_name(principal, &record.name).await?;
+        let record = self
+            .store
+            .read(move |reader| {
+                choose_ports(&mut record.config, reader);
+                record
+            })
+            .await?;
+        let (_, warnings) = self.plan_container(principal, (&record, namespace), translate).await?;
+        let (key, mut commit) =
+            (self.store.free_key(Kind::Docker, namespace).await?, Commit::default());
+        commit.create(ObjectName::clone(&key), &json!(record))?;
+        commit.operations.push(("create_container", record.name));
+        self.commit(principal, commit, Ack::Local).await.map(|_| warnings)
+    }
+
+    /// Replaces the record of a container. An attachment changes the networks of its running job.
+    pub async fn update_container(
+        &self,
+        principal: &Principal,
+        container: &Locked,
+        record: &Record,
+        attachment: Option<Attachment>,
+    ) -> Result<(), ServiceError> {
+        principal.authorize(Role::Deployer, "update_container")?;
+        let document = container.document.as_ref().ok_or_else(|| not_found(&container.id))?;
+        let (_alone, mut commit) = (self.containers.names.lock().await, Commit::default());
+        if record.name != document.name {
+            self.check_name(
+                &Principal { namespace: Some(document.namespace.clone()), ..principal.clone() },
+                &record.name,
+            )
+            .await?;
+        }
+        match (attachment.map(|new| json!(new)), &container.attachment) {
+            (Some(new), Some(old)) => commit.replace(old, Some(&new))?,
+            (Some(new), None) => commit.create(
+                ObjectName {
+                    name: format!("{}{}", Attachment::PREFIX, document.key),
+                    ..document.object()
+                },
+                &new,
+            )?,
+            (None, _) => {}
+        }
+        commit.replace(document, Some(&json!(record)))?;
+        commit.operations.push(("update_container", container.name.clone()));
+        self.commit(principal, commit, Ack::Local).await.map(drop)
+    }
+
+    /// The job of a record in a namespace, if the caller may run it, and the warnings about it.
+    pub async fn plan_container(
+        &self,
+        principal: &Principal,
+        planned: (&Record, &str),
+        translate: Translate,
+    ) -> Result<(JobSpec, Vec<String>), ServiceError> {
+        principal.authorize(Role::Viewer, "plan_container")?;
+        let (record, namespace) = planned;
+        let network_owner = match text(&record.config["HostConfig"]["NetworkMode"])
+            .strip_prefix("container:")
+        {
+            Some(name) => {
+                let owner = self.find_container(principal, name).await?;
+                Some(
+                    owner
+                        .job
+                        .map_or_else(|| owner.name.replace('.', "-"), |job| job.spec.name.clone()),
+                )
+            }
+            None => None,
+        };
+        let (caller, id, plain, within) = (
+            principal.clone(),
+            record.id.clone(),
+            record.name.replace('.', "-"),
+            namespace.to_owned(),
+        );
+        let own = move |reader: Reader<'_>| {
+            if let Some(job) =
+                reader.documents.get(&id).and_then(|document| reader.owned_by(document).pop())
+            {
+                return job.spec.name;
+            }
+            let is_taken = reader.named(&within, &plain).into_iter().any(|job| {
+                job.view.state.is_live() || !Container::of_job(reader, &caller, job).is_empty()
+            });
+            if is_taken || plain.len() > JOB_NAME_BYTES_MAX {
+                format!("{plain:.50}-{id:.12}")
+            } else {
+                plain
+            }
+        };
+        let (mut spec, warnings) = translate(
+            record,
+            namespace,
+            &JobNames { own: Some(self.store.read(own).await?), network_owner },
+        )?;
+        principal.admit(&mut spec).map(|()| (spec, warnings))
+    }
+
+    async fn check_name(&self, principal: &Principal, name: &str) -> Result<(), ServiceError> {
+        let is_valid = (2..=200).contains(&name.len())
+            && name.starts_with(|first: char| first.is_ascii_alphanumeric())
+            && name.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"_.-".contains(&byte));
+        if !is_valid {
+            return Err(error(
+                ErrorKind::Invalid,
+                format!(
+                    "Invalid container name ({name}), only [a-zA-Z0-9][a-zA-Z0-9_.-] are allowed"
+                ),
+            ));
+        }
+        let (caller, wanted) = (principal.clone(), name.to_owned());
+        match self.store.read(move |reader| find::by_name(reader, &caller, &wanted)).await? {
+            Some(other) if other.name == name => Err(conflict(format!(
+                "Conflict. The container name \"/{name}\" is already in use by container \"{}\".",
+                other.id
+            ))),
+            _ => Ok(()),
+        }
+    }
+}
+
+/// Replaces a range of host ports for one port by one of them that no other container asks for.
+fn choose_ports(config: &mut Value, reader: Reader<'_>) {
+    let taken = std::cell::LazyCell::new(|| {
+        let others =
+            reader.documents.list(Collection::Containers, None).filter_map(|other| other.record());
+        let bindings = others
+            .flat_map(|other| entries(&other.config["HostConfig"]["PortBindings"]))
+            .flat_map(|(_, all)| items(all));
+        bindings
+            .filter_map(|binding| text(&binding["HostPort"]).parse().ok())
+            .collect::<BTreeSet<u16>>()
+    });
+    let own = config
+        .pointer_mut("/HostConfig/PortBindings")
+        .and_then(Value::as_object_mut)
+        .into_iter()
+        .flat_map(|it| it.values_mut());
+    for binding in own.filter_map(Value::as_array_mut).flatten() {
+        let range = text(&binding["HostPort"])
+            .split_once('-')
+            .and_then(|(first, last)| Some(first.parse::<u16>().ok()?..=last.parse().ok()?));
+        if let Some(port) =
+            range.and_then(|it| it.clone().find(|it| !taken.contains(it)).or(it.min()))
+        {
+            binding["HostPort"] = port.to_string().into();
+        }
+    }
+}

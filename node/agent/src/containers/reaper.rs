@@ -1,0 +1,143 @@
+//! The one watcher of all containers. It removes those with `--rm` once they have exited, and repairs
+//! documents after concurrent changes. It works from the state, so a restart loses nothing.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use gossip_core::fact::RETENTION;
+use starling_api::frameworks::document::Collection;
+use tokio::task::JoinSet;
+use tokio::time::timeout;
+
+use super::{Container, find};
+use crate::service::error::{ErrorKind, ServiceError};
+use crate::service::{Principal, Service};
+use crate::store::commit::displaced_by;
+use crate::store::{Changes, Gone, Interest, Reader};
+
+/// How long a removal waits for attached clients to read the last output.
+const READ_WITHIN: Duration = Duration::from_secs(3600);
+/// Lets the rest of another node's log arrive before a repair.
+const REPAIR_DELAY: Duration = Duration::from_secs(1);
+const RETRY_AFTER: Duration = Duration::from_secs(5);
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Chore {
+    RemoveExited,
+    /// Its job was removed concurrently with a change of its document, or by a released agent.
+    RemoveOrphan,
+    /// Another container has the same key.
+    Separate,
+}
+
+/// What this node must do for a container.
+fn chore(reader: Reader<'_>, agent: &Principal, id: &str) -> Option<(Chore, Container)> {
+    let (state, document) = (reader.core.state(), reader.documents.get(id)?);
+    let container = || find::with_job(reader, agent, document);
+    // A released agent deletes the document itself, later and whatever is under its key by then.
+    let is_orphan = reader.removed_job_of(document).is_some() && state.level() >= RETENTION;
+    if is_orphan || displaced_by(document).next().is_some() {
+        let repair = if is_orphan { Chore::RemoveOrphan } else { Chore::Separate };
+        return reader.leads(id).then_some(repair).zip(container());
+    }
+    let exited = document
+        .record()?
+        .is_removed_at_exit()
+        .then(container)?
+        .filter(|container| !container.is_active())?;
+    // The clients that are attached to it are on the node that started it.
+    let starter = state.job(&exited.job.as_ref()?.view.id)?.authors.values().next();
+    let starter = starter.filter(|node| !reader.core.is_lost(node) && !state.is_out(node));
+    starter
+        .map_or_else(|| reader.leads(id), |node| *node == reader.core.me())
+        .then_some((Chore::RemoveExited, exited))
+}
+
+/// Runs until the agent stops.
+pub(crate) async fn run(service: Service) -> Result<(), Gone> {
+    let (mut watch, mut under_way, mut busy) =
+        (service.store.watch(Interest::Everything), JoinSet::new(), BTreeSet::new());
+    // `None` stands for all containers.
+    let mut changed: Option<Vec<String>> = None;
+    loop {
+        if changed.as_ref().is_none_or(|ids| !ids.is_empty()) {
+            let agent = service.own_principal();
+            let due = move |reader: Reader<'_>| {
+                let all = || {
+                    reader
+                        .documents
+                        .list(Collection::Containers, None)
+                        .map(|document| document.id().to_owned())
+                        .collect()
+                };
+                changed
+                    .unwrap_or_else(all)
+                    .iter()
+                    .filter_map(|id| chore(reader, &agent, id))
+                    .collect::<Vec<_>>()
+            };
+            for (chore, container) in service.store.read(due).await? {
+                if busy.insert(container.id.clone()) {
+                    under_way.spawn(attempt(service.clone(), chore, container));
+                }
+            }
+        }
+        changed = tokio::select! {
+            changes = watch.next() => containers_of(changes?),
+            Some(Ok(id)) = under_way.join_next() => busy.take(&id).map(|id| vec![id]),
+        };
+    }
+}
+
+/// A change of the members may make this node responsible for any container.
+fn containers_of(changes: Changes) -> Option<Vec<String>> {
+    let containers =
+        changes.documents.into_iter().filter(|(name, _)| name.collection == Collection::Containers);
+    (!changes.has_lagged && changes.nodes.is_empty())
+        .then(|| containers.map(|(_, id)| id).collect())
+}
+
+/// Returns the id of the container, which is then checked again.
+async fn attempt(service: Service, chore: Chore, container: Container) -> String {
+    if let Err(error) = perform(&service, chore, &container).await
+        && error.kind() != ErrorKind::NotFound
+    {
+        tracing::warn!(
+            container.name,
+            ?chore,
+            error = error.one_line(),
+            "cannot update a container"
+        );
+        tokio::time::sleep(RETRY_AFTER).await;
+    }
+    container.id
+}
+
+async fn perform(
+    service: &Service,
+    planned: Chore,
+    container: &Container,
+) -> Result<(), ServiceError> {
+    let (console, agent) = (service.console_of(container), service.own_principal());
+    if planned == Chore::RemoveExited {
+        let _late = timeout(READ_WITHIN, console.started.closed()).await;
+    } else {
+        tokio::time::sleep(REPAIR_DELAY).await;
+    }
+    console.starting.closed().await;
+    let locked = service.lock_container(&agent, container).await?;
+    let (caller, id) = (agent.clone(), container.id.clone());
+    let job = |container: &Container| container.job.as_ref().map(|job| job.view.id);
+    let due = service.store.read(move |reader| chore(reader, &caller, &id)).await?;
+    if due.is_none_or(|(chore, now)| chore != planned || job(&now) != job(container))
+        || !console.starting.is_closed()
+    {
+        return Ok(());
+    }
+    match (planned, &locked.record) {
+        (Chore::Separate, Some(record)) => {
+            service.update_container(&agent, &locked, record, None).await
+        }
+        _ => service.remove_locked(&agent, &locked, true).await,
+    }
+}

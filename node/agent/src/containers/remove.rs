@@ -1,0 +1,84 @@
+//! Removes a container: its document and its jobs, in one commit.
+
+use starling_api::Ack;
+use starling_api::access::Role;
+use starling_api::query::RemoveQuery;
+use starling_core::effect::JobEdit;
+
+use super::stop::{KILLED_WITHIN, SIGKILL};
+use super::{Container, Locked, conflict};
+use crate::service::error::ServiceError;
+use crate::service::jobs::{lifecycle, owners};
+use crate::service::{Principal, Service};
+use crate::store::{Commit, Reader};
+
+#[derive(Clone, Copy, Debug)]
+pub struct RemoveOptions {
+    /// Kill it if it runs.
+    pub force: bool,
+    /// Delete its anonymous volumes.
+    pub volumes: bool,
+}
+
+impl Service {
+    pub async fn remove_container(
+        &self,
+        principal: &Principal,
+        container: &Container,
+        options: RemoveOptions,
+    ) -> Result<(), ServiceError> {
+        principal.authorize(Role::Deployer, "remove_container")?;
+        let container = self.lock_container(principal, container).await?;
+        container.own_job()?;
+        if container.is_active() && !options.force {
+            return Err(conflict(format!(
+                "cannot remove container \"/{}\": container is running: stop the container before \
+                 removing or force remove",
+                container.name
+            )));
+        }
+        self.signal_and_wait(principal, &container, SIGKILL, KILLED_WITHIN).await?;
+        self.remove_locked(principal, &container, options.volumes || container.is_removed_at_exit())
+            .await
+    }
+
+    pub(super) async fn remove_locked(
+        &self,
+        principal: &Principal,
+        container: &Locked,
+        with_volumes: bool,
+    ) -> Result<(), ServiceError> {
+        container.spec().map_or(Ok(()), |spec| principal.check_spec(spec))?;
+        container.console.exit.send_replace(Some(if container.is_active() {
+            128 + SIGKILL
+        } else {
+            container.exit_code()
+        }));
+        let job = container.own_job()?;
+        if let Some(document) = container.document.clone() {
+            let stage = move |reader: Reader<'_>| {
+                let mut commit = Commit::default();
+                owners::stage_deletion(reader, &document, &mut commit)?;
+                for job in reader.owned_by(&document) {
+                    // Removing a job deletes its anonymous volumes. A stopped one keeps them.
+                    if with_volumes || !job.spec.has_anonymous_volumes() {
+                        owners::stage_removal(reader.core.state(), job.last, &mut commit);
+                    } else {
+                        commit.edit(JobEdit::Stop(job.last));
+                    }
+                }
+                commit.operations.push(("remove_container", document.name.clone()));
+                Ok::<_, ServiceError>(commit)
+            };
+            self.commit(principal, self.store.read(stage).await??, Ack::Local).await?;
+        } else if let Some(job) = job {
+            self.remove_job(principal, job.to_string(), RemoveQuery { wait_s: 0 }, Ack::Local)
+                .await?;
+        }
+        if let Some(job) = job {
+            lifecycle::left(self, job, KILLED_WITHIN).await?;
+        }
+        container.console.started.send_replace(None);
+        Ok(())
+    }
+}

@@ -1,0 +1,186 @@
+//! Starts containers. Each start is a new job that continues the one before.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use gossip_core::id::JobId;
+use gossip_core::spec::JobSpec;
+use serde_json::json;
+use starling_api::Ack;
+use starling_api::access::Role;
+use starling_api::frameworks::docker::Record;
+use starling_api::frameworks::rebase::rebase;
+use starling_api::query::Named;
+use starling_api::types::Launched;
+use tokio::time::Instant;
+
+use super::{Container, Locked, StopOptions, Translate, error};
+use crate::service::error::{ErrorKind, ServiceError};
+use crate::service::{Principal, Service};
+use crate::store::Commit;
+
+/// How long a start waits for a node to take the container.
+const PLACED_WITHIN: Duration = Duration::from_secs(10);
+
+impl Service {
+    /// Returns once the program runs, or false if it was started already.
+    pub async fn start_container(
+        &self,
+        principal: &Principal,
+        container: &Container,
+        translate: Translate,
+    ) -> Result<bool, ServiceError> {
+        principal.authorize(Role::Deployer, "start_container")?;
+        let locked = self.lock_container(principal, container).await?;
+        if locked.is_active() {
+            return Ok(false);
+        }
+        let console = Arc::clone(&locked.console);
+        let _starting = console.starting.subscribe();
+        let submitted = self.submit_start(principal, &locked, translate).await;
+        console.started.send_replace(submitted.as_ref().ok().copied());
+        if submitted.is_err() && locked.is_removed_at_exit() {
+            self.remove_locked(principal, &locked, true).await?;
+        }
+        drop(locked);
+        self.wait_until_launched(principal, submitted?).await.map(|()| true)
+    }
+
+    pub async fn restart_container(
+        &self,
+        principal: &Principal,
+        container: &Container,
+        options: StopOptions,
+        on_stop: impl FnOnce(),
+        translate: Translate,
+    ) -> Result<(), ServiceError> {
+        principal.authorize(Role::Deployer, "restart_container")?;
+        let console = self.console_of(container);
+        let _starting = console.starting.subscribe();
+        if self.stop_container(principal, container, options).await? {
+            on_stop();
+        }
+        self.start_container(principal, container, translate).await.map(drop)
+    }
+
+    async fn submit_start(
+        &self,
+        principal: &Principal,
+        container: &Locked,
+        translate: Translate,
+    ) -> Result<JobId, ServiceError> {
+        let Some((record, document)) = container.record.as_ref().zip(container.document.as_ref())
+        else {
+            let job = container.own_job()?.map(|job| job.to_string()).unwrap_or_default();
+            return Ok(self.start_job(principal, job, Ack::Local).await?.1.job);
+        };
+        let (mut spec, mut commit) =
+            (self.next_spec(principal, container, record, translate).await?, Commit::default());
+        spec.tasks_mut()
+            .for_each(|task| task.attached = container.console.started.receiver_count() > 0);
+        // A value beats a deletion, so the container survives its concurrent removal on another node.
+        if container.last.is_some() {
+            let baseline = record.baseline.as_ref().map(|_| record.config.clone());
+            commit.replace(document, Some(&json!(Record { baseline, ..Record::clone(record) })))?;
+        }
+        self.submit_next(principal, container, spec, commit).await
+    }
+
+    /// The job that a start submits. It keeps what selects the writable layer.
+    pub(super) async fn next_spec(
+        &self,
+        principal: &Principal,
+        container: &Container,
+        record: &Record,
+        translate: Translate,
+    ) -> Result<JobSpec, ServiceError> {
+        let (mut spec, _) =
+            self.plan_container(principal, (record, &container.namespace), translate).await?;
+        let before = container.last.as_ref().map(|last| &last.writer);
+        if let Some((before, config)) = before.zip(record.baseline.clone()) {
+            let (old, _) = self
+                .plan_container(
+                    principal,
+                    (&Record { config, ..record.clone() }, &container.namespace),
+                    translate,
+                )
+                .await?;
+            spec = rebase(&old, &spec, &before.spec);
+            spec.groups.iter_mut().for_each(|group| group.count = group.count.max(1));
+        }
+        spec.update.anew = before.map_or(0, |job| job.spec.update.anew);
+        // The container keeps its image when the name is given to another.
+        for image in spec.tasks_mut().filter_map(|task| task.run.image_mut()) {
+            if let Some(pinned) = before.and_then(|job| job.container()?.image()) {
+                image.clone_from(pinned);
+            } else if !record.image_id.is_empty() {
+                let present =
+                    self.inspect_image(principal, Named { name: image.name.clone() }).await;
+                if !present.is_ok_and(|found| found.image.id.to_string() == record.image_id) {
+                    image.name.clone_from(&record.image_id);
+                }
+            }
+        }
+        Ok(spec)
+    }
+
+    pub(super) async fn submit_next(
+        &self,
+        principal: &Principal,
+        container: &Locked,
+        spec: JobSpec,
+        mut commit: Commit,
+    ) -> Result<JobId, ServiceError> {
+        match container.own_job()? {
+            Some(job) => {
+                self.end_job(principal, job).await?;
+                self.stage_start(principal, (job, spec), &mut commit).await?;
+            }
+            None => {
+                let job = JobId::derive(&self.facts.cluster, &principal.name, &container.id);
+                self.stage_submit(principal, (job, spec), true, &mut commit).await?;
+            }
+        }
+        Ok(self.commit(principal, commit, Ack::Local).await?.job)
+    }
+
+    /// A job that cannot start is stopped.
+    pub(super) async fn wait_until_launched(
+        &self,
+        principal: &Principal,
+        job: JobId,
+    ) -> Result<(), ServiceError> {
+        let deadline = Instant::now() + PLACED_WITHIN;
+        let failure = loop {
+            match self.wait_for_launch(principal, job.to_string()).await? {
+                Launched::Started => return Ok(()),
+                Launched::Starting { .. } => {}
+                Launched::Pending if Instant::now() < deadline => {}
+                Launched::Pending => {
+                    let why = self.explain_job(principal, job.to_string()).await?;
+                    let reasons: Vec<_> = why
+                        .opinions
+                        .iter()
+                        .map(|node| format!("{}: {}", node.name, node.reason))
+                        .collect();
+                    break error(
+                        ErrorKind::Unavailable,
+                        format!("no node can run the container: {}", reasons.join("; ")),
+                    );
+                }
+                // The client chooses its exit code by these words.
+                Launched::Failed { exit_code: 127, reason, .. } => {
+                    break error(
+                        ErrorKind::Invalid,
+                        format!("executable file not found: {reason}"),
+                    );
+                }
+                Launched::Failed { exit_code: 126, reason, .. } => {
+                    break error(ErrorKind::Invalid, format!("permission denied: {reason}"));
+                }
+                Launched::Failed { reason, .. } => break error(ErrorKind::Internal, reason),
+            }
+        };
+        self.end_job(principal, job).await.and(Err(failure))
+    }
+}

@@ -1,0 +1,157 @@
+//! Stops, kills and pauses containers.
+
+use std::time::Duration;
+
+use gossip_core::id::JobId;
+use gossip_core::spec::JobKind;
+use starling_api::Ack;
+use starling_api::access::Role;
+use starling_api::query::{SignalQuery, StopQuery};
+use starling_core::view::Ended;
+use tokio::time::timeout;
+
+use super::{Container, conflict};
+use crate::service::error::{ErrorKind, ServiceError};
+use crate::service::{Principal, Service};
+
+pub(super) const KILLED_WITHIN: Duration = Duration::from_secs(30);
+pub(super) const SIGKILL: i32 = 9;
+const SIGTERM: i32 = 15;
+
+/// What replaces the container's own settings.
+#[derive(Clone, Copy, Debug)]
+pub struct StopOptions {
+    pub signal: Option<i32>,
+    pub timeout: Option<Duration>,
+}
+
+impl Service {
+    /// Returns false if it was stopped already.
+    pub async fn stop_container(
+        &self,
+        principal: &Principal,
+        container: &Container,
+        options: StopOptions,
+    ) -> Result<bool, ServiceError> {
+        principal.authorize(Role::Deployer, "stop_container")?;
+        let Some((spec, task)) =
+            container.spec().zip(container.main_task()).filter(|_| container.is_active())
+        else {
+            return Ok(false);
+        };
+        let Some(job) = container.own_job()? else { return Ok(false) };
+        // A job's own stop has its own timeout and signal, and does not record the exit code.
+        if (spec.kind == JobKind::Batch && task.restart.is_none())
+            || options.timeout.is_some()
+            || options.signal.is_some()
+        {
+            let signal = options.signal.or(task.stop_signal_number()).unwrap_or(SIGTERM);
+            let limit = options.timeout.unwrap_or(Duration::from_millis(task.stop_grace_ms));
+            if !self.signal_and_wait(principal, container, signal, limit).await? {
+                self.signal_and_wait(principal, container, SIGKILL, KILLED_WITHIN).await?;
+            }
+        }
+        self.end_job(principal, job).await.map(|()| true)
+    }
+
+    /// Sends a signal, by default SIGKILL.
+    pub async fn kill_container(
+        &self,
+        principal: &Principal,
+        container: &Container,
+        signal: Option<i32>,
+    ) -> Result<(), ServiceError> {
+        principal.authorize(Role::Deployer, "kill_container")?;
+        let signal = signal.unwrap_or(SIGKILL);
+        self.signal_and_wait(
+            principal,
+            container,
+            signal,
+            if signal == SIGKILL { KILLED_WITHIN } else { Duration::ZERO },
+        )
+        .await?;
+        // Docker does not apply a restart policy to a container that was killed.
+        match &container.job {
+            Some(job) if signal == SIGKILL && container.record.is_some() => {
+                self.end_job(principal, job.view.id).await
+            }
+            _ => Ok(()),
+        }
+    }
+
+    pub async fn pause_container(
+        &self,
+        principal: &Principal,
+        container: &Container,
+        pauses: bool,
+    ) -> Result<(), ServiceError> {
+        principal.authorize(Role::Deployer, "pause_container")?;
+        let (task, (verb, state)) = (
+            container.running_task()?,
+            if pauses { ("pause", "already") } else { ("resume", "not") },
+        );
+        if pauses == (container.state() == "paused") {
+            return Err(conflict(format!("container {} is {state} paused", container.id)));
+        }
+        self.control_task(principal, (task, verb.to_owned()), SignalQuery::default()).await?;
+        let _late = timeout(
+            KILLED_WITHIN,
+            self.watch_container(principal, container, |now| now.state() != container.state()),
+        )
+        .await;
+        Ok(())
+    }
+
+    /// Returns whether the process ended in time.
+    pub(super) async fn signal_and_wait(
+        &self,
+        principal: &Principal,
+        container: &Container,
+        signal: i32,
+        limit: Duration,
+    ) -> Result<bool, ServiceError> {
+        let Ok(task) = container.running_task() else { return Ok(true) };
+        match self
+            .control_task(
+                principal,
+                (task, "signal".to_owned()),
+                SignalQuery { signal: Some(signal), main: true },
+            )
+            .await
+        {
+            Err(error) if error.kind() == ErrorKind::Conflict => return Ok(true),
+            sent => _ = sent?,
+        }
+        let start = |container: &Container| {
+            container
+                .task
+                .as_ref()
+                .filter(|task| task.is_running())
+                .map(|task| (task.view.tender, task.view.restarts))
+        };
+        Ok(timeout(
+            limit,
+            self.watch_container(principal, container, |now| start(now) != start(container)),
+        )
+        .await
+        .is_ok())
+    }
+
+    /// Stops a job and waits for its tasks, unless it has ended by itself.
+    pub(super) async fn end_job(
+        &self,
+        principal: &Principal,
+        job: JobId,
+    ) -> Result<(), ServiceError> {
+        if !self
+            .store
+            .look(move |core, _| {
+                core.is_over(&job) && core.task_views(&job, Ended::Hidden).is_empty()
+            })
+            .await?
+        {
+            self.stop_job(principal, StopQuery { wait: true }, job.to_string(), Ack::Local).await?;
+        }
+        Ok(())
+    }
+}
