@@ -205,3 +205,55 @@ fn front_ends_neither_write_documents_nor_poll() {
         }
     }
 }
+
+/// The modules of the agent, from the bottom up. Each imports only from earlier layers.
+const AGENT_LAYERS: [&[&str]; 14] = [
+    &["host"],
+    &["error"],
+    &["access", "store"],
+    &["agent"],
+    &["peer"],
+    &["usage"],
+    &["objects"],
+    &["images"],
+    &["network", "volumes"],
+    &["jobs", "tasks"],
+    &["containers", "frameworks", "kubernetes"],
+    &["projects"],
+    &["service"],
+    &["event_loop", "lib"],
+];
+
+/// The names that follow `prefix` in paths, also inside braces.
+fn names_after<'a>(text: &'a str, prefix: &'a str) -> impl Iterator<Item = &'a str> {
+    let lists = text.split(prefix).skip(1).flat_map(|rest| match rest.strip_prefix('{') {
+        Some(list) => list[..list.find(';').unwrap_or(0)].split(',').collect(),
+        None => vec![rest],
+    });
+    lists.filter_map(|path| {
+        path.trim_start().split(|c: char| !c.is_alphanumeric() && c != '_').next()
+    })
+}
+
+#[test]
+fn the_agents_modules_import_only_from_lower_layers() {
+    let layer = |module: &str| AGENT_LAYERS.iter().position(|layer| layer.contains(&module));
+    for (path, text) in sources_in("node/agent/src") {
+        let inside = path.strip_prefix("node/agent/src").expect("a prefix").with_extension("");
+        let module = inside.iter().next().and_then(|name| name.to_str()).expect("a name");
+        let own = layer(module).unwrap_or_else(|| panic!("{module} is in no layer"));
+        let to_root = "super::".repeat(inside.iter().count());
+        for other in names_after(&text, "crate::").chain(names_after(&text, &to_root)) {
+            assert!(
+                other == module || layer(other) < Some(own),
+                "{} imports {other}",
+                path.display()
+            );
+        }
+        assert!(
+            module == "service" || !text.contains("impl Service {"),
+            "{} extends Service",
+            path.display()
+        );
+    }
+}

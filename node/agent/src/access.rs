@@ -1,18 +1,12 @@
 //! Who a caller is and what it may do. Every `Service` method starts with one of these checks.
 
-mod tokens;
-
 use gossip_core::container::{MountSpec, RootSpec};
 use gossip_core::id::NodeId;
 use gossip_core::spec::{DEFAULT_NAMESPACE, JobSpec, Program, TaskSpec};
-use starling_api::Ack;
 use starling_api::access::{Identity, Role};
-use starling_api::types::{Accepted, Complaint};
-use starling_core::event::What;
+use starling_api::types::Complaint;
 
-use crate::service::Service;
-use crate::service::error::{ErrorKind, ServiceError};
-use crate::store::Commit;
+use crate::error::{ErrorKind, ServiceError};
 
 /// The authenticated caller.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -146,32 +140,4 @@ fn forbidden(why: String) -> ServiceError {
         .because(why)
         .hint("ask an admin for a token with more rights: starling token create --role ROLE");
     ServiceError::new(ErrorKind::Forbidden, complaint)
-}
-
-impl Service {
-    /// The caller of what the agent does by itself.
-    pub(crate) fn own_principal(&self) -> Principal {
-        Principal::admin(format!("node:{}", self.facts.name))
-    }
-
-    /// Stores a commit, and records who made it.
-    pub(crate) async fn commit(
-        &self,
-        principal: &Principal,
-        commit: Commit,
-        ack: Ack,
-    ) -> Result<Accepted, ServiceError> {
-        let operations = commit.operations.clone();
-        let accepted = self.store.commit(commit, ack).await?;
-        operations.iter().for_each(|(operation, target)| self.audit(principal, operation, target));
-        Ok(accepted)
-    }
-
-    /// Records who made a change, in the event feed and in the agent's log.
-    pub(crate) fn audit(&self, principal: &Principal, operation: &str, target: &str) {
-        let (actor, operation, target) =
-            (principal.name.clone(), operation.to_owned(), target.to_owned());
-        tracing::info!(actor, operation, ?target, "change");
-        self.events.tell(What::Changed { actor, operation, target });
-    }
 }

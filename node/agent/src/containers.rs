@@ -16,7 +16,6 @@ use std::sync::{Arc, Mutex};
 
 use gossip_core::id::JobId;
 use gossip_core::spec::JobSpec;
-use starling_api::access::Role;
 use starling_api::frameworks::docker::Record;
 use starling_api::types::Complaint;
 use tokio::sync::OwnedMutexGuard;
@@ -28,11 +27,34 @@ pub use self::names::JobNames;
 pub(crate) use self::reaper::run as reap;
 pub use self::remove::RemoveOptions;
 pub use self::stop::StopOptions;
-use crate::service::error::{ErrorKind, ServiceError};
-use crate::service::{Principal, Service};
+use crate::access::Principal;
+use crate::agent::Agent;
+use crate::error::{ErrorKind, ServiceError};
+use crate::images::ImageManager;
+use crate::jobs::JobManager;
+
+/// The lifecycle of containers, shared by all Docker sockets of this agent.
+#[derive(Clone, Debug)]
+pub(crate) struct Containers {
+    agent: Agent,
+    images: ImageManager,
+    jobs: JobManager,
+    hub: Arc<Hub>,
+}
+
+impl Containers {
+    pub(crate) fn new(agent: &Agent, images: &ImageManager, jobs: &JobManager) -> Self {
+        Self {
+            agent: agent.clone(),
+            images: images.clone(),
+            jobs: jobs.clone(),
+            hub: Arc::default(),
+        }
+    }
+}
 
 #[derive(Debug, Default)]
-pub(crate) struct Hub {
+struct Hub {
     /// The job of each replica that was listed. A replica's id is a hash, so it leads to no job.
     replicas: Mutex<BTreeMap<String, JobId>>,
     consoles: console::Consoles,
@@ -59,18 +81,17 @@ impl std::ops::Deref for Locked {
     }
 }
 
-impl Service {
-    pub fn console_of(&self, container: &Container) -> Arc<Console> {
-        self.containers.consoles.of(&container.id)
+impl Containers {
+    pub(crate) fn console_of(&self, container: &Container) -> Arc<Console> {
+        self.hub.consoles.of(&container.id)
     }
 
     /// Waits for other changes of the container, and reads it again.
-    pub async fn lock_container(
+    pub(crate) async fn lock_container(
         &self,
         principal: &Principal,
         container: &Container,
     ) -> Result<Locked, ServiceError> {
-        principal.authorize(Role::Viewer, "lock_container")?;
         let console = self.console_of(container);
         let guard = Arc::clone(&console.lock).lock_owned().await;
         let container =

@@ -11,15 +11,13 @@
 //! know then lies in the journal and in the runtime's directory.
 
 mod clock;
-pub(crate) mod flaws;
-pub mod handle;
-pub(crate) mod host;
 mod listeners;
 mod reports;
 mod settling;
 mod signals;
 mod steps;
 mod unsent;
+mod wiring;
 
 pub use self::listeners::{TcpListeners, TcpOptions};
 
@@ -33,19 +31,21 @@ use std::time::{Duration, Instant};
 use gossip::{StartError, Started};
 use gossip_core::fact::{NodeCard, Update};
 use gossip_core::invite::Token;
-use gossip_core::moment::WallTime;
 use gossip_core::resources::Resources;
+use starling_api::text::chain;
 use starling_api::types::{Complaint, Failure};
 use starling_core::bidder::Lacks;
 use starling_core::core::Identity;
 use tokio::task::JoinError;
 use tokio_util::sync::CancellationToken;
 
-use self::handle::wall_now;
-use crate::images;
+use crate::agent::Facts;
+use crate::host::clock::wall_now;
+use crate::host::launch::naming;
+use crate::host::launch::request::Here;
 use crate::service::Service;
-use crate::tasks::request::Here;
-use crate::tasks::{calls, naming};
+use crate::tasks::calls;
+use crate::{host, images};
 
 /// An empty file in a data directory that came from a backup, until the others have taken its agent in.
 pub const RESTORED: &str = "restored";
@@ -319,7 +319,7 @@ async fn start_behind(
         image_rate: options.image_rate,
         network,
     };
-    let facts = handle::Facts {
+    let facts = Facts {
         commit: options.commit,
         node,
         key,
@@ -415,31 +415,6 @@ fn complain(error: &StartError) -> Complaint {
         Some(hint) => complaint.hint(hint),
         None => complaint,
     }
-}
-
-/// An error and its causes, in one line.
-pub fn chain(error: &dyn std::error::Error) -> String {
-    let mut text = error.to_string();
-    let mut source = error.source();
-    while let Some(cause) = source {
-        let cause_text = cause.to_string();
-        if !text.contains(&cause_text) {
-            text = format!("{text}: {cause_text}");
-        }
-        source = cause.source();
-    }
-    text
-}
-
-/// Milliseconds of this process's monotonic clock.
-pub(crate) fn moment(origin: Instant) -> gossip_core::moment::Moment {
-    gossip_core::moment::Moment(u64::try_from(origin.elapsed().as_millis()).unwrap_or(u64::MAX))
-}
-
-/// What the wall clock says, as milliseconds since 1970.
-fn wall(now: std::time::SystemTime) -> WallTime {
-    let since = now.duration_since(std::time::UNIX_EPOCH).unwrap_or_default();
-    WallTime(u64::try_from(since.as_millis()).unwrap_or(u64::MAX))
 }
 
 /// The operators' address if none is configured: one port above the members' first address.

@@ -26,14 +26,53 @@ use axum::Router;
 use axum::routing::{get, post};
 use gossip_core::id::JobId;
 use starling_core::worker::frameworks::protocol::{Event, ExecutorEvent, FrameworkEffect, Link};
-use tokio::sync::{OnceCell, mpsc};
+use tokio::sync::mpsc;
 
 pub use self::executors::ExecutorStream;
-pub(crate) use self::executors::endpoint;
+
 pub use self::queue::Receiver;
 pub use self::subscriptions::{Gateway, NotSubscribed, Subscription};
-pub(crate) use self::views::node_ip;
-use crate::service::Service;
+
+use crate::agent::Agent;
+use crate::images::ImageManager;
+use crate::jobs::JobManager;
+use crate::tasks::Launcher;
+use crate::volumes::VolumeManager;
+
+/// This agent's side of Mesos frameworks and Marathon apps.
+#[derive(Clone, Debug)]
+pub(crate) struct Frameworks {
+    agent: Agent,
+    images: ImageManager,
+    jobs: JobManager,
+    volumes: VolumeManager,
+    launcher: Launcher,
+    hub: Arc<Hub>,
+}
+
+impl Frameworks {
+    pub(crate) fn new(
+        agent: &Agent,
+        images: &ImageManager,
+        jobs: &JobManager,
+        volumes: &VolumeManager,
+        launcher: &Launcher,
+        hub: Arc<Hub>,
+    ) -> Self {
+        Self {
+            agent: agent.clone(),
+            images: images.clone(),
+            jobs: jobs.clone(),
+            volumes: volumes.clone(),
+            launcher: launcher.clone(),
+            hub,
+        }
+    }
+
+    pub(crate) fn perform(&self, effect: FrameworkEffect) {
+        self.hub.perform(effect);
+    }
+}
 
 /// The connections of schedulers, gateways and executors to this agent.
 #[derive(Debug)]
@@ -43,8 +82,6 @@ pub(crate) struct Hub {
     links: Shared<BTreeMap<Link, queue::Sender<Event>>>,
     executors: Shared<BTreeMap<JobId, queue::Sender<ExecutorEvent>>>,
     gateways: Shared<BTreeMap<String, Arc<Gateway>>>,
-    endpoint: OnceCell<std::net::SocketAddr>,
-    serve_executors: fn(&Service, tokio::net::TcpListener),
 }
 
 /// A value behind a lock that is never held across an await.
@@ -60,22 +97,10 @@ impl<T> Shared<T> {
 pub(crate) type Effects = mpsc::UnboundedReceiver<FrameworkEffect>;
 
 impl Hub {
-    pub(crate) fn new(
-        serve_executors: fn(&Service, tokio::net::TcpListener),
-    ) -> (Arc<Self>, Effects) {
+    pub(crate) fn new() -> (Arc<Self>, Effects) {
         let (effects, receiver) = mpsc::unbounded_channel();
         let (links, executors, gateways) = Default::default();
-        (
-            Arc::new(Self {
-                effects,
-                links,
-                executors,
-                gateways,
-                endpoint: OnceCell::new(),
-                serve_executors,
-            }),
-            receiver,
-        )
+        (Arc::new(Self { effects, links, executors, gateways }), receiver)
     }
 
     pub(crate) fn perform(&self, effect: FrameworkEffect) {
@@ -85,23 +110,27 @@ impl Hub {
 
 /// Starts the background work, and returns the core's first framework input.
 pub(crate) fn start(
-    service: &Service,
+    frameworks: &Frameworks,
     core: &starling_core::Core,
     effects: Effects,
 ) -> starling_core::effect::Input {
     let exists = |job: &JobId| core.state().job(job).is_some_and(|it| !it.removed);
-    let (store, restore) = store::Store::open(&service.facts.data, exists);
-    service.tasks.spawn(node::perform_effects(service.clone(), store, effects));
-    service.tasks.spawn(
-        service.stop.clone().run_until_cancelled_owned(apps::stop_duplicates(service.clone())),
+    let (store, restore) = store::Store::open(&frameworks.agent.facts.data, exists);
+    frameworks.agent.tasks.spawn(node::perform_effects(frameworks.clone(), store, effects));
+    frameworks.agent.tasks.spawn(
+        frameworks
+            .agent
+            .stop
+            .clone()
+            .run_until_cancelled_owned(apps::stop_duplicates(frameworks.clone())),
     );
-    service.tasks.spawn(reaper::run(service.clone()));
-    service.tasks.spawn(executors::resume(service.clone()));
+    frameworks.agent.tasks.spawn(reaper::run(frameworks.clone()));
+    frameworks.agent.tasks.spawn(executors::resume(frameworks.clone()));
     starling_core::effect::Input::Framework(Box::new(restore))
 }
 
 /// What other members may ask.
-pub(crate) fn routes() -> Router<Service> {
+pub(crate) fn routes() -> Router<Frameworks> {
     Router::new()
         .route("/v1/local/frameworks/link", get(node::accept_link))
         .route("/v1/local/frameworks/offers", get(views::local_offers))

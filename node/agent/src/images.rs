@@ -38,11 +38,12 @@ use futures::future::{BoxFuture, WeakShared};
 use gossip_core::container::{ImageSpec, local_architecture};
 use gossip_core::id::{ContentHash, NodeId};
 use runtime::image::{Digest, Held, ImageError, Images, Reference};
+use starling_api::text::chain;
 use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore};
 
+use self::download::Shares;
 use self::sources::Pulls;
-use crate::event_loop::chain;
-use crate::service::Service;
+use crate::agent::Agent;
 
 pub(crate) use self::documents::{DOCUMENTS_BYTES_MAX, verified};
 pub(crate) use self::meter::{Giver, Meter, Meters, Reading, WeakMeter};
@@ -56,6 +57,29 @@ const TRANSFERS_MAX: usize = 8;
 
 /// How often an image that was just brought may be gone before a task took it in hand.
 const HOLD_TRIES: u32 = 3;
+
+/// This node's images, and their transfers.
+#[derive(Clone, Debug)]
+pub(crate) struct ImageManager {
+    agent: Agent,
+    supply: Supply,
+    shares: Shares,
+}
+
+impl ImageManager {
+    pub(crate) fn new(agent: &Agent, shares: Shares) -> Self {
+        Self { agent: agent.clone(), supply: Supply::new(), shares }
+    }
+
+    /// See [`Supply::bring`].
+    pub(crate) async fn bring(&self, wanted: &Wanted) -> Result<Held, Missing> {
+        self.supply.bring(self, wanted).await
+    }
+
+    pub(crate) fn shares(&self) -> &Shares {
+        &self.shares
+    }
+}
 
 /// An image that a job names.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -180,11 +204,15 @@ impl Supply {
 
     /// Takes an image in hand that is here, or is here when this returns. Dropped before, it
     /// is called off unless others wait for it too.
-    pub(crate) async fn bring(&self, service: &Service, wanted: &Wanted) -> Result<Held, Missing> {
+    pub(crate) async fn bring(
+        &self,
+        manager: &ImageManager,
+        wanted: &Wanted,
+    ) -> Result<Held, Missing> {
         let mut gone = Missing::default();
         for _ in 0..HOLD_TRIES {
             // In memory alone: a start from an image that is here waits for no thread.
-            let is_damaged = match service.runtime.images().hold(&wanted.id) {
+            let is_damaged = match manager.agent.runtime.images().hold(&wanted.id) {
                 Ok(held) => return Ok(held),
                 Err(error @ (ImageError::Unknown { .. } | ImageError::Damaged { .. })) => {
                     let is_damaged = matches!(error, ImageError::Damaged { .. });
@@ -193,24 +221,24 @@ impl Supply {
                 }
                 Err(error) => return Err((&error).into()),
             };
-            let fetched = self.fetched(service, wanted).await;
+            let fetched = self.fetched(manager, wanted).await;
             // Why it is not enough that it is here.
             fetched.map_err(|missing| if is_damaged { missing.behind(&gone) } else { missing })?;
         }
         Err(gone)
     }
 
-    async fn fetched(&self, service: &Service, wanted: &Wanted) -> Result<(), Missing> {
+    async fn fetched(&self, manager: &ImageManager, wanted: &Wanted) -> Result<(), Missing> {
         let fetching = {
             let mut underway = self.0.underway.lock().unwrap_or_else(PoisonError::into_inner);
             underway.retain(|_, fetching| fetching.upgrade().is_some());
             match underway.get(&wanted.id).and_then(WeakShared::upgrade) {
                 Some(fetching) => fetching,
                 None => {
-                    let (service, wanted) = (service.clone(), wanted.clone());
+                    let (manager, wanted) = (manager.clone(), wanted.clone());
                     let id = wanted.id;
                     let fetch: Fetching =
-                        async move { fetch::fetch(&service, &wanted).await }.boxed();
+                        async move { fetch::fetch(&manager, &wanted).await }.boxed();
                     let fetching = fetch.shared();
                     underway.extend(fetching.downgrade().map(|weak| (id, weak)));
                     fetching
@@ -223,21 +251,21 @@ impl Supply {
 
 /// Changes the store.
 pub(crate) async fn change_store<T: Send + 'static>(
-    service: &Service,
+    manager: &ImageManager,
     work: impl FnOnce(&Images) -> Result<T, ImageError> + Send + 'static,
 ) -> Result<T, ImageError> {
-    let done = in_store(service, work).await;
-    service.supply.touch();
+    let done = in_store(manager, work).await;
+    manager.supply.touch();
     done
 }
 
 /// Asks the store something that may touch the disk.
 pub(crate) async fn in_store<T: Send + 'static>(
-    service: &Service,
+    manager: &ImageManager,
     work: impl FnOnce(&Images) -> Result<T, ImageError> + Send + 'static,
 ) -> Result<T, ImageError> {
-    let images = service.runtime.images().clone();
-    let done = service.tasks.spawn_blocking(move || work(&images)).await;
+    let images = manager.agent.runtime.images().clone();
+    let done = manager.agent.tasks.spawn_blocking(move || work(&images)).await;
     done.unwrap_or_else(|died| {
         let source = std::io::Error::other(died);
         Err(ImageError::Read { what: "the images of this node".to_owned(), source })

@@ -10,10 +10,11 @@ mod values;
 mod watch;
 mod workloads;
 
+use std::sync::Arc;
+
 use gossip_core::object::{Kind, ObjectName};
 use serde_json::Value;
 use starling_api::Ack;
-use starling_api::access::Role;
 use starling_api::deploy::Done;
 use starling_api::frameworks::document::{DOCUMENT_BYTES_MAX, Document};
 use starling_api::frameworks::json::Bad;
@@ -29,10 +30,42 @@ use self::read::Scope;
 pub(crate) use self::reconcile::start;
 pub use self::watch::{Delta, ObjectWatch};
 use self::workloads::Refresh;
-use crate::event_loop::handle::wall_now;
-use crate::service::error::{ErrorKind, ServiceError};
-use crate::service::{Principal, Service};
+use crate::access::Principal;
+use crate::agent::Agent;
+use crate::error::{ErrorKind, ServiceError};
+use crate::host::clock::wall_now;
+use crate::jobs::JobManager;
+use crate::network::NetworkManager;
 use crate::store::Commit;
+use crate::volumes::VolumeManager;
+
+/// The operations on Kubernetes objects.
+#[derive(Clone, Debug)]
+pub(crate) struct Kubernetes {
+    agent: Agent,
+    jobs: JobManager,
+    volumes: VolumeManager,
+    network: NetworkManager,
+    /// Held while objects are changed, so that each change sees the one before.
+    manifests: Arc<tokio::sync::Mutex<()>>,
+}
+
+impl Kubernetes {
+    pub(crate) fn new(
+        agent: &Agent,
+        jobs: &JobManager,
+        volumes: &VolumeManager,
+        network: &NetworkManager,
+    ) -> Self {
+        Self {
+            agent: agent.clone(),
+            jobs: jobs.clone(),
+            volumes: volumes.clone(),
+            network: network.clone(),
+            manifests: Arc::default(),
+        }
+    }
+}
 
 /// Names one object. That of a Namespace is in the namespace itself.
 #[derive(Clone, Copy, Debug)]
@@ -90,19 +123,15 @@ impl Target<'_> {
     }
 }
 
-impl Service {
+impl Kubernetes {
     /// Creates or replaces an object with what `change` makes of the present one.
-    pub async fn write_kubernetes(
+    pub(crate) async fn write_kubernetes(
         &self,
         principal: &Principal,
         target: Target<'_>,
         mode: WriteMode,
         change: impl FnOnce(Option<&Value>) -> Result<Value, ServiceError>,
     ) -> Result<Written, ServiceError> {
-        principal.authorize(
-            if mode == WriteMode::DryRun { Role::Viewer } else { Role::Deployer },
-            "write_kubernetes",
-        )?;
         let Target { resource, namespace, .. } = target;
         starling_api::job::namespace(namespace)
             .map_err(|why| Bad::Invalid(format!("metadata.namespace: {why}")))?;
@@ -179,7 +208,7 @@ impl Service {
             snapshot.dependencies = self.dependencies(namespace).await?;
             let mut job = translate(resource, &object, &snapshot.in_namespace(namespace))?;
             principal.check_spec(&job.spec)?;
-            crate::service::jobs::check(&job.spec)?;
+            crate::error::validation::check(&job.spec)?;
             warnings.append(&mut job.warnings);
             warnings.extend(job.missing.iter().map(|it| format!("it waits to start: {it}")));
         }
@@ -216,7 +245,7 @@ impl Service {
         }
         let key = match &stored {
             None if resource == Resource::Pod => {
-                self.store.free_key(Kind::Kubernetes, namespace).await?
+                self.agent.store.free_key(Kind::Kubernetes, namespace).await?
             }
             _ => ObjectName::new(
                 Kind::Kubernetes,
@@ -240,7 +269,7 @@ impl Service {
             .operations
             .push(("write_kubernetes", format!("{namespace}/{}/{name}", resource.names().plural)));
         if !commit.is_empty() {
-            self.commit(principal, commit, Ack::default()).await?;
+            self.agent.commit(principal, commit, Ack::default()).await?;
         }
         let object = self
             .get_kubernetes(principal, Target { name: &name, ..target })

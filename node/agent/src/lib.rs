@@ -1,17 +1,23 @@
 //! The agent: the event loop, and the `Service` that every front end calls.
+//!
+//! A module imports only from lower layers. `node/docs/architecture.md` shows them.
 
 pub mod access;
+mod agent;
 pub mod containers;
+pub mod error;
 pub mod event_loop;
 pub mod frameworks;
+pub mod host;
 pub mod images;
+mod jobs;
 pub mod kubernetes;
 mod network;
 mod objects;
 pub mod peer;
+mod projects;
 pub mod service;
 pub mod store;
-pub mod systemd;
-pub mod tasks;
+mod tasks;
 pub mod usage;
 mod volumes;

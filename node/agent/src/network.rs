@@ -9,7 +9,6 @@ mod attachments;
 mod blocked;
 mod commands;
 mod directory;
-mod forward;
 mod launch;
 mod plan;
 mod selectors;
@@ -18,10 +17,10 @@ mod withdrawal;
 use std::collections::BTreeSet;
 use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use axum::Router;
-use axum::routing::{get, post};
+use axum::routing::post;
 use gossip_core::id::ContentHash;
 use gossip_core::moment::WallTime;
 use gossip_core::object::Blob;
@@ -36,8 +35,8 @@ use self::directory::Directory;
 pub(crate) use self::launch::provide;
 pub(crate) use self::plan::host;
 pub(crate) use self::withdrawal::{Leaving, withdraw};
-use crate::service::Service;
-use crate::store::Gone;
+use crate::agent::Agent;
+use crate::error::Gone;
 use crate::store::Interest;
 use crate::store::pulse::{LOOK_EVERY, Pace};
 
@@ -49,6 +48,23 @@ const REST_FACTOR: u32 = 4;
 
 /// Makes the tunnel run in userspace even where the kernel has WireGuard.
 const USERSPACE: &str = "STARLING_USERSPACE_WIREGUARD";
+
+/// The cluster's networks, and this node's daemon.
+#[derive(Clone, Debug)]
+pub(crate) struct NetworkManager {
+    agent: Agent,
+    hub: Arc<Hub>,
+}
+
+impl NetworkManager {
+    pub(crate) fn new(agent: &Agent, hub: Hub) -> Self {
+        Self { agent: agent.clone(), hub: hub.into() }
+    }
+
+    pub(crate) fn warnings(&self) -> Vec<String> {
+        self.hub.warnings()
+    }
+}
 
 #[derive(Debug)]
 pub(crate) struct Hub {
@@ -148,39 +164,37 @@ impl Hub {
     }
 }
 
-pub(crate) fn routes() -> Router<Service> {
-    Router::new()
-        .route("/v1/local/network/withdraw", post(withdrawal::local))
-        .route("/v1/local/network/forward/{tender}/{index}", get(forward::local))
+pub(crate) fn routes() -> Router<NetworkManager> {
+    Router::new().route("/v1/local/network/withdraw", post(withdrawal::local))
 }
 
-pub(crate) fn start(service: &Service) {
-    service.network.resolvers.adopt(&service.facts.data);
-    let stop = || service.stop.clone();
-    service.tasks.spawn(stop().run_until_cancelled_owned(follow(service.clone())));
-    service.tasks.spawn(stop().run_until_cancelled_owned(acme::run(service.clone())));
+pub(crate) fn start(manager: &NetworkManager) {
+    manager.hub.resolvers.adopt(&manager.agent.facts.data);
+    let stop = || manager.agent.stop.clone();
+    manager.agent.tasks.spawn(stop().run_until_cancelled_owned(follow(manager.clone())));
+    manager.agent.tasks.spawn(stop().run_until_cancelled_owned(acme::run(manager.clone())));
 }
 
 /// Stops all updates, and the daemon unless it is to keep serving.
-pub(crate) async fn close(service: &Service, keeps_serving: bool) {
-    let mut updater = service.network.updater.lock().await;
+pub(crate) async fn close(manager: &NetworkManager, keeps_serving: bool) {
+    let mut updater = manager.hub.updater.lock().await;
     updater.finished = u64::MAX;
-    if updater.is_active && !(keeps_serving && service.network.has_services()) {
-        service.network.resolvers.refresh(&service.facts.data, None);
-        service.runtime.stop_overlay().await;
+    if updater.is_active && !(keeps_serving && manager.hub.has_services()) {
+        manager.hub.resolvers.refresh(&manager.agent.facts.data, None);
+        manager.agent.runtime.stop_overlay().await;
     }
 }
 
-async fn follow(service: Service) -> Result<(), Gone> {
-    let (mut watch, mut pace) = (service.store.watch(Interest::Everything), Pace::new());
+async fn follow(manager: NetworkManager) -> Result<(), Gone> {
+    let (mut watch, mut pace) = (manager.agent.store.watch(Interest::Everything), Pace::new());
     loop {
         pace.turn().await;
         watch.take();
         let began = Instant::now();
-        update(&service).await?;
+        update(&manager).await?;
         tokio::time::sleep((began.elapsed() * REST_FACTOR).min(LOOK_EVERY)).await;
         let is_polling =
-            locked(&service.network.seen).status.is_some() || service.network.resolvers.is_used();
+            locked(&manager.hub.seen).status.is_some() || manager.hub.resolvers.is_used();
         let limit = if is_polling { LOOK_EVERY } else { std::time::Duration::MAX };
         tokio::time::timeout(limit, watch.next()).await.ok().transpose()?;
     }
@@ -188,21 +202,21 @@ async fn follow(service: Service) -> Result<(), Gone> {
 
 /// Returns once the daemon has a plan that is at least as new as this call. Concurrent calls share
 /// one update.
-async fn update(service: &Service) -> Result<(), Gone> {
-    let hub = &service.network;
+async fn update(manager: &NetworkManager) -> Result<(), Gone> {
+    let hub = &manager.hub;
     let called_after = hub.begun.load(Ordering::SeqCst);
     let mut updater = hub.updater.lock().await;
     if updater.finished > called_after {
         return Ok(());
     }
     let number = hub.begun.fetch_add(1, Ordering::SeqCst) + 1;
-    let directory = service.store.read(Directory::of).await?;
+    let directory = manager.agent.store.read(Directory::of).await?;
     let has_services = !directory.services.is_empty();
     updater.is_active |= has_services && hub.obstacle.is_none();
     let (status, name_server) = match &hub.obstacle {
         Some(why) => (directory.has_replicas().then(|| Err(why.clone())), None),
         None if !updater.is_active => (None, None),
-        None => match apply(service, &directory, &mut updater).await {
+        None => match apply(manager, &directory, &mut updater).await {
             Ok((status, name_server)) => (Some(Ok(status)), name_server),
             Err(why) => (Some(Err(why)), None),
         },
@@ -210,9 +224,9 @@ async fn update(service: &Service) -> Result<(), Gone> {
     if let Some(Ok(status)) = &status
         && directory.own_port != Some(status.port)
     {
-        service.store.overlay_port(status.port).await?;
+        manager.agent.store.overlay_port(status.port).await?;
     }
-    hub.resolvers.refresh(&service.facts.data, name_server);
+    hub.resolvers.refresh(&manager.agent.facts.data, name_server);
     let before = hub.warnings();
     {
         let mut seen = locked(&hub.seen);
@@ -224,7 +238,7 @@ async fn update(service: &Service) -> Result<(), Gone> {
 }
 
 async fn apply(
-    service: &Service,
+    manager: &NetworkManager,
     directory: &Directory,
     updater: &mut Updater,
 ) -> Result<(Status, Option<Ipv4Addr>), String> {
@@ -235,18 +249,18 @@ async fn apply(
     let config = runtime::net::overlay::Config {
         range: runtime::net::Subnet::around(range.base(), range.prefix()),
         block: directory.block(block),
-        secret_key: secret_key(&service.facts.key),
-        listen: service.network.listen,
-        commit: service.facts.commit.to_owned(),
+        secret_key: secret_key(&manager.agent.facts.key),
+        listen: manager.hub.listen,
+        commit: manager.agent.facts.commit.to_owned(),
         userspace: std::env::var_os(USERSPACE).is_some(),
     };
     let (plan, name_server) =
-        (plan::of(service, directory, &mut updater.certificates), config.node_address());
-    let (mut status, is_routed) = service.runtime.apply_overlay(config, plan).await?;
-    let blocked = updater.blocked.update(service, directory, &status);
+        (plan::of(manager, directory, &mut updater.certificates), config.node_address());
+    let (mut status, is_routed) = manager.agent.runtime.apply_overlay(config, plan).await?;
+    let blocked = updater.blocked.update(manager, directory, &status);
     status.warnings.extend(blocked);
     for (task, is_allowed) in &directory.outside_access {
-        if let Err(error) = service.runtime.set_outside_access(task, *is_allowed).await {
+        if let Err(error) = manager.agent.runtime.set_outside_access(task, *is_allowed).await {
             tracing::warn!(%task, error, "cannot change the container's access to outside networks");
         }
     }

@@ -2,6 +2,7 @@
 //!
 //! Values are decrypted outside the event loop, for one use. They must never be logged or cached.
 
+pub(crate) mod commands;
 pub(crate) mod delivery;
 pub(crate) mod references;
 mod resealing;
@@ -21,13 +22,25 @@ use gossip_core::slot::Generation;
 use runtime::image::Credential;
 use starling_core::Core;
 
-use crate::service::Service;
+use crate::agent::Agent;
+
+/// The commands for secrets, configs and registry credentials.
+#[derive(Clone, Debug)]
+pub(crate) struct Objects {
+    agent: Agent,
+}
+
+impl Objects {
+    pub(crate) fn new(agent: &Agent) -> Self {
+        Self { agent: agent.clone() }
+    }
+}
 
 /// Starts the background tasks.
-pub(crate) fn start(service: &Service) {
-    service.tasks.spawn(delivery::collect(service.clone()));
-    service.tasks.spawn(resealing::run(service.clone()));
-    service.tasks.spawn(retention::run(service.clone()));
+pub(crate) fn start(agent: &Agent) {
+    agent.tasks.spawn(delivery::collect(agent.clone()));
+    agent.tasks.spawn(resealing::run(agent.clone()));
+    agent.tasks.spawn(retention::run(agent.clone()));
 }
 
 /// The current version of an object, with the keys that were sealed for this node.
@@ -78,15 +91,15 @@ pub(crate) fn parse_credential(value: &[u8]) -> Option<Credential> {
 }
 
 /// The credentials that `registry login` stored, by host.
-pub(crate) async fn registry_credentials(service: &Service) -> BTreeMap<String, Credential> {
+pub(crate) async fn registry_credentials(agent: &Agent) -> BTreeMap<String, Credential> {
     let look = |core: &Core, _| {
         let all = core.state().objects().filter_map(|object| StoredValue::of(core, object));
         all.filter(|it| it.body.object.kind == Kind::Registry.as_str()).collect::<Vec<_>>()
     };
     let mut credentials = BTreeMap::new();
-    for stored in service.store.look(look).await.unwrap_or_default() {
+    for stored in agent.store.look(look).await.unwrap_or_default() {
         let host = stored.body.object.name.clone();
-        let value = stored.plaintext(Kind::Registry, &service.facts.key);
+        let value = stored.plaintext(Kind::Registry, &agent.facts.key);
         match value.as_deref().and_then(parse_credential) {
             Some(credential) => _ = credentials.insert(host, credential),
             None => tracing::warn!(host, "this node has no key for the registry credentials yet"),

@@ -2,8 +2,7 @@
 
 pub(crate) mod frames;
 pub mod http;
-mod local;
-pub(crate) mod relay;
+pub(crate) mod members;
 pub mod write_timeout;
 
 use std::convert::Infallible;
@@ -24,7 +23,7 @@ use serde::de::DeserializeOwned;
 use starling_api::session::PROTOCOL;
 use starling_core::view::Opinion;
 
-use crate::service::Service;
+use crate::agent::Agent;
 
 /// How long a member may take to begin its answer, once the stream to it is open.
 const ANSWER_FOR: Duration = Duration::from_secs(3);
@@ -83,7 +82,7 @@ where
 /// Sends one request over a stream of its own. The wait for a stream is no part of the
 /// member's time, for many may be wanted at once.
 async fn exchange<B>(
-    service: &Service,
+    agent: &Agent,
     node: NodeId,
     request: request::Builder,
     body: B,
@@ -92,13 +91,13 @@ async fn exchange<B>(
 where
     B: Body<Data = Bytes, Error: Into<axum::BoxError>> + Send + 'static,
 {
-    let stream = open(|| service.gossip.open_stream(node)).await?;
+    let stream = open(|| agent.gossip.open_stream(node)).await?;
     let request = request.header(header::HOST, "member").body(body);
     let request = request.map_err(|_bad_path| PeerError::Unreadable)?;
     let asked = async {
         let (mut sender, connection) =
             hyper::client::conn::http1::handshake(TokioIo::new(stream)).await?;
-        service.tasks.spawn(async move {
+        agent.tasks.spawn(async move {
             if let Err(error) = connection.with_upgrades().await {
                 tracing::debug!(%error, "a stream to a member ended");
             }
@@ -116,26 +115,26 @@ async fn whole(response: Response<Incoming>, most: usize) -> Result<Bytes, PeerE
 
 /// Reads something of a member; the body comes as it comes.
 pub(crate) async fn get(
-    service: &Service,
+    agent: &Agent,
     node: NodeId,
     path: &str,
 ) -> Result<Response<Incoming>, PeerError> {
-    get_within(service, node, path, ANSWER_FOR).await
+    get_within(agent, node, path, ANSWER_FOR).await
 }
 
 /// The same, of what comes over a link that is full.
 pub(crate) async fn get_within(
-    service: &Service,
+    agent: &Agent,
     node: NodeId,
     path: &str,
     limit: Duration,
 ) -> Result<Response<Incoming>, PeerError> {
-    taken(exchange(service, node, Request::get(path), Empty::new(), limit).await?)
+    taken(exchange(agent, node, Request::get(path), Empty::new(), limit).await?)
 }
 
 /// The same, of what comes as the request's body lets it.
 pub(crate) async fn get_as_said(
-    service: &Service,
+    agent: &Agent,
     node: NodeId,
     path: &str,
     body: impl Body<Data = Bytes, Error = Infallible> + Send + 'static,
@@ -143,7 +142,7 @@ pub(crate) async fn get_as_said(
 ) -> Result<Response<Incoming>, PeerError> {
     // A GET has a body only where its headers say so.
     let request = Request::get(path).header(header::TRANSFER_ENCODING, "chunked");
-    taken(exchange(service, node, request, body, limit).await?)
+    taken(exchange(agent, node, request, body, limit).await?)
 }
 
 fn taken(response: Response<Incoming>) -> Result<Response<Incoming>, PeerError> {
@@ -155,13 +154,13 @@ fn taken(response: Response<Incoming>) -> Result<Response<Incoming>, PeerError> 
 
 /// Opens a stream that begins as a request and becomes a session.
 pub(crate) async fn upgrade(
-    service: &Service,
+    agent: &Agent,
     node: NodeId,
     path: &str,
 ) -> Result<Upgraded, PeerError> {
     let request =
         Request::get(path).header(header::CONNECTION, "upgrade").header(header::UPGRADE, PROTOCOL);
-    let response = exchange(service, node, request, Empty::new(), ANSWER_FOR).await?;
+    let response = exchange(agent, node, request, Empty::new(), ANSWER_FOR).await?;
     match response.status() {
         StatusCode::SWITCHING_PROTOCOLS => Ok(hyper::upgrade::on(response).await?),
         status => Err(PeerError::Status(status.as_u16())),
@@ -170,72 +169,68 @@ pub(crate) async fn upgrade(
 
 /// Asks a member for one document, or to do something; its answer, whatever it is.
 pub(crate) async fn ask(
-    service: &Service,
+    agent: &Agent,
     node: NodeId,
     method: Method,
     path: &str,
 ) -> Result<(StatusCode, Bytes), PeerError> {
-    ask_within(service, node, method, path, ANSWER_FOR).await
+    ask_within(agent, node, method, path, ANSWER_FOR).await
 }
 
 /// The same, of what may take its time.
 pub(crate) async fn ask_within(
-    service: &Service,
+    agent: &Agent,
     node: NodeId,
     method: Method,
     path: &str,
     limit: Duration,
 ) -> Result<(StatusCode, Bytes), PeerError> {
     let request = Request::builder().method(method).uri(path);
-    let response = exchange(service, node, request, Empty::new(), limit).await?;
+    let response = exchange(agent, node, request, Empty::new(), limit).await?;
     Ok((response.status(), whole(response, ANSWER_BYTES_MAX).await?))
 }
 
 /// Tells a member something; its answer, whatever it is.
 pub(crate) async fn tell<T: Serialize>(
-    service: &Service,
+    agent: &Agent,
     node: NodeId,
     path: &str,
     what: &T,
 ) -> Result<(StatusCode, Bytes), PeerError> {
     let body = serde_json::to_vec(what).map_err(|_no_json| PeerError::Unreadable)?;
     let request = Request::post(path).header(header::CONTENT_TYPE, "application/json");
-    let response = exchange(service, node, request, Full::new(body.into()), ANSWER_FOR).await?;
+    let response = exchange(agent, node, request, Full::new(body.into()), ANSWER_FOR).await?;
     Ok((response.status(), whole(response, ANSWER_BYTES_MAX).await?))
 }
 
 /// Posts a body as it is produced, and returns the member's answer.
 pub(crate) async fn upload(
-    service: &Service,
+    agent: &Agent,
     node: NodeId,
     path: &str,
-    body: crate::service::ByteStream,
+    body: crate::agent::stream::ByteStream,
     limit: Duration,
 ) -> Result<(StatusCode, Bytes), PeerError> {
     let request = Request::post(path).header(header::CONTENT_TYPE, "application/json");
     let response =
-        exchange(service, node, request, axum::body::Body::from_stream(body), limit).await?;
+        exchange(agent, node, request, axum::body::Body::from_stream(body), limit).await?;
     Ok((response.status(), whole(response, ANSWER_BYTES_MAX).await?))
 }
 
 /// Reads one JSON document of a member, of so many bytes at most.
 pub(crate) async fn document<T: DeserializeOwned>(
-    service: &Service,
+    agent: &Agent,
     node: NodeId,
     path: &str,
     most: usize,
 ) -> Result<T, PeerError> {
-    let bytes = whole(get(service, node, path).await?, most).await?;
+    let bytes = whole(get(agent, node, path).await?, most).await?;
     serde_json::from_slice(&bytes).map_err(|_not_json| PeerError::Unreadable)
 }
 
 /// What a member says to a job's open slots.
-pub(crate) async fn opinion(
-    service: &Service,
-    node: NodeId,
-    job: JobId,
-) -> Result<Opinion, PeerError> {
-    document(service, node, &format!("/v1/local/opinion/{job}"), ANSWER_BYTES_MAX).await
+pub(crate) async fn opinion(agent: &Agent, node: NodeId, job: JobId) -> Result<Opinion, PeerError> {
+    document(agent, node, &format!("/v1/local/opinion/{job}"), ANSWER_BYTES_MAX).await
 }
 
 #[cfg(test)]

@@ -4,143 +4,99 @@
 //! see the core, gossip or the runtime.
 
 mod cluster;
-pub(crate) mod describing;
-pub mod error;
+mod describing;
+mod forward;
+mod local;
+pub mod members;
+mod parts;
+mod tokens;
 
 mod invitations;
-pub(crate) mod jobs;
-pub(crate) mod logs;
+mod logs;
 mod metrics;
-pub(crate) mod nodes;
-pub(crate) mod objects;
+mod nodes;
 
-pub(crate) mod quotas;
+mod quotas;
 pub mod sessions;
-pub(crate) mod spot;
-pub(crate) mod tasks;
 
 use std::sync::Arc;
 
-use gossip::Gossip;
 use gossip_core::grant::Chain;
 use gossip_core::id::NodeId;
 use gossip_core::wire::gate;
-use runtime::Runtime;
 use starling_api::access::Role;
 use starling_core::event::Event;
 use tokio::sync::broadcast;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
-use crate::event_loop::flaws::Flaws;
-use crate::event_loop::handle::{Events, Facts};
-use crate::images::Supply;
-use crate::images::download::Shares;
-use crate::peer::http::Turns;
-use crate::store::{Interest, Store, Transitions, Watch};
+use crate::error::ServiceError;
+use crate::store::{Interest, Transitions, Watch};
 
+pub(crate) use self::parts::Parts;
 pub use crate::access::Principal;
+pub use crate::agent::stream::ByteStream;
+pub use crate::jobs::Completion;
 
-/// What every door is given.
+/// What every front end is given.
 #[derive(Clone, Debug)]
 pub struct Service {
-    pub(crate) store: Store,
-    pub(crate) containers: Arc<crate::containers::Hub>,
-    /// To reach other members.
-    pub(crate) gossip: Gossip,
-    /// To read logs.
-    pub(crate) runtime: Runtime,
-    /// What happened.
-    pub(crate) events: Events,
-    /// What members wrote that nobody heeds.
-    pub(crate) flaws: Flaws,
-    /// What does not change.
-    pub(crate) facts: Arc<Facts>,
-    /// Owns what outlives a request handler's return, such as a log being followed.
-    pub(crate) tasks: TaskTracker,
-    /// Images that are brought here.
-    pub(crate) supply: Supply,
-    /// What goes over the links of layers.
-    pub(crate) shares: Shares,
-    /// How much members may ask at once.
-    pub(crate) member_turns: Turns,
-    /// The volume copies that a transfer is writing.
-    pub(crate) busy_copies: crate::volumes::BusyCopies,
-    /// The connections of frameworks.
-    pub(crate) frameworks: Arc<crate::frameworks::Hub>,
-    /// The agent is going down.
-    pub(crate) stop: CancellationToken,
-    pub(crate) network: Arc<crate::network::Hub>,
-    /// The Docker API sockets that tasks mount.
-    pub(crate) task_sockets: Arc<crate::tasks::provided::Sockets>,
-    /// Held while Kubernetes objects are changed, so that each change sees the one before.
-    pub(crate) manifests: Arc<tokio::sync::Mutex<()>>,
+    parts: Arc<Parts>,
 }
 
 impl Service {
+    pub(crate) fn new(parts: Arc<Parts>) -> Self {
+        Self { parts }
+    }
+
     /// Returns the retained events and a subscription to the later ones.
-    pub fn follow_events(&self, principal: &Principal) -> Result<EventFeed, error::ServiceError> {
+    pub fn follow_events(&self, principal: &Principal) -> Result<EventFeed, ServiceError> {
         principal.authorize_cluster(Role::Viewer, "follow_events")?;
-        Ok(self.events.follow())
+        Ok(self.parts.agent.events.follow())
     }
 
     /// The transitions of all namespaces. A front end passes on those that [`Principal::sees`].
-    pub fn follow_transitions(
-        &self,
-        principal: &Principal,
-    ) -> Result<Transitions, error::ServiceError> {
+    pub fn follow_transitions(&self, principal: &Principal) -> Result<Transitions, ServiceError> {
         principal.authorize(Role::Viewer, "follow_transitions")?;
-        Ok(self.store.transitions())
+        Ok(self.parts.agent.store.transitions())
     }
 
     /// The certificate chain of the HTTPS listeners.
-    pub fn certificate(&self, principal: &Principal) -> Result<Option<&str>, error::ServiceError> {
+    pub fn certificate(&self, principal: &Principal) -> Result<Option<&str>, ServiceError> {
         principal.authorize(Role::Viewer, "certificate")?;
-        Ok(self.facts.certificate.as_deref())
+        Ok(self.parts.agent.facts.certificate.as_deref())
     }
 
     /// Tracks background tasks. The agent waits for them before it exits.
     pub fn tracker(&self) -> &TaskTracker {
-        &self.tasks
+        &self.parts.agent.tasks
     }
 
     /// This node.
     pub fn node(&self) -> NodeId {
-        self.facts.node
+        self.parts.agent.facts.node
     }
 
     /// Cancelled when the agent shuts down.
     pub fn shutdown(&self) -> &CancellationToken {
-        &self.stop
+        &self.parts.agent.stop
     }
 
     /// Yields the ids of what changes from now on.
     pub fn watch(&self) -> Watch {
-        self.store.watch(Interest::Everything)
+        self.parts.agent.store.watch(Interest::Everything)
     }
 
     /// Checks an operator's grant or invitation.
     pub async fn admit_operator(&self, key: NodeId, hello: gate::Hello) -> gate::Reply {
-        self.gossip.admit_operator(key, hello).await
+        self.parts.agent.gossip.admit_operator(key, hello).await
     }
 
     /// Whether an admitted operator's grant is still valid.
     pub fn still_holds(&self, chain: &Chain) -> bool {
-        self.gossip.still_holds(chain)
+        self.parts.agent.gossip.still_holds(chain)
     }
 }
-
-/// Whether work continues after a method returns.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Completion {
-    /// The change is stored, and the cluster is carrying it out.
-    Accepted,
-    /// Nothing is left to do.
-    Done,
-}
-
-/// An archive or a sequence of records, produced as the reader consumes it.
-pub type ByteStream = futures::stream::BoxStream<'static, std::io::Result<bytes::Bytes>>;
 
 /// The recent events, and those that follow them.
 pub type EventFeed = (Vec<Arc<Event>>, broadcast::Receiver<Arc<Event>>);

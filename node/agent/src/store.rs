@@ -20,7 +20,7 @@ use starling_core::effect::{Ack, Ask, Now, Reply};
 use starling_core::worker::frameworks::protocol::FrameworkInput;
 use tokio::sync::{mpsc, oneshot, watch};
 
-pub(crate) use self::addresses::Addresses;
+pub(crate) use self::addresses::{Addresses, node_ip};
 pub(crate) use self::commit::{Commit, Retries};
 pub(crate) use self::documents::Documents;
 pub use self::history::{Step, Subject, Transition, Transitions};
@@ -28,6 +28,8 @@ pub(crate) use self::publisher::Publisher;
 pub(crate) use self::reader::Reader;
 pub(crate) use self::watchers::Interest;
 pub use self::watchers::{Changes, Watch};
+
+use crate::error::Gone;
 
 /// How many asks and questions may wait for the loop.
 const QUESTIONS_MAX: usize = 1024;
@@ -59,11 +61,6 @@ pub(crate) enum How {
     /// Its tasks are stopped first; what is still wanted runs elsewhere.
     TasksStop,
 }
-
-/// The agent does not answer any more.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("the agent is shutting down")]
-pub struct Gone;
 
 #[derive(Clone, Debug)]
 pub(crate) struct Store {

@@ -5,9 +5,68 @@ pub(crate) mod collector;
 pub(crate) mod health;
 pub(crate) mod inside;
 pub(crate) mod machine;
-pub(crate) mod naming;
 pub(crate) mod provided;
 pub(crate) mod remains;
-pub mod request;
-pub mod storage;
-pub mod words;
+pub(crate) mod sandbox;
+
+use std::net::SocketAddr;
+use std::sync::Arc;
+
+use tokio::net::{TcpListener, UnixListener};
+use tokio::sync::{OnceCell, mpsc};
+
+use crate::access::Principal;
+use crate::agent::Agent;
+use crate::images::ImageManager;
+use crate::network::NetworkManager;
+use crate::volumes::VolumeManager;
+
+/// Starts a task with what it needs.
+#[derive(Clone, Debug)]
+pub(crate) struct Launcher {
+    agent: Agent,
+    images: ImageManager,
+    volumes: VolumeManager,
+    network: NetworkManager,
+    /// The Docker API sockets that tasks mount.
+    task_sockets: Arc<provided::Sockets>,
+    /// Where executors connect, once one has started.
+    executors: Arc<OnceCell<SocketAddr>>,
+    /// There is at most one for each namespace and kind of access.
+    listeners: mpsc::UnboundedSender<Listener>,
+}
+
+impl Launcher {
+    pub(crate) fn new(
+        agent: &Agent,
+        images: &ImageManager,
+        volumes: &VolumeManager,
+        network: &NetworkManager,
+        listeners: mpsc::UnboundedSender<Listener>,
+    ) -> Self {
+        Self {
+            agent: agent.clone(),
+            images: images.clone(),
+            volumes: volumes.clone(),
+            network: network.clone(),
+            task_sockets: Arc::default(),
+            executors: Arc::default(),
+            listeners,
+        }
+    }
+
+    pub(crate) fn executor_address(&self) -> Option<SocketAddr> {
+        self.executors.get().copied()
+    }
+
+    fn serve(&self, listener: Listener) {
+        let _shutting_down = self.listeners.send(listener);
+    }
+}
+
+/// A socket that was opened for tasks, and that a front end must serve.
+#[derive(Debug)]
+pub(crate) enum Listener {
+    Docker(UnixListener, Principal),
+    Executors(TcpListener),
+}

@@ -17,10 +17,10 @@ use gossip_core::volume::{anonymous_owner, mount_name};
 use serde::{Deserialize, Serialize};
 use starling_api::file::compose::PROJECT_LABEL;
 use starling_api::frameworks::mesos::resources::volume_name;
+use starling_api::text::few;
 use starling_api::types::Complaint;
 
-use crate::service::error::ServiceError;
-use crate::service::nodes::few;
+use crate::error::ServiceError;
 use crate::store::Reader;
 
 /// Something that can be deleted.

@@ -25,17 +25,32 @@ use starling_core::effect::{Ack, Ask, Reply, VolumeChange};
 use tokio_util::sync::CancellationToken;
 
 pub(crate) use self::holder::routes;
-use crate::service::Service;
-use crate::service::error::{ErrorKind, ServiceError, refusal};
+use crate::agent::Agent;
+use crate::error::{ErrorKind, ServiceError, refusal};
+use crate::images::ImageManager;
 
 /// How often a transfer checks whether its copy is still locked.
 const LOCK_INTERVAL: Duration = Duration::from_millis(20);
 
+/// The cluster's volumes, and this node's copies of them.
+#[derive(Clone, Debug)]
+pub(crate) struct VolumeManager {
+    agent: Agent,
+    images: ImageManager,
+    busy_copies: BusyCopies,
+}
+
+impl VolumeManager {
+    pub(crate) fn new(agent: &Agent, images: &ImageManager) -> Self {
+        Self { agent: agent.clone(), images: images.clone(), busy_copies: BusyCopies::default() }
+    }
+}
+
 /// Starts the background tasks.
-pub(crate) fn start(service: &Service) {
-    service.tasks.spawn(directories::run(service.clone()));
-    service.tasks.spawn(housekeeping::run(service.clone()));
-    service.tasks.spawn(transfer::run(service.clone()));
+pub(crate) fn start(manager: &VolumeManager) {
+    manager.agent.tasks.spawn(directories::run(manager.clone()));
+    manager.agent.tasks.spawn(housekeeping::run(manager.clone()));
+    manager.agent.tasks.spawn(transfer::run(manager.clone()));
 }
 
 /// The volume directories on this host, for the core to adopt those that have no record.
@@ -97,8 +112,11 @@ impl Drop for CopyLock {
 }
 
 /// Changes this node's copies, and returns once that is on disk.
-pub(crate) async fn change(service: &Service, change: VolumeChange) -> Result<(), ServiceError> {
-    match service.store.ask(Ask::Volumes(change), Ack::Local).await? {
+pub(crate) async fn change(
+    manager: &VolumeManager,
+    change: VolumeChange,
+) -> Result<(), ServiceError> {
+    match manager.agent.store.ask(Ask::Volumes(change), Ack::Local).await? {
         Reply::Described => Ok(()),
         Reply::NotDescribed { reason } => Err(ServiceError::conflict(
             Complaint::new("volume", "cannot change the volume")
@@ -132,15 +150,17 @@ async fn blocking<T: Send + 'static>(
     tokio::task::spawn_blocking(work).await?
 }
 
-pub(crate) fn disk_error(service: &Service, error: &io::Error) -> ServiceError {
+pub(crate) fn disk_error(manager: &VolumeManager, error: &io::Error) -> ServiceError {
     let complaint = Complaint::new("volume", "cannot read or write the volume");
-    ServiceError::conflict(complaint.because(format!("on {}: {error}", service.facts.name)))
+    ServiceError::conflict(complaint.because(format!("on {}: {error}", manager.agent.facts.name)))
 }
 
 /// An error as one line, for a record or a log.
 fn summary(error: ServiceError) -> String {
     let complaint = error.complaint();
-    crate::tasks::naming::short(&complaint.why.into_iter().next().unwrap_or(complaint.message))
+    crate::host::launch::naming::short(
+        &complaint.why.into_iter().next().unwrap_or(complaint.message),
+    )
 }
 
 #[cfg(test)]

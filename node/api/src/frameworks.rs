@@ -3,6 +3,7 @@
 pub mod definitions;
 pub mod docker;
 pub mod document;
+pub mod health_check;
 pub mod inventory;
 pub mod json;
 pub mod kubernetes;

@@ -9,6 +9,7 @@ pub mod deploy;
 pub mod file;
 pub mod forecast;
 pub mod frameworks;
+
 pub mod image_types;
 pub mod job;
 pub mod member_types;

@@ -42,3 +42,28 @@ pub fn nearest<'a>(typed: &str, names: impl Iterator<Item = &'a str>) -> Option<
     let typed: String = typed.chars().take(64).collect();
     names.min_by_key(|name| typos(&typed, name))
 }
+
+/// The most names in one sentence.
+const NAMES_MAX: usize = 8;
+
+/// As many names as fit a sentence, and how many more there are.
+pub fn few(mut names: Vec<String>) -> Vec<String> {
+    let more = names.len().saturating_sub(NAMES_MAX);
+    names.truncate(NAMES_MAX);
+    names.extend((more > 0).then(|| format!("{more} more")));
+    names
+}
+
+/// An error and its causes, in one line.
+pub fn chain(error: &dyn std::error::Error) -> String {
+    let mut text = error.to_string();
+    let mut source = error.source();
+    while let Some(cause) = source {
+        let cause_text = cause.to_string();
+        if !text.contains(&cause_text) {
+            text = format!("{text}: {cause_text}");
+        }
+        source = cause.source();
+    }
+    text
+}

@@ -15,9 +15,10 @@ use axum::middleware::{from_fn, from_fn_with_state, map_request, map_response};
 use axum::response::{IntoResponse, Response};
 use axum::{Extension, Json, Router};
 use serde_json::{Value, json};
+use starling_agent::error::{ErrorKind, ServiceError};
 use starling_agent::kubernetes::{Target, WriteMode, Written};
-use starling_agent::peer::http::{BODY_BYTES_MAX, Query, finish, status_of};
-use starling_agent::service::error::{ErrorKind, ServiceError};
+use starling_agent::peer::http::{BODY_BYTES_MAX, Query, status_of};
+use starling_agent::service::members::finish;
 
 use starling_agent::service::{Principal, Service};
 use starling_api::deploy::Done;

@@ -8,8 +8,8 @@ use std::sync::{Arc, OnceLock};
 
 use axum::Router;
 use starling_agent::event_loop::Frontend;
-use starling_agent::peer::http::local_routes;
 use starling_agent::peer::http::serve;
+use starling_agent::service::members::local_routes;
 use starling_agent::service::{Principal, Service};
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::UnixListener;
@@ -51,6 +51,7 @@ async fn connect(
     principal: Principal,
 ) {
     let stop = service.shutdown().clone();
-    let router = router.get_or_init(|| crate::v1::router(service, local_routes())).clone();
+    let router =
+        router.get_or_init(|| crate::v1::router(service.clone(), local_routes(&service))).clone();
     serve(stream, router, principal, stop).await;
 }

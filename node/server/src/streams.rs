@@ -6,7 +6,7 @@ use axum::body::Body;
 use bytes::Bytes;
 use futures::{Stream, StreamExt as _};
 use serde::de::DeserializeOwned;
-use starling_agent::service::error::ServiceError;
+use starling_agent::error::ServiceError;
 use starling_agent::service::{ByteStream, Principal, Service};
 use starling_api::session::{self, Frame, Opening, PIECE_BYTES};
 use starling_api::types::{Complaint, LogItem};

@@ -17,7 +17,7 @@ use std::io::Write as _;
 
 use clap::Command;
 use clap::error::{ContextKind, ContextValue, ErrorKind};
-use starling_agent::tasks::words;
+use starling_agent::host::launch::words;
 use starling_api::text::{TYPOS_MAX, typos};
 use starling_api::types::Complaint;
 

@@ -14,7 +14,7 @@ use starling_api::frameworks::inventory::{Instance, TaskState, Workload};
 
 use super::conflict;
 use crate::access::Principal;
-use crate::service::error::ServiceError;
+use crate::error::ServiceError;
 use crate::store::Reader;
 
 #[derive(Clone, Debug)]

@@ -4,15 +4,14 @@
 //! its volumes but never runs the program. The scheduler thus finds the data as for a start.
 
 use gossip_core::container::{MountSpec, NetworkSpec};
-use gossip_core::health::{HealthSpec, HealthTest};
 use gossip_core::id::{JobId, NodeId};
 use gossip_core::spec::{JobKind, JobSpec, OnLoss, Program, TaskSpec, UpdateSpec};
-use starling_api::access::Role;
+use starling_api::frameworks::health_check::HealthCheck;
 
-use super::{Container, Locked, Translate};
-use crate::service::error::{ErrorKind, ServiceError};
-use crate::service::{Principal, Service};
-use crate::store::{Commit, Gone};
+use super::{Container, Containers, Locked, Translate};
+use crate::access::Principal;
+use crate::error::{ErrorKind, Gone, ServiceError};
+use crate::store::Commit;
 
 /// Ends a held job whose agent died before it could.
 const HELD_MS_MAX: u64 = 6 * 3600 * 1000;
@@ -22,17 +21,16 @@ const HELD_MS_MAX: u64 = 6 * 3600 * 1000;
 pub struct Files {
     /// The task in which to open a session.
     pub task: String,
-    held: Option<(Service, Locked, JobId)>,
+    held: Option<(Containers, Locked, JobId)>,
 }
 
-impl Service {
-    pub async fn open_container_files(
+impl Containers {
+    pub(crate) async fn open_container_files(
         &self,
         principal: &Principal,
         container: &Container,
         translate: Translate,
     ) -> Result<Files, ServiceError> {
-        principal.authorize(Role::Deployer, "open_container_files")?;
         let locked = self.lock_container(principal, container).await?;
         let Some(record) = locked.record.as_ref().filter(|_| !locked.is_active()) else {
             return Ok(Files { task: locked.running_task()?, held: None });
@@ -50,24 +48,24 @@ impl Service {
         principal.admit(&mut spec)?;
         hold(&mut spec, home);
         // The job is ended even if the caller leaves while it is being submitted.
-        let (service, caller) = (self.clone(), principal.clone());
+        let (containers, caller) = (self.clone(), principal.clone());
         let submit = async move {
-            let job = service.submit_next(&caller, &locked, spec, Commit::default()).await?;
+            let job = containers.submit_next(&caller, &locked, spec, Commit::default()).await?;
             Ok::<_, ServiceError>((
                 job,
-                Files { task: job.to_string(), held: Some((service, locked, job)) },
+                Files { task: job.to_string(), held: Some((containers, locked, job)) },
             ))
         };
-        let (job, files) = self.tasks.spawn(submit).await.map_err(|_cancelled| Gone)??;
+        let (job, files) = self.agent.tasks.spawn(submit).await.map_err(|_cancelled| Gone)??;
         self.wait_until_launched(principal, job).await.map(|()| files)
     }
 }
 
 impl Drop for Files {
     fn drop(&mut self) {
-        let Some((service, locked, job)) = self.held.take() else { return };
-        service.tasks.clone().spawn(async move {
-            if let Err(error) = service.end_job(&service.own_principal(), job).await {
+        let Some((containers, locked, job)) = self.held.take() else { return };
+        containers.agent.tasks.clone().spawn(async move {
+            if let Err(error) = containers.end_job(&containers.agent.own_principal(), job).await {
                 tracing::debug!(
                     error = error.one_line(),
                     locked.id,
@@ -95,7 +93,7 @@ fn hold(spec: &mut JobSpec, home: Option<NodeId>) {
             env: task.env.clone(),
             stop_signal: Some("SIGKILL".to_owned()),
             time_limit_ms: Some(HELD_MS_MAX),
-            health: Some(HealthSpec { test: Some(HealthTest::None), ..HealthSpec::default() }),
+            health: Some(HealthCheck::disabled()),
             ..TaskSpec::of(task.run.clone())
         };
         if home.is_none() {

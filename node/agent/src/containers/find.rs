@@ -3,13 +3,12 @@
 use std::collections::BTreeSet;
 use std::sync::{Arc, PoisonError};
 
-use starling_api::access::Role;
 use starling_api::frameworks::document::{Collection, Document, Name};
 use starling_core::view::Ended;
 
-use super::{Container, error, not_found};
-use crate::service::error::{ErrorKind, ServiceError};
-use crate::service::{Principal, Service};
+use super::{Container, Containers, error, not_found};
+use crate::access::Principal;
+use crate::error::{ErrorKind, ServiceError};
 use crate::store::pulse::Pace;
 use crate::store::{Interest, Reader};
 
@@ -59,14 +58,13 @@ pub(super) fn by_name(reader: Reader<'_>, caller: &Principal, name: &str) -> Opt
     })
 }
 
-impl Service {
+impl Containers {
     /// The caller's containers, newest first. Without `with_inactive`, only those of placed jobs.
-    pub async fn list_containers(
+    pub(crate) async fn list_containers(
         &self,
         principal: &Principal,
         with_inactive: bool,
     ) -> Result<Vec<Container>, ServiceError> {
-        principal.authorize(Role::Viewer, "list_containers")?;
         let caller = principal.clone();
         let list = move |reader: Reader<'_>| {
             let jobs = reader
@@ -88,9 +86,9 @@ impl Service {
                 .filter(|container| seen.insert(container.id.clone()))
                 .collect::<Vec<_>>()
         };
-        let mut all = self.store.read(list).await?;
+        let mut all = self.agent.store.read(list).await?;
         all.sort_by_key(|container| std::cmp::Reverse(container.created()));
-        let mut known = self.containers.replicas.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut known = self.hub.replicas.lock().unwrap_or_else(PoisonError::into_inner);
         if known.len() > REPLICAS_MAX {
             known.clear();
         }
@@ -103,16 +101,15 @@ impl Service {
     }
 
     /// By its id, its name, the name of its job, or the start of its id.
-    pub async fn find_container(
+    pub(crate) async fn find_container(
         &self,
         principal: &Principal,
         name: &str,
     ) -> Result<Container, ServiceError> {
-        principal.authorize(Role::Viewer, "find_container")?;
         let name = name.trim_start_matches('/');
         let (caller, text) = (principal.clone(), name.to_owned());
         let listed = self
-            .containers
+            .hub
             .replicas
             .lock()
             .unwrap_or_else(PoisonError::into_inner)
@@ -141,7 +138,7 @@ impl Service {
                         .find(|replica| replica.id.starts_with(&text))
                 })
         };
-        if let Some(found) = self.store.read(find).await? {
+        if let Some(found) = self.agent.store.read(find).await? {
             return Ok(found);
         }
         if name.is_empty() || !name.bytes().all(|byte| byte.is_ascii_hexdigit()) {
@@ -173,22 +170,21 @@ impl Service {
                 .find(|replica| replica.id == id),
             None => with_job(reader, &caller, reader.documents.get(&id)?),
         };
-        Ok(self.store.read(read).await?)
+        Ok(self.agent.store.read(read).await?)
     }
 
     /// Reads a container at each of its changes until `is_reached`. `None` once it is removed.
-    pub async fn watch_container(
+    pub(crate) async fn watch_container(
         &self,
         principal: &Principal,
         container: &Container,
         mut is_reached: impl FnMut(&Container) -> bool,
     ) -> Result<Option<Container>, ServiceError> {
-        principal.authorize(Role::Viewer, "watch_container")?;
         let interest = match (&container.record, &container.job) {
             (None, Some(job)) => Interest::Job(job.spec.origin().unwrap_or(job.view.id)),
             _ => Interest::Document(container.id.clone()),
         };
-        let (mut watch, mut pace) = (self.store.watch(interest), Pace::new());
+        let (mut watch, mut pace) = (self.agent.store.watch(interest), Pace::new());
         loop {
             pace.turn().await;
             match self.reread(principal, container).await? {

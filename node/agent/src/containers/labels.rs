@@ -4,21 +4,20 @@ use std::collections::BTreeMap;
 
 use serde_json::{Value, json};
 use starling_api::Ack;
-use starling_api::access::Role;
 use starling_api::frameworks::document::{Collection, Name};
 use starling_api::frameworks::json::entries;
 
-use crate::service::error::ServiceError;
-use crate::service::{Principal, Service};
+use super::Containers;
+use crate::access::Principal;
+use crate::error::ServiceError;
 use crate::store::Reader;
 
-impl Service {
+impl Containers {
     /// Those of the caller's namespace, by `KIND/NAME`.
-    pub async fn list_docker_labels(
+    pub(crate) async fn list_docker_labels(
         &self,
         principal: &Principal,
     ) -> Result<BTreeMap<String, Value>, ServiceError> {
-        principal.authorize(Role::Viewer, "list_docker_labels")?;
         let namespace = principal.default_namespace().to_owned();
         let list = move |reader: Reader<'_>| {
             reader
@@ -27,20 +26,19 @@ impl Service {
                 .map(|document| (document.name.clone(), document.value["Labels"].clone()))
                 .collect()
         };
-        Ok(self.store.read(list).await?)
+        Ok(self.agent.store.read(list).await?)
     }
 
-    pub async fn set_docker_labels(
+    pub(crate) async fn set_docker_labels(
         &self,
         principal: &Principal,
         kind: &str,
         name: &str,
         labels: &Value,
     ) -> Result<(), ServiceError> {
-        principal.authorize(Role::Deployer, "set_docker_labels")?;
         let name =
             Name::new(Collection::Labels, principal.default_namespace(), &format!("{kind}/{name}"));
         let value = entries(labels).next().map(|_| json!({ "Labels": labels }));
-        self.store.set(name, value, Ack::default()).await
+        self.agent.store.set(name, value, Ack::default()).await
     }
 }

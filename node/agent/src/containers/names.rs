@@ -6,14 +6,13 @@ use gossip_core::object::{Kind, ObjectName};
 use gossip_core::spec::JobSpec;
 use serde_json::{Value, json};
 use starling_api::Ack;
-use starling_api::access::Role;
 use starling_api::frameworks::docker::{Attachment, Record, text};
 use starling_api::frameworks::document::Collection;
 use starling_api::frameworks::json::{entries, items};
 
-use super::{Container, Locked, Translate, conflict, error, find, not_found};
-use crate::service::error::{ErrorKind, ServiceError};
-use crate::service::{Principal, Service};
+use super::{Container, Containers, Locked, Translate, conflict, error, find, not_found};
+use crate::access::Principal;
+use crate::error::{ErrorKind, ServiceError};
 use crate::store::{Commit, Reader};
 
 /// What the job of a container must know of other jobs.
@@ -28,19 +27,18 @@ pub struct JobNames {
 /// The longest name of a job.
 const JOB_NAME_BYTES_MAX: usize = 63;
 
-impl Service {
+impl Containers {
     /// Stores a container in the caller's namespace, and returns the warnings about it.
-    pub async fn create_container(
+    pub(crate) async fn create_container(
         &self,
         principal: &Principal,
         mut record: Record,
         translate: Translate,
     ) -> Result<Vec<String>, ServiceError> {
-        principal.authorize(Role::Deployer, "create_container")?;
-        let (_alone, namespace) =
-            (self.containers.names.lock().await, principal.default_namespace());
+        let (_alone, namespace) = (self.hub.names.lock().await, principal.default_namespace());
         self.check_name(principal, &record.name).await?;
         let record = self
+            .agent
             .store
             .read(move |reader| {
                 choose_ports(&mut record.config, reader);
@@ -49,23 +47,22 @@ impl Service {
             .await?;
         let (_, warnings) = self.plan_container(principal, (&record, namespace), translate).await?;
         let (key, mut commit) =
-            (self.store.free_key(Kind::Docker, namespace).await?, Commit::default());
+            (self.agent.store.free_key(Kind::Docker, namespace).await?, Commit::default());
         commit.create(ObjectName::clone(&key), &json!(record))?;
         commit.operations.push(("create_container", record.name));
-        self.commit(principal, commit, Ack::Local).await.map(|_| warnings)
+        self.agent.commit(principal, commit, Ack::Local).await.map(|_| warnings)
     }
 
     /// Replaces the record of a container. An attachment changes the networks of its running job.
-    pub async fn update_container(
+    pub(crate) async fn update_container(
         &self,
         principal: &Principal,
         container: &Locked,
         record: &Record,
         attachment: Option<Attachment>,
     ) -> Result<(), ServiceError> {
-        principal.authorize(Role::Deployer, "update_container")?;
         let document = container.document.as_ref().ok_or_else(|| not_found(&container.id))?;
-        let (_alone, mut commit) = (self.containers.names.lock().await, Commit::default());
+        let (_alone, mut commit) = (self.hub.names.lock().await, Commit::default());
         if record.name != document.name {
             self.check_name(
                 &Principal { namespace: Some(document.namespace.clone()), ..principal.clone() },
@@ -86,17 +83,16 @@ impl Service {
         }
         commit.replace(document, Some(&json!(record)))?;
         commit.operations.push(("update_container", container.name.clone()));
-        self.commit(principal, commit, Ack::Local).await.map(drop)
+        self.agent.commit(principal, commit, Ack::Local).await.map(drop)
     }
 
     /// The job of a record in a namespace, if the caller may run it, and the warnings about it.
-    pub async fn plan_container(
+    pub(crate) async fn plan_container(
         &self,
         principal: &Principal,
         planned: (&Record, &str),
         translate: Translate,
     ) -> Result<(JobSpec, Vec<String>), ServiceError> {
-        principal.authorize(Role::Viewer, "plan_container")?;
         let (record, namespace) = planned;
         let network_owner = match text(&record.config["HostConfig"]["NetworkMode"])
             .strip_prefix("container:")
@@ -135,7 +131,7 @@ impl Service {
         let (mut spec, warnings) = translate(
             record,
             namespace,
-            &JobNames { own: Some(self.store.read(own).await?), network_owner },
+            &JobNames { own: Some(self.agent.store.read(own).await?), network_owner },
         )?;
         principal.admit(&mut spec).map(|()| (spec, warnings))
     }
@@ -153,7 +149,7 @@ impl Service {
             ));
         }
         let (caller, wanted) = (principal.clone(), name.to_owned());
-        match self.store.read(move |reader| find::by_name(reader, &caller, &wanted)).await? {
+        match self.agent.store.read(move |reader| find::by_name(reader, &caller, &wanted)).await? {
             Some(other) if other.name == name => Err(conflict(format!(
                 "Conflict. The container name \"/{name}\" is already in use by container \"{}\".",
                 other.id

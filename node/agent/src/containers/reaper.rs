@@ -9,11 +9,11 @@ use starling_api::frameworks::document::Collection;
 use tokio::task::JoinSet;
 use tokio::time::timeout;
 
-use super::{Container, find};
-use crate::service::error::{ErrorKind, ServiceError};
-use crate::service::{Principal, Service};
+use super::{Container, Containers, find};
+use crate::access::Principal;
+use crate::error::{ErrorKind, Gone, ServiceError};
 use crate::store::commit::displaced_by;
-use crate::store::{Changes, Gone, Interest, Reader};
+use crate::store::{Changes, Interest, Reader};
 
 /// How long a removal waits for attached clients to read the last output.
 const READ_WITHIN: Duration = Duration::from_secs(3600);
@@ -54,14 +54,14 @@ fn chore(reader: Reader<'_>, agent: &Principal, id: &str) -> Option<(Chore, Cont
 }
 
 /// Runs until the agent stops.
-pub(crate) async fn run(service: Service) -> Result<(), Gone> {
+pub(crate) async fn run(containers: Containers) -> Result<(), Gone> {
     let (mut watch, mut under_way, mut busy) =
-        (service.store.watch(Interest::Everything), JoinSet::new(), BTreeSet::new());
+        (containers.agent.store.watch(Interest::Everything), JoinSet::new(), BTreeSet::new());
     // `None` stands for all containers.
     let mut changed: Option<Vec<String>> = None;
     loop {
         if changed.as_ref().is_none_or(|ids| !ids.is_empty()) {
-            let agent = service.own_principal();
+            let agent = containers.agent.own_principal();
             let due = move |reader: Reader<'_>| {
                 let all = || {
                     reader
@@ -76,9 +76,9 @@ pub(crate) async fn run(service: Service) -> Result<(), Gone> {
                     .filter_map(|id| chore(reader, &agent, id))
                     .collect::<Vec<_>>()
             };
-            for (chore, container) in service.store.read(due).await? {
+            for (chore, container) in containers.agent.store.read(due).await? {
                 if busy.insert(container.id.clone()) {
-                    under_way.spawn(attempt(service.clone(), chore, container));
+                    under_way.spawn(attempt(containers.clone(), chore, container));
                 }
             }
         }
@@ -98,8 +98,8 @@ fn containers_of(changes: Changes) -> Option<Vec<String>> {
 }
 
 /// Returns the id of the container, which is then checked again.
-async fn attempt(service: Service, chore: Chore, container: Container) -> String {
-    if let Err(error) = perform(&service, chore, &container).await
+async fn attempt(containers: Containers, chore: Chore, container: Container) -> String {
+    if let Err(error) = perform(&containers, chore, &container).await
         && error.kind() != ErrorKind::NotFound
     {
         tracing::warn!(
@@ -114,21 +114,21 @@ async fn attempt(service: Service, chore: Chore, container: Container) -> String
 }
 
 async fn perform(
-    service: &Service,
+    containers: &Containers,
     planned: Chore,
     container: &Container,
 ) -> Result<(), ServiceError> {
-    let (console, agent) = (service.console_of(container), service.own_principal());
+    let (console, agent) = (containers.console_of(container), containers.agent.own_principal());
     if planned == Chore::RemoveExited {
         let _late = timeout(READ_WITHIN, console.started.closed()).await;
     } else {
         tokio::time::sleep(REPAIR_DELAY).await;
     }
     console.starting.closed().await;
-    let locked = service.lock_container(&agent, container).await?;
+    let locked = containers.lock_container(&agent, container).await?;
     let (caller, id) = (agent.clone(), container.id.clone());
     let job = |container: &Container| container.job.as_ref().map(|job| job.view.id);
-    let due = service.store.read(move |reader| chore(reader, &caller, &id)).await?;
+    let due = containers.agent.store.read(move |reader| chore(reader, &caller, &id)).await?;
     if due.is_none_or(|(chore, now)| chore != planned || job(&now) != job(container))
         || !console.starting.is_closed()
     {
@@ -136,8 +136,8 @@ async fn perform(
     }
     match (planned, &locked.record) {
         (Chore::Separate, Some(record)) => {
-            service.update_container(&agent, &locked, record, None).await
+            containers.update_container(&agent, &locked, record, None).await
         }
-        _ => service.remove_locked(&agent, &locked, true).await,
+        _ => containers.remove_locked(&agent, &locked, true).await,
     }
 }

@@ -1,15 +1,14 @@
 //! Removes a container: its document and its jobs, in one commit.
 
 use starling_api::Ack;
-use starling_api::access::Role;
 use starling_api::query::RemoveQuery;
 use starling_core::effect::JobEdit;
 
 use super::stop::{KILLED_WITHIN, SIGKILL};
-use super::{Container, Locked, conflict};
-use crate::service::error::ServiceError;
-use crate::service::jobs::{lifecycle, owners};
-use crate::service::{Principal, Service};
+use super::{Container, Containers, Locked, conflict};
+use crate::access::Principal;
+use crate::error::ServiceError;
+use crate::jobs::{lifecycle, owners};
 use crate::store::{Commit, Reader};
 
 #[derive(Clone, Copy, Debug)]
@@ -20,14 +19,13 @@ pub struct RemoveOptions {
     pub volumes: bool,
 }
 
-impl Service {
-    pub async fn remove_container(
+impl Containers {
+    pub(crate) async fn remove_container(
         &self,
         principal: &Principal,
         container: &Container,
         options: RemoveOptions,
     ) -> Result<(), ServiceError> {
-        principal.authorize(Role::Deployer, "remove_container")?;
         let container = self.lock_container(principal, container).await?;
         container.own_job()?;
         if container.is_active() && !options.force {
@@ -70,13 +68,14 @@ impl Service {
                 commit.operations.push(("remove_container", document.name.clone()));
                 Ok::<_, ServiceError>(commit)
             };
-            self.commit(principal, self.store.read(stage).await??, Ack::Local).await?;
+            self.agent.commit(principal, self.agent.store.read(stage).await??, Ack::Local).await?;
         } else if let Some(job) = job {
-            self.remove_job(principal, job.to_string(), RemoveQuery { wait_s: 0 }, Ack::Local)
+            self.jobs
+                .remove_job(principal, job.to_string(), RemoveQuery { wait_s: 0 }, Ack::Local)
                 .await?;
         }
         if let Some(job) = job {
-            lifecycle::left(self, job, KILLED_WITHIN).await?;
+            lifecycle::left(&self.jobs, job, KILLED_WITHIN).await?;
         }
         container.console.started.send_replace(None);
         Ok(())

@@ -7,30 +7,28 @@ use gossip_core::id::JobId;
 use gossip_core::spec::JobSpec;
 use serde_json::json;
 use starling_api::Ack;
-use starling_api::access::Role;
 use starling_api::frameworks::docker::Record;
 use starling_api::frameworks::rebase::rebase;
 use starling_api::query::Named;
 use starling_api::types::Launched;
 use tokio::time::Instant;
 
-use super::{Container, Locked, StopOptions, Translate, error};
-use crate::service::error::{ErrorKind, ServiceError};
-use crate::service::{Principal, Service};
+use super::{Container, Containers, Locked, StopOptions, Translate, error};
+use crate::access::Principal;
+use crate::error::{ErrorKind, ServiceError};
 use crate::store::Commit;
 
 /// How long a start waits for a node to take the container.
 const PLACED_WITHIN: Duration = Duration::from_secs(10);
 
-impl Service {
+impl Containers {
     /// Returns once the program runs, or false if it was started already.
-    pub async fn start_container(
+    pub(crate) async fn start_container(
         &self,
         principal: &Principal,
         container: &Container,
         translate: Translate,
     ) -> Result<bool, ServiceError> {
-        principal.authorize(Role::Deployer, "start_container")?;
         let locked = self.lock_container(principal, container).await?;
         if locked.is_active() {
             return Ok(false);
@@ -46,7 +44,7 @@ impl Service {
         self.wait_until_launched(principal, submitted?).await.map(|()| true)
     }
 
-    pub async fn restart_container(
+    pub(crate) async fn restart_container(
         &self,
         principal: &Principal,
         container: &Container,
@@ -54,7 +52,6 @@ impl Service {
         on_stop: impl FnOnce(),
         translate: Translate,
     ) -> Result<(), ServiceError> {
-        principal.authorize(Role::Deployer, "restart_container")?;
         let console = self.console_of(container);
         let _starting = console.starting.subscribe();
         if self.stop_container(principal, container, options).await? {
@@ -72,7 +69,7 @@ impl Service {
         let Some((record, document)) = container.record.as_ref().zip(container.document.as_ref())
         else {
             let job = container.own_job()?.map(|job| job.to_string()).unwrap_or_default();
-            return Ok(self.start_job(principal, job, Ack::Local).await?.1.job);
+            return Ok(self.jobs.start_job(principal, job, Ack::Local).await?.1.job);
         };
         let (mut spec, mut commit) =
             (self.next_spec(principal, container, record, translate).await?, Commit::default());
@@ -114,8 +111,7 @@ impl Service {
             if let Some(pinned) = before.and_then(|job| job.container()?.image()) {
                 image.clone_from(pinned);
             } else if !record.image_id.is_empty() {
-                let present =
-                    self.inspect_image(principal, Named { name: image.name.clone() }).await;
+                let present = self.images.inspect_image(Named { name: image.name.clone() }).await;
                 if !present.is_ok_and(|found| found.image.id.to_string() == record.image_id) {
                     image.name.clone_from(&record.image_id);
                 }
@@ -134,14 +130,14 @@ impl Service {
         match container.own_job()? {
             Some(job) => {
                 self.end_job(principal, job).await?;
-                self.stage_start(principal, (job, spec), &mut commit).await?;
+                self.jobs.stage_start(principal, (job, spec), &mut commit).await?;
             }
             None => {
-                let job = JobId::derive(&self.facts.cluster, &principal.name, &container.id);
-                self.stage_submit(principal, (job, spec), true, &mut commit).await?;
+                let job = JobId::derive(&self.agent.facts.cluster, &principal.name, &container.id);
+                self.jobs.stage_submit(principal, (job, spec), true, &mut commit).await?;
             }
         }
-        Ok(self.commit(principal, commit, Ack::Local).await?.job)
+        Ok(self.agent.commit(principal, commit, Ack::Local).await?.job)
     }
 
     /// A job that cannot start is stopped.
@@ -152,12 +148,12 @@ impl Service {
     ) -> Result<(), ServiceError> {
         let deadline = Instant::now() + PLACED_WITHIN;
         let failure = loop {
-            match self.wait_for_launch(principal, job.to_string()).await? {
+            match self.jobs.wait_for_launch(principal, job.to_string()).await? {
                 Launched::Started => return Ok(()),
                 Launched::Starting { .. } => {}
                 Launched::Pending if Instant::now() < deadline => {}
                 Launched::Pending => {
-                    let why = self.explain_job(principal, job.to_string()).await?;
+                    let why = self.jobs.explain_job(principal, job.to_string()).await?;
                     let reasons: Vec<_> = why
                         .opinions
                         .iter()

@@ -5,14 +5,13 @@ use std::time::Duration;
 use gossip_core::id::JobId;
 use gossip_core::spec::JobKind;
 use starling_api::Ack;
-use starling_api::access::Role;
 use starling_api::query::{SignalQuery, StopQuery};
 use starling_core::view::Ended;
 use tokio::time::timeout;
 
-use super::{Container, conflict};
-use crate::service::error::{ErrorKind, ServiceError};
-use crate::service::{Principal, Service};
+use super::{Container, Containers, conflict};
+use crate::access::Principal;
+use crate::error::{ErrorKind, ServiceError};
 
 pub(super) const KILLED_WITHIN: Duration = Duration::from_secs(30);
 pub(super) const SIGKILL: i32 = 9;
@@ -25,15 +24,14 @@ pub struct StopOptions {
     pub timeout: Option<Duration>,
 }
 
-impl Service {
+impl Containers {
     /// Returns false if it was stopped already.
-    pub async fn stop_container(
+    pub(crate) async fn stop_container(
         &self,
         principal: &Principal,
         container: &Container,
         options: StopOptions,
     ) -> Result<bool, ServiceError> {
-        principal.authorize(Role::Deployer, "stop_container")?;
         let Some((spec, task)) =
             container.spec().zip(container.main_task()).filter(|_| container.is_active())
         else {
@@ -55,13 +53,12 @@ impl Service {
     }
 
     /// Sends a signal, by default SIGKILL.
-    pub async fn kill_container(
+    pub(crate) async fn kill_container(
         &self,
         principal: &Principal,
         container: &Container,
         signal: Option<i32>,
     ) -> Result<(), ServiceError> {
-        principal.authorize(Role::Deployer, "kill_container")?;
         let signal = signal.unwrap_or(SIGKILL);
         self.signal_and_wait(
             principal,
@@ -79,13 +76,12 @@ impl Service {
         }
     }
 
-    pub async fn pause_container(
+    pub(crate) async fn pause_container(
         &self,
         principal: &Principal,
         container: &Container,
         pauses: bool,
     ) -> Result<(), ServiceError> {
-        principal.authorize(Role::Deployer, "pause_container")?;
         let (task, (verb, state)) = (
             container.running_task()?,
             if pauses { ("pause", "already") } else { ("resume", "not") },
@@ -93,7 +89,7 @@ impl Service {
         if pauses == (container.state() == "paused") {
             return Err(conflict(format!("container {} is {state} paused", container.id)));
         }
-        self.control_task(principal, (task, verb.to_owned()), SignalQuery::default()).await?;
+        self.jobs.control_task(principal, (task, verb.to_owned()), SignalQuery::default()).await?;
         let _late = timeout(
             KILLED_WITHIN,
             self.watch_container(principal, container, |now| now.state() != container.state()),
@@ -112,6 +108,7 @@ impl Service {
     ) -> Result<bool, ServiceError> {
         let Ok(task) = container.running_task() else { return Ok(true) };
         match self
+            .jobs
             .control_task(
                 principal,
                 (task, "signal".to_owned()),
@@ -144,13 +141,16 @@ impl Service {
         job: JobId,
     ) -> Result<(), ServiceError> {
         if !self
+            .agent
             .store
             .look(move |core, _| {
                 core.is_over(&job) && core.task_views(&job, Ended::Hidden).is_empty()
             })
             .await?
         {
-            self.stop_job(principal, StopQuery { wait: true }, job.to_string(), Ack::Local).await?;
+            self.jobs
+                .stop_job(principal, StopQuery { wait: true }, job.to_string(), Ack::Local)
+                .await?;
         }
         Ok(())
     }

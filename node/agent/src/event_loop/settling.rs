@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use tokio::time::{sleep, timeout};
 
-use crate::service::Service;
+use crate::agent::Agent;
 
 /// Nothing changed for so long: it has caught up.
 const QUIET: Duration = Duration::from_secs(8);
@@ -18,19 +18,19 @@ const SETTLED_BY: Duration = Duration::from_secs(300);
 /// Between two times.
 const AGAIN_AFTER: Duration = Duration::from_secs(300);
 
-pub(crate) async fn settle(service: Service) {
+pub(crate) async fn settle(agent: Agent) {
     let settle = async {
-        let _never_quiet = timeout(SETTLED_BY, quiet(&service)).await;
+        let _never_quiet = timeout(SETTLED_BY, quiet(&agent)).await;
         loop {
             runtime::give_start_back();
             sleep(AGAIN_AFTER).await;
-            quiet(&service).await;
+            quiet(&agent).await;
         }
     };
-    service.stop.run_until_cancelled(settle).await;
+    agent.stop.run_until_cancelled(settle).await;
 }
 
-async fn quiet(service: &Service) {
-    let mut changes = service.store.changes();
+async fn quiet(agent: &Agent) {
+    let mut changes = agent.store.changes();
     while let Ok(Ok(())) = timeout(QUIET, changes.changed()).await {}
 }

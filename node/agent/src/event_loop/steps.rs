@@ -35,27 +35,27 @@ use tokio::net::UnixListener;
 use tokio::sync::{mpsc, oneshot};
 use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
-use tokio_util::task::TaskTracker;
 
 use self::shutdown::Shutdown;
-use super::Ready;
 use super::clock::Asleep;
-use super::flaws::Flaws;
-use super::handle::{Events, Facts, wall_now};
 use super::reports::Reports;
 use super::signals::Signals;
 use super::unsent::Unsent;
+use super::{Ready, wiring};
+use crate::agent::flaws::Flaws;
+use crate::agent::{Agent, Facts};
+use crate::host::clock::wall_now;
+use crate::host::launch::naming;
+use crate::host::launch::request::Here;
+use crate::host::launch::storage::Storage;
+use crate::host::systemd;
 use crate::images::download::Shares;
-use crate::images::{self, Supply};
+use crate::images::{self};
 use crate::objects::delivery;
-use crate::service::Service;
+use crate::service::{self, Service};
 use crate::store::{How, Publisher, Question, Store};
-use crate::systemd;
 use crate::tasks::machine::{self, UnderWay};
-use crate::tasks::naming;
 use crate::tasks::remains::{Remains, Spare};
-use crate::tasks::request::Here;
-use crate::tasks::storage::Storage;
 
 /// How soon a full queue is tried again.
 const BUSY_RETRY: Duration = Duration::from_millis(5);
@@ -113,8 +113,8 @@ pub(crate) struct Running {
     questions: mpsc::Receiver<Question>,
     stocks: mpsc::Receiver<Stock>,
     publisher: Publisher,
-    service: Service,
-    routes: crate::peer::http::Routes,
+    parts: Arc<service::Parts>,
+    routes: crate::service::members::Routes,
     work: JoinSet<Done>,
     replies: BTreeMap<u64, oneshot::Sender<Reply>>,
     requests: u64,
@@ -180,34 +180,22 @@ impl Running {
         stop: CancellationToken,
     ) -> Self {
         let Listeners { socket, socket_path, operators, tcp, frontend } = listeners;
-        let (frameworks, framework_effects) = crate::frameworks::Hub::new(frontend.serve_executors);
         let mut effects = Vec::new();
-        let now = Now { moment: super::moment(parts.origin), wall: wall_now() };
+        let now = Now { moment: crate::host::clock::moment(parts.origin), wall: wall_now() };
         let (state, found) = (parts.past.into_iter().collect(), (&parts.found, &parts.sidecars));
         let core = Core::start_from(now, parts.identity, state, found, &mut effects);
         let (store, publisher, asked) = Store::open(&core);
         let (stock, stocks) = mpsc::channel(1);
-        let service = Service {
-            store,
-            containers: Arc::default(),
-            gossip: parts.gossip.clone(),
-            runtime: parts.runtime.clone(),
-            events: Events::new(),
-            flaws: parts.flaws,
-            facts: Arc::new(facts),
-            tasks: TaskTracker::new(),
-            supply: Supply::new(),
-            shares: Shares::new(parts.origin, parts.image_rate),
-            member_turns: crate::peer::http::Turns::default(),
-            busy_copies: crate::volumes::BusyCopies::default(),
-            frameworks,
-            stop,
-            network: Arc::new(parts.network),
-            task_sockets: Arc::new(crate::tasks::provided::Sockets::new(frontend.serve_docker)),
-
-            manifests: Arc::default(),
-        };
-        let restore = crate::frameworks::start(&service, &core, framework_effects);
+        let agent = Agent::new(store, parts.gossip.clone(), parts.runtime.clone(), facts, stop);
+        let (built, framework_effects, sockets) = wiring::build(
+            agent,
+            parts.flaws,
+            Shares::new(parts.origin, parts.image_rate),
+            parts.network,
+        );
+        let built = Arc::new(built);
+        let service = Service::new(Arc::clone(&built));
+        let restore = crate::frameworks::start(&built.frameworks, &core, framework_effects);
         let mut running = Self {
             core,
             origin: parts.origin,
@@ -221,8 +209,8 @@ impl Running {
             questions: asked,
             stocks,
             publisher,
-            service: service.clone(),
-            routes: crate::peer::http::Routes::new(service.clone()),
+            parts: built,
+            routes: crate::service::members::Routes::new(service.clone()),
             work: JoinSet::new(),
             replies: BTreeMap::new(),
             requests: 0,
@@ -253,17 +241,8 @@ impl Running {
         }
         (frontend.start)(&service, socket, operators);
         (tcp.start)(&service);
-        service.tasks.spawn(super::settling::settle(service.clone()));
-        service.tasks.spawn(crate::tasks::collector::run(service.clone()));
-        crate::objects::start(&service);
-        service.tasks.spawn(images::keep(service.clone()));
-        service.tasks.spawn(images::standby::run(service.clone()));
-        service.tasks.spawn(crate::tasks::provided::maintain(service.clone()));
-        crate::volumes::start(&service);
-        crate::kubernetes::start(&service);
-        service.tasks.spawn(crate::containers::reap(service.clone()));
-        crate::network::start(&service);
-        service.tasks.spawn(images::tell_stock(service.clone(), stock));
+        wiring::start(&running.parts, stock);
+        running.parts.agent.tasks.spawn(wiring::serve(service, frontend, sockets));
         let here = running.here.clone();
         running.work.spawn(async move {
             if here.gpus_added().await { Done::GpusAdded } else { Done::Nothing }
@@ -275,7 +254,7 @@ impl Running {
     }
 
     fn now(&self) -> Now {
-        Now { moment: super::moment(self.origin), wall: wall_now() }
+        Now { moment: crate::host::clock::moment(self.origin), wall: wall_now() }
     }
 
     /// Runs until told to go down, or until nothing can be stored any more. Says that it is
@@ -324,11 +303,11 @@ impl Running {
             self.step(inputs);
             if was_restored && !self.core.is_restored() {
                 // If it stays, the next start waits for the others once more.
-                let _ = std::fs::remove_file(self.service.facts.data.join(super::RESTORED));
+                let _ = std::fs::remove_file(self.parts.agent.facts.data.join(super::RESTORED));
             }
         };
         let shutdown = systemd::is_shutting_down().await.then(|| Shutdown::plan(&self));
-        delivery::collect_at_exit(&self.core, &self.service.facts.data);
+        delivery::collect_at_exit(&self.core, &self.parts.agent.facts.data);
         self.close(ended.is_ok(), shutdown).await;
         ended
     }
@@ -364,7 +343,7 @@ impl Running {
     }
 
     fn wake_at(&self) -> Instant {
-        let now = super::moment(self.origin);
+        let now = crate::host::clock::moment(self.origin);
         let mut wait = self.core.rests_until(now).since(now).max(Duration::from_millis(1));
         if !self.unsent.is_empty() && self.core.room() != Room::Nothing {
             wait = wait.min(BUSY_RETRY);
@@ -392,7 +371,7 @@ impl Running {
                     let before = self.starts.get(&launch.id).map_or(0, |start| start + 1);
                     let start = launch.restarts.max(before);
                     self.name_task(&launch.id, start);
-                    let (service, here) = (self.service.clone(), self.here.clone());
+                    let (launcher, here) = (self.parts.launcher.clone(), self.here.clone());
                     let ends = launch.until.map(|until| self.asleep.boot_ns(self.now(), until));
                     let under_way = UnderWay::new(ends);
                     let storage = Storage::of(&self.core, &launch, (None, start));
@@ -401,12 +380,12 @@ impl Running {
                     self.work.spawn(async move {
                         let id = launch.id.clone();
                         if let Some(failed) =
-                            machine::run_init_tasks(&service, &here, init, start, &under_way).await
+                            machine::run_init_tasks(&launcher, &here, init, start, &under_way).await
                         {
                             return Done::Launched(Box::new((id, failed)));
                         }
                         let input = machine::launch(
-                            service,
+                            launcher,
                             here,
                             *launch,
                             (None, start),
@@ -418,9 +397,9 @@ impl Running {
                     });
                 }
                 Effect::Fetch { id, of, image } => {
-                    let service = self.service.clone();
+                    let images = self.parts.images.clone();
                     self.work.spawn(async move {
-                        let is_here = machine::fetch_ahead(&service, &image).await;
+                        let is_here = images::standby::fetch_ahead(&images, &image).await;
                         Done::Told(Box::new(Input::Fetched { id, of, is_here }))
                     });
                 }
@@ -438,8 +417,8 @@ impl Running {
                         let _ = waiting.send(reply);
                     }
                 }
-                Effect::Tell(what) => self.service.events.tell(what),
-                Effect::Framework(effect) => self.service.frameworks.perform(*effect),
+                Effect::Tell(what) => self.parts.agent.events.tell(what),
+                Effect::Framework(effect) => self.parts.frameworks.perform(*effect),
             }
         }
         self.send_appends();
@@ -539,7 +518,7 @@ impl Running {
 
     /// Closes the doors, then everything behind them.
     async fn close(self, orderly: bool, shutdown: Option<Shutdown>) {
-        let Self { gossip, runtime, service, work, down, down_too, socket_path, questions, .. } =
+        let Self { gossip, runtime, parts, work, down, down_too, socket_path, questions, .. } =
             self;
         drop(questions);
         // The local door goes first, so that whoever waits for it to vanish sees it vanish.
@@ -549,7 +528,7 @@ impl Running {
         drop(work);
         let tasks_stay = shutdown.is_none() && !matches!(down, Some((How::TasksStop, ..)));
         crate::network::withdraw(
-            &service,
+            &parts.network,
             shutdown.iter().flat_map(|it| it.leaving.clone()).collect(),
         )
         .await;
@@ -558,7 +537,7 @@ impl Running {
             shutdown.run(&runtime, self.runtime_events).await;
         }
         // It stays as long as a task does, and is started again when it is needed.
-        crate::network::close(&service, tasks_stay).await;
+        crate::network::close(&parts.network, tasks_stay).await;
         runtime.stop_keeper();
         if let Some((_, done, _)) = down {
             for done in down_too.into_iter().chain([done]) {
@@ -567,9 +546,9 @@ impl Running {
             }
         }
         runtime.shut_down().await;
-        service.stop.cancel();
-        service.tasks.close();
-        if tokio::time::timeout(CLOSE_FOR, service.tasks.wait()).await.is_err() {
+        parts.agent.stop.cancel();
+        parts.agent.tasks.close();
+        if tokio::time::timeout(CLOSE_FOR, parts.agent.tasks.wait()).await.is_err() {
             tracing::debug!("some requests were interrupted");
         }
         tracing::info!(orderly, "agent down");

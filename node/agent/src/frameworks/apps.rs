@@ -7,27 +7,26 @@ use gossip_core::id::JobId;
 use gossip_core::object::{Kind, ObjectName};
 use gossip_core::spec::reference;
 use starling_api::Ack;
-use starling_api::access::Role;
 use starling_api::frameworks::marathon::groups::Groups;
 use starling_api::frameworks::marathon::{self, App};
 use starling_core::Core;
 use starling_core::effect::JobEdit;
 use starling_core::view::Ended;
 
+use super::Frameworks;
+use crate::access::Principal;
+use crate::error::{Gone, ServiceError};
 use crate::objects::values;
-use crate::service::error::ServiceError;
-use crate::service::{Principal, Service};
-use crate::store::{Commit, Gone, Interest, Reader};
+use crate::store::{Commit, Interest, Reader};
 
-impl Service {
+impl Frameworks {
     /// The live services of the caller's namespace that were made from app definitions: all, or
     /// `only` those among these jobs.
-    pub async fn list_apps(
+    pub(crate) async fn list_apps(
         &self,
         principal: &Principal,
         only: Option<BTreeSet<JobId>>,
     ) -> Result<Vec<App>, ServiceError> {
-        principal.authorize(Role::Viewer, "list_apps")?;
         let namespace = principal.default_namespace().to_owned();
         let look = move |Reader { core, counters, .. }: Reader<'_>| {
             let state = core.state();
@@ -62,30 +61,28 @@ impl Service {
             };
             apps.filter_map(app).collect()
         };
-        Ok(self.store.read(look).await?)
+        Ok(self.agent.store.read(look).await?)
     }
 
-    pub async fn list_groups(&self, principal: &Principal) -> Result<Groups, ServiceError> {
-        principal.authorize(Role::Viewer, "list_groups")?;
+    pub(crate) async fn list_groups(&self, principal: &Principal) -> Result<Groups, ServiceError> {
         let namespace = principal.default_namespace().to_owned();
         let look = move |core: &Core, _| {
             let own = core.state().values(Kind::Group).filter(|(it, _)| it.namespace == namespace);
             own.map(|(it, dependencies)| (it.name.clone(), dependencies)).collect()
         };
-        Ok(self.store.look(look).await?)
+        Ok(self.agent.store.look(look).await?)
     }
 
     /// Stores a group's dependencies, or deletes the group. Its apps are jobs of their own.
-    pub async fn set_group(
+    pub(crate) async fn set_group(
         &self,
         principal: &Principal,
         id: &str,
         dependencies: Option<Vec<String>>,
     ) -> Result<(), ServiceError> {
-        principal.authorize(Role::Deployer, "set_group")?;
         let name = ObjectName::new(Kind::Group, principal.default_namespace(), id);
-        values::put(self, name, Ack::Replicated, dependencies).await?;
-        self.audit(principal, "set_group", id);
+        values::put(&self.agent, name, Ack::Replicated, dependencies).await?;
+        self.agent.audit(principal, "set_group", id);
         Ok(())
     }
 }
@@ -95,14 +92,18 @@ const INTERVAL: Duration = Duration::from_secs(1);
 
 /// Of two apps with one id, which were created concurrently, stops the older. Marathon's API can
 /// show only one.
-pub(super) async fn stop_duplicates(service: Service) -> Result<(), Gone> {
-    let mut watch = service.store.watch(Interest::Everything);
+pub(super) async fn stop_duplicates(frameworks: Frameworks) -> Result<(), Gone> {
+    let mut watch = frameworks.agent.store.watch(Interest::Everything);
     loop {
         tokio::time::sleep(INTERVAL).await;
         watch.take();
-        let commit = service.store.read(duplicates).await?;
+        let commit = frameworks.agent.store.read(duplicates).await?;
         if commit.is_empty()
-            || service.commit(&service.own_principal(), commit, Ack::Local).await.is_ok()
+            || frameworks
+                .agent
+                .commit(&frameworks.agent.own_principal(), commit, Ack::Local)
+                .await
+                .is_ok()
         {
             watch.next().await?;
         }

@@ -3,23 +3,19 @@
 //! Executors send no credentials. A caller is the executor if one of that task's processes owns
 //! the other end of the connection.
 
-use std::net::{Ipv4Addr, SocketAddr};
-use std::{fs, io};
+use std::fs;
+use std::net::SocketAddr;
 
 use gossip_core::id::JobId;
 use gossip_core::spec::FrameworkTaskKind;
 use starling_api::frameworks::{AgentInfo, ExecutorCall, ExecutorEvent};
 use starling_core::Core;
 use starling_core::worker::frameworks::protocol::FrameworkInput;
-use tokio::net::TcpListener;
 
-use super::{queue, views};
-use crate::service::Service;
-use crate::service::error::ServiceError;
-use crate::tasks::naming;
-
-/// Running executors reconnect to the same port after the agent restarts.
-const PORT_FILE: &str = "executor-port";
+use super::{Frameworks, queue, views};
+use crate::error::ServiceError;
+use crate::host::launch::naming;
+use crate::tasks::sandbox::endpoint;
 
 /// The events for one executor. Dropping it ends the subscription.
 #[derive(Debug)]
@@ -28,39 +24,23 @@ pub struct ExecutorStream {
     pub events: queue::Receiver<ExecutorEvent>,
 }
 
-pub(crate) async fn endpoint(service: &Service) -> io::Result<SocketAddr> {
-    let open = || async {
-        let file = service.facts.data.join(PORT_FILE);
-        let before = fs::read_to_string(&file).ok().and_then(|it| it.parse().ok()).unwrap_or(0);
-        let listener = match TcpListener::bind((Ipv4Addr::LOCALHOST, before)).await {
-            Ok(listener) => listener,
-            Err(_taken) => TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).await?,
-        };
-        let address = listener.local_addr()?;
-        fs::write(file, address.port().to_string())?;
-        (service.frameworks.serve_executors)(service, listener);
-        Ok(address)
-    };
-    service.frameworks.endpoint.get_or_try_init(open).await.copied()
-}
-
 /// Opens the endpoint for the executors that outlived the last agent.
-pub(super) async fn resume(service: Service) {
+pub(super) async fn resume(frameworks: Frameworks) {
     let has_executors = |core: &Core, _| {
         let mut tasks =
             core.allocations().values().filter_map(|it| it.task.as_ref()?.framework.as_ref());
         tasks.any(|it| it.kind == FrameworkTaskKind::Executor)
     };
-    if service.store.look(has_executors).await == Ok(true)
-        && let Err(error) = endpoint(&service).await
+    if frameworks.agent.store.look(has_executors).await == Ok(true)
+        && let Err(error) = endpoint(&frameworks.launcher).await
     {
         tracing::warn!(%error, "cannot listen for executors");
     }
 }
 
-impl Service {
+impl Frameworks {
     /// The job of the executor with these ids, if that executor is at `peer`.
-    pub async fn identify_executor(
+    pub(crate) async fn identify_executor(
         &self,
         (framework, id): (&str, &str),
         peer: SocketAddr,
@@ -76,9 +56,9 @@ impl Service {
             })?;
             Some((it.id.slot.job, naming::task_id(&it.id, it.restarts)?))
         };
-        let found = self.store.look(look).await?.zip(self.frameworks.endpoint.get().copied());
+        let found = self.agent.store.look(look).await?.zip(self.launcher.executor_address());
         let Some(((job, task), own)) = found else { return Ok(None) };
-        let processes = self.runtime.processes(&task).await.unwrap_or_default();
+        let processes = self.agent.runtime.processes(&task).await.unwrap_or_default();
         let check = move || {
             let socket = socket_at(peer, own)?;
             let mut open = processes
@@ -95,7 +75,7 @@ impl Service {
     }
 
     /// Takes the calls of an identified executor, and returns a stream if it subscribes.
-    pub async fn call_as_executor(
+    pub(crate) async fn call_as_executor(
         &self,
         job: JobId,
         calls: Vec<ExecutorCall>,
@@ -104,27 +84,30 @@ impl Service {
         for call in calls {
             if matches!(call, ExecutorCall::Subscribe(_)) {
                 let own = self
+                    .agent
                     .store
                     .look(|core, _| views::agents(core).into_iter().find(|it| it.id == core.me()));
                 let (sender, events) = queue::channel();
                 stream = own.await?.map(|agent| ExecutorStream { agent, events });
-                self.tasks.spawn(watch(self.clone(), job, sender.closed()));
-                self.frameworks.executors.lock().insert(job, sender);
+                self.agent.tasks.spawn(watch(self.clone(), job, sender.closed()));
+                self.hub.executors.lock().insert(job, sender);
             }
-            self.store.framework(FrameworkInput::Executor(job, call)).await?;
+            self.agent.store.framework(FrameworkInput::Executor(job, call)).await?;
         }
         Ok(stream)
     }
 }
 
 /// Tells the core when the executor's stream has ended, unless it has a newer one.
-async fn watch(service: Service, job: JobId, closed: impl Future<Output = ()>) {
-    service.stop.run_until_cancelled(closed).await;
-    let is_replaced =
-        service.frameworks.executors.lock().get(&job).is_some_and(|it| !it.is_closed());
+async fn watch(frameworks: Frameworks, job: JobId, closed: impl Future<Output = ()>) {
+    frameworks.agent.stop.run_until_cancelled(closed).await;
+    let is_replaced = frameworks.hub.executors.lock().get(&job).is_some_and(|it| !it.is_closed());
     if !is_replaced {
-        let _shutting_down =
-            service.store.framework(FrameworkInput::Executor(job, ExecutorCall::Disconnect)).await;
+        let _shutting_down = frameworks
+            .agent
+            .store
+            .framework(FrameworkInput::Executor(job, ExecutorCall::Disconnect))
+            .await;
     }
 }
 

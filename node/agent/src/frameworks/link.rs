@@ -8,9 +8,8 @@ use starling_core::worker::frameworks::protocol::{Call, Event, Subscriber};
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio_util::sync::{CancellationToken, DropGuard};
 
-use super::{node, queue};
+use super::{Frameworks, node, queue};
 use crate::peer::{self, frames};
-use crate::service::Service;
 
 const PIPE_BYTES: usize = 64 << 10;
 
@@ -29,22 +28,22 @@ pub(super) struct Link {
 
 impl Link {
     pub(super) fn open(
-        service: &Service,
+        frameworks: &Frameworks,
         to: &Arc<AgentInfo>,
         subscriber: Subscriber,
         heard: queue::Sender<Heard>,
     ) -> Self {
         let (number, (calls, waiting), open) =
             (rand::random(), queue::channel(), CancellationToken::new());
-        let (service, node, closed) = (service.clone(), to.id, open.clone());
-        service.tasks.clone().spawn(closed.run_until_cancelled_owned(async move {
+        let (frameworks, node, closed) = (frameworks.clone(), to.id, open.clone());
+        frameworks.agent.tasks.clone().spawn(closed.run_until_cancelled_owned(async move {
             let ends = (subscriber, waiting, heard.clone());
-            if node == service.facts.node {
+            if node == frameworks.agent.facts.node {
                 let (near, far) = tokio::io::duplex(PIPE_BYTES);
-                service.tasks.spawn(node::serve_link(service.clone(), far));
+                frameworks.agent.tasks.spawn(node::serve_link(frameworks.clone(), far));
                 relay(near, (node, number), ends).await;
             } else if let Ok(stream) =
-                peer::upgrade(&service, node, "/v1/local/frameworks/link").await
+                peer::upgrade(&frameworks.agent, node, "/v1/local/frameworks/link").await
             {
                 relay(TokioIo::new(stream), (node, number), ends).await;
             }

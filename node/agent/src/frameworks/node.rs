@@ -14,42 +14,42 @@ use starling_core::worker::frameworks::protocol::{
 use tokio::io::{AsyncRead, AsyncWrite};
 
 use super::store::Store;
-use super::{Effects, queue};
-use crate::event_loop::handle::wall_now;
+use super::{Effects, Frameworks, queue};
+use crate::access::Principal;
+use crate::error::ServiceError;
+use crate::host::clock::wall_now;
 use crate::images::manage;
 use crate::peer::frames;
 use crate::peer::http::{switching, upgrade};
-use crate::service::error::ServiceError;
-use crate::service::{Principal, Service};
 
 /// The most effects whose streams are written at once.
 const BATCH_MAX: usize = 1024;
 
 /// `GET /v1/local/frameworks/link`.
 pub(super) async fn accept_link(
-    State(service): State<Service>,
+    State(frameworks): State<Frameworks>,
     request: Request,
 ) -> Result<Response, ServiceError> {
     let upgrade = upgrade(request)?;
-    service.tasks.clone().spawn(async move {
+    frameworks.agent.tasks.clone().spawn(async move {
         if let Ok(stream) = upgrade.await {
-            serve_link(service, TokioIo::new(stream)).await;
+            serve_link(frameworks, TokioIo::new(stream)).await;
         }
     });
     Ok(switching())
 }
 
 /// Reads a `Subscriber` and then calls, and writes events.
-pub(super) async fn serve_link(service: Service, stream: impl AsyncRead + AsyncWrite) {
+pub(super) async fn serve_link(frameworks: Frameworks, stream: impl AsyncRead + AsyncWrite) {
     let (mut reader, mut writer) = tokio::io::split(stream);
     let (link, (sender, mut events)) = (rand::random(), queue::channel());
-    service.frameworks.links.lock().insert(link, sender);
+    frameworks.hub.links.lock().insert(link, sender);
     let read = async {
         let subscriber: Subscriber = frames::read(&mut reader).await.ok()?;
-        service.store.framework(FrameworkInput::Attach(link, subscriber)).await.ok()?;
+        frameworks.agent.store.framework(FrameworkInput::Attach(link, subscriber)).await.ok()?;
         while let Ok(mut call) = frames::read(&mut reader).await {
-            prepare(&service, link, &mut call).await;
-            service.store.framework(FrameworkInput::Call(link, call)).await.ok()?;
+            prepare(&frameworks, link, &mut call).await;
+            frameworks.agent.store.framework(FrameworkInput::Call(link, call)).await.ok()?;
         }
         Some(())
     };
@@ -61,14 +61,14 @@ pub(super) async fn serve_link(service: Service, stream: impl AsyncRead + AsyncW
     tokio::select! {
         _ = read => {}
         () = write => {}
-        () = service.stop.cancelled() => {}
+        () = frameworks.agent.stop.cancelled() => {}
     }
-    service.frameworks.links.lock().remove(&link);
-    let _shutting_down = service.store.framework(FrameworkInput::Detach(link)).await;
+    frameworks.hub.links.lock().remove(&link);
+    let _shutting_down = frameworks.agent.store.framework(FrameworkInput::Detach(link)).await;
 }
 
 /// Pins the images of the tasks to launch, and takes out the launches for which that fails.
-async fn prepare(service: &Service, link: Link, call: &mut Call) {
+async fn prepare(frameworks: &Frameworks, link: Link, call: &mut Call) {
     let Call::Accept { offers, operations, .. } = call else { return };
     let mut is_extended = false;
     for mut operation in std::mem::take(operations) {
@@ -79,10 +79,10 @@ async fn prepare(service: &Service, link: Link, call: &mut Call) {
                 if needs_more && !std::mem::replace(&mut is_extended, true) {
                     let extend =
                         FrameworkInput::Call(link, Call::Extend { offers: offers.clone() });
-                    let _shutting_down = service.store.framework(extend).await;
+                    let _shutting_down = frameworks.agent.store.framework(extend).await;
                 }
                 if needs_more && outcome.is_ok() {
-                    outcome = pin(service, task).await;
+                    outcome = pin(frameworks, task).await;
                 }
             }
             if let Err(error) = outcome {
@@ -90,7 +90,7 @@ async fn prepare(service: &Service, link: Link, call: &mut Call) {
                 for info in tasks.iter().flat_map(Task::info) {
                     let status = Status::new(info.id.clone(), TaskState::Failed, wall_now());
                     let event = Event::Update(status.because(Reason::ContainerLaunchFailed, &why));
-                    service.frameworks.perform(FrameworkEffect::ToScheduler(link, event));
+                    frameworks.hub.perform(FrameworkEffect::ToScheduler(link, event));
                 }
                 continue;
             }
@@ -99,15 +99,20 @@ async fn prepare(service: &Service, link: Link, call: &mut Call) {
     }
 }
 
-async fn pin(service: &Service, task: &mut Task) -> Result<(), ServiceError> {
-    crate::service::jobs::stage::check_references(service, &task.spec, &Default::default()).await?;
-    manage::pin(service, &mut task.spec).await?;
-    manage::apply_config(service, &mut task.spec).await.map(drop)
+async fn pin(frameworks: &Frameworks, task: &mut Task) -> Result<(), ServiceError> {
+    crate::jobs::stage::check_references(&frameworks.jobs, &task.spec, &Default::default()).await?;
+    manage::pin(&frameworks.images, &mut task.spec).await?;
+    manage::apply_config(&frameworks.images, &mut task.spec).await.map(drop)
 }
 
-pub(super) async fn perform_effects(service: Service, mut store: Store, mut effects: Effects) {
+pub(super) async fn perform_effects(
+    frameworks: Frameworks,
+    mut store: Store,
+    mut effects: Effects,
+) {
     let mut batch = Vec::new();
-    while service.stop.run_until_cancelled(effects.recv_many(&mut batch, BATCH_MAX)).await > Some(0)
+    while frameworks.agent.stop.run_until_cancelled(effects.recv_many(&mut batch, BATCH_MAX)).await
+        > Some(0)
     {
         let stored = batch.extract_if(.., |it| matches!(it, FrameworkEffect::Store(_)));
         let streams: Vec<_> = stored
@@ -119,7 +124,7 @@ pub(super) async fn perform_effects(service: Service, mut store: Store, mut effe
                     jobs.retain(|job: &JobId| core.state().job(job).is_none_or(|it| it.removed));
                     jobs
                 };
-                store.forget(&service.store.look(gone).await.unwrap_or_default());
+                store.forget(&frameworks.agent.store.look(gone).await.unwrap_or_default());
             }
             let write = move || (store.write(streams), store);
             let Ok((written, back)) = tokio::task::spawn_blocking(write).await else { return };
@@ -128,13 +133,13 @@ pub(super) async fn perform_effects(service: Service, mut store: Store, mut effe
                 tracing::warn!(%error, "cannot store status updates; a restart may repeat them");
             }
         }
-        batch.drain(..).for_each(|effect| perform(&service, effect));
+        batch.drain(..).for_each(|effect| perform(&frameworks, effect));
     }
 }
 
 /// A peer that does not read is disconnected. It gets the pending updates again when it returns.
-fn perform(service: &Service, effect: FrameworkEffect) {
-    let hub = &service.frameworks;
+fn perform(frameworks: &Frameworks, effect: FrameworkEffect) {
+    let hub = &frameworks.hub;
     match effect {
         FrameworkEffect::ToScheduler(link, event) => {
             let (mut links, bytes) = (hub.links.lock(), event_bytes(&event));
@@ -157,7 +162,7 @@ fn perform(service: &Service, effect: FrameworkEffect) {
         FrameworkEffect::CloseLink(link) => _ = hub.links.lock().remove(&link),
         FrameworkEffect::CloseExecutor(job) => _ = hub.executors.lock().remove(&job),
         FrameworkEffect::Destroyed(volumes) => {
-            _ = service.tasks.spawn(destroy(service.clone(), volumes))
+            _ = frameworks.agent.tasks.spawn(destroy(frameworks.clone(), volumes))
         }
         FrameworkEffect::Store(_) => {}
     }
@@ -176,16 +181,19 @@ pub(super) fn status_bytes(it: &Status) -> usize {
     it.task.len() + it.payload.iter().chain(&it.message).map(String::len).sum::<usize>()
 }
 
-async fn destroy(service: Service, volumes: ResourceSet) {
+async fn destroy(frameworks: Frameworks, volumes: ResourceSet) {
     for it in volumes.parts().flat_map(|(it, _)| it) {
         let Some(volume) = &it.volume else { continue };
-        let name =
-            format!("{}/{}", it.namespace, volume_name(&service.facts.node, &it.role, volume));
+        let name = format!(
+            "{}/{}",
+            it.namespace,
+            volume_name(&frameworks.agent.facts.node, &it.role, volume)
+        );
         let principal = Principal::admin(format!("role:{}", it.role));
         // The journal may still show the reservation that the framework has just destroyed.
         let query = starling_api::volumes::RemoveVolumeQuery { node: None, force: true };
         // A volume that no task ever used does not exist.
-        if let Err(error) = service.remove_volume(&principal, &name, query).await {
+        if let Err(error) = frameworks.volumes.remove_volume(&principal, &name, query).await {
             tracing::info!(name, why = error.one_line(), "a destroyed volume was not removed");
         }
     }

@@ -9,9 +9,9 @@ use starling_core::Core;
 use starling_core::worker::frameworks::protocol::FrameworkInput;
 use tokio::time::Instant;
 
+use super::Frameworks;
 use super::record::{self, Record, SessionId};
-use crate::service::Service;
-use crate::store::Gone;
+use crate::error::Gone;
 
 const LOOK_EVERY: Duration = Duration::from_millis(100);
 /// The shortest timeout if the framework's gateway failed, which is not the framework's fault.
@@ -36,10 +36,10 @@ struct Seen {
     is_deputy: bool,
 }
 
-pub(super) async fn run(service: Service) {
-    let (mut changes, mut reaper) = (service.store.changes(), Reaper::default());
+pub(super) async fn run(frameworks: Frameworks) {
+    let (mut changes, mut reaper) = (frameworks.agent.store.changes(), Reaper::default());
     let forever = async {
-        while let Ok(deadline) = reaper.look(&service).await {
+        while let Ok(deadline) = reaper.look(&frameworks).await {
             tokio::time::sleep(LOOK_EVERY).await;
             match deadline {
                 Some(at) => _ = tokio::time::timeout_at(at, changes.changed()).await,
@@ -47,7 +47,7 @@ pub(super) async fn run(service: Service) {
             }
         }
     };
-    service.stop.run_until_cancelled(forever).await;
+    frameworks.agent.stop.run_until_cancelled(forever).await;
 }
 
 fn see(core: &Core) -> Seen {
@@ -64,26 +64,27 @@ fn see(core: &Core) -> Seen {
 }
 
 impl Reaper {
-    async fn look(&mut self, service: &Service) -> Result<Option<Instant>, Gone> {
-        let Seen { all, has_majority, is_deputy } = service.store.look(|core, _| see(core)).await?;
+    async fn look(&mut self, frameworks: &Frameworks) -> Result<Option<Instant>, Gone> {
+        let Seen { all, has_majority, is_deputy } =
+            frameworks.agent.store.look(|core, _| see(core)).await?;
         let (mut completed, live): (Vec<_>, Vec<_>) =
             all.into_iter().partition(|it| it.1.state == FrameworkState::Completed);
         let removed: BTreeSet<_> = completed.iter().map(|it| it.0.clone()).collect();
         if removed != self.told {
             let ids = removed.iter().cloned().collect();
-            service.store.framework(FrameworkInput::Removed(ids)).await?;
+            frameworks.agent.store.framework(FrameworkInput::Removed(ids)).await?;
         }
         self.told = removed;
         completed.sort_by_key(|it| std::cmp::Reverse(it.1.session));
         for (id, ..) in completed.iter().skip(COMPLETED_KEPT).filter(|_| is_deputy) {
-            let _tried_again_later = record::update(service, id, Ack::Local, |_| Ok(None)).await;
+            let _tried_again_later = record::update(frameworks, id, Ack::Local, |_| Ok(None)).await;
         }
 
         let (now, before, mut deadline) =
             (Instant::now(), std::mem::take(&mut self.since), None::<Instant>);
         for (id, it, is_gateway_gone) in live {
-            let is_own = it.session.gateway == service.facts.node;
-            let is_served = is_own && service.frameworks.gateways.lock().contains_key(&id);
+            let is_own = it.session.gateway == frameworks.agent.facts.node;
+            let is_served = is_own && frameworks.hub.gateways.lock().contains_key(&id);
             let is_connected = it.state == FrameworkState::Connected;
             if is_served || !has_majority || !(is_own || is_gateway_gone && is_deputy) {
                 continue;
@@ -92,7 +93,8 @@ impl Reaper {
             let since = before.get(&(id.clone(), it.session)).copied().unwrap_or(now);
             match since.checked_add(least.max(Duration::from_millis(it.failover_timeout_ms))) {
                 Some(due) if due <= now => {
-                    record::end_session(service, &id, it.session, FrameworkState::Completed).await
+                    record::end_session(frameworks, &id, it.session, FrameworkState::Completed)
+                        .await
                 }
                 due => deadline = deadline.into_iter().chain(due).min(),
             }

@@ -9,9 +9,9 @@ use starling_api::access::Role;
 use starling_api::frameworks::FrameworkState;
 use starling_core::Core;
 
+use super::Frameworks;
+use crate::error::ServiceError;
 use crate::objects::values;
-use crate::service::Service;
-use crate::service::error::ServiceError;
 
 /// One subscription. The greatest is the framework's current one.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -59,19 +59,21 @@ pub(super) fn has_conflict(state: &State, id: &str) -> bool {
 
 /// Stores what `next` makes of the current record.
 pub(super) async fn update(
-    service: &Service,
+    frameworks: &Frameworks,
     id: &str,
     ack: Ack,
     next: impl Fn(Option<Record>) -> Result<Option<Record>, ServiceError> + Clone + Send + 'static,
 ) -> Result<starling_api::types::Accepted, ServiceError> {
     let own = id.to_owned();
-    values::update(service, object(id), ack, move |core: &Core| next(find(core.state(), &own)))
-        .await
+    values::update(&frameworks.agent, object(id), ack, move |core: &Core| {
+        next(find(core.state(), &own))
+    })
+    .await
 }
 
 /// Moves the framework to `state`, unless it has subscribed again since `session`.
 pub(super) async fn end_session(
-    service: &Service,
+    frameworks: &Frameworks,
     id: &str,
     session: SessionId,
     state: FrameworkState,
@@ -80,7 +82,7 @@ pub(super) async fn end_session(
         let is_it = |it: &Record| it.session == session && it.state != FrameworkState::Completed;
         Ok(record.map(|it| if is_it(&it) { Record { state, ..it } } else { it }))
     };
-    if let Err(error) = update(service, id, Ack::Local, next).await {
+    if let Err(error) = update(frameworks, id, Ack::Local, next).await {
         tracing::debug!(id, ?error, "cannot record the end of a subscription");
     }
 }

@@ -17,15 +17,14 @@ use self::tasks::Tasks;
 use super::link::{Heard, Link};
 use super::record::{self, Record};
 use super::subscriptions::{self, Gateway};
-use super::{node, queue, views};
-
-use crate::service::{Principal, Service};
+use super::{Frameworks, node, queue, views};
+use crate::access::Principal;
 
 /// How often members, the framework's record and broken links are looked at.
 const LOOK_EVERY: Duration = Duration::from_millis(200);
 
 pub(super) struct Session {
-    service: Service,
+    frameworks: Frameworks,
     gateway: Arc<Gateway>,
     record: Record,
     events: queue::Sender<SchedulerEvent>,
@@ -49,7 +48,7 @@ type Step = Result<(), End>;
 
 impl Session {
     pub(super) async fn run(
-        service: Service,
+        frameworks: Frameworks,
         gateway: Arc<Gateway>,
         record: Record,
         (mut calls, events): (
@@ -61,7 +60,7 @@ impl Session {
         let suppressed = gateway.framework.info.suppressed.clone();
         let (agents, links, tasks) = Default::default();
         let mut it =
-            Self { service, gateway, record, events, heard, agents, links, suppressed, tasks };
+            Self { frameworks, gateway, record, events, heard, agents, links, suppressed, tasks };
         let mut ticks = tokio::time::interval(LOOK_EVERY);
         ticks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
         let mut step = it.look().await;
@@ -72,7 +71,7 @@ impl Session {
             // Calls come before the end of the stream: a scheduler may leave right after TEARDOWN.
             step = tokio::select! {
                 biased;
-                () = it.service.stop.cancelled() => Err(End::Told(None)),
+                () = it.frameworks.agent.stop.cancelled() => Err(End::Told(None)),
                 _ = ticks.tick() => it.look().await,
                 Some(((principal, call), bytes)) = calls.next_sized() => it.call(&principal, call, bytes).await,
                 () = it.events.closed() => Err(End::Disconnected),
@@ -92,18 +91,19 @@ impl Session {
                 last.into_iter().for_each(|it| _ = self.events.try_send(it, 0))
             }
             Some(End::TornDown) => {
-                record::end_session(&self.service, id, session, FrameworkState::Completed).await
+                record::end_session(&self.frameworks, id, session, FrameworkState::Completed).await
             }
             _ => {
                 self.unregister();
-                record::end_session(&self.service, id, session, FrameworkState::Disconnected).await;
+                record::end_session(&self.frameworks, id, session, FrameworkState::Disconnected)
+                    .await;
             }
         }
         self.unregister();
     }
 
     fn unregister(&self) {
-        self.service.frameworks.gateways.lock().retain(|_, it| !Arc::ptr_eq(it, &self.gateway));
+        self.frameworks.hub.gateways.lock().retain(|_, it| !Arc::ptr_eq(it, &self.gateway));
     }
 
     fn emit(&self, event: SchedulerEvent, bytes: usize) -> Step {
@@ -120,11 +120,11 @@ impl Session {
             )
         };
         let (stored, has_conflict, agents) =
-            self.service.store.look(look).await.map_err(|_gone| End::Told(None))?;
+            self.frameworks.agent.store.look(look).await.map_err(|_gone| End::Told(None))?;
         let id = &self.gateway.framework.id;
         let is_current = self
-            .service
             .frameworks
+            .hub
             .gateways
             .lock()
             .get(id)
@@ -137,7 +137,7 @@ impl Session {
                 return Err(End::Told(Some(SchedulerEvent::FailedOver.into())));
             }
             Some(it) if it == self.record && !has_conflict => {}
-            _ => _ = subscriptions::store(&self.service, id, self.record.clone()).await,
+            _ => _ = subscriptions::store(&self.frameworks, id, self.record.clone()).await,
         }
 
         let before = std::mem::replace(
@@ -161,7 +161,7 @@ impl Session {
                     suppressed: self.suppressed.clone(),
                     uses_gpus: framework.info.has("GPU_RESOURCES"),
                 };
-                Link::open(&self.service, agent, subscriber, self.heard.clone())
+                Link::open(&self.frameworks, agent, subscriber, self.heard.clone())
             });
         }
         self.tasks.forget_old();
@@ -225,7 +225,11 @@ impl Session {
         let (node, call) = match call {
             SchedulerCall::Nothing => return Ok(()),
             SchedulerCall::Teardown => {
-                self.service.audit(principal, "remove_framework", &self.gateway.framework.id);
+                self.frameworks.agent.audit(
+                    principal,
+                    "remove_framework",
+                    &self.gateway.framework.id,
+                );
                 return Err(End::TornDown);
             }
             SchedulerCall::Reconcile(tasks) => return self.reconcile(tasks).await,

@@ -5,7 +5,6 @@ use std::sync::Arc;
 
 use gossip_core::id::NodeId;
 use starling_api::Ack;
-use starling_api::access::Role;
 use starling_api::frameworks::{
     FrameworkInfo, FrameworkState, OfferView, SchedulerCall, SchedulerEvent, Subscribed,
 };
@@ -14,10 +13,10 @@ use starling_core::Core;
 
 use super::record::{self, Record, SessionId};
 use super::session::Session;
-use super::{Shared, queue};
-use crate::event_loop::handle::wall_now;
-use crate::service::error::{ErrorKind, ServiceError};
-use crate::service::{Principal, Service};
+use super::{Frameworks, Shared, queue};
+use crate::access::Principal;
+use crate::error::{ErrorKind, ServiceError};
+use crate::host::clock::wall_now;
 
 /// The most frameworks that are not removed.
 const FRAMEWORKS_MAX: usize = 1024;
@@ -57,16 +56,15 @@ impl Gateway {
     }
 }
 
-impl Service {
+impl Frameworks {
     /// Replaces the framework's earlier subscription, at whichever peer that is.
-    pub async fn subscribe(
+    pub(crate) async fn subscribe(
         &self,
         principal: &Principal,
         info: FrameworkInfo,
     ) -> Result<Subscription, ServiceError> {
-        principal.authorize(Role::Deployer, "subscribe")?;
         let id = info.id.clone().unwrap_or_else(|| {
-            format!("{}-{:016x}", self.facts.cluster.short(), rand::random::<u64>())
+            format!("{}-{:016x}", self.agent.facts.cluster.short(), rand::random::<u64>())
         });
         let own = id.clone();
         let look = move |core: &Core, _| {
@@ -76,7 +74,7 @@ impl Service {
                 .count();
             (record::find(core.state(), &own), live)
         };
-        let (known, live) = self.store.look(look).await?;
+        let (known, live) = self.agent.store.look(look).await?;
         if known.is_none() && live >= FRAMEWORKS_MAX {
             let complaint = Complaint::new(
                 "too_many_frameworks",
@@ -100,7 +98,7 @@ impl Service {
             access: principal.role,
             roles: info.roles.clone(),
             failover_timeout_ms: info.failover_timeout_ms,
-            session: SessionId { number, gateway: self.facts.node },
+            session: SessionId { number, gateway: self.agent.facts.node },
             state: FrameworkState::Connected,
         };
         let ((calls, waiting), (sender, events)) = (queue::channel(), queue::channel());
@@ -116,36 +114,39 @@ impl Service {
             return Ok(Subscription { gateway, is_removed: true, events });
         }
         store(self, &id, record.clone()).await?;
-        self.frameworks.gateways.lock().insert(id.clone(), gateway.clone());
-        self.audit(principal, "subscribe_framework", &id);
-        self.tasks.spawn(Session::run(self.clone(), gateway.clone(), record, (waiting, sender)));
+        self.hub.gateways.lock().insert(id.clone(), gateway.clone());
+        self.agent.audit(principal, "subscribe_framework", &id);
+        self.agent.tasks.spawn(Session::run(
+            self.clone(),
+            gateway.clone(),
+            record,
+            (waiting, sender),
+        ));
         Ok(Subscription { gateway, is_removed: false, events })
     }
 
-    pub async fn gateway(
+    pub(crate) async fn gateway(
         &self,
         principal: &Principal,
         id: &str,
     ) -> Result<Result<Arc<Gateway>, NotSubscribed>, ServiceError> {
-        principal.authorize(Role::Deployer, "call_as_framework")?;
-        let here = self.frameworks.gateways.lock().get(id).cloned();
+        let here = self.hub.gateways.lock().get(id).cloned();
         if let Some(gateway) = here {
             return principal.check_namespace(&gateway.framework.namespace).map(|()| Ok(gateway));
         }
         let id = id.to_owned();
-        let known = self.store.look(move |core, _| record::find(core.state(), &id)).await?;
+        let known = self.agent.store.look(move |core, _| record::find(core.state(), &id)).await?;
         let is_known = known.is_some_and(|it| it.state != FrameworkState::Completed);
         Ok(Err(if is_known { NotSubscribed::Disconnected } else { NotSubscribed::Unknown }))
     }
 
     /// Stops the framework's tasks. It cannot subscribe with this id again.
-    pub async fn remove_framework(
+    pub(crate) async fn remove_framework(
         &self,
         principal: &Principal,
         id: &str,
         ack: Ack,
     ) -> Result<Accepted, ServiceError> {
-        principal.authorize_cluster(Role::Admin, "remove_framework")?;
         let complete = |known: Option<Record>| match known {
             Some(it) => Ok(Some(Record { state: FrameworkState::Completed, ..it })),
             None => {
@@ -158,17 +159,21 @@ impl Service {
             }
         };
         let accepted = record::update(self, id, ack, complete).await?;
-        self.audit(principal, "remove_framework", id);
+        self.agent.audit(principal, "remove_framework", id);
         Ok(accepted)
     }
 }
 
 /// Writes the record unless the framework was removed or has subscribed again.
-pub(super) async fn store(service: &Service, id: &str, record: Record) -> Result<(), ServiceError> {
+pub(super) async fn store(
+    frameworks: &Frameworks,
+    id: &str,
+    record: Record,
+) -> Result<(), ServiceError> {
     let next = move |known: Option<Record>| {
         let stays =
             |it: &Record| it.state == FrameworkState::Completed || it.session > record.session;
         Ok(known.filter(stays).or_else(|| Some(record.clone())))
     };
-    record::update(service, id, Ack::Local, next).await.map(drop)
+    record::update(frameworks, id, Ack::Local, next).await.map(drop)
 }

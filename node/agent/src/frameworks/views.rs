@@ -1,7 +1,6 @@
 //! Lists frameworks, their tasks and offers, and the nodes as agents; sets the roles' weights.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::net::{IpAddr, Ipv4Addr};
 
 use axum::Json;
 use axum::extract::State;
@@ -13,7 +12,6 @@ use gossip_core::pool;
 use gossip_core::resource_set::Quantity;
 use gossip_core::spec::FrameworkTaskKind;
 use starling_api::Ack;
-use starling_api::access::Role;
 use starling_api::frameworks::{
     AgentInfo, FrameworkState, FrameworkTaskView, FrameworkView, OfferView, Status, TaskState,
     Weight, job_name, mesos,
@@ -25,25 +23,18 @@ use starling_core::view::Listing;
 use starling_core::worker::frameworks::fairness::{Shares, WHOLE, weight_object};
 use starling_core::worker::frameworks::slot;
 
-use super::record;
-use crate::event_loop::handle::wall_now;
+use super::{Frameworks, record};
+use crate::access::Principal;
+use crate::error::ServiceError;
+use crate::host::clock::wall_now;
 use crate::objects::values;
 use crate::peer;
-use crate::service::error::ServiceError;
-use crate::service::{Principal, Service};
+use crate::store::node_ip;
 
 /// Stands in for the port of a node that has no Mesos listener.
 const AGENT_PORT: u16 = 5051;
 const OFFERS_BYTES_MAX: usize = 16 << 20;
 const WEIGHTS: std::ops::RangeInclusive<f64> = 0.001..=1000.0;
-
-/// The address of its Mesos listener if that has one, or else the best that members reach it at.
-pub(crate) fn node_ip(card: &NodeCard) -> IpAddr {
-    let listener = card.listeners.get("mesos").map(|it| it.ip()).filter(|it| !it.is_unspecified());
-    let known = card.addresses.iter().filter_map(|it| it.split('/').nth(2)?.parse::<IpAddr>().ok());
-    let all = listener.into_iter().chain(known).min_by_key(|it| (it.is_loopback(), it.is_ipv6()));
-    all.unwrap_or(Ipv4Addr::LOCALHOST.into())
-}
 
 /// Older agents make no offers.
 pub(super) fn agents(core: &Core) -> Vec<AgentInfo> {
@@ -116,9 +107,9 @@ pub(super) fn running_tasks(core: &Core, framework: &str) -> Vec<FrameworkTaskVi
 
 /// `GET /v1/local/frameworks/offers`: the open offers of the frameworks that are subscribed here.
 pub(super) async fn local_offers(
-    State(service): State<Service>,
+    State(frameworks): State<Frameworks>,
 ) -> Json<BTreeMap<String, Vec<OfferView>>> {
-    let gateways = service.frameworks.gateways.lock();
+    let gateways = frameworks.hub.gateways.lock();
     Json(
         gateways
             .iter()
@@ -127,12 +118,11 @@ pub(super) async fn local_offers(
     )
 }
 
-impl Service {
-    pub async fn list_frameworks(
+impl Frameworks {
+    pub(crate) async fn list_frameworks(
         &self,
         principal: &Principal,
     ) -> Result<Listing<FrameworkView>, ServiceError> {
-        principal.authorize(Role::Viewer, "list_frameworks")?;
         let caller = principal.clone();
         let look = move |core: &Core, now: Now| {
             let state = core.state();
@@ -177,15 +167,18 @@ impl Service {
             });
             (Listing { items, as_of: wall_now(), view: core.freshness(now.moment) }, gateways)
         };
-        let (mut listing, gateways) = self.store.look(look).await?;
+        let (mut listing, gateways) = self.agent.store.look(look).await?;
         let ask = |node| async move {
-            match node == self.facts.node {
+            match node == self.agent.facts.node {
                 true => Some(local_offers(State(self.clone())).await.0),
-                false => {
-                    peer::document(self, node, "/v1/local/frameworks/offers", OFFERS_BYTES_MAX)
-                        .await
-                        .ok()
-                }
+                false => peer::document(
+                    &self.agent,
+                    node,
+                    "/v1/local/frameworks/offers",
+                    OFFERS_BYTES_MAX,
+                )
+                .await
+                .ok(),
             }
         };
         let mut offers: BTreeMap<_, _> = futures::future::join_all(gateways.into_iter().map(ask))
@@ -208,11 +201,10 @@ impl Service {
     }
 
     /// The running and ended tasks and executors of all frameworks, oldest first.
-    pub async fn list_framework_tasks(
+    pub(crate) async fn list_framework_tasks(
         &self,
         principal: &Principal,
     ) -> Result<Vec<FrameworkTaskView>, ServiceError> {
-        principal.authorize(Role::Viewer, "list_framework_tasks")?;
         let caller = principal.clone();
         let look = move |core: &Core, _| {
             let sees = |job: &JobId| {
@@ -227,19 +219,14 @@ impl Service {
             all.sort_by_key(|it| it.status.at);
             all
         };
-        Ok(self.store.look(look).await?)
+        Ok(self.agent.store.look(look).await?)
     }
 
-    pub async fn list_agents(&self, principal: &Principal) -> Result<Vec<AgentInfo>, ServiceError> {
-        principal.authorize(Role::Viewer, "list_agents")?;
-        Ok(self.store.look(|core, _| agents(core)).await?)
+    pub(crate) async fn list_agents(&self) -> Result<Vec<AgentInfo>, ServiceError> {
+        Ok(self.agent.store.look(|core, _| agents(core)).await?)
     }
 
-    pub async fn list_weights(
-        &self,
-        principal: &Principal,
-    ) -> Result<Listing<Weight>, ServiceError> {
-        principal.authorize(Role::Viewer, "list_weights")?;
+    pub(crate) async fn list_weights(&self) -> Result<Listing<Weight>, ServiceError> {
         let look = |core: &Core, now: Now| {
             let all = core.state().values::<u64>(Kind::Role);
             let items = all.map(|(it, weight)| Weight {
@@ -248,16 +235,15 @@ impl Service {
             });
             Listing { items: items.collect(), as_of: wall_now(), view: core.freshness(now.moment) }
         };
-        Ok(self.store.look(look).await?)
+        Ok(self.agent.store.look(look).await?)
     }
 
-    pub async fn set_weight(
+    pub(crate) async fn set_weight(
         &self,
         principal: &Principal,
         it: Weight,
         ack: Ack,
     ) -> Result<Accepted, ServiceError> {
-        principal.authorize_cluster(Role::Admin, "set_weight")?;
         let invalid = |why: String| {
             ServiceError::invalid(Complaint::new("bad_weight", "invalid weight").because(why))
         };
@@ -270,8 +256,8 @@ impl Service {
             )));
         }
         let weight = Some((it.weight * WHOLE as f64).round() as u64).filter(|it| *it != WHOLE);
-        let accepted = values::put(self, weight_object(&it.role), ack, weight).await?;
-        self.audit(principal, "set_weight", &it.role);
+        let accepted = values::put(&self.agent, weight_object(&it.role), ack, weight).await?;
+        self.agent.audit(principal, "set_weight", &it.role);
         Ok(accepted)
     }
 }

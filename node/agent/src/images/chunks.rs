@@ -22,11 +22,11 @@ use runtime::image::chunks::{HEAD, KeptList, SpoolView, entry};
 use serde::{Deserialize, Serialize};
 use starling_api::types::Complaint;
 
+use super::ImageManager;
 use super::download::Shares;
+use crate::error::{ErrorKind, ServiceError};
 use crate::peer::http::{Member, Path, Query};
 use crate::peer::write_timeout::{Impatience, Impatient};
-use crate::service::Service;
-use crate::service::error::{ErrorKind, ServiceError};
 
 /// Says how long a layer is, beside its list.
 pub(crate) const LAYER_BYTES: HeaderName = HeaderName::from_static("x-layer-bytes");
@@ -62,7 +62,7 @@ struct Seen {
 }
 
 /// What members may ask.
-pub(crate) fn local_routes() -> Router<Service> {
+pub(crate) fn local_routes() -> Router<ImageManager> {
     Router::new()
         .route("/v1/local/layers/{diff_id}/chunks", get(chunks))
         .route("/v1/local/layers/{diff_id}/news", get(news))
@@ -79,36 +79,36 @@ pub(crate) fn bad(what: &str) -> ServiceError {
 
 /// Which layer is meant. A member that asks is one that fetches it.
 pub(crate) fn layer(
-    service: &Service,
+    manager: &ImageManager,
     text: &str,
     member: Option<Extension<Member>>,
 ) -> Result<Digest, ServiceError> {
     let layer = text.parse().map_err(|_bad| bad("invalid layer digest"))?;
     if let Some(Extension(Member(node))) = member {
-        service.shares.asks(&layer, node);
+        manager.shares.asks(&layer, node);
     }
     Ok(layer)
 }
 
 /// `GET /v1/local/layers/{diff_id}/chunks`: the list from a chunk on, as it is made.
 async fn chunks(
-    State(service): State<Service>,
+    State(manager): State<ImageManager>,
     Extension(impatience): Extension<Impatience>,
     Path(diff_id): Path<String>,
     Query(FromChunk { from }): Query<FromChunk>,
     member: Option<Extension<Member>>,
 ) -> Result<Response, ServiceError> {
-    let diff_id = layer(&service, &diff_id, member)?;
-    let bytes = service.runtime.images().layer_bytes(&diff_id).ok_or_else(missing)?;
-    let (list, making) = service.shares.lists().get(&diff_id, bytes);
+    let diff_id = layer(&manager, &diff_id, member)?;
+    let bytes = manager.agent.runtime.images().layer_bytes(&diff_id).ok_or_else(missing)?;
+    let (list, making) = manager.shares.lists().get(&diff_id, bytes);
     if let Some(making) = making {
-        let images = service.runtime.images().clone();
-        service.tasks.spawn_blocking(move || images.list_chunks(&diff_id, making));
+        let images = manager.agent.runtime.images().clone();
+        manager.agent.tasks.spawn_blocking(move || images.list_chunks(&diff_id, making));
     }
     let listing = Listing {
         list,
         at: from,
-        shares: service.shares.clone(),
+        shares: manager.shares.clone(),
         is_last: false,
         _impatient: impatience.begin(),
     };
@@ -153,28 +153,28 @@ async fn listed(mut listing: Listing) -> io::Result<Option<(Bytes, Listing)>> {
 /// `GET /v1/local/layers/{diff_id}/news`: what is here of a layer, as soon as it is another
 /// than the asker has seen.
 async fn news(
-    State(service): State<Service>,
+    State(manager): State<ImageManager>,
     Path(diff_id): Path<String>,
     Query(Seen { seen }): Query<Seen>,
     member: Option<Extension<Member>>,
 ) -> Result<Json<LayerNews>, ServiceError> {
     let own = member.as_ref().map(|Extension(Member(node))| *node);
-    let diff_id = layer(&service, &diff_id, member)?;
+    let diff_id = layer(&manager, &diff_id, member)?;
     let until = tokio::time::Instant::now() + NEWS_WITHIN;
     loop {
-        let mut askers = service.shares.askers_changes();
-        let coming = service.shares.coming(&diff_id);
+        let mut askers = manager.shares.askers_changes();
+        let coming = manager.shares.coming(&diff_id);
         let mut came = coming.as_ref().map(SpoolView::changes);
-        let mut told = told(&service, &diff_id, coming.as_ref())?;
+        let mut told = told(&manager, &diff_id, coming.as_ref())?;
         let is_news = told.version != seen;
-        if is_news || tokio::time::Instant::now() >= until || service.stop.is_cancelled() {
+        if is_news || tokio::time::Instant::now() >= until || manager.agent.stop.is_cancelled() {
             told.fetchers.retain(|node| Some(*node) != own);
             return Ok(Json(told));
         }
         tokio::select! {
             _ = askers.changed() => {}
             () = changed(&mut came) => {}
-            () = service.stop.cancelled() => {}
+            () = manager.agent.stop.cancelled() => {}
             () = tokio::time::sleep_until(until) => {}
         }
     }
@@ -192,12 +192,12 @@ async fn changed(came: &mut Option<tokio::sync::watch::Receiver<u64>>) {
 }
 
 fn told(
-    service: &Service,
+    manager: &ImageManager,
     diff_id: &Digest,
     coming: Option<&SpoolView>,
 ) -> Result<LayerNews, ServiceError> {
-    let fetchers: Vec<NodeId> = service.shares.askers(diff_id).into_iter().collect();
-    let whole = service.runtime.images().has_layer(diff_id);
+    let fetchers: Vec<NodeId> = manager.shares.askers(diff_id).into_iter().collect();
+    let whole = manager.agent.runtime.images().has_layer(diff_id);
     let ranges = match coming {
         _ if whole => Vec::new(),
         Some(view) => view.ranges().encode(),

@@ -8,10 +8,10 @@ use runtime::image::{Digest, LayerInfo, SourceDocuments};
 use serde::Deserialize;
 use starling_api::image_types::Documents;
 
+use super::ImageManager;
 use super::fetch::{Holder, Tried};
 use super::layer::Stuck;
 use crate::peer;
-use crate::service::Service;
 
 /// The largest answer with an image's documents: both at their largest, in base64.
 pub(crate) const DOCUMENTS_BYTES_MAX: usize = 24 << 20;
@@ -28,7 +28,7 @@ pub(super) struct Verified {
 
 /// The documents, from the first member whose answer is true.
 pub(super) async fn documents(
-    service: &Service,
+    manager: &ImageManager,
     id: &Digest,
     holders: &[Holder],
     tried: &mut Tried,
@@ -36,7 +36,8 @@ pub(super) async fn documents(
     let path = format!("/v1/local/images/{id}");
     for holder in holders {
         let answer =
-            peer::document::<Documents>(service, holder.node, &path, DOCUMENTS_BYTES_MAX).await;
+            peer::document::<Documents>(&manager.agent, holder.node, &path, DOCUMENTS_BYTES_MAX)
+                .await;
         match answer {
             Ok(documents) => match verified(&documents, id) {
                 Some((config, manifest)) => {

@@ -35,8 +35,7 @@ use runtime::image::{Digest, ImageError, Staged};
 use runtime::unpack::Bounds;
 
 use self::blame::{Verdict, WRONG_CHUNK};
-use super::Meter;
-use crate::service::Service;
+use super::{ImageManager, Meter};
 
 pub(crate) use self::credit::Credit;
 pub(crate) use self::shares::Shares;
@@ -93,7 +92,7 @@ impl Rest {
 /// What is to be brought.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Order<'a> {
-    pub(crate) service: &'a Service,
+    pub(crate) manager: &'a ImageManager,
     pub(crate) layer: Digest,
     /// Members that have it whole.
     pub(crate) holders: &'a [NodeId],
@@ -150,23 +149,23 @@ pub(crate) async fn bring(order: Order<'_>, notes: Notes<'_>) -> Result<Brought,
 
 /// Begins a fetch, or gives what another one staged meanwhile.
 async fn begin(order: Order<'_>) -> Result<Result<run::Run, Staged>, Fault> {
-    let service = order.service;
-    let spools = spools(service).await?;
+    let manager = order.manager;
+    let spools = spools(manager).await?;
     let begun = spools.begun(&order.layer);
     let (bytes, listing) = match begun {
         Some(bytes) => (bytes, None),
         None => {
-            let listing = list::open(service, &order.layer, order.holders, 0).await?;
+            let listing = list::open(manager, &order.layer, order.holders, 0).await?;
             (listing.bytes, Some(listing))
         }
     };
     loop {
         let (spools, layer) = (spools.clone(), order.layer);
-        let begun = blocking(service, move || spools.begin(&layer, bytes)).await?;
+        let begun = blocking(manager, move || spools.begin(&layer, bytes)).await?;
         match begun {
             Ok(spool) => return Ok(Ok(run::Run::new(order, spool, listing))),
             Err(SpoolError::InUse(_)) => {
-                if let Some(staged) = staged_by_another(service, layer).await? {
+                if let Some(staged) = staged_by_another(manager, layer).await? {
                     return Ok(Err(staged));
                 }
                 tokio::time::sleep(IN_USE_PAUSE).await;
@@ -177,15 +176,15 @@ async fn begin(order: Order<'_>) -> Result<Result<run::Run, Staged>, Fault> {
 }
 
 /// The layer, if another fetch staged it or does now.
-async fn staged_by_another(service: &Service, layer: Digest) -> Result<Option<Staged>, Fault> {
+async fn staged_by_another(manager: &ImageManager, layer: Digest) -> Result<Option<Staged>, Fault> {
     struct Nothing;
     impl Read for Nothing {
         fn read(&mut self, _: &mut [u8]) -> io::Result<usize> {
             Err(io::ErrorKind::WouldBlock.into())
         }
     }
-    let images = service.runtime.images().clone();
-    let staged = blocking(service, move || {
+    let images = manager.agent.runtime.images().clone();
+    let staged = blocking(manager, move || {
         images.stage(&mut Nothing, &layer.short(), Some(&layer), &Bounds::default(), &|_| true)
     });
     match staged.await? {
@@ -196,19 +195,19 @@ async fn staged_by_another(service: &Service, layer: Digest) -> Result<Option<St
 }
 
 /// The spools of this node's store.
-async fn spools(service: &Service) -> Result<Spools, Fault> {
+async fn spools(manager: &ImageManager) -> Result<Spools, Fault> {
     let open = || async {
-        let images = service.runtime.images().clone();
-        blocking(service, move || images.spools()).await?.map_err(|error| Fault::Here(error.into()))
+        let images = manager.agent.runtime.images().clone();
+        blocking(manager, move || images.spools()).await?.map_err(|error| Fault::Here(error.into()))
     };
-    service.shares.spools().get_or_try_init(open).await.cloned()
+    manager.shares.spools().get_or_try_init(open).await.cloned()
 }
 
 async fn blocking<T: Send + 'static>(
-    service: &Service,
+    manager: &ImageManager,
     work: impl FnOnce() -> T + Send + 'static,
 ) -> Result<T, Fault> {
-    service.tasks.spawn_blocking(work).await.map_err(|died| {
+    manager.agent.tasks.spawn_blocking(work).await.map_err(|died| {
         let source = io::Error::other(died);
         Fault::Here(ImageError::Read { what: "a layer's spool".to_owned(), source })
     })

@@ -10,15 +10,14 @@ use futures::{StreamExt as _, stream};
 use gossip_core::id::NodeId;
 use runtime::image::{Digest, ImageConfig, ImageError, Origin, PinnedImage, Reference};
 use starling_api::image_types::HeldImages;
+use starling_api::text::chain;
 
 use super::documents::{Verified, documents};
 use super::download::{Brought, Rest, kin};
 use super::layer::{self, Stuck, Way};
 use super::meter::Meter;
-use super::{Missing, Wanted, change_store, sources};
-use crate::event_loop::chain;
+use super::{ImageManager, Missing, Wanted, change_store, sources};
 use crate::peer::{self, PeerError};
-use crate::service::Service;
 
 /// How often the members are asked where one of those who are silent may have it: whoever
 /// only started again is back by then.
@@ -75,8 +74,8 @@ impl Tried {
 }
 
 /// Brings an image here, or says what was tried.
-pub(super) async fn fetch(service: &Service, wanted: &Wanted) -> Result<(), Missing> {
-    let meter = service.supply.meters().begin(Some(wanted.id), &wanted.name);
+pub(super) async fn fetch(manager: &ImageManager, wanted: &Wanted) -> Result<(), Missing> {
+    let meter = manager.supply.meters().begin(Some(wanted.id), &wanted.name);
     let mut tried = Tried::default();
     let mut pause = ROUND_PAUSE;
     // What came in one round need not come in the next.
@@ -84,11 +83,11 @@ pub(super) async fn fetch(service: &Service, wanted: &Wanted) -> Result<(), Miss
     let mut liars: Vec<Holder> = Vec::new();
     let mut unsure = Unsure::Nobody;
     for round in 1..=ROUNDS_MAX {
-        let mut found = holders(service, &wanted.id, &mut tried).await?;
+        let mut found = holders(manager, &wanted.id, &mut tried).await?;
         found.holders.retain(|holder| !liars.contains(holder));
         // Who lied lately is asked where the others came to nothing.
         if round == 1 {
-            found.holders = service.supply.trusted(found.holders, |holder| holder.node);
+            found.holders = manager.supply.trusted(found.holders, |holder| holder.node);
         }
         unsure = found.unsure;
         let before = found.holders.clone();
@@ -97,10 +96,10 @@ pub(super) async fn fetch(service: &Service, wanted: &Wanted) -> Result<(), Miss
             (true, Unsure::Silent) => ROUNDS_SILENT,
             (false, _) | (_, Unsure::Unreached) => ROUNDS_MAX,
         };
-        let mut order = Order { service, wanted, meter: &meter, tried: &mut tried };
+        let mut order = Order { manager, wanted, meter: &meter, tried: &mut tried };
         let got = order.ask_members(&mut found.holders, &mut brought).await;
         for liar in before.into_iter().filter(|holder| !found.holders.contains(holder)) {
-            service.supply.distrust(liar.node);
+            manager.supply.distrust(liar.node);
             liars.push(liar);
         }
         match got {
@@ -113,7 +112,7 @@ pub(super) async fn fetch(service: &Service, wanted: &Wanted) -> Result<(), Miss
         tokio::time::sleep(pause).await;
         pause = (pause * 2).min(ROUND_PAUSE_MAX);
     }
-    let got = from_registry(service, wanted, &meter, tried).await;
+    let got = from_registry(manager, wanted, &meter, tried).await;
     got.map_err(|missing| {
         let for_now = !missing.is_full && unsure != Unsure::Nobody;
         Missing { for_now, ..missing }
@@ -136,8 +135,8 @@ enum Unsure {
     Unreached,
 }
 
-async fn holders(service: &Service, id: &Digest, tried: &mut Tried) -> Result<Found, Missing> {
-    let nodes = service.store.look(|core, now| core.node_views(now.moment)).await;
+async fn holders(manager: &ImageManager, id: &Digest, tried: &mut Tried) -> Result<Found, Missing> {
+    let nodes = manager.agent.store.look(|core, now| core.node_views(now.moment)).await;
     let nodes = nodes.map_err(|gone| Missing {
         why: vec![gone.to_string()],
         for_now: true,
@@ -148,7 +147,8 @@ async fn holders(service: &Service, id: &Digest, tried: &mut Tried) -> Result<Fo
     let (ready, silent): (Vec<_>, Vec<_>) =
         nodes.into_iter().filter(|node| !node.me).partition(|node| node.state == "ready");
     let asked = ready.into_iter().map(|node| async move {
-        let answer = peer::document::<HeldImages>(service, node.id, path, LIST_BYTES_MAX).await;
+        let answer =
+            peer::document::<HeldImages>(&manager.agent, node.id, path, LIST_BYTES_MAX).await;
         (Holder { node: node.id, name: node.name }, answer)
     });
     let unsure = if silent.is_empty() { Unsure::Nobody } else { Unsure::Silent };
@@ -179,7 +179,7 @@ async fn holders(service: &Service, id: &Digest, tried: &mut Tried) -> Result<Fo
 
 /// One round of asking members.
 struct Order<'a> {
-    service: &'a Service,
+    manager: &'a ImageManager,
     wanted: &'a Wanted,
     meter: &'a Meter,
     tried: &'a mut Tried,
@@ -191,9 +191,9 @@ impl Order<'_> {
         holders: &mut Vec<Holder>,
         brought: &mut Vec<Brought>,
     ) -> Result<(), Stuck> {
-        let Self { service, wanted, .. } = *self;
-        let documents = documents(service, &wanted.id, holders, self.tried).await?;
-        let images = service.runtime.images().clone();
+        let Self { manager, wanted, .. } = *self;
+        let documents = documents(manager, &wanted.id, holders, self.tried).await?;
+        let images = manager.agent.runtime.images().clone();
         let mut lacked: Vec<Digest> = Vec::new();
         for diff_id in ImageConfig::parse(&documents.config)?.layers {
             let is_brought = brought.iter().any(|layer| layer.staged.diff_id() == diff_id);
@@ -210,7 +210,7 @@ impl Order<'_> {
         let (staged, rests): (Vec<_>, Vec<_>) =
             std::mem::take(brought).into_iter().map(|layer| (layer.staged, layer.rest)).unzip();
         let Verified { config, manifest, sources, .. } = documents;
-        change_store(service, move |images| {
+        change_store(manager, move |images| {
             let names = name.filter(|name| is_free(images.named(name), &id));
             let names: Vec<Reference> = names.into_iter().collect();
             let manifest = manifest.as_deref();
@@ -233,10 +233,10 @@ impl Order<'_> {
         holders: &mut Vec<Holder>,
         brought: &mut Vec<Brought>,
     ) -> Result<(), Stuck> {
-        let service = self.service;
-        let kin = kin(service.runtime.images(), self.wanted.reference().as_ref());
+        let manager = self.manager;
+        let kin = kin(manager.agent.runtime.images(), self.wanted.reference().as_ref());
         let honest = Mutex::new(std::mem::take(holders));
-        let way = Way { service, kin: &kin, meter: self.meter };
+        let way = Way { manager, kin: &kin, meter: self.meter };
         let each = lacked.iter().copied().enumerate().map(|(at, diff_id)| {
             let honest = &honest;
             async move {
@@ -276,7 +276,7 @@ fn is_free(named: Option<runtime::image::ImageInfo>, id: &Digest) -> bool {
 
 /// The last resort, where the job's name leads to a registry.
 async fn from_registry(
-    service: &Service,
+    manager: &ImageManager,
     wanted: &Wanted,
     meter: &Meter,
     mut tried: Tried,
@@ -288,7 +288,7 @@ async fn from_registry(
     let pinned =
         Some(PinnedImage { id: wanted.id, digest: wanted.digest, manifest: wanted.manifest });
     let platforms = wanted.architecture.iter().cloned().collect();
-    let pull = sources::pull(service, sources::PullRequest { name, platforms, pinned });
+    let pull = sources::pull(manager, sources::PullRequest { name, platforms, pinned });
     meter.through(pull.meter.clone());
     match pull.done().await {
         Ok(_) => return Ok(()),

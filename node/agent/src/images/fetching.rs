@@ -21,11 +21,9 @@ use starling_core::Core;
 use starling_core::fetch::Fetching;
 use starling_core::view::{TaskState, TaskView};
 
-use super::{Giver, Reading};
+use super::{Giver, ImageManager, Reading};
+use crate::error::{Gone, ServiceError};
 use crate::peer;
-use crate::service::Service;
-use crate::service::error::ServiceError;
-use crate::store::Gone;
 
 /// Tasks of one list that are looked after: as many as people read.
 const TASKS_MAX: usize = 256;
@@ -46,13 +44,15 @@ const FETCHES_BYTES_MAX: usize = 256 * 1024;
 const GIVERS_MAX: usize = 8;
 
 /// `GET /v1/local/fetches`.
-pub(crate) async fn local(State(service): State<Service>) -> Result<Json<Fetches>, ServiceError> {
-    Ok(Json(own(&service).await?))
+pub(crate) async fn local(
+    State(manager): State<ImageManager>,
+) -> Result<Json<Fetches>, ServiceError> {
+    Ok(Json(own(&manager).await?))
 }
 
 /// What is on its way to this node.
-pub(crate) async fn own(service: &Service) -> Result<Fetches, Gone> {
-    let mut readings = service.supply.meters().read();
+pub(crate) async fn own(manager: &ImageManager) -> Result<Fetches, Gone> {
+    let mut readings = manager.supply.meters().read();
     readings.truncate(FETCHES_MAX);
     let name = |core: &Core, giver: Giver| match giver {
         Giver::Member(node) => core.node_name(&node),
@@ -70,12 +70,12 @@ pub(crate) async fn own(service: &Service) -> Result<Fetches, Gone> {
         };
         Fetches { items: readings.into_iter().map(fetch).collect() }
     };
-    service.store.look(told).await
+    manager.agent.store.look(told).await
 }
 
 /// Writes beside tasks that start how far the image is that they wait for, and beside those of
 /// an older version how far that of the next is.
-pub(crate) async fn fill(service: &Service, tasks: &mut [TaskView]) -> Result<(), Gone> {
+pub(crate) async fn fill(manager: &ImageManager, tasks: &mut [TaskView]) -> Result<(), Gone> {
     let mut starting: Vec<&mut TaskView> = tasks
         .iter_mut()
         .filter(|it| it.state == TaskState::Starting || it.older)
@@ -85,10 +85,10 @@ pub(crate) async fn fill(service: &Service, tasks: &mut [TaskView]) -> Result<()
     if slots.is_empty() {
         return Ok(());
     }
-    let images = service.store.look(move |core, _| images(core, &slots)).await?;
+    let images = manager.agent.store.look(move |core, _| images(core, &slots)).await?;
     let waits = |(task, image): (&&mut TaskView, &Option<_>)| image.as_ref().and(task.node);
     let nodes: BTreeSet<NodeId> = starting.iter().zip(&images).filter_map(waits).collect();
-    let told = ask(service, nodes).await?;
+    let told = ask(manager, nodes).await?;
     for (task, image) in starting.iter_mut().zip(images) {
         let (Some((ids, name)), Some(node)) = (image, task.node) else { continue };
         let fetches = told.get(&node).into_iter().flatten();
@@ -118,20 +118,20 @@ fn images(core: &Core, slots: &[SlotId]) -> Vec<Option<(Vec<Digest>, String)>> {
 }
 
 async fn ask(
-    service: &Service,
+    manager: &ImageManager,
     nodes: BTreeSet<NodeId>,
 ) -> Result<BTreeMap<NodeId, Vec<Fetch>>, Gone> {
-    let me = service.facts.node;
+    let me = manager.agent.facts.node;
     let others = nodes.iter().filter(|node| **node != me).take(NODES_MAX);
     let asked = others.map(|node| async move {
         let path = "/v1/local/fetches";
-        let answer = peer::document::<Fetches>(service, *node, path, FETCHES_BYTES_MAX);
+        let answer = peer::document::<Fetches>(&manager.agent, *node, path, FETCHES_BYTES_MAX);
         let fetches = tokio::time::timeout(ASKED_WITHIN, answer).await.ok()?.ok()?;
         Some((*node, fetches.items))
     });
     let mut told: BTreeMap<_, _> = join_all(asked).await.into_iter().flatten().collect();
     if nodes.contains(&me) {
-        told.insert(me, own(service).await?.items);
+        told.insert(me, own(manager).await?.items);
     }
     Ok(told)
 }

@@ -16,14 +16,14 @@ use http_body_util::BodyExt as _;
 use hyper::Method;
 use runtime::image::{Digest, ImageError, Staged};
 use runtime::unpack::Bounds;
+use starling_api::text::chain;
 
+use super::ImageManager;
 use super::download::{self, Brought, Fault, Kin, Order};
 use super::fetch::{Holder, Tried};
 use super::meter::{Giver, Meter};
 use super::pipe::{Inlet, pipe};
-use crate::event_loop::chain;
 use crate::peer::{self, PeerError};
-use crate::service::Service;
 
 /// How often in a row a stream may break without a byte having come on it.
 const BREAKS_MAX: u32 = 4;
@@ -53,7 +53,7 @@ pub(super) enum Stuck {
 /// By what means the layers of an image are brought.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Way<'a> {
-    pub(super) service: &'a Service,
+    pub(super) manager: &'a ImageManager,
     /// Own layers that may be like them.
     pub(super) kin: &'a Kin,
     pub(super) meter: &'a Meter,
@@ -68,8 +68,8 @@ pub(super) async fn bring(
     tried: &mut Tried,
 ) -> Result<Brought, Stuck> {
     let nodes: Vec<NodeId> = holders.iter().map(|holder| holder.node).collect();
-    let Way { service, kin, meter } = way;
-    let order = Order { service, layer: *diff_id, holders: &nodes, kin, meter };
+    let Way { manager, kin, meter } = way;
+    let order = Order { manager, layer: *diff_id, holders: &nodes, kin, meter };
     let mut liars = Vec::new();
     let mut note = |node: NodeId, what: String| liars.push((node, what));
     let brought = download::bring(order, &mut note).await;
@@ -79,7 +79,7 @@ pub(super) async fn bring(
         tracing::warn!(from, layer = %diff_id, what, "a member sent data that does not match the layer");
         tried.note(&from, what);
         holders.retain(|holder| holder.node != liar);
-        service.tasks.spawn(doubt(service.clone(), *diff_id, liar));
+        manager.agent.tasks.spawn(doubt(manager.clone(), *diff_id, liar));
     }
     let brought = match brought {
         Ok(brought) => Ok(brought),
@@ -95,15 +95,15 @@ pub(super) async fn bring(
 }
 
 /// Tells a member that it sent something wrong: its disk may have changed the layer.
-async fn doubt(service: Service, layer: Digest, node: NodeId) {
+async fn doubt(manager: ImageManager, layer: Digest, node: NodeId) {
     let path = format!("/v1/local/layers/{layer}/doubt");
     tokio::select! {
-        told = peer::ask(&service, node, Method::POST, &path) => {
+        told = peer::ask(&manager.agent, node, Method::POST, &path) => {
             if let Err(error) = told {
                 tracing::debug!(%layer, %error, "cannot report a bad chunk to a member");
             }
         }
-        () = service.stop.cancelled() => {}
+        () = manager.agent.stop.cancelled() => {}
     }
 }
 
@@ -148,10 +148,10 @@ async fn attempt(
     tried: &mut Tried,
 ) -> Result<Staged, ImageError> {
     let (inlet, mut outlet) = pipe();
-    let Way { service, meter, .. } = way;
-    let (images, id, told) = (service.runtime.images().clone(), *diff_id, meter.clone());
+    let Way { manager, meter, .. } = way;
+    let (images, id, told) = (manager.agent.runtime.images().clone(), *diff_id, meter.clone());
     // If this is called off, the inlet goes, and with it whoever reads.
-    let mut staging = service.tasks.spawn_blocking(move || {
+    let mut staging = manager.agent.tasks.spawn_blocking(move || {
         let tell = |progress| {
             told.tell(progress);
             true
@@ -177,13 +177,13 @@ async fn pass(
     inlet: Inlet,
     tried: &mut Tried,
 ) {
-    let Way { service, meter, .. } = way;
+    let Way { manager, meter, .. } = way;
     let mut at = 0;
     let mut breaks = 0;
     let mut pause = BREAK_PAUSE;
     for holder in holders.iter().cycle() {
         let before = at;
-        let read = read(service, diff_id, holder, &mut at, &inlet).await;
+        let read = read(manager, diff_id, holder, &mut at, &inlet).await;
         if at > before && !senders.contains(holder) {
             senders.push(holder.clone());
             meter.from(Giver::Member(holder.node));
@@ -209,14 +209,14 @@ async fn pass(
 
 /// Reads from one holder, from this byte on, to the end or as far as it goes.
 async fn read(
-    service: &Service,
+    manager: &ImageManager,
     diff_id: &Digest,
     holder: &Holder,
     at: &mut u64,
     inlet: &Inlet,
 ) -> Result<(), PeerError> {
     let path = format!("/v1/local/layers/{diff_id}?from={at}");
-    let mut body = peer::get(service, holder.node, &path).await?.into_body();
+    let mut body = peer::get(&manager.agent, holder.node, &path).await?.into_body();
     let mut silent = Duration::ZERO;
     loop {
         let frame = match tokio::time::timeout(LOOK_EVERY, body.frame()).await {
@@ -225,7 +225,7 @@ async fn read(
             Err(_elapsed) => {
                 silent += LOOK_EVERY;
                 let node = holder.node;
-                let lost = service.store.look(move |core, _| core.is_lost(&node)).await;
+                let lost = manager.agent.store.look(move |core, _| core.is_lost(&node)).await;
                 if lost.unwrap_or(true) {
                     return Err(PeerError::Lost);
                 }
@@ -238,7 +238,7 @@ async fn read(
         silent = Duration::ZERO;
         let Ok(data) = frame.into_data() else { continue };
         let length = data.len() as u64;
-        service.shares.came(length, length);
+        manager.shares.came(length, length);
         if inlet.push(data).await.is_err() {
             // Whoever unpacks has failed or has it from elsewhere, and says so.
             return Ok(());

@@ -28,23 +28,22 @@ use futures::future::join_all;
 use gossip_core::id::NodeId;
 use runtime::image::{Digest, ImageError, Reference, RegistryError, Removed};
 use runtime::unpack::UnpackError;
-use starling_api::access::Role;
 use starling_api::image_types::{
     ImageDetail, ImageList, ImageView, RemovedImages, RemovedOn, TaggedImage,
 };
 use starling_api::query::{Named, Prune, RemoveImageQuery, TagQuery};
+use starling_api::text::chain;
 use starling_api::text::segment;
 use starling_api::types::{Complaint, Failure};
 
 use self::bring::here;
 use self::census::Whom;
 use self::pin::{Others, unknown};
-use super::{DOCUMENTS_BYTES_MAX, change_store, hold, in_store, needed, verified};
-use crate::event_loop::chain;
-use crate::event_loop::handle::wall_now;
+use super::{DOCUMENTS_BYTES_MAX, ImageManager, change_store, hold, in_store, needed, verified};
+use crate::access::Principal;
+use crate::error::{ErrorKind, ServiceError};
+use crate::host::clock::wall_now;
 use crate::peer;
-use crate::service::error::{ErrorKind, ServiceError};
-use crate::service::{Principal, Service};
 
 pub(crate) use self::config::apply_config;
 pub(crate) use self::pin::pin;
@@ -60,7 +59,7 @@ const PRUNE: &str = "starling image prune   removes unused images (-a includes t
     starling doctor   shows disk usage";
 
 /// What members may ask.
-pub(crate) fn local_routes() -> Router<Service> {
+pub(crate) fn local_routes() -> Router<ImageManager> {
     Router::new()
         .route("/v1/local/images", get(local::list))
         .route("/v1/local/images/{id}", get(local::documents))
@@ -223,23 +222,20 @@ pub(crate) fn failed(error: &ImageError) -> ServiceError {
     ServiceError::new(status, complaint)
 }
 
-impl Service {
+impl ImageManager {
     /// `GET /v1/images`.
-    pub async fn list_images(&self, principal: &Principal) -> Result<ImageList, ServiceError> {
-        principal.authorize_cluster(Role::Viewer, "list_images")?;
+    pub(crate) async fn list_images(&self) -> Result<ImageList, ServiceError> {
         let census = census::take(self, Whom::All, None).await?;
-        let view = self.store.look(|core, now| core.freshness(now.moment)).await?;
+        let view = self.agent.store.look(|core, now| core.freshness(now.moment)).await?;
         let unheard = census.unheard.clone();
         Ok(ImageList { items: census.merged(), as_of: wall_now(), view, unheard })
     }
 
     /// `GET /v1/images/inspect`.
-    pub async fn inspect_image(
+    pub(crate) async fn inspect_image(
         &self,
-        principal: &Principal,
         Named { name }: Named,
     ) -> Result<ImageDetail, ServiceError> {
-        principal.authorize_cluster(Role::Viewer, "inspect_image")?;
         let Meant { view: image, unheard, differs } = one(self, &name).await?;
         let config = config(self, &image).await?;
         Ok(ImageDetail { image, config, unheard, differs })
@@ -247,12 +243,11 @@ impl Service {
 
     /// `DELETE /v1/images`: on all nodes that have it, or on none where a task runs from it or a
     /// job may start one, or where the name stands for several images.
-    pub async fn remove_image(
+    pub(crate) async fn remove_image(
         &self,
         principal: &Principal,
         RemoveImageQuery { name, force, all_versions }: RemoveImageQuery,
     ) -> Result<RemovedImages, ServiceError> {
-        principal.authorize_cluster(Role::Admin, "remove_image")?;
         let census = census::take(self, Whom::All, Some(&name)).await?;
         let reference: Option<Reference> = name.parse().ok();
         let is_named =
@@ -315,18 +310,17 @@ impl Service {
         })
         .await;
         removed.failed.extend(census.unheard);
-        self.audit(principal, "remove_image", &name);
+        self.agent.audit(principal, "remove_image", &name);
         Ok(removed)
     }
 
     /// `POST /v1/images/prune`.
-    pub async fn prune_images(
+    pub(crate) async fn prune_images(
         &self,
         principal: &Principal,
         wish: Prune,
     ) -> Result<RemovedImages, ServiceError> {
-        principal.authorize_cluster(Role::Admin, "prune_images")?;
-        let nodes = self.store.look(|core, now| core.node_views(now.moment)).await?;
+        let nodes = self.agent.store.look(|core, now| core.node_views(now.moment)).await?;
         let (ready, silent): (Vec<_>, Vec<_>) =
             nodes.into_iter().partition(|node| node.me || node.state == "ready");
         let unused = wish.unused_s.map_or(String::new(), |s| format!("&unused_s={s}"));
@@ -339,7 +333,7 @@ impl Service {
             images.prune(wish.all, own)
         };
         let mut removed = everywhere(self, nodes, &path, here).await;
-        self.audit(principal, "prune_images", "");
+        self.agent.audit(principal, "prune_images", "");
         removed
             .failed
             .extend(silent.into_iter().map(|node| (node.name, "is unreachable".to_owned())));
@@ -348,12 +342,11 @@ impl Service {
 
     /// `POST /v1/images/tag`: names are this node's own, so the image comes here too. What others
     /// call so stays theirs, and is told.
-    pub async fn tag_image(
+    pub(crate) async fn tag_image(
         &self,
         principal: &Principal,
         TagQuery { name, to: text }: TagQuery,
     ) -> Result<TaggedImage, ServiceError> {
-        principal.authorize_cluster(Role::Deployer, "tag_image")?;
         let to: Reference = text.parse().map_err(|bad| failed(&ImageError::Reference(bad)))?;
         if to.digest().is_some() {
             let complaint = Complaint::new("bad_image", "an image cannot be named by a digest")
@@ -365,11 +358,11 @@ impl Service {
         let _held = here(self, view.id, &name).await?;
         let id = view.id;
         in_store(self, move |images| images.tag(&id, &to)).await.map_err(|e| failed(&e))?;
-        self.audit(principal, "tag_image", &text);
+        self.agent.audit(principal, "tag_image", &text);
         let image = one(self, &id.to_string()).await?.view;
         let named = pin::resolve(self, &text, Others::Asked).await?.ok();
         let differs = named.and_then(|named| named.differs);
-        Ok(TaggedImage { image, node: self.facts.name.clone(), differs })
+        Ok(TaggedImage { image, node: self.agent.facts.name.clone(), differs })
     }
 }
 
@@ -382,33 +375,36 @@ struct Meant {
 }
 
 /// The image that a text means, as it is in the cluster now.
-async fn one(service: &Service, text: &str) -> Result<Meant, ServiceError> {
-    let mut census = census::take(service, Whom::All, Some(text)).await?;
+async fn one(manager: &ImageManager, text: &str) -> Result<Meant, ServiceError> {
+    let mut census = census::take(manager, Whom::All, Some(text)).await?;
     let unheard = std::mem::take(&mut census.unheard);
     if census.held.iter().any(|(_, _, images)| !images.is_empty())
-        && let Ok(pinned) = pin::resolve(service, text, Others::Asked).await?
+        && let Ok(pinned) = pin::resolve(manager, text, Others::Asked).await?
     {
         let id = pinned.id;
         // Others may have it under no name.
-        let all = census::take(service, Whom::All, Some(&id.to_string())).await?;
+        let all = census::take(manager, Whom::All, Some(&id.to_string())).await?;
         let found = all.merged().into_iter().find(|view| view.id == id);
         if let Some(view) = found {
             return Ok(Meant { view, unheard, differs: pinned.differs });
         }
     }
-    Err(near::hinted(service, text, unknown(text, unheard)).await)
+    Err(near::hinted(manager, text, unknown(text, unheard)).await)
 }
 
 /// Its config, from whichever node gives it.
-async fn config(service: &Service, image: &ImageView) -> Result<serde_json::Value, ServiceError> {
+async fn config(
+    manager: &ImageManager,
+    image: &ImageView,
+) -> Result<serde_json::Value, ServiceError> {
     let id = image.id;
     let mut complaint = Complaint::new("unreachable_node", "no node provided the image's config");
     for place in &image.nodes {
-        let bytes = if place.node == service.facts.node {
-            in_store(service, move |images| images.config_bytes(&id)).await.map_err(|e| chain(&e))
+        let bytes = if place.node == manager.agent.facts.node {
+            in_store(manager, move |images| images.config_bytes(&id)).await.map_err(|e| chain(&e))
         } else {
             let path = format!("/v1/local/images/{id}");
-            let read = peer::document(service, place.node, &path, DOCUMENTS_BYTES_MAX).await;
+            let read = peer::document(&manager.agent, place.node, &path, DOCUMENTS_BYTES_MAX).await;
             let checked = |documents| {
                 verified(&documents, &id)
                     .map(|it| it.0)
@@ -438,19 +434,19 @@ fn several(name: &str, versions: &BTreeMap<Digest, Vec<String>>) -> ServiceError
 
 /// Has the same done on each of these nodes, this one among them or not.
 async fn everywhere(
-    service: &Service,
+    manager: &ImageManager,
     nodes: Vec<(NodeId, String)>,
     path: &str,
     here: impl FnOnce(&runtime::image::Images) -> Result<Removed, ImageError> + Send + 'static,
 ) -> RemovedImages {
-    let others = nodes.iter().filter(|(node, _)| *node != service.facts.node);
+    let others = nodes.iter().filter(|(node, _)| *node != manager.agent.facts.node);
     let asked = others.map(|(node, name)| async move {
-        let answer = peer::ask_within(service, *node, Method::POST, path, REMOVE_FOR).await;
+        let answer = peer::ask_within(&manager.agent, *node, Method::POST, path, REMOVE_FOR).await;
         (name.clone(), answer.map_err(|error| error.to_string()).and_then(read))
     });
     let own = async {
-        let me = nodes.iter().find(|(node, _)| *node == service.facts.node)?;
-        let done = change_store(service, here).await.map_err(|error| chain(&error));
+        let me = nodes.iter().find(|(node, _)| *node == manager.agent.facts.node)?;
+        let done = change_store(manager, here).await.map_err(|error| chain(&error));
         Some((me.1.clone(), done))
     };
     let (own, others) = futures::join!(own, join_all(asked));

@@ -11,10 +11,9 @@ use runtime::image::{
     self, Changes, Digest, ImageError, ImageInfo, Images, LoadOptions, Loaded, Origin, PushOptions,
     Reference, RegistryOptions, SharedWatcher, Watcher,
 };
+use starling_api::text::chain;
 
-use super::{Outlet, in_store};
-use crate::event_loop::chain;
-use crate::service::Service;
+use super::{ImageManager, Outlet, in_store};
 
 pub(crate) use self::pulls::{Pull, PullRequest, Pulled, Pulls, pull};
 
@@ -81,12 +80,12 @@ pub fn pack_directory(path: &Path, to: &mut dyn Write) -> io::Result<()> {
 }
 
 /// How registries are reached from this node.
-async fn options(service: &Service) -> Result<RegistryOptions, ImageError> {
-    let data = service.facts.data.clone();
+async fn options(manager: &ImageManager) -> Result<RegistryOptions, ImageError> {
+    let data = manager.agent.facts.data.clone();
     let mut options: RegistryOptions =
-        in_store(service, move |_| Ok(registries::options(&data)?)).await?;
+        in_store(manager, move |_| Ok(registries::options(&data)?)).await?;
     // The node's own credentials take precedence.
-    for (host, credential) in crate::objects::registry_credentials(service).await {
+    for (host, credential) in crate::objects::registry_credentials(&manager.agent).await {
         options.credentials.entry(host).or_insert(credential);
     }
     Ok(options)
@@ -94,13 +93,13 @@ async fn options(service: &Service) -> Result<RegistryOptions, ImageError> {
 
 /// Pushes an image of this node to a registry.
 pub(crate) async fn push(
-    service: &Service,
+    manager: &ImageManager,
     id: Digest,
     to: Reference,
     watcher: SharedWatcher,
 ) -> Result<ImageInfo, ImageError> {
-    let options = PushOptions { registry: options(service).await?, ..Default::default() };
-    let images = service.runtime.images();
+    let options = PushOptions { registry: options(manager).await?, ..Default::default() };
+    let images = manager.agent.runtime.images();
     image::push(images, &id, &to, &options, watcher).await?;
     let info = images.get(&id);
     let info = info.ok_or_else(|| ImageError::Unknown { wanted: id.to_string() })?;

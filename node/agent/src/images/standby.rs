@@ -8,9 +8,7 @@ use gossip_core::container::ImageSpec;
 use starling_core::Core;
 use tokio::time::{Instant, sleep};
 
-use super::upkeep;
-use crate::service::Service;
-use crate::tasks::machine;
+use super::{ImageManager, Wanted, upkeep};
 
 /// The least time between two checks. Short-lived services are never copied.
 const INTERVAL: Duration = Duration::from_secs(3);
@@ -19,19 +17,20 @@ const INTERVAL: Duration = Duration::from_secs(3);
 const RETRY_AFTER: Duration = Duration::from_secs(60);
 
 /// Runs until the agent stops.
-pub(crate) async fn run(service: Service) {
-    let mut changes = service.store.changes();
+pub(crate) async fn run(manager: ImageManager) {
+    let mut changes = manager.agent.store.changes();
     let mut tried = BTreeMap::new();
     let wanted = |core: &Core, _| core.standby_images();
     let forever = async {
         let mut before: Vec<ImageSpec> = Vec::new();
-        while let Ok(images) = service.store.look(wanted).await {
+        while let Ok(images) = manager.agent.store.look(wanted).await {
             tried.retain(|_, at: &mut Instant| at.elapsed() < RETRY_AFTER);
             for image in images.iter().filter(|it| before.contains(it)) {
-                if !upkeep::is_short(&service.facts.data) && !tried.contains_key(&image.local_id())
+                if !upkeep::is_short(&manager.agent.facts.data)
+                    && !tried.contains_key(&image.local_id())
                 {
                     tried.insert(image.local_id(), Instant::now());
-                    machine::fetch_ahead(&service, image).await;
+                    fetch_ahead(&manager, image).await;
                 }
             }
             before = images;
@@ -41,5 +40,24 @@ pub(crate) async fn run(service: Service) {
             }
         }
     };
-    service.stop.run_until_cancelled(forever).await;
+    manager.agent.stop.run_until_cancelled(forever).await;
+}
+
+/// How often the image of an update is asked for while members are silent that may have it.
+/// Each takes half a minute, in which the older copy serves.
+const AHEAD_TRIES: u32 = 10;
+
+/// Has an image here before a copy makes way for one that needs it; whether it came.
+pub(crate) async fn fetch_ahead(manager: &ImageManager, image: &ImageSpec) -> bool {
+    let Some(wanted) = Wanted::of(image) else { return false };
+    for _ in 0..AHEAD_TRIES {
+        let Err(missing) = manager.supply.bring(manager, &wanted).await else { return true };
+        let why = missing.why.join("; ");
+        tracing::warn!(image = image.name, why, "cannot prefetch the image for an update");
+        // Whoever has it may be back, and until then no other node could go on with it either.
+        if !missing.for_now {
+            break;
+        }
+    }
+    false
 }

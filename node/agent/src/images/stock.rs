@@ -12,8 +12,8 @@ use rustix::fs::{FsWord, Mode, OFlags};
 use starling_core::stock::Stock;
 use tokio::sync::mpsc;
 
-use crate::event_loop::host;
-use crate::service::Service;
+use super::ImageManager;
+use crate::host;
 
 /// Between two looks at the disk: tasks and other programs fill it without a word.
 const LOOK_EVERY: Duration = Duration::from_secs(30);
@@ -22,12 +22,13 @@ const LOOK_EVERY: Duration = Duration::from_secs(30);
 const BINFMTFS_MAGIC: FsWord = 0x4249_4e4d;
 
 /// Tells the loop what is here, now and whenever that changed, until the agent goes down.
-pub(crate) async fn tell(service: Service, to: mpsc::Sender<Stock>) {
+pub(crate) async fn tell(manager: ImageManager, to: mpsc::Sender<Stock>) {
     let mut told: Option<Stock> = None;
     loop {
-        let (before, found) = (told.as_ref().and_then(|it| it.disk), disk(&service.facts.data));
+        let (before, found) =
+            (told.as_ref().and_then(|it| it.disk), disk(&manager.agent.facts.data));
         let disk = found.filter(|it| before.is_none_or(|told| it.is_news_after(&told))).or(before);
-        let images = service.runtime.images().list().into_iter();
+        let images = manager.agent.runtime.images().list().into_iter();
         // One of which some is damaged has to be fetched again.
         let whole: Vec<_> = images.filter(|info| info.damaged.is_empty()).collect();
         let held = whole.iter().map(|info| ContentHash::new(*info.id.as_bytes())).collect();
@@ -35,12 +36,12 @@ pub(crate) async fn tell(service: Service, to: mpsc::Sender<Stock>) {
         let layers = layers.map(|layer| ContentHash::new(*layer.diff_id.as_bytes())).collect();
         drop(whole);
         let as_told = |_unread| told.as_ref().map(|it| it.volumes.clone()).unwrap_or_default();
-        let volumes = service.runtime.volumes().await.unwrap_or_else(as_told);
+        let volumes = manager.agent.runtime.volumes().await.unwrap_or_else(as_told);
         let stock = Stock {
             held,
             layers,
             emulated: emulated(),
-            link: service.shares.worth(),
+            link: manager.shares.worth(),
             disk,
             volumes,
             pressure: host::pressure(),
@@ -52,9 +53,9 @@ pub(crate) async fn tell(service: Service, to: mpsc::Sender<Stock>) {
             }
         }
         tokio::select! {
-            () = service.supply.0.changed.notified() => {}
+            () = manager.supply.0.changed.notified() => {}
             () = tokio::time::sleep(LOOK_EVERY) => {}
-            () = service.stop.cancelled() => return,
+            () = manager.agent.stop.cancelled() => return,
         }
     }
 }

@@ -20,11 +20,10 @@ use tokio::sync::OwnedSemaphorePermit;
 
 use super::chunks::{bad, layer, missing};
 use super::download::{ASK_BYTES_MAX, Credit};
-use super::in_store;
+use super::{ImageManager, in_store};
+use crate::error::{ErrorKind, ServiceError};
 use crate::peer::http::{Member, Path, Query};
 use crate::peer::write_timeout::{Impatience, Impatient};
-use crate::service::Service;
-use crate::service::error::{ErrorKind, ServiceError};
 
 /// The most stretches of one request: bounds what is read of its words.
 const STRETCHES_MAX: usize = 256;
@@ -39,7 +38,7 @@ struct Stretches {
 }
 
 /// What members may ask.
-pub(crate) fn local_routes() -> Router<Service> {
+pub(crate) fn local_routes() -> Router<ImageManager> {
     Router::new().route("/v1/local/layers/{diff_id}/bytes", get(bytes))
 }
 
@@ -68,7 +67,7 @@ impl Source {
 
 /// A request's bytes on their way.
 struct Sending {
-    service: Service,
+    manager: ImageManager,
     source: Source,
     packer: Packer,
     piece: usize,
@@ -83,17 +82,17 @@ struct Sending {
 
 /// `GET /v1/local/layers/{diff_id}/bytes`: stretches of a layer, one behind the other.
 async fn bytes(
-    State(service): State<Service>,
+    State(manager): State<ImageManager>,
     Extension(impatience): Extension<Impatience>,
     Path(diff_id): Path<String>,
     Query(Stretches { parts, level }): Query<Stretches>,
     member: Option<Extension<Member>>,
     request: Body,
 ) -> Result<Response, ServiceError> {
-    let diff_id = layer(&service, &diff_id, member)?;
+    let diff_id = layer(&manager, &diff_id, member)?;
     let stretches = stretches(&parts).ok_or_else(|| bad("invalid layer ranges"))?;
-    let source = match service.shares.coming(&diff_id) {
-        Some(view) if !service.runtime.images().has_layer(&diff_id) => {
+    let source = match manager.shares.coming(&diff_id) {
+        Some(view) if !manager.agent.runtime.images().has_layer(&diff_id) => {
             let here = view.ranges();
             if !stretches.iter().all(|(from, bytes)| here.covers(*from, from + bytes)) {
                 return Err(missing());
@@ -101,7 +100,7 @@ async fn bytes(
             Source::Coming(view)
         }
         _ => {
-            let opened = in_store(&service, move |images| images.read_layer(&diff_id)).await;
+            let opened = in_store(&manager, move |images| images.read_layer(&diff_id)).await;
             let reader = opened.map_err(|error| super::manage::failed(&error))?;
             let bytes = LayerReader::bytes(&reader);
             if stretches.iter().any(|(from, length)| from + length > bytes) {
@@ -120,7 +119,7 @@ async fn bytes(
     let now = stretches.next().unwrap_or_default();
     let _impatient = impatience.begin();
     let sending = Sending {
-        service,
+        manager,
         source,
         packer,
         piece,
@@ -136,16 +135,16 @@ async fn bytes(
 
 /// What may be sent now of the next piece, when it is its turn and within the budget.
 async fn next(mut sending: Sending) -> io::Result<Option<(Bytes, Sending)>> {
-    let service = sending.service.clone();
-    if service.stop.is_cancelled() {
+    let manager = sending.manager.clone();
+    if manager.agent.stop.is_cancelled() {
         return Err(io::ErrorKind::Interrupted.into());
     }
     if sending.turn.is_none() {
-        let turn = service.shares.sending().acquire_owned().await;
+        let turn = manager.shares.sending().acquire_owned().await;
         sending.turn = Some(turn.map_err(io::Error::other)?);
     }
     if sending.packed.is_empty() {
-        let read = service.tasks.spawn_blocking(move || {
+        let read = manager.agent.tasks.spawn_blocking(move || {
             let piece = sending.read()?;
             let unpacked = piece.len();
             sending.packed = sending.packer.pack(piece)?.into();
@@ -156,7 +155,7 @@ async fn next(mut sending: Sending) -> io::Result<Option<(Bytes, Sending)>> {
         if unpacked == 0 {
             return Ok(None);
         }
-        tokio::time::sleep(service.shares.sent(sending.packed.len(), unpacked)).await;
+        tokio::time::sleep(manager.shares.sent(sending.packed.len(), unpacked)).await;
     }
     let now = sending.credit.spend(sending.packed.len()).await?;
     Ok(Some((sending.packed.split_to(now), sending)))

@@ -7,12 +7,11 @@ use std::path::Path;
 use std::time::Duration;
 
 use runtime::image::{Digest, Held, ImageError, Images, Removed};
+use starling_api::text::chain;
 use tokio::time::Instant;
 
-use super::{change_store, in_store};
-use crate::event_loop::chain;
-use crate::service::Service;
-use crate::store::Gone;
+use super::{ImageManager, change_store, in_store};
+use crate::error::Gone;
 use crate::usage::{Item, Usage, confirm};
 
 /// How long an image that no task runs from stays: over a long weekend, so that Monday's
@@ -35,31 +34,31 @@ const ROOM_EVERY: Duration = Duration::from_secs(60);
 const ROOM_BYTES_MAX: u64 = 20 << 30;
 
 /// Looks after the images of this node until the agent goes down.
-pub(crate) async fn keep(service: Service) {
+pub(crate) async fn keep(manager: ImageManager) {
     let mut old_at = Instant::now() + OLD_EVERY;
     loop {
         tokio::select! {
             () = tokio::time::sleep(ROOM_EVERY) => {}
-            () = service.stop.cancelled() => return,
+            () = manager.agent.stop.cancelled() => return,
         }
-        if collect_shipped(&service, SHIPPED_UNUSED_FOR).await.is_err() {
+        if collect_shipped(&manager, SHIPPED_UNUSED_FOR).await.is_err() {
             return;
         }
         // What was found damaged since is no longer bid with.
-        service.supply.touch();
-        let room = room(&service.facts.data);
+        manager.supply.touch();
+        let room = room(&manager.agent.facts.data);
         let is_short = room.is_some_and(|(free, wanted)| free < wanted);
         if !is_short && Instant::now() < old_at {
             continue;
         }
         old_at = Instant::now() + OLD_EVERY;
         let wanted = room.map_or(0, |(_, wanted)| wanted);
-        let Ok(needed) = needed(&service).await else { return };
+        let Ok(needed) = needed(&manager).await else { return };
         let collect = move |images: &Images| {
             let _held = hold(images, &needed);
             images.collect(UNUSED_FOR, wanted)
         };
-        tell(change_store(&service, collect).await);
+        tell(change_store(&manager, collect).await);
     }
 }
 
@@ -75,32 +74,33 @@ fn tell(removed: Result<Removed, ImageError>) {
 }
 
 /// Removes the files of processes whose job was removed.
-async fn collect_shipped(service: &Service, age: Duration) -> Result<(), Gone> {
-    let old = match in_store(service, move |images| Ok(images.shipped(age))).await {
+async fn collect_shipped(manager: &ImageManager, age: Duration) -> Result<(), Gone> {
+    let old = match in_store(manager, move |images| Ok(images.shipped(age))).await {
         Ok(old) if !old.is_empty() => old,
         _ => return Ok(()),
     };
-    let needed = needed(service).await?;
+    let needed = needed(manager).await?;
     let collect = move |images: &Images| {
         let _held = hold(images, &needed);
         images.collect_shipped(&old, age)
     };
-    tell(change_store(service, collect).await);
+    tell(change_store(manager, collect).await);
     Ok(())
 }
 
 /// The images and shipped files that have a user. This node may have the only copy of any.
-pub(crate) async fn needed(service: &Service) -> Result<Vec<Digest>, Gone> {
-    let (usage, mut unconfirmed) = service
+pub(crate) async fn needed(manager: &ImageManager) -> Result<Vec<Digest>, Gone> {
+    let (usage, mut unconfirmed) = manager
+        .agent
         .store
         .read(|reader| (Usage::of(reader), confirm::unconfirmed_images(reader.core)))
         .await?;
-    if is_short(&service.facts.data) {
+    if is_short(&manager.agent.facts.data) {
         unconfirmed.clear();
     }
     let id = |item: &Item| match item {
         Item::Image(id) => Some(Digest::new(*id.as_bytes())),
-        Item::ImageName(name) => Some(service.runtime.images().find(name).ok()?.id),
+        Item::ImageName(name) => Some(manager.agent.runtime.images().find(name).ok()?.id),
         Item::Volume { .. } | Item::Storage(_) | Item::Object(_) => None,
     };
     Ok(usage.items().chain(&unconfirmed).filter_map(id).collect())

@@ -4,23 +4,23 @@ use gossip_core::container::{IngressPort, Networking};
 use serde_json::Value;
 use starling_api::frameworks::kubernetes::{meta, services};
 
+use super::Kubernetes;
+use crate::error::ServiceError;
 use crate::network::check_entrances;
-use crate::service::Service;
-use crate::service::error::ServiceError;
 
 /// How many node ports are tried for a port that names none.
 const NODE_PORT_TRIES: u64 = 32;
 
 /// Also moves the node ports that `sent` left open to free ones.
 pub(super) async fn check_service(
-    service: &Service,
+    kubernetes: &Kubernetes,
     object: &mut Value,
     sent: &Value,
 ) -> Result<(), ServiceError> {
     for at in 0..services::Endpoint::of(object).ports(None).len() {
         let mut tries =
             if sent["spec"]["ports"][at]["nodePort"].is_null() { NODE_PORT_TRIES } else { 1 };
-        while let Err(taken) = check_port(service, object, at).await {
+        while let Err(taken) = check_port(kubernetes, object, at).await {
             tries -= 1;
             let port = object.pointer_mut(&format!("/spec/ports/{at}/nodePort"));
             let Some(port) = port.filter(|_| tries > 0) else { return Err(taken) };
@@ -30,18 +30,27 @@ pub(super) async fn check_service(
     Ok(())
 }
 
-async fn check_port(service: &Service, object: &Value, at: usize) -> Result<(), ServiceError> {
+async fn check_port(
+    kubernetes: &Kubernetes,
+    object: &Value,
+    at: usize,
+) -> Result<(), ServiceError> {
     let Some(port) = services::Endpoint::of(object).ports(None).into_iter().nth(at) else {
         return Ok(());
     };
     let open = |it: &u16| IngressPort { published: *it, target: port.target, udp: port.udp };
     let wanted =
         Networking { ingress: port.published.iter().map(open).collect(), ..Networking::default() };
-    check_entrances(service, (meta(object, "namespace"), meta(object, "name"), true), &wanted).await
+    check_entrances(
+        &kubernetes.network,
+        (meta(object, "namespace"), meta(object, "name"), true),
+        &wanted,
+    )
+    .await
 }
 
 pub(super) async fn check_ingress(
-    service: &Service,
+    kubernetes: &Kubernetes,
     object: &Value,
     old: Option<&Value>,
 ) -> Result<(), ServiceError> {
@@ -52,8 +61,12 @@ pub(super) async fn check_ingress(
             .any(|it| (&it.route.host, &it.route.path) == (&rule.route.host, &rule.route.path))
         {
             let wanted = Networking { routes: vec![rule.route], ..Networking::default() };
-            check_entrances(service, (meta(object, "namespace"), &rule.service, true), &wanted)
-                .await?;
+            check_entrances(
+                &kubernetes.network,
+                (meta(object, "namespace"), &rule.service, true),
+                &wanted,
+            )
+            .await?;
         }
     }
     Ok(())

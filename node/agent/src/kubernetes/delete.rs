@@ -8,7 +8,6 @@ use gossip_core::id::JobId;
 use gossip_core::object::ObjectName;
 use serde_json::Value;
 use starling_api::Ack;
-use starling_api::access::Role;
 use starling_api::frameworks::document::Document;
 use starling_api::frameworks::kubernetes::{
     Resource, TASK_ANNOTATION, items, meta, uid_of, values_of,
@@ -17,12 +16,12 @@ use starling_api::query::SignalQuery;
 use starling_api::types::Complaint;
 use starling_api::volumes::RemoveVolumeQuery;
 
-use super::Target;
 use super::read::{self, Scope};
 use super::values::bundle_of;
-use crate::service::error::{ErrorKind, ServiceError};
-use crate::service::jobs::owners;
-use crate::service::{Principal, Service};
+use super::{Kubernetes, Target};
+use crate::access::Principal;
+use crate::error::{ErrorKind, ServiceError};
+use crate::jobs::owners;
 use crate::store::{Commit, Reader};
 
 /// How long the deletion of a workload's pod waits for its replacement.
@@ -99,15 +98,14 @@ fn with_dependents(reader: Reader<'_>, mut all: Vec<Arc<Document>>) -> Vec<Arc<D
     }
 }
 
-impl Service {
+impl Kubernetes {
     /// Returns the object as it was, and warnings. The pod of a workload is restarted instead.
-    pub async fn delete_kubernetes(
+    pub(crate) async fn delete_kubernetes(
         &self,
         principal: &Principal,
         target: Target<'_>,
         dry_run: bool,
     ) -> Result<(Value, Vec<String>), ServiceError> {
-        principal.authorize(Role::Deployer, "delete_kubernetes")?;
         let Target { resource, namespace, .. } = target;
         principal.check_namespace(namespace)?;
         if resource == Resource::Namespace && PERMANENT.contains(&target.name) {
@@ -145,8 +143,11 @@ impl Service {
             .map(|job| job.view.id)
             .find(|job| doomed.is_empty() && uid_of(&job.to_string()) == meta(&object, "uid"));
         let caller = principal.clone();
-        let Deletion { mut commit, documents, values } =
-            self.store.read(move |reader| Deletion::of(reader, &caller, doomed, run)).await??;
+        let Deletion { mut commit, documents, values } = self
+            .agent
+            .store
+            .read(move |reader| Deletion::of(reader, &caller, doomed, run))
+            .await??;
         self.stage_unused(
             values,
             documents.iter().map(|document| document.id().to_owned()).collect(),
@@ -158,7 +159,7 @@ impl Service {
             format!("{namespace}/{}/{}", resource.names().plural, target.name),
         ));
         if !commit.is_empty() {
-            self.commit(principal, commit, Ack::default()).await?;
+            self.agent.commit(principal, commit, Ack::default()).await?;
         }
         // Only its node can delete a volume. A crash before that keeps the data.
         let mut warnings = Vec::new();
@@ -167,7 +168,7 @@ impl Service {
                 continue;
             }
             let name = format!("{namespace}/{}", claim.name);
-            match self.remove_volume(principal, &name, RemoveVolumeQuery::default()).await {
+            match self.volumes.remove_volume(principal, &name, RemoveVolumeQuery::default()).await {
                 Err(error) if error.kind() != ErrorKind::NotFound => warnings.push(format!(
                     "the volume {name} is kept ({}); `starling volume rm` deletes it",
                     error.one_line()
@@ -195,7 +196,7 @@ impl Service {
         }
         let (what, signal) =
             ((task.to_owned(), "terminate".to_owned()), SignalQuery { signal: None, main: true });
-        self.control_task(principal, what, signal).await?;
+        self.jobs.control_task(principal, what, signal).await?;
         let replaced = async {
             let (mut pods, mut watch) = self
                 .watch_kubernetes(

@@ -5,11 +5,11 @@ use starling_api::deploy::{ApplyReport, JobReport};
 use starling_api::frameworks::json::Bad;
 use starling_api::frameworks::kubernetes::{Resource, meta};
 
-use super::{Target, WriteMode};
-use crate::service::error::ServiceError;
-use crate::service::{Principal, Service};
+use super::{Kubernetes, Target, WriteMode};
+use crate::access::Principal;
+use crate::error::ServiceError;
 
-impl Service {
+impl Kubernetes {
     /// An invalid object fails the call before anything is written.
     pub(crate) async fn apply_manifests(
         &self,

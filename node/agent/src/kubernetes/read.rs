@@ -3,15 +3,14 @@
 use std::sync::Arc;
 
 use serde_json::Value;
-use starling_api::access::Role;
 use starling_api::frameworks::document::{Collection, Document, Name};
 use starling_api::frameworks::kubernetes::status::Snapshot;
 use starling_api::frameworks::kubernetes::{Resource, meta};
 use starling_api::volumes::VolumesQuery;
 
-use super::Target;
-use crate::service::error::ServiceError;
-use crate::service::{Principal, Service};
+use super::{Kubernetes, Target};
+use crate::access::Principal;
+use crate::error::ServiceError;
 use crate::store::Reader;
 
 /// What pods refer to.
@@ -106,13 +105,17 @@ pub(super) fn visible(
     all
 }
 
-impl Service {
+impl Kubernetes {
     pub(super) async fn dependencies(
         &self,
         namespace: &str,
     ) -> Result<Vec<Arc<Document>>, ServiceError> {
         let namespace = namespace.to_owned();
-        Ok(self.store.read(move |reader| documents(reader, DEPENDENCIES, Some(&namespace))).await?)
+        Ok(self
+            .agent
+            .store
+            .read(move |reader| documents(reader, DEPENDENCIES, Some(&namespace)))
+            .await?)
     }
 
     pub(super) async fn snapshot(
@@ -140,38 +143,38 @@ impl Service {
                 _ => snapshot_of(reader, documents),
             }
         };
-        let mut snapshot = self.store.read(read).await?;
+        let mut snapshot = self.agent.store.read(read).await?;
         match resource {
             _ if snapshot.documents.is_empty() => {}
             Resource::Claim => {
                 snapshot.volumes =
-                    self.list_volumes(principal, VolumesQuery::default()).await?.items
+                    self.volumes.list_volumes(principal, VolumesQuery::default()).await?.items
             }
-            Resource::Service => snapshot.services = self.list_services(principal).await?.items,
+            Resource::Service => {
+                snapshot.services = self.network.list_services(principal).await?.items
+            }
             _ => {}
         }
         Ok(snapshot)
     }
 
     /// The objects of one resource, in one namespace or in all of the caller's.
-    pub async fn list_kubernetes(
+    pub(crate) async fn list_kubernetes(
         &self,
         principal: &Principal,
         resource: Resource,
         namespace: Option<&str>,
     ) -> Result<Vec<Value>, ServiceError> {
-        principal.authorize(Role::Viewer, "list_kubernetes")?;
         let snapshot =
             self.snapshot(principal, resource, Scope::list(principal, namespace)?).await?;
         Ok(visible(principal, resource, &snapshot))
     }
 
-    pub async fn get_kubernetes(
+    pub(crate) async fn get_kubernetes(
         &self,
         principal: &Principal,
         target: Target<'_>,
     ) -> Result<Value, ServiceError> {
-        principal.authorize(Role::Viewer, "get_kubernetes")?;
         if target.resource.is_namespaced() {
             principal.check_namespace(target.namespace)?;
         }

@@ -18,28 +18,32 @@ use starling_api::frameworks::kubernetes::{Resource, applied, value_kind};
 use starling_core::effect::JobEdit;
 use starling_core::view::JobState;
 
+use super::Kubernetes;
 use super::workloads::{Refresh, Workload, is_final, mentions};
-use crate::service::Service;
-use crate::service::error::ServiceError;
+use crate::error::{Gone, ServiceError};
 use crate::store::commit::displaced_by;
-use crate::store::{Commit, Gone, Interest, Reader};
+use crate::store::{Commit, Interest, Reader};
 
 /// Lets the rest of another node's log arrive first.
 const DELAY: Duration = Duration::from_millis(500);
 const RETRY_AFTER: Duration = Duration::from_secs(5);
 
-pub(crate) fn start(service: &Service) {
-    service.tasks.spawn(service.stop.clone().run_until_cancelled_owned(run(service.clone())));
+pub(crate) fn start(kubernetes: &Kubernetes) {
+    kubernetes
+        .agent
+        .tasks
+        .spawn(kubernetes.agent.stop.clone().run_until_cancelled_owned(run(kubernetes.clone())));
 }
 
-async fn run(service: Service) -> Result<(), Gone> {
-    let mut watch = service.store.watch(Interest::Everything);
+async fn run(kubernetes: Kubernetes) -> Result<(), Gone> {
+    let mut watch = kubernetes.agent.store.watch(Interest::Everything);
     let (mut candidates, mut is_complete, mut settled) = (BTreeSet::new(), false, Settled::new());
     loop {
         let mut limit = Duration::MAX;
         if !is_complete || !candidates.is_empty() {
             tokio::time::sleep(DELAY).await;
-            candidates = service
+            candidates = kubernetes
+                .agent
                 .store
                 .read(move |reader| {
                     candidates.extend(
@@ -56,7 +60,7 @@ async fn run(service: Service) -> Result<(), Gone> {
             settled.retain(|name, _| candidates.contains(name));
             // Workloads come first: an update for new values would resolve their conflicts.
             for name in candidates.iter().rev() {
-                if let Err(error) = service.reconcile(name, &mut settled).await {
+                if let Err(error) = kubernetes.reconcile(name, &mut settled).await {
                     tracing::warn!(
                         name.namespace,
                         name.name,
@@ -174,10 +178,11 @@ impl Situation {
     }
 }
 
-impl Service {
+impl Kubernetes {
     async fn reconcile(&self, name: &Name, settled: &mut Settled) -> Result<(), ServiceError> {
         let (_alone, wanted) = (self.manifests.lock().await, name.clone());
-        let Some(situation) = self.store.read(move |reader| Situation::of(reader, &wanted)).await?
+        let Some(situation) =
+            self.agent.store.read(move |reader| Situation::of(reader, &wanted)).await?
         else {
             return Ok(());
         };
@@ -196,7 +201,7 @@ impl Service {
             && settled.get(name) != Some(&versions)
         {
             self.stage_winning_values(winner, kind, &mut commit).await?;
-            self.stage_users(&self.own_principal(), &winner.value, &mut commit).await?;
+            self.stage_users(&self.agent.own_principal(), &winner.value, &mut commit).await?;
         }
         self.commit_repair(winner, commit).await?;
         settled.insert(name.clone(), versions);
@@ -212,7 +217,7 @@ impl Service {
             commit
                 .operations
                 .push(("reconcile_kubernetes", format!("{}/{}", winner.namespace, winner.name)));
-            self.commit(&self.own_principal(), commit, Ack::Local).await?;
+            self.agent.commit(&self.agent.own_principal(), commit, Ack::Local).await?;
         }
         Ok(())
     }
@@ -224,7 +229,7 @@ impl Service {
         commit: &mut Commit,
     ) -> Result<(), ServiceError> {
         let (Situation { winner, job, is_disputed, removed, losers }, agent) =
-            (situation, self.own_principal());
+            (situation, self.agent.own_principal());
         let all = self.dependencies(&winner.namespace).await?;
         let dependencies: Vec<_> = all.iter().map(|document| &document.value).collect();
         let object = &applied::shown(&winner.value, job.as_ref().map(|job| &job.spec));
@@ -244,7 +249,7 @@ impl Service {
             Some(_) if is_final(resource) => commit.replace(winner, None),
             Some(last) => match translate(resource, object, &dependencies)? {
                 new if new.missing.is_none() => {
-                    self.stage_start(&agent, (*last, new.spec), commit).await
+                    self.jobs.stage_start(&agent, (*last, new.spec), commit).await
                 }
                 _ => Ok(()),
             },

@@ -13,10 +13,10 @@ use starling_api::frameworks::json::Bad;
 use starling_api::frameworks::kubernetes::{admission, is_value_name, meta, value_name, values_of};
 use starling_core::Core;
 
+use super::Kubernetes;
+use crate::error::ServiceError;
 use crate::objects::write::Write;
 use crate::objects::{StoredValue, retention};
-use crate::service::Service;
-use crate::service::error::ServiceError;
 use crate::store::Commit;
 use crate::usage::{Item, Usage};
 
@@ -39,7 +39,7 @@ fn value_of(object: &Value, kind: Kind, key: &str) -> ObjectName {
     ObjectName::new(kind, meta(object, "namespace"), &value_name(meta(object, "name"), key))
 }
 
-impl Service {
+impl Kubernetes {
     /// Adds the values that differ. `is_changed` is set if the document is written in any case.
     pub(super) async fn stage_values(
         &self,
@@ -54,14 +54,14 @@ impl Service {
         };
         bundle.retain(|key, _| values.iter().any(|(kept, _)| kept == key));
         for (key, sent) in values {
-            let write = Write::of(self, kind, value_of(object, kind, &key)).await?;
+            let write = Write::of(&self.agent, kind, value_of(object, kind, &key)).await?;
             let Some(value) =
-                sent.or_else(|| Some(bundle.remove(&key)?.0)).or_else(|| write.value(self))
+                sent.or_else(|| Some(bundle.remove(&key)?.0)).or_else(|| write.value(&self.agent))
             else {
                 continue;
             };
-            if !write.has(self, &value) && !commit.writes(&write.name) {
-                write.stage_update(self, value.clone(), commit).await?;
+            if !write.has(&self.agent, &value) && !commit.writes(&write.name) {
+                write.stage_update(&self.agent, value.clone(), commit).await?;
             }
             bundle.insert(key, Blob(value));
         }
@@ -73,7 +73,9 @@ impl Service {
                     "data: the values are larger than 1000 KiB; split the Secret".to_owned(),
                 )
             })?;
-            Write::of(self, Kind::Retained, bundle_of(object)).await?.stage(Some(bytes), commit)?;
+            Write::of(&self.agent, Kind::Retained, bundle_of(object))
+                .await?
+                .stage(Some(bytes), commit)?;
         }
         let Some(stored) = stored else { return Ok(()) };
         let before: BTreeSet<_> = stored
@@ -97,14 +99,14 @@ impl Service {
         if values.is_empty() {
             return Ok(());
         }
-        let usage = self.store.read(move |reader| Usage::without(reader, &deleted)).await?;
+        let usage = self.agent.store.read(move |reader| Usage::without(reader, &deleted)).await?;
         values.retain(|value| !usage.is_used(&Item::Object(value.clone())));
         for value in values {
             let kind =
                 if value.kind == Kind::Secret.as_str() { Kind::Secret } else { Kind::Config };
-            let write = Write::of(self, kind, value).await?;
+            let write = Write::of(&self.agent, kind, value).await?;
             if write.exists() {
-                retention::before_removal(self, &usage, kind, &write.name).await?;
+                retention::before_removal(&self.agent, &usage, kind, &write.name).await?;
                 write.stage(None, commit)?;
             }
         }
@@ -120,9 +122,9 @@ impl Service {
     ) -> Result<(), ServiceError> {
         let newest = winner.rivals.iter().map(|rival| rival.updated).fold(winner.updated, Ord::max);
         for (key, Blob(value)) in self.contents(winner, kind).await? {
-            let write = Write::of(self, kind, value_of(&winner.value, kind, &key)).await?;
-            if !write.has(self, &value) && !write.is_settled_after(newest) {
-                write.stage_update(self, value, commit).await?;
+            let write = Write::of(&self.agent, kind, value_of(&winner.value, kind, &key)).await?;
+            if !write.has(&self.agent, &value) && !write.is_settled_after(newest) {
+                write.stage_update(&self.agent, value, commit).await?;
             }
         }
         Ok(())
@@ -145,10 +147,11 @@ impl Service {
             Some(StoredValue::of_head(core, bundle, head))
         };
         let bytes = self
+            .agent
             .store
             .look(find)
             .await?
-            .and_then(|stored| stored.plaintext(Kind::Retained, &self.facts.key));
+            .and_then(|stored| stored.plaintext(Kind::Retained, &self.agent.facts.key));
         Ok(bytes.and_then(|bytes| codec::from_cbor(&bytes).ok()).unwrap_or_default())
     }
 }

@@ -4,7 +4,6 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use serde_json::Value;
-use starling_api::access::Role;
 use starling_api::frameworks::document::{Collection, Name};
 use starling_api::frameworks::inventory::Workload;
 use starling_api::frameworks::kubernetes::status::Snapshot;
@@ -12,9 +11,10 @@ use starling_api::frameworks::kubernetes::{Resource, meta};
 use starling_core::view::JobState;
 use tokio::time::{Instant, timeout_at};
 
+use super::Kubernetes;
 use super::read::{Scope, sources, visible};
-use crate::service::error::ServiceError;
-use crate::service::{Principal, Service};
+use crate::access::Principal;
+use crate::error::ServiceError;
 use crate::store::pulse::Pace;
 use crate::store::{Changes, Interest, Watch};
 
@@ -31,7 +31,7 @@ pub struct Delta {
 
 #[derive(Debug)]
 pub struct ObjectWatch {
-    service: Service,
+    kubernetes: Kubernetes,
     principal: Principal,
     resource: Resource,
     whole: Scope,
@@ -43,27 +43,26 @@ pub struct ObjectWatch {
     pending_due: Instant,
 }
 
-impl Service {
+impl Kubernetes {
     /// The present objects, and a watch that continues from them. With a `name`, objects of other
     /// names may be left out.
-    pub async fn watch_kubernetes(
+    pub(crate) async fn watch_kubernetes(
         &self,
         principal: &Principal,
         resource: Resource,
         namespace: Option<&str>,
         name: Option<&str>,
     ) -> Result<(Vec<Value>, ObjectWatch), ServiceError> {
-        principal.authorize(Role::Viewer, "watch_kubernetes")?;
         let list = Scope::list(principal, namespace)?;
         let whole = namespace.zip(name).map_or(list, |(namespace, name)| {
             Scope::of(super::Target { resource, namespace, name })
         });
         let mut watch = ObjectWatch {
-            service: self.clone(),
+            kubernetes: self.clone(),
             principal: principal.clone(),
             resource,
             whole,
-            watch: self.store.watch(Interest::Everything),
+            watch: self.agent.store.watch(Interest::Everything),
             pace: Pace::new(),
             uids: BTreeMap::new(),
             pending: BTreeSet::new(),
@@ -136,7 +135,7 @@ impl ObjectWatch {
                 (Scope::Named(names.into_iter().collect()), replaced)
             }
         };
-        let mut snapshot = self.service.snapshot(&self.principal, self.resource, scope).await?;
+        let mut snapshot = self.kubernetes.snapshot(&self.principal, self.resource, scope).await?;
         if !self.is_by_document() {
             return Ok(Delta { replaced, objects: self.list(None, &snapshot) });
         }

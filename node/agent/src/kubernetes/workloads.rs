@@ -12,11 +12,12 @@ use starling_api::frameworks::rebase::{rebase, unpin_images, unpin_values};
 use starling_api::types::Change;
 use starling_core::view::JobState;
 
+use super::Kubernetes;
 use super::read::{documents, snapshot_of, sources};
-use crate::service::error::ServiceError;
-use crate::service::jobs::find;
-use crate::service::jobs::stage::Author;
-use crate::service::{Principal, Service};
+use crate::access::Principal;
+use crate::error::ServiceError;
+use crate::jobs::find;
+use crate::jobs::stage::Author;
 use crate::store::{Commit, Reader};
 
 /// What a job gets from its object.
@@ -91,7 +92,7 @@ fn next_spec(
     Ok(Some(spec))
 }
 
-impl Service {
+impl Kubernetes {
     /// Submits, starts or updates the job. Returns whether it must wait for a dependency instead.
     pub(super) async fn stage_workload(
         &self,
@@ -110,8 +111,10 @@ impl Service {
                     meta(object, "uid"),
                     stored.map_or(0, |stored| stored.version.counter)
                 );
-                let job = JobId::derive(&self.facts.cluster, "kubernetes", &key);
-                self.stage_submit(principal, (job, new.spec), stored.is_none(), commit).await?;
+                let job = JobId::derive(&self.agent.facts.cluster, "kubernetes", &key);
+                self.jobs
+                    .stage_submit(principal, (job, new.spec), stored.is_none(), commit)
+                    .await?;
             }
             return Ok(new.missing.is_some());
         };
@@ -131,16 +134,18 @@ impl Service {
             return Ok(true);
         };
         if is_stopped {
-            self.stage_start(principal, (job.last, spec), commit).await?;
+            self.jobs.stage_start(principal, (job.last, spec), commit).await?;
         } else {
-            let id = find::job(self, (principal, Role::Deployer), &job.view.id.to_string()).await?;
-            self.stage_update(
-                principal,
-                (id, Change { spec, over: job.generation }),
-                Author::Owner,
-                commit,
-            )
-            .await?;
+            let id = find::job(&self.jobs, (principal, Role::Deployer), &job.view.id.to_string())
+                .await?;
+            self.jobs
+                .stage_update(
+                    principal,
+                    (id, Change { spec, over: job.generation }),
+                    Author::Owner,
+                    commit,
+                )
+                .await?;
         }
         Ok(false)
     }
@@ -183,7 +188,7 @@ impl Service {
             all.retain(|document| mentions(&document.value["spec"], &name));
             snapshot_of(reader, all)
         };
-        let users = self.store.read(users).await?;
+        let users = self.agent.store.read(users).await?;
         for resource in sources(Resource::Pod) {
             for stored in users.stored(resource).collect::<Vec<_>>() {
                 let job = users.job_of(&stored.value);

@@ -23,17 +23,16 @@ use instant_acme::{
 use rustls::pki_types::CertificateDer;
 use rustls::pki_types::pem::PemObject as _;
 use serde::{Deserialize, Serialize};
+use starling_api::text::chain;
 use starling_core::Core;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::directory::{container, stored};
-use super::locked;
-use crate::event_loop::chain;
-use crate::event_loop::handle::wall_now;
+use super::{NetworkManager, locked};
+use crate::error::Gone;
+use crate::host::clock::wall_now;
 use crate::objects::StoredValue;
 use crate::objects::write::store_managed;
-use crate::service::Service;
-use crate::store::Gone;
 
 const CHECK_EVERY: Duration = Duration::from_secs(2);
 /// How long each member waits for the one ranked before it.
@@ -112,15 +111,16 @@ fn hosts(core: &Core) -> BTreeMap<String, (usize, Option<StoredValue>)> {
     all
 }
 
-pub(super) async fn run(service: Service) -> Result<(), Gone> {
-    let (mut changes, mut due) = (service.store.changes(), BTreeMap::<String, Attempts>::new());
+pub(super) async fn run(manager: NetworkManager) -> Result<(), Gone> {
+    let (mut changes, mut due) =
+        (manager.agent.store.changes(), BTreeMap::<String, Attempts>::new());
     let mut settings_before = None;
-    while service.network.obstacle.is_none() {
+    while manager.hub.obstacle.is_none() {
         let look = |core: &Core, _| (core.state().overlay_settings(), hosts(core));
-        let (settings, mut hosts) = service.store.look(look).await?;
+        let (settings, mut hosts) = manager.agent.store.look(look).await?;
         let is_idle = hosts.is_empty();
         hosts.retain(|_, (_, stored)| {
-            stored.as_ref().is_none_or(|it| is_due(&service, it, &settings))
+            stored.as_ref().is_none_or(|it| is_due(&manager, it, &settings))
         });
         due.retain(|host, _| {
             hosts.contains_key(host) && settings_before.as_ref() == Some(&settings)
@@ -133,7 +133,7 @@ pub(super) async fn run(service: Service) -> Result<(), Gone> {
                 failure: None,
             });
             if Instant::now() >= attempts.next {
-                let ordered = timeout(ORDER_TIMEOUT, order(&service, &settings, &host)).await;
+                let ordered = timeout(ORDER_TIMEOUT, order(&manager, &settings, &host)).await;
                 let failure = ordered.unwrap_or_else(|late| Err(late.into())).err();
                 attempts.failure =
                     failure.map(|it| format!("no certificate for {host}: {}", chain(&*it)));
@@ -142,7 +142,7 @@ pub(super) async fn run(service: Service) -> Result<(), Gone> {
                 attempts.pause = (attempts.pause * RETRY_FACTOR).min(RETRY_MAX);
             }
         }
-        locked(&service.network.seen).acme_warnings =
+        locked(&manager.hub.seen).acme_warnings =
             due.values().filter_map(|it| it.failure.clone()).collect();
         settings_before = Some(settings);
         sleep(CHECK_EVERY).await;
@@ -154,9 +154,9 @@ pub(super) async fn run(service: Service) -> Result<(), Gone> {
 }
 
 /// A certificate that this node cannot decrypt yet is left to the others.
-fn is_due(service: &Service, stored: &StoredValue, settings: &OverlaySettings) -> bool {
+fn is_due(manager: &NetworkManager, stored: &StoredValue, settings: &OverlaySettings) -> bool {
     let now = i64::try_from(wall_now().0 / 1000).unwrap_or(i64::MAX);
-    stored.plaintext(Kind::Acme, &service.facts.key).is_some_and(|bytes| {
+    stored.plaintext(Kind::Acme, &manager.agent.facts.key).is_some_and(|bytes| {
         Certificate::read(&bytes)
             .is_none_or(|it| it.renew_at <= now || it.directory != settings.acme_directory)
     })
@@ -182,18 +182,22 @@ fn client(settings: &OverlaySettings) -> Result<AccountBuilder, Failure> {
     Ok(Account::builder_with_http(Box::new(Client::builder(TokioExecutor::new()).build(connector))))
 }
 
-async fn store(service: &Service, name: ObjectName, value: &impl Serialize) -> Result<(), Failure> {
-    Ok(store_managed(service, Kind::Acme, name, Some(&serde_json::to_vec(value)?))
+async fn store(
+    manager: &NetworkManager,
+    name: ObjectName,
+    value: &impl Serialize,
+) -> Result<(), Failure> {
+    Ok(store_managed(&manager.agent, Kind::Acme, name, Some(&serde_json::to_vec(value)?))
         .await
         .map_err(|it| it.one_line())?)
 }
 
-async fn account(service: &Service, settings: &OverlaySettings) -> Result<Account, Failure> {
+async fn account(manager: &NetworkManager, settings: &OverlaySettings) -> Result<Account, Failure> {
     let name = account_object(settings);
     let wanted = name.clone();
-    if let Some(known) = service.store.look(move |core, _| stored(core, &wanted)).await? {
+    if let Some(known) = manager.agent.store.look(move |core, _| stored(core, &wanted)).await? {
         let bytes = known
-            .plaintext(Kind::Acme, &service.facts.key)
+            .plaintext(Kind::Acme, &manager.agent.facts.key)
             .ok_or("this node cannot read the account yet")?;
         let known: StoredAccount = serde_json::from_slice(&bytes)?;
         return Ok(client(settings)?.from_credentials(known.credentials).await?);
@@ -208,7 +212,7 @@ async fn account(service: &Service, settings: &OverlaySettings) -> Result<Accoun
     let (account, credentials) =
         client(settings)?.create(&request, settings.acme_directory.clone(), None).await?;
     store(
-        service,
+        manager,
         name,
         &StoredAccount { thumbprint: account.key_thumbprint().to_owned(), credentials },
     )
@@ -216,8 +220,12 @@ async fn account(service: &Service, settings: &OverlaySettings) -> Result<Accoun
     Ok(account)
 }
 
-async fn order(service: &Service, settings: &OverlaySettings, host: &str) -> Result<(), Failure> {
-    let account = account(service, settings).await?;
+async fn order(
+    manager: &NetworkManager,
+    settings: &OverlaySettings,
+    host: &str,
+) -> Result<(), Failure> {
+    let account = account(manager, settings).await?;
     sleep(SPREAD_FOR).await;
     let mut order = account.new_order(&NewOrder::new(&[Identifier::Dns(host.to_owned())])).await?;
     let mut authorizations = order.authorizations();
@@ -247,5 +255,5 @@ async fn order(service: &Service, settings: &OverlaySettings, host: &str) -> Res
         renew_at: until - (until - from) / 3,
         pem: format!("{chain}\n{}", key.serialize_pem()),
     };
-    store(service, certificate_object(host), &certificate).await
+    store(manager, certificate_object(host), &certificate).await
 }

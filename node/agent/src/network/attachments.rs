@@ -9,8 +9,8 @@ use runtime::TaskId;
 use starling_api::frameworks::document::{Collection, Content};
 use starling_core::Core;
 
+use crate::host::launch::naming;
 use crate::store::Reader;
-use crate::tasks::naming;
 
 /// What replaces the `networking` of these jobs. None for one that has left all networks.
 pub(super) struct Attachments(BTreeMap<JobId, Option<Networking>>);

@@ -7,8 +7,8 @@ use gossip_core::id::NodeId;
 use runtime::net::overlay::Status;
 use tokio::time::Instant;
 
+use super::NetworkManager;
 use super::directory::Directory;
-use crate::service::Service;
 
 /// Longer than a tunnel takes to come up, and than it takes to detect a lost node.
 const REPORTED_AFTER: Duration = Duration::from_secs(10);
@@ -21,11 +21,11 @@ impl Blocked {
     /// Returns a warning for each member that has been blocked for a while.
     pub(super) fn update(
         &mut self,
-        service: &Service,
+        manager: &NetworkManager,
         directory: &Directory,
         status: &Status,
     ) -> Vec<String> {
-        let (before, connected) = (std::mem::take(&mut self.0), service.gossip.peers());
+        let (before, connected) = (std::mem::take(&mut self.0), manager.agent.gossip.peers());
         let mut warnings = Vec::new();
         for peer in &directory.peers {
             let has_no_path = status

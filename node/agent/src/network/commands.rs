@@ -6,7 +6,6 @@ use gossip_core::container::DEFAULT_NETWORK;
 use gossip_core::object::{Kind, ObjectName};
 use gossip_core::overlay::{NetworkSettings, OverlaySettings};
 use gossip_core::spec::{JobSpec, reference};
-use starling_api::access::Role;
 use starling_api::network::{
     ConfigureOverlay, CreateNetwork, EndpointView, NetworkView, OverlayView, PeerView, PortView,
     RouteView, ServiceView,
@@ -17,50 +16,47 @@ use starling_core::effect::{Ack, Now};
 use starling_core::view::Listing;
 
 use super::directory::{Directory, Entry, Member, container};
-use super::{locked, update};
-use crate::event_loop::handle::wall_now;
+use super::{NetworkManager, locked, update};
+use crate::access::Principal;
+use crate::error::ServiceError;
+use crate::host::clock::wall_now;
 use crate::objects::references::{not_found, permitted_name};
 use crate::objects::values;
-use crate::service::error::ServiceError;
-use crate::service::{Principal, Service};
 use crate::store::Reader;
 
 /// Values of `--network` that are no networks.
 const MODES: [&str; 4] = [DEFAULT_NETWORK, "bridge", "host", "none"];
 
-impl Service {
+impl NetworkManager {
     /// Includes the default network of the caller's namespace and of each one that has jobs in it.
-    pub async fn list_networks(
+    pub(crate) async fn list_networks(
         &self,
         principal: &Principal,
     ) -> Result<Listing<NetworkView>, ServiceError> {
-        principal.authorize(Role::Viewer, "list_networks")?;
         let caller = principal.clone();
         let look = move |core: &Core, now: Now| {
             let own = ObjectName::new(Kind::Network, caller.default_namespace(), DEFAULT_NETWORK);
             let items = networks(core, own).into_values().filter(|it| caller.sees(&it.namespace));
             Listing { items: items.collect(), as_of: wall_now(), view: core.freshness(now.moment) }
         };
-        Ok(self.store.look(look).await?)
+        Ok(self.agent.store.look(look).await?)
     }
 
-    pub async fn inspect_network(
+    pub(crate) async fn inspect_network(
         &self,
         principal: &Principal,
         name: &str,
     ) -> Result<NetworkView, ServiceError> {
-        principal.authorize(Role::Viewer, "inspect_network")?;
         let name = permitted_name(principal, Kind::Network, name)?;
-        self.store.look(move |core, _| network(core, &name)).await?
+        self.agent.store.look(move |core, _| network(core, &name)).await?
     }
 
-    pub async fn create_network(
+    pub(crate) async fn create_network(
         &self,
         principal: &Principal,
         ack: Ack,
         request: CreateNetwork,
     ) -> Result<Accepted, ServiceError> {
-        principal.authorize(Role::Deployer, "create_network")?;
         request.check().map_err(ServiceError::invalid)?;
         let name = permitted_name(principal, Kind::Network, &request.name)?;
         let (wanted, settings) =
@@ -74,18 +70,17 @@ impl Service {
             }
             Ok(Some(settings.clone()))
         };
-        let accepted = values::update(self, name, ack, create).await?;
-        self.audit(principal, "create_network", &accepted.name);
+        let accepted = values::update(&self.agent, name, ack, create).await?;
+        self.agent.audit(principal, "create_network", &accepted.name);
         Ok(accepted)
     }
 
-    pub async fn remove_network(
+    pub(crate) async fn remove_network(
         &self,
         principal: &Principal,
         name: &str,
         ack: Ack,
     ) -> Result<Accepted, ServiceError> {
-        principal.authorize(Role::Deployer, "remove_network")?;
         let name = permitted_name(principal, Kind::Network, name)?;
         let wanted = name.clone();
         let remove = move |core: &Core| {
@@ -102,36 +97,31 @@ impl Service {
                 )),
             }
         };
-        let accepted = values::update(self, name, ack, remove).await?;
-        self.audit(principal, "remove_network", &accepted.name);
+        let accepted = values::update(&self.agent, name, ack, remove).await?;
+        self.agent.audit(principal, "remove_network", &accepted.name);
         Ok(accepted)
     }
 
-    pub async fn list_services(
+    pub(crate) async fn list_services(
         &self,
         principal: &Principal,
     ) -> Result<Listing<ServiceView>, ServiceError> {
-        principal.authorize(Role::Viewer, "list_services")?;
         update(self).await?;
         let look = |reader @ Reader { core, now, .. }: Reader<'_>| {
             (Directory::of(reader), core.freshness(now.moment))
         };
-        let (directory, view) = self.store.read(look).await?;
-        let pool = locked(&self.network.seen).status.clone().and_then(Result::ok).map(|it| it.pool);
+        let (directory, view) = self.agent.store.read(look).await?;
+        let pool = locked(&self.hub.seen).status.clone().and_then(Result::ok).map(|it| it.pool);
         let visible = directory.services.into_iter().filter(|it| principal.sees(&it.namespace));
         let mut items: Vec<_> = visible.map(|it| service_view(it, pool.as_ref())).collect();
         items.sort_by(|a, b| (&a.namespace, &a.name).cmp(&(&b.namespace, &b.name)));
         Ok(Listing { items, as_of: wall_now(), view })
     }
 
-    pub async fn inspect_overlay(
-        &self,
-        principal: &Principal,
-    ) -> Result<OverlayView, ServiceError> {
-        principal.authorize(Role::Viewer, "inspect_overlay")?;
+    pub(crate) async fn inspect_overlay(&self) -> Result<OverlayView, ServiceError> {
         update(self).await?;
-        let directory = self.store.read(Directory::of).await?;
-        let seen = locked(&self.network.seen).clone();
+        let directory = self.agent.store.read(Directory::of).await?;
+        let seen = locked(&self.hub.seen).clone();
         let status = seen.status.and_then(Result::ok);
         let name_of = |block| {
             directory
@@ -169,19 +159,18 @@ impl Service {
             port: status.as_ref().map(|it| it.port),
             tunnel: status.and_then(|it| it.tunnel),
             name_server: seen.name_server,
-            unavailable: self.network.obstacle.clone(),
+            unavailable: self.hub.obstacle.clone(),
             peers,
-            warnings: self.network.warnings(),
+            warnings: self.hub.warnings(),
         })
     }
 
-    pub async fn configure_overlay(
+    pub(crate) async fn configure_overlay(
         &self,
         principal: &Principal,
         ack: Ack,
         request: ConfigureOverlay,
     ) -> Result<Accepted, ServiceError> {
-        principal.authorize_cluster(Role::Admin, "configure_overlay")?;
         let change = move |core: &Core| {
             let new = request
                 .clone()
@@ -200,8 +189,8 @@ impl Service {
             }
             Ok(Some(new))
         };
-        let accepted = values::update(self, OverlaySettings::object(), ack, change).await?;
-        self.audit(principal, "configure_overlay", "");
+        let accepted = values::update(&self.agent, OverlaySettings::object(), ack, change).await?;
+        self.agent.audit(principal, "configure_overlay", "");
         Ok(Accepted { name: "the network settings".to_owned(), ..accepted })
     }
 }
@@ -276,21 +265,24 @@ fn service_view(entry: Entry, pool: Option<&BTreeSet<std::net::Ipv4Addr>>) -> Se
 }
 
 /// Refuses an ingress port or a route that another job has.
-pub(crate) async fn check_conflicts(service: &Service, spec: &JobSpec) -> Result<(), ServiceError> {
+pub(crate) async fn check_conflicts(
+    manager: &NetworkManager,
+    spec: &JobSpec,
+) -> Result<(), ServiceError> {
     let Some(container) = container(spec) else { return Ok(()) };
-    check_entrances(service, (&spec.namespace, &spec.name, false), &container.networking).await
+    check_entrances(manager, (&spec.namespace, &spec.name, false), &container.networking).await
 }
 
 /// The same for a name in a namespace. `selects` is set for that of a Kubernetes Service.
 pub(crate) async fn check_entrances(
-    service: &Service,
+    manager: &NetworkManager,
     (namespace, name, selects): (&str, &str, bool),
     wanted: &gossip_core::container::Networking,
 ) -> Result<(), ServiceError> {
     if wanted.ingress.is_empty() && wanted.routes.is_empty() {
         return Ok(());
     }
-    let directory = service.store.read(Directory::of).await?;
+    let directory = manager.agent.store.read(Directory::of).await?;
     let taken = |what: String, by: &str| {
         let complaint = Complaint::new("port_taken", format!("{what} is in use"))
             .because(format!("{by} has it"));

@@ -14,8 +14,7 @@ use runtime::{Network, OverlayPort, Place};
 use starling_core::Core;
 use starling_core::effect::Launch;
 
-use super::{locked, update};
-use crate::service::Service;
+use super::{NetworkManager, locked, update};
 
 /// Below the data directory.
 const RESOLVER_FILES: &str = "run/resolv";
@@ -29,11 +28,11 @@ struct Facts {
 
 /// `Err` says why the task cannot run on this node.
 pub(crate) async fn provide(
-    service: &Service,
+    manager: &NetworkManager,
     launch: &Launch,
     request: &mut runtime::Launch,
 ) -> Result<(), String> {
-    let hub = &service.network;
+    let hub = &manager.hub;
     let networking =
         launch.task.run.container().map(|it| it.networking.clone()).unwrap_or_default();
     let has_name_server = locked(&hub.seen).name_server.is_some();
@@ -55,14 +54,15 @@ pub(crate) async fn provide(
             is_internal,
         }
     };
-    let facts = service.store.look(look).await.map_err(|gone| gone.to_string())?;
+    let facts = manager.agent.store.look(look).await.map_err(|gone| gone.to_string())?;
     if !launch.is_batch || matches!(request.place, Place::Container(_)) {
-        update(service).await.map_err(|gone| gone.to_string())?;
+        update(manager).await.map_err(|gone| gone.to_string())?;
     }
     let seen = locked(&hub.seen).clone();
     match &mut request.place {
         Place::Process(process) => {
-            let file = hub.resolvers.file(&service.facts.data, &facts.namespace, seen.name_server);
+            let file =
+                hub.resolvers.file(&manager.agent.facts.data, &facts.namespace, seen.name_server);
             let file = file.map_err(|error| format!("cannot write its resolv.conf: {error}"))?;
             process.home.iter_mut().for_each(|home| home.resolv_conf = Some(file.clone()));
         }

@@ -13,9 +13,8 @@ use runtime::net::overlay::{self, HttpRoute, Ingress, Peer, Plan, Readiness};
 use runtime::{Protocol, Publish};
 
 use super::directory::{Directory, Entry, Member, Replica};
-use super::{Leaving, acme, locked};
+use super::{Leaving, NetworkManager, acme, locked};
 use crate::objects::StoredValue;
-use crate::service::Service;
 
 /// The values that the last plan decrypted.
 #[derive(Default)]
@@ -38,17 +37,17 @@ impl Certificates {
 }
 
 pub(super) fn of(
-    service: &Service,
+    manager: &NetworkManager,
     directory: &Directory,
     certificates: &mut Certificates,
 ) -> Plan {
-    let mut withdrawn = locked(&service.network.withdrawn);
+    let mut withdrawn = locked(&manager.hub.withdrawn);
     if !withdrawn.is_empty() {
         let running: BTreeSet<_> =
             directory.services.iter().flat_map(|it| &it.replicas).map(|it| it.start).collect();
         withdrawn.retain(|it| running.contains(it));
     }
-    let connected = service.gossip.peers();
+    let connected = manager.agent.gossip.peers();
     let peer = |it: &Member| {
         let direct = connected
             .iter()
@@ -63,7 +62,7 @@ pub(super) fn of(
     Plan {
         peers: directory.peers.iter().map(peer).collect(),
         services: directory.services.iter().map(|it| described(it, &withdrawn)).collect(),
-        ingress: ingress(directory, certificates, &service.facts.key),
+        ingress: ingress(directory, certificates, &manager.agent.facts.key),
         has_tasks: directory.has_tasks,
     }
 }

@@ -16,10 +16,9 @@ use starling_core::Core;
 use starling_core::ledger::AllocationId;
 use tokio::time::{sleep, timeout};
 
-use super::{directory, locked, update};
+use super::{NetworkManager, directory, locked, update};
+use crate::error::ServiceError;
 use crate::peer;
-use crate::service::Service;
-use crate::service::error::ServiceError;
 
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(2);
 /// For requests that the replica has accepted already.
@@ -55,7 +54,7 @@ impl Leaving {
 }
 
 /// Returns when the replicas may be stopped.
-pub(crate) async fn withdraw(service: &Service, replicas: Vec<Leaving>) {
+pub(crate) async fn withdraw(manager: &NetworkManager, replicas: Vec<Leaving>) {
     if replicas.is_empty() {
         return;
     }
@@ -64,27 +63,28 @@ pub(crate) async fn withdraw(service: &Service, replicas: Vec<Leaving>) {
         all.filter(|node| *node != core.me() && !core.is_lost(node)).collect()
     };
     // When the host shuts down, the event loop has ended, and the connected members are told.
-    let connected = || service.gossip.peers().into_iter().map(|it| it.node).collect();
-    let members: Vec<_> = service.store.look(members).await.unwrap_or_else(|_gone| connected());
-    let tell = |node| peer::tell(service, node, "/v1/local/network/withdraw", &replicas);
+    let connected = || manager.agent.gossip.peers().into_iter().map(|it| it.node).collect();
+    let members: Vec<_> =
+        manager.agent.store.look(members).await.unwrap_or_else(|_gone| connected());
+    let tell = |node| peer::tell(&manager.agent, node, "/v1/local/network/withdraw", &replicas);
     let others = futures::future::join_all(members.into_iter().map(tell));
-    let all = async { tokio::join!(remove(service, replicas.clone()), others) };
+    let all = async { tokio::join!(remove(manager, replicas.clone()), others) };
     if timeout(ANSWER_TIMEOUT, all).await.is_err() {
         tracing::debug!("a member did not confirm a withdrawal in time");
     }
     sleep(FINISH_FOR).await;
 }
 
-async fn remove(service: &Service, replicas: Vec<Leaving>) -> Result<(), ServiceError> {
-    if service.network.obstacle.is_none() {
-        locked(&service.network.withdrawn).extend(replicas);
+async fn remove(manager: &NetworkManager, replicas: Vec<Leaving>) -> Result<(), ServiceError> {
+    if manager.hub.obstacle.is_none() {
+        locked(&manager.hub.withdrawn).extend(replicas);
     }
-    Ok(update(service).await?)
+    Ok(update(manager).await?)
 }
 
 pub(super) async fn local(
-    State(service): State<Service>,
+    State(manager): State<NetworkManager>,
     Json(replicas): Json<Vec<Leaving>>,
 ) -> Result<Json<()>, ServiceError> {
-    remove(&service, replicas).await.map(Json)
+    remove(&manager, replicas).await.map(Json)
 }

@@ -15,8 +15,8 @@ use tokio::task::spawn_blocking;
 use tokio::time::{Instant, sleep};
 
 use super::{StoredValue, retention, staging};
-use crate::service::Service;
-use crate::tasks::naming;
+use crate::agent::Agent;
+use crate::host::launch::naming;
 
 /// How long a launch waits for a value or its key to be replicated.
 const REPLICATION_TIMEOUT: Duration = Duration::from_secs(15);
@@ -38,16 +38,16 @@ pub(crate) fn check_variable(value: &[u8]) -> Result<(), &'static str> {
 
 /// Adds the task's secrets and configs to `request`. The error is the reason to show to users.
 pub(crate) async fn provide(
-    service: &Service,
+    agent: &Agent,
     launch: &Launch,
     sidecar: Option<&str>,
     request: &mut runtime::Launch,
 ) -> Result<(), String> {
     let refs = &launch.task.object_refs;
     let mut values = Vec::new();
-    for (it, (kind, stored)) in refs.iter().zip(wait_for_values(service, launch).await?) {
+    for (it, (kind, stored)) in refs.iter().zip(wait_for_values(agent, launch).await?) {
         let name = &stored.body.object;
-        let value = stored.plaintext(kind, &service.facts.key);
+        let value = stored.plaintext(kind, &agent.facts.key);
         let value = value.ok_or_else(|| format!("cannot decrypt {name}; update it"))?;
         if it.env {
             check_variable(&value).map_err(|why| format!("{name}: {why}"))?;
@@ -56,7 +56,7 @@ pub(crate) async fn provide(
     }
     // Restarts reuse the directory of the first start.
     let task = naming::part_id(&launch.id, sidecar, 0).ok_or("invalid task id")?;
-    let data = service.facts.data.clone();
+    let data = agent.facts.data.clone();
     let staged =
         spawn_blocking(move || staging::write(&staging::root(&data)?, &task, &values)).await;
     let paths = staged.map_err(io::Error::other).flatten();
@@ -80,7 +80,7 @@ pub(crate) async fn provide(
 /// An award can overtake replication. A rolling update is written after the value that caused it,
 /// so a node that has the launch's generation also has that value.
 async fn wait_for_values(
-    service: &Service,
+    agent: &Agent,
     launch: &Launch,
 ) -> Result<Vec<(Kind, StoredValue)>, String> {
     let deadline = Instant::now() + REPLICATION_TIMEOUT;
@@ -114,7 +114,7 @@ async fn wait_for_values(
             }
             Ok(values)
         };
-        let values = service.store.look(look).await.map_err(|gone| gone.to_string())?;
+        let values = agent.store.look(look).await.map_err(|gone| gone.to_string())?;
         if values.is_ok() || is_late {
             return values;
         }
@@ -123,15 +123,15 @@ async fn wait_for_values(
 }
 
 /// Deletes the files of ended allocations until the agent stops.
-pub(crate) async fn collect(service: Service) {
-    let Ok(root) = staging::root(&service.facts.data) else { return };
-    let mut changes = service.store.changes();
+pub(crate) async fn collect(agent: Agent) {
+    let Ok(root) = staging::root(&agent.facts.data) else { return };
+    let mut changes = agent.store.changes();
     let forever = async {
         loop {
             // Listing comes first: a directory that is created later is not mistaken for garbage.
             let staged = staging::tasks(&root);
             if !staged.is_empty()
-                && let Ok(Some(active)) = service.store.look(|core, _| active(core)).await
+                && let Ok(Some(active)) = agent.store.look(|core, _| active(core)).await
             {
                 remove_ended(&root, &staged, &active);
             }
@@ -141,7 +141,7 @@ pub(crate) async fn collect(service: Service) {
             }
         }
     };
-    service.stop.run_until_cancelled(forever).await;
+    agent.stop.run_until_cancelled(forever).await;
 }
 
 /// The last collection, when the agent exits.

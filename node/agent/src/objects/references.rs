@@ -7,8 +7,9 @@ use starling_api::objects::parse_name;
 use starling_api::types::Complaint;
 use starling_core::Core;
 
-use crate::service::error::{ErrorKind, ServiceError};
-use crate::service::{Principal, Service};
+use crate::access::Principal;
+use crate::agent::Agent;
+use crate::error::{ErrorKind, ServiceError};
 use crate::store::Commit;
 
 pub(crate) fn permitted_name(
@@ -29,7 +30,7 @@ pub(crate) fn not_found(name: &ObjectName) -> ServiceError {
 
 /// Refuses a job that refers to a missing secret or config that `commit` does not add.
 pub(crate) async fn check_references(
-    service: &Service,
+    agent: &Agent,
     spec: &JobSpec,
     commit: &Commit,
 ) -> Result<(), ServiceError> {
@@ -49,7 +50,7 @@ pub(crate) async fn check_references(
         let returns = |name: &ObjectName| exists(&Retained::Removed.object(name)) && is_rollback();
         names.into_iter().find(|name| !exists(name) && !returns(name))
     };
-    match service.store.look(look).await? {
+    match agent.store.look(look).await? {
         Some(missing) => Err(ServiceError::invalid(not_found(&missing).complaint())),
         None => Ok(()),
     }

@@ -13,8 +13,8 @@ use starling_core::effect::{Ack, Ask, Reply};
 use tokio::time::sleep;
 
 use super::StoredValue;
-use crate::service::Service;
-use crate::store::Gone;
+use crate::agent::Agent;
+use crate::error::Gone;
 
 /// The least time between two checks, and between the turns of two members.
 const INTERVAL: Duration = Duration::from_millis(500);
@@ -53,31 +53,31 @@ fn delay(core: &Core) -> Option<Duration> {
 }
 
 /// Runs until the agent stops.
-pub(crate) async fn run(service: Service) {
-    let mut changes = service.store.changes();
+pub(crate) async fn run(agent: Agent) {
+    let mut changes = agent.store.changes();
     let forever = async {
-        while let Ok(is_done) = reseal(&service).await {
+        while let Ok(is_done) = reseal(&agent).await {
             sleep(INTERVAL).await;
             if is_done && changes.changed().await.is_err() {
                 return;
             }
         }
     };
-    service.stop.run_until_cancelled(forever).await;
+    agent.stop.run_until_cancelled(forever).await;
 }
 
 /// Returns false if a write was refused, for example on a full disk.
-async fn reseal(service: &Service) -> Result<bool, Gone> {
-    let Some(wait) = service.store.look(|core, _| delay(core)).await? else { return Ok(true) };
+async fn reseal(agent: &Agent) -> Result<bool, Gone> {
+    let Some(wait) = agent.store.look(|core, _| delay(core)).await? else { return Ok(true) };
     sleep(wait).await;
-    for Share { value, members, record } in service.store.look(|core, _| pending(core)).await? {
-        let key = value.decrypt(&service.facts.key).map(|(key, _)| key);
+    for Share { value, members, record } in agent.store.look(|core, _| pending(core)).await? {
+        let key = value.decrypt(&agent.facts.key).map(|(key, _)| key);
         let Some(sealed) = key.and_then(|key| key.seal_for(&members).ok()) else {
             tracing::warn!(object = %value.body.object, "cannot seal the key for new members");
             continue;
         };
         let ask = Ask::ShareKeys(Box::new(ObjectKeys { sealed, ..record }));
-        if !matches!(service.store.ask(ask, Ack::Local).await?, Reply::Noted { .. }) {
+        if !matches!(agent.store.ask(ask, Ack::Local).await?, Reply::Noted { .. }) {
             return Ok(false);
         }
     }

@@ -12,9 +12,9 @@ use gossip_core::spec::{JobKind, JobSpec};
 use starling_core::Core;
 
 use super::StoredValue;
-use crate::objects::write::store_managed;
-use crate::service::Service;
-use crate::service::error::ServiceError;
+use super::write::store_managed;
+use crate::agent::Agent;
+use crate::error::ServiceError;
 use crate::store::Reader;
 use crate::usage::{Ignoring, Item, Usage, confirm};
 
@@ -38,7 +38,7 @@ pub(super) fn value_for(
 
 /// Keeps the current value for the services that have it.
 pub(crate) async fn before_update(
-    service: &Service,
+    agent: &Agent,
     kind: Kind,
     name: &ObjectName,
 ) -> Result<(), ServiceError> {
@@ -53,39 +53,39 @@ pub(crate) async fn before_update(
         });
         copies.collect::<Vec<_>>()
     };
-    for retained in service.store.read(wanted).await? {
-        copy_value(service, (kind, name), (Kind::Retained, retained)).await?;
+    for retained in agent.store.read(wanted).await? {
+        copy_value(agent, (kind, name), (Kind::Retained, retained)).await?;
     }
     Ok(())
 }
 
 /// Keeps the value unless all members confirm that it is unused. Returns a notice if it does.
 pub(crate) async fn before_removal(
-    service: &Service,
+    agent: &Agent,
     usage: &Usage,
     kind: Kind,
     name: &ObjectName,
 ) -> Result<Option<String>, ServiceError> {
     let item = Item::Object(name.clone());
     if !usage.is_used(&item)
-        && confirm::ask(service, &vec![item.clone()], |_| true).await?.unconfirmed(&item).is_empty()
+        && confirm::ask(agent, &vec![item.clone()], |_| true).await?.unconfirmed(&item).is_empty()
     {
         return Ok(None);
     }
-    copy_value(service, (kind, name), (Kind::Retained, Retained::Removed.object(name))).await?;
+    copy_value(agent, (kind, name), (Kind::Retained, Retained::Removed.object(name))).await?;
     Ok(Some(format!("{name} returns if a rollback or an unreachable member needs it")))
 }
 
 /// Does nothing if this node cannot decrypt the value: replacing such a value must stay possible.
 async fn copy_value(
-    service: &Service,
+    agent: &Agent,
     (kind, from): (Kind, &ObjectName),
     to: (Kind, ObjectName),
 ) -> Result<(), ServiceError> {
     let from = from.clone();
-    let stored = service.store.look(move |core, _| StoredValue::named(core, &from)).await?;
-    match stored.and_then(|stored| stored.plaintext(kind, &service.facts.key)) {
-        Some(value) => store_managed(service, to.0, to.1, Some(&value)).await,
+    let stored = agent.store.look(move |core, _| StoredValue::named(core, &from)).await?;
+    match stored.and_then(|stored| stored.plaintext(kind, &agent.facts.key)) {
+        Some(value) => store_managed(agent, to.0, to.1, Some(&value)).await,
         None => Ok(()),
     }
 }
@@ -127,22 +127,22 @@ fn review(reader: Reader<'_>) -> Review {
 }
 
 /// Returns whether nothing is left waiting.
-async fn settle(service: &Service) -> Result<bool, ServiceError> {
+async fn settle(agent: &Agent) -> Result<bool, ServiceError> {
     let look = |reader @ Reader { core, .. }: Reader<'_>| {
         (review(reader), confirm::all_are_reachable(core))
     };
-    let (Review { restore, unused }, can_confirm) = service.store.read(look).await?;
+    let (Review { restore, unused }, can_confirm) = agent.store.read(look).await?;
     for (kind, original) in restore {
         tracing::info!(%original, "restoring a removed value that is in use");
         let retained = Retained::Removed.object(&original);
-        copy_value(service, (Kind::Retained, &retained), (kind, original)).await?;
+        copy_value(agent, (Kind::Retained, &retained), (kind, original)).await?;
     }
     if can_confirm {
         let items = unused.iter().map(|(_, item)| item.clone()).collect();
-        let answers = confirm::ask(service, &items, |_| true).await?;
+        let answers = confirm::ask(agent, &items, |_| true).await?;
         for (retained, item) in &unused {
             if answers.unconfirmed(item).is_empty() {
-                store_managed(service, Kind::Retained, retained.clone(), None).await?;
+                store_managed(agent, Kind::Retained, retained.clone(), None).await?;
             }
         }
     }
@@ -150,12 +150,12 @@ async fn settle(service: &Service) -> Result<bool, ServiceError> {
 }
 
 /// Runs until the agent stops.
-pub(super) async fn run(service: Service) {
-    let mut changes = service.store.changes();
+pub(super) async fn run(agent: Agent) {
+    let mut changes = agent.store.changes();
     let forever = async {
         loop {
             tokio::time::sleep(INTERVAL).await;
-            let is_done = settle(&service).await.unwrap_or_else(|error| {
+            let is_done = settle(&agent).await.unwrap_or_else(|error| {
                 tracing::debug!(error = error.one_line(), "cannot update the retained values");
                 false
             });
@@ -164,5 +164,5 @@ pub(super) async fn run(service: Service) {
             }
         }
     };
-    service.stop.run_until_cancelled(forever).await;
+    agent.stop.run_until_cancelled(forever).await;
 }

@@ -6,23 +6,23 @@ use starling_api::types::Accepted;
 use starling_core::Core;
 use starling_core::effect::Ack;
 
-use crate::service::Service;
-use crate::service::error::ServiceError;
+use crate::agent::Agent;
+use crate::error::ServiceError;
 use crate::store::{Commit, Retries};
 
 /// Stores a value, or deletes the object.
 pub(crate) async fn put<T: Clone + Serialize + Send + 'static>(
-    service: &Service,
+    agent: &Agent,
     name: ObjectName,
     ack: Ack,
     value: Option<T>,
 ) -> Result<Accepted, ServiceError> {
-    update(service, name, ack, move |_| Ok(value.clone())).await
+    update(agent, name, ack, move |_| Ok(value.clone())).await
 }
 
 /// Stores what `next` computes from the current state. It runs again after a concurrent write.
 pub(crate) async fn update<T: Serialize>(
-    service: &Service,
+    agent: &Agent,
     name: ObjectName,
     ack: Ack,
     next: impl Fn(&Core) -> Result<Option<T>, ServiceError> + Clone + Send + 'static,
@@ -34,7 +34,7 @@ pub(crate) async fn update<T: Serialize>(
             let (mut commit, expected) = (Commit::default(), core.state().version_of(&name));
             commit.put(name, expected, next(core)?).map(|()| commit)
         };
-        let result = service.store.commit(service.store.look(stage).await??, ack).await;
+        let result = agent.store.commit(agent.store.look(stage).await??, ack).await;
         if !retries.again(&result).await {
             return result;
         }

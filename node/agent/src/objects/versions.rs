@@ -4,11 +4,11 @@ use gossip_core::id::JobId;
 use gossip_core::spec::{JobSpec, PROJECT_LABEL};
 use starling_core::Core;
 
-use crate::service::Service;
-use crate::service::error::ServiceError;
+use crate::agent::Agent;
+use crate::error::ServiceError;
 
 /// Ties a new service to the current values of its secrets and configs.
-pub(crate) async fn pin(service: &Service, mut spec: JobSpec) -> Result<JobSpec, ServiceError> {
+pub(crate) async fn pin(agent: &Agent, mut spec: JobSpec) -> Result<JobSpec, ServiceError> {
     if spec.object_refs().next().is_none() {
         return Ok(spec);
     }
@@ -16,20 +16,20 @@ pub(crate) async fn pin(service: &Service, mut spec: JobSpec) -> Result<JobSpec,
         core.state().pin_versions(&mut spec);
         spec
     };
-    Ok(service.store.look(pin).await?)
+    Ok(agent.store.look(pin).await?)
 }
 
 /// A rollback keeps the values of its target, and an update that replaces no replica keeps those
 /// of `old`. Any other update, and a file that is applied again, gets the current ones.
 pub(crate) async fn pin_update(
-    service: &Service,
+    agent: &Agent,
     (job, old): (JobId, &JobSpec),
     mut spec: JobSpec,
 ) -> Result<JobSpec, ServiceError> {
     if spec.object_refs().next().is_none() {
         return Ok(spec);
     }
-    let target = service.store.look(move |core, _| core.before(&job)).await?;
+    let target = agent.store.look(move |core, _| core.before(&job)).await?;
     let is_restart = spec.update.anew != old.update.anew;
     // A file names no versions either, so only a marked spec returns to a target without them.
     let is_explicit =
@@ -46,6 +46,6 @@ pub(crate) async fn pin_update(
     if spec.runs_like(old) && !is_restart && !is_reapplied {
         Ok(spec)
     } else {
-        pin(service, spec).await
+        pin(agent, spec).await
     }
 }

@@ -17,11 +17,12 @@ use starling_api::types::Complaint;
 use starling_core::Core;
 use starling_core::effect::{Ack, ObjectWrite, SealedKeys};
 
+use super::delivery::check_variable;
 use super::references::{network_objects, permitted_name};
-use crate::objects::delivery::check_variable;
-use crate::objects::{StoredValue, parse_credential, retention};
-use crate::service::error::{ErrorKind, ServiceError};
-use crate::service::{Principal, Service};
+use super::{StoredValue, parse_credential, retention};
+use crate::access::Principal;
+use crate::agent::Agent;
+use crate::error::{ErrorKind, ServiceError};
 use crate::store::Commit;
 
 /// The state that a write is based on.
@@ -40,7 +41,7 @@ pub(crate) struct Write {
 
 impl Write {
     pub(crate) async fn prepare(
-        service: &Service,
+        agent: &Agent,
         principal: &Principal,
         kind: Kind,
         name: &str,
@@ -49,11 +50,11 @@ impl Write {
         if kind == Kind::Registry {
             principal.authorize_cluster(Role::Admin, "registry_login")?;
         }
-        Self::of(service, kind, name).await
+        Self::of(agent, kind, name).await
     }
 
     pub(crate) async fn of(
-        service: &Service,
+        agent: &Agent,
         kind: Kind,
         name: ObjectName,
     ) -> Result<Self, ServiceError> {
@@ -81,7 +82,7 @@ impl Write {
                 name,
             }
         };
-        Ok(service.store.look(look).await?)
+        Ok(agent.store.look(look).await?)
     }
 
     pub(crate) fn exists(&self) -> bool {
@@ -89,13 +90,13 @@ impl Write {
     }
 
     /// The present value, if this node can read it.
-    pub(crate) fn value(&self, service: &Service) -> Option<Vec<u8>> {
-        self.stored.as_ref()?.plaintext(self.kind, &service.facts.key)
+    pub(crate) fn value(&self, agent: &Agent) -> Option<Vec<u8>> {
+        self.stored.as_ref()?.plaintext(self.kind, &agent.facts.key)
     }
 
     /// Whether storing this value would change nothing, and resolve no conflict.
-    pub(crate) fn has(&self, service: &Service, value: &[u8]) -> bool {
-        !self.has_conflict && self.value(service).as_deref() == Some(value)
+    pub(crate) fn has(&self, agent: &Agent, value: &[u8]) -> bool {
+        !self.has_conflict && self.value(agent).as_deref() == Some(value)
     }
 
     /// Whether it has one version, which was written later than this.
@@ -128,13 +129,13 @@ impl Write {
     /// Validates a user's value, and keeps the present one for the services that have it.
     pub(crate) async fn stage_update(
         self,
-        service: &Service,
+        agent: &Agent,
         value: Vec<u8>,
         commit: &mut Commit,
     ) -> Result<(), ServiceError> {
         self.check(&value).map_err(ServiceError::invalid)?;
         if self.exists() {
-            retention::before_update(service, self.kind, &self.name).await?;
+            retention::before_update(agent, self.kind, &self.name).await?;
         }
         self.stage(Some(value), commit)
     }
@@ -181,7 +182,7 @@ impl From<SealError> for ServiceError {
 
 fn internal(error: &dyn std::error::Error) -> ServiceError {
     let complaint = Complaint::new("internal", "cannot store the value");
-    ServiceError::new(ErrorKind::Internal, complaint.because(crate::event_loop::chain(error)))
+    ServiceError::new(ErrorKind::Internal, complaint.because(starling_api::text::chain(error)))
 }
 
 fn rollout_notices(core: &Core, name: &ObjectName) -> Vec<String> {
@@ -201,12 +202,12 @@ fn rollout_notices(core: &Core, name: &ObjectName) -> Vec<String> {
 
 /// Writes or deletes a value that the agent itself manages.
 pub(crate) async fn store_managed(
-    service: &Service,
+    agent: &Agent,
     kind: Kind,
     name: ObjectName,
     value: Option<&[u8]>,
 ) -> Result<(), ServiceError> {
     let mut commit = Commit::default();
-    Write::of(service, kind, name).await?.stage(value.map(<[u8]>::to_vec), &mut commit)?;
-    service.commit(&service.own_principal(), commit, Ack::Local).await.map(drop)
+    Write::of(agent, kind, name).await?.stage(value.map(<[u8]>::to_vec), &mut commit)?;
+    agent.commit(&agent.own_principal(), commit, Ack::Local).await.map(drop)
 }

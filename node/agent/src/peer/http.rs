@@ -1,21 +1,16 @@
-//! HTTP over any stream, and the routes that members call on each other.
+//! HTTP over any stream.
 //!
 //! The public server reuses the connection loop, the extractors and the status codes.
 
-use std::collections::BTreeMap;
 use std::error::Error as _;
 use std::io;
-use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 use std::time::Duration;
 
-use axum::extract::{self, FromRequestParts, Request, State};
+use axum::extract::{self, FromRequestParts, Request};
 use axum::http::request::Parts;
 use axum::http::{Method, StatusCode, Uri, header};
-use axum::middleware::{Next, from_fn_with_state};
 use axum::response::{IntoResponse, Response};
-use axum::routing::{get, post};
 use axum::{Json, Router};
-use gossip::PeerStream;
 use gossip_core::id::NodeId;
 use hyper::server::conn::http1;
 use hyper::service::{Service as _, service_fn};
@@ -26,45 +21,10 @@ use serde::de::DeserializeOwned;
 use starling_api::session::PROTOCOL;
 use starling_api::types::{Complaint, Failure};
 use tokio::io::{AsyncRead, AsyncWrite};
-use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio_util::sync::CancellationToken;
-use tracing::Instrument as _;
 
-use super::local;
 use super::write_timeout::{Impatience, TAKES_WITHIN, Taking};
-use crate::images::{chunks, fetching, manage, stretches};
-use crate::service::error::{ErrorKind, ServiceError};
-use crate::service::jobs::{forecast, host_paths};
-use crate::service::{Service, describing, sessions, tasks};
-
-/// The most connections of one member at once: two of its users following the output of
-/// as many tasks here as one may.
-const MEMBER_CONNECTIONS_MAX: usize = 128;
-
-/// Turns of members, each with its own.
-#[derive(Clone, Debug, Default)]
-pub(crate) struct Turns(Arc<Mutex<BTreeMap<NodeId, Arc<Semaphore>>>>);
-
-impl Turns {
-    fn take(&self, member: NodeId) -> Option<OwnedSemaphorePermit> {
-        let mut members = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        let fresh = || Arc::new(Semaphore::new(MEMBER_CONNECTIONS_MAX));
-        Arc::clone(members.entry(member).or_insert_with(fresh)).try_acquire_owned().ok()
-    }
-}
-
-/// The routers, each made when it is first needed: that takes longer than most requests do.
-#[derive(Clone, Debug)]
-pub(crate) struct Routes {
-    service: Service,
-    of_members: Arc<OnceLock<Router>>,
-}
-
-impl Routes {
-    pub(crate) fn new(service: Service) -> Self {
-        Self { service, of_members: Arc::default() }
-    }
-}
+use crate::error::{ErrorKind, ServiceError};
 
 /// How long a client may take to say what it wants.
 pub const HEADERS_FOR: Duration = Duration::from_secs(10);
@@ -72,18 +32,6 @@ pub const HEADERS_FOR: Duration = Duration::from_secs(10);
 /// The member whose stream it is.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Member(pub(crate) NodeId);
-
-/// Serves one stream that a member opened: only what members may ask.
-pub(crate) async fn member(from: NodeId, stream: PeerStream, routes: Routes) {
-    let Routes { service, of_members } = routes;
-    let Some(_permit) = service.member_turns.take(from) else {
-        tracing::warn!(peer = %from.short(), "too many concurrent requests from a member");
-        return;
-    };
-    let stop = service.stop.clone();
-    let router = of_members.get_or_init(|| member_router(service));
-    serve(stream, router.clone(), Member(from), stop).await;
-}
 
 /// A client that ends its side has left, and what it asked for ends with it.
 pub async fn serve(
@@ -135,38 +83,6 @@ pub async fn serve_with(
 /// The largest request body: a spec with room for its wrapping.
 pub const BODY_BYTES_MAX: usize = 1024 * 1024;
 
-/// What other members may ask.
-fn member_router(service: Service) -> Router {
-    local_routes()
-        .layer(from_fn_with_state(service.clone(), finish))
-        .fallback(no_such_route)
-        .method_not_allowed_fallback(no_such_method)
-        .layer(axum::extract::DefaultBodyLimit::max(BODY_BYTES_MAX))
-        .with_state(service)
-}
-
-pub fn local_routes() -> Router<Service> {
-    Router::new()
-        .route("/v1/local/opinion/{job}", get(local::opinion))
-        .route("/v1/local/estimate", post(forecast::local))
-        .route("/v1/local/node", post(describing::local))
-        .route("/v1/local/fetches", get(fetching::local))
-        .route("/v1/local/logs/{tender}/{index}", get(local::logs))
-        .route("/v1/local/tasks/{tender}/{index}/session", get(sessions::local))
-        .route(
-            "/v1/local/tasks/{tender}/{index}/{verb}",
-            get(tasks::local_look).post(tasks::local_act),
-        )
-        .route(crate::usage::confirm::PATH, post(crate::usage::confirm::answer))
-        .route(host_paths::PATH, post(host_paths::local))
-        .merge(manage::local_routes())
-        .merge(chunks::local_routes())
-        .merge(stretches::local_routes())
-        .merge(crate::volumes::routes())
-        .merge(crate::frameworks::routes())
-        .merge(crate::network::routes())
-}
-
 impl IntoResponse for ServiceError {
     fn into_response(self) -> Response {
         (status_of(self.kind()), Json(Failure { error: self.complaint() })).into_response()
@@ -212,19 +128,6 @@ fn unreadable(path: &str, why: String) -> ServiceError {
     let message = format!("invalid request for {path}");
     let complaint = Complaint::new("bad_request", message).because(why);
     ServiceError::new(ErrorKind::Malformed, complaint)
-}
-
-/// Does what changes something to its end, though whoever asked may leave: half of a change
-/// is worse than all or nothing of it. What only looks ends with whoever looks.
-pub async fn finish(State(service): State<Service>, request: Request, next: Next) -> Response {
-    if request.method() == Method::GET {
-        return next.run(request).await;
-    }
-    let done = service.tasks.spawn(next.run(request).in_current_span()).await;
-    done.unwrap_or_else(|died| {
-        let complaint = Complaint::new("internal", "the operation did not complete").because(died);
-        ServiceError::new(ErrorKind::Internal, complaint).into_response()
-    })
 }
 
 /// The router's answer to a known path with another method than it knows; the answer's
@@ -300,20 +203,4 @@ pub fn upgrade(mut request: Request) -> Result<OnUpgrade, ServiceError> {
 pub fn switching() -> Response {
     let headers = [(header::CONNECTION, "upgrade"), (header::UPGRADE, PROTOCOL)];
     (StatusCode::SWITCHING_PROTOCOLS, headers).into_response()
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn one_member_cannot_take_the_turns_of_another() {
-        let (greedy, modest) = (NodeId::new([1; 32]), NodeId::new([2; 32]));
-        let turns = Turns::default();
-        let held: Vec<_> = std::iter::from_fn(|| turns.take(greedy)).collect();
-        assert_eq!(held.len(), MEMBER_CONNECTIONS_MAX);
-        assert!(turns.take(modest).is_some());
-        drop(held);
-        assert!(turns.take(greedy).is_some());
-    }
 }

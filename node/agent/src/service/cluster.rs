@@ -13,23 +13,26 @@ use starling_api::types::{Complaint, Copied, DownRequest, Replica, Status};
 use starling_core::Core;
 use starling_core::view::JobState;
 
-use super::error::{ErrorKind, ServiceError};
-use super::jobs::conflicts;
+use super::Service;
 use super::nodes::removed_by;
-use super::{Principal, Service};
-use crate::event_loop::flaws::Flaw;
-use crate::store::How;
-use crate::store::Reader;
+use crate::access::Principal;
+use crate::agent::flaws::Flaw;
+use crate::error::{ErrorKind, ServiceError};
+use crate::jobs::conflicts;
+use crate::store::{How, Reader};
 
 impl Service {
     /// `GET /v1/status`.
     pub async fn status(&self, principal: &Principal) -> Result<Status, ServiceError> {
         principal.authorize(Role::Viewer, "status")?;
-        let (facts, flaws) = (self.facts.clone(), self.flaws.all());
+        let (facts, flaws) = (self.parts.agent.facts.clone(), self.parts.flaws.all());
         let caller = principal.clone();
-        let paths = super::nodes::paths(&self.gossip.peers());
-        let network = [self.runtime.network_warnings(), self.network.warnings()].concat();
+        let paths = super::nodes::paths(&self.parts.agent.gossip.peers());
+        let network =
+            [self.parts.agent.runtime.network_warnings(), self.parts.network.warnings()].concat();
         let status = self
+            .parts
+            .agent
             .store
             .read(move |reader @ Reader { core, now, .. }| {
                 let nodes = core.node_views(now.moment);
@@ -50,7 +53,7 @@ impl Service {
                 }));
                 warnings.extend(conflicts::conflict_warning(reader));
                 warnings.extend(crate::volumes::problems::warnings(core, &caller));
-                warnings.extend(super::objects::missing_warnings(core, &caller));
+                warnings.extend(crate::objects::commands::missing_warnings(core, &caller));
                 let is_member = |author: &NodeId| core.state().node(author).is_some();
                 let flaws = flaws.into_iter().filter(|(author, _)| is_member(author));
                 warnings
@@ -90,10 +93,11 @@ impl Service {
     /// `GET /v1/state`.
     pub async fn replica_state(&self, principal: &Principal) -> Result<Replica, ServiceError> {
         principal.authorize_cluster(Role::Viewer, "replica_state")?;
-        let heads = self.gossip.heads().await.into_iter();
+        let heads = self.parts.agent.gossip.heads().await.into_iter();
         let heads =
             heads.map(|(log, next)| (format!("{}/{}/{:x}", log.node, log.start, log.nonce), next));
-        let hash = self.store.look(|core, _| core.state().canonical_hash().ok()).await?;
+        let hash =
+            self.parts.agent.store.look(|core, _| core.state().canonical_hash().ok()).await?;
         Ok(Replica { hash, heads: heads.collect() })
     }
 
@@ -101,14 +105,14 @@ impl Service {
     /// read it who could read the journal. With the key beside it, it is this host.
     pub async fn back_up(&self, principal: &Principal) -> Result<Copied, ServiceError> {
         principal.authorize_cluster(Role::Admin, "back_up")?;
-        let path = self.facts.data.join("journal.copy");
-        self.gossip.copy_journal(path.clone()).await.map_err(|error| {
+        let path = self.parts.agent.facts.data.join("journal.copy");
+        self.parts.agent.gossip.copy_journal(path.clone()).await.map_err(|error| {
             let complaint = Complaint::new("no_copy", "the journal cannot be copied")
-                .because(crate::event_loop::chain(&error))
+                .because(starling_api::text::chain(&error))
                 .hint("free disk space; see `starling status`");
             ServiceError::new(ErrorKind::Internal, complaint)
         })?;
-        self.audit(principal, "back_up", &self.facts.name);
+        self.parts.agent.audit(principal, "back_up", &self.parts.agent.facts.name);
         Ok(Copied { path })
     }
 
@@ -120,8 +124,8 @@ impl Service {
     ) -> Result<(), ServiceError> {
         principal.authorize_cluster(Role::Admin, "shut_down")?;
         let how = if request.stop_tasks { How::TasksStop } else { How::TasksStay };
-        self.audit(principal, "shut_down", &self.facts.name);
-        self.store.down(how).await?;
+        self.parts.agent.audit(principal, "shut_down", &self.parts.agent.facts.name);
+        self.parts.agent.store.down(how).await?;
         Ok(())
     }
 }

@@ -15,13 +15,15 @@ use gossip_core::id::NodeId;
 use gossip_core::spec::JobKind;
 use starling_api::access::Role;
 use starling_api::member_types::Described;
+use starling_api::text::few;
 use starling_api::types::Complaint;
 use starling_core::Core;
 use starling_core::effect::{Ack, Ask, Description, Reply};
 
-use super::error::{ErrorKind, ServiceError, refusal};
-use super::nodes::{self, few};
-use super::{Completion, Principal, Service};
+use super::Service;
+use crate::access::Principal;
+use crate::error::{ErrorKind, ServiceError, refusal};
+use crate::jobs::Completion;
 use crate::peer;
 use crate::peer::http::decode_reply;
 
@@ -41,8 +43,13 @@ impl Service {
         said: Description,
     ) -> Result<(Completion, Described), ServiceError> {
         principal.authorize_cluster(Role::Admin, "update_node")?;
-        let view = self.store.look(move |core, now| nodes::find(core, now.moment, &text)).await??;
-        let audit = |_: &_| self.audit(principal, "update_node", &view.name);
+        let view = self
+            .parts
+            .agent
+            .store
+            .look(move |core, now| crate::peer::members::find(core, now.moment, &text))
+            .await??;
+        let audit = |_: &_| self.parts.agent.audit(principal, "update_node", &view.name);
         if view.me {
             return own(self, said)
                 .await
@@ -56,7 +63,7 @@ impl Service {
             let hint = "each node stores its own settings; try again when it is reachable";
             ServiceError::new(ErrorKind::Upstream, complaint.hint(hint))
         };
-        let asked = peer::tell(self, view.id, "/v1/local/node", &said).await;
+        let asked = peer::tell(&self.parts.agent, view.id, "/v1/local/node", &said).await;
         let (status, body) = match asked {
             Ok(answer) => answer,
             Err(error) if said == Description::default() => return Err(unreachable(&error)),
@@ -87,7 +94,7 @@ pub(crate) async fn local(
 
 async fn own(service: &Service, said: Description) -> Result<Described, ServiceError> {
     let drain = said.drain;
-    match service.store.ask(Ask::Describe(said), Ack::Local).await? {
+    match service.parts.agent.store.ask(Ask::Describe(said), Ack::Local).await? {
         Reply::Described => {}
         other => return Err(refusal(&other)),
     }
@@ -97,7 +104,7 @@ async fn own(service: &Service, said: Description) -> Result<Described, ServiceE
             .unwrap_or_default();
         Described { notices, ..as_known(core, core.me()) }
     };
-    Ok(service.store.look(described).await?)
+    Ok(service.parts.agent.store.look(described).await?)
 }
 
 async fn noted(
@@ -105,12 +112,12 @@ async fn noted(
     node: NodeId,
     said: Description,
 ) -> Result<Described, ServiceError> {
-    let kept = match service.store.ask(Ask::Note(node, said), Ack::Replicated).await? {
+    let kept = match service.parts.agent.store.ask(Ask::Note(node, said), Ack::Replicated).await? {
         Reply::Noted { kept } => kept,
         other => return Err(refusal(&other)),
     };
     let alone = || "not replicated: only the host that received the request has it".to_owned();
-    let known = service.store.look(move |core, _| as_known(core, node)).await?;
+    let known = service.parts.agent.store.look(move |core, _| as_known(core, node)).await?;
     Ok(Described { pending: true, notices: Vec::from_iter((!kept.is_enough).then(alone)), ..known })
 }
 

@@ -15,10 +15,12 @@ use starling_api::types::{Complaint, InvitationReply, InvitationRequest};
 use starling_core::Core;
 use starling_core::view::Listing;
 
-use super::error::{ErrorKind, ServiceError, check_room};
+use super::Service;
 use super::nodes::name;
-use super::{Principal, Service};
-use crate::event_loop::handle::wall_now;
+use crate::access::Principal;
+use crate::agent::check_room;
+use crate::error::{ErrorKind, ServiceError};
+use crate::host::clock::wall_now;
 
 /// The longest an invitation may last: a month.
 const TTL_MAX: Duration = Duration::from_secs(30 * 24 * 3600);
@@ -33,8 +35,10 @@ impl Service {
         principal: &Principal,
     ) -> Result<Listing<InvitationView>, ServiceError> {
         principal.authorize_cluster(Access::Admin, "list_invitations")?;
-        let known = self.gossip.invitations().await;
+        let known = self.parts.agent.gossip.invitations().await;
         let listing = self
+            .parts
+            .agent
             .store
             .look(move |core, now| {
                 let as_of = wall_now();
@@ -64,14 +68,14 @@ impl Service {
             return Err(refused("its lifetime must be between 1 second and 30 days".to_owned()));
         }
         let expires = WallTime(wall_now().0.saturating_add(request.ttl_s.saturating_mul(1000)));
-        check_room(self).await?;
-        let token = self.gossip.invite(request.role, request.uses, expires).await;
-        let mut token = token.map_err(|e| refused(crate::event_loop::chain(&e)))?;
+        check_room(&self.parts.agent).await?;
+        let token = self.parts.agent.gossip.invite(request.role, request.uses, expires).await;
+        let mut token = token.map_err(|e| refused(starling_api::text::chain(&e)))?;
         if request.role == Role::Operator {
             // Operators use a door of their own, and a token's addresses are only hints.
-            token.addresses.clone_from(&self.facts.operator_addresses);
+            token.addresses.clone_from(&self.parts.agent.facts.operator_addresses);
         }
-        self.audit(principal, "create_invitation", &token.invitation.id.to_string());
+        self.parts.agent.audit(principal, "create_invitation", &token.invitation.id.to_string());
         let id = Some(token.invitation.id);
         let token = token.to_text().map_err(|e| refused(e.to_string()))?;
         Ok(InvitationReply { token, expires, id })
@@ -84,21 +88,21 @@ impl Service {
         text: String,
     ) -> Result<RevokedInvitation, ServiceError> {
         principal.authorize_cluster(Access::Admin, "revoke_invitation")?;
-        let known = self.gossip.invitations().await;
+        let known = self.parts.agent.gossip.invitations().await;
         let is_meant = |it: &&Invited| {
             text.len() >= ID_DIGITS_MIN && it.id.to_string().starts_with(text.as_str())
         };
         let meant: Vec<_> = known.iter().filter(is_meant).collect();
         let [invitation] = meant.as_slice() else { return Err(no_such(&text, meant.len())) };
         let id: NodeId = invitation.id;
-        if invitation.revoked.is_none() && !self.gossip.revoke(id).await {
-            check_room(self).await?;
+        if invitation.revoked.is_none() && !self.parts.agent.gossip.revoke(id).await {
+            check_room(&self.parts.agent).await?;
             let complaint = Complaint::new("not_revoked", "the invitation was not revoked")
                 .because("this node cannot write to its log now")
                 .hint("try again, or on another member");
             return Err(ServiceError::new(ErrorKind::Unavailable, complaint));
         }
-        self.audit(principal, "revoke_invitation", &id.to_string());
+        self.parts.agent.audit(principal, "revoke_invitation", &id.to_string());
         let used = u32::try_from(invitation.redeemed.len()).unwrap_or(u32::MAX);
         Ok(RevokedInvitation { id, used })
     }
@@ -110,7 +114,7 @@ impl Service {
         Seek { addresses }: Seek,
     ) -> Result<Sought, ServiceError> {
         principal.authorize_cluster(Access::Admin, "seek_members")?;
-        Ok(Sought { dialed: self.gossip.seek(addresses).await })
+        Ok(Sought { dialed: self.parts.agent.gossip.seek(addresses).await })
     }
 }
 

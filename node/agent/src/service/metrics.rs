@@ -11,8 +11,9 @@ use starling_api::access::Role;
 use starling_api::types::ScrapeTarget;
 use starling_core::view::JobState;
 
-use super::error::ServiceError;
-use super::{Principal, Service};
+use super::Service;
+use crate::access::Principal;
+use crate::error::ServiceError;
 use crate::images::download::Shares;
 use crate::store::Reader;
 
@@ -26,7 +27,7 @@ impl Service {
         let target = |card: &NodeCard| {
             let mut address = *card.listeners.get("http")?;
             if address.ip().is_unspecified() {
-                address.set_ip(crate::frameworks::node_ip(card));
+                address.set_ip(crate::store::node_ip(card));
             }
             let labels = [
                 ("node", card.name.as_str()),
@@ -37,6 +38,8 @@ impl Service {
             Some(ScrapeTarget { targets: vec![address.to_string()], labels })
         };
         Ok(self
+            .parts
+            .agent
             .store
             .look(move |core, _| core.state().nodes().filter_map(|it| target(it.1)).collect())
             .await?)
@@ -44,11 +47,13 @@ impl Service {
     /// `GET /v1/metrics`.
     pub async fn metrics(&self, principal: &Principal) -> Result<String, ServiceError> {
         principal.authorize_cluster(Role::Viewer, "metrics")?;
-        let peers = self.gossip.peers().len();
-        let events = self.events.counts();
-        let shares = self.shares.clone();
+        let peers = self.parts.agent.gossip.peers().len();
+        let events = self.parts.agent.events.counts();
+        let shares = self.parts.images.shares().clone();
         let tasks = task_usage(self).await?;
         let text = self
+            .parts
+            .agent
             .store
             .read(move |Reader { core, now, counters, .. }| {
                 let mut page = Page::default();
@@ -191,14 +196,14 @@ async fn task_usage(service: &Service) -> Result<Vec<(TaskLabels, runtime::Usage
                 ("namespace", spec.namespace.clone()),
                 ("starling_job", spec.name.clone()),
             ];
-            Some((labels, crate::tasks::naming::task_id(&it.id, it.restarts)?))
+            Some((labels, crate::host::launch::naming::task_id(&it.id, it.restarts)?))
         });
         // A replica and its replacement can overlap. Each series must be unique.
         tasks.collect::<std::collections::BTreeMap<_, _>>()
     };
     let mut all = Vec::new();
-    for (labels, task) in service.store.look(running).await? {
-        all.extend(service.runtime.usage(&task).await.map(|usage| (labels, usage)));
+    for (labels, task) in service.parts.agent.store.look(running).await? {
+        all.extend(service.parts.agent.runtime.usage(&task).await.map(|usage| (labels, usage)));
     }
     Ok(all)
 }
@@ -218,7 +223,7 @@ fn task_series(page: &mut Page, tasks: &[(TaskLabels, runtime::Usage)]) {
         page.0.register(name, help, family.clone());
         family
     });
-    let now = crate::event_loop::handle::wall_now().0 / 1000;
+    let now = crate::host::clock::wall_now().0 / 1000;
     for (labels, usage) in tasks {
         usage
             .cpu_ns

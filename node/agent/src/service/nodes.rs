@@ -13,21 +13,18 @@ use gossip_core::removal::{Removal, Standing};
 use starling_api::access::Role;
 use starling_api::member_types::{NodeDetail, NodeName, RemovalQuery, RemovedBy, RemovedNode};
 use starling_api::query::NodesQuery;
+use starling_api::text::few;
 use starling_api::types::{Complaint, Paths};
 use starling_core::Core;
 use starling_core::effect::{Ack, Ask, Now, Reply};
 use starling_core::view::{Listing, NodeView};
 
-use super::error::{ErrorKind, ServiceError, refusal};
-
-use super::{Completion, Principal, Service};
-use crate::event_loop::handle::wall_now;
-
-/// The fewest digits of an id that are taken for one.
-const ID_DIGITS_MIN: usize = 4;
-
-/// The most names in one sentence.
-const NAMES_MAX: usize = 8;
+use super::Service;
+use crate::access::Principal;
+use crate::error::{ErrorKind, ServiceError, refusal};
+use crate::host::clock::wall_now;
+use crate::jobs::Completion;
+use crate::peer::members::find;
 
 impl Service {
     /// `GET /v1/nodes`.
@@ -38,6 +35,8 @@ impl Service {
     ) -> Result<Listing<NodeView>, ServiceError> {
         principal.authorize(Role::Viewer, "list_nodes")?;
         let mut listing = self
+            .parts
+            .agent
             .store
             .look(move |core, now| {
                 let mut items = core.node_views(now.moment);
@@ -47,7 +46,7 @@ impl Service {
                 Listing { items, as_of: wall_now(), view: core.freshness(now.moment) }
             })
             .await?;
-        let peers = self.gossip.peers();
+        let peers = self.parts.agent.gossip.peers();
         for view in &mut listing.items {
             if let Some(peer) = peers.iter().find(|peer| peer.node == view.id) {
                 note_path(view, peer);
@@ -64,6 +63,8 @@ impl Service {
     ) -> Result<NodeDetail, ServiceError> {
         principal.authorize_cluster(Role::Viewer, "inspect_node")?;
         let detail = self
+            .parts
+            .agent
             .store
             .look(move |core, now| {
                 let view = find(core, now.moment, &text)?;
@@ -72,16 +73,16 @@ impl Service {
             .await?;
         let mut detail = detail?;
         let id = detail.view.id;
-        let peer = || self.gossip.peers().into_iter().find(|peer| peer.node == id);
+        let peer = || self.parts.agent.gossip.peers().into_iter().find(|peer| peer.node == id);
         if peer().is_none() {
             // Among many it may be no neighbour, and is dialed.
-            let _or_not_reached = self.gossip.open_stream(id).await;
+            let _or_not_reached = self.parts.agent.gossip.open_stream(id).await;
         }
         if let Some(peer) = peer() {
             note_path(&mut detail.view, &peer);
             detail.connected_at = Some(peer.address);
             let asked = Instant::now();
-            if self.gossip.open_stream(peer.node).await.is_ok() {
+            if self.parts.agent.gossip.open_stream(peer.node).await.is_ok() {
                 detail.answered_us = u64::try_from(asked.elapsed().as_micros()).ok();
             }
         }
@@ -101,23 +102,23 @@ impl Service {
             candidate(core, now, find(core, now.moment, &text)?, query.force)
         };
         let Candidate { view, outranks, volumes, mut notices } =
-            self.store.look(candidate).await??;
-        let admitted = self.gossip.admitted_by(view.id).await;
+            self.parts.agent.store.look(candidate).await??;
+        let admitted = self.parts.agent.gossip.admitted_by(view.id).await;
         let grants = grants(self, &view, &admitted, query.grants).await?;
         if outranks {
             notices.push(format!(
                 "{} is closer to the founder than {}: anyone with its key can undo this by \
                  removing {1}; a removal by a member above it cannot be undone",
-                view.name, self.facts.name
+                view.name, self.parts.agent.facts.name
             ));
         }
         let ask = Ask::RemoveNode { node: view.id, grants };
-        let (durable, on) = match self.store.ask(ask, Ack::default()).await? {
-            Reply::NodeRemoved { kept, .. } => self.store.kept_on(kept).await?,
+        let (durable, on) = match self.parts.agent.store.ask(ask, Ack::default()).await? {
+            Reply::NodeRemoved { kept, .. } => self.parts.agent.store.kept_on(kept).await?,
             other => return Err(refusal(&other)),
         };
         tracing::info!(node = %view.id.short(), name = view.name, caller, "removed from the cluster");
-        self.audit(principal, "remove_node", &view.name);
+        self.parts.agent.audit(principal, "remove_node", &view.name);
         let removed = RemovedNode { node: view.id, name: view.name, durable, on, volumes, notices };
         Ok((Completion::Done, removed))
     }
@@ -176,48 +177,6 @@ pub(crate) fn name(core: &Core, id: NodeId) -> NodeName {
 pub(crate) fn removed_by(core: &Core, removal: &Removal) -> RemovedBy {
     let by = removal.issuer().unwrap_or(removal.subject);
     RemovedBy { whom: name(core, removal.subject), by: name(core, by), at: removal.at }
-}
-
-/// The node that a user means, members before those that are none any more.
-pub(crate) fn find(
-    core: &Core,
-    now: gossip_core::moment::Moment,
-    text: &str,
-) -> Result<NodeView, ServiceError> {
-    for mut views in [core.node_views(now), core.former_node_views(now)] {
-        if let Some(at) = views.iter().position(|view| view.id.to_string() == text) {
-            return Ok(views.swap_remove(at));
-        }
-        let is_id = text.len() >= ID_DIGITS_MIN;
-        let named = |view: &NodeView| view.name == text;
-        let has_name = views.iter().any(named);
-        views.retain(|view| {
-            if has_name { named(view) } else { is_id && view.id.to_string().starts_with(text) }
-        });
-        match views.as_slice() {
-            [] => {}
-            [_one] => return Ok(views.swap_remove(0)),
-            several => {
-                let ids = several.iter().map(|view| view.id.short()).collect::<Vec<_>>();
-                let complaint =
-                    Complaint::new("ambiguous", format!("{text:?} matches several nodes"))
-                        .because(ids.join(", "))
-                        .hint("specify the node by id");
-                return Err(ServiceError::new(ErrorKind::Conflict, complaint));
-            }
-        }
-    }
-    let complaint = Complaint::new("no_such_node", format!("there is no node {text:?}"))
-        .hint("`starling node ls` lists all nodes");
-    Err(ServiceError::new(ErrorKind::NotFound, complaint))
-}
-
-/// As many names as fit a sentence, and how many more there are.
-pub(crate) fn few(mut names: Vec<String>) -> Vec<String> {
-    let more = names.len().saturating_sub(NAMES_MAX);
-    names.truncate(NAMES_MAX);
-    names.extend((more > 0).then(|| format!("{more} more")));
-    names
 }
 
 /// What is known of a node that somebody wants to remove.
@@ -304,6 +263,8 @@ async fn grants(
     }
     let ids = admitted.to_vec();
     let names = service
+        .parts
+        .agent
         .store
         .look(move |core, _| {
             let known = |id: &NodeId| core.state().node(id).map(|card| card.name.clone());

@@ -12,15 +12,15 @@ use starling_core::Core;
 use starling_core::effect::{Ack, JobEdit};
 use starling_core::view::Listing;
 
-use super::error::ServiceError;
-use super::{Principal, Service};
-use crate::event_loop::handle::wall_now;
+use super::Service;
+use crate::access::Principal;
+use crate::error::ServiceError;
+use crate::host::clock::wall_now;
+use crate::objects::values;
 use crate::store::Commit;
 
 use gossip_core::fact::OBJECTS;
 use gossip_core::object::{Kind, ObjectName};
-
-use crate::objects::values;
 
 impl Service {
     /// `GET /v1/quotas`: those with a quota, and those with tasks.
@@ -41,7 +41,7 @@ impl Service {
             });
             Listing { items: items.collect(), as_of: wall_now(), view: core.freshness(now.moment) }
         };
-        let mut listing: Listing<NamespaceView> = self.store.look(look).await?;
+        let mut listing: Listing<NamespaceView> = self.parts.agent.store.look(look).await?;
         listing.items.retain(|it| principal.sees(&it.namespace));
         Ok(listing)
     }
@@ -65,14 +65,14 @@ impl Service {
             core.state().level() < OBJECTS || core.state().job(&job).is_some()
         };
         let name = format!("the quota of {namespace}");
-        if self.store.look(needs_job).await? {
+        if self.parts.agent.store.look(needs_job).await? {
             let mut commit = Commit::default();
             commit.edit(JobEdit::Submit { job, spec: Box::new(spec) });
-            self.store.commit(commit, Ack::Local).await?;
+            self.parts.agent.store.commit(commit, Ack::Local).await?;
         }
         let object = ObjectName::new(Kind::Quota, &namespace, "");
-        let written = values::put(self, object, ack, Some(quota)).await?;
-        self.audit(principal, "set_quota", &namespace);
+        let written = values::put(&self.parts.agent, object, ack, Some(quota)).await?;
+        self.parts.agent.audit(principal, "set_quota", &namespace);
         Ok(Accepted { job, name, ..written })
     }
 }

@@ -17,8 +17,10 @@ use starling_api::session::pass_on;
 use starling_api::types::Complaint;
 use tokio::io::{AsyncRead, AsyncWrite};
 
-use super::error::{ErrorKind, ServiceError};
-use super::{Principal, Service, spot};
+use super::Service;
+use crate::access::Principal;
+use crate::error::{ErrorKind, ServiceError};
+use crate::jobs::spot;
 use crate::peer;
 use crate::peer::http::{Path, Query, switching, upgrade};
 use crate::tasks::inside;
@@ -33,10 +35,10 @@ impl Service {
     ) -> Result<(), ServiceError> {
         principal.authorize(Role::Deployer, "open_session")?;
         let service = self.clone();
-        let spot = spot::running(&service, (principal, Role::Deployer), &text).await?;
-        self.audit(principal, "open_session", &spot.label);
-        if spot.node == service.facts.node {
-            let Some(task) = spot::here(&service, &spot.which).await? else {
+        let spot = spot::running(&service.parts.jobs, (principal, Role::Deployer), &text).await?;
+        self.parts.agent.audit(principal, "open_session", &spot.label);
+        if spot.node == service.parts.agent.facts.node {
+            let Some(task) = spot::here(&service.parts.jobs, &spot.which).await? else {
                 return Err(moved(&text));
             };
             serve(service, connection, task, principal.name.clone());
@@ -47,19 +49,19 @@ impl Service {
             spot.path("session"),
             starling_api::text::segment(&principal.name)
         );
-        let far = peer::upgrade(&service, spot.node, &path).await.map_err(|error| {
+        let far = peer::upgrade(&service.parts.agent, spot.node, &path).await.map_err(|error| {
             let complaint =
                 Complaint::new("unreachable_node", format!("{text:?} cannot be reached"))
                     .because(format!("its node {} {error}", spot.node_name))
                     .hint("starling node ls   shows unreachable nodes");
             ServiceError::new(ErrorKind::Upstream, complaint)
         })?;
-        let owner = service.tasks.clone();
+        let owner = service.parts.agent.tasks.clone();
         owner.spawn(async move {
             let Some(near) = connection.await else { return };
             tokio::select! {
                 () = pass_on(near, TokioIo::new(far)) => {}
-                () = service.stop.cancelled() => {}
+                () = service.parts.agent.stop.cancelled() => {}
             }
         });
         Ok(())
@@ -81,7 +83,7 @@ pub(crate) async fn local(
     request: Request,
 ) -> Result<Response, ServiceError> {
     let upgrade = upgrade(request)?;
-    let task = spot::named(&service, &tender, index).await?;
+    let task = spot::named(&service.parts.jobs, &tender, index).await?;
     serve(service, upgraded(upgrade), task, format!("{whom}, through another member"));
     Ok(switching())
 }
@@ -92,12 +94,12 @@ fn serve<S: AsyncRead + AsyncWrite + Unpin + Send + 'static>(
     task: runtime::TaskId,
     whom: String,
 ) {
-    let owner = service.tasks.clone();
+    let owner = service.parts.agent.tasks.clone();
     owner.spawn(async move {
         let Some(stream) = connection.await else { return };
         tokio::select! {
-            () = inside::serve(&service.runtime, &task, &whom, stream) => {}
-            () = service.stop.cancelled() => {}
+            () = inside::serve(&service.parts.agent.runtime, &task, &whom, stream) => {}
+            () = service.parts.agent.stop.cancelled() => {}
         }
     });
 }

@@ -1,9 +1,9 @@
-//! The overlay addresses of tasks, as derived from the nodes' cards.
+//! The addresses of nodes and tasks, as derived from the nodes' cards.
 
 use std::collections::BTreeMap;
-use std::net::Ipv4Addr;
+use std::net::{IpAddr, Ipv4Addr};
 
-use gossip_core::fact::Claim;
+use gossip_core::fact::{Claim, NodeCard};
 use gossip_core::id::NodeId;
 use gossip_core::overlay::{OverlaySettings, block_owners};
 use starling_core::Core;
@@ -25,4 +25,12 @@ impl Addresses {
     pub(crate) fn of_task(&self, node: &NodeId, claim: &Claim) -> Option<Ipv4Addr> {
         Some(self.settings.subnet.address(*self.blocks.get(node)?, claim.address?))
     }
+}
+
+/// The address of its Mesos listener if that has one, or else the best that members reach it at.
+pub(crate) fn node_ip(card: &NodeCard) -> IpAddr {
+    let listener = card.listeners.get("mesos").map(|it| it.ip()).filter(|it| !it.is_unspecified());
+    let known = card.addresses.iter().filter_map(|it| it.split('/').nth(2)?.parse::<IpAddr>().ok());
+    let all = listener.into_iter().chain(known).min_by_key(|it| (it.is_loopback(), it.is_ipv6()));
+    all.unwrap_or(Ipv4Addr::LOCALHOST.into())
 }

@@ -15,8 +15,8 @@ use starling_api::types::{Accepted, Complaint, Durable};
 use starling_core::Core;
 use starling_core::effect::{self, Ack, Ask, JobEdit, Kept, ObjectWrite, Reply};
 
-use super::{Gone, Store};
-use crate::service::error::{ErrorKind, ServiceError, refusal};
+use super::Store;
+use crate::error::{ErrorKind, Gone, ServiceError, refusal};
 
 /// How often, and how far apart, a write is tried while others change the same things.
 const TRIES_MAX: u32 = 50;

@@ -7,7 +7,8 @@ use std::time::Duration;
 
 use tokio::time::{Instant, timeout};
 
-use super::{Gone, Watch};
+use super::Watch;
+use crate::error::Gone;
 
 /// In the long run there are twenty looks a second.
 const LOOK_GAP: Duration = Duration::from_millis(50);

@@ -8,7 +8,8 @@ use gossip_core::object::ObjectId;
 use starling_api::frameworks::document::Name;
 use tokio::sync::{Notify, mpsc};
 
-use super::{Gone, Question};
+use super::Question;
+use crate::error::Gone;
 
 /// The most ids that wait for one watcher.
 const PENDING_MAX: usize = 4096;

@@ -9,8 +9,8 @@ use gossip_core::id::JobId;
 use gossip_core::spec::JobSpec;
 use gossip_core::volume::{CopyState, anonymous_owner};
 
-use crate::service::Service;
-use crate::service::error::ServiceError;
+use super::Launcher;
+use crate::error::ServiceError;
 use crate::store::Reader;
 use crate::usage::{Item, Usage, confirm};
 use crate::volumes::removal;
@@ -22,11 +22,11 @@ const INTERVAL: Duration = Duration::from_secs(2);
 const RETRY_AFTER: Duration = Duration::from_secs(10);
 
 /// Runs until the agent stops.
-pub(crate) async fn run(service: Service) {
-    let mut changes = service.store.changes();
+pub(crate) async fn run(launcher: Launcher) {
+    let mut changes = launcher.agent.store.changes();
     let forever = async {
         loop {
-            let is_done = collect(&service).await.unwrap_or_else(|error| {
+            let is_done = collect(&launcher).await.unwrap_or_else(|error| {
                 tracing::warn!(
                     error = error.one_line(),
                     "cannot delete the storage of removed jobs"
@@ -40,7 +40,7 @@ pub(crate) async fn run(service: Service) {
             }
         }
     };
-    service.stop.run_until_cancelled(forever).await;
+    launcher.agent.stop.run_until_cancelled(forever).await;
 }
 
 #[derive(Default)]
@@ -87,29 +87,29 @@ fn garbage(reader: Reader<'_>, mut owners: BTreeSet<JobId>) -> Garbage {
 }
 
 /// Returns whether nothing is left waiting.
-async fn collect(service: &Service) -> Result<bool, ServiceError> {
-    let failed = |error| crate::volumes::disk_error(service, &error);
-    let owners = service.runtime.storage_owners().await.map_err(failed)?;
+async fn collect(launcher: &Launcher) -> Result<bool, ServiceError> {
+    let failed = |error| crate::volumes::disk_error(&launcher.volumes, &error);
+    let owners = launcher.agent.runtime.storage_owners().await.map_err(failed)?;
     let owners = owners.iter().filter_map(|owner| owner.parse().ok()).collect();
     let Garbage { copies, ephemeral: mut doomed, mut restartable, can_confirm } =
-        service.store.read(move |reader| garbage(reader, owners)).await?;
+        launcher.agent.store.read(move |reader| garbage(reader, owners)).await?;
     if can_confirm {
         let asked = restartable.len().min(confirm::ITEMS_MAX);
         let items = restartable[..asked].iter().copied().map(Item::Storage).collect();
-        let answers = confirm::ask(service, &items, |_| true).await?;
+        let answers = confirm::ask(&launcher.agent, &items, |_| true).await?;
         let is_unused =
             |origin: &mut JobId| answers.unconfirmed(&Item::Storage(*origin)).is_empty();
         doomed.extend(restartable.extract_if(..asked, is_unused));
-    } else if !restartable.is_empty() && crate::images::is_short(&service.facts.data) {
+    } else if !restartable.is_empty() && crate::images::is_short(&launcher.agent.facts.data) {
         // The layers of removed jobs must not fill the disk while a member is away.
         doomed.append(&mut restartable);
     }
     if !doomed.is_empty() {
         let owners = doomed.iter().map(JobId::to_string).collect();
-        service.runtime.remove_storage(owners).await.map_err(failed)?;
+        launcher.agent.runtime.remove_storage(owners).await.map_err(failed)?;
     }
     for id in copies {
-        removal::retire(service, id).await?;
+        removal::retire(&launcher.volumes, id).await?;
     }
     Ok(restartable.is_empty())
 }

@@ -17,7 +17,7 @@ use runtime::image::{Digest, HealthCheck};
 use runtime::{End, Exec, Piece, Runtime, Streams, TaskId};
 use starling_core::health::Answer;
 
-use super::words;
+use crate::host::launch::words;
 
 /// The check of a task, if it has one: what its job says, over what its image says.
 pub(crate) async fn check_of(runtime: &Runtime, task: &TaskSpec) -> Option<Check> {

@@ -21,7 +21,7 @@ use starling_api::types::Complaint;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tracing::info;
 
-use super::words;
+use crate::host::launch::words;
 
 /// How long the user's end may take to say what it wants.
 const OPEN_FOR: Duration = Duration::from_secs(10);

@@ -7,7 +7,6 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use gossip_core::container::ImageSpec;
 use gossip_core::fact::TaskEnd;
 use gossip_core::spec::Program;
 use runtime::image::{Held, ImageConfig};
@@ -16,12 +15,12 @@ use starling_core::effect::{Input, Launch, VolumeChange};
 use starling_core::ledger::AllocationId;
 use tokio_util::sync::CancellationToken;
 
-use super::request::{self, Here};
-use super::storage::Storage;
-use super::{naming, words};
+use super::Launcher;
+use crate::host::launch::request::{self, Here};
+use crate::host::launch::storage::Storage;
+use crate::host::launch::{naming, words};
 use crate::images::{Wanted, in_store};
 use crate::objects::delivery;
-use crate::service::Service;
 
 /// How many earlier starts of a service keep their logs.
 pub(crate) const STARTS_KEPT: u32 = 1;
@@ -29,10 +28,6 @@ pub(crate) const STARTS_KEPT: u32 = 1;
 /// The pauses between two tries to stop a task: they double.
 const STOP_RETRY: Duration = Duration::from_millis(20);
 const STOP_RETRY_MAX: Duration = Duration::from_secs(2);
-
-/// How often the image of an update is asked for while members are silent that may have it.
-/// Each takes half a minute, in which the older copy serves.
-const AHEAD_TRIES: u32 = 10;
 
 /// What helps where an image does not fit.
 const MAKE_ROOM: &str =
@@ -65,7 +60,7 @@ impl UnderWay {
 /// Starts an allocation's task, or a sidecar of it; the answer for the core, as if it were the former.
 #[tracing::instrument(skip_all, fields(job = %launch.id.slot.job.short(), replica = launch.id.slot.index))]
 pub(crate) async fn launch(
-    service: Service,
+    launcher: Launcher,
     here: Here,
     launch: Launch,
     (sidecar, start): (Option<&str>, u32),
@@ -73,7 +68,7 @@ pub(crate) async fn launch(
     under_way: UnderWay,
 ) -> Input {
     let id = launch.id.clone();
-    let runtime = service.runtime.clone();
+    let runtime = launcher.agent.runtime.clone();
     let not_started = |code, reason: String| TaskEnd::NotStarted { code, reason };
     let Some(task) = naming::part_id(&id, sidecar, start) else {
         let end = not_started(125, "invalid task id".to_owned());
@@ -81,7 +76,7 @@ pub(crate) async fn launch(
     };
     under_way.stop.run_until_cancelled(forget_old_start(&runtime, &id, sidecar, start)).await;
     let brought = tokio::select! {
-        brought = bring(&service, &launch) => brought,
+        brought = bring(&launcher, &launch) => brought,
         () = under_way.stop.cancelled() => {
             let reason = "it was stopped before its image was fetched".to_owned();
             return Input::Ended { id, end: TaskEnd::Lost { reason } };
@@ -112,20 +107,20 @@ pub(crate) async fn launch(
     if is_listed && !names.is_empty() {
         let register = VolumeChange::Register { slot: id.slot.clone(), names };
         // Without the record the replica still stays on this node, by its last placement.
-        if crate::volumes::change(&service, register).await.is_err() {
+        if crate::volumes::change(&launcher.volumes, register).await.is_err() {
             tracing::warn!("cannot list the task's anonymous volumes");
         }
     }
-    if let Err(error) = crate::frameworks::sandbox::provide(&service, &launch, &mut request).await {
+    if let Err(error) = super::sandbox::provide(&launcher, &launch, &mut request).await {
         return Fault::Machines(not_started(125, format!("cannot prepare the sandbox: {error}")))
             .input(id);
     }
-    if let Err(reason) = crate::network::provide(&service, &launch, &mut request).await {
+    if let Err(reason) = crate::network::provide(&launcher.network, &launch, &mut request).await {
         return Fault::Machines(not_started(125, naming::short(&reason))).input(id);
     }
     let _shipped = match under_way
         .stop
-        .run_until_cancelled(super::provided::provide(&service, &launch, &mut request))
+        .run_until_cancelled(super::provided::provide(&launcher, &launch, &mut request))
         .await
     {
         Some(Ok(held)) => held,
@@ -138,7 +133,7 @@ pub(crate) async fn launch(
         }
     };
     if !launch.task.object_refs.is_empty() {
-        let provided = delivery::provide(&service, &launch, sidecar, &mut request);
+        let provided = delivery::provide(&launcher.agent, &launch, sidecar, &mut request);
         match under_way.stop.run_until_cancelled(provided).await {
             Some(Ok(())) => {}
             Some(Err(reason)) => {
@@ -151,7 +146,9 @@ pub(crate) async fn launch(
         }
     }
     // Last, so that a task which fails earlier leaves no new volume on this node.
-    if let Err(error) = crate::volumes::directories::provide(&service, &id, &mut request).await {
+    if let Err(error) =
+        crate::volumes::directories::provide(&launcher.volumes, &id, &mut request).await
+    {
         let reason = naming::short(&error.one_line());
         // The core has already withdrawn a task whose volume is missing, and that task waits.
         return Fault::Machines(not_started(125, reason)).input(id);
@@ -192,18 +189,18 @@ pub(crate) async fn launch(
             | LaunchError::ShutDown),
         ) => Input::Ended {
             id,
-            end: TaskEnd::Lost { reason: naming::short(&crate::event_loop::chain(&other)) },
+            end: TaskEnd::Lost { reason: naming::short(&starling_api::text::chain(&other)) },
         },
         Err(other) => Input::Ended {
             id,
-            end: not_started(125, naming::short(&crate::event_loop::chain(&other))),
+            end: not_started(125, naming::short(&starling_api::text::chain(&other))),
         },
     }
 }
 
 /// Runs each to its end, in order. Returns the input for the core if the main task must not start.
 pub(crate) async fn run_init_tasks(
-    service: &Service,
+    launcher: &Launcher,
     here: &Here,
     tasks: Vec<(Launch, Storage)>,
     start: u32,
@@ -217,7 +214,7 @@ pub(crate) async fn run_init_tasks(
         );
         let task = naming::part_id(&id, Some(&name), start)?;
         match Box::pin(launch(
-            service.clone(),
+            launcher.clone(),
             here.clone(),
             init,
             (Some(&name), start),
@@ -229,13 +226,17 @@ pub(crate) async fn run_init_tasks(
             Input::Started(_) => {}
             failed => return Some(failed),
         }
-        let end = match under_way.stop.run_until_cancelled(end_of(&service.runtime, &task)).await {
+        let end = match under_way
+            .stop
+            .run_until_cancelled(end_of(&launcher.agent.runtime, &task))
+            .await
+        {
             Some(Some(0)) => continue,
             Some(Some(code)) => TaskEnd::of_init_container(&name, code),
             Some(None) => TaskEnd::Lost { reason: format!("the init container {name} was lost") },
             None => {
-                stop(service.runtime.clone(), task.clone(), grace).await;
-                end_of(&service.runtime, &task).await;
+                stop(launcher.agent.runtime.clone(), task.clone(), grace).await;
+                end_of(&launcher.agent.runtime, &task).await;
                 TaskEnd::Lost {
                     reason: format!("it was stopped while the init container {name} ran"),
                 }
@@ -277,7 +278,7 @@ impl Fault {
 
 /// What the task's image says, with the image in hand; nothing for a task without one.
 async fn bring(
-    service: &Service,
+    launcher: &Launcher,
     launch: &Launch,
 ) -> Result<(Arc<ImageConfig>, Option<Held>), Fault> {
     let Some(image) = launch.task.run.image() else { return Ok(Default::default()) };
@@ -292,7 +293,7 @@ async fn bring(
         let what = "the job does not pin the image to an id";
         return Err(Fault::Tasks(failed(what, None)));
     };
-    let held = service.supply.bring(service, &wanted).await.map_err(|missing| {
+    let held = launcher.images.bring(&wanted).await.map_err(|missing| {
         let why = missing.why.join("; ");
         let what = format!("cannot fetch {}: {why}", image.name);
         // The job is not to blame, and whoever has its image may be back in a moment.
@@ -304,25 +305,10 @@ async fn bring(
             false => Fault::Tasks(failed(&what, None)),
         }
     })?;
-    let config = in_store(service, move |images| images.config(&wanted.id)).await;
+    let config = in_store(&launcher.images, move |images| images.config(&wanted.id)).await;
     let config =
-        config.map_err(|error| Fault::Tasks(failed(&crate::event_loop::chain(&error), None)))?;
+        config.map_err(|error| Fault::Tasks(failed(&starling_api::text::chain(&error), None)))?;
     Ok((config, Some(held)))
-}
-
-/// Has an image here before a copy makes way for one that needs it; whether it came.
-pub(crate) async fn fetch_ahead(service: &Service, image: &ImageSpec) -> bool {
-    let Some(wanted) = Wanted::of(image) else { return false };
-    for _ in 0..AHEAD_TRIES {
-        let Err(missing) = service.supply.bring(service, &wanted).await else { return true };
-        let why = missing.why.join("; ");
-        tracing::warn!(image = image.name, why, "cannot prefetch the image for an update");
-        // Whoever has it may be back, and until then no other node could go on with it either.
-        if !missing.for_now {
-            break;
-        }
-    }
-    false
 }
 
 async fn forget_old_start(runtime: &Runtime, id: &AllocationId, sidecar: Option<&str>, start: u32) {
@@ -339,7 +325,7 @@ async fn forget_old_start(runtime: &Runtime, id: &AllocationId, sidecar: Option<
 /// Says when a task is killed. It is said again long before that, so once is enough.
 pub(crate) async fn prolong(runtime: Runtime, task: TaskId, boot_ns: u64) {
     if let Err(error) = runtime.set_deadline(&task, Some(boot_ns)).await {
-        tracing::debug!(%task, error = crate::event_loop::chain(&error), "its end stays as it was");
+        tracing::debug!(%task, error = starling_api::text::chain(&error), "its end stays as it was");
     }
 }
 
@@ -353,7 +339,7 @@ pub(crate) async fn stop(runtime: Runtime, task: TaskId, grace: Duration) {
             Err(ControlError::NotRunning { .. }) if pause >= STOP_RETRY_MAX => return,
             Err(ControlError::NotRunning { .. }) => {}
             Err(error) => {
-                tracing::warn!(%task, error = crate::event_loop::chain(&error), "cannot stop it; trying again");
+                tracing::warn!(%task, error = starling_api::text::chain(&error), "cannot stop it; trying again");
             }
         }
         tokio::time::sleep(pause).await;

@@ -19,11 +19,11 @@ use starling_core::Core;
 use starling_core::effect::Launch;
 use tokio::net::UnixListener;
 
-use super::{machine, naming};
+use super::{Launcher, machine};
 use crate::access::Principal;
+use crate::host::launch::naming;
 use crate::images::Wanted;
 use crate::objects::delivery::active;
-use crate::service::Service;
 use crate::store::Addresses;
 
 /// Below the data directory.
@@ -32,22 +32,15 @@ const SOCKETS: &str = "sockets";
 /// The least time between two searches for the scratch directories of ended replicas.
 const COLLECT_INTERVAL: Duration = Duration::from_secs(2);
 
-type Serve = fn(&Service, UnixListener, Principal);
-
 /// One socket for each namespace and kind of access, opened when a task first needs it.
-#[derive(Debug)]
-pub(crate) struct Sockets {
-    serve: Serve,
+#[derive(Debug, Default)]
+pub(super) struct Sockets {
     open: Mutex<BTreeSet<PathBuf>>,
 }
 
 impl Sockets {
-    pub(crate) fn new(serve: Serve) -> Self {
-        Self { serve, open: Mutex::default() }
-    }
-
-    fn path(&self, service: &Service, namespace: &str, access: ApiAccess) -> io::Result<PathBuf> {
-        let directory = private(&service.facts.data.join(SOCKETS))?;
+    fn path(&self, launcher: &Launcher, namespace: &str, access: ApiAccess) -> io::Result<PathBuf> {
+        let directory = private(&launcher.agent.facts.data.join(SOCKETS))?;
         let name = format!("{namespace}.{}", access.as_str());
         let (path, mut open) =
             (directory.join(&name), self.open.lock().unwrap_or_else(PoisonError::into_inner));
@@ -64,11 +57,10 @@ impl Sockets {
                 ApiAccess::Admin => Role::Admin,
             };
             let limit = (role != Role::Admin).then(|| namespace.to_owned());
-            (self.serve)(
-                service,
+            launcher.serve(super::Listener::Docker(
                 listener,
                 Principal { name: format!("task:{namespace}"), role, namespace: limit },
-            );
+            ));
             open.insert(path.clone());
         }
         Ok(path)
@@ -82,7 +74,7 @@ fn private(directory: &Path) -> io::Result<PathBuf> {
 
 /// Adds them to `request`. Shipped files stay on the node while the result is held.
 pub(super) async fn provide(
-    service: &Service,
+    launcher: &Launcher,
     launch: &Launch,
     request: &mut runtime::Launch,
 ) -> Result<Vec<Held>, String> {
@@ -102,7 +94,8 @@ pub(super) async fn provide(
             .and_then(|it| Addresses::of(core).of_task(&core.me(), &it.claim));
         (core.state().spec(&hash).map(|it| it.namespace.clone()), address)
     };
-    let (namespace, address) = service.store.look(look).await.map_err(|gone| gone.to_string())?;
+    let (namespace, address) =
+        launcher.agent.store.look(look).await.map_err(|gone| gone.to_string())?;
     let mut held = Vec::new();
     for mount in &spec.provided {
         let failed = |error: io::Error| format!("cannot provide {}: {error}", mount.target);
@@ -110,7 +103,7 @@ pub(super) async fn provide(
             Provided::Files(image) => {
                 let wanted =
                     Wanted::of(image).ok_or_else(|| format!("{} was not uploaded", image.name))?;
-                let files = service.supply.bring(service, &wanted).await;
+                let files = launcher.images.bring(&wanted).await;
                 let files = files.map_err(|missing| {
                     format!("cannot fetch {}: {}", image.name, missing.why.join("; "))
                 })?;
@@ -128,9 +121,10 @@ pub(super) async fn provide(
             }
             Provided::Scratch(name) => {
                 let replica = naming::task_id(&launch.id, 0).ok_or("invalid task id")?;
-                let path =
-                    private(&service.facts.data.join(SCRATCH).join(replica.as_str()).join(name))
-                        .map_err(failed)?;
+                let path = private(
+                    &launcher.agent.facts.data.join(SCRATCH).join(replica.as_str()).join(name),
+                )
+                .map_err(failed)?;
                 fs::set_permissions(&path, Permissions::from_mode(0o777)).map_err(failed)?;
                 (path, !mount.read_only)
             }
@@ -138,7 +132,7 @@ pub(super) async fn provide(
                 let namespace = namespace
                     .as_deref()
                     .ok_or("the job has not been replicated to this node yet")?;
-                (service.task_sockets.path(service, namespace, *access).map_err(failed)?, false)
+                (launcher.task_sockets.path(launcher, namespace, *access).map_err(failed)?, false)
             }
         };
         let access = if is_writable { Access::Write } else { Access::Read };
@@ -148,40 +142,40 @@ pub(super) async fn provide(
         let value = match field {
             ReplicaField::Address => address
                 .map(|it| it.to_string())
-                .or_else(|| node_address(service))
+                .or_else(|| node_address(launcher))
                 .ok_or("the replica has no address")?,
             ReplicaField::Name => format!("{}-{}", launch.job_name, launch.id.slot.index),
-            ReplicaField::NodeName => service.facts.name.clone(),
+            ReplicaField::NodeName => launcher.agent.facts.name.clone(),
         };
         request.env.insert(name.clone(), value);
     }
     Ok(held)
 }
 
-fn node_address(service: &Service) -> Option<String> {
-    let all = service.facts.addresses.iter().filter_map(|it| crate::network::host(it));
+fn node_address(launcher: &Launcher) -> Option<String> {
+    let all = launcher.agent.facts.addresses.iter().filter_map(|it| crate::network::host(it));
     all.min_by_key(|it| (it.is_loopback(), it.is_ipv6())).map(|it| it.to_string())
 }
 
 /// Restarts the services whose sockets ended with the previous agent, and then deletes the scratch
 /// directories of ended replicas until this agent stops.
-pub(crate) async fn maintain(service: Service) {
-    let mut changes = service.store.changes();
+pub(crate) async fn maintain(launcher: Launcher) {
+    let mut changes = launcher.agent.store.changes();
     let forever = async {
         for (task, grace) in
-            service.store.look(|core, _| disconnected(core)).await.unwrap_or_default()
+            launcher.agent.store.look(|core, _| disconnected(core)).await.unwrap_or_default()
         {
-            service.tasks.spawn(machine::stop(service.runtime.clone(), task, grace));
+            launcher.agent.tasks.spawn(machine::stop(launcher.agent.runtime.clone(), task, grace));
         }
         loop {
             // Listing comes first: a directory that is created later is not mistaken for garbage.
-            let found: Vec<_> = fs::read_dir(service.facts.data.join(SCRATCH))
+            let found: Vec<_> = fs::read_dir(launcher.agent.facts.data.join(SCRATCH))
                 .into_iter()
                 .flatten()
                 .flatten()
                 .collect();
             if !found.is_empty()
-                && let Ok(Some(active)) = service.store.look(|core, _| active(core)).await
+                && let Ok(Some(active)) = launcher.agent.store.look(|core, _| active(core)).await
             {
                 for entry in found {
                     let task = entry.file_name().to_str().and_then(|it| it.parse().ok());
@@ -201,7 +195,7 @@ pub(crate) async fn maintain(service: Service) {
             }
         }
     };
-    service.stop.run_until_cancelled(forever).await;
+    launcher.agent.stop.run_until_cancelled(forever).await;
 }
 
 /// The running replicas of services that mount an API socket.

@@ -13,10 +13,10 @@ use gossip_core::id::NodeId;
 use starling_core::Core;
 
 use super::{Item, Usage};
+use crate::agent::Agent;
+use crate::error::ServiceError;
 use crate::peer;
 use crate::peer::http::decode_reply;
-use crate::service::Service;
-use crate::service::error::ServiceError;
 
 pub(crate) const PATH: &str = "/v1/local/usage";
 
@@ -56,7 +56,7 @@ pub(crate) fn unconfirmed_images(core: &Core) -> BTreeSet<Item> {
 
 /// Asks the members that `is_asked` selects. An older agent confirms by being reachable.
 pub(crate) async fn ask(
-    service: &Service,
+    agent: &Agent,
     items: &Vec<Item>,
     is_asked: impl Fn(&NodeId) -> bool,
 ) -> Result<Answers, ServiceError> {
@@ -64,13 +64,13 @@ pub(crate) async fn ask(
         let others = core.state().nodes().filter(|(node, _)| **node != core.me());
         others.map(|(node, card)| (*node, core.is_lost(node), card.level)).collect()
     };
-    let mut members = service.store.look(members).await?;
+    let mut members = agent.store.look(members).await?;
     members.retain(|(node, ..)| !items.is_empty() && is_asked(node));
     let ask_one = |(node, is_lost, level): (NodeId, bool, u32)| async move {
         if is_lost || level < RETENTION {
             return (node, (!is_lost).then(BTreeSet::new));
         }
-        match tokio::time::timeout(ANSWER_WITHIN, peer::tell(service, node, PATH, items)).await {
+        match tokio::time::timeout(ANSWER_WITHIN, peer::tell(agent, node, PATH, items)).await {
             Ok(Ok((status, body))) => (node, decode_reply(status, &body).ok()),
             _ => (node, None),
         }
@@ -79,10 +79,10 @@ pub(crate) async fn ask(
 }
 
 pub(crate) async fn answer(
-    State(service): State<Service>,
+    State(agent): State<Agent>,
     Json(mut items): Json<Vec<Item>>,
 ) -> Result<Json<Vec<Item>>, ServiceError> {
-    let usage = service.store.read(Usage::of).await?;
-    items.retain(|item| usage.users(item).any(|user| user.authors.contains(&service.facts.node)));
+    let usage = agent.store.read(Usage::of).await?;
+    items.retain(|item| usage.users(item).any(|user| user.authors.contains(&agent.facts.node)));
     Ok(Json(items))
 }

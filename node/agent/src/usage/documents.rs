@@ -15,7 +15,6 @@ use starling_api::frameworks::document::{Collection, Document};
 use starling_api::frameworks::kubernetes::{Resource, items, values_of};
 
 use super::{Item, Usage, User, UserKind};
-
 use crate::store::{Documents, Reader};
 
 /// These include host paths, which are not the name of any volume.

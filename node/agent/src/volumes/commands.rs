@@ -20,11 +20,12 @@ use starling_core::effect::{Ack, Now};
 use starling_core::view::Listing;
 
 use super::holder::{self, Call};
-use super::{problems, summary};
-use crate::event_loop::handle::wall_now;
+use super::{VolumeManager, problems, summary};
+use crate::access::Principal;
+use crate::agent::stream::ByteStream;
+use crate::error::{ErrorKind, ServiceError};
+use crate::host::clock::wall_now;
 use crate::objects::values;
-use crate::service::error::{ErrorKind, ServiceError};
-use crate::service::{ByteStream, Principal, Service, nodes};
 use crate::store::Reader;
 use crate::usage::{Ignoring, Item, Usage};
 
@@ -33,19 +34,18 @@ const VISIBLE_WITHIN: Duration = Duration::from_secs(2);
 
 type Name = (String, String);
 
-impl Service {
-    pub async fn list_volumes(
+impl VolumeManager {
+    pub(crate) async fn list_volumes(
         &self,
         principal: &Principal,
         query: VolumesQuery,
     ) -> Result<Listing<VolumeView>, ServiceError> {
-        principal.authorize(Role::Viewer, "list_volumes")?;
         let look = |reader @ Reader { core, now, .. }: Reader<'_>| Listing {
             items: views(reader),
             as_of: wall_now(),
             view: core.freshness(now.moment),
         };
-        let mut listing = self.store.read(look).await?;
+        let mut listing = self.agent.store.read(look).await?;
         listing.items.retain(|it| principal.sees(&it.namespace));
         if query.sizes {
             self.measure(&mut listing.items).await;
@@ -53,23 +53,21 @@ impl Service {
         Ok(listing)
     }
 
-    pub async fn inspect_volume(
+    pub(crate) async fn inspect_volume(
         &self,
         principal: &Principal,
         name: &str,
     ) -> Result<VolumeView, ServiceError> {
-        principal.authorize(Role::Viewer, "inspect_volume")?;
         let mut volume = self.volume(&parse(principal, name)?).await?;
         self.measure(std::slice::from_mut(&mut volume)).await;
         Ok(volume)
     }
 
-    pub async fn create_volume(
+    pub(crate) async fn create_volume(
         &self,
         principal: &Principal,
         request: CreateVolume,
     ) -> Result<VolumeReport, ServiceError> {
-        principal.authorize(Role::Deployer, "create_volume")?;
         let name = self.unused_name(principal, &request.name).await?;
         if let Some(node) = &request.node {
             let call = Call::Create { namespace: name.0.clone(), name: name.1.clone() };
@@ -84,13 +82,12 @@ impl Service {
     }
 
     /// Deletes a volume, or only its copies on one node. Refuses what has a user.
-    pub async fn remove_volume(
+    pub(crate) async fn remove_volume(
         &self,
         principal: &Principal,
         name: &str,
         query: RemoveVolumeQuery,
     ) -> Result<VolumeReport, ServiceError> {
-        principal.authorize(Role::Deployer, "remove_volume")?;
         let name = parse(principal, name)?;
         if query.force && query.node.is_none() {
             let retired = self.retired(&name).await?;
@@ -115,7 +112,7 @@ impl Service {
                 || (copies.iter().all(|copy| copy.per_node)
                     && volume.copies.iter().any(|copy| copy.is_needed() && !copy.per_node)));
         if is_needed && !is_spare {
-            let usage = self.store.read(Usage::of).await?;
+            let usage = self.agent.store.read(Usage::of).await?;
             let shown = format!("volume {}", volume.reference());
             usage.check_removal(
                 &Item::volume(&name.0, &name.1),
@@ -132,12 +129,11 @@ impl Service {
     }
 
     /// Deletes, or only lists, the unused volumes whose copies are all current.
-    pub async fn prune_volumes(
+    pub(crate) async fn prune_volumes(
         &self,
         principal: &Principal,
         force: bool,
     ) -> Result<VolumeReport, ServiceError> {
-        principal.authorize(Role::Deployer, "prune_volumes")?;
         let mut report = VolumeReport::default();
         for volume in self.list_volumes(principal, VolumesQuery::default()).await?.items {
             let name = format!("{}/{}", volume.namespace, volume.name);
@@ -170,13 +166,12 @@ impl Service {
     }
 
     /// Starts a move. `inspect_volume` shows its progress.
-    pub async fn move_volume(
+    pub(crate) async fn move_volume(
         &self,
         principal: &Principal,
         name: &str,
         request: MoveVolume,
     ) -> Result<VolumeView, ServiceError> {
-        principal.authorize(Role::Deployer, "move_volume")?;
         let name = parse(principal, name)?;
         let (volume, to) = (self.volume(&name).await?, self.holder_named(&request.node).await?);
         let copy = self.one_copy(&volume, request.from.as_deref(), "--from").await?;
@@ -200,13 +195,12 @@ impl Service {
     }
 
     /// Gives up a copy, so that its tasks start with an empty one. The data stays on its node.
-    pub async fn abandon_volume(
+    pub(crate) async fn abandon_volume(
         &self,
         principal: &Principal,
         name: &str,
         query: CopyQuery,
     ) -> Result<VolumeReport, ServiceError> {
-        principal.authorize(Role::Deployer, "abandon_volume")?;
         let name = parse(principal, name)?;
         let mut volume = self.volume(&name).await?;
         let is_awaited = |copy: &CopyView| {
@@ -228,13 +222,12 @@ impl Service {
         Ok(report)
     }
 
-    pub async fn export_volume(
+    pub(crate) async fn export_volume(
         &self,
         principal: &Principal,
         name: &str,
         query: ExportVolumeQuery,
     ) -> Result<ByteStream, ServiceError> {
-        principal.authorize(Role::Deployer, "export_volume")?;
         let mut volume = self.volume(&parse(principal, name)?).await?;
         volume.copies.retain(|it| it.state != CopyRole::Moving || it.moving_to.is_some());
         if let Some(id) = &query.copy {
@@ -260,7 +253,7 @@ impl Service {
     }
 
     /// Creates a volume from a tar archive, on this node by default, or refills an existing one.
-    pub async fn import_volume(
+    pub(crate) async fn import_volume(
         &self,
         principal: &Principal,
         name: &str,
@@ -286,7 +279,7 @@ impl Service {
                 if !query.replace || existing.is_none_or(|volume| volume.anonymous) {
                     self.unused_name(principal, text).await?;
                 }
-                let node = query.node.unwrap_or(self.facts.node.to_string());
+                let node = query.node.unwrap_or(self.agent.facts.node.to_string());
                 holder::import(self, self.holder_named(&node).await?, name.clone(), archive)
                     .await?;
                 self.await_volume(&name, has_current_copy).await;
@@ -333,7 +326,7 @@ impl Service {
     }
 
     async fn retired(&self, name: &Name) -> Result<Vec<problems::Retired>, ServiceError> {
-        let all = self.store.look(|core, _| problems::retired(core)).await?;
+        let all = self.agent.store.look(|core, _| problems::retired(core)).await?;
         Ok(all.into_iter().filter(|copy| copy.name == *name).collect())
     }
 
@@ -341,7 +334,7 @@ impl Service {
         &self,
         (namespace, name): &Name,
     ) -> Result<Option<VolumeView>, ServiceError> {
-        let mut all = self.store.read(views).await?.into_iter();
+        let mut all = self.agent.store.read(views).await?.into_iter();
         Ok(all.find(|it| it.namespace == *namespace && it.name == *name))
     }
 
@@ -366,10 +359,10 @@ impl Service {
     async fn node_named(&self, text: &str) -> Result<(NodeId, u32), ServiceError> {
         let text = text.to_owned();
         let find = move |core: &Core, now: Now| {
-            let id = nodes::find(core, now.moment, &text)?.id;
+            let id = crate::peer::members::find(core, now.moment, &text)?.id;
             Ok((id, core.state().node(&id).map_or(0, |card| card.level)))
         };
-        self.store.look(find).await?
+        self.agent.store.look(find).await?
     }
 
     async fn holder_named(&self, text: &str) -> Result<NodeId, ServiceError> {
@@ -442,7 +435,7 @@ impl Service {
         };
         self.await_volume(name, is_gone).await;
         if is_whole && self.find_volume(name).await?.is_some() {
-            values::put(self, object(name), Ack::Replicated, None::<VolumeSettings>).await?;
+            values::put(&self.agent, object(name), Ack::Replicated, None::<VolumeSettings>).await?;
         }
         Ok(())
     }
@@ -460,14 +453,14 @@ impl Service {
             edit(&mut settings);
             Ok(Some(settings))
         };
-        values::update(self, object(name), Ack::Replicated, next).await.map(drop)
+        values::update(&self.agent, object(name), Ack::Replicated, next).await.map(drop)
     }
 
     async fn await_volume(&self, name: &Name, is_visible: impl Fn(&VolumeView) -> bool) {
-        let mut changes = self.store.changes();
+        let mut changes = self.agent.store.changes();
         let (namespace, name) = name;
         let visible = async {
-            while let Ok(all) = self.store.look(|core, _| core.volume_views()).await {
+            while let Ok(all) = self.agent.store.look(|core, _| core.volume_views()).await {
                 let found =
                     all.into_iter().find(|it| it.namespace == *namespace && it.name == *name);
                 if is_visible(&found.unwrap_or_default()) || changes.changed().await.is_err() {
@@ -494,7 +487,7 @@ impl Service {
 
     fn changed(&self, principal: &Principal, operation: &str, name: &Name) -> VolumeReport {
         let reference = reference(&name.0, &name.1);
-        self.audit(principal, operation, &reference);
+        self.agent.audit(principal, operation, &reference);
         VolumeReport { volumes: vec![reference], notices: Vec::new() }
     }
 }

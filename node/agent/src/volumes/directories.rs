@@ -17,9 +17,8 @@ use starling_core::effect::VolumeChange;
 use starling_core::ledger::AllocationId;
 
 use super::identity::{self, Holder, Label, Verdict};
-use super::{bad_archive, blocking, change, disk_error, no_copy, summary};
-use crate::service::Service;
-use crate::service::error::ServiceError;
+use super::{VolumeManager, bad_archive, blocking, change, disk_error, no_copy, summary};
+use crate::error::ServiceError;
 
 /// How often all directories are checked, so that `status` is true and waiting tasks recover.
 const CHECK_INTERVAL: Duration = Duration::from_secs(2);
@@ -64,24 +63,25 @@ impl Checked {
     }
 
     /// The directory's name, unless the data is missing.
-    fn present(&self, service: &Service) -> Result<String, ServiceError> {
+    fn present(&self, manager: &VolumeManager) -> Result<String, ServiceError> {
         let Some(cause) = self.copy.missing else { return Ok(self.directory.clone()) };
-        let message = format!("volume {} is missing on {}", self.copy.name, service.facts.name);
+        let message =
+            format!("volume {} is missing on {}", self.copy.name, manager.agent.facts.name);
         let complaint = Complaint::new("volume_missing", message).because(cause);
         Err(ServiceError::conflict(complaint.hint("`starling status` shows how to recover it")))
     }
 }
 
-fn holder(service: &Service) -> Holder {
-    (service.facts.cluster, service.facts.node)
+fn holder(manager: &VolumeManager) -> Holder {
+    (manager.agent.facts.cluster, manager.agent.facts.node)
 }
 
 /// Checks these copies, or all if none is named, and records the results.
 async fn check_all(
-    service: &Service,
+    manager: &VolumeManager,
     ids: BTreeSet<u64>,
 ) -> Result<BTreeMap<u64, Checked>, ServiceError> {
-    let _alone = service.busy_copies.checking.lock().await;
+    let _alone = manager.busy_copies.checking.lock().await;
     let is_survey = ids.is_empty();
     let select = move |core: &Core, _| -> Vec<Checked> {
         let selected = core.volume_copies().iter().filter(|(_, copy)| match copy.state {
@@ -99,7 +99,8 @@ async fn check_all(
         };
         selected.map(unchecked).collect()
     };
-    let (selected, store) = (service.store.look(select).await?, service.runtime.volume_store());
+    let (selected, store) =
+        (manager.agent.store.look(select).await?, manager.agent.runtime.volume_store());
     if selected.is_empty() {
         return Ok(BTreeMap::new());
     }
@@ -120,15 +121,15 @@ async fn check_all(
         Ok((store, is_labelled, all, changes))
     };
     let (store, is_labelled, all, changes) =
-        blocking(run).await.map_err(|error| disk_error(service, &error))?;
+        blocking(run).await.map_err(|error| disk_error(manager, &error))?;
     let by_id = |all: Vec<Checked>| all.into_iter().map(|one| (one.copy.id, one)).collect();
     if !changes.is_empty()
-        && let Err(error) = change(service, VolumeChange::Checked(changes)).await
+        && let Err(error) = change(manager, VolumeChange::Checked(changes)).await
     {
         // Existing data stays readable while the journal's disk is full.
         return if creates { Err(error) } else { Ok(by_id(all)) };
     }
-    let holder = holder(service);
+    let holder = holder(manager);
     // Without labels the fingerprints still identify the directories, so failures are ignored.
     let write_labels = move || {
         for one in all.iter().filter(|one| one.copy.missing.is_none()) {
@@ -143,23 +144,23 @@ async fn check_all(
         }
         Ok(by_id(all))
     };
-    blocking(write_labels).await.map_err(|error| disk_error(service, &error))
+    blocking(write_labels).await.map_err(|error| disk_error(manager, &error))
 }
 
-pub(super) async fn check(service: &Service, id: u64) -> Result<Checked, ServiceError> {
-    check_all(service, BTreeSet::from([id])).await?.remove(&id).ok_or_else(no_copy)
+pub(super) async fn check(manager: &VolumeManager, id: u64) -> Result<Checked, ServiceError> {
+    check_all(manager, BTreeSet::from([id])).await?.remove(&id).ok_or_else(no_copy)
 }
 
 /// Opens a copy that passes its check.
-pub(super) async fn open(service: &Service, id: u64) -> Result<OwnedFd, ServiceError> {
+pub(super) async fn open(manager: &VolumeManager, id: u64) -> Result<OwnedFd, ServiceError> {
     let (directory, store) =
-        (check(service, id).await?.present(service)?, service.runtime.volume_store());
-    blocking(move || store.open(&directory)).await.map_err(|error| disk_error(service, &error))
+        (check(manager, id).await?.present(manager)?, manager.agent.runtime.volume_store());
+    blocking(move || store.open(&directory)).await.map_err(|error| disk_error(manager, &error))
 }
 
 /// Replaces the name of each volume of a launch by that of its checked directory.
 pub(crate) async fn provide(
-    service: &Service,
+    manager: &VolumeManager,
     allocation: &AllocationId,
     request: &mut runtime::Launch,
 ) -> Result<(), ServiceError> {
@@ -172,16 +173,17 @@ pub(crate) async fn provide(
     if names.is_empty() {
         return Ok(());
     }
-    let recorded = service.store.look(move |core, _| core.mounted_copies(&allocation)).await?;
+    let recorded =
+        manager.agent.store.look(move |core, _| core.mounted_copies(&allocation)).await?;
     let recorded = recorded.ok_or_else(no_copy)?;
     let ids: BTreeSet<_> = names.iter().filter_map(|name| recorded.get(*name)).copied().collect();
-    let checked = if ids.is_empty() { BTreeMap::new() } else { check_all(service, ids).await? };
+    let checked = if ids.is_empty() { BTreeMap::new() } else { check_all(manager, ids).await? };
     for name in names {
         match recorded.get(name) {
-            Some(id) => *name = checked.get(id).ok_or_else(no_copy)?.present(service)?,
+            Some(id) => *name = checked.get(id).ok_or_else(no_copy)?.present(manager)?,
             None => {
-                let created = create_unlisted(service, name.clone()).await;
-                created.map_err(|error| disk_error(service, &error))?;
+                let created = create_unlisted(manager, name.clone()).await;
+                created.map_err(|error| disk_error(manager, &error))?;
             }
         }
     }
@@ -189,9 +191,9 @@ pub(crate) async fn provide(
 }
 
 /// Creates a sandbox, or an anonymous volume that has no record. It is deleted with its job.
-pub(crate) async fn create_unlisted(service: &Service, name: String) -> io::Result<()> {
+pub(crate) async fn create_unlisted(manager: &VolumeManager, name: String) -> io::Result<()> {
     anonymous_owner(&name).ok_or_else(|| io::Error::other("the volume has no record"))?;
-    let store = service.runtime.volume_store();
+    let store = manager.agent.runtime.volume_store();
     blocking(move || match store.identify(&name)? {
         Some(_) => Ok(()),
         None => store.create(&name).map(drop),
@@ -202,36 +204,39 @@ pub(crate) async fn create_unlisted(service: &Service, name: String) -> io::Resu
 /// Replaces a copy's data with an archive's, all at once and only if the archive is complete.
 /// Without `replace`, only missing data is replaced. Returns the notices for the user.
 pub(super) async fn refill(
-    service: &Service,
+    manager: &VolumeManager,
     (id, replace): (u64, bool),
     archive: impl Read + Send + 'static,
 ) -> Result<Vec<String>, ServiceError> {
-    let busy = || disk_error(service, &io::Error::other("another import is writing it"));
-    let _lock = service.busy_copies.lock(id).ok_or_else(busy)?;
-    let Checked { directory, copy, .. } = check(service, id).await?;
-    if service.store.look(move |core, _| core.mounts_any(&BTreeSet::from([id]))).await? {
+    let busy = || disk_error(manager, &io::Error::other("another import is writing it"));
+    let _lock = manager.busy_copies.lock(id).ok_or_else(busy)?;
+    let Checked { directory, copy, .. } = check(manager, id).await?;
+    if manager.agent.store.look(move |core, _| core.mounts_any(&BTreeSet::from([id]))).await? {
         let complaint = Complaint::new("in_use", format!("a task is using volume {}", copy.name));
         return Err(ServiceError::conflict(complaint.hint("stop its job first")));
     }
-    let (store, name) = (service.runtime.volume_store(), directory.clone());
-    let label = Label::encode(holder(service), &directory, &copy);
+    let (store, name) = (manager.agent.runtime.volume_store(), directory.clone());
+    let label = Label::encode(holder(manager), &directory, &copy);
     let staged = blocking(move || store.stage(&name, &label)).await;
-    let staged = staged.map_err(|error| disk_error(service, &error))?;
+    let staged = staged.map_err(|error| disk_error(manager, &error))?;
     let unpack = move || runtime::volume::import(staged.as_fd(), archive);
     let result = match blocking(unpack).await {
-        Ok(()) => swap(service, (id, replace)).await,
+        Ok(()) => swap(manager, (id, replace)).await,
         Err(error) => Err(bad_archive(&error)),
     };
-    discard_staged(service, directory).await;
+    discard_staged(manager, directory).await;
     result
 }
 
-async fn swap(service: &Service, (id, replace): (u64, bool)) -> Result<Vec<String>, ServiceError> {
-    let Checked { directory, copy, .. } = check(service, id).await?;
+async fn swap(
+    manager: &VolumeManager,
+    (id, replace): (u64, bool),
+) -> Result<Vec<String>, ServiceError> {
+    let Checked { directory, copy, .. } = check(manager, id).await?;
     // A task that is claimed from here on waits for this lock before it mounts anything.
-    let _alone = service.busy_copies.checking.lock().await;
-    change(service, VolumeChange::Refill { id, replace }).await?;
-    let store = service.runtime.volume_store();
+    let _alone = manager.busy_copies.checking.lock().await;
+    change(manager, VolumeChange::Refill { id, replace }).await?;
+    let store = manager.agent.runtime.volume_store();
     let swap = move || {
         let mut notices = Vec::new();
         if copy.missing.is_some() && store.has_files(&directory)? {
@@ -242,47 +247,48 @@ async fn swap(service: &Service, (id, replace): (u64, bool)) -> Result<Vec<Strin
         store.swap_staged(&directory)?;
         Ok((store.identify(&directory)?, notices))
     };
-    let (found, notices) = blocking(swap).await.map_err(|error| disk_error(service, &error))?;
+    let (found, notices) = blocking(swap).await.map_err(|error| disk_error(manager, &error))?;
     let result = found.map(|found| found.fingerprint).ok_or(Missing::Absent);
-    change(service, VolumeChange::Checked(BTreeMap::from([(id, result)]))).await.map(|()| notices)
+    change(manager, VolumeChange::Checked(BTreeMap::from([(id, result)]))).await.map(|()| notices)
 }
 
-async fn discard_staged(service: &Service, directory: String) {
-    let store = service.runtime.volume_store();
+async fn discard_staged(manager: &VolumeManager, directory: String) {
+    let store = manager.agent.runtime.volume_store();
     if let Err(error) = blocking(move || store.discard_staged(&directory)).await {
         tracing::warn!(%error, "cannot delete what an import left");
     }
 }
 
 /// Checks all directories now.
-pub(super) async fn survey(service: &Service) {
-    if let Err(error) = check_all(service, BTreeSet::new()).await {
+pub(super) async fn survey(manager: &VolumeManager) {
+    if let Err(error) = check_all(manager, BTreeSet::new()).await {
         tracing::debug!(error = summary(error), "cannot check the volumes");
     }
 }
 
 /// Runs until the agent stops.
-pub(super) async fn run(service: Service) {
-    let mut changes = service.store.changes();
+pub(super) async fn run(manager: VolumeManager) {
+    let mut changes = manager.agent.store.changes();
     let forever = async {
-        survey(&service).await;
-        let own = service.store.look(|core, _| core.volume_copies().clone()).await;
+        survey(&manager).await;
+        let own = manager.agent.store.look(|core, _| core.volume_copies().clone()).await;
         for (directory, copy) in own.unwrap_or_default() {
-            if let Some(_lock) = service.busy_copies.lock(copy.id) {
-                discard_staged(&service, directory).await;
+            if let Some(_lock) = manager.busy_copies.lock(copy.id) {
+                discard_staged(&manager, directory).await;
             }
         }
-        while let Ok(is_idle) = service.store.look(|core, _| core.volume_copies().is_empty()).await
+        while let Ok(is_idle) =
+            manager.agent.store.look(|core, _| core.volume_copies().is_empty()).await
         {
             if is_idle && changes.changed().await.is_err() {
                 return;
             }
             tokio::time::sleep(CHECK_INTERVAL).await;
-            survey(&service).await;
-            if let Err(error) = super::removal::settle(&service).await {
+            survey(&manager).await;
+            if let Err(error) = super::removal::settle(&manager).await {
                 tracing::debug!(error = summary(error), "cannot finish the removal of a volume");
             }
         }
     };
-    service.stop.run_until_cancelled(forever).await;
+    manager.agent.stop.run_until_cancelled(forever).await;
 }

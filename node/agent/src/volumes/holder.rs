@@ -21,11 +21,13 @@ use starling_core::effect::VolumeChange;
 use tokio::sync::mpsc;
 use tokio_util::io::{StreamReader, SyncIoBridge};
 
-use super::{bad_archive, blocking, change, directories, no_copy, removal, transfer};
+use super::{
+    VolumeManager, bad_archive, blocking, change, directories, no_copy, removal, transfer,
+};
+use crate::agent::stream::ByteStream;
+use crate::error::{ErrorKind, ServiceError};
 use crate::peer::http::{Path, decode_reply, switching, upgrade};
 use crate::peer::{self, PeerError};
-use crate::service::error::{ErrorKind, ServiceError};
-use crate::service::{ByteStream, Service};
 
 /// How long a member may take to measure or change its volumes.
 const CALL_TIMEOUT: Duration = Duration::from_secs(20);
@@ -54,7 +56,7 @@ pub(super) enum Call {
 /// The sizes that [`Call::Measure`] asked for, by copy.
 pub(super) type Sizes = BTreeMap<u64, u64>;
 
-pub(crate) fn routes() -> Router<Service> {
+pub(crate) fn routes() -> Router<VolumeManager> {
     Router::new()
         .route("/v1/local/volumes", post(called))
         .route(transfer::RECEIVE_PATH, get(receiving))
@@ -71,44 +73,44 @@ fn unreachable(error: &PeerError) -> ServiceError {
 }
 
 pub(super) async fn call(
-    service: &Service,
+    manager: &VolumeManager,
     node: NodeId,
     call: Call,
 ) -> Result<Sizes, ServiceError> {
-    if node == service.facts.node {
-        return perform(service, call).await;
+    if node == manager.agent.facts.node {
+        return perform(manager, call).await;
     }
     let body = serde_json::to_vec(&call).unwrap_or_default();
     let body = futures::stream::once(std::future::ready(Ok(Bytes::from(body)))).boxed();
-    let reply = peer::upload(service, node, "/v1/local/volumes", body, CALL_TIMEOUT).await;
+    let reply = peer::upload(&manager.agent, node, "/v1/local/volumes", body, CALL_TIMEOUT).await;
     let (status, body) = reply.map_err(|error| unreachable(&error))?;
     decode_reply(status, &body)
 }
 
 async fn called(
-    State(service): State<Service>,
+    State(manager): State<VolumeManager>,
     Json(call): Json<Call>,
 ) -> Result<Json<Sizes>, ServiceError> {
-    perform(&service, call).await.map(Json)
+    perform(&manager, call).await.map(Json)
 }
 
-async fn perform(service: &Service, call: Call) -> Result<Sizes, ServiceError> {
+async fn perform(manager: &VolumeManager, call: Call) -> Result<Sizes, ServiceError> {
     let mut sizes = Sizes::new();
     match call {
         Call::Create { namespace, name } => {
-            change(service, VolumeChange::Create { namespace, name, is_import: false }).await?;
-            directories::survey(service).await;
+            change(manager, VolumeChange::Create { namespace, name, is_import: false }).await?;
+            directories::survey(manager).await;
         }
-        Call::Remove(id) => removal::retire(service, id).await?,
+        Call::Remove(id) => removal::retire(manager, id).await?,
         Call::Purge(id) => {
-            let _already_removed = directories::check(service, id).await;
-            change(service, VolumeChange::Remove(id)).await?;
+            let _already_removed = directories::check(manager, id).await;
+            change(manager, VolumeChange::Remove(id)).await?;
         }
-        Call::Check(id) => _ = directories::open(service, id).await?,
-        Call::Move(id, to) => change(service, VolumeChange::Move(id, to)).await?,
+        Call::Check(id) => _ = directories::open(manager, id).await?,
+        Call::Move(id, to) => change(manager, VolumeChange::Move(id, to)).await?,
         Call::Measure(ids) => {
             for id in ids {
-                let Ok(root) = directories::open(service, id).await else { continue };
+                let Ok(root) = directories::open(manager, id).await else { continue };
                 let bytes = blocking(move || runtime::volume::disk_usage(root.as_fd())).await;
                 sizes.extend(bytes.ok().map(|bytes| (id, bytes)));
             }
@@ -118,12 +120,13 @@ async fn perform(service: &Service, call: Call) -> Result<Sizes, ServiceError> {
 }
 
 async fn receiving(
-    State(service): State<Service>,
+    State(manager): State<VolumeManager>,
     request: Request,
 ) -> Result<Response, ServiceError> {
     let connection = upgrade(request)?;
-    service.tasks.clone().spawn(async move {
-        let received = service.stop.run_until_cancelled(transfer::receive(&service, connection));
+    manager.agent.tasks.clone().spawn(async move {
+        let received =
+            manager.agent.stop.run_until_cancelled(transfer::receive(&manager, connection));
         if let Some(Err(error)) = received.await {
             tracing::warn!(%error, "an incoming volume transfer ended early");
         }
@@ -133,19 +136,20 @@ async fn receiving(
 
 /// A tar archive of a copy. The stream fails if the archive is incomplete.
 pub(super) async fn export(
-    service: &Service,
+    manager: &VolumeManager,
     node: NodeId,
     id: u64,
 ) -> Result<ByteStream, ServiceError> {
-    if node != service.facts.node {
-        let response = peer::get(service, node, &format!("/v1/local/volumes/export/{id}")).await;
+    if node != manager.agent.facts.node {
+        let response =
+            peer::get(&manager.agent, node, &format!("/v1/local/volumes/export/{id}")).await;
         return Ok(stream_of(Body::new(
             response.map_err(|error| unreachable(&error))?.into_body(),
         )));
     }
-    let root = directories::open(service, id).await?;
+    let root = directories::open(manager, id).await?;
     let (pieces, mut queue) = mpsc::channel(4);
-    service.tasks.spawn_blocking(move || {
+    manager.agent.tasks.spawn_blocking(move || {
         let output = BufWriter::with_capacity(PIECE_BYTES, Pieces(&pieces));
         if let Err(error) = runtime::volume::export(root.as_fd(), output) {
             tracing::warn!(%error, copy = id, "an export is incomplete");
@@ -173,17 +177,17 @@ fn stream_of(body: Body) -> ByteStream {
 }
 
 async fn exporting(
-    State(service): State<Service>,
+    State(manager): State<VolumeManager>,
     Path(id): Path<u64>,
 ) -> Result<Body, ServiceError> {
-    export(&service, service.facts.node, id).await.map(Body::from_stream)
+    export(&manager, manager.agent.facts.node, id).await.map(Body::from_stream)
 }
 
 /// Keeps reading an upload after its reader is dropped. Otherwise the connection would close, and
 /// the sender would get a write error instead of the reply.
-pub(super) fn drain_on_drop(service: &Service, mut upload: ByteStream) -> ByteStream {
+pub(super) fn drain_on_drop(manager: &VolumeManager, mut upload: ByteStream) -> ByteStream {
     let (pieces, mut queue) = mpsc::channel(1);
-    service.tasks.spawn(async move {
+    manager.agent.tasks.spawn(async move {
         let forward = async {
             while let Some(piece) = upload.next().await {
                 let has_failed = piece.is_err();
@@ -207,14 +211,14 @@ pub(super) fn drain_on_drop(service: &Service, mut upload: ByteStream) -> ByteSt
 
 /// Creates a volume from a tar archive. Tasks can use it only once it is complete.
 pub(super) async fn import(
-    service: &Service,
+    manager: &VolumeManager,
     node: NodeId,
     (namespace, name): (String, String),
     archive: ByteStream,
 ) -> Result<(), ServiceError> {
-    if node != service.facts.node {
+    if node != manager.agent.facts.node {
         let path = format!("/v1/local/volumes/import/{namespace}/{name}");
-        let reply = peer::upload(service, node, &path, archive, Duration::MAX).await;
+        let reply = peer::upload(&manager.agent, node, &path, archive, Duration::MAX).await;
         let (status, body) = reply.map_err(|error| unreachable(&error))?;
         return decode_reply(status, &body);
     }
@@ -226,55 +230,55 @@ pub(super) async fn import(
         found.map(|(_, copy)| copy.id)
     };
     // The id is not known in advance, so housekeeping is held off until the copy is locked.
-    let starting = service.busy_copies.starting.lock().await;
-    change(service, VolumeChange::Create { namespace, name, is_import: true }).await?;
-    let found = service.store.look(find).await?;
-    let locked = found.and_then(|id| Some((id, service.busy_copies.lock(id)?)));
+    let starting = manager.busy_copies.starting.lock().await;
+    change(manager, VolumeChange::Create { namespace, name, is_import: true }).await?;
+    let found = manager.agent.store.look(find).await?;
+    let locked = found.and_then(|id| Some((id, manager.busy_copies.lock(id)?)));
     let (id, _lock) = locked.ok_or_else(no_copy)?;
     drop(starting);
     let (root, input) =
-        (directories::open(service, id).await?, SyncIoBridge::new(StreamReader::new(archive)));
+        (directories::open(manager, id).await?, SyncIoBridge::new(StreamReader::new(archive)));
     let unpack = move || runtime::volume::import(root.as_fd(), input);
     match blocking(unpack).await {
-        Ok(()) => change(service, VolumeChange::Accept(id)).await,
+        Ok(()) => change(manager, VolumeChange::Accept(id)).await,
         Err(error) => {
-            change(service, VolumeChange::Remove(id)).await?;
+            change(manager, VolumeChange::Remove(id)).await?;
             Err(bad_archive(&error))
         }
     }
 }
 
 async fn importing(
-    State(service): State<Service>,
+    State(manager): State<VolumeManager>,
     Path(name): Path<(String, String)>,
     body: Body,
 ) -> Result<Json<()>, ServiceError> {
-    let archive = drain_on_drop(&service, stream_of(body));
-    import(&service, service.facts.node, name, archive).await.map(Json)
+    let archive = drain_on_drop(&manager, stream_of(body));
+    import(&manager, manager.agent.facts.node, name, archive).await.map(Json)
 }
 
 /// Runs [`directories::refill`] on the copy's node.
 pub(super) async fn refill(
-    service: &Service,
+    manager: &VolumeManager,
     node: NodeId,
     (id, replace): (u64, bool),
     archive: ByteStream,
 ) -> Result<Vec<String>, ServiceError> {
-    if node == service.facts.node {
+    if node == manager.agent.facts.node {
         let archive = SyncIoBridge::new(StreamReader::new(archive));
-        return directories::refill(service, (id, replace), archive).await;
+        return directories::refill(manager, (id, replace), archive).await;
     }
     let path = format!("/v1/local/volumes/refill/{id}/{replace}");
-    let reply = peer::upload(service, node, &path, archive, Duration::MAX).await;
+    let reply = peer::upload(&manager.agent, node, &path, archive, Duration::MAX).await;
     let (status, body) = reply.map_err(|error| unreachable(&error))?;
     decode_reply(status, &body)
 }
 
 async fn refilling(
-    State(service): State<Service>,
+    State(manager): State<VolumeManager>,
     Path(copy): Path<(u64, bool)>,
     body: Body,
 ) -> Result<Json<Vec<String>>, ServiceError> {
-    let archive = drain_on_drop(&service, stream_of(body));
-    refill(&service, service.facts.node, copy, archive).await.map(Json)
+    let archive = drain_on_drop(&manager, stream_of(body));
+    refill(&manager, manager.agent.facts.node, copy, archive).await.map(Json)
 }

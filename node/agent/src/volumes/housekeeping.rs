@@ -7,9 +7,8 @@ use gossip_core::volume::{CopyState, VolumeCopy};
 use starling_core::Core;
 use starling_core::effect::VolumeChange;
 
-use super::{blocking, change, directories, disk_error, durable_copies, summary};
-use crate::service::Service;
-use crate::service::error::ServiceError;
+use super::{VolumeManager, blocking, change, directories, disk_error, durable_copies, summary};
+use crate::error::ServiceError;
 
 /// The least time between two checks. It adds to the downtime of a move.
 const INTERVAL: Duration = Duration::from_millis(50);
@@ -55,17 +54,17 @@ fn chore(core: &Core, directory: &str, copy: &VolumeCopy) -> Option<Chore> {
 }
 
 /// Runs until the agent stops.
-pub(super) async fn run(service: Service) {
-    let mut changes = service.store.changes();
+pub(super) async fn run(manager: VolumeManager) {
+    let mut changes = manager.agent.store.changes();
     let due = |core: &Core, _| -> Vec<u64> {
         let all = durable_copies(core).filter(|(name, copy)| chore(core, name, copy).is_some());
         all.map(|(_, copy)| copy.id).collect()
     };
     let forever = async {
-        while let Ok(ids) = service.store.look(due).await {
+        while let Ok(ids) = manager.agent.store.look(due).await {
             let mut pause = INTERVAL;
             for id in &ids {
-                if let Err(error) = perform(&service, *id).await {
+                if let Err(error) = perform(&manager, *id).await {
                     tracing::warn!(error = summary(error), "cannot update a volume");
                     pause = RETRY_AFTER;
                 }
@@ -76,31 +75,31 @@ pub(super) async fn run(service: Service) {
             }
         }
     };
-    service.stop.run_until_cancelled(forever).await;
+    manager.agent.stop.run_until_cancelled(forever).await;
 }
 
 /// Decides again under the lock, because a transfer may have changed the copy.
-async fn perform(service: &Service, id: u64) -> Result<(), ServiceError> {
-    drop(service.busy_copies.starting.lock().await);
-    let Some(_lock) = service.busy_copies.lock(id) else { return Ok(()) };
+async fn perform(manager: &VolumeManager, id: u64) -> Result<(), ServiceError> {
+    drop(manager.busy_copies.starting.lock().await);
+    let Some(_lock) = manager.busy_copies.lock(id) else { return Ok(()) };
     let decide = move |core: &Core, _| {
         let (directory, copy) = core.volume_copies().iter().find(|(_, it)| it.id == id)?;
         chore(core, directory, copy)
     };
-    match service.store.look(decide).await? {
+    match manager.agent.store.look(decide).await? {
         Some(Chore::Delete(directory)) => {
-            let store = service.runtime.volume_store();
+            let store = manager.agent.runtime.volume_store();
             blocking(move || store.remove(&directory))
                 .await
-                .map_err(|it| disk_error(service, &it))?;
-            change(service, VolumeChange::Forget(BTreeSet::from([id]))).await
+                .map_err(|it| disk_error(manager, &it))?;
+            change(manager, VolumeChange::Forget(BTreeSet::from([id]))).await
         }
         // The source deletes its data once this copy is accepted, unless it is marked as missing.
         Some(Chore::Change(accept @ VolumeChange::Accept(_))) => {
-            directories::check(service, id).await?;
-            change(service, accept).await
+            directories::check(manager, id).await?;
+            change(manager, accept).await
         }
-        Some(Chore::Change(next)) => change(service, next).await,
+        Some(Chore::Change(next)) => change(manager, next).await,
         None => Ok(()),
     }
 }

@@ -11,7 +11,7 @@ use gossip_core::volume::{self, Copies, Creator, OnDisk, VolumeCopy};
 use runtime::volume::{Directory, Store};
 use serde::{Deserialize, Serialize};
 
-use crate::event_loop::handle::wall_now;
+use crate::host::clock::wall_now;
 
 /// A node, and the cluster that it is in.
 pub(crate) type Holder = (ClusterId, NodeId);

@@ -5,7 +5,7 @@ use gossip_core::spec::{DEFAULT_NAMESPACE, reference};
 use starling_api::volumes::CopyRole;
 use starling_core::Core;
 
-use crate::service::Principal;
+use crate::access::Principal;
 
 /// A copy that was removed, and whose data waits for members to confirm that.
 pub(super) struct Retired {

@@ -12,9 +12,8 @@ use gossip_core::spec::DEFAULT_NAMESPACE;
 use gossip_core::volume::VolumeCopy;
 use starling_core::effect::VolumeChange;
 
-use super::{change, directories};
-use crate::service::Service;
-use crate::service::error::ServiceError;
+use super::{VolumeManager, change, directories};
+use crate::error::ServiceError;
 use crate::store::Reader;
 use crate::usage::{Item, Usage, confirm};
 
@@ -23,23 +22,23 @@ pub(crate) fn item(copy: &VolumeCopy) -> Item {
 }
 
 /// Removes a copy that has no user here. Its data stays until all members agree.
-pub(crate) async fn retire(service: &Service, id: u64) -> Result<(), ServiceError> {
-    let item = item(&directories::check(service, id).await?.copy);
-    let answers = confirm::ask(service, &vec![item.clone()], |_| true).await?;
-    change(service, VolumeChange::Retire(id, answers.unconfirmed(&item))).await
+pub(crate) async fn retire(manager: &VolumeManager, id: u64) -> Result<(), ServiceError> {
+    let item = item(&directories::check(manager, id).await?.copy);
+    let answers = confirm::ask(&manager.agent, &vec![item.clone()], |_| true).await?;
+    change(manager, VolumeChange::Retire(id, answers.unconfirmed(&item))).await
 }
 
 /// Asks the members that have returned, and reinstates the copies that they use.
-pub(super) async fn settle(service: &Service) -> Result<(), ServiceError> {
+pub(super) async fn settle(manager: &VolumeManager) -> Result<(), ServiceError> {
     let pending = |reader @ Reader { core, .. }: Reader<'_>| {
         let due = core.volume_copies().values().filter(|copy| !copy.unconfirmed.is_empty());
         let due: Vec<_> = due.take(confirm::ITEMS_MAX).cloned().collect();
         (!due.is_empty()).then(|| (due, Usage::of(reader)))
     };
-    let Some((copies, usage)) = service.store.read(pending).await? else { return Ok(()) };
+    let Some((copies, usage)) = manager.agent.store.read(pending).await? else { return Ok(()) };
     let awaited: BTreeSet<_> = copies.iter().flat_map(|copy| &copy.unconfirmed).copied().collect();
     let items = copies.iter().map(item).collect();
-    let answers = confirm::ask(service, &items, |node| awaited.contains(node)).await?;
+    let answers = confirm::ask(&manager.agent, &items, |node| awaited.contains(node)).await?;
     for (copy, item) in copies.iter().zip(&items) {
         // A user that another member accepted came after the removal, and means a new volume.
         let authors: BTreeSet<_> =
@@ -48,7 +47,7 @@ pub(super) async fn settle(service: &Service) -> Result<(), ServiceError> {
             true => VolumeChange::Retire(copy.id, &answers.unconfirmed(item) & &copy.unconfirmed),
             false => VolumeChange::Reinstate(copy.id),
         };
-        change(service, next).await?;
+        change(manager, next).await?;
     }
     Ok(())
 }

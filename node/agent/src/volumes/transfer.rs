@@ -23,10 +23,9 @@ use tokio_util::io::SyncIoBridge;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::AbortOnDropHandle;
 
-use super::{blocking, change, directories, durable_copies, summary};
+use super::{VolumeManager, blocking, change, directories, durable_copies, summary};
+use crate::images::standby;
 use crate::peer::{self, frames};
-use crate::service::Service;
-use crate::tasks::machine;
 
 pub(super) const RECEIVE_PATH: &str = "/v1/local/volumes/receive";
 
@@ -102,17 +101,17 @@ fn images(core: &Core, copy: &VolumeCopy) -> Vec<ImageSpec> {
 }
 
 /// Runs this node's moves until the agent stops.
-pub(super) async fn run(service: Service) {
-    let mut changes = service.store.changes();
+pub(super) async fn run(manager: VolumeManager) {
+    let mut changes = manager.agent.store.changes();
     let (mut failures, mut drained) = (0, BTreeMap::new());
     let forever = async {
-        while let Ok(batch) = service.store.look(|core, _| next_batch(core)).await {
+        while let Ok(batch) = manager.agent.store.look(|core, _| next_batch(core)).await {
             if let Some(batch) = batch {
-                failures = attempt(&service, &batch, failures).await;
+                failures = attempt(&manager, &batch, failures).await;
                 continue;
             }
             failures = 0;
-            let is_draining = evacuate(&service, &mut drained).await;
+            let is_draining = evacuate(&manager, &mut drained).await;
             let interval = sleep(CHECK_INTERVAL);
             if !is_draining && changes.changed().await.is_err() {
                 return;
@@ -120,17 +119,18 @@ pub(super) async fn run(service: Service) {
             interval.await;
         }
     };
-    service.stop.run_until_cancelled(forever).await;
+    manager.agent.stop.run_until_cancelled(forever).await;
 }
 
 /// Starts the next move of a drain. Returns whether any copies are left.
-async fn evacuate(service: &Service, tried: &mut BTreeMap<u64, Instant>) -> bool {
-    let left = service.store.look(|core, _| core.volumes_to_evacuate()).await.unwrap_or_default();
+async fn evacuate(manager: &VolumeManager, tried: &mut BTreeMap<u64, Instant>) -> bool {
+    let left =
+        manager.agent.store.look(|core, _| core.volumes_to_evacuate()).await.unwrap_or_default();
     tried.retain(|_, at| at.elapsed() < DRAIN_RETRY_AFTER);
     let mut possible = left.iter().filter_map(|(id, to)| Some((*id, (*to)?)));
     if let Some((id, to)) = possible.find(|(id, _)| !tried.contains_key(id)) {
         tried.insert(id, Instant::now());
-        if let Err(error) = change(service, VolumeChange::Move(id, to)).await {
+        if let Err(error) = change(manager, VolumeChange::Move(id, to)).await {
             tracing::warn!(error = summary(error), "cannot move a volume off the node");
         }
     }
@@ -138,21 +138,21 @@ async fn evacuate(service: &Service, tried: &mut BTreeMap<u64, Instant>) -> bool
 }
 
 /// Tries a move once. Returns the new number of failures in a row.
-async fn attempt(service: &Service, batch: &Batch, failures: u32) -> u32 {
+async fn attempt(manager: &VolumeManager, batch: &Batch, failures: u32) -> u32 {
     let result = tokio::select! {
         biased;
-        why = interrupted(service, batch) => Err(why),
-        result = send(service, batch) => result,
+        why = interrupted(manager, batch) => Err(why),
+        result = send(manager, batch) => result,
     };
     let Err(error) = result else { return 0 };
     let to = batch.to;
     let target = move |core: &Core, _| (core.is_lost(&to), core.state().is_out(&to));
-    let (is_lost, is_out) = service.store.look(target).await.unwrap_or_default();
+    let (is_lost, is_out) = manager.agent.store.look(target).await.unwrap_or_default();
     let failures = if is_lost { 0 } else { failures + 1 };
     let retry = !is_out && failures < FAILURES_MAX;
     tracing::debug!(error, retry, "a volume move failed");
-    let error = crate::tasks::naming::short(&error);
-    if let Err(error) = change(service, VolumeChange::Fail { ids: batch.ids(), error, retry }).await
+    let error = crate::host::launch::naming::short(&error);
+    if let Err(error) = change(manager, VolumeChange::Fail { ids: batch.ids(), error, retry }).await
     {
         tracing::warn!(error = summary(error), "cannot record a failed volume move");
     }
@@ -161,7 +161,7 @@ async fn attempt(service: &Service, batch: &Batch, failures: u32) -> u32 {
 }
 
 /// Resolves when the move cannot go on.
-async fn interrupted(service: &Service, batch: &Batch) -> String {
+async fn interrupted(manager: &VolumeManager, batch: &Batch) -> String {
     if batch.headers.iter().any(|it| !it.copy.state.is_usable()) {
         return "the agent restarted during the last pass".to_owned();
     }
@@ -175,20 +175,20 @@ async fn interrupted(service: &Service, batch: &Batch) -> String {
                 false => (moving.count() < ids.len()).then(|| "the move was changed".to_owned()),
             }
         };
-        if let Ok(Some(why)) = service.store.look(check).await {
+        if let Ok(Some(why)) = manager.agent.store.look(check).await {
             return why;
         }
         sleep(CHECK_INTERVAL).await;
     }
 }
 
-async fn send(service: &Service, batch: &Batch) -> Result<(), String> {
+async fn send(manager: &VolumeManager, batch: &Batch) -> Result<(), String> {
     // A job may have tied another volume to these since the move started.
     for id in batch.ids() {
-        change(service, VolumeChange::Move(id, batch.to)).await.map_err(summary)?;
+        change(manager, VolumeChange::Move(id, batch.to)).await.map_err(summary)?;
     }
     let mut links =
-        try_join_all(batch.headers.iter().map(|it| Link::open(service, batch.to, it))).await?;
+        try_join_all(batch.headers.iter().map(|it| Link::open(manager, batch.to, it))).await?;
     for _ in 0..LIVE_PASSES_MAX {
         let began = Instant::now();
         links = try_join_all(links.into_iter().map(|link| link.pass(false))).await?;
@@ -196,10 +196,10 @@ async fn send(service: &Service, batch: &Batch) -> Result<(), String> {
             break;
         }
     }
-    change(service, VolumeChange::Freeze(batch.ids())).await.map_err(summary)?;
+    change(manager, VolumeChange::Freeze(batch.ids())).await.map_err(summary)?;
     loop {
         let ids = batch.ids();
-        match service.store.look(move |core, _| core.mounts_any(&ids)).await {
+        match manager.agent.store.look(move |core, _| core.mounts_any(&ids)).await {
             Ok(false) => break,
             _ => sleep(STOP_INTERVAL).await,
         }
@@ -207,9 +207,9 @@ async fn send(service: &Service, batch: &Batch) -> Result<(), String> {
     try_join_all(links.into_iter().map(|link| link.pass(true))).await?;
     // A directory that was deleted during the move would have arrived as a valid, empty one.
     for id in batch.ids() {
-        directories::open(service, id).await.map_err(summary)?;
+        directories::open(manager, id).await.map_err(summary)?;
     }
-    change(service, VolumeChange::HandOver(batch.ids())).await.map_err(summary)
+    change(manager, VolumeChange::HandOver(batch.ids())).await.map_err(summary)
 }
 
 type Input = BufReader<SyncIoBridge<ReadHalf<DuplexStream>>>;
@@ -238,14 +238,14 @@ struct Link {
 }
 
 impl Link {
-    async fn open(service: &Service, to: NodeId, header: &Header) -> Result<Self, String> {
-        let stream = peer::upgrade(service, to, RECEIVE_PATH).await;
+    async fn open(manager: &VolumeManager, to: NodeId, header: &Header) -> Result<Self, String> {
+        let stream = peer::upgrade(&manager.agent, to, RECEIVE_PATH).await;
         let mut stream = TokioIo::new(stream.map_err(|error| format!("the target {error}"))?);
         frames::write(&mut stream, header).await.map_err(|error| error.to_string())?;
         let reply: io::Result<Result<(), String>> = frames::read(&mut stream).await;
         reply.map_err(|error| error.to_string())??;
-        let root = directories::open(service, header.copy.id).await.map_err(summary)?;
-        let (store, (input, output, pump)) = (service.runtime.volume_store(), bridge(stream));
+        let root = directories::open(manager, header.copy.id).await.map_err(summary)?;
+        let (store, (input, output, pump)) = (manager.agent.runtime.volume_store(), bridge(stream));
         let start = move || {
             let scratch = [store.scratch_file()?, store.scratch_file()?];
             Sender::start(root, input, output, scratch)
@@ -274,21 +274,21 @@ fn pass_error(error: io::Error) -> String {
     }
 }
 
-async fn until_lost(service: &Service, node: NodeId) {
+async fn until_lost(manager: &VolumeManager, node: NodeId) {
     loop {
         sleep(CHECK_INTERVAL).await;
-        if service.store.look(move |core, _| core.is_lost(&node)).await.unwrap_or(true) {
+        if manager.agent.store.look(move |core, _| core.is_lost(&node)).await.unwrap_or(true) {
             return;
         }
     }
 }
 
 /// The target's side of a transfer.
-pub(super) async fn receive(service: &Service, connection: OnUpgrade) -> io::Result<()> {
+pub(super) async fn receive(manager: &VolumeManager, connection: OnUpgrade) -> io::Result<()> {
     let mut stream = TokioIo::new(connection.await.map_err(io::Error::other)?);
     let header: Header = frames::read(&mut stream).await?;
-    let (from, superseded) = (header.from, service.busy_copies.begin_transfer(header.copy.id));
-    let prepared = prepare(service, header, &superseded).await;
+    let (from, superseded) = (header.from, manager.busy_copies.begin_transfer(header.copy.id));
+    let prepared = prepare(manager, header, &superseded).await;
     frames::write(&mut stream, &prepared.as_ref().map(|_| ())).await?;
     let (root, lock) = prepared.map_err(io::Error::other)?;
     let (input, output, pump) = bridge(stream);
@@ -300,7 +300,7 @@ pub(super) async fn receive(service: &Service, connection: OnUpgrade) -> io::Res
         result = received => result,
         // Dropping the pump ends the thread, which then releases the lock.
         () = superseded.cancelled() => return Err(io::Error::other(SUPERSEDED)),
-        () = until_lost(service, from) => return Err(io::Error::other("the source is unreachable")),
+        () = until_lost(manager, from) => return Err(io::Error::other("the source is unreachable")),
     };
     // The last reply is still on its way.
     let _unread = tokio::time::timeout(Duration::from_secs(10), pump).await;
@@ -308,29 +308,29 @@ pub(super) async fn receive(service: &Service, connection: OnUpgrade) -> io::Res
 }
 
 async fn prepare(
-    service: &Service,
+    manager: &VolumeManager,
     header: Header,
     superseded: &CancellationToken,
 ) -> Result<(OwnedFd, super::CopyLock), String> {
     let Header { from, copy, images } = header;
-    let (id, moves, store) = (copy.id, copy.moves, service.runtime.volume_store());
-    let take_lock = || superseded.run_until_cancelled(service.busy_copies.wait_for_lock(id));
+    let (id, moves, store) = (copy.id, copy.moves, manager.agent.runtime.volume_store());
+    let take_lock = || superseded.run_until_cancelled(manager.busy_copies.wait_for_lock(id));
     let lock = take_lock().await.ok_or(SUPERSEDED)?;
     let unrecorded = copy.clone();
     let is_new = move |core: &Core, _| {
         let all = core.volume_copies();
         all.values().all(|it| it.id != id).then(|| unrecorded.directory(all))
     };
-    if let Ok(Some(name)) = service.store.look(is_new).await
+    if let Ok(Some(name)) = manager.agent.store.look(is_new).await
         && blocking(move || store.has_files(&name)).await.map_err(|error| error.to_string())?
     {
         return Err("the target has other files in the volume's directory".to_owned());
     }
-    change(service, VolumeChange::Receive(Box::new(copy), from)).await.map_err(summary)?;
+    change(manager, VolumeChange::Receive(Box::new(copy), from)).await.map_err(summary)?;
     // A fetch can outlast this connection, and must not lock out the source's next attempt.
     drop(lock);
     for image in &images {
-        if !machine::fetch_ahead(service, image).await {
+        if !standby::fetch_ahead(&manager.images, image).await {
             return Err(format!("the target cannot fetch {}", image.name));
         }
     }
@@ -339,8 +339,8 @@ async fn prepare(
         let mut own = core.volume_copies().values();
         own.any(|copy| (copy.id, copy.state, copy.moves) == (id, CopyState::Incoming(from), moves))
     };
-    if !service.store.look(incoming).await.unwrap_or(false) {
+    if !manager.agent.store.look(incoming).await.unwrap_or(false) {
         return Err("the move was cancelled".to_owned());
     }
-    Ok((directories::open(service, id).await.map_err(summary)?, lock))
+    Ok((directories::open(manager, id).await.map_err(summary)?, lock))
 }

@@ -8,7 +8,7 @@ pub mod groups;
 
 use std::num::NonZeroU32;
 
-use gossip_core::health::{HealthSpec, HealthTest, INTERVAL_MS_MIN};
+use gossip_core::health::{HealthSpec, HealthTest};
 use gossip_core::id::ContentHash;
 use gossip_core::moment::WallTime;
 use gossip_core::pool;
@@ -22,6 +22,7 @@ use super::AgentInfo;
 use super::json::{Bad, Field, without_nulls};
 use super::mesos::resources::MIB;
 use super::workload::Workload;
+use crate::frameworks::health_check::HealthCheck;
 
 pub const ID_LABEL: &str = "marathon.id";
 pub(super) const DEFINITION_LABEL: &str = "marathon.app";
@@ -263,10 +264,7 @@ fn health_check(
 ) -> Result<Option<HealthSpec>, Bad> {
     let check = match app.list("healthChecks")?.as_slice() {
         [] => {
-            return Ok(task
-                .run
-                .image()
-                .map(|_| HealthSpec { test: Some(HealthTest::None), ..HealthSpec::default() }));
+            return Ok(task.run.image().map(|_| HealthCheck::disabled()));
         }
         [only] => only.clone(),
         [_, second, ..] => return Err(second.invalid("an app has at most one health check")),
@@ -311,14 +309,13 @@ fn health_check(
     };
     let ms = |name, default: u64| Ok::<_, Bad>(check.amount(name, 1000)?.unwrap_or(default * 1000));
     let failures = check.integer("maxConsecutiveFailures")?.unwrap_or(3_u32);
-    Ok(Some(HealthSpec {
-        test: Some(test),
-        interval_ms: Some(ms("intervalSeconds", 60)?.max(INTERVAL_MS_MIN)),
-        timeout_ms: Some(ms("timeoutSeconds", 20)?),
-        start_period_ms: Some(ms("gracePeriodSeconds", 300)?.max(ms("delaySeconds", 0)?)),
-        retries: Some(failures.max(1)),
-        spares: failures == 0,
-    }))
+    let check = HealthCheck::new(test)
+        .interval(ms("intervalSeconds", 60)?)
+        .timeout(ms("timeoutSeconds", 20)?)
+        .start_period(ms("gracePeriodSeconds", 300)?.max(ms("delaySeconds", 0)?))
+        .failures(u64::from(failures.max(1)))
+        .restarts(failures > 0);
+    Ok(Some(check.build()))
 }
 
 fn upgrade_strategy(app: &Field<'_>, spec: &mut JobSpec, count: u32) -> Result<(), Bad> {

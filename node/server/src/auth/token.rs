@@ -8,7 +8,7 @@ use axum::http::{HeaderMap, HeaderValue, header};
 use axum::middleware::Next;
 use axum::response::{IntoResponse, Response};
 use futures::StreamExt as _;
-use starling_agent::service::error::{ErrorKind, ServiceError};
+use starling_agent::error::{ErrorKind, ServiceError};
 use starling_agent::service::{Principal, Service};
 use starling_api::types::Complaint;
 

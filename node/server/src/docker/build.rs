@@ -7,10 +7,10 @@ use std::path::{Component, Path};
 
 use futures::StreamExt as _;
 use serde_json::{Value, json};
+use starling_agent::error::ServiceError;
 use starling_agent::images::build::{self, Printed, Store};
 use starling_agent::peer::write_timeout::Impatience;
 use starling_agent::service::ByteStream;
-use starling_agent::service::error::ServiceError;
 use starling_api::access::Role;
 use starling_api::file::compose::Build;
 use starling_api::image_types::ImageItem;

@@ -8,8 +8,8 @@ use gossip_core::spec::CONTAINER_LABEL;
 use gossip_core::spec::JobSpec;
 use serde_json::{Value, json};
 use starling_agent::containers::{Container, JobNames};
-use starling_agent::event_loop::handle::wall_now;
-use starling_agent::service::error::ServiceError;
+use starling_agent::error::ServiceError;
+use starling_agent::host::clock::wall_now;
 use starling_api::frameworks::docker::Record;
 use starling_api::query::Named;
 

@@ -11,6 +11,7 @@ use gossip_core::health::{HealthSpec, HealthTest};
 use gossip_core::spec::{JobSpec, Program};
 use serde_json::{Map, Value, json};
 use starling_api::frameworks::docker::SOCKET_LABEL;
+use starling_api::frameworks::health_check::HealthCheck;
 use starling_api::job::{JobRequest, Outside, mounts};
 
 use super::{Refusal, entries, items, text, words};
@@ -216,7 +217,7 @@ impl Translation {
                 it.networking.links.clone_from(&self.links);
             }
         }
-        starling_agent::tasks::request::check_flags(&spec).map(|()| spec).map_err(invalid)
+        starling_agent::host::launch::request::check_flags(&spec).map(|()| spec).map_err(invalid)
     }
 
     /// As under Docker, a container that is unhealthy keeps running, unless it is a service's.
@@ -230,16 +231,14 @@ impl Translation {
             |name: &str| self.take(&format!("/Healthcheck/{name}")).as_u64().filter(|it| *it > 0);
         let [interval_ms, timeout_ms, start_period_ms] = ["Interval", "Timeout", "StartPeriod"]
             .map(|it| number(it).map(|ns| ns.div_ceil(1_000_000)));
-        let retries = number("Retries").map(|it| u32::try_from(it).unwrap_or(u32::MAX));
-        let interval_ms = interval_ms.map(|it| it.max(gossip_core::health::INTERVAL_MS_MIN));
-        Ok(HealthSpec {
-            test,
-            interval_ms,
-            timeout_ms,
-            start_period_ms,
-            retries,
-            spares: !self.fields.contains_key("replicas") && !self.fields.contains_key("global"),
-        })
+        let check = HealthCheck::new(test)
+            .interval(interval_ms)
+            .timeout(timeout_ms)
+            .start_period(start_period_ms)
+            .failures(number("Retries"));
+        Ok(check
+            .restarts(self.fields.contains_key("replicas") || self.fields.contains_key("global"))
+            .build())
     }
 
     fn limits(&mut self) {

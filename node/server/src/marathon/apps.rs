@@ -5,7 +5,7 @@ use axum::http::StatusCode;
 use axum::response::IntoResponse;
 use gossip_core::spec::JobSpec;
 use serde_json::{Value, json};
-use starling_agent::event_loop::handle::wall_now;
+use starling_agent::host::clock::wall_now;
 use starling_api::Ack;
 use starling_api::frameworks::json::{Bad, Field};
 use starling_api::frameworks::marathon::groups::{self, Groups, id_of};

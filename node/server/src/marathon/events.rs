@@ -8,7 +8,7 @@ use axum::response::sse::{Event, KeepAlive, Sse};
 use axum::response::{IntoResponse, Response};
 use futures::{StreamExt as _, stream};
 use serde_json::{Value, json};
-use starling_agent::event_loop::handle::wall_now;
+use starling_agent::host::clock::wall_now;
 use starling_agent::store::{Changes, Watch};
 
 use super::Call;

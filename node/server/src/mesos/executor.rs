@@ -6,7 +6,7 @@ use axum::http::{HeaderMap, StatusCode};
 use axum::response::{IntoResponse, Response};
 use axum::routing::post;
 use axum::{Extension, Router};
-use starling_agent::event_loop::handle::wall_now;
+use starling_agent::host::clock::wall_now;
 use starling_agent::service::Service;
 use starling_api::frameworks::mesos::calls::{self, BODY_BYTES_MAX};
 use starling_api::frameworks::mesos::events;

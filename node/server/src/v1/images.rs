@@ -5,10 +5,10 @@ use axum::extract::State;
 use axum::response::{IntoResponse, Response};
 use axum::{Extension, Json};
 use futures::StreamExt as _;
+use starling_agent::error::ServiceError;
 use starling_agent::images::manage::transfer::RejectedUpload;
 use starling_agent::peer::http::Query;
 use starling_agent::peer::write_timeout::Impatience;
-use starling_agent::service::error::ServiceError;
 use starling_agent::service::{ByteStream, Principal, Service};
 use starling_api::image_types::{ImageDetail, ImageList, RemovedImages, TaggedImage};
 use starling_api::query::{

@@ -5,8 +5,8 @@ use axum::extract::rejection::JsonRejection;
 use axum::response::{IntoResponse, Response};
 use axum::{Extension, Json};
 use serde_json::Value;
+use starling_agent::error::{ErrorKind, ServiceError};
 use starling_agent::peer::http::{Path, Query};
-use starling_agent::service::error::{ErrorKind, ServiceError};
 use starling_agent::service::{Principal, Service};
 use starling_api::forecast::{Forecast, Proposal};
 use starling_api::query::{

@@ -4,8 +4,8 @@ use axum::extract::rejection::JsonRejection;
 use axum::extract::{Request, State};
 use axum::response::Response;
 use axum::{Extension, Json};
+use starling_agent::error::{ErrorKind, ServiceError};
 use starling_agent::peer::http::{Path, Query, switching, upgrade};
-use starling_agent::service::error::{ErrorKind, ServiceError};
 use starling_agent::service::sessions::upgraded;
 use starling_agent::service::{Principal, Service};
 use starling_api::network::{

@@ -10,8 +10,8 @@ use axum::routing::{self, MethodRouter};
 use schemars::generate::SchemaSettings;
 use schemars::{JsonSchema, Schema, SchemaGenerator};
 use serde_json::{Value, json};
-use starling_agent::peer::http::finish;
 use starling_agent::service::Service;
+use starling_agent::service::members::finish;
 use starling_api::types::Failure;
 
 const JSON: &str = "application/json";

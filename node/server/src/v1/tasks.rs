@@ -4,8 +4,8 @@ use axum::extract::{Request, State};
 use axum::response::{IntoResponse, Response};
 use axum::{Extension, Json};
 use serde_json::Value;
+use starling_agent::error::ServiceError;
 use starling_agent::peer::http::{Path, Query, switching, upgrade};
-use starling_agent::service::error::ServiceError;
 use starling_agent::service::{Principal, Service};
 use starling_api::query::{ListQuery, Page, PageQuery, SignalQuery};
 

@@ -3,8 +3,8 @@
 use axum::extract::State;
 use axum::extract::rejection::JsonRejection;
 use axum::{Extension, Json};
+use starling_agent::error::{ErrorKind, ServiceError};
 use starling_agent::peer::http::{Path, Query};
-use starling_agent::service::error::{ErrorKind, ServiceError};
 use starling_agent::service::{Principal, Service};
 use starling_api::access::{CreateToken, CreatedToken, Identity, TokenView};
 use starling_api::query::{AckQuery, Page, PageQuery};

@@ -12,7 +12,7 @@ use gossip_core::container::ImageSpec;
 use gossip_core::id::ContentHash;
 use gossip_core::resources::show_bytes;
 use runtime::image::{Digest, Reference};
-use starling_agent::event_loop::handle::wall_now;
+use starling_agent::host::clock::wall_now;
 use starling_api::image_types::{ImageDetail, ImageView};
 use starling_api::text::segment;
 use starling_api::types::{Complaint, JobDetail, Status};

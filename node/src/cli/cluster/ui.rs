@@ -17,7 +17,7 @@ use clap::Args;
 use gossip_core::id::ContentHash;
 use hyper_util::rt::TokioIo;
 use serde_json::{Value, json};
-use starling_agent::service::error::{ErrorKind, ServiceError};
+use starling_agent::error::{ErrorKind, ServiceError};
 use starling_api::types::Complaint;
 use starling_server::auth::token::{check_origin, presented};
 use tokio::net::TcpListener;

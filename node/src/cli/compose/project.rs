@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf, absolute};
 
 use gossip_core::container::{Use, is_guarded};
 use gossip_core::spec::DEFAULT_NAMESPACE;
-use starling_agent::tasks::request::check_flags;
+use starling_agent::host::launch::request::check_flags;
 use starling_api::file::compose::{
     Options, PROJECT_LABEL, Project, SERVICE_LABEL, Site, Stack, dotenv,
 };

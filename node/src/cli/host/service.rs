@@ -11,7 +11,7 @@ use std::path::Path;
 use clap::Subcommand;
 use serde_json::json;
 use starling_agent::event_loop::Purpose;
-use starling_agent::systemd::{self, systemctl};
+use starling_agent::host::systemd::{self, systemctl};
 use starling_api::types::Complaint;
 
 use self::files::{Origin, UnitFiles};

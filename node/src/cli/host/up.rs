@@ -14,7 +14,7 @@ use gossip_core::invite::Token;
 use gossip_core::resources::{parse_bytes, parse_cpu};
 use gossip_core::slot::check_name;
 use starling_agent::event_loop::{Options, Purpose};
-use starling_agent::systemd;
+use starling_agent::host::systemd;
 use starling_api::member_types::{Seek, Sought};
 use starling_api::types::{Complaint, Status};
 

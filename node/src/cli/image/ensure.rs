@@ -7,7 +7,7 @@
 use gossip_core::container::{ImageSpec, Pull};
 use gossip_core::id::ContentHash;
 use gossip_core::spec::JobSpec;
-use starling_agent::tasks::request::vet;
+use starling_agent::host::launch::request::vet;
 use starling_api::image_types::ImageItem;
 
 use super::gauge::Gauge;

@@ -16,7 +16,7 @@ use std::path::{Path, PathBuf};
 use clap::Args;
 use gossip_core::id::JobId;
 use gossip_core::spec::COUNT_MAX;
-use starling_agent::tasks::request::check_flags;
+use starling_agent::host::launch::request::check_flags;
 use starling_api::actions::JobAction;
 use starling_api::deploy::{ApplyReport, ApplyRequest, Done};
 use starling_api::file::build::{Context, Job, with_sidecars};

@@ -5,7 +5,7 @@ use gossip_core::health::HealthState;
 use gossip_core::moment::WallTime;
 use gossip_core::schedule::Schedule;
 use gossip_core::spec::JobKind;
-use starling_agent::tasks::words::HINT;
+use starling_agent::host::launch::words::HINT;
 use starling_api::text::segment;
 use starling_api::times::age;
 use starling_core::view::{JobState, JobView, Listing, TaskState, TaskView};

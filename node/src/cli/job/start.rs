@@ -1,6 +1,6 @@
 //! `start`, and the report of how a detached job started.
 
-use starling_agent::tasks::words::HINT;
+use starling_agent::host::launch::words::HINT;
 use starling_api::types::{Accepted, Complaint, Launched};
 
 use crate::cli::errors::{Failed, NOT_STARTED};

@@ -12,7 +12,7 @@ use kube::Api;
 use kube::api::{Patch, PatchParams};
 use kube::config::{KubeConfigOptions, Kubeconfig};
 use serde_json::json;
-use starling_agent::event_loop::handle::wall_now;
+use starling_agent::host::clock::wall_now;
 use starling_api::times::timestamp;
 use starling_api::types::{Complaint, Status};
 

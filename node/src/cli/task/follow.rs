@@ -10,7 +10,7 @@ use std::io::{self, Write};
 
 use gossip_core::fact::TaskEnd;
 use gossip_core::moment::WallTime;
-use starling_agent::tasks::words::HINT;
+use starling_agent::host::launch::words::HINT;
 use starling_api::times;
 use starling_api::types::{Complaint, LogItem};
 

@@ -25,8 +25,9 @@ use tokio::sync::Semaphore;
 use tokio::task::AbortHandle;
 
 use super::{Done, Running};
-use crate::event_loop::moment;
-use crate::tasks::{health, naming};
+use crate::host::clock::moment;
+use crate::host::launch::naming;
+use crate::tasks::health;
 
 /// How many checks run at once on a node: each starts a program, and a node with a thousand
 /// tasks has other things to do as well. The others wait, which their time does not count.

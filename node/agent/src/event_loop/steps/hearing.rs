@@ -51,7 +51,10 @@ impl Running {
                 }
                 gossip::Event::Stream { from, stream } => {
                     let routes = self.routes.clone();
-                    self.service.tasks.spawn(crate::peer::http::member(from, stream, routes));
+                    self.parts
+                        .agent
+                        .tasks
+                        .spawn(crate::service::members::member(from, stream, routes));
                 }
                 gossip::Event::Rejected { author, reason } => {
                     tracing::warn!(author = %author.short(), reason, "rejected a member's message");
@@ -59,7 +62,7 @@ impl Running {
                 gossip::Event::Flawed(flawed) => {
                     let (author, reason) = (flawed.author.short(), &flawed.reason);
                     tracing::warn!(author, reason, "invalid record");
-                    self.service.flaws.note(flawed);
+                    self.parts.flaws.note(flawed);
                 }
                 gossip::Event::Room(room) => inputs.push(self.has_room(room)),
                 gossip::Event::Twin(twin) => {
@@ -97,7 +100,7 @@ impl Running {
 
     /// The room on the disk is another now.
     fn has_room(&self, room: Room) -> Input {
-        let data = self.service.facts.data.display();
+        let data = self.parts.agent.facts.data.display();
         match room {
             Room::Enough => tracing::info!(%data, "the disk has free space again"),
             Room::Reserve => tracing::error!(

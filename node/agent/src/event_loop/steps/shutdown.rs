@@ -11,9 +11,9 @@ use starling_core::effect::Input;
 use tokio::sync::mpsc::Receiver;
 
 use super::Running;
+use crate::host::launch::naming;
+use crate::host::systemd;
 use crate::network::Leaving;
-use crate::systemd;
-use crate::tasks::naming;
 
 /// Time for a task to exit after the SIGKILL that ends its grace period.
 const KILL_TIMEOUT: Duration = Duration::from_secs(10);

@@ -13,9 +13,9 @@ use starling_core::effect::{Input, Launch};
 use starling_core::ledger::AllocationId;
 
 use super::{Done, Running};
+use crate::host::launch::naming;
+use crate::host::launch::storage::Storage;
 use crate::tasks::machine::{self, UnderWay};
-use crate::tasks::naming;
-use crate::tasks::storage::Storage;
 
 /// The last start of each, by copy and name.
 pub(super) type Sidecars = BTreeMap<AllocationId, BTreeMap<String, (u32, UnderWay)>>;
@@ -38,11 +38,11 @@ impl Running {
             .entry(id.clone())
             .or_default()
             .insert(name.clone(), (start, under_way.clone()));
-        let (service, here) = (self.service.clone(), self.here.clone());
+        let (launcher, here) = (self.parts.launcher.clone(), self.here.clone());
         let storage = Storage::of(&self.core, &launch, (Some(&name), start));
         self.work.spawn(async move {
             let end = match machine::launch(
-                service,
+                launcher,
                 here,
                 launch,
                 (Some(&name), start),

@@ -17,8 +17,9 @@ use starling_core::event::What;
 use starling_core::ledger::AllocationId;
 
 use super::{Done, Running};
+use crate::host::launch::naming;
 use crate::network::{self, Leaving};
-use crate::tasks::{machine, naming};
+use crate::tasks::machine;
 
 /// The output of so many tasks goes at a time: each takes a thread.
 const REMOVALS_MAX: usize = 16;
@@ -52,9 +53,9 @@ impl Running {
         leaving: Option<Leaving>,
     ) {
         if let Some(task) = task {
-            let (runtime, service) = (self.runtime.clone(), self.service.clone());
+            let (runtime, overlay) = (self.runtime.clone(), self.parts.network.clone());
             self.work.spawn(async move {
-                network::withdraw(&service, Vec::from_iter(leaving)).await;
+                network::withdraw(&overlay, Vec::from_iter(leaving)).await;
                 machine::stop(runtime, task, grace).await;
                 Done::Nothing
             });
@@ -133,7 +134,7 @@ impl Running {
 
     fn remove_oldest(&mut self) {
         if self.removals < REMOVALS_MAX
-            && let Some(task) = self.ended.pop(|| self.spare.has_room(&self.service.facts.data))
+            && let Some(task) = self.ended.pop(|| self.spare.has_room(&self.parts.agent.facts.data))
         {
             self.remove_task(task);
         }
@@ -143,7 +144,7 @@ impl Running {
     /// since, as on a disk that was too full to remove it then.
     pub(super) fn keep_earlier(&mut self, ended: Vec<TaskId>) {
         let state = self.core.state();
-        let own = state.all_outcomes().filter(|(rank, _)| rank.node == self.service.facts.node);
+        let own = state.all_outcomes().filter(|(rank, _)| rank.node == self.parts.agent.facts.node);
         let ends: BTreeMap<_, _> =
             own.map(|(_, it)| ((it.epoch.tender, it.slot.index), (it.at, it.slot.job))).collect();
         let end_of = |task: &TaskId| {

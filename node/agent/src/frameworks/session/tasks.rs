@@ -16,9 +16,10 @@ use starling_core::worker::frameworks::protocol::{Operation, Reason, Status, Tas
 use tokio::time::Instant;
 
 use super::{End, Session, Step};
-use crate::event_loop::handle::wall_now;
+use crate::access::Principal;
+use crate::error::validation;
 use crate::frameworks::{node, views};
-use crate::service::{Principal, jobs};
+use crate::host::clock::wall_now;
 
 /// By then the end of a task has reached the replicated state.
 const ENDED_KEPT_FOR: Duration = Duration::from_secs(60);
@@ -123,7 +124,7 @@ impl Session {
             let tasks = found.into_iter().filter(|it| it.task.kind != FrameworkTaskKind::Executor);
             tasks.map(|it| (it.task.id, (it.node, it.status))).collect()
         };
-        self.service.store.look(look).await.map_err(|_gone| End::Told(None))
+        self.frameworks.agent.store.look(look).await.map_err(|_gone| End::Told(None))
     }
 
     /// Notes the tasks of earlier subscriptions, so that the loss of a node that never answers this
@@ -257,7 +258,7 @@ impl Session {
         });
         let Some(namespace) = namespace else { return Ok(None) };
         let look = move |core: &Core, _| core.state().quota(&namespace).copied();
-        self.service.store.look(look).await.map_err(|_gone| End::Told(None))
+        self.frameworks.agent.store.look(look).await.map_err(|_gone| End::Told(None))
     }
 
     /// Reports the launches that the caller may not make or that cannot work, and returns the rest.
@@ -330,7 +331,7 @@ impl Session {
         }
         principal
             .check_spec(&task.spec)
-            .and_then(|()| jobs::check(&task.spec))
-            .map_err(crate::service::error::ServiceError::one_line)
+            .and_then(|()| validation::check(&task.spec))
+            .map_err(crate::error::ServiceError::one_line)
     }
 }

@@ -14,10 +14,10 @@ use std::collections::BTreeSet;
 
 use gossip_core::id::NodeId;
 use runtime::image::ImageError;
+use starling_api::text::chain;
 
 use super::Fault;
 use super::run::Ended;
-use crate::event_loop::chain;
 
 /// What is said of a member whose bytes are not what a true list says.
 pub(super) const WRONG_CHUNK: &str = "sent a wrong chunk";

@@ -11,7 +11,7 @@ use runtime::image::{Digest, Images, Reference};
 use tokio::sync::mpsc;
 
 use super::run::Event;
-use crate::service::Service;
+use crate::images::ImageManager;
 
 /// Layers of other images that are looked at: each takes a reading of the whole layer when it
 /// is looked at first.
@@ -57,13 +57,13 @@ pub(crate) fn kin(images: &Images, name: Option<&Reference>) -> Kin {
 /// Looks for chunks of the spool's layer in own layers. Blocks, and ends when the spool is
 /// whole or nobody listens.
 pub(super) fn look(
-    service: &Service,
+    manager: &ImageManager,
     kin: &Kin,
     spool: &Arc<Spool>,
     over: &AtomicBool,
     events: &mpsc::Sender<Event>,
 ) {
-    let mut look = Look { service, spool, over, events, piece: Vec::new() };
+    let mut look = Look { manager, spool, over, events, piece: Vec::new() };
     for layer in &kin.likely {
         if look.is_over() {
             return;
@@ -74,7 +74,7 @@ pub(super) fn look(
         return;
     }
     for layer in &kin.others {
-        if look.is_over() || service.shares.rate().is_none_or(|rate| rate >= FAST_LINK) {
+        if look.is_over() || manager.shares.rate().is_none_or(|rate| rate >= FAST_LINK) {
             return;
         }
         look.layer(layer);
@@ -82,7 +82,7 @@ pub(super) fn look(
 }
 
 struct Look<'a> {
-    service: &'a Service,
+    manager: &'a ImageManager,
     spool: &'a Arc<Spool>,
     over: &'a AtomicBool,
     events: &'a mpsc::Sender<Event>,
@@ -95,10 +95,10 @@ impl Look<'_> {
     }
 
     fn layer(&mut self, layer: &Digest) {
-        let images = self.service.runtime.images();
+        let images = self.manager.agent.runtime.images();
         // One that was removed meanwhile.
         let Some(bytes) = images.layer_bytes(layer) else { return };
-        let (list, making) = self.service.shares.lists().get(layer, bytes);
+        let (list, making) = self.manager.shares.lists().get(layer, bytes);
         match making {
             Some(making) => images.list_chunks(layer, making),
             None => self.wait_for(&list),
@@ -131,7 +131,7 @@ impl Look<'_> {
     }
 
     fn take(&mut self, layer: &Digest, alike: &[(u64, Chunk, u32)]) -> std::io::Result<()> {
-        let images = self.service.runtime.images();
+        let images = self.manager.agent.runtime.images();
         let mut reader = images.read_layer(layer).map_err(std::io::Error::other)?;
         for (start, chunk, index) in alike {
             if self.is_over() {
@@ -141,7 +141,7 @@ impl Look<'_> {
             self.piece.clear();
             (&mut reader).take(chunk.bytes.into()).read_to_end(&mut self.piece)?;
             if self.spool.put(*index, &self.piece)? == Put::Here {
-                let counts = self.service.shares.counts();
+                let counts = self.manager.shares.counts();
                 counts.local.fetch_add(chunk.bytes.into(), Ordering::Relaxed);
                 if self.events.blocking_send(Event::Local(*index)).is_err() {
                     return Ok(());

@@ -13,9 +13,9 @@ use tokio::time::Instant;
 
 use super::Fault;
 use super::run::Event;
+use crate::images::ImageManager;
 use crate::images::chunks::LAYER_BYTES;
 use crate::peer::{self, PeerError};
-use crate::service::Service;
 
 /// How long a holder may take to begin with it: the link may be full.
 const BEGIN_WITHIN: Duration = Duration::from_secs(10);
@@ -62,7 +62,7 @@ impl From<hyper::Error> for ListFault {
 
 /// Opens the list of a layer from that chunk on, at the first holder that gives it.
 pub(super) async fn open(
-    service: &Service,
+    manager: &ImageManager,
     layer: &Digest,
     holders: &[NodeId],
     from: usize,
@@ -71,9 +71,9 @@ pub(super) async fn open(
     let mut none_speaks = !holders.is_empty();
     for node in holders {
         let asked = Instant::now();
-        match peer::get_within(service, *node, &path, BEGIN_WITHIN).await {
+        match peer::get_within(&manager.agent, *node, &path, BEGIN_WITHIN).await {
             Ok(response) => {
-                service.shares.answered(*node, asked.elapsed());
+                manager.shares.answered(*node, asked.elapsed());
                 let length = response.headers().get(LAYER_BYTES);
                 let length = length.and_then(|bytes| bytes.to_str().ok()?.parse().ok());
                 let Some(bytes) = length else { continue };
@@ -96,7 +96,7 @@ pub(super) async fn open(
 
 /// The next chunks of a list; none at its end.
 pub(super) async fn next(
-    service: &Service,
+    manager: &ImageManager,
     listing: &mut Listing,
     reader: &mut ListReader,
 ) -> Result<Vec<Chunk>, ListFault> {
@@ -111,7 +111,7 @@ pub(super) async fn next(
             return Ok(Vec::new());
         };
         let Ok(data) = frame?.into_data() else { continue };
-        service.shares.came(data.len() as u64, 0);
+        manager.shares.came(data.len() as u64, 0);
         let chunks = reader.feed(&data)?;
         listing.due = listing.due.saturating_sub(chunks.len());
         if listing.due == 0 {
@@ -125,7 +125,7 @@ pub(super) async fn next(
 
 /// Fetches the list to its end, from one holder after another where it breaks.
 pub(super) async fn follow(
-    service: Service,
+    manager: ImageManager,
     layer: Digest,
     mut holders: Vec<NodeId>,
     mut listing: Option<Listing>,
@@ -138,7 +138,7 @@ pub(super) async fn follow(
         let began = known;
         let from = match listing.take() {
             Some(listing) => Ok(listing),
-            None => open(&service, &layer, &holders, known).await,
+            None => open(&manager, &layer, &holders, known).await,
         };
         let mut from = match from {
             Ok(from) => from,
@@ -158,7 +158,7 @@ pub(super) async fn follow(
         }
         reader.begin();
         loop {
-            let event = match next(&service, &mut from, &mut reader).await {
+            let event = match next(&manager, &mut from, &mut reader).await {
                 Ok(chunks) if chunks.is_empty() => {
                     let _ = events.send(Event::ListEnds).await;
                     return;

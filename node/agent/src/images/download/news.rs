@@ -9,9 +9,9 @@ use runtime::image::chunks::Ranges;
 use tokio::sync::mpsc;
 
 use super::run::Event;
+use crate::images::ImageManager;
 use crate::images::chunks::LayerNews;
 use crate::peer::{self, PeerError};
-use crate::service::Service;
 
 /// Between two questions: what came in it is still worth to be shared.
 const PAUSE: Duration = Duration::from_millis(100);
@@ -44,7 +44,7 @@ pub(super) enum News {
 
 /// Asks a member until nobody listens any more.
 pub(super) async fn follow(
-    service: Service,
+    manager: ImageManager,
     layer: Digest,
     node: NodeId,
     events: mpsc::Sender<Event>,
@@ -52,10 +52,10 @@ pub(super) async fn follow(
     let mut seen = String::new();
     loop {
         let path = format!("/v1/local/layers/{layer}/news?seen={seen}");
-        let answer = peer::document::<LayerNews>(&service, node, &path, NEWS_BYTES_MAX).await;
+        let answer = peer::document::<LayerNews>(&manager.agent, node, &path, NEWS_BYTES_MAX).await;
         let (news, pause) = match answer {
             Ok(told) => {
-                let thin = service.shares.rate().map_or(Duration::ZERO, |rate| {
+                let thin = manager.shares.rate().map_or(Duration::ZERO, |rate| {
                     let bytes = told.ranges.len() as u64;
                     Duration::from_millis(bytes * 1000 * LINK_PART / rate.max(1))
                 });
@@ -72,7 +72,7 @@ pub(super) async fn follow(
             }
             Err(PeerError::Status(404)) => (News::Nothing, PAUSE_FAILED),
             Err(_unreachable) => {
-                let lost = service.store.look(move |core, _| core.is_lost(&node)).await;
+                let lost = manager.agent.store.look(move |core, _| core.is_lost(&node)).await;
                 let news = if lost.unwrap_or(true) { News::Lost } else { News::Silent };
                 (news, PAUSE_FAILED)
             }

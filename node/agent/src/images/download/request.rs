@@ -14,9 +14,8 @@ use tokio_util::sync::CancellationToken;
 
 use super::credit;
 use super::run::Event;
-use crate::images::{Giver, Meter};
+use crate::images::{Giver, ImageManager, Meter};
 use crate::peer::{self, PeerError};
-use crate::service::Service;
 
 /// How long a source may take to begin: the link may be full.
 const BEGIN_WITHIN: Duration = Duration::from_secs(10);
@@ -34,7 +33,7 @@ pub(super) struct Piece {
 
 /// What is asked of whom.
 pub(super) struct Request {
-    pub(super) service: Service,
+    pub(super) manager: ImageManager,
     pub(super) layer: Digest,
     pub(super) spool: Arc<Spool>,
     pub(super) meter: Meter,
@@ -68,10 +67,10 @@ impl Request {
     async fn exchange(&mut self) -> Over {
         let path = self.path();
         let expected = self.pieces.iter().map(|p| u64::from(p.bytes) - p.begun.len() as u64).sum();
-        let mut flow = Flow::new(self.service.shares.window(self.to));
+        let mut flow = Flow::new(self.manager.shares.window(self.to));
         let (allow, allowed) = watch::channel(flow.allowed());
         let body = credit::said(allowed);
-        let asked = peer::get_as_said(&self.service, self.to, &path, body, BEGIN_WITHIN);
+        let asked = peer::get_as_said(&self.manager.agent, self.to, &path, body, BEGIN_WITHIN);
         let off = self.off.clone();
         let response = tokio::select! {
             response = asked => response,
@@ -99,16 +98,16 @@ impl Request {
             };
             let Some(Ok(frame)) = frame else { return self.broke() };
             let Ok(data) = frame.into_data() else { continue };
-            if flow.came(self.service.shares.now(), data.len() as u64) {
+            if flow.came(self.manager.shares.now(), data.len() as u64) {
                 allow.send_replace(flow.allowed());
-                self.service.shares.found(self.to, flow.window());
+                self.manager.shares.found(self.to, flow.window());
             }
             let Some((unpacked, whole)) = self.unpack(&mut unpacker, &data) else {
                 // What cannot be unpacked is as wrong as a wrong chunk.
                 self.disagree().await;
                 return self.broke();
             };
-            self.service.shares.came(data.len() as u64, unpacked);
+            self.manager.shares.came(data.len() as u64, unpacked);
             let bytes = Event::Bytes { id: self.id, bytes: unpacked };
             if self.events.send(bytes).await.is_err() || !self.put(whole).await {
                 return self.broke();
@@ -173,7 +172,7 @@ impl Request {
             return true;
         }
         let spool = Arc::clone(&self.spool);
-        let put = self.service.tasks.spawn_blocking(move || {
+        let put = self.manager.agent.tasks.spawn_blocking(move || {
             let put = |piece: Piece| {
                 let bytes = piece.begun.len() as u64;
                 spool.put(piece.part.chunk, &piece.begun).map(|put| (piece.part.chunk, bytes, put))
@@ -184,7 +183,7 @@ impl Request {
             let event = match put {
                 Ok((chunk, _, Put::Here)) => Event::Came { id: self.id, chunk, came: Came::Good },
                 Ok((chunk, bytes, Put::Bad)) => {
-                    self.service.shares.counts().bad.fetch_add(bytes, Ordering::Relaxed);
+                    self.manager.shares.counts().bad.fetch_add(bytes, Ordering::Relaxed);
                     Event::Came { id: self.id, chunk, came: Came::Bad }
                 }
                 Err(error) => Event::Disk(error),

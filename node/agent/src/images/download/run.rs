@@ -24,8 +24,7 @@ use super::list::{self, Listing};
 use super::request::{Piece, Request};
 use super::shares::{Asking, Shown};
 use super::{Brought, Fault, Kin, Notes, Order, Rest, kin, news};
-use crate::images::Meter;
-use crate::service::Service;
+use crate::images::{ImageManager, Meter};
 
 pub(super) use self::event::{Ended, Event};
 
@@ -37,7 +36,7 @@ const LOOK_FIRST: Duration = Duration::from_secs(20);
 
 /// A fetch.
 pub(super) struct Run {
-    service: Service,
+    manager: ImageManager,
     layer: Digest,
     spool: Arc<Spool>,
     shown: Shown,
@@ -63,11 +62,11 @@ pub(super) struct Run {
 
 impl Run {
     pub(super) fn new(order: Order<'_>, spool: Spool, listing: Option<Listing>) -> Self {
-        let Order { service, layer, meter, .. } = order;
-        let shown = service.shares.show(layer, spool.view());
+        let Order { manager, layer, meter, .. } = order;
+        let shown = manager.shares.show(layer, spool.view());
         meter.coming(&layer, spool.view());
         let mut run = Self {
-            service: service.clone(),
+            manager: manager.clone(),
             layer,
             spool: Arc::new(spool),
             shown,
@@ -76,7 +75,7 @@ impl Run {
             // Its word for the layer's length is part of the list.
             listers: listing.iter().map(|listing| listing.node).collect(),
             listing,
-            plan: Plan::new(service.facts.node, service.shares.now()),
+            plan: Plan::new(manager.agent.facts.node, manager.shares.now()),
             starts: Vec::new(),
             ranges: BTreeMap::new(),
             fetchers: BTreeMap::new(),
@@ -110,7 +109,7 @@ impl Run {
     /// Forgets all that came.
     pub(super) async fn forget(self) {
         let spool = self.spool;
-        let removed = self.service.tasks.spawn_blocking(move || spool.remove()).await;
+        let removed = self.manager.agent.tasks.spawn_blocking(move || spool.remove()).await;
         if let Ok(Err(error)) = removed {
             tracing::warn!(%error, "a spool cannot be removed");
         }
@@ -131,10 +130,10 @@ impl Run {
         // Ends with this future, whoever drops it.
         let mut work = JoinSet::new();
         self.begin(order, &events, &mut work);
-        let (images, layer) = (self.service.runtime.images().clone(), self.layer);
+        let (images, layer) = (self.manager.agent.runtime.images().clone(), self.layer);
         let mut reader = self.spool.reader();
         let closing = Closing(self.spool.clone());
-        let mut staging = self.service.tasks.spawn_blocking(move || {
+        let mut staging = self.manager.agent.tasks.spawn_blocking(move || {
             images.stage(&mut reader, &layer.short(), Some(&layer), &Bounds::default(), &|_| true)
         });
         let looked_by = tokio::time::Instant::now() + LOOK_FIRST;
@@ -172,7 +171,7 @@ impl Run {
         };
         work.abort_all();
         self.running.clear();
-        self.service.shares.rests();
+        self.manager.shares.rests();
         drop(closing);
         ended
     }
@@ -187,11 +186,11 @@ impl Run {
             self.plan.listed();
             self.look(events, work);
         } else {
-            let (service, layer) = (self.service.clone(), self.layer);
+            let (manager, layer) = (self.manager.clone(), self.layer);
             let (holders, listing) = (order.holders.to_vec(), self.listing.take());
             self.waits = !order.kin.likely.is_empty();
             let events = events.clone();
-            work.spawn(list::follow(service, layer, holders, listing, reader, known.len(), events));
+            work.spawn(list::follow(manager, layer, holders, listing, reader, known.len(), events));
         }
     }
 
@@ -203,15 +202,15 @@ impl Run {
             return;
         }
         self.waits = !kin.likely.is_empty();
-        let (service, kin, spool) = (self.service.clone(), kin.clone(), Arc::clone(&self.spool));
+        let (manager, kin, spool) = (self.manager.clone(), kin.clone(), Arc::clone(&self.spool));
         let (events, over) = (events.clone(), Arc::new(AtomicBool::new(false)));
         let ends = Over(Arc::clone(&over));
         work.spawn(async move {
             // When this is aborted, the thread hears of it at its next chunk.
             let _ends = ends;
-            let tasks = service.tasks.clone();
+            let tasks = manager.agent.tasks.clone();
             let looked =
-                tasks.spawn_blocking(move || kin::look(&service, &kin, &spool, &over, &events));
+                tasks.spawn_blocking(move || kin::look(&manager, &kin, &spool, &over, &events));
             // What it found was told; what it could not look at comes over the link.
             let _ = looked.await;
         });
@@ -219,7 +218,7 @@ impl Run {
 
     fn follow(&mut self, node: NodeId, events: &mpsc::Sender<Event>, work: &mut JoinSet<()>) {
         if self.followed.insert(node) {
-            work.spawn(news::follow(self.service.clone(), self.layer, node, events.clone()));
+            work.spawn(news::follow(self.manager.clone(), self.layer, node, events.clone()));
         }
     }
 
@@ -229,12 +228,12 @@ impl Run {
     }
 
     fn now(&self) -> Moment {
-        self.service.shares.now()
+        self.manager.shares.now()
     }
 
     /// What is asked of whom for other layers.
     fn elsewhere(&self) -> BTreeMap<NodeId, usize> {
-        let mut all = self.service.shares.asked();
+        let mut all = self.manager.shares.asked();
         for (_, own) in self.running.values() {
             if let Some(count) = all.get_mut(&own.node) {
                 *count = count.saturating_sub(1);
@@ -249,16 +248,16 @@ impl Run {
                 Action::CallOff(id) => drop(self.running.remove(&id)),
                 Action::Ask { id, to, parts } => {
                     let off = CancellationToken::new();
-                    let asking = self.service.shares.ask(to);
+                    let asking = self.manager.shares.ask(to);
                     self.running.insert(id, (off.clone().drop_guard(), asking));
                     let request = Request {
-                        service: self.service.clone(),
+                        manager: self.manager.clone(),
                         layer: self.layer,
                         spool: Arc::clone(&self.spool),
                         meter: self.meter.clone(),
                         id,
                         to,
-                        level: level_for(self.service.shares.rate()),
+                        level: level_for(self.manager.shares.rate()),
                         pieces: parts.into_iter().filter_map(|part| self.piece(part)).collect(),
                         events: events.clone(),
                         off,

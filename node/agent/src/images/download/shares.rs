@@ -16,7 +16,7 @@ use runtime::image::chunks::{KeptLists, SpoolView, Spools};
 use starling_core::fetch::{Bucket, Link, Window};
 use tokio::sync::{OnceCell, OwnedSemaphorePermit, Semaphore, watch};
 
-use crate::event_loop::moment;
+use crate::host::clock::moment;
 
 /// How long after its last word a member counts as fetching: a few of the pauses in which it
 /// asks what is new.

@@ -8,7 +8,6 @@ use std::pin::pin;
 use std::time::Duration;
 
 use runtime::image::{Digest, Held};
-use starling_api::access::Role;
 use starling_api::image_types::{ImageItem, ImageView};
 use starling_api::query::Named;
 use starling_api::types::Complaint;
@@ -16,28 +15,25 @@ use starling_core::fetch::Fetching;
 
 use super::transfer::streamed;
 use super::{Meant, PRUNE, one};
-use crate::images::{Wanted, fetching};
-use crate::service::error::{ErrorKind, ServiceError};
-use crate::service::logs::Lines;
-use crate::service::{ByteStream, Principal, Service};
+use crate::agent::stream::{ByteStream, Lines};
+use crate::error::{ErrorKind, ServiceError};
+use crate::images::{ImageManager, Wanted, fetching};
 
 /// Between two looks at how far it is: as smooth as people can read.
 const LOOK_EVERY: Duration = Duration::from_millis(250);
 
-impl Service {
+impl ImageManager {
     /// `POST /v1/images/bring?name=…`.
-    pub async fn fetch_image(
+    pub(crate) async fn fetch_image(
         &self,
-        principal: &Principal,
         Named { name }: Named,
     ) -> Result<ByteStream, ServiceError> {
-        principal.authorize_cluster(Role::Deployer, "fetch_image")?;
-        let service = self.clone();
-        let Meant { view, differs, .. } = one(&service, &name).await?;
+        let manager = self.clone();
+        let Meant { view, differs, .. } = one(&manager, &name).await?;
         let (lines, answer) = Lines::new();
-        let owner = service.tasks.clone();
+        let owner = manager.agent.tasks.clone();
         owner.spawn(async move {
-            let Some(brought) = watched(&service, &lines, &view, &name).await else { return };
+            let Some(brought) = watched(&manager, &lines, &view, &name).await else { return };
             let item = match brought {
                 Ok(_held) => ImageItem::Meant {
                     id: view.id,
@@ -57,34 +53,34 @@ impl Service {
 
 /// Tells how far it is to its end, or until nobody listens.
 async fn watched(
-    service: &Service,
+    manager: &ImageManager,
     lines: &Lines,
     view: &ImageView,
     name: &str,
 ) -> Option<Result<Held, ServiceError>> {
     let mut look = tokio::time::interval(LOOK_EVERY);
     let mut told = None;
-    let mut bringing = pin!(here(service, view.id, name));
+    let mut bringing = pin!(here(manager, view.id, name));
     loop {
         tokio::select! {
             brought = &mut bringing => return Some(brought),
             _now = look.tick() => {
-                let now = reading(service, view, name).await;
+                let now = reading(manager, view, name).await;
                 if let Some(fetching) = now.filter(|now| told.as_ref() != Some(now)) {
-                    let node = service.facts.name.clone();
+                    let node = manager.agent.facts.name.clone();
                     told = Some(fetching.clone());
                     lines.item_if_room(&ImageItem::Fetching { node, fetching });
                 }
             }
             () = lines.left() => return None,
-            () = service.stop.cancelled() => return None,
+            () = manager.agent.stop.cancelled() => return None,
         }
     }
 }
 
 /// How far it is, as people call it.
-async fn reading(service: &Service, view: &ImageView, name: &str) -> Option<Fetching> {
-    let fetches = fetching::own(service).await.ok()?.items;
+async fn reading(manager: &ImageManager, view: &ImageView, name: &str) -> Option<Fetching> {
+    let fetches = fetching::own(manager).await.ok()?.items;
     let fetch = fetches.into_iter().find(|fetch| fetch.id == Some(view.id))?;
     // Whoever wrote 64 digits knows them.
     let digits = name.trim_start_matches("sha256:");
@@ -94,9 +90,13 @@ async fn reading(service: &Service, view: &ImageView, name: &str) -> Option<Fetc
 }
 
 /// Has an image of the cluster on this node, and in hand.
-pub(super) async fn here(service: &Service, id: Digest, name: &str) -> Result<Held, ServiceError> {
+pub(super) async fn here(
+    manager: &ImageManager,
+    id: Digest,
+    name: &str,
+) -> Result<Held, ServiceError> {
     let wanted = Wanted::new(id, name.to_owned());
-    service.supply.bring(service, &wanted).await.map_err(|missing| {
+    manager.supply.bring(manager, &wanted).await.map_err(|missing| {
         let (status, code) = match missing.is_full {
             true => (ErrorKind::DiskFull, "disk_full"),
             false => (ErrorKind::Upstream, "no_such_image"),

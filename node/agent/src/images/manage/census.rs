@@ -7,13 +7,12 @@ use futures::future::join_all;
 use gossip_core::id::NodeId;
 use runtime::image::{Digest, ImageError, ImageInfo, Images};
 use starling_api::image_types::{HeldImages, ImagePlace, ImageView};
+use starling_api::text::chain;
 use starling_api::text::segment;
 
-use crate::event_loop::chain;
-use crate::images::in_store;
+use crate::error::Gone;
+use crate::images::{ImageManager, in_store};
 use crate::peer;
-use crate::service::Service;
-use crate::store::Gone;
 
 /// The largest list of one member: some ten thousand layers.
 const LIST_BYTES_MAX: usize = 16 << 20;
@@ -38,22 +37,22 @@ pub(super) enum Whom {
 
 /// Asks the members, for all their images or for those that a text means.
 pub(super) async fn take(
-    service: &Service,
+    manager: &ImageManager,
     whom: Whom,
     meant: Option<&str>,
 ) -> Result<Census, Gone> {
-    let nodes = service.store.look(|core, now| core.node_views(now.moment)).await?;
+    let nodes = manager.agent.store.look(|core, now| core.node_views(now.moment)).await?;
     let query = meant.map_or(String::new(), |text| format!("?name={}", segment(text)));
     let path = format!("/v1/local/images{query}");
     let path = path.as_str();
     let asked =
         nodes.into_iter().filter(|node| whom == Whom::All || !node.me).map(|node| async move {
             let answer = if node.me {
-                own(service, meant.map(str::to_owned)).await.map_err(|error| chain(&error))
+                own(manager, meant.map(str::to_owned)).await.map_err(|error| chain(&error))
             } else if node.state != "ready" {
                 Err(format!("unreachable for {}s", node.heard_ms.map_or(0, |ms| ms / 1000)))
             } else {
-                let held = peer::document(service, node.id, path, LIST_BYTES_MAX).await;
+                let held = peer::document(&manager.agent, node.id, path, LIST_BYTES_MAX).await;
                 held.map(|held: HeldImages| held.items).map_err(|error| error.to_string())
             };
             (node.id, node.name, answer)
@@ -72,10 +71,10 @@ pub(super) async fn take(
 
 /// What this node has.
 pub(super) async fn own(
-    service: &Service,
+    manager: &ImageManager,
     meant: Option<String>,
 ) -> Result<Vec<ImageInfo>, ImageError> {
-    in_store(service, move |images| match meant {
+    in_store(manager, move |images| match meant {
         Some(text) => Ok(meaning(images, &text)),
         None => Ok(images.list()),
     })

@@ -8,20 +8,20 @@ use gossip_core::spec::{JobSpec, Program, TaskSpec};
 use runtime::image::{Digest, ImageConfig};
 
 use super::census::{self, Whom};
-use crate::images::{DOCUMENTS_BYTES_MAX, in_store, verified};
+use crate::error::ServiceError;
+use crate::error::validation;
+use crate::host::launch::storage::image_volumes;
+use crate::images::{DOCUMENTS_BYTES_MAX, ImageManager, in_store, verified};
 use crate::peer;
-use crate::service::error::ServiceError;
-use crate::service::{Service, jobs};
-use crate::tasks::storage::image_volumes;
 
 /// Sets `has_image_volumes` and expands `publish-all`. Returns notices for the submitter.
 pub(crate) async fn apply_config(
-    service: &Service,
+    manager: &ImageManager,
     spec: &mut JobSpec,
 ) -> Result<Vec<String>, ServiceError> {
     for task in spec.tasks_mut() {
         let Some(id) = task.run.container().and_then(|it| it.image()?.local_id()) else { continue };
-        let config = find(service, Digest::new(*id.as_bytes())).await;
+        let config = find(manager, Digest::new(*id.as_bytes())).await;
         if let Some(config) = &config {
             task.has_image_volumes = !image_volumes(task, config).is_empty();
         }
@@ -30,7 +30,10 @@ pub(crate) async fn apply_config(
             && it.network == NetworkSpec::Bridge
         {
             let unknown = "--publish-all: no reachable node has the image; pull it first";
-            publish(&mut it.ports, &config.ok_or_else(|| jobs::bad(unknown.to_owned()))?.ports)?;
+            publish(
+                &mut it.ports,
+                &config.ok_or_else(|| validation::bad(unknown.to_owned()))?.ports,
+            )?;
         }
     }
     let mut notices = Vec::new();
@@ -41,13 +44,13 @@ pub(crate) async fn apply_config(
                 .to_owned(),
         );
     }
-    jobs::check(spec)?;
+    validation::check(spec)?;
     Ok(notices)
 }
 
-impl Service {
+impl ImageManager {
     /// The paths at which the image of a job's task gives it anonymous volumes.
-    pub async fn image_volumes(&self, task: &TaskSpec) -> Option<BTreeSet<String>> {
+    pub(crate) async fn image_volumes(&self, task: &TaskSpec) -> Option<BTreeSet<String>> {
         let id = task.run.container()?.image()?.local_id()?;
         Some(image_volumes(task, &*find(self, Digest::new(*id.as_bytes())).await?))
     }
@@ -58,7 +61,7 @@ fn publish(ports: &mut Vec<PortSpec>, exposed: &[String]) -> Result<(), ServiceE
     for text in exposed {
         let (number, protocol) = text.split_once('/').unwrap_or((text, "tcp"));
         let (Ok(container), "tcp" | "udp") = (number.parse(), protocol) else {
-            return Err(jobs::bad(format!("--publish-all: cannot publish {text:?}; use -p")));
+            return Err(validation::bad(format!("--publish-all: cannot publish {text:?}; use -p")));
         };
         let udp = protocol == "udp";
         if !ports.iter().any(|it| (it.container, it.udp) == (container, udp)) {
@@ -69,14 +72,15 @@ fn publish(ports: &mut Vec<PortSpec>, exposed: &[String]) -> Result<(), ServiceE
 }
 
 /// An image's config, from this node or from a member that has it.
-async fn find(service: &Service, id: Digest) -> Option<Arc<ImageConfig>> {
-    if let Ok(config) = in_store(service, move |images| images.config(&id)).await {
+async fn find(manager: &ImageManager, id: Digest) -> Option<Arc<ImageConfig>> {
+    if let Ok(config) = in_store(manager, move |images| images.config(&id)).await {
         return Some(config);
     }
-    let census = census::take(service, Whom::Others, Some(&id.to_string())).await.ok()?;
+    let census = census::take(manager, Whom::Others, Some(&id.to_string())).await.ok()?;
     for (node, ..) in census.held.iter().filter(|(.., images)| !images.is_empty()) {
         let path = format!("/v1/local/images/{id}");
-        let documents = peer::document(service, *node, &path, DOCUMENTS_BYTES_MAX).await.ok();
+        let documents =
+            peer::document(&manager.agent, *node, &path, DOCUMENTS_BYTES_MAX).await.ok();
         if let Some((config, _)) = documents.and_then(|it| verified(&it, &id)) {
             return ImageConfig::parse(&config).ok().map(Arc::new);
         }

@@ -18,11 +18,10 @@ use starling_api::image_types::{Documents, HeldImages};
 use starling_api::query::Prune;
 
 use super::{census, failed};
-use crate::images::{change_store, hold, in_store, needed};
+use crate::error::{ErrorKind, ServiceError};
+use crate::images::{ImageManager, change_store, hold, in_store, needed};
 use crate::peer::http::{Path, Query};
 use crate::peer::write_timeout::Impatience;
-use crate::service::Service;
-use crate::service::error::{ErrorKind, ServiceError};
 
 /// How much of a layer is read at a time: large enough that the walk to a thread that may
 /// block costs nothing beside it, small enough for many readers.
@@ -50,20 +49,20 @@ pub(super) struct Remove {
 
 /// `GET /v1/local/images`.
 pub(super) async fn list(
-    State(service): State<Service>,
+    State(manager): State<ImageManager>,
     Query(meant): Query<Meant>,
 ) -> Result<Json<HeldImages>, ServiceError> {
-    let items = census::own(&service, meant.name).await.map_err(|error| failed(&error))?;
+    let items = census::own(&manager, meant.name).await.map_err(|error| failed(&error))?;
     Ok(Json(HeldImages { items }))
 }
 
 /// `GET /v1/local/images/{id}`.
 pub(super) async fn documents(
-    State(service): State<Service>,
+    State(manager): State<ImageManager>,
     Path(id): Path<String>,
 ) -> Result<Json<Documents>, ServiceError> {
     let id = digest(&id)?;
-    let documents = in_store(&service, move |images| {
+    let documents = in_store(&manager, move |images| {
         let unknown = || ImageError::Unknown { wanted: id.to_string() };
         let info = images.get(&id).ok_or_else(unknown)?;
         Ok(Documents {
@@ -79,13 +78,13 @@ pub(super) async fn documents(
 
 /// `GET /v1/local/layers/{diff_id}`: its uncompressed archive from a byte on.
 pub(super) async fn layer(
-    State(service): State<Service>,
+    State(manager): State<ImageManager>,
     Extension(impatience): Extension<Impatience>,
     Path(diff_id): Path<String>,
     Query(From { from }): Query<From>,
 ) -> Result<Response, ServiceError> {
     let diff_id = digest(&diff_id)?;
-    let opened = in_store(&service, move |images| {
+    let opened = in_store(&manager, move |images| {
         let mut reader = images.read_layer(&diff_id)?;
         let what = || format!("layer {}", diff_id.short());
         reader.seek(from).map_err(|source| ImageError::Read { what: what(), source })?;
@@ -93,52 +92,52 @@ pub(super) async fn layer(
     });
     let reader = opened.await.map_err(|error| failed(&error))?;
     let impatient = impatience.begin();
-    let all = (service, Some(reader), impatient);
-    let pieces = stream::unfold(all, |(service, reader, impatient)| async move {
-        let (piece, reader) = match next(&service, reader?).await {
+    let all = (manager, Some(reader), impatient);
+    let pieces = stream::unfold(all, |(manager, reader, impatient)| async move {
+        let (piece, reader) = match next(&manager, reader?).await {
             Ok((piece, _)) if piece.is_empty() => return None,
             Ok((piece, reader)) => (Ok(piece), Some(reader)),
             Err(error) => (Err(error), None),
         };
-        Some((piece, (service, reader, impatient)))
+        Some((piece, (manager, reader, impatient)))
     });
     let kind = [(header::CONTENT_TYPE, "application/x-tar")];
     Ok((kind, Body::from_stream(pieces)).into_response())
 }
 
 /// The next piece of a layer; empty at its end. Nobody waits in a thread for a slow reader.
-async fn next(service: &Service, mut reader: LayerReader) -> io::Result<(Bytes, LayerReader)> {
-    if service.stop.is_cancelled() {
+async fn next(manager: &ImageManager, mut reader: LayerReader) -> io::Result<(Bytes, LayerReader)> {
+    if manager.agent.stop.is_cancelled() {
         return Err(io::ErrorKind::Interrupted.into());
     }
-    let read = service.tasks.spawn_blocking(move || {
+    let read = manager.agent.tasks.spawn_blocking(move || {
         let mut piece = Vec::with_capacity(PIECE_BYTES);
         (&mut reader).take(PIECE_BYTES as u64).read_to_end(&mut piece)?;
         Ok::<_, io::Error>((Bytes::from(piece), reader))
     });
     let (piece, reader) = read.await.map_err(io::Error::other)??;
-    tokio::time::sleep(service.shares.sent(piece.len(), piece.len())).await;
+    tokio::time::sleep(manager.shares.sent(piece.len(), piece.len())).await;
     Ok((piece, reader))
 }
 
 /// `POST /v1/local/images/remove`.
 pub(super) async fn remove(
-    State(service): State<Service>,
+    State(manager): State<ImageManager>,
     Query(wanted): Query<Remove>,
 ) -> Result<Json<Removed>, ServiceError> {
     let Remove { name, force } = wanted;
-    let removed = change_store(&service, move |images| images.remove(&name, force)).await;
+    let removed = change_store(&manager, move |images| images.remove(&name, force)).await;
     removed.map(Json).map_err(|error| failed(&error))
 }
 
 /// `POST /v1/local/images/prune`.
 pub(super) async fn prune(
-    State(service): State<Service>,
+    State(manager): State<ImageManager>,
     Query(wish): Query<Prune>,
 ) -> Result<Json<Removed>, ServiceError> {
     let before = before(&wish);
-    let needed = needed(&service).await?;
-    let removed = change_store(&service, move |images| {
+    let needed = needed(&manager).await?;
+    let removed = change_store(&manager, move |images| {
         let _held = hold(images, &needed);
         images.prune(wish.all, before)
     })

@@ -7,8 +7,8 @@ use runtime::image::Reference;
 use starling_api::text::{TYPOS_MAX, typos};
 
 use super::census::{self, Whom};
-use crate::service::Service;
-use crate::service::error::ServiceError;
+use crate::error::ServiceError;
+use crate::images::ImageManager;
 
 /// More names are no help.
 const NAMES_MAX: usize = 3;
@@ -25,10 +25,14 @@ enum Near {
 }
 
 /// The same refusal with what may have been meant before its other hints.
-pub(super) async fn hinted(service: &Service, text: &str, refused: ServiceError) -> ServiceError {
+pub(super) async fn hinted(
+    manager: &ImageManager,
+    text: &str,
+    refused: ServiceError,
+) -> ServiceError {
     let Ok(wanted) = text.parse::<Reference>() else { return refused };
     // Without an answer there is no hint.
-    let Ok(census) = census::take(service, Whom::All, None).await else { return refused };
+    let Ok(census) = census::take(manager, Whom::All, None).await else { return refused };
     let names: Vec<_> = census.merged().into_iter().flat_map(|view| view.names).collect();
     let near = near(&wanted, &names);
     if near.is_empty() {

@@ -18,17 +18,16 @@ use runtime::image::{
     Digest, ImageConfig, ImageError, ImageInfo, Origin, Reference, RegistryError,
 };
 use starling_api::image_types::{Documents, ImageItem};
+use starling_api::text::chain;
 use starling_api::types::Complaint;
 
 use super::census::{self, Census, Whom};
 use super::platforms::{self, Targets, hash};
 use super::transfer::turn;
 use super::{failed, near};
-use crate::event_loop::chain;
-use crate::images::{DOCUMENTS_BYTES_MAX, in_store, sources, verified};
+use crate::error::{ErrorKind, ServiceError};
+use crate::images::{DOCUMENTS_BYTES_MAX, ImageManager, in_store, sources, verified};
 use crate::peer;
-use crate::service::Service;
-use crate::service::error::{ErrorKind, ServiceError};
 
 /// How long the others may take to say whether they call another image so: they are waited
 /// for only to tell of that.
@@ -113,7 +112,7 @@ impl Pinned {
 
 /// Writes the content of each image into a job. Answers what its submitter should know.
 pub(crate) async fn pin(
-    service: &Service,
+    manager: &ImageManager,
     spec: &mut JobSpec,
 ) -> Result<Vec<String>, ServiceError> {
     let mut known: BTreeMap<(String, Option<String>), Pinned> = BTreeMap::new();
@@ -125,7 +124,7 @@ pub(crate) async fn pin(
                     || files.name.clone(),
                     |id| Digest::new(*id.as_bytes()).to_string(),
                 );
-                files.bytes = Some(find(service, &id, Pull::Never, None).await?.bytes);
+                files.bytes = Some(find(manager, &id, Pull::Never, None).await?.bytes);
             }
         }
         let is_process = matches!(task.run, Program::Process { .. });
@@ -134,7 +133,7 @@ pub(crate) async fn pin(
             // Files have no registry: if they are not here by now they never will be.
             if is_process {
                 let id = Digest::new(*id.as_bytes());
-                image.bytes = Some(find(service, &id.to_string(), Pull::Never, None).await?.bytes);
+                image.bytes = Some(find(manager, &id.to_string(), Pull::Never, None).await?.bytes);
             } else if let Some(requested) = image.platform.as_deref().and_then(architecture_of) {
                 let known = image.current_pins().filter(|it| it.images.contains_key(requested));
                 let mut pins = known.cloned().unwrap_or_else(|| platforms::forced(requested, id));
@@ -148,7 +147,7 @@ pub(crate) async fn pin(
         let pinned = match known.get(&key) {
             Some(pinned) => pinned.clone(),
             None => {
-                let pinned = find(service, &image.name, image.pull, image.platform.clone()).await?;
+                let pinned = find(manager, &image.name, image.pull, image.platform.clone()).await?;
                 notices.extend(pinned.notices().cloned());
                 known.insert(key, pinned.clone());
                 pinned
@@ -165,24 +164,24 @@ pub(crate) async fn pin(
 
 /// What a name of a job stands for, asked for at its registry when the job says so.
 async fn find(
-    service: &Service,
+    manager: &ImageManager,
     text: &str,
     pull: Pull,
     platform: Option<String>,
 ) -> Result<Pinned, ServiceError> {
-    let targets = Targets::new(service, platform).await?;
-    match known(service, text, pull, &targets).await? {
+    let targets = Targets::new(manager, platform).await?;
+    match known(manager, text, pull, &targets).await? {
         Ok(pinned) => Ok(pinned),
         Err(unheard) if pull == Pull::Never => {
-            Err(near::hinted(service, text, unknown(text, unheard)).await)
+            Err(near::hinted(manager, text, unknown(text, unheard)).await)
         }
-        Err(unheard) => from_registry(service, text, pull, &targets, unheard).await,
+        Err(unheard) => from_registry(manager, text, pull, &targets, unheard).await,
     }
 }
 
 /// What a name of a job stands for without asking a registry, if that is enough for it.
 pub(super) async fn known(
-    service: &Service,
+    manager: &ImageManager,
     text: &str,
     pull: Pull,
     targets: &Targets,
@@ -190,12 +189,12 @@ pub(super) async fn known(
     if pull == Pull::Always {
         return Ok(Err(Vec::new()));
     }
-    let mut pinned = match resolve(service, text, Others::Unasked).await? {
+    let mut pinned = match resolve(manager, text, Others::Unasked).await? {
         Ok(pinned) => pinned,
         Err(unheard) => return Ok(Err(unheard)),
     };
     if pinned.pins.as_ref().is_some_and(|it| it.digest.is_none() && !targets.are_covered_by(it)) {
-        pinned = resolve(service, text, Others::Awaited).await?.unwrap_or(pinned);
+        pinned = resolve(manager, text, Others::Awaited).await?.unwrap_or(pinned);
     }
     match pinned.for_job(text, targets) {
         Ok(pinned) => Ok(Ok(pinned)),
@@ -221,20 +220,20 @@ pub(super) enum Others {
 /// What a text stands for in the cluster: a name, an id, or an id's first digits. If nobody
 /// has it: who could not be asked.
 pub(super) async fn resolve(
-    service: &Service,
+    manager: &ImageManager,
     text: &str,
     others: Others,
 ) -> Result<Result<Pinned, Unheard>, ServiceError> {
     let owned = text.to_owned();
-    let own = match in_store(service, move |images| images.find(&owned)).await {
+    let own = match in_store(manager, move |images| images.find(&owned)).await {
         Ok(info) => Some(info),
         Err(ImageError::Unknown { .. }) => None,
         Err(error) => return Err(failed(&error)),
     };
     let reference: Option<Reference> = text.parse().ok();
-    let here = (service.facts.node, service.facts.name.clone());
+    let here = (manager.agent.facts.node, manager.agent.facts.name.clone());
     let own = own.map(|info| Candidate { info, node: here.0, node_name: here.1 });
-    let census = census::take(service, Whom::Others, Some(text));
+    let census = census::take(manager, Whom::Others, Some(text));
     if let Some(own) = own.as_ref().filter(|own| own.info.origin == Origin::Asked) {
         let is_named = |info: &ImageInfo| names(reference.as_ref(), info);
         if others == Others::Unasked || !is_named(&own.info) {
@@ -257,7 +256,7 @@ pub(super) async fn resolve(
     let unheard = std::mem::take(&mut census.unheard);
     let mut candidates: Vec<_> = own.into_iter().chain(candidates(census)).collect();
     if let Some(digest) = reference.as_ref().and_then(Reference::digest) {
-        candidates = proven(service, candidates, digest).await;
+        candidates = proven(manager, candidates, digest).await;
     }
     if candidates.is_empty() {
         return Ok(Err(unheard));
@@ -348,7 +347,11 @@ fn taken<'a>(text: &str, best: &Candidate, all: impl Iterator<Item = &'a Candida
 }
 
 /// Those whose manifest or index has this digest, as its bytes say and not only whoever has it.
-async fn proven(service: &Service, candidates: Vec<Candidate>, digest: &Digest) -> Vec<Candidate> {
+async fn proven(
+    manager: &ImageManager,
+    candidates: Vec<Candidate>,
+    digest: &Digest,
+) -> Vec<Candidate> {
     let mut proven: Vec<Candidate> = Vec::new();
     for mut candidate in candidates {
         let (id, info) = (candidate.info.id, &mut candidate.info);
@@ -358,10 +361,14 @@ async fn proven(service: &Service, candidates: Vec<Candidate>, digest: &Digest) 
             continue;
         }
         // This node's store has verified its own images.
-        if candidate.node != service.facts.node {
+        if candidate.node != manager.agent.facts.node {
             let path = format!("/v1/local/images/{id}");
-            let answer =
-                peer::document::<Documents>(service, candidate.node, &path, DOCUMENTS_BYTES_MAX);
+            let answer = peer::document::<Documents>(
+                &manager.agent,
+                candidate.node,
+                &path,
+                DOCUMENTS_BYTES_MAX,
+            );
             let Ok(documents) = answer.await else { continue };
             let Some((config, manifest)) = verified(&documents, &id) else { continue };
             let Ok(config) = ImageConfig::parse(&config) else { continue };
@@ -378,7 +385,7 @@ async fn proven(service: &Service, candidates: Vec<Candidate>, digest: &Digest) 
 
 /// Pulls what no member has, so that its content is known. Whoever stops waiting ends it.
 async fn from_registry(
-    service: &Service,
+    manager: &ImageManager,
     text: &str,
     pull: Pull,
     targets: &Targets,
@@ -387,8 +394,8 @@ async fn from_registry(
     let refused = match text.parse::<Reference>() {
         Err(_no_name) => unknown(text, unheard),
         Ok(name) => {
-            let _turn = turn(service).await?;
-            match sources::pull(service, targets.pull_request(name.clone())).done().await {
+            let _turn = turn(manager).await?;
+            match sources::pull(manager, targets.pull_request(name.clone())).done().await {
                 Ok(info) => {
                     return pinned(&info, Some(&name))
                         .for_job(text, targets)
@@ -398,7 +405,7 @@ async fn from_registry(
             }
         }
     };
-    Err(near::hinted(service, text, refused).await)
+    Err(near::hinted(manager, text, refused).await)
 }
 
 /// What whoever asked for an image is told that its registry did not give.

@@ -10,9 +10,9 @@ use gossip_core::id::ContentHash;
 use runtime::image::{Digest, ImageInfo, Platform, Reference};
 use starling_api::types::Complaint;
 
+use crate::error::{ErrorKind, ServiceError};
+use crate::images::ImageManager;
 use crate::images::sources::PullRequest;
-use crate::service::Service;
-use crate::service::error::{ErrorKind, ServiceError};
 
 /// Where a job may run.
 #[derive(Clone, Debug)]
@@ -25,7 +25,7 @@ pub(super) struct Targets {
 
 impl Targets {
     pub(super) async fn new(
-        service: &Service,
+        manager: &ImageManager,
         platform: Option<String>,
     ) -> Result<Self, ServiceError> {
         if let Some(bad) = platform.as_deref().filter(|it| architecture_of(it).is_none()) {
@@ -34,7 +34,7 @@ impl Targets {
                 .hint("use a value such as linux/arm64");
             return Err(ServiceError::new(ErrorKind::Malformed, complaint));
         }
-        let nodes = service.store.look(|core, now| core.node_views(now.moment)).await?;
+        let nodes = manager.agent.store.look(|core, now| core.node_views(now.moment)).await?;
         let platforms = nodes.into_iter().filter_map(|node| node.details?.platform);
         Ok(Self { platform, members: platforms.filter_map(|it| architecture_of(&it)).collect() })
     }

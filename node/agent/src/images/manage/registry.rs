@@ -14,7 +14,6 @@ use futures::FutureExt as _;
 use futures::future::BoxFuture;
 use gossip_core::container;
 use runtime::image::{ImageInfo, Reference};
-use starling_api::access::Role;
 use starling_api::image_types::ImageItem;
 use starling_api::query::{EnsureQuery, Named, PullQuery};
 use tokio::sync::OwnedSemaphorePermit;
@@ -22,26 +21,26 @@ use tokio::sync::OwnedSemaphorePermit;
 use super::platforms::Targets;
 use super::transfer::{TOLD_EVERY, Teller, reference, streamed, tell_end, turn};
 use super::{here, near, one, pin};
+use crate::access::Principal;
+use crate::agent::stream::{ByteStream, Lines};
+use crate::error::ServiceError;
+use crate::images::ImageManager;
 use crate::images::sources::{self, Pull, Pulled};
-use crate::service::error::ServiceError;
-use crate::service::logs::Lines;
-use crate::service::{ByteStream, Principal, Service};
 
-impl Service {
+impl ImageManager {
     /// `POST /v1/images/pull?name=…&platform=…`.
-    pub async fn pull_image(
+    pub(crate) async fn pull_image(
         &self,
         principal: &Principal,
         PullQuery { name, platform }: PullQuery,
     ) -> Result<ByteStream, ServiceError> {
-        principal.authorize_cluster(Role::Deployer, "pull_image")?;
-        let service = self.clone();
+        let manager = self.clone();
         let name = reference(&name)?;
-        let targets = Targets::new(&service, platform).await?;
-        let turn = turn(&service).await?;
-        self.audit(principal, "pull_image", &name.to_string());
-        let pull = sources::pull(&service, targets.pull_request(name.clone()));
-        Ok(tell(service, turn, pull, |pulled| {
+        let targets = Targets::new(&manager, platform).await?;
+        let turn = turn(&manager).await?;
+        self.agent.audit(principal, "pull_image", &name.to_string());
+        let pull = sources::pull(&manager, targets.pull_request(name.clone()));
+        Ok(tell(manager, turn, pull, |pulled| {
             let told = match pulled {
                 // Its other names were not asked for.
                 Ok(info) => Told::Done(ImageInfo { names: vec![name], ..info }),
@@ -55,15 +54,13 @@ impl Service {
 
     /// `POST /v1/images/ensure?name=…&pull=…`: which content a job's image is. What no member has
     /// is pulled first, for whoever waits: if they leave, there is neither the image nor a job.
-    pub async fn ensure_image(
+    pub(crate) async fn ensure_image(
         &self,
-        principal: &Principal,
         EnsureQuery { name, pull, platform }: EnsureQuery,
     ) -> Result<ByteStream, ServiceError> {
-        principal.authorize_cluster(Role::Deployer, "ensure_image")?;
-        let service = self.clone();
-        let targets = Targets::new(&service, platform).await?;
-        let unheard = match pin::known(&service, &name, pull, &targets).await? {
+        let manager = self.clone();
+        let targets = Targets::new(&manager, platform).await?;
+        let unheard = match pin::known(&manager, &name, pull, &targets).await? {
             Ok(pinned) => {
                 let (lines, answer) = Lines::new();
                 lines.item_if_room(&pinned.item());
@@ -72,12 +69,12 @@ impl Service {
             Err(unheard) => unheard,
         };
         let Some(from) = wanted_of_registry(&name, pull) else {
-            return Err(near::hinted(&service, &name, pin::unknown(&name, unheard)).await);
+            return Err(near::hinted(&manager, &name, pin::unknown(&name, unheard)).await);
         };
-        let turn = turn(&service).await?;
-        let pulling = sources::pull(&service, targets.pull_request(from.clone()));
-        let asked = service.clone();
-        Ok(tell(service, turn, pulling, move |pulled| {
+        let turn = turn(&manager).await?;
+        let pulling = sources::pull(&manager, targets.pull_request(from.clone()));
+        let asked = manager.clone();
+        Ok(tell(manager, turn, pulling, move |pulled| {
             let last = async move {
                 Told::Item(match pulled {
                     Ok(info) => match pin::pinned(&info, Some(&from)).for_job(&name, &targets) {
@@ -98,30 +95,29 @@ impl Service {
     }
 
     /// `POST /v1/images/push?name=…`.
-    pub async fn push_image(
+    pub(crate) async fn push_image(
         &self,
         principal: &Principal,
         Named { name }: Named,
     ) -> Result<ByteStream, ServiceError> {
-        principal.authorize_cluster(Role::Admin, "push_image")?;
-        let service = self.clone();
+        let manager = self.clone();
         let to = reference(&name)?;
-        let turn = turn(&service).await?;
-        let view = one(&service, &name).await?.view;
-        let held = here(&service, view.id, &name).await?;
-        self.audit(principal, "push_image", &name);
+        let turn = turn(&manager).await?;
+        let view = one(&manager, &name).await?.view;
+        let held = here(&manager, view.id, &name).await?;
+        self.agent.audit(principal, "push_image", &name);
         let (lines, answer) = Lines::new();
-        let owner = service.tasks.clone();
+        let owner = manager.agent.tasks.clone();
         owner.spawn(async move {
             let (_turn, _held) = (turn, held);
             let teller = Teller::new(lines.clone());
             let watch = Arc::new(move |progress| teller.tell(progress));
             tokio::select! {
-                done = sources::push(&service, view.id, to, watch) => {
-                    tell_end(&lines, &service, done.map(|info| vec![info])).await;
+                done = sources::push(&manager, view.id, to, watch) => {
+                    tell_end(&lines, &manager, done.map(|info| vec![info])).await;
                 }
                 () = lines.left() => {}
-                () = service.stop.cancelled() => {}
+                () = manager.agent.stop.cancelled() => {}
             }
         });
         Ok(streamed(answer))
@@ -140,18 +136,18 @@ enum Told {
 
 /// Tells how far a pull is to its end, or until nobody listens.
 fn tell(
-    service: Service,
+    manager: ImageManager,
     turn: OwnedSemaphorePermit,
     pull: Pull,
     last: impl FnOnce(Pulled) -> BoxFuture<'static, Told> + Send + 'static,
 ) -> ByteStream {
     let (lines, answer) = Lines::new();
-    let owner = service.tasks.clone();
+    let owner = manager.agent.tasks.clone();
     owner.spawn(async move {
         let _turn = turn;
-        let Some(pulled) = watched(&service, &lines, pull).await else { return };
+        let Some(pulled) = watched(&manager, &lines, pull).await else { return };
         match last(pulled).await {
-            Told::Done(info) => tell_end(&lines, &service, Ok(vec![info])).await,
+            Told::Done(info) => tell_end(&lines, &manager, Ok(vec![info])).await,
             // The reader left: nobody is there to be told.
             Told::Item(item) => drop(lines.item(&item).await),
         }
@@ -159,7 +155,7 @@ fn tell(
     streamed(answer)
 }
 
-async fn watched(service: &Service, lines: &Lines, pull: Pull) -> Option<Pulled> {
+async fn watched(manager: &ImageManager, lines: &Lines, pull: Pull) -> Option<Pulled> {
     let teller = Teller::new(lines.clone());
     let meter = pull.meter.clone();
     let tell = || meter.told().into_iter().all(|progress| teller.tell(progress));
@@ -176,7 +172,7 @@ async fn watched(service: &Service, lines: &Lines, pull: Pull) -> Option<Pulled>
                 tracing::debug!("the client disconnected during a pull");
                 return None;
             }
-            () = service.stop.cancelled() => return None,
+            () = manager.agent.stop.cancelled() => return None,
         }
     }
 }

@@ -24,12 +24,12 @@ use tokio::sync::{OwnedSemaphorePermit, mpsc};
 
 use super::pin::{self, Others};
 use super::{failed, here, one};
-use crate::images::{Inlet, Outlet, pipe, sources};
+use crate::access::Principal;
+use crate::agent::stream::{ByteStream, Lines};
+use crate::error::{ErrorKind, ServiceError};
+use crate::host::launch::words;
+use crate::images::{ImageManager, Inlet, Outlet, pipe, sources};
 use crate::peer::write_timeout::Impatience;
-use crate::service::error::{ErrorKind, ServiceError};
-use crate::service::logs::Lines;
-use crate::service::{ByteStream, Principal, Service};
-use crate::tasks::words;
 
 /// Between two words on how far one layer is.
 pub(super) const TOLD_EVERY: Duration = Duration::from_millis(100);
@@ -58,9 +58,9 @@ const NAMES_COMPARED_MAX: usize = 8;
 /// The most lines of `change` that one import may have.
 const CHANGES_MAX: usize = 256;
 
-impl Service {
+impl ImageManager {
     /// `POST /v1/images/load`.
-    pub async fn load_images(
+    pub(crate) async fn load_images(
         &self,
         principal: &Principal,
         body: ByteStream,
@@ -68,19 +68,19 @@ impl Service {
         if let Err(error) = principal.authorize_cluster(Role::Deployer, "load_images") {
             return Err(refuse(self.clone(), body, error));
         }
-        let service = self.clone();
-        match turn(&service).await {
+        let manager = self.clone();
+        match turn(&manager).await {
             Ok(turn) => {
-                self.audit(principal, "load_images", "");
-                Ok(take_in(service, turn, body, sources::load))
+                self.agent.audit(principal, "load_images", "");
+                Ok(take_in(manager, turn, body, sources::load))
             }
-            Err(refused) => Err(refuse(service, body, refused)),
+            Err(refused) => Err(refuse(manager, body, refused)),
         }
     }
 
     /// `POST /v1/images/import?name=…&change=…&change=…&origin=…`. Of origin `needed`, it goes
     /// by itself when no job needs it any more.
-    pub async fn import_image(
+    pub(crate) async fn import_image(
         &self,
         principal: &Principal,
         query: Vec<(String, String)>,
@@ -89,38 +89,37 @@ impl Service {
         if let Err(error) = principal.authorize_cluster(Role::Deployer, "import_image") {
             return Err(refuse(self.clone(), body, error));
         }
-        let service = self.clone();
+        let manager = self.clone();
         let begun = async {
             let (name, changes, origin) = described(&query)?;
-            Ok((turn(&service).await?, name, changes, origin))
+            Ok((turn(&manager).await?, name, changes, origin))
         };
         match begun.await {
             Ok((turn, name, changes, origin)) => {
                 let target = name.as_ref().map(ToString::to_string).unwrap_or_default();
-                self.audit(principal, "import_image", &target);
-                Ok(take_in(service, turn, body, move |images, from, watcher| {
+                self.agent.audit(principal, "import_image", &target);
+                Ok(take_in(manager, turn, body, move |images, from, watcher| {
                     sources::import(images, from, name.as_ref(), &changes, origin, watcher)
                 }))
             }
-            Err(refused) => Err(refuse(service, body, refused)),
+            Err(refused) => Err(refuse(manager, body, refused)),
         }
     }
 
     /// Makes an image of `base` and one more layer. `config` is the base's with the changes that
     /// the caller wants, and `query` is as for an import.
-    pub async fn commit_image(
+    pub(crate) async fn commit_image(
         &self,
         principal: &Principal,
         (base, mut config): (&str, serde_json::Value),
         query: Vec<(String, String)>,
         layer: ByteStream,
     ) -> Result<ByteStream, ServiceError> {
-        principal.authorize_cluster(Role::Deployer, "commit_image")?;
         let (name, changes, _) = described(&query)?;
         starling_api::image_types::config::merge(&mut config, &serde_json::json!(changes));
         let (turn, held) =
             (turn(self).await?, here(self, one(self, base).await?.view.id, base).await?);
-        self.audit(
+        self.agent.audit(
             principal,
             "commit_image",
             &name.as_ref().map(ToString::to_string).unwrap_or_default(),
@@ -132,13 +131,11 @@ impl Service {
     }
 
     /// `GET /v1/images/save?name=…&name=…`: an archive that `docker load` takes too.
-    pub async fn save_images(
+    pub(crate) async fn save_images(
         &self,
-        principal: &Principal,
         impatience: Impatience,
         query: Vec<(String, String)>,
     ) -> Result<ByteStream, ServiceError> {
-        principal.authorize_cluster(Role::Deployer, "save_images")?;
         let names: Vec<String> =
             query.into_iter().filter(|(key, _)| key == "name").map(|(_, name)| name).collect();
         if names.is_empty() {
@@ -156,15 +153,15 @@ impl Service {
             wanted.push((view.id, name));
         }
         let (pieces, waiting) = mpsc::channel(PIECES);
-        let images = self.runtime.images().clone();
-        self.tasks.spawn_blocking(move || {
+        let images = self.agent.runtime.images().clone();
+        self.agent.tasks.spawn_blocking(move || {
             let (_turn, _held) = (turn, held);
             let mut out = io::BufWriter::with_capacity(PIECE_BYTES, Pieces(pieces.clone()));
             let saved = sources::save(&images, &wanted, &mut out, &|_| true);
             let flushed = out.flush();
             if let Err(error) = saved {
                 tracing::info!(
-                    error = crate::event_loop::chain(&error),
+                    error = starling_api::text::chain(&error),
                     "an archive was not saved"
                 );
                 // A cut is all that the middle of an archive can say.
@@ -200,9 +197,9 @@ fn described(
 }
 
 /// Reads and discards a rejected upload for a few seconds, so that the sender receives the error.
-fn refuse(service: Service, body: ByteStream, error: ServiceError) -> RejectedUpload {
+fn refuse(manager: ImageManager, body: ByteStream, error: ServiceError) -> RejectedUpload {
     let drain = async move {
-        let _late = tokio::time::timeout(DRAIN_FOR, feed(body, None, &service)).await;
+        let _late = tokio::time::timeout(DRAIN_FOR, feed(body, None, &manager)).await;
     };
     RejectedUpload { error, drain: Box::pin(drain) }
 }
@@ -233,8 +230,8 @@ pub(super) fn reference(text: &str) -> Result<Reference, ServiceError> {
 }
 
 /// A turn to move an image for a user, or what to answer.
-pub(super) async fn turn(service: &Service) -> Result<OwnedSemaphorePermit, ServiceError> {
-    let soon = tokio::time::timeout(TURN_WITHIN, service.supply.turn()).await;
+pub(super) async fn turn(manager: &ImageManager) -> Result<OwnedSemaphorePermit, ServiceError> {
+    let soon = tokio::time::timeout(TURN_WITHIN, manager.supply.turn()).await;
     soon.ok().flatten().ok_or_else(|| {
         let complaint = Complaint::new("busy", "too many concurrent image transfers")
             .hint("try again later, or use another node with --peer");
@@ -244,22 +241,23 @@ pub(super) async fn turn(service: &Service) -> Result<OwnedSemaphorePermit, Serv
 
 /// Takes an archive in, and tells how far it is.
 fn take_in(
-    service: Service,
+    manager: ImageManager,
     turn: OwnedSemaphorePermit,
     body: ByteStream,
     work: impl FnOnce(&Images, Outlet, Watcher) -> Result<Vec<ImageInfo>, ImageError> + Send + 'static,
 ) -> ByteStream {
     let (lines, answer) = Lines::new();
-    let owner = service.tasks.clone();
+    let owner = manager.agent.tasks.clone();
     owner.spawn(async move {
         let _turn = turn;
         let (inlet, outlet) = pipe();
-        let images = service.runtime.images().clone();
+        let images = manager.agent.runtime.images().clone();
         let teller = Teller::new(lines.clone());
-        let mut working = service
+        let mut working = manager
+            .agent
             .tasks
             .spawn_blocking(move || work(&images, outlet, &|progress| teller.tell(progress)));
-        let mut feeding = std::pin::pin!(feed(body, Some(inlet), &service));
+        let mut feeding = std::pin::pin!(feed(body, Some(inlet), &manager));
         let mut is_fed = false;
         let done = loop {
             tokio::select! {
@@ -267,7 +265,7 @@ fn take_in(
                 () = &mut feeding, if !is_fed => is_fed = true,
             }
         };
-        tell_end(&lines, &service, ended(done)).await;
+        tell_end(&lines, &manager, ended(done)).await;
         if !is_fed {
             tokio::select! {
                 // Either way the answer ends here.
@@ -290,16 +288,16 @@ pub(super) fn ended<T>(
 
 pub(super) async fn tell_end(
     lines: &Lines,
-    service: &Service,
+    manager: &ImageManager,
     done: Result<Vec<ImageInfo>, ImageError>,
 ) {
-    service.supply.touch();
-    let node = service.facts.name.clone();
+    manager.supply.touch();
+    let node = manager.agent.facts.name.clone();
     let item = match done {
         Ok(images) => {
             let mut warnings: Vec<_> = images.iter().filter_map(warning).collect();
             for name in images.iter().flat_map(|image| &image.names).take(NAMES_COMPARED_MAX) {
-                let meant = pin::resolve(service, &name.familiar(), Others::Asked).await;
+                let meant = pin::resolve(manager, &name.familiar(), Others::Asked).await;
                 warnings.extend(meant.ok().and_then(Result::ok).and_then(|it| it.differs));
             }
             ImageItem::Done { images, node, warnings }
@@ -323,11 +321,11 @@ pub(super) fn streamed(
 }
 
 /// Passes a body on to its end; what nobody reads any more is thrown away.
-async fn feed(mut body: ByteStream, mut inlet: Option<Inlet>, service: &Service) {
+async fn feed(mut body: ByteStream, mut inlet: Option<Inlet>, manager: &ImageManager) {
     loop {
         let frame = tokio::select! {
             frame = tokio::time::timeout(STALL_FOR, body.next()) => frame,
-            () = service.stop.cancelled() => return,
+            () = manager.agent.stop.cancelled() => return,
         };
         match frame {
             Ok(Some(Ok(data))) => {

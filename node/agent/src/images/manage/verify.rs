@@ -7,38 +7,36 @@
 use axum::extract::State;
 use axum::http::StatusCode;
 use runtime::image::{Digest, ImageError, ImageInfo, Images, Watcher};
-use starling_api::access::Role;
 use starling_api::query::VerifyQuery;
 
 use super::transfer::{Teller, ended, streamed, tell_end, turn};
+use crate::agent::stream::{ByteStream, Lines};
+use crate::error::ServiceError;
+use crate::images::ImageManager;
 use crate::peer::http::Path;
-use crate::service::error::ServiceError;
-use crate::service::logs::Lines;
-use crate::service::{ByteStream, Principal, Service};
 
-impl Service {
+impl ImageManager {
     /// `POST /v1/images/verify?name=…`: of this node alone. What is found damaged is named in the
     /// images of the answer.
-    pub async fn verify_images(
+    pub(crate) async fn verify_images(
         &self,
-        principal: &Principal,
         VerifyQuery { name }: VerifyQuery,
     ) -> Result<ByteStream, ServiceError> {
-        principal.authorize_cluster(Role::Admin, "verify_images")?;
-        let service = self.clone();
-        let turn = turn(&service).await?;
+        let manager = self.clone();
+        let turn = turn(&manager).await?;
         let (lines, answer) = Lines::new();
-        let owner = service.tasks.clone();
+        let owner = manager.agent.tasks.clone();
         owner.spawn(async move {
             let _turn = turn;
             let teller = Teller::new(lines.clone());
-            let (images, stop) = (service.runtime.images().clone(), service.stop.clone());
-            let work = service.tasks.spawn_blocking(move || {
+            let (images, stop) =
+                (manager.agent.runtime.images().clone(), manager.agent.stop.clone());
+            let work = manager.agent.tasks.spawn_blocking(move || {
                 look(&images, name.as_deref(), &|progress| {
                     !stop.is_cancelled() && teller.tell(progress)
                 })
             });
-            tell_end(&lines, &service, ended(work.await)).await;
+            tell_end(&lines, &manager, ended(work.await)).await;
         });
         Ok(streamed(answer))
     }
@@ -69,14 +67,17 @@ fn look(
 /// `POST /v1/local/layers/{diff_id}/doubt`: a member was sent something wrong of it. It is
 /// looked at when no other is.
 pub(super) async fn doubt(
-    State(service): State<Service>,
+    State(manager): State<ImageManager>,
     Path(diff_id): Path<String>,
 ) -> Result<StatusCode, ServiceError> {
     let diff_id = super::local::digest(&diff_id)?;
-    let Some(turn) = service.shares.doubting() else { return Ok(StatusCode::ACCEPTED) };
-    let (images, stop, supply) =
-        (service.runtime.images().clone(), service.stop.clone(), service.supply.clone());
-    service.tasks.spawn_blocking(move || {
+    let Some(turn) = manager.shares.doubting() else { return Ok(StatusCode::ACCEPTED) };
+    let (images, stop, supply) = (
+        manager.agent.runtime.images().clone(),
+        manager.agent.stop.clone(),
+        manager.supply.clone(),
+    );
+    manager.agent.tasks.spawn_blocking(move || {
         let _turn = turn;
         match images.verify_layer(&diff_id, &|_| !stop.is_cancelled()) {
             Ok(true) => {

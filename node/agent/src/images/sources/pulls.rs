@@ -18,8 +18,7 @@ use runtime::image::{
     self, ImageError, ImageInfo, Origin, PinnedImage, Platform, PullOptions, Reference,
 };
 
-use crate::images::{Giver, Meter, WeakMeter};
-use crate::service::Service;
+use crate::images::{Giver, ImageManager, Meter, WeakMeter};
 
 /// What came of a pull, for all who waited for it.
 pub(crate) type Pulled = Result<ImageInfo, Arc<ImageError>>;
@@ -62,8 +61,8 @@ impl Pull {
 }
 
 /// Joins the pull of an image from its registry into this node's store, or begins it.
-pub(crate) fn pull(service: &Service, request: PullRequest) -> Pull {
-    let mut all = service.supply.pulls().0.lock().unwrap_or_else(PoisonError::into_inner);
+pub(crate) fn pull(manager: &ImageManager, request: PullRequest) -> Pull {
+    let mut all = manager.supply.pulls().0.lock().unwrap_or_else(PoisonError::into_inner);
     all.retain(|_, underway| underway.pulling.upgrade().is_some());
     if let Some(underway) = all.get(&request)
         && let Some(pulling) = underway.pulling.upgrade()
@@ -71,8 +70,8 @@ pub(crate) fn pull(service: &Service, request: PullRequest) -> Pull {
     {
         return Pull { pulling, meter };
     }
-    let meter = service.supply.meters().begin(None, &request.name.familiar());
-    let begun: Pulling = make(service.clone(), request.clone(), meter.clone()).boxed();
+    let meter = manager.supply.meters().begin(None, &request.name.familiar());
+    let begun: Pulling = make(manager.clone(), request.clone(), meter.clone()).boxed();
     let pulling = begun.shared();
     if let Some(weak) = pulling.downgrade() {
         all.insert(request, Underway { pulling: weak, meter: meter.downgrade() });
@@ -80,10 +79,10 @@ pub(crate) fn pull(service: &Service, request: PullRequest) -> Pull {
     Pull { pulling, meter }
 }
 
-async fn make(service: Service, request: PullRequest, meter: Meter) -> Pulled {
+async fn make(manager: ImageManager, request: PullRequest, meter: Meter) -> Pulled {
     let PullRequest { name, platforms, pinned } = request;
     let origin = if pinned.is_some() { Origin::Needed } else { Origin::Asked };
-    let registry = super::options(&service).await?;
+    let registry = super::options(&manager).await?;
     let mut options = PullOptions { registry, origin, pinned, ..Default::default() };
     meter.from(Giver::Host(name.host().to_owned()));
     let watcher = Arc::new(move |progress| {
@@ -94,12 +93,12 @@ async fn make(service: Service, request: PullRequest, meter: Meter) -> Pulled {
     let mut platforms = platforms.into_iter();
     let pulled = loop {
         options.platform = platforms.next().and_then(|text| parse_platform(&text));
-        match image::pull(service.runtime.images(), &name, &options, watcher.clone()).await {
+        match image::pull(manager.agent.runtime.images(), &name, &options, watcher.clone()).await {
             Err(ImageError::Platform { .. }) if !platforms.as_slice().is_empty() => {}
             pulled => break pulled,
         }
     };
-    service.supply.touch();
+    manager.supply.touch();
     Ok(pulled?)
 }
 

@@ -76,7 +76,10 @@ fn docker_config() -> DockerConfig {
     };
     // Another program's broken file must not stop pulls that need no credentials.
     read_docker_config(&directory.join("config.json")).unwrap_or_else(|error| {
-        tracing::warn!(error = crate::event_loop::chain(&error), "ignoring Docker's configuration");
+        tracing::warn!(
+            error = starling_api::text::chain(&error),
+            "ignoring Docker's configuration"
+        );
         DockerConfig::default()
     })
 }
@@ -139,7 +142,7 @@ mod tests {
             (r#"{"auths": "secret"}"#, "credentials"),
         ] {
             std::fs::write(dir.path().join(FILE), text).expect("written");
-            let error = crate::event_loop::chain(&options(dir.path()).expect_err(text));
+            let error = starling_api::text::chain(&options(dir.path()).expect_err(text));
             assert!(error.contains(told) && !error.contains("secret"), "{text}: {error}");
         }
     }

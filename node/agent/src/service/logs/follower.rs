@@ -16,15 +16,17 @@ use tokio::sync::Semaphore;
 use tokio::task::JoinSet;
 use tokio::time::Instant;
 
+use super::relay::{self, Passed};
 use super::starting::Starting;
-use super::{Left, Lines, Source, starts};
-use crate::peer::relay::{self, Passed};
-use crate::service::jobs::find::Part;
-use crate::service::spot::Which;
-use crate::service::{Service, jobs};
+use super::{Source, starts};
+use crate::agent::stream::{Left, Lines};
+use crate::host::launch::words::HINT;
+use crate::jobs;
+use crate::jobs::find::Part;
+use crate::jobs::spot::Which;
+use crate::service::Service;
 use crate::store::Interest;
 use crate::store::pulse::Pulse;
-use crate::tasks::words::HINT;
 
 /// How many running tasks of other members one follower reads at once.
 const FOLLOWED_MAX: usize = 48;
@@ -116,8 +118,13 @@ impl Follower {
 
     async fn tasks(&self) -> Option<Vec<TaskView>> {
         let job = self.job;
-        let views =
-            self.service.store.look(move |core, _| core.task_views(&job, Ended::Shown)).await;
+        let views = self
+            .service
+            .parts
+            .agent
+            .store
+            .look(move |core, _| core.task_views(&job, Ended::Shown))
+            .await;
         let mut tasks = views.ok()?;
         tasks.retain(|task| self.part.as_ref().is_none_or(|part| part.means(task)));
         // What ran before comes before.
@@ -146,7 +153,7 @@ impl Follower {
         for task in tasks {
             let Some((_, _, node)) = place(&task) else { continue };
             let source = self.source(&task);
-            if node == self.service.facts.node {
+            if node == self.service.parts.agent.facts.node {
                 starts::send(&self.service, &source, false, &self.lines).await;
                 continue;
             }
@@ -162,7 +169,7 @@ impl Follower {
 
     /// Until the job is over and everything was sent.
     async fn follow(&mut self) -> Result<(), Left> {
-        let mut pulse = Pulse::new(self.service.store.watch(Interest::Job(self.job)));
+        let mut pulse = Pulse::new(self.service.parts.agent.store.watch(Interest::Job(self.job)));
         loop {
             pulse.turn().await;
             let Some(tasks) = self.tasks().await else { return Ok(()) };
@@ -186,7 +193,7 @@ impl Follower {
                 }
                 () = due(self.starting.as_ref()) => {}
                 () = self.lines.left() => return Err(Left),
-                () = self.service.stop.cancelled() => return Ok(()),
+                () = self.service.parts.agent.stop.cancelled() => return Ok(()),
             }
         }
     }
@@ -221,7 +228,7 @@ impl Follower {
             if self.progress.insert(place, Progress::Read).is_none() {
                 self.tell_placed(task).await?;
             }
-            if place.2 == self.service.facts.node {
+            if place.2 == self.service.parts.agent.facts.node {
                 self.read_here(place, task);
             } else {
                 self.read_there(place, task, passed).await?;
@@ -319,7 +326,7 @@ impl Follower {
         if tasks.iter().any(|task| (!task.ended && !is_lost(task)) || unread(task)) {
             return None;
         }
-        let view = jobs::view(&self.service, self.job).await.ok()?;
+        let view = jobs::view(&self.service.parts.jobs, self.job).await.ok()?;
         match view.state {
             JobState::Pending | JobState::Running
                 if self.part.is_none() || tasks.is_empty() || tasks.iter().any(is_lost) =>

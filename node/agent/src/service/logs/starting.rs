@@ -12,7 +12,7 @@ use starling_core::fetch::Fetching;
 use starling_core::view::{TaskState, TaskView};
 use tokio::time::Instant;
 
-use super::{Left, Lines};
+use crate::agent::stream::{Left, Lines};
 use crate::images::fetching;
 use crate::service::Service;
 
@@ -53,7 +53,7 @@ impl Starting {
         let is_due = self.look_at <= Instant::now();
         if is_due {
             // Without an answer there is no detail.
-            let _ = fetching::fill(&self.service, &mut starting).await;
+            let _ = fetching::fill(&self.service.parts.images, &mut starting).await;
             self.look_at = Instant::now() + LOOK_EVERY;
         }
         for task in starting {

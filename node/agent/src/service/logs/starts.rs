@@ -17,9 +17,10 @@ use runtime::{LogError, LogRecord, LogRequest, LogStream};
 use starling_api::types::LogItem;
 use starling_core::Core;
 
-use super::{Left, Lines, Source};
+use super::Source;
+use crate::agent::stream::{Left, Lines};
+use crate::jobs::spot::{self, Which};
 use crate::service::Service;
-use crate::service::spot::{self, Which};
 
 /// How far the number of a start may be from what the claim tells, and from the one before.
 const STARTS_AROUND: u32 = 64;
@@ -59,7 +60,7 @@ pub(crate) async fn send(service: &Service, source: &Source, follow: bool, lines
     let sent = tokio::select! {
         sent = starts.send(follow) => sent,
         () = lines.left() => return,
-        () = service.stop.cancelled() => return lines.cut_off().await,
+        () = service.parts.agent.stop.cancelled() => return lines.cut_off().await,
     };
     if let Err(Stopped::Log(error)) = sent {
         let message = format!("{}: {error}", source.label);
@@ -76,7 +77,7 @@ struct Starts<'a> {
 
 impl Starts<'_> {
     async fn send(&self, follow: bool) -> Result<(), Stopped> {
-        let mut changes = self.service.store.changes();
+        let mut changes = self.service.parts.agent.store.changes();
         let mut next = 0;
         // Asked first: of one that is over no start comes that is not in the plan.
         let is_over = self.held().await.is_none();
@@ -178,7 +179,7 @@ impl Starts<'_> {
                 tokio::task::yield_now().await;
             }
             let Some(id) = self.source.which.id(start) else { return Ok(None) };
-            match self.service.runtime.logs(&id, LogRequest::default()).await {
+            match self.service.parts.agent.runtime.logs(&id, LogRequest::default()).await {
                 Ok(_reader) => return Ok(Some(start)),
                 Err(LogError::Unknown { .. }) => {}
                 Err(error) => return Err(error),
@@ -191,7 +192,7 @@ impl Starts<'_> {
     async fn count(&self, start: u32, most: usize) -> Result<usize, LogError> {
         let Some(id) = self.source.which.id(start) else { return Ok(0) };
         let request = LogRequest { follow: false, tail: Some(most) };
-        let mut reader = match self.service.runtime.logs(&id, request).await {
+        let mut reader = match self.service.parts.agent.runtime.logs(&id, request).await {
             Err(LogError::Unknown { .. }) => return Ok(0),
             opened => opened?,
         };
@@ -207,7 +208,7 @@ impl Starts<'_> {
 
     async fn read(&self, start: u32, request: LogRequest) -> Result<(), Stopped> {
         let Some(id) = self.source.which.id(start) else { return Ok(()) };
-        let mut reader = match self.service.runtime.logs(&id, request).await {
+        let mut reader = match self.service.parts.agent.runtime.logs(&id, request).await {
             // Removed since it was found.
             Err(LogError::Unknown { .. }) => return Ok(()),
             opened => opened?,
@@ -226,7 +227,7 @@ impl Starts<'_> {
         match record {
             LogRecord::Output { unix_ns, stream, bytes, .. } => LogItem::Output {
                 task: task.clone(),
-                node: self.service.facts.name.clone(),
+                node: self.service.parts.agent.facts.name.clone(),
                 at_ns: unix_ns,
                 stream: if stream == LogStream::Stdout { 1 } else { 2 },
                 data: data_encoding::BASE64.encode(&bytes),
@@ -237,7 +238,7 @@ impl Starts<'_> {
 
     /// How often it was started again, if it lives here. The newest start may have a higher number.
     async fn held(&self) -> Option<u32> {
-        spot::restarts(self.service, &self.source.which).await.ok().flatten()
+        spot::restarts(&self.service.parts.jobs, &self.source.which).await.ok().flatten()
     }
 
     /// The same of one that ended, as its outcome says.
@@ -251,6 +252,6 @@ impl Starts<'_> {
             let mut all = core.state().all_outcomes().map(|(_, it)| it);
             all.find(|it| it.epoch.tender == tender && it.slot.index == index).cloned()
         };
-        self.service.store.look(look).await.ok().flatten()
+        self.service.parts.agent.store.look(look).await.ok().flatten()
     }
 }

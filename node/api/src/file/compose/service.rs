@@ -9,6 +9,7 @@ use serde_json::{Map, Value, json};
 use super::canonical::{milliseconds, text};
 use super::translate::{Condition, PROJECT_LABEL, SERVICE_LABEL, Site, StackJob};
 use super::{Project, entries, invalid, items, mounts};
+use crate::frameworks::health_check::HealthCheck;
 use crate::job::{JobRequest, Outside};
 use crate::types::Complaint;
 
@@ -471,14 +472,14 @@ fn health(keys: &mut Keys<'_>) -> Result<Option<HealthSpec>, Complaint> {
     };
     let mut time =
         |key: &str| milliseconds(&keys.take(&format!("healthcheck.{key}"))).filter(|it| *it > 0);
-    let (interval_ms, timeout_ms, start_period_ms) =
-        (time("interval"), time("timeout"), time("start_period"));
-    let retries = keys
-        .take("healthcheck.retries")
-        .as_u64()
-        .filter(|it| *it > 0)
-        .map(|it| u32::try_from(it).unwrap_or(u32::MAX));
-    let spec = HealthSpec { test, interval_ms, timeout_ms, start_period_ms, retries, spares: true };
+    let check = HealthCheck::new(test)
+        .interval(time("interval"))
+        .timeout(time("timeout"))
+        .start_period(time("start_period"));
+    let spec = check
+        .failures(keys.take("healthcheck.retries").as_u64().filter(|count| *count > 0))
+        .restarts(false)
+        .build();
     Ok((keys.fields.contains_key("image") || spec.test.is_some()).then_some(spec))
 }
 

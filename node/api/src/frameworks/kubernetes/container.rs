@@ -5,7 +5,7 @@ mod probe;
 mod storage;
 
 use gossip_core::container::MountSpec;
-use gossip_core::health::{HealthSpec, HealthTest};
+use gossip_core::health::HealthSpec;
 use gossip_core::object::Kind;
 use gossip_core::object_ref::ObjectRef;
 use gossip_core::spec::{Program, TaskSpec};
@@ -17,6 +17,7 @@ use self::probe::probe;
 use self::storage::Storage;
 use super::pod::Translation;
 use super::{entries, items, meta, value_name};
+use crate::frameworks::health_check::HealthCheck;
 use crate::frameworks::json::{Bad, Field};
 
 const FIELDS: [&str; 22] = [
@@ -162,8 +163,7 @@ impl Container {
             );
         }
         // Kubernetes does not run an image's own health check.
-        it.health =
-            live.or(Some(HealthSpec { test: Some(HealthTest::None), ..HealthSpec::default() }));
+        it.health = live.or(Some(HealthCheck::disabled()));
         it.readiness = probe(field, "readinessProbe")?
             .or(startup)
             .map(|it| HealthSpec { start_period_ms: None, ..it });

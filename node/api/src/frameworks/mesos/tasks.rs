@@ -1,7 +1,7 @@
 //! Translates `TaskInfo` and `ExecutorInfo` into jobs.
 
 use gossip_core::container::NetworkSpec;
-use gossip_core::health::{HealthSpec, HealthTest, INTERVAL_MS_MIN};
+use gossip_core::health::{HealthSpec, HealthTest};
 use gossip_core::id::{JobId, NodeId};
 use gossip_core::pool;
 use gossip_core::resource_set::ResourceSet;
@@ -11,6 +11,7 @@ use gossip_core::spec::{
 use serde_json::json;
 
 use super::{check_id, resources};
+use crate::frameworks::health_check::HealthCheck;
 use crate::frameworks::json::{Bad, Field, without_nulls};
 use crate::frameworks::workload::{Container, Workload, port_mappings};
 use crate::frameworks::{Operation, Subscribed, Task, job_name};
@@ -114,7 +115,7 @@ fn command_task(info: &Field<'_>, to: Target<'_>, group: Option<&str>) -> Result
     task.stop_grace_ms = grace_ms(info)?.unwrap_or(GRACE_MS);
     task.time_limit_ms = duration_ms(&info.get("max_completion_time")?)?.map(|it| it.max(1));
     // Mesos does not run an image's own health check.
-    let none = HealthSpec { test: Some(HealthTest::None), ..HealthSpec::default() };
+    let none = HealthCheck::disabled();
     task.health = health_check(&info.get("health_check")?)?.or(task.run.image().map(|_| none));
     job(info, to, own, task)
 }
@@ -330,14 +331,12 @@ fn health_check(check: &Field<'_>) -> Result<Option<HealthSpec>, Bad> {
         }
     };
     let ms = |name, default: u64| Ok::<_, Bad>(check.amount(name, 1000)?.unwrap_or(default * 1000));
-    Ok(Some(HealthSpec {
-        test: Some(test),
-        interval_ms: Some(ms("interval_seconds", 10)?.max(INTERVAL_MS_MIN)),
-        timeout_ms: Some(ms("timeout_seconds", 20)?),
-        start_period_ms: Some(ms("delay_seconds", 15)?.max(ms("grace_period_seconds", 10)?)),
-        retries: Some(check.integer("consecutive_failures")?.unwrap_or(3)),
-        spares: false,
-    }))
+    let check = HealthCheck::new(test)
+        .interval(ms("interval_seconds", 10)?)
+        .timeout(ms("timeout_seconds", 20)?)
+        .start_period(ms("delay_seconds", 15)?.max(ms("grace_period_seconds", 10)?))
+        .failures(check.integer::<u64>("consecutive_failures")?.unwrap_or(3));
+    Ok(Some(check.build()))
 }
 
 pub(super) fn grace_ms(it: &Field<'_>) -> Result<Option<u64>, Bad> {

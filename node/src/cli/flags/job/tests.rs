@@ -13,7 +13,7 @@ use gossip_core::resources::{DEFAULT_ASK, Resources};
 use gossip_core::restart::Restart;
 use gossip_core::spec::{JobKind, JobSpec, Program, Streams, TaskSpec};
 use serde_json::{Map, Value, json};
-use starling_agent::tasks::request::check_flags;
+use starling_agent::host::launch::request::check_flags;
 use starling_api::job::{JobRequest, Outside};
 use starling_api::types::{Complaint, Submission};
 

@@ -122,7 +122,7 @@ impl Run {
         match news {
             News::Has { whole, ranges, fetchers } => {
                 let mut others: BTreeSet<NodeId> = fetchers.into_iter().collect();
-                others.remove(&self.service.facts.node);
+                others.remove(&self.manager.agent.facts.node);
                 if whole {
                     self.ranges.remove(&node);
                     self.plan.holder(now, node, Has::Whole);

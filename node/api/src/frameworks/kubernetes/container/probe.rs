@@ -2,6 +2,7 @@
 
 use gossip_core::health::{HealthSpec, HealthTest};
 
+use crate::frameworks::health_check::HealthCheck;
 use crate::frameworks::json::{Bad, Field, items};
 
 pub(super) fn probe(container: &Field<'_>, name: &str) -> Result<Option<HealthSpec>, Bad> {
@@ -53,12 +54,12 @@ pub(super) fn probe(container: &Field<'_>, name: &str) -> Result<Option<HealthSp
             .filter(|it| *it > 0),
         )
     };
-    Ok(Some(HealthSpec {
-        test: Some(test),
-        interval_ms: ms("periodSeconds", 10)?,
-        timeout_ms: ms("timeoutSeconds", 1)?,
-        start_period_ms: ms("initialDelaySeconds", 0)?,
-        retries: Some(probe.integer("failureThreshold")?.filter(|it| *it > 0).unwrap_or(3)),
-        spares: false,
-    }))
+    let check = HealthCheck::new(test)
+        .interval(ms("periodSeconds", 10)?)
+        .timeout(ms("timeoutSeconds", 1)?)
+        .start_period(ms("initialDelaySeconds", 0)?)
+        .failures(
+            probe.integer::<u64>("failureThreshold")?.filter(|count| *count > 0).unwrap_or(3),
+        );
+    Ok(Some(check.build()))
 }

@@ -1,0 +1,132 @@
+//! `Agent`: the handles that every part has, to the store, to other members and to this host.
+
+pub(crate) mod events;
+pub(crate) mod flaws;
+pub(crate) mod stream;
+
+use std::collections::BTreeMap;
+use std::path::PathBuf;
+use std::sync::Arc;
+
+use gossip::Gossip;
+use gossip_core::id::{ClusterId, NodeId};
+use gossip_core::moment::WallTime;
+use gossip_core::room::Room;
+use runtime::Runtime;
+use starling_api::Ack;
+use starling_api::types::Accepted;
+use starling_core::effect::Fate;
+use starling_core::event::What;
+use tokio_util::sync::CancellationToken;
+use tokio_util::task::TaskTracker;
+
+use self::events::Events;
+use crate::access::Principal;
+use crate::error::{ServiceError, no_room};
+use crate::store::{Commit, Store};
+
+#[derive(Clone, Debug)]
+pub(crate) struct Agent(Arc<Handles>);
+
+#[derive(Debug)]
+pub(crate) struct Handles {
+    pub(crate) store: Store,
+    pub(crate) gossip: Gossip,
+    pub(crate) runtime: Runtime,
+    pub(crate) events: Events,
+    pub(crate) facts: Facts,
+    /// Owns what outlives a request, such as a log being followed.
+    pub(crate) tasks: TaskTracker,
+    /// Cancelled when the agent shuts down.
+    pub(crate) stop: CancellationToken,
+}
+
+impl std::ops::Deref for Agent {
+    type Target = Handles;
+
+    fn deref(&self) -> &Handles {
+        &self.0
+    }
+}
+
+/// What does not change while an agent runs.
+#[derive(Clone, Debug)]
+pub(crate) struct Facts {
+    pub(crate) commit: &'static str,
+    /// This node.
+    pub(crate) node: NodeId,
+    /// Its private key, which decrypts secrets.
+    pub(crate) key: gossip_core::sign::Key,
+    /// Its name.
+    pub(crate) name: String,
+    /// Its agent's own directory.
+    pub(crate) data: PathBuf,
+    /// Its cluster.
+    pub(crate) cluster: ClusterId,
+    /// Where it listens.
+    pub(crate) addresses: Vec<String>,
+    /// Where operators reach it, as `host:port`.
+    pub(crate) operator_addresses: Vec<String>,
+    /// Its TCP listeners, by protocol.
+    pub(crate) listeners: BTreeMap<String, std::net::SocketAddr>,
+    /// The PEM certificate chain of the HTTPS listeners.
+    pub(crate) certificate: Option<String>,
+    /// When it started.
+    pub(crate) started: WallTime,
+    /// What the host cannot do.
+    pub(crate) warnings: Vec<String>,
+}
+
+impl Agent {
+    pub(crate) fn new(
+        store: Store,
+        gossip: Gossip,
+        runtime: Runtime,
+        facts: Facts,
+        stop: CancellationToken,
+    ) -> Self {
+        Self(Arc::new(Handles {
+            store,
+            gossip,
+            runtime,
+            events: Events::new(),
+            facts,
+            tasks: TaskTracker::new(),
+            stop,
+        }))
+    }
+
+    /// The caller of what the agent does by itself.
+    pub(crate) fn own_principal(&self) -> Principal {
+        Principal::admin(format!("node:{}", self.facts.name))
+    }
+
+    /// Stores a commit, and records who made it.
+    pub(crate) async fn commit(
+        &self,
+        principal: &Principal,
+        commit: Commit,
+        ack: Ack,
+    ) -> Result<Accepted, ServiceError> {
+        let operations = commit.operations.clone();
+        let accepted = self.store.commit(commit, ack).await?;
+        operations.iter().for_each(|(operation, target)| self.audit(principal, operation, target));
+        Ok(accepted)
+    }
+
+    /// Records who made a change, in the event feed and in the agent's log.
+    pub(crate) fn audit(&self, principal: &Principal, operation: &str, target: &str) {
+        let (actor, operation, target) =
+            (principal.name.clone(), operation.to_owned(), target.to_owned());
+        tracing::info!(actor, operation, ?target, "change");
+        self.events.tell(What::Changed { actor, operation, target });
+    }
+}
+
+/// Refuses what would be written on a full disk.
+pub(crate) async fn check_room(agent: &Agent) -> Result<(), ServiceError> {
+    match agent.store.look(|core, _| core.room()).await? {
+        Room::Enough => Ok(()),
+        Room::Reserve | Room::Nothing => Err(no_room(Fate::Dropped)),
+    }
+}

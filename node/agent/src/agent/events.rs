@@ -1,0 +1,87 @@
+//! The agent's feed of events.
+
+use std::collections::{BTreeMap, VecDeque};
+use std::sync::{Arc, Mutex, PoisonError};
+
+use starling_core::event::{Event, What};
+use tokio::sync::broadcast;
+
+use crate::host::clock::wall_now;
+
+/// How many past events are kept for those who come later.
+const EVENTS_KEPT: usize = 4096;
+
+/// How far behind a follower of events may fall before it misses some.
+const EVENTS_BEHIND: usize = 4096;
+
+/// Past events, and those to come.
+#[derive(Clone, Debug)]
+pub(crate) struct Events(Arc<Mutex<EventLog>>);
+
+#[derive(Debug)]
+struct EventLog {
+    next: u64,
+    past: VecDeque<Arc<Event>>,
+    counts: BTreeMap<&'static str, u64>,
+    live: broadcast::Sender<Arc<Event>>,
+}
+
+impl Events {
+    pub(crate) fn new() -> Self {
+        let (live, _) = broadcast::channel(EVENTS_BEHIND);
+        let (past, counts) = (VecDeque::new(), BTreeMap::new());
+        Self(Arc::new(Mutex::new(EventLog { next: 1, past, counts, live })))
+    }
+
+    /// Tells everybody.
+    pub(crate) fn tell(&self, what: What) {
+        let mut log = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let event = Arc::new(Event { number: log.next, at: wall_now(), what });
+        log.next += 1;
+        *log.counts.entry(kind(&event.what)).or_default() += 1;
+        if log.past.len() >= EVENTS_KEPT {
+            log.past.pop_front();
+        }
+        log.past.push_back(Arc::clone(&event));
+        // Nobody may be listening.
+        let _ = log.live.send(event);
+    }
+
+    /// What is kept, and everything from now on without a gap between.
+    pub(crate) fn follow(&self) -> (Vec<Arc<Event>>, broadcast::Receiver<Arc<Event>>) {
+        let log = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        (log.past.iter().cloned().collect(), log.live.subscribe())
+    }
+
+    /// How many events of each kind there were.
+    pub(crate) fn counts(&self) -> BTreeMap<&'static str, u64> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner).counts.clone()
+    }
+}
+
+fn kind(what: &What) -> &'static str {
+    match what {
+        What::JobSubmitted { .. } => "job-submitted",
+        What::JobStopped { .. } => "job-stopped",
+        What::TenderOpened { .. } => "tender-opened",
+        What::Bid { .. } => "bid",
+        What::Declined { .. } => "declined",
+        What::Awarded { .. } => "awarded",
+        What::Unplaced { .. } => "unplaced",
+        What::Claimed { .. } => "claimed",
+        What::Running { .. } => "running",
+        What::Checked { .. } => "checked",
+        What::Restarting { .. } => "restarting",
+        What::Ended { .. } => "ended",
+        What::ClaimedTwice { .. } => "claimed-twice",
+        What::RanTwice { .. } => "ran-twice",
+        What::RolledBack { .. } => "rolled-back",
+        What::NodeJoined { .. } => "node-joined",
+        What::NodeLost { .. } => "node-lost",
+        What::NodeAway { .. } => "node-away",
+        What::NodeBack { .. } => "node-back",
+        What::NodeJudged { .. } => "node-judged",
+        What::NodeRemoved { .. } => "node-removed",
+        What::Changed { .. } => "changed",
+    }
+}

@@ -1,0 +1,22 @@
+//! Refuses a job that no node could run.
+
+use gossip_core::spec::JobSpec;
+use starling_api::types::Complaint;
+
+use crate::error::{ErrorKind, ServiceError};
+use crate::host::launch::request::vet;
+use crate::host::launch::words::{Fault, Reader};
+
+pub(crate) fn bad(why: String) -> ServiceError {
+    let complaint = Complaint::new("bad_job", "invalid job").because(why);
+    ServiceError::new(ErrorKind::Invalid, complaint)
+}
+
+/// What no node could run is refused before it is anybody's.
+pub(crate) fn check(spec: &JobSpec) -> Result<(), ServiceError> {
+    let refused = |fault: Fault| {
+        ServiceError::new(ErrorKind::Invalid, fault.complaint("bad_job", Reader::Fields))
+    };
+    spec.check().map_err(|bad| refused(Fault::of_spec(bad)))?;
+    vet(spec).map_err(refused)
+}

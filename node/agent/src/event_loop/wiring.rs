@@ -1,0 +1,86 @@
+//! Builds the parts of the agent from the bottom up, and starts their background work.
+
+use starling_core::stock::Stock;
+use tokio::sync::mpsc;
+
+use super::Frontend;
+use crate::agent::Agent;
+use crate::agent::flaws::Flaws;
+use crate::containers::{self, Containers};
+use crate::frameworks::{self, Frameworks};
+use crate::images::download::Shares;
+use crate::images::{self, ImageManager};
+use crate::jobs::JobManager;
+use crate::kubernetes::{self, Kubernetes};
+use crate::network::{self, NetworkManager};
+use crate::objects::{self, Objects};
+use crate::projects::Projects;
+use crate::service::{Parts, Service};
+use crate::tasks::{self, Launcher, Listener};
+use crate::volumes::{self, VolumeManager};
+
+type Listeners = mpsc::UnboundedReceiver<Listener>;
+
+pub(super) fn build(
+    agent: Agent,
+    flaws: Flaws,
+    shares: Shares,
+    overlay: network::Hub,
+) -> (Parts, frameworks::Effects, Listeners) {
+    let ((connections, effects), (opened, listeners)) =
+        (frameworks::Hub::new(), mpsc::unbounded_channel());
+    let objects = Objects::new(&agent);
+    let images = ImageManager::new(&agent, shares);
+    let volumes = VolumeManager::new(&agent, &images);
+    let network = NetworkManager::new(&agent, overlay);
+    let launcher = Launcher::new(&agent, &images, &volumes, &network, opened);
+    let jobs = JobManager::new(&agent, &images, &network);
+    let containers = Containers::new(&agent, &images, &jobs);
+    let kubernetes = Kubernetes::new(&agent, &jobs, &volumes, &network);
+    let frameworks = Frameworks::new(&agent, &images, &jobs, &volumes, &launcher, connections);
+    let projects = Projects::new(&agent, &images, &objects, &volumes, &network, &jobs, &kubernetes);
+    (
+        Parts {
+            agent,
+            flaws,
+            images,
+            volumes,
+            network,
+            jobs,
+            launcher,
+            containers,
+            kubernetes,
+            frameworks,
+            projects,
+            objects,
+        },
+        effects,
+        listeners,
+    )
+}
+
+pub(super) fn start(parts: &Parts, stock: mpsc::Sender<Stock>) {
+    let tracker = &parts.agent.tasks;
+    tracker.spawn(super::settling::settle(parts.agent.clone()));
+    objects::start(&parts.agent);
+    tracker.spawn(images::keep(parts.images.clone()));
+    tracker.spawn(images::standby::run(parts.images.clone()));
+    tracker.spawn(images::tell_stock(parts.images.clone(), stock));
+    volumes::start(&parts.volumes);
+    network::start(&parts.network);
+    tracker.spawn(tasks::collector::run(parts.launcher.clone()));
+    tracker.spawn(tasks::provided::maintain(parts.launcher.clone()));
+    tracker.spawn(containers::reap(parts.containers.clone()));
+    kubernetes::start(&parts.kubernetes);
+}
+
+/// Hands the sockets that are opened for tasks to their front ends.
+pub(super) async fn serve(service: Service, frontend: Frontend, mut listeners: Listeners) {
+    while let Some(Some(listener)) = service.shutdown().run_until_cancelled(listeners.recv()).await
+    {
+        match listener {
+            Listener::Docker(socket, caller) => (frontend.serve_docker)(&service, socket, caller),
+            Listener::Executors(socket) => (frontend.serve_executors)(&service, socket),
+        }
+    }
+}

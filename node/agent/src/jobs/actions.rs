@@ -1,0 +1,101 @@
+//! Submits job requests, and scales, restarts, rolls back and dispatches existing jobs.
+
+use starling_api::actions::{DispatchRequest, JobAction, ScaleRequest};
+use starling_api::file::build::self_contained;
+use starling_api::submit::SubmitRequest;
+use starling_api::types::{Accepted, Submission};
+use starling_core::effect::Ack;
+
+use super::{Completion, JobManager};
+use crate::access::Principal;
+use crate::error::ServiceError;
+use crate::host::launch::request::check_flags;
+
+impl JobManager {
+    /// Builds a job from its request and submits it.
+    pub(crate) async fn submit(
+        &self,
+        principal: &Principal,
+        ack: Ack,
+        request: SubmitRequest,
+    ) -> Result<(Completion, Accepted), ServiceError> {
+        let job = self_contained(request.job, check_flags).map_err(ServiceError::invalid)?;
+        self.submit_spec(principal, ack, Submission::new(job.spec, request.key)).await
+    }
+
+    /// Sets the number of replicas of a service.
+    pub(crate) async fn scale(
+        &self,
+        principal: &Principal,
+        job: String,
+        ack: Ack,
+        request: ScaleRequest,
+    ) -> Result<(Completion, Accepted), ServiceError> {
+        self.act(principal, job, ack, JobAction::Scale(request.replicas)).await
+    }
+
+    /// Replaces every replica of a service in a rolling update.
+    pub(crate) async fn restart(
+        &self,
+        principal: &Principal,
+        job: String,
+        ack: Ack,
+    ) -> Result<(Completion, Accepted), ServiceError> {
+        self.act(principal, job, ack, JobAction::Restart).await
+    }
+
+    /// Holds the current update and later ones.
+    pub(crate) async fn pause_rollout(
+        &self,
+        principal: &Principal,
+        job: String,
+        ack: Ack,
+    ) -> Result<(Completion, Accepted), ServiceError> {
+        self.act(principal, job, ack, JobAction::Pause).await
+    }
+
+    /// Lets a paused or canary update continue.
+    pub(crate) async fn resume_rollout(
+        &self,
+        principal: &Principal,
+        job: String,
+        ack: Ack,
+    ) -> Result<(Completion, Accepted), ServiceError> {
+        self.act(principal, job, ack, JobAction::Resume).await
+    }
+
+    /// Returns a service to its previous spec.
+    pub(crate) async fn rollback(
+        &self,
+        principal: &Principal,
+        job: String,
+        ack: Ack,
+    ) -> Result<(Completion, Accepted), ServiceError> {
+        self.act(principal, job, ack, JobAction::Rollback).await
+    }
+
+    /// Runs a batch job once more, as a new job.
+    pub(crate) async fn dispatch(
+        &self,
+        principal: &Principal,
+        job: String,
+        ack: Ack,
+        request: DispatchRequest,
+    ) -> Result<(Completion, Accepted), ServiceError> {
+        let template = self.inspect_job(principal, job).await?;
+        let submission = request.submission(&template).map_err(ServiceError::conflict)?;
+        self.submit_spec(principal, ack, submission).await
+    }
+
+    async fn act(
+        &self,
+        principal: &Principal,
+        job: String,
+        ack: Ack,
+        action: JobAction,
+    ) -> Result<(Completion, Accepted), ServiceError> {
+        let detail = self.inspect_job(principal, job).await?;
+        let change = action.change(&detail).map_err(ServiceError::conflict)?;
+        self.update_job(principal, detail.view.id.to_string(), ack, change).await
+    }
+}

@@ -1,0 +1,245 @@
+//! Stopping, starting and removing jobs, and waiting until that has taken effect.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use gossip_core::fact::{ClaimState, TaskEnd};
+use gossip_core::id::JobId;
+use gossip_core::spec::{GroupSpec, JobSpec};
+use starling_api::access::Role;
+use starling_api::query::{RemoveQuery, StopQuery};
+use starling_api::types::{Accepted, Complaint, Durable, Launched};
+use starling_core::Core;
+use starling_core::effect::{Ack, JobEdit};
+use starling_core::view::Ended;
+use tokio::time::{Instant, timeout_at};
+
+use super::{Completion, JobManager, find, owners, view};
+use crate::access::Principal;
+use crate::error::{ErrorKind, ServiceError};
+use crate::store::pulse::Pulse;
+use crate::store::{Commit, Interest, Retries};
+
+/// How long tasks may take to end beyond their stop timeout.
+const STOP_MARGIN: Duration = Duration::from_secs(30);
+
+/// How long `launch` waits for a node to take a task: one round of bids.
+const PLACED_WITHIN: Duration = Duration::from_millis(800);
+
+/// How long it waits for that node to start the program.
+const STARTED_WITHIN: Duration = Duration::from_secs(5);
+
+/// The longest that a removal waits for the job's tasks: it is done to its end, whether
+/// anybody waits or not.
+const GONE_WITHIN_MAX: Duration = Duration::from_secs(120);
+
+impl JobManager {
+    /// `POST /v1/jobs/{job}/stop`.
+    pub(crate) async fn stop_job(
+        &self,
+        principal: &Principal,
+        StopQuery { wait }: StopQuery,
+        text: String,
+        ack: Ack,
+    ) -> Result<(Completion, Accepted), ServiceError> {
+        let job = find::job(self, (principal, Role::Deployer), &text).await?;
+        let mut commit = Commit::default();
+        commit.edit(JobEdit::Stop(job));
+        commit.operations.push(("stop_job", view(self, job).await?.reference()));
+        let mut accepted = self.agent.commit(principal, commit, ack).await?;
+        if wait {
+            wait_until_stopped(self, job).await?;
+            let tasks =
+                self.agent.store.look(move |core, _| core.task_views(&job, Ended::Hidden)).await?;
+            let nodes: BTreeSet<_> =
+                tasks.iter().filter(|it| it.node.is_some()).map(|it| &it.node_name).collect();
+            accepted.notices.extend(nodes.iter().map(|node| {
+                format!("node {node} is unreachable; its tasks stop when it reconnects")
+            }));
+        }
+        Ok((Completion::Accepted, accepted))
+    }
+
+    /// `POST /v1/jobs/{job}/start`: continues a job that is over with a new one of the same origin.
+    pub(crate) async fn start_job(
+        &self,
+        principal: &Principal,
+        text: String,
+        ack: Ack,
+    ) -> Result<(Completion, Accepted), ServiceError> {
+        let named = find::job(self, (principal, Role::Deployer), &text).await?;
+        let latest = move |core: &Core, _| {
+            let state = core.state();
+            let job = state
+                .lineage(&named)
+                .pop()
+                .filter(|it| state.job(it).is_some_and(|it| !it.removed))?;
+            let mut specs =
+                state.lineage(&job).into_iter().rev().filter_map(|it| state.spec_of(&it));
+            let is_held_now = state.spec_of(&job).is_some_and(|it| it.1.is_held());
+            // A held job ends within moments, and the start waits for that.
+            Some((
+                job,
+                specs.find(|it| !it.1.is_held())?.1.as_asked(),
+                is_held_now || core.is_over(&job),
+            ))
+        };
+        let (job, spec, is_over) =
+            self.agent.store.look(latest).await?.ok_or_else(|| ServiceError::no_such_job(&text))?;
+        let name = spec.reference();
+        if !is_over {
+            let notices = vec![format!("{name} is already started")];
+            let (durable, on) = (Durable::Local, vec![self.agent.facts.name.clone()]);
+            return Ok((Completion::Done, Accepted { job, name, durable, on, notices }));
+        }
+        self.continue_job(principal, job, spec, ack).await
+    }
+
+    /// Submits `spec` as the successor of a job that is over, so that it gets that job's storage.
+    pub(crate) async fn continue_job(
+        &self,
+        principal: &Principal,
+        job: JobId,
+        spec: JobSpec,
+        ack: Ack,
+    ) -> Result<(Completion, Accepted), ServiceError> {
+        let mut commit = Commit::default();
+        self.stage_successor(principal, (job, spec), &mut commit).await?;
+        Ok((Completion::Accepted, self.agent.commit(principal, commit, ack).await?))
+    }
+
+    /// `GET /v1/jobs/{job}/launch`.
+    pub(crate) async fn wait_for_launch(
+        &self,
+        principal: &Principal,
+        text: String,
+    ) -> Result<Launched, ServiceError> {
+        let job = find::job(self, (principal, Role::Viewer), &text).await?;
+        let (began, mut pulse) =
+            (Instant::now(), Pulse::new(self.agent.store.watch(Interest::Job(job))));
+        loop {
+            pulse.turn().await;
+            let state = self.agent.store.look(move |core, _| launched(core, &job)).await?;
+            let limit = match state {
+                Launched::Pending => PLACED_WITHIN,
+                Launched::Starting { .. } => STARTED_WITHIN,
+                Launched::Started | Launched::Failed { .. } => return Ok(state),
+            };
+            if !matches!(timeout_at(began + limit, pulse.changed()).await, Ok(Ok(()))) {
+                return Ok(state);
+            }
+        }
+    }
+
+    /// `DELETE /v1/jobs/{job}`. Its container or Kubernetes object goes with it.
+    pub(crate) async fn remove_job(
+        &self,
+        principal: &Principal,
+        text: String,
+        RemoveQuery { wait_s }: RemoveQuery,
+        ack: Ack,
+    ) -> Result<(Completion, Accepted), ServiceError> {
+        let job = find::job(self, (principal, Role::Deployer), &text).await?;
+        let mut retries = Retries::default();
+        let mut accepted = loop {
+            let result = self
+                .agent
+                .commit(
+                    principal,
+                    self.agent.store.read(move |reader| owners::removal(reader, job)).await??,
+                    ack,
+                )
+                .await;
+            if !retries.again(&result).await {
+                break result?;
+            }
+        };
+        if wait_s > 0 {
+            let limit = Duration::from_secs(wait_s).min(GONE_WITHIN_MAX);
+            let left = left(self, job, limit).await?;
+            if !left.is_empty() {
+                let nodes: Vec<_> = left.into_iter().collect();
+                let notice = format!(
+                    "tasks of {} are still stopping on {}",
+                    accepted.name,
+                    nodes.join(", ")
+                );
+                accepted.notices.push(notice);
+            }
+        }
+        Ok((Completion::Accepted, accepted))
+    }
+}
+
+pub(super) async fn wait_until_stopped(
+    manager: &JobManager,
+    job: JobId,
+) -> Result<(), ServiceError> {
+    let grace = move |core: &Core, _| {
+        core.state().spec_of(&job)?.1.groups.iter().map(GroupSpec::grace_ms).max()
+    };
+    let grace = Duration::from_millis(manager.agent.store.look(grace).await?.unwrap_or(0));
+    let Some(node) = left(manager, job, grace + STOP_MARGIN).await?.pop_first() else {
+        return Ok(());
+    };
+    let complaint = Complaint::new("timeout", "the job is still stopping")
+        .because(format!("node {node} has not reported the end of its tasks"))
+        .hint(format!("check its agent with `starling node inspect {node}`"));
+    Err(ServiceError::new(ErrorKind::Timeout, complaint))
+}
+
+/// The result of the first slot that has one.
+fn launched(core: &Core, job: &JobId) -> Launched {
+    let state = core.state();
+    let Some((_, spec)) = state.spec_of(job) else { return Launched::Started };
+    let ended = |node, end: &TaskEnd| match end {
+        TaskEnd::NotStarted { code, reason } => Launched::Failed {
+            node: core.node_name(node),
+            exit_code: *code,
+            reason: reason.clone(),
+            will_retry: !core.is_over(job),
+        },
+        _ => Launched::Started,
+    };
+    let mut result = if state.wants_any(job) { Launched::Pending } else { Launched::Started };
+    for slot in spec.slots(job) {
+        for (node, claim) in state.claims(&slot) {
+            match &claim.state {
+                ClaimState::Starting => result = Launched::Starting { node: core.node_name(node) },
+                ClaimState::Waiting { last } => return ended(node, last),
+                ClaimState::Running | ClaimState::Stopping => return Launched::Started,
+            }
+        }
+        if let Some((rank, outcome)) = state.outcomes(&slot).find(|(_, it)| it.end.is_final()) {
+            return ended(&rank.node, &outcome.end);
+        }
+    }
+    result
+}
+
+/// Waits until no member has a task of a job any more; the names of those that still have one
+/// when the time is over. One that is lost is not waited for.
+pub(crate) async fn left(
+    manager: &JobManager,
+    job: JobId,
+    limit: Duration,
+) -> Result<BTreeSet<String>, ServiceError> {
+    let deadline = Instant::now() + limit;
+    let mut pulse = Pulse::new(manager.agent.store.watch(Interest::Job(job)));
+    loop {
+        pulse.turn().await;
+        let having = move |core: &Core, _| {
+            let views = core.task_views(&job, Ended::Hidden).into_iter();
+            let held = views.filter(|task| task.node.is_some_and(|node| !core.is_lost(&node)));
+            held.map(|task| task.node_name).collect::<BTreeSet<_>>()
+        };
+        let left = manager.agent.store.look(having).await?;
+        if left.is_empty() {
+            return Ok(left);
+        }
+        let changed = timeout_at(deadline, pulse.changed()).await;
+        if !matches!(changed, Ok(Ok(()))) {
+            return Ok(left);
+        }
+    }
+}

@@ -1,0 +1,99 @@
+//! Keeps the container or Kubernetes object of a job in step when the job is changed or removed.
+
+use std::sync::Arc;
+
+use gossip_core::id::JobId;
+use gossip_core::spec::JobSpec;
+use gossip_core::state::State;
+use serde_json::{Value, json};
+use starling_api::frameworks::definitions;
+use starling_api::frameworks::docker::Record;
+use starling_api::frameworks::document::{Collection, Document, Name};
+use starling_api::frameworks::kubernetes::applied;
+use starling_core::effect::JobEdit;
+
+use super::JobManager;
+use crate::error::ServiceError;
+use crate::store::{Commit, Reader};
+
+/// Updates the definition in `new`, and returns the job's document with its next value.
+pub(super) async fn follow(
+    manager: &JobManager,
+    (job, old): (JobId, &JobSpec),
+    new: &mut JobSpec,
+) -> Result<Option<(Arc<Document>, Value)>, ServiceError> {
+    let read = move |reader: Reader<'_>| {
+        let owner =
+            reader.core.state().spec_of(&job).and_then(|(_, spec)| reader.documents.owner_of(spec));
+        (owner.cloned(), reader.core.before(&job))
+    };
+    let (owner, target) = manager.agent.store.read(read).await?;
+    definitions::follow(old, target.as_ref(), new);
+    let Some(owner) = owner else { return Ok(None) };
+    if let Some(record) = owner.record() {
+        let mut record = Record::clone(record);
+        definitions::follow_container(&mut record, old, new);
+        return Ok(Some((owner, json!(record))));
+    }
+    let mut object = applied::of(&owner.value, old);
+    if !new.labels.contains_key(applied::SPEC_LABEL) {
+        applied::follow(&mut object["spec"], old, new);
+    }
+    object = applied::of(&object, new);
+    // Scaling keeps an update that waits. Any other change replaces it.
+    if applied::is_waiting(&object) && new.runs_like(old) {
+        let replicas = object["spec"].get("replicas").cloned();
+        object = owner.value.clone();
+        if let Some(replicas) = replicas {
+            object["spec"]["replicas"] = replicas;
+        }
+    } else {
+        applied::set_waiting(&mut object, false);
+    }
+    let generation = object["metadata"]["generation"].as_u64().unwrap_or(0);
+    object["metadata"]["generation"] =
+        (generation + u64::from(object["spec"] != owner.value["spec"])).into();
+    Ok(Some((owner, object)))
+}
+
+/// Removes a job. Its document goes too, unless that has another job.
+pub(super) fn removal(reader: Reader<'_>, job: JobId) -> Result<Commit, ServiceError> {
+    let (state, mut commit) = (reader.core.state(), Commit::default());
+    let spec = state.spec_of(&job).map(|(_, spec)| spec).filter(|spec| spec.run_of.is_none());
+    if let Some(owner) = spec.and_then(|spec| reader.documents.owner_of(spec))
+        && reader
+            .owned_by(owner)
+            .iter()
+            .all(|other| other.last == job || other.spec.run_of.is_some())
+    {
+        stage_deletion(reader, owner, &mut commit)?;
+    }
+    stage_removal(state, job, &mut commit);
+    Ok(commit)
+}
+
+/// Deletes a document with its attachment.
+pub(crate) fn stage_deletion(
+    reader: Reader<'_>,
+    owner: &Document,
+    commit: &mut Commit,
+) -> Result<(), ServiceError> {
+    let attachments =
+        reader.documents.named(&Name::new(Collection::Attachments, &owner.namespace, &owner.key));
+    for attachment in attachments.filter(|_| owner.collection == Collection::Containers) {
+        commit.replace(attachment, None)?;
+    }
+    commit.replace(owner, None)
+}
+
+/// Removes a job, and those that it continues.
+pub(crate) fn stage_removal(state: &State, job: JobId, commit: &mut Commit) {
+    let earlier = state.lineage(&job).into_iter().take_while(|earlier| *earlier != job);
+    let present =
+        earlier.filter(|earlier| state.job(earlier).is_some_and(|intent| !intent.removed));
+    present.chain([job]).for_each(|job| commit.edit(JobEdit::Remove(job)));
+    commit.operations.push((
+        "remove_job",
+        state.spec_of(&job).map_or_else(|| job.short(), |(_, spec)| spec.reference()),
+    ));
+}

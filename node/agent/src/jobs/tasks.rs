@@ -1,0 +1,180 @@
+//! What can be asked of one running task, from any node: its use and its
+//! processes; to pause, go on, or take a signal.
+//!
+//! The node that is asked finds the task; the task's node does it.
+
+use std::time::Duration;
+
+use axum::Json;
+use axum::extract::State;
+use axum::http::Method;
+use runtime::{Recipient, TaskId};
+use serde_json::Value;
+use starling_api::access::Role;
+use starling_api::query::SignalQuery;
+use starling_api::text::segment;
+use starling_api::types::{Complaint, Processes, Usage};
+use starling_core::Core;
+
+use super::JobManager;
+use super::spot::{self, Spot};
+use crate::access::Principal;
+use crate::error::{ErrorKind, ServiceError};
+use crate::host::launch::{naming, words};
+use crate::peer;
+use crate::peer::http::{Path, Query, decode_reply};
+
+impl JobManager {
+    /// `GET /v1/tasks/{task}/stats` and `/processes`.
+    pub(crate) async fn inspect_task(
+        &self,
+        principal: &Principal,
+        (text, verb): (String, String),
+    ) -> Result<Value, ServiceError> {
+        let spot = spot::running(self, (principal, Role::Viewer), &text).await?;
+        if spot.node != self.agent.facts.node {
+            return far(self, &spot, Method::GET, &segment(&verb)).await;
+        }
+        let task = spot::held(self, &spot.which).await?;
+        seen(self, &task, &spot.label, &verb).await
+    }
+
+    /// `POST /v1/tasks/{task}/pause`, `/resume` and `/signal`.
+    pub(crate) async fn control_task(
+        &self,
+        principal: &Principal,
+        (text, verb): (String, String),
+        wish: SignalQuery,
+    ) -> Result<Value, ServiceError> {
+        let spot = spot::running(self, (principal, Role::Deployer), &text).await?;
+        let result = match spot.node == self.agent.facts.node {
+            true => done(self, &spot::held(self, &spot.which).await?, &verb, &wish).await,
+            false => {
+                far(self, &spot, Method::POST, &format!("{}{}", segment(&verb), wish.query())).await
+            }
+        };
+        result.inspect(|_| self.agent.audit(principal, &format!("{verb}_task"), &spot.label))
+    }
+}
+
+/// `GET /v1/local/tasks/{tender}/{index}/{verb}`.
+pub(crate) async fn local_look(
+    State(manager): State<JobManager>,
+    Path((tender, index, verb)): Path<(String, u32, String)>,
+) -> Result<Json<Value>, ServiceError> {
+    let task = spot::named(&manager, &tender, index).await?;
+    seen(&manager, &task, "", &verb).await.map(Json)
+}
+
+/// `POST /v1/local/tasks/{tender}/{index}/{verb}`.
+pub(crate) async fn local_act(
+    State(manager): State<JobManager>,
+    Path((tender, index, verb)): Path<(String, u32, String)>,
+    Query(wish): Query<SignalQuery>,
+) -> Result<Json<Value>, ServiceError> {
+    let task = spot::named(&manager, &tender, index).await?;
+    done(&manager, &task, &verb, &wish).await.map(Json)
+}
+
+async fn far(
+    manager: &JobManager,
+    spot: &Spot,
+    method: Method,
+    verb: &str,
+) -> Result<Value, ServiceError> {
+    let asked = peer::ask(&manager.agent, spot.node, method, &spot.path(verb)).await;
+    let (status, body) = asked.map_err(|error| {
+        let complaint =
+            Complaint::new("unreachable_node", format!("{:?} cannot be reached", spot.label))
+                .because(format!("its node {} {error}", spot.node_name))
+                .hint("starling node ls   shows unreachable nodes");
+        ServiceError::new(ErrorKind::Upstream, complaint)
+    })?;
+    decode_reply(status, &body)
+}
+
+async fn seen(
+    manager: &JobManager,
+    task: &TaskId,
+    label: &str,
+    verb: &str,
+) -> Result<Value, ServiceError> {
+    let node = manager.agent.facts.name.clone();
+    match verb {
+        "stats" => {
+            let usage = manager.agent.runtime.usage(task).await.map_err(|error| failed(&error))?;
+            let paused =
+                manager.agent.runtime.is_paused(task).await.map_err(|error| failed(&error))?;
+            Ok(serde_json::json!(Usage { task: label.to_owned(), node, paused, usage }))
+        }
+        "processes" => {
+            let items =
+                manager.agent.runtime.processes(task).await.map_err(|error| failed(&error))?;
+            Ok(serde_json::json!(Processes { node, items }))
+        }
+        _ => Err(no_such(verb)),
+    }
+}
+
+async fn done(
+    manager: &JobManager,
+    task: &TaskId,
+    verb: &str,
+    wish: &SignalQuery,
+) -> Result<Value, ServiceError> {
+    match verb {
+        "pause" => {
+            manager.agent.runtime.pause(task).await.map_err(|error| failed(&error))?;
+            manager.agent.store.held(task.clone(), true).await?;
+        }
+        "resume" => {
+            manager.agent.runtime.resume(task).await.map_err(|error| failed(&error))?;
+            manager.agent.store.held(task.clone(), false).await?;
+        }
+        "signal" => {
+            let signal = wish.signal.ok_or_else(|| {
+                let complaint = Complaint::new("bad_request", "no signal specified")
+                    .because("the request has no signal=NUMBER")
+                    .hint("POST /v1/tasks/TASK/signal?signal=15");
+                ServiceError::new(ErrorKind::Malformed, complaint)
+            })?;
+            let whom = if wish.main { Recipient::Main } else { Recipient::All };
+            manager
+                .agent
+                .runtime
+                .signal(task, signal, whom)
+                .await
+                .map_err(|error| failed(&error))?;
+        }
+        // Its stop signal and grace period. The restart policy decides what follows.
+        "terminate" => {
+            let wanted = task.clone();
+            let grace = manager.agent.store.look(move |core, _| stop_grace(core, &wanted)).await?;
+            let stopped =
+                manager.agent.runtime.stop(task, grace.ok_or_else(|| no_such(verb))?).await;
+            stopped.map_err(|error| failed(&error))?;
+        }
+        _ => return Err(no_such(verb)),
+    }
+    Ok(serde_json::json!({ "task": task.as_str() }))
+}
+
+fn stop_grace(core: &Core, task: &TaskId) -> Option<Duration> {
+    let (tender, index, ..) = naming::parse(task)?;
+    let mut all = core.allocations().values();
+    let own = all.find(|it| (it.id.epoch.tender, it.id.slot.index) == (tender, index))?;
+    let group = core.state().spec(&own.claim.generation.spec)?.group(&own.id.slot.group)?;
+    Some(Duration::from_millis(group.tasks.first()?.stop_grace_ms))
+}
+
+fn failed(error: &(dyn std::error::Error + 'static)) -> ServiceError {
+    let why = words::refusal(error);
+    let complaint = Complaint::new("task", "the operation failed on the task's node").because(why);
+    ServiceError::new(ErrorKind::Conflict, complaint)
+}
+
+fn no_such(verb: &str) -> ServiceError {
+    let complaint = Complaint::new("no_such_route", format!("unknown task operation {verb:?}"))
+        .hint("GET stats or processes; POST pause, resume, signal or terminate");
+    ServiceError::new(ErrorKind::NotFound, complaint)
+}

@@ -1,0 +1,338 @@
+//! Applies a whole job file, or reports what applying it would do.
+
+mod prerequisites;
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use gossip_core::id::JobId;
+use gossip_core::spec::JobSpec;
+use starling_api::deploy::{ApplyReport, ApplyRequest, JobReport, Step};
+use starling_api::file::build::{Job, self_contained};
+use starling_api::file::resources::Recreate;
+use starling_api::file::{self, JOBS_MAX, compose, order};
+use starling_api::frameworks::kubernetes;
+use starling_api::query::StopQuery;
+use starling_api::types::{Accepted, Change, Submission};
+use starling_core::Core;
+use starling_core::effect::Ack;
+use starling_core::view::JobState;
+
+use crate::access::Principal;
+use crate::agent::Agent;
+use crate::error::validation::{bad, check};
+use crate::error::{ErrorKind, ServiceError};
+use crate::host::launch::request::check_flags;
+use crate::images::{ImageManager, manage};
+use crate::jobs::forecast::{Reserved, predict};
+use crate::jobs::{Completion, JobManager, find, job_detail, take};
+use crate::kubernetes::Kubernetes;
+use crate::network::NetworkManager;
+use crate::objects::Objects;
+use crate::volumes::VolumeManager;
+
+/// Applies job files, Compose projects and Kubernetes manifests.
+#[derive(Clone, Debug)]
+pub(crate) struct Projects {
+    agent: Agent,
+    images: ImageManager,
+    objects: Objects,
+    volumes: VolumeManager,
+    network: NetworkManager,
+    jobs: JobManager,
+    kubernetes: Kubernetes,
+}
+
+impl Projects {
+    pub(crate) fn new(
+        agent: &Agent,
+        images: &ImageManager,
+        objects: &Objects,
+        volumes: &VolumeManager,
+        network: &NetworkManager,
+        jobs: &JobManager,
+        kubernetes: &Kubernetes,
+    ) -> Self {
+        Self {
+            agent: agent.clone(),
+            images: images.clone(),
+            objects: objects.clone(),
+            volumes: volumes.clone(),
+            network: network.clone(),
+            jobs: jobs.clone(),
+            kubernetes: kubernetes.clone(),
+        }
+    }
+}
+
+impl Projects {
+    /// Reports the changed fields and the likely placement of each job. Changes nothing.
+    pub(crate) async fn diff(
+        &self,
+        principal: &Principal,
+        request: ApplyRequest,
+    ) -> Result<ApplyReport, ServiceError> {
+        let (mut items, mut reserved) = (Vec::new(), Reserved::default());
+        if let Some(objects) = manifests(&request)? {
+            return self.kubernetes.apply_manifests(principal, objects, true).await;
+        }
+        let (request, warnings) = self.with_compose_file(principal, request)?;
+        for (mut step, _) in self.steps(principal, request, true).await? {
+            if let Some(proposal) = step.proposal() {
+                match predict(&self.jobs, proposal, &mut reserved).await {
+                    Ok(forecast) => step.report.forecast = Some(forecast),
+                    Err(error) => {
+                        step.report = JobReport::failed(step.spec.reference(), error.complaint())
+                    }
+                }
+            }
+            items.push(step.report);
+        }
+        Ok(ApplyReport { items, warnings })
+    }
+
+    /// Reports which jobs `apply` would write, so that a client can pull their images first.
+    pub(crate) async fn check_apply(
+        &self,
+        principal: &Principal,
+        request: ApplyRequest,
+    ) -> Result<ApplyReport, ServiceError> {
+        if let Some(objects) = manifests(&request)? {
+            return self.kubernetes.apply_manifests(principal, objects, true).await;
+        }
+        let (request, warnings) = self.with_compose_file(principal, request)?;
+        let steps = self.steps(principal, request, false).await?;
+        Ok(ApplyReport {
+            items: steps.into_iter().map(|(step, _)| step.report).collect(),
+            warnings,
+        })
+    }
+
+    /// Submits or updates each job, in dependency order.
+    ///
+    /// An invalid job or a missing image fails the call before anything is written. A write that
+    /// fails later is reported in its item, and only blocks the jobs that start after it.
+    pub(crate) async fn apply(
+        &self,
+        principal: &Principal,
+        ack: Ack,
+        request: ApplyRequest,
+    ) -> Result<ApplyReport, ServiceError> {
+        if let Some(objects) = manifests(&request)? {
+            return self.kubernetes.apply_manifests(principal, objects, false).await;
+        }
+        let (mut request, warnings) = self.with_compose_file(principal, request)?;
+        let project = request.profiles.as_ref().map(|needs| needs.project.clone());
+        if let Some(needs) = request.profiles.take() {
+            self.record_profiles(principal, needs).await?;
+        }
+        if !request.prerequisites.is_empty() {
+            let has_jobs =
+                !request.specs.is_empty() || !request.jobs.is_empty() || request.file.is_some();
+            if has_jobs {
+                sorted_jobs(request.clone())?
+                    .into_iter()
+                    .try_for_each(|mut job| principal.admit(&mut job.spec))?;
+            }
+            self.provide(principal, ack, std::mem::take(&mut request.prerequisites), project)
+                .await?;
+            if !has_jobs {
+                return Ok(ApplyReport::default());
+            }
+        }
+        let mut ready = Vec::new();
+        for (mut step, running) in self.steps(principal, request, false).await? {
+            if let Some(error) = step.report.error.take() {
+                return Err(ServiceError::conflict(error));
+            }
+            let mut notices = Vec::new();
+            if step.report.is_change() {
+                take(&mut step.spec, None);
+                check(&step.spec)?;
+                crate::jobs::stage::check_references(&self.jobs, &step.spec, &Default::default())
+                    .await?;
+                notices = manage::pin(&self.images, &mut step.spec).await?;
+            }
+            ready.push((step, notices, running));
+        }
+        let mut report = ApplyReport { warnings, ..ApplyReport::default() };
+        for (step, notices, running) in ready {
+            if let Some(job) = running {
+                self.jobs
+                    .stop_job(principal, StopQuery { wait: true }, job.to_string(), ack)
+                    .await?;
+            }
+            let item = match report.blocked(&step.spec) {
+                Some(blocked) => blocked,
+                None if step.report.is_change() => {
+                    self.write_step(principal, ack, step, notices).await
+                }
+                None => step.report,
+            };
+            report.items.push(item);
+        }
+        Ok(report)
+    }
+
+    #[tracing::instrument(skip_all, fields(job = tracing::field::Empty))]
+    async fn write_step(
+        &self,
+        principal: &Principal,
+        ack: Ack,
+        step: Step,
+        notices: Vec<String>,
+    ) -> JobReport {
+        let Step { spec, replaces, report } = step;
+        let written = match replaces {
+            Some((job, over)) => {
+                self.jobs.update_job(principal, job.to_string(), ack, Change { spec, over }).await
+            }
+            None => self.submit_or_continue(principal, ack, spec, report.job).await,
+        };
+        match written {
+            Ok((completion, mut accepted)) => {
+                accepted.notices.extend(notices);
+                report.written((completion == Completion::Accepted).then_some(accepted))
+            }
+            Err(error) => JobReport::failed(report.name, error.complaint()),
+        }
+    }
+
+    /// A job that replaces an ended one with anonymous volumes keeps those volumes.
+    async fn submit_or_continue(
+        &self,
+        principal: &Principal,
+        ack: Ack,
+        spec: JobSpec,
+        ended: Option<JobId>,
+    ) -> Result<(Completion, Accepted), ServiceError> {
+        let with_data = move |core: &Core, _| {
+            let job = core.state().lineage(&ended?).pop().filter(|last| Some(*last) == ended)?;
+            let (_, old) = core.state().spec_of(&job)?;
+            old.has_anonymous_volumes().then(|| (job, old.owner.clone()))
+        };
+        match self.agent.store.look(with_data).await? {
+            Some((job, owner)) => {
+                self.jobs.continue_job(principal, job, JobSpec { owner, ..spec }, ack).await
+            }
+            None => self.jobs.submit_spec(principal, ack, Submission::new(spec, None)).await,
+        }
+    }
+
+    /// Replaces a Compose file in the request by what it stands for, and returns its warnings.
+    fn with_compose_file(
+        &self,
+        principal: &Principal,
+        mut request: ApplyRequest,
+    ) -> Result<(ApplyRequest, Vec<String>), ServiceError> {
+        let Some(text) = request.file.take_if(|it| compose::is_compose(it)) else {
+            return Ok((request, Vec::new()));
+        };
+        let stack = compose::Project::of_text(
+            &text,
+            principal.default_namespace(),
+            &self.agent.facts.node.to_string(),
+            check_flags,
+        );
+        let mut stack = stack.map_err(ServiceError::invalid)?;
+        let unreadable =
+            |_: &_| Err(std::io::Error::other("the agent cannot read the caller's files"));
+        request.prerequisites = stack.prerequisites(&unreadable).map_err(ServiceError::invalid)?;
+        request.profiles = Some(stack.profiles.clone());
+        request.recreate.get_or_insert(Recreate::AsNeeded);
+        let warnings = std::mem::take(&mut stack.warnings);
+        request.specs.extend(stack.into_specs());
+        Ok((request, warnings))
+    }
+
+    /// Each step comes with the job that must be stopped before it is written.
+    #[tracing::instrument(skip_all)]
+    async fn steps(
+        &self,
+        principal: &Principal,
+        request: ApplyRequest,
+        dry_run: bool,
+    ) -> Result<Vec<(Step, Option<JobId>)>, ServiceError> {
+        let (decide, recreate) =
+            (if dry_run { Step::for_diff } else { Step::for_apply }, request.recreate);
+        // A job that another node just accepted may be on its way. All lookups share one wait.
+        // Compose clients have listed the project's jobs just before, and apply in several rounds.
+        let deadline = tokio::time::Instant::now()
+            + if recreate.is_some() { Duration::ZERO } else { find::UNHEARD_FOR };
+        let mut steps = Vec::new();
+        for Job { mut spec, .. } in sorted_jobs(request)? {
+            principal.admit(&mut spec)?;
+            let reference = format!("{}/{}", spec.namespace, spec.name);
+            let mut known = match find::job_until(&self.jobs, &reference, deadline).await {
+                Ok(job) => self.agent.store.look(move |core, _| job_detail(core, job)).await?,
+                Err(error) if error.kind() == ErrorKind::NotFound => None,
+                Err(error) => {
+                    let report = JobReport::failed(spec.reference(), error.complaint());
+                    steps.push((Step { spec, replaces: None, report }, None));
+                    continue;
+                }
+            };
+            let mut running = None;
+            if let Some((recreate, known)) = recreate.zip(known.as_mut()) {
+                let (objects, since): (Vec<_>, _) =
+                    (spec.objects().collect(), known.view.submitted);
+                let is_stale = move |core: &Core, _| {
+                    objects
+                        .iter()
+                        .filter_map(|it| core.state().object(&it.id())?.current())
+                        .any(|(_, it)| it.at > since)
+                };
+                if recreate.replaces(&spec, known, self.agent.store.look(is_stale).await?, dry_run)
+                {
+                    running = known.view.state.is_live().then_some(known.view.id);
+                    known.view.state = JobState::Stopped;
+                }
+            }
+            steps.push((decide(spec, known.as_ref()), running));
+        }
+        Ok(steps)
+    }
+}
+
+/// The objects of the request's file, if that is a Kubernetes manifest.
+fn manifests(request: &ApplyRequest) -> Result<Option<Vec<serde_json::Value>>, ServiceError> {
+    let Some(text) = request.file.as_deref().filter(|it| kubernetes::is_manifest(it)) else {
+        return Ok(None);
+    };
+    if !request.jobs.is_empty() || !request.specs.is_empty() || !request.prerequisites.is_empty() {
+        return Err(bad("send a Kubernetes manifest in a request of its own".to_owned()));
+    }
+    kubernetes::manifests(text).map(Some).map_err(bad)
+}
+
+fn sorted_jobs(
+    ApplyRequest { jobs, mut specs, mut file, .. }: ApplyRequest,
+) -> Result<Vec<Job>, ServiceError> {
+    if let Some(app) = file.as_deref().and_then(file::marathon_app) {
+        specs.push(app.map_err(ServiceError::invalid)?.spec);
+        file = None;
+    }
+    let tables =
+        file.map_or(Ok(Vec::new()), |text| file::jobs(&text)).map_err(ServiceError::invalid)?;
+    let count = jobs.len() + specs.len() + tables.len();
+    if !(1..=JOBS_MAX).contains(&count) {
+        return Err(bad(format!("the request has {count} jobs; send 1 to {JOBS_MAX}")));
+    }
+    if let Some(unknown) = specs.iter().flat_map(starling_api::decode::unknown_in_spec).next() {
+        return Err(bad(unknown));
+    }
+    let mut all: Vec<_> = specs.into_iter().map(|spec| Job { spec, shipment: None }).collect();
+    let named = jobs
+        .into_iter()
+        .map(|(name, value)| file::table(&format!("jobs.{name}"), Some(&name), value));
+    for table in named.chain(tables.into_iter().map(Ok)) {
+        all.push(
+            table.and_then(|it| self_contained(it, check_flags)).map_err(ServiceError::invalid)?,
+        );
+    }
+    let mut names = BTreeSet::new();
+    if let Some(twice) = all.iter().find(|job| !names.insert(job.spec.reference())) {
+        return Err(bad(format!("{} is in the request twice", twice.spec.reference())));
+    }
+    order::sorted(all).map_err(ServiceError::invalid)
+}

@@ -1,0 +1,114 @@
+//! Creates the networks, volumes, secrets and configs that the jobs of a file need.
+
+use gossip_core::object::Kind;
+use gossip_core::spec::{JobSpec, PROJECT_LABEL};
+use starling_api::file::resources::{NeededVolume, Prerequisites, ProfileNeeds};
+use starling_api::frameworks::document::{Collection, Name};
+
+use starling_api::types::Complaint;
+use starling_api::volumes::{CreateVolume, VolumesQuery};
+use starling_core::effect::Ack;
+use starling_core::view::volume_views::VolumeView;
+
+use super::Projects;
+use crate::access::Principal;
+use crate::error::{ErrorKind, ServiceError};
+
+impl Projects {
+    pub(super) async fn provide(
+        &self,
+        principal: &Principal,
+        ack: Ack,
+        all: Prerequisites,
+        project: Option<String>,
+    ) -> Result<(), ServiceError> {
+        for volume in all.volumes.iter().filter(|it| it.external || it.beside.is_some()) {
+            self.provide_volume(principal, volume).await?;
+        }
+        for network in all.networks {
+            match self.network.inspect_network(principal, &network.name).await {
+                Err(error) if error.kind() == ErrorKind::NotFound => {
+                    _ = self.network.create_network(principal, ack, network).await?
+                }
+                Ok(found) if found.internal != network.internal => {
+                    let complaint = Complaint::new(
+                        "network_differs",
+                        format!(
+                            "the network {} exists with another `internal` setting",
+                            network.name
+                        ),
+                    );
+                    return Err(ServiceError::conflict(
+                        complaint.hint("stop its jobs and remove it first"),
+                    ));
+                }
+                found => _ = found?,
+            }
+        }
+        for (kind, objects) in [(Kind::Secret, all.secrets), (Kind::Config, all.configs)] {
+            for object in objects {
+                let project = project.clone();
+                let is_own = move |spec: &JobSpec| {
+                    project.is_some() && spec.labels.get(PROJECT_LABEL) == project.as_ref()
+                };
+                self.objects.put_object(principal, kind, ack, &object, is_own).await?;
+            }
+        }
+        Ok(())
+    }
+
+    pub(super) async fn record_profiles(
+        &self,
+        principal: &Principal,
+        needs: ProfileNeeds,
+    ) -> Result<(), ServiceError> {
+        let value = (!needs.is_empty()).then(|| serde_json::json!(needs));
+        let ProfileNeeds { namespace, project, .. } = &needs;
+        if value.is_some() {
+            starling_api::job::namespace(namespace)
+                .map_err(|why| crate::error::validation::bad(why.to_string()))?;
+            gossip_core::object_ref::check_object_name(project)
+                .map_err(crate::error::validation::bad)?;
+            principal.check_namespace(namespace)?;
+        } else if !principal.sees(namespace) {
+            return Ok(());
+        }
+        self.agent
+            .store
+            .set(Name::new(Collection::Projects, namespace, project), value, Ack::Local)
+            .await
+    }
+
+    async fn provide_volume(
+        &self,
+        principal: &Principal,
+        wanted: &NeededVolume,
+    ) -> Result<(), ServiceError> {
+        let (namespace, name) = starling_api::volumes::parse_name(&principal.qualify(&wanted.name))
+            .map_err(ServiceError::invalid)?;
+        let mut all = self.volumes.list_volumes(principal, VolumesQuery::default()).await?.items;
+        all.retain(|it| it.namespace == namespace);
+        if all.iter().any(|it| it.name == name) {
+            return Ok(());
+        }
+        let Some(beside) = wanted.beside.as_ref().filter(|_| !wanted.external) else {
+            let complaint = Complaint::new(
+                "no_such_volume",
+                format!("the external volume {} does not exist", wanted.name),
+            );
+            return Err(ServiceError::invalid(
+                complaint.hint("create it with `starling volume create`"),
+            ));
+        };
+        let home =
+            |it: &VolumeView| it.copies.iter().find(|it| it.is_needed()).map(|it| it.node_id);
+        let node = all
+            .iter()
+            .filter(|it| beside.contains(&it.name))
+            .find_map(home)
+            .unwrap_or(self.agent.facts.node);
+        let request =
+            CreateVolume { name: wanted.name.clone(), node: Some(node.to_string()), cache: false };
+        self.volumes.create_volume(principal, request).await.map(drop)
+    }
+}

@@ -1,0 +1,260 @@
+//! The roles that operations on jobs and tasks need.
+
+use gossip_core::spec::JobSpec;
+use serde_json::Value;
+use starling_api::access::Role;
+use starling_api::actions::DispatchRequest;
+use starling_api::actions::ScaleRequest;
+use starling_api::forecast::Forecast;
+use starling_api::forecast::Proposal;
+use starling_api::frameworks::inventory::Workload;
+use starling_api::query::ListQuery;
+use starling_api::query::RemoveQuery;
+use starling_api::query::SignalQuery;
+use starling_api::query::StopQuery;
+use starling_api::query::WaitQuery;
+use starling_api::submit::SubmitRequest;
+use starling_api::types::Accepted;
+use starling_api::types::Change;
+use starling_api::types::JobDetail;
+use starling_api::types::Launched;
+use starling_api::types::Side;
+use starling_api::types::Submission;
+use starling_api::types::Why;
+use starling_core::effect::Ack;
+use starling_core::view::JobView;
+use starling_core::view::Listing;
+use starling_core::view::TaskView;
+
+use crate::access::Principal;
+use crate::error::ServiceError;
+use crate::jobs::Completion;
+use crate::service::Service;
+
+impl Service {
+    pub async fn submit_spec(
+        &self,
+        principal: &Principal,
+        ack: Ack,
+        submission: Submission,
+    ) -> Result<(Completion, Accepted), ServiceError> {
+        principal.authorize(Role::Deployer, "submit_spec")?;
+        self.parts.jobs.submit_spec(principal, ack, submission).await
+    }
+
+    pub async fn update_job(
+        &self,
+        principal: &Principal,
+        text: String,
+        ack: Ack,
+        change: Change,
+    ) -> Result<(Completion, Accepted), ServiceError> {
+        principal.authorize(Role::Deployer, "update_job")?;
+        self.parts.jobs.update_job(principal, text, ack, change).await
+    }
+
+    pub async fn list_jobs(
+        &self,
+        principal: &Principal,
+        query: ListQuery,
+    ) -> Result<Listing<JobView>, ServiceError> {
+        principal.authorize(Role::Viewer, "list_jobs")?;
+        self.parts.jobs.list_jobs(principal, query).await
+    }
+
+    pub async fn list_workloads(
+        &self,
+        principal: &Principal,
+        is_wanted: impl Fn(&JobSpec) -> bool + Send + 'static,
+    ) -> Result<Vec<Workload>, ServiceError> {
+        principal.authorize(Role::Viewer, "list_workloads")?;
+        self.parts.jobs.list_workloads(principal, is_wanted).await
+    }
+
+    pub async fn inspect_job(
+        &self,
+        principal: &Principal,
+        text: String,
+    ) -> Result<JobDetail, ServiceError> {
+        principal.authorize(Role::Viewer, "inspect_job")?;
+        self.parts.jobs.inspect_job(principal, text).await
+    }
+
+    pub async fn wait_for_job(
+        &self,
+        principal: &Principal,
+        text: String,
+        query: WaitQuery,
+    ) -> Result<JobView, ServiceError> {
+        principal.authorize(Role::Viewer, "wait_for_job")?;
+        self.parts.jobs.wait_for_job(principal, text, query).await
+    }
+
+    pub async fn list_tasks(
+        &self,
+        principal: &Principal,
+        query: ListQuery,
+        most: usize,
+    ) -> Result<Listing<TaskView>, ServiceError> {
+        principal.authorize(Role::Viewer, "list_tasks")?;
+        self.parts.jobs.list_tasks(principal, query, most).await
+    }
+
+    pub async fn submit(
+        &self,
+        principal: &Principal,
+        ack: Ack,
+        request: SubmitRequest,
+    ) -> Result<(Completion, Accepted), ServiceError> {
+        principal.authorize(Role::Deployer, "submit")?;
+        self.parts.jobs.submit(principal, ack, request).await
+    }
+
+    pub async fn scale(
+        &self,
+        principal: &Principal,
+        job: String,
+        ack: Ack,
+        request: ScaleRequest,
+    ) -> Result<(Completion, Accepted), ServiceError> {
+        principal.authorize(Role::Deployer, "update_job")?;
+        self.parts.jobs.scale(principal, job, ack, request).await
+    }
+
+    pub async fn restart(
+        &self,
+        principal: &Principal,
+        job: String,
+        ack: Ack,
+    ) -> Result<(Completion, Accepted), ServiceError> {
+        principal.authorize(Role::Deployer, "update_job")?;
+        self.parts.jobs.restart(principal, job, ack).await
+    }
+
+    pub async fn pause_rollout(
+        &self,
+        principal: &Principal,
+        job: String,
+        ack: Ack,
+    ) -> Result<(Completion, Accepted), ServiceError> {
+        principal.authorize(Role::Deployer, "update_job")?;
+        self.parts.jobs.pause_rollout(principal, job, ack).await
+    }
+
+    pub async fn resume_rollout(
+        &self,
+        principal: &Principal,
+        job: String,
+        ack: Ack,
+    ) -> Result<(Completion, Accepted), ServiceError> {
+        principal.authorize(Role::Deployer, "update_job")?;
+        self.parts.jobs.resume_rollout(principal, job, ack).await
+    }
+
+    pub async fn rollback(
+        &self,
+        principal: &Principal,
+        job: String,
+        ack: Ack,
+    ) -> Result<(Completion, Accepted), ServiceError> {
+        principal.authorize(Role::Deployer, "update_job")?;
+        self.parts.jobs.rollback(principal, job, ack).await
+    }
+
+    pub async fn dispatch(
+        &self,
+        principal: &Principal,
+        job: String,
+        ack: Ack,
+        request: DispatchRequest,
+    ) -> Result<(Completion, Accepted), ServiceError> {
+        principal.authorize(Role::Deployer, "dispatch")?;
+        self.parts.jobs.dispatch(principal, job, ack, request).await
+    }
+
+    pub async fn list_conflicts(
+        &self,
+        principal: &Principal,
+    ) -> Result<Listing<Side>, ServiceError> {
+        principal.authorize_cluster(Role::Viewer, "list_conflicts")?;
+        self.parts.jobs.list_conflicts().await
+    }
+
+    pub async fn plan_job(
+        &self,
+        principal: &Principal,
+        proposal: Proposal,
+    ) -> Result<Forecast, ServiceError> {
+        principal.authorize(Role::Viewer, "plan_job")?;
+        self.parts.jobs.plan_job(principal, proposal).await
+    }
+
+    pub async fn stop_job(
+        &self,
+        principal: &Principal,
+        request: StopQuery,
+        text: String,
+        ack: Ack,
+    ) -> Result<(Completion, Accepted), ServiceError> {
+        principal.authorize(Role::Deployer, "stop_job")?;
+        self.parts.jobs.stop_job(principal, request, text, ack).await
+    }
+
+    pub async fn start_job(
+        &self,
+        principal: &Principal,
+        text: String,
+        ack: Ack,
+    ) -> Result<(Completion, Accepted), ServiceError> {
+        principal.authorize(Role::Deployer, "start_job")?;
+        self.parts.jobs.start_job(principal, text, ack).await
+    }
+
+    pub async fn wait_for_launch(
+        &self,
+        principal: &Principal,
+        text: String,
+    ) -> Result<Launched, ServiceError> {
+        principal.authorize(Role::Viewer, "wait_for_launch")?;
+        self.parts.jobs.wait_for_launch(principal, text).await
+    }
+
+    pub async fn remove_job(
+        &self,
+        principal: &Principal,
+        text: String,
+        request: RemoveQuery,
+        ack: Ack,
+    ) -> Result<(Completion, Accepted), ServiceError> {
+        principal.authorize(Role::Deployer, "remove_job")?;
+        self.parts.jobs.remove_job(principal, text, request, ack).await
+    }
+
+    pub async fn inspect_task(
+        &self,
+        principal: &Principal,
+        target: (String, String),
+    ) -> Result<Value, ServiceError> {
+        principal.authorize(Role::Viewer, "inspect_task")?;
+        self.parts.jobs.inspect_task(principal, target).await
+    }
+
+    pub async fn control_task(
+        &self,
+        principal: &Principal,
+        target: (String, String),
+        wish: SignalQuery,
+    ) -> Result<Value, ServiceError> {
+        principal.authorize(Role::Deployer, "control_task")?;
+        self.parts.jobs.control_task(principal, target, wish).await
+    }
+
+    pub async fn explain_job(
+        &self,
+        principal: &Principal,
+        text: String,
+    ) -> Result<Why, ServiceError> {
+        principal.authorize(Role::Viewer, "explain_job")?;
+        self.parts.jobs.explain_job(principal, text).await
+    }
+}

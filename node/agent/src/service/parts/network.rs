@@ -1,0 +1,80 @@
+//! The roles that operations on networks need.
+
+use starling_api::access::Role;
+use starling_api::network::ConfigureOverlay;
+use starling_api::network::CreateNetwork;
+use starling_api::network::NetworkView;
+use starling_api::network::OverlayView;
+use starling_api::network::ServiceView;
+use starling_api::types::Accepted;
+use starling_core::effect::Ack;
+use starling_core::view::Listing;
+
+use crate::access::Principal;
+use crate::error::ServiceError;
+use crate::service::Service;
+
+impl Service {
+    pub async fn list_networks(
+        &self,
+        principal: &Principal,
+    ) -> Result<Listing<NetworkView>, ServiceError> {
+        principal.authorize(Role::Viewer, "list_networks")?;
+        self.parts.network.list_networks(principal).await
+    }
+
+    pub async fn inspect_network(
+        &self,
+        principal: &Principal,
+        name: &str,
+    ) -> Result<NetworkView, ServiceError> {
+        principal.authorize(Role::Viewer, "inspect_network")?;
+        self.parts.network.inspect_network(principal, name).await
+    }
+
+    pub async fn create_network(
+        &self,
+        principal: &Principal,
+        ack: Ack,
+        request: CreateNetwork,
+    ) -> Result<Accepted, ServiceError> {
+        principal.authorize(Role::Deployer, "create_network")?;
+        self.parts.network.create_network(principal, ack, request).await
+    }
+
+    pub async fn remove_network(
+        &self,
+        principal: &Principal,
+        name: &str,
+        ack: Ack,
+    ) -> Result<Accepted, ServiceError> {
+        principal.authorize(Role::Deployer, "remove_network")?;
+        self.parts.network.remove_network(principal, name, ack).await
+    }
+
+    pub async fn list_services(
+        &self,
+        principal: &Principal,
+    ) -> Result<Listing<ServiceView>, ServiceError> {
+        principal.authorize(Role::Viewer, "list_services")?;
+        self.parts.network.list_services(principal).await
+    }
+
+    pub async fn inspect_overlay(
+        &self,
+        principal: &Principal,
+    ) -> Result<OverlayView, ServiceError> {
+        principal.authorize(Role::Viewer, "inspect_overlay")?;
+        self.parts.network.inspect_overlay().await
+    }
+
+    pub async fn configure_overlay(
+        &self,
+        principal: &Principal,
+        ack: Ack,
+        request: ConfigureOverlay,
+    ) -> Result<Accepted, ServiceError> {
+        principal.authorize_cluster(Role::Admin, "configure_overlay")?;
+        self.parts.network.configure_overlay(principal, ack, request).await
+    }
+}

@@ -1,0 +1,106 @@
+//! The roles that operations on volumes need.
+
+use starling_api::access::Role;
+use starling_api::volumes::CopyQuery;
+use starling_api::volumes::CreateVolume;
+use starling_api::volumes::ExportVolumeQuery;
+use starling_api::volumes::ImportVolumeQuery;
+use starling_api::volumes::MoveVolume;
+use starling_api::volumes::RemoveVolumeQuery;
+use starling_api::volumes::VolumeReport;
+use starling_api::volumes::VolumeView;
+use starling_api::volumes::VolumesQuery;
+use starling_core::view::Listing;
+
+use crate::access::Principal;
+use crate::agent::stream::ByteStream;
+use crate::error::ServiceError;
+use crate::service::Service;
+
+impl Service {
+    pub async fn list_volumes(
+        &self,
+        principal: &Principal,
+        query: VolumesQuery,
+    ) -> Result<Listing<VolumeView>, ServiceError> {
+        principal.authorize(Role::Viewer, "list_volumes")?;
+        self.parts.volumes.list_volumes(principal, query).await
+    }
+
+    pub async fn inspect_volume(
+        &self,
+        principal: &Principal,
+        name: &str,
+    ) -> Result<VolumeView, ServiceError> {
+        principal.authorize(Role::Viewer, "inspect_volume")?;
+        self.parts.volumes.inspect_volume(principal, name).await
+    }
+
+    pub async fn create_volume(
+        &self,
+        principal: &Principal,
+        request: CreateVolume,
+    ) -> Result<VolumeReport, ServiceError> {
+        principal.authorize(Role::Deployer, "create_volume")?;
+        self.parts.volumes.create_volume(principal, request).await
+    }
+
+    pub async fn remove_volume(
+        &self,
+        principal: &Principal,
+        name: &str,
+        query: RemoveVolumeQuery,
+    ) -> Result<VolumeReport, ServiceError> {
+        principal.authorize(Role::Deployer, "remove_volume")?;
+        self.parts.volumes.remove_volume(principal, name, query).await
+    }
+
+    pub async fn prune_volumes(
+        &self,
+        principal: &Principal,
+        force: bool,
+    ) -> Result<VolumeReport, ServiceError> {
+        principal.authorize(Role::Deployer, "prune_volumes")?;
+        self.parts.volumes.prune_volumes(principal, force).await
+    }
+
+    pub async fn move_volume(
+        &self,
+        principal: &Principal,
+        name: &str,
+        request: MoveVolume,
+    ) -> Result<VolumeView, ServiceError> {
+        principal.authorize(Role::Deployer, "move_volume")?;
+        self.parts.volumes.move_volume(principal, name, request).await
+    }
+
+    pub async fn abandon_volume(
+        &self,
+        principal: &Principal,
+        name: &str,
+        query: CopyQuery,
+    ) -> Result<VolumeReport, ServiceError> {
+        principal.authorize(Role::Deployer, "abandon_volume")?;
+        self.parts.volumes.abandon_volume(principal, name, query).await
+    }
+
+    pub async fn export_volume(
+        &self,
+        principal: &Principal,
+        name: &str,
+        query: ExportVolumeQuery,
+    ) -> Result<ByteStream, ServiceError> {
+        principal.authorize(Role::Deployer, "export_volume")?;
+        self.parts.volumes.export_volume(principal, name, query).await
+    }
+
+    pub async fn import_volume(
+        &self,
+        principal: &Principal,
+        name: &str,
+        query: ImportVolumeQuery,
+        archive: ByteStream,
+    ) -> Result<VolumeReport, ServiceError> {
+        self.parts.volumes.import_volume(principal, name, query, archive).await
+    }
+}

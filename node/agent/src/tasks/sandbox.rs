@@ -1,0 +1,112 @@
+//! Gives the task of a framework its sandbox, its variables and the executors' endpoint.
+
+use std::fs;
+use std::io;
+use std::net::{Ipv4Addr, SocketAddr};
+
+use gossip_core::id::JobId;
+use gossip_core::spec::FrameworkTaskKind;
+use runtime::{Access, Mount, Place};
+use rustix::fs::Mode;
+use starling_api::frameworks::{CONTAINER_SANDBOX, marathon};
+use starling_core::effect::Launch;
+use starling_core::worker::frameworks::SHUTDOWN_GRACE;
+use tokio::net::TcpListener;
+
+use super::{Launcher, Listener};
+use crate::store::node_ip;
+
+/// Running executors reconnect to the same port after the agent restarts.
+const PORT_FILE: &str = "executor-port";
+
+/// The runtime takes a volume with this form of name for the job's own, and removes it with the job.
+pub(crate) fn volume(job: &JobId, index: u32) -> String {
+    format!("{job}-{index:032x}")
+}
+
+/// Gives a task of a framework or of a Marathon app its sandbox and Mesos's variables.
+pub(crate) async fn provide(
+    launcher: &Launcher,
+    launch: &Launch,
+    request: &mut runtime::Launch,
+) -> io::Result<()> {
+    let (task, id) = (&launch.task, &launch.id);
+    if task.framework.is_none() && task.marathon.is_none() {
+        return Ok(());
+    }
+    let sandbox = match &mut request.place {
+        Place::Container(container) => {
+            let (name, store) =
+                (volume(&id.slot.job, id.slot.index), launcher.agent.runtime.volume_store());
+            let own = name.clone();
+            crate::volumes::directories::create_unlisted(&launcher.volumes, name.clone()).await?;
+            // The image's user is not known here.
+            let share = move || {
+                io::Result::Ok(rustix::fs::fchmod(store.open(&own)?, Mode::from_raw_mode(0o1777))?)
+            };
+            tokio::task::spawn_blocking(share).await??;
+            container.mounts.push(Mount::Volume {
+                name,
+                target: CONTAINER_SANDBOX.into(),
+                access: Access::Write,
+            });
+            CONTAINER_SANDBOX.to_owned()
+        }
+        _ => request
+            .id
+            .scratch(&std::fs::canonicalize(&launcher.agent.facts.data)?.join("run"))
+            .display()
+            .to_string(),
+    };
+    let mut env = vec![("MESOS_SANDBOX", sandbox.clone())];
+    if let Some(app) = task.env.get("MARATHON_APP_ID").filter(|_| task.marathon.is_some()) {
+        let ip =
+            launcher.agent.store.look(|core, _| core.state().node(&core.me()).map(node_ip)).await;
+        env.extend(ip.ok().flatten().map(|ip| ("HOST", ip.to_string())));
+        env.push((
+            "MESOS_TASK_ID",
+            marathon::task_id(app, id.epoch.tender, id.slot.index, launch.restarts),
+        ));
+    }
+    if let Some(it) = &task.framework {
+        env.extend([
+            ("MESOS_FRAMEWORK_ID", it.framework.clone()),
+            ("MESOS_EXECUTOR_ID", it.executor.clone()),
+        ]);
+        env.extend([
+            ("MESOS_DIRECTORY", sandbox),
+            ("MESOS_SLAVE_ID", launcher.agent.facts.node.to_string()),
+        ]);
+        if it.kind == FrameworkTaskKind::Executor {
+            let endpoint = endpoint(launcher).await?;
+            env.extend([
+                ("MESOS_AGENT_ENDPOINT", endpoint.to_string()),
+                ("MESOS_SLAVE_PID", format!("slave(1)@{endpoint}")),
+                (
+                    "MESOS_EXECUTOR_SHUTDOWN_GRACE_PERIOD",
+                    format!("{}secs", SHUTDOWN_GRACE.as_secs()),
+                ),
+            ]);
+        }
+    }
+    for (name, value) in env.into_iter().filter(|it| !task.env.contains_key(it.0)) {
+        request.env.insert(name.to_owned(), value);
+    }
+    Ok(())
+}
+
+pub(crate) async fn endpoint(launcher: &Launcher) -> io::Result<SocketAddr> {
+    let open = || async {
+        let file = launcher.agent.facts.data.join(PORT_FILE);
+        let before = fs::read_to_string(&file).ok().and_then(|it| it.parse().ok()).unwrap_or(0);
+        let listener = match TcpListener::bind((Ipv4Addr::LOCALHOST, before)).await {
+            Ok(listener) => listener,
+            Err(_taken) => TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).await?,
+        };
+        let address = listener.local_addr()?;
+        fs::write(file, address.port().to_string())?;
+        launcher.serve(Listener::Executors(listener));
+        Ok(address)
+    };
+    launcher.executors.get_or_try_init(open).await.copied()
+}
