@@ -7,6 +7,7 @@
 mod acme;
 mod attachments;
 mod blocked;
+mod cache;
 mod commands;
 mod directory;
 mod launch;
@@ -31,14 +32,15 @@ use tokio::time::Instant;
 
 pub(crate) use self::commands::{check_conflicts, check_entrances};
 
+use self::cache::Cache;
 use self::directory::Directory;
 pub(crate) use self::launch::provide;
 pub(crate) use self::plan::host;
 pub(crate) use self::withdrawal::{Leaving, withdraw};
 use crate::agent::Agent;
 use crate::error::Gone;
-use crate::store::Interest;
 use crate::store::pulse::{LOOK_EVERY, Pace};
+use crate::store::{Interest, Reader};
 
 /// The tunnel's UDP port is the member port plus this.
 const PORT_OFFSET: u16 = 2;
@@ -85,6 +87,8 @@ struct Updater {
     /// The number of the last update that finished.
     finished: u64,
     is_active: bool,
+    /// `None` before the first update, and after one that was cancelled.
+    cache: Option<Cache>,
     certificates: plan::Certificates,
     blocked: blocked::Blocked,
 }
@@ -210,13 +214,19 @@ async fn update(manager: &NetworkManager) -> Result<(), Gone> {
         return Ok(());
     }
     let number = hub.begun.fetch_add(1, Ordering::SeqCst) + 1;
-    let directory = manager.agent.store.read(Directory::of).await?;
+    let (cache, store) = (updater.cache.take(), manager.agent.store.clone());
+    let refresh = move |reader: Reader<'_>| match cache {
+        Some(cache) => cache.refreshed(reader),
+        None => Cache::new(reader, store.watch(Interest::Everything)),
+    };
+    let cache = manager.agent.store.read(refresh).await?;
+    let directory = &cache.directory;
     let has_services = !directory.services.is_empty();
     updater.is_active |= has_services && hub.obstacle.is_none();
     let (status, name_server) = match &hub.obstacle {
         Some(why) => (directory.has_replicas().then(|| Err(why.clone())), None),
         None if !updater.is_active => (None, None),
-        None => match apply(manager, &directory, &mut updater).await {
+        None => match apply(manager, directory, &mut updater).await {
             Ok((status, name_server)) => (Some(Ok(status)), name_server),
             Err(why) => (Some(Err(why)), None),
         },
@@ -233,7 +243,7 @@ async fn update(manager: &NetworkManager) -> Result<(), Gone> {
         (seen.status, seen.name_server, seen.has_services) = (status, name_server, has_services);
     }
     hub.warnings().iter().filter(|it| !before.contains(it)).for_each(|it| tracing::warn!("{it}"));
-    updater.finished = number;
+    (updater.finished, updater.cache) = (number, Some(cache));
     Ok(())
 }
 

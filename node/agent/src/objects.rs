@@ -93,8 +93,11 @@ pub(crate) fn parse_credential(value: &[u8]) -> Option<Credential> {
 /// The credentials that `registry login` stored, by host.
 pub(crate) async fn registry_credentials(agent: &Agent) -> BTreeMap<String, Credential> {
     let look = |core: &Core, _| {
-        let all = core.state().objects().filter_map(|object| StoredValue::of(core, object));
-        all.filter(|it| it.body.object.kind == Kind::Registry.as_str()).collect::<Vec<_>>()
+        let all = core
+            .state()
+            .objects_of(Kind::Registry)
+            .filter_map(|object| StoredValue::of(core, object));
+        all.collect::<Vec<_>>()
     };
     let mut credentials = BTreeMap::new();
     for stored in agent.store.look(look).await.unwrap_or_default() {

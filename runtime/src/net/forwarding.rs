@@ -86,6 +86,15 @@ impl Guard {
         self.0.iter().try_for_each(|family| install(&mut wire, *family, &links))
     }
 
+    /// Whether the guard has the rules that depend on no interface.
+    pub(super) fn is_installed(&self) -> Result<bool, WireError> {
+        let mut wire = Wire::open(NETLINK_NETFILTER)?;
+        self.0.iter().try_fold(true, |all, family| {
+            let present = nft::comments(&mut wire, GUARD_TABLE, *family)?;
+            Ok(all && rules(&[]).iter().all(|(comment, _)| present.contains(comment)))
+        })
+    }
+
     /// Disables forwarding and removes the guard. Both stay if another agent or engine has an
     /// interface, since its containers depend on forwarding.
     pub(super) fn release(&self) -> Result<(), BridgeError> {

@@ -48,8 +48,9 @@ pub(super) fn find(state: &State, id: &str) -> Option<Record> {
 }
 
 pub(super) fn all(state: &State) -> Vec<(String, Record)> {
-    let names = state.objects().filter_map(|it| Some(&it.heads().next()?.1.object));
-    let names = names.filter(|it| it.kind == Kind::Framework.as_str());
+    let names =
+        state.objects_of(Kind::Framework).filter_map(|it| Some(&it.heads().next()?.1.object));
+
     names.filter_map(|it| Some((it.name.clone(), find(state, &it.name)?))).collect()
 }
 

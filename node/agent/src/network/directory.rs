@@ -5,11 +5,13 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, Ipv4Addr};
+use std::sync::{Arc, OnceLock};
 
 use gossip_core::container::{ContainerSpec, IngressPort, Networking, Route, Tls};
 use gossip_core::fact::{Claim, ClaimState};
 use gossip_core::health::HealthState;
 use gossip_core::id::{JobId, NodeId};
+use gossip_core::moment::WallTime;
 use gossip_core::object::{Kind, ObjectName};
 use gossip_core::overlay::{BLOCK_PREFIX, OverlaySettings};
 use gossip_core::spec::{JobSpec, reference};
@@ -52,6 +54,10 @@ pub(super) struct Member {
 /// The active jobs of one name.
 #[derive(Debug)]
 pub(super) struct Entry {
+    /// Its jobs, oldest first. A Kubernetes Service has none.
+    pub(super) jobs: Vec<(WallTime, JobId)>,
+    /// Its part of the plan, once that was made.
+    pub(super) planned: OnceLock<Arc<runtime::net::overlay::Service>>,
     pub(super) namespace: String,
     pub(super) name: String,
     pub(super) address: Ipv4Addr,
@@ -161,8 +167,9 @@ pub(super) fn stored(core: &Core, name: &ObjectName) -> Option<StoredValue> {
     StoredValue::of(core, core.state().object(&name.id())?)
 }
 
-fn replicas(
+pub(super) fn replicas(
     core: &Core,
+    is_wanted: impl Fn(&JobId) -> bool,
     settings: &OverlaySettings,
     blocks: &BTreeMap<NodeId, u32>,
     attachments: &Attachments,
@@ -195,7 +202,9 @@ fn replicas(
                 resolvers: container.names.servers.iter().filter(is_remote).copied().collect(),
             })
         };
-        if let Some(replica) = claim.address.and_then(|_| replica()) {
+        if let Some(replica) =
+            claim.address.filter(|_| is_wanted(&claim.slot.job)).and_then(|_| replica())
+        {
             all.entry(claim.slot.job).or_default().push(replica);
         }
     }
@@ -209,14 +218,15 @@ fn services(
     attachments: &Attachments,
 ) -> Vec<Entry> {
     let core = reader.core;
-    let (state, mut replicas) = (core.state(), replicas(core, settings, blocks, attachments));
+    let (state, mut replicas) =
+        (core.state(), replicas(core, |_| true, settings, blocks, attachments));
     let jobs = state.services().filter(|(_, spec)| container(spec).is_some()).map(|(job, _)| *job);
     let jobs: BTreeSet<_> = jobs
         .chain(replicas.keys().copied())
         .filter_map(|job| Some((state.job(&job)?.submitted, job)))
         .collect();
     let (mut all, mut places, mut taken) = (Vec::<Entry>::new(), BTreeMap::new(), Taken::default());
-    for (_, job) in jobs {
+    for (submitted, job) in jobs {
         let Some((_, spec)) = state.spec_of(&job) else { continue };
         let name = reference(&spec.namespace, &spec.name);
         if !places.contains_key(&name) {
@@ -228,13 +238,13 @@ fn services(
             all.push(Entry::new(&spec.namespace, &spec.name, address));
         }
         let entry = &mut all[places[&name]];
-        entry.replicas.extend(replicas.remove(&job).into_iter().flatten());
+        entry.add_job(
+            (submitted, job),
+            spec,
+            replicas.remove(&job).unwrap_or_default(),
+            attachments,
+        );
         let Some(container) = container(spec) else { continue };
-        if let Some(attached) = attachments.apply(&job, &container.networking) {
-            entry.networks.extend(networks(attached, &spec.namespace));
-            entry.aliases.extend(attached.aliases.iter().cloned());
-        }
-        entry.ports.extend(container.ports.iter().map(|it| (it.container, it.udp)));
         // A job that is stopping gives up its ports and routes at once.
         if state.job(&job).is_some_and(|it| it.is_live()) {
             entry.take_entrances(core, &container.networking, &mut taken);
@@ -260,6 +270,8 @@ impl Entry {
             namespace: namespace.to_owned(),
             name: name.to_owned(),
             selection: None,
+            jobs: Vec::new(),
+            planned: OnceLock::new(),
             address,
             networks: BTreeSet::new(),
             aliases: BTreeSet::new(),
@@ -268,6 +280,24 @@ impl Entry {
             routes: Vec::new(),
             replicas: Vec::new(),
         }
+    }
+
+    /// Adds all but its ingress ports and routes.
+    pub(super) fn add_job(
+        &mut self,
+        (submitted, job): (WallTime, JobId),
+        spec: &JobSpec,
+        replicas: Vec<Replica>,
+        attachments: &Attachments,
+    ) {
+        self.jobs.push((submitted, job));
+        self.replicas.extend(replicas);
+        let Some(container) = container(spec) else { return };
+        if let Some(attached) = attachments.apply(&job, &container.networking) {
+            self.networks.extend(networks(attached, &spec.namespace));
+            self.aliases.extend(attached.aliases.iter().cloned());
+        }
+        self.ports.extend(container.ports.iter().map(|it| (it.container, it.udp)));
     }
 
     pub(super) fn take_entrances(

@@ -61,7 +61,16 @@ pub(super) fn of(
     };
     Plan {
         peers: directory.peers.iter().map(peer).collect(),
-        services: directory.services.iter().map(|it| described(it, &withdrawn)).collect(),
+        services: directory
+            .services
+            .iter()
+            .map(|entry| match withdrawn.is_empty() {
+                true => {
+                    Arc::clone(entry.planned.get_or_init(|| described(entry, &withdrawn).into()))
+                }
+                false => described(entry, &withdrawn).into(),
+            })
+            .collect(),
         ingress: ingress(directory, certificates, &manager.agent.facts.key),
         has_tasks: directory.has_tasks,
     }
@@ -79,7 +88,7 @@ fn protocol(is_udp: bool) -> Protocol {
     if is_udp { Protocol::Udp } else { Protocol::Tcp }
 }
 
-fn described(entry: &Entry, withdrawn: &BTreeSet<Leaving>) -> overlay::Service {
+pub(super) fn described(entry: &Entry, withdrawn: &BTreeSet<Leaving>) -> overlay::Service {
     let replica = |it: &Replica| overlay::Replica {
         index: it.start.index,
         address: it.address,

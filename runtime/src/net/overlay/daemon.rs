@@ -137,8 +137,8 @@ async fn answer(
     request: Request,
     agent: &mut BufReader<UnixStream>,
 ) -> io::Result<()> {
-    if let Request::Apply(plan, host) = request {
-        network.apply(plan, host);
+    if let Request::Apply(update, host) = request {
+        network.apply(update, host);
     }
     let mut reply = serde_json::to_vec(&network.status())?;
     reply.push(b'\n');

@@ -177,7 +177,7 @@ impl Names {
     ) -> Option<Vec<RData>> {
         let named = |name: &str| {
             let all =
-                self.services.get(name).into_iter().flatten().map(|at| &self.plan.services[*at]);
+                self.services.get(name).into_iter().flatten().map(|at| &*self.plan.services[*at]);
             let mut found: Vec<_> = all.filter(|it| client.finds(it, namespace)).collect();
             if found.iter().any(|it| it.selection.is_some()) {
                 found.retain(|it| it.selection.is_some());
@@ -297,7 +297,8 @@ mod tests {
             db,
             service(3, "web", "default/default", &[Yes]),
         ];
-        let plan = Plan { services, ..Plan::default() };
+        let plan =
+            Plan { services: services.into_iter().map(Arc::new).collect(), ..Plan::default() };
         let pools = Starts::default().pools(Instant::now(), &plan, &[]);
         let range = Subnet::around(Ipv4Addr::new(10, 64, 0, 0), 12);
         let names = Names::new(range, HOST.parse().expect("valid"), plan.into(), pools.into());

@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
+use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 use sha2::{Digest as _, Sha256};
@@ -11,7 +12,7 @@ use crate::container::{Protocol, Publish};
 use crate::net::Subnet;
 
 /// Raise it when the documents change. An agent replaces a daemon of another version.
-const PROTOCOL: u32 = 3;
+const PROTOCOL: u32 = 4;
 
 /// What a daemon is started with. A change needs a new daemon.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -58,7 +59,9 @@ pub(super) fn link_address(block: Subnet) -> Ipv4Addr {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Plan {
     pub peers: Vec<Peer>,
-    pub services: Vec<Service>,
+    /// Successive plans share the services that are unchanged. Only the others are sent.
+    #[serde(skip)]
+    pub services: Vec<Arc<Service>>,
     pub ingress: Ingress,
     /// Whether this node has tasks. Without any, the daemon exits a minute after its agent.
     pub has_tasks: bool,
@@ -160,11 +163,42 @@ impl Ingress {
     }
 }
 
+/// A plan without the first and the last services that it has in common with the one before.
+#[derive(Debug, Serialize, Deserialize)]
+pub(super) struct Update {
+    first: usize,
+    last: usize,
+    services: Vec<Service>,
+    plan: Plan,
+}
+
+impl Update {
+    pub(super) fn between(old: Option<&Plan>, new: &Plan) -> Self {
+        let (old, plan) = (old.map_or(&[][..], |old| &old.services), new.clone());
+        let first = old.iter().zip(&new.services).take_while(|(old, new)| old == new).count();
+        let ends = old[first..].iter().rev().zip(new.services[first..].iter().rev());
+        let last = ends.take_while(|(old, new)| old == new).count();
+        let services = new.services[first..new.services.len() - last]
+            .iter()
+            .map(|service| Service::clone(service))
+            .collect();
+        Self { first, last, services, plan }
+    }
+
+    pub(super) fn apply_to(self, old: &Plan) -> Plan {
+        let (Self { first, last, services, mut plan }, old) = (self, &old.services);
+        plan.services =
+            old.iter().take(first).cloned().chain(services.into_iter().map(Arc::new)).collect();
+        plan.services.extend(old.iter().skip(old.len().saturating_sub(last)).cloned());
+        plan
+    }
+}
+
 #[derive(Debug, Serialize, Deserialize)]
 pub(super) enum Request {
     Status,
     /// With the host's address on the bridge.
-    Apply(Plan, Ipv4Addr),
+    Apply(Update, Ipv4Addr),
 }
 
 /// The reply to every request.
@@ -188,4 +222,27 @@ pub struct Link {
     /// The block of the next hop: its own, or a relay's. `None` if it is unreachable.
     pub via: Option<Subnet>,
     pub mtu: u16,
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::net::overlay::pools::tests::service;
+
+    #[test]
+    fn an_update_turns_any_plan_into_any_other() {
+        let plan = |bits: u8| Plan {
+            services: (0..5)
+                .filter(|at| bits >> at & 1 == 1)
+                .map(|at| service(at, "web", "a/b", &[]).into())
+                .collect(),
+            ..Plan::default()
+        };
+        for (old, new) in (0..32).flat_map(|old| (0..32).map(move |new| (old, new))) {
+            let update = Update::between(Some(&plan(old)), &plan(new));
+            assert!((old ^ new).count_ones() > 1 || update.services.len() <= 1);
+            assert_eq!(update.apply_to(&plan(old)), plan(new));
+            assert_eq!(Update::between(None, &plan(new)).apply_to(&plan(old)), plan(new));
+        }
+    }
 }

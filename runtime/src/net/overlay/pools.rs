@@ -93,7 +93,8 @@ pub(super) mod tests {
     fn the_pool_is_the_best_replicas_on_this_side_of_a_partition() {
         use Readiness::{No, Reserve, Unchecked, Yes};
         let pool = |states: &[Readiness], seconds, down: &[u8]| {
-            let plan = Plan { services: vec![service(9, "web", "a/b", states)], ..Plan::default() };
+            let plan =
+                Plan { services: vec![service(9, "web", "a/b", states).into()], ..Plan::default() };
             let (mut starts, now) = (Starts::default(), Instant::now());
             starts.note(now, &plan);
             let block = |index: &u8| Subnet::around(Ipv4Addr::new(10, 64, 4 * index, 0), 22);

@@ -18,7 +18,7 @@ use rustix::net::{AddressFamily, SocketFlags, SocketType, sockopt};
 use rustix::process::{PidfdFlags, Signal, pidfd_open, pidfd_send_signal};
 
 use super::daemon::SOCKET;
-use super::plan::{Config, Plan, Request, Status};
+use super::plan::{Config, Plan, Request, Status, Update};
 use super::router::{self, Route, UPLINK};
 use crate::container::{Protocol, Publish};
 use crate::net::route::{self, Host};
@@ -170,7 +170,7 @@ impl Session {
     pub(crate) fn apply(&mut self, plan: Plan, bridge: &Bridge) -> io::Result<Status> {
         let is_new = self.sent.as_ref() != Some(&plan);
         let request = if is_new {
-            Request::Apply(plan.clone(), bridge.subnet().gateway())
+            Request::Apply(Update::between(self.sent.as_ref(), &plan), bridge.subnet().gateway())
         } else {
             Request::Status
         };

@@ -40,7 +40,7 @@ pub(crate) fn dns(bytes: &[u8]) -> Result<Fate, String> {
         selection: None,
     };
     let (range, plan) =
-        (Subnet::around(web.address, 12), Plan { services: vec![web], ..Plan::default() });
+        (Subnet::around(web.address, 12), Plan { services: vec![web.into()], ..Plan::default() });
     match Resolver::new(range, HOST, Arc::new(plan), Arc::default()).reply(
         HOST,
         bytes,

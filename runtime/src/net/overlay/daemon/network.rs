@@ -21,7 +21,7 @@ use crate::net::nft::Table;
 use crate::net::overlay::ingress::Listeners;
 use crate::net::overlay::links::{Action, Links, Probe, parse_probe};
 use crate::net::overlay::names::Names;
-use crate::net::overlay::plan::{Config, Link, Plan, Status, link_address};
+use crate::net::overlay::plan::{Config, Link, Plan, Status, Update, link_address};
 use crate::net::overlay::pools::{Pools, Starts};
 use crate::net::overlay::router::{self, Route, TUNNEL, single};
 use crate::net::overlay::tunnel::{Tunnel, TunnelPeer};
@@ -137,7 +137,8 @@ impl Network {
         self.plan.has_tasks
     }
 
-    pub(super) fn apply(&mut self, plan: Plan, host: Ipv4Addr) {
+    pub(super) fn apply(&mut self, update: Update, host: Ipv4Addr) {
+        let plan = update.apply_to(&self.plan);
         let has_new_peers = plan.peers != self.plan.peers;
         self.mesh.links.set_peers(plan.peers.iter().map(|it| it.block).collect());
         self.balancer.starts.note(Instant::now(), &plan);

@@ -1,0 +1,171 @@
+//! Keeps the directory between updates, and derives only the entries of changed jobs again.
+//!
+//! Invariant: the result equals [`Directory::of`]. Where a change could affect another entry, the
+//! whole directory is derived.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::Ipv4Addr;
+
+use gossip_core::fact::Claim;
+use gossip_core::id::JobId;
+use gossip_core::object::ObjectId;
+use gossip_core::spec::{JobKind, UID_LABEL, reference};
+use starling_api::frameworks::document::{Collection, KINDS};
+use starling_api::frameworks::kubernetes::Resource;
+use starling_core::Core;
+use starling_core::ledger::AllocationId;
+
+use super::attachments::Attachments;
+use super::directory::{Directory, Entry, Replica, container, replicas};
+use crate::store::{Addresses, Changes, Reader, Watch};
+
+/// The documents that the directory reads.
+const COLLECTIONS: [Collection; 3] = [
+    Collection::Attachments,
+    Collection::Kubernetes(Resource::Service),
+    Collection::Kubernetes(Resource::Ingress),
+];
+
+/// A debug build checks directories of up to this many entries.
+const CHECKED_MAX: usize = 32;
+
+#[derive(Debug)]
+pub(super) struct Cache {
+    pub(super) directory: Directory,
+    watch: Watch,
+    /// This node's claims, which the directory has before the journal does.
+    own: BTreeMap<AllocationId, Claim>,
+}
+
+impl Cache {
+    pub(super) fn new(reader: Reader<'_>, watch: Watch) -> Self {
+        let mut cache = Self { directory: Directory::of(reader), watch, own: BTreeMap::new() };
+        cache.changes(reader.core);
+        cache
+    }
+
+    pub(super) fn refreshed(mut self, reader: Reader<'_>) -> Self {
+        let changes = self.changes(reader.core);
+        if !changes.is_empty() && update(&mut self.directory, reader, &changes).is_none() {
+            self.directory = Directory::of(reader);
+        }
+        // Every end-to-end test thus checks the invariant.
+        if self.directory.services.len() <= CHECKED_MAX {
+            debug_assert_eq!(summary(&self.directory), summary(&Directory::of(reader)));
+        }
+        self
+    }
+
+    fn changes(&mut self, core: &Core) -> Changes {
+        let (mut changes, now) = (self.watch.take(), core.allocations());
+        if self.own.values().eq(now.values().map(|allocation| &allocation.claim)) {
+            return changes;
+        }
+        let stale = self.own.extract_if(.., |id, known| {
+            now.get(id).is_none_or(|allocation| allocation.claim != *known)
+        });
+        changes.jobs.extend(stale.map(|(id, _)| id.slot.job));
+        for (id, allocation) in now {
+            if !self.own.contains_key(id) {
+                self.own.insert(id.clone(), allocation.claim.clone());
+                changes.jobs.insert(id.slot.job);
+            }
+        }
+        changes
+    }
+}
+
+fn summary(directory: &Directory) -> Vec<runtime::net::overlay::Service> {
+    directory.services.iter().map(|entry| super::plan::described(entry, &BTreeSet::new())).collect()
+}
+
+/// `None` if the whole directory must be derived.
+fn update(directory: &mut Directory, reader: Reader<'_>, changes: &Changes) -> Option<()> {
+    let core = reader.core;
+    let is_document = |id: &ObjectId| {
+        let head = core.state().object(id).and_then(|object| object.heads().next());
+        head.is_some_and(|(_, body)| KINDS.iter().any(|kind| kind.as_str() == body.object.kind))
+    };
+    if changes.has_lagged
+        || !changes.nodes.is_empty()
+        || !changes.objects.iter().all(is_document)
+        || changes.documents.iter().any(|(name, _)| COLLECTIONS.contains(&name.collection))
+        || directory.services.is_empty()
+    {
+        return None;
+    }
+    let (Addresses { settings, blocks }, attachments) =
+        (Addresses::of(core), Attachments::of(reader));
+    let mut replicas =
+        replicas(core, |job| changes.jobs.contains(job), &settings, &blocks, &attachments);
+    for job in &changes.jobs {
+        update_job(
+            directory,
+            core,
+            (*job, replicas.remove(job).unwrap_or_default()),
+            &attachments,
+        )?;
+    }
+    (directory.has_tasks, directory.outside_access) =
+        (!core.allocations().is_empty(), attachments.outside_access(core));
+    // A directory without services has no peers.
+    directory.services.first().map(drop)
+}
+
+fn update_job(
+    directory: &mut Directory,
+    core: &Core,
+    (job, replicas): (JobId, Vec<Replica>),
+    attachments: &Attachments,
+) -> Option<()> {
+    let all = &mut directory.services;
+    let (intent, (_, spec)) = core.state().job(&job).zip(core.state().spec_of(&job))?;
+    let old = all
+        .iter()
+        .position(|entry| entry.jobs.iter().any(|(_, own)| *own == job))
+        .map(|at| all.remove(at));
+    let networking = container(spec).map(|container| &container.networking);
+    let is_listed = !replicas.is_empty()
+        || (intent.is_live() && spec.kind == JobKind::Service && networking.is_some());
+    if old.is_none() && !is_listed {
+        return Some(());
+    }
+    let address = directory
+        .settings
+        .subnet
+        .service_address(&reference(&spec.namespace, &spec.name), &BTreeSet::new())?;
+    let is_related = |other: &Entry| {
+        (other.name == spec.name && other.namespace == spec.namespace)
+            || are_close(other.address, address)
+            || (other.selection.is_some()
+                && (spec.labels.contains_key(UID_LABEL)
+                    || other.replicas.iter().any(|replica| replica.job == job)))
+    };
+    if old.is_some_and(|old| {
+        old.jobs.len() > 1
+            || old.address != address
+            || !old.ingress.is_empty()
+            || !old.routes.is_empty()
+    }) || networking
+        .is_some_and(|wanted| !wanted.ingress.is_empty() || !wanted.routes.is_empty())
+        || all.iter().any(is_related)
+    {
+        return None;
+    }
+    if is_listed {
+        let (mut entry, age) =
+            (Entry::new(&spec.namespace, &spec.name, address), (intent.submitted, job));
+        entry.add_job(age, spec, replicas, attachments);
+        all.insert(
+            all.partition_point(|other| other.jobs.first().is_some_and(|oldest| *oldest < age)),
+            entry,
+        );
+    }
+    Some(())
+}
+
+/// Whether a name may have got one address because the other was taken. It takes the next usable
+/// one, which after x.254 ends in 1.
+fn are_close(other: Ipv4Addr, own: Ipv4Addr) -> bool {
+    other.to_bits().abs_diff(own.to_bits()) <= 1 || (own.octets()[3], other.octets()[3]) == (254, 1)
+}
