@@ -98,11 +98,13 @@ impl JobManager {
         ack: Ack,
         submission: Submission,
     ) -> Result<(Completion, Accepted), ServiceError> {
-        let (Submission { spec, key, nowhere_else }, mut commit) = (submission, Commit::default());
+        let (Submission { mut spec, key, nowhere_else }, mut commit) =
+            (submission, Commit::default());
         if key.is_empty() || key.len() > KEY_LENGTH_MAX {
             return Err(bad(format!("its key has {} bytes, not 1 to {KEY_LENGTH_MAX}", key.len())));
         }
         let job = JobId::derive(&self.agent.facts.cluster, &principal.name, &key);
+        commit.notices.extend(self.disown(&mut spec).await?);
         self.stage_submit(principal, (job, spec), nowhere_else, &mut commit).await?;
         Ok((Completion::Accepted, self.agent.commit(principal, commit, ack).await?))
     }

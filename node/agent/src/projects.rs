@@ -213,7 +213,12 @@ impl Projects {
         };
         match self.agent.store.look(with_data).await? {
             Some((job, owner)) => {
-                self.jobs.continue_job(principal, job, JobSpec { owner, ..spec }, ack).await
+                let mut spec = JobSpec { owner, ..spec };
+                let notice = self.jobs.disown(&mut spec).await?;
+                let (completion, mut accepted) =
+                    self.jobs.continue_job(principal, job, spec, ack).await?;
+                accepted.notices.extend(notice);
+                Ok((completion, accepted))
             }
             None => self.jobs.submit_spec(principal, ack, Submission::new(spec, None)).await,
         }

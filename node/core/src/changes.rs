@@ -107,7 +107,21 @@ impl Changed {
     fn add_outcome(&mut self, state: &State, node: NodeId, outcome: &Outcome) {
         if state.outcomes(&outcome.slot).all(|(rank, _)| rank.epoch != outcome.epoch) {
             let earlier = self.earlier(state, node, &outcome.slot, outcome.epoch);
+            // A replica that waits for its restart has exited already.
+            if !outcome.end.is_final()
+                && earlier.is_some_and(|claim| matches!(claim.state, ClaimState::Waiting { .. }))
+            {
+                return;
+            }
             self.add_end(&outcome.slot, earlier, &outcome.end);
+            // Its replacement started first, and is the same replica.
+            if earlier.is_some()
+                && state
+                    .claims(&outcome.slot)
+                    .any(|(_, other)| other.epoch > outcome.epoch && is_running(other))
+            {
+                self.steps.push((outcome.slot.clone(), Step::Started));
+            }
         }
     }
 

@@ -7,10 +7,9 @@ use std::sync::{Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
 use super::bridge::BridgeError;
-use super::firewall;
 use super::forwarding::{self, Guard};
-use super::home;
 use super::plan::{Family, Names};
+use super::{firewall, home};
 use crate::order::chain;
 
 /// Each container start changes rules, and listing the interfaces costs as much as there are

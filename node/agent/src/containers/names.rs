@@ -81,6 +81,14 @@ impl Containers {
             )?,
             (None, _) => {}
         }
+        let mut record = record.clone();
+        if let Some(old) = container
+            .record
+            .as_ref()
+            .filter(|old| container.job.is_some() && old.config != record.config)
+        {
+            record.baseline.get_or_insert_with(|| old.config.clone());
+        }
         commit.replace(document, Some(&json!(record)))?;
         commit.operations.push(("update_container", container.name.clone()));
         self.agent.commit(principal, commit, Ack::Local).await.map(drop)

@@ -45,8 +45,12 @@ fn chore(reader: Reader<'_>, agent: &Principal, id: &str) -> Option<(Chore, Cont
         .is_removed_at_exit()
         .then(container)?
         .filter(|container| !container.is_active())?;
+    let job = exited.job.as_ref()?.view.id;
+    if document.record()?.restarts == Some(job) {
+        return None;
+    }
     // The clients that are attached to it are on the node that started it.
-    let starter = state.job(&exited.job.as_ref()?.view.id)?.authors.values().next();
+    let starter = state.job(&job)?.authors.values().next();
     let starter = starter.filter(|node| !reader.core.is_lost(node) && !state.is_out(node));
     starter
         .map_or_else(|| reader.leads(id), |node| *node == reader.core.me())

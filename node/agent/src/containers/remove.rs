@@ -46,7 +46,7 @@ impl Containers {
         container: &Locked,
         with_volumes: bool,
     ) -> Result<(), ServiceError> {
-        container.spec().map_or(Ok(()), |spec| principal.check_spec(spec))?;
+        container.last.iter().try_for_each(|last| principal.check_spec(&last.writer.spec))?;
         container.console.exit.send_replace(Some(if container.is_active() {
             128 + SIGKILL
         } else {

@@ -37,7 +37,7 @@ impl Containers {
         let _starting = console.starting.subscribe();
         let submitted = self.submit_start(principal, &locked, translate).await;
         console.started.send_replace(submitted.as_ref().ok().copied());
-        if submitted.is_err() && locked.is_removed_at_exit() {
+        if submitted.is_err() && locked.job.is_none() && locked.is_removed_at_exit() {
             self.remove_locked(principal, &locked, true).await?;
         }
         drop(locked);
@@ -54,10 +54,34 @@ impl Containers {
     ) -> Result<(), ServiceError> {
         let console = self.console_of(container);
         let _starting = console.starting.subscribe();
+        if container.is_removed_at_exit() {
+            self.announce_restart(principal, container).await?;
+        }
         if self.stop_container(principal, container, options).await? {
             on_stop();
         }
         self.start_container(principal, container, translate).await.map(drop)
+    }
+
+    /// The node that would remove the container at its exit may be another one.
+    async fn announce_restart(
+        &self,
+        principal: &Principal,
+        container: &Container,
+    ) -> Result<(), ServiceError> {
+        let (locked, mut commit) =
+            (self.lock_container(principal, container).await?, Commit::default());
+        let (Some(record), Some(document), Some(job)) =
+            (&locked.record, &locked.document, &locked.job)
+        else {
+            return Ok(());
+        };
+        principal.check_spec(&job.spec)?;
+        commit.replace(
+            document,
+            Some(&json!(Record { restarts: Some(job.view.id), ..Record::clone(record) })),
+        )?;
+        self.agent.commit(principal, commit, Ack::Majority).await.map(drop)
     }
 
     async fn submit_start(
@@ -77,7 +101,7 @@ impl Containers {
             .for_each(|task| task.attached = container.console.started.receiver_count() > 0);
         // A value beats a deletion, so the container survives its concurrent removal on another node.
         if container.last.is_some() {
-            let baseline = record.baseline.as_ref().map(|_| record.config.clone());
+            let baseline = record.is_adapted.then(|| record.config.clone());
             commit.replace(document, Some(&json!(Record { baseline, ..Record::clone(record) })))?;
         }
         self.submit_next(principal, container, spec, commit).await
@@ -94,7 +118,9 @@ impl Containers {
         let (mut spec, _) =
             self.plan_container(principal, (record, &container.namespace), translate).await?;
         let before = container.last.as_ref().map(|last| &last.writer);
-        if let Some((before, config)) = before.zip(record.baseline.clone()) {
+        if let Some((before, config)) =
+            before.filter(|_| record.is_adapted).zip(record.baseline.clone())
+        {
             let (old, _) = self
                 .plan_container(
                     principal,

@@ -32,8 +32,7 @@ use starling_api::image_types::{
     ImageDetail, ImageList, ImageView, RemovedImages, RemovedOn, TaggedImage,
 };
 use starling_api::query::{Named, Prune, RemoveImageQuery, TagQuery};
-use starling_api::text::chain;
-use starling_api::text::segment;
+use starling_api::text::{chain, segment};
 use starling_api::types::{Complaint, Failure};
 
 use self::bring::here;

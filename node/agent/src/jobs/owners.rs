@@ -3,17 +3,18 @@
 use std::sync::Arc;
 
 use gossip_core::id::JobId;
-use gossip_core::spec::JobSpec;
+use gossip_core::spec::{JobSpec, OWNER_LABELS};
 use gossip_core::state::State;
 use serde_json::{Value, json};
 use starling_api::frameworks::definitions;
 use starling_api::frameworks::docker::Record;
 use starling_api::frameworks::document::{Collection, Document, Name};
-use starling_api::frameworks::kubernetes::applied;
+use starling_api::frameworks::kubernetes::{Resource, applied};
 use starling_core::effect::JobEdit;
 
 use super::JobManager;
 use crate::error::ServiceError;
+use crate::error::validation::bad;
 use crate::store::{Commit, Reader};
 
 /// Updates the definition in `new`, and returns the job's document with its next value.
@@ -35,6 +36,12 @@ pub(super) async fn follow(
         definitions::follow_container(&mut record, old, new);
         return Ok(Some((owner, json!(record))));
     }
+    if owner.resource() == Some(Resource::Pod)
+        && new.groups.iter().zip(&old.groups).any(|(new, old)| new.count > old.count.max(1))
+    {
+        return Err(bad(format!("{} is a single Kubernetes Pod", new.reference()))
+            .hint("use a Deployment for several replicas"));
+    }
     let mut object = applied::of(&owner.value, old);
     if !new.labels.contains_key(applied::SPEC_LABEL) {
         applied::follow(&mut object["spec"], old, new);
@@ -54,6 +61,22 @@ pub(super) async fn follow(
     object["metadata"]["generation"] =
         (generation + u64::from(object["spec"] != owner.value["spec"])).into();
     Ok(Some((owner, object)))
+}
+
+impl JobManager {
+    /// Keeps a new job from passing for that of an existing container or Kubernetes object, as a copy
+    /// of their spec would. Returns a notice if it tried.
+    pub(crate) async fn disown(&self, spec: &mut JobSpec) -> Result<Option<String>, ServiceError> {
+        let Some(id) = spec.document_id().map(str::to_owned) else { return Ok(None) };
+        if self.agent.store.read(move |reader| reader.documents.get(&id).is_none()).await? {
+            return Ok(None);
+        }
+        spec.labels.retain(|name, _| !OWNER_LABELS.contains(&name.as_str()));
+        Ok(Some(format!(
+            "the labels {} are reserved, and were left out",
+            OWNER_LABELS.join(" and ")
+        )))
+    }
 }
 
 /// Removes a job. Its document goes too, unless that has another job.

@@ -7,9 +7,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use gossip_core::id::JobId;
+use gossip_core::intent::JobIntent;
 use gossip_core::object::Object;
 use gossip_core::slot::Generation;
 use gossip_core::spec::{JobSpec, UID_LABEL};
+use gossip_core::state::State;
 use starling_api::Ack;
 use starling_api::frameworks::document::{Collection, Document, Name};
 use starling_api::frameworks::inventory;
@@ -118,12 +120,31 @@ fn namesakes<'a>(reader: Reader<'a>, job: &JobId) -> impl Iterator<Item = JobId>
     })
 }
 
+/// Whether a version runs what one of its ancestors ran before another replaced that.
+fn returns_to_earlier(state: &State, intent: &JobIntent, head: Generation) -> bool {
+    let parent = |child: &Generation| {
+        intent
+            .seen
+            .iter()
+            .filter(|(later, earlier)| later == child && earlier.counter < child.counter)
+            .map(|(_, earlier)| *earlier)
+            .max()
+    };
+    let mut specs =
+        std::iter::successors(Some(head), parent).filter_map(|version| state.spec(&version.spec));
+    specs.next().is_some_and(|own| {
+        specs.skip_while(|spec| spec.runs_like(own)).any(|spec| spec.runs_like(own))
+    })
+}
+
 /// What one name stands for.
 struct Situation {
     winner: Document,
     /// After a conflict it has the version of its spec that was written with the winner.
     job: Option<inventory::Workload>,
     is_disputed: bool,
+    /// Whether that version is a rollback, which keeps its earlier values.
+    is_rollback: bool,
     /// Its job, if a concurrent deletion removed that.
     removed: Option<JobId>,
     /// The active jobs of other objects of this name.
@@ -155,6 +176,7 @@ impl Situation {
             .map(|job| job.last)
             .collect();
         let is_disputed = job.as_ref().is_some_and(|job| state.is_disputed(&job.last));
+        let mut is_rollback = false;
         if let Some(job) = job.as_mut().filter(|_| winner.resource() != Some(Resource::Pod)) {
             losers.extend(namesakes(reader, &job.last));
             let intent = state.job(&job.last)?;
@@ -169,12 +191,20 @@ impl Situation {
                     *head,
                 )
             });
-            if let Some((_, spec)) = best {
+            if let Some((head, spec)) = best {
+                is_rollback = returns_to_earlier(state, intent, *head);
                 job.spec = spec.clone();
             }
         }
         let removed = reader.removed_job_of(winner).filter(|_| winner.has_conflict);
-        Some(Self { winner: Document::clone(winner), job, is_disputed, removed, losers })
+        Some(Self {
+            winner: Document::clone(winner),
+            job,
+            is_disputed,
+            is_rollback,
+            removed,
+            losers,
+        })
     }
 }
 
@@ -228,7 +258,7 @@ impl Kubernetes {
         situation: &Situation,
         commit: &mut Commit,
     ) -> Result<(), ServiceError> {
-        let (Situation { winner, job, is_disputed, removed, losers }, agent) =
+        let (Situation { winner, job, is_disputed, is_rollback, removed, losers }, agent) =
             (situation, self.agent.own_principal());
         let all = self.dependencies(&winner.namespace).await?;
         let dependencies: Vec<_> = all.iter().map(|document| &document.value).collect();
@@ -263,7 +293,13 @@ impl Kubernetes {
             None if applied::is_waiting(&winner.value)
                 || (*is_disputed && (winner.has_conflict || has_values)) =>
             {
-                self.stage_stored(&agent, workload, Refresh::Values, commit).await
+                self.stage_stored(
+                    &agent,
+                    workload,
+                    if *is_rollback && !is_stopped { Refresh::Changes } else { Refresh::Values },
+                    commit,
+                )
+                .await
             }
             None => Ok(()),
         }

@@ -47,12 +47,13 @@ pub(super) fn is_final(resource: Resource) -> bool {
     matches!(resource, Resource::Pod | Resource::Job)
 }
 
-/// `current` with the changes of its object. `None` if those need something that is missing.
+/// `current` with the changes of its object. If its template needs something that is missing,
+/// only the replica count and the schedule change, and the flag is set.
 fn next_spec(
     workload: Workload<'_>,
     current: &JobSpec,
     refresh: Refresh,
-) -> Result<Option<JobSpec>, ServiceError> {
+) -> Result<(JobSpec, bool), ServiceError> {
     let Workload { resource, object, stored, dependencies, .. } = workload;
     let new = translate(resource, object, dependencies)?;
     let before = applied::of(stored.map_or(object, |stored| &stored.value), current);
@@ -65,12 +66,22 @@ fn next_spec(
             .as_ref()
             .is_none_or(|old| !old.spec.runs_like(&new.spec) || old.missing != new.missing);
     if new.missing.is_some() && replaces {
-        return Ok(None);
+        let mut spec = JobSpec { schedule: new.spec.schedule, ..current.as_asked() };
+        spec.groups
+            .iter_mut()
+            .zip(&new.spec.groups)
+            .for_each(|(group, new)| group.count = new.count);
+        return Ok((spec, true));
     }
     let mut spec =
         old.map_or_else(|| new.spec.clone(), |old| rebase(&old.spec, &new.spec, current));
     spec.update.anew =
         current.update.anew.wrapping_add(u32::from(is_restart && spec.kind == JobKind::Service));
+    if is_restart {
+        spec.update.canaries = new.spec.update.canaries;
+    }
+    // The label lacks a schedule that was set while the template waited.
+    spec.schedule.clone_from(&new.spec.schedule);
     if replaces || refresh == Refresh::Everything {
         unpin_images(&mut spec, &new.spec);
     }
@@ -89,7 +100,7 @@ fn next_spec(
         }
         unpin_values(&mut spec);
     }
-    Ok(Some(spec))
+    Ok((spec, false))
 }
 
 impl Kubernetes {
@@ -102,7 +113,11 @@ impl Kubernetes {
         commit: &mut Commit,
     ) -> Result<bool, ServiceError> {
         let Workload { resource, object, stored, job, dependencies } = workload;
+        let was_waiting = stored.is_some_and(|stored| applied::is_waiting(&stored.value));
         let Some(job) = job else {
+            if refresh == Refresh::Metadata {
+                return Ok(was_waiting);
+            }
             let new = translate(resource, object, dependencies)?;
             if new.missing.is_none() {
                 // Nodes that start the same waiting object submit the same job.
@@ -123,16 +138,16 @@ impl Kubernetes {
             return Ok(false);
         }
         if is_stopped && matches!(refresh, Refresh::Metadata | Refresh::Values) {
-            return Ok(stored.is_some_and(|stored| applied::is_waiting(&stored.value)));
+            return Ok(was_waiting);
         }
-        let Some(spec) = next_spec(
+        let (spec, waits) = next_spec(
             workload,
             &job.spec,
             if is_stopped && refresh == Refresh::Changes { Refresh::Values } else { refresh },
-        )?
-        else {
+        )?;
+        if is_stopped && waits {
             return Ok(true);
-        };
+        }
         if is_stopped {
             self.jobs.stage_start(principal, (job.last, spec), commit).await?;
         } else {
@@ -147,7 +162,7 @@ impl Kubernetes {
                 )
                 .await?;
         }
-        Ok(false)
+        Ok(waits)
     }
 
     /// Brings the job of a stored object up to date, and notes if it no longer waits.
@@ -185,7 +200,10 @@ impl Kubernetes {
             [changed].into_iter().chain(others.iter().map(|other| &other.value)).collect();
         let users = move |reader: Reader<'_>| {
             let mut all = documents(reader, sources(Resource::Pod), Some(&namespace));
-            all.retain(|document| mentions(&document.value["spec"], &name));
+            all.retain(|document| {
+                mentions(&document.value["spec"], &name)
+                    && reader.removed_job_of(document).is_none()
+            });
             snapshot_of(reader, all)
         };
         let users = self.agent.store.read(users).await?;
@@ -200,6 +218,17 @@ impl Kubernetes {
                     job,
                     dependencies: &dependencies,
                 };
+                if changed["kind"] == "ConfigMap"
+                    && !is_final(resource)
+                    && !applied::is_waiting(&stored.value)
+                    && job.is_some_and(|job| job.view.state == JobState::Stopped)
+                {
+                    // Its spec has copies of the old values. It is reconciled when it is started.
+                    let mut marked = object.clone();
+                    applied::set_waiting(&mut marked, true);
+                    commit.replace(stored, Some(&marked))?;
+                    continue;
+                }
                 let result = self.stage_stored(principal, workload, Refresh::Values, commit).await;
                 commit.spare(
                     job.filter(|_| result.is_err() || is_final(resource)).map(|job| job.view.id),

@@ -1,4 +1,4 @@
-//! The `Service` operations on networks, services and the overlay's settings.
+//! The operations on networks, services and the overlay's settings.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -1,8 +1,7 @@
 //! Gives the task of a framework its sandbox, its variables and the executors' endpoint.
 
-use std::fs;
-use std::io;
 use std::net::{Ipv4Addr, SocketAddr};
+use std::{fs, io};
 
 use gossip_core::id::JobId;
 use gossip_core::spec::FrameworkTaskKind;

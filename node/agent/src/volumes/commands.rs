@@ -1,4 +1,4 @@
-//! The `Service` methods for volumes. Any node accepts them and calls the node with the copy.
+//! The operations on volumes. Any node accepts them and calls the node with the copy.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;

@@ -3,6 +3,9 @@
 //! Kubernetes, Marathon and Swarm definitions are labels of the job, so a rollback restores them.
 //! What a definition cannot express stays in the job alone; see [`rebase`](super::rebase).
 
+use std::collections::BTreeMap;
+
+use gossip_core::container::{ContainerSpec, MountSpec};
 use gossip_core::spec::{JobSpec, OWNER_LABELS, Program, TaskSpec};
 use serde_json::{Value, json};
 
@@ -13,14 +16,18 @@ use super::marathon;
 
 /// Updates the definitions of `new`, which replaces `old`. `target` is what a rollback returns to.
 pub fn follow(old: &JobSpec, target: Option<&JobSpec>, new: &mut JobSpec) {
-    // A job file knows nothing of these labels.
-    let is_owners = |name: &String| {
-        old.document_id().is_some()
-            && new.document_id().is_none()
-            && (OWNER_LABELS.contains(&name.as_str()) || name.starts_with("starling.kubernetes."))
-    };
-    let kept: Vec<_> = old.labels.clone().into_iter().filter(|(name, _)| is_owners(name)).collect();
-    new.labels.extend(kept);
+    // Only the owner sets these. A job file knows nothing of them, and a forged one would let its
+    // author write to a document without that document's checks.
+    let is_versioned = |name: &String| name.starts_with("starling.kubernetes.");
+    let is_known = [old]
+        .into_iter()
+        .chain(target)
+        .any(|known| known.labels.get(applied::SPEC_LABEL) == new.labels.get(applied::SPEC_LABEL));
+    let is_copy = is_known && new.document_id() == old.document_id();
+    let is_owners =
+        |name: &String| OWNER_LABELS.contains(&name.as_str()) || (!is_copy && is_versioned(name));
+    new.labels.retain(|name, _| !is_owners(name));
+    new.labels.extend(old.labels.clone().into_iter().filter(|(name, _)| is_owners(name)));
     for label in [applied::SPEC_LABEL, marathon::DEFINITION_LABEL, docker::SPEC_LABEL] {
         let Some(text) = new.labels.get(label) else { continue };
         // The front end itself sends a definition that no earlier version has.
@@ -33,7 +40,7 @@ pub fn follow(old: &JobSpec, target: Option<&JobSpec>, new: &mut JobSpec) {
         match label {
             applied::SPEC_LABEL => applied::follow(&mut definition, source, new),
             marathon::DEFINITION_LABEL => follow_main(&mut definition, (source, new), app),
-            _ => follow_main(&mut definition, (source, new), swarm_service),
+            _ => copy_changes(&mut definition, &swarm_service(source), &swarm_service(new)),
         }
         new.labels.insert(label.to_owned(), definition.to_string());
     }
@@ -41,6 +48,7 @@ pub fn follow(old: &JobSpec, target: Option<&JobSpec>, new: &mut JobSpec) {
 
 /// The same for the document of a container.
 pub fn follow_container(record: &mut Record, old: &JobSpec, new: &JobSpec) {
+    record.is_adapted = true;
     let baseline = record.baseline.get_or_insert_with(|| record.config.clone());
     for config in [baseline, &mut record.config] {
         follow_main(config, (old, new), container);
@@ -109,14 +117,41 @@ fn container(task: &TaskSpec) -> Value {
         "User": own.user.as_deref().unwrap_or_default(),
         "WorkingDir": own.directory.as_deref().unwrap_or_default(),
         "HostConfig": {
+            "PortBindings": port_bindings(own),
             "Memory": task.limits.memory_bytes.unwrap_or(0),
             "NanoCpus": task.limits.cpu_milli.map_or(0, nano_cpus),
         },
     })
 }
 
-fn swarm_service(task: &TaskSpec) -> Value {
-    json!({ "TaskTemplate": swarm_task(task) })
+fn port_bindings(container: &ContainerSpec) -> BTreeMap<String, Vec<Value>> {
+    let mut all = BTreeMap::<_, Vec<_>>::new();
+    for port in &container.ports {
+        let (protocol, ip) = (
+            if port.udp { "udp" } else { "tcp" },
+            port.host_ip.map(|ip| ip.to_string()).unwrap_or_default(),
+        );
+        all.entry(format!("{}/{protocol}", port.container))
+            .or_default()
+            .push(json!({ "HostIp": ip, "HostPort": port.host.to_string() }));
+    }
+    all
+}
+
+fn swarm_mount(mount: &MountSpec) -> Value {
+    let (kind, source, read_only) = match mount {
+        MountSpec::Bind { source, read_only, .. } => ("bind", source.as_str(), *read_only),
+        MountSpec::Volume { name, read_only, .. } => ("volume", name.as_str(), *read_only),
+        MountSpec::Tmpfs { .. } => ("tmpfs", "", false),
+    };
+    json!({ "Type": kind, "Source": source, "Target": mount.target(), "ReadOnly": read_only })
+}
+
+fn swarm_service(job: &JobSpec) -> Value {
+    let mut template = main_task(job).map_or(json!({}), swarm_task);
+    let constraints = job.groups.iter().flat_map(|group| &group.constraints);
+    template["Placement"]["Constraints"] = constraints.map(ToString::to_string).collect();
+    json!({ "TaskTemplate": template })
 }
 
 /// The fields of a Swarm `TaskTemplate` that every job has.
@@ -130,6 +165,7 @@ fn swarm_task(task: &TaskSpec) -> Value {
             "Env": variables(task),
             "User": own.user,
             "Dir": own.directory,
+            "Mounts": own.mounts.iter().map(swarm_mount).collect::<Vec<_>>(),
         },
         "Resources": {
             "Limits": {

@@ -33,10 +33,16 @@ pub struct Record {
     pub config: Value,
     #[serde(default)]
     pub inherited: Inherited,
-    /// Set once another front end has changed its job: the `config` that this job stands for. The next
-    /// start applies only what differs from it.
+    /// The `config` that its job stands for, if that may differ.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub baseline: Option<Value>,
+    /// Set once another front end has changed its job. A start then continues that job's spec, with
+    /// what differs between `baseline` and `config`.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_adapted: bool,
+    /// A job that a restart ends. Its exit does not remove a `--rm` container.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub restarts: Option<JobId>,
 }
 
 impl Record {

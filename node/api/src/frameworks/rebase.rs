@@ -11,7 +11,12 @@ const ATOMIC: [&str; 5] = ["root", "files", "network", "test", "restart"];
 /// `current` with what differs between the translations of the old and the new definition. Pinned
 /// images and versions of secrets stay, unless the definition names others.
 pub fn rebase(old: &JobSpec, new: &JobSpec, current: &JobSpec) -> JobSpec {
-    let current = current.as_asked();
+    let mut current = current.as_asked();
+    current.count_no_nodes();
+    // Canaries belong to the release that this one replaces.
+    if !old.runs_like(new) {
+        current.update.canaries = old.update.canaries;
+    }
     let Ok(mut merged) =
         serde_json::from_value::<JobSpec>(merge(&json!(old), &json!(new), &json!(current)))
     else {
@@ -81,11 +86,15 @@ fn merge_named(old: &Value, new: &Value, current: &Value) -> Value {
     items(new).map(item).collect()
 }
 
-/// `new`, and the items that only `current` has.
+/// The items of `current`, with those that `new` adds, changes or drops.
 fn merge_sets(old: &Value, new: &Value, current: &Value) -> Value {
     let is_known =
         |item: &Value| items(old).chain(items(new)).any(|other| identity(other) == identity(item));
-    items(new).chain(items(current).filter(|item| !is_known(item))).cloned().collect()
+    let merged = items(new).filter_map(|item| match items(old).any(|other| other == item) {
+        true => items(current).find(|other| identity(other) == identity(item)),
+        false => Some(item),
+    });
+    merged.chain(items(current).filter(|item| !is_known(item))).cloned().collect()
 }
 
 /// A mount or a secret is identified by its target.
@@ -106,6 +115,14 @@ mod tests {
         let request =
             JobRequest::from_fields(fields.as_object().expect("fields")).expect("a request");
         request.spec(&Outside::NONE, |_| Ok(())).expect("a job")
+    }
+
+    #[test]
+    fn a_replaced_or_removed_mount_does_not_return() {
+        let with = |volumes: &[&str]| job(json!({ "volume": volumes }));
+        let (old, new) = (with(&["aa:/a"]), with(&["aa:/a", "bb:/b"]));
+        assert_eq!(rebase(&old, &new, &with(&["cc:/a"])), with(&["cc:/a", "bb:/b"]));
+        assert_eq!(rebase(&old, &new, &with(&[])), with(&["bb:/b"]));
     }
 
     #[test]

@@ -6,7 +6,7 @@ use gossip_core::id::{JobId, NodeId};
 
 use super::Core;
 use crate::cluster::Cluster;
-use crate::effect::Now;
+use crate::effect::{Dice, Now};
 use crate::jobs::Jobs;
 use crate::leases::Leases;
 use crate::outbox::{Change, Outbox};
@@ -15,7 +15,6 @@ use crate::view::View;
 use crate::worker::allocations::{Allocations, AllocationsContext};
 use crate::worker::bidding::{Bidding, BiddingContext};
 
-use crate::effect::Dice;
 use crate::worker::Worker;
 use crate::worker::frameworks::{Frameworks, Step};
 

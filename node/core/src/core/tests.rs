@@ -4,6 +4,7 @@
 //! what is said can be read line by line.
 
 mod cluster;
+mod commits;
 mod cron;
 mod leases;
 mod policy;

@@ -4,8 +4,7 @@ pub(super) mod inherit;
 
 use axum::http::StatusCode;
 use gossip_core::container::{Pull, check_dns_name};
-use gossip_core::spec::CONTAINER_LABEL;
-use gossip_core::spec::JobSpec;
+use gossip_core::spec::{CONTAINER_LABEL, JobSpec};
 use serde_json::{Value, json};
 use starling_agent::containers::{Container, JobNames};
 use starling_agent::error::ServiceError;
@@ -65,6 +64,8 @@ pub(super) async fn create(call: &Call) -> Reply {
         config,
         inherited,
         baseline: None,
+        is_adapted: false,
+        restarts: None,
     };
     let warnings = call.service.create_container(&call.principal, record, job).await?;
     created(json!({ "Id": id, "Warnings": warnings }))

@@ -4,13 +4,11 @@ mod translate;
 
 use axum::http::StatusCode;
 use axum::response::IntoResponse as _;
-use gossip_core::spec::CONTAINER_LABEL;
-use gossip_core::spec::JobKind;
+use gossip_core::spec::{CONTAINER_LABEL, JobKind};
 use serde_json::{Value, json};
 use starling_api::Ack;
 use starling_api::frameworks::docker::{SPEC_LABEL, replica_id};
-use starling_api::frameworks::inventory::TaskState;
-use starling_api::frameworks::inventory::{Instance, Workload};
+use starling_api::frameworks::inventory::{Instance, TaskState, Workload};
 use starling_api::query::RemoveQuery;
 use starling_api::times::timestamp;
 use starling_api::types::{Change, Submission};

@@ -7,8 +7,7 @@ use futures::future::join_all;
 use gossip_core::id::NodeId;
 use runtime::image::{Digest, ImageError, ImageInfo, Images};
 use starling_api::image_types::{HeldImages, ImagePlace, ImageView};
-use starling_api::text::chain;
-use starling_api::text::segment;
+use starling_api::text::{chain, segment};
 
 use crate::error::Gone;
 use crate::images::{ImageManager, in_store};

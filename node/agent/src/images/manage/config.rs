@@ -8,8 +8,7 @@ use gossip_core::spec::{JobSpec, Program, TaskSpec};
 use runtime::image::{Digest, ImageConfig};
 
 use super::census::{self, Whom};
-use crate::error::ServiceError;
-use crate::error::validation;
+use crate::error::{ServiceError, validation};
 use crate::host::launch::storage::image_volumes;
 use crate::images::{DOCUMENTS_BYTES_MAX, ImageManager, in_store, verified};
 use crate::peer;

@@ -6,12 +6,10 @@ use std::sync::Arc;
 use gossip_core::spec::JobSpec;
 use serde_json::Value;
 use starling_api::access::Role;
-use starling_api::frameworks::docker::Attachment;
-use starling_api::frameworks::docker::Record;
+use starling_api::frameworks::docker::{Attachment, Record};
 
 use crate::access::Principal;
-use crate::containers::Console;
-use crate::containers::{Container, Files, Locked, RemoveOptions, StopOptions, Translate};
+use crate::containers::{Console, Container, Files, Locked, RemoveOptions, StopOptions, Translate};
 use crate::error::ServiceError;
 use crate::service::Service;
 

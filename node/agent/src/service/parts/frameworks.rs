@@ -7,16 +7,12 @@ use std::sync::Arc;
 use gossip_core::id::JobId;
 use starling_api::Ack;
 use starling_api::access::Role;
-use starling_api::frameworks::AgentInfo;
-use starling_api::frameworks::ExecutorCall;
-use starling_api::frameworks::FrameworkInfo;
-use starling_api::frameworks::FrameworkTaskView;
-use starling_api::frameworks::FrameworkView;
-use starling_api::frameworks::SandboxReply;
-use starling_api::frameworks::SandboxRequest;
-use starling_api::frameworks::Weight;
 use starling_api::frameworks::marathon::App;
 use starling_api::frameworks::marathon::groups::Groups;
+use starling_api::frameworks::{
+    AgentInfo, ExecutorCall, FrameworkInfo, FrameworkTaskView, FrameworkView, SandboxReply,
+    SandboxRequest, Weight,
+};
 use starling_api::types::Accepted;
 use starling_core::view::Listing;
 

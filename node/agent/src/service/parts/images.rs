@@ -4,17 +4,10 @@ use std::collections::BTreeSet;
 
 use gossip_core::spec::TaskSpec;
 use starling_api::access::Role;
-use starling_api::image_types::ImageDetail;
-use starling_api::image_types::ImageList;
-use starling_api::image_types::RemovedImages;
-use starling_api::image_types::TaggedImage;
-use starling_api::query::EnsureQuery;
-use starling_api::query::Named;
-use starling_api::query::Prune;
-use starling_api::query::PullQuery;
-use starling_api::query::RemoveImageQuery;
-use starling_api::query::TagQuery;
-use starling_api::query::VerifyQuery;
+use starling_api::image_types::{ImageDetail, ImageList, RemovedImages, TaggedImage};
+use starling_api::query::{
+    EnsureQuery, Named, Prune, PullQuery, RemoveImageQuery, TagQuery, VerifyQuery,
+};
 
 use crate::access::Principal;
 use crate::agent::stream::ByteStream;

@@ -1,11 +1,9 @@
 //! The roles that operations on networks need.
 
 use starling_api::access::Role;
-use starling_api::network::ConfigureOverlay;
-use starling_api::network::CreateNetwork;
-use starling_api::network::NetworkView;
-use starling_api::network::OverlayView;
-use starling_api::network::ServiceView;
+use starling_api::network::{
+    ConfigureOverlay, CreateNetwork, NetworkView, OverlayView, ServiceView,
+};
 use starling_api::types::Accepted;
 use starling_core::effect::Ack;
 use starling_core::view::Listing;

@@ -3,9 +3,7 @@
 use gossip_core::object::Kind;
 use gossip_core::spec::JobSpec;
 use starling_api::access::Role;
-use starling_api::objects::CreateObject;
-use starling_api::objects::ObjectView;
-use starling_api::objects::UpdateObject;
+use starling_api::objects::{CreateObject, ObjectView, UpdateObject};
 use starling_api::types::Accepted;
 use starling_core::effect::Ack;
 use starling_core::view::Listing;

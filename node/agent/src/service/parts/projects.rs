@@ -1,8 +1,7 @@
 //! The roles that operations on whole files need.
 
 use starling_api::access::Role;
-use starling_api::deploy::ApplyReport;
-use starling_api::deploy::ApplyRequest;
+use starling_api::deploy::{ApplyReport, ApplyRequest};
 use starling_core::effect::Ack;
 
 use crate::access::Principal;

@@ -1,15 +1,10 @@
 //! The roles that operations on volumes need.
 
 use starling_api::access::Role;
-use starling_api::volumes::CopyQuery;
-use starling_api::volumes::CreateVolume;
-use starling_api::volumes::ExportVolumeQuery;
-use starling_api::volumes::ImportVolumeQuery;
-use starling_api::volumes::MoveVolume;
-use starling_api::volumes::RemoveVolumeQuery;
-use starling_api::volumes::VolumeReport;
-use starling_api::volumes::VolumeView;
-use starling_api::volumes::VolumesQuery;
+use starling_api::volumes::{
+    CopyQuery, CreateVolume, ExportVolumeQuery, ImportVolumeQuery, MoveVolume, RemoveVolumeQuery,
+    VolumeReport, VolumeView, VolumesQuery,
+};
 use starling_core::view::Listing;
 
 use crate::access::Principal;

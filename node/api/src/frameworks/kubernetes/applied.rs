@@ -77,6 +77,14 @@ pub fn follow(spec: &mut Value, old: &JobSpec, new: &JobSpec) {
     for_containers(spec, new, |container, task| {
         let Some(before) = tasks(old).find(|before| before.name == task.name) else { return };
         copy_changes(container, &fields(before), &fields(task));
+        // A volume without a claim cannot be expressed, but the claim that it replaced is not shown.
+        if let Some(shown) = container.get_mut("volumeMounts").and_then(Value::as_array_mut) {
+            let [was, is] =
+                [before, task].map(|task| task.run.container().map_or(&[][..], |own| &own.mounts));
+            shown.retain(|shown| {
+                was.iter().all(|mount| shown["mountPath"] != mount.target() || is.contains(mount))
+            });
+        }
         if before.env == task.env {
             return;
         }
@@ -125,7 +133,7 @@ fn for_containers(spec: &mut Value, job: &JobSpec, mut visit: impl FnMut(&mut Va
     }
 }
 
-/// Sets the image, and the command unless it refers to variables.
+/// Sets the image, and the command and the variables unless they refer to others.
 fn show_program(container: &mut Value, task: &TaskSpec) {
     let (actual, is_literal) =
         (fields(task), |word: &Value| word.as_str().is_some_and(|text| !text.contains('$')));
@@ -135,6 +143,22 @@ fn show_program(container: &mut Value, task: &TaskSpec) {
         {
             json_patch::merge(container, &json!({ name: actual[name] }));
         }
+    }
+    let mut variables: Vec<_> = items(&container["env"]).cloned().collect();
+    variables.retain(|variable| {
+        !variable["value"].is_string()
+            || variable["name"].as_str().is_some_and(|name| task.env.contains_key(name))
+    });
+    for (name, value) in &task.env {
+        let now = json!({ "name": name, "value": escaped(value, task) });
+        match variables.iter_mut().rfind(|variable| variable["name"] == *name) {
+            Some(variable) if is_literal(&variable["value"]) => *variable = now,
+            None if container["envFrom"].is_null() => variables.push(now),
+            _ => {}
+        }
+    }
+    if !variables.is_empty() || container["env"].is_array() {
+        container["env"] = variables.into();
     }
     if actual["image"].is_string() {
         container["image"] = actual["image"].clone();

@@ -1,7 +1,7 @@
 //! Translates Pods, Deployments, DaemonSets, Jobs and CronJobs into jobs.
 
 use gossip_core::slot::check_job_name;
-use gossip_core::spec::JobSpec;
+use gossip_core::spec::{CONTAINER_LABEL, JobSpec};
 use serde_json::{Value, json};
 
 use super::pod::{self, Translation};
@@ -136,6 +136,9 @@ pub fn translate(resource: Resource, object: &Value, others: &[&Value]) -> Resul
         done.spec.labels.insert(TEMPLATE_LABEL.to_owned(), super::uid_of(&annotations.to_string()));
     }
     done.spec.update.canaries = (spec.flag("paused")? == Some(true)).then_some(0);
+    if done.spec.labels.contains_key(CONTAINER_LABEL) {
+        return Err(Bad::Invalid(format!("the label {CONTAINER_LABEL} is reserved; remove it")));
+    }
     super::applied::label(&mut done.spec, object);
     Ok(done)
 }

@@ -185,6 +185,9 @@ fn job(
     let mut spec = JobSpec::of_task(name, JobKind::Batch, 1, task);
     for label in info.get("labels")?.list("labels")? {
         let (key, value) = (label.require("key")?.as_text()?, label.text("value")?);
+        if gossip_core::spec::OWNER_LABELS.contains(&key) {
+            return Err(label.invalid("this label is reserved; remove it"));
+        }
         spec.labels.insert(key.to_owned(), value.unwrap_or_default().to_owned());
     }
     spec.labels.extend(labels.into_iter().map(|(name, value)| (name.to_owned(), value)));

@@ -5,8 +5,7 @@ use axum::response::IntoResponse as _;
 use gossip_core::container::NetworkSpec;
 use serde_json::{Map, Value, json};
 use starling_agent::containers::{Container, Locked};
-use starling_api::frameworks::docker::Attachment;
-use starling_api::frameworks::docker::Record;
+use starling_api::frameworks::docker::{Attachment, Record};
 
 use crate::docker::translate::{link, network_name};
 use crate::docker::{Call, Refusal, Reply, create, networks, no_content, text, words};

@@ -3,8 +3,7 @@
 use gossip_core::container::ImageSpec;
 use gossip_core::spec::{JobKind, JobSpec, Streams};
 use serde_json::{Value, json};
-use starling_api::frameworks::docker::SPEC_LABEL;
-use starling_api::frameworks::docker::user_labels;
+use starling_api::frameworks::docker::{SPEC_LABEL, user_labels};
 use starling_api::frameworks::rebase::{rebase, unpin_images, unpin_values};
 
 use crate::docker::translate::{Translation, capitalize, set_fields};
