@@ -191,11 +191,14 @@ pub(crate) async fn close(manager: &NetworkManager, keeps_serving: bool) {
 
 async fn follow(manager: NetworkManager) -> Result<(), Gone> {
     let (mut watch, mut pace) = (manager.agent.store.watch(Interest::Everything), Pace::new());
+    let mut polled = None;
     loop {
         pace.turn().await;
         watch.take();
         let began = Instant::now();
-        update(&manager).await?;
+        let is_due = polled.is_none_or(|at: Instant| at.elapsed() >= LOOK_EVERY);
+        polled = if is_due { Some(began) } else { polled };
+        refresh(&manager, is_due).await?;
         tokio::time::sleep((began.elapsed() * REST_FACTOR).min(LOOK_EVERY)).await;
         let is_polling =
             locked(&manager.hub.seen).status.is_some() || manager.hub.resolvers.is_used();
@@ -207,6 +210,11 @@ async fn follow(manager: NetworkManager) -> Result<(), Gone> {
 /// Returns once the daemon has a plan that is at least as new as this call. Concurrent calls share
 /// one update.
 async fn update(manager: &NetworkManager) -> Result<(), Gone> {
+    refresh(manager, true).await
+}
+
+/// Unless `polls` is set, the daemon is called only if the directory has changed.
+async fn refresh(manager: &NetworkManager, polls: bool) -> Result<(), Gone> {
     let hub = &manager.hub;
     let called_after = hub.begun.load(Ordering::SeqCst);
     let mut updater = hub.updater.lock().await;
@@ -220,6 +228,10 @@ async fn update(manager: &NetworkManager) -> Result<(), Gone> {
         None => Cache::new(reader, store.watch(Interest::Everything)),
     };
     let cache = manager.agent.store.read(refresh).await?;
+    if !polls && !cache.is_changed {
+        updater.cache = Some(cache);
+        return Ok(());
+    }
     let directory = &cache.directory;
     let has_services = !directory.services.is_empty();
     updater.is_active |= has_services && hub.obstacle.is_none();

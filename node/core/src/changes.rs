@@ -50,7 +50,7 @@ impl Changed {
     /// A node was lost or removed, or has returned. That changes the state of its tasks.
     pub(crate) fn add_node(&mut self, state: &State, node: NodeId) {
         self.nodes.insert(node);
-        self.jobs.extend(state.holdings(&node).iter().map(|claim| claim.slot.job));
+        self.jobs.extend(state.held_by(&node).map(|claim| claim.slot.job));
     }
 
     /// `state` does not include the update yet.

@@ -229,6 +229,11 @@ impl Bridge {
         self.state().held.iter().map(|(task, held)| (task.clone(), held.address)).collect()
     }
 
+    /// The address of one of them.
+    pub(crate) fn address_of(&self, task: &str) -> Option<Ipv4Addr> {
+        Some(self.state().held.get(task)?.address)
+    }
+
     /// What [`Bridge::attach`] would do, for a person to read.
     ///
     /// # Errors

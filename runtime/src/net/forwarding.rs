@@ -7,7 +7,6 @@
 //! All agents on a host share the table, and it records that Starling enabled forwarding.
 //! A host that forwarded already gets no guard and keeps its setting.
 
-use std::collections::BTreeSet;
 use std::fs;
 
 use netlink_sys::protocols::{NETLINK_NETFILTER, NETLINK_ROUTE};
@@ -81,18 +80,9 @@ impl Guard {
         if self.0.is_empty() {
             return Ok(());
         }
-        let links = route::links(&mut Wire::open(NETLINK_ROUTE)?)?;
+        let links = route::bridges(&mut Wire::open(NETLINK_ROUTE)?)?;
         let mut wire = Wire::open(NETLINK_NETFILTER)?;
         self.0.iter().try_for_each(|family| install(&mut wire, *family, &links))
-    }
-
-    /// Whether the guard has the rules that depend on no interface.
-    pub(super) fn is_installed(&self) -> Result<bool, WireError> {
-        let mut wire = Wire::open(NETLINK_NETFILTER)?;
-        self.0.iter().try_fold(true, |all, family| {
-            let present = nft::comments(&mut wire, GUARD_TABLE, *family)?;
-            Ok(all && rules(&[]).iter().all(|(comment, _)| present.contains(comment)))
-        })
     }
 
     /// Disables forwarding and removes the guard. Both stay if another agent or engine has an
@@ -149,9 +139,8 @@ fn rules(links: &[Link]) -> Vec<(String, Expressions)> {
         rules.push((format!("containers on {prefix}"), rule));
     }
     // With br_netfilter, frames switched within one bridge pass the forward hook too.
-    let bridges: BTreeSet<u32> = links.iter().filter_map(|link| link.on).collect();
-    for Link { index, name, .. } in links {
-        if bridges.contains(index) && !is_container_interface(name) {
+    for Link { name, is_bridge, .. } in links {
+        if *is_bridge && !is_container_interface(name) {
             let rule = Rule::default().came_by(Must::Be, name).leaves_by(Must::Be, name).accept();
             rules.push((format!("switched within {name}"), rule));
         }

@@ -4,17 +4,13 @@
 //! This can run external commands, so it has its own lock. Attaching a container never takes it.
 
 use std::sync::{Mutex, PoisonError};
-use std::time::{Duration, Instant};
 
 use super::bridge::BridgeError;
+use super::firewall;
 use super::forwarding::{self, Guard};
+use super::home;
 use super::plan::{Family, Names};
-use super::{firewall, home};
 use crate::order::chain;
-
-/// Each container start changes rules, and listing the interfaces costs as much as there are
-/// containers. While the guard is installed, new bridges are looked for at most this often.
-const LIST_INTERVAL: Duration = Duration::from_secs(9);
 
 #[derive(Debug)]
 pub(super) struct HostRules {
@@ -22,18 +18,11 @@ pub(super) struct HostRules {
     /// `None` once the rules are removed.
     guard: Mutex<Option<Guard>>,
     warnings: Mutex<Vec<String>>,
-    /// When the guard was last compared with the interfaces.
-    listed: Mutex<Option<Instant>>,
 }
 
 impl HostRules {
     pub(super) fn install(names: Names, guard: Guard) -> Self {
-        let rules = Self {
-            names,
-            guard: Mutex::new(Some(guard)),
-            warnings: Mutex::default(),
-            listed: Mutex::default(),
-        };
+        let rules = Self { names, guard: Mutex::new(Some(guard)), warnings: Mutex::default() };
         rules.restore();
         rules
     }
@@ -43,17 +32,8 @@ impl HostRules {
         let locked = self.guard.lock().unwrap_or_else(PoisonError::into_inner);
         let Some(guard) = locked.as_ref() else { return };
         let mut current = Vec::new();
-        let mut listed = self.listed.lock().unwrap_or_else(PoisonError::into_inner);
-        if listed.is_none_or(|at| at.elapsed() >= LIST_INTERVAL)
-            || !guard.is_installed().unwrap_or(false)
-        {
-            let restored = guard.restore();
-            *listed = restored.is_ok().then(Instant::now);
-            current.extend(
-                restored.err().map(|error| {
-                    format!("cannot limit forwarding to containers: {}", chain(&error))
-                }),
-            );
+        if let Err(error) = guard.restore() {
+            current.push(format!("cannot limit forwarding to containers: {}", chain(&error)));
         }
         current.extend(firewall::allow(&self.names));
         current.extend(obstacles(&self.names));

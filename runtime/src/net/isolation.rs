@@ -47,12 +47,16 @@ impl Isolation {
         addresses: &BTreeSet<Ipv4Addr>,
     ) -> Result<(), WireError> {
         let mut wanted = rules(names, subnet, prefix);
+        let (mut four, mut six) = (Vec::new(), Vec::new());
         for address in addresses {
             let port = padded(&names.cable(subnet, *address));
-            sources(&mut wanted).insert([&port[..], &address.octets()].concat());
-            let six = prefix.map(|it| it.nth(subnet.number(*address)).octets());
-            sources6(&mut wanted).extend(six.map(|it| [&port[..], &it].concat()));
+            four.push([&port[..], &address.octets()].concat());
+            six.extend(
+                prefix.map(|it| [&port[..], &it.nth(subnet.number(*address)).octets()].concat()),
+            );
         }
+        *sources(&mut wanted) = four.into_iter().collect();
+        *sources6(&mut wanted) = six.into_iter().collect();
         let table = Table::new(NetfilterProtoFamily::Bridge, &names.table);
         let before = self.written.take();
         wanted.write(wire, table, before.as_ref()).or_else(|_| wanted.write(wire, table, None))?;

@@ -33,6 +33,7 @@ pub(super) struct Link {
     pub(super) mtu: u32,
     /// The index of the bridge it is a port of.
     pub(super) on: Option<u32>,
+    pub(super) is_bridge: bool,
     pub(super) group: u32,
 }
 
@@ -92,7 +93,18 @@ impl Host {
 
 /// All interfaces of a namespace.
 pub(super) fn links(wire: &mut Wire) -> Result<Vec<Link>, WireError> {
-    let all = listed(wire, RouteNetlinkMessage::GetLink(LinkMessage::default()))?;
+    links_like(wire, LinkMessage::default())
+}
+
+/// Its bridges. The kernel selects them, so the interfaces of containers cost nothing.
+pub(super) fn bridges(wire: &mut Wire) -> Result<Vec<Link>, WireError> {
+    let mut filter = LinkMessage::default();
+    filter.attributes = vec![LinkAttribute::LinkInfo(vec![LinkInfo::Kind(InfoKind::Bridge)])];
+    links_like(wire, filter)
+}
+
+fn links_like(wire: &mut Wire, filter: LinkMessage) -> Result<Vec<Link>, WireError> {
+    let all = listed(wire, RouteNetlinkMessage::GetLink(filter))?;
     let link = |message| match message {
         RouteNetlinkMessage::NewLink(message) => Some(link(message)),
         _ => None,
@@ -313,6 +325,9 @@ fn link(message: LinkMessage) -> Link {
             LinkAttribute::Mtu(mtu) => link.mtu = mtu,
             LinkAttribute::Group(group) => link.group = group,
             LinkAttribute::Controller(bridge) => link.on = Some(bridge),
+            LinkAttribute::LinkInfo(info) => {
+                link.is_bridge = info.contains(&LinkInfo::Kind(InfoKind::Bridge))
+            }
             _ => {}
         }
     }

@@ -504,7 +504,12 @@ impl State {
 
     /// All claims that `node` holds, member or not.
     pub fn holdings(&self, node: &NodeId) -> Vec<Claim> {
-        self.claims.values().filter_map(|by_node| by_node.get(node)).cloned().collect()
+        self.held_by(node).cloned().collect()
+    }
+
+    /// The same, without copying them.
+    pub fn held_by(&self, node: &NodeId) -> impl Iterator<Item = &Claim> {
+        self.claims.values().filter_map(move |by_node| by_node.get(node))
     }
 
     /// All outcomes of a slot, worst rank first.

@@ -266,6 +266,7 @@ impl Running {
         terminate: &mut Signals,
     ) -> Result<Ended, Complaint> {
         let ready_by = Instant::now() + READY_BY;
+        let mut wake = self.wake_at();
         let ended = loop {
             if self.may_leave() {
                 break Ok(if self.begins_anew { Ended::Anew } else { Ended::Down });
@@ -275,7 +276,7 @@ impl Running {
             if arrived && let Some(ready) = ready.take() {
                 ready.say(r#"{"ready":true}"#);
             }
-            let wake = self.wake_at();
+
             let inputs = tokio::select! {
                 // Fair on purpose: a member that never falls silent must not keep users waiting.
                 Some(done) = self.work.join_next() => self.done(done),
@@ -290,7 +291,15 @@ impl Running {
                     },
                     None => break Err(died("gossip")),
                 },
-                Some(question) = self.questions.recv() => self.question(question),
+                Some(question) = self.questions.recv() => {
+                    // A read changes no deadline, and finding the next one visits every task.
+                    let is_read = matches!(question, Question::Look(_));
+                    let inputs = self.question(question);
+                    if is_read {
+                        continue;
+                    }
+                    inputs
+                }
                 Some(stock) = self.stocks.recv() => vec![Input::Stock(stock)],
                 () = terminate.recv(), if self.down.is_none() => {
                     let (done, _) = oneshot::channel();
@@ -301,6 +310,7 @@ impl Running {
             };
             let was_restored = self.core.is_restored();
             self.step(inputs);
+            wake = self.wake_at();
             if was_restored && !self.core.is_restored() {
                 // If it stays, the next start waits for the others once more.
                 let _ = std::fs::remove_file(self.parts.agent.facts.data.join(super::RESTORED));

@@ -17,6 +17,7 @@ use starling_core::ledger::AllocationId;
 
 use super::attachments::Attachments;
 use super::directory::{Directory, Entry, Replica, container, replicas};
+use super::plan::described;
 use crate::store::{Addresses, Changes, Reader, Watch};
 
 /// The documents that the directory reads.
@@ -32,6 +33,8 @@ const CHECKED_MAX: usize = 32;
 #[derive(Debug)]
 pub(super) struct Cache {
     pub(super) directory: Directory,
+    /// Whether the last refresh may have changed the directory.
+    pub(super) is_changed: bool,
     watch: Watch,
     /// This node's claims, which the directory has before the journal does.
     own: BTreeMap<AllocationId, Claim>,
@@ -39,14 +42,25 @@ pub(super) struct Cache {
 
 impl Cache {
     pub(super) fn new(reader: Reader<'_>, watch: Watch) -> Self {
-        let mut cache = Self { directory: Directory::of(reader), watch, own: BTreeMap::new() };
+        let mut cache = Self {
+            directory: Directory::of(reader),
+            watch,
+            is_changed: true,
+            own: BTreeMap::new(),
+        };
         cache.changes(reader.core);
         cache
     }
 
     pub(super) fn refreshed(mut self, reader: Reader<'_>) -> Self {
         let changes = self.changes(reader.core);
-        if !changes.is_empty() && update(&mut self.directory, reader, &changes).is_none() {
+        let updated = if changes.is_empty() {
+            Some(false)
+        } else {
+            update(&mut self.directory, reader, &changes)
+        };
+        self.is_changed = updated != Some(false);
+        if updated.is_none() {
             self.directory = Directory::of(reader);
         }
         // Every end-to-end test thus checks the invariant.
@@ -76,11 +90,11 @@ impl Cache {
 }
 
 fn summary(directory: &Directory) -> Vec<runtime::net::overlay::Service> {
-    directory.services.iter().map(|entry| super::plan::described(entry, &BTreeSet::new())).collect()
+    directory.services.iter().map(|entry| described(entry, &BTreeSet::new())).collect()
 }
 
-/// `None` if the whole directory must be derived.
-fn update(directory: &mut Directory, reader: Reader<'_>, changes: &Changes) -> Option<()> {
+/// Whether anything changed. `None` if the whole directory must be derived.
+fn update(directory: &mut Directory, reader: Reader<'_>, changes: &Changes) -> Option<bool> {
     let core = reader.core;
     let is_document = |id: &ObjectId| {
         let head = core.state().object(id).and_then(|object| object.heads().next());
@@ -98,8 +112,10 @@ fn update(directory: &mut Directory, reader: Reader<'_>, changes: &Changes) -> O
         (Addresses::of(core), Attachments::of(reader));
     let mut replicas =
         replicas(core, |job| changes.jobs.contains(job), &settings, &blocks, &attachments);
+    let mut is_changed = directory.has_tasks == core.allocations().is_empty()
+        || !directory.outside_access.is_empty();
     for job in &changes.jobs {
-        update_job(
+        is_changed |= update_job(
             directory,
             core,
             (*job, replicas.remove(job).unwrap_or_default()),
@@ -109,7 +125,7 @@ fn update(directory: &mut Directory, reader: Reader<'_>, changes: &Changes) -> O
     (directory.has_tasks, directory.outside_access) =
         (!core.allocations().is_empty(), attachments.outside_access(core));
     // A directory without services has no peers.
-    directory.services.first().map(drop)
+    directory.services.first().map(|_| is_changed)
 }
 
 fn update_job(
@@ -117,7 +133,7 @@ fn update_job(
     core: &Core,
     (job, replicas): (JobId, Vec<Replica>),
     attachments: &Attachments,
-) -> Option<()> {
+) -> Option<bool> {
     let all = &mut directory.services;
     let (intent, (_, spec)) = core.state().job(&job).zip(core.state().spec_of(&job))?;
     let old = all
@@ -128,7 +144,7 @@ fn update_job(
     let is_listed = !replicas.is_empty()
         || (intent.is_live() && spec.kind == JobKind::Service && networking.is_some());
     if old.is_none() && !is_listed {
-        return Some(());
+        return Some(false);
     }
     let address = directory
         .settings
@@ -141,7 +157,7 @@ fn update_job(
                 && (spec.labels.contains_key(UID_LABEL)
                     || other.replicas.iter().any(|replica| replica.job == job)))
     };
-    if old.is_some_and(|old| {
+    if old.as_ref().is_some_and(|old| {
         old.jobs.len() > 1
             || old.address != address
             || !old.ingress.is_empty()
@@ -152,16 +168,19 @@ fn update_job(
     {
         return None;
     }
-    if is_listed {
-        let (mut entry, age) =
-            (Entry::new(&spec.namespace, &spec.name, address), (intent.submitted, job));
-        entry.add_job(age, spec, replicas, attachments);
-        all.insert(
-            all.partition_point(|other| other.jobs.first().is_some_and(|oldest| *oldest < age)),
-            entry,
-        );
+    if !is_listed {
+        return Some(true);
     }
-    Some(())
+    let (mut entry, age) =
+        (Entry::new(&spec.namespace, &spec.name, address), (intent.submitted, job));
+    entry.add_job(age, spec, replicas, attachments);
+    let is_changed = old
+        .is_none_or(|old| described(&old, &BTreeSet::new()) != described(&entry, &BTreeSet::new()));
+    all.insert(
+        all.partition_point(|other| other.jobs.first().is_some_and(|oldest| *oldest < age)),
+        entry,
+    );
+    Some(is_changed)
 }
 
 /// Whether a name may have got one address because the other was taken. It takes the next usable

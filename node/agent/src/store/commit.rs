@@ -1,5 +1,6 @@
 //! Collects changes of documents, values and jobs, and stores them in one append.
 
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, PoisonError, Weak};
 use std::time::Duration;
 
@@ -117,7 +118,11 @@ fn encode(value: &impl Serialize) -> Result<Blob, ServiceError> {
 
 /// The keys that [`Store::free_key`] has handed out and that are still held.
 #[derive(Debug, Default)]
-pub(super) struct ReservedKeys(Mutex<Vec<Weak<ObjectName>>>);
+pub(super) struct ReservedKeys {
+    held: Mutex<Vec<Weak<ObjectName>>>,
+    /// The number of the last one, which is often free again.
+    last: AtomicU64,
+}
 
 impl Store {
     /// Stores all of the changes or none. It refuses a stale version with the code `changed_before`.
@@ -190,18 +195,23 @@ impl Store {
     ) -> Result<Arc<ObjectName>, Gone> {
         let (shared, namespace) = (Arc::clone(&self.shared), namespace.to_owned());
         self.look(move |core, _| {
-            let mut reserved = shared.keys.0.lock().unwrap_or_else(PoisonError::into_inner);
+            let mut reserved = shared.keys.held.lock().unwrap_or_else(PoisonError::into_inner);
             reserved.retain(|key| key.strong_count() > 0);
-            let (node, mut number) = (core.me().short(), 0_u64);
+            let (node, mut number, mut next) =
+                (core.me().short(), shared.keys.last.load(Ordering::Relaxed), 0);
             loop {
                 let key = Arc::new(ObjectName::new(kind, &namespace, &format!("{node}-{number}")));
-                if core.state().version_of(&key).is_none()
-                    && reserved.iter().filter_map(Weak::upgrade).all(|other| other != key)
-                {
+                // Other kinds and namespaces share `last`, so it must not add a key.
+                let is_free = core
+                    .state()
+                    .object(&key.id())
+                    .map_or(next > 0, |object| object.current().is_none());
+                if is_free && reserved.iter().filter_map(Weak::upgrade).all(|other| other != key) {
                     reserved.push(Arc::downgrade(&key));
+                    shared.keys.last.store(number, Ordering::Relaxed);
                     return key;
                 }
-                number += 1;
+                (number, next) = (next, next + 1);
             }
         })
         .await

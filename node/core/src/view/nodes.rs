@@ -64,7 +64,7 @@ impl View<'_> {
                 None => "ready",
             },
         };
-        let claims = self.cluster.state().holdings(id);
+        let claims = self.cluster.state().held_by(id).collect::<Vec<_>>();
         NodeView {
             id: *id,
             name: card.name.clone(),

@@ -178,7 +178,7 @@ impl Session {
         let before = self.published();
         status.warnings.extend(self.hold_ports(&plan, bridge));
         self.sent = Some(plan);
-        let attached = bridge.tasks().get(UPLINK_TASK).copied();
+        let attached = bridge.address_of(UPLINK_TASK);
         let is_routed = self.uplink.is_some() && self.uplink == attached;
         let mut connect = || {
             if !is_routed {
@@ -300,7 +300,7 @@ impl Session {
 
 /// Removes the router's port of the bridge, and the host's routes through it.
 fn detach(bridge: &Bridge) {
-    let Some(gateway) = bridge.tasks().get(UPLINK_TASK).copied() else { return };
+    let Some(gateway) = bridge.address_of(UPLINK_TASK) else { return };
     let remove_routes = || {
         let mut wire = Wire::open(NETLINK_ROUTE)?;
         let host = Host::look(&mut wire)?;
