@@ -35,9 +35,9 @@ impl Lines {
         self.raw(line(item)).await
     }
 
-    /// Sends it if there is room; whoever reads too slowly does without.
+    /// Sends the item, or drops it if the client's buffer is full.
     pub(crate) fn item_if_room(&self, item: &impl Serialize) {
-        // Full, or the reader left: neither is to be waited for.
+        // A slow or disconnected client must not block the sender.
         let _ = self.0.try_send(Ok(line(item)));
     }
 

@@ -47,14 +47,14 @@ pub(crate) async fn run(manager: ImageManager) {
 /// Each takes half a minute, in which the older copy serves.
 const AHEAD_TRIES: u32 = 10;
 
-/// Has an image here before a copy makes way for one that needs it; whether it came.
+/// Prefetches an image before an update stops the old replica. Returns whether it is present.
 pub(crate) async fn fetch_ahead(manager: &ImageManager, image: &ImageSpec) -> bool {
     let Some(wanted) = Wanted::of(image) else { return false };
     for _ in 0..AHEAD_TRIES {
         let Err(missing) = manager.supply.bring(manager, &wanted).await else { return true };
         let why = missing.why.join("; ");
         tracing::warn!(image = image.name, why, "cannot prefetch the image for an update");
-        // Whoever has it may be back, and until then no other node could go on with it either.
+        // Retry temporary failures: the source may return, and no other node can fetch it sooner.
         if !missing.for_now {
             break;
         }

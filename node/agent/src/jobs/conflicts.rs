@@ -1,8 +1,8 @@
 //! What was asked for apart, and cannot all be had: shown until somebody settles it.
 //!
-//! Two who change one job at once see each other's change, and the second is told. Where they
-//! could not see each other, as across a cut, all nodes go on with the same one of the two. The
-//! other is not lost: both are listed here, with who asked for them, until the next change.
+//! When two clients update a job concurrently, the second is notified. If neither update could see
+//! the other, as in a partition, all nodes select the same one. Both are listed here, with their
+//! authors, until the next update.
 
 use std::collections::{BTreeMap, BTreeSet};
 
