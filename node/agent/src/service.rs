@@ -16,6 +16,7 @@ mod logs;
 mod metrics;
 mod nodes;
 
+mod operators;
 mod quotas;
 pub mod sessions;
 

@@ -1,7 +1,8 @@
-//! Roles and access tokens.
+//! Roles, access tokens and operators.
 
 use std::fmt;
 
+use gossip_core::id::NodeId;
 use gossip_core::moment::WallTime;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -80,4 +81,29 @@ impl fmt::Debug for CreatedToken {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         self.view.fmt(f)
     }
+}
+
+/// A key that has logged in with an operator's invitation.
+#[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
+pub struct OperatorView {
+    /// Events and jobs show it as `operator:ID`.
+    #[schemars(with = "String")]
+    pub id: NodeId,
+    #[schemars(with = "String")]
+    pub invitation: NodeId,
+    /// The node that issued the invitation.
+    pub invited_by: Option<String>,
+    /// Whether it is the caller.
+    pub me: bool,
+    pub removed: bool,
+}
+
+#[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
+pub struct RemovedOperator {
+    #[schemars(with = "String")]
+    pub id: NodeId,
+    pub durable: crate::types::Durable,
+    /// The nodes that have stored the removal.
+    pub on: Vec<String>,
+    pub notices: Vec<String>,
 }

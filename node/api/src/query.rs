@@ -71,7 +71,7 @@ pub struct FollowQuery {
     pub starting: bool,
 }
 
-/// The query of `GET /v1/nodes`.
+/// The query of `GET /v1/nodes` and `/v1/operators`.
 #[derive(Clone, Copy, Debug, Deserialize, JsonSchema)]
 pub struct NodesQuery {
     /// Those too that are no members any more.

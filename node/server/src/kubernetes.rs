@@ -27,7 +27,7 @@ use starling_api::frameworks::kubernetes::selector::Selector;
 use starling_api::frameworks::kubernetes::{Resource, entries, meta, patch, protobuf};
 use starling_api::types::Complaint;
 
-use crate::auth::token::{Credentials, Gate, authenticate};
+use crate::auth::token::{Gate, authenticate};
 
 pub(crate) fn router(service: &Service) -> Router {
     let gate = Gate { service: service.clone(), has_pages: false, allows_anonymous: false };
@@ -287,7 +287,7 @@ fn written(it: Written) -> Reply {
 
 async fn dispatch(
     State((service, lists)): State<(Service, Arc<watch::Lists>)>,
-    (Extension(principal), Extension(credentials)): (Extension<Principal>, Extension<Credentials>),
+    Extension(principal): Extension<Principal>,
     (method, uri, headers): (Method, Uri, HeaderMap),
     Query(query): Query<Vec<(String, String)>>,
     upgrade: Result<WebSocketUpgrade, WebSocketUpgradeRejection>,
@@ -395,7 +395,7 @@ async fn dispatch(
             pods::logs(&call, &call.get(target(name)).await?).await
         }
         ("GET" | "POST", [name, "exec"]) if resource == Resource::Pod => {
-            pods::exec(&call, &call.get(target(name)).await?, upgrade.ok(), credentials).await
+            pods::exec(&call, &call.get(target(name)).await?, upgrade.ok()).await
         }
         _ => Err(Status::unsupported(format!("{method} {}", uri.path()))),
     }

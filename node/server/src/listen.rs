@@ -1,10 +1,12 @@
 //! The listeners: a Unix socket for local users, QUIC for operators, and TCP for token holders.
 
+pub(crate) mod connection;
 mod quic;
 pub(crate) mod tcp;
 pub(crate) mod unix;
 
 use std::sync::{Arc, OnceLock};
+use std::time::Duration;
 
 use axum::Router;
 use starling_agent::event_loop::Frontend;
@@ -13,6 +15,9 @@ use starling_agent::service::members::local_routes;
 use starling_agent::service::{Principal, Service};
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::UnixListener;
+
+/// How often the credential of an open connection is checked. The manual promises 2 s.
+const RECHECK_EVERY: Duration = Duration::from_millis(500);
 
 /// Serves the `/v1` API on both listeners.
 pub const FRONTEND: Frontend = Frontend {

@@ -7,18 +7,13 @@ use starling_agent::service::Service;
 use starling_api::frameworks::mesos::events::master_info;
 use starling_api::frameworks::zookeeper::{self, Master, REQUEST_BYTES_MAX, SESSION_MS};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
-use tokio::net::TcpStream;
 
+use crate::listen::connection::Stream;
 use crate::listen::tcp::Ends;
 
 const SILENCE_MAX: Duration = Duration::from_millis(5 * SESSION_MS as u64);
 
-pub(crate) async fn serve(
-    service: Service,
-    mut stream: TcpStream,
-    ends: Ends,
-    mut mesos: SocketAddr,
-) {
+pub(crate) async fn serve(service: Service, mut stream: Stream, ends: Ends, mut mesos: SocketAddr) {
     if mesos.ip().is_unspecified() {
         mesos.set_ip(ends.local.ip());
     }
@@ -36,7 +31,7 @@ pub(crate) async fn serve(
     service.shutdown().run_until_cancelled(session).await;
 }
 
-async fn read(stream: &mut TcpStream) -> Option<Vec<u8>> {
+async fn read(stream: &mut Stream) -> Option<Vec<u8>> {
     let frame = async {
         let length = stream.read_u32().await.ok().filter(|it| *it <= REQUEST_BYTES_MAX)?;
         let mut bytes = vec![0; length as usize];

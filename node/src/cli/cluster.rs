@@ -8,6 +8,7 @@ pub(crate) mod login;
 pub(crate) mod network;
 pub(crate) mod node;
 pub(crate) mod objects;
+pub(crate) mod operator;
 pub(crate) mod quota;
 pub(crate) mod status;
 pub(crate) mod token;

@@ -122,6 +122,12 @@ pub(super) enum Command {
         #[command(subcommand)]
         command: access::TokenCommand,
     },
+    /// List and remove remote operators
+    #[command(after_help = super::cluster::operator::ABOUT)]
+    Operator {
+        #[command(subcommand)]
+        command: super::cluster::operator::OperatorCommand,
+    },
     /// Manage namespace quotas
     #[command(subcommand_required = true, after_help = quota::ABOUT)]
     Quota {

@@ -102,11 +102,11 @@ pub(crate) async fn login(token: &Token) -> Result<Login, Complaint> {
     Err(last)
 }
 
-/// The peer is no member any more, or whoever made this operator is none.
+/// The peer, this operator or the node that admitted it was removed.
 fn removed(peer: &str, proof: &Removal) -> Complaint {
     let (whom, by) = (proof.subject.short(), proof.issuer().unwrap_or(proof.subject).short());
     Complaint::new("removed", format!("{peer} rejected this login"))
-        .because(format!("node {whom} was removed from the cluster by node {by}"))
+        .because(format!("node {by} removed the node or operator {whom} from the cluster"))
         .hint("try another peer, or get a new token from `starling invite --operator`")
 }
 

@@ -7,7 +7,7 @@ use starling_core::view::NodeView;
 use crate::error::{ErrorKind, ServiceError};
 
 /// The fewest digits of an id that are taken for one.
-const ID_DIGITS_MIN: usize = 4;
+pub(crate) const ID_DIGITS_MIN: usize = 4;
 
 /// The node that a user means, members before those that are none any more.
 pub(crate) fn find(

@@ -1,8 +1,6 @@
 //! Authenticates the callers of the TCP listeners, and refuses requests that other sites cause.
 
-use std::time::Duration;
-
-use axum::body::{Body, HttpBody as _};
+use axum::Extension;
 use axum::extract::{Request, State};
 use axum::http::{HeaderMap, HeaderValue, header};
 use axum::middleware::Next;
@@ -12,8 +10,7 @@ use starling_agent::error::{ErrorKind, ServiceError};
 use starling_agent::service::{Principal, Service};
 use starling_api::types::Complaint;
 
-/// A stream ends at most this long after its token was revoked or has expired.
-const RECHECK_EVERY: Duration = Duration::from_secs(2);
+use crate::listen::connection::{Connection, Credential};
 
 /// How one listener treats its callers.
 #[derive(Clone, Debug)]
@@ -22,23 +19,6 @@ pub(crate) struct Gate {
     /// Whether it serves the dashboard. No other listener takes requests from pages.
     pub(crate) has_pages: bool,
     pub(crate) allows_anonymous: bool,
-}
-
-/// The token of a request, if it has one.
-#[derive(Clone, Default)]
-pub(crate) struct Credentials(Option<String>);
-
-impl Credentials {
-    /// Resolves once the token is no longer valid.
-    pub(crate) async fn revoked(self, service: Service) {
-        let Some(token) = self.0 else { return std::future::pending().await };
-        loop {
-            tokio::time::sleep(RECHECK_EVERY).await;
-            if !matches!(service.authenticate(&token).await, Ok(Some(_))) {
-                return;
-            }
-        }
-    }
 }
 
 /// The token in any of its forms. Credentials that cannot be read are an empty token.
@@ -81,6 +61,7 @@ pub fn check_origin(headers: &HeaderMap, scheme: Option<&str>) -> Result<(), Ser
 
 pub(crate) async fn authenticate(
     State(gate): State<Gate>,
+    Extension(connection): Extension<Connection>,
     mut request: Request,
     next: Next,
 ) -> Result<Response, ServiceError> {
@@ -99,18 +80,7 @@ pub(crate) async fn authenticate(
         let error = ServiceError::new(ErrorKind::Unauthenticated, complaint);
         return Ok(([(header::WWW_AUTHENTICATE, challenge)], error).into_response());
     };
-    request
-        .extensions()
-        .get::<crate::listen::tcp::Admitted>()
-        .into_iter()
-        .for_each(|it| it.0.cancel());
-    let credentials = Credentials(token);
+    connection.authenticated(token.map_or(Credential::Permanent, Credential::Token));
     request.extensions_mut().insert(principal);
-    request.extensions_mut().insert(credentials.clone());
-    Ok(next.run(request).await.map(|body| match body.size_hint().exact() {
-        Some(_) => body,
-        None => {
-            Body::from_stream(body.into_data_stream().take_until(credentials.revoked(gate.service)))
-        }
-    }))
+    Ok(next.run(request).await)
 }

@@ -13,7 +13,7 @@ use starling_api::session::{self, FRAME_BYTES_MAX, Frame, Opening, Size};
 use tokio::io::DuplexStream;
 
 use super::{Call, Reply};
-use crate::auth::token::Credentials;
+
 use crate::streams::{self, LogFormat, produced, records};
 
 pub(super) async fn logs(call: &Call, pod: &Value) -> Reply {
@@ -65,12 +65,7 @@ pub(super) async fn logs(call: &Call, pod: &Value) -> Reply {
     Ok(([(header::CONTENT_TYPE, "text/plain")], body).into_response())
 }
 
-pub(super) async fn exec(
-    call: &Call,
-    pod: &Value,
-    upgrade: Option<WebSocketUpgrade>,
-    credentials: Credentials,
-) -> Reply {
+pub(super) async fn exec(call: &Call, pod: &Value, upgrade: Option<WebSocketUpgrade>) -> Reply {
     call.principal.authorize(starling_api::access::Role::Deployer, "exec")?;
     let upgrade = upgrade.ok_or_else(|| {
         Bad::Malformed("exec needs a WebSocket, as in kubectl 1.30 and later".to_owned())
@@ -92,22 +87,15 @@ pub(super) async fn exec(
         opening,
     )
     .await;
-    let (service, wanted) = (call.service.clone(), [call.flag("stdout"), call.flag("stderr")]);
+    let wanted = [call.flag("stdout"), call.flag("stderr")];
     let upgrade = upgrade
         .protocols(["v5.channel.k8s.io", "v4.channel.k8s.io"])
         .max_message_size(FRAME_BYTES_MAX);
     Ok(upgrade.on_upgrade(async move |mut socket: WebSocket| {
         // After a refused upgrade, kubectl tries SPDY and prints only the error of that attempt.
-        let session = match session {
-            Ok(session) => session,
-            Err(error) => {
-                let _gone = finish(&mut socket, &failure(error.complaint().one_line())).await;
-                return;
-            }
-        };
-        tokio::select! {
-            () = relay(socket, session, wanted) => {}
-            () = credentials.revoked(service) => {}
+        match session {
+            Ok(session) => relay(socket, session, wanted).await,
+            Err(error) => _ = finish(&mut socket, &failure(error.complaint().one_line())).await,
         }
     }))
 }

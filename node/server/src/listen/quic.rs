@@ -114,21 +114,19 @@ async fn admit_and_serve(
     let caller = tls::peer(&connection).ok_or("unsupported key type")?;
     let caller = Principal::operator(&caller);
     let routes = super::Routes::new(service.clone());
-    let (mut changes, mut is_watching) = (service.watch(), true);
+    let mut checks = tokio::time::interval(super::RECHECK_EVERY);
     loop {
         let stream = tokio::select! {
-                    stream = connection.accept_bi() => stream,
-                    changed = changes.next(), if is_watching => {
-        is_watching = changed.is_ok();
-                        // Whoever made this operator may have been removed since.
-                        if changed.is_ok() && !service.still_holds(&chain) {
-                            connection.close(NOT_AUTHORISED.0.into(), NOT_AUTHORISED.1);
-                            return Err("its grant is no longer valid".to_owned());
-                        }
-                        continue;
-                    }
-                    () = service.shutdown().cancelled() => break,
-                };
+            stream = connection.accept_bi() => stream,
+            _ = checks.tick() => {
+        if !service.still_holds(&chain) {
+                    connection.close(NOT_AUTHORISED.0.into(), NOT_AUTHORISED.1);
+                    return Err("its grant is no longer valid".to_owned());
+                }
+                continue;
+            }
+            () = service.shutdown().cancelled() => break,
+        };
         let Ok((send, receive)) = stream else { break };
         let stream = tokio::io::join(receive, send);
         service.tracker().spawn(super::connect(stream, routes.clone(), caller.clone()));

@@ -17,6 +17,7 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::Semaphore;
 use tokio_rustls::TlsAcceptor;
 
+use super::connection::{Connection, Stream};
 use crate::auth::certificate;
 use crate::auth::token::{Gate, authenticate};
 
@@ -31,10 +32,6 @@ pub(crate) struct Ends {
     pub(crate) local: SocketAddr,
     pub(crate) peer: SocketAddr,
 }
-
-/// Cancelled once a request on this connection has been authenticated.
-#[derive(Clone, Debug, Default)]
-pub(crate) struct Admitted(pub(crate) tokio_util::sync::CancellationToken);
 
 pub(super) fn bind(options: &Options) -> Result<TcpListeners, Complaint> {
     let (mut bound, mut addresses) = (BTreeMap::new(), BTreeMap::new());
@@ -103,7 +100,8 @@ pub(super) fn bind(options: &Options) -> Result<TcpListeners, Complaint> {
 
 fn serve_https(service: &Service, listener: TcpListener, tls: TlsAcceptor, router: Router) {
     accept(service, listener, move |service, stream, ends| {
-        let (handshake, router) = (tls.accept(stream), router.clone());
+        let connection = stream.supervise(&service, Duration::MAX);
+        let (handshake, router) = (tls.accept(stream), with_connection(&router, connection));
         async move {
             if let Ok(Ok(stream)) = tokio::time::timeout(HEADERS_FOR, handshake).await {
                 serve(stream, router, ends, service.shutdown().clone()).await;
@@ -116,26 +114,20 @@ fn serve_https(service: &Service, listener: TcpListener, tls: TlsAcceptor, route
 /// connection that has had no request admitted is closed.
 pub(crate) fn serve_http(service: &Service, listener: TcpListener, router: Router) {
     accept(service, listener, move |service, stream, ends| {
-        let admitted = Admitted::default();
-        let router = router.clone().layer(axum::Extension(admitted.clone()));
-        async move {
-            let stranger = async {
-                if tokio::time::timeout(HEADERS_FOR, admitted.0.cancelled()).await.is_ok() {
-                    std::future::pending::<()>().await;
-                }
-            };
-            tokio::select! {
-                () = serve_with(stream, router, ends, service.shutdown().clone(), None) => {}
-                () = stranger => {}
-            }
-        }
+        let router = with_connection(&router, stream.supervise(&service, HEADERS_FOR));
+        serve_with(stream, router, ends, service.shutdown().clone(), None)
     });
+}
+
+/// A layer on `router` itself would copy all of its routes.
+fn with_connection(router: &Router, connection: Connection) -> Router {
+    Router::new().fallback_service(router.clone()).layer(axum::Extension(connection))
 }
 
 fn accept<F: Future<Output = ()> + Send + 'static>(
     service: &Service,
     listener: TcpListener,
-    connect: impl Fn(Service, TcpStream, Ends) -> F + Send + Sync + 'static,
+    connect: impl Fn(Service, Stream, Ends) -> F + Send + Sync + 'static,
 ) {
     let (owner, room) = (service.clone(), Arc::new(Semaphore::new(CONNECTIONS_MAX)));
     service.tracker().spawn(service.shutdown().clone().run_until_cancelled_owned(async move {
@@ -146,11 +138,11 @@ fn accept<F: Future<Output = ()> + Send + 'static>(
                 .and_then(|(stream, peer)| Ok((configure(&stream, peer)?, stream)))
             {
                 Ok((ends, stream)) => {
-                    let served = connect(owner.clone(), stream, ends);
-                    owner.tracker().spawn(async move {
-                        served.await;
-                        drop(permit);
-                    });
+                    owner.tracker().spawn(connect(
+                        owner.clone(),
+                        Stream::new(stream, permit),
+                        ends,
+                    ));
                 }
                 Err(error) => {
                     tracing::warn!(%error, "cannot accept a connection");

@@ -12,7 +12,8 @@ use starling_api::frameworks::mesos::calls::{self, BODY_BYTES_MAX};
 use starling_api::frameworks::mesos::events;
 
 use super::{Refusal, parse_body, record_stream};
-use crate::listen::tcp::{Admitted, Ends, serve_http};
+use crate::listen::connection::{Connection, Credential};
+use crate::listen::tcp::{Ends, serve_http};
 
 pub(crate) fn serve(service: &Service, listener: tokio::net::TcpListener) {
     let router = Router::new()
@@ -24,7 +25,7 @@ pub(crate) fn serve(service: &Service, listener: tokio::net::TcpListener) {
 async fn call(
     State(service): State<Service>,
     Extension(ends): Extension<Ends>,
-    Extension(admitted): Extension<Admitted>,
+    Extension(connection): Extension<Connection>,
     headers: HeaderMap,
     bytes: Bytes,
 ) -> Result<Response, Refusal> {
@@ -36,7 +37,7 @@ async fn call(
             "The caller is not a process of this executor".to_owned(),
         ));
     };
-    admitted.0.cancel();
+    connection.authenticated(Credential::Permanent);
     let Some(stream) = service.call_as_executor(job, calls).await? else {
         return Ok(StatusCode::ACCEPTED.into_response());
     };

@@ -20,8 +20,6 @@ use starling_api::session::{self, FRAME_BYTES_MAX, Frame, Opening, PIECE_BYTES, 
 use starling_api::types::Complaint;
 use tokio::io::DuplexStream;
 
-use crate::auth::token::Credentials;
-
 const PROTOCOL: &str = "starling.terminal";
 const SHELL: &str = "command -v bash >/dev/null && exec bash; exec sh";
 
@@ -40,7 +38,7 @@ impl From<TerminalSize> for Size {
 pub(super) async fn open_terminal(
     State(service): State<Service>,
     Extension(principal): Extension<Principal>,
-    credentials: Option<Extension<Credentials>>,
+
     Path(task): Path<String>,
     Query(size): Query<TerminalSize>,
     upgrade: Result<WebSocketUpgrade, WebSocketUpgradeRejection>,
@@ -54,13 +52,7 @@ pub(super) async fn open_terminal(
     let (near, far) = tokio::io::duplex(PIECE_BYTES);
     service.open_session(&principal, task, std::future::ready(Some(far))).await?;
     let upgrade = upgrade.protocols([PROTOCOL]).max_message_size(FRAME_BYTES_MAX);
-    Ok(upgrade.on_upgrade(async move |socket| {
-        let Extension(credentials) = credentials.unwrap_or_default();
-        tokio::select! {
-            () = relay(socket, near, size.into()) => {}
-            () = credentials.revoked(service) => {}
-        }
-    }))
+    Ok(upgrade.on_upgrade(|socket| relay(socket, near, size.into())))
 }
 
 async fn relay(socket: WebSocket, session: DuplexStream, size: Size) {

@@ -152,7 +152,7 @@ async fn revoke(id: &str, client: &mut Client, out: Output) -> Result<u8, Failed
             if revoked.used > 0 {
                 let used = revoked.used;
                 out.note(&format!(
-                    "{used} already joined with it; remove them with `starling node rm`"
+                    "{used} already joined with it; remove them with `starling node rm` or `operator rm`"
                 ));
             }
         }

@@ -371,13 +371,23 @@ pub(crate) fn detached(answer: &Answer, out: Output) -> Result<u8, Failed> {
 /// Says how safe an accepted change is; answers the exit code that says the same.
 pub(crate) fn warn_if_alone(accepted: &Accepted, out: Output) -> u8 {
     accepted.notices.iter().for_each(|notice| out.note(&format!("note: {notice}")));
-    let on = accepted.on.join(", ");
-    match accepted.durable {
+    warn_if_unreplicated(&accepted.name, accepted.durable, &accepted.on, out)
+}
+
+/// Returns the exit code for a change that these nodes have stored.
+pub(crate) fn warn_if_unreplicated(
+    name: &str,
+    durable: Durable,
+    nodes: &[String],
+    out: Output,
+) -> u8 {
+    let on = nodes.join(", ");
+    match durable {
         Durable::NotReplicated => {
             out.warn(&format!(
                 "warning: {} is accepted, not replicated: {} confirmed in time; only {} has it",
-                accepted.name,
-                if accepted.on.len() > 1 { "too few members" } else { "no other member" },
+                name,
+                if nodes.len() > 1 { "too few members" } else { "no other member" },
                 if on.is_empty() { "this host" } else { &on }
             ));
             NOT_REPLICATED
