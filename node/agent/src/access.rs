@@ -84,7 +84,7 @@ impl Principal {
         self.namespace.as_deref().is_none_or(|own| own == namespace)
     }
 
-    pub(crate) fn check_namespace(&self, namespace: &str) -> Result<(), ServiceError> {
+    pub fn check_namespace(&self, namespace: &str) -> Result<(), ServiceError> {
         let why = || format!("the caller is limited to namespace {}", self.default_namespace());
         self.sees(namespace).then_some(()).ok_or_else(|| forbidden(why()))
     }

@@ -191,4 +191,5 @@ pub enum ErrorKind {
     Upstream,
     Unavailable,
     DiskFull,
+    TooLarge,
 }

@@ -28,7 +28,7 @@ use gossip_core::id::JobId;
 use starling_core::worker::frameworks::protocol::{Event, ExecutorEvent, FrameworkEffect, Link};
 use tokio::sync::mpsc;
 
-pub use self::executors::ExecutorStream;
+pub use self::executors::{Executor, ExecutorStream};
 
 pub use self::queue::Receiver;
 pub use self::subscriptions::{Gateway, NotSubscribed, Subscription};

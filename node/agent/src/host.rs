@@ -216,6 +216,8 @@ fn stalled(text: &str) -> Option<u8> {
     text.split_once("avg300=")?.1.split_once('.')?.0.parse().ok()
 }
 
+pub use runtime::trim_heaps;
+
 #[cfg(test)]
 mod tests {
     use super::*;

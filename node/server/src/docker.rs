@@ -37,7 +37,7 @@ use hyper::upgrade::OnUpgrade;
 use serde_json::{Value, json};
 use starling_agent::containers::Container;
 use starling_agent::error::{ErrorKind, ServiceError};
-use starling_agent::peer::http::{BODY_BYTES_MAX, Path, Query, serve_with, status_of};
+use starling_agent::peer::http::{Path, Query, serve_with, status_of};
 use starling_agent::peer::write_timeout::Impatience;
 use starling_agent::service::{ByteStream, Principal, Service};
 use starling_api::access::Role;
@@ -48,6 +48,7 @@ use tokio::net::UnixListener;
 use self::files::{archive, commit};
 use self::filters::Filters;
 use self::networks::attachments;
+use crate::body::{Limit, Unread};
 
 const API_VERSION: &str = "1.51";
 /// The minor versions that a path may name. The oldest is what Traefik 2 asks for.
@@ -268,7 +269,12 @@ async fn handle(
     let is_reading = head.method == Method::GET
         || head.method == Method::HEAD
         || parts.last().is_some_and(|it| it == "wait");
-    principal.authorize(if is_reading { Role::Viewer } else { Role::Deployer }, "docker")?;
+    if let Err(refused) =
+        principal.authorize(if is_reading { Role::Viewer } else { Role::Deployer }, "docker")
+    {
+        drop(Unread::new(body));
+        return Err(refused.into());
+    }
     let (upgrade, method) = (head.extensions.remove::<OnUpgrade>(), head.method);
     let mut call = Call {
         service,
@@ -296,11 +302,12 @@ async fn handle(
         }
         _ => {}
     }
-    call.body = axum::body::to_bytes(body, BODY_BYTES_MAX)
-        .await
-        .map_err(|_long| Refusal::bad("the body is incomplete or larger than 1 MiB"))?;
+    let body = if is_reading { Unread::new(body).ignored() } else { Unread::new(body) };
+    let (body, memory) = body.read(&call.principal, Limit::OBJECT).await?;
+    call.body = body;
     let tracker = call.service.tracker().clone();
     let answer = async move {
+        let _memory = memory;
         dispatch(
             &call,
             method.as_str(),

@@ -9,7 +9,7 @@ use std::sync::Arc;
 
 use axum::body::Bytes;
 use axum::extract::ws::rejection::WebSocketUpgradeRejection;
-use axum::extract::{DefaultBodyLimit, Request, State, WebSocketUpgrade};
+use axum::extract::{Request, State, WebSocketUpgrade};
 use axum::http::{HeaderMap, HeaderValue, Method, StatusCode, Uri, header};
 use axum::middleware::{from_fn, from_fn_with_state, map_request, map_response};
 use axum::response::{IntoResponse, Response};
@@ -17,10 +17,11 @@ use axum::{Extension, Json, Router};
 use serde_json::{Value, json};
 use starling_agent::error::{ErrorKind, ServiceError};
 use starling_agent::kubernetes::{Target, WriteMode, Written};
-use starling_agent::peer::http::{BODY_BYTES_MAX, Query, status_of};
+use starling_agent::peer::http::{Query, status_of};
 use starling_agent::service::members::finish;
 
 use starling_agent::service::{Principal, Service};
+use starling_api::access::Role;
 use starling_api::deploy::Done;
 use starling_api::frameworks::json::{self as body, Bad};
 use starling_api::frameworks::kubernetes::selector::Selector;
@@ -28,6 +29,7 @@ use starling_api::frameworks::kubernetes::{Resource, entries, meta, patch, proto
 use starling_api::types::Complaint;
 
 use crate::auth::token::{Gate, authenticate};
+use crate::body::{Limit, Unread};
 
 pub(crate) fn router(service: &Service) -> Router {
     let gate = Gate { service: service.clone(), has_pages: false, allows_anonymous: false };
@@ -46,7 +48,6 @@ pub(crate) fn router(service: &Service) -> Router {
         .layer(from_fn_with_state(gate, authenticate))
         .layer(map_request(without_origin))
         .layer(map_response(as_status))
-        .layer(DefaultBodyLimit::max(BODY_BYTES_MAX))
         .layer(from_fn(crate::v1::trace))
         .with_state((service.clone(), Arc::default()))
 }
@@ -112,6 +113,8 @@ impl From<ServiceError> for Status {
             (ErrorKind::NotFound, _) => (status_of(kind), "NotFound"),
             (ErrorKind::Malformed, _) => (status_of(kind), "BadRequest"),
             (ErrorKind::Forbidden, _) => (status_of(kind), "Forbidden"),
+            (ErrorKind::TooLarge, _) => (status_of(kind), "RequestEntityTooLarge"),
+            (ErrorKind::Unavailable, _) => (status_of(kind), "ServiceUnavailable"),
             _ => (status_of(kind), "InternalError"),
         };
         Self::new(code, reason, complaint.one_line())
@@ -291,9 +294,9 @@ async fn dispatch(
     (method, uri, headers): (Method, Uri, HeaderMap),
     Query(query): Query<Vec<(String, String)>>,
     upgrade: Result<WebSocketUpgrade, WebSocketUpgradeRejection>,
-    body: Bytes,
+    body: Unread,
 ) -> Reply {
-    let call = Call { service, principal, lists, query, headers, body };
+    let mut call = Call { service, principal, lists, query, headers, body: Bytes::new() };
     let parts: Vec<_> = uri.path().split('/').filter(|it| !it.is_empty()).collect();
     if let Some(document) = discovery::document(&parts).filter(|_| method == Method::GET) {
         return Ok(Json(document).into_response());
@@ -320,6 +323,18 @@ async fn dispatch(
         name,
         namespace: if resource.is_namespaced() { namespace.unwrap_or_default() } else { name },
     };
+    if method != Method::GET && resource.is_writable() {
+        let role = if call.value("dryRun").is_some() { Role::Viewer } else { Role::Deployer };
+        call.principal.authorize(role, "write_kubernetes")?;
+        namespace.map_or(Ok(()), |namespace| call.principal.check_namespace(namespace))?;
+    }
+    let is_encoded = ["yaml", "protobuf"]
+        .iter()
+        .any(|format| call.header(header::CONTENT_TYPE).contains(format));
+    let (body, _memory) = body
+        .read(&call.principal, if is_encoded { Limit::ENCODED_OBJECT } else { Limit::OBJECT })
+        .await?;
+    call.body = body;
     match (method.as_str(), &rest[1..]) {
         (method, _) if method != "GET" && !resource.is_writable() => Err(Status::new(
             StatusCode::METHOD_NOT_ALLOWED,

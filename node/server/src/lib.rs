@@ -1,6 +1,7 @@
 //! The HTTP front end. It identifies callers and translates requests into `Service` calls.
 
 pub mod auth;
+mod body;
 pub mod dashboard;
 mod docker;
 mod kubernetes;

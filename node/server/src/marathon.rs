@@ -10,7 +10,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use axum::body::Bytes;
-use axum::extract::{DefaultBodyLimit, State};
+use axum::extract::State;
 use axum::http::{Method, StatusCode};
 use axum::middleware::{from_fn, from_fn_with_state};
 use axum::response::{IntoResponse, Response};
@@ -19,7 +19,7 @@ use axum::{Extension, Json, Router};
 use gossip_core::id::JobId;
 use serde_json::{Value, json};
 use starling_agent::error::ServiceError;
-use starling_agent::peer::http::{BODY_BYTES_MAX, Path, Query, status_of};
+use starling_agent::peer::http::{Path, Query, status_of};
 use starling_agent::service::members::finish;
 use starling_agent::service::{Principal, Service};
 use starling_api::frameworks::json::Bad;
@@ -27,6 +27,7 @@ use starling_api::frameworks::marathon::absolute_id;
 
 use self::view::{Finished, Snapshot};
 use crate::auth::token::{Gate, authenticate};
+use crate::body::{Limit, Unread};
 use crate::listen::tcp::Ends;
 
 /// The Marathon release whose API this follows.
@@ -38,7 +39,6 @@ pub(crate) fn router(gate: &Gate) -> Router {
         .layer(from_fn_with_state(gate.service.clone(), finish))
         .layer(from_fn_with_state(gate.clone(), authenticate))
         .route("/ping", get(async || "pong\n"))
-        .layer(DefaultBodyLimit::max(BODY_BYTES_MAX))
         .layer(from_fn(crate::v1::trace))
         .with_state((gate.service.clone(), Arc::default()))
 }
@@ -135,11 +135,12 @@ async fn dispatch(
     method: Method,
     Path(path): Path<String>,
     Query(query): Query<Vec<(String, String)>>,
-    body: Bytes,
+    body: Unread,
 ) -> Reply {
     if method != Method::GET {
         principal.authorize(starling_api::access::Role::Deployer, "change_apps")?;
     }
+    let (body, _memory) = body.read(&principal, Limit::OBJECT).await?;
     let call = Call { service, principal, finished, query, body };
     if call.flag("dryRun") == Some(true) {
         return Err(Refusal::new(StatusCode::BAD_REQUEST, "dryRun is not supported"));

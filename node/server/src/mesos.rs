@@ -9,7 +9,6 @@ use std::convert::Infallible;
 use std::time::Duration;
 
 use axum::body::Body;
-use axum::extract::DefaultBodyLimit;
 use axum::http::{HeaderMap, StatusCode, header};
 use axum::middleware::{from_fn, from_fn_with_state};
 use axum::response::{IntoResponse, Response};
@@ -20,7 +19,6 @@ use serde_json::{Value, json};
 use starling_agent::error::ServiceError;
 use starling_agent::peer::http::status_of;
 use starling_api::frameworks::json::{self, Bad};
-use starling_api::frameworks::mesos::calls::BODY_BYTES_MAX;
 use starling_api::frameworks::mesos::{VERSION, events};
 
 use crate::auth::token::{Gate, authenticate};
@@ -38,7 +36,6 @@ pub(crate) fn router(gate: &Gate) -> Router {
         // Clients ask for these without credentials.
         .route("/version", get(async || Json(json!({ "version": VERSION }))))
         .route("/health", get(async || ()))
-        .layer(DefaultBodyLimit::max(BODY_BYTES_MAX))
         .layer(from_fn(crate::v1::trace))
         .with_state(gate.service.clone())
 }

@@ -79,7 +79,8 @@ pub(crate) fn give_memory_back() {
     trim_heaps();
 }
 
-fn trim_heaps() {
+/// Returns freed memory to the kernel. Each heap otherwise keeps its peak size.
+pub fn trim_heaps() {
     #[cfg(target_env = "gnu")]
     // SAFETY: takes a number; what is in use is not touched.
     unsafe {

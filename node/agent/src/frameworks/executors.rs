@@ -17,6 +17,15 @@ use crate::error::ServiceError;
 use crate::host::launch::naming;
 use crate::tasks::sandbox::endpoint;
 
+/// A custom executor on this node.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Executor {
+    pub job: JobId,
+    pub namespace: String,
+    pub framework: String,
+    pub id: String,
+}
+
 /// The events for one executor. Dropping it ends the subscription.
 #[derive(Debug)]
 pub struct ExecutorStream {
@@ -39,37 +48,55 @@ pub(super) async fn resume(frameworks: Frameworks) {
 }
 
 impl Frameworks {
-    /// The job of the executor with these ids, if that executor is at `peer`.
+    /// The executor whose process is at `peer`.
     pub(crate) async fn identify_executor(
         &self,
-        (framework, id): (&str, &str),
         peer: SocketAddr,
-    ) -> Result<Option<JobId>, ServiceError> {
-        let (framework, id) = (framework.to_owned(), id.to_owned());
-        let look = move |core: &Core, _| {
-            let is_it = |it: &gossip_core::spec::FrameworkTask| {
-                it.kind == FrameworkTaskKind::Executor && it.framework == framework && it.id == id
-            };
-            let mut all = core.allocations().values();
-            let it = all.find(|it| {
-                it.task.as_ref().and_then(|it| it.framework.as_deref()).is_some_and(is_it)
-            })?;
-            Some((it.id.slot.job, naming::task_id(&it.id, it.restarts)?))
+    ) -> Result<Option<Executor>, ServiceError> {
+        let look = |core: &Core, _| {
+            let executors = core.allocations().values().filter_map(|allocation| {
+                let task = allocation
+                    .task
+                    .as_ref()?
+                    .framework
+                    .as_deref()
+                    .filter(|task| task.kind == FrameworkTaskKind::Executor)?;
+                let job = allocation.id.slot.job;
+                let namespace = core
+                    .state()
+                    .spec_of(&job)
+                    .map(|(_, spec)| spec.namespace.clone())
+                    .unwrap_or_default();
+                let executor = Executor {
+                    job,
+                    namespace,
+                    framework: task.framework.clone(),
+                    id: task.id.clone(),
+                };
+                Some((executor, naming::task_id(&allocation.id, allocation.restarts)?))
+            });
+            executors.collect::<Vec<_>>()
         };
-        let found = self.agent.store.look(look).await?.zip(self.launcher.executor_address());
-        let Some(((job, task), own)) = found else { return Ok(None) };
-        let processes = self.agent.runtime.processes(&task).await.unwrap_or_default();
+        let Some(own) = self.launcher.executor_address() else { return Ok(None) };
+        let mut candidates = Vec::new();
+        for (executor, task) in self.agent.store.look(look).await? {
+            candidates
+                .push((executor, self.agent.runtime.processes(&task).await.unwrap_or_default()));
+        }
         let check = move || {
             let socket = socket_at(peer, own)?;
-            let mut open = processes
-                .iter()
-                .flat_map(|it| fs::read_dir(format!("/proc/{}/fd", it.pid)))
-                .flatten()
-                .flatten();
-            open.any(|it| {
-                fs::read_link(it.path()).is_ok_and(|target| target.as_os_str() == socket.as_str())
+            candidates.into_iter().find_map(|(executor, processes)| {
+                let mut open = processes
+                    .iter()
+                    .flat_map(|process| fs::read_dir(format!("/proc/{}/fd", process.pid)))
+                    .flatten()
+                    .flatten();
+                open.any(|fd| {
+                    fs::read_link(fd.path())
+                        .is_ok_and(|target| target.as_os_str() == socket.as_str())
+                })
+                .then_some(executor)
             })
-            .then_some(job)
         };
         Ok(tokio::task::spawn_blocking(check).await.ok().flatten())
     }

@@ -29,6 +29,9 @@ use crate::error::{ErrorKind, ServiceError};
 /// How long a client may take to say what it wants.
 pub const HEADERS_FOR: Duration = Duration::from_secs(10);
 
+/// Bounds the head of a request, which is read before its caller is known.
+const BUFFER_BYTES: usize = 64 << 10;
+
 /// The member whose stream it is.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Member(pub(crate) NodeId);
@@ -60,7 +63,7 @@ pub async fn serve_with(
         router.call(request)
     });
     let mut server = http1::Builder::new();
-    server.timer(TokioTimer::new()).header_read_timeout(idle);
+    server.timer(TokioTimer::new()).header_read_timeout(idle).max_buf_size(BUFFER_BYTES);
     let connection = server.serve_connection(TokioIo::new(stream), service).with_upgrades();
     let mut connection = std::pin::pin!(connection);
     let ended = tokio::select! {
@@ -149,7 +152,8 @@ pub async fn no_such_route(uri: Uri) -> ServiceError {
     ServiceError::new(ErrorKind::NotFound, complaint)
 }
 
-const STATUSES: [(ErrorKind, StatusCode); 13] = [
+const STATUSES: [(ErrorKind, StatusCode); 14] = [
+    (ErrorKind::TooLarge, StatusCode::PAYLOAD_TOO_LARGE),
     (ErrorKind::Unauthenticated, StatusCode::UNAUTHORIZED),
     (ErrorKind::Malformed, StatusCode::BAD_REQUEST),
     (ErrorKind::Forbidden, StatusCode::FORBIDDEN),

@@ -40,6 +40,9 @@ const KEEP_ALIVE: Duration = Duration::from_secs(5);
 /// The most requests of one operator at once.
 const STREAMS_MAX: u32 = 64;
 
+/// The unread bytes of a connection that has not been admitted.
+const STRANGER_WINDOW_BYTES: u32 = 128 << 10;
+
 fn certified(key: &Key) -> Result<Arc<CertifiedKey>, rustls::Error> {
     let pkcs8 = [&PKCS8_PREFIX[..], &key.seed()].concat();
     let signer = aws_lc_rs::sign::any_eddsa_type(&PrivatePkcs8KeyDer::from(pkcs8))?;
@@ -60,13 +63,14 @@ pub fn peer(connection: &quinn::Connection) -> Option<NodeId> {
     name(keys.first()?)
 }
 
-fn transport() -> Arc<quinn::TransportConfig> {
+fn transport() -> quinn::TransportConfig {
     let mut config = quinn::TransportConfig::default();
     config.max_idle_timeout(IDLE_TIMEOUT.try_into().ok());
     config.keep_alive_interval(Some(KEEP_ALIVE));
     config.max_concurrent_bidi_streams(STREAMS_MAX.into());
     config.max_concurrent_uni_streams(0_u8.into());
-    Arc::new(config)
+    config.datagram_receive_buffer_size(None);
+    config
 }
 
 /// Why no endpoint can be made of a key.
@@ -90,7 +94,9 @@ pub fn server(key: &Key) -> Result<quinn::ServerConfig, TlsError> {
     config.alpn_protocols = vec![ALPN.to_vec()];
     let crypto = QuicServerConfig::try_from(config)?;
     let mut config = quinn::ServerConfig::with_crypto(Arc::new(crypto));
-    config.transport_config(transport());
+    let mut transport = transport();
+    transport.receive_window(STRANGER_WINDOW_BYTES.into());
+    config.transport_config(transport.into()).incoming_buffer_size_total(1 << 20);
     Ok(config)
 }
 
@@ -107,7 +113,7 @@ pub fn client(key: &Key) -> Result<quinn::ClientConfig, TlsError> {
     config.alpn_protocols = vec![ALPN.to_vec()];
     let crypto = QuicClientConfig::try_from(config)?;
     let mut config = quinn::ClientConfig::new(Arc::new(crypto));
-    config.transport_config(transport());
+    config.transport_config(transport().into());
     Ok(config)
 }
 

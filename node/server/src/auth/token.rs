@@ -75,12 +75,13 @@ pub(crate) async fn authenticate(
         let complaint = Complaint::new("unauthenticated", "this request needs a valid token")
             .because(if token.is_some() { "the token is unknown, revoked or expired" } else { "it has none" })
             .hint("create one with `starling token create`; send it as Bearer or as the Basic password");
+        drop(crate::body::Unread::new(request.into_body()));
         // A Basic challenge would make browsers cover the dashboard with their own dialog.
         let challenge = if gate.has_pages { "Bearer" } else { "Basic realm=\"starling\"" };
         let error = ServiceError::new(ErrorKind::Unauthenticated, complaint);
         return Ok(([(header::WWW_AUTHENTICATE, challenge)], error).into_response());
     };
-    connection.authenticated(token.map_or(Credential::Permanent, Credential::Token));
+    connection.authenticated(token.map_or(Credential::Anonymous, Credential::Token));
     request.extensions_mut().insert(principal);
     Ok(next.run(request).await)
 }

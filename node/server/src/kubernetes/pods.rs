@@ -90,7 +90,8 @@ pub(super) async fn exec(call: &Call, pod: &Value, upgrade: Option<WebSocketUpgr
     let wanted = [call.flag("stdout"), call.flag("stderr")];
     let upgrade = upgrade
         .protocols(["v5.channel.k8s.io", "v4.channel.k8s.io"])
-        .max_message_size(FRAME_BYTES_MAX);
+        .max_message_size(FRAME_BYTES_MAX)
+        .max_frame_size(FRAME_BYTES_MAX);
     Ok(upgrade.on_upgrade(async move |mut socket: WebSocket| {
         // After a refused upgrade, kubectl tries SPDY and prints only the error of that attempt.
         match session {

@@ -22,8 +22,8 @@ use super::RECHECK_EVERY;
 pub(crate) enum Credential {
     #[default]
     None,
-    /// An anonymous caller or an executor. Neither can be revoked.
-    Permanent,
+    Anonymous,
+    Executor(starling_agent::frameworks::Executor),
     Token(String),
 }
 
@@ -32,6 +32,10 @@ pub(crate) enum Credential {
 pub(crate) struct Connection(Arc<Mutex<Credential>>);
 
 impl Connection {
+    pub(crate) fn credential(&self) -> Credential {
+        lock(&self.0).clone()
+    }
+
     pub(crate) fn authenticated(&self, credential: Credential) {
         *lock(&self.0) = credential;
     }
@@ -89,13 +93,13 @@ async fn supervise(
     loop {
         tokio::time::sleep(RECHECK_EVERY).await;
         let Some(socket) = socket.upgrade() else { return };
-        let credential = lock(&connection.0).clone();
+        let credential = connection.credential();
         let is_over = match &credential {
             Credential::None => opened.elapsed() >= grace,
-            Credential::Permanent => false,
+            Credential::Anonymous | Credential::Executor(_) => false,
             Credential::Token(token) => matches!(service.authenticate(token).await, Ok(None)),
         };
-        if is_over && *lock(&connection.0) == credential {
+        if is_over && connection.credential() == credential {
             let mut socket = lock(&socket);
             socket.is_closed = true;
             // Unsent output is discarded, and the shutdown wakes all readers and writers.

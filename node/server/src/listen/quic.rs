@@ -26,6 +26,9 @@ const CALLERS_MAX: usize = 32;
 /// How long a caller may take to prove who it is and that it may.
 const ADMISSION_FOR: Duration = Duration::from_secs(5);
 
+/// The unread bytes of an operator's connection, over all of its requests.
+const WINDOW_BYTES: u32 = 32 << 20;
+
 /// Given to a caller that may not: no more than a stranger may know.
 const NOT_AUTHORISED: (u32, &[u8]) = (1, b"not authorised");
 
@@ -107,6 +110,7 @@ async fn admit_and_serve(
     let (connection, chain) =
         connection.await.map_err(|_elapsed| "admission took too long".to_owned())??;
     drop(threshold);
+    connection.set_receive_window(WINDOW_BYTES.into());
     let Ok(_place) = room.try_acquire() else {
         connection.close(FULL.0.into(), FULL.1);
         return Err("too many operators at once".to_owned());

@@ -1,7 +1,6 @@
 //! `POST /api/v1/scheduler`.
 
 use axum::Extension;
-use axum::body::Bytes;
 use axum::extract::State;
 use axum::http::{HeaderMap, StatusCode, header};
 use axum::response::{IntoResponse, Response};
@@ -13,6 +12,7 @@ use starling_api::frameworks::mesos::calls::{self, Envelope};
 use starling_api::frameworks::mesos::events;
 
 use super::{HEARTBEAT_EVERY, JSON, Refusal, parse_body, record_stream};
+use crate::body::{Limit, Unread};
 use crate::listen::tcp::Ends;
 
 const STREAM_ID: &str = "mesos-stream-id";
@@ -22,8 +22,10 @@ pub(super) async fn call(
     Extension(principal): Extension<Principal>,
     Extension(ends): Extension<Ends>,
     headers: HeaderMap,
-    bytes: Bytes,
+    body: Unread,
 ) -> Result<Response, Refusal> {
+    principal.authorize(starling_api::access::Role::Deployer, "call_as_framework")?;
+    let (bytes, _memory) = body.read(&principal, Limit::MESOS).await?;
     let body = parse_body(&headers, &bytes)?;
     let id = match calls::envelope(&body)? {
         Envelope::Subscribe(info) => {
@@ -42,6 +44,7 @@ pub(super) async fn call(
         ));
     }
     let call = calls::scheduler_call(&body, &gateway.framework, wall_now())?;
+    drop(body);
     match gateway.call(&principal, call, bytes.len()).await {
         true => Ok(StatusCode::ACCEPTED.into_response()),
         false => Err(disconnected()),

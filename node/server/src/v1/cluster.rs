@@ -11,6 +11,7 @@ use starling_agent::error::{ErrorKind, ServiceError};
 use starling_agent::peer::http::{Path, Query};
 use starling_agent::service::{Principal, Service};
 use starling_api::Description;
+use starling_api::access::Role;
 use starling_api::member_types::{
     Described, InvitationView, NamespaceView, NodeDetail, RemovalQuery, RemovedNode,
     RevokedInvitation, Seek, Sought,
@@ -37,7 +38,7 @@ pub(super) fn routes() -> Vec<Route> {
             .returns::<Page<Value>>(),
         Route::get("/v1/nodes/{node}", inspect_node).returns::<NodeDetail>(),
         Route::post("/v1/nodes/{node}", update_node)
-            .body::<Value>()
+            .body::<Value>(Role::Admin)
             .returns::<Described>()
             .uninterruptible(),
         Route::delete("/v1/nodes/{node}", remove_node)
@@ -48,20 +49,23 @@ pub(super) fn routes() -> Vec<Route> {
             .query::<PageQuery>()
             .returns::<Page<InvitationView>>(),
         Route::post("/v1/invitations", create_invitation)
-            .body::<InvitationRequest>()
+            .body::<InvitationRequest>(Role::Admin)
             .returns::<InvitationReply>()
             .uninterruptible(),
         Route::delete("/v1/invitations/{id}", revoke_invitation)
             .returns::<RevokedInvitation>()
             .uninterruptible(),
-        Route::post("/v1/seek", seek_members).body::<Seek>().returns::<Sought>().uninterruptible(),
+        Route::post("/v1/seek", seek_members)
+            .body::<Seek>(Role::Admin)
+            .returns::<Sought>()
+            .uninterruptible(),
         Route::get("/v1/quotas", list_quotas).query::<PageQuery>().returns::<Page<NamespaceView>>(),
         Route::post("/v1/quotas/{namespace}", set_quota)
             .query::<AckQuery>()
-            .body::<Value>()
+            .body::<Value>(Role::Admin)
             .returns::<Accepted>()
             .uninterruptible(),
-        Route::post("/v1/down", shut_down).body::<DownRequest>().uninterruptible(),
+        Route::post("/v1/down", shut_down).body::<DownRequest>(Role::Admin).uninterruptible(),
         Route::get("/v1/events", super::events::events)
             .query::<EventQuery>()
             .produces("text/event-stream"),

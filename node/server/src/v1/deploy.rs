@@ -8,6 +8,7 @@ use serde_json::Value;
 use starling_agent::error::{ErrorKind, ServiceError};
 use starling_agent::peer::http::{Path, Query};
 use starling_agent::service::{Principal, Service};
+use starling_api::access::Role;
 use starling_api::actions::{DispatchRequest, ScaleRequest};
 use starling_api::decode::{lenient, strict, unknown_in_spec};
 use starling_api::deploy::{ApplyReport, ApplyRequest};
@@ -17,35 +18,34 @@ use starling_api::types::{Accepted, Change, Complaint, Submission, Submitted};
 
 use super::route::Route;
 use super::{completed, decode};
+use crate::body::Limit;
 
 pub(super) fn routes() -> Vec<Route> {
     vec![
         Route::post("/v1/jobs", submit_job)
             .query::<AckQuery>()
-            .body::<SubmitRequest>()
+            .body::<SubmitRequest>(Role::Deployer)
             .returns::<Submitted>(),
         Route::post("/v1/jobs/{job}/update", update_job)
             .query::<AckQuery>()
-            .body::<Change>()
+            .body::<Change>(Role::Deployer)
             .returns::<Submitted>(),
         Route::post("/v1/apply", apply)
             .query::<AckQuery>()
             .query::<ApplyQuery>()
-            .body::<ApplyRequest>()
-            .returns::<ApplyReport>()
-            .body_limit(FILE_BYTES_MAX),
+            .body_with::<ApplyRequest>(Limit::FILE, role_for_apply)
+            .returns::<ApplyReport>(),
         Route::post("/v1/diff", diff)
-            .body::<ApplyRequest>()
-            .returns::<ApplyReport>()
-            .body_limit(FILE_BYTES_MAX),
+            .body_with::<ApplyRequest>(Limit::FILE, |_| Role::Viewer)
+            .returns::<ApplyReport>(),
         Route::post("/v1/jobs/{job}/scale", scale)
             .query::<AckQuery>()
-            .body::<ScaleRequest>()
+            .body::<ScaleRequest>(Role::Deployer)
             .returns::<Accepted>()
             .uninterruptible(),
         Route::post("/v1/jobs/{job}/dispatch", dispatch)
             .query::<AckQuery>()
-            .body::<DispatchRequest>()
+            .body::<DispatchRequest>(Role::Deployer)
             .returns::<Accepted>()
             .uninterruptible(),
         Route::post("/v1/jobs/{job}/restart", restart)
@@ -97,6 +97,11 @@ async fn update_job(
     warnings.extend(unknown_in_spec(&change.spec));
     let (completion, accepted) = service.update_job(&principal, job, ack, change).await?;
     Ok(completed((completion, Submitted { accepted, warnings })))
+}
+
+fn role_for_apply(uri: &axum::http::Uri) -> Role {
+    let query = axum::extract::Query::<ApplyQuery>::try_from_uri(uri);
+    if query.is_ok_and(|query| query.check) { Role::Viewer } else { Role::Deployer }
 }
 
 async fn apply(
@@ -178,9 +183,6 @@ async fn rollback(
 ) -> Result<Response, ServiceError> {
     Ok(completed(service.rollback(&principal, job, ack).await?))
 }
-
-/// The body limit for a whole job file.
-const FILE_BYTES_MAX: usize = 16 * 1024 * 1024;
 
 fn bad_job(why: String) -> ServiceError {
     ServiceError::invalid(Complaint::new("bad_job", "invalid job").because(why))

@@ -8,6 +8,7 @@ use starling_agent::error::{ErrorKind, ServiceError};
 use starling_agent::kubernetes::Target;
 use starling_agent::peer::http::{Path, Query};
 use starling_agent::service::{Principal, Service};
+use starling_api::access::Role;
 use starling_api::frameworks::kubernetes::Resource;
 use starling_api::frameworks::{FrameworkView, Weight};
 use starling_api::query::{AckQuery, Page, PageQuery};
@@ -33,7 +34,7 @@ pub(super) fn routes() -> Vec<Route> {
         Route::get("/v1/weights", list_weights).query::<PageQuery>().returns::<Page<Weight>>(),
         Route::post("/v1/weights", set_weight)
             .query::<AckQuery>()
-            .body::<Weight>()
+            .body::<Weight>(Role::Admin)
             .returns::<Accepted>()
             .uninterruptible(),
     ]
@@ -82,11 +83,7 @@ async fn certificate(
 }
 
 /// The caller's role is checked before the resource is looked up.
-fn resource(
-    principal: &Principal,
-    role: starling_api::access::Role,
-    plural: &str,
-) -> Result<Resource, ServiceError> {
+fn resource(principal: &Principal, role: Role, plural: &str) -> Result<Resource, ServiceError> {
     principal.authorize(role, "kubernetes")?;
     let unknown = || {
         starling_api::types::Complaint::new(
@@ -103,7 +100,7 @@ async fn list_kubernetes(
     Extension(principal): Extension<Principal>,
     Path(plural): Path<String>,
 ) -> Result<Json<Vec<Value>>, ServiceError> {
-    let resource = resource(&principal, starling_api::access::Role::Viewer, &plural)?;
+    let resource = resource(&principal, Role::Viewer, &plural)?;
     service.list_kubernetes(&principal, resource, None).await.map(Json)
 }
 
@@ -113,7 +110,7 @@ async fn delete_kubernetes(
     Path((plural, namespace, name)): Path<(String, String, String)>,
 ) -> Result<Json<Value>, ServiceError> {
     let target = Target {
-        resource: resource(&principal, starling_api::access::Role::Deployer, &plural)?,
+        resource: resource(&principal, Role::Deployer, &plural)?,
         namespace: &namespace,
         name: &name,
     };

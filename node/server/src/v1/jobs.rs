@@ -8,6 +8,7 @@ use serde_json::Value;
 use starling_agent::error::{ErrorKind, ServiceError};
 use starling_agent::peer::http::{Path, Query};
 use starling_agent::service::{Principal, Service};
+use starling_api::access::Role;
 use starling_api::forecast::{Forecast, Proposal};
 use starling_api::query::{
     AckQuery, FollowQuery, ListQuery, LogQuery, Page, PageQuery, RemoveQuery, StopQuery, WaitQuery,
@@ -44,7 +45,7 @@ pub(super) fn routes() -> Vec<Route> {
         Route::get("/v1/jobs/{job}/logs", read_logs).query::<LogQuery>().produces(NDJSON),
         Route::get("/v1/jobs/{job}/follow", follow_job).query::<FollowQuery>().produces(NDJSON),
         Route::post("/v1/plan", plan_job)
-            .body::<Proposal>()
+            .body::<Proposal>(Role::Viewer)
             .returns::<Forecast>()
             .uninterruptible(),
         Route::get("/v1/conflicts", list_conflicts).query::<PageQuery>().returns::<Page<Side>>(),

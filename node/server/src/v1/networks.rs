@@ -8,6 +8,7 @@ use starling_agent::error::{ErrorKind, ServiceError};
 use starling_agent::peer::http::{Path, Query, switching, upgrade};
 use starling_agent::service::sessions::upgraded;
 use starling_agent::service::{Principal, Service};
+use starling_api::access::Role;
 use starling_api::network::{
     ConfigureOverlay, CreateNetwork, ForwardQuery, NetworkView, OverlayView, ServiceView,
 };
@@ -23,14 +24,14 @@ pub(super) fn routes() -> Vec<Route> {
         Route::get("/v1/networks", list_networks)
             .query::<PageQuery>()
             .returns::<Page<NetworkView>>(),
-        change(Route::post("/v1/networks", create_network).body::<CreateNetwork>()),
+        change(Route::post("/v1/networks", create_network).body::<CreateNetwork>(Role::Deployer)),
         Route::get("/v1/networks/{name}", inspect_network).returns::<NetworkView>(),
         change(Route::delete("/v1/networks/{name}", remove_network)),
         Route::get("/v1/services", list_services)
             .query::<PageQuery>()
             .returns::<Page<ServiceView>>(),
         Route::get("/v1/overlay", inspect_overlay).returns::<OverlayView>(),
-        change(Route::post("/v1/overlay", configure_overlay).body::<ConfigureOverlay>()),
+        change(Route::post("/v1/overlay", configure_overlay).body::<ConfigureOverlay>(Role::Admin)),
         Route::get("/v1/tasks/{task}/forward", forward_port).query::<ForwardQuery>(),
     ]
 }

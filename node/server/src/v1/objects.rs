@@ -9,6 +9,7 @@ use starling_agent::error::ServiceError;
 use starling_agent::peer::http::{Path, Query};
 use starling_agent::service::{Principal, Service};
 use starling_agent::usage::Ignoring;
+use starling_api::access::Role;
 use starling_api::objects::{CreateObject, ObjectView, RemoveObjectQuery, UpdateObject, too_large};
 use starling_api::query::{AckQuery, Page, PageQuery};
 use starling_api::types::{Accepted, Complaint};
@@ -69,9 +70,9 @@ macro_rules! object_routes {
         let one = concat!($path, "/{name}");
         [
             Route::get($path, $list).query::<PageQuery>().returns::<Page<ObjectView>>(),
-            write_route(Route::post($path, $create).body::<CreateObject>()),
+            write_route(Route::post($path, $create).body::<CreateObject>(Role::Deployer)),
             Route::get(one, $get).returns::<ObjectView>(),
-            write_route(Route::post(one, $set).body::<UpdateObject>()),
+            write_route(Route::post(one, $set).body::<UpdateObject>(Role::Deployer)),
             write_route(Route::delete(one, $rm).query::<RemoveObjectQuery>()),
         ]
     }};

@@ -2,17 +2,27 @@
 //!
 //! The router and the OpenAPI document come from one list of these, so neither can miss a route.
 
+use axum::Extension;
 use axum::Router;
 use axum::extract::DefaultBodyLimit;
+use axum::extract::Request;
 use axum::handler::Handler;
+use axum::http::Uri;
 use axum::middleware::from_fn_with_state;
+use axum::middleware::{Next, from_fn};
+use axum::response::Response;
 use axum::routing::{self, MethodRouter};
 use schemars::generate::SchemaSettings;
 use schemars::{JsonSchema, Schema, SchemaGenerator};
 use serde_json::{Value, json};
+use starling_agent::error::ServiceError;
+use starling_agent::service::Principal;
 use starling_agent::service::Service;
 use starling_agent::service::members::finish;
+use starling_api::access::Role;
 use starling_api::types::Failure;
+
+use crate::body::{Limit, Unread};
 
 const JSON: &str = "application/json";
 
@@ -80,8 +90,23 @@ impl Route {
         self
     }
 
-    pub(super) fn body<T: JsonSchema>(self) -> Self {
-        Self { request: Some(Content::of::<T>()), ..self }
+    /// A JSON body, which is read only if the caller has this role.
+    pub(super) fn body<T: JsonSchema>(self, role: Role) -> Self {
+        self.body_with::<T>(Limit::OBJECT, move |_| role)
+    }
+
+    pub(super) fn body_with<T: JsonSchema>(
+        self,
+        limit: Limit,
+        role: impl Fn(&Uri) -> Role + Clone + Send + Sync + 'static,
+    ) -> Self {
+        let name = self.name;
+        let read = move |Extension(principal), request: Request, next| {
+            read_body(principal, (role(request.uri()), name), limit, request, next)
+        };
+        let handler =
+            self.handler.route_layer(DefaultBodyLimit::disable()).route_layer(from_fn(read));
+        Self { request: Some(Content::of::<T>()), handler, ..self }
     }
 
     pub(super) fn returns<T: JsonSchema>(self) -> Self {
@@ -94,10 +119,6 @@ impl Route {
 
     pub(super) fn produces(self, media_type: &'static str) -> Self {
         Self { response: Some(Content(media_type, None)), ..self }
-    }
-
-    pub(super) fn body_limit(self, bytes: usize) -> Self {
-        Self { handler: self.handler.route_layer(DefaultBodyLimit::max(bytes)), ..self }
     }
 
     /// The handler runs to its end even if the caller disconnects.
@@ -151,6 +172,20 @@ impl Route {
         }
         operation
     }
+}
+
+async fn read_body(
+    principal: Principal,
+    (role, operation): (Role, &str),
+    limit: Limit,
+    request: Request,
+    next: Next,
+) -> Result<Response, ServiceError> {
+    let (head, body) = request.into_parts();
+    let body = Unread::new(body);
+    principal.authorize(role, operation)?;
+    let (bytes, _memory) = body.read(&principal, limit).await?;
+    Ok(next.run(Request::from_parts(head, bytes.into())).await)
 }
 
 /// The OpenAPI 3.1 document of `routes`.

@@ -51,7 +51,10 @@ pub(super) async fn open_terminal(
     })?;
     let (near, far) = tokio::io::duplex(PIECE_BYTES);
     service.open_session(&principal, task, std::future::ready(Some(far))).await?;
-    let upgrade = upgrade.protocols([PROTOCOL]).max_message_size(FRAME_BYTES_MAX);
+    let upgrade = upgrade
+        .protocols([PROTOCOL])
+        .max_message_size(FRAME_BYTES_MAX)
+        .max_frame_size(FRAME_BYTES_MAX);
     Ok(upgrade.on_upgrade(|socket| relay(socket, near, size.into())))
 }
 

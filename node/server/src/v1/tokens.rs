@@ -6,6 +6,7 @@ use axum::{Extension, Json};
 use starling_agent::error::{ErrorKind, ServiceError};
 use starling_agent::peer::http::{Path, Query};
 use starling_agent::service::{Principal, Service};
+use starling_api::access::Role;
 use starling_api::access::{
     CreateToken, CreatedToken, Identity, OperatorView, RemovedOperator, TokenView,
 };
@@ -28,7 +29,7 @@ pub(super) fn routes() -> Vec<Route> {
             .uninterruptible(),
         Route::get("/v1/tokens", list_tokens).query::<PageQuery>().returns::<Page<TokenView>>(),
         Route::post("/v1/tokens", create_token)
-            .body::<CreateToken>()
+            .body::<CreateToken>(Role::Admin)
             .returns::<CreatedToken>()
             .uninterruptible(),
         Route::delete("/v1/tokens/{id}", revoke_token)

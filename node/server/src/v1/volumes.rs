@@ -9,6 +9,7 @@ use serde_json::Value;
 use starling_agent::error::{ErrorKind, ServiceError};
 use starling_agent::peer::http::{Path, Query};
 use starling_agent::service::{Principal, Service};
+use starling_api::access::Role;
 use starling_api::query::{Page, PageQuery};
 use starling_api::volumes::{
     CopyQuery, CreateVolume, ExportVolumeQuery, ImportVolumeQuery, MoveVolume, PruneVolumesQuery,
@@ -25,12 +26,12 @@ pub(super) fn routes() -> Vec<Route> {
             .query::<VolumesQuery>()
             .query::<PageQuery>()
             .returns::<Page<Value>>(),
-        change(Route::post("/v1/volumes", create_volume).body::<CreateVolume>()),
+        change(Route::post("/v1/volumes", create_volume).body::<CreateVolume>(Role::Deployer)),
         change(Route::delete("/v1/volumes", prune_volumes).query::<PruneVolumesQuery>()),
         Route::get("/v1/volumes/{name}", inspect_volume).returns::<Value>(),
         change(Route::delete("/v1/volumes/{name}", remove_volume).query::<RemoveVolumeQuery>()),
         Route::post("/v1/volumes/{name}/move", move_volume)
-            .body::<MoveVolume>()
+            .body::<MoveVolume>(Role::Deployer)
             .returns::<Value>()
             .uninterruptible(),
         change(Route::post("/v1/volumes/{name}/abandon", abandon_volume).query::<CopyQuery>()),

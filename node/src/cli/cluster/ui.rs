@@ -28,6 +28,9 @@ use crate::cli::output::{Format, Output};
 use crate::client::Client;
 use crate::client::door::Door;
 
+const CONNECTIONS_MAX: usize = 256;
+const LOGIN_BYTES_MAX: usize = 1024;
+
 #[derive(Debug, Args)]
 pub(crate) struct UiArgs {
     /// A loopback address to serve on
@@ -67,17 +70,24 @@ pub(crate) async fn run(args: UiArgs, client: &mut Client, out: Output) -> Resul
     out.note("the link works once; press Ctrl-C to stop");
     let door = client.door().clone().into();
     let proxy = Arc::new(Proxy { door, address, code, is_redeemed: false.into(), token });
-    let api = Router::new().route("/ui/session", post(log_in)).route("/v1/{*path}", any(forward));
+    let api = Router::new()
+        .route(
+            "/ui/session",
+            post(log_in).layer(axum::extract::DefaultBodyLimit::max(LOGIN_BYTES_MAX)),
+        )
+        .route("/v1/{*path}", any(forward));
     let router = starling_server::dashboard::files().merge(api.with_state(proxy));
+    let places = Arc::new(tokio::sync::Semaphore::new(CONNECTIONS_MAX));
     loop {
+        let place = Arc::clone(&places).acquire_owned().await;
         let (stream, _) = listener.accept().await.map_err(failed)?;
         let _optional = stream.set_nodelay(true);
-        tokio::spawn(starling_agent::peer::http::serve(
-            stream,
-            router.clone(),
-            (),
-            CancellationToken::new(),
-        ));
+        let served =
+            starling_agent::peer::http::serve(stream, router.clone(), (), CancellationToken::new());
+        tokio::spawn(async move {
+            served.await;
+            drop(place);
+        });
     }
 }
 

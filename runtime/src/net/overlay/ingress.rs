@@ -21,19 +21,19 @@ use rustls::ServerConfig;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::{TcpListener, TcpSocket, TcpStream};
 use tokio::runtime::Runtime;
-use tokio::sync::{Notify, Semaphore, watch};
+use tokio::sync::{Notify, watch};
 use tokio::task::AbortHandle;
 use tokio::time::{sleep, timeout};
 use tokio_rustls::TlsAcceptor;
 
 use self::idle::Idle;
+use self::limit::Slots;
 use self::proxy::{Client, Proxy};
 pub use self::routes::check_certificate;
 use self::routes::{Certificates, Routes};
 use super::plan::Ingress;
 use super::pools::Pools;
 
-const CONNECTIONS_MAX: usize = 4096;
 const BACKLOG: u32 = 1024;
 const BUFFER_BYTES: usize = 64 << 10;
 const STREAMS_MAX: u32 = 128;
@@ -46,14 +46,14 @@ const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
 pub(super) struct Listeners {
     runtime: Option<Runtime>,
     routes: watch::Sender<Arc<Routes>>,
-    slots: Arc<Semaphore>,
+    slots: Slots,
     /// By port, and whether it speaks TLS.
     open: BTreeMap<(u16, bool), AbortHandle>,
 }
 
 impl Listeners {
     pub(super) fn new() -> Self {
-        let (routes, slots) = (watch::Sender::default(), Arc::new(Semaphore::new(CONNECTIONS_MAX)));
+        let (routes, slots) = (watch::Sender::default(), Slots::default());
         Self { runtime: None, routes, slots, open: BTreeMap::new() }
     }
 
@@ -92,7 +92,7 @@ impl Listeners {
             .transpose()
             .map_err(io::Error::other)?;
         let proxy = Arc::new(Proxy::new(self.routes.subscribe()));
-        let task = runtime.spawn(accept(listener, tls, proxy, Arc::clone(&self.slots)));
+        let task = runtime.spawn(accept(listener, tls, proxy, self.slots.clone()));
         self.open.insert((port, is_tls), task.abort_handle());
         Ok(())
     }
@@ -115,19 +115,19 @@ fn acceptor(routes: watch::Receiver<Arc<Routes>>) -> Result<TlsAcceptor, rustls:
     Ok(Arc::new(config).into())
 }
 
-async fn accept(
-    listener: TcpListener,
-    tls: Option<TlsAcceptor>,
-    proxy: Arc<Proxy>,
-    slots: Arc<Semaphore>,
-) {
-    while let Ok(slot) = Arc::clone(&slots).acquire_owned().await {
+async fn accept(listener: TcpListener, tls: Option<TlsAcceptor>, proxy: Arc<Proxy>, slots: Slots) {
+    loop {
+        // New connections wait in the backlog meanwhile.
+        while slots.is_full() {
+            sleep(ACCEPT_PAUSE).await;
+        }
         let Ok((stream, from)) = listener.accept().await else {
             sleep(ACCEPT_PAUSE).await;
             continue;
         };
         let _ = stream.set_nodelay(true);
         let client = Client { address: from.ip().to_canonical(), is_tls: tls.is_some() };
+        let Some(slot) = slots.take(client.address) else { continue };
         // A connection outlives its listener; the slots bound their number.
         tokio::spawn(handshake(Idle::new(stream, slot), tls.clone(), Arc::clone(&proxy), client));
     }

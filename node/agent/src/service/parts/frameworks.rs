@@ -18,7 +18,7 @@ use starling_core::view::Listing;
 
 use crate::access::Principal;
 use crate::error::ServiceError;
-use crate::frameworks::{ExecutorStream, Gateway, NotSubscribed, Subscription};
+use crate::frameworks::{Executor, ExecutorStream, Gateway, NotSubscribed, Subscription};
 use crate::service::Service;
 
 impl Service {
@@ -48,10 +48,10 @@ impl Service {
 
     pub async fn identify_executor(
         &self,
-        target: (&str, &str),
+
         peer: SocketAddr,
-    ) -> Result<Option<JobId>, ServiceError> {
-        self.parts.frameworks.identify_executor(target, peer).await
+    ) -> Result<Option<Executor>, ServiceError> {
+        self.parts.frameworks.identify_executor(peer).await
     }
 
     pub async fn call_as_executor(

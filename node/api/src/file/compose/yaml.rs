@@ -118,6 +118,7 @@ impl<'text> Reader<'_, 'text> {
             + path.len()
             + match &event {
                 Event::Scalar { value, .. } => value.len(),
+                Event::MappingStart { .. } => crate::value_count::OBJECT_VALUES * VALUE_BYTES,
                 Event::Alias { anchor_id, .. } => self.anchors.get(anchor_id).map_or(0, |it| it.1),
                 _ => 0,
             };

@@ -4,6 +4,7 @@ use serde_json::{Map, Value, json};
 
 use super::{entries, items};
 use crate::frameworks::json::Bad;
+use crate::value_count;
 
 /// `old` is null if the object does not exist. `None` means that the content type is not a patch's.
 pub fn apply(content_type: &str, old: &Value, body: &[u8]) -> Option<Result<Value, Bad>> {
@@ -30,7 +31,16 @@ pub fn apply(content_type: &str, old: &Value, body: &[u8]) -> Option<Result<Valu
                 {
                     return Err(malformed(&"it may have at most 4 copy operations"));
                 }
-                json_patch::patch(&mut object, &patch).map_err(|it| Bad::Invalid(it.to_string()))
+                for part in patch
+                    .split_inclusive(|step| matches!(step, json_patch::PatchOperation::Copy(_)))
+                {
+                    json_patch::patch(&mut object, part)
+                        .map_err(|it| Bad::Invalid(it.to_string()))?;
+                    if value_count::of_value(&object) > value_count::VALUES_MAX {
+                        return Err(malformed(&"its result has too many values"));
+                    }
+                }
+                Ok(())
             }),
         // There is one field manager, so what is applied replaces the object.
         "application/apply-patch+yaml" => json()

@@ -5,6 +5,8 @@
 use data_encoding::BASE64;
 use serde_json::{Value, json};
 
+use crate::value_count::{OBJECT_VALUES, VALUES_MAX};
+
 use self::Type::{BytesMap, Flag, Ignored, Many, Number, NumberOrText, One, Text, TextMap, Texts};
 
 const MAGIC: &[u8] = b"k8s\0";
@@ -118,7 +120,7 @@ const SERVICE_SPEC: Message = Message(
 const SERVICE: Message =
     Message(&[(1, "metadata", META), (2, "spec", One(&SERVICE_SPEC)), STATUS], &[]);
 
-/// `None` if the body is malformed, or has a kind or a field that is not known.
+/// `None` if the body is malformed or too large, or has a kind or a field that is not known.
 pub fn decode(body: &[u8]) -> Option<Value> {
     let envelope = fields(body.strip_prefix(MAGIC)?)?;
     let names = fields(part(&envelope, 1).bytes)?;
@@ -133,14 +135,17 @@ pub fn decode(body: &[u8]) -> Option<Value> {
         "Service" => &SERVICE,
         _ => return None,
     };
-    let mut object = message(schema, part(&envelope, 2).bytes)?;
+    let mut object = message(schema, part(&envelope, 2).bytes, &mut { VALUES_MAX })?;
     (object["apiVersion"], object["kind"]) = (version.into(), kind.into());
     Some(object)
 }
 
-fn message(schema: &Message, bytes: &[u8]) -> Option<Value> {
+/// `budget` is the number of values that may still be decoded.
+fn message(schema: &Message, bytes: &[u8], budget: &mut usize) -> Option<Value> {
     let mut object = json!({});
-    for field in fields(bytes)? {
+    let all = fields(bytes)?;
+    *budget = budget.checked_sub(OBJECT_VALUES + all.len())?;
+    for field in all {
         if field.integer == 0 && field.bytes.is_empty() && schema.1.contains(&field.number) {
             continue;
         }
@@ -151,7 +156,7 @@ fn message(schema: &Message, bytes: &[u8]) -> Option<Value> {
             Text | Texts => field.text()?.into(),
             Number => field.integer.into(),
             Flag => (field.integer != 0).into(),
-            One(inner) | Many(inner) => message(inner, field.bytes)?,
+            One(inner) | Many(inner) => message(inner, field.bytes, budget)?,
             NumberOrText => {
                 let parts = fields(field.bytes)?;
                 let is_text = part(&parts, 1).integer != 0;

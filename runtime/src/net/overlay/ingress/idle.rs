@@ -8,7 +8,8 @@ use std::task::{Context, Poll};
 use std::time::Duration;
 
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
-use tokio::sync::OwnedSemaphorePermit;
+
+use super::limit::Slot;
 use tokio::time::{Instant, Sleep, sleep};
 
 /// A connection is closed after one to two such periods without progress.
@@ -18,11 +19,11 @@ pub(super) struct Idle<S> {
     stream: S,
     timer: Pin<Box<Sleep>>,
     has_progressed: bool,
-    _slot: OwnedSemaphorePermit,
+    _slot: Slot,
 }
 
 impl<S: Unpin> Idle<S> {
-    pub(super) fn new(stream: S, slot: OwnedSemaphorePermit) -> Self {
+    pub(super) fn new(stream: S, slot: Slot) -> Self {
         Self { stream, timer: Box::pin(sleep(PERIOD)), has_progressed: false, _slot: slot }
     }
 

@@ -1,36 +1,73 @@
-//! Bounds the requests in progress. One HTTP/2 connection carries many, and each of them has a
-//! connection to a replica and its buffers.
+//! Bounds connections and requests, in total and for each client. One HTTP/2 connection carries many
+//! requests, and each of them has a connection to a replica and its buffers.
 
+use std::collections::HashMap;
+use std::net::{IpAddr, Ipv6Addr};
 use std::pin::Pin;
 use std::sync::Arc;
+use std::sync::{Mutex, PoisonError};
 use std::task::{Context, Poll};
 
 use hyper::body::{Body, Frame, SizeHint};
-use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
-/// For each listener.
-const REQUESTS_MAX: usize = 4096;
+const TOTAL_MAX: usize = 4096;
+/// Leaves room for the users behind one NAT address.
+const PER_CLIENT_MAX: usize = 1024;
 
-pub(super) struct Requests(Arc<Semaphore>);
+#[derive(Clone, Default)]
+pub(super) struct Slots(Arc<Mutex<Counts>>);
 
-impl Requests {
-    pub(super) fn new() -> Self {
-        Self(Arc::new(Semaphore::new(REQUESTS_MAX)))
+#[derive(Default)]
+struct Counts {
+    total: usize,
+    clients: HashMap<IpAddr, usize>,
+}
+
+/// It is free again when dropped.
+pub(super) struct Slot {
+    slots: Slots,
+    client: IpAddr,
+}
+
+impl Slots {
+    pub(super) fn is_full(&self) -> bool {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner).total >= TOTAL_MAX
     }
 
-    pub(super) fn admit(&self) -> Option<OwnedSemaphorePermit> {
-        Arc::clone(&self.0).try_acquire_owned().ok()
+    pub(super) fn take(&self, address: IpAddr) -> Option<Slot> {
+        // One IPv6 host can use any address of its /64.
+        let client = match address {
+            IpAddr::V4(_) => address,
+            IpAddr::V6(address) => Ipv6Addr::from_bits(address.to_bits() >> 64 << 64).into(),
+        };
+        let mut counts = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        if counts.total >= TOTAL_MAX || counts.clients.get(&client) >= Some(&PER_CLIENT_MAX) {
+            return None;
+        }
+        counts.total += 1;
+        *counts.clients.entry(client).or_default() += 1;
+        Some(Slot { slots: self.clone(), client })
+    }
+}
+
+impl Drop for Slot {
+    fn drop(&mut self) {
+        let mut counts = self.slots.0.lock().unwrap_or_else(PoisonError::into_inner);
+        counts.total -= 1;
+        if let Some(count @ 2..) = counts.clients.remove(&self.client) {
+            counts.clients.insert(self.client, count - 1);
+        }
     }
 }
 
 /// A response body that holds its request's slot until it has been sent.
 pub(super) struct Counted<B> {
     body: B,
-    _slot: Option<OwnedSemaphorePermit>,
+    _slot: Option<Slot>,
 }
 
 impl<B> Counted<B> {
-    pub(super) fn new(body: B, slot: Option<OwnedSemaphorePermit>) -> Self {
+    pub(super) fn new(body: B, slot: Option<Slot>) -> Self {
         Self { body, _slot: slot }
     }
 }

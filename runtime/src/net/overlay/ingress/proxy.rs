@@ -22,7 +22,7 @@ use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
 use tokio::sync::watch;
 
 use super::BUFFER_BYTES;
-use super::limit::{Counted, Requests};
+use super::limit::{Counted, Slots};
 use super::routes::{Routes, Target};
 
 const TRIES_MAX: usize = 3;
@@ -57,7 +57,7 @@ pub(super) struct Client {
 }
 
 pub(super) struct Proxy {
-    requests: Requests,
+    requests: Slots,
     routes: watch::Receiver<Arc<Routes>>,
     http1: legacy::Client<HttpConnector, Resendable>,
     /// For gRPC, which needs HTTP/2 all the way.
@@ -79,7 +79,7 @@ impl Proxy {
             .pool_idle_timeout(POOL_IDLE)
             .pool_max_idle_per_host(POOL_MAX);
         Self {
-            requests: Requests::new(),
+            requests: Slots::default(),
             routes,
             http1: builder.build(connector.clone()),
             http2: builder.http2_only(true).build(connector),
@@ -91,7 +91,7 @@ impl Proxy {
         client: Client,
         request: Request<Incoming>,
     ) -> Response<Counted<Content>> {
-        let slot = self.requests.admit();
+        let slot = self.requests.take(client.address);
         let reply = if slot.is_some() {
             self.handle(client, request).await
         } else {
