@@ -228,6 +228,8 @@ async fn ask(command: Command, client: &mut Client, out: Output) -> Result<u8, F
         Command::Config { command } => objects::run(Kind::Config, command, client, out).await,
         Command::Registry { command } => objects::registry(command, client, out).await,
         Command::Operator { command } => cluster::operator::run(command, client, out).await,
+        Command::Namespace { command } => cluster::namespace::run(command, client, out).await,
+        Command::Reservation { command } => cluster::reservation::run(command, client, out).await,
         Command::Quota { command } => quota::run(command, client, out).await,
         Command::Volume { command } => cluster::volume::run(command, client, out).await,
         Command::Network { command } => cluster::network::run(command, client, out).await,

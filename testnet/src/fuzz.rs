@@ -74,6 +74,10 @@ pub enum Kind {
     Sealed,
     /// The value of `--secret`.
     ObjectRef,
+    /// The value of `namespace set --ports`.
+    Ports,
+    /// A request body whose values are counted.
+    ValueCount,
     /// A Compose file; what follows a line of `#env` is its `.env`.
     Compose,
     /// A Kubernetes manifest.
@@ -143,6 +147,8 @@ impl Input {
             Kind::ObjectBody,
             Kind::Sealed,
             Kind::ObjectRef,
+            Kind::Ports,
+            Kind::ValueCount,
             Kind::Compose,
             Kind::Manifest,
             Kind::Protobuf,
@@ -181,6 +187,8 @@ impl Kind {
             Self::ObjectBody => "object-body",
             Self::Sealed => "sealed",
             Self::ObjectRef => "object-ref",
+            Self::Ports => "ports",
+            Self::ValueCount => "value-count",
             Self::Compose => "compose",
             Self::Manifest => "manifest",
             Self::Protobuf => "protobuf",
@@ -230,6 +238,8 @@ pub fn attempt(input: &Input) -> Result<Fate, String> {
         Kind::ObjectBody => parsers::objects::body(bytes),
         Kind::Sealed => parsers::objects::sealed(bytes),
         Kind::ObjectRef => parsers::objects::reference(&String::from_utf8_lossy(bytes)),
+        Kind::Ports => parsers::access::ports(&String::from_utf8_lossy(bytes)),
+        Kind::ValueCount => parsers::access::value_count(bytes),
         Kind::Compose => parsers::clients::compose(&String::from_utf8_lossy(bytes)),
         Kind::Manifest => parsers::clients::manifest(&String::from_utf8_lossy(bytes)),
         Kind::Protobuf => parsers::clients::protobuf(bytes),

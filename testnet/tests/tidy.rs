@@ -207,13 +207,14 @@ fn front_ends_neither_write_documents_nor_poll() {
 }
 
 /// The modules of the agent, from the bottom up. Each imports only from earlier layers.
-const AGENT_LAYERS: [&[&str]; 14] = [
+const AGENT_LAYERS: [&[&str]; 15] = [
     &["host"],
     &["error"],
-    &["access", "store"],
+    &["access"],
+    &["store"],
     &["agent"],
     &["peer"],
-    &["usage"],
+    &["usage", "writes"],
     &["objects"],
     &["images"],
     &["network", "volumes"],

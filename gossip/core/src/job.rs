@@ -7,6 +7,7 @@ pub mod gpus;
 pub mod health;
 pub mod labels;
 pub mod limits;
+pub mod namespace;
 pub mod object_ref;
 pub mod pool;
 pub mod quota;

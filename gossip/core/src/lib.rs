@@ -21,8 +21,8 @@ pub mod sign;
 
 // The short paths that other crates import.
 pub use job::{
-    constraint, container, dns as names, gpus, health, labels, limits, object_ref, pool, quota,
-    resource_set, resources, restart, schedule, slot, spec, spread,
+    constraint, container, dns as names, gpus, health, labels, limits, namespace, object_ref, pool,
+    quota, resource_set, resources, restart, schedule, slot, spec, spread,
 };
 pub use membership::{description, duplicate_key as twin, grant, invite, removal, watch};
 pub use protocol::{advert, bulletin, indices, lease, market, wire, witnesses as panel};

@@ -1,8 +1,7 @@
 //! Who a caller is and what it may do. Every `Service` method starts with one of these checks.
 
-use gossip_core::container::{MountSpec, RootSpec};
 use gossip_core::id::NodeId;
-use gossip_core::spec::{DEFAULT_NAMESPACE, JobSpec, Program, TaskSpec};
+use gossip_core::spec::{DEFAULT_NAMESPACE, JobSpec};
 use starling_api::access::{Identity, Role};
 use starling_api::types::Complaint;
 
@@ -35,6 +34,15 @@ impl Principal {
 
     pub(crate) fn admin(name: String) -> Self {
         Self { name, role: Role::Admin, namespace: None }
+    }
+
+    /// Stands for a deployer whose request is carried out later, or on another node.
+    pub(crate) fn deployer(name: &str, namespace: Option<&str>) -> Self {
+        Self {
+            name: name.to_owned(),
+            role: Role::Deployer,
+            namespace: namespace.map(str::to_owned),
+        }
     }
 
     pub fn identity(&self) -> Identity {
@@ -97,45 +105,15 @@ impl Principal {
         }
     }
 
-    /// Puts a job that names no namespace into the caller's, and checks that it may run the job.
-    pub fn admit(&self, spec: &mut JobSpec) -> Result<(), ServiceError> {
+    /// Puts a job that names no namespace into the caller's.
+    pub(crate) fn set_namespace(&self, spec: &mut JobSpec) {
         if spec.namespace == DEFAULT_NAMESPACE {
             self.default_namespace().clone_into(&mut spec.namespace);
         }
-        self.check_spec(spec)
-    }
-
-    /// Only admins may run, change or enter a job that has access to its host.
-    pub(crate) fn check_spec(&self, spec: &JobSpec) -> Result<(), ServiceError> {
-        self.check_namespace(&spec.namespace)?;
-        let networks = spec
-            .groups
-            .iter()
-            .filter_map(|it| it.networking())
-            .flat_map(|it| it.networks_in(&spec.namespace));
-        networks.into_iter().try_for_each(|it| self.check_namespace(&it.namespace))?;
-        let mut groups = spec.groups.iter().filter(|_| self.role < Role::Admin);
-        let access = groups.find_map(|group| {
-            group.needs_trust().or_else(|| group.tasks.iter().find_map(host_access).map(Into::into))
-        });
-        access.map_or(Ok(()), |why| Err(forbidden(format!("only admins may use this job: {why}"))))
     }
 }
 
-fn host_access(task: &TaskSpec) -> Option<&'static str> {
-    let Program::Container(container) = &task.run else { return None };
-    if container.mounts.iter().any(|it| matches!(it, MountSpec::Bind { .. })) {
-        Some("it mounts a path of its host")
-    } else if container.api_access() > Some(gossip_core::container::ApiAccess::Viewer) {
-        Some("its Docker socket may change the cluster")
-    } else if matches!(container.root, RootSpec::Path(_)) {
-        Some("its root file system is a path of its host")
-    } else {
-        (!container.devices.is_empty()).then_some("it uses a device of its host")
-    }
-}
-
-fn forbidden(why: String) -> ServiceError {
+pub(crate) fn forbidden(why: String) -> ServiceError {
     let complaint = Complaint::new("forbidden", "the caller may not do this")
         .because(why)
         .hint("ask an admin for a token with more rights: starling token create --role ROLE");

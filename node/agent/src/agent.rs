@@ -13,8 +13,6 @@ use gossip_core::id::{ClusterId, NodeId};
 use gossip_core::moment::WallTime;
 use gossip_core::room::Room;
 use runtime::Runtime;
-use starling_api::Ack;
-use starling_api::types::Accepted;
 use starling_core::effect::Fate;
 use starling_core::event::What;
 use tokio_util::sync::CancellationToken;
@@ -23,7 +21,7 @@ use tokio_util::task::TaskTracker;
 use self::events::Events;
 use crate::access::Principal;
 use crate::error::{ServiceError, no_room};
-use crate::store::{Commit, Store};
+use crate::store::Store;
 
 #[derive(Clone, Debug)]
 pub(crate) struct Agent(Arc<Handles>);
@@ -99,19 +97,6 @@ impl Agent {
     /// The caller of what the agent does by itself.
     pub(crate) fn own_principal(&self) -> Principal {
         Principal::admin(format!("node:{}", self.facts.name))
-    }
-
-    /// Stores a commit, and records who made it.
-    pub(crate) async fn commit(
-        &self,
-        principal: &Principal,
-        commit: Commit,
-        ack: Ack,
-    ) -> Result<Accepted, ServiceError> {
-        let operations = commit.operations.clone();
-        let accepted = self.store.commit(commit, ack).await?;
-        operations.iter().for_each(|(operation, target)| self.audit(principal, operation, target));
-        Ok(accepted)
     }
 
     /// Records who made a change, in the event feed and in the agent's log.

@@ -13,6 +13,7 @@ mod node;
 mod queue;
 mod reaper;
 mod record;
+mod reservations;
 pub(crate) mod sandbox;
 mod session;
 mod store;
@@ -82,6 +83,7 @@ pub(crate) struct Hub {
     links: Shared<BTreeMap<Link, queue::Sender<Event>>>,
     executors: Shared<BTreeMap<JobId, queue::Sender<ExecutorEvent>>>,
     gateways: Shared<BTreeMap<String, Arc<Gateway>>>,
+    reserving: Shared<reservations::Reserving>,
 }
 
 /// A value behind a lock that is never held across an await.
@@ -99,8 +101,8 @@ pub(crate) type Effects = mpsc::UnboundedReceiver<FrameworkEffect>;
 impl Hub {
     pub(crate) fn new() -> (Arc<Self>, Effects) {
         let (effects, receiver) = mpsc::unbounded_channel();
-        let (links, executors, gateways) = Default::default();
-        (Arc::new(Self { effects, links, executors, gateways }), receiver)
+        let (links, executors, gateways, reserving) = Default::default();
+        (Arc::new(Self { effects, links, executors, gateways, reserving }), receiver)
     }
 
     pub(crate) fn perform(&self, effect: FrameworkEffect) {
@@ -134,5 +136,6 @@ pub(crate) fn routes() -> Router<Frameworks> {
     Router::new()
         .route("/v1/local/frameworks/link", get(node::accept_link))
         .route("/v1/local/frameworks/offers", get(views::local_offers))
+        .route(reservations::PATH, post(reservations::local))
         .route("/v1/local/frameworks/sandboxes/{job}", post(sandbox::local))
 }

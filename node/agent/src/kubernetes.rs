@@ -189,8 +189,12 @@ impl Kubernetes {
             .map_err(ServiceError::invalid)?;
         match resource {
             Resource::Secret => admission::redact(&mut object),
-            Resource::Service => conflicts::check_service(self, &mut object, &sent).await?,
-            Resource::Ingress => conflicts::check_ingress(self, &object, old.as_ref()).await?,
+            Resource::Service => {
+                conflicts::check_service(self, principal, &mut object, &sent).await?
+            }
+            Resource::Ingress => {
+                conflicts::check_ingress(self, principal, &object, old.as_ref()).await?
+            }
             Resource::Claim => {
                 _ = volumes::parse_name(meta(&object, "name")).map_err(ServiceError::invalid)?
             }
@@ -207,7 +211,7 @@ impl Kubernetes {
         if resource.is_workload() {
             snapshot.dependencies = self.dependencies(namespace).await?;
             let mut job = translate(resource, &object, &snapshot.in_namespace(namespace))?;
-            principal.check_spec(&job.spec)?;
+            self.agent.check_job(principal, &mut job.spec).await?;
             crate::error::validation::check(&job.spec)?;
             warnings.append(&mut job.warnings);
             warnings.extend(job.missing.iter().map(|it| format!("it waits to start: {it}")));
@@ -242,6 +246,15 @@ impl Kubernetes {
             };
             let waits = self.stage_workload(principal, workload, refresh, &mut commit).await?;
             applied::set_waiting(&mut object, waits);
+            if waits
+                && (principal.namespace.is_some()
+                    || (is_relabelled
+                        && stored
+                            .as_ref()
+                            .is_some_and(|stored| applied::is_confined(&stored.value))))
+            {
+                applied::confine(&mut object);
+            }
         }
         let key = match &stored {
             None if resource == Resource::Pod => {

@@ -21,3 +21,4 @@ pub mod store;
 mod tasks;
 pub mod usage;
 mod volumes;
+mod writes;

@@ -130,9 +130,9 @@ impl Projects {
             let has_jobs =
                 !request.specs.is_empty() || !request.jobs.is_empty() || request.file.is_some();
             if has_jobs {
-                sorted_jobs(request.clone())?
-                    .into_iter()
-                    .try_for_each(|mut job| principal.admit(&mut job.spec))?;
+                for mut job in sorted_jobs(request.clone())? {
+                    self.agent.check_job(principal, &mut job.spec).await?;
+                }
             }
             self.provide(principal, ack, std::mem::take(&mut request.prerequisites), project)
                 .await?;
@@ -151,7 +151,7 @@ impl Projects {
                 check(&step.spec)?;
                 crate::jobs::stage::check_references(&self.jobs, &step.spec, &Default::default())
                     .await?;
-                notices = manage::pin(&self.images, &mut step.spec).await?;
+                notices = manage::pin(&self.images, principal, &mut step.spec).await?;
             }
             ready.push((step, notices, running));
         }
@@ -266,7 +266,7 @@ impl Projects {
             + if recreate.is_some() { Duration::ZERO } else { find::UNHEARD_FOR };
         let mut steps = Vec::new();
         for Job { mut spec, .. } in sorted_jobs(request)? {
-            principal.admit(&mut spec)?;
+            self.agent.check_job(principal, &mut spec).await?;
             let reference = format!("{}/{}", spec.namespace, spec.name);
             let mut known = match find::job_until(&self.jobs, &reference, deadline).await {
                 Ok(job) => self.agent.store.look(move |core, _| job_detail(core, job)).await?,

@@ -14,6 +14,7 @@ mod tokens;
 mod invitations;
 mod logs;
 mod metrics;
+mod namespaces;
 mod nodes;
 
 mod operators;

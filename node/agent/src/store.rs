@@ -5,6 +5,7 @@
 //! Invariant: a change is announced only once a read shows it.
 
 mod addresses;
+pub(crate) mod admission;
 pub(crate) mod commit;
 mod documents;
 mod history;

@@ -11,7 +11,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use gossip_core::id::{ContentHash, JobId, NodeId};
 use gossip_core::object::ObjectName;
 use gossip_core::object_ref::Retained;
-use gossip_core::spec::{CONTAINER_LABEL, JobKind, JobSpec};
+use gossip_core::spec::{JobKind, JobSpec};
 use gossip_core::state::State;
 use gossip_core::volume::{anonymous_owner, mount_name};
 use serde::{Deserialize, Serialize};
@@ -112,7 +112,7 @@ impl Usage {
         for (job, intent) in state.jobs().filter(|(_, intent)| !intent.removed) {
             let Some((_, spec)) = state.spec_of(job) else { continue };
             let is_over = core.is_over(job);
-            if is_deleted(spec) || (is_over && !can_run_again(state, (job, spec), &containers)) {
+            if is_deleted(spec) || (is_over && !reader.can_run_again(job, spec)) {
                 continue;
             }
             containers.name_after(spec);
@@ -253,19 +253,4 @@ impl Usage {
 fn volumes(spec: &JobSpec) -> impl Iterator<Item = Item> {
     let named = spec.groups.iter().flat_map(|group| group.volumes());
     named.map(|(name, _)| Item::volume(&spec.namespace, name))
-}
-
-/// Whether a job that is over can be started, and no other job stands for it.
-fn can_run_again(
-    state: &State,
-    (job, spec): (&JobId, &JobSpec),
-    containers: &documents::Containers,
-) -> bool {
-    let mut tasks = spec.groups.iter().flat_map(|group| &group.tasks);
-    !spec.remove
-        && spec.run_of.is_none()
-        && tasks.all(|task| task.framework.is_none())
-        && state.spec_of(&State::successor(job)).is_none()
-        // `docker rm` without `-v` leaves the job, only to keep its anonymous volumes.
-        && spec.labels.get(CONTAINER_LABEL).is_none_or(|id| containers.contains(id))
 }

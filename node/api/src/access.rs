@@ -4,6 +4,7 @@ use std::fmt;
 
 use gossip_core::id::NodeId;
 use gossip_core::moment::WallTime;
+use gossip_core::namespace::Preemption;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
@@ -106,4 +107,12 @@ pub struct RemovedOperator {
     /// The nodes that have stored the removal.
     pub on: Vec<String>,
     pub notices: Vec<String>,
+}
+
+impl Choice for Preemption {
+    const VALUES: &'static [(&'static str, &'static str, Self)] = &[
+        ("never", "Preempt no task", Self::Never),
+        ("namespace", "Preempt tasks of the same namespace", Self::Namespace),
+        ("cluster", "Preempt tasks of any namespace", Self::Cluster),
+    ];
 }

@@ -132,7 +132,13 @@ fn are_alike(said: &JobSpec, known: &JobSpec, dry_run: bool) -> bool {
 
 /// A spec without what agents add to it.
 fn bare(spec: &JobSpec, version: u32, dry_run: bool) -> JobSpec {
-    let mut spec = JobSpec { owner: String::new(), resumes: None, version, ..spec.as_asked() };
+    let mut spec = JobSpec {
+        owner: String::new(),
+        resumes: None,
+        confined: false,
+        version,
+        ..spec.as_asked()
+    };
     spec.count_no_nodes();
     spec.update.went_back = None;
     spec.set_versions(|_| None);

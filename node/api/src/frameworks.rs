@@ -200,3 +200,26 @@ pub fn job_name(framework: &str, id: &str) -> String {
     let hash = gossip_core::id::ContentHash::of(format!("{framework}/{id}").as_bytes());
     format!("{}-{}", if plain.is_empty() { "task" } else { &plain }, hash.short())
 }
+
+/// What one role has reserved on one node.
+#[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
+pub struct ReservationView {
+    pub id: String,
+    pub node: String,
+    pub namespace: String,
+    pub role: String,
+    #[schemars(with = "Value")]
+    pub resources: Resources,
+    pub disk_bytes: u64,
+    /// Ranges, separated by commas.
+    pub ports: String,
+    /// Its persistent volumes.
+    pub volumes: Vec<String>,
+}
+
+#[derive(Clone, Copy, Debug, Deserialize, JsonSchema)]
+pub struct RemoveReservationQuery {
+    /// Also frees the disk space of persistent volumes. Their data stays.
+    #[serde(default)]
+    pub force: bool,
+}

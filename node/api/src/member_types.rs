@@ -8,6 +8,7 @@ use gossip_core::grant::Role;
 use gossip_core::id::NodeId;
 use gossip_core::labels::Labels;
 use gossip_core::moment::WallTime;
+use gossip_core::namespace::Policy;
 use gossip_core::pool::Pools;
 use gossip_core::quota::{Quota, Usage};
 use schemars::JsonSchema;
@@ -178,4 +179,15 @@ pub struct NamespaceView {
     /// What they have, as far as it is known to whoever answers.
     #[schemars(with = "Value")]
     pub used: Usage,
+}
+
+/// A namespace with its policy.
+#[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
+pub struct NamespaceDetail {
+    #[serde(flatten)]
+    pub view: NamespaceView,
+    #[schemars(with = "Value")]
+    pub policy: Policy,
+    /// What is active although the policy would refuse it to a deployer, each with the reason.
+    pub violations: Vec<String>,
 }

@@ -6,6 +6,7 @@ mod events;
 mod frameworks;
 mod images;
 mod jobs;
+mod namespaces;
 mod networks;
 mod objects;
 mod route;
@@ -27,6 +28,7 @@ use starling_agent::error::{ErrorKind, ServiceError};
 use starling_agent::peer::http::{BODY_BYTES_MAX, no_such_method, no_such_route};
 use starling_agent::service::members::finish;
 use starling_agent::service::{ByteStream, Completion, Service};
+use starling_api::decode::strict;
 use starling_api::types::Complaint;
 use tracing::Instrument as _;
 
@@ -47,6 +49,7 @@ fn routes() -> impl Iterator<Item = Route> {
         objects::routes(),
         volumes::routes(),
         networks::routes(),
+        namespaces::routes(),
         tokens::routes(),
         frameworks::routes(),
         own,
@@ -95,6 +98,13 @@ fn decode<T>(
     body.map(|Json(request)| request).map_err(|error| {
         ServiceError::new(kind, Complaint::new(code, message).because(error.body_text()))
     })
+}
+
+fn strict_body<T: serde::de::DeserializeOwned>(
+    body: Result<Json<Value>, JsonRejection>,
+) -> Result<T, ServiceError> {
+    let value = decode(body, ErrorKind::Invalid, "bad_request", "the request body is invalid")?;
+    strict(value).map_err(ServiceError::invalid)
 }
 
 fn completed<T: Serialize>((completion, reply): (Completion, T)) -> Response {

@@ -128,6 +128,18 @@ pub(super) enum Command {
         #[command(subcommand)]
         command: super::cluster::operator::OperatorCommand,
     },
+    /// List namespaces and set their policies
+    #[command(after_help = super::cluster::namespace::ABOUT)]
+    Namespace {
+        #[command(subcommand)]
+        command: super::cluster::namespace::NamespaceCommand,
+    },
+    /// List and free the reservations of Mesos frameworks
+    #[command(after_help = super::cluster::reservation::ABOUT)]
+    Reservation {
+        #[command(subcommand)]
+        command: super::cluster::reservation::ReservationCommand,
+    },
     /// Manage namespace quotas
     #[command(subcommand_required = true, after_help = quota::ABOUT)]
     Quota {

@@ -10,6 +10,9 @@ use crate::unpack::{NoRoom, UnpackError};
 /// Why something could not be done with an image. The store is as it was before.
 #[derive(Debug, thiserror::Error)]
 pub enum ImageError {
+    /// The caller may not move this tag.
+    #[error("{0} is used by a job that only admins may change")]
+    Protected(String),
     /// The store's own directory.
     #[error("cannot {action} in {}", path.display())]
     Store {

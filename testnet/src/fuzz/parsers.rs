@@ -2,6 +2,7 @@
 //!
 //! Each target checks properties that must hold for any input. No target reads the host's files.
 
+pub(super) mod access;
 pub(super) mod clients;
 pub(super) mod jobs;
 pub(super) mod network;
@@ -60,6 +61,7 @@ pub(super) fn seeds() -> Vec<Input> {
         .chain(structures)
         .chain(VOLUME_FRAMES.map(|it| Input { kind: Kind::VolumeFrame, bytes: it.to_vec() }))
         .chain(objects::seeds())
+        .chain(access::seeds())
         .chain(clients::seeds())
         .chain(network::seeds())
         .collect()

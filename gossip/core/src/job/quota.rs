@@ -63,6 +63,11 @@ impl Quota {
         each.min().map_or(usize::MAX, |left| usize::try_from(left).unwrap_or(usize::MAX))
     }
 
+    /// Whether a framework may reserve this much more. A reservation is not a task.
+    pub fn allows_reserving(&self, used: &Usage, more: &Resources) -> bool {
+        Self { tasks: None, ..*self }.left(used, more) > 0
+    }
+
     /// What keeps one more task out, in words.
     pub fn lacks(&self, used: &Usage, ask: &Resources) -> String {
         let full = self.each(used, ask).into_iter().filter(|(_, bound)| bound.left() == Some(0));

@@ -32,6 +32,30 @@ impl FromIterator<u16> for Ports {
     }
 }
 
+/// `PORT` or `FIRST-LAST`, separated by commas.
+impl std::str::FromStr for Ports {
+    type Err = &'static str;
+
+    fn from_str(text: &str) -> Result<Self, Self::Err> {
+        let range = |part: &str| {
+            let (first, last) = part.split_once('-').unwrap_or((part, part));
+            Some((first.parse().ok()?, last.parse().ok()?))
+                .filter(|(first, last)| (1..=*last).contains(first))
+        };
+        let ranges: Option<Vec<_>> = text.split(',').map(range).collect();
+        ranges.map(Self::from).ok_or("use ports from 1 to 65535, such as 8000-8099,9000")
+    }
+}
+
+impl std::fmt::Display for Ports {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        let show = |(first, last): &(u16, u16)| {
+            if first == last { first.to_string() } else { format!("{first}-{last}") }
+        };
+        f.write_str(&self.0.iter().map(show).collect::<Vec<_>>().join(","))
+    }
+}
+
 impl Ports {
     pub fn ranges(&self) -> &[(u16, u16)] {
         &self.0
@@ -180,6 +204,13 @@ impl ResourceSet {
         let mut set = self.clone();
         set.0.retain(|key, _| keep(key.as_ref()));
         set
+    }
+
+    /// The sum of a namespace's reservations.
+    pub fn reserved_by(&self, namespace: &str) -> Resources {
+        self.filter(|reserved| reserved.is_some_and(|reserved| reserved.namespace == namespace))
+            .total()
+            .resources
     }
 
     #[must_use]

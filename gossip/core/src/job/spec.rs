@@ -30,6 +30,7 @@ use crate::protocol::market::CALL_SLOTS_MAX;
 
 pub use crate::job::signal::signal_number;
 pub use error::BadSpec;
+pub use extension::PINS;
 pub use framework::{FrameworkTask, FrameworkTaskKind, MarathonTask};
 pub use group::{GroupSpec, NEIGHBOURS_MAX};
 pub use loss::{Heal, OnLoss, RERUNS_MAX};
@@ -222,11 +223,14 @@ pub struct JobSpec {
     /// The first job of the stopped ones that `start` continues with this job.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub resumes: Option<JobId>,
-    // Stays last: a format 20 agent writes it back after the fields that it knows.
+    // These stay last and sorted: older agents write them back after the fields that they know.
     /// Whether a replica may start with empty volumes on another node. An explicit
     /// `--on-loss replace` sets it; `on_loss` itself does not distinguish that from the default.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub abandons_volumes: bool,
+    /// Set by admission if a token of one namespace wrote it. The policy then limits its preemption.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub confined: bool,
     /// What a newer version wrote.
     #[serde(flatten)]
     pub unknown: Unknown,
@@ -317,6 +321,7 @@ impl JobSpec {
             quota: None,
             resumes: None,
             abandons_volumes: false,
+            confined: false,
             unknown: Unknown::new(),
         }
     }

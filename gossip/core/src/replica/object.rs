@@ -64,6 +64,8 @@ pub enum Kind {
     Retained,
     /// What the optional services of a Compose project need.
     Project,
+    /// The [`Policy`](crate::namespace::Policy) of a namespace. Its name is empty.
+    Namespace,
 }
 
 impl Kind {
@@ -86,6 +88,7 @@ impl Kind {
             Self::Docker => "docker",
             Self::Retained => "retained",
             Self::Project => "project",
+            Self::Namespace => "namespace",
         }
     }
 

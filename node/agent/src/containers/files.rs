@@ -45,7 +45,7 @@ impl Containers {
                 }
                 (next, _) => (next?, None),
             };
-        principal.admit(&mut spec)?;
+        self.agent.check_job(principal, &mut spec).await?;
         hold(&mut spec, home);
         // The job is ended even if the caller leaves while it is being submitted.
         let (containers, caller) = (self.clone(), principal.clone());
@@ -96,6 +96,8 @@ fn hold(spec: &mut JobSpec, home: Option<NodeId>) {
             health: Some(HealthCheck::disabled()),
             ..TaskSpec::of(task.run.clone())
         };
+        // The policy of its namespace may require one.
+        held.limits.memory_bytes = task.limits.memory_bytes;
         if home.is_none() {
             (held.resources, held.gpus) = (task.resources, task.gpus.clone());
         }

@@ -39,6 +39,6 @@ impl Containers {
         let name =
             Name::new(Collection::Labels, principal.default_namespace(), &format!("{kind}/{name}"));
         let value = entries(labels).next().map(|_| json!({ "Labels": labels }));
-        self.agent.store.set(name, value, Ack::default()).await
+        self.agent.set_document(principal, name, value, Ack::default()).await
     }
 }

@@ -37,7 +37,7 @@ impl Containers {
     ) -> Result<Vec<String>, ServiceError> {
         let (_alone, namespace) = (self.hub.names.lock().await, principal.default_namespace());
         self.check_name(principal, &record.name).await?;
-        let record = self
+        let mut record = self
             .agent
             .store
             .read(move |reader| {
@@ -45,7 +45,10 @@ impl Containers {
                 record
             })
             .await?;
-        let (_, warnings) = self.plan_container(principal, (&record, namespace), translate).await?;
+        let (spec, warnings) =
+            self.plan_container(principal, (&record, namespace), translate).await?;
+        record.is_admin_only =
+            self.agent.admission(principal, move |rules| rules.is_admin_only(&spec)).await?;
         let (key, mut commit) =
             (self.agent.store.free_key(Kind::Docker, namespace).await?, Commit::default());
         commit.create(ObjectName::clone(&key), &json!(record))?;
@@ -141,7 +144,7 @@ impl Containers {
             namespace,
             &JobNames { own: Some(self.agent.store.read(own).await?), network_owner },
         )?;
-        principal.admit(&mut spec).map(|()| (spec, warnings))
+        self.agent.check_job(principal, &mut spec).await.map(|()| (spec, warnings))
     }
 
     async fn check_name(&self, principal: &Principal, name: &str) -> Result<(), ServiceError> {

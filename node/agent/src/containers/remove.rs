@@ -46,7 +46,9 @@ impl Containers {
         container: &Locked,
         with_volumes: bool,
     ) -> Result<(), ServiceError> {
-        container.last.iter().try_for_each(|last| principal.check_spec(&last.writer.spec))?;
+        if let Some(job) = container.last.as_ref().map(|last| last.writer.last) {
+            self.agent.admission(principal, move |rules| rules.existing_job(&job)).await??;
+        }
         container.console.exit.send_replace(Some(if container.is_active() {
             128 + SIGKILL
         } else {

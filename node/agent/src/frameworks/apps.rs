@@ -81,7 +81,7 @@ impl Frameworks {
         dependencies: Option<Vec<String>>,
     ) -> Result<(), ServiceError> {
         let name = ObjectName::new(Kind::Group, principal.default_namespace(), id);
-        values::put(&self.agent, name, Ack::Replicated, dependencies).await?;
+        values::put(&self.agent, principal, name, Ack::Replicated, dependencies).await?;
         self.agent.audit(principal, "set_group", id);
         Ok(())
     }

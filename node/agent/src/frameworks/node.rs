@@ -101,7 +101,9 @@ async fn prepare(frameworks: &Frameworks, link: Link, call: &mut Call) {
 
 async fn pin(frameworks: &Frameworks, task: &mut Task) -> Result<(), ServiceError> {
     crate::jobs::stage::check_references(&frameworks.jobs, &task.spec, &Default::default()).await?;
-    manage::pin(&frameworks.images, &mut task.spec).await?;
+    let author =
+        Principal::deployer(&task.spec.owner, task.spec.confined.then_some(&task.spec.namespace));
+    manage::pin(&frameworks.images, &author, &mut task.spec).await?;
     manage::apply_config(&frameworks.images, &mut task.spec).await.map(drop)
 }
 

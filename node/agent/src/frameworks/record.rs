@@ -66,9 +66,13 @@ pub(super) async fn update(
     next: impl Fn(Option<Record>) -> Result<Option<Record>, ServiceError> + Clone + Send + 'static,
 ) -> Result<starling_api::types::Accepted, ServiceError> {
     let own = id.to_owned();
-    values::update(&frameworks.agent, object(id), ack, move |core: &Core| {
-        next(find(core.state(), &own))
-    })
+    values::update(
+        &frameworks.agent,
+        &frameworks.agent.own_principal(),
+        object(id),
+        ack,
+        move |core: &Core| next(find(core.state(), &own)),
+    )
     .await
 }
 

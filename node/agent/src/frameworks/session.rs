@@ -1,5 +1,6 @@
 //! One subscription: it routes the scheduler's calls to the nodes, and merges their events.
 
+mod admission;
 mod tasks;
 
 use std::collections::BTreeMap;
@@ -247,8 +248,11 @@ impl Session {
         };
         match call {
             Call::Accept { offers, operations, refuse_ms } => {
-                let quota = self.quota_of(&operations).await?;
-                let operations = self.admit(principal, (node, quota), operations)?;
+                let (quota, operations) = self
+                    .review(principal, node, operations)
+                    .await
+                    .map_err(|_gone| End::Told(None))?;
+                let operations = self.admit((node, quota), operations)?;
                 node.map_or(Ok(()), |node| {
                     self.send(node, Call::Accept { offers, operations, refuse_ms }, bytes)
                 })

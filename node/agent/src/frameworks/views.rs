@@ -256,7 +256,8 @@ impl Frameworks {
             )));
         }
         let weight = Some((it.weight * WHOLE as f64).round() as u64).filter(|it| *it != WHOLE);
-        let accepted = values::put(&self.agent, weight_object(&it.role), ack, weight).await?;
+        let accepted =
+            values::put(&self.agent, principal, weight_object(&it.role), ack, weight).await?;
         self.agent.audit(principal, "set_weight", &it.role);
         Ok(accepted)
     }

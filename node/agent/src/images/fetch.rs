@@ -206,7 +206,8 @@ impl Order<'_> {
             self.meter.lacks(&layer.diff_id, layer.bytes);
         }
         self.layers(&lacked, holders, brought).await?;
-        let (name, id) = (wanted.reference(), wanted.id);
+        let may_name = super::manage::may_name_copy(manager, wanted.id).await;
+        let (name, id) = (wanted.reference().filter(|_| may_name), wanted.id);
         let (staged, rests): (Vec<_>, Vec<_>) =
             std::mem::take(brought).into_iter().map(|layer| (layer.staged, layer.rest)).unzip();
         let Verified { config, manifest, sources, .. } = documents;
@@ -288,7 +289,11 @@ async fn from_registry(
     let pinned =
         Some(PinnedImage { id: wanted.id, digest: wanted.digest, manifest: wanted.manifest });
     let platforms = wanted.architecture.iter().cloned().collect();
-    let pull = sources::pull(manager, sources::PullRequest { name, platforms, pinned });
+    let tagging = match super::manage::may_name_copy(manager, wanted.id).await {
+        true => sources::Tagging::Cached,
+        false => sources::Tagging::Untagged,
+    };
+    let pull = sources::pull(manager, sources::PullRequest { name, platforms, pinned, tagging });
     meter.through(pull.meter.clone());
     match pull.done().await {
         Ok(_) => return Ok(()),

@@ -15,6 +15,7 @@ mod near;
 mod pin;
 mod platforms;
 mod registry;
+mod tags;
 pub mod transfer;
 mod verify;
 
@@ -46,6 +47,7 @@ use crate::peer;
 
 pub(crate) use self::config::apply_config;
 pub(crate) use self::pin::pin;
+pub(super) use self::tags::may_name_copy;
 
 /// How long a node may take to remove images: the files of many are many.
 const REMOVE_FOR: Duration = Duration::from_secs(60);
@@ -88,6 +90,12 @@ pub(crate) fn failed(error: &ImageError) -> ServiceError {
                 "load or pull it again to repair it; starling image where lists the nodes that \
                  have it",
             ),
+        ),
+        ImageError::Protected(_) => (
+            ErrorKind::Forbidden,
+            "forbidden",
+            "the caller may not move this tag",
+            Some("use another tag, or ask an admin"),
         ),
         ImageError::Busy => (
             ErrorKind::Unavailable,
@@ -353,6 +361,7 @@ impl ImageManager {
                 .hint("use a value such as app:2.1");
             return Err(ServiceError::new(ErrorKind::Invalid, complaint));
         }
+        tags::check_move(self, principal, Some(&to)).await?;
         let view = one(self, &name).await?.view;
         let _held = here(self, view.id, &name).await?;
         let id = view.id;

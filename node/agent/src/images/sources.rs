@@ -15,15 +15,21 @@ use starling_api::text::chain;
 
 use super::{ImageManager, Outlet, in_store};
 
-pub(crate) use self::pulls::{Pull, PullRequest, Pulled, Pulls, pull};
+pub(crate) use self::pulls::{Pull, PullRequest, Pulled, Pulls, Tagging, pull};
 
 /// Takes an archive of `docker save` or an OCI layout in. Blocks.
 pub(crate) fn load(
     images: &Images,
     mut from: Outlet,
+    protected: Vec<Reference>,
     watcher: Watcher,
 ) -> Result<Vec<ImageInfo>, ImageError> {
-    let loaded = image::load(images, &mut from, &LoadOptions::default(), watcher)?;
+    let loaded = image::load(
+        images,
+        &mut from,
+        &LoadOptions { protected, ..LoadOptions::default() },
+        watcher,
+    )?;
     Ok(loaded.into_iter().map(told).collect())
 }
 

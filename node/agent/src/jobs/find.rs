@@ -14,8 +14,8 @@ use starling_core::Core;
 use super::JobManager;
 use crate::access::Principal;
 use crate::error::{ErrorKind, ServiceError};
-
-use std::collections::BTreeSet;
+use crate::store::Reader;
+use crate::store::admission::Admission;
 
 use starling_api::access::Role;
 
@@ -126,23 +126,15 @@ pub(crate) async fn job(
     if principal.role == Role::Admin {
         return Ok(job);
     }
-    // Replicas of an earlier version may still be running.
-    let specs = move |core: &Core, _| {
-        let state = core.state();
-        let current = state.spec_of(&job)?.1;
-        let claims = current.groups.iter().flat_map(|group| state.claims_in(job, &group.name));
-        let running: BTreeSet<_> = claims.map(|(_, claim)| claim.generation.spec).collect();
-        let all = [current].into_iter().chain(running.iter().filter_map(|hash| state.spec(hash)));
-        Some(all.cloned().collect::<Vec<_>>())
+    let (caller, unknown) = (principal.clone(), ServiceError::no_such_job(text));
+    let check = move |reader: Reader<'_>| match reader.core.state().spec_of(&job) {
+        Some((_, spec)) if caller.sees(&spec.namespace) => match role {
+            Role::Viewer => Ok(()),
+            Role::Deployer | Role::Admin => Admission::new(reader, &caller).existing_job(&job),
+        },
+        _ => Err(unknown),
     };
-    let specs = manager.agent.store.look(specs).await?;
-    let specs = specs.filter(|all| all.iter().all(|spec| principal.sees(&spec.namespace)));
-    for spec in specs.ok_or_else(|| ServiceError::no_such_job(text))? {
-        if role > Role::Viewer {
-            principal.check_spec(&spec)?;
-        }
-    }
-    Ok(job)
+    manager.agent.store.read(check).await?.map(|()| job)
 }
 
 /// Adds the job to the current request's span.

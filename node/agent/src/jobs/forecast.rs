@@ -36,7 +36,7 @@ impl JobManager {
         proposal: Proposal,
     ) -> Result<Forecast, ServiceError> {
         let mut proposal = proposal;
-        principal.admit(&mut proposal.spec)?;
+        self.agent.check_job(principal, &mut proposal.spec).await?;
         if let Some(job) = proposal.job.filter(|_| principal.namespace.is_some()) {
             super::find::job(self, (principal, Role::Viewer), &job.to_string()).await?;
         }
@@ -237,7 +237,9 @@ async fn with_image_volumes(manager: &JobManager, mut spec: JobSpec) -> JobSpec 
         .filter(|it| it.run.container().is_some())
         .filter_map(|it| it.run.image_mut());
     let has_images = images.map(|it| it.pull = gossip_core::container::Pull::Never).count() > 0;
-    if has_images && manage::pin(&manager.images, &mut spec).await.is_ok() {
+    if has_images
+        && manage::pin(&manager.images, &manager.agent.own_principal(), &mut spec).await.is_ok()
+    {
         let _reported_at_submission = manage::apply_config(&manager.images, &mut spec).await;
     }
     spec

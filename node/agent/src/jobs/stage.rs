@@ -38,7 +38,7 @@ impl JobManager {
         nowhere_else: bool,
         commit: &mut Commit,
     ) -> Result<(), ServiceError> {
-        principal.admit(&mut spec)?;
+        self.agent.check_job(principal, &mut spec).await?;
         take(&mut spec, None);
         check(&spec)?;
 
@@ -57,7 +57,7 @@ impl JobManager {
             check_references(self, &spec, commit).await?;
             spec = versions::pin(&self.agent, spec).await?;
             // From here on the job means content, whatever its images' names come to mean.
-            let mut notices = manage::pin(&self.images, &mut spec).await?;
+            let mut notices = manage::pin(&self.images, principal, &mut spec).await?;
             notices.extend(manage::apply_config(&self.images, &mut spec).await?);
             notices
         };
@@ -93,7 +93,7 @@ impl JobManager {
         author: Author,
         commit: &mut Commit,
     ) -> Result<(), ServiceError> {
-        principal.admit(&mut spec)?;
+        self.agent.check_job(principal, &mut spec).await?;
         let seen = move |core: &Core, _| {
             let intent = core.state().job(&job)?;
             let is_current = intent.generation() == Some(over);
@@ -122,9 +122,11 @@ impl JobManager {
             task.has_image_volumes |= before.has_image_volumes
                 && task.run.container().is_some_and(|it| it.image().is_some());
         }
-        let mut notices = manage::pin(&self.images, &mut spec).await?;
+        let mut notices = manage::pin(&self.images, principal, &mut spec).await?;
         notices.extend(manage::apply_config(&self.images, &mut spec).await?);
         spec.owner.clone_from(&old.owner);
+        // An admin who sets the priority takes the responsibility for it.
+        spec.confined = old.confined && spec.priority == old.priority;
         keep_pulls(&mut spec, &old);
         keep_volume_marks(&mut spec, &old);
         let mut spec = versions::pin_update(&self.agent, (job, &old), spec).await?;
@@ -146,6 +148,7 @@ impl JobManager {
         }
         notices.extend(unenforced_limits(self, &spec).await?);
         check_references(self, &spec, commit).await?;
+        spec.confined |= principal.namespace.is_some();
         host_paths::check(self, (job, &old), &spec).await?;
         if let Some((old, new)) = document {
             commit.replace(&old, Some(&new))?;
@@ -164,10 +167,10 @@ impl JobManager {
         commit: &mut Commit,
     ) -> Result<(), ServiceError> {
         let job = find::job(self, (principal, Role::Deployer), &job.to_string()).await?;
-        principal.admit(&mut spec)?;
+        self.agent.check_job(principal, &mut spec).await?;
         check(&spec)?;
         check_references(self, &spec, commit).await?;
-        manage::pin(&self.images, &mut spec).await?;
+        manage::pin(&self.images, principal, &mut spec).await?;
         spec.owner = super::view(self, job).await?.owner;
         self.stage_successor(principal, (job, spec), commit).await
     }
@@ -178,7 +181,7 @@ impl JobManager {
         (job, mut spec): (JobId, JobSpec),
         commit: &mut Commit,
     ) -> Result<(), ServiceError> {
-        principal.check_spec(&spec)?;
+        self.agent.check_job(principal, &mut spec).await?;
         let (name, origin) = (
             spec.reference(),
             self.agent.store.look(move |core, _| core.state().origin(&job)).await?,

@@ -59,8 +59,23 @@ impl JobManager {
             caller.called = Some((round.at, round.clone()));
         }
         why.opinions.sort_by(|a, b| a.name.cmp(&b.name));
-        Ok(why)
+        Ok(self.agent.store.look(move |core, _| with_reservations(core, why)).await?)
     }
+}
+
+/// Reserved resources are missing although no task uses them.
+fn with_reservations(core: &Core, mut why: Why) -> Why {
+    for opinion in why.opinions.iter_mut().filter(|opinion| !opinion.would_bid) {
+        if let Some(card) =
+            core.state().node(&opinion.node).filter(|card| !card.reservations.is_empty())
+        {
+            opinion.reason += &format!(
+                "; frameworks have reserved {} (`starling reservation ls`)",
+                card.reservations.total().resources
+            );
+        }
+    }
+    why
 }
 
 fn known_here(core: &Core, now: Moment, job: &JobId) -> Option<Why> {

@@ -2,42 +2,83 @@
 
 use gossip_core::container::{IngressPort, Networking};
 use serde_json::Value;
-use starling_api::frameworks::kubernetes::{meta, services};
+use starling_api::access::Role;
+use starling_api::frameworks::kubernetes::{items, meta, services};
 
 use super::Kubernetes;
+use crate::access::Principal;
 use crate::error::ServiceError;
 use crate::network::check_entrances;
+use crate::store::admission::{Need, Port};
 
 /// How many node ports are tried for a port that names none.
-const NODE_PORT_TRIES: u64 = 32;
+const NODE_PORT_TRIES: usize = 32;
+const NODE_PORTS: std::ops::RangeInclusive<u16> = 30_000..=32_767;
 
 /// Also moves the node ports that `sent` left open to free ones.
 pub(super) async fn check_service(
     kubernetes: &Kubernetes,
+    principal: &Principal,
     object: &mut Value,
     sent: &Value,
 ) -> Result<(), ServiceError> {
+    let namespace = meta(object, "namespace").to_owned();
+    let allowed = kubernetes
+        .agent
+        .store
+        .look(move |core, _| core.state().policy(&namespace).ports.clone())
+        .await?;
+    let allowed: Vec<_> = match allowed.filter(|_| principal.role < Role::Admin) {
+        Some(ports) => ports.iter().filter(|port| NODE_PORTS.contains(port)).collect(),
+        None => NODE_PORTS.collect(),
+    };
     for at in 0..services::Endpoint::of(object).ports(None).len() {
-        let mut tries =
-            if sent["spec"]["ports"][at]["nodePort"].is_null() { NODE_PORT_TRIES } else { 1 };
-        while let Err(taken) = check_port(kubernetes, object, at).await {
-            tries -= 1;
-            let port = object.pointer_mut(&format!("/spec/ports/{at}/nodePort"));
-            let Some(port) = port.filter(|_| tries > 0) else { return Err(taken) };
-            *port = port.as_u64().map(|it| it + 1).into();
+        let chosen: Vec<_> =
+            items(&object["spec"]["ports"]).map(|port| port["nodePort"].as_u64()).collect();
+        let first = chosen[at].filter(|_| sent["spec"]["ports"][at]["nodePort"].is_null());
+        let others = allowed
+            .iter()
+            .cycle()
+            .skip(first.unwrap_or(0) as usize)
+            .take(first.map_or(0, |_| NODE_PORT_TRIES.min(allowed.len())));
+        let mut others = others
+            .filter(|port| !chosen.contains(&Some(u64::from(**port))))
+            .collect::<Vec<_>>()
+            .into_iter();
+        while let Err(refused) = check_port(kubernetes, principal, object, at).await {
+            object["spec"]["ports"][at]["nodePort"] = (*others.next().ok_or(refused)?).into();
         }
     }
     Ok(())
 }
 
+/// Admission comes first, because its errors name no job of another namespace.
+async fn admit(
+    kubernetes: &Kubernetes,
+    principal: &Principal,
+    object: &Value,
+    needs: Vec<Need>,
+) -> Result<(), ServiceError> {
+    let [namespace, name] = ["namespace", "name"].map(|field| meta(object, field).to_owned());
+    let ports = kubernetes
+        .agent
+        .admission(principal, move |rules| rules.needs(&namespace, &name, &needs))
+        .await??;
+    kubernetes.agent.check_ports(principal, &ports).await
+}
+
 async fn check_port(
     kubernetes: &Kubernetes,
+    principal: &Principal,
     object: &Value,
     at: usize,
 ) -> Result<(), ServiceError> {
     let Some(port) = services::Endpoint::of(object).ports(None).into_iter().nth(at) else {
         return Ok(());
     };
+    let needs =
+        port.published.iter().map(|number| Need::Port(Port { number: *number, udp: port.udp }));
+    admit(kubernetes, principal, object, needs.collect()).await?;
     let open = |it: &u16| IngressPort { published: *it, target: port.target, udp: port.udp };
     let wanted =
         Networking { ingress: port.published.iter().map(open).collect(), ..Networking::default() };
@@ -51,6 +92,7 @@ async fn check_port(
 
 pub(super) async fn check_ingress(
     kubernetes: &Kubernetes,
+    principal: &Principal,
     object: &Value,
     old: Option<&Value>,
 ) -> Result<(), ServiceError> {
@@ -60,6 +102,7 @@ pub(super) async fn check_ingress(
             .iter()
             .any(|it| (&it.route.host, &it.route.path) == (&rule.route.host, &rule.route.path))
         {
+            admit(kubernetes, principal, object, vec![Need::route(&rule.route)]).await?;
             let wanted = Networking { routes: vec![rule.route], ..Networking::default() };
             check_entrances(
                 &kubernetes.network,

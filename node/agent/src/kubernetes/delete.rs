@@ -41,7 +41,7 @@ struct Deletion {
 impl Deletion {
     fn of(
         reader: Reader<'_>,
-        caller: &Principal,
+
         documents: Vec<Arc<Document>>,
         run: Option<JobId>,
     ) -> Result<Self, ServiceError> {
@@ -65,11 +65,6 @@ impl Deletion {
             }
         }
         for (last, job) in jobs.into_iter().map(|job| (job.last, job)).collect::<BTreeMap<_, _>>() {
-            job.tasks
-                .iter()
-                .filter_map(|task| task.older.as_deref())
-                .chain([&job.spec])
-                .try_for_each(|spec| caller.check_spec(spec))?;
             values.extend(
                 reader.core.before(&last).iter().chain([&job.spec]).flat_map(|spec| spec.objects()),
             );
@@ -142,12 +137,9 @@ impl Kubernetes {
             .flatten()
             .map(|job| job.view.id)
             .find(|job| doomed.is_empty() && uid_of(&job.to_string()) == meta(&object, "uid"));
-        let caller = principal.clone();
-        let Deletion { mut commit, documents, values } = self
-            .agent
-            .store
-            .read(move |reader| Deletion::of(reader, &caller, doomed, run))
-            .await??;
+
+        let Deletion { mut commit, documents, values } =
+            self.agent.store.read(move |reader| Deletion::of(reader, doomed, run)).await??;
         self.stage_unused(
             values,
             documents.iter().map(|document| document.id().to_owned()).collect(),

@@ -173,7 +173,13 @@ impl Kubernetes {
         refresh: Refresh,
         commit: &mut Commit,
     ) -> Result<(), ServiceError> {
-        let waits = self.stage_workload(principal, workload, refresh, commit).await?;
+        // What a limited token wrote starts with its rights, whoever ends the wait.
+        let confined = workload.stored.filter(|stored| applied::is_confined(&stored.value));
+        let author =
+            confined.map(|stored| Principal::deployer(&principal.name, Some(&stored.namespace)));
+        let waits = self
+            .stage_workload(author.as_ref().unwrap_or(principal), workload, refresh, commit)
+            .await?;
         match workload.stored {
             Some(stored)
                 if !waits && (applied::is_waiting(&stored.value) || workload.job.is_none()) =>

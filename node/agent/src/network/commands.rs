@@ -70,7 +70,7 @@ impl NetworkManager {
             }
             Ok(Some(settings.clone()))
         };
-        let accepted = values::update(&self.agent, name, ack, create).await?;
+        let accepted = values::update(&self.agent, principal, name, ack, create).await?;
         self.agent.audit(principal, "create_network", &accepted.name);
         Ok(accepted)
     }
@@ -97,7 +97,7 @@ impl NetworkManager {
                 )),
             }
         };
-        let accepted = values::update(&self.agent, name, ack, remove).await?;
+        let accepted = values::update(&self.agent, principal, name, ack, remove).await?;
         self.agent.audit(principal, "remove_network", &accepted.name);
         Ok(accepted)
     }
@@ -189,7 +189,8 @@ impl NetworkManager {
             }
             Ok(Some(new))
         };
-        let accepted = values::update(&self.agent, OverlaySettings::object(), ack, change).await?;
+        let accepted =
+            values::update(&self.agent, principal, OverlaySettings::object(), ack, change).await?;
         self.agent.audit(principal, "configure_overlay", "");
         Ok(Accepted { name: "the network settings".to_owned(), ..accepted })
     }

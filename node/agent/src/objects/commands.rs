@@ -20,6 +20,7 @@ use super::{Objects, retention};
 use crate::access::Principal;
 use crate::error::ServiceError;
 use crate::host::clock::wall_now;
+use crate::store::admission::Need;
 use crate::store::{Commit, Reader};
 use crate::usage::{Ignoring, Item, Usage};
 
@@ -107,6 +108,8 @@ impl Objects {
         if !write.exists() {
             return Err(not_found(&write.name));
         }
+        let object = [Need::Object(write.name.clone())];
+        self.agent.admission(principal, |rules| rules.change(object)).await??;
         let usage = self.agent.store.read(Usage::of).await?;
         usage.check_removal(
             &Item::Object(write.name.clone()),

@@ -6,6 +6,7 @@ use starling_api::types::Accepted;
 use starling_core::Core;
 use starling_core::effect::Ack;
 
+use crate::access::Principal;
 use crate::agent::Agent;
 use crate::error::ServiceError;
 use crate::store::{Commit, Retries};
@@ -13,16 +14,18 @@ use crate::store::{Commit, Retries};
 /// Stores a value, or deletes the object.
 pub(crate) async fn put<T: Clone + Serialize + Send + 'static>(
     agent: &Agent,
+    principal: &Principal,
     name: ObjectName,
     ack: Ack,
     value: Option<T>,
 ) -> Result<Accepted, ServiceError> {
-    update(agent, name, ack, move |_| Ok(value.clone())).await
+    update(agent, principal, name, ack, move |_| Ok(value.clone())).await
 }
 
 /// Stores what `next` computes from the current state. It runs again after a concurrent write.
 pub(crate) async fn update<T: Serialize>(
     agent: &Agent,
+    principal: &Principal,
     name: ObjectName,
     ack: Ack,
     next: impl Fn(&Core) -> Result<Option<T>, ServiceError> + Clone + Send + 'static,
@@ -34,7 +37,7 @@ pub(crate) async fn update<T: Serialize>(
             let (mut commit, expected) = (Commit::default(), core.state().version_of(&name));
             commit.put(name, expected, next(core)?).map(|()| commit)
         };
-        let result = agent.store.commit(agent.store.look(stage).await??, ack).await;
+        let result = agent.commit(principal, agent.store.look(stage).await??, ack).await;
         if !retries.again(&result).await {
             return result;
         }

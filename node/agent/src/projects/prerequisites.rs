@@ -74,8 +74,12 @@ impl Projects {
             return Ok(());
         }
         self.agent
-            .store
-            .set(Name::new(Collection::Projects, namespace, project), value, Ack::Local)
+            .set_document(
+                principal,
+                Name::new(Collection::Projects, namespace, project),
+                value,
+                Ack::Local,
+            )
             .await
     }
 

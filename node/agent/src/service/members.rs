@@ -21,6 +21,7 @@ use crate::error::{ErrorKind, ServiceError};
 use crate::images::{chunks, fetching, manage, stretches};
 use crate::jobs::{forecast, host_paths, tasks};
 use crate::peer::http::{BODY_BYTES_MAX, Member, no_such_method, no_such_route, serve};
+use crate::writes::host_ports;
 
 /// The most connections of one member at once: two of its users following the output of
 /// as many tasks here as one may.
@@ -92,6 +93,7 @@ pub fn local_routes(service: &Service) -> Router<Service> {
             post(crate::usage::confirm::answer).with_state(agent.clone()),
         )
         .route(host_paths::PATH, post(host_paths::local))
+        .route(host_ports::PATH, post(host_ports::local))
         .merge(manage::local_routes().with_state(images.clone()))
         .merge(chunks::local_routes().with_state(images.clone()))
         .merge(stretches::local_routes().with_state(images.clone()))

@@ -68,10 +68,10 @@ impl Service {
         if self.parts.agent.store.look(needs_job).await? {
             let mut commit = Commit::default();
             commit.edit(JobEdit::Submit { job, spec: Box::new(spec) });
-            self.parts.agent.store.commit(commit, Ack::Local).await?;
+            self.parts.agent.commit(principal, commit, Ack::Local).await?;
         }
         let object = ObjectName::new(Kind::Quota, &namespace, "");
-        let written = values::put(&self.parts.agent, object, ack, Some(quota)).await?;
+        let written = values::put(&self.parts.agent, principal, object, ack, Some(quota)).await?;
         self.parts.agent.audit(principal, "set_quota", &namespace);
         Ok(Accepted { job, name, ..written })
     }

@@ -4,6 +4,7 @@ use gossip_core::id::ContentHash;
 use gossip_core::moment::WallTime;
 use gossip_core::object::{Kind, ObjectName};
 use gossip_core::slot::{check_job_name, check_name};
+use gossip_core::state::State;
 use serde::{Deserialize, Serialize};
 use starling_api::access::{CreateToken, CreatedToken, Role, TokenView};
 use starling_api::types::{Accepted, Complaint};
@@ -34,6 +35,10 @@ fn object(id: &str) -> ObjectName {
 
 fn id_of(hash: &ContentHash) -> String {
     hash.to_string().chars().take(ID_DIGITS).collect()
+}
+
+pub(super) fn all(state: &State) -> impl Iterator<Item = TokenView> {
+    state.values::<Token>(Kind::Token).map(|(_, token)| token.view)
 }
 
 impl Service {
@@ -82,8 +87,14 @@ impl Service {
         let created_by = principal.name.clone();
         let view = TokenView { id: id_of(&hash), name, role, namespace, created_by, expires };
         let token = Token { hash, view: view.clone() };
-        let accepted =
-            values::put(&self.parts.agent, object(&view.id), Ack::Replicated, Some(token)).await?;
+        let accepted = values::put(
+            &self.parts.agent,
+            principal,
+            object(&view.id),
+            Ack::Replicated,
+            Some(token),
+        )
+        .await?;
         self.parts.agent.audit(principal, "create_token", &view.id);
         Ok(CreatedToken { view, token: secret, durable: accepted.durable })
     }
@@ -94,7 +105,7 @@ impl Service {
     ) -> Result<Listing<TokenView>, ServiceError> {
         principal.authorize_cluster(Role::Admin, "list_tokens")?;
         let look = |core: &Core, now: Now| {
-            let items = core.state().values::<Token>(Kind::Token).map(|(_, it)| it.view).collect();
+            let items = all(core.state()).collect();
             Listing { items, as_of: wall_now(), view: core.freshness(now.moment) }
         };
         Ok(self.parts.agent.store.look(look).await?)
@@ -116,7 +127,8 @@ impl Service {
                 Err(ServiceError::new(ErrorKind::NotFound, complaint))
             }
         };
-        let accepted = values::update(&self.parts.agent, object(id), ack, deletion).await?;
+        let accepted =
+            values::update(&self.parts.agent, principal, object(id), ack, deletion).await?;
         self.parts.agent.audit(principal, "revoke_token", id);
         Ok(accepted)
     }

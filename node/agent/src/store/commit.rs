@@ -10,13 +10,14 @@ use gossip_core::object::{Blob, Kind, ObjectName};
 use gossip_core::slot::Generation;
 use serde::Serialize;
 use serde_json::Value;
-use starling_api::frameworks::document::{Collection, DOCUMENT_BYTES_MAX, Document, Name};
+use starling_api::frameworks::document::{Collection, DOCUMENT_BYTES_MAX, Document};
 use starling_api::frameworks::kubernetes::Resource;
 use starling_api::types::{Accepted, Complaint, Durable};
 use starling_core::Core;
 use starling_core::effect::{self, Ack, Ask, JobEdit, Kept, ObjectWrite, Reply};
 
 use super::Store;
+use super::admission::Admitted;
 use crate::error::{ErrorKind, Gone, ServiceError, refusal};
 
 /// How often, and how far apart, a write is tried while others change the same things.
@@ -25,7 +26,7 @@ const PAUSE: Duration = Duration::from_millis(20);
 
 #[derive(Debug, Default)]
 pub(crate) struct Commit {
-    changes: effect::Commit,
+    pub(super) changes: effect::Commit,
     /// Documents that lost their key to another, and move to one of their own.
     displaced: Vec<ObjectWrite>,
     /// Each operation with its target, for the audit log. The last target names the commit.
@@ -126,8 +127,12 @@ pub(super) struct ReservedKeys {
 
 impl Store {
     /// Stores all of the changes or none. It refuses a stale version with the code `changed_before`.
-    pub(crate) async fn commit(&self, commit: Commit, ack: Ack) -> Result<Accepted, ServiceError> {
-        let Commit { mut changes, displaced, mut operations, notices } = commit;
+    pub(crate) async fn commit(
+        &self,
+        admitted: Admitted,
+        ack: Ack,
+    ) -> Result<Accepted, ServiceError> {
+        let Commit { mut changes, displaced, mut operations, notices } = admitted.into_commit();
         for write in displaced {
             let over_any = move |core: &Core, _| ObjectWrite {
                 expected: core.state().version_of(&write.name),
@@ -153,36 +158,6 @@ impl Store {
                 ))
             }
             other => Err(refusal(&other)),
-        }
-    }
-
-    /// Sets or deletes a document whose key is its name, whatever its version. An equal one stays.
-    pub(crate) async fn set(
-        &self,
-        name: Name,
-        value: Option<Value>,
-        ack: Ack,
-    ) -> Result<(), ServiceError> {
-        let mut retries = Retries::default();
-        loop {
-            let (wanted, mut commit) = (name.clone(), Commit::default());
-            match (
-                self.read(move |reader| reader.documents.named(&wanted).next().cloned()).await?,
-                &value,
-            ) {
-                (Some(old), new) if old.has_conflict || new.as_ref() != Some(&old.value) => {
-                    commit.replace(&old, new.as_ref())?
-                }
-                (None, Some(new)) => commit.create(
-                    ObjectName::new(name.collection.kind(), &name.namespace, &name.name),
-                    new,
-                )?,
-                _ => return Ok(()),
-            }
-            let result = self.commit(commit, ack).await;
-            if !retries.again(&result).await {
-                return result.map(drop);
-            }
         }
     }
 

@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use gossip_core::fact::RETENTION;
 use gossip_core::id::JobId;
 use gossip_core::rendezvous;
-use gossip_core::spec::JobSpec;
+use gossip_core::spec::{CONTAINER_LABEL, JobSpec};
 use gossip_core::state::State;
 use prometheus_client::metrics::counter::Counter;
 use starling_api::frameworks::document::Document;
@@ -60,6 +60,15 @@ impl Reader<'_> {
             .iter()
             .all(|job| state.job(job).is_some_and(|intent| intent.removed))
             .then(|| lasts.pop_last())?
+    }
+
+    /// Whether a job that is over can be started, and no other job stands for it.
+    pub(crate) fn can_run_again(self, job: &JobId, spec: &JobSpec) -> bool {
+        let mut tasks = spec.groups.iter().flat_map(|group| &group.tasks);
+        !spec.remove && spec.run_of.is_none() && tasks.all(|task| task.framework.is_none())
+&& self.core.state().spec_of(&State::successor(job)).is_none()
+// `docker rm` without `-v` leaves the job, only to keep its anonymous volumes.
+&& spec.labels.get(CONTAINER_LABEL).is_none_or(|id| self.documents.get(id).is_some())
     }
 
     /// The workload whose lineage has this job.

@@ -2,13 +2,11 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use gossip_core::container::MountSpec;
 use gossip_core::id::ContentHash;
 use gossip_core::object::{Kind, ObjectName};
 use gossip_core::spec::{CONTAINER_LABEL, JobSpec};
 use runtime::image::Digest;
 use serde::Deserialize;
-use serde_json::Value;
 use starling_api::file::resources::ProfileNeeds;
 use starling_api::frameworks::docker::Record;
 use starling_api::frameworks::document::{Collection, Document};
@@ -16,21 +14,6 @@ use starling_api::frameworks::kubernetes::{Resource, items, values_of};
 
 use super::{Item, Usage, User, UserKind};
 use crate::store::{Documents, Reader};
-
-/// These include host paths, which are not the name of any volume.
-fn mount_sources(container: &Record) -> impl Iterator<Item = &str> {
-    let host = &container.config["HostConfig"];
-    // The Docker CLI takes a name of one letter for a Windows drive, and sends it in `Volumes`.
-    let declared = container.config["Volumes"].as_object().into_iter().flat_map(|all| all.keys());
-    let short = items(&host["Binds"]).filter_map(Value::as_str).chain(declared.map(String::as_str));
-    let short = short.filter_map(|mount| Some(mount.split_once(':')?.0));
-    let long = items(&host["Mounts"]).filter_map(|mount| mount["Source"].as_str());
-    let inherited = container.inherited.mounts.iter().filter_map(|mount| match mount {
-        MountSpec::Volume { name, .. } => Some(name.as_str()),
-        MountSpec::Bind { .. } | MountSpec::Tmpfs { .. } => None,
-    });
-    short.chain(long).chain(inherited)
-}
 
 fn image(container: &Record) -> Option<Item> {
     match container.image_id.parse::<Digest>() {
@@ -51,7 +34,7 @@ impl Containers {
         let all = documents.list(Collection::Containers, None).filter_map(|document| {
             let container = document.record()?;
             let volumes =
-                mount_sources(container).map(|source| Item::volume(&document.namespace, source));
+                container.mount_sources().map(|source| Item::volume(&document.namespace, source));
             let items = volumes.chain(image(container)).collect();
             Some((
                 container.id.clone(),
@@ -59,10 +42,6 @@ impl Containers {
             ))
         });
         Self(all.collect())
-    }
-
-    pub(super) fn contains(&self, id: &str) -> bool {
-        self.0.contains_key(id)
     }
 
     /// Makes a container and its job count as one user.

@@ -27,6 +27,7 @@ use crate::error::{ErrorKind, ServiceError};
 use crate::host::clock::wall_now;
 use crate::objects::values;
 use crate::store::Reader;
+use crate::store::admission::Need;
 use crate::usage::{Ignoring, Item, Usage};
 
 /// How long a reply waits until this node has the holder's record of the change.
@@ -74,7 +75,7 @@ impl VolumeManager {
             holder::call(self, self.holder_named(node).await?, call).await?;
             self.await_volume(&name, has_current_copy).await;
         }
-        self.edit_settings(&name, move |settings| {
+        self.edit_settings(principal, &name, move |settings| {
             (settings.cache, settings.declared) = (request.cache, true)
         })
         .await?;
@@ -88,7 +89,7 @@ impl VolumeManager {
         name: &str,
         query: RemoveVolumeQuery,
     ) -> Result<VolumeReport, ServiceError> {
-        let name = parse(principal, name)?;
+        let name = self.changeable(principal, name).await?;
         if query.force && query.node.is_none() {
             let retired = self.retired(&name).await?;
             for copy in &retired {
@@ -123,7 +124,7 @@ impl VolumeManager {
         if is_needed && volume.copies.iter().any(|it| it.moving_to.is_some()) {
             return Err(in_use(&volume, "it is being moved".into(), "wait for the move to end"));
         }
-        self.delete(&name, &copies, &query).await?;
+        self.delete(principal, &name, &copies, &query).await?;
         let notices = self.retired(&name).await?.into_iter().map(|copy| copy.notice).collect();
         Ok(VolumeReport { notices, ..self.changed(principal, "remove_volume", &name) })
     }
@@ -172,7 +173,7 @@ impl VolumeManager {
         name: &str,
         request: MoveVolume,
     ) -> Result<VolumeView, ServiceError> {
-        let name = parse(principal, name)?;
+        let name = self.changeable(principal, name).await?;
         let (volume, to) = (self.volume(&name).await?, self.holder_named(&request.node).await?);
         let copy = self.one_copy(&volume, request.from.as_deref(), "--from").await?;
         if copy.node_id != to {
@@ -201,7 +202,7 @@ impl VolumeManager {
         name: &str,
         query: CopyQuery,
     ) -> Result<VolumeReport, ServiceError> {
-        let name = parse(principal, name)?;
+        let name = self.changeable(principal, name).await?;
         let mut volume = self.volume(&name).await?;
         let is_awaited = |copy: &CopyView| {
             copy.state == CopyRole::Missing || (!copy.reachable && copy.state != CopyRole::Diverged)
@@ -214,7 +215,8 @@ impl VolumeManager {
         let all = self.volume(&name).await?.copies;
         let older = all.iter().filter(|it| it.state == CopyRole::Diverged).map(CopyView::key);
         let ids: BTreeSet<_> = older.chain([copy.key()]).collect();
-        self.edit_settings(&name, move |settings| settings.abandoned.extend(&ids)).await?;
+        self.edit_settings(principal, &name, move |settings| settings.abandoned.extend(&ids))
+            .await?;
         let mut report = self.changed(principal, "abandon_volume", &name);
         if copy.state != CopyRole::Missing {
             report.notices.push(format!("the data stays on {} as a diverged copy", copy.node));
@@ -228,7 +230,7 @@ impl VolumeManager {
         name: &str,
         query: ExportVolumeQuery,
     ) -> Result<ByteStream, ServiceError> {
-        let mut volume = self.volume(&parse(principal, name)?).await?;
+        let mut volume = self.volume(&self.changeable(principal, name).await?).await?;
         volume.copies.retain(|it| it.state != CopyRole::Moving || it.moving_to.is_some());
         if let Some(id) = &query.copy {
             volume.copies.retain(|copy| copy.id == *id);
@@ -262,7 +264,7 @@ impl VolumeManager {
     ) -> Result<VolumeReport, ServiceError> {
         let archive = holder::drain_on_drop(self, archive);
         principal.authorize(Role::Deployer, "import_volume")?;
-        let (text, name) = (name, parse(principal, name)?);
+        let (text, name) = (name, self.changeable(principal, name).await?);
         let existing = self.find_volume(&name).await?;
         let is_fillable = |copy: &CopyView| match copy.state {
             CopyRole::Missing => true,
@@ -283,7 +285,7 @@ impl VolumeManager {
                 holder::import(self, self.holder_named(&node).await?, name.clone(), archive)
                     .await?;
                 self.await_volume(&name, has_current_copy).await;
-                self.edit_settings(&name, |settings| settings.declared = true).await?;
+                self.edit_settings(principal, &name, |settings| settings.declared = true).await?;
             }
         }
         Ok(VolumeReport { notices, ..self.changed(principal, "import_volume", &name) })
@@ -344,8 +346,15 @@ impl VolumeManager {
         })
     }
 
-    async fn unused_name(&self, principal: &Principal, text: &str) -> Result<Name, ServiceError> {
+    /// Nodes change their volumes without a commit, so this applies the rules of admission.
+    async fn changeable(&self, principal: &Principal, text: &str) -> Result<Name, ServiceError> {
         let name = parse(principal, text)?;
+        let volume = Need::volume(&name.0, &name.1);
+        self.agent.admission(principal, |rules| rules.change(volume)).await?.map(|()| name)
+    }
+
+    async fn unused_name(&self, principal: &Principal, text: &str) -> Result<Name, ServiceError> {
+        let name = self.changeable(principal, text).await?;
         if name.1.len() > volumes::NAME_BYTES_MAX {
             return Err(ServiceError::invalid(volumes::invalid_name()));
         }
@@ -413,6 +422,7 @@ impl VolumeManager {
 
     async fn delete(
         &self,
+        principal: &Principal,
         name: &Name,
         copies: &[CopyView],
         query: &RemoveVolumeQuery,
@@ -435,13 +445,21 @@ impl VolumeManager {
         };
         self.await_volume(name, is_gone).await;
         if is_whole && self.find_volume(name).await?.is_some() {
-            values::put(&self.agent, object(name), Ack::Replicated, None::<VolumeSettings>).await?;
+            values::put(
+                &self.agent,
+                principal,
+                object(name),
+                Ack::Replicated,
+                None::<VolumeSettings>,
+            )
+            .await?;
         }
         Ok(())
     }
 
     async fn edit_settings(
         &self,
+        principal: &Principal,
         name: &Name,
         edit: impl Fn(&mut VolumeSettings) + Clone + Send + 'static,
     ) -> Result<(), ServiceError> {
@@ -453,7 +471,7 @@ impl VolumeManager {
             edit(&mut settings);
             Ok(Some(settings))
         };
-        values::update(&self.agent, object(name), Ack::Replicated, next).await.map(drop)
+        values::update(&self.agent, principal, object(name), Ack::Replicated, next).await.map(drop)
     }
 
     async fn await_volume(&self, name: &Name, is_visible: impl Fn(&VolumeView) -> bool) {

@@ -43,11 +43,30 @@ pub struct Record {
     /// A job that a restart ends. Its exit does not remove a `--rm` container.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub restarts: Option<JobId>,
+    /// Protects it and its volumes from deployers until it has a job.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_admin_only: bool,
 }
 
 impl Record {
     pub fn labels(&self) -> Value {
         entries(&self.config["Labels"]).map(|(key, value)| (key.clone(), value.clone())).collect()
+    }
+
+    /// These include host paths, which are not the name of any volume.
+    pub fn mount_sources(&self) -> impl Iterator<Item = &str> {
+        let host = &self.config["HostConfig"];
+        // The Docker CLI takes a name of one letter for a Windows drive, and sends it in `Volumes`.
+        let declared = self.config["Volumes"].as_object().into_iter().flat_map(|all| all.keys());
+        let short =
+            items(&host["Binds"]).filter_map(Value::as_str).chain(declared.map(String::as_str));
+        let short = short.filter_map(|mount| Some(mount.split_once(':')?.0));
+        let long = items(&host["Mounts"]).filter_map(|mount| mount["Source"].as_str());
+        let inherited = self.inherited.mounts.iter().filter_map(|mount| match mount {
+            MountSpec::Volume { name, .. } => Some(name.as_str()),
+            MountSpec::Bind { .. } | MountSpec::Tmpfs { .. } => None,
+        });
+        short.chain(long).chain(inherited)
     }
 
     /// Whether it was created with `--rm`.

@@ -2,9 +2,9 @@
 
 use std::sync::Arc;
 
-use gossip_core::id::NodeId;
+use gossip_core::id::{ContentHash, NodeId};
 use gossip_core::moment::WallTime;
-use gossip_core::object::{Body, Kind, Object, ObjectName};
+use gossip_core::object::{Blob, Body, Kind, Object, ObjectName};
 use gossip_core::slot::Generation;
 use serde_json::Value;
 
@@ -89,6 +89,17 @@ impl Document {
             object.heads().filter_map(|(version, body)| Self::decode(object, version, body));
         let winner = heads.next()?;
         Some(Self { rivals: heads.collect(), ..winner })
+    }
+
+    /// What a write of `data` would store. Its version, time and author have no meaning.
+    pub fn proposed(name: &ObjectName, data: &Blob) -> Option<Self> {
+        let body =
+            Body { object: name.clone(), counter: 0, at: WallTime(0), data: Some(data.clone()) };
+        Self::decode(
+            &Object::default(),
+            Generation { counter: 0, spec: ContentHash::new([0; 32]) },
+            &body,
+        )
     }
 
     fn decode(object: &Object, version: Generation, body: &Body) -> Option<Self> {

@@ -192,8 +192,10 @@ pub(crate) fn has_successor(
     if !is_global && volumes::successor_stays(view.cluster, holder, slot, (old, next)) {
         return is_there;
     }
-    let priority = view.cluster.state().spec(&new.spec).map_or(0, |spec| spec.priority);
-    let is_lesser = |it: &Claim| priority::gives_way(view.cluster, it, priority, next).is_some();
+    let spec = view.cluster.state().spec(&new.spec);
+    let is_lesser = |it: &Claim| {
+        spec.is_some_and(|spec| priority::gives_way(view.cluster, it, spec, next).is_some())
+    };
     let makes_way = |node: &NodeId| {
         could_run(view, node, next)
             && !view.cluster.declines(node)

@@ -2,6 +2,7 @@
 
 use gossip_core::fact::Claim;
 use gossip_core::id::JobId;
+use gossip_core::namespace::Preemption;
 use gossip_core::spec::{GroupSpec, JobSpec, OnLoss};
 
 use super::placer;
@@ -16,11 +17,27 @@ fn all_give_way(cluster: &Cluster, spec: &JobSpec, to: u8) -> bool {
     })
 }
 
-/// How much a copy matters, where it makes way for a group that matters so much.
-pub(crate) fn gives_way(cluster: &Cluster, claim: &Claim, to: u8, comes: &GroupSpec) -> Option<u8> {
-    let job = &claim.slot.job;
+fn may_preempt_in(cluster: &Cluster, by: &JobSpec, namespace: &str) -> bool {
+    !by.confined
+        || match cluster.state().policy(&by.namespace).preemption {
+            Preemption::Never => false,
+            Preemption::Namespace => by.namespace == namespace,
+            Preemption::Cluster => true,
+        }
+}
+
+/// The priority of a task, if this group of the job `by` may preempt it.
+pub(crate) fn gives_way(
+    cluster: &Cluster,
+    claim: &Claim,
+    by: &JobSpec,
+    comes: &GroupSpec,
+) -> Option<u8> {
+    let (job, to) = (&claim.slot.job, by.priority);
     let (_, spec) = cluster.state().spec_of(job).filter(|(_, it)| it.priority < to)?;
-    if comes.near.iter().any(|name| name == spec.known_as()) {
+    if !may_preempt_in(cluster, by, &spec.namespace)
+        || comes.near.iter().any(|name| name == spec.known_as())
+    {
         return None;
     }
     let group = cluster.state().spec(&claim.generation.spec)?.group(&claim.slot.group)?;

@@ -16,6 +16,7 @@ use gossip_core::gpus::Which;
 use gossip_core::id::JobId;
 use gossip_core::market::{Call, Decline};
 use gossip_core::quota::{Quota, Usage};
+use gossip_core::resource_set::ResourceSet;
 use gossip_core::resources::Resources;
 use gossip_core::slot::{GroupName, SlotId};
 use gossip_core::spec::{GroupSpec, JobKind, JobSpec};
@@ -47,11 +48,36 @@ impl Left {
 /// What the jobs of each namespace have, as far as it is known here.
 pub(crate) fn usage(view: View<'_>) -> BTreeMap<String, Usage> {
     let mut all: BTreeMap<String, Usage> = BTreeMap::new();
+    let idle = idle_reservations(view.cluster);
+    for reserved in idle.parts().flat_map(|(reserved, _)| reserved) {
+        all.entry(reserved.namespace.clone()).or_default().resources =
+            idle.reserved_by(&reserved.namespace);
+    }
     for (namespace, ask) in taken(view, |_| true).into_values() {
         let usage = all.entry(namespace.to_owned()).or_default();
         *usage = usage.with(&ask, 1);
     }
     all
+}
+
+/// What frameworks have reserved, without the part that already counts for their tasks.
+fn idle_reservations(cluster: &Cluster) -> ResourceSet {
+    let state = cluster.state();
+    let others =
+        state.nodes().filter(|(node, _)| **node != cluster.me()).map(|(node, card)| (*node, card));
+    let cards = others
+        .chain([(cluster.me(), cluster.card())])
+        .filter(|(_, card)| !card.reservations.is_empty());
+    cards.fold(ResourceSet::default(), |sum, (node, card)| {
+        let claims = state.all_claims().filter(|(at, _)| **at == node && !cluster.is_lost(at));
+        let tasks =
+            claims.filter_map(|(_, claim)| state.spec(&claim.generation.spec)?.framework_task());
+        sum.with(&tasks.fold(card.reservations.clone(), |idle, task| idle.without(&task.resources)))
+    })
+}
+
+fn idle_usage(cluster: &Cluster, namespace: &str) -> Usage {
+    Usage { resources: idle_reservations(cluster).reserved_by(namespace), tasks: 0 }
 }
 
 /// The slots that somebody has, had or is about to, each with its namespace and what it asks.
@@ -74,7 +100,7 @@ fn taken(view: View<'_>, counts: impl Fn(&JobSpec) -> bool) -> BTreeMap<SlotId, 
     });
     let all = claimed.chain(awarded).chain(had).filter_map(|(slot, spec)| {
         let spec = spec.filter(|spec| counts(spec))?;
-        let ask = weight(view.cluster, spec.group(&slot.group)?);
+        let ask = weight(view.cluster, &spec.namespace, spec.group(&slot.group)?);
         Some((slot, (spec.namespace.as_str(), ask)))
     });
     // In an update it is the most of both versions.
@@ -93,8 +119,15 @@ fn had(cluster: &Cluster, slot: &SlotId) -> bool {
 }
 
 /// What one copy counts for. Of who wants all GPUs it is not known how many that will be.
-fn weight(cluster: &Cluster, group: &GroupSpec) -> Resources {
-    let ask = group.ask();
+pub(crate) fn weight(cluster: &Cluster, namespace: &str, group: &GroupSpec) -> Resources {
+    let mut ask = group.ask();
+    if cluster.state().policy(namespace).require_memory_limit {
+        let limits = group
+            .tasks
+            .iter()
+            .map(|task| task.resources.memory_bytes.max(task.limits.memory_bytes.unwrap_or(0)));
+        ask.memory_bytes = limits.fold(0, u64::saturating_add);
+    }
     if group.gpus().which != Which::All {
         return ask;
     }
@@ -111,12 +144,12 @@ fn left(
     these: &[u32],
 ) -> Option<Left> {
     let quota = *view.cluster.state().quota(&spec.namespace)?;
-    let ask = weight(view.cluster, spec.group(group)?);
+    let ask = weight(view.cluster, &spec.namespace, spec.group(group)?);
     let asked: BTreeSet<_> = these.iter().collect();
     let is_asked =
         |slot: &SlotId| slot.job == *job && slot.group == *group && asked.contains(&slot.index);
     let stays = |slot: &SlotId| spec.kind == JobKind::Service && had(view.cluster, slot);
-    let (mut used, mut stay) = (Usage::default(), BTreeSet::new());
+    let (mut used, mut stay) = (idle_usage(view.cluster, &spec.namespace), BTreeSet::new());
     for (slot, (_, ask)) in taken(view, |it| it.namespace == spec.namespace) {
         if is_asked(&slot) {
             if !stays(&slot) {
@@ -183,29 +216,33 @@ pub(super) fn outgrows(view: View<'_>, job: &JobId, spec: &JobSpec) -> Option<St
     let (_, before) = newest.filter(|(it, _)| spec.update.went_back != Some(it.counter))?;
     let taken = taken(view, |it| it.namespace == spec.namespace).into_iter();
     let (own, others): (Vec<_>, Vec<_>) = taken.partition(|(slot, _)| slot.job == *job);
-    let others = others.iter().fold(Usage::default(), |used, (_, (_, ask))| used.with(ask, 1));
+    let others = others
+        .iter()
+        .fold(idle_usage(view.cluster, &spec.namespace), |used, (_, (_, ask))| used.with(ask, 1));
     spec.groups.iter().find_map(|group| {
-        let (ask, old) = (weight(view.cluster, group), before.group(&group.name)?);
+        let (ask, old) = (weight(view.cluster, &spec.namespace, group), before.group(&group.name)?);
         let has = own.iter().any(|(slot, (_, it))| slot.group == group.name && it.fits(&ask));
-        let grows = !has && !weight(view.cluster, old).fits(&ask);
+        let grows = !has && !weight(view.cluster, &spec.namespace, old).fits(&ask);
         let fits = quota.left(&others, &ask) >= group.count.min(old.count) as usize;
         let quota = format!("the quota of {}", spec.namespace);
         (grows && !fits).then(|| format!("resources: the updated replicas would exceed {quota}"))
     })
 }
 
-/// Why one more task would exceed the quota, with `unlisted` added to the known usage.
-pub(crate) fn refuses(
+/// The namespace's usage with `unlisted` added, if it has a quota.
+pub(crate) fn usage_with(
     view: View<'_>,
     namespace: &str,
     unlisted: Usage,
-    ask: &Resources,
-) -> Option<String> {
-    let quota = view.cluster.state().quota(namespace)?;
+) -> Option<(Quota, Usage)> {
+    let quota = *view.cluster.state().quota(namespace)?;
+    let resources =
+        idle_usage(view.cluster, namespace).resources.saturating_add(&unlisted.resources);
     let taken = taken(view, |it| it.namespace == namespace);
-    let used = taken.values().fold(unlisted, |used, (_, ask)| used.with(ask, 1));
     let used =
-        view.bidding.holds_in(namespace).fold(used, |used, it| used.with(&it.each, it.count));
-    (quota.left(&used, ask) == 0)
-        .then(|| format!("the quota of {namespace} is used up: {}", quota.lacks(&used, ask)))
+        taken.values().fold(Usage { resources, ..unlisted }, |used, (_, ask)| used.with(ask, 1));
+    Some((
+        quota,
+        view.bidding.holds_in(namespace).fold(used, |used, it| used.with(&it.each, it.count)),
+    ))
 }

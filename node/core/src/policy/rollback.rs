@@ -95,6 +95,6 @@ pub(crate) fn before(cluster: &Cluster, job: &JobId) -> Option<JobSpec> {
     // Copies were replaced for nothing as often as that.
     before.update.anew = now.update.anew;
     // That is about the job, and not about what it runs.
-    before.priority = now.priority;
+    (before.priority, before.confined) = (now.priority, now.confined);
     Some(before)
 }

@@ -105,9 +105,7 @@ fn offers(
 ) -> Vec<Offer> {
     let claims = || cluster.state().all_claims().filter(|(node, _)| full.contains(node));
     // Mostly there is none, and many claims.
-    if !claims()
-        .any(|(_, claim)| priority::gives_way(cluster, claim, spec.priority, group).is_some())
-    {
+    if !claims().any(|(_, claim)| priority::gives_way(cluster, claim, spec, group).is_some()) {
         return Vec::new();
     }
     let mut nodes: BTreeMap<NodeId, There> =
@@ -120,7 +118,7 @@ fn offers(
         let there = nodes.entry(*node).or_default();
         there.used = there.used.saturating_add(&takes);
         there.copies += usize::from(claim.slot.job == *job);
-        if let Some(priority) = priority::gives_way(cluster, claim, spec.priority, group) {
+        if let Some(priority) = priority::gives_way(cluster, claim, spec, group) {
             there.lesser.push(Lesser { it: (), priority, since: claim.since, takes });
         }
     }

@@ -124,6 +124,9 @@ impl Frameworks {
             FrameworkInput::Detach(link) => self.offers.detach(step.ledger(), link),
             FrameworkInput::Call(link, call) => self.call(step, link, call),
             FrameworkInput::Executor(job, call) => self.executor_call(step, job, call),
+            FrameworkInput::Unreserve(freed) => {
+                self.set_reservations(step, self.reservations.without(&freed))
+            }
             FrameworkInput::Removed(frameworks) => {
                 frameworks.iter().for_each(|it| self.close_link(step, it));
                 self.removed = frameworks.into_iter().collect();

@@ -5,7 +5,6 @@ use axum::extract::{Request, State};
 use axum::http::{HeaderMap, HeaderValue, header};
 use axum::middleware::Next;
 use axum::response::{IntoResponse, Response};
-use futures::StreamExt as _;
 use starling_agent::error::{ErrorKind, ServiceError};
 use starling_agent::service::{Principal, Service};
 use starling_api::types::Complaint;

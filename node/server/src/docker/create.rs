@@ -66,6 +66,7 @@ pub(super) async fn create(call: &Call) -> Reply {
         baseline: None,
         is_adapted: false,
         restarts: None,
+        is_admin_only: false,
     };
     let warnings = call.service.create_container(&call.principal, record, job).await?;
     created(json!({ "Id": id, "Warnings": warnings }))

@@ -82,7 +82,9 @@ pub(super) async fn deploy(
             .is_none_or(|old| marathon::definition(&old.spec) != marathon::definition(new))
     });
     check_unlocked(call, specs.iter().filter_map(|it| all.apps.get(id_of(it))))?;
-    specs.iter_mut().try_for_each(|spec| call.principal.admit(spec))?;
+    for spec in &mut specs {
+        call.service.check_job(&call.principal, spec).await?;
+    }
     let last = specs.last().map(|it| id_of(it).to_owned()).or(last);
     for spec in specs {
         store(call, all.apps.get(id_of(&spec)), spec).await?;

@@ -5,19 +5,19 @@ use axum::extract::rejection::JsonRejection;
 use axum::response::{IntoResponse, Response};
 use axum::{Extension, Json};
 use serde_json::Value;
-use starling_agent::error::{ErrorKind, ServiceError};
+use starling_agent::error::ServiceError;
 use starling_agent::peer::http::{Path, Query};
 use starling_agent::service::{Principal, Service};
 use starling_api::access::Role;
 use starling_api::actions::{DispatchRequest, ScaleRequest};
-use starling_api::decode::{lenient, strict, unknown_in_spec};
+use starling_api::decode::{lenient, unknown_in_spec};
 use starling_api::deploy::{ApplyReport, ApplyRequest};
 use starling_api::query::{AckQuery, ApplyQuery};
 use starling_api::submit::SubmitRequest;
 use starling_api::types::{Accepted, Change, Complaint, Submission, Submitted};
 
 use super::route::Route;
-use super::{completed, decode};
+use super::{completed, strict_body};
 use crate::body::Limit;
 
 pub(super) fn routes() -> Vec<Route> {
@@ -186,11 +186,4 @@ async fn rollback(
 
 fn bad_job(why: String) -> ServiceError {
     ServiceError::invalid(Complaint::new("bad_job", "invalid job").because(why))
-}
-
-fn strict_body<T: serde::de::DeserializeOwned>(
-    body: Result<Json<Value>, JsonRejection>,
-) -> Result<T, ServiceError> {
-    let value = decode(body, ErrorKind::Invalid, "bad_request", "the request body is invalid")?;
-    strict(value).map_err(ServiceError::invalid)
 }

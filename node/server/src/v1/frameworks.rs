@@ -1,4 +1,4 @@
-//! Routes for Mesos frameworks the weights of their roles, and Kubernetes objects.
+//! Routes for Mesos frameworks, their reservations and weights, and Kubernetes objects.
 
 use axum::extract::State;
 use axum::extract::rejection::JsonRejection;
@@ -10,7 +10,7 @@ use starling_agent::peer::http::{Path, Query};
 use starling_agent::service::{Principal, Service};
 use starling_api::access::Role;
 use starling_api::frameworks::kubernetes::Resource;
-use starling_api::frameworks::{FrameworkView, Weight};
+use starling_api::frameworks::{FrameworkView, RemoveReservationQuery, ReservationView, Weight};
 use starling_api::query::{AckQuery, Page, PageQuery};
 use starling_api::types::Accepted;
 
@@ -25,6 +25,13 @@ pub(super) fn routes() -> Vec<Route> {
         Route::delete("/v1/frameworks/{id}", remove_framework)
             .query::<AckQuery>()
             .returns::<Accepted>()
+            .uninterruptible(),
+        Route::get("/v1/reservations", list_reservations)
+            .query::<PageQuery>()
+            .returns::<Page<ReservationView>>(),
+        Route::delete("/v1/reservations/{id}", remove_reservation)
+            .query::<RemoveReservationQuery>()
+            .returns::<ReservationView>()
             .uninterruptible(),
         Route::get("/v1/certificate", certificate).returns::<Option<String>>(),
         Route::get("/v1/kubernetes/{resource}", list_kubernetes).returns::<Vec<Value>>(),
@@ -55,6 +62,23 @@ async fn remove_framework(
     Query(query): Query<AckQuery>,
 ) -> Result<Json<Accepted>, ServiceError> {
     service.remove_framework(&principal, &id, query.ack).await.map(Json)
+}
+
+async fn list_reservations(
+    State(service): State<Service>,
+    Extension(principal): Extension<Principal>,
+    Query(page): Query<PageQuery>,
+) -> Result<Json<Page<ReservationView>>, ServiceError> {
+    Ok(Json(page.select(service.list_reservations(&principal).await?)))
+}
+
+async fn remove_reservation(
+    State(service): State<Service>,
+    Extension(principal): Extension<Principal>,
+    Path(id): Path<String>,
+    Query(query): Query<RemoveReservationQuery>,
+) -> Result<Json<ReservationView>, ServiceError> {
+    service.remove_reservation(&principal, &id, query.force).await.map(Json)
 }
 
 async fn list_weights(

@@ -192,6 +192,7 @@ impl BundledJob {
     /// A job as it goes into a bundle.
     pub(super) fn of(id: JobId, mut spec: JobSpec) -> Self {
         spec.owner.clear();
+        spec.confined = false;
         spec.set_versions(|_| None);
         Self { id, spec }
     }

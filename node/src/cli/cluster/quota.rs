@@ -108,7 +108,7 @@ async fn bound(
     Ok(warn_if_alone(&accepted, out))
 }
 
-fn say(namespace: &str, quota: &Quota) -> String {
+pub(super) fn say(namespace: &str, quota: &Quota) -> String {
     let each = [
         quota.cpu_milli.map(|milli| format!("{} cpu", show_cpu(milli))),
         quota.memory_bytes.map(show_bytes),
@@ -122,21 +122,23 @@ fn say(namespace: &str, quota: &Quota) -> String {
 
 fn table(list: &Listing<NamespaceView>) -> Table {
     let mut table = Table::new(["NAMESPACE", "CPU", "MEMORY", "GPUS", "TASKS"]);
-    for NamespaceView { namespace, quota, used } in &list.items {
-        let of = |used: String, most: Option<String>| match most {
-            Some(most) => format!("{used}/{most}"),
-            None => used,
-        };
-        let has = &used.resources;
-        table.row([
-            namespace.clone(),
-            of(show_cpu(has.cpu_milli), quota.cpu_milli.map(show_cpu)),
-            of(show_bytes(has.memory_bytes), quota.memory_bytes.map(show_bytes)),
-            of(has.gpus.to_string(), quota.gpus.map(|gpus| gpus.to_string())),
-            of(used.tasks.to_string(), quota.tasks.map(|tasks| tasks.to_string())),
-        ]);
-    }
+    list.items.iter().for_each(|view| table.row(row(view)));
     table
+}
+
+pub(super) fn row(NamespaceView { namespace, quota, used }: &NamespaceView) -> [String; 5] {
+    let of = |used: String, most: Option<String>| match most {
+        Some(most) => format!("{used}/{most}"),
+        None => used,
+    };
+    let has = &used.resources;
+    [
+        namespace.clone(),
+        of(show_cpu(has.cpu_milli), quota.cpu_milli.map(show_cpu)),
+        of(show_bytes(has.memory_bytes), quota.memory_bytes.map(show_bytes)),
+        of(has.gpus.to_string(), quota.gpus.map(|gpus| gpus.to_string())),
+        of(used.tasks.to_string(), quota.tasks.map(|tasks| tasks.to_string())),
+    ]
 }
 
 #[cfg(test)]

@@ -42,6 +42,8 @@ pub struct LoadOptions {
     /// What to call the image, beside the names that it has in the archive; only for an
     /// archive of one.
     pub names: Vec<Reference>,
+    /// An archive with one of these names is refused.
+    pub protected: Vec<Reference>,
     /// How much each layer may ask of this machine.
     pub bounds: Bounds,
     /// Who wants it.
@@ -52,8 +54,8 @@ pub struct LoadOptions {
 
 impl Default for LoadOptions {
     fn default() -> Self {
-        let (names, bounds) = Default::default();
-        Self { names, bounds, origin: Origin::Asked, bytes: None }
+        let (names, protected, bounds) = Default::default();
+        Self { names, protected, bounds, origin: Origin::Asked, bytes: None }
     }
 }
 
@@ -94,6 +96,9 @@ pub fn load(
         wanted::check_names(&wanted)?;
     }
     for image in &wanted {
+        if let Some(name) = image.names.iter().find(|name| options.protected.contains(name)) {
+            return Err(ImageError::Protected(name.familiar()));
+        }
         contents.verify(image)?;
     }
     wanted.into_iter().map(|image| commit(images, &mut contents, image, options)).collect()

@@ -117,6 +117,8 @@ pub struct PullOptions {
     pub pinned: Option<PinnedImage>,
     /// On whose behalf.
     pub origin: Origin,
+    /// Whether the image gets the name that it is pulled by.
+    pub sets_tag: bool,
     /// How much each layer may ask of this machine.
     pub bounds: Bounds,
 }
@@ -128,6 +130,7 @@ impl Default for PullOptions {
             platform: None,
             pinned: None,
             origin: Origin::Asked,
+            sets_tag: true,
             bounds: Bounds::default(),
         }
     }

@@ -55,12 +55,12 @@ pub async fn pull(
             return Err(ImageError::CalledOff);
         }
         let (images, name, origin) = (images.clone(), reference.clone(), options.origin);
-        let is_pinned = options.pinned.is_some();
+        let (is_pinned, sets_tag) = (options.pinned.is_some(), options.sets_tag);
         blocking(move || {
             let Found { config_bytes, manifest_bytes, source, .. } = found;
             // A job's image may be outdated, so it takes no name from one that a user asked for.
             let is_taken = images.named(&name).is_some_and(|it| it.origin == Origin::Asked);
-            let names = if is_pinned && is_taken { Vec::new() } else { vec![name] };
+            let names = if !sets_tag || (is_pinned && is_taken) { Vec::new() } else { vec![name] };
             let info =
                 images.commit(&config_bytes, Some(&manifest_bytes), staged, &names, origin)?;
             images.add_sources(&info.id, source.into_iter().collect());

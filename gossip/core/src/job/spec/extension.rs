@@ -10,7 +10,7 @@ use ciborium::Value;
 use super::TaskSpec;
 
 /// Sorts after the optional fields that [`TaskSpec`] declares itself.
-const PINS: &str = "image_pins";
+pub const PINS: &str = "image_pins";
 
 /// Moves the image's platform and pins to the task.
 pub(super) fn store_pins(task: &mut TaskSpec) {
@@ -47,7 +47,7 @@ mod tests {
         let run = Program::Container(ContainerSpec::new(RootSpec::Image(image), vec![]).into());
         let task = TaskSpec { attached: true, has_image_volumes: true, ..TaskSpec::of(run) };
         let spec = JobSpec::of_task("db".into(), JobKind::Batch, 1, task);
-        let spec = JobSpec { abandons_volumes: true, priority: 7, ..spec };
+        let spec = JobSpec { abandons_volumes: true, confined: true, priority: 7, ..spec };
         let (_, blob) = spec.to_blob().expect("valid");
         assert_eq!(JobSpec::from_blob(&blob).expect("readable"), spec);
 

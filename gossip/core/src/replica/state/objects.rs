@@ -7,6 +7,7 @@ use serde::de::DeserializeOwned;
 use super::{State, Touched};
 use crate::fact::{LEVEL, RETENTION};
 use crate::id::{JobId, NodeId};
+use crate::namespace::{self, Policy};
 use crate::object::{Body, Keyring, Kind, Object, ObjectId, ObjectName, ObjectUpdate};
 use crate::quota::Quota;
 use crate::slot::Generation;
@@ -18,6 +19,7 @@ use crate::volume::VolumeSettings;
 pub(super) struct Settings {
     quotas: BTreeMap<ObjectId, (String, Quota)>,
     volumes: BTreeMap<ObjectId, VolumeSettings>,
+    policies: BTreeMap<ObjectId, (String, Policy)>,
 }
 
 impl Settings {
@@ -29,7 +31,13 @@ impl Settings {
         let quota = |body: &Body| Some((body.object.namespace.clone(), body.value()?));
         let quota = bodies(Kind::Quota).find_map(|body| quota(body));
         let volume = bodies(Kind::Volume).filter_map(|it| it.value()).reduce(VolumeSettings::merge);
-        replace(&mut self.quotas, id, quota) | replace(&mut self.volumes, id, volume)
+        // A policy that this version cannot read must not allow everything.
+        let policy = bodies(Kind::Namespace).find(|body| body.data.is_some()).map(|body| {
+            (body.object.namespace.clone(), body.value().unwrap_or_else(Policy::restricted))
+        });
+        replace(&mut self.policies, id, policy)
+            | replace(&mut self.quotas, id, quota)
+            | replace(&mut self.volumes, id, volume)
     }
 }
 
@@ -110,6 +118,17 @@ impl State {
             self.spec_of(&JobId::of_quota(namespace))?.1.quota.as_ref()
         };
         object.map(|(_, quota)| quota).or_else(stored_as_job).filter(|it| **it != Quota::default())
+    }
+
+    pub fn policy(&self, namespace: &str) -> &Policy {
+        self.policies()
+            .find(|(of, _)| *of == namespace)
+            .map_or(&namespace::DEFAULT, |(_, policy)| policy)
+    }
+
+    /// The namespaces that have a policy of their own.
+    pub fn policies(&self) -> impl Iterator<Item = (&str, &Policy)> {
+        self.settings.policies.values().map(|(namespace, policy)| (namespace.as_str(), policy))
     }
 
     /// All quotas, by namespace.

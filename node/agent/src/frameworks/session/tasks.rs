@@ -15,8 +15,8 @@ use starling_core::Core;
 use starling_core::worker::frameworks::protocol::{Operation, Reason, Status, Task, TaskState};
 use tokio::time::Instant;
 
+use super::admission::Verdict;
 use super::{End, Session, Step};
-use crate::access::Principal;
 use crate::error::validation;
 use crate::frameworks::{node, views};
 use crate::host::clock::wall_now;
@@ -250,38 +250,23 @@ impl Session {
         self.emit(SchedulerEvent::NodeLost(agent.id), 0)
     }
 
-    /// The quota of the namespace in which these operations launch tasks.
-    pub(super) async fn quota_of(&self, all: &[Operation]) -> Result<Option<Quota>, End> {
-        let namespace = all.iter().find_map(|it| match it {
-            Operation::Launch { tasks, .. } => Some(tasks.first()?.spec.namespace.clone()),
-            _ => None,
-        });
-        let Some(namespace) = namespace else { return Ok(None) };
-        let look = move |core: &Core, _| core.state().quota(&namespace).copied();
-        self.frameworks.agent.store.look(look).await.map_err(|_gone| End::Told(None))
-    }
-
     /// Reports the launches that the caller may not make or that cannot work, and returns the rest.
     pub(super) fn admit(
         &mut self,
-        principal: &Principal,
         (named, quota): (Option<NodeId>, Option<Quota>),
-        all: Vec<Operation>,
+        all: Vec<(Operation, Verdict)>,
     ) -> Result<Vec<Operation>, End> {
         let node = named.filter(|it| self.links.get(it).is_some_and(|link| link.is_attached));
         let mut admitted = Vec::new();
-        for mut operation in all {
-            if let Operation::Launch { executor, tasks, is_group } = &mut operation {
+        for (operation, verdict) in all {
+            if let Operation::Launch { executor, tasks, is_group } = &operation {
                 let invalid =
                     if *is_group { Reason::TaskGroupInvalid } else { Reason::TaskInvalid };
                 let fits = quota.map_or(Ok(()), |it| self.tasks.check_quota(&it, tasks));
-                let checks = tasks
-                    .iter_mut()
-                    .chain(executor.as_deref_mut())
-                    .map(|it| self.check(principal, it));
+                let checks = tasks.iter().chain(executor.as_deref()).map(|it| self.check(it));
                 let refusal = match node {
                     Some(_) => checks
-                        .chain([fits])
+                        .chain([verdict, fits])
                         .find_map(Result::err)
                         .map(|why| (TaskState::Error, invalid, why)),
                     None => Some((
@@ -317,8 +302,7 @@ impl Session {
         Ok(admitted)
     }
 
-    fn check(&self, principal: &Principal, task: &mut Task) -> Result<(), String> {
-        task.spec.owner.clone_from(&principal.name);
+    fn check(&self, task: &Task) -> Result<(), String> {
         let is_running = |it: &gossip_core::spec::FrameworkTask| {
             it.kind != FrameworkTaskKind::Executor
                 && self
@@ -329,9 +313,6 @@ impl Session {
         if task.info().is_some_and(is_running) {
             return Err("a task with this id is running".to_owned());
         }
-        principal
-            .check_spec(&task.spec)
-            .and_then(|()| validation::check(&task.spec))
-            .map_err(crate::error::ServiceError::one_line)
+        validation::check(&task.spec).map_err(crate::error::ServiceError::one_line)
     }
 }

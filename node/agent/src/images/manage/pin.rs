@@ -24,7 +24,8 @@ use starling_api::types::Complaint;
 use super::census::{self, Census, Whom};
 use super::platforms::{self, Targets, hash};
 use super::transfer::turn;
-use super::{failed, near};
+use super::{failed, near, tags};
+use crate::access::{Principal, forbidden};
 use crate::error::{ErrorKind, ServiceError};
 use crate::images::{DOCUMENTS_BYTES_MAX, ImageManager, in_store, sources, verified};
 use crate::peer;
@@ -113,6 +114,7 @@ impl Pinned {
 /// Writes the content of each image into a job. Answers what its submitter should know.
 pub(crate) async fn pin(
     manager: &ImageManager,
+    principal: &Principal,
     spec: &mut JobSpec,
 ) -> Result<Vec<String>, ServiceError> {
     let mut known: BTreeMap<(String, Option<String>), Pinned> = BTreeMap::new();
@@ -124,16 +126,25 @@ pub(crate) async fn pin(
                     || files.name.clone(),
                     |id| Digest::new(*id.as_bytes()).to_string(),
                 );
-                files.bytes = Some(find(manager, &id, Pull::Never, None).await?.bytes);
+                files.bytes = Some(find(manager, principal, &id, Pull::Never, None).await?.bytes);
             }
         }
         let is_process = matches!(task.run, Program::Process { .. });
         let Some(image) = task.run.image_mut() else { continue };
+        // Policies and tags go by name, so a limited token cannot choose what a name stands for.
+        let claimed =
+            match principal.namespace.as_ref().filter(|_| !is_process && image.id.is_some()) {
+                Some(namespace) if !tags::is_known_in(manager, namespace, image).await? => {
+                    image.id.take()
+                }
+                _ => None,
+            };
         if let Some(id) = image.id {
             // Files have no registry: if they are not here by now they never will be.
             if is_process {
                 let id = Digest::new(*id.as_bytes());
-                image.bytes = Some(find(manager, &id.to_string(), Pull::Never, None).await?.bytes);
+                image.bytes =
+                    Some(find(manager, principal, &id.to_string(), Pull::Never, None).await?.bytes);
             } else if let Some(requested) = image.platform.as_deref().and_then(architecture_of) {
                 let known = image.current_pins().filter(|it| it.images.contains_key(requested));
                 let mut pins = known.cloned().unwrap_or_else(|| platforms::forced(requested, id));
@@ -147,7 +158,9 @@ pub(crate) async fn pin(
         let pinned = match known.get(&key) {
             Some(pinned) => pinned.clone(),
             None => {
-                let pinned = find(manager, &image.name, image.pull, image.platform.clone()).await?;
+                let pinned =
+                    find(manager, principal, &image.name, image.pull, image.platform.clone())
+                        .await?;
                 notices.extend(pinned.notices().cloned());
                 known.insert(key, pinned.clone());
                 pinned
@@ -158,6 +171,13 @@ pub(crate) async fn pin(
         image.layers = pinned.layers;
         // Shipped files are not built for a platform.
         image.pins = pinned.pins.filter(|_| !is_process).map(Box::new);
+        if claimed.is_some_and(|id| !image.ids().contains(&id)) {
+            return Err(forbidden(format!(
+                "{} does not have the id that the job gives it",
+                image.name
+            ))
+            .hint("leave out the id, or name the image by its digest"));
+        }
     }
     Ok(notices)
 }
@@ -165,6 +185,7 @@ pub(crate) async fn pin(
 /// What a name of a job stands for, asked for at its registry when the job says so.
 async fn find(
     manager: &ImageManager,
+    principal: &Principal,
     text: &str,
     pull: Pull,
     platform: Option<String>,
@@ -175,7 +196,7 @@ async fn find(
         Err(unheard) if pull == Pull::Never => {
             Err(near::hinted(manager, text, unknown(text, unheard)).await)
         }
-        Err(unheard) => from_registry(manager, text, pull, &targets, unheard).await,
+        Err(unheard) => from_registry(manager, principal, text, pull, &targets, unheard).await,
     }
 }
 
@@ -386,6 +407,7 @@ async fn proven(
 /// Pulls what no member has, so that its content is known. Whoever stops waiting ends it.
 async fn from_registry(
     manager: &ImageManager,
+    principal: &Principal,
     text: &str,
     pull: Pull,
     targets: &Targets,
@@ -395,7 +417,8 @@ async fn from_registry(
         Err(_no_name) => unknown(text, unheard),
         Ok(name) => {
             let _turn = turn(manager).await?;
-            match sources::pull(manager, targets.pull_request(name.clone())).done().await {
+            let tagging = tags::for_job(manager, principal, &name).await?;
+            match sources::pull(manager, targets.pull_request(name.clone(), tagging)).done().await {
                 Ok(info) => {
                     return pinned(&info, Some(&name))
                         .for_job(text, targets)

@@ -12,7 +12,7 @@ use starling_api::types::Complaint;
 
 use crate::error::{ErrorKind, ServiceError};
 use crate::images::ImageManager;
-use crate::images::sources::PullRequest;
+use crate::images::sources::{PullRequest, Tagging};
 
 /// Where a job may run.
 #[derive(Clone, Debug)]
@@ -64,7 +64,7 @@ impl Targets {
     }
 
     /// A pull for the requested platform, or else for this node's, or else for any member's.
-    pub(super) fn pull_request(&self, name: Reference) -> PullRequest {
+    pub(super) fn pull_request(&self, name: Reference, tagging: Tagging) -> PullRequest {
         let here = local_architecture();
         let first = self.platform.as_deref().unwrap_or(here);
         let mut platforms = vec![first.to_owned()];
@@ -77,7 +77,7 @@ impl Targets {
             let others = self.members.iter().copied().filter(|it| *it != here);
             platforms.extend(others.map(str::to_owned));
         }
-        PullRequest { name, platforms, pinned: None }
+        PullRequest { name, platforms, pinned: None, tagging }
     }
 }
 

@@ -20,7 +20,7 @@ use tokio::sync::OwnedSemaphorePermit;
 
 use super::platforms::Targets;
 use super::transfer::{TOLD_EVERY, Teller, reference, streamed, tell_end, turn};
-use super::{here, near, one, pin};
+use super::{here, near, one, pin, tags};
 use crate::access::Principal;
 use crate::agent::stream::{ByteStream, Lines};
 use crate::error::ServiceError;
@@ -36,10 +36,14 @@ impl ImageManager {
     ) -> Result<ByteStream, ServiceError> {
         let manager = self.clone();
         let name = reference(&name)?;
+        tags::check_move(self, principal, Some(&name)).await?;
         let targets = Targets::new(&manager, platform).await?;
         let turn = turn(&manager).await?;
         self.agent.audit(principal, "pull_image", &name.to_string());
-        let pull = sources::pull(&manager, targets.pull_request(name.clone()));
+        let pull = sources::pull(
+            &manager,
+            targets.pull_request(name.clone(), sources::Tagging::Permanent),
+        );
         Ok(tell(manager, turn, pull, |pulled| {
             let told = match pulled {
                 // Its other names were not asked for.
@@ -56,6 +60,7 @@ impl ImageManager {
     /// is pulled first, for whoever waits: if they leave, there is neither the image nor a job.
     pub(crate) async fn ensure_image(
         &self,
+        principal: &Principal,
         EnsureQuery { name, pull, platform }: EnsureQuery,
     ) -> Result<ByteStream, ServiceError> {
         let manager = self.clone();
@@ -72,7 +77,8 @@ impl ImageManager {
             return Err(near::hinted(&manager, &name, pin::unknown(&name, unheard)).await);
         };
         let turn = turn(&manager).await?;
-        let pulling = sources::pull(&manager, targets.pull_request(from.clone()));
+        let tagging = tags::for_job(self, principal, &from).await?;
+        let pulling = sources::pull(&manager, targets.pull_request(from.clone(), tagging));
         let asked = manager.clone();
         Ok(tell(manager, turn, pulling, move |pulled| {
             let last = async move {

@@ -23,7 +23,7 @@ use starling_api::types::Complaint;
 use tokio::sync::{OwnedSemaphorePermit, mpsc};
 
 use super::pin::{self, Others};
-use super::{failed, here, one};
+use super::{failed, here, one, tags};
 use crate::access::Principal;
 use crate::agent::stream::{ByteStream, Lines};
 use crate::error::{ErrorKind, ServiceError};
@@ -69,10 +69,13 @@ impl ImageManager {
             return Err(refuse(self.clone(), body, error));
         }
         let manager = self.clone();
-        match turn(&manager).await {
-            Ok(turn) => {
+        let begun = async { Ok((tags::protected(self, principal).await?, turn(self).await?)) };
+        match begun.await {
+            Ok((protected, turn)) => {
                 self.agent.audit(principal, "load_images", "");
-                Ok(take_in(manager, turn, body, sources::load))
+                Ok(take_in(manager, turn, body, |images, from, watcher| {
+                    sources::load(images, from, protected, watcher)
+                }))
             }
             Err(refused) => Err(refuse(manager, body, refused)),
         }
@@ -92,6 +95,7 @@ impl ImageManager {
         let manager = self.clone();
         let begun = async {
             let (name, changes, origin) = described(&query)?;
+            tags::check_move(self, principal, name.as_ref()).await?;
             Ok((turn(&manager).await?, name, changes, origin))
         };
         match begun.await {
@@ -116,6 +120,7 @@ impl ImageManager {
         layer: ByteStream,
     ) -> Result<ByteStream, ServiceError> {
         let (name, changes, _) = described(&query)?;
+        tags::check_move(self, principal, name.as_ref()).await?;
         starling_api::image_types::config::merge(&mut config, &serde_json::json!(changes));
         let (turn, held) =
             (turn(self).await?, here(self, one(self, base).await?.view.id, base).await?);

@@ -31,8 +31,19 @@ pub(crate) struct PullRequest {
     pub(crate) name: Reference,
     /// Acceptable platforms as `[linux/]ARCH[/VARIANT]`, best first. Empty means this node's.
     pub(crate) platforms: Vec<String>,
-    /// Set if a task needs the image. Otherwise a user asked for it, and it stays until removed.
+    /// Set if a task needs the image.
     pub(crate) pinned: Option<PinnedImage>,
+    pub(crate) tagging: Tagging,
+}
+
+/// What a pull does with its tag.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Tagging {
+    /// The image gets it, and stays until it is removed.
+    Permanent,
+    /// The image gets it, and stays while jobs need it. A permanent tag takes precedence.
+    Cached,
+    Untagged,
 }
 
 /// All that are under way.
@@ -80,10 +91,11 @@ pub(crate) fn pull(manager: &ImageManager, request: PullRequest) -> Pull {
 }
 
 async fn make(manager: ImageManager, request: PullRequest, meter: Meter) -> Pulled {
-    let PullRequest { name, platforms, pinned } = request;
-    let origin = if pinned.is_some() { Origin::Needed } else { Origin::Asked };
+    let PullRequest { name, platforms, pinned, tagging } = request;
+    let origin = if tagging == Tagging::Permanent { Origin::Asked } else { Origin::Needed };
+    let sets_tag = tagging != Tagging::Untagged;
     let registry = super::options(&manager).await?;
-    let mut options = PullOptions { registry, origin, pinned, ..Default::default() };
+    let mut options = PullOptions { registry, origin, pinned, sets_tag, ..Default::default() };
     meter.from(Giver::Host(name.host().to_owned()));
     let watcher = Arc::new(move |progress| {
         meter.tell(progress);

@@ -10,8 +10,8 @@ use starling_api::access::Role;
 use starling_api::frameworks::marathon::App;
 use starling_api::frameworks::marathon::groups::Groups;
 use starling_api::frameworks::{
-    AgentInfo, ExecutorCall, FrameworkInfo, FrameworkTaskView, FrameworkView, SandboxReply,
-    SandboxRequest, Weight,
+    AgentInfo, ExecutorCall, FrameworkInfo, FrameworkTaskView, FrameworkView, ReservationView,
+    SandboxReply, SandboxRequest, Weight,
 };
 use starling_api::types::Accepted;
 use starling_core::view::Listing;
@@ -119,6 +119,24 @@ impl Service {
     pub async fn list_agents(&self, principal: &Principal) -> Result<Vec<AgentInfo>, ServiceError> {
         principal.authorize(Role::Viewer, "list_agents")?;
         self.parts.frameworks.list_agents().await
+    }
+
+    pub async fn list_reservations(
+        &self,
+        principal: &Principal,
+    ) -> Result<Listing<ReservationView>, ServiceError> {
+        principal.authorize(Role::Viewer, "list_reservations")?;
+        self.parts.frameworks.list_reservations(principal).await
+    }
+
+    pub async fn remove_reservation(
+        &self,
+        principal: &Principal,
+        id: &str,
+        force: bool,
+    ) -> Result<ReservationView, ServiceError> {
+        principal.authorize_cluster(Role::Admin, "remove_reservation")?;
+        self.parts.frameworks.remove_reservation(principal, id, force).await
     }
 
     pub async fn list_weights(

@@ -86,7 +86,7 @@ impl Service {
         request: EnsureQuery,
     ) -> Result<ByteStream, ServiceError> {
         principal.authorize_cluster(Role::Deployer, "ensure_image")?;
-        self.parts.images.ensure_image(request).await
+        self.parts.images.ensure_image(principal, request).await
     }
 
     pub async fn push_image(

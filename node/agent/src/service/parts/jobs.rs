@@ -18,6 +18,15 @@ use crate::jobs::Completion;
 use crate::service::Service;
 
 impl Service {
+    pub async fn check_job(
+        &self,
+        principal: &Principal,
+        spec: &mut JobSpec,
+    ) -> Result<(), ServiceError> {
+        principal.authorize(Role::Deployer, "check_job")?;
+        self.parts.agent.check_job(principal, spec).await
+    }
+
     pub async fn submit_spec(
         &self,
         principal: &Principal,

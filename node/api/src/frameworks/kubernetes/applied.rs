@@ -26,6 +26,15 @@ pub fn set_waiting(object: &mut Value, waits: bool) {
     }
 }
 
+/// Marks a waiting object as written by a token of one namespace.
+pub fn confine(object: &mut Value) {
+    json_patch::merge(object, &json!({ "metadata": { "annotations": { WAITING: "confined" } } }));
+}
+
+pub fn is_confined(object: &Value) -> bool {
+    object["metadata"]["annotations"][WAITING] == "confined"
+}
+
 /// Records the object's spec in a job that can be updated.
 pub fn label(job: &mut JobSpec, object: &Value) {
     let mut spec = object["spec"].clone();

@@ -116,7 +116,9 @@ impl Bidding {
     ) -> BTreeSet<AllocationId> {
         let Ok(spec) = calls::called_spec(cx.cluster, call) else { return BTreeSet::new() };
         let Some(group) = spec.group(&call.group) else { return BTreeSet::new() };
-        let priority = priority::priority(cx.cluster, &call.job, &spec);
+        let newest =
+            cx.cluster.state().spec_of(&call.job).map(|(_, newest)| newest).unwrap_or(&spec);
+        let priority = newest.priority;
         // What is kept for the next of its tasks is no answer to this.
         let is_old = self.ways.of(now.moment, &call.job).is_some_and(|kept| kept.below > priority);
         let is_able = cx.cluster.declines_all().is_none()
@@ -131,7 +133,7 @@ impl Bidding {
         let which = group.gpus();
         let each = ledger.whole(&group.ask(), &which);
         let lesser = cx.allocations.all().values().filter(|it| !goes(it)).filter_map(|it| {
-            let priority = priority::gives_way(cx.cluster, &it.claim, priority, group)?;
+            let priority = priority::gives_way(cx.cluster, &it.claim, newest, group)?;
             let takes = ledger.claimed_for(&it.id, &which);
             Some(Lesser { it: it.id.clone(), priority, since: it.claim.since, takes })
         });

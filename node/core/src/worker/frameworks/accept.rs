@@ -2,8 +2,9 @@
 
 use std::time::Duration;
 
+use gossip_core::quota::Quota;
 use gossip_core::quota::Usage;
-use gossip_core::resource_set::ResourceSet;
+use gossip_core::resource_set::{Reservation, ResourceSet};
 use gossip_core::spec::{FrameworkTask, FrameworkTaskKind};
 
 use super::protocol::{Event, FrameworkEffect, Link, Operation, Reason, Status, Task, TaskState};
@@ -98,7 +99,14 @@ impl Frameworks {
             let mut all = self.reservations.parts().flat_map(|(it, _)| it);
             all.any(|it| it.role == *role && it.volume.as_ref().is_some_and(|it| it.id == *id))
         };
-        let is_valid = left.contains(from)
+        let fits_quota = to.parts().flat_map(|(reserved, _)| reserved).all(
+            |Reservation { namespace, .. }| {
+                let more = to.reserved_by(namespace).saturating_sub(&from.reserved_by(namespace));
+                self.usage(step, namespace, Usage::default())
+                    .is_none_or(|(quota, used)| quota.allows_reserving(&used, &more))
+            },
+        );
+        let is_valid = left.contains(from) && fits_quota
             && step.ledger().claimable().contains(from)
             && from.total() == to.total()
             && to.parts().all(|(it, _)| it.is_none_or(|it| it.role == role))
@@ -108,14 +116,40 @@ impl Frameworks {
             && next.parts().count() <= RESERVATIONS_MAX;
         if is_valid {
             *left = left.without(from).with(to);
-            self.reservations = next.clone();
-            self.set_reserved_aside(step, &ResourceSet::default());
-            step.out.request(Change::SetReservations(next));
+            self.set_reservations(step, next);
             if !volumes(from).is_empty() {
                 perform(step.out, FrameworkEffect::Destroyed(volumes(from)));
             }
         }
         is_valid
+    }
+
+    pub(super) fn set_reservations(&mut self, step: &mut Step<'_, '_>, next: ResourceSet) {
+        self.reservations = next.clone();
+        self.set_reserved_aside(step, &ResourceSet::default());
+        step.out.request(Change::SetReservations(next));
+    }
+
+    /// A namespace's quota and usage, with `more` and with what the state does not show yet.
+    fn usage(&self, step: &Step<'_, '_>, namespace: &str, more: Usage) -> Option<(Quota, Usage)> {
+        let cluster = step.cx.cluster;
+        cluster.state().quota(namespace)?;
+        let newest = self.streams.live().filter(|stream| {
+            stream.namespace == namespace && cluster.state().spec_of(&stream.job).is_none()
+        });
+        let unlisted = newest.fold(more, |sum, stream| {
+            sum.with(
+                &stream.task.resources.filter(|reserved| reserved.is_none()).total().resources,
+                1,
+            )
+        });
+        let (quota, mut used) =
+            quota::usage_with(step.cx.view(step.allocations), namespace, unlisted)?;
+        used.resources = used
+            .resources
+            .saturating_add(&self.reservations.reserved_by(namespace))
+            .saturating_sub(&cluster.card().reservations.reserved_by(namespace));
+        Some((quota, used))
     }
 
     fn launch(
@@ -174,10 +208,7 @@ impl Frameworks {
     ) -> Result<ResourceSet, Refusal> {
         let invalid = |why: &str| Refusal::Task(why.to_owned());
         let mut left = offer.clone();
-        // The state has no spec of the newest tasks yet, so the quota's own count misses them.
-        let unlisted =
-            self.streams.live().filter(|it| step.cx.cluster.state().spec_of(&it.job).is_none());
-        let mut unlisted: Vec<_> = unlisted.map(|it| (&it.namespace, &it.task)).collect();
+        let mut earlier = Usage::default();
         for (index, task) in tasks.iter().enumerate() {
             let (info, group) = task
                 .info()
@@ -196,20 +227,20 @@ impl Frameworks {
             if let Some(decline) = step.cx.bidding.bidder().unfit(group) {
                 return Err(Refusal::Task(decline.to_string()));
             }
-            let others =
-                unlisted.iter().filter(|(namespace, _)| **namespace == task.spec.namespace);
-            let others = others
-                .fold(Usage::default(), |sum, it| sum.with(&it.1.resources.total().resources, 1));
-            if let Some(why) = quota::refuses(
-                step.cx.view(step.allocations),
-                &task.spec.namespace,
-                others,
-                &group.ask(),
-            ) {
-                return Err(Refusal::Task(why));
+            // Reserved resources count already.
+            let namespace = &task.spec.namespace;
+            let ask = quota::weight(step.cx.cluster, namespace, group)
+                .saturating_sub(&info.resources.reserved_by(namespace));
+            if let Some((quota, used)) = self.usage(step, namespace, earlier)
+                && quota.left(&used, &ask) == 0
+            {
+                return Err(Refusal::Task(format!(
+                    "the quota of {namespace} is used up: {}",
+                    quota.lacks(&used, &ask)
+                )));
             }
             left = left.without(&info.resources);
-            unlisted.push((&task.spec.namespace, info));
+            earlier = earlier.with(&ask, 1);
         }
         if let Some(why) = step.cx.cluster.declines_all() {
             return Err(Refusal::Offer(why.to_owned()));

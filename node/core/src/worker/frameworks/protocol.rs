@@ -23,6 +23,8 @@ pub enum FrameworkInput {
     Executor(JobId, ExecutorCall),
     /// All removed frameworks that the cluster remembers. Their tasks stop.
     Removed(Vec<String>),
+    /// An admin frees these reserved resources. Tasks keep running, and volumes keep their data.
+    Unreserve(ResourceSet),
 }
 
 /// Effects are performed in order, so an update is stored before it is sent.

@@ -1,0 +1,75 @@
+//! Applies the rules of admission to an accepted offer. Its tasks pass no commit, because their node
+//! stores each of them with its claim.
+
+use std::sync::Arc;
+
+use gossip_core::id::NodeId;
+use gossip_core::quota::Quota;
+use starling_core::worker::frameworks::protocol::Operation;
+
+use super::Session;
+use crate::access::Principal;
+use crate::error::{Gone, ServiceError};
+use crate::frameworks::reservations::volume_names;
+use crate::store::Reader;
+use crate::store::admission::{Admission, Need, NewPorts};
+
+pub(super) type Verdict = Result<(), String>;
+
+impl Session {
+    /// Returns the namespace's quota, and each operation with its verdict. Refused reservations are
+    /// left out: Mesos has no status for them.
+    pub(super) async fn review(
+        &self,
+        principal: &Principal,
+        node: Option<NodeId>,
+        operations: Vec<Operation>,
+    ) -> Result<(Option<Quota>, Vec<(Operation, Verdict)>), Gone> {
+        let (agent, framework) = (&self.frameworks.agent, &self.gateway.framework);
+        let (caller, namespace, hub) =
+            (principal.clone(), framework.namespace.clone(), Arc::clone(&self.frameworks.hub));
+        let review = move |reader: Reader<'_>| {
+            let rules = Admission::new(reader, &caller);
+            let check = |operation: &mut Operation| match operation {
+                Operation::Launch { executor, tasks, .. } => {
+                    let all = tasks.iter_mut().chain(executor.as_deref_mut()).map(|task| {
+                        task.spec.owner.clone_from(&caller.name);
+                        rules.job(&mut task.spec)
+                    });
+                    all.collect::<Result<NewPorts, _>>()
+                }
+                Operation::Convert { from, to } => {
+                    let ports = to.reserved().total().ports.without(&from.reserved().total().ports);
+                    let Some(node) = node else { return Ok(NewPorts::default()) };
+                    rules.change(
+                        volume_names(&node, from).flat_map(|name| Need::volume(&namespace, &name)),
+                    )?;
+                    let ports =
+                        rules.needs(&namespace, "", &[Need::NodePorts(ports.ranges().to_vec())])?;
+                    hub.reserving
+                        .lock()
+                        .add(reader.core, (&namespace, node), from, to)
+                        .map(|()| ports)
+                }
+            };
+            let checked: Vec<_> = operations
+                .into_iter()
+                .map(|mut operation| (check(&mut operation), operation))
+                .collect();
+            (reader.core.state().quota(&namespace).copied(), checked)
+        };
+        let ((quota, checked), mut reviewed) = (agent.store.read(review).await?, Vec::new());
+        for (ports, operation) in checked {
+            let verdict = async { agent.check_ports(principal, &ports?).await }.await;
+            match (verdict.map_err(ServiceError::one_line), operation) {
+                (Err(why), Operation::Convert { .. }) => agent.audit(
+                    principal,
+                    "refused: change_reservations",
+                    &format!("{}: {why}", framework.id),
+                ),
+                (verdict, operation) => reviewed.push((operation, verdict)),
+            }
+        }
+        Ok((quota, reviewed))
+    }
+}

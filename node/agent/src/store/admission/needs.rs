@@ -1,0 +1,368 @@
+//! What a job needs beyond its own sandbox. Pure.
+//!
+//! Invariant: no pattern here has `..` or a catch-all arm, so a new option does not compile until it
+//! has a rule. `_` marks a field that affects only the job itself, or that its quota covers.
+
+use gossip_core::container::{
+    ApiAccess, ContainerSpec, DEFAULT_NETWORK, ImageSpec, IngressPort, MountOptions, MountSpec,
+    NetworkSpec, Networking, PortSpec, Provided, ProvidedMount, RootSpec, Route, Tls,
+};
+use gossip_core::id::JobId;
+use gossip_core::limits::TaskLimits;
+use gossip_core::object::{Kind, ObjectName};
+use gossip_core::pool;
+use gossip_core::resource_set::Ports;
+use gossip_core::spec::{GroupSpec, JobSpec, PINS, Program, TaskSpec};
+use gossip_core::volume::mount_name;
+use runtime::image::Reference;
+use serde::{Deserialize, Serialize};
+use starling_api::frameworks::document::{Content, Document};
+
+/// A port of the nodes.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub(crate) struct Port {
+    pub(crate) number: u16,
+    pub(crate) udp: bool,
+}
+
+impl std::fmt::Display for Port {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        write!(f, "port {}/{}", self.number, if self.udp { "udp" } else { "tcp" })
+    }
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Need {
+    /// Access to the host, with the reason.
+    Admin(String),
+    Process {
+        user: Option<String>,
+    },
+    HostNetwork,
+    UnlimitedMemory,
+    /// `None` if its name is not that of a repository.
+    Image(Option<Reference>),
+    /// Shipped files that are found by name. They could be a layer of any image.
+    UnpinnedFiles,
+    Port(Port),
+    /// Ports that a node chooses or has offered. Other nodes give the same numbers to others.
+    NodePorts(Vec<(u16, u16)>),
+    Route {
+        host: String,
+        path: String,
+        tls: bool,
+    },
+    Network(ObjectName),
+    /// A secret or config, or a document.
+    Object(ObjectName),
+    Volume(ObjectName),
+    /// The writable layers and anonymous volumes of the jobs of this origin.
+    Storage(JobId),
+    /// Its namespace and name, by which others join its network namespace.
+    Name(String, String),
+    Joins(String, String),
+}
+
+impl Need {
+    pub(crate) fn route(Route { host, path, tls, port: _ }: &Route) -> Self {
+        Self::Route {
+            host: host.to_lowercase(),
+            path: path.trim_end_matches('/').to_owned(),
+            tls: tls.is_some(),
+        }
+    }
+
+    /// Also the storage that an anonymous volume is part of.
+    pub(crate) fn volume(namespace: &str, name: &str) -> impl Iterator<Item = Self> + use<> {
+        let name = mount_name(name);
+        let origin =
+            name.get(..32).filter(|_| name.len() == 64).and_then(|digits| digits.parse().ok());
+        origin.map(Self::Storage).into_iter().chain([Self::Volume(ObjectName::new(
+            Kind::Volume,
+            namespace,
+            &name,
+        ))])
+    }
+}
+
+struct Needs<'a> {
+    namespace: &'a str,
+    all: Vec<Need>,
+}
+
+pub(super) fn of_job(spec: &JobSpec) -> Vec<Need> {
+    let JobSpec {
+        name,
+        namespace,
+        groups,
+        quota,
+        resumes,
+        // The scheduler limits the preemption of a confined job.
+        priority: _,
+        confined: _,
+        // The accepting node sets these.
+        owner: _,
+        witnesses: _,
+        run_of: _,
+        version: _,
+        kind: _,
+        labels: _,
+        remove: _,
+        on_loss: _,
+        heal: _,
+        reruns: _,
+        reschedules: _,
+        schedule: _,
+        after: _,
+        global: _,
+        update: _,
+        gang: _,
+        max_concurrent: _,
+        abandons_volumes: _,
+        unknown: _,
+    } = spec;
+    let mut needs = Needs { namespace, all: vec![Need::Name(namespace.clone(), name.clone())] };
+    needs.admin_if(quota.is_some(), "it sets a quota");
+    needs.all.extend(resumes.map(Need::Storage));
+    for GroupSpec {
+        tasks,
+        name: _,
+        count: _,
+        constraints: _,
+        spread: _,
+        max_per_node: _,
+        near: _,
+        avoid: _,
+        packs: _,
+        rebalances: _,
+        unknown: _,
+    } in groups
+    {
+        tasks.iter().for_each(|task| needs.task(task));
+    }
+    needs.all
+}
+
+/// What a document takes by itself, without a job.
+pub(super) fn of_document(document: &Document) -> Vec<Need> {
+    let mut needs = Needs { namespace: &document.namespace, all: Vec::new() };
+    match &document.content {
+        Content::Endpoint(service) => {
+            for port in service.ports(None) {
+                needs.all.extend(
+                    port.published
+                        .iter()
+                        .map(|number| Need::Port(Port { number: *number, udp: port.udp })),
+                );
+            }
+        }
+        Content::Routes { rules, created: _ } => {
+            rules.iter().for_each(|rule| needs.route(&rule.route))
+        }
+        Content::Attachment(attachment) => {
+            attachment.networking.iter().for_each(|own| needs.networks(own))
+        }
+        Content::Container(_) | Content::Other => {}
+    }
+    needs.all
+}
+
+impl Needs<'_> {
+    fn admin_if(&mut self, condition: bool, why: &str) {
+        self.all.extend(condition.then(|| Need::Admin(why.to_owned())));
+    }
+
+    fn node_ports(&mut self, ports: &Ports) {
+        self.all.push(Need::NodePorts(ports.ranges().to_vec()));
+    }
+
+    fn task(&mut self, task: &TaskSpec) {
+        let TaskSpec {
+            run,
+            limits,
+            oom_score_adj,
+            object_refs,
+            amounts,
+            framework,
+            unknown,
+            name: _,
+            env: _,
+            resources: _,
+            gpus: _,
+            time_limit_ms: _,
+            ulimits: _,
+            streams: _,
+            stop_signal: _,
+            stop_grace_ms: _,
+            restart: _,
+            health: _,
+            readiness: _,
+            log: _,
+            attached: _,
+            has_image_volumes: _,
+            marathon: _,
+        } = task;
+        let TaskLimits {
+            memory_bytes,
+            swap_bytes,
+            cpu_milli: _,
+            pids: _,
+            memory_reservation: _,
+            memory_high: _,
+            cpuset_cpus: _,
+            io_weight: _,
+            io: _,
+        } = limits;
+        self.admin_if(
+            oom_score_adj.is_some_and(|score| score < 0),
+            "it is exempt from the out-of-memory killer",
+        );
+        self.admin_if(unknown.contains_key(PINS), "it overrides the content of its image");
+        self.all.extend(object_refs.iter().map(|used| Need::Object(used.object(self.namespace))));
+        if let Some(framework) = framework {
+            self.node_ports(&framework.resources.total().ports);
+        }
+        if amounts.contains_key(&pool::ports().0) {
+            self.node_ports(&pool::ports().1.ports());
+        }
+        if task.host().is_some() {
+            // It has no process of its own, and its executor is admitted with it.
+            return;
+        }
+        self.all.extend(
+            (memory_bytes.is_none() || *swap_bytes == Some(u64::MAX))
+                .then_some(Need::UnlimitedMemory),
+        );
+        match run {
+            Program::Process { user, files, argv: _, directory: _ } => {
+                self.all.push(Need::Process { user: user.clone() });
+                files.iter().for_each(|files| self.files(files));
+            }
+            Program::Container(container) => self.container(container, framework.is_some()),
+        }
+    }
+
+    fn container(&mut self, container: &ContainerSpec, has_offer: bool) {
+        let ContainerSpec {
+            root,
+            network,
+            ports,
+            mounts,
+            devices,
+            networking,
+            provided,
+            // `needs_trust` covers this.
+            trust: _,
+            // Its ports are in `ports` by the time of the commit.
+            publish_all: _,
+            // These apply within its own user namespace.
+            user: _,
+            cap_add: _,
+            cap_drop: _,
+            sysctls: _,
+            group_add: _,
+            no_new_privileges: _,
+            argv: _,
+            entrypoint: _,
+            directory: _,
+            hostname: _,
+            names: _,
+            read_only: _,
+            init: _,
+            own_clocks: _,
+            shm_bytes: _,
+            replica_env: _,
+            runs_first: _,
+            held: _,
+        } = container;
+        self.all.extend(container.needs_trust().map(Need::Admin));
+        self.admin_if(!devices.is_empty(), "it uses a device of its host");
+        match root {
+            RootSpec::Path(_) => self.admin_if(true, "its root file system is a path of its host"),
+            // Pinning verifies the ids against the name, and protects tags.
+            RootSpec::Image(ImageSpec {
+                name,
+                id: _,
+                pins: _,
+                pull: _,
+                bytes: _,
+                layers: _,
+                platform: _,
+            }) => {
+                let is_id =
+                    name.trim_start_matches("sha256:").bytes().all(|byte| byte.is_ascii_hexdigit());
+                self.all.push(Need::Image(name.parse().ok().filter(|_| !is_id)));
+            }
+        }
+        match network {
+            NetworkSpec::Host => self.all.push(Need::HostNetwork),
+            NetworkSpec::Job(name) => {
+                self.all.push(Need::Joins(self.namespace.to_owned(), name.clone()))
+            }
+            NetworkSpec::Bridge | NetworkSpec::None => {}
+        }
+        for &PortSpec { host, udp, host_ip: _, container: _ } in ports {
+            if host == 0 {
+                self.node_ports(&pool::ports().1.ports());
+            } else if has_offer {
+                self.node_ports(&Ports::from_iter([host]));
+            } else {
+                self.all.push(Need::Port(Port { number: host, udp }));
+            }
+        }
+        mounts.iter().for_each(|mount| self.mount(mount));
+        for ProvidedMount { source, target: _, read_only: _ } in provided {
+            match source {
+                Provided::DockerApi(ApiAccess::Deployer | ApiAccess::Admin) => {
+                    self.admin_if(true, "its Docker socket may change the cluster")
+                }
+                Provided::Files(files) => self.files(files),
+                Provided::DockerApi(ApiAccess::Viewer) | Provided::Scratch(_) => {}
+            }
+        }
+        let Networking { ingress, routes, networks: _, aliases: _, links: _, publish_not_ready: _ } =
+            networking;
+        self.networks(networking);
+        self.all.extend(ingress.iter().map(|&IngressPort { published, udp, target: _ }| {
+            Need::Port(Port { number: published, udp })
+        }));
+        routes.iter().for_each(|route| self.route(route));
+    }
+
+    fn mount(&mut self, mount: &MountSpec) {
+        let MountOptions { must_exist: _, propagate: _, no_copy: _, no_exec: _, uid: _, gid: _ } =
+            mount.options();
+        match mount {
+            MountSpec::Bind { source: _, target: _, read_only: _, options: _ } => {
+                self.admin_if(true, "it mounts a path of its host")
+            }
+            MountSpec::Volume { name, target: _, read_only: _, options: _ } => {
+                self.all.extend(Need::volume(self.namespace, name).filter(|_| !name.is_empty()))
+            }
+            MountSpec::Tmpfs { target: _, bytes: _, mode: _, options: _ } => {}
+        }
+    }
+
+    fn files(&mut self, files: &ImageSpec) {
+        self.all.extend(files.id.is_none().then_some(Need::UnpinnedFiles));
+    }
+
+    /// Every job may join the default network of its own namespace.
+    fn networks(&mut self, networking: &Networking) {
+        let mut all = networking.networks_in(self.namespace);
+        all.retain(|network| {
+            network.namespace != self.namespace || network.name != DEFAULT_NETWORK
+        });
+        self.all.extend(all.into_iter().map(Need::Network));
+    }
+
+    fn route(&mut self, route: &Route) {
+        self.all.push(Need::route(route));
+        match &route.tls {
+            Some(Tls::Secret(name)) => {
+                self.all.push(Need::Object(ObjectName::new(Kind::Secret, self.namespace, name)))
+            }
+            Some(Tls::Acme) | None => {}
+        }
+    }
+}

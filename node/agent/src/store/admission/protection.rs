@@ -1,0 +1,106 @@
+//! What admin-only jobs use. Changing or joining it would give a deployer their access. Pure.
+//!
+//! A job that shares a volume or a network namespace with such a job is admin-only too.
+
+use std::collections::BTreeMap;
+
+use gossip_core::id::JobId;
+use runtime::image::Reference;
+
+use super::Need;
+use super::users::User;
+use crate::access::Principal;
+
+/// Each value is the reason.
+#[derive(Debug, Default)]
+pub(super) struct Protection {
+    jobs: BTreeMap<JobId, String>,
+    used: BTreeMap<Need, String>,
+}
+
+impl Protection {
+    /// `why_admin_only` looks at one user alone.
+    pub(super) fn of(
+        users: &[User<'_>],
+        caller: &Principal,
+        why_admin_only: impl Fn(&User<'_>) -> Option<String>,
+    ) -> Self {
+        let (mut protection, mut others) = (Self::default(), Vec::new());
+        for user in users {
+            match why_admin_only(user) {
+                Some(why) => protection.add(user, caller, why),
+                None => others.push(user),
+            }
+        }
+        let mut before = users.len();
+        while std::mem::replace(&mut before, others.len()) > others.len() {
+            others.retain(|user| {
+                let shared = user.needs.iter().find_map(|need| protection.shares_sandbox(need));
+                shared.map(|why| protection.add(user, caller, why)).is_none()
+            });
+        }
+        protection
+    }
+
+    fn add(&mut self, user: &User<'_>, caller: &Principal, why: String) {
+        let name = if caller.sees(user.namespace) {
+            user.describe()
+        } else {
+            "a job of another namespace".to_owned()
+        };
+        self.jobs.extend(user.job.map(|job| (job, why)));
+        for need in &user.needs {
+            self.used.entry(key(need)).or_insert_with(|| name.clone());
+        }
+    }
+
+    pub(super) fn jobs(&self) -> &BTreeMap<JobId, String> {
+        &self.jobs
+    }
+
+    pub(super) fn images(&self) -> impl Iterator<Item = &Reference> {
+        self.used
+            .keys()
+            .filter_map(|need| if let Need::Image(name) = need { name.as_ref() } else { None })
+    }
+
+    /// Why only an admin may change this.
+    pub(super) fn uses(&self, need: &Need) -> Option<String> {
+        let user = self.used.get(&key(need))?;
+        let what = match need {
+            Need::Network(name) | Need::Object(name) | Need::Volume(name) => name.to_string(),
+            Need::Image(Some(name)) => format!("the image {}", name.familiar()),
+            Need::Port(port) => port.to_string(),
+            Need::Route { host, .. } => format!("the host {host}"),
+            Need::Name(_, name) | Need::Joins(_, name) => {
+                format!("the network namespace of {name}")
+            }
+            _ => "its storage".to_owned(),
+        };
+        Some(format!("{what} is used by {user}, which only admins may change"))
+    }
+
+    /// Why a job with this need would be inside the sandbox of an admin-only job.
+    pub(super) fn shares_sandbox(&self, need: &Need) -> Option<String> {
+        match need {
+            Need::Volume(_) | Need::Storage(_) => self.uses(need),
+            Need::Joins(namespace, name) => {
+                self.uses(&Need::Name(namespace.clone(), name.clone())).or_else(|| self.uses(need))
+            }
+            Need::Name(namespace, name) => self.uses(&Need::Joins(namespace.clone(), name.clone())),
+            _ => None,
+        }
+    }
+}
+
+/// All routes of a host count as one, except those of the catch-all.
+fn key(need: &Need) -> Need {
+    match need {
+        Need::Route { host, path, .. } => Need::Route {
+            host: host.clone(),
+            path: if host == "*" { path.clone() } else { String::new() },
+            tls: false,
+        },
+        other => other.clone(),
+    }
+}

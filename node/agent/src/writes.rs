@@ -1,0 +1,107 @@
+//! The path of every change: admission, then the store, then the audit log.
+
+pub(crate) mod host_ports;
+
+use gossip_core::object::ObjectName;
+use gossip_core::spec::JobSpec;
+use serde_json::Value;
+use starling_api::Ack;
+use starling_api::access::Role;
+use starling_api::frameworks::document::Name;
+use starling_api::types::Accepted;
+
+use crate::access::Principal;
+use crate::agent::Agent;
+use crate::error::{Gone, ServiceError};
+use crate::store::admission::{Admission, NewPorts};
+use crate::store::{Commit, Retries};
+
+impl Agent {
+    /// Stores a commit if the caller may make it, and records who did.
+    pub(crate) async fn commit(
+        &self,
+        principal: &Principal,
+        commit: Commit,
+        ack: Ack,
+    ) -> Result<Accepted, ServiceError> {
+        let operations = commit.operations.clone();
+        let reviewed = self.admission(principal, |rules| rules.commit(commit)).await??;
+        let hosts = host_ports::ask_all(self, &reviewed.ports().list()).await?;
+        let accepted = self.store.commit(reviewed.admit(&hosts)?, ack).await?;
+        operations.iter().for_each(|(operation, target)| self.audit(principal, operation, target));
+        Ok(accepted)
+    }
+
+    /// Applies the rules of admission to something that is no commit, or not one yet.
+    pub(crate) async fn admission<T: Send + 'static>(
+        &self,
+        principal: &Principal,
+        check: impl FnOnce(&Admission<'_>) -> T + Send + 'static,
+    ) -> Result<T, Gone> {
+        let caller = principal.clone();
+        self.store.read(move |reader| check(&Admission::new(reader, &caller))).await
+    }
+
+    /// Refuses a job before anything is pulled, stopped or created for it. A job that names no
+    /// namespace gets the caller's.
+    pub(crate) async fn check_job(
+        &self,
+        principal: &Principal,
+        spec: &mut JobSpec,
+    ) -> Result<(), ServiceError> {
+        principal.set_namespace(spec);
+        if principal.role == Role::Admin {
+            return Ok(());
+        }
+        let mut copy = spec.clone();
+        let (ports, confined) =
+            self.admission(principal, move |rules| (rules.job(&mut copy), copy.confined)).await?;
+        spec.confined = confined;
+        self.check_ports(principal, &ports?).await
+    }
+
+    /// A viewer's dry run must not reveal the open ports of hosts.
+    pub(crate) async fn check_ports(
+        &self,
+        principal: &Principal,
+        ports: &NewPorts,
+    ) -> Result<(), ServiceError> {
+        if principal.role > Role::Viewer {
+            ports.check(&host_ports::ask_all(self, &ports.list()).await?)?;
+        }
+        Ok(())
+    }
+
+    /// Sets or deletes a document whose key is its name, whatever its version. An equal one stays.
+    pub(crate) async fn set_document(
+        &self,
+        principal: &Principal,
+        name: Name,
+        value: Option<Value>,
+        ack: Ack,
+    ) -> Result<(), ServiceError> {
+        let mut retries = Retries::default();
+        loop {
+            let (wanted, mut commit) = (name.clone(), Commit::default());
+            match (
+                self.store
+                    .read(move |reader| reader.documents.named(&wanted).next().cloned())
+                    .await?,
+                &value,
+            ) {
+                (Some(old), new) if old.has_conflict || new.as_ref() != Some(&old.value) => {
+                    commit.replace(&old, new.as_ref())?
+                }
+                (None, Some(new)) => commit.create(
+                    ObjectName::new(name.collection.kind(), &name.namespace, &name.name),
+                    new,
+                )?,
+                _ => return Ok(()),
+            }
+            let result = self.commit(principal, commit, ack).await;
+            if !retries.again(&result).await {
+                return result.map(drop);
+            }
+        }
+    }
+}
