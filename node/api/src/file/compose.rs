@@ -102,12 +102,14 @@ fn full_name(project: &str, key: &str, resource: &Value) -> String {
 struct Loader<'a> {
     files: Files<'a>,
     reads: usize,
+    /// What `extends` has copied.
+    inherited_bytes: usize,
     warnings: Vec<String>,
 }
 
 impl Project {
     pub fn load(options: &Options, files: Files<'_>) -> Result<Self, Complaint> {
-        let mut loader = Loader { files, reads: 0, warnings: Vec::new() };
+        let mut loader = Loader { files, reads: 0, inherited_bytes: 0, warnings: Vec::new() };
         let mut variables =
             loader.environment(&options.env_files, &options.directory, &options.variables)?;
         let name = loader.name(options, &variables)?;
@@ -483,6 +485,10 @@ impl Loader<'_> {
         };
         let mut merged =
             source.ok_or_else(|| invalid(format!("{here}there is no service {base}")))?;
+        self.inherited_bytes += merged.bytes();
+        if self.inherited_bytes > yaml::EXPANDED_BYTES_MAX {
+            return Err(invalid(format!("{here}the project expands to more than 16 MiB")));
+        }
         document.service(name, name).into_iter().for_each(|own| merge::documents(&mut merged, own));
         document.value["services"][name] = merged.value["services"][name].take();
         document.lines.extend(merged.lines);

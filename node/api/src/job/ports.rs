@@ -8,23 +8,30 @@ use gossip_core::container::{IngressPort, PortSpec};
 /// What one `-p` publishes.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Ports {
-    /// On the node of each replica.
-    Node(Vec<PortSpec>),
+    /// On the node of each replica: the first of a range, and its length.
+    Node(PortSpec, usize),
     /// On every node.
     Ingress(IngressPort),
 }
 
 impl Ports {
-    pub(super) fn on_node(&self) -> &[PortSpec] {
-        match self {
-            Self::Node(all) => all,
-            Self::Ingress(_) => &[],
-        }
+    pub(super) fn on_node(&self) -> impl Iterator<Item = PortSpec> {
+        let range = match self {
+            Self::Node(first, length) => Some((first, *length)),
+            Self::Ingress(_) => None,
+        };
+        range.into_iter().flat_map(|(first, length)| {
+            (0..=u16::MAX).take(length).map(move |offset| PortSpec {
+                host: if first.host == 0 { 0 } else { first.host + offset },
+                container: first.container + offset,
+                ..*first
+            })
+        })
     }
 
     pub(super) fn ingress(&self) -> Option<IngressPort> {
         match self {
-            Self::Node(_) => None,
+            Self::Node(..) => None,
             Self::Ingress(port) => Some(*port),
         }
     }
@@ -56,12 +63,9 @@ fn long_syntax(text: &str) -> Result<Ports, String> {
             Ok(Ports::Ingress(IngressPort { published, target, udp }))
         }
         (None, _, true) => Err("an ingress port needs published=PORT".to_owned()),
-        (host, container, false) => Ok(Ports::Node(vec![PortSpec {
-            host_ip: None,
-            host: host.unwrap_or(0),
-            container,
-            udp,
-        }])),
+        (host, container, false) => {
+            Ok(Ports::Node(PortSpec { host_ip: None, host: host.unwrap_or(0), container, udp }, 1))
+        }
     }
 }
 
@@ -90,18 +94,16 @@ pub fn ports(text: &str) -> Result<Ports, String> {
     let bare = |ip: &str| ip.trim_start_matches('[').trim_end_matches(']').parse::<IpAddr>();
     let host_ip = ip.map(bare).transpose().map_err(|_not_an_address| bad())?;
     let inner = range(container).ok_or_else(bad)?;
+    let from =
+        |host| Ports::Node(PortSpec { host_ip, host, container: *inner.start(), udp }, inner.len());
     if matches!(host, "" | "0") {
-        let open = inner.map(|container| PortSpec { host_ip, host: 0, container, udp });
-        return Ok(Ports::Node(open.collect()));
+        return Ok(from(0));
     }
     let outer = range(host).ok_or_else(bad)?;
     if outer.len() != inner.len() {
         return Err(format!("{text:?} has {} ports for {}", outer.len(), inner.len()));
     }
-    let pairs = outer.zip(inner);
-    Ok(Ports::Node(
-        pairs.map(|(host, container)| PortSpec { host_ip, host, container, udp }).collect(),
-    ))
+    Ok(from(*outer.start()))
 }
 
 pub fn exposed(text: &str) -> Result<Ports, String> {
@@ -142,7 +144,7 @@ mod tests {
             ("[::1]:53:53", vec![port(Some("::1"), 53, 53, false)]),
             ("82-83:80-81", vec![port(None, 82, 80, false), port(None, 83, 81, false)]),
         ] {
-            assert_eq!(ports(text), Ok(Ports::Node(led)), "{text}");
+            assert_eq!(ports(text).map(|ports| ports.on_node().collect()), Ok(led), "{text}");
         }
         for (text, why) in [
             ("8000-8002:80", "3 ports for 1"),

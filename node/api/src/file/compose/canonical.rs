@@ -11,6 +11,9 @@ use self::scalars::{boolean, bytes, duration, float, integer};
 pub(super) use self::scalars::{milliseconds, text};
 use super::{Document, RESOURCES, Variables, entries, items, resolve};
 
+/// With ranges expanded.
+const FILE_PORTS_MAX: usize = 8192;
+
 /// Marks a bind mount whose source is a path of the machine that the file is on.
 pub(super) const LOCAL: &str = "x-local";
 
@@ -180,7 +183,14 @@ fn convert(model: &mut Value, absolute: &dyn Fn(&str) -> String) -> Result<(), (
         if it.is_string() { Ok(json!({ "path": it })) } else { mapping(it) }
     })?;
     service("env_file.*.path", &path)?;
-    service("ports", &short::ports)?;
+    let port_count = std::cell::Cell::new(0);
+    service("ports", &|list| {
+        let ports = short::ports(list)?;
+        port_count.update(|count| count + ports.as_array().map_or(0, Vec::len));
+        (port_count.get() <= FILE_PORTS_MAX)
+            .then_some(ports)
+            .ok_or(format!("a file may have at most {FILE_PORTS_MAX} ports"))
+    })?;
     let list =
         |it: &Value| it.is_array().then(|| it.clone()).ok_or_else(|| "expected a list".to_owned());
     service(

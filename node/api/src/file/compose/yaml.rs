@@ -13,7 +13,7 @@ use serde_json::{Map, Value, json};
 const TEXT_BYTES_MAX: usize = 1 << 20;
 const DEPTH_MAX: usize = 64;
 /// Each value counts as its text and [`VALUE_BYTES`], every time that an alias repeats it.
-const EXPANDED_BYTES_MAX: usize = 16 << 20;
+pub(super) const EXPANDED_BYTES_MAX: usize = 16 << 20;
 const VALUE_BYTES: usize = 64;
 
 /// One YAML document. Paths are keys joined by dots; list items have their list's path.
@@ -38,6 +38,14 @@ impl Document {
             .find_map(|it| self.lines.get(it))
             .map_or(String::new(), |it| format!("{it}: "));
         format!("{place}{path}: {message}")
+    }
+
+    /// An estimate of its memory.
+    pub(super) fn bytes(&self) -> usize {
+        let paths: usize = self.lines.keys().map(|path| path.len() + VALUE_BYTES).sum();
+        crate::value_count::of_value(&self.value) * VALUE_BYTES
+            + self.value.to_string().len()
+            + paths
     }
 
     /// A document with only this service, under a new name.

@@ -113,13 +113,11 @@ impl Container {
         it.set("tty", field.flag("tty")?);
         it.environment.read(context, field)?;
         let expanded = |name| {
-            Ok::<_, Bad>(
-                field
-                    .texts(name)?
-                    .iter()
-                    .map(|word| it.environment.expand(word))
-                    .collect::<Vec<_>>(),
-            )
+            field
+                .texts(name)?
+                .iter()
+                .map(|word| it.environment.expand(word))
+                .collect::<Result<Vec<_>, Bad>>()
         };
         let (entrypoint, arguments) = (expanded("command")?, expanded("args")?);
         if it.environment.on_node.keys().chain(it.environment.objects.keys()).any(|name| {

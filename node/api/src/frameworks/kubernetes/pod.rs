@@ -1,6 +1,7 @@
 //! Translates a pod's spec into a job. The first container is the main task, the others are its
 //! sidecars, and init containers run before it.
 
+use gossip_core::spec::SIDECARS_MAX;
 use gossip_core::spec::{JobSpec, Program, TaskSpec};
 use serde::Serialize;
 use serde_json::{Map, Value, json};
@@ -102,6 +103,9 @@ pub(super) fn translate(mut it: Translation<'_>, pod: &Field<'_>) -> Result<Tran
     pod.allow(&FIELDS)?;
     placement(&mut it, pod)?;
     let (regular, first) = (pod.require("containers")?.items(), pod.list("initContainers")?);
+    if regular.len() + first.len() > SIDECARS_MAX + 1 {
+        return Err(pod.invalid(format!("a pod has at most {} containers", SIDECARS_MAX + 1)));
+    }
     let ports = regular.iter().flat_map(|it| items(&it.value["ports"]));
     let published = ports
         .clone()

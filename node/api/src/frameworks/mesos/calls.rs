@@ -162,9 +162,22 @@ fn accept(it: &Field<'_>, framework: &Subscribed, now: WallTime) -> Result<Sched
     let node = offers.iter().flatten().next().map(|it| it.0);
     let target = Target(framework, node);
     let (mut operations, mut rejected) = (Vec::new(), Vec::new());
+    let (mut count, mut copied_bytes) = (0, 0);
     // A task that cannot run is reported by an update. The other operations go ahead.
     let mut add = |infos: &[Field<'_>], reason, operation: Result<Operation, Bad>| {
         let ids: Vec<_> = infos.iter().map(|it| it.id("task_id")).collect::<Result<_, _>>()?;
+        count += ids.len().max(1);
+        // Each executor has a copy of the FrameworkInfo, and each refused task of its group's error.
+        copied_bytes += match &operation {
+            Ok(Operation::Launch { executor: Some(executor), .. }) => {
+                executor.payload.as_ref().map_or(0, String::len)
+            }
+            Err(Bad::Invalid(why)) => why.len() * ids.len(),
+            _ => 0,
+        };
+        if copied_bytes > 2 * BODY_BYTES_MAX {
+            return Err(it.invalid("its tasks expand to more than 16 MiB; send fewer in one call"));
+        }
         match operation {
             Ok(operation) => operations.push(operation),
             Err(Bad::Invalid(why)) => {
@@ -175,7 +188,7 @@ fn accept(it: &Field<'_>, framework: &Subscribed, now: WallTime) -> Result<Sched
             }
             Err(malformed) => return Err(malformed),
         }
-        match operations.len() + rejected.len() > TASKS_MAX {
+        match count > TASKS_MAX {
             true => Err(it.invalid(format!("send at most {TASKS_MAX} tasks in one call"))),
             false => Ok(()),
         }

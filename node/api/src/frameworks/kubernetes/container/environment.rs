@@ -12,30 +12,43 @@ use crate::frameworks::kubernetes::meta;
 use crate::frameworks::kubernetes::pod::Translation;
 use crate::frameworks::kubernetes::workloads::template;
 
+/// References can repeat a value any number of times. No job with this much is valid.
+const EXPANDED_BYTES_MAX: usize = 4 * gossip_core::spec::SPEC_BYTES_MAX;
+
 /// Each variable is in one of these.
 #[derive(Debug, Default)]
 pub(super) struct Environment {
     pub(super) values: BTreeMap<String, String>,
     pub(super) on_node: BTreeMap<String, ReplicaField>,
     pub(super) objects: BTreeMap<String, ObjectRef>,
+    expanded_bytes: std::cell::Cell<usize>,
 }
 
 impl Environment {
     /// Replaces `$(NAME)` by a variable that is defined so far, and `$$` by `$`.
-    pub(super) fn expand(&self, text: &str) -> String {
+    pub(super) fn expand(&self, text: &str) -> Result<String, Bad> {
         let (mut done, mut rest) = (String::new(), text);
-        while let Some((before, after)) =
-            rest.split_once('$').filter(|_| done.len() <= gossip_core::spec::SPEC_BYTES_MAX)
-        {
+        while let Some((before, after)) = rest.split_once('$') {
             let known = after
                 .strip_prefix('(')
                 .and_then(|it| it.split_once(')'))
                 .and_then(|(name, tail)| Some((self.values.get(name)?.as_str(), tail)));
             let (value, tail) = known.unwrap_or(("$", after.strip_prefix('$').unwrap_or(after)));
+            self.count(value.len())?;
             done.extend([before, value]);
             rest = tail;
         }
-        done + rest
+        Ok(done + rest)
+    }
+
+    fn count(&self, bytes: usize) -> Result<(), Bad> {
+        self.expanded_bytes.update(|sum| sum + bytes);
+        if self.expanded_bytes.get() > EXPANDED_BYTES_MAX {
+            return Err(Bad::Invalid(
+                "the variables and arguments of a container expand to more than 1 MiB".to_owned(),
+            ));
+        }
+        Ok(())
     }
 
     /// A later definition replaces an earlier one of any kind.
@@ -45,12 +58,14 @@ impl Environment {
         self.objects.remove(name);
     }
 
-    fn variable_from(&mut self, name: String, object: &Value, key: &str) {
+    fn variable_from(&mut self, name: String, object: &Value, key: &str) -> Result<(), Bad> {
+        self.count(name.len() + object["data"][key].as_str().map_or(0, str::len))?;
         self.forget(&name);
         match object["data"][key].as_str().filter(|_| object["kind"] == "ConfigMap") {
             Some(value) => _ = self.values.insert(name, value.to_owned()),
             None => _ = self.objects.insert(name.clone(), grant(object, key, name, true)),
         }
+        Ok(())
     }
 
     pub(super) fn read(
@@ -76,7 +91,7 @@ impl Environment {
                     format!("{}{key}", source.text("prefix")?.unwrap_or_default()),
                     object,
                     key,
-                );
+                )?;
             }
         }
         for variable in container.list("env")? {
@@ -97,7 +112,7 @@ impl Environment {
                 );
                 match context.find(kind, of, is_optional).filter(|it| keys(it).any(|it| it == key))
                 {
-                    Some(object) => self.variable_from(name, object, key),
+                    Some(object) => self.variable_from(name, object, key)?,
                     None if is_optional => {}
                     None => context.lacks(format!("{kind} {of:?} has no key {key:?}")),
                 }
@@ -105,7 +120,7 @@ impl Environment {
             }
             let (object, path) = (context.object, from.get("fieldRef")?.get("fieldPath")?);
             let value = match path.value.as_str() {
-                None => Ok(self.expand(variable.text("value")?.unwrap_or_default())),
+                None => Ok(self.expand(variable.text("value")?.unwrap_or_default())?),
                 Some("status.podIP" | "status.podIPs") => Err(ReplicaField::Address),
                 Some("spec.nodeName") => Err(ReplicaField::NodeName),
                 Some("metadata.name") if object["kind"] != "Pod" => Err(ReplicaField::Name),
@@ -127,6 +142,7 @@ impl Environment {
                         .to_owned())
                 }
             };
+            self.count(value.as_ref().map_or(0, String::len))?;
             self.forget(&name);
             match value {
                 Ok(text) => _ = self.values.insert(name, text),
