@@ -13,6 +13,7 @@ from itertools import permutations, product
 from pathlib import Path
 
 from .common import (
+    Agent,
     Report,
     apt_install,
     argument_parser,
@@ -76,6 +77,7 @@ def main() -> int:
         for node in nodes:
             # Before that release, each node had its own volume of a given name.
             start_services(node, f"data-{node.name}" if features else "data")
+        operators = [admit_operator(node, scratch) for node in nodes[:2]]
         pids = service_pids(nodes)
         check_stage(report, nodes, 0, pids, features)
         for upgraded, node in enumerate(nodes, start=1):
@@ -102,6 +104,8 @@ def main() -> int:
                     check_data(node, VOLUMES)
         if features:
             features.check_upgraded(report)
+        with report.test("an operator that the old version admitted is listed and can be removed"):
+            check_operator_removal(nodes, *operators)
     return report.finish()
 
 
@@ -206,6 +210,34 @@ def check_heal(client: Node, original: Node, other: Node) -> None:
     wait_for_members([client, original, other])
     client.cli("rm", "healed")
     client.cli("node", "uncordon", client.name)
+
+
+def admit_operator(node: Node, scratch: Path) -> tuple[Agent, str]:
+    """Return the operator's client and the id of its invitation."""
+    client = Agent(node.binary, scratch / f"operator-{node.name}")
+    invitation = node.json("invite", "--operator")
+    client.cli("login", invitation["token"])
+    return client, invitation["id"]
+
+
+def check_operator_removal(
+    nodes: list[Node], removed: tuple[Agent, str], kept: tuple[Agent, str]
+) -> None:
+    def listed(node: Node) -> dict[str, str]:
+        return {item["invitation"]: item["id"] for item in node.items("operator", "ls")}
+
+    def admitted_by(client: Agent) -> list[bool]:
+        results = [client.cli("--peer", node.address, "ps", check=False) for node in nodes]
+        return [result.returncode == 0 for result in results]
+
+    (client, invitation), (other_client, other_invitation) = removed, kept
+    for node in nodes:
+        expect(f"operators at {node.name}", set(listed(node)), {invitation, other_invitation})
+    expect("access before the removal", all(admitted_by(client)), True)
+    nodes[-1].cli("operator", "rm", listed(nodes[-1])[invitation])
+    wait_until("all nodes to refuse the operator", lambda: not any(admitted_by(client)))
+    expect("access of the other operator", all(admitted_by(other_client)), True)
+    expect("remaining operators", set(listed(nodes[0])), {other_invitation})
 
 
 def check_data(node: Node, directories: list[str]) -> None:

@@ -173,6 +173,9 @@ pub(crate) enum Command {
     /// Test that all front ends report what runs, also after crashes and partitions
     #[command(disable_help_flag = true, after_help = "Example:\n  testnet store crashes")]
     Store(Script),
+    /// Test namespace isolation, revocation and request limits on every listener
+    #[command(disable_help_flag = true, after_help = "Example:\n  testnet access revocation")]
+    Access(Script),
     /// Combine random commands and faults, and check that every record survives
     #[command(disable_help_flag = true, after_help = "Example:\n  testnet stateful --steps 1000")]
     Stateful(Script),

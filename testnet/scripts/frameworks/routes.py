@@ -6,6 +6,7 @@ a query if the route rejects a request without one before it checks the role.
 
 from dataclasses import dataclass
 
+from .messages import encode
 from .wire import Json
 
 VIEWERS = {"viewer", "namespaced viewer", "deployer", "namespaced deployer", "admin"}
@@ -20,6 +21,17 @@ CALLERS = ["no token", *sorted(VIEWERS)]
 NO_IMAGE = "?name=NOT%20VALID"
 NO_JOBS: Json = {"specs": []}
 DATA = {"data": "eA=="}
+SESSION = {"Connection": "upgrade", "Upgrade": "starling-session/1"}
+UPGRADES = {
+    "session": SESSION,
+    "forward": SESSION,
+    "terminal": {
+        "Connection": "upgrade",
+        "Upgrade": "websocket",
+        "Sec-WebSocket-Version": "13",
+        "Sec-WebSocket-Key": encode(bytes(16)),
+    },
+}
 
 
 @dataclass(frozen=True)
@@ -70,6 +82,14 @@ ROUTES = {
     "GET /v1/tokens": Route(ADMINS),
     "POST /v1/tokens": Route(ADMINS, {"role": "viewer", "ttl_s": 1}),
     "DELETE /v1/tokens/{id}": Route(ADMINS),
+    "GET /v1/operators": Route(ADMINS),
+    "DELETE /v1/operators/{id}": Route(ADMINS),
+    "GET /v1/namespaces": Route(VIEWERS),
+    # A limited token reads only its own namespace, and the test names another.
+    "GET /v1/namespaces/{name}": Route(CLUSTER_VIEWERS),
+    "POST /v1/namespaces/{name}": Route(ADMINS, {}),
+    "GET /v1/reservations": Route(VIEWERS),
+    "DELETE /v1/reservations/{id}": Route(ADMINS),
     "GET /v1/quotas": Route(VIEWERS),
     "POST /v1/quotas/{namespace}": Route(ADMINS, {}),
     "GET /v1/frameworks": Route(VIEWERS),

@@ -13,21 +13,10 @@ from ..common.hosts import wait_for_members
 from .framework import Raw
 from .mesos import IMAGE, Mesos, Node
 from .messages import docker, encode, sandbox, task, value
-from .routes import CALLERS, LOCAL_ROUTES, ROUTES
+from .routes import CALLERS, LOCAL_ROUTES, ROUTES, UPGRADES
 from .wire import SCHEDULER, TIMEOUT, Headers, Json, Reply, bearer, request
 
 APP = {"id": "/access", "cmd": "sleep 1000", "instances": 0}
-SESSION = {"Connection": "upgrade", "Upgrade": "starling-session/1"}
-UPGRADES = {
-    "session": SESSION,
-    "forward": SESSION,
-    "terminal": {
-        "Connection": "upgrade",
-        "Upgrade": "websocket",
-        "Sec-WebSocket-Version": "13",
-        "Sec-WebSocket-Key": encode(bytes(16)),
-    },
-}
 
 
 def subscribe(node: Node, headers: Headers, **info: object) -> Reply:
@@ -342,6 +331,7 @@ def test_changes_name_their_author(mesos: Mesos) -> None:
     change("POST", "/v1/networks", {"name": "audited"})
     change("DELETE", "/v1/networks/audited")
     change("POST", "/v1/quotas/audited", {})
+    change("POST", "/v1/namespaces/audited", {})
     change("POST", "/v1/weights", {"role": "audited", "weight": 1})
     created = change("POST", "/v1/tokens", {"role": "viewer"})
     change("DELETE", f"/v1/tokens/{created['id']}")

@@ -1,0 +1,1 @@
+"""Tests of namespace isolation, revocation and request limits."""

@@ -1,0 +1,59 @@
+"""JSON bodies of a listener's largest size, in shapes that are expensive to parse."""
+
+import json
+from collections.abc import Callable
+from dataclasses import dataclass
+
+SMALL_OBJECT = '{"":0}'
+# The object, 8 more for being one, and its member.
+SMALL_OBJECT_VALUES = 10
+# Room for the bytes and the values around the payload.
+MARGIN = 200
+
+
+@dataclass(frozen=True)
+class Limits:
+    size: int
+    values: int
+
+
+def long_string(limits: Limits) -> str:
+    return json.dumps("x" * (limits.size - MARGIN))
+
+
+def far_over_the_value_limit(limits: Limits) -> str:
+    return ",".join([SMALL_OBJECT] * ((limits.size - MARGIN) // (len(SMALL_OBJECT) + 1)))
+
+
+def just_under_the_value_limit(limits: Limits) -> str:
+    """A string fills the bytes that the objects leave."""
+    objects = f"{SMALL_OBJECT}," * ((limits.values - MARGIN) // SMALL_OBJECT_VALUES)
+    return objects + json.dumps("x" * (limits.size - MARGIN - len(objects)))
+
+
+# Each returns the items of an array.
+SHAPES: dict[str, Callable[[Limits], str]] = {
+    "string": long_string,
+    "over": far_over_the_value_limit,
+    "under": just_under_the_value_limit,
+}
+
+# The start of a file, a part that repeats, and its end.
+FILES = {
+    "toml": ("[jobs.a]\ncommand = [", "{a=0},", "]\n"),
+    "json": ('{"id": "a", "args": [', '{"":0},', "0]}"),
+    "yaml-flow": ("name: a\nservices:\n  a:\n    command: [", "{a: 0},", "0]\n"),
+    "yaml-block": ("apiVersion: v1\nkind: List\nitems:\n", "- a: 0\n", ""),
+}
+
+
+def wide_file(syntax: str, size: int) -> bytes:
+    """Return a request of /v1/apply in which one string holds many values."""
+    start, part, end = FILES[syntax]
+    count = (size - MARGIN) // len(json.dumps(part)[1:-1])
+    return json.dumps({"file": start + part * count + end}).encode()
+
+
+def chunked(body: bytes, chunk_bytes: int = 65536) -> bytes:
+    chunks = [body[start : start + chunk_bytes] for start in range(0, len(body), chunk_bytes)]
+    return b"".join(b"%x\r\n%b\r\n" % (len(chunk), chunk) for chunk in [*chunks, b""])
