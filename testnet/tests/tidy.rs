@@ -214,7 +214,7 @@ const AGENT_LAYERS: [&[&str]; 15] = [
     &["store"],
     &["agent"],
     &["peer"],
-    &["usage", "writes"],
+    &["usage"],
     &["objects"],
     &["images"],
     &["network", "volumes"],

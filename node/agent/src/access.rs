@@ -45,6 +45,19 @@ impl Principal {
         }
     }
 
+    /// A container that calls through its mounted Docker socket.
+    pub(crate) fn task(namespace: &str, role: Role) -> Self {
+        Self {
+            name: format!("task:{namespace}"),
+            role,
+            namespace: (role != Role::Admin).then(|| namespace.to_owned()),
+        }
+    }
+
+    pub(crate) fn is_task(&self) -> bool {
+        self.name.starts_with("task:")
+    }
+
     pub fn identity(&self) -> Identity {
         Identity { name: self.name.clone(), role: self.role, namespace: self.namespace.clone() }
     }

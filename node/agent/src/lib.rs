@@ -21,4 +21,3 @@ pub mod store;
 mod tasks;
 pub mod usage;
 mod volumes;
-mod writes;

@@ -8,6 +8,7 @@ mod acme;
 mod attachments;
 mod blocked;
 mod cache;
+mod catch_all;
 mod commands;
 mod directory;
 mod launch;

@@ -3,6 +3,7 @@
 //! Values are decrypted outside the event loop, for one use. They must never be logged or cached.
 
 pub(crate) mod commands;
+mod commits;
 pub(crate) mod delivery;
 pub(crate) mod references;
 mod resealing;

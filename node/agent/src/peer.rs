@@ -1,6 +1,7 @@
 //! Asks another member over the cluster's own streams: HTTP, NAT or not.
 
 pub(crate) mod frames;
+pub(crate) mod host_ports;
 pub mod http;
 pub(crate) mod members;
 pub mod write_timeout;

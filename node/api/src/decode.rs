@@ -4,6 +4,8 @@
 //! hashed, so their types cannot change. This adapter accepts both spellings, treats `null` as
 //! unset and `2.0` as 2, and reports each field that the target type does not have.
 
+pub mod value_count;
+
 use std::cell::RefCell;
 
 use gossip_core::spec::JobSpec;

@@ -130,6 +130,11 @@ fn are_alike(said: &JobSpec, known: &JobSpec, dry_run: bool) -> bool {
     bare(said, known.version, dry_run) == bare(known, known.version, dry_run)
 }
 
+/// Whether a job whose images are not pinned yet would run what a stored one does.
+pub fn runs_alike(new: &JobSpec, stored: &JobSpec) -> bool {
+    bare(new, stored.version, true).runs_like(&bare(stored, stored.version, true))
+}
+
 /// A spec without what agents add to it.
 fn bare(spec: &JobSpec, version: u32, dry_run: bool) -> JobSpec {
     let mut spec = JobSpec {

@@ -69,6 +69,11 @@ fn tables(all: Map<String, Value>) -> Result<Vec<Table>, Complaint> {
 
 /// Reads one job with its sidecars. Errors start with `path`. Without a name, one is generated.
 pub fn table(path: &str, name: Option<&str>, mut value: Value) -> Result<Table, Complaint> {
+    // Its fields are copied and split below. No valid job is nearly this large.
+    if value.to_string().len() > 4 * gossip_core::spec::SPEC_BYTES_MAX {
+        return Err(Complaint::new("bad_job", format!("{path:.100}: the job is too large"))
+            .hint("a job has at most 256 KiB; put data into a config or a volume"));
+    }
     let sidecars = match value.as_object_mut().and_then(|fields| fields.remove(SIDECARS)) {
         None | Some(Value::Null) => Map::new(),
         Some(Value::Object(all)) => all,

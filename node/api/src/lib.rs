@@ -21,7 +21,7 @@ pub mod submit;
 pub mod text;
 pub mod times;
 pub mod types;
-pub mod value_count;
+
 pub mod volumes;
 
 pub use starling_core::effect::{Ack, Description};

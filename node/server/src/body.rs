@@ -12,25 +12,28 @@ use std::time::Duration;
 
 use axum::body::{Body, BodyDataStream, Bytes, HttpBody as _};
 use axum::extract::{FromRequest, Request};
+use axum::response::Response;
 use futures::StreamExt as _;
 use starling_agent::error::{ErrorKind, ServiceError};
 use starling_agent::peer::http::BODY_BYTES_MAX;
 use starling_agent::service::Principal;
+use starling_api::decode::value_count::{self, FILE_VALUES_MAX, VALUES_MAX};
 use starling_api::frameworks::mesos;
 use starling_api::types::Complaint;
-use starling_api::value_count::{self, FILE_VALUES_MAX, VALUES_MAX};
 use tokio::time::timeout;
 
 use self::budget::{Budget, Reserved};
 
 /// A body up to this size is received without a reservation. Connection limits bound those.
 const UNRESERVED_BYTES: usize = 16 << 10;
+const UNRESERVED_REPLY_BYTES: u64 = 64 << 10;
 /// The estimated memory of a decoded request, with the copies that handlers make.
 const COST_PER_BYTE: usize = 6;
 const COST_PER_VALUE: usize = 128;
 const SMALL_COST_MAX: usize = 512 << 10;
 
 static RECEIVING: Budget = Budget::new(32 << 20, 16 << 20);
+static SENDING: Budget = Budget::new(32 << 20, 16 << 20);
 static DECODING_SMALL: Budget = Budget::new(16 << 20, 8 << 20);
 static DECODING_LARGE: Budget = Budget::new(96 << 20, 96 << 20);
 
@@ -49,9 +52,7 @@ pub(crate) struct Limit {
 impl Limit {
     pub(crate) const OBJECT: Self =
         Self { bytes: BODY_BYTES_MAX, values: VALUES_MAX, count: value_count::of_json };
-    /// YAML and protobuf count as the most that their readers allow.
-    pub(crate) const ENCODED_OBJECT: Self =
-        Self { count: |body| value_count::of_json(body).max(VALUES_MAX), ..Self::OBJECT };
+    pub(crate) const KUBERNETES: Self = Self { count: value_count::of_kubernetes, ..Self::OBJECT };
     pub(crate) const FILE: Self =
         Self { bytes: 16 << 20, values: FILE_VALUES_MAX, count: value_count::of_apply_request };
     /// Enough for a call with 10,000 tasks.
@@ -79,9 +80,7 @@ impl Unread {
         caller: &Principal,
         limit: Limit,
     ) -> Result<(Bytes, Reserved), ServiceError> {
-        // The tokens of a namespace share one budget.
-        let identity = caller.identity();
-        self.read_as(&identity.namespace.unwrap_or(identity.name), limit).await
+        self.read_as(&account(caller), limit).await
     }
 
     pub(crate) async fn read_as(
@@ -154,6 +153,38 @@ impl<S: Sync> FromRequest<S> for Unread {
         let body = Self::new(request.into_body());
         Ok(if is_read { body.ignored() } else { body })
     }
+}
+
+/// The tokens of a namespace share one budget.
+fn account(caller: &Principal) -> String {
+    let identity = caller.identity();
+    identity.namespace.unwrap_or(identity.name)
+}
+
+/// Counts a large reply until its client has read it.
+pub(crate) async fn reserve_reply(
+    caller: &Principal,
+    reply: Response,
+) -> Result<Response, ServiceError> {
+    struct Held {
+        bytes: Bytes,
+        _memory: Reserved,
+    }
+    impl AsRef<[u8]> for Held {
+        fn as_ref(&self) -> &[u8] {
+            &self.bytes
+        }
+    }
+    if reply.size_hint().exact().is_none_or(|bytes| bytes <= UNRESERVED_REPLY_BYTES) {
+        return Ok(reply);
+    }
+    let (head, body) = reply.into_parts();
+    // A body of a known size is in memory, so this cannot fail.
+    let bytes = axum::body::to_bytes(body, usize::MAX).await.unwrap_or_default();
+    let _memory = SENDING.reserve(&account(caller), bytes.len()).await.map_err(|busy| {
+        busy.told(|_| "the request was handled, but its reply cannot be sent now".to_owned())
+    })?;
+    Ok(Response::from_parts(head, Bytes::from_owner(Held { bytes, _memory }).into()))
 }
 
 fn too_large(why: String) -> ServiceError {

@@ -328,12 +328,7 @@ async fn dispatch(
         call.principal.authorize(role, "write_kubernetes")?;
         namespace.map_or(Ok(()), |namespace| call.principal.check_namespace(namespace))?;
     }
-    let is_encoded = ["yaml", "protobuf"]
-        .iter()
-        .any(|format| call.header(header::CONTENT_TYPE).contains(format));
-    let (body, _memory) = body
-        .read(&call.principal, if is_encoded { Limit::ENCODED_OBJECT } else { Limit::OBJECT })
-        .await?;
+    let (body, _memory) = body.read(&call.principal, Limit::KUBERNETES).await?;
     call.body = body;
     match (method.as_str(), &rest[1..]) {
         (method, _) if method != "GET" && !resource.is_writable() => Err(Status::new(

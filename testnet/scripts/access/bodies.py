@@ -57,3 +57,25 @@ def wide_file(syntax: str, size: int) -> bytes:
 def chunked(body: bytes, chunk_bytes: int = 65536) -> bytes:
     chunks = [body[start : start + chunk_bytes] for start in range(0, len(body), chunk_bytes)]
     return b"".join(b"%x\r\n%b\r\n" % (len(chunk), chunk) for chunk in [*chunks, b""])
+
+
+def _compose(base: str, service: str, count: int) -> dict[str, str]:
+    services = "".join(f"  s{number}: {service}\n" for number in range(count))
+    return {"file": f"name: a\nservices:\n  base: &base {{image: a, {base}}}\n{services}"}
+
+
+def _pod() -> dict[str, str]:
+    env = [{"name": "A", "value": "x" * 200_000}]
+    spec = {"containers": [{"name": "a", "image": "a", "env": env, "args": ["$(A)"] * 20_000}]}
+    pod = {"apiVersion": "v1", "kind": "Pod", "metadata": {"name": "a"}, "spec": spec}
+    return {"file": json.dumps(pod)}
+
+
+# Requests of /v1/diff that are within the limits, and would expand to hundreds of MiB.
+EXPANDING: dict[str, object] = {
+    "words": _compose(f"command: {'a ' * 100_000}", "*base", 70),
+    "extends": _compose(f"hostname: {'a' * 500_000}", "{extends: base}", 2000),
+    "compose-ports": _compose("ports: ['1-1000']", "*base", 2000),
+    "ports": {"jobs": {"a": {"image": "a", "publish": ["1-65535"] * 2000}}},
+    "variables": _pod(),
+}

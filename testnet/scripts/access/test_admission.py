@@ -15,7 +15,7 @@ from ..frameworks.wire import request
 from ..kubernetes.kubectl import IMAGE
 from ..volumes.steps import eventually
 from .front_ends import FRONT_ENDS, Caller, Docker, FrontEnd, Jobs, Kubernetes, Workload, claim
-from .lab import Lab, expect_error, expect_success
+from .lab import Lab, expect_success
 
 PORT_FORMS = ["plain_port", "ingress_port", "node_port"]
 # All ports are valid node ports, and are in Mesos offers.
@@ -54,7 +54,9 @@ def shared_things(label: str) -> Iterator[Row]:
     yield Row("route_host", "team", 409, Workload(route=f"{label}shop.test"), routes(*hosts))
     for form in PORT_FORMS:
         taken = [Workload(**{form: port}) for port in TAKEN.values()]
-        taken += [Workload(protocol=protocol, **{form: port}) for _, protocol, port in LISTENING]
+        # An offer is for one node, where a task fails if its port is in use.
+        listening = [] if label == "mesos" else LISTENING
+        taken += [Workload(protocol=protocol, **{form: port}) for _, protocol, port in listening]
         yield Row(form, "team", 409, Workload(**{form: next(free_ports)}), taken)
 
 
@@ -206,17 +208,19 @@ def test_wider_routes_get_no_requests_of_others(lab: Lab, team: Caller) -> None:
 
     lab.start("other/mail", "--route=*.mail.test:80", script=site("other"))
     job = {"name": "allowed-wide", "image": IMAGE, "command": ["sh", "-c", site("team")]}
-    job |= {"stop_timeout": 0, "route": ["*/page:80", "*.test/page:80", "*.www.mail.test:80"]}
+    job |= {"stop_timeout": 0, "route": ["*/page:80", "*.www.mail.test:80"]}
     expect_success("the wider routes", team.api("POST /v1/jobs", job))
     eventually("an unowned host", lambda: page("unowned.test"), "team")
     eventually("another namespace's host", lambda: page("www.mail.test"), "other")
     assert "team" not in (page("www.blog.test"), page("guarded.test"))
 
-
-def test_catch_all_route_beside_a_path_of_others(lab: Lab, team: Caller) -> None:
     lab.start("other/allowed-path", "--route=partial.example/api:80")
-    reply = Jobs(team).submit("refused", Workload(route="*"))
-    expect_error("a route for the host's other paths", reply, 409, "port_taken")
+    wait_until("the later host to be closed", lambda: page("partial.example") != "team")
+    lab.cli("stop", "other/mail")
+    wait_until("the route to end", lambda: page("www.mail.test") != "other")
+    assert page("www.mail.test") != "team"
+    lab.cli("rm", "other/mail")
+    eventually("the host of a removed job", lambda: page("www.mail.test"), "team")
 
 
 def test_connecting_a_running_container(team: Caller) -> None:

@@ -21,7 +21,7 @@ from ..common.hosts import GATEWAY
 from ..frameworks.framework import Raw
 from ..frameworks.messages import resources, task, value
 from ..frameworks.wire import JSON_TYPE, SCHEDULER, TIMEOUT, Reply, bearer
-from .bodies import FILES, MARGIN, SHAPES, Limits, chunked, wide_file
+from .bodies import EXPANDING, FILES, MARGIN, SHAPES, Limits, chunked, wide_file
 from .lab import Lab, connect, expect_error, kubernetes_address, read_reply, request_head
 
 CLIENTS = 20
@@ -169,6 +169,13 @@ def test_wide_file(lab: Lab, syntax: str, size: int) -> None:
     client = Client(lab, replace(ENDPOINTS["https-apply"], listener="socket"))
     statuses = client.post_concurrently(wide_file(syntax, size))
     assert statuses and statuses <= {400, 413, 422}
+
+
+@pytest.mark.parametrize("name", EXPANDING)
+def test_request_that_expands(lab: Lab, name: str) -> None:
+    client = Client(lab, ENDPOINTS["socket-diff"])
+    statuses = client.post_concurrently(json.dumps(EXPANDING[name]).encode())
+    expect("statuses", statuses, {422})
 
 
 @pytest.mark.parametrize("name", ENDPOINTS)

@@ -186,7 +186,9 @@ def test_entering_a_job_whose_volume_an_admin_took_over(lab: Lab, team: Caller) 
     during = statuses()
     lab.cli("rm", "-f", "team/backup")
     expect("statuses without the admin's job", statuses(), before)
-    expect("statuses beside the admin's job", during, dict.fromkeys(before, 403))
+    # kubectl hides the error of a refused upgrade, so it fails after the upgrade instead.
+    refused = dict.fromkeys(before, 403) | {"kubectl exec": 101}
+    expect("statuses beside the admin's job", during, refused)
 
 
 def other_image(name: str) -> Path:

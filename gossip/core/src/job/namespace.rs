@@ -82,6 +82,12 @@ impl Policy {
         self.ports.is_none() || self.lists_ports(ports)
     }
 
+    /// The range that nodes choose from is listed for that purpose. Fixed ports could exhaust it.
+    pub fn allows_fixed_port(&self, port: u16) -> bool {
+        let (port, chosen) = (Ports::from_iter([port]), crate::pool::ports().1.ports());
+        self.allows_ports(&port) && !(self.lists_ports(&chosen) && port.without(&chosen) != port)
+    }
+
     /// Whether it lists this host or its wildcard.
     pub fn lists_host(&self, host: &str) -> bool {
         self.hosts.iter().flatten().any(|listed| covers(listed, host))

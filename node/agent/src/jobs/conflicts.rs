@@ -81,19 +81,25 @@ fn needs_decision(object: &Object) -> bool {
     object.has_conflict() && object.heads().any(|(_, it)| !automatic.contains(&&*it.object.kind))
 }
 
-/// The concurrent versions of all objects, without their values.
+/// The concurrent versions of all objects, without their values, except for policies.
 fn object_sides(core: &Core) -> Vec<Side> {
     let mut sides = Vec::new();
     for object in core.state().objects().filter(|it| needs_decision(it)) {
         for (version, body) in object.heads() {
             let says =
                 [("version", json!(version.counter)), ("deleted", json!(body.data.is_none()))];
+            let policy = (body.object.kind == Kind::Namespace.as_str())
+                .then(|| ("policy", json!(body.value::<gossip_core::namespace::Policy>())));
             sides.push(Side {
                 job: body.object.id().0,
                 job_name: body.object.to_string(),
                 counts: object.current().is_some_and(|(it, _)| it == version),
                 by: object.author(&version).map(|node| core.node_name(node)),
-                says: says.map(|(field, value)| (field.to_owned(), value)).into(),
+                says: says
+                    .into_iter()
+                    .chain(policy)
+                    .map(|(field, value)| (field.to_owned(), value))
+                    .collect(),
             });
         }
     }

@@ -69,9 +69,11 @@ fn with_reservations(core: &Core, mut why: Why) -> Why {
         if let Some(card) =
             core.state().node(&opinion.node).filter(|card| !card.reservations.is_empty())
         {
+            let total = card.reservations.total();
             opinion.reason += &format!(
-                "; frameworks have reserved {} (`starling reservation ls`)",
-                card.reservations.total().resources
+                "; frameworks have reserved {} and {} of disk (`starling reservation ls`)",
+                total.resources,
+                gossip_core::resources::show_bytes(total.disk_bytes)
             );
         }
     }

@@ -9,7 +9,7 @@ use super::Kubernetes;
 use crate::access::Principal;
 use crate::error::ServiceError;
 use crate::network::check_entrances;
-use crate::store::admission::{Need, Port};
+use crate::store::admission::Need;
 
 /// How many node ports are tried for a port that names none.
 const NODE_PORT_TRIES: usize = 32;
@@ -23,15 +23,11 @@ pub(super) async fn check_service(
     sent: &Value,
 ) -> Result<(), ServiceError> {
     let namespace = meta(object, "namespace").to_owned();
-    let allowed = kubernetes
-        .agent
-        .store
-        .look(move |core, _| core.state().policy(&namespace).ports.clone())
-        .await?;
-    let allowed: Vec<_> = match allowed.filter(|_| principal.role < Role::Admin) {
-        Some(ports) => ports.iter().filter(|port| NODE_PORTS.contains(port)).collect(),
-        None => NODE_PORTS.collect(),
-    };
+    let policy =
+        kubernetes.agent.store.look(move |core, _| core.state().policy(&namespace).clone()).await?;
+    let allowed: Vec<_> = NODE_PORTS
+        .filter(|port| principal.role == Role::Admin || policy.allows_fixed_port(*port))
+        .collect();
     for at in 0..services::Endpoint::of(object).ports(None).len() {
         let chosen: Vec<_> =
             items(&object["spec"]["ports"]).map(|port| port["nodePort"].as_u64()).collect();
@@ -76,8 +72,7 @@ async fn check_port(
     let Some(port) = services::Endpoint::of(object).ports(None).into_iter().nth(at) else {
         return Ok(());
     };
-    let needs =
-        port.published.iter().map(|number| Need::Port(Port { number: *number, udp: port.udp }));
+    let needs = port.published.iter().flat_map(|number| Need::ingress(*number, port.udp));
     admit(kubernetes, principal, object, needs.collect()).await?;
     let open = |it: &u16| IngressPort { published: *it, target: port.target, udp: port.udp };
     let wanted =
@@ -86,6 +81,7 @@ async fn check_port(
         &kubernetes.network,
         (meta(object, "namespace"), meta(object, "name"), true),
         &wanted,
+        principal.namespace.is_some(),
     )
     .await
 }
@@ -108,6 +104,7 @@ pub(super) async fn check_ingress(
                 &kubernetes.network,
                 (meta(object, "namespace"), &rule.service, true),
                 &wanted,
+                principal.namespace.is_some(),
             )
             .await?;
         }

@@ -143,7 +143,8 @@ fn update_job(
     let networking = container(spec).map(|container| &container.networking);
     let is_listed = !replicas.is_empty()
         || (intent.is_live() && spec.kind == JobKind::Service && networking.is_some());
-    if old.is_none() && !is_listed {
+    // A stopped job keeps its hosts until it is removed.
+    if old.is_none() && !is_listed && networking.is_none_or(|wanted| wanted.routes.is_empty()) {
         return Some(false);
     }
     let address = directory

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use gossip_core::container::DEFAULT_NETWORK;
 use gossip_core::object::{Kind, ObjectName};
 use gossip_core::overlay::{NetworkSettings, OverlaySettings};
-use gossip_core::spec::{JobSpec, reference};
+use gossip_core::spec::{DEFAULT_NAMESPACE, JobSpec, reference};
 use starling_api::network::{
     ConfigureOverlay, CreateNetwork, EndpointView, NetworkView, OverlayView, PeerView, PortView,
     RouteView, ServiceView,
@@ -37,7 +37,11 @@ impl NetworkManager {
         let look = move |core: &Core, now: Now| {
             let own = ObjectName::new(Kind::Network, caller.default_namespace(), DEFAULT_NETWORK);
             let items = networks(core, own).into_values().filter(|it| caller.sees(&it.namespace));
-            Listing { items: items.collect(), as_of: wall_now(), view: core.freshness(now.moment) }
+            Listing {
+                items: items.map(|view| as_seen_by(&caller, view)).collect(),
+                as_of: wall_now(),
+                view: core.freshness(now.moment),
+            }
         };
         Ok(self.agent.store.look(look).await?)
     }
@@ -48,7 +52,11 @@ impl NetworkManager {
         name: &str,
     ) -> Result<NetworkView, ServiceError> {
         let name = permitted_name(principal, Kind::Network, name)?;
-        self.agent.store.look(move |core, _| network(core, &name)).await?
+        self.agent
+            .store
+            .look(move |core, _| network(core, &name))
+            .await?
+            .map(|view| as_seen_by(principal, view))
     }
 
     pub(crate) async fn create_network(
@@ -196,6 +204,13 @@ impl NetworkManager {
     }
 }
 
+fn as_seen_by(caller: &Principal, mut view: NetworkView) -> NetworkView {
+    view.jobs.retain(|job| {
+        caller.sees(job.split_once('/').map_or(DEFAULT_NAMESPACE, |(namespace, _)| namespace))
+    });
+    view
+}
+
 fn network(core: &Core, name: &ObjectName) -> Result<NetworkView, ServiceError> {
     let default = ObjectName::new(Kind::Network, &name.namespace, DEFAULT_NETWORK);
     networks(core, default)
@@ -271,7 +286,13 @@ pub(crate) async fn check_conflicts(
     spec: &JobSpec,
 ) -> Result<(), ServiceError> {
     let Some(container) = container(spec) else { return Ok(()) };
-    check_entrances(manager, (&spec.namespace, &spec.name, false), &container.networking).await
+    check_entrances(
+        manager,
+        (&spec.namespace, &spec.name, false),
+        &container.networking,
+        spec.confined,
+    )
+    .await
 }
 
 /// The same for a name in a namespace. `selects` is set for that of a Kubernetes Service.
@@ -279,6 +300,7 @@ pub(crate) async fn check_entrances(
     manager: &NetworkManager,
     (namespace, name, selects): (&str, &str, bool),
     wanted: &gossip_core::container::Networking,
+    hides_others: bool,
 ) -> Result<(), ServiceError> {
     if wanted.ingress.is_empty() && wanted.routes.is_empty() {
         return Ok(());
@@ -298,7 +320,10 @@ pub(crate) async fn check_entrances(
         it.namespace != namespace || it.name != name || it.selection.is_some() != selects
     });
     for other in others {
-        let name = reference(&other.namespace, &other.name);
+        let name = match hides_others && other.namespace != namespace {
+            true => "another namespace".to_owned(),
+            false => reference(&other.namespace, &other.name),
+        };
         let same = |it: &&gossip_core::container::IngressPort| {
             other.ingress.iter().any(|old| (old.published, old.udp) == (it.published, it.udp))
         };

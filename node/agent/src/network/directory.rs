@@ -20,6 +20,7 @@ use runtime::net::overlay::Readiness;
 use starling_core::Core;
 
 use super::attachments::Attachments;
+use super::catch_all::Exclusions;
 use super::{Leaving, acme};
 use crate::objects::StoredValue;
 use crate::store::{Addresses, Reader};
@@ -34,6 +35,7 @@ pub(super) struct Directory {
     pub(super) peers: Vec<Member>,
     /// The oldest comes first.
     pub(super) services: Vec<Entry>,
+    pub(super) exclusions: Exclusions,
     pub(super) acme_account: Option<StoredValue>,
     /// See [`Attachments::outside_access`].
     pub(super) outside_access: Vec<(runtime::TaskId, bool)>,
@@ -141,6 +143,7 @@ impl Directory {
         let has_acme =
             services.iter().flat_map(|it| &it.routes).any(|it| it.0.tls == Some(Tls::Acme));
         Self {
+            exclusions: Exclusions::of(reader, &services),
             own_block: blocks.get(&me).copied(),
             own_port: state.node(&me).and_then(|it| Some(it.overlay.as_ref()?.port)),
             has_tasks: !core.allocations().is_empty(),

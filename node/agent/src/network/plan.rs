@@ -141,6 +141,7 @@ fn ingress(directory: &Directory, certificates: &mut Certificates, key: &Key) ->
             });
         }
     }
+    directory.exclusions.apply(&mut routes);
     Ingress {
         http_port: directory.settings.http_port,
         https_port: directory.settings.https_port,

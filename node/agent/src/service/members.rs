@@ -20,8 +20,8 @@ use super::{Parts, Service, describing, forward, local, sessions};
 use crate::error::{ErrorKind, ServiceError};
 use crate::images::{chunks, fetching, manage, stretches};
 use crate::jobs::{forecast, host_paths, tasks};
+use crate::peer::host_ports;
 use crate::peer::http::{BODY_BYTES_MAX, Member, no_such_method, no_such_route, serve};
-use crate::writes::host_ports;
 
 /// The most connections of one member at once: two of its users following the output of
 /// as many tasks here as one may.

@@ -7,39 +7,40 @@
 //! Invariant: only this module makes an [`Admitted`], and the store takes nothing else.
 
 mod needs;
+mod new_ports;
 mod ownership;
 mod policy;
 mod protection;
 mod users;
 
 use std::cell::OnceCell;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
 use gossip_core::id::JobId;
 use gossip_core::object::Kind;
 use gossip_core::resource_set::Ports;
-use gossip_core::spec::JobSpec;
+use gossip_core::spec::{JobKind, JobSpec};
 use gossip_core::state::State;
 use runtime::image::Reference;
 use serde::Deserialize as _;
 use serde::de::value::{Error, StrDeserializer};
 use starling_api::access::Role;
+use starling_api::deploy::runs_alike;
 use starling_api::frameworks::document::Document;
 use starling_api::text::few;
-use starling_api::types::Complaint;
 use starling_core::effect::{JobEdit, ObjectWrite};
 
 pub(crate) use self::needs::{Need, Port};
-use self::ownership::{Ownership, taken};
+use self::new_ports::FIRST_USER_PORT;
+pub(crate) use self::new_ports::{HostPorts, HostReport, NewPorts};
+use self::ownership::Ownership;
+pub(crate) use self::ownership::is_under;
 use self::policy::Violation;
 use self::protection::Protection;
 use self::users::{Activity, User};
 use super::{Commit, Reader};
 use crate::access::{Principal, forbidden};
-use crate::error::{ErrorKind, ServiceError};
-
-/// Hosts run their own services below this port.
-const FIRST_USER_PORT: u16 = 1024;
+use crate::error::ServiceError;
 
 /// A commit that its caller may make.
 #[derive(Debug)]
@@ -66,58 +67,6 @@ impl Reviewed {
     pub(crate) fn admit(mut self, hosts: &[HostReport]) -> Result<Admitted, ServiceError> {
         self.commit.notices.extend(self.ports.check(hosts)?);
         Ok(Admitted(self.commit))
-    }
-}
-
-/// The name of a member, and what it knows about some ports.
-pub(crate) type HostReport = (String, HostPorts);
-
-#[derive(Debug)]
-pub(crate) enum HostPorts {
-    InUse(Vec<Port>),
-    Unreachable,
-    /// It runs a released agent.
-    Unsupported,
-}
-
-/// The ports that a limited token takes, each with whether every host must confirm that it is free.
-#[derive(Debug, Default)]
-pub(crate) struct NewPorts(BTreeMap<Port, bool>);
-
-impl FromIterator<Self> for NewPorts {
-    fn from_iter<T: IntoIterator<Item = Self>>(all: T) -> Self {
-        Self(all.into_iter().flat_map(|ports| ports.0).collect())
-    }
-}
-
-impl NewPorts {
-    pub(crate) fn list(&self) -> Vec<Port> {
-        self.0.keys().copied().collect()
-    }
-
-    /// Returns a notice about the hosts that could not be checked.
-    pub(crate) fn check(&self, hosts: &[HostReport]) -> Result<Option<String>, ServiceError> {
-        let (mut unchecked, strict) =
-            (Vec::new(), self.0.iter().find(|(_, is_strict)| **is_strict));
-        for (name, report) in hosts.iter().filter(|_| !self.0.is_empty()) {
-            match (report, strict) {
-                (HostPorts::InUse(ports), _) => {
-                    if let Some(port) = ports.iter().find(|port| self.0.contains_key(port)) {
-                        return Err(taken(port, format!("a program of {name} listens on it")));
-                    }
-                }
-                (HostPorts::Unreachable, Some((port, _))) => {
-                    let complaint = Complaint::new("unreachable_node", format!("cannot check whether {name} uses {port}"))
-                        .hint("try again when it is reachable, or ask an admin to list the port in the namespace's policy");
-                    return Err(ServiceError::new(ErrorKind::Upstream, complaint));
-                }
-                (HostPorts::Unreachable | HostPorts::Unsupported, _) => {
-                    unchecked.push(name.clone())
-                }
-            }
-        }
-        Ok((!unchecked.is_empty())
-            .then(|| format!("its ports were not checked on {}", few(unchecked).join(", "))))
     }
 }
 
@@ -163,11 +112,40 @@ impl<'a> Admission<'a> {
     /// Checks a new version of a job, and sets whether it is confined.
     pub(crate) fn job(&self, spec: &mut JobSpec) -> Result<NewPorts, ServiceError> {
         if self.is_admin() {
-            spec.confined = spec.confined && !self.is_admin_only(spec);
+            spec.confined = spec.confined
+                && (!self.is_admin_only(spec)
+                    || self.service_named(spec).is_some_and(|(_, old)| old.runs_like(spec)));
             return Ok(NewPorts::default());
         }
         spec.confined |= self.caller.namespace.is_some();
-        let mut needs = needs::of_job(spec);
+        self.caller.check_namespace(&spec.namespace)?;
+        if let Some((job, old)) = self.service_named(spec) {
+            // A stricter policy does not keep a team from scaling down. A rollout may return to an earlier
+            // version, so it keeps the team from scaling up while one runs.
+            let grows = spec.global != old.global
+                || spec.groups.iter().zip(&old.groups).any(|(new, old)| new.count > old.count);
+            if let Some(violation) = self
+                .users()
+                .iter()
+                .filter(|user| user.job == Some(job))
+                .find_map(|user| self.violations_of(user).next())
+            {
+                if grows {
+                    return Err(violation.error(&spec.namespace).hint_first("its present version is outside the policy; update it before you add replicas"));
+                }
+                let is_pinned = spec.images().any(|image| image.id.is_some());
+                if old.runs_like(spec) || (!is_pinned && runs_alike(spec, old)) {
+                    return self.existing_job(&job).and_then(|()| {
+                        self.needs(
+                            &spec.namespace,
+                            &spec.name,
+                            &users::services_of(self.reader, spec),
+                        )
+                    });
+                }
+            }
+        }
+        let mut needs = [needs::of_job(spec), users::services_of(self.reader, spec)].concat();
         // Most tasks of frameworks share nothing, and then need no scan of all jobs.
         needs.retain(|need| {
             !matches!(need, Need::Name(..))
@@ -175,6 +153,18 @@ impl<'a> Admission<'a> {
                 || self.state().joining(spec).next().is_some()
         });
         self.needs(&spec.namespace, &spec.name, &needs)
+    }
+
+    /// The active service of which this would be the next version.
+    fn service_named(&self, spec: &JobSpec) -> Option<(JobId, &JobSpec)> {
+        let mut all = self.state().services().take_while(|_| spec.kind == JobKind::Service);
+        all.find(|(_, old)| old.name == spec.name && old.namespace == spec.namespace)
+            .map(|(job, old)| (*job, old))
+    }
+
+    fn violations_of(&self, user: &User<'_>) -> impl Iterator<Item = Violation> {
+        let policy = self.state().policy(user.namespace);
+        user.needs.iter().filter_map(move |need| Violation::of(policy, need))
     }
 
     /// Checks what the job or document of this name would take.
@@ -201,6 +191,8 @@ impl<'a> Admission<'a> {
             {
                 let is_listed = policy.lists_ports(&Ports::from_iter([port.number]));
                 ports.0.insert(*port, port.number < FIRST_USER_PORT && !is_listed);
+            } else if let Need::Ingress(port) | Need::OfferedPort(port) = need {
+                ownership().check_exclusive(need, *port)?;
             } else if let Need::Route { .. } = need {
                 ownership()
                     .check_route(need)?
@@ -208,29 +200,42 @@ impl<'a> Admission<'a> {
                     .for_each(|port| _ = ports.0.entry(port).or_default());
             }
         }
-        let had = |need| {
+        // What the job had before stays allowed, as does a network that the team is on already.
+        let had = |need: &Need| {
             self.users().iter().any(|user| {
-                (user.namespace, user.name) == (namespace, name)
+                user.namespace == namespace
+                    && (user.name == name || matches!(need, Need::Network(_)))
                     && user.needs.contains(need)
-                    && user.job.is_none_or(|job| !self.protection().jobs().contains_key(&job))
+                    && !self.protection().covers(user)
             })
         };
-        refuse(needs.iter().find_map(|need| match need {
-            Need::Volume(_) | Need::Storage(_) | Need::Name(..) | Need::Joins(..) => {
-                self.protection().shares_sandbox(need)
+        refuse(needs.iter().find_map(|need| {
+            match need {
+                Need::Name(..) => self
+                    .protection()
+                    .shares_sandbox(need)
+                    .or_else(|| self.protection().uses(need).filter(|_| !had(need))),
+                Need::Volume(_)
+                | Need::Storage(_)
+                | Need::Joins(..)
+                | Need::Selects(_)
+                | Need::Service(_) => self.protection().shares_sandbox(need),
+                Need::Network(_) | Need::Port(_) | Need::Route { .. } => {
+                    self.protection().uses(need).filter(|_| !had(need))
+                }
+                // Reading changes nothing, and the policy has covered the others.
+                Need::Object(_)
+                | Need::Image(_)
+                | Need::Admin(_)
+                | Need::DeployerSocket
+                | Need::Ingress(_)
+                | Need::OfferedPort(_)
+                | Need::Process { .. }
+                | Need::HostNetwork
+                | Need::UnlimitedMemory
+                | Need::UnpinnedFiles
+                | Need::NodePorts(_) => None,
             }
-            Need::Network(_) | Need::Port(_) | Need::Route { .. } => {
-                self.protection().uses(need).filter(|_| !had(need))
-            }
-            // Reading changes nothing, and the policy has covered the others.
-            Need::Object(_)
-            | Need::Image(_)
-            | Need::Admin(_)
-            | Need::Process { .. }
-            | Need::HostNetwork
-            | Need::UnlimitedMemory
-            | Need::UnpinnedFiles
-            | Need::NodePorts(_) => None,
         }))?;
         Ok(ports)
     }
@@ -261,6 +266,20 @@ impl<'a> Admission<'a> {
         )
     }
 
+    /// The hosts of all routes, also of stopped jobs. Each has its namespace, unless it is an admin's.
+    pub(crate) fn route_hosts(reader: Reader<'_>) -> BTreeSet<(String, Option<String>)> {
+        let deployer = Principal::anonymous();
+        let (rules, mut hosts) = (Admission::new(reader, &deployer), BTreeSet::new());
+        for user in rules.users().iter().filter(|user| user.activity != Activity::Finished) {
+            let namespace = (!rules.protection().covers(user)).then(|| user.namespace.to_owned());
+            hosts.extend(
+                ownership::routes(user.needs.iter())
+                    .map(|(host, ..)| (host.to_owned(), namespace.clone())),
+            );
+        }
+        hosts
+    }
+
     /// The image names that the caller must not move.
     pub(crate) fn protected_tags(&self) -> BTreeSet<Reference> {
         if self.is_admin() {
@@ -281,22 +300,19 @@ impl<'a> Admission<'a> {
         self.why_admin_only(&spec.namespace, false, &needs::of_job(spec)).is_some()
     }
 
-    /// What is active in a namespace although its policy would refuse it.
+    /// What is active or waiting in a namespace although its policy would refuse it.
     pub(crate) fn violations(&self, namespace: &str) -> Vec<String> {
-        let policy = self.state().policy(namespace);
-        let active = self
-            .users()
-            .iter()
-            .filter(|user| user.namespace == namespace && user.activity == Activity::Active);
-        active
-            .filter_map(|user| {
-                Some(format!(
-                    "{}: {}",
-                    user.describe(),
-                    user.needs.iter().find_map(|need| Violation::of(policy, need))?.why
-                ))
+        let active = self.users().iter().filter(|user| {
+            user.namespace == namespace && (user.activity == Activity::Active || user.job.is_none())
+        });
+        let describe = |user: &User<'_>| {
+            let reasons: BTreeSet<_> =
+                self.violations_of(user).map(|violation| violation.why).collect();
+            (!reasons.is_empty()).then(|| {
+                format!("{}: {}", user.describe(), few(Vec::from_iter(reasons)).join(", "))
             })
-            .collect()
+        };
+        active.filter_map(describe).collect()
     }
 
     fn object(
@@ -328,18 +344,33 @@ impl<'a> Admission<'a> {
             )
             | Err(_) => self.caller.authorize(Role::Admin, "write_object"),
         }?;
+        if let Some(claim) = name
+            .name
+            .strip_prefix("persistentvolumeclaims/")
+            .filter(|_| name.kind == Kind::Kubernetes.as_str())
+        {
+            self.change(Need::volume(&name.namespace, claim))?;
+        }
         match data.as_ref().and_then(|data| Document::proposed(name, data)) {
-            Some(document) => {
-                self.needs(&document.namespace, &document.name, &needs::of_document(&document))
-            }
+            Some(document) => self.needs(
+                &document.namespace,
+                &document.name,
+                &users::document_needs(self.reader, &document, self.users()),
+            ),
             None => Ok(NewPorts::default()),
         }
     }
 
     /// A confined job is its team's, also if the policy has become stricter since.
-    fn why_admin_only(&self, namespace: &str, is_confined: bool, needs: &[Need]) -> Option<String> {
-        let why = needs.iter().find_map(|need| match need {
+    fn why_admin_only<'n>(
+        &self,
+        namespace: &str,
+        is_confined: bool,
+        needs: impl IntoIterator<Item = &'n Need>,
+    ) -> Option<String> {
+        let why = needs.into_iter().find_map(|need| match need {
             Need::Admin(why) => Some(why.clone()),
+            Need::DeployerSocket => Some("its Docker socket may change the cluster".to_owned()),
             Need::Network(network)
                 if self.caller.sees(namespace) && !self.caller.sees(&network.namespace) =>
             {
@@ -402,7 +433,12 @@ impl<'a> Admission<'a> {
     fn protection(&self) -> &Protection {
         self.protection.get_or_init(|| {
             Protection::of(self.users(), self.caller, |user| {
-                self.why_admin_only(user.namespace, user.is_confined, &user.needs)
+                // A caller on such a socket gains nothing from another job that has one.
+                let needs = user
+                    .needs
+                    .iter()
+                    .filter(|need| **need != Need::DeployerSocket || !self.caller.is_task());
+                self.why_admin_only(user.namespace, user.is_confined, needs)
             })
         })
     }

@@ -56,11 +56,8 @@ impl Sockets {
                 ApiAccess::Deployer => Role::Deployer,
                 ApiAccess::Admin => Role::Admin,
             };
-            let limit = (role != Role::Admin).then(|| namespace.to_owned());
-            launcher.serve(super::Listener::Docker(
-                listener,
-                Principal { name: format!("task:{namespace}"), role, namespace: limit },
-            ));
+
+            launcher.serve(super::Listener::Docker(listener, Principal::task(namespace, role)));
             open.insert(path.clone());
         }
         Ok(path)

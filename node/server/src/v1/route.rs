@@ -22,7 +22,7 @@ use starling_agent::service::members::finish;
 use starling_api::access::Role;
 use starling_api::types::Failure;
 
-use crate::body::{Limit, Unread};
+use crate::body::{Limit, Unread, reserve_reply};
 
 const JSON: &str = "application/json";
 
@@ -185,7 +185,7 @@ async fn read_body(
     let body = Unread::new(body);
     principal.authorize(role, operation)?;
     let (bytes, _memory) = body.read(&principal, limit).await?;
-    Ok(next.run(Request::from_parts(head, bytes.into())).await)
+    reserve_reply(&principal, next.run(Request::from_parts(head, bytes.into())).await).await
 }
 
 /// The OpenAPI 3.1 document of `routes`.

@@ -14,7 +14,7 @@ use super::quota;
 use crate::cli::errors::Failed;
 use crate::cli::job::run::warn_if_alone;
 use crate::cli::output::table::Table;
-use crate::cli::output::{Format, Output, plain};
+use crate::cli::output::{Format, Output};
 use crate::client::{AckArgs, Client, Patience};
 
 pub(crate) const ABOUT: &str = "A policy limits what deployers may run in a namespace. It does not \
@@ -144,10 +144,11 @@ pub(crate) async fn run(
                 Format::Human => {
                     let detail: NamespaceDetail = answer.parse()?;
                     out.table(&describe(&detail.policy))?;
-                    out.line(&format!("\n{}", quota::say(&namespace, &detail.view.quota)))?;
-                    detail.violations.iter().try_for_each(|job| {
-                        out.line(&format!("outside the policy: {}", plain(job)))
-                    })?;
+                    out.line(&quota::say(&namespace, &detail.view.quota))?;
+                    detail
+                        .violations
+                        .iter()
+                        .try_for_each(|job| out.line(&format!("outside the policy: {}", job)))?;
                 }
             }
         }

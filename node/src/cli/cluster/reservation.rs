@@ -50,9 +50,12 @@ pub(crate) async fn run(
             match out.format {
                 Format::Json => out.json(answer.bytes())?,
                 Format::Quiet => out.line(&id)?,
-                Format::Human => {
-                    out.line(&format!("freed {} on {}", freed.resources, freed.node))?
-                }
+                Format::Human => out.line(&format!(
+                    "freed {} and {} of disk on {}",
+                    freed.resources,
+                    show_bytes(freed.disk_bytes),
+                    freed.node
+                ))?,
             }
         }
     }

@@ -1,7 +1,7 @@
 //! Fuzz targets for the port lists of policies, and for counting the values of request bodies.
 
 use gossip_core::resource_set::Ports;
-use starling_api::value_count::{of_apply_request, of_json, of_value};
+use starling_api::decode::value_count::{of_apply_request, of_json, of_value};
 
 use super::ensure;
 use crate::fuzz::{Fate, Input, Kind};

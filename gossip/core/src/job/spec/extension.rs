@@ -52,8 +52,8 @@ mod tests {
         assert_eq!(JobSpec::from_blob(&blob).expect("readable"), spec);
 
         let mut older: JobSpec = codec::from_cbor(&blob).expect("readable");
-        older.abandons_volumes = false;
-        older.unknown.insert("abandons_volumes".into(), true.into());
+        (older.abandons_volumes, older.confined) = (false, false);
+        older.unknown.extend(["abandons_volumes", "confined"].map(|it| (it.into(), true.into())));
         let task = &mut older.groups[0].tasks[0];
         assert_eq!(task.run.image().expect("an image").pins, None);
         (task.attached, task.has_image_volumes) = (false, false);

@@ -17,6 +17,7 @@ use gossip_core::volume::mount_name;
 use runtime::image::Reference;
 use serde::{Deserialize, Serialize};
 use starling_api::frameworks::document::{Content, Document};
+use starling_api::frameworks::kubernetes::Resource;
 
 /// A port of the nodes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -35,6 +36,8 @@ impl std::fmt::Display for Port {
 pub(crate) enum Need {
     /// Access to the host, with the reason.
     Admin(String),
+    /// A Docker socket with the rights of a deployer, which outlives any token.
+    DeployerSocket,
     Process {
         user: Option<String>,
     },
@@ -45,6 +48,10 @@ pub(crate) enum Need {
     /// Shipped files that are found by name. They could be a layer of any image.
     UnpinnedFiles,
     Port(Port),
+    /// That port is open on every node.
+    Ingress(Port),
+    /// A port of an offer, which is free on that node.
+    OfferedPort(Port),
     /// Ports that a node chooses or has offered. Other nodes give the same numbers to others.
     NodePorts(Vec<(u16, u16)>),
     Route {
@@ -61,9 +68,21 @@ pub(crate) enum Need {
     /// Its namespace and name, by which others join its network namespace.
     Name(String, String),
     Joins(String, String),
+    /// A Service leads to the jobs of this origin.
+    Selects(JobId),
+    /// An Ingress leads to this Service, or a job is behind it.
+    Service(ObjectName),
+}
+
+pub(super) fn object_name(resource: Resource, namespace: &str, name: &str) -> ObjectName {
+    ObjectName::new(Kind::Kubernetes, namespace, &format!("{}/{name}", resource.names().plural))
 }
 
 impl Need {
+    pub(crate) fn ingress(number: u16, udp: bool) -> [Self; 2] {
+        [Self::Port(Port { number, udp }), Self::Ingress(Port { number, udp })]
+    }
+
     pub(crate) fn route(Route { host, path, tls, port: _ }: &Route) -> Self {
         Self::Route {
             host: host.to_lowercase(),
@@ -150,14 +169,19 @@ pub(super) fn of_document(document: &Document) -> Vec<Need> {
         Content::Endpoint(service) => {
             for port in service.ports(None) {
                 needs.all.extend(
-                    port.published
-                        .iter()
-                        .map(|number| Need::Port(Port { number: *number, udp: port.udp })),
+                    port.published.iter().flat_map(|number| Need::ingress(*number, port.udp)),
                 );
             }
         }
         Content::Routes { rules, created: _ } => {
-            rules.iter().for_each(|rule| needs.route(&rule.route))
+            for rule in rules {
+                needs.route(&rule.route);
+                needs.all.push(Need::Service(object_name(
+                    Resource::Service,
+                    &document.namespace,
+                    &rule.service,
+                )));
+            }
         }
         Content::Attachment(attachment) => {
             attachment.networking.iter().for_each(|own| needs.networks(own))
@@ -305,7 +329,7 @@ impl Needs<'_> {
             if host == 0 {
                 self.node_ports(&pool::ports().1.ports());
             } else if has_offer {
-                self.node_ports(&Ports::from_iter([host]));
+                self.all.push(Need::OfferedPort(Port { number: host, udp }));
             } else {
                 self.all.push(Need::Port(Port { number: host, udp }));
             }
@@ -313,7 +337,8 @@ impl Needs<'_> {
         mounts.iter().for_each(|mount| self.mount(mount));
         for ProvidedMount { source, target: _, read_only: _ } in provided {
             match source {
-                Provided::DockerApi(ApiAccess::Deployer | ApiAccess::Admin) => {
+                Provided::DockerApi(ApiAccess::Deployer) => self.all.push(Need::DeployerSocket),
+                Provided::DockerApi(ApiAccess::Admin) => {
                     self.admin_if(true, "its Docker socket may change the cluster")
                 }
                 Provided::Files(files) => self.files(files),
@@ -323,9 +348,9 @@ impl Needs<'_> {
         let Networking { ingress, routes, networks: _, aliases: _, links: _, publish_not_ready: _ } =
             networking;
         self.networks(networking);
-        self.all.extend(ingress.iter().map(|&IngressPort { published, udp, target: _ }| {
-            Need::Port(Port { number: published, udp })
-        }));
+        for &IngressPort { published, udp, target: _ } in ingress {
+            self.all.extend(Need::ingress(published, udp));
+        }
         routes.iter().for_each(|route| self.route(route));
     }
 

@@ -48,13 +48,33 @@ impl Ownership<'_> {
 
     /// Returns whether the port is new to the namespace.
     pub(super) fn check_port(&self, port: Port) -> Result<bool, ServiceError> {
-        if self.own().any(|need| *need == Need::Port(port)) {
+        // Namespaces that both have a plain port use it on different nodes.
+        let is_shared = self.had(&Need::Port(port))
+            && self.others_have(&Need::Port(port))
+            && !self.others_have(&Need::Ingress(port));
+        if is_shared || self.own().any(|need| *need == Need::Port(port)) {
             return Ok(false);
         }
         if self.proxy_ports(self.others().flat_map(|user| &user.needs)).contains(&port) {
             return Err(taken(port, "the routes of another namespace use it"));
         }
         self.check_unpublished(port).map(|()| true)
+    }
+
+    /// For a port that no other namespace may have named, although the namespace may use it as a plain one.
+    pub(super) fn check_exclusive(&self, need: &Need, port: Port) -> Result<(), ServiceError> {
+        if self.others_have(&Need::Port(port)) && self.own().all(|own| own != need) {
+            return Err(taken(port, "another namespace has it"));
+        }
+        Ok(())
+    }
+
+    fn had(&self, need: &Need) -> bool {
+        self.users.iter().any(|user| user.namespace == self.namespace && user.needs.contains(need))
+    }
+
+    fn others_have(&self, need: &Need) -> bool {
+        self.others().any(|user| user.needs.contains(need))
     }
 
     fn check_unpublished(&self, port: Port) -> Result<(), ServiceError> {
@@ -100,16 +120,9 @@ impl Ownership<'_> {
             return false;
         }
         if host == "*" {
-            let contains = |prefix: &str| {
-                path.strip_prefix(prefix)
-                    .is_some_and(|rest| rest.is_empty() || rest.starts_with('/'))
-            };
-            // The catch-all gets the paths for which a host has no route.
-            let serves = |host: &str| {
-                theirs.iter().any(|(other, prefix, _)| *other == host && contains(prefix))
-            };
+            // The proxy keeps a `*` route from the named hosts of others.
             return !policy.lists_host(host)
-                && theirs.iter().any(|(other, ..)| serves(other) == (*other == "*"));
+                && theirs.iter().any(|(other, prefix, _)| *other == "*" && is_under(path, prefix));
         }
         // An admin can give out a host under another namespace's wildcard, or the reverse.
         let is_granted = policy.hosts.as_ref().is_some_and(|listed| listed.contains(host));
@@ -122,11 +135,17 @@ impl Ownership<'_> {
     }
 }
 
-fn routes<'a>(
+pub(super) fn routes<'a>(
     needs: impl Iterator<Item = &'a Need>,
 ) -> impl Iterator<Item = (&'a str, &'a str, bool)> {
     needs.filter_map(|need| match need {
         Need::Route { host, path, tls } => Some((host.as_str(), path.as_str(), *tls)),
         _ => None,
     })
+}
+
+/// Whether a route with this prefix serves the path.
+pub(crate) fn is_under(path: &str, prefix: &str) -> bool {
+    path.strip_prefix(prefix.trim_end_matches('/'))
+        .is_some_and(|rest| rest.is_empty() || rest.starts_with('/'))
 }

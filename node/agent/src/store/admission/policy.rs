@@ -20,49 +20,59 @@ impl Violation {
         };
         match need {
             Need::Process { user: Some(user) } if policy.processes => {
-                unless(policy.process_users.contains(user), "--process-users", &|| {
+                unless(policy.process_users.contains(user), "--process-users LIST", &|| {
                     format!("it runs as the node's user {user}")
                 })
             }
             Need::Process { .. } => {
-                unless(policy.processes, "--processes", &|| "it is a plain process".into())
+                unless(policy.processes, "--processes true", &|| "it is a plain process".into())
             }
-            Need::HostNetwork => unless(policy.host_network, "--host-network", &|| {
+            Need::HostNetwork => unless(policy.host_network, "--host-network true", &|| {
                 "it uses the host's network".into()
             }),
             Need::UnlimitedMemory => {
-                unless(!policy.require_memory_limit, "--require-memory-limit", &|| {
+                unless(!policy.require_memory_limit, "--require-memory-limit false", &|| {
                     "a task has no memory limit, or unlimited swap".into()
                 })
             }
             Need::Image(Some(name)) => {
                 let repository = format!("{}/{}", name.host(), name.path());
-                unless(policy.allows_repository(&repository), "--registries", &|| {
+                unless(policy.allows_repository(&repository), "--registries LIST", &|| {
                     format!("its image is from {repository}")
                 })
             }
             Need::Image(None) | Need::UnpinnedFiles => {
-                unless(policy.registries.is_none(), "--registries", &|| {
+                unless(policy.registries.is_none(), "--registries LIST", &|| {
                     "the registry of its image or files is unknown".into()
                 })
             }
+            Need::Port(port) | Need::OfferedPort(port)
+                if !policy.allows_ports(&Ports::from_iter([port.number])) =>
+            {
+                unless(false, "--ports LIST", &|| format!("it publishes {port}"))
+            }
             Need::Port(port) => {
-                unless(policy.allows_ports(&Ports::from_iter([port.number])), "--ports", &|| {
-                    format!("it publishes {port}")
+                unless(policy.allows_fixed_port(port.number), "--ports LIST", &|| {
+                    format!("{port} is in the range that nodes choose from")
                 })
             }
             Need::NodePorts(ranges) => {
                 let ports = Ports::from(ranges.clone());
-                unless(policy.allows_ports(&ports), "--ports", &|| {
+                unless(policy.allows_ports(&ports), "--ports LIST", &|| {
                     format!("it takes a port from {ports}")
                 })
             }
             Need::Route { host, .. } => {
-                unless(policy.hosts.is_none() || policy.lists_host(host), "--hosts", &|| {
+                unless(policy.hosts.is_none() || policy.lists_host(host), "--hosts LIST", &|| {
                     format!("it has a route for {host}")
                 })
             }
             Need::Admin(_)
+            | Need::DeployerSocket
+            | Need::Ingress(_)
+            | Need::OfferedPort(_)
+            | Need::Selects(_)
+            | Need::Service(_)
             | Need::Network(_)
             | Need::Object(_)
             | Need::Volume(_)

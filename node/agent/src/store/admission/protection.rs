@@ -1,11 +1,14 @@
 //! What admin-only jobs use. Changing or joining it would give a deployer their access. Pure.
 //!
-//! A job that shares a volume or a network namespace with such a job is admin-only too.
+//! A job that shares a volume or a network namespace with such a job is admin-only too, and so is
+//! a Service or an Ingress that leads to one.
 
 use std::collections::BTreeMap;
 
 use gossip_core::id::JobId;
+use gossip_core::namespace::covers;
 use runtime::image::Reference;
+use starling_api::frameworks::document::KINDS;
 
 use super::Need;
 use super::users::User;
@@ -43,7 +46,11 @@ impl Protection {
     }
 
     fn add(&mut self, user: &User<'_>, caller: &Principal, why: String) {
-        let name = if caller.sees(user.namespace) {
+        let is_document = user.job.is_none()
+            && user.needs.iter().any(|need| matches!(need, Need::Selects(_) | Need::Service(_)));
+        let name = if is_document {
+            "a job behind it".to_owned()
+        } else if caller.sees(user.namespace) {
             user.describe()
         } else {
             "a job of another namespace".to_owned()
@@ -58,6 +65,14 @@ impl Protection {
         &self.jobs
     }
 
+    /// A document has its own object among its needs.
+    pub(super) fn covers(&self, user: &User<'_>) -> bool {
+        match user.job {
+            Some(job) => self.jobs.contains_key(&job),
+            None => user.needs.iter().all(|need| self.used.contains_key(&key(need))),
+        }
+    }
+
     pub(super) fn images(&self) -> impl Iterator<Item = &Reference> {
         self.used
             .keys()
@@ -66,13 +81,23 @@ impl Protection {
 
     /// Why only an admin may change this.
     pub(super) fn uses(&self, need: &Need) -> Option<String> {
-        let user = self.used.get(&key(need))?;
+        let overlaps = |other: &Need| matches!((need, other), (Need::Route { host, .. }, Need::Route { host: other, .. }) if host != "*" && (covers(host, other) || covers(other, host)));
+        let routes = self.used.iter().take_while(|_| matches!(need, Need::Route { .. }));
+        let user = self
+            .used
+            .get(&key(need))
+            .or_else(|| Some({ routes }.find(|(other, _)| overlaps(other))?.1))?;
         let what = match need {
+            // The keys of documents are internal.
+            Need::Object(name) if KINDS.iter().any(|kind| kind.as_str() == name.kind) => {
+                if name.name.contains('/') { name.name.clone() } else { "it".to_owned() }
+            }
             Need::Network(name) | Need::Object(name) | Need::Volume(name) => name.to_string(),
             Need::Image(Some(name)) => format!("the image {}", name.familiar()),
             Need::Port(port) => port.to_string(),
             Need::Route { host, .. } => format!("the host {host}"),
-            Need::Name(_, name) | Need::Joins(_, name) => {
+            Need::Name(_, name) => format!("the name {name}"),
+            Need::Joins(_, name) => {
                 format!("the network namespace of {name}")
             }
             _ => "its storage".to_owned(),
@@ -84,6 +109,11 @@ impl Protection {
     pub(super) fn shares_sandbox(&self, need: &Need) -> Option<String> {
         match need {
             Need::Volume(_) | Need::Storage(_) => self.uses(need),
+            Need::Selects(origin) => self
+                .used
+                .get(&Need::Storage(*origin))
+                .map(|user| format!("it selects {user}, which only admins may change")),
+            Need::Service(name) => self.uses(&Need::Object(name.clone())),
             Need::Joins(namespace, name) => {
                 self.uses(&Need::Name(namespace.clone(), name.clone())).or_else(|| self.uses(need))
             }

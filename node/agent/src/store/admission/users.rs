@@ -3,11 +3,10 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use gossip_core::id::JobId;
-use gossip_core::object::{Kind, ObjectName};
 use gossip_core::pool;
 use gossip_core::spec::{JobKind, JobSpec, reference};
 use serde_json::Value;
-use starling_api::frameworks::document::{Collection, Document};
+use starling_api::frameworks::document::{Collection, Content, Document};
 use starling_api::frameworks::kubernetes::workloads::translate;
 use starling_api::frameworks::kubernetes::{Resource, applied};
 
@@ -104,13 +103,51 @@ pub(super) fn all(reader: Reader<'_>) -> Vec<User<'_>> {
             assigned,
         });
     }
-    users.extend(reader.documents.iter().filter_map(|document| of_document(reader, document)));
+    let documents: Vec<_> = reader
+        .documents
+        .iter()
+        .filter_map(|document| of_document(reader, document, &users))
+        .collect();
+    users.extend(documents);
     users
 }
 
-fn of_document<'a>(reader: Reader<'_>, document: &'a Document) -> Option<User<'a>> {
+/// What a document takes by itself, and the jobs that it selects.
+pub(super) fn document_needs(
+    reader: Reader<'_>,
+    document: &Document,
+    users: &[User<'_>],
+) -> Vec<Need> {
+    let (state, mut needs) = (reader.core.state(), needs::of_document(document));
+    if let Content::Endpoint(service) = &document.content {
+        let jobs = users
+            .iter()
+            .filter(|user| user.namespace == document.namespace)
+            .filter_map(|user| user.job);
+        let selected =
+            jobs.filter(|job| state.spec_of(job).is_some_and(|(_, spec)| service.selects(spec)));
+        needs.extend(selected.map(|job| Need::Selects(state.origin(&job))));
+    }
+    needs
+}
+
+/// The Services that would lead to a job.
+pub(super) fn services_of(reader: Reader<'_>, spec: &JobSpec) -> Vec<Need> {
+    let all =
+        reader.documents.list(Collection::Kubernetes(Resource::Service), Some(&spec.namespace));
+    let selecting = all.filter(
+        |document| matches!(&document.content, Content::Endpoint(service) if service.selects(spec)),
+    );
+    selecting.map(|document| Need::Service(document.object())).collect()
+}
+
+fn of_document<'a>(
+    reader: Reader<'_>,
+    document: &'a Document,
+    jobs: &[User<'_>],
+) -> Option<User<'a>> {
     let Document { namespace, name, value, .. } = document;
-    let (mut needs, mut activity) = (needs::of_document(document), Activity::Active);
+    let (mut needs, mut activity) = (document_needs(reader, document, jobs), Activity::Active);
     let has_job = reader.core.state().jobs_owned_by(document.id()).next().is_some();
     if let Some(record) = document.record().filter(|record| record.is_admin_only && !has_job) {
         needs.push(Need::Admin("it has access to its host".to_owned()));
@@ -162,11 +199,7 @@ fn documents_of(document: &Document) -> Vec<Need> {
                 _ => continue,
             };
             let Value::String(name) = name else { continue };
-            needs.push(Need::Object(ObjectName::new(
-                Kind::Kubernetes,
-                &document.namespace,
-                &format!("{}/{name}", resource.names().plural),
-            )));
+            needs.push(Need::Object(needs::object_name(resource, &document.namespace, name)));
             needs.extend(
                 Need::volume(&document.namespace, name).filter(|_| resource == Resource::Claim),
             );

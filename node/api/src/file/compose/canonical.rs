@@ -10,9 +10,10 @@ use serde_json::{Map, Value, json};
 use self::scalars::{boolean, bytes, duration, float, integer};
 pub(super) use self::scalars::{milliseconds, text};
 use super::{Document, RESOURCES, Variables, entries, items, resolve};
+use crate::decode::value_count::of_value;
 
-/// With ranges expanded.
-const FILE_PORTS_MAX: usize = 8192;
+/// How many values the long syntax may add, as for a range of ports or the words of a command.
+const ADDED_VALUES_MAX: usize = 200_000;
 
 /// Marks a bind mount whose source is a path of the machine that the file is on.
 pub(super) const LOCAL: &str = "x-local";
@@ -141,8 +142,16 @@ fn convert(model: &mut Value, absolute: &dyn Fn(&str) -> String) -> Result<(), (
     {
         *service = Some(service.take()).filter(|it| !it.is_null()).unwrap_or(json!({}));
     }
+    let added = std::cell::Cell::new(0);
     let mut apply =
         |prefix: &str, patterns: &str, change: &dyn Fn(&Value) -> Result<Value, String>| {
+            let change = &|old: &Value| {
+                let new = change(old)?;
+                added.update(|sum| sum + of_value(&new).saturating_sub(of_value(old)));
+                (added.get() <= ADDED_VALUES_MAX).then_some(new).ok_or_else(|| {
+                    format!("the file expands by more than {ADDED_VALUES_MAX} values")
+                })
+            };
             patterns
                 .split_whitespace()
                 .try_for_each(|it| each(model, (&format!("{prefix}{it}"), ""), change))
@@ -183,14 +192,7 @@ fn convert(model: &mut Value, absolute: &dyn Fn(&str) -> String) -> Result<(), (
         if it.is_string() { Ok(json!({ "path": it })) } else { mapping(it) }
     })?;
     service("env_file.*.path", &path)?;
-    let port_count = std::cell::Cell::new(0);
-    service("ports", &|list| {
-        let ports = short::ports(list)?;
-        port_count.update(|count| count + ports.as_array().map_or(0, Vec::len));
-        (port_count.get() <= FILE_PORTS_MAX)
-            .then_some(ports)
-            .ok_or(format!("a file may have at most {FILE_PORTS_MAX} ports"))
-    })?;
+    service("ports", &short::ports)?;
     let list =
         |it: &Value| it.is_array().then(|| it.clone()).ok_or_else(|| "expected a list".to_owned());
     service(

@@ -43,7 +43,7 @@ impl Document {
     /// An estimate of its memory.
     pub(super) fn bytes(&self) -> usize {
         let paths: usize = self.lines.keys().map(|path| path.len() + VALUE_BYTES).sum();
-        crate::value_count::of_value(&self.value) * VALUE_BYTES
+        crate::decode::value_count::of_value(&self.value) * VALUE_BYTES
             + self.value.to_string().len()
             + paths
     }
@@ -126,7 +126,9 @@ impl<'text> Reader<'_, 'text> {
             + path.len()
             + match &event {
                 Event::Scalar { value, .. } => value.len(),
-                Event::MappingStart { .. } => crate::value_count::OBJECT_VALUES * VALUE_BYTES,
+                Event::MappingStart { .. } => {
+                    crate::decode::value_count::OBJECT_VALUES * VALUE_BYTES
+                }
                 Event::Alias { anchor_id, .. } => self.anchors.get(anchor_id).map_or(0, |it| it.1),
                 _ => 0,
             };

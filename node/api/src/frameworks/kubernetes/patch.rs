@@ -3,8 +3,8 @@
 use serde_json::{Map, Value, json};
 
 use super::{entries, items};
+use crate::decode::value_count;
 use crate::frameworks::json::Bad;
-use crate::value_count;
 
 /// `old` is null if the object does not exist. `None` means that the content type is not a patch's.
 pub fn apply(content_type: &str, old: &Value, body: &[u8]) -> Option<Result<Value, Bad>> {

@@ -5,11 +5,11 @@
 use data_encoding::BASE64;
 use serde_json::{Value, json};
 
-use crate::value_count::{OBJECT_VALUES, VALUES_MAX};
+use crate::decode::value_count::{OBJECT_VALUES, VALUES_MAX};
 
 use self::Type::{BytesMap, Flag, Ignored, Many, Number, NumberOrText, One, Text, TextMap, Texts};
 
-const MAGIC: &[u8] = b"k8s\0";
+pub(crate) const MAGIC: &[u8] = b"k8s\0";
 
 #[derive(Clone, Copy)]
 enum Type {

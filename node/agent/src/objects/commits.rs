@@ -1,7 +1,5 @@
 //! The path of every change: admission, then the store, then the audit log.
 
-pub(crate) mod host_ports;
-
 use gossip_core::object::ObjectName;
 use gossip_core::spec::JobSpec;
 use serde_json::Value;
@@ -13,6 +11,7 @@ use starling_api::types::Accepted;
 use crate::access::Principal;
 use crate::agent::Agent;
 use crate::error::{Gone, ServiceError};
+use crate::peer::host_ports;
 use crate::store::admission::{Admission, NewPorts};
 use crate::store::{Commit, Retries};
 

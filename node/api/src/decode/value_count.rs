@@ -33,6 +33,15 @@ pub fn of_json(text: &[u8]) -> usize {
     count
 }
 
+/// Protobuf needs five bytes for an object. YAML patches are decoded one at a time, within limits.
+pub fn of_kubernetes(body: &[u8]) -> usize {
+    if body.starts_with(crate::frameworks::kubernetes::protobuf::MAGIC) {
+        VALUES_MAX.min(2 * body.len())
+    } else {
+        of_json(body)
+    }
+}
+
 pub fn of_value(value: &Value) -> usize {
     1 + match value {
         Value::Array(items) => items.iter().map(of_value).sum(),
