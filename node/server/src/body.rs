@@ -46,18 +46,31 @@ const DISCARD_FOR: Duration = Duration::from_secs(10);
 pub(crate) struct Limit {
     bytes: usize,
     values: usize,
+    cost_per_value: usize,
     count: fn(&[u8]) -> usize,
 }
 
 impl Limit {
-    pub(crate) const OBJECT: Self =
-        Self { bytes: BODY_BYTES_MAX, values: VALUES_MAX, count: value_count::of_json };
+    pub(crate) const OBJECT: Self = Self {
+        bytes: BODY_BYTES_MAX,
+        values: VALUES_MAX,
+        cost_per_value: COST_PER_VALUE,
+        count: value_count::of_json,
+    };
     pub(crate) const KUBERNETES: Self = Self { count: value_count::of_kubernetes, ..Self::OBJECT };
-    pub(crate) const FILE: Self =
-        Self { bytes: 16 << 20, values: FILE_VALUES_MAX, count: value_count::of_apply_request };
-    /// Enough for a call with 10,000 tasks.
-    pub(crate) const MESOS: Self =
-        Self { bytes: mesos::calls::BODY_BYTES_MAX, values: 1_200_000, ..Self::OBJECT };
+    pub(crate) const FILE: Self = Self {
+        bytes: 16 << 20,
+        values: FILE_VALUES_MAX,
+        count: value_count::of_apply_request,
+        ..Self::OBJECT
+    };
+    /// Enough to launch about 4,000 tasks on one node. Each becomes a whole job.
+    pub(crate) const MESOS: Self = Self {
+        bytes: mesos::calls::BODY_BYTES_MAX,
+        values: 400_000,
+        cost_per_value: 3 * COST_PER_VALUE,
+        ..Self::OBJECT
+    };
 }
 
 /// A body that has not been read. If it is dropped, it is read and discarded: a client that is still
@@ -111,7 +124,7 @@ impl Unread {
         if values > limit.values {
             return Err(too_large(format!("it has more than {} values", limit.values)));
         }
-        let cost = bytes.len() * COST_PER_BYTE + values * COST_PER_VALUE;
+        let cost = bytes.len() * COST_PER_BYTE + values * limit.cost_per_value;
         let budget = if cost <= SMALL_COST_MAX { &DECODING_SMALL } else { &DECODING_LARGE };
         Ok((bytes.into(), budget.reserve(caller, cost).await?))
     }

@@ -19,7 +19,7 @@ from ..cluster import DOCKER_SOCKET
 from ..common import Failure, expect, run, wait_until
 from ..common.hosts import GATEWAY
 from ..frameworks.framework import Raw
-from ..frameworks.messages import resources, task, value
+from ..frameworks.messages import launch, resources, task, value
 from ..frameworks.wire import JSON_TYPE, SCHEDULER, TIMEOUT, Reply, bearer
 from .bodies import EXPANDING, FILES, MARGIN, SHAPES, Limits, chunked, wide_file
 from .lab import Lab, connect, expect_error, kubernetes_address, read_reply, request_head
@@ -30,7 +30,7 @@ MEMORY_MIB = 256
 KILL_MIB = 1024
 ORDINARY = Limits(1 << 20, 100_000)
 APPLY = Limits(16 << 20, 600_000)
-MESOS = Limits(8 << 20, 1_200_000)
+MESOS = Limits(8 << 20, 400_000)
 CHUNKED = {"Transfer-Encoding": "chunked"}
 CLIENT_CONNECTIONS = 1024
 OTHER_CLIENT = "192.0.2.253"
@@ -169,6 +169,18 @@ def test_wide_file(lab: Lab, syntax: str, size: int) -> None:
     client = Client(lab, replace(ENDPOINTS["https-apply"], listener="socket"))
     statuses = client.post_concurrently(wide_file(syntax, size))
     assert statuses and statuses <= {400, 413, 422}
+
+
+def test_largest_valid_launches(lab: Lab) -> None:
+    """Each task becomes a job before its node finds that the offer is too small for it."""
+    framework = Raw(lab, lab.first, lab.team)
+    offer = framework.offer(lab.first)
+    tasks = [task(f"t{index}", "x" * 1500, resources=resources(1000)) for index in range(4000)]
+    accept = {"offer_ids": [offer["id"]], "operations": [launch(offer, *tasks)]}
+    call = {"type": "ACCEPT", "framework_id": value(framework.id), "accept": accept}
+    body = json.dumps(call).encode()
+    headers = framework.subscription.headers | {"Content-Length": str(len(body))}
+    expect("statuses", Client(lab, ENDPOINTS["mesos"]).post_concurrently(body, headers), {202})
 
 
 @pytest.mark.parametrize("name", EXPANDING)

@@ -17,7 +17,7 @@ use starling_core::worker::frameworks::protocol::{Call, Event, Subscriber};
 use self::tasks::Tasks;
 use super::link::{Heard, Link};
 use super::record::{self, Record};
-use super::subscriptions::{self, Gateway};
+use super::subscriptions::{self, Gateway, QueuedCall};
 use super::{Frameworks, node, queue, views};
 use crate::access::Principal;
 
@@ -52,10 +52,7 @@ impl Session {
         frameworks: Frameworks,
         gateway: Arc<Gateway>,
         record: Record,
-        (mut calls, events): (
-            queue::Receiver<(Principal, SchedulerCall)>,
-            queue::Sender<SchedulerEvent>,
-        ),
+        (mut calls, events): (queue::Receiver<QueuedCall>, queue::Sender<SchedulerEvent>),
     ) {
         let (heard, mut from_nodes) = queue::channel();
         let suppressed = gateway.framework.info.suppressed.clone();
@@ -74,7 +71,7 @@ impl Session {
                 biased;
                 () = it.frameworks.agent.stop.cancelled() => Err(End::Told(None)),
                 _ = ticks.tick() => it.look().await,
-                Some(((principal, call), bytes)) = calls.next_sized() => it.call(&principal, call, bytes).await,
+                Some(((principal, call, _pending), bytes)) = calls.next_sized() => it.call(&principal, call, bytes).await,
                 () = it.events.closed() => Err(End::Disconnected),
                 Some(heard) = from_nodes.next() => it.hear(heard),
             };
@@ -248,11 +245,16 @@ impl Session {
         };
         match call {
             Call::Accept { offers, operations, refuse_ms } => {
+                // Tasks on a used offer would only fill the node's queues.
+                let offered = node.filter(|node| {
+                    offers.iter().all(|id| self.gateway.offers.lock().contains_key(&(*node, *id)))
+                });
                 let (quota, operations) = self
-                    .review(principal, node, operations)
+                    .review(principal, offered, operations)
                     .await
                     .map_err(|_gone| End::Told(None))?;
-                let operations = self.admit((node, quota), operations)?;
+                let operations = self.admit((node, offered, quota), operations)?;
+                let bytes = if operations.is_empty() { 8 * offers.len() } else { bytes };
                 node.map_or(Ok(()), |node| {
                     self.send(node, Call::Accept { offers, operations, refuse_ms }, bytes)
                 })

@@ -10,6 +10,7 @@ use starling_api::frameworks::{
 };
 use starling_api::types::{Accepted, Complaint};
 use starling_core::Core;
+use tokio::sync::oneshot;
 
 use super::record::{self, Record, SessionId};
 use super::session::Session;
@@ -29,9 +30,12 @@ pub struct Gateway {
     pub stream_id: String,
 
     pub(super) session: SessionId,
-    calls: queue::Sender<(Principal, SchedulerCall)>,
+    calls: queue::Sender<QueuedCall>,
     pub(super) offers: Shared<BTreeMap<(NodeId, u64), OfferView>>,
 }
+
+/// The session drops the sender once it has handled the call.
+pub(super) type QueuedCall = (Principal, SchedulerCall, oneshot::Sender<()>);
 
 /// Dropping `events` ends the subscription.
 #[derive(Debug)]
@@ -50,9 +54,13 @@ pub enum NotSubscribed {
 }
 
 impl Gateway {
-    /// Queues a call of `bytes` bytes. False if the subscription has ended.
+    /// Passes on a call of `bytes` bytes. False if the subscription has ended. It waits for the session,
+    /// so that the decoded call stays within the memory budget of its request.
     pub async fn call(&self, principal: &Principal, call: SchedulerCall, bytes: usize) -> bool {
-        self.calls.send((principal.clone(), call), bytes).await
+        let (pending, handled) = oneshot::channel();
+        let is_queued = self.calls.send((principal.clone(), call, pending), bytes).await;
+        let _dropped = handled.await;
+        is_queued
     }
 }
 

@@ -9,6 +9,7 @@ use starling_core::worker::frameworks::protocol::Operation;
 
 use super::Session;
 use crate::access::Principal;
+use crate::error::validation::bad;
 use crate::error::{Gone, ServiceError};
 use crate::frameworks::reservations::volume_names;
 use crate::store::Reader;
@@ -40,7 +41,9 @@ impl Session {
                 }
                 Operation::Convert { from, to } => {
                     let ports = to.reserved().total().ports.without(&from.reserved().total().ports);
-                    let Some(node) = node else { return Ok(NewPorts::default()) };
+                    let Some(node) = node else {
+                        return Err(bad("the offer is no longer valid".to_owned()));
+                    };
                     rules.change(
                         volume_names(&node, from).flat_map(|name| Need::volume(&namespace, &name)),
                     )?;

@@ -253,10 +253,10 @@ impl Session {
     /// Reports the launches that the caller may not make or that cannot work, and returns the rest.
     pub(super) fn admit(
         &mut self,
-        (named, quota): (Option<NodeId>, Option<Quota>),
+        (named, offered, quota): (Option<NodeId>, Option<NodeId>, Option<Quota>),
         all: Vec<(Operation, Verdict)>,
     ) -> Result<Vec<Operation>, End> {
-        let node = named.filter(|it| self.links.get(it).is_some_and(|link| link.is_attached));
+        let node = offered.filter(|it| self.links.get(it).is_some_and(|link| link.is_attached));
         let mut admitted = Vec::new();
         for (operation, verdict) in all {
             if let Operation::Launch { executor, tasks, is_group } = &operation {
