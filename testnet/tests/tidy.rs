@@ -258,3 +258,15 @@ fn the_agents_modules_import_only_from_lower_layers() {
         );
     }
 }
+
+#[test]
+fn only_the_store_sends_commits_to_the_core() {
+    for (path, text) in sources_in("node/agent/src") {
+        assert_eq!(
+            text.contains("Ask::Commit"),
+            path.ends_with("store/commit.rs"),
+            "{} bypasses admission",
+            path.display()
+        );
+    }
+}

@@ -173,7 +173,7 @@ impl Kubernetes {
         refresh: Refresh,
         commit: &mut Commit,
     ) -> Result<(), ServiceError> {
-        // What a limited token wrote starts with its rights, whoever ends the wait.
+        // What a limited token wrote starts with its rights, also if an admin ends the wait.
         let confined = workload.stored.filter(|stored| applied::is_confined(&stored.value));
         let author =
             confined.map(|stored| Principal::deployer(&principal.name, Some(&stored.namespace)));

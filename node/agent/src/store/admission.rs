@@ -41,6 +41,10 @@ use self::users::{Activity, User};
 use super::{Commit, Reader};
 use crate::access::{Principal, forbidden};
 use crate::error::ServiceError;
+use crate::error::validation::bad;
+
+/// Each is compared with all jobs on the event loop, before the job has been validated.
+const NEEDS_MAX: usize = 4096;
 
 /// A commit that its caller may make.
 #[derive(Debug)]
@@ -119,33 +123,10 @@ impl<'a> Admission<'a> {
         }
         spec.confined |= self.caller.namespace.is_some();
         self.caller.check_namespace(&spec.namespace)?;
-        if let Some((job, old)) = self.service_named(spec) {
-            // A stricter policy does not keep a team from scaling down. A rollout may return to an earlier
-            // version, so it keeps the team from scaling up while one runs.
-            let grows = spec.global != old.global
-                || spec.groups.iter().zip(&old.groups).any(|(new, old)| new.count > old.count);
-            if let Some(violation) = self
-                .users()
-                .iter()
-                .filter(|user| user.job == Some(job))
-                .find_map(|user| self.violations_of(user).next())
-            {
-                if grows {
-                    return Err(violation.error(&spec.namespace).hint_first("its present version is outside the policy; update it before you add replicas"));
-                }
-                let is_pinned = spec.images().any(|image| image.id.is_some());
-                if old.runs_like(spec) || (!is_pinned && runs_alike(spec, old)) {
-                    return self.existing_job(&job).and_then(|()| {
-                        self.needs(
-                            &spec.namespace,
-                            &spec.name,
-                            &users::services_of(self.reader, spec),
-                        )
-                    });
-                }
-            }
+        let mut needs = users::services_of(self.reader, spec);
+        if !self.is_tolerated(spec)? {
+            needs.extend(needs::of_job(spec));
         }
-        let mut needs = [needs::of_job(spec), users::services_of(self.reader, spec)].concat();
         // Most tasks of frameworks share nothing, and then need no scan of all jobs.
         needs.retain(|need| {
             !matches!(need, Need::Name(..))
@@ -153,6 +134,25 @@ impl<'a> Admission<'a> {
                 || self.state().joining(spec).next().is_some()
         });
         self.needs(&spec.namespace, &spec.name, &needs)
+    }
+
+    /// Whether it leaves a service that is outside the policy as it is, or scales it down. Such a
+    /// service gets no more replicas even in a compliant version, because a rollout may roll back.
+    fn is_tolerated(&self, spec: &JobSpec) -> Result<bool, ServiceError> {
+        let Some((job, old)) = self.service_named(spec) else { return Ok(false) };
+        let user = self.users().iter().find(|user| user.job == Some(job));
+        let Some(violation) = user.and_then(|user| self.violations_of(user).next()) else {
+            return Ok(false);
+        };
+        if spec.global != old.global
+            || spec.groups.iter().zip(&old.groups).any(|(new, old)| new.count > old.count)
+        {
+            let hint = "its present version is outside the policy; update it before you scale up";
+            return Err(violation.error(&spec.namespace).hint_first(hint));
+        }
+        self.existing_job(&job)?;
+        let is_pinned = spec.images().any(|image| image.id.is_some());
+        Ok(old.runs_like(spec) || (!is_pinned && runs_alike(spec, old)))
     }
 
     /// The active service of which this would be the next version.
@@ -174,9 +174,13 @@ impl<'a> Admission<'a> {
         name: &str,
         needs: &[Need],
     ) -> Result<NewPorts, ServiceError> {
-        let mut ports = NewPorts::default();
         if self.is_admin() {
-            return Ok(ports);
+            return Ok(NewPorts::default());
+        }
+        if needs.len() > NEEDS_MAX {
+            return Err(bad(format!(
+                "it has more than {NEEDS_MAX} ports, routes, mounts and values"
+            )));
         }
         self.caller.check_namespace(namespace)?;
         let policy = self.state().policy(namespace);
@@ -184,6 +188,12 @@ impl<'a> Admission<'a> {
         if let Some(violation) = needs.iter().find_map(|need| Violation::of(policy, need)) {
             return Err(violation.error(namespace));
         }
+        let ports = self.check_ownership(namespace, needs)?;
+        self.check_sharing(namespace, name, needs).map(|()| ports)
+    }
+
+    fn check_ownership(&self, namespace: &str, needs: &[Need]) -> Result<NewPorts, ServiceError> {
+        let (policy, mut ports) = (self.state().policy(namespace), NewPorts::default());
         let ownership = || Ownership { state: self.state(), users: self.users(), namespace };
         for need in needs.iter().filter(|_| self.caller.namespace.is_some()) {
             if let Need::Port(port) = need
@@ -200,6 +210,15 @@ impl<'a> Admission<'a> {
                     .for_each(|port| _ = ports.0.entry(port).or_default());
             }
         }
+        Ok(ports)
+    }
+
+    fn check_sharing(
+        &self,
+        namespace: &str,
+        name: &str,
+        needs: &[Need],
+    ) -> Result<(), ServiceError> {
         // What the job had before stays allowed, as does a network that the team is on already.
         let had = |need: &Need| {
             self.users().iter().any(|user| {
@@ -236,8 +255,7 @@ impl<'a> Admission<'a> {
                 | Need::UnpinnedFiles
                 | Need::NodePorts(_) => None,
             }
-        }))?;
-        Ok(ports)
+        }))
     }
 
     /// Checks that the caller may change, stop or enter a job, if that exists.
