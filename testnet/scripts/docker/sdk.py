@@ -6,12 +6,13 @@ those names, and neither can reach another network.
 
 import json
 import shutil
+import tomllib
 import xml.etree.ElementTree as ElementTree
 from collections.abc import Sequence
 from dataclasses import dataclass
 from pathlib import Path
 
-from ..common import Agent, Failure, apt_install, cached, run
+from ..common import Agent, Failure, apt_install, cached, expect, run
 from ..common.docker import DOCKER_PACKAGES, Docker
 from ..common.hosts import CAPACITY
 from ..common.images import busybox_layer, write_archive
@@ -33,7 +34,7 @@ API_VERSION = "1.41"
 MIRROR = "127.0.0.1:5000"
 # What the tests expect of Alpine beyond busybox.
 ALPINE_SETUP = "mkdir -p mnt var/opt; echo postgres:x:70:70::/:/bin/sh >>etc/passwd"
-TARGET = 0.9
+LISTS = Path(__file__).with_name("sdk_lists")
 TEST_TIMEOUT = 60
 # These need hosts that the mirror cannot replace, or no engine at all.
 EXCLUDED = [
@@ -63,6 +64,7 @@ class Suite:
             "DOCKER_HOST": f"unix://{socket}",
             "DOCKER_TEST_API_VERSION": API_VERSION,
             "HOME": str(home),
+            "KUBECONFIG": str(home / "no-kubeconfig"),
             "PYTHONPATH": str(self.directory / "packages"),
             "TMPDIR": str(temporary),
         }
@@ -136,20 +138,35 @@ def against_starling(
         return suite.run(socket, scratch / "starling-client", selection)
 
 
-def compare(suite: Suite, binary: Path, scratch: Path) -> float:
-    """Print the differences, and return Starling's share of the tests that dockerd passes."""
+def run_both(suite: Suite, binary: Path, scratch: Path) -> tuple[dict[str, str], dict[str, str]]:
+    """Return the results of Starling and of dockerd."""
     with running_registry(scratch, MIRROR) as registry:
         for name, archive in suite.images.items():
             registry.publish(archive, *f"library/{name}".split(":"))
         # Starling goes first, because dockerd leaves its firewall rules behind.
         starling = against_starling(suite, binary, scratch)
-        dockerd = against_dockerd(suite, scratch)
-    expected = [name for name, reason in dockerd.items() if not reason]
-    failed = [name for name in expected if starling.get(name) != ""]
-    for name in failed:
+        return starling, against_dockerd(suite, scratch)
+
+
+def score(starling: dict[str, str], dockerd: dict[str, str]) -> list[str]:
+    """Print the differences and the score, and return the required tests that did not pass."""
+    uncounted = tomllib.loads((LISTS / "uncounted.toml").read_text())
+    no_effect, no_engine = set(uncounted["no_effect"]), set(uncounted["no_engine"])
+    lines = (LISTS / "required.txt").read_text().splitlines()
+    required = {line for line in lines if not line.startswith("#")}
+    expect("uncounted tests that do not exist", (no_effect | no_engine) - set(dockerd), set())
+    expect("uncounted tests that are required", (no_effect | no_engine) & required, set())
+
+    expected = {name for name, reason in dockerd.items() if not reason} - no_engine
+    passed = {name for name, reason in starling.items() if not reason}
+    counted = (expected & passed) - no_effect
+    for name in sorted((expected | required) - passed):
         print(f"     {name}: {starling.get(name, 'did not run').splitlines()[0][:200]}")
-    passed = len(expected) - len(failed)
-    share = passed / max(len(expected), 1)
-    summary = f"dockerd passes {len(expected)} of {len(dockerd)}, and Starling {passed} of those"
-    print(f"{summary} ({share:.1%})")
-    return share
+    for name in sorted(counted - required):
+        print(f"     {name}: passes now; add it to required.txt or uncounted.toml")
+    print(
+        f"dockerd passes {len(expected)} of {len(dockerd) - len(no_engine)}, "
+        f"and Starling {len(counted)} of those ({len(counted) / max(len(expected), 1):.1%}); "
+        f"{len(expected & passed & no_effect)} more pass without effect"
+    )
+    return sorted(required - passed)

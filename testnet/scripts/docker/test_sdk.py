@@ -1,10 +1,10 @@
-"""Starling passes most of the docker-py tests that dockerd passes."""
+"""Starling passes the docker-py tests in sdk_lists/required.txt."""
 
 import pytest
 
 from ..common import scratch_dir
 from ..common.namespaces import private_namespaces
-from .sdk import TARGET, compare, install_suite
+from .sdk import install_suite, run_both, score
 from .steps import isolate_buildah
 
 
@@ -13,4 +13,4 @@ def test_docker_py(starling, capsys):
     suite = install_suite()
     with private_namespaces(), scratch_dir() as scratch, capsys.disabled():
         isolate_buildah(scratch)
-        assert compare(suite, starling, scratch) >= TARGET
+        assert score(*run_both(suite, starling, scratch)) == []
