@@ -87,3 +87,16 @@ def install_into(
     ]
     shell = ["unshare", "--mount", "--pid", "--kill-child", "sh", "-ec", CHROOT, "sh"]
     run(*shell, root, "\n".join(script), overlay, env=APT_ENV, timeout=INSTALL_TIMEOUT)
+
+
+def unpacked(*packages: str) -> Path:
+    """Return a cached directory with the files of these packages, without installing them."""
+
+    def build(root: Path) -> None:
+        with locked("apt"):
+            run(*APT_GET, "update", check=False, timeout=INSTALL_TIMEOUT)
+            run(*APT_GET, "download", *packages, cwd=root.parent, timeout=INSTALL_TIMEOUT)
+        for archive in root.parent.glob("*.deb"):
+            run("dpkg-deb", "--extract", archive, root)
+
+    return cached(f"{packages[0]}-files", packages, build)

@@ -1,4 +1,4 @@
-"""Test the Docker Engine API on three hosts with the Docker CLI, Docker Compose and Traefik.
+"""Test the Docker Engine API on three hosts with the Docker CLI and other real clients.
 
 The suite `sdk` runs only when named. It compares Starling with dockerd on docker-py's tests.
 """

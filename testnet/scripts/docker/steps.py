@@ -3,16 +3,26 @@
 import os
 import re
 import urllib.request
+from collections.abc import Iterator
+from contextlib import contextmanager
 from pathlib import Path
 
 from ..cluster import Cluster
 from ..common import Failure, apt_install, cached, run
 from ..common.conda import conda_program
+from ..common.hosts import Host
 from ..common.images import busybox_layer, write_archive
 from ..common.recipes import BUSYBOX_CONFIG
 from .client import Client
 
 BUSYBOX = "busybox:latest"
+# The file of each setting in cgroup v2 and v1.
+CGROUP_FILES = {
+    "memory": ("memory.max", "memory/memory.limit_in_bytes"),
+    "pids": ("pids.max", "pids/pids.max"),
+    "quota": ("cpu.max", "cpu/cpu.cfs_quota_us"),
+    "weight": ("cpu.weight", "cpu/cpu.shares"),
+}
 
 
 def daemon(on_start: str = ":") -> list[str]:
@@ -43,6 +53,29 @@ def state(client: Client, name: str) -> tuple[str, int]:
     return found["Status"], found["ExitCode"]
 
 
+def page(client: Client, container: str, host: str) -> str:
+    """Return the page that a container gets from a host, or an empty string."""
+    command = ["timeout", "2", "wget", "-qO-", f"http://{host}/"]
+    return client.cli("exec", container, *command, check=False).stdout.strip()
+
+
+def cgroup_value(client: Client, container: str, setting: str) -> int:
+    """Return one of `CGROUP_FILES` as the container sees it, or -1 for `max`."""
+    script = "cd /sys/fs/cgroup; cat {} 2>/dev/null || cat {}".format(*CGROUP_FILES[setting])
+    value = client.output("exec", container, "sh", "-c", script).split()[0]
+    return -1 if value == "max" else int(value)
+
+
+@contextmanager
+def mounted(host: Host, kind: str, target: Path, options: str = "defaults") -> Iterator[None]:
+    """Mount a file system on this host only, during the block."""
+    run(*host.prefix, "mount", "-t", kind, "-o", options, kind, target)
+    try:
+        yield
+    finally:
+        run(*host.prefix, "umount", "--lazy", target)
+
+
 def isolate_buildah(scratch: Path) -> None:
     """Give the agents' builds an empty cache, and keep their images out of the host's store."""
     config = scratch / "storage.conf"
@@ -52,16 +85,21 @@ def isolate_buildah(scratch: Path) -> None:
 
 
 def traefik_image() -> Path:
-    return _program_image(conda_program("traefik", "traefik=3.7.1"))
+    layer = _program_layer(conda_program("traefik", "traefik=3.7.1"))
+    return write_archive("traefik", [busybox_layer(), layer], BUSYBOX_CONFIG)
 
 
 def curl_image() -> Path:
+    return write_archive("curl", [busybox_layer(), curl_layer()], BUSYBOX_CONFIG)
+
+
+def curl_layer() -> Path:
     apt_install("curl")
-    return _program_image(Path("/usr/bin/curl"))
+    return _program_layer(Path("/usr/bin/curl"))
 
 
-def _program_image(program: Path) -> Path:
-    """Return the archive of busybox with a program of the host and its libraries."""
+def _program_layer(program: Path) -> Path:
+    """Return a layer with a program of the host and its libraries."""
 
     def build(layer: Path) -> None:
         # ldd names no loader for a program without libraries, so /bin/true supplies it.
@@ -69,5 +107,4 @@ def _program_image(program: Path) -> Path:
         tar = ["tar", "--dereference", "--numeric-owner", "-cf", str(layer), *sorted(libraries)]
         run(*tar, "-C", program.parent, f"--transform=s,^{program.name}$,bin/&,", program.name)
 
-    layers = [busybox_layer(), cached(f"{program.name}-program.tar", program, build)]
-    return write_archive(program.name, layers, BUSYBOX_CONFIG)
+    return cached(f"{program.name}-program.tar", program, build)

@@ -5,14 +5,7 @@ from functools import partial
 from ..cluster import Cluster
 from ..common import expect
 from ..volumes.steps import eventually
-from .client import Client
-from .steps import BUSYBOX, clients, daemon, fetch, web_server
-
-
-def page(client: Client, container: str, host: str) -> str:
-    """Return the page that a container gets from a host, or an empty string."""
-    command = ["timeout", "2", "wget", "-qO-", f"http://{host}/"]
-    return client.cli("exec", container, *command, check=False).stdout.strip()
+from .steps import BUSYBOX, cgroup_value, clients, daemon, fetch, page, state, web_server
 
 
 def test_connect_while_running(cluster: Cluster) -> None:
@@ -63,13 +56,35 @@ def test_links(cluster: Cluster) -> None:
     expect("a missing target", client.exit_code("run", "--link", "nosuch", BUSYBOX), 125)
 
 
-def test_update(cluster: Cluster) -> None:
+def test_update_limits(cluster: Cluster) -> None:
+    first, _, third = clients(cluster)
+    # The published port keeps it away from the node that gets the update.
+    options = ["--name", "small", "-p80", "-m", "64m"]
+    first.cli("run", "-d", *options, BUSYBOX, *daemon("echo started"))
+    eventually("the container", partial(state, third, "small"), ("running", 0))
+
+    def limits() -> list[int]:
+        return [cgroup_value(third, "small", name) for name in ("memory", "quota", "pids")]
+
+    third.cli("update", "-m", "96m", "--cpus", "0.5", "--pids-limit", "50", "small")
+    eventually("the raised memory and new limits", limits, [96 << 20, 50_000, 50])
+    third.cli("update", "-m", "48m", "small")
+    eventually("the lowered memory", limits, [48 << 20, 50_000, 50])
+    expect("an invalid limit", third.exit_code("update", "--cpuset-cpus", "x", "small"), 1)
+    expect("starts", third.output("logs", "small"), "started")
+    third.cli("restart", "small")
+    expect("the limits after a restart", limits(), [48 << 20, 50_000, 50])
+
+
+def test_update_restart_policy(cluster: Cluster) -> None:
     client = clients(cluster)[2]
-    client.cli("run", "-d", "--name", "small", "-m", "64m", BUSYBOX, *daemon("echo x >>/starts"))
-    client.cli("update", "-m", "96m", "--restart", "always", "small")
-    expect("an invalid limit", client.exit_code("update", "--cpuset-cpus", "x", "small"), 1)
-    client.cli("restart", "small")
-    limit = "cd /sys/fs/cgroup; cat memory.max 2>/dev/null || cat memory/memory.limit_in_bytes"
-    expect("the limit", client.output("exec", "small", "sh", "-c", limit), str(96 << 20))
-    client.cli("kill", "--signal", "TERM", "small")
-    eventually("starts", lambda: client.output("exec", "small", "cat", "/starts").count("x"), 3)
+    script = "echo started; until rm /exit 2>/dev/null; do sleep 0.1; done; exit 3"
+    for name, old, new in (("again", "no", "always"), ("once", "always", "no")):
+        client.cli("run", "-d", "--name", name, "--restart", old, BUSYBOX, "sh", "-c", script)
+        client.cli("update", "--restart", new, "-m", "96m", name)
+        eventually("the update", partial(cgroup_value, client, name, "memory"), 96 << 20)
+        client.cli("exec", "-d", name, "touch", "/exit")
+    eventually("with a policy", partial(client.output, "logs", "again"), "started\nstarted")
+    eventually("its limit", partial(cgroup_value, client, "again", "memory"), 96 << 20)
+    eventually("without a policy", partial(state, client, "once"), ("exited", 3))
+    expect("its starts", client.output("logs", "once"), "started")

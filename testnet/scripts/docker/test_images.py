@@ -1,16 +1,22 @@
 """Image commands and the classic builder."""
 
 import json
+from collections.abc import Iterator
 from functools import partial
+from pathlib import Path
+
+import pytest
 
 from ..cluster import Cluster
-from ..common import expect
+from ..common import expect, image_archive, run
 from ..common.hosts import GATEWAY
 from ..common.images import busybox_layer, write_archive
 from ..common.recipes import BUSYBOX_CONFIG
 from ..volumes.steps import eventually
+from .client import Client, install_tools
+from .install import crun_files, install_buildx
 from .registry import running_registry
-from .steps import BUSYBOX, clients
+from .steps import BUSYBOX, clients, mounted
 
 REGISTRY = f"{GATEWAY}:5000"
 DOCKERFILE = f"""FROM {BUSYBOX} AS wanted
@@ -98,3 +104,41 @@ def test_build_options(cluster: Cluster) -> None:
     first.cli("rmi", "empty")
     first.cli("load", "-i", archive)
     expect("running it", first.exit_code("run", "--rm", "empty", "true"), 125)
+
+
+@pytest.fixture
+def buildkit_mirror(cluster: Cluster) -> Iterator[None]:
+    """Serve busybox as the image that buildx pulls, so that no request goes to Docker Hub."""
+    config = cluster.first.path(cluster.first.data / "registries.json")
+    config.write_text(json.dumps({"mirrors": {"docker.io": [REGISTRY]}, "plain": [REGISTRY]}))
+    with running_registry(cluster.scratch, REGISTRY) as registry:
+        registry.publish(image_archive("busybox"), "moby/buildkit", "buildx-stable-1")
+        yield
+    config.unlink()
+
+
+@pytest.mark.usefixtures("buildkit_mirror")
+def test_build_with_buildx_installed(cluster: Cluster) -> None:
+    home = cluster.scratch / "buildx-home"
+    client = Client(install_tools(), cluster.docker().socket, home)
+    (home / ".docker/cli-plugins/docker-buildx").symlink_to(install_buildx())
+    client.cli("buildx", "version")
+    context = cluster.write("buildx", {"Dockerfile": f"FROM {BUSYBOX}\nCMD echo built\n"})
+    del client.env["DOCKER_BUILDKIT"]
+    result = client.cli("build", "-t", "hinted", context, check=False)
+    assert result.returncode != 0
+    assert "DOCKER_BUILDKIT=0" in result.stderr
+    expect("what buildx left", client.rows("ps", "-a") + client.rows("volume", "ls"), [])
+    client.env["DOCKER_BUILDKIT"] = "0"
+    client.cli("build", "-t", "hinted", context)
+    expect("output", client.output("run", "--rm", "hinted"), "built")
+
+
+def test_build_with_crun_installed(cluster: Cluster) -> None:
+    """Buildah prefers crun, which refuses a host that has controllers in both cgroup versions."""
+    host, client = cluster.first, cluster.docker()
+    with mounted(host, "overlay", Path("/usr"), f"lowerdir={crun_files()}/usr:/usr"):
+        info = json.loads(run(*host.prefix, "buildah", "info").stdout)
+        expect("Buildah's default runtime", info["host"]["OCIRuntime"], "crun")
+        client.cli("build", "-t", "crun", "-", stdin=f"FROM {BUSYBOX}\nRUN echo crun >/word\n")
+    expect("the built file", client.output("run", "--rm", "crun", "cat", "/word"), "crun")

@@ -1,0 +1,1 @@
+"""Programs that use client libraries, and run outside the test process."""
