@@ -28,6 +28,7 @@ from .common import (
 from .common.hosts import partitioned
 from .common.images import busybox_layer, write_archive
 from .common.recipes import BUSYBOX_CONFIG
+from .compose.upgrade import OldProject
 from .upgrade_build import build_commit, resolve_commit
 from .upgrade_cluster import GATEWAY, IMAGE, Node, cluster, pinned_to, wait_for_members
 from .upgrade_features import Features
@@ -70,20 +71,21 @@ def main() -> int:
     report = Report()
     with scratch_dir() as scratch, cluster(old, 3, scratch) as nodes, outside_server(scratch):
         nodes[0].cli("image", "load", "-i", archive)
-        # Cluster volumes, secrets and the cluster network came in the same release.
+        # Cluster volumes, secrets, Compose and the cluster network came in the same release.
         features = (
             Features(nodes, scratch) if succeeds(nodes[0].binary, "secret", "--help") else None
         )
+        project = OldProject(nodes, scratch) if features else None
         for node in nodes:
             # Before that release, each node had its own volume of a given name.
             start_services(node, f"data-{node.name}" if features else "data")
         operators = [admit_operator(node, scratch) for node in nodes[:2]]
         pids = service_pids(nodes)
-        check_stage(report, nodes, 0, pids, features)
+        check_stage(report, nodes, 0, pids, features, project)
         for upgraded, node in enumerate(nodes, start=1):
             node.upgrade(args.starling)
             wait_for_members(nodes)
-            check_stage(report, nodes, upgraded, pids, features)
+            check_stage(report, nodes, upgraded, pids, features, project)
             if upgraded == len(nodes) - 1:
                 for original, other in permutations(nodes[-2:]):
                     with report.test(f"{original.name} keeps its replica when a partition heals"):
@@ -104,6 +106,8 @@ def main() -> int:
                     check_data(node, VOLUMES)
         if features:
             features.check_upgraded(report)
+        if project:
+            project.check_upgraded(report)
         with report.test("an operator that the old version admitted is listed and can be removed"):
             check_operator_removal(nodes, *operators)
     return report.finish()
@@ -147,10 +151,13 @@ def check_stage(
     upgraded: int,
     pids: dict[str, int],
     features: Features | None,
+    project: OldProject | None,
 ) -> None:
     stage = f"{upgraded} of {len(nodes)} upgraded"
     if features:
         features.check_stage(report, stage, upgraded)
+    if project:
+        project.check_stage(report, stage)
     with report.test(f"{stage}: logs and exec work between all nodes"):
         check_logs_and_exec(nodes, signals=upgraded + 1)
     for source, target in product(nodes, repeat=2):

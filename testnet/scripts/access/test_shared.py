@@ -2,6 +2,7 @@
 
 import json
 from collections.abc import Callable
+from functools import partial
 from pathlib import Path
 
 import pytest
@@ -72,6 +73,39 @@ def test_config_in_a_compose_file(lab: Lab, team: Caller) -> None:
         expect_success("the first version", apply(name, "original"))
     start_pair(lab, "inline", "--config={}-inline")
     check_pair("another version", apply)
+
+
+def test_projects(lab: Lab, team: Caller) -> None:
+    main = {"image": IMAGE, "command": ["sh", "-c", IDLE], "restart": "always"}
+    for namespace, name, volumes in [
+        ("team", "own-project", []),
+        ("team", "guarded-project", [f"{lab.host_directory}:/host:ro"]),
+        ("default", "foreign-project", []),
+    ]:
+        text = json.dumps({"services": {"main": main | {"volumes": volumes}}})
+        file = lab.cluster.write(name, {"compose.yaml": text}) / "compose.yaml"
+        lab.cli("compose", "--file", file, "--namespace", namespace, "up", "-d")
+    before = lab.first.items("top", "team/guarded-project-main.1")[0]["pid"]
+
+    listed = team.api("GET /v1/projects").json()["items"]
+    expect("listed namespaces", {project["namespace"] for project in listed}, {"team"})
+    foreign = "/v1/projects/default%2Fforeign-project"
+    expect_success("an admin's read", lab.api(lab.admin_token, f"GET {foreign}"))
+    expect_forbidden("a foreign read", team.api(f"GET {foreign}"))
+    expect_forbidden("a foreign stop", team.api(f"POST {foreign}/actions", {"action": "stop"}))
+
+    def apply(name: str) -> Reply:
+        text = f"name: {name}-project\nservices: {json.dumps({'main': main | {'user': 'app'}})}"
+        return team.api("POST /v1/apply", {"file": text})
+
+    def act(action: str, name: str) -> Reply:
+        return team.api(f"POST /v1/projects/{name}-project/actions", {"action": action})
+
+    check_pair("a change", apply)
+    for action in ("restart", "pause", "kill", "stop", "down"):
+        check_pair(action, partial(act, action))
+    after = lab.first.items("top", "team/guarded-project-main.1")[0]["pid"]
+    expect("the process of the admin's service", after, before)
 
 
 def deploy_pair(lab: Lab, kind: str, suffix: str) -> None:

@@ -3,18 +3,44 @@
 import json
 import urllib.request
 from collections.abc import Callable, Mapping, Sequence
+from copy import copy
 from pathlib import Path
-from typing import Any
+from typing import Any, Self
 
-from ..cluster import Cluster, Setup
+from ..cluster import DOCKER_LISTEN, DOCKER_SOCKET, Cluster, Setup
 from ..common import Agent, Arg, Failure, apt_install, expect, run, wait_until
 from ..common.command import Result
 from ..common.hosts import Host
+from ..docker.client import install_tools
+from ..docker.registry import REGISTRY_PACKAGES
+from ..volumes.steps import archives
 from .shop import shop_images
 
 TIMEOUT = 40
 BUILDAH_STORE = Path("/var/lib/containers")
+# A guarded directory, on each host's own disk.
+HOME = Path("/home/testnet")
+CLIENTS = ("starling", "docker")
 Json = dict[str, Any]
+
+# The overlay provides the mount point without a change to this machine's /home.
+MOUNT_HOME = f"""
+mkdir -p /run/home/upper/{HOME.name} /run/home/work "$1/home"
+mount -t overlay -o lowerdir=/home,upperdir=/run/home/upper,workdir=/run/home/work overlay /home
+mount --bind "$1/home" {HOME}
+"""
+
+
+class Workstation(Host):
+    """A host with two cores and a home directory."""
+
+    def __init__(self, binary: Path, scratch: Path, number: int, disk_bytes: int) -> None:
+        super().__init__(binary, scratch, number, disk_bytes)
+        self.flags = ["--cpus=2", "--memory=4Gi"]
+
+    def power_on(self) -> None:
+        super().power_on()
+        run(*self.prefix, "sh", "-ec", MOUNT_HOME, "sh", self.disk)
 
 
 def eventually(what: str, actual: Callable[[], object], expected: object) -> None:
@@ -47,14 +73,20 @@ def http_get(address: str, port: int) -> str:
         raise Failure(f"{address}:{port}: {error}") from error
 
 
-def service(script: str = ":", on: Host | None = None, **keys: object) -> Json:
+def service(script: str = ":", on: Host | None = None, **keys: Any) -> Json:
     """Return a busybox service that runs a script and then waits for its stop signal."""
     command = ["sh", "-ec", f"trap exit TERM; {script}; sleep 1d & wait".replace("$", "$$")]
     placement = {"x-starling": {"constraint": [f"node.hostname=={on.name}"]}} if on else {}
     if keys.get("restart") == "always":
         # By default, a rolling update watches each new replica for 5 s.
-        keys["deploy"] = {"update_config": {"monitor": "100ms"}}
+        keys["deploy"] = {"update_config": {"monitor": "100ms"}, **keys.get("deploy", {})}
     return {"image": "busybox", "command": command, **placement, **keys}
+
+
+def server(page: str, on: Host | None = None, **keys: Any) -> Json:
+    """Return a service that serves this page, and the client's address at /cgi-bin/peer."""
+    peer = r"printf '#!/bin/sh\necho; echo $REMOTE_ADDR' >cgi-bin/peer; chmod +x cgi-bin/*"
+    return service(f"cd /tmp; mkdir -p cgi-bin; {peer}; echo {page} >index.html; httpd", on, **keys)
 
 
 class Project:
@@ -63,11 +95,22 @@ class Project:
     def __init__(self, client: Agent, directory: Path, flags: Sequence[str] = ()) -> None:
         self.client = client
         self.flags = flags
+        self.user: Sequence[str] = ()
         self.directory = directory
         self.name = directory.name
-        # The same directory as this process reaches it.
-        self.files = client.path(directory) if isinstance(client, Host) else directory
         self.files.mkdir(parents=True, exist_ok=True)
+
+    @property
+    def files(self) -> Path:
+        """The same directory as this process reaches it."""
+        return self.client.path(self.directory) if isinstance(self.client, Host) else self.directory
+
+    def as_user(self, uid: int) -> Self:
+        """Return the project as used by a member of the group that may open the agent's sockets."""
+        project = copy(self)
+        group = self.client.socket.stat().st_gid
+        project.user = ["setpriv", f"--reuid={uid}", f"--regid={uid}", f"--groups={group}"]
+        return project
 
     def write(self, files: Mapping[str, str]) -> None:
         for name, text in files.items():
@@ -80,7 +123,7 @@ class Project:
     def argv(self, *args: Arg, env: Mapping[str, str] | None = None) -> list[Arg]:
         variables = [f"{name}={it}" for name, it in {**self.client.env, **(env or {})}.items()]
         start: list[Arg] = ["env", "-C", self.directory, *variables, self.client.binary]
-        return [*self.client.prefix, *start, *self.flags, *args]
+        return [*self.client.prefix, *self.user, *start, *self.flags, *args]
 
     def cli(
         self, *args: Arg, check: bool = True, stdin: str = "", env: Mapping[str, str] | None = None
@@ -89,6 +132,30 @@ class Project:
 
     def compose(self, *args: Arg, check: bool = True, stdin: str = "") -> Result:
         return self.cli("compose", *args, check=check, stdin=stdin)
+
+    def through(self, client: str, *args: Arg, check: bool = True) -> Result:
+        """Run a Compose command with one of `CLIENTS`."""
+        if client == "starling":
+            return self.compose(*args, check=check)
+        env = {"DOCKER_HOST": f"unix://{DOCKER_SOCKET}", "HOME": self.client.env["HOME"]}
+        start: list[Arg] = [*self.client.prefix, "env", "-C", self.directory]
+        return run(*start, install_tools().compose, *args, check=check, env=env)
+
+    def request(
+        self, route: str, body: object = None, socket: Path | None = None
+    ) -> tuple[int, Any]:
+        """Send a request such as `GET /v1/jobs`, and return the status and the JSON reply."""
+        method, path = route.split()
+        curl: list[Arg] = ["curl", "-sS", "-w%{http_code}", "-X", method]
+        curl += ["--unix-socket", socket or self.client.socket]
+        curl += [] if body is None else ["--json", json.dumps(body)]
+        reply = run(*self.client.prefix, *self.user, *curl, f"http://localhost{path}").stdout
+        return int(reply[-3:]), json.loads(reply[:-3] or "null")
+
+    def as_request(self) -> Json:
+        """Return the body with which the dashboard sends the project's file to /v1/apply."""
+        sections = {"name": self.name, **json.loads((self.files / "compose.yaml").read_text())}
+        return {"file": "".join(f"{key}: {json.dumps(part)}\n" for key, part in sections.items())}
 
     def error(self, *args: Arg) -> Json:
         return error_of(self.cli("--json", *args, check=False))
@@ -133,6 +200,16 @@ def new_project(cluster: Cluster, name: str, host: Host | None = None) -> Projec
     return Project(host, host.disk / "projects" / name)
 
 
+def home_project(cluster: Cluster, name: str, host: Host | None = None) -> Project:
+    return Project(host or cluster.first, HOME / name)
+
+
+def cut_power(host: Host) -> None:
+    """Cut the power after saving what the test wrote to the host's disk."""
+    run("sync", "--file-system", host.path(host.disk))
+    host.power_off()
+
+
 def remote_project(cluster: Cluster, name: str) -> Project:
     """Return a project on an operator's machine, which runs no agent."""
     peer = ["--peer", cluster.hosts[0].address]
@@ -153,12 +230,14 @@ def _operator(cluster: Cluster) -> Agent:
 
 
 def _install() -> None:
-    apt_install("busybox-static", "buildah", "runc")
+    apt_install("busybox-static", "buildah", "curl", "runc", *REGISTRY_PACKAGES)
+    install_tools()
+    archives()
     shop_images()
 
 
 def _mount(scratch: Path) -> None:
-    # No scenario cuts the power, and the hosts' disks are much faster in memory.
+    # The hosts' disks are much faster in memory.
     run("mount", "-t", "tmpfs", "-o", "mode=755", "tmpfs", scratch)
     # Every run starts with an empty build cache, and leaves that of this machine alone.
     BUILDAH_STORE.mkdir(exist_ok=True)
@@ -173,6 +252,9 @@ def _prepare(cluster: Cluster) -> None:
     run("mount", "-t", "tmpfs", "tmpfs", cluster.scratch / "operator")
     operator.cli("login", cluster.first.cli("invite", "--operator", "-q").stdout.strip())
     cluster.hosts[1].load("busybox")
+    cluster.first.cli("image", "load", "-i", archives()["stateful"])
 
 
-SETUP = Setup(install=_install, mount=_mount, prepare=_prepare)
+SETUP = Setup(
+    flags=[DOCKER_LISTEN], hosts=[Workstation] * 3, install=_install, mount=_mount, prepare=_prepare
+)

@@ -1,8 +1,12 @@
 """Relative bind mounts and volumes. Each host has its own disk, so a file must really travel."""
 
+import os
+
+import pytest
+
 from ..cluster import Cluster
 from ..common import expect
-from .steps import eventually, names_of, new_project, remote_project, service
+from .steps import CLIENTS, eventually, home_project, names_of, new_project, remote_project, service
 
 
 def test_read_only_paths_are_shipped(cluster: Cluster) -> None:
@@ -109,3 +113,67 @@ def test_down_keeps_volumes(cluster: Cluster) -> None:
     expect("files after down", project.sh("a", "cd /mnt; echo */*"), files)
     project.compose("down", "-v")
     eventually("volumes after down -v", lambda: names_of(cluster, "volume"), ["outside"])
+
+
+def test_read_only_paths_are_live_at_home(cluster: Cluster) -> None:
+    project = home_project(cluster, "live")
+    project.write({"site/page": "1", "one": "1", "data/sub/file": ""})
+    volumes = ["./site:/site:ro", "./one:/one:ro"]
+    services = {
+        "near": service(volumes=volumes),
+        "far": service(on=cluster.hosts[2], volumes=volumes),
+        "reader": service(volumes=["./data/sub:/sub:ro"]),
+        "writer": service(volumes=["./data:/data"], profiles=["tools"]),
+    }
+    project.define(services)
+    project.up()
+    shipped = {name: sorted(task.get("shipped", [])) for name, (task,) in project.tasks().items()}
+    expect("shipped targets", shipped, {"near": [], "far": ["/one", "/site"], "reader": []})
+    project.sh("near", "! touch /site/new && ! touch /one")
+
+    def contents() -> list[str]:
+        return [project.sh(name, "cat /site/page /one") for name in ("near", "far")]
+
+    project.write({"site/page": "2", "one": "2"})
+    expect("contents after an edit", contents(), ["22", "11"])
+    project.compose("run", "--rm", "writer", "sh", "-c", "echo written >/data/sub/file")
+    expect("a write through the parent", project.sh("reader", "cat /sub/file"), "written")
+    expect("changes", project.up(), ["far", "near"])
+    expect("contents after up", contents(), ["22", "22"])
+
+
+def test_owners_and_modes_of_secrets(cluster: Cluster) -> None:
+    project = new_project(cluster, "modes")
+    project.write({"key": "key", "tool": "#!/bin/sh\necho tool"})
+    os.chown(project.files / "key", 1000, 50)
+    (project.files / "key").chmod(0o640)
+    (project.files / "tool").chmod(0o755)
+    given = {"source": "key", "target": "given", "uid": "7", "gid": "8", "mode": 0o400}
+    keys = {"secrets": ["key", given], "configs": ["tool"], "user": "app"}
+    services = {"near": service(**keys), "far": service(on=cluster.hosts[2], **keys)}
+    project.define(services, secrets={"key": {"file": "key"}}, configs={"tool": {"file": "tool"}})
+    project.up()
+    script = "cd /run/secrets; stat -Lc %u:%g:%a key given; /tool; cat key; ! cat given"
+    for name in services:
+        expect(name, project.sh(name, script).split(), ["1000:50:640", "7:8:400", "tool", "key"])
+
+
+@pytest.mark.parametrize("client", CLIENTS)
+def test_driver_opts_and_sys(cluster: Cluster, client: str) -> None:
+    project = home_project(cluster, f"options-{client}", cluster.hosts[1])
+    project.write({"data/file": "host"})
+    options = {
+        "bound": {"type": "none", "o": "bind", "device": f"{project.directory}/data"},
+        "memory": {"type": "tmpfs", "o": "size=1m", "device": "tmpfs"},
+    }
+    volumes = {name: {"driver_opts": given} for name, given in options.items()}
+    mounts = ["bound:/bound", "memory:/memory", "/sys:/sys:ro", "/sys:/host/sys:ro"]
+    project.define({"a": service(volumes=mounts)}, volumes=volumes)
+    project.through(client, "up", "-d")
+    tmpfs = project.sh("a", "echo $(stat -fc %T /memory) $(($(stat -fc %b*%S /memory)))")
+    expect("the tmpfs", tmpfs, f"tmpfs {1 << 20}")
+    for path in ("/sys", "/host/sys"):
+        expect(path, project.sh("a", f"stat -c %d {path}"), str(os.stat("/sys").st_dev))
+    project.sh("a", "cp /bound/file /bound/copy")
+    project.through(client, "down", "-v")
+    expect("the host's file after down -v", (project.files / "data/copy").read_text(), "host")

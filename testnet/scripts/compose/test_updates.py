@@ -1,7 +1,12 @@
 """The order of `up`, and what a second `up` changes."""
 
+import json
+
 from ..cluster import Cluster
 from ..common import expect, run, succeeds
+from ..common.hosts import GATEWAY
+from ..docker.registry import running_registry
+from ..volumes.steps import archives
 from .steps import (
     Json,
     eventually,
@@ -124,3 +129,20 @@ def test_published_ports(cluster: Cluster) -> None:
     project.define({"far": far | {"environment": {"NAME": "new"}}, "near": near})
     expect("changes", project.up(), ["far"])
     eventually("the port after a change", lambda: local(8001), "new\n")
+
+
+def test_pull(cluster: Cluster) -> None:
+    project = new_project(cluster, "pulled")
+    with running_registry(cluster.scratch, f"{GATEWAY}:5000") as registry:
+        settings = json.dumps({"plain": [registry.address]})
+        cluster.first.path(cluster.first.data / "registries.json").write_text(settings)
+        pulled = service(image=f"{registry.address}/app")
+        project.define({"pulled": pulled, "loaded": service(pull_policy="never")})
+        project.error("compose", "pull")
+        registry.publish(archives()["busybox"], "app")
+        project.up()
+        registry.publish(archives()["rare"], "app")
+        expect("changes before pull", project.up(), [])
+        project.compose("pull")
+    expect("changes after pull", project.up(), ["pulled"])
+    project.sh("pulled", "ls /rare")

@@ -67,7 +67,10 @@ def test_everything_that_can_run_again_is_a_user(cluster):
 def test_images_and_shipped_files_stay_and_are_bundled(cluster):
     n1, docker = cluster.first, cluster.docker()
     app = {"restart": "always", "volumes": ["./app.conf:/app.conf:ro"]}
+    # The home node would mount the file itself.
+    app["deploy"] = {"placement": {"constraints": ["node.hostname==n2"]}}
     project(cluster, "site", {"app": app}, {"app.conf": "setting"})("up", "-d")
+    (cluster.scratch / "site/app.conf").unlink()
     n1.cli("stop", "site-app")
     n1.cli("image", "load", "-i", archives()["rare"])
     docker.cli("create", "--name", "later", image_name("rare"), "ls", "/rare")
@@ -108,9 +111,8 @@ def test_disabled_profile_keeps_its_volume(cluster):
     assert cluster.volumes() == {}
 
 
-def test_down_keeps_a_volume_that_stands_in_for_a_directory(cluster):
+def test_down_keeps_a_guarded_directory(cluster):
     n1 = cluster.first
-    # A node binds nothing below /run for a job, so the directory seeds a volume.
     service = {"image": BUSYBOX, "command": daemon(), "volumes": ["./data:/data"]}
     directory = n1.path("/run/notes")
     (directory / "data").mkdir(parents=True)
@@ -119,7 +121,8 @@ def test_down_keeps_a_volume_that_stands_in_for_a_directory(cluster):
     n1.cli(*compose, "up", "-d")
     n1.cli("exec", "notes-db", "sh", "-ec", record("rows", "old"))
     n1.cli(*compose, "down", "-v")
-    assert len(cluster.volumes()) == 1
+    assert cluster.volumes() == {}
+    assert (directory / "data/rows").read_text() == "old\n"
     n1.cli(*compose, "up", "-d")
     expect_rows(cluster, task="notes-db")
 

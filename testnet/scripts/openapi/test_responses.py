@@ -41,6 +41,7 @@ EXCLUDED = (
     "read_logs",
     "follow_job",
     "open_session",
+    "project_up",
     "import_volume",
     "load_images",
     "import_image",

@@ -1,0 +1,160 @@
+"""`starling compose`, `docker compose` and /v1/apply on one project."""
+
+from concurrent.futures import ThreadPoolExecutor
+from itertools import permutations
+
+import pytest
+
+from ..cluster import Cluster
+from ..common import expect
+from .shop import shop_images
+from .steps import (
+    CLIENTS,
+    eventually,
+    home_project,
+    job_names,
+    names_of,
+    new_project,
+    remote_project,
+    service,
+)
+
+
+@pytest.mark.parametrize(("first", "second"), list(permutations(CLIENTS)))
+def test_one_client_manages_the_project_of_the_other(
+    cluster: Cluster, first: str, second: str
+) -> None:
+    project = new_project(cluster, f"by-{first}")
+    project.define({"a": service("echo hello", restart="always"), "b": service()})
+    project.through(first, "up", "-d")
+
+    def words(*args: str) -> list[str]:
+        return sorted(project.through(second, *args).stdout.split())
+
+    assert project.name in words("ls", "-q")
+    expect("services", words("ps", "--services"), ["a", "b"])
+    eventually("logs", lambda: words("logs", "--no-log-prefix"), ["hello"])
+    for name in "ab":
+        words("exec", "-T", name, "touch", "/layer")
+    words("stop")
+    expect("containers after stop", project.through(first, "ps", "-q").stdout, "")
+    words("start")
+    words("restart")
+    for name in "ab":
+        project.through(first, "exec", "-T", name, "ls", "/layer")
+    words("down")
+    expect("containers after down", project.through(first, "ps", "-aq").stdout, "")
+    eventually("jobs", lambda: job_names(cluster), [])
+    assert f"{project.name}_default" not in names_of(cluster, "network")
+
+
+@pytest.mark.parametrize(
+    "clients",
+    ["starling docker apply docker starling", "docker starling apply docker"],
+    ids=CLIENTS,
+)
+def test_volumes_follow_every_client(cluster: Cluster, clients: str) -> None:
+    order = clients.split()
+    project = new_project(cluster, f"turns-{order[0]}")
+    # The image declares /data. A second instance cannot take the lock.
+    paths = "/data/rows /anonymous/rows /named/rows"
+    script = "trap 'sleep 0.2; rmdir /named/lock' EXIT; mkdir /named/lock || echo 2x >>/named/rows"
+    rows = ""
+    for turn, client in enumerate(order):
+        services = {
+            restart: service(script, image="stateful", restart=restart, environment={"TURN": turn})
+            | {"volumes": ["/anonymous", f"{restart}:/named"]}
+            for restart in ("always", "no")
+        }
+        project.define(services, volumes=dict.fromkeys(services))
+        if client == "apply":
+            status, reply = project.request("POST /v1/apply", project.as_request())
+            expect(f"status of {reply}", status, 200)
+        else:
+            project.through(client, "up", "-d")
+        expect(f"nodes after {client}", project.nodes(), {name: ["n1"] for name in services})
+        expect(f"containers after {client}", len(cluster.docker().rows("ps", "-a")), 2)
+        rows += str(turn)
+        for name in services:
+            found = project.sh(name, f"printf $TURN | tee -a {paths} >/dev/null; cat {paths}")
+            expect(f"rows of {name} after {client}", found, rows * 3)
+    project.compose("down", "-v")
+    eventually("volumes after down -v", cluster.volumes, {})
+
+
+def test_postgres_keeps_its_rows(cluster: Cluster) -> None:
+    cluster.first.cli("image", "load", "-i", shop_images())
+    project = home_project(cluster, "ledger")
+    check = {"test": "pg_isready -h 127.0.0.1", "interval": "200ms", "retries": 300}
+    db = {
+        "image": "postgres:15",
+        "restart": "unless-stopped",
+        "environment": {"POSTGRES_PASSWORD": "test"},
+        "volumes": ["./data:/var/lib/postgresql/data"],
+        "healthcheck": check,
+    }
+    project.define({"db": db})
+    insert = (
+        "CREATE TABLE IF NOT EXISTS entries (n int);"
+        "INSERT INTO entries SELECT generate_series(1, 5); SELECT count(*) FROM entries"
+    )
+    for turn, client in enumerate(["starling", "docker", "starling"], start=1):
+        project.through(client, "up", "--wait")
+        expect("servers", len(cluster.first.processes("postgres: checkpointer *")), 1)
+        psql = ["exec", "-T", "-u", "postgres", "db", "psql", "-qtAc", insert]
+        expect(f"rows after {client}", int(project.through(client, *psql).stdout), 5 * turn)
+    assert (project.files / "data/PG_VERSION").exists()
+
+
+def test_project_routes(cluster: Cluster) -> None:
+    project, other = (new_project(cluster, "routes", host) for host in cluster.hosts[:2])
+    project.define({"a": service(restart="always"), "b": service()})
+    project.up()
+    expect("container names", cluster.docker().column("Names", "ps"), ["routes-a.1", "routes-b.1"])
+
+    def listed() -> list[object]:
+        items = other.request("GET /v1/projects")[1]["items"]
+        return [(item["home_name"], item["states"]) for item in items if item["name"] == "routes"]
+
+    eventually("the project on another node", listed, [("n1", {"running": 2})])
+    for body, status in [({"action": "nope"}, 422), ({"action": "stop", "services": ["a"]}, 200)]:
+        expect(str(body), other.request("POST /v1/projects/routes/actions", body)[0], status)
+    expect("services after stop", list(project.tasks()), ["b"])
+    _, view = other.request("GET /v1/projects/routes")
+    expect("the home's directory", view["home"]["directory"], str(project.directory))
+    expect("services", sorted(job["service"] for job in view["jobs"]), ["a", "b"])
+
+
+def test_replicas_keep_their_own_anonymous_volumes(cluster: Cluster) -> None:
+    project = new_project(cluster, "pair")
+    project.define({"a": service(image="stateful", restart="always", scale=2)})
+    for turn, client in enumerate(["docker", "starling", "docker"], start=1):
+        project.through(client, "up", "-d")
+        expect(f"replicas after {client}", len(project.nodes()["a"]), 2)
+        for index in "12":
+            append = ["sh", "-c", f"printf {index} >>/data/rows; cat /data/rows"]
+            rows = project.through(client, "exec", "-T", "--index", index, "a", *append).stdout
+            expect(f"rows after {client}", rows, index * turn)
+
+
+def test_simultaneous_up(cluster: Cluster) -> None:
+    """Either client may lose the race and fail."""
+    project = new_project(cluster, "race")
+    project.define({f"s{index}": service(restart="always") for index in range(6)})
+    with ThreadPoolExecutor() as pool:
+        list(pool.map(lambda client: project.through(client, "up", "-d", check=False), CLIENTS))
+    expect("duplicates", [name for name, nodes in project.nodes().items() if len(nodes) > 1], [])
+    project.up()
+    expect("nodes", list(project.nodes().values()), [["n1"]] * 6)
+
+
+def test_docker_compose_does_not_hide_seeded_data(cluster: Cluster) -> None:
+    remote, local = remote_project(cluster, "hidden"), new_project(cluster, "hidden")
+    remote.write({"data/file": "seed"})
+    for project in (remote, local):
+        project.define({"a": service(volumes=["./data:/data"])})
+    remote.up()
+    assert local.through("docker", "up", "-d", check=False).returncode
+    expect("the file after the refusal", local.sh("a", "cat /data/file"), "seed")
+    local.up()
+    expect("the file after a local up", local.sh("a", "cat /data/file"), "seed")
