@@ -1,0 +1,1 @@
+"""Compares random Compose sessions under dockerd and under Starling."""

@@ -1,0 +1,70 @@
+"""The intended differences from Docker Compose, which node/docs/compose.md lists.
+
+Any other difference fails the run. Where possible, dockerd gets the equivalent command, so that
+the comparison stays exact.
+"""
+
+import re
+
+from .probe import ABSENT
+from .project import SCALABLE, Project
+from .steps import Client, Step
+
+
+def reference_commands(step: Step, project: str) -> list[list[str]]:
+    """Without names, Starling's `stop` and `down` include orphans and disabled profiles."""
+    whole = not any(word.isalpha() for word in step.arguments)
+    if step.client is Client.NATIVE and step.verb in ("stop", "down") and whole:
+        return [["-p", project, step.verb], step.argv]
+    return [step.argv]
+
+
+def reference_variables(step: Step) -> dict[str, str]:
+    """`up` recreates the containers of the other client, as a changed label does."""
+    return {"CLIENT": step.client.name}
+
+
+def same_exit_code(step: Step, docker: int, starling: int) -> bool:
+    """`starling compose` may exit with 2 or 125 where Docker Compose fails with 1."""
+    own = step.client is Client.NATIVE and docker == 1 and starling in (2, 125)
+    return own or docker == starling
+
+
+def docker_is_stuck(errors: str) -> bool:
+    """dockerd cannot start a container whose network `down` has removed. This ends the round."""
+    return bool(re.search(r"network [0-9a-f]{64} not found", errors))
+
+
+class Accepted:
+    """The differences that depend on earlier steps."""
+
+    def __init__(self) -> None:
+        self._kept_volumes = False
+        self._scaled = False
+        self._shipped: set[str] = set()
+
+    def record(self, step: Step, project: Project, edited: list[str]) -> None:
+        """`edited` names the host files that have changed during the round."""
+        self._shipped = {
+            name
+            for name, service in project.services.items()
+            if step.client is Client.NATIVE and step.verb in ("up", "run")
+            if any(service.mounts_read_only(file) for file in edited)
+        }
+        if step.client is Client.NATIVE:
+            self._kept_volumes |= step.verb == "down" and "-v" not in step.arguments
+            if "--scale" in step.arguments and SCALABLE in project.services:
+                self._scaled |= project.services[SCALABLE].restart == "no"
+
+    def covers(self, subject: str, key: str, docker: list[str], starling: list[str]) -> bool:
+        if len(docker) != len(starling):
+            return False
+        # `starling compose down` keeps anonymous volumes for the next `up`.
+        if self._kept_volumes and key == "/anonymous":
+            return all(value in (ABSENT, *starling) for value in docker)
+        # `starling compose up` restarts a service whose shipped files have changed.
+        restarted = sorted(value.replace("kept", "restarted") for value in docker)
+        if subject in self._shipped and key == "process" and starling == restarted:
+            return True
+        # Scaling a service without `restart` recreates its replicas, which then keep no layer.
+        return self._scaled and subject == SCALABLE and key in ("process", "/layer")
