@@ -266,6 +266,11 @@ impl Runtime {
         self.tell(id, Command::Pause).await
     }
 
+    /// Replaces the limits of a running task.
+    pub async fn set_limits(&self, id: &TaskId, limits: crate::Limits) -> Result<(), ControlError> {
+        self.tell(id, Command::Limit(limits.into())).await
+    }
+
     /// Lets a held task go on: to its program, or to where it is held next. Refused, with
     /// the reason, if its program cannot be run; then the task has ended.
     pub async fn start(&self, id: &TaskId) -> Result<Hold, ControlError> {

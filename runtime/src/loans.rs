@@ -116,8 +116,8 @@ pub(crate) struct Loans {
     copies: Copies,
     uses_copies: AtomicBool,
     bridge: Mutex<Option<Arc<Bridge>>>,
-    /// The ports that are published for the overlay's router.
-    uplink: Mutex<Option<Vec<Publish>>>,
+    /// The ingress ports, by the task that they lead to.
+    ingress: Mutex<BTreeMap<String, Vec<Publish>>>,
     lent: Mutex<BTreeMap<TaskId, Loan>>,
 }
 
@@ -136,7 +136,7 @@ impl Loans {
             copies: Copies::new(dir),
             uses_copies: AtomicBool::new(false),
             bridge: Mutex::new(None),
-            uplink: Mutex::new(None),
+            ingress: Mutex::default(),
             lent: Mutex::default(),
         })
     }
@@ -370,8 +370,17 @@ impl Loans {
             .collect()
     }
 
-    pub(crate) fn set_uplink(&self, published: Option<Vec<Publish>>) {
-        *self.uplink.lock().unwrap_or_else(PoisonError::into_inner) = published;
+    pub(crate) fn ingress(&self) -> std::sync::MutexGuard<'_, BTreeMap<String, Vec<Publish>>> {
+        self.ingress.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// The ports that a task publishes by itself.
+    pub(crate) fn own_ports(&self, task: &str) -> Vec<Publish> {
+        task.parse()
+            .ok()
+            .and_then(|id| self.wanted(&id).ok())
+            .map(|wanted| wanted.publish)
+            .unwrap_or_default()
     }
 
     /// Puts a container's network namespace on the bridge. `overlay` is its address in the cluster
@@ -458,9 +467,12 @@ impl Loans {
             let all = on_bridge.map(|(id, wanted)| (id.to_string(), wanted.publish.clone()));
             all.collect::<BTreeMap<_, _>>()
         };
-        let uplink = self.uplink.lock().unwrap_or_else(PoisonError::into_inner).clone();
-        wanted.extend(uplink.map(|it| (UPLINK_TASK.to_owned(), it)));
-        bridge.repair(&wanted).map_err(|error| chain(&error))
+        // Held, so that no port is restored while it moves to another task.
+        let ingress = self.ingress();
+        for (task, ports) in ingress.iter() {
+            wanted.entry(task.clone()).or_default().extend(ports.iter().cloned());
+        }
+        bridge.repair_then(&wanted, || drop(ingress)).map_err(|error| chain(&error))
     }
 
     /// What keeps containers on the bridge from using the network.

@@ -109,6 +109,8 @@ pub(crate) enum Command {
     Start,
     /// Whether it is held.
     AskHeld,
+    /// Replace its limits.
+    Limit(Box<crate::Limits>),
     /// From here on this connection carries [`Typed`].
     Attach,
 }

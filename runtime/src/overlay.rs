@@ -44,18 +44,22 @@ impl Shared {
 
     fn apply_overlay(&self, config: &Config, plan: Plan) -> Result<(Status, bool), String> {
         let (mut slot, bridge) = (self.overlay.session(), self.loans.bridge()?);
+        let (mut ingress, own_ports) =
+            (self.loans.ingress(), |task: &str| self.loans.own_ports(task));
         let kept = slot.take().filter(|it| it.config() == config);
-        let applied = kept.and_then(|mut it| Some((it.apply(plan.clone(), &bridge).ok()?, it)));
+        let applied =
+            kept.and_then(|mut it| Some((it.apply(plan.clone(), &bridge, &own_ports).ok()?, it)));
         let (mut status, session) = match applied {
             Some(applied) => applied,
             None => {
                 let mut session = Session::open(self.caller.program(), self.caller.path(), config)?;
-                let status = session.apply(plan, &bridge);
+                let status = session.apply(plan, &bridge, &own_ports);
                 (status.map_err(|error| format!("its daemon does not answer: {error}"))?, session)
             }
         };
         let session = slot.insert(session);
-        self.loans.set_uplink(Some(session.published()));
+        *ingress = session.published();
+        drop(ingress);
         for (id, number) in self.loans.overlay_numbers() {
             // One that has no process yet is plugged in as it starts.
             let namespace = || network_namespace(&self.tasks, &self.host.boot, &id).ok();
@@ -80,7 +84,7 @@ impl Shared {
     pub(crate) fn stop_overlay(&self) {
         let mut session = self.overlay.session();
         *session = None;
-        self.loans.set_uplink(None);
+        self.loans.ingress().clear();
         Session::stop(self.caller.path(), self.loans.open_bridge().as_deref());
     }
 
@@ -133,6 +137,11 @@ impl Runtime {
                 .map_err(|error| crate::order::chain(&error))
         };
         blocking(set).await.map_err(|it| it.to_string())?
+    }
+
+    /// The host's address on the bridge, while there is one.
+    pub fn gateway(&self) -> Option<Ipv4Addr> {
+        Some(self.shared().loans.open_bridge()?.subnet().gateway())
     }
 
     /// Whether the daemon of an earlier agent still runs.

@@ -55,6 +55,8 @@ pub struct Slot {
     pub(super) restricted: bool,
     /// Whether a process can be born in the v2 group.
     births: AtomicBool,
+    /// Whether its limits were changed through another handle.
+    is_stale: AtomicBool,
 }
 
 #[derive(Debug)]
@@ -168,6 +170,7 @@ impl Slot {
             gauges: Gauges::default(),
             program: None,
             restricted: false,
+            is_stale: AtomicBool::new(false),
             births: AtomicBool::new(false),
         }
     }
@@ -213,6 +216,9 @@ impl Slot {
     ///
     /// After an error nothing is known of the slot's limits; the next call looks first.
     pub fn limit(&mut self, limits: &Limits) -> Result<Vec<&'static str>, CgroupError> {
+        if self.is_stale.swap(false, Ordering::Relaxed) {
+            self.forget()?;
+        }
         if let Some((applied, missing)) = &self.applied
             && applied == limits
         {
@@ -244,6 +250,38 @@ impl Slot {
         self.choose_joined();
         self.applied = Some((limits.clone(), missing.clone()));
         Ok(missing)
+    }
+
+    /// Like [`Self::limit`] while a task runs. Returns only the limits that were not missing before.
+    pub(crate) fn change_limits(
+        &self,
+        tree: &Tree,
+        limits: &Limits,
+    ) -> Result<Vec<&'static str>, CgroupError> {
+        let known = self.applied.as_ref().map_or(&[][..], |(_, missing)| missing);
+        // Another thread may be using this handle to kill the task.
+        let mut other = Self::bare(tree, &self.name);
+        other.forget()?;
+        self.is_stale.store(true, Ordering::Relaxed);
+        let mut missing = other.limit(limits)?;
+        missing.retain(|limit| !known.contains(limit));
+        // In version 1 a new limit may be in a hierarchy that the processes have not joined.
+        let tracker = self.trunk.tracker().and_then(|at| self.members.get(at)?.as_ref());
+        let processes =
+            tracker.map(|member| member.group.text("cgroup.procs")).transpose()?.flatten();
+        for pid in processes
+            .unwrap_or_default()
+            .lines()
+            .filter_map(|line| rustix::process::Pid::from_raw(line.parse().ok()?))
+        {
+            let _exited = other.enter(pid);
+        }
+        Ok(missing)
+    }
+
+    fn forget(&mut self) -> Result<(), CgroupError> {
+        (self.now, self.applied) = (None, None);
+        self.find_others()
     }
 
     /// Whether the kernel has a file for it.

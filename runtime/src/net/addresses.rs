@@ -86,7 +86,8 @@ impl Subnet {
         u32::from(address) & mask(self.prefix) == self.base
     }
 
-    pub(super) fn overlaps(self, other: Self) -> bool {
+    /// Whether they have an address in common.
+    pub fn overlaps(self, other: Self) -> bool {
         let shorter = mask(self.prefix.min(other.prefix));
         self.base & shorter == other.base & shorter
     }

@@ -368,7 +368,17 @@ impl Bridge {
     /// # Errors
     /// If the kernel cannot be read or a step fails; another try may do better.
     pub fn repair(&self, wanted: &BTreeMap<String, Vec<Publish>>) -> Result<usize, BridgeError> {
+        self.repair_then(wanted, || ())
+    }
+
+    /// Calls `ports_done` before the slow part, which may run other firewalls' commands.
+    pub(crate) fn repair_then(
+        &self,
+        wanted: &BTreeMap<String, Vec<Publish>>,
+        ports_done: impl FnOnce(),
+    ) -> Result<usize, BridgeError> {
         let restored = self.repair_table(wanted);
+        ports_done();
         self.host_rules.restore();
         restored
     }
@@ -406,21 +416,40 @@ impl Bridge {
         Ok(steps.len() + usize::from(state.restore_isolation(&self.names, self.range())?))
     }
 
-    /// Makes these the published ports of an attached task. Those that stay are not interrupted.
-    pub(crate) fn republish(&self, task: &str, publish: &[Publish]) -> Result<(), BridgeError> {
+    /// Makes these the published ports of attached tasks. A port is not interrupted, even if it moves to
+    /// another of them.
+    pub(crate) fn republish(
+        &self,
+        wanted: &BTreeMap<String, Vec<Publish>>,
+    ) -> Result<(), BridgeError> {
+        if wanted.is_empty() {
+            return Ok(());
+        }
+        self.repair_table(wanted)?;
         let mut state = self.state();
-        let Some(address) = state.held.get(task).map(|held| held.address) else { return Ok(()) };
-        let wanted = plan::redirects(plan::addresses(self.subnet, self.prefix, address), publish)?;
+        let mut redirects = BTreeMap::new();
+        for (task, publish) in wanted {
+            let Some(held) = state.held.get(task) else { continue };
+            redirects.insert(
+                task,
+                plan::redirects(plan::addresses(self.subnet, self.prefix, held.address), publish)?,
+            );
+        }
         let mut stale = nft::published(&mut state.hands.rules, &self.names.table)?;
-        stale.retain(|rule| rule.task == task && !wanted.iter().any(|it| rule.is_of(it)));
+        stale.retain(|rule| {
+            redirects.get(&rule.task).is_some_and(|all| !all.iter().any(|one| rule.is_of(one)))
+        });
         nft::withdraw(&mut state.hands.rules, &self.names.table, &stale)?;
-        drop(state);
-        self.repair_table(&[(task.to_owned(), publish.to_vec())].into()).map(drop)
-    }
-
-    /// Whether it has IPv6.
-    pub(crate) fn has_ipv6(&self) -> bool {
-        self.prefix.is_some()
+        // A UDP flow never closes, and would keep its old target.
+        let moved = wanted
+            .values()
+            .flatten()
+            .filter(|one| one.protocol == Protocol::Udp && !stale.is_empty());
+        let ports: BTreeSet<_> = moved.map(|one| one.host_port).collect();
+        if !ports.is_empty() {
+            state.hands.perform(&Step::ForgetPorts { ports }, None)?;
+        }
+        Ok(())
     }
 
     /// Removes the bridge and the rules if no task is on it, and attaches nobody from

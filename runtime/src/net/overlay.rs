@@ -16,6 +16,7 @@
 
 mod daemon;
 mod dns;
+mod host_ports;
 mod ingress;
 mod links;
 mod names;
@@ -34,7 +35,8 @@ pub use self::ingress::check_certificate;
 pub use self::links::{Probe, parse_probe};
 pub use self::names::{Names as Resolver, Reply as DnsReply};
 pub use self::plan::{
-    Config, HttpRoute, Ingress, Link, Peer, Plan, Readiness, Replica, Selection, Service, Status,
+    Config, FixedRange, HttpRoute, Ingress, Link, Peer, Plan, Readiness, Replica, Selection,
+    Service, Status,
 };
 pub(crate) use self::session::{Session, UPLINK_TASK};
 pub use self::tunnel::public_key;
@@ -42,6 +44,8 @@ pub use self::tunnel::public_key;
 /// The router and name server, as every container sees it.
 pub const GATEWAY: Ipv4Addr = Ipv4Addr::new(169, 254, 1, 1);
 
+/// Docker's name server, which the configurations of proxies name.
+const DOCKER_RESOLVER: Ipv4Addr = Ipv4Addr::new(127, 0, 0, 11);
 /// The suffix of fully qualified service names, as in Kubernetes.
 pub const DOMAIN: &str = "svc.cluster.local";
 

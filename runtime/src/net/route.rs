@@ -10,7 +10,9 @@
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use std::os::fd::{AsRawFd, BorrowedFd};
 
-use netlink_packet_core::{NLM_F_CREATE, NLM_F_EXCL, NetlinkDeserializable, NetlinkHeader};
+use netlink_packet_core::{
+    DefaultNla, Emitable as _, NLM_F_CREATE, NLM_F_EXCL, NetlinkDeserializable, NetlinkHeader,
+};
 use netlink_packet_route::address::{AddressAttribute, AddressFlags, AddressMessage};
 use netlink_packet_route::link::{
     AfSpecInet6, AfSpecUnspec, In6AddrGenMode, InfoBridgePort, InfoData, InfoKind, InfoPortData,
@@ -352,4 +354,21 @@ fn route(message: &RouteMessage) -> Option<Route> {
     );
     let to = Subnet::around(to, message.header.destination_prefix_length);
     foreign.then_some(Route { to, by })
+}
+
+/// Sets `route_localnet` of an interface, in the namespace of `wire`.
+pub(super) fn allow_loopback_routes(wire: &mut Wire, index: u32) -> Result<(), WireError> {
+    /// `IFLA_INET_CONF` and `IPV4_DEVCONF_ROUTE_LOCALNET`.
+    const PATH: [u16; 3] = [libc::AF_INET as u16, 1, 26];
+    let nest = |value: Vec<u8>, kind: u16| {
+        let attribute = DefaultNla::new(kind, value);
+        let mut bytes = vec![0; attribute.buffer_len()];
+        attribute.emit(&mut bytes);
+        bytes
+    };
+    let value = PATH.into_iter().rfold(1_u32.to_ne_bytes().into(), nest);
+    let mut message = LinkMessage::default();
+    message.header.index = index;
+    message.attributes.push(LinkAttribute::Other(DefaultNla::new(libc::IFLA_AF_SPEC, value)));
+    wire.ask(0, RouteNetlinkMessage::SetLink(message))
 }

@@ -281,11 +281,8 @@ pub(crate) fn is_volume_name(name: &str) -> bool {
 fn check_target(field: &str, target: &Path, targets: &mut Targets) -> Checked {
     path(field, target)?;
     let target: PathBuf = target.components().collect();
-    let own: &[&str] = if targets.is_privileged {
-        &["/"]
-    } else {
-        &["/", "/sys", "/dev", "/dev/pts", "/dev/console"]
-    };
+    let own: &[&str] =
+        if targets.is_privileged { &["/"] } else { &["/", "/dev", "/dev/pts", "/dev/console"] };
     if target.starts_with("/proc") || own.iter().any(|own| target == Path::new(own)) {
         return flawed(field, Problem::Reserved { path: target });
     }

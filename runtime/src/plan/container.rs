@@ -340,8 +340,9 @@ impl Planner<'_> {
                 }
             }
             Mount::Bind { source, target, access } => {
-                let tree =
-                    self.open_with(Source::Host(source), access, Owners::MappedIfPossible, options);
+                let owners =
+                    if options.is_staged { Owners::Disk } else { Owners::MappedIfPossible };
+                let tree = self.open_with(Source::Host(source), access, owners, options);
                 Step::Attach { tree, target }
             }
             Mount::Volume { name, target, access } => {

@@ -27,7 +27,7 @@ use crate::exact::Depth;
 
 use crate::plan::{ExactStep, IdMap, MapWriter, Namespaces, Owners, Plan, Source, Step, Tree};
 use crate::sys::clone;
-use crate::sys::mount::{MountAttributes, Reach, set_attributes};
+use crate::sys::mount::{MountAttributes, Reach, change_attributes, set_attributes};
 use crate::sys::{self, Fork};
 
 /// Files that the runtime wrote for the container, below the task's directory.
@@ -292,6 +292,18 @@ impl Outside<'_> {
         if matches!(tree.source, Source::Plain(..)) {
             return Ok(Some(clone));
         }
+        if tree.options.is_staged {
+            let (base, (uid, gid)) = (self.order.launch.id_base().unwrap_or(0), tree.options.owner);
+            let (uid, gid) = (Uid::from_raw(base + uid), Gid::from_raw(base + gid));
+            rustix::fs::chownat(&source, "", Some(uid), Some(gid), AtFlags::EMPTY_PATH)?;
+            // The flag is locked where the agent itself runs in a user namespace.
+            let _ = change_attributes(
+                clone.as_fd(),
+                (0, MountAttributes::NO_EXEC.bits()),
+                0,
+                Reach::This,
+            );
+        }
         if tree.owners == Owners::Disk {
             set_attributes(clone.as_fd(), attributes(tree), None, reach(&tree.source))?;
         }
@@ -326,10 +338,14 @@ impl Outside<'_> {
                 if !refused.contains(&error.raw_os_error()) {
                     return Err(error.into());
                 }
+                // One mount below it may be what refuses. The kernel maps a tree's top, or all of it.
+                let is_top_mapped =
+                    set_attributes(mount.as_fd(), attributes, users, Reach::This).is_ok();
                 if opened.access == Access::Write {
+                    let below = if is_top_mapped { "a file system below " } else { "" };
                     let warning = format!(
-                        "starling: warning: {} does not support idmapped mounts, so its files \
-                         appear to belong to nobody; use --userns host to keep their owners\n",
+                        "starling: warning: {below}{} does not support idmapped mounts, so its \
+                         files appear to belong to nobody; use --userns host to keep their owners\n",
                         opened.source
                     );
                     // The pipe is not read yet, and must not fill up.

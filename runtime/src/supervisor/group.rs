@@ -203,6 +203,19 @@ impl Group {
         limits.insist(missing.as_deref()).map_err(|source| CgroupError::Limits { source })
     }
 
+    /// Replaces the limits of the task that runs in it.
+    pub(super) fn change_limits(&self, limits: &Limits) -> Result<(), String> {
+        let (slot, tree) =
+            self.slot.as_ref().zip(self.tree.as_ref()).ok_or("this node enforces no limits")?;
+        let missing =
+            slot.change_limits(tree, limits).map_err(|error| crate::order::chain(&error))?;
+        if missing.is_empty() {
+            Ok(())
+        } else {
+            Err(format!("this node cannot enforce {}", missing.join(", ")))
+        }
+    }
+
     /// What a later agent finds it by.
     pub(super) fn name(&self) -> Option<String> {
         self.slot.as_ref().map(|slot| slot.name().to_owned())

@@ -350,6 +350,7 @@ impl Running<'_> {
                 self.fate.is_paused = true;
             }
             Command::Resume => self.thaw()?,
+            Command::Limit(limits) => self.group.change_limits(&limits)?,
             Command::Start => self.start()?,
             Command::AskHeld => {}
             Command::Attach if self.input.is_open() => {}

@@ -19,6 +19,10 @@ impl MountAttributes {
     /// Not a kernel attribute: the mount becomes a slave instead of private.
     pub(crate) const SLAVE: Self = Self(1 << 63);
 
+    pub(crate) const fn bits(self) -> u64 {
+        self.0
+    }
+
     pub(crate) const fn and(self, other: Self) -> Self {
         Self(self.0 | other.0)
     }

@@ -130,6 +130,16 @@ impl fmt::Display for Constraint {
 }
 
 impl Constraint {
+    /// Allows only this node.
+    pub fn on(node: NodeId) -> Self {
+        Self { about: About::Id, is: true, value: node.to_string() }
+    }
+
+    /// Reverses [`Self::on`].
+    pub fn node(&self) -> Option<NodeId> {
+        self.value.parse().ok().filter(|_| self.is && self.about == About::Id)
+    }
+
     /// Whether it may let a group onto another node, of whose machine nothing is known.
     pub fn may_fit(&self, place: &Place) -> bool {
         matches!(self.about, About::Arch | About::Os) || self.against(place).is_none()

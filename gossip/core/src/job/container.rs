@@ -17,6 +17,7 @@ use std::net::IpAddr;
 use serde::{Deserialize, Serialize};
 
 use crate::job::dns::{BadNames, HostSpec, NamesSpec};
+use crate::job::object_ref::check_object_name;
 
 pub use error::BadContainer;
 use error::{absolute, plain};
@@ -24,11 +25,11 @@ pub use mount::{DeviceSpec, MountOptions, MountSpec, normalize_path};
 pub use networking::{
     DEFAULT_NETWORK, IngressPort, Networking, Route, Tls, check_dns_name, check_network,
 };
-pub use provided::{ApiAccess, Provided, ProvidedMount, ReplicaField, SHIPPED_NAME};
+pub use provided::{ApiAccess, LivePaths, Provided, ProvidedMount, ReplicaField, SHIPPED_NAME};
 pub use root::{
     ImagePin, ImagePins, ImageSpec, Pull, RootSpec, architecture_of, local_architecture,
 };
-pub use trust::{Trust, Use, is_guarded};
+pub use trust::{HostGrant, Trust, Use, is_guarded};
 
 /// The most mounts, ports, devices or sysctls of one container: far more than anybody has,
 /// few enough to be set up in a moment.
@@ -120,6 +121,12 @@ pub struct ContainerSpec {
     /// read and written.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub held: bool,
+    /// The originals of its shipped files.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub live_paths: Option<Box<LivePaths>>,
+    /// Names for tmpfs mounts, by target. The containers of a node and namespace share one by name.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub tmpfs_volumes: BTreeMap<String, String>,
 }
 
 /// Which network a container has.
@@ -184,6 +191,8 @@ impl ContainerSpec {
             replica_env: BTreeMap::new(),
             runs_first: false,
             held: false,
+            live_paths: None,
+            tmpfs_volumes: BTreeMap::new(),
         }
     }
 
@@ -231,6 +240,11 @@ impl ContainerSpec {
             return Err(BadContainer::Unreachable);
         }
         self.check_provided()?;
+        if let Some(name) =
+            self.tmpfs_volumes.values().find(|name| check_object_name(name).is_err())
+        {
+            return Err(BadContainer::Volume { name: name.clone() });
+        }
         self.networking.check().map_err(BadContainer::Networking)?;
         if !self.networking.is_default() && self.network != NetworkSpec::Bridge {
             let why = "networks, aliases, ingress ports and routes need a network of its own";

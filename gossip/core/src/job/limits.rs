@@ -51,6 +51,9 @@ pub struct TaskLimits {
     /// Rates of disks.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub io: Vec<IoSpec>,
+    /// Its share of contended CPUs, 2 to 262144 as Docker's. By default it follows the reservation.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub cpu_shares: Option<u32>,
 }
 
 /// How fast a task may use one disk of the node.
@@ -154,6 +157,9 @@ impl TaskLimits {
         }
         if let Some(weight) = self.io_weight.filter(|weight| !IO_WEIGHTS.contains(weight)) {
             return bad("io-weight", &format!("{weight} is not between 10 and 1000"));
+        }
+        if let Some(shares) = self.cpu_shares.filter(|shares| !(2..=262_144).contains(shares)) {
+            return bad("cpu-shares", &format!("{shares} is not between 2 and 262144"));
         }
         if self.io.len() > IO_DEVICES_MAX {
             return bad("io", &format!("{} devices given; at most 64 are allowed", self.io.len()));

@@ -31,6 +31,22 @@ pub struct ObjectRef {
     /// The version that a service's replicas get. The accepting node sets it from level 5 on.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub version: Option<Generation>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub access: Option<FileAccess>,
+}
+
+/// The owner and the permissions of a mounted value.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct FileAccess {
+    pub uid: u16,
+    pub gid: u16,
+    pub mode: u16,
+}
+
+impl Default for FileAccess {
+    fn default() -> Self {
+        Self { uid: 0, gid: 0, mode: 0o444 }
+    }
 }
 
 /// Why an earlier value is kept. Each is an object of its own, because nodes drop the superseded
@@ -80,19 +96,24 @@ pub fn check_object_name(name: &str) -> Result<(), String> {
 }
 
 impl ObjectRef {
-    /// Parses `[source=]NAME[,target=TARGET][,type=mount|env]`.
+    /// Parses `[source=]NAME[,target=TARGET][,type=mount|env][,uid=N][,gid=N][,mode=OCTAL]`.
     pub fn parse(kind: Kind, text: &str) -> Result<Self, String> {
         let (mut source, mut target, mut delivery) = (None, None, None);
+        let (mut uid, mut gid, mut mode) = (None, None, None);
         for option in text.split(',') {
             let (key, value) = option.split_once('=').unwrap_or(("source", option));
             let field = match key {
                 "source" | "src" => &mut source,
                 "target" => &mut target,
                 "type" => &mut delivery,
-                "uid" | "gid" | "mode" => {
-                    return Err(format!("{key} is not supported; files have mode 0444"));
+                "uid" => &mut uid,
+                "gid" => &mut gid,
+                "mode" => &mut mode,
+                _ => {
+                    return Err(
+                        "supported options are source, target, type, uid, gid and mode".to_owned()
+                    );
                 }
-                _ => return Err("supported options are source, target and type".to_owned()),
             };
             if value.is_empty() || field.replace(value).is_some() {
                 return Err(format!("{key} needs exactly one value"));
@@ -109,7 +130,14 @@ impl ObjectRef {
             path if kind == Kind::Config || path.starts_with('/') => normalize_path(path),
             path => normalize_path(&format!("/run/secrets/{path}")),
         };
-        let parsed = Self { kind, source: source.to_owned(), target, env, version: None };
+        let id = |text: Option<&str>| {
+            text.map_or(Ok(0), str::parse).or(Err("uid and gid are numbers up to 65535"))
+        };
+        let mode =
+            u16::from_str_radix(mode.unwrap_or("444"), 8).or(Err("mode is octal, such as 0400"))?;
+        let access = Some(FileAccess { uid: id(uid)?, gid: id(gid)?, mode })
+            .filter(|access| *access != FileAccess::default());
+        let parsed = Self { kind, source: source.to_owned(), target, env, version: None, access };
         parsed.check()?;
         Ok(parsed)
     }
@@ -123,6 +151,9 @@ impl ObjectRef {
         check_object_name(&self.source)?;
         if !matches!(self.kind, Kind::Secret | Kind::Config) {
             return Err("tasks can read only secrets and configs".to_owned());
+        }
+        if self.access.is_some_and(|access| self.env || access.mode > 0o777) {
+            return Err("only a file has an owner and a mode, which is at most 0777".to_owned());
         }
         let target = self.target.as_str();
         let is_valid = if self.env {

@@ -27,6 +27,8 @@ const SET_MAX: usize = 256;
 pub const ASKED_MAX: usize = 4;
 /// See [`ASKED_MAX`].
 pub const ITEMS_MAX: u64 = 8;
+/// The most ports that a node chooses for a task. They are far shorter than other items.
+pub const OPEN_PORTS_MAX: u64 = 32;
 
 /// The longest name, and item.
 const WORD_BYTES_MAX: usize = 32;

@@ -10,6 +10,7 @@ mod framework;
 mod group;
 mod loss;
 mod program;
+mod project;
 mod sidecar;
 mod task;
 mod update;
@@ -30,11 +31,12 @@ use crate::protocol::market::CALL_SLOTS_MAX;
 
 pub use crate::job::signal::signal_number;
 pub use error::BadSpec;
-pub use extension::PINS;
+pub use extension::{OPTIONS, PINS};
 pub use framework::{FrameworkTask, FrameworkTaskKind, MarathonTask};
 pub use group::{GroupSpec, NEIGHBOURS_MAX};
 pub use loss::{Heal, OnLoss, RERUNS_MAX};
 pub use program::Program;
+pub use project::{ONE_OFF_LABEL, PROJECT_LABEL, SERVICE_LABEL};
 pub use sidecar::{MAIN, SIDECARS_MAX, is_sidecar_name};
 pub use task::{LogSpec, STOP_GRACE_MS, STOP_GRACE_MS_MAX, Streams, TaskSpec};
 pub use update::UpdateSpec;
@@ -42,7 +44,7 @@ pub use update::UpdateSpec;
 /// The newest version of the spec format that this code reads and writes. A job is written in
 /// the oldest that has all it asks for, so that older nodes run what they can, and decline
 /// what they would run without half of it.
-pub const SPEC_VERSION: u32 = DOCKER_VERSION;
+pub const SPEC_VERSION: u32 = MANY_PORTS_VERSION;
 
 /// The first version, which every node reads.
 const FIRST_VERSION: u32 = 1;
@@ -113,6 +115,9 @@ const PORTS_VERSION: u32 = 20;
 /// log limits, resumed jobs, secrets and configs.
 const DOCKER_VERSION: u32 = 21;
 
+/// The version that allowed more than eight ports which the node chooses.
+const MANY_PORTS_VERSION: u32 = 22;
+
 /// The namespace of jobs of which nobody said one.
 pub const DEFAULT_NAMESPACE: &str = "default";
 
@@ -124,9 +129,6 @@ pub const UID_LABEL: &str = "starling.kubernetes.uid";
 
 /// The labels that tie a job to the document that owns it.
 pub const OWNER_LABELS: [&str; 2] = [CONTAINER_LABEL, UID_LABEL];
-
-/// The label of a job that names its Compose project.
-pub const PROJECT_LABEL: &str = "com.docker.compose.project";
 
 /// How much a job matters of which nobody said it, as with Nomad.
 pub const PRIORITY: u8 = 50;
@@ -294,6 +296,8 @@ impl JobSpec {
             avoid: Vec::new(),
             packs: false,
             rebalances: false,
+            host_grant: None,
+            prefers: None,
             unknown: Unknown::new(),
         };
         Self {
@@ -435,6 +439,7 @@ impl JobSpec {
         let needed = needed.max().unwrap_or(FIRST_VERSION);
         let mut stored = Self { version: needed.max(self.version), ..self.clone() };
         stored.tasks_mut().for_each(extension::store_pins);
+        stored.tasks_mut().for_each(extension::store_options);
         let bytes = codec::to_cbor(&stored)?;
         if bytes.len() > SPEC_BYTES_MAX {
             return Err(BadSpec::Large(bytes.len()));
@@ -455,6 +460,7 @@ impl JobSpec {
             }
         })?;
         spec.tasks_mut().for_each(extension::load_pins);
+        spec.tasks_mut().for_each(extension::load_options);
         spec.check()?;
         Ok(spec)
     }

@@ -11,6 +11,7 @@ use std::fmt;
 use std::net::Ipv4Addr;
 use std::str::FromStr;
 
+pub use ipnet::Ipv4Net;
 use serde::{Deserialize, Serialize};
 
 use crate::id::{ContentHash, NodeId};
@@ -81,6 +82,9 @@ pub struct NetworkSettings {
     /// A container that has only internal networks cannot leave the cluster network.
     pub internal: bool,
     pub labels: BTreeMap<String, String>,
+    /// The ranges of its fixed addresses.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub subnets: Vec<Ipv4Net>,
 }
 
 /// The IPv4 range of the cluster network.

@@ -7,7 +7,8 @@
 //! | `tasks.db` | the addresses in the pool |
 //! | `_5432._tcp.db` | an SRV record for each replica in the pool |
 //!
-//! Each may be followed by `.NAMESPACE`, and then by `.svc` or `.svc.cluster.local`.
+//! Each may be followed by `.NAMESPACE`, and then by `.svc` or `.svc.cluster.local`. As under
+//! Docker, it may instead be followed by `.NETWORK`.
 //!
 //! Invariant: a container learns nothing of services that share no network with it.
 
@@ -72,6 +73,24 @@ impl Client<'_> {
             Self::Task(replica) => is_there && !replica.networks.is_disjoint(&service.networks),
             Self::Unknown => false,
         }
+    }
+
+    /// The number of its networks on which the service has this name.
+    fn shared_networks(self, service: &Service, name: &str) -> usize {
+        let Self::Task(replica) = self else { return 1 };
+        let networks =
+            service.alias_networks.get(name).filter(|_| !service.name.eq_ignore_ascii_case(name));
+        networks.unwrap_or(&service.networks).intersection(&replica.networks).count()
+    }
+
+    /// The fixed address at which it reaches a replica.
+    fn fixed_address(self, other: &Replica) -> Option<Ipv4Addr> {
+        let Self::Task(own) = self else { return None };
+        other
+            .fixed
+            .iter()
+            .filter(|range| own.networks.contains(&range.network))
+            .find_map(|range| range.address)
     }
 }
 
@@ -138,11 +157,20 @@ impl Names {
             None => {
                 response.metadata.response_code = ResponseCode::ServFail;
                 let servers = if let Client::Task(it) = client { &it.resolvers[..] } else { &[] };
-                return Reply::Forward(servers.to_vec(), encode(response, limit));
+                let servers =
+                    servers.iter().map(|server| self.reachable(client, *server)).collect();
+                return Reply::Forward(servers, encode(response, limit));
             }
         }
         response.metadata.authoritative = true;
         Reply::Answer(encode(response, limit))
+    }
+
+    /// Queries are forwarded from the host, which has no route to fixed addresses.
+    fn reachable(&self, client: Client<'_>, server: IpAddr) -> IpAddr {
+        let mut all = self.plan.services.iter().flat_map(|service| &service.replicas);
+        all.find(|replica| client.fixed_address(replica).is_some_and(|fixed| fixed == server))
+            .map_or(server, |replica| replica.address.into())
     }
 
     fn replica(&self, (service, replica): (usize, usize)) -> (&Service, &Replica) {
@@ -165,7 +193,17 @@ impl Names {
             let (name, namespace) = qualified.unwrap_or(name).rsplit_once('.')?;
             self.find(client, name, Some(namespace), query)
         };
-        short().or_else(in_namespace)
+        let on_network = || {
+            let Client::Task(own) = client else { return None };
+            own.networks.iter().find_map(|network| {
+                let name = name
+                    .strip_suffix(&network.rsplit('/').next()?.to_ascii_lowercase())?
+                    .strip_suffix('.')?;
+                let narrowed = Replica { networks: [network.clone()].into(), ..own.clone() };
+                self.find(Client::Task(&narrowed), name, None, query)
+            })
+        };
+        short().or_else(in_namespace).or_else(on_network)
     }
 
     fn find(
@@ -182,7 +220,10 @@ impl Names {
             if found.iter().any(|it| it.selection.is_some()) {
                 found.retain(|it| it.selection.is_some());
             }
-            (!found.is_empty()).then_some(found)
+            // Projects behind one proxy may each have a `db`. The client's own shares more networks.
+            let most = found.iter().map(|service| client.shared_networks(service, name)).max()?;
+            found.retain(|service| client.shared_networks(service, name) == most);
+            (most > 0).then_some(found)
         };
         let a = |address: Ipv4Addr| RData::A(A(address));
         if let Some(services) = named(name) {
@@ -193,6 +234,9 @@ impl Names {
             let address = |service: &Service| match (client, &service.replicas[..]) {
                 _ if service.selection.as_ref().is_some_and(|it| it.is_headless) => {
                     self.pools.get(&service.address).cloned().unwrap_or_default()
+                }
+                (_, [only]) if client.fixed_address(only).is_some() => {
+                    Vec::from_iter(client.fixed_address(only))
                 }
                 (Client::Task(own), [only])
                     if own.address == only.address && service.selection.is_none() =>
@@ -205,7 +249,8 @@ impl Names {
         }
         let hosts = self.hostnames.get(name).into_iter().flatten().map(|it| self.replica(*it));
         let hosts = hosts.filter(|(service, _)| client.finds(service, namespace));
-        let hosts: BTreeSet<_> = hosts.map(|(_, it)| it.address).collect();
+        let hosts: BTreeSet<_> =
+            hosts.map(|(_, it)| client.fixed_address(it).unwrap_or(it.address)).collect();
         if !hosts.is_empty() {
             return Some(hosts.into_iter().map(a).collect());
         }

@@ -12,7 +12,7 @@ use crate::container::{Protocol, Publish};
 use crate::net::Subnet;
 
 /// Raise it when the documents change. An agent replaces a daemon of another version.
-const PROTOCOL: u32 = 4;
+const PROTOCOL: u32 = 5;
 
 /// What a daemon is started with. A change needs a new daemon.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -84,6 +84,8 @@ pub struct Service {
     /// It is known to containers that have one of these networks.
     pub networks: BTreeSet<String>,
     pub aliases: BTreeSet<String>,
+    /// The networks on which an alias holds, if not on all. The aliases are in lower case.
+    pub alias_networks: BTreeMap<String, BTreeSet<String>>,
     /// The ports that SRV records name.
     pub ports: BTreeSet<(Protocol, u16)>,
     /// Host ports that lead to it from every node.
@@ -113,6 +115,19 @@ pub struct Replica {
     pub resolvers: Vec<IpAddr>,
     /// Names that only it resolves, each with the name that it stands for. All are in lower case.
     pub links: BTreeMap<String, String>,
+    /// The subnets of its networks. Empty for the replicas of other nodes.
+    pub fixed: Vec<FixedRange>,
+    /// Whether this node's ingress ports lead straight to it, so that it sees its clients' addresses.
+    pub is_direct: bool,
+}
+
+/// A subnet in which the containers of one node and network reach each other at fixed addresses.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct FixedRange {
+    pub network: String,
+    pub subnet: Subnet,
+    /// The replica's own address in it.
+    pub address: Option<Ipv4Addr>,
 }
 
 /// Whether a replica should get new connections.
@@ -212,6 +227,9 @@ pub struct Status {
     pub links: Vec<Link>,
     /// The replicas that get new connections from this node.
     pub pool: BTreeSet<Ipv4Addr>,
+    /// The ingress ports that something else on this host has. The agent fills this in.
+    #[serde(skip)]
+    pub closed: BTreeSet<(Protocol, u16)>,
     pub warnings: Vec<String>,
 }
 

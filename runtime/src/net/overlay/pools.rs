@@ -68,6 +68,8 @@ pub(super) mod tests {
     ) -> Service {
         let networks = BTreeSet::from([network.to_owned()]);
         let replica = |(index, readiness): (u8, &Readiness)| Replica {
+            fixed: Vec::new(),
+            is_direct: false,
             index: index.into(),
             address: Ipv4Addr::new(10, 64, 4 * index, number),
             hostname: None,
@@ -82,6 +84,7 @@ pub(super) mod tests {
             address: Ipv4Addr::new(10, 76, 0, number),
             replicas: (1..).zip(states).map(replica).collect(),
             networks,
+            alias_networks: Default::default(),
             aliases: BTreeSet::new(),
             ports: BTreeSet::new(),
             ingress: Vec::new(),

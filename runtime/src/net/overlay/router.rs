@@ -15,9 +15,9 @@ use netlink_packet_route::route::{
 };
 use netlink_packet_route::{AddressFamily, RouteNetlinkMessage};
 
-use super::GATEWAY;
 use super::links::MTU;
-use super::plan::Config;
+use super::plan::{Config, FixedRange};
+use super::{DOCKER_RESOLVER, GATEWAY};
 use crate::net::addresses::{Mac, Subnet};
 use crate::net::executor::{self, StepError, alias, alias_task};
 use crate::net::loopback::raise_loopback;
@@ -34,7 +34,8 @@ const LOOPBACK_INDEX: u32 = 1;
 const FIRST_INDEX: u32 = 1 << 16;
 
 /// A new namespace inherits the host's values, so all that matter are set.
-const SYSCTLS: [(&str, &str); 9] = [
+const SYSCTLS: [(&str, &str); 10] = [
+    ("conf/all/route_localnet", "1"),
     ("ip_forward", "1"),
     ("conf/all/rp_filter", "1"),
     ("conf/default/rp_filter", "1"),
@@ -79,7 +80,12 @@ impl Route {
         let mut message = RouteMessage::default();
         message.header.address_family = AddressFamily::Inet;
         message.header.destination_prefix_length = self.to.prefix();
-        message.header.table = RouteHeader::RT_TABLE_MAIN;
+        // The local table comes first, and has a route for all loopback addresses.
+        message.header.table = if self.to.base().is_loopback() {
+            libc::RT_TABLE_LOCAL
+        } else {
+            RouteHeader::RT_TABLE_MAIN
+        };
         message.header.protocol = RouteProtocol::Static;
         message.header.scope = self.gateway.map_or(RouteScope::Link, |_| RouteScope::Universe);
         message.header.kind = RouteType::Unicast;
@@ -131,6 +137,7 @@ pub(super) fn plug(
     wire: &mut Wire,
     config: &Config,
     (task, number): (&str, u32),
+    fixed: &[FixedRange],
     netns: BorrowedFd<'_>,
 ) -> Result<(), StepError> {
     if executor::is_ours(netns).map_err(StepError::Enter)? {
@@ -163,6 +170,21 @@ pub(super) fn plug(
         route::add_address(&mut inside, own, address, single(address))?;
         Route::new(single(GATEWAY), own).put(&mut inside)?;
         Route { gateway: Some(GATEWAY), ..Route::new(config.range, own) }.put(&mut inside)?;
+        route::allow_loopback_routes(&mut inside, own)?;
+        let routed = |to, source| Route {
+            gateway: Some(GATEWAY),
+            source: Some(source),
+            metric: 1,
+            ..Route::new(to, own)
+        };
+        routed(single(DOCKER_RESOLVER), address).put(&mut inside)?;
+        for range in fixed {
+            if let Some(address) = range.address {
+                route::add_address(&mut inside, own, address, single(address))?;
+                Route::new(single(address), index).put(wire)?;
+            }
+            routed(range.subnet, range.address.unwrap_or(address)).put(&mut inside)?;
+        }
         // Last, so that an interrupted connection is made again.
         route::raise(wire, &near, &[Trait::Alias(&alias(task))])
     };

@@ -91,6 +91,12 @@ fn isolate(all: &mut Ruleset, config: &Config, plan: &Plan, host: Ipv4Addr) {
         for network in &replica.networks {
             let set = networks.entry(network).or_insert_with(|| format!("network-{network}"));
             all.set(set, IPV4, 4).insert(replica.address.octets().into());
+            let fixed = replica
+                .fixed
+                .iter()
+                .filter(|range| range.network == *network)
+                .filter_map(|range| range.address);
+            all.set(set, IPV4, 4).extend(fixed.map(|address| address.octets().into()));
         }
     }
     let shares = |set: &String| {
@@ -106,7 +112,7 @@ fn isolate(all: &mut Ruleset, config: &Config, plan: &Plan, host: Ipv4Addr) {
         from(TUNNEL).leaves_by(Must::Be, TUNNEL).accept(),
         any().invalid().drop(),
         any().leaves_by(Must::Be, UPLINK).jump("refuse"),
-        from(UPLINK).accept(),
+        from(UPLINK).for_subnet(Must::Be, config.range).accept(),
         from(TUNNEL).in_set(Must::NotBe, Field::Source, TASKS).accept(),
         any().jump("networks"),
         any().jump("refuse"),

@@ -1,7 +1,7 @@
 //! The agent's connection to the network daemon, and what only the agent can do for it: attach the
 //! router to the bridge, hold its host ports and plug containers in. All calls block.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fs::File;
 use std::io::{self, BufRead as _, BufReader, Write as _};
 use std::net::Ipv4Addr;
@@ -18,12 +18,13 @@ use rustix::net::{AddressFamily, SocketFlags, SocketType, sockopt};
 use rustix::process::{PidfdFlags, Signal, pidfd_open, pidfd_send_signal};
 
 use super::daemon::SOCKET;
-use super::plan::{Config, Plan, Request, Status, Update};
+use super::host_ports::HostPorts;
+use super::plan::{Config, FixedRange, Plan, Request, Status, Update};
 use super::router::{self, Route, UPLINK};
-use crate::container::{Protocol, Publish};
+use crate::container::Publish;
 use crate::net::route::{self, Host};
 use crate::net::wire::Wire;
-use crate::net::{Bridge, Ports, executor};
+use crate::net::{Bridge, Subnet, executor};
 use crate::order::{self, chain};
 
 /// The router's name among the tasks on the bridge.
@@ -106,8 +107,11 @@ pub(crate) struct Session {
     /// The tasks that are plugged in.
     plugged: BTreeMap<String, u32>,
     sent: Option<Plan>,
-    /// The host ports that lead to the router. They are held so that nothing else binds them.
-    ports: BTreeMap<(Protocol, u16), (Publish, Ports)>,
+    /// The subnets of each number.
+    fixed: BTreeMap<u32, Vec<FixedRange>>,
+    /// The numbers whose subnets have changed since they were plugged in.
+    outdated: BTreeSet<u32>,
+    ports: HostPorts,
     /// The router's address on the bridge, once the host's routes lead there.
     uplink: Option<Ipv4Addr>,
     route_warning: Option<String>,
@@ -128,13 +132,15 @@ impl Session {
         let daemon = open().map_err(|error| format!("its daemon does not start: {error}"))?;
         let mut wire = executor::enter(daemon.namespace.as_fd()).map_err(|it| chain(&it))?;
         let plugged = router::plugged(&mut wire).map_err(|it| chain(&it))?;
-        let (config, ports) = (config.clone(), BTreeMap::new());
+        let (config, ports) = (config.clone(), HostPorts::default());
         Ok(Self {
             config,
             daemon,
             wire,
             plugged,
             sent: None,
+            fixed: BTreeMap::new(),
+            outdated: BTreeSet::new(),
             ports,
             uplink: None,
             route_warning: None,
@@ -161,13 +167,19 @@ impl Session {
         &self.config
     }
 
-    /// The ports that are published for the router.
-    pub(crate) fn published(&self) -> Vec<Publish> {
-        self.ports.values().map(|(it, _)| it.clone()).collect()
+    /// The ingress ports, by the task on the bridge that they lead to.
+    pub(crate) fn published(&self) -> BTreeMap<String, Vec<Publish>> {
+        self.ports.by_task()
     }
 
     /// Returns once the plan is in effect. `Err` means that the daemon is gone.
-    pub(crate) fn apply(&mut self, plan: Plan, bridge: &Bridge) -> io::Result<Status> {
+    /// `own_ports` returns the ports that a task publishes by itself.
+    pub(crate) fn apply(
+        &mut self,
+        plan: Plan,
+        bridge: &Bridge,
+        own_ports: &dyn Fn(&str) -> Vec<Publish>,
+    ) -> io::Result<Status> {
         let is_new = self.sent.as_ref() != Some(&plan);
         let request = if is_new {
             Request::Apply(Update::between(self.sent.as_ref(), &plan), bridge.subnet().gateway())
@@ -176,7 +188,25 @@ impl Session {
         };
         let mut status = self.daemon.ask(&request)?;
         let before = self.published();
-        status.warnings.extend(self.hold_ports(&plan, bridge));
+        let task_at = |address| {
+            let (task, _) = self
+                .plugged
+                .iter()
+                .find(|(_, number)| self.config.block.nth(**number) == address)?;
+            bridge.address_of(task).map(|_| task.clone())
+        };
+        self.ports.hold(&plan, task_at, &mut status);
+        if is_new {
+            self.set_fixed(&plan, bridge.subnet());
+        }
+        let ranges = plan
+            .services
+            .iter()
+            .flat_map(|service| &service.replicas)
+            .flat_map(|replica| &replica.fixed);
+        status.warnings.extend(ranges.filter(|range| range.address.is_some() && range.subnet.overlaps(bridge.subnet())).take(1).map(|range| {
+    format!("fixed addresses in {} overlap this host's bridge and have no effect; choose another subnet", range.subnet)
+}));
         self.sent = Some(plan);
         let attached = bridge.address_of(UPLINK_TASK);
         let is_routed = self.uplink.is_some() && self.uplink == attached;
@@ -184,9 +214,18 @@ impl Session {
             if !is_routed {
                 self.connect_uplink(bridge)?;
             }
-            if !is_routed || before != self.published() {
-                bridge.republish(UPLINK_TASK, &self.published()).map_err(|it| chain(&it))?;
-            }
+            let now = self.published();
+            let mut tasks: BTreeSet<_> = now.keys().chain(before.keys()).collect();
+            tasks.retain(|task| now.get(*task) != before.get(*task));
+            // An earlier agent may have left ports that lead to any task.
+            tasks.extend(now.keys().chain(self.plugged.keys()).filter(|_| !is_routed));
+            let ports = |task: &String| {
+                (
+                    task.clone(),
+                    [own_ports(task), now.get(task).cloned().unwrap_or_default()].concat(),
+                )
+            };
+            bridge.republish(&tasks.into_iter().map(ports).collect()).map_err(|it| chain(&it))?;
             Ok::<_, String>(())
         };
         if let Err(why) = connect() {
@@ -197,36 +236,6 @@ impl Session {
         }
         status.warnings.extend(self.route_warning.clone());
         Ok(status)
-    }
-
-    /// Returns a warning for each port that something else on this host has.
-    fn hold_ports(&mut self, plan: &Plan, bridge: &Bridge) -> Vec<String> {
-        let ipv4 = Some(Ipv4Addr::UNSPECIFIED.into());
-        let host_ip = if bridge.has_ipv6() { None } else { ipv4 };
-        let proxy =
-            plan.ingress.listeners().into_iter().map(|(port, _)| (Protocol::Tcp, port, host_ip));
-        let ingress = plan
-            .services
-            .iter()
-            .flat_map(|it| &it.ingress)
-            .map(|it| (it.protocol, it.host_port, ipv4));
-        let publish = |(protocol, port, host_ip)| {
-            ((protocol, port), Publish { host_ip, host_port: port, port, protocol })
-        };
-        let wanted: BTreeMap<_, _> = proxy.chain(ingress).map(publish).collect();
-        self.ports.retain(|key, (held, _)| wanted.get(key) == Some(held));
-        let mut warnings = Vec::new();
-        for (key, publish) in wanted {
-            if let std::collections::btree_map::Entry::Vacant(place) = self.ports.entry(key) {
-                match Ports::hold(std::slice::from_ref(&publish)) {
-                    Ok(held) => _ = place.insert((publish, held)),
-                    Err(error) => {
-                        warnings.push(format!("ingress is closed on this node: {}", chain(&error)))
-                    }
-                }
-            }
-        }
-        warnings
     }
 
     fn connect_uplink(&mut self, bridge: &Bridge) -> Result<(), String> {
@@ -278,8 +287,29 @@ impl Session {
         self.uplink.is_some() && self.route_warning.is_none()
     }
 
+    /// Whether it is connected, with the subnets that the plan gives it.
     pub(crate) fn is_plugged(&self, task: &str) -> bool {
-        self.plugged.contains_key(task)
+        self.plugged.get(task).is_some_and(|number| !self.outdated.contains(number))
+    }
+
+    /// Takes the fixed addresses of a new plan. Those in the bridge's subnet would hide the host.
+    fn set_fixed(&mut self, plan: &Plan, bridge: Subnet) {
+        let local = plan
+            .services
+            .iter()
+            .flat_map(|service| &service.replicas)
+            .filter(|replica| self.config.block.contains(replica.address));
+        for replica in local {
+            let (number, mut fixed) =
+                (self.config.block.number(replica.address), replica.fixed.clone());
+            fixed.retain(|range| {
+                !range.subnet.overlaps(bridge) && !range.subnet.overlaps(self.config.range)
+            });
+            if self.fixed.get(&number).is_some_and(|old| *old != fixed) {
+                self.outdated.insert(number);
+            }
+            self.fixed.insert(number, fixed);
+        }
     }
 
     /// Connects a container and returns its address.
@@ -290,8 +320,10 @@ impl Session {
         netns: BorrowedFd<'_>,
     ) -> Result<Ipv4Addr, String> {
         let number = u32::from(number);
-        router::plug(&mut self.wire, &self.config, (task, number), netns)
+        let fixed = self.fixed.get(&number).map_or(&[][..], Vec::as_slice);
+        router::plug(&mut self.wire, &self.config, (task, number), fixed, netns)
             .map_err(|it| chain(&it))?;
+        self.outdated.remove(&number);
         self.plugged.retain(|_, it| *it != number);
         self.plugged.insert(task.to_owned(), number);
         Ok(self.config.block.nth(number))

@@ -4,6 +4,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
+use std::net::Ipv4Addr;
 use std::str::FromStr;
 
 use serde::{Deserialize, Serialize};
@@ -42,6 +43,12 @@ pub struct Networking {
     /// Whether a running replica gets connections before its checks pass, as under Docker.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub publish_not_ready: bool,
+    /// The networks on which an alias holds. One that is not listed holds on all.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub alias_networks: BTreeMap<String, BTreeSet<String>>,
+    /// Fixed addresses by network, at which the containers of its node reach it.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub addresses: BTreeMap<String, Ipv4Addr>,
 }
 
 /// A port that is open on every node.
@@ -83,11 +90,21 @@ impl Networking {
     pub fn networks_in(&self, namespace: &str) -> Vec<ObjectName> {
         let names = self.networks.iter().map(String::as_str);
         let names = names.chain(self.networks.is_empty().then_some(DEFAULT_NETWORK));
-        let full = |text: &str| {
-            let (namespace, name) = text.split_once('/').unwrap_or((namespace, text));
-            ObjectName::new(Kind::Network, namespace, name)
-        };
-        names.map(full).collect()
+        names.map(|name| Self::network(name, namespace)).collect()
+    }
+
+    /// The network that `NAME` or `NAMESPACE/NAME` means for a job of this namespace.
+    pub fn network(text: &str, namespace: &str) -> ObjectName {
+        let (namespace, name) = text.split_once('/').unwrap_or((namespace, text));
+        ObjectName::new(Kind::Network, namespace, name)
+    }
+
+    /// Adds an alias on one of its networks.
+    pub fn add_alias(&mut self, alias: &str, network: &str) {
+        if self.aliases.insert(alias.to_owned()) || self.alias_networks.contains_key(alias) {
+            self.alias_networks.entry(alias.to_owned()).or_default().insert(network.to_owned());
+            self.alias_networks.retain(|_, own| !own.is_superset(&self.networks));
+        }
     }
 
     /// The objects that must exist before a job of this namespace is accepted.
@@ -108,6 +125,8 @@ impl Networking {
             self.links.len(),
             self.ingress.len(),
             self.routes.len(),
+            self.alias_networks.len(),
+            self.addresses.len(),
         ];
         if counts.into_iter().any(|count| count > PARTS_MAX) {
             return Err(format!(

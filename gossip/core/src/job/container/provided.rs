@@ -1,11 +1,13 @@
 //! Mounts and variables whose content the agent provides when the container starts.
 
+use std::collections::BTreeMap;
 use std::str::FromStr;
 
 use serde::{Deserialize, Serialize};
 
 use super::error::{BadContainer, absolute};
-use super::{ContainerSpec, ImageSpec, PARTS_MAX};
+use super::{ContainerSpec, ImageSpec, MountOptions, MountSpec, PARTS_MAX};
+use crate::id::NodeId;
 use crate::job::slot::check_name;
 
 /// The name of a shipped file or directory inside its image.
@@ -28,6 +30,14 @@ pub enum Provided {
     Scratch(String),
     /// A socket that serves the Docker Engine API.
     DockerApi(ApiAccess),
+}
+
+/// On this node, the paths are mounted instead of the copies that were shipped from them.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct LivePaths {
+    pub node: NodeId,
+    /// By the target of the mount.
+    pub sources: BTreeMap<String, String>,
 }
 
 /// What a container may do through its API socket.
@@ -93,6 +103,19 @@ impl ContainerSpec {
         })
     }
 
+    /// Replaces shipped copies by bind mounts, if this node has their originals.
+    pub fn use_live_paths(&mut self, node: &NodeId) {
+        let Some(live) = self.live_paths.take().filter(|live| live.node == *node) else { return };
+        self.provided.retain(|mount| !live.sources.contains_key(&mount.target));
+        let options = MountOptions { must_exist: true, ..MountOptions::default() };
+        self.mounts.extend(live.sources.into_iter().map(|(target, source)| MountSpec::Bind {
+            source,
+            target,
+            read_only: true,
+            options,
+        }));
+    }
+
     /// The most that its Docker API sockets allow.
     pub fn api_access(&self) -> Option<ApiAccess> {
         let access = |it: &ProvidedMount| {
@@ -102,7 +125,11 @@ impl ContainerSpec {
     }
 
     pub(super) fn check_provided(&self) -> Result<(), BadContainer> {
-        let count = self.provided.len().max(self.replica_env.len());
+        let live = || self.live_paths.iter().flat_map(|live| &live.sources);
+        live().try_for_each(|(target, source)| {
+            absolute("live-paths", target).and(absolute("live-paths", source))
+        })?;
+        let count = self.provided.len().max(self.replica_env.len()).max(live().count());
         if count > PARTS_MAX {
             return Err(BadContainer::Many { field: "provided", count });
         }

@@ -6,6 +6,7 @@
 use serde::{Deserialize, Serialize};
 
 use super::{ContainerSpec, MountSpec, RootSpec};
+use crate::id::{ContentHash, NodeId};
 
 /// What a container gets only from a node that trusts its jobs with itself.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -25,6 +26,15 @@ pub enum Trust {
     HostUts,
     /// The node's user ids and devices, all capabilities and system calls, and a writable `/sys`.
     Privileged,
+}
+
+/// Tells the scheduler that a node allows a group its host paths. It proves nothing: that node
+/// checks its own record at each launch.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct HostGrant {
+    pub node: NodeId,
+    /// The hash of what was allowed to run.
+    pub fingerprint: ContentHash,
 }
 
 /// What may be done with a path of a node without the node's trust.

@@ -199,7 +199,7 @@ pub enum BadSpec {
     #[error(
         "ports: a task can have at most {most} dynamic host ports; set the others explicitly, as \
          in 80:80",
-        most = crate::job::pool::ITEMS_MAX
+        most = crate::job::pool::OPEN_PORTS_MAX
     )]
     OpenPorts,
     /// More bytes than a record carries.

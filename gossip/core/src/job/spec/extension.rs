@@ -5,9 +5,16 @@
 //! known ones and sorted by name. It does the same for the job itself. Optional additions must
 //! never be stored anywhere else.
 
-use ciborium::Value;
+use std::collections::{BTreeMap, BTreeSet};
+use std::mem::{replace, swap};
+use std::net::Ipv4Addr;
 
-use super::TaskSpec;
+use ciborium::Value;
+use serde::{Deserialize, Serialize};
+
+use super::{Program, TaskSpec};
+use crate::container::LivePaths;
+use crate::job::object_ref::FileAccess;
 
 /// Sorts after the optional fields that [`TaskSpec`] declares itself.
 pub const PINS: &str = "image_pins";
@@ -31,6 +38,75 @@ pub(super) fn load_pins(task: &mut TaskSpec) {
     }
 }
 
+/// Holds a task's [`Options`].
+pub const OPTIONS: &str = "options";
+
+/// The fields that released agents lack. They run the task without them.
+#[derive(Default, PartialEq, Serialize, Deserialize)]
+#[serde(default)]
+struct Options {
+    #[serde(skip_serializing_if = "Option::is_none")]
+    cpu_shares: Option<u32>,
+    /// By the target of the secret or config.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    access: BTreeMap<String, FileAccess>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    live_paths: Option<Box<LivePaths>>,
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    tmpfs_volumes: BTreeMap<String, String>,
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    alias_networks: BTreeMap<String, BTreeSet<String>>,
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    addresses: BTreeMap<String, Ipv4Addr>,
+}
+
+impl Options {
+    /// Puts these into the task, and returns those that it had.
+    fn exchange(mut self, task: &mut TaskSpec) -> Self {
+        swap(&mut self.cpu_shares, &mut task.limits.cpu_shares);
+        for file in &mut task.object_refs {
+            let old = replace(&mut file.access, self.access.remove(&file.target));
+            self.access.extend(old.map(|old| (file.target.clone(), old)));
+        }
+        if let Program::Container(container) = &mut task.run {
+            swap(&mut self.live_paths, &mut container.live_paths);
+            swap(&mut self.tmpfs_volumes, &mut container.tmpfs_volumes);
+            swap(&mut self.alias_networks, &mut container.networking.alias_networks);
+            swap(&mut self.addresses, &mut container.networking.addresses);
+        }
+        self
+    }
+}
+
+impl TaskSpec {
+    /// Leaves the task as a released agent reads it.
+    pub fn clear_options(&mut self) {
+        Options::default().exchange(self);
+    }
+}
+
+pub(super) fn store_options(task: &mut TaskSpec) {
+    let options = Options::default().exchange(task);
+    if options != Options::default() {
+        task.unknown.extend(Value::serialized(&options).map(|value| (OPTIONS.to_owned(), value)));
+    }
+}
+
+/// Reverses [`store_options`]. A value that would not be stored the same stays an unknown field.
+pub(super) fn load_options(task: &mut TaskSpec) {
+    let Some(Ok(options)) = task.unknown.get(OPTIONS).map(Value::deserialized::<Options>) else {
+        return;
+    };
+    let mut loaded = task.clone();
+    loaded.unknown.remove(OPTIONS);
+    options.exchange(&mut loaded);
+    let mut stored = loaded.clone();
+    store_options(&mut stored);
+    if stored == *task {
+        *task = loaded;
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use crate::codec;
@@ -47,14 +123,25 @@ mod tests {
         let run = Program::Container(ContainerSpec::new(RootSpec::Image(image), vec![]).into());
         let task = TaskSpec { attached: true, has_image_volumes: true, ..TaskSpec::of(run) };
         let spec = JobSpec::of_task("db".into(), JobKind::Batch, 1, task);
-        let spec = JobSpec { abandons_volumes: true, confined: true, priority: 7, ..spec };
+        let mut spec = JobSpec { abandons_volumes: true, confined: true, priority: 7, ..spec };
+        let (node, group) = (crate::id::NodeId::new([1; 32]), &mut spec.groups[0]);
+        (group.prefers, group.host_grant) =
+            (Some(node), Some(crate::container::HostGrant { node, fingerprint: id }));
+        group.tasks[0].limits.cpu_shares = Some(512);
         let (_, blob) = spec.to_blob().expect("valid");
         assert_eq!(JobSpec::from_blob(&blob).expect("readable"), spec);
 
         let mut older: JobSpec = codec::from_cbor(&blob).expect("readable");
         (older.abandons_volumes, older.confined) = (false, false);
         older.unknown.extend(["abandons_volumes", "confined"].map(|it| (it.into(), true.into())));
-        let task = &mut older.groups[0].tasks[0];
+        let group = &mut older.groups[0];
+        let read = |bytes: Result<Vec<u8>, _>| {
+            codec::from_cbor(&bytes.expect("encoded")).expect("readable")
+        };
+        group.unknown.insert("prefers".into(), read(codec::to_cbor(&group.prefers.take())));
+        group.unknown.insert("host_grant".into(), read(codec::to_cbor(&group.host_grant.take())));
+        let task = &mut group.tasks[0];
+        assert_eq!(task.limits.cpu_shares, None);
         assert_eq!(task.run.image().expect("an image").pins, None);
         (task.attached, task.has_image_volumes) = (false, false);
         task.unknown.extend(["attached", "has_image_volumes"].map(|it| (it.into(), true.into())));

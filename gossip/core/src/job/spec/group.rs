@@ -8,12 +8,12 @@ use serde::{Deserialize, Serialize};
 
 use super::{
     BadSpec, CLOCKS_VERSION, CONSTRAINT_VERSION, COUNT_MAX, DOCKER_VERSION, FIRST_VERSION,
-    GPU_VERSION, JOIN_VERSION, LEASE_VERSION, LIFE_VERSION, PORTS_VERSION, Program, READY_VERSION,
-    RERUN_VERSION, SIDECAR_VERSION, TaskSpec, Unknown,
+    GPU_VERSION, JOIN_VERSION, LEASE_VERSION, LIFE_VERSION, MANY_PORTS_VERSION, PORTS_VERSION,
+    Program, READY_VERSION, RERUN_VERSION, SIDECAR_VERSION, TaskSpec, Unknown,
 };
 use crate::id::NodeId;
 use crate::job::constraint::{CONSTRAINTS_MAX, Constraint, Place};
-use crate::job::container::MountSpec;
+use crate::job::container::{HostGrant, MountSpec};
 use crate::job::gpus::GpuSpec;
 use crate::job::limits::LimitKind;
 use crate::job::resources::Resources;
@@ -54,6 +54,13 @@ pub struct GroupSpec {
     /// Whether copies that run are moved, one by one, to nodes that have two fewer.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub rebalances: bool,
+    // These two stay last and sorted: see `extension`.
+    /// Set by the node that accepts the job.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub host_grant: Option<HostGrant>,
+    /// The node that gets its replicas whenever it can run them.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub prefers: Option<NodeId>,
     /// What a newer version wrote.
     #[serde(flatten)]
     pub unknown: Unknown,
@@ -76,7 +83,8 @@ impl GroupSpec {
 
     /// Whether they agree in what counts only at the moment when a copy is placed.
     pub fn is_placed_like(&self, other: &Self) -> bool {
-        let [own, other] = [self, other].map(|it| (&it.spread, it.max_per_node, it.packs));
+        let [own, other] =
+            [self, other].map(|it| (&it.spread, it.max_per_node, it.packs, it.prefers));
         own == other
     }
 
@@ -84,6 +92,13 @@ impl GroupSpec {
     pub(super) fn version(&self) -> u32 {
         let has_clocks = |it: &TaskSpec| matches!(&it.run, Program::Container(it) if it.own_clocks);
         match self {
+            _ if self
+                .tasks
+                .iter()
+                .any(|task| task.open_ports() as u64 > crate::job::pool::ITEMS_MAX) =>
+            {
+                MANY_PORTS_VERSION
+            }
             _ if self.tasks.iter().any(TaskSpec::has_docker_options) => DOCKER_VERSION,
             _ if self.tasks.iter().any(|it| it.open_ports() > 0) => PORTS_VERSION,
             _ if self.tasks.iter().any(|it| it.readiness.is_some()) => READY_VERSION,
@@ -139,12 +154,19 @@ impl GroupSpec {
             .then_some(&container.networking)
     }
 
-    /// Why only a node that trusts its jobs with itself runs this; `None` if any does.
-    pub fn needs_trust(&self) -> Option<String> {
+    /// The node that a constraint names by its full id.
+    pub fn pinned_node(&self) -> Option<NodeId> {
+        self.constraints.iter().find_map(Constraint::node)
+    }
+
+    /// Why this node runs it only with `--trust-jobs`.
+    pub fn needs_trust(&self, node: &NodeId) -> Option<String> {
+        let is_granted = self.host_grant.is_some_and(|grant| grant.node == *node);
         self.tasks.iter().find_map(|task| match &task.run {
             _ if task.oom_score_adj.is_some_and(|score| score < 0) => {
                 Some("it asks to be spared when the node runs out of memory".to_owned())
             }
+            Program::Container(container) if is_granted && container.trust.is_empty() => None,
             Program::Container(container) => container.needs_trust(),
             Program::Process { user, .. } => {
                 user.as_ref().map(|user| format!("it asks to run as the node's user {user}"))

@@ -283,7 +283,7 @@ impl TaskSpec {
         if self.amounts.len() > ASKED_MAX || self.amounts.values().any(|amount| *amount == 0) {
             return Err(BadSpec::Amounts);
         }
-        if self.open_ports() as u64 > pool::ITEMS_MAX {
+        if self.open_ports() as u64 > pool::OPEN_PORTS_MAX {
             return Err(BadSpec::OpenPorts);
         }
         object_ref::check_all(self).map_err(BadSpec::ObjectRef)?;

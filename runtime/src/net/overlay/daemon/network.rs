@@ -25,7 +25,7 @@ use crate::net::overlay::plan::{Config, Link, Plan, Status, Update, link_address
 use crate::net::overlay::pools::{Pools, Starts};
 use crate::net::overlay::router::{self, Route, TUNNEL, single};
 use crate::net::overlay::tunnel::{Tunnel, TunnelPeer};
-use crate::net::overlay::{GATEWAY, dns, rules};
+use crate::net::overlay::{DOCKER_RESOLVER, GATEWAY, dns, rules};
 use crate::net::plan::Family;
 use crate::net::ruleset::Ruleset;
 use crate::net::wire::{Wire, WireError};
@@ -115,7 +115,7 @@ impl Network {
         )));
         let (server, mut servers) =
             (dns::Server::new(names.subscribe(), host_runtime), JoinSet::new());
-        for address in [GATEWAY, config.node_address()] {
+        for address in [GATEWAY, DOCKER_RESOLVER, config.node_address()] {
             server.listen(address, &mut servers).await?;
         }
         let (proxy, warnings) = (Listeners::new(), Vec::new());
@@ -223,6 +223,7 @@ impl Network {
             tunnel: tunnel.ok().map(|(it, _)| it.kind().to_owned()),
             port: self.mesh.port,
             links: self.mesh.paths.clone(),
+            closed: BTreeSet::new(),
             pool: self.balancer.pools.values().flatten().copied().collect(),
             warnings: self.warnings.iter().cloned().chain(lacks).collect(),
         }

@@ -1,0 +1,33 @@
+//! The jobs of Compose projects, which Docker's labels identify whichever client made them.
+
+use super::{CONTAINER_LABEL, JobSpec};
+
+/// The label of a job that names its Compose project.
+pub const PROJECT_LABEL: &str = "com.docker.compose.project";
+
+pub const SERVICE_LABEL: &str = "com.docker.compose.service";
+/// `True` for the job of a `compose run`.
+pub const ONE_OFF_LABEL: &str = "com.docker.compose.oneoff";
+
+impl JobSpec {
+    pub fn project(&self) -> Option<&str> {
+        self.labels.get(PROJECT_LABEL).map(String::as_str)
+    }
+
+    /// The project and the service that it runs. One-off and scheduled runs have none.
+    pub fn project_service(&self) -> Option<(&str, &str)> {
+        let names = (self.project()?, self.labels.get(SERVICE_LABEL)?.as_str());
+        let is_one_off = self.labels.get(ONE_OFF_LABEL).is_some_and(|value| value == "True");
+        (!is_one_off && self.run_of.is_none()).then_some(names)
+    }
+
+    /// Whether two different jobs would run one service twice. Docker Compose has a job for each replica.
+    pub fn duplicates_service(&self, other: &Self) -> bool {
+        let containers = [self, other].map(|job| job.labels.contains_key(CONTAINER_LABEL));
+        self.project_service().is_some_and(|own| Some(own) == other.project_service())
+            && self.namespace == other.namespace
+            && !self.is_held()
+            && !other.is_held()
+            && (containers[0] != containers[1] || self.name == other.name)
+    }
+}

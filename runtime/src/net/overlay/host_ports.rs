@@ -1,0 +1,74 @@
+//! Holds the host's ingress ports, so that nothing else binds them, and decides where each leads.
+
+use std::collections::BTreeMap;
+use std::collections::btree_map::Entry;
+use std::net::Ipv4Addr;
+
+use super::plan::{Plan, Status};
+use super::session::UPLINK_TASK;
+use crate::container::{Protocol, Publish};
+use crate::net::Ports;
+use crate::order::chain;
+
+/// Each port with the task on the bridge that it leads to: the router, or a replica itself.
+#[derive(Debug, Default)]
+pub(super) struct HostPorts(BTreeMap<(Protocol, u16), (String, Publish, Ports)>);
+
+impl HostPorts {
+    pub(super) fn by_task(&self) -> BTreeMap<String, Vec<Publish>> {
+        let mut all = BTreeMap::from([(UPLINK_TASK.to_owned(), Vec::new())]);
+        for (task, publish, _) in self.0.values() {
+            all.entry(task.clone()).or_default().push(publish.clone());
+        }
+        all
+    }
+
+    /// Reports the ports that something else has. `task_at` finds a task on the bridge by its overlay address.
+    pub(super) fn hold(
+        &mut self,
+        plan: &Plan,
+        task_at: impl Fn(Ipv4Addr) -> Option<String>,
+        status: &mut Status,
+    ) {
+        let mut wanted = BTreeMap::new();
+        for (port, _) in plan.ingress.listeners() {
+            let publish = Publish { host_ip: None, host_port: port, port, protocol: Protocol::Tcp };
+            wanted.insert((Protocol::Tcp, port), (UPLINK_TASK.to_owned(), publish));
+        }
+        for service in plan.services.iter().filter(|service| !service.ingress.is_empty()) {
+            let direct = match &service.replicas[..] {
+                [only] if only.is_direct && status.pool.contains(&only.address) => {
+                    task_at(only.address)
+                }
+                _ => None,
+            };
+            for port in &service.ingress {
+                // The router balances only IPv4.
+                let routed = Publish {
+                    host_ip: Some(Ipv4Addr::UNSPECIFIED.into()),
+                    port: port.host_port,
+                    ..*port
+                };
+                let target = direct
+                    .clone()
+                    .map_or((UPLINK_TASK.to_owned(), routed), |task| (task, port.clone()));
+                wanted.insert((port.protocol, port.host_port), target);
+            }
+        }
+        self.0.retain(|key, (task, held, _)| {
+            wanted.get(key).is_some_and(|new| (&new.0, &new.1) == (task, held))
+        });
+        for (key, (task, publish)) in wanted {
+            let Entry::Vacant(place) = self.0.entry(key) else { continue };
+            match Ports::hold(std::slice::from_ref(&publish)) {
+                Ok(held) => _ = place.insert((task, publish, held)),
+                Err(error) => {
+                    status.closed.insert(key);
+                    status
+                        .warnings
+                        .push(format!("ingress is closed on this node: {}", chain(&error)));
+                }
+            }
+        }
+    }
+}
