@@ -179,10 +179,7 @@ impl Client {
         body: &impl Serialize,
         patience: Patience,
     ) -> Result<Answer, Failed> {
-        let body = serde_json::to_vec(body).map_err(|error| {
-            Failed::from(Complaint::new("bad_request", "cannot encode the request").because(error))
-        })?;
-        self.ask(Method::POST, path, body.into(), patience).await
+        self.ask(Method::POST, path, encode(body)?, patience).await
     }
 
     /// Does something that needs no words.
@@ -224,6 +221,16 @@ impl Client {
     ) -> Result<Lines, Failed> {
         let body = StreamBody::new(bytes.map_ok(Frame::data)).boxed_unsync();
         self.lines(Method::POST, path, body, patience).await
+    }
+
+    /// Sends a request whose answer is a stream of lines, and may take any time.
+    pub(crate) async fn post_lines(
+        &mut self,
+        path: &str,
+        body: &impl Serialize,
+    ) -> Result<Lines, Failed> {
+        let path = self.ack.as_ref().map_or(path.to_owned(), |ack| format!("{path}?ack={ack}"));
+        self.lines(Method::POST, &path, words(encode(body)?), Patience::Unlimited).await
     }
 
     async fn lines(
@@ -331,6 +338,12 @@ impl Client {
 /// A connection kept from the last request, unless the agent closed it since.
 async fn ready(mut idle: Connection) -> Option<Connection> {
     idle.sender.ready().await.ok().map(|()| idle)
+}
+
+fn encode(body: &impl Serialize) -> Result<Bytes, Complaint> {
+    serde_json::to_vec(body)
+        .map(Bytes::from)
+        .map_err(|error| Complaint::new("bad_request", "cannot encode the request").because(error))
 }
 
 async fn connect(door: &Door) -> Result<Connection, Failed> {

@@ -179,6 +179,12 @@ pub(crate) enum Command {
     /// Combine random commands and faults, and check that every record survives
     #[command(disable_help_flag = true, after_help = "Example:\n  testnet stateful --steps 1000")]
     Stateful(Script),
+    /// Compare random Compose commands and edits with dockerd
+    #[command(
+        disable_help_flag = true,
+        after_help = "Example:\n  testnet differential --steps 1000"
+    )]
+    Differential(Script),
     /// Check that PostgreSQL keeps every committed row through ten minutes of faults
     #[command(disable_help_flag = true, after_help = "Example:\n  testnet chaos-postgres --seed 7")]
     ChaosPostgres(Script),

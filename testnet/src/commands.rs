@@ -108,6 +108,7 @@ pub(crate) fn dispatch(dir: &Path, command: &Command) -> Result<Report, Complain
         Command::Data(args) => script::run("data", args),
         Command::Store(args) => script::run("store", args),
         Command::Access(args) => script::run("access", args),
+        Command::Differential(args) => script::run("differential", args),
         Command::Stateful(args) => script::run("stateful", args),
         Command::ChaosPostgres(args) => script::run("chaos_postgres", args),
         Command::Frameworks(args) => script::run("frameworks", args),

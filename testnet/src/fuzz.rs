@@ -78,6 +78,8 @@ pub enum Kind {
     Ports,
     /// A request body whose values are counted.
     ValueCount,
+    /// A project's dependencies, a time or volume options.
+    ProjectText,
     /// A Compose file; what follows a line of `#env` is its `.env`.
     Compose,
     /// A Kubernetes manifest.
@@ -149,6 +151,7 @@ impl Input {
             Kind::ObjectRef,
             Kind::Ports,
             Kind::ValueCount,
+            Kind::ProjectText,
             Kind::Compose,
             Kind::Manifest,
             Kind::Protobuf,
@@ -189,6 +192,7 @@ impl Kind {
             Self::ObjectRef => "object-ref",
             Self::Ports => "ports",
             Self::ValueCount => "value-count",
+            Self::ProjectText => "project-text",
             Self::Compose => "compose",
             Self::Manifest => "manifest",
             Self::Protobuf => "protobuf",
@@ -240,6 +244,7 @@ pub fn attempt(input: &Input) -> Result<Fate, String> {
         Kind::ObjectRef => parsers::objects::reference(&String::from_utf8_lossy(bytes)),
         Kind::Ports => parsers::access::ports(&String::from_utf8_lossy(bytes)),
         Kind::ValueCount => parsers::access::value_count(bytes),
+        Kind::ProjectText => parsers::projects::text(&String::from_utf8_lossy(bytes)),
         Kind::Compose => parsers::clients::compose(&String::from_utf8_lossy(bytes)),
         Kind::Manifest => parsers::clients::manifest(&String::from_utf8_lossy(bytes)),
         Kind::Protobuf => parsers::clients::protobuf(bytes),

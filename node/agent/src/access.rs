@@ -14,12 +14,22 @@ pub struct Principal {
     pub(crate) name: String,
     pub(crate) role: Role,
     pub(crate) namespace: Option<String>,
+    /// Set for a user of this host who asks directly, and so may be granted its paths.
+    pub(crate) host_user: Option<u32>,
 }
 
 impl Principal {
     /// A user of this host.
     pub fn local(uid: Option<u32>) -> Self {
-        Self::admin(uid.map_or("local".to_owned(), |uid| format!("uid:{uid}")))
+        Self {
+            host_user: uid,
+            ..Self::admin(uid.map_or("local".to_owned(), |uid| format!("uid:{uid}")))
+        }
+    }
+
+    /// The same caller, passing on what someone else wrote.
+    pub fn relayed(&self) -> Self {
+        Self { host_user: None, ..self.clone() }
     }
 
     /// A remote operator.
@@ -29,11 +39,16 @@ impl Principal {
 
     /// A caller without credentials, on a listener that allows them.
     pub fn anonymous() -> Self {
-        Self { name: "anonymous".to_owned(), role: Role::Deployer, namespace: None }
+        Self {
+            name: "anonymous".to_owned(),
+            role: Role::Deployer,
+            namespace: None,
+            host_user: None,
+        }
     }
 
     pub(crate) fn admin(name: String) -> Self {
-        Self { name, role: Role::Admin, namespace: None }
+        Self { name, role: Role::Admin, namespace: None, host_user: None }
     }
 
     /// Stands for a deployer whose request is carried out later, or on another node.
@@ -42,6 +57,7 @@ impl Principal {
             name: name.to_owned(),
             role: Role::Deployer,
             namespace: namespace.map(str::to_owned),
+            host_user: None,
         }
     }
 
@@ -51,6 +67,7 @@ impl Principal {
             name: format!("task:{namespace}"),
             role,
             namespace: (role != Role::Admin).then(|| namespace.to_owned()),
+            host_user: None,
         }
     }
 

@@ -10,6 +10,7 @@ mod reaper;
 mod remove;
 mod start;
 mod stop;
+mod update;
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
@@ -23,6 +24,7 @@ use tokio::sync::OwnedMutexGuard;
 pub use self::console::Console;
 pub use self::container::{Container, Last};
 pub use self::files::Files;
+pub(crate) use self::find::with_job;
 pub use self::names::JobNames;
 pub(crate) use self::reaper::run as reap;
 pub use self::remove::RemoveOptions;

@@ -1,6 +1,7 @@
 //! This host: what it has, its clocks, systemd, and the launches of its runtime.
 
 pub mod clock;
+pub(crate) mod grants;
 pub mod launch;
 pub mod systemd;
 

@@ -4,6 +4,7 @@ mod actions;
 pub(crate) mod conflicts;
 pub(crate) mod find;
 pub(crate) mod forecast;
+pub(crate) mod grants;
 pub(crate) mod host_paths;
 pub(crate) mod lifecycle;
 pub(crate) mod owners;

@@ -14,6 +14,7 @@ mod directory;
 mod launch;
 mod plan;
 mod selectors;
+mod subnets;
 mod withdrawal;
 
 use std::collections::BTreeSet;
@@ -23,6 +24,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use axum::Router;
 use axum::routing::post;
+use gossip_core::container::IngressPort;
 use gossip_core::id::ContentHash;
 use gossip_core::moment::WallTime;
 use gossip_core::object::Blob;
@@ -37,6 +39,7 @@ use self::cache::Cache;
 use self::directory::Directory;
 pub(crate) use self::launch::provide;
 pub(crate) use self::plan::host;
+pub(crate) use self::subnets::check_addresses;
 pub(crate) use self::withdrawal::{Leaving, withdraw};
 use crate::agent::Agent;
 use crate::error::Gone;
@@ -66,6 +69,19 @@ impl NetworkManager {
 
     pub(crate) fn warnings(&self) -> Vec<String> {
         self.hub.warnings()
+    }
+
+    /// The first of these ingress ports that another program of this host has, as of now.
+    pub(crate) async fn closed_port(
+        &self,
+        ports: &[IngressPort],
+    ) -> Result<Option<IngressPort>, Gone> {
+        update(self).await?;
+        let Some(Ok(status)) = &locked(&self.hub.seen).status else { return Ok(None) };
+        Ok(ports
+            .iter()
+            .find(|port| status.closed.contains(&(plan::protocol(port.udp), port.published)))
+            .copied())
     }
 }
 

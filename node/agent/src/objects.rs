@@ -8,7 +8,7 @@ pub(crate) mod delivery;
 pub(crate) mod references;
 mod resealing;
 pub(crate) mod retention;
-mod staging;
+pub(crate) mod staging;
 pub(crate) mod values;
 pub(crate) mod versions;
 pub(crate) mod write;

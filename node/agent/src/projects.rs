@@ -1,16 +1,26 @@
 //! Applies a whole job file, or reports what applying it would do.
 
+mod actions;
+mod compose_text;
+mod home;
+mod inventory;
+mod preflight;
 mod prerequisites;
+mod progress;
+mod replace;
+mod up;
 
 use std::collections::BTreeSet;
 use std::time::Duration;
 
 use gossip_core::id::JobId;
+use gossip_core::moment::WallTime;
+use gossip_core::object::ObjectName;
 use gossip_core::spec::JobSpec;
 use starling_api::deploy::{ApplyReport, ApplyRequest, JobReport, Step};
 use starling_api::file::build::{Job, self_contained};
-use starling_api::file::resources::Recreate;
-use starling_api::file::{self, JOBS_MAX, compose, order};
+use starling_api::file::project::{ProjectList, ProjectView};
+use starling_api::file::{self, JOBS_MAX, order};
 use starling_api::frameworks::kubernetes;
 use starling_api::query::StopQuery;
 use starling_api::types::{Accepted, Change, Submission};
@@ -18,8 +28,11 @@ use starling_core::Core;
 use starling_core::effect::Ack;
 use starling_core::view::JobState;
 
+use self::compose_text::ComposeText;
+use self::inventory::{Member, ProjectName};
 use crate::access::Principal;
 use crate::agent::Agent;
+use crate::containers::{Containers, Translate};
 use crate::error::validation::{bad, check};
 use crate::error::{ErrorKind, ServiceError};
 use crate::host::launch::request::check_flags;
@@ -41,6 +54,7 @@ pub(crate) struct Projects {
     network: NetworkManager,
     jobs: JobManager,
     kubernetes: Kubernetes,
+    containers: Containers,
 }
 
 impl Projects {
@@ -51,7 +65,7 @@ impl Projects {
         volumes: &VolumeManager,
         network: &NetworkManager,
         jobs: &JobManager,
-        kubernetes: &Kubernetes,
+        (kubernetes, containers): (&Kubernetes, &Containers),
     ) -> Self {
         Self {
             agent: agent.clone(),
@@ -61,7 +75,80 @@ impl Projects {
             network: network.clone(),
             jobs: jobs.clone(),
             kubernetes: kubernetes.clone(),
+            containers: containers.clone(),
         }
+    }
+
+    pub(crate) async fn list_projects(
+        &self,
+        principal: &Principal,
+    ) -> Result<ProjectList, ServiceError> {
+        let (caller, mut items) = (principal.clone(), Vec::new());
+        for project in
+            self.agent.store.read(move |reader| ProjectName::list(reader, &caller)).await?
+        {
+            let caller = principal.clone();
+            items.push(
+                self.agent
+                    .store
+                    .read(move |reader| {
+                        project.summary(reader, &project.members(reader, &caller, None))
+                    })
+                    .await?,
+            );
+        }
+        items.retain(|project| !project.states.is_empty());
+        Ok(ProjectList { items })
+    }
+
+    /// A project that was never brought up is empty.
+    pub(crate) async fn inspect_project(
+        &self,
+        principal: &Principal,
+        name: &str,
+    ) -> Result<ProjectView, ServiceError> {
+        let (project, caller) = (ProjectName::parse(principal, name)?, principal.clone());
+        let volumes = self.volume_names(principal, &project).await?;
+        Ok(self
+            .agent
+            .store
+            .read(move |reader| {
+                let members = project.members(reader, &caller, None);
+                ProjectView {
+                    summary: project.summary(reader, &members),
+                    jobs: members.iter().filter_map(Member::view).collect(),
+                    volumes,
+                }
+            })
+            .await?)
+    }
+
+    async fn members(
+        &self,
+        principal: &Principal,
+        project: &ProjectName,
+        service: Option<&str>,
+    ) -> Result<Vec<Member>, ServiceError> {
+        let (project, caller, service) =
+            (project.clone(), principal.clone(), service.map(str::to_owned));
+        Ok(self
+            .agent
+            .store
+            .read(move |reader| project.members(reader, &caller, service.as_deref()))
+            .await?)
+    }
+
+    async fn volume_names(
+        &self,
+        principal: &Principal,
+        project: &ProjectName,
+    ) -> Result<BTreeSet<String>, ServiceError> {
+        let all = self.volumes.list_volumes(principal, Default::default()).await?.items;
+        Ok(all
+            .into_iter()
+            .filter(|volume| volume.namespace == project.namespace)
+            .map(|volume| volume.name)
+            .collect())
     }
 }
 
@@ -70,13 +157,14 @@ impl Projects {
     pub(crate) async fn diff(
         &self,
         principal: &Principal,
-        request: ApplyRequest,
+        mut request: ApplyRequest,
     ) -> Result<ApplyReport, ServiceError> {
         let (mut items, mut reserved) = (Vec::new(), Reserved::default());
         if let Some(objects) = manifests(&request)? {
             return self.kubernetes.apply_manifests(principal, objects, true).await;
         }
-        let (request, warnings) = self.with_compose_file(principal, request)?;
+        let compose = ComposeText::take(self, principal, &mut request).await?;
+        let warnings = compose.map(|compose| compose.add_to(&mut request)).unwrap_or_default();
         for (mut step, _) in self.steps(principal, request, true).await? {
             if let Some(proposal) = step.proposal() {
                 match predict(&self.jobs, proposal, &mut reserved).await {
@@ -95,12 +183,13 @@ impl Projects {
     pub(crate) async fn check_apply(
         &self,
         principal: &Principal,
-        request: ApplyRequest,
+        mut request: ApplyRequest,
     ) -> Result<ApplyReport, ServiceError> {
         if let Some(objects) = manifests(&request)? {
             return self.kubernetes.apply_manifests(principal, objects, true).await;
         }
-        let (request, warnings) = self.with_compose_file(principal, request)?;
+        let compose = ComposeText::take(self, principal, &mut request).await?;
+        let warnings = compose.map(|compose| compose.add_to(&mut request)).unwrap_or_default();
         let steps = self.steps(principal, request, false).await?;
         Ok(ApplyReport {
             items: steps.into_iter().map(|(step, _)| step.report).collect(),
@@ -116,12 +205,20 @@ impl Projects {
         &self,
         principal: &Principal,
         ack: Ack,
-        request: ApplyRequest,
+        mut request: ApplyRequest,
+        translate: Translate,
     ) -> Result<ApplyReport, ServiceError> {
         if let Some(objects) = manifests(&request)? {
-            return self.kubernetes.apply_manifests(principal, objects, false).await;
+            // `kube-node` sends the pods of another control plane this way.
+            return self.kubernetes.apply_manifests(&principal.relayed(), objects, false).await;
         }
-        let (mut request, warnings) = self.with_compose_file(principal, request)?;
+        let mut report = ApplyReport::default();
+        if let Some(compose) = ComposeText::take(self, principal, &mut request).await? {
+            report = compose.apply(self, principal, ack, translate).await?;
+            if request.specs.is_empty() && request.jobs.is_empty() {
+                return Ok(report);
+            }
+        }
         let project = request.profiles.as_ref().map(|needs| needs.project.clone());
         if let Some(needs) = request.profiles.take() {
             self.record_profiles(principal, needs).await?;
@@ -134,8 +231,13 @@ impl Projects {
                     self.agent.check_job(principal, &mut job.spec).await?;
                 }
             }
-            self.provide(principal, ack, std::mem::take(&mut request.prerequisites), project)
-                .await?;
+            self.provide(
+                principal,
+                ack,
+                std::mem::take(&mut request.prerequisites),
+                (project, self.agent.facts.node),
+            )
+            .await?;
             if !has_jobs {
                 return Ok(ApplyReport::default());
             }
@@ -155,7 +257,7 @@ impl Projects {
             }
             ready.push((step, notices, running));
         }
-        let mut report = ApplyReport { warnings, ..ApplyReport::default() };
+
         for (step, notices, running) in ready {
             if let Some(job) = running {
                 self.jobs
@@ -224,32 +326,6 @@ impl Projects {
         }
     }
 
-    /// Replaces a Compose file in the request by what it stands for, and returns its warnings.
-    fn with_compose_file(
-        &self,
-        principal: &Principal,
-        mut request: ApplyRequest,
-    ) -> Result<(ApplyRequest, Vec<String>), ServiceError> {
-        let Some(text) = request.file.take_if(|it| compose::is_compose(it)) else {
-            return Ok((request, Vec::new()));
-        };
-        let stack = compose::Project::of_text(
-            &text,
-            principal.default_namespace(),
-            &self.agent.facts.node.to_string(),
-            check_flags,
-        );
-        let mut stack = stack.map_err(ServiceError::invalid)?;
-        let unreadable =
-            |_: &_| Err(std::io::Error::other("the agent cannot read the caller's files"));
-        request.prerequisites = stack.prerequisites(&unreadable).map_err(ServiceError::invalid)?;
-        request.profiles = Some(stack.profiles.clone());
-        request.recreate.get_or_insert(Recreate::AsNeeded);
-        let warnings = std::mem::take(&mut stack.warnings);
-        request.specs.extend(stack.into_specs());
-        Ok((request, warnings))
-    }
-
     /// Each step comes with the job that must be stopped before it is written.
     #[tracing::instrument(skip_all)]
     async fn steps(
@@ -281,12 +357,7 @@ impl Projects {
             if let Some((recreate, known)) = recreate.zip(known.as_mut()) {
                 let (objects, since): (Vec<_>, _) =
                     (spec.objects().collect(), known.view.submitted);
-                let is_stale = move |core: &Core, _| {
-                    objects
-                        .iter()
-                        .filter_map(|it| core.state().object(&it.id())?.current())
-                        .any(|(_, it)| it.at > since)
-                };
+                let is_stale = move |core: &Core, _| changed_since(core, objects, since);
                 if recreate.replaces(&spec, known, self.agent.store.look(is_stale).await?, dry_run)
                 {
                     running = known.view.state.is_live().then_some(known.view.id);
@@ -297,6 +368,13 @@ impl Projects {
         }
         Ok(steps)
     }
+}
+
+fn changed_since(core: &Core, objects: Vec<ObjectName>, since: WallTime) -> bool {
+    objects
+        .iter()
+        .filter_map(|name| core.state().object(&name.id())?.current())
+        .any(|(_, body)| body.at > since)
 }
 
 /// The objects of the request's file, if that is a Kubernetes manifest.

@@ -79,6 +79,11 @@ impl Service {
         self.parts.agent.facts.node
     }
 
+    /// The address at which this node's containers reach its published ports.
+    pub fn bridge_address(&self) -> Option<std::net::Ipv4Addr> {
+        self.parts.agent.runtime.gateway()
+    }
+
     /// Cancelled when the agent shuts down.
     pub fn shutdown(&self) -> &CancellationToken {
         &self.parts.agent.stop

@@ -116,3 +116,6 @@ impl Choice for Preemption {
         ("cluster", "Preempt tasks of any namespace", Self::Cluster),
     ];
 }
+
+/// The header with which a local proxy marks the requests that it passes on.
+pub const RELAYED_HEADER: &str = "starling-relayed";

@@ -126,7 +126,7 @@ fn outcome(
 
 /// Whether two specs say the same, but for what agents add to them. What the name of an image
 /// stands for may have changed, which makes no other batch; files that are shipped do.
-fn are_alike(said: &JobSpec, known: &JobSpec, dry_run: bool) -> bool {
+pub fn are_alike(said: &JobSpec, known: &JobSpec, dry_run: bool) -> bool {
     bare(said, known.version, dry_run) == bare(known, known.version, dry_run)
 }
 
@@ -146,6 +146,7 @@ fn bare(spec: &JobSpec, version: u32, dry_run: bool) -> JobSpec {
     };
     spec.count_no_nodes();
     spec.update.went_back = None;
+    spec.groups.iter_mut().for_each(|group| group.host_grant = None);
     spec.set_versions(|_| None);
     spec.labels.remove(crate::frameworks::marathon::TIME_LABEL);
     // Format 20 agents did not record this. A batch job that they stored must not run again for it.

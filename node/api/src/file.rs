@@ -4,8 +4,10 @@ pub mod build;
 pub mod compose;
 pub mod difference;
 pub mod order;
+pub mod project;
 pub mod resources;
 pub mod schema;
+pub mod volume_options;
 
 use serde_json::{Map, Value, json};
 

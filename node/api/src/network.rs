@@ -3,13 +3,14 @@
 use std::collections::BTreeMap;
 use std::net::Ipv4Addr;
 
-use gossip_core::overlay::OverlaySettings;
+use gossip_core::overlay::{Ipv4Net, OverlaySettings};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use crate::types::Complaint;
 
 const LABELS_MAX: usize = 64;
+const SUBNETS_MAX: usize = 8;
 const TEXT_BYTES_MAX: usize = 1024;
 const CA_BYTES_MAX: usize = 64 << 10;
 
@@ -23,10 +24,25 @@ pub struct CreateNetwork {
     pub internal: bool,
     #[serde(default)]
     pub labels: BTreeMap<String, String>,
+    /// The ranges of its fixed addresses, such as `172.20.0.0/24`.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    #[schemars(with = "Vec<String>")]
+    pub subnets: Vec<Ipv4Net>,
 }
 
 impl CreateNetwork {
     pub fn check(&self) -> Result<(), Complaint> {
+        let is_usable = |subnet: &Ipv4Net| {
+            (8..=30).contains(&subnet.prefix_len())
+                && !matches!(subnet.network().octets()[0], 0 | 127 | 169 | 224..)
+        };
+        if self.subnets.len() > SUBNETS_MAX || !self.subnets.iter().all(is_usable) {
+            let why =
+                format!("a network has at most {SUBNETS_MAX} unicast subnets, each from /8 to /30");
+            return Err(Complaint::new("bad_subnet", "invalid subnet")
+                .because(why)
+                .hint("use one such as 172.20.0.0/24"));
+        }
         let is_long = |(name, value): (&String, &String)| name.len() + value.len() > TEXT_BYTES_MAX;
         if self.labels.len() > LABELS_MAX || self.labels.iter().any(is_long) {
             let why =
@@ -43,6 +59,10 @@ pub struct NetworkView {
     pub namespace: String,
     pub internal: bool,
     pub labels: BTreeMap<String, String>,
+    /// The ranges of its fixed addresses, such as `172.20.0.0/24`.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    #[schemars(with = "Vec<String>")]
+    pub subnets: Vec<Ipv4Net>,
     /// The active jobs that are in it.
     pub jobs: Vec<String>,
 }

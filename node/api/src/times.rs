@@ -98,6 +98,23 @@ fn civil(days: u64) -> (u64, u64, u64) {
     (year_of_era + era * 400 + u64::from(month <= 2), month, day)
 }
 
+/// Nanoseconds since 1970, from a date or time, Unix seconds, or a duration before `now`.
+/// A time without an offset is in UTC.
+pub fn parse_moment(text: &str, now: WallTime) -> Result<u64, String> {
+    let dated = || {
+        ["", "Z", "T00:00Z"].iter().find_map(|end| {
+            format!("{text}{end}").parse::<jiff::Timestamp>().ok()?.as_duration().try_into().ok()
+        })
+    };
+    let unix = text.parse().ok().and_then(|seconds| Duration::try_from_secs_f64(seconds).ok());
+    let since = unix
+        .or_else(dated)
+        .or_else(|| Some(Duration::from_millis(now.0).saturating_sub(parse(text).ok()?)));
+    since.and_then(|since| since.as_nanos().try_into().ok()).ok_or_else(|| {
+        "use a time such as 2026-01-02T15:04:05Z, or a duration such as 42m".to_owned()
+    })
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -45,6 +45,7 @@ use starling_api::frameworks::docker::{id_of, text, words};
 use starling_api::frameworks::json::{Bad, entries, items};
 use tokio::net::UnixListener;
 
+pub(crate) use self::create::job as container_job;
 use self::files::{archive, commit};
 use self::filters::Filters;
 use self::networks::attachments;
@@ -59,6 +60,8 @@ const ACCEPTED: std::ops::RangeInclusive<u32> = 24..=56;
 struct Engine {
     execs: exec::Execs,
     events: events::Log,
+    /// The path of the socket.
+    socket: Option<std::path::PathBuf>,
 }
 
 /// Starts serving. Without a `principal`, each caller is an admin, as on the agent's own socket.
@@ -75,11 +78,16 @@ pub(crate) fn serve(service: &Service, listener: UnixListener, principal: Option
         }
         response
     };
+    let socket =
+        listener.local_addr().ok().and_then(|address| address.as_pathname()?.canonicalize().ok());
     let routes = Router::new()
         .route("/{*path}", any(handle))
         .layer(map_response(announce))
         .layer(from_fn(crate::v1::trace));
-    let (router, service) = (routes.with_state((service.clone(), Arc::default())), service.clone());
+    let (router, service) = (
+        routes.with_state((service.clone(), Arc::new(Engine { socket, ..Engine::default() }))),
+        service.clone(),
+    );
     service.tracker().clone().spawn(async move {
         let connect = |stream, user| {
             serve_with(
@@ -233,6 +241,12 @@ impl Call {
         Ok(self.service.list_containers(&self.principal, true).await?)
     }
 
+    fn is_from(&self, client: &str) -> bool {
+        self.headers
+            .get(axum::http::header::USER_AGENT)
+            .is_some_and(|agent| agent.as_bytes().starts_with(client.as_bytes()))
+    }
+
     fn namespace(&self) -> &str {
         self.principal.default_namespace()
     }
@@ -377,6 +391,19 @@ async fn containers(
         Ok(it) => it,
         Err(refusal) => return Some(Err(refusal)),
     };
+    // Docker Compose repeats the request for each replica. Another client means only this one.
+    let stops = matches!((method, verb), ("POST", "stop" | "restart") | ("DELETE", ""));
+    if stops
+        && it.is_project_replica()
+        && !it.is_whole_job()
+        && it.is_active()
+        && !call.is_from("compose/")
+    {
+        return Some(Err(Refusal::conflict(format!(
+            "{} is one of several replicas; use `docker compose` or `starling scale`",
+            it.name
+        ))));
+    }
     Some(match (method, verb) {
         ("GET", "json") => inspect::inspect(call, &it).await,
         ("GET", "logs") => attach::logs(call, &it).await,

@@ -9,6 +9,7 @@ mod jobs;
 mod namespaces;
 mod networks;
 mod objects;
+mod projects;
 mod route;
 mod tasks;
 mod terminal;
@@ -19,7 +20,7 @@ use axum::body::Body;
 use axum::extract::rejection::JsonRejection;
 use axum::extract::{DefaultBodyLimit, Request};
 use axum::http::{StatusCode, header};
-use axum::middleware::{Next, from_fn, from_fn_with_state};
+use axum::middleware::{Next, from_fn, from_fn_with_state, map_request};
 use axum::response::{IntoResponse, Response};
 use axum::{Json, Router};
 use serde::Serialize;
@@ -27,7 +28,7 @@ use serde_json::Value;
 use starling_agent::error::{ErrorKind, ServiceError};
 use starling_agent::peer::http::{BODY_BYTES_MAX, no_such_method, no_such_route};
 use starling_agent::service::members::finish;
-use starling_agent::service::{ByteStream, Completion, Service};
+use starling_agent::service::{ByteStream, Completion, Principal, Service};
 use starling_api::decode::strict;
 use starling_api::types::Complaint;
 use tracing::Instrument as _;
@@ -44,6 +45,7 @@ fn routes() -> impl Iterator<Item = Route> {
         cluster::routes(),
         jobs::routes(),
         deploy::routes(),
+        projects::routes(),
         tasks::routes(),
         images::routes(),
         objects::routes(),
@@ -67,8 +69,18 @@ pub(crate) fn router(service: Service, local: Router<Service>) -> Router {
         .fallback(no_such_route)
         .method_not_allowed_fallback(no_such_method)
         .layer(DefaultBodyLimit::max(BODY_BYTES_MAX))
+        .layer(map_request(mark_relayed))
         .layer(from_fn(trace))
         .with_state(service)
+}
+
+async fn mark_relayed(mut request: Request) -> Request {
+    if request.headers().contains_key(starling_api::access::RELAYED_HEADER)
+        && let Some(caller) = request.extensions_mut().get_mut::<Principal>()
+    {
+        *caller = caller.relayed();
+    }
+    request
 }
 
 async fn openapi() -> Json<Value> {

@@ -1,8 +1,13 @@
 //! `starling compose`: Docker Compose's commands, for a project that runs across the cluster.
 
+mod deployment;
 mod down;
+mod images;
+mod lifecycle;
+mod listing;
 mod local;
 mod project;
+mod run;
 mod services;
 mod up;
 
@@ -12,7 +17,7 @@ use clap::{Args, Subcommand};
 use starling_api::file::compose::Project;
 use starling_api::types::Complaint;
 
-use self::project::Deployment;
+use self::deployment::Deployment;
 use crate::cli::errors::Failed;
 use crate::cli::interrupt::or_interrupt;
 use crate::cli::output::{Format, Output};
@@ -57,20 +62,34 @@ enum ComposeCommand {
     Up(up::UpArgs),
     /// Remove the services, networks, secrets and configs; volumes stay
     Down(down::DownArgs),
-    /// Stop services
-    Stop { services: Vec<String> },
+    #[command(flatten)]
+    Lifecycle(lifecycle::LifecycleCommand),
     /// Build the images of services
-    Build(up::BuildArgs),
+    Build(images::BuildArgs),
+    /// Pull the images of services; the next `up` uses them
+    Pull(images::PullArgs),
+    /// List the projects of the cluster
+    Ls(listing::ListArgs),
     /// List the tasks of services
-    Ps(services::PsArgs),
+    Ps(listing::PsArgs),
+    /// Print the address at which a port of a service is published
+    Port(listing::PortArgs),
     /// Show the output of services
     Logs(services::LogsArgs),
     /// Run a command in a running service
     Exec(services::ExecArgs),
     /// Run a command in a new container of a service
-    Run(services::RunArgs),
+    Run(run::RunArgs),
+    /// Copy files between this machine and SERVICE:PATH
+    Cp(services::CopyArgs),
     /// Print the project as Compose reads it
     Config(ConfigArgs),
+    /// Print the version
+    Version {
+        /// Print only the number
+        #[arg(long)]
+        short: bool,
+    },
 }
 
 #[derive(Args, Clone, Debug)]
@@ -86,6 +105,16 @@ struct ConfigArgs {
 impl ComposeArgs {
     /// Runs the command if it needs no agent.
     pub(crate) fn run_alone(&self, out: Output) -> Option<Result<u8, Failed>> {
+        if let ComposeCommand::Version { short } = self.command {
+            let (name, version) =
+                (if short { "" } else { "Starling Compose version " }, env!("CARGO_PKG_VERSION"));
+            let text = if out.format == Format::Json {
+                serde_json::json!({ "version": version }).to_string()
+            } else {
+                format!("{name}{version}")
+            };
+            return Some(out.json(text.as_bytes()).map(|()| 0));
+        }
         let ComposeCommand::Config(args) = &self.command else { return None };
         Some(
             project::load(&self.project, &[], out)
@@ -113,44 +142,43 @@ pub(crate) async fn run(
     client: &mut Client,
     out: Output,
 ) -> Result<u8, Failed> {
+    // These enable the profiles of the services that they name.
     let named = match &command {
-        ComposeCommand::Up(it) => it.services.clone(),
-        ComposeCommand::Build(it) => it.services.clone(),
-        ComposeCommand::Run(it) => vec![it.service.clone()],
-        _ => {
-            return manage(command, Deployment::find(&project, client, out).await?, client, out)
-                .await;
-        }
+        ComposeCommand::Ls(args) => return listing::ls(args, client, out).await.map(|()| 0),
+        ComposeCommand::Up(args) => Some(&args.services[..]),
+        ComposeCommand::Build(args) => Some(&args.services[..]),
+        ComposeCommand::Pull(args) => Some(&args.services[..]),
+        ComposeCommand::Run(args) => Some(std::slice::from_ref(&args.service)),
+        _ => None,
     };
-    let loaded = project::load(&project, &named, out)?;
-    let deployment = Deployment::of(&project, &loaded.name, client).await?;
-    let stack = deployment.translate(&loaded, client, out).await?;
-    match command {
-        ComposeCommand::Up(args) => up::up(args, (&loaded, stack), deployment, client, out).await,
-        ComposeCommand::Build(args) => or_interrupt(up::build(args, stack, client, out)).await,
-        ComposeCommand::Run(args) => services::run(args, stack, client, out).await,
-        command => manage(command, deployment, client, out).await,
-    }
-}
-
-/// The commands that need only the project's name.
-async fn manage(
-    command: ComposeCommand,
-    deployment: Deployment,
-    client: &mut Client,
-    out: Output,
-) -> Result<u8, Failed> {
-    match command {
-        ComposeCommand::Down(args) => down::down(args, deployment, client, out).await,
-        ComposeCommand::Stop { services } => {
-            down::stop(&deployment.jobs_of(&services)?, client, out).await.map(|()| 0)
+    let deployment = match named {
+        Some(named) => {
+            Deployment::of(&project, project::load(&project, named, out)?, client).await?
         }
-        ComposeCommand::Ps(args) => services::ps(args, &deployment, client, out).await,
+        None => Deployment::find(&project, client, out).await?,
+    };
+    match command {
+        ComposeCommand::Up(args) => up::up(args, deployment, client, out).await,
+        ComposeCommand::Down(args) => down::down(args, &deployment, client, out).await,
+        ComposeCommand::Lifecycle(command) => {
+            lifecycle::run(command, &deployment, client, out).await
+        }
+        ComposeCommand::Build(args) => {
+            or_interrupt(images::build(args, &deployment, client, out)).await
+        }
+        ComposeCommand::Pull(args) => {
+            or_interrupt(images::pull(args, &deployment, client, out)).await
+        }
+        ComposeCommand::Ps(args) => listing::ps(&args, &deployment, client, out).await.map(|()| 0),
+        ComposeCommand::Port(args) => listing::port(&args, &deployment, out).map(|()| 0),
         ComposeCommand::Logs(args) => {
             or_interrupt(services::logs(&args, &deployment, client, out)).await
         }
         ComposeCommand::Exec(args) => services::exec(args, &deployment, client).await,
-        _ => Err(Complaint::new("usage", "this command needs a Compose file").into()),
+        ComposeCommand::Cp(args) => services::cp(args, &deployment, client, out).await,
+        ComposeCommand::Run(args) => run::run(args, &deployment, client, out).await,
+        // These need no project of the cluster, and were answered before.
+        ComposeCommand::Ls(_) | ComposeCommand::Config(_) | ComposeCommand::Version { .. } => Ok(0),
     }
 }
 
@@ -164,7 +192,7 @@ pub(crate) async fn deploy(
 ) -> Result<u8, Failed> {
     let args = ProjectArgs { file: vec![file.to_owned()], ..ProjectArgs::default() };
     let loaded = project::load_with(&args, &[], Some(text), out)?;
-    let deployment = Deployment::of(&args, &loaded.name, client).await?;
-    let stack = deployment.translate(&loaded, client, out).await?;
-    up::up(up::UpArgs::detached(dry_run), (&loaded, stack), deployment, client, out).await
+    let deployment = Deployment::of(&args, loaded, client).await?;
+
+    up::up(up::UpArgs::detached(dry_run), deployment, client, out).await
 }

@@ -7,6 +7,7 @@ pub(super) mod clients;
 pub(super) mod jobs;
 pub(super) mod network;
 pub(super) mod objects;
+pub(super) mod projects;
 
 use std::net::IpAddr;
 
@@ -62,6 +63,7 @@ pub(super) fn seeds() -> Vec<Input> {
         .chain(VOLUME_FRAMES.map(|it| Input { kind: Kind::VolumeFrame, bytes: it.to_vec() }))
         .chain(objects::seeds())
         .chain(access::seeds())
+        .chain(projects::seeds())
         .chain(clients::seeds())
         .chain(network::seeds())
         .collect()

@@ -7,6 +7,7 @@ use gossip_core::id::JobId;
 use gossip_core::moment::WallTime;
 use gossip_core::spec::{CONTAINER_LABEL, JobSpec, Streams, TaskSpec};
 use serde_json::{Value, json};
+use starling_api::file::project::{Home, compose_labels};
 use starling_api::frameworks::definitions::show_in_container;
 use starling_api::frameworks::docker::{Record, replica_id, user_labels};
 use starling_api::frameworks::document::{Collection, Document, Name};
@@ -31,6 +32,8 @@ pub struct Container {
     pub last: Option<Last>,
     /// Present if its networks were ever changed while it ran.
     pub attachment: Option<Arc<Document>>,
+    /// That of its Compose project, if it is a replica.
+    pub home: Option<Home>,
 }
 
 /// The newest job of a container, which may be a held one.
@@ -67,12 +70,13 @@ impl Container {
             job: None,
             task: None,
             last: None,
+            home: None,
             attachment: reader.documents.named(&attachment).next().cloned(),
         })
     }
 
     /// One for each placed replica. If a container owns the job, it is the first replica.
-    pub(super) fn of_job(reader: Reader<'_>, caller: &Principal, mut job: Workload) -> Vec<Self> {
+    pub(crate) fn of_job(reader: Reader<'_>, caller: &Principal, mut job: Workload) -> Vec<Self> {
         let (mut tasks, job) = (std::mem::take(&mut job.tasks), Arc::new(job));
         let mut own = reader
             .documents
@@ -91,9 +95,16 @@ impl Container {
                 show_in_container(Arc::make_mut(record), &task);
             }
         }
+        let project = job
+            .spec
+            .project()
+            .filter(|_| own.is_none())
+            .map(|name| reader.project(&job.spec.namespace, name))
+            .unwrap_or_default();
         // `docker rm` without `-v` leaves a stopped job, only to keep its anonymous volumes.
         let is_hidden = |task: &Instance| {
             task.view.node.is_none()
+                || project.removed.contains(&(job.view.id, task.view.slot.index))
                 || job.spec.is_held()
                 || (task.view.ended && job.label(CONTAINER_LABEL).is_some())
         };
@@ -115,6 +126,7 @@ impl Container {
             last: Some(Last::of(&job)),
             task: Some(task),
             attachment: None,
+            home: project.home.clone(),
         });
         own.into_iter().chain(replicas).collect()
     }
@@ -175,7 +187,7 @@ impl Container {
 
     /// Its newest job, if stopping or removing that affects no replica of another owner.
     pub(super) fn own_job(&self) -> Result<Option<JobId>, ServiceError> {
-        if self.record.is_none() && !self.is_whole_job() {
+        if self.record.is_none() && !self.is_whole_job() && !self.is_project_replica() {
             return Err(conflict(format!(
                 "{} is one of several replicas; use `docker service` or `starling scale`",
                 self.name
@@ -184,12 +196,21 @@ impl Container {
         Ok(self.last.as_ref().map(|last| last.job))
     }
 
+    /// Whether it is a replica of a service that `starling compose` made. They stop and start together.
+    pub fn is_project_replica(&self) -> bool {
+        self.record.is_none()
+            && self.job.as_ref().is_some_and(|job| job.spec.project_service().is_some())
+    }
+
     pub(super) fn is_removed_at_exit(&self) -> bool {
         self.record.as_ref().is_some_and(|record| record.is_removed_at_exit())
     }
 
     pub fn exit_code(&self) -> i32 {
-        self.task.as_ref().and_then(|it| it.view.exit_code).unwrap_or(0)
+        let task = self.task.as_ref().map(|task| &task.view);
+let update = self.record.as_ref().and_then(|record| record.update.as_ref());
+let recorded = update.filter(|update| task.is_some_and(|task| task.job == update.job)).and_then(|update| update.exit_code);
+recorded.or(task.and_then(|task| task.exit_code)).unwrap_or(0)
     }
 
     pub fn has_terminal(&self) -> bool {
@@ -203,6 +224,10 @@ impl Container {
 
     pub fn labels(&self) -> Value {
         match (&self.record, &self.job) {
+            (None, Some(job)) if job.spec.project().is_some() => {
+                let number = self.task.as_ref().map_or(1, |task| task.view.slot.index);
+                user_labels(&compose_labels(&job.spec, number, self.home.as_ref()))
+            }
             (None, Some(job)) => user_labels(&job.spec.labels),
             (record, _) => record.as_ref().map_or(json!({}), |record| record.labels()),
         }

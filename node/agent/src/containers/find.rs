@@ -17,7 +17,7 @@ const SHORT_ID_DIGITS: usize = 12;
 /// The most replica ids that are remembered. Another costs a listing.
 const REPLICAS_MAX: usize = 20_000;
 
-pub(super) fn with_job(
+pub(crate) fn with_job(
     reader: Reader<'_>,
     caller: &Principal,
     document: &Arc<Document>,

@@ -47,6 +47,8 @@ impl Containers {
             .await?;
         let (spec, warnings) =
             self.plan_container(principal, (&record, namespace), translate).await?;
+        record.is_local =
+            principal.host_user.is_some() && record.node == self.agent.facts.node.to_string();
         record.is_admin_only =
             self.agent.admission(principal, move |rules| rules.is_admin_only(&spec)).await?;
         let (key, mut commit) =
@@ -66,6 +68,15 @@ impl Containers {
     ) -> Result<(), ServiceError> {
         let document = container.document.as_ref().ok_or_else(|| not_found(&container.id))?;
         let (_alone, mut commit) = (self.hub.names.lock().await, Commit::default());
+        if let Some((job, wanted)) =
+            container.job.as_ref().zip(attachment.as_ref().and_then(|new| new.networking.clone()))
+        {
+            let spec = job.spec.clone();
+            self.agent
+                .store
+                .look(move |core, _| crate::network::check_addresses(core, &spec, &wanted))
+                .await??;
+        }
         if record.name != document.name {
             self.check_name(
                 &Principal { namespace: Some(document.namespace.clone()), ..principal.clone() },
@@ -144,7 +155,8 @@ impl Containers {
             namespace,
             &JobNames { own: Some(self.agent.store.read(own).await?), network_owner },
         )?;
-        self.agent.check_job(principal, &mut spec).await.map(|()| (spec, warnings))
+        self.agent.check_job(principal, &mut spec).await?;
+        Ok((spec, warnings))
     }
 
     async fn check_name(&self, principal: &Principal, name: &str) -> Result<(), ServiceError> {

@@ -28,6 +28,8 @@ enum Chore {
     RemoveOrphan,
     /// Another container has the same key.
     Separate,
+    /// Its program has exited after a `docker update`.
+    FinishUpdate,
 }
 
 /// What this node must do for a container.
@@ -39,6 +41,16 @@ fn chore(reader: Reader<'_>, agent: &Principal, id: &str) -> Option<(Chore, Cont
     if is_orphan || displaced_by(document).next().is_some() {
         let repair = if is_orphan { Chore::RemoveOrphan } else { Chore::Separate };
         return reader.leads(id).then_some(repair).zip(container());
+    }
+    if let Some(updated) = document
+        .record()?
+        .update
+        .as_ref()
+        .and_then(|_| container())
+        .filter(|found| super::update::due(found).is_some())
+    {
+        return (updated.task.as_ref()?.view.node == Some(reader.core.me()))
+            .then_some((Chore::FinishUpdate, updated));
     }
     let exited = document
         .record()?
@@ -125,7 +137,7 @@ async fn perform(
     let (console, agent) = (containers.console_of(container), containers.agent.own_principal());
     if planned == Chore::RemoveExited {
         let _late = timeout(READ_WITHIN, console.started.closed()).await;
-    } else {
+    } else if planned != Chore::FinishUpdate {
         tokio::time::sleep(REPAIR_DELAY).await;
     }
     console.starting.closed().await;
@@ -139,6 +151,7 @@ async fn perform(
         return Ok(());
     }
     match (planned, &locked.record) {
+        (Chore::FinishUpdate, _) => containers.finish_update(&agent, &locked).await,
         (Chore::Separate, Some(record)) => {
             containers.update_container(&agent, &locked, record, None).await
         }

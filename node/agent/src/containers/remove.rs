@@ -1,6 +1,8 @@
 //! Removes a container: its document and its jobs, in one commit.
 
 use starling_api::Ack;
+use starling_api::file::project::holds_volumes;
+use starling_api::frameworks::inventory::Workload;
 use starling_api::query::RemoveQuery;
 use starling_core::effect::JobEdit;
 
@@ -40,6 +42,51 @@ impl Containers {
             .await
     }
 
+    /// Removes one replica of a Compose service, or all. The job goes with the last one, unless it must
+    /// keep anonymous volumes.
+    pub(crate) async fn remove_replicas(
+        &self,
+        principal: &Principal,
+        job: &Workload,
+        only: Option<u32>,
+        with_volumes: bool,
+    ) -> Result<(), ServiceError> {
+        let (id, project) = (
+            job.view.id,
+            (job.spec.namespace.clone(), job.spec.project().unwrap_or_default().to_owned()),
+        );
+        let count = job.spec.groups.first().map_or(1, |group| group.count.max(1));
+        self.end_job(principal, id).await?;
+        let (_alone, key) = (self.hub.names.lock().await, project.clone());
+        let read = move |reader: Reader<'_>| {
+            let mut removed = reader.project(&key.0, &key.1).removed;
+            removed.retain(|(job, _)| reader.get(job).is_some_and(|newest| newest.view.id == *job));
+            removed
+        };
+        let mut removed = self.agent.store.read(read).await?;
+        let ended = job.tasks.iter().map(|task| task.view.slot.index);
+        removed.extend(
+            only.map_or_else(|| (1..=count).chain(ended).collect(), |index| vec![index])
+                .into_iter()
+                .map(|index| (id, index)),
+        );
+        if (1..=count).all(|index| removed.contains(&(id, index)))
+            && (with_volumes || !holds_volumes(&job.spec))
+        {
+            return self
+                .jobs
+                .remove_job(principal, id.to_string(), RemoveQuery { wait_s: 0 }, Ack::Local)
+                .await
+                .map(drop);
+        }
+        self.agent.admission(principal, move |rules| rules.existing_job(&id)).await??;
+        self.agent
+            .change_project(principal, (&project.0, &project.1), |record| {
+                record.removed.clone_from(&removed)
+            })
+            .await
+    }
+
     pub(super) async fn remove_locked(
         &self,
         principal: &Principal,
@@ -61,7 +108,10 @@ impl Containers {
                 owners::stage_deletion(reader, &document, &mut commit)?;
                 for job in reader.owned_by(&document) {
                     // Removing a job deletes its anonymous volumes. A stopped one keeps them.
-                    if with_volumes || !job.spec.has_anonymous_volumes() {
+                    if with_volumes
+                        || !(job.spec.has_anonymous_volumes()
+                            || (job.spec.project().is_some() && holds_volumes(&job.spec)))
+                    {
                         owners::stage_removal(reader.core.state(), job.last, &mut commit);
                     } else {
                         commit.edit(JobEdit::Stop(job.last));
@@ -71,6 +121,13 @@ impl Containers {
                 Ok::<_, ServiceError>(commit)
             };
             self.agent.commit(principal, self.agent.store.read(stage).await??, Ack::Local).await?;
+        } else if let Some((job, task)) = container
+            .job
+            .as_ref()
+            .zip(container.task.as_ref())
+            .filter(|_| container.is_project_replica())
+        {
+            self.remove_replicas(principal, job, Some(task.view.slot.index), with_volumes).await?;
         } else if let Some(job) = job {
             self.jobs
                 .remove_job(principal, job.to_string(), RemoveQuery { wait_s: 0 }, Ack::Local)

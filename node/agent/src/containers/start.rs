@@ -102,7 +102,10 @@ impl Containers {
         // A value beats a deletion, so the container survives its concurrent removal on another node.
         if container.last.is_some() {
             let baseline = record.is_adapted.then(|| record.config.clone());
-            commit.replace(document, Some(&json!(Record { baseline, ..Record::clone(record) })))?;
+            commit.replace(
+                document,
+                Some(&json!(Record { baseline, update: None, ..Record::clone(record) })),
+            )?;
         }
         self.submit_next(principal, container, spec, commit).await
     }
@@ -153,6 +156,13 @@ impl Containers {
         spec: JobSpec,
         mut commit: Commit,
     ) -> Result<JobId, ServiceError> {
+        // Starting what someone else created is no request for its host paths.
+        let relayed = container
+            .record
+            .as_ref()
+            .filter(|record| !record.is_local)
+            .map(|_| principal.relayed());
+        let principal = relayed.as_ref().unwrap_or(principal);
         match container.own_job()? {
             Some(job) => {
                 self.end_job(principal, job).await?;

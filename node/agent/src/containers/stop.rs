@@ -38,6 +38,7 @@ impl Containers {
             return Ok(false);
         };
         let Some(job) = container.own_job()? else { return Ok(false) };
+        self.cancel_update(principal, container).await?;
         // A job's own stop has its own timeout and signal, and does not record the exit code.
         if (spec.kind == JobKind::Batch && task.restart.is_none())
             || options.timeout.is_some()
@@ -60,6 +61,9 @@ impl Containers {
         signal: Option<i32>,
     ) -> Result<(), ServiceError> {
         let signal = signal.unwrap_or(SIGKILL);
+        if signal == SIGKILL {
+            self.cancel_update(principal, container).await?;
+        }
         self.signal_and_wait(
             principal,
             container,
@@ -69,7 +73,11 @@ impl Containers {
         .await?;
         // Docker does not apply a restart policy to a container that was killed.
         match &container.job {
-            Some(job) if signal == SIGKILL && container.record.is_some() => {
+            Some(job)
+                if signal == SIGKILL
+                    && (container.record.is_some()
+                        || (container.is_project_replica() && container.is_whole_job())) =>
+            {
                 self.end_job(principal, job.view.id).await
             }
             _ => Ok(()),
@@ -135,7 +143,7 @@ impl Containers {
     }
 
     /// Stops a job and waits for its tasks, unless it has ended by itself.
-    pub(super) async fn end_job(
+    pub(crate) async fn end_job(
         &self,
         principal: &Principal,
         job: JobId,

@@ -38,7 +38,15 @@ pub(super) fn build(
     let containers = Containers::new(&agent, &images, &jobs);
     let kubernetes = Kubernetes::new(&agent, &jobs, &volumes, &network);
     let frameworks = Frameworks::new(&agent, &images, &jobs, &volumes, &launcher, connections);
-    let projects = Projects::new(&agent, &images, &objects, &volumes, &network, &jobs, &kubernetes);
+    let projects = Projects::new(
+        &agent,
+        &images,
+        &objects,
+        &volumes,
+        &network,
+        &jobs,
+        (&kubernetes, &containers),
+    );
     (
         Parts {
             agent,

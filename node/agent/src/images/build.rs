@@ -232,6 +232,9 @@ pub async fn run(
         arguments.splice(1..1, ["--ignorefile".into(), within("ignore").into()]);
     }
 
+    if builder == Builder::Buildah {
+        arguments.splice(1..1, runtime_flag().await.map(OsString::from));
+    }
     let mut child = builder
         .command()
         .args(arguments)
@@ -271,6 +274,20 @@ pub async fn run(
         (Builder::BuildKit, _) => {}
     }
     Ok(Built { archive, _directory: directory })
+}
+
+/// Buildah prefers crun, which refuses hosts that have controllers in both cgroup versions.
+async fn runtime_flag() -> Option<&'static str> {
+    let controllers = tokio::fs::read("/sys/fs/cgroup/unified/cgroup.controllers").await.ok()?;
+    if controllers.is_empty() || std::env::var_os("BUILDAH_ISOLATION").is_some() {
+        return None;
+    }
+    let has_runc = Command::new("runc")
+        .arg("--version")
+        .output()
+        .await
+        .is_ok_and(|output| output.status.success());
+    Some(if has_runc { "--runtime=runc" } else { "--isolation=chroot" })
 }
 
 /// The patterns of the build's ignore file without the spaces and the byte order mark that Docker

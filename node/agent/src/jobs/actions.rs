@@ -84,7 +84,12 @@ impl JobManager {
     ) -> Result<(Completion, Accepted), ServiceError> {
         let template = self.inspect_job(principal, job).await?;
         let submission = request.submission(&template).map_err(ServiceError::conflict)?;
-        self.submit_spec(principal, ack, submission).await
+        let is_granted =
+            submission.spec.groups.iter().any(|group| {
+                group.host_grant.is_some_and(|grant| grant.node == self.agent.facts.node)
+            });
+        let caller = if is_granted { principal.clone() } else { principal.relayed() };
+        self.submit_spec(&caller, ack, submission).await
     }
 
     async fn act(
@@ -96,6 +101,6 @@ impl JobManager {
     ) -> Result<(Completion, Accepted), ServiceError> {
         let detail = self.inspect_job(principal, job).await?;
         let change = action.change(&detail).map_err(ServiceError::conflict)?;
-        self.update_job(principal, detail.view.id.to_string(), ack, change).await
+        self.update_job(&principal.relayed(), detail.view.id.to_string(), ack, change).await
     }
 }

@@ -51,11 +51,19 @@ pub(crate) async fn local(Json(paths): Json<BTreeSet<String>>) -> Json<Option<St
     Json(None)
 }
 
-async fn lacking(manager: &JobManager, node: NodeId, paths: &BTreeSet<String>) -> Option<String> {
+pub(crate) async fn lacking(
+    manager: &JobManager,
+    node: NodeId,
+    paths: &BTreeSet<String>,
+) -> Option<String> {
     if node == manager.agent.facts.node {
         return local(Json(paths.clone())).await.0;
     }
-    let (status, body) = peer::tell(&manager.agent, node, PATH, paths).await.ok()?;
+    let (status, body) =
+        tokio::time::timeout(ANSWER_WITHIN, peer::tell(&manager.agent, node, PATH, paths))
+            .await
+            .ok()?
+            .ok()?;
     decode_reply(status, &body).ok()?
 }
 
@@ -67,7 +75,7 @@ fn candidates(core: &Core, job: JobId, group: &GroupSpec, stays: bool) -> Vec<(N
         (if stays { holders.contains(node) } else { !holders.is_empty() })
             && !core.is_lost(node)
             && group.may_be_on(node, card)
-            && (card.trusts_jobs || group.needs_trust().is_none())
+            && (card.trusts_jobs || group.needs_trust(node).is_none())
     });
     eligible.map(|(node, card)| (*node, card.name.clone())).collect()
 }
@@ -88,8 +96,8 @@ pub(super) async fn check(
             manager.agent.store.look(move |core, _| candidates(core, job, &group, stays)).await?;
         let paths = &paths;
         let answers = nodes.iter().map(|(node, name)| async move {
-            let path = tokio::time::timeout(ANSWER_WITHIN, lacking(manager, *node, paths)).await;
-            Some(format!("{name} has no {}", path.ok()??))
+            let path = lacking(manager, *node, paths).await?;
+            Some(format!("{name} has no {path}"))
         });
         let failures: Vec<_> = join_all(answers).await.into_iter().flatten().collect();
         if !failures.is_empty() && (stays || failures.len() == nodes.len()) {

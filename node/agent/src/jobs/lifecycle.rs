@@ -92,7 +92,7 @@ impl JobManager {
             let (durable, on) = (Durable::Local, vec![self.agent.facts.name.clone()]);
             return Ok((Completion::Done, Accepted { job, name, durable, on, notices }));
         }
-        self.continue_job(principal, job, spec, ack).await
+        self.continue_job(&principal.relayed(), job, spec, ack).await
     }
 
     /// Submits `spec` as the successor of a job that is over, so that it gets that job's storage.

@@ -9,7 +9,7 @@ use starling_core::Core;
 use starling_core::effect::{JobEdit, Reply};
 
 use super::lifecycle::wait_until_stopped;
-use super::{JobManager, find, host_paths, owners, take};
+use super::{JobManager, find, grants, host_paths, owners, take};
 use crate::access::Principal;
 use crate::error::validation::{bad, check};
 use crate::error::{ServiceError, refusal};
@@ -59,6 +59,7 @@ impl JobManager {
             // From here on the job means content, whatever its images' names come to mean.
             let mut notices = manage::pin(&self.images, principal, &mut spec).await?;
             notices.extend(manage::apply_config(&self.images, &mut spec).await?);
+            notices.extend(grants::settle(&self.agent, principal, None, &mut spec).await?);
             notices
         };
         let name = spec.reference();
@@ -129,6 +130,7 @@ impl JobManager {
         spec.confined = old.confined && spec.priority == old.priority;
         keep_pulls(&mut spec, &old);
         keep_volume_marks(&mut spec, &old);
+        notices.extend(grants::settle(&self.agent, principal, Some(job), &mut spec).await?);
         let mut spec = versions::pin_update(&self.agent, (job, &old), spec).await?;
         // A way back stays one until it runs something else.
         if spec.runs_like(&old) {
@@ -190,7 +192,8 @@ impl JobManager {
         take(&mut spec, None);
         spec.tasks_mut().for_each(|task| task.attached = false);
         (spec.resumes, spec.update.canaries) = (Some(origin), None);
-        let notices = manage::apply_config(&self.images, &mut spec).await?;
+        let mut notices = manage::apply_config(&self.images, &mut spec).await?;
+        notices.extend(grants::settle(&self.agent, principal, Some(job), &mut spec).await?);
         let spec = versions::pin(&self.agent, spec).await?;
         let job = gossip_core::state::State::successor(&job);
         commit.edit(JobEdit::SubmitOnce { job, spec: Box::new(spec), nowhere_else: false });

@@ -8,6 +8,7 @@ use std::time::Duration;
 use axum::Json;
 use axum::extract::State;
 use axum::http::Method;
+use gossip_core::spec::TaskSpec;
 use runtime::{Recipient, TaskId};
 use serde_json::Value;
 use starling_api::access::Role;
@@ -20,11 +21,28 @@ use super::JobManager;
 use super::spot::{self, Spot};
 use crate::access::Principal;
 use crate::error::{ErrorKind, ServiceError};
-use crate::host::launch::{naming, words};
+use crate::host::launch::{naming, request, words};
 use crate::peer;
 use crate::peer::http::{Path, Query, decode_reply};
 
 impl JobManager {
+    /// Gives a running task the limits of `wanted` until it exits.
+    pub(crate) async fn set_limits(
+        &self,
+        principal: &Principal,
+        text: &str,
+        wanted: &TaskSpec,
+    ) -> Result<(), ServiceError> {
+        let spot = spot::running(self, (principal, Role::Deployer), text).await?;
+        if spot.node == self.agent.facts.node {
+            return limit(self, &spot::held(self, &spot.which).await?, wanted).await;
+        }
+        let (status, body) = peer::tell(&self.agent, spot.node, &spot.path("limits"), wanted)
+            .await
+            .map_err(|error| failed(&error))?;
+        decode_reply(status, &body)
+    }
+
     /// `GET /v1/tasks/{task}/stats` and `/processes`.
     pub(crate) async fn inspect_task(
         &self,
@@ -74,6 +92,21 @@ pub(crate) async fn local_act(
 ) -> Result<Json<Value>, ServiceError> {
     let task = spot::named(&manager, &tender, index).await?;
     done(&manager, &task, &verb, &wish).await.map(Json)
+}
+
+/// `POST /v1/local/tasks/{tender}/{index}/limits`.
+pub(crate) async fn local_limits(
+    State(manager): State<JobManager>,
+    Path((tender, index)): Path<(String, u32)>,
+    Json(wanted): Json<TaskSpec>,
+) -> Result<Json<()>, ServiceError> {
+    limit(&manager, &spot::named(&manager, &tender, index).await?, &wanted).await.map(Json)
+}
+
+async fn limit(manager: &JobManager, task: &TaskId, wanted: &TaskSpec) -> Result<(), ServiceError> {
+    let limits = request::host_limits(wanted).await.map_err(|error| failed(&error))?;
+    let set = manager.agent.runtime.set_limits(task, limits).await;
+    set.map_err(|error| failed(&error).hint("stop the container, update it and start it"))
 }
 
 async fn far(

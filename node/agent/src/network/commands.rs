@@ -67,8 +67,14 @@ impl NetworkManager {
     ) -> Result<Accepted, ServiceError> {
         request.check().map_err(ServiceError::invalid)?;
         let name = permitted_name(principal, Kind::Network, &request.name)?;
-        let (wanted, settings) =
-            (name.clone(), NetworkSettings { internal: request.internal, labels: request.labels });
+        let (wanted, settings) = (
+            name.clone(),
+            NetworkSettings {
+                internal: request.internal,
+                labels: request.labels,
+                subnets: request.subnets,
+            },
+        );
         let create = move |core: &Core| {
             if MODES.contains(&wanted.name.as_str())
                 || core.state().value::<NetworkSettings>(&wanted).is_some()
@@ -76,11 +82,30 @@ impl NetworkManager {
                 let complaint = Complaint::new("name_taken", format!("{wanted} already exists"));
                 return Err(ServiceError::conflict(complaint.hint("choose another name")));
             }
+            super::subnets::check_subnets(core, &wanted, &settings.subnets)?;
             Ok(Some(settings.clone()))
         };
         let accepted = values::update(&self.agent, principal, name, ack, create).await?;
         self.agent.audit(principal, "create_network", &accepted.name);
         Ok(accepted)
+    }
+
+    /// Gives an existing network the subnets of the request. Its containers are reconnected.
+    pub(crate) async fn set_subnets(
+        &self,
+        principal: &Principal,
+        ack: Ack,
+        request: CreateNetwork,
+    ) -> Result<(), ServiceError> {
+        request.check().map_err(ServiceError::invalid)?;
+        let name = permitted_name(principal, Kind::Network, &request.name)?;
+        let wanted = name.clone();
+        let change = move |core: &Core| {
+            super::subnets::check_subnets(core, &wanted, &request.subnets)?;
+            let old = core.state().value(&wanted).ok_or_else(|| not_found(&wanted))?;
+            Ok(Some(NetworkSettings { subnets: request.subnets.clone(), ..old }))
+        };
+        values::update(&self.agent, principal, name, ack, change).await.map(drop)
     }
 
     pub(crate) async fn remove_network(
@@ -220,11 +245,11 @@ fn network(core: &Core, name: &ObjectName) -> Result<NetworkView, ServiceError> 
 
 /// All networks that were created or are in use, and `default`.
 fn networks(core: &Core, default: ObjectName) -> BTreeMap<(String, String), NetworkView> {
-    let entry = |name: &ObjectName, NetworkSettings { internal, labels }| {
+    let entry = |name: &ObjectName, NetworkSettings { internal, labels, subnets }| {
         let (namespace, name) = (name.namespace.clone(), name.name.clone());
         (
             (namespace.clone(), name.clone()),
-            NetworkView { name, namespace, internal, labels, jobs: Vec::new() },
+            NetworkView { name, namespace, internal, labels, subnets, jobs: Vec::new() },
         )
     };
     let stored = core.state().values(Kind::Network).chain([(&default, NetworkSettings::default())]);
@@ -286,6 +311,14 @@ pub(crate) async fn check_conflicts(
     spec: &JobSpec,
 ) -> Result<(), ServiceError> {
     let Some(container) = container(spec) else { return Ok(()) };
+    if !container.networking.addresses.is_empty() {
+        let (spec, own) = (spec.clone(), container.networking.clone());
+        manager
+            .agent
+            .store
+            .look(move |core, _| super::subnets::check_addresses(core, &spec, &own))
+            .await??;
+    }
     check_entrances(
         manager,
         (&spec.namespace, &spec.name, false),

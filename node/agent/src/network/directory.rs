@@ -16,7 +16,7 @@ use gossip_core::object::{Kind, ObjectName};
 use gossip_core::overlay::{BLOCK_PREFIX, OverlaySettings};
 use gossip_core::spec::{JobSpec, reference};
 use runtime::net::Subnet;
-use runtime::net::overlay::Readiness;
+use runtime::net::overlay::{FixedRange, Readiness};
 use starling_core::Core;
 
 use super::attachments::Attachments;
@@ -65,6 +65,7 @@ pub(super) struct Entry {
     pub(super) address: Ipv4Addr,
     pub(super) networks: BTreeSet<String>,
     pub(super) aliases: BTreeSet<String>,
+    pub(super) alias_networks: BTreeMap<String, BTreeSet<String>>,
     /// The container ports that it publishes in any way, and whether each is UDP.
     pub(super) ports: BTreeSet<(u16, bool)>,
     pub(super) ingress: Vec<IngressPort>,
@@ -86,6 +87,8 @@ pub(super) struct Replica {
     pub(super) readiness: Readiness,
     pub(super) resolvers: Vec<IpAddr>,
     pub(super) links: BTreeMap<String, String>,
+    pub(super) fixed: Vec<FixedRange>,
+    pub(super) is_direct: bool,
 }
 
 /// The first container of the job that is in the overlay.
@@ -95,11 +98,11 @@ pub(super) fn container(spec: &JobSpec) -> Option<&ContainerSpec> {
 
 /// Each as `NAMESPACE/NAME`.
 pub(super) fn networks(networking: &Networking, namespace: &str) -> BTreeSet<String> {
-    networking
-        .networks_in(namespace)
-        .iter()
-        .map(|it| format!("{}/{}", it.namespace, it.name))
-        .collect()
+    networking.networks_in(namespace).iter().map(key).collect()
+}
+
+pub(super) fn key(network: &ObjectName) -> String {
+    format!("{}/{}", network.namespace, network.name)
 }
 
 pub(super) fn readiness(claim: &Claim, networking: &Networking) -> Readiness {
@@ -192,6 +195,11 @@ pub(super) fn replicas(
             let links = attached.iter().flat_map(|it| &it.links);
             Some(Replica {
                 start: Leaving::of(claim),
+                fixed: attached
+                    .filter(|_| *node == me)
+                    .map(|own| super::subnets::ranges(core, own, &spec.namespace))
+                    .unwrap_or_default(),
+                is_direct: *node == me && spec.project().is_some(),
                 links: links
                     .map(|(alias, name)| (alias.to_lowercase(), name.to_lowercase()))
                     .collect(),
@@ -278,6 +286,7 @@ impl Entry {
             address,
             networks: BTreeSet::new(),
             aliases: BTreeSet::new(),
+            alias_networks: BTreeMap::new(),
             ports: BTreeSet::new(),
             ingress: Vec::new(),
             routes: Vec::new(),
@@ -299,6 +308,14 @@ impl Entry {
         if let Some(attached) = attachments.apply(&job, &container.networking) {
             self.networks.extend(networks(attached, &spec.namespace));
             self.aliases.extend(attached.aliases.iter().cloned());
+            for (alias, own) in &attached.alias_networks {
+                let own =
+                    own.iter().map(|network| key(&Networking::network(network, &spec.namespace)));
+                self.alias_networks
+                    .entry(alias.to_lowercase())
+                    .or_default()
+                    .extend(own.filter(|network| self.networks.contains(network)));
+            }
         }
         self.ports.extend(container.ports.iter().map(|it| (it.container, it.udp)));
     }

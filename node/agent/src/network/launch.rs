@@ -8,6 +8,7 @@ use std::os::unix::fs::{FileExt as _, PermissionsExt as _};
 use std::path::{Path, PathBuf};
 use std::sync::Mutex;
 
+use gossip_core::id::JobId;
 use runtime::net::RESOLV_CONF;
 use runtime::net::overlay::{DOMAIN, resolv_conf};
 use runtime::{Network, OverlayPort, Place};
@@ -15,9 +16,13 @@ use starling_core::Core;
 use starling_core::effect::Launch;
 
 use super::{NetworkManager, locked, update};
+use crate::error::Gone;
+use crate::store::Interest;
 
 /// Below the data directory.
 const RESOLVER_FILES: &str = "run/resolv";
+
+const REPLICATED_WITHIN: std::time::Duration = std::time::Duration::from_secs(5);
 
 /// What the replicated state says of one launch.
 struct Facts {
@@ -54,7 +59,8 @@ pub(crate) async fn provide(
             is_internal,
         }
     };
-    let facts = manager.agent.store.look(look).await.map_err(|gone| gone.to_string())?;
+    if !networking.is_default() { wait_for_job(manager, launch.id.slot.job).await; }
+let facts = manager.agent.store.look(look).await.map_err(|gone| gone.to_string())?;
     if !launch.is_batch || matches!(request.place, Place::Container(_)) {
         update(manager).await.map_err(|gone| gone.to_string())?;
     }
@@ -91,6 +97,16 @@ pub(crate) async fn provide(
         },
     }
     Ok(())
+}
+
+/// An award can overtake replication, and the directory has only the jobs that this node knows.
+async fn wait_for_job(manager: &NetworkManager, job: JobId) {
+    let mut watch = manager.agent.store.watch(Interest::Job(job));
+    let replicated = async {
+        while manager.agent.store.look(move |core, _| core.state().spec_of(&job).is_none()).await? { watch.next().await?; }
+        Ok::<_, Gone>(())
+    };
+    let _late = tokio::time::timeout(REPLICATED_WITHIN, replicated).await;
 }
 
 fn host_resolv_conf() -> String {

@@ -84,7 +84,7 @@ pub(crate) fn host(address: &str) -> Option<IpAddr> {
     }
 }
 
-fn protocol(is_udp: bool) -> Protocol {
+pub(super) fn protocol(is_udp: bool) -> Protocol {
     if is_udp { Protocol::Udp } else { Protocol::Tcp }
 }
 
@@ -97,6 +97,8 @@ pub(super) fn described(entry: &Entry, withdrawn: &BTreeSet<Leaving>) -> overlay
         readiness: if withdrawn.contains(&it.start) { Readiness::No } else { it.readiness },
         resolvers: it.resolvers.clone(),
         links: it.links.clone(),
+        fixed: it.fixed.clone(),
+        is_direct: it.is_direct,
     };
     let publish = |it: &IngressPort| Publish {
         host_ip: None,
@@ -110,6 +112,7 @@ pub(super) fn described(entry: &Entry, withdrawn: &BTreeSet<Leaving>) -> overlay
         address: entry.address,
         networks: entry.networks.clone(),
         aliases: entry.aliases.clone(),
+        alias_networks: entry.alias_networks.clone(),
         ports: entry.ports.iter().map(|(port, is_udp)| (protocol(*is_udp), *port)).collect(),
         ingress: entry.ingress.iter().map(publish).collect(),
         replicas: entry.replicas.iter().map(replica).collect(),

@@ -5,6 +5,7 @@ use gossip_core::spec::JobSpec;
 use serde_json::Value;
 use starling_api::Ack;
 use starling_api::access::Role;
+use starling_api::file::project::ProjectRecord;
 use starling_api::frameworks::document::Name;
 use starling_api::types::Accepted;
 
@@ -79,15 +80,42 @@ impl Agent {
         value: Option<Value>,
         ack: Ack,
     ) -> Result<(), ServiceError> {
+        self.change_document(principal, name, |_| value.clone(), ack).await
+    }
+
+    /// Changes the record of a Compose project.
+    pub(crate) async fn change_project(
+        &self,
+        principal: &Principal,
+        (namespace, name): (&str, &str),
+        change: impl Fn(&mut ProjectRecord),
+    ) -> Result<(), ServiceError> {
+        let changed = |old: Option<&Value>| {
+            let mut record =
+                old.and_then(|old| serde::Deserialize::deserialize(old).ok()).unwrap_or_default();
+            change(&mut record);
+            serde_json::to_value(record).ok()
+        };
+        self.change_document(principal, ProjectRecord::name(namespace, name), changed, Ack::Local)
+            .await
+    }
+
+    async fn change_document(
+        &self,
+        principal: &Principal,
+        name: Name,
+        change: impl Fn(Option<&Value>) -> Option<Value>,
+        ack: Ack,
+    ) -> Result<(), ServiceError> {
         let mut retries = Retries::default();
         loop {
             let (wanted, mut commit) = (name.clone(), Commit::default());
-            match (
-                self.store
-                    .read(move |reader| reader.documents.named(&wanted).next().cloned())
-                    .await?,
-                &value,
-            ) {
+            let old = self
+                .store
+                .read(move |reader| reader.documents.named(&wanted).next().cloned())
+                .await?;
+            let value = change(old.as_ref().map(|old| &old.value));
+            match (old, &value) {
                 (Some(old), new) if old.has_conflict || new.as_ref() != Some(&old.value) => {
                     commit.replace(&old, new.as_ref())?
                 }

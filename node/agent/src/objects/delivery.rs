@@ -4,11 +4,13 @@
 
 use std::collections::BTreeSet;
 use std::io;
+use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 use std::time::Duration;
 
 use gossip_core::object::{Kind, Object};
-use runtime::{Access, Mount, Place};
+use gossip_core::object_ref::FileAccess;
+use runtime::{Access, Mount, MountOptions, Place};
 use starling_core::Core;
 use starling_core::effect::Launch;
 use tokio::task::spawn_blocking;
@@ -65,6 +67,11 @@ pub(crate) async fn provide(
         let target = it.target.clone();
         match &mut request.place {
             Place::Container(container) if !it.env => {
+                if let Some(access) = it.access {
+                    let options = set_access(&source, access)
+                        .map_err(|error| format!("cannot set the mode of {target}: {error}"))?;
+                    container.mount_options.insert(target.clone().into(), options);
+                }
                 container.mounts.push(Mount::Bind {
                     source,
                     target: target.into(),
@@ -75,6 +82,14 @@ pub(crate) async fn provide(
         }
     }
     Ok(())
+}
+
+/// Only root can give a file away. Under another agent, everyone gets what its owner would.
+fn set_access(file: &Path, FileAccess { uid, gid, mode }: FileAccess) -> io::Result<MountOptions> {
+    let is_exact = rustix::process::geteuid().is_root() || (uid, gid) == (0, 0);
+    let mode = if is_exact { mode } else { (mode >> 6) * 0o111 };
+    std::fs::set_permissions(file, PermissionsExt::from_mode(mode.into()))?;
+    Ok(MountOptions { is_staged: true, owner: (uid.into(), gid.into()), ..MountOptions::default() })
 }
 
 /// An award can overtake replication. A rolling update is written after the value that caused it,

@@ -15,7 +15,7 @@ use rustix::process::geteuid;
 const TMPFS_MAGIC: u64 = 0x0102_1994;
 
 /// Where the agent with this data directory stages values.
-pub(super) fn root(data: &Path) -> io::Result<PathBuf> {
+pub(crate) fn root(data: &Path) -> io::Result<PathBuf> {
     let preferred = if geteuid().is_root() {
         Some(PathBuf::from("/run"))
     } else {
@@ -32,7 +32,7 @@ pub(super) fn root(data: &Path) -> io::Result<PathBuf> {
 }
 
 /// Any user can create entries in `/dev/shm`.
-fn check_private(root: &Path) -> io::Result<()> {
+pub(crate) fn check_private(root: &Path) -> io::Result<()> {
     let found = fs::symlink_metadata(root)?;
     if found.is_dir() && found.uid() == geteuid().as_raw() && found.mode() & 0o777 == 0o700 {
         return Ok(());

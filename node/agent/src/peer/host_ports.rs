@@ -44,6 +44,17 @@ pub(crate) async fn ask_all(agent: &Agent, ports: &[Port]) -> Result<Vec<HostRep
     Ok(join_all(reports).await)
 }
 
+/// The first of these ports that one node reports to be in use.
+pub(crate) async fn taken_on(agent: &Agent, node: NodeId, ports: &[Port]) -> Option<Port> {
+    ports.first()?;
+    let HostPorts::InUse(taken) =
+        tokio::time::timeout(ANSWER_WITHIN, ask(agent, node, ports)).await.ok()??
+    else {
+        return None;
+    };
+    taken.first().copied()
+}
+
 async fn ask(agent: &Agent, node: NodeId, ports: &[Port]) -> Option<HostPorts> {
     if node == agent.facts.node {
         return Some(HostPorts::InUse(local(Json(ports.to_vec())).await.0));

@@ -1,5 +1,6 @@
 //! Creates the networks, volumes, secrets and configs that the jobs of a file need.
 
+use gossip_core::id::NodeId;
 use gossip_core::object::Kind;
 use gossip_core::spec::{JobSpec, PROJECT_LABEL};
 use starling_api::file::resources::{NeededVolume, Prerequisites, ProfileNeeds};
@@ -20,10 +21,10 @@ impl Projects {
         principal: &Principal,
         ack: Ack,
         all: Prerequisites,
-        project: Option<String>,
+        (project, home): (Option<String>, NodeId),
     ) -> Result<(), ServiceError> {
-        for volume in all.volumes.iter().filter(|it| it.external || it.beside.is_some()) {
-            self.provide_volume(principal, volume).await?;
+        for volume in &all.volumes {
+            self.provide_volume(principal, volume, home).await?;
         }
         for network in all.networks {
             match self.network.inspect_network(principal, &network.name).await {
@@ -41,6 +42,12 @@ impl Projects {
                     return Err(ServiceError::conflict(
                         complaint.hint("stop its jobs and remove it first"),
                     ));
+                }
+                Ok(found)
+                    if found.subnets != network.subnets
+                        && found.labels.get(PROJECT_LABEL) == project.as_ref() =>
+                {
+                    self.network.set_subnets(principal, ack, network).await?
                 }
                 found => _ = found?,
             }
@@ -87,6 +94,7 @@ impl Projects {
         &self,
         principal: &Principal,
         wanted: &NeededVolume,
+        project_home: NodeId,
     ) -> Result<(), ServiceError> {
         let (namespace, name) = starling_api::volumes::parse_name(&principal.qualify(&wanted.name))
             .map_err(ServiceError::invalid)?;
@@ -95,7 +103,7 @@ impl Projects {
         if all.iter().any(|it| it.name == name) {
             return Ok(());
         }
-        let Some(beside) = wanted.beside.as_ref().filter(|_| !wanted.external) else {
+        if wanted.external {
             let complaint = Complaint::new(
                 "no_such_volume",
                 format!("the external volume {} does not exist", wanted.name),
@@ -103,14 +111,26 @@ impl Projects {
             return Err(ServiceError::invalid(
                 complaint.hint("create it with `starling volume create`"),
             ));
+        }
+        let owner = Principal { namespace: Some(namespace), ..principal.clone() };
+        self.containers
+            .set_docker_labels(&owner, "volume", &name, &serde_json::json!(wanted.labels))
+            .await?;
+        let Some(beside) = &wanted.beside else { return Ok(()) };
+        let accepts_work = move |core: &starling_core::Core, _| {
+            core.state().node(&project_home).is_some_and(|card| !card.cordoned)
+                && !core.is_lost(&project_home)
         };
+        if beside.len() == 1 && !self.agent.store.look(accepts_work).await? {
+            return Ok(());
+        }
         let home =
             |it: &VolumeView| it.copies.iter().find(|it| it.is_needed()).map(|it| it.node_id);
         let node = all
             .iter()
             .filter(|it| beside.contains(&it.name))
             .find_map(home)
-            .unwrap_or(self.agent.facts.node);
+            .unwrap_or(project_home);
         let request =
             CreateVolume { name: wanted.name.clone(), node: Some(node.to_string()), cache: false };
         self.volumes.create_volume(principal, request).await.map(drop)

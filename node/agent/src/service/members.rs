@@ -19,7 +19,7 @@ use tracing::Instrument as _;
 use super::{Parts, Service, describing, forward, local, sessions};
 use crate::error::{ErrorKind, ServiceError};
 use crate::images::{chunks, fetching, manage, stretches};
-use crate::jobs::{forecast, host_paths, tasks};
+use crate::jobs::{forecast, grants, host_paths, tasks};
 use crate::peer::host_ports;
 use crate::peer::http::{BODY_BYTES_MAX, Member, no_such_method, no_such_route, serve};
 
@@ -93,6 +93,11 @@ pub fn local_routes(service: &Service) -> Router<Service> {
             post(crate::usage::confirm::answer).with_state(agent.clone()),
         )
         .route(host_paths::PATH, post(host_paths::local))
+        .route(grants::PATH, post(grants::local).with_state(agent.clone()))
+        .route(
+            "/v1/local/tasks/{tender}/{index}/limits",
+            post(tasks::local_limits).with_state(jobs.clone()),
+        )
         .route(host_ports::PATH, post(host_ports::local))
         .merge(manage::local_routes().with_state(images.clone()))
         .merge(chunks::local_routes().with_state(images.clone()))

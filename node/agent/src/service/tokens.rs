@@ -50,6 +50,7 @@ impl Service {
             self.parts.agent.store.look(move |core, _| core.state().value::<Token>(&name)).await?;
         let view = token.filter(|it| it.hash == hash).map(|it| it.view);
         Ok(view.filter(|it| it.expires.is_none_or(|end| wall_now() < end)).map(|view| Principal {
+            host_user: None,
             name: view
                 .name
                 .iter()

@@ -9,6 +9,7 @@ use gossip_core::rendezvous;
 use gossip_core::spec::{CONTAINER_LABEL, JobSpec};
 use gossip_core::state::State;
 use prometheus_client::metrics::counter::Counter;
+use starling_api::file::project::ProjectRecord;
 use starling_api::frameworks::document::Document;
 use starling_api::frameworks::inventory::{Instance, Workload};
 use starling_core::Core;
@@ -69,6 +70,13 @@ impl Reader<'_> {
 && self.core.state().spec_of(&State::successor(job)).is_none()
 // `docker rm` without `-v` leaves the job, only to keep its anonymous volumes.
 && spec.labels.get(CONTAINER_LABEL).is_none_or(|id| self.documents.get(id).is_some())
+    }
+
+    pub(crate) fn project(self, namespace: &str, name: &str) -> ProjectRecord {
+        let document = self.documents.named(&ProjectRecord::name(namespace, name)).next();
+        document
+            .and_then(|document| serde::Deserialize::deserialize(&document.value).ok())
+            .unwrap_or_default()
     }
 
     /// The workload whose lineage has this job.

@@ -16,6 +16,7 @@ use starling_core::ledger::AllocationId;
 use tokio_util::sync::CancellationToken;
 
 use super::Launcher;
+use crate::host::grants::{Grant, Grants, fingerprint};
 use crate::host::launch::request::{self, Here};
 use crate::host::launch::storage::Storage;
 use crate::host::launch::{naming, words};
@@ -62,7 +63,7 @@ impl UnderWay {
 pub(crate) async fn launch(
     launcher: Launcher,
     here: Here,
-    launch: Launch,
+    mut launch: Launch,
     (sidecar, start): (Option<&str>, u32),
     storage: Storage,
     under_way: UnderWay,
@@ -74,7 +75,8 @@ pub(crate) async fn launch(
         let end = not_started(125, "invalid task id".to_owned());
         return Input::Ended { id, end };
     };
-    under_way.stop.run_until_cancelled(forget_old_start(&runtime, &id, sidecar, start)).await;
+    if sidecar.is_none() && start > 0 && let Some(end) = end_before_update(&launcher, &id).await { return Input::Ended { id, end }; }
+under_way.stop.run_until_cancelled(forget_old_start(&runtime, &id, sidecar, start)).await;
     let brought = tokio::select! {
         brought = bring(&launcher, &launch) => brought,
         () = under_way.stop.cancelled() => {
@@ -87,6 +89,10 @@ pub(crate) async fn launch(
         Ok(brought) => brought,
         Err(fault) => return fault.input(id),
     };
+    if let Program::Container(container) = &mut launch.task.run {
+        container.use_live_paths(&launcher.agent.facts.node);
+    }
+    let here = here.with_grant(grant(&launcher, &launch).await);
     let request = async {
         // After a move, an empty directory would silently stand in for the data left behind.
         if !storage.has_moved {
@@ -113,6 +119,11 @@ pub(crate) async fn launch(
     }
     if let Err(error) = super::sandbox::provide(&launcher, &launch, &mut request).await {
         return Fault::Machines(not_started(125, format!("cannot prepare the sandbox: {error}")))
+            .input(id);
+    }
+    if let Err(error) = super::tmpfs_volumes::provide(&launcher.agent, &launch, &mut request).await
+    {
+        return Fault::Machines(not_started(125, format!("cannot mount a tmpfs volume: {error}")))
             .input(id);
     }
     if let Err(reason) = crate::network::provide(&launcher.network, &launch, &mut request).await {
@@ -196,6 +207,37 @@ pub(crate) async fn launch(
             end: not_started(125, naming::short(&starling_api::text::chain(&other))),
         },
     }
+}
+
+/// How the program ended, if `docker update` changed it while it ran. The old settings must not start it again.
+async fn end_before_update(launcher: &Launcher, id: &AllocationId) -> Option<TaskEnd> {
+    let (job, tender) = (id.slot.job, id.epoch.tender);
+    let read = move |reader: crate::store::Reader<'_>| {
+        let owner = reader.documents.owner_of(reader.core.state().spec_of(&job)?.1)?;
+        Some(owner.record()?.update.as_ref().filter(|update| update.job == job && update.run.0 == tender)?.run.1)
+    };
+    let run = naming::task_id(id, launcher.agent.store.read(read).await.ok()??)?;
+    Some(naming::task_end(&launcher.agent.runtime.end(&run).await.ok()??))
+}
+
+/// This node's record for exactly this version of the job, if it uses host paths.
+async fn grant(launcher: &Launcher, launch: &Launch) -> Option<Grant> {
+    launch.task.run.container().filter(|own| !own.mounts.is_empty() || own.image().is_none())?;
+    let (hash, group) = (launch.generation.spec, launch.id.slot.group.clone());
+    let look = move |core: &starling_core::Core, _| {
+        let spec = core.state().spec(&hash)?;
+        let group = spec.group(&group)?;
+        let mark = group.host_grant.filter(|mark| mark.node == core.me())?;
+        let schedule = spec.run_of.and_then(|run| core.state().spec_of(&run.job));
+        let job = schedule.map_or(spec, |(_, schedule)| schedule).reference();
+        let only_holds = spec.is_held() && group.tasks.len() == 1;
+        Some((
+            if only_holds { mark.fingerprint } else { fingerprint(&core.me(), &job, group) },
+            job,
+        ))
+    };
+    let (name, job) = launcher.agent.store.look(look).await.ok()??;
+    Grants::of(&launcher.agent.facts.data).get(&name).filter(|grant| grant.job == job)
 }
 
 /// Runs each to its end, in order. Returns the input for the core if the main task must not start.

@@ -186,6 +186,7 @@ pub(crate) async fn maintain(launcher: Launcher) {
                     }
                 }
             }
+            super::tmpfs_volumes::collect(&launcher.agent).await;
             tokio::time::sleep(COLLECT_INTERVAL).await;
             if changes.changed().await.is_err() {
                 return;

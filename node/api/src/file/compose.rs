@@ -8,9 +8,14 @@
 
 mod canonical;
 mod interpolate;
+mod keys;
 mod merge;
 mod mounts;
+mod networks;
+mod objects;
+mod placement;
 mod service;
+mod site;
 mod translate;
 mod yaml;
 
@@ -20,11 +25,12 @@ use std::path::{Path, PathBuf};
 use serde_json::{Map, Value, json};
 
 pub use self::interpolate::{Variables, dotenv, interpolate};
-pub use self::mounts::{LocalMount, LocalUse};
-pub use self::translate::{
-    Build, Condition, Content, PROJECT_LABEL, SERVICE_LABEL, Site, Stack, StackJob, StackObject,
-};
+pub use self::mounts::{LocalMount, LocalUse, seed_volume, unseed_steps};
+pub use self::placement::uses_machine;
+pub use self::site::{LocalPath, Site};
+pub use self::translate::{Build, Content, Stack, StackJob, StackObject};
 pub use self::yaml::{Document, documents};
+use crate::file::project::{Condition, Dependencies};
 use crate::file::resources::ProfileNeeds;
 use crate::frameworks::json::{entries, items};
 use crate::job::mounts::in_full;
@@ -62,10 +68,13 @@ pub struct Options {
 pub struct Project {
     pub name: String,
     pub directory: PathBuf,
+    pub files: Vec<PathBuf>,
     pub warnings: Vec<String>,
     /// The services that are defined, but whose profiles are off.
     pub disabled: BTreeSet<String>,
     profile_needs: ProfileNeeds,
+    /// The host paths that any service writes to, whatever its profiles.
+    written: BTreeSet<PathBuf>,
     document: Document,
     variables: Variables,
 }
@@ -120,12 +129,18 @@ impl Project {
             name,
             directory,
             warnings: Vec::new(),
+            files: options.files.clone(),
             disabled: BTreeSet::new(),
             profile_needs: ProfileNeeds::default(),
+            written: BTreeSet::new(),
             document,
             variables,
         };
         project.profile_needs = project.needs_of_profiles();
+        let mounts = project.services().flat_map(|(_, service)| items(&service["volumes"]));
+        let written = mounts.filter(|mount| mount["type"] == "bind" && mount["read_only"] != true);
+        project.written =
+            written.filter_map(|mount| Some(mount["source"].as_str()?.into())).collect();
         project.select(options);
         project.complete(&mut loader)?;
         project.warnings = loader.warnings;
@@ -140,38 +155,25 @@ impl Project {
         model
     }
 
-    /// Translates a file that is sent as text. It can refer to no other file, variable or build.
-    pub fn of_text(
-        text: &str,
-        namespace: &str,
-        node: &str,
-        check: crate::job::Check,
-    ) -> Result<Stack, Complaint> {
+    /// Loads a file that is sent as text. It can refer to no other file or variable.
+    pub fn of_text(text: &str) -> Result<Self, Complaint> {
         // This directory gives the project no name, and holds no path of a node.
         let path = PathBuf::from("compose.yaml");
         let options =
             Options { files: vec![path.clone()], directory: "/-".into(), ..Options::default() };
-        let project = Self::load(&options, &|it| Ok((it == path).then(|| text.to_owned())))?;
-        let site = Site {
-            namespace,
-            node,
-            can_bind: &|_| false,
-            is_file: &|_| false,
-            deployed: &|_| None,
-            volumes: &BTreeSet::new(),
-            check,
+        Self::load(&options, &|it| Ok((it == path).then(|| text.to_owned())))
+    }
+
+    /// What each enabled service waits for.
+    pub fn dependencies(&self) -> BTreeMap<String, Dependencies> {
+        let one = |(other, how): (&String, &Value)| {
+            Some((other.clone(), Condition::of_compose(how["condition"].as_str()?)?))
         };
-        let mut stack = project.translate(&site)?;
-        if let Some(job) = stack.jobs.iter().find(|it| it.build.is_some() || !it.local.is_empty()) {
-            let why = format!(
-                "{} has a build or mounts a path of the project, and the agent cannot read the \
-                 caller's files",
-                job.service
-            );
-            return Err(invalid(why).hint("use `starling compose up`"));
-        }
-        stack.warnings.extend(project.warnings);
-        Ok(stack)
+        self.services()
+            .map(|(name, service)| {
+                (name.clone(), entries(&service["depends_on"]).filter_map(one).collect())
+            })
+            .collect()
     }
 
     pub fn services(&self) -> impl Iterator<Item = (&String, &Value)> {
@@ -197,7 +199,10 @@ impl Project {
                 ))
             }));
             for (kind, key) in canonical::references(service) {
-                let name = full_name(&self.name, &key, &self.document.value[kind][&key]);
+                let name = translate::shortened(
+                    &full_name(&self.name, &key, &self.document.value[kind][&key]),
+                    translate::OBJECT_NAME_MAX,
+                );
                 match kind {
                     "volumes" => needs.volumes.insert(name),
                     "secrets" => needs.secrets.insert(name),

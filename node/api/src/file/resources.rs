@@ -1,6 +1,6 @@
 //! What the jobs of a file need before they start: networks, volumes, secrets and configs.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -27,9 +27,12 @@ pub struct NeededVolume {
     #[serde(default)]
     pub external: bool,
     /// If set, it is created on the node of one of these volumes of its namespace, or else on the
-    /// node that gets the request. Otherwise it is created where its first task is placed.
+    /// project's home. Otherwise it is created where its first task is placed.
     #[serde(default)]
     pub beside: Option<BTreeSet<String>>,
+    /// What Docker's clients see.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub labels: BTreeMap<String, String>,
 }
 
 /// What the services with a profile refer to. It stays in use while their project has any job,

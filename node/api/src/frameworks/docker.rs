@@ -4,8 +4,11 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use gossip_core::container::{MountSpec, Networking};
 use gossip_core::id::JobId;
+use gossip_core::limits::TaskLimits;
 use gossip_core::moment::WallTime;
+use gossip_core::restart::Restart;
 use gossip_core::slot::SlotId;
+use gossip_core::spec::JobKind;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
@@ -46,6 +49,28 @@ pub struct Record {
     /// Protects it and its volumes from deployers until it has a job.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_admin_only: bool,
+    /// Whether a user of `node` created it, who may be granted its host paths.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_local: bool,
+    /// Whether it runs on `node` if it can, even without a path or port of it.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub prefers_node: bool,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub update: Option<Update>,
+}
+
+/// What `docker update` has changed of a running container. Its job cannot change without a restart,
+/// so one with these settings takes over when the program exits.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct Update {
+    pub job: JobId,
+    /// The tender and the restart count of the run that was changed.
+    pub run: (u64, u32),
+    pub kind: JobKind,
+    pub restart: Option<Restart>,
+    pub limits: TaskLimits,
+/// Set if the program has exited and the new policy does not restart it.
+pub exit_code: Option<i32>,
 }
 
 impl Record {
@@ -69,6 +94,23 @@ impl Record {
         short.chain(long).chain(inherited)
     }
 
+    /// Replaces the source of each bind mount for which `change` has another.
+    pub fn change_binds(&mut self, change: impl Fn(&str) -> Option<String>) {
+        for list in ["/HostConfig/Binds", "/HostConfig/Mounts"] {
+            for mount in
+                self.config.pointer_mut(list).and_then(Value::as_array_mut).into_iter().flatten()
+            {
+                if let Some((source, rest)) = text(mount).split_once(':')
+                    && let Some(new) = change(source)
+                {
+                    *mount = format!("{new}:{rest}").into();
+                } else if let Some(new) = mount["Source"].as_str().and_then(&change) {
+                    mount["Source"] = new.into();
+                }
+            }
+        }
+    }
+
     /// Whether it was created with `--rm`.
     pub fn is_removed_at_exit(&self) -> bool {
         self.config["HostConfig"]["AutoRemove"] == true
@@ -81,6 +123,9 @@ pub struct Inherited {
     /// Each as `NAME=VALUE`.
     pub env: Vec<String>,
     pub mounts: Vec<MountSpec>,
+    /// The driver options of its volumes, by name.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub volume_options: BTreeMap<String, BTreeMap<String, String>>,
 }
 
 impl Inherited {

@@ -316,6 +316,8 @@ impl ContainerOptions {
             networks.clear();
         }
         Networking {
+            alias_networks: Default::default(),
+            addresses: Default::default(),
             networks,
             aliases: self.network_alias.iter().cloned().collect(),
             ingress: self.publish.iter().filter_map(Ports::ingress).collect(),

@@ -15,7 +15,7 @@ pub enum Ports {
 }
 
 impl Ports {
-    pub(super) fn on_node(&self) -> impl Iterator<Item = PortSpec> {
+    pub fn on_node(&self) -> impl Iterator<Item = PortSpec> {
         let range = match self {
             Self::Node(first, length) => Some((first, *length)),
             Self::Ingress(_) => None,
@@ -29,7 +29,7 @@ impl Ports {
         })
     }
 
-    pub(super) fn ingress(&self) -> Option<IngressPort> {
+    pub fn ingress(&self) -> Option<IngressPort> {
         match self {
             Self::Node(..) => None,
             Self::Ingress(port) => Some(*port),

@@ -112,6 +112,7 @@ impl ResourceOptions {
             swap_bytes: new.swap_bytes.or(old.swap_bytes).filter(|_| new.memory_bytes.is_some()),
             cpuset_cpus: new.cpuset_cpus.or(old.cpuset_cpus),
             io_weight: new.io_weight.or(old.io_weight),
+            cpu_shares: old.cpu_shares,
             io: if new.io.is_empty() { old.io } else { new.io },
             ..new
         };
@@ -152,6 +153,7 @@ impl ResourceOptions {
             swap_bytes,
             cpuset_cpus: self.cpuset_cpus,
             io_weight: self.blkio_weight,
+            cpu_shares: None,
             io,
         })
     }
@@ -223,4 +225,21 @@ pub fn bytes_a_second(text: &str) -> Result<Rate, String> {
 pub fn a_second(text: &str) -> Result<Rate, String> {
     let read = |rate: &str| rate.parse().ok().filter(|rate| *rate > 0);
     disk_and(text, read, "/dev/sda:500").map(|(device, rate)| Rate { device, rate })
+}
+
+/// What a container without a reservation claims. It only bounds their number.
+const UNRESERVED: Resources = Resources { cpu_milli: 1, memory_bytes: 1 << 20, gpus: 0 };
+/// Docker's default, which is also the weight of one reserved core.
+pub const CPU_SHARES: u64 = 1024;
+
+impl ResourceOptions {
+    /// Applies Docker's rules: limits are ceilings, and only reservations claim capacity.
+    pub fn claim_as_docker(&self, shares: Option<u64>, task: &mut TaskSpec) {
+        task.resources.cpu_milli = limit(self.reserve_cpu).unwrap_or(UNRESERVED.cpu_milli);
+        task.resources.memory_bytes = limit(self.reserve_memory.or(self.memory_reservation))
+            .unwrap_or(UNRESERVED.memory_bytes);
+        let reserved = task.resources.cpu_milli.saturating_mul(CPU_SHARES) / 1000;
+        task.limits.cpu_shares =
+            limit(shares).unwrap_or(reserved.max(CPU_SHARES)).clamp(2, 262_144).try_into().ok();
+    }
 }

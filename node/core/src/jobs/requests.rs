@@ -133,6 +133,7 @@ impl Jobs {
         if view.cluster.state().job(&job).is_none()
             && let Some(other) = live_job_named(view.cluster, &spec.namespace, &spec.name)
                 .or(self.waiting_job(&job, &label))
+                .or_else(|| live_duplicate(view.cluster, spec))
         {
             return Err(Reply::NameTaken { job: other });
         }
@@ -299,4 +300,15 @@ fn live_job_named(cluster: &Cluster, namespace: &str, name: &str) -> Option<JobI
 /// removal, but nobody will hear anything from it again.
 fn keepers(cluster: &Cluster, ask: &Waiting) -> impl Iterator<Item = NodeId> {
     ask.persisted.iter().copied().filter(|node| !cluster.state().is_out(node))
+}
+
+/// The job that runs the same Compose service for another client.
+fn live_duplicate(cluster: &Cluster, spec: &JobSpec) -> Option<JobId> {
+    spec.project_service()?;
+    let state = cluster.state();
+    let mut live = state.jobs().filter(|(_, intent)| intent.is_live()).map(|(job, _)| *job);
+    live.find(|job| {
+        state.spec_of(job).is_some_and(|(_, other)| spec.duplicates_service(other))
+            && !job_status::is_over(cluster, job)
+    })
 }

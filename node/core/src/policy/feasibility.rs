@@ -86,7 +86,10 @@ pub(crate) fn least_prices(view: View<'_>, group: &GroupSpec) -> Vec<(NodeId, u6
         let used = capacity.saturating_sub(&free(view, node)).saturating_add(&ask);
         let takes = capacity.fits(&used) && !view.cluster.declines(node);
         takes.then(|| {
-            bidder::price(group, (&used, &capacity), 0) + fetching + pressure_price(pressure)
+            bidder::price(group, (&used, &capacity), 0)
+                + fetching
+                + pressure_price(pressure)
+                + bidder::preference_price(group, node)
         })
     };
     let alive = view.cluster.alive();
@@ -148,7 +151,7 @@ pub(crate) fn could_run(view: View<'_>, node: &NodeId, group: &GroupSpec) -> boo
     !card.cordoned
         && details.is_none_or(|it| Stock::platform_matches(it, group))
         && group.may_be_on(node, card)
-        && (card.trusts_jobs || group.needs_trust().is_none())
+        && (card.trusts_jobs || group.needs_trust(node).is_none())
 }
 
 /// Whether some node could run a slot at a generation if nothing else ran there.

@@ -164,7 +164,13 @@ impl Scheduler {
         if !is_plain || open.iter().any(has_run) {
             return (turn, alone);
         }
-        let asks = (group.ask(), group.gpus(), group.limit_kinds(), group.needs_trust());
+        let asks = (
+            group.ask(),
+            group.gpus(),
+            group.limit_kinds(),
+            group.needs_trust(&cluster.me()),
+            group.host_grant.map(|grant| grant.node),
+        );
         let beside = Footprint::of(spec, group).asks();
         let bounded = cluster.state().quota(&spec.namespace).map(|_| &spec.namespace);
         (

@@ -44,6 +44,13 @@ pub fn price(group: &GroupSpec, (used, of): (&Resources, &Resources), copies: u6
     }
 }
 
+/// What a node adds if the group prefers another. It outweighs load and fetching, but not a volume.
+pub fn preference_price(group: &GroupSpec, node: &NodeId) -> u64 {
+    let preferred =
+        group.prefers.or(group.host_grant.filter(|_| group.count == 1).map(|grant| grant.node));
+    if preferred.is_some_and(|preferred| preferred != *node) { 500_000 } else { 0 }
+}
+
 /// Whether a node takes jobs that could take the node over.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Trust {
@@ -156,7 +163,10 @@ impl Bidder {
             .map(|taken| {
                 let used = used_before.saturating_add(&each.times(taken));
                 let once = if taken == 1 { fetching } else { 0 };
-                price(group, (&used, &capacity), copies + u64::from(taken) - 1) + once + pressed
+                price(group, (&used, &capacity), copies + u64::from(taken) - 1)
+                    + once
+                    + pressed
+                    + preference_price(group, &self.place.id)
             })
             .collect();
         let short = u64::from(count) < open as u64;
@@ -199,7 +209,7 @@ impl Bidder {
     pub fn unfit(&self, group: &GroupSpec) -> Option<Decline> {
         let elsewhere = group.constraints.iter().find_map(|it| it.against(&self.place));
         let elsewhere = elsewhere.or_else(|| self.stock.platform_mismatch(group));
-        let distrust = group.needs_trust().filter(|_| self.trust == Trust::Withheld);
+        let distrust = group.needs_trust(&self.place.id).filter(|_| self.trust == Trust::Withheld);
         let distrust = distrust.map(|asks| format!("{asks}, and this node has no --trust-jobs"));
         let lack = || self.lacks.against(group);
         Some(Decline::Unfit { reason: elsewhere.or(distrust).or_else(lack)? })

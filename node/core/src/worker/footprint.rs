@@ -176,7 +176,13 @@ impl Ground<'_> {
     fn too_many_items(&self, it: &Footprint) -> Option<String> {
         let has_items = |name| self.pools.get(name).and_then(Pool::items).is_some();
         let asked = it.amounts.iter().filter(|(name, _)| has_items(*name));
-        let asked = asked.map(|(_, amount)| *amount).fold(0, u64::saturating_add);
+        let ports_per_item = pool::OPEN_PORTS_MAX / ITEMS_MAX;
+        let asked =
+            asked
+                .map(|(name, amount)| {
+                    if *name == pool::ports().0 { amount.div_ceil(ports_per_item) } else { *amount }
+                })
+                .fold(0, u64::saturating_add);
         (asked > ITEMS_MAX)
             .then(|| format!("a task gets at most {ITEMS_MAX} items of ranges and sets"))
     }

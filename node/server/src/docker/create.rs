@@ -1,6 +1,7 @@
 //! Creates and renames containers, and makes the job that a start submits.
 
 pub(super) mod inherit;
+pub(super) mod tools;
 
 use axum::http::StatusCode;
 use gossip_core::container::{Pull, check_dns_name};
@@ -31,6 +32,7 @@ pub(super) async fn create(call: &Call) -> Reply {
              objects",
         ));
     }
+    tools::check_builder(call, text(&config["Image"])).await?;
     // A caller that is limited to a namespace cannot look at images. Its start finds or pulls one.
     let (image_id, image_volumes) = match call
         .service
@@ -50,11 +52,12 @@ pub(super) async fn create(call: &Call) -> Reply {
     };
     networks::use_names(call, &mut config).await?;
     use_current_fields(&mut config);
+    let prefers_node = networks::has_subnet(call, &config).await?;
     let inherited = inherit::of(call, &mut config, &name).await?;
     if let Some(platform) = call.value("platform") {
         config["Platform"] = platform.into();
     }
-    let record = Record {
+    let mut record = Record {
         id: id.clone(),
         name,
         created: wall_now(),
@@ -67,7 +70,13 @@ pub(super) async fn create(call: &Call) -> Reply {
         is_adapted: false,
         restarts: None,
         is_admin_only: false,
+        is_local: false,
+        prefers_node,
+        update: None,
     };
+    tools::provide_socket(call, &mut record);
+    super::volumes::inherit_options(call, &mut record).await?;
+    call.service.place_container(&call.principal, &mut record, job).await?;
     let warnings = call.service.create_container(&call.principal, record, job).await?;
     created(json!({ "Id": id, "Warnings": warnings }))
 }
@@ -86,7 +95,7 @@ fn use_current_fields(config: &mut Value) {
 }
 
 /// The job of a container, and the warnings about its configuration.
-pub(super) fn job(
+pub(crate) fn job(
     record: &Record,
     namespace: &str,
     names: &JobNames,
@@ -100,7 +109,7 @@ pub(super) fn job(
         config["HostConfig"]["NetworkMode"] = format!("container:{name}").into();
     }
     let mut it = Translation::new(&config);
-    it.inherited_mounts.clone_from(&record.inherited.mounts);
+    it.inherited.clone_from(&record.inherited);
     it.set("name", names.own.clone().unwrap_or_else(|| format!("{:.12}", record.id)).into());
     it.set("namespace", namespace.into());
     it.set("platform", platform.unwrap_or_default());
@@ -112,6 +121,9 @@ pub(super) fn job(
         .for_each(|name| it.push("network_alias", name.to_owned()));
     let mut spec = it.finish(Some(&record.node))?;
     spec.labels.insert(CONTAINER_LABEL.to_owned(), record.id.clone());
+    for group in spec.groups.iter_mut().filter(|_| record.prefers_node) {
+        group.prefers = record.node.parse().ok();
+    }
     if spec.kind == gossip_core::spec::JobKind::Batch {
         let has_policy = spec.tasks_mut().any(|it| it.restart.is_some());
         spec.on_loss = gossip_core::spec::OnLoss::Wait;
@@ -130,7 +142,7 @@ pub(super) fn job(
     Ok((spec, it.warnings))
 }
 
-/// Changes limits and the restart policy. They belong to the job, so they apply from the next start.
+/// Changes limits and the restart policy.
 pub(super) async fn update(call: &Call, it: &Container) -> Reply {
     let it = &call.service.lock_container(&call.principal, it).await?;
     let mut record = it.record.as_deref().cloned().ok_or_else(|| {
@@ -152,14 +164,8 @@ pub(super) async fn update(call: &Call, it: &Container) -> Reply {
         }
         record.config["HostConfig"][name] = value.clone();
     }
-    let (_, mut warnings) =
-        call.service.plan_container(&call.principal, (&record, &it.namespace), job).await?;
-    call.service.update_container(&call.principal, it, &record, None).await?;
+    let warnings = call.service.reconfigure_container(&call.principal, it, record, job).await?;
     call.engine.events.container("update", it);
-    warnings.extend(
-        it.is_active()
-            .then(|| format!("{0} keeps its old settings until `docker restart {0}`", it.name)),
-    );
     ok(json!({ "Warnings": warnings }))
 }
 

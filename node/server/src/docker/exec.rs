@@ -140,8 +140,11 @@ pub(super) async fn start(call: &Call, id: &str, upgrade: Option<OnUpgrade>) -> 
             .spawn(call.service.shutdown().clone().run_until_cancelled_owned(run));
         return Ok(StatusCode::OK.into_response());
     }
-    Ok(attach::hijack(call, upgrade, is_raw, move |from, to| {
-        run(exec, session, (frames, waiting), is_raw, (from, to))
+    // docker-py loses output that arrives together with the reply's header.
+    let pause = if call.is_from("docker-sdk-python") || call.is_from("tc-python") { 50 } else { 0 };
+    Ok(attach::hijack(call, upgrade, is_raw, async move |from, to| {
+        tokio::time::sleep(std::time::Duration::from_millis(pause)).await;
+        run(exec, session, (frames, waiting), is_raw, (from, to)).await
     }))
 }
 

@@ -232,6 +232,7 @@ async fn pull(call: &Call) -> Reply {
         call,
         call.value("fromImage").ok_or_else(|| Refusal::bad("fromImage or fromSrc is required"))?,
     );
+    super::create::tools::check_builder(call, &name).await?;
     let lines = call
         .service
         .pull_image(
@@ -362,8 +363,34 @@ async fn remove(call: &Call, name: String) -> Reply {
     ok(deleted(&removed).into())
 }
 
+/// Removes the unused images with these labels. Tagged ones go only with `all`.
+async fn prune_labelled(call: &Call, filters: &super::Filters, all: bool) -> Reply {
+    let (containers, mut gone, mut bytes) = (call.containers().await?, Vec::new(), 0);
+    for image in call.service.list_images(&call.principal).await?.items {
+        let id = image.id.to_string();
+        let is_unused = (all || names(&image).0.is_empty())
+            && containers.iter().all(|container| super::inspect::image_id(container) != id);
+        if !is_unused || !filters.has_labels(&detail(call, &id).await?.config["config"]["Labels"]) {
+            continue;
+        }
+        let query = RemoveImageQuery { name: id, force: false, all_versions: false };
+        match call.service.remove_image(&call.principal, query).await.map_err(Refusal::from) {
+            Err(Refusal(StatusCode::CONFLICT, _)) => {}
+            removed => {
+                gone.extend(deleted(&removed?));
+                bytes += image.bytes;
+            }
+        }
+    }
+    ok(json!({ "ImagesDeleted": gone, "SpaceReclaimed": bytes }))
+}
+
 async fn prune(call: &Call) -> Reply {
-    let all = !call.filters(&["dangling"])?.is_true("dangling", true);
+    let filters = call.filters(&["dangling", "label"])?;
+    let all = !filters.is_true("dangling", true);
+    if !filters.values("label").is_empty() {
+        return prune_labelled(call, &filters, all).await;
+    }
     let removed = call.service.prune_images(&call.principal, Prune { all, unused_s: None }).await?;
     ok(json!({
         "ImagesDeleted": deleted(&removed),

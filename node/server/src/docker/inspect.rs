@@ -131,7 +131,19 @@ fn endpoints(
     };
     let address =
         it.task.as_ref().and_then(|it| it.address).map_or(String::new(), |it| it.to_string());
+    let is_here = it
+        .task
+        .as_ref()
+        .is_some_and(|task| task.is_running() && task.view.node == Some(call.service.node()));
+    let gateway = call
+        .service
+        .bridge_address()
+        .filter(|_| is_here)
+        .map_or(String::new(), |address| address.to_string());
     let endpoint = |name: &String| {
+        let fixed =
+            own.and_then(|own| own.networking.addresses.get(name)).filter(|_| !address.is_empty());
+        let address = fixed.map_or(address.clone(), ToString::to_string);
         let dns_names = own.map(|it| &it.networking.aliases);
         let given = &it.config()["NetworkingConfig"]["EndpointsConfig"][name];
         let aliases = if it.record.is_some() { given["Aliases"].clone() } else { json!(dns_names) };
@@ -140,6 +152,8 @@ fn endpoints(
             json!({
                 "NetworkID": networks::id(call, name),
                 "EndpointID": it.id,
+                "Gateway": gateway,
+                "IPAMConfig": given["IPAMConfig"],
                 "IPAddress": address,
                 "IPPrefixLen": if address.is_empty() { 0 } else { 32 },
                 "Aliases": aliases,

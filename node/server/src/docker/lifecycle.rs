@@ -11,6 +11,9 @@ use starling_api::frameworks::inventory::TaskState;
 use super::{Call, Refusal, Reply, create, json_lines, no_content, ok};
 use crate::streams::{produced, send_line};
 
+/// How long the end of a wait is held back for the clients that are attached.
+const OUTPUT_WITHIN: Duration = Duration::from_secs(1);
+
 fn modified(is_modified: bool) -> Reply {
     if is_modified { no_content() } else { Ok(StatusCode::NOT_MODIFIED.into_response()) }
 }
@@ -52,7 +55,18 @@ pub(super) async fn restart(call: &Call, it: &Container) -> Reply {
 }
 
 pub(super) async fn kill(call: &Call, it: &Container) -> Reply {
-    let (signal, _) = (signal_of(call)?, it.running_task()?);
+    let signal = signal_of(call)?;
+    // Docker Compose kills every replica, and the service must not restart them.
+    if it.is_project_replica()
+        && call.is_from("compose/")
+        && signal.is_none_or(|signal| signal == 9)
+    {
+        call.service
+            .stop_container(&call.principal, it, StopOptions { signal: Some(9), timeout: None })
+            .await?;
+        return no_content();
+    }
+    it.running_task()?;
     call.engine.events.container("kill", it);
     call.service.kill_container(&call.principal, it, signal).await?;
     no_content()
@@ -100,6 +114,8 @@ pub(super) fn wait(call: &Call, it: Container) -> Reply {
                 json!({ "StatusCode": 125, "Error": { "Message": message } })
             }
         };
+        // Clients take the answer to mean that they have all output.
+        let _late = tokio::time::timeout(OUTPUT_WITHIN, console.started.closed()).await;
         send_line(&to, &result).await
     }))
 }

@@ -7,13 +7,15 @@ use std::collections::BTreeMap;
 use axum::http::StatusCode;
 
 use gossip_core::container::DEFAULT_NETWORK;
+use gossip_core::spec::PROJECT_LABEL;
 use serde_json::{Value, json};
 use starling_api::Ack;
+use starling_api::file::project::NETWORK_LABEL;
 use starling_api::frameworks::docker::user_labels;
 use starling_api::network::CreateNetwork;
 
 use super::translate::{network_name, set_fields};
-use super::{Call, Refusal, Reply, created, entries, id_of, inspect, no_content, ok, text};
+use super::{Call, Refusal, Reply, created, entries, id_of, inspect, items, no_content, ok, text};
 
 const BUILT_IN: [&str; 3] = ["bridge", "host", "none"];
 /// Marks a network that was created with the driver `bridge`, which clients expect to see again.
@@ -69,13 +71,23 @@ async fn all(call: &Call) -> Result<Vec<Value>, Refusal> {
     };
     let own = call.service.list_networks(&call.principal).await?.items;
     let own = own.iter().map(|it| {
-        one(
+        let mut network = one(
             &shown(call, &it.namespace, &it.name),
             if it.labels.contains_key(BRIDGE_LABEL) { "bridge" } else { "overlay" },
             format!("{}/{}", it.namespace, it.name),
             it.internal,
             &it.labels,
-        )
+        );
+        network["IPAM"]["Config"] =
+            it.subnets.iter().map(|subnet| json!({ "Subnet": subnet })).collect();
+        // Docker Compose refuses a network without this label, which released agents did not set.
+        if let Some(project) =
+            it.labels.get(PROJECT_LABEL).filter(|_| !it.labels.contains_key(NETWORK_LABEL))
+        {
+            network["Labels"][NETWORK_LABEL] =
+                it.name.strip_prefix(&format!("{project}_")).unwrap_or(&it.name).into();
+        }
+        network
     });
     Ok(own
         .chain(
@@ -133,6 +145,20 @@ pub(super) async fn use_names(call: &Call, config: &mut Value) -> Result<(), Ref
     Ok(())
 }
 
+/// Whether one of a container's networks has a subnet, whose addresses hold on one node.
+pub(super) async fn has_subnet(call: &Call, config: &Value) -> Result<bool, Refusal> {
+    let endpoints =
+        entries(&config["NetworkingConfig"]["EndpointsConfig"]).map(|(name, _)| name.as_str());
+    let names: Vec<_> = endpoints
+        .chain([text(&config["HostConfig"]["NetworkMode"])])
+        .filter(|name| !BUILT_IN.contains(&network_name(name)))
+        .collect();
+    Ok(!names.is_empty()
+        && all(call).await?.iter().any(|network| {
+            names.contains(&text(&network["Name"])) && network["IPAM"]["Config"][0].is_object()
+        }))
+}
+
 async fn list(call: &Call) -> Reply {
     let filters = call.filters(&["name", "id", "label", "driver", "scope", "type"])?;
     let is_wanted = |it: &Value| {
@@ -175,10 +201,9 @@ async fn create(call: &Call) -> Reply {
         || body["EnableIPv4"] == false
         || body["ConfigOnly"] == true
         || !["", "default"].contains(&text(&body["IPAM"]["Driver"]))
-        || body["IPAM"]["Config"][0].is_object()
     {
         return Err(Refusal::unsupported(
-            "other network drivers, IPv6, ingress networks or subnets",
+            "other network drivers, IPv6 or ingress networks",
             "every network is part of the cluster's overlay",
         ));
     }
@@ -188,6 +213,14 @@ async fn create(call: &Call) -> Reply {
             format!("{name} is a pre-defined network or no valid name"),
         ));
     }
+    let configs = || items(&body["IPAM"]["Config"]);
+    let subnets =
+        configs().map(|config| text(&config["Subnet"])).filter(|subnet| !subnet.is_empty());
+    let subnets = subnets
+        .map(|subnet| {
+            subnet.parse().map_err(|_bad| Refusal::bad(format!("{subnet} is not an IPv4 subnet")))
+        })
+        .collect::<Result<_, _>>()?;
     let is_bridge = body["Driver"] != "overlay" && body["Scope"] != "swarm";
     let labels = entries(&body["Labels"]).map(|(key, it)| (key.clone(), text(it).to_owned()));
     let labels =
@@ -196,11 +229,17 @@ async fn create(call: &Call) -> Reply {
         .create_network(
             &call.principal,
             Ack::Local,
-            CreateNetwork { name: name.to_owned(), internal: body["Internal"] == true, labels },
+            CreateNetwork {
+                name: name.to_owned(),
+                internal: body["Internal"] == true,
+                labels,
+                subnets,
+            },
         )
         .await?;
     call.engine.events.other("network", "create", &id(call, name), name);
-    let unused = set_fields(&body["Options"]);
+    let mut unused = set_fields(&body["Options"]);
+    unused.extend(configs().flat_map(set_fields).filter(|field| field != "Subnet"));
     created(json!({
         "Id": id(call, name),
         "Warning":

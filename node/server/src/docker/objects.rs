@@ -18,6 +18,10 @@ impl Labels {
         Ok(Self(call.service.list_docker_labels(&call.principal).await?))
     }
 
+    pub(super) fn names(&self, kind: &str) -> impl Iterator<Item = &str> {
+        self.0.keys().filter_map(move |key| key.strip_prefix(kind)?.strip_prefix('/'))
+    }
+
     pub(super) fn of(&self, kind: &str, name: &str) -> Value {
         self.0.get(&format!("{kind}/{name}")).cloned().unwrap_or(json!({}))
     }

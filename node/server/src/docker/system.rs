@@ -118,7 +118,7 @@ async fn swarm(call: &Call) -> Reply {
     ok(json!({
         "ID": call.service.status(&call.principal).await?.cluster,
         "Version": { "Index": 1 },
-        "Spec": { "Name": "default", "Labels": {} },
+        "Spec": { "Name": "default", "Labels": {}, "TaskDefaults": {} },
     }))
 }
 

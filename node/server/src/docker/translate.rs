@@ -2,7 +2,9 @@
 //!
 //! Invariant: a field that is set is applied, refused, or named in a warning.
 
-use std::collections::{BTreeMap, BTreeSet};
+mod network;
+
+use std::collections::BTreeMap;
 
 use gossip_core::container::{
     ApiAccess, MountOptions, MountSpec, Provided, ProvidedMount, normalize_path,
@@ -10,7 +12,7 @@ use gossip_core::container::{
 use gossip_core::health::{HealthSpec, HealthTest};
 use gossip_core::spec::{JobSpec, Program};
 use serde_json::{Map, Value, json};
-use starling_api::frameworks::docker::SOCKET_LABEL;
+use starling_api::frameworks::docker::{Inherited, SOCKET_LABEL};
 use starling_api::frameworks::health_check::HealthCheck;
 use starling_api::job::{JobRequest, Outside, mounts};
 
@@ -76,9 +78,9 @@ pub(super) struct Translation {
     pub(super) warnings: Vec<String>,
     /// Whether it uses a path, a port or a device of the host that its client is on.
     pub(super) is_local: bool,
-    /// Added where the configuration mounts nothing itself.
-    pub(super) inherited_mounts: Vec<MountSpec>,
-    links: BTreeMap<String, String>,
+    /// Its mounts are added where the configuration mounts nothing itself.
+    pub(super) inherited: Inherited,
+    tmpfs_volumes: BTreeMap<String, String>,
 }
 
 pub(super) fn is_unset(value: &Value) -> bool {
@@ -138,8 +140,8 @@ impl Translation {
             fields: Map::new(),
             warnings: Vec::new(),
             is_local: false,
-            inherited_mounts: Vec::new(),
-            links: BTreeMap::new(),
+            inherited: Inherited::default(),
+            tmpfs_volumes: BTreeMap::new(),
         }
     }
 
@@ -190,7 +192,9 @@ impl Translation {
             _ => {}
         }
         self.limits();
-        self.network()?;
+        let shares = self.take("/HostConfig/CpuShares").as_u64();
+        let endpoints = network::Endpoints::take(self)?;
+        self.is_local |= node.is_some() && starling_api::file::compose::uses_machine(&self.fields);
         if let Some(node) = node.filter(|_| self.is_local) {
             self.push("constraint", format!("node.id=={node}"));
         }
@@ -207,14 +211,19 @@ impl Translation {
         let request = JobRequest::from_fields(&self.fields)
             .map_err(|error| Refusal::bad(format!("{}: {}", error.field, error.reason)))?;
         let invalid = |it: starling_api::types::Complaint| Refusal::bad(it.one_line());
+        let resources = request.resources.clone();
         let mut spec = request.spec(&Outside::NONE, |_| Ok(())).map_err(invalid)?;
         for task in spec.tasks_mut() {
             task.health = Some(health.clone());
+            if node.is_some() {
+                resources.claim_as_docker(shares, task);
+            }
             if let Program::Container(it) = &mut task.run {
                 it.entrypoint = (!is_unset(&entrypoint) || entrypoint.is_array())
                     .then(|| words(&entrypoint).into_iter().filter(|it| !it.is_empty()).collect());
                 (it.mounts, it.provided) = (all_mounts.clone(), provided.clone());
-                it.networking.links.clone_from(&self.links);
+                endpoints.add_to(&mut it.networking);
+                it.tmpfs_volumes.clone_from(&self.tmpfs_volumes);
             }
         }
         starling_agent::host::launch::request::check_flags(&spec).map(|()| spec).map_err(invalid)
@@ -341,7 +350,7 @@ impl Translation {
         for mount in items(&self.take("/HostConfig/Mounts")) {
             all.push(long_mount(mount)?);
         }
-        for mount in std::mem::take(&mut self.inherited_mounts) {
+        for mount in std::mem::take(&mut self.inherited.mounts) {
             if all.iter().all(|it| normalize_path(it.target()) != normalize_path(mount.target())) {
                 all.push(mount);
             }
@@ -350,6 +359,14 @@ impl Translation {
             if all.iter().all(|it| normalize_path(it.target()) != normalize_path(target)) {
                 all.push(mounts::volume(target)?);
             }
+        }
+        for mount in &mut all {
+            let MountSpec::Volume { name, target, read_only, .. } = mount.clone() else { continue };
+            let Some(options) = self.inherited.volume_options.get(&name) else { continue };
+            (*mount, self.is_local) =
+                (starling_api::file::volume_options::mount(options, &target, read_only)?, true);
+            self.tmpfs_volumes
+                .extend(matches!(mount, MountSpec::Tmpfs { .. }).then_some((target, name)));
         }
         let is_socket = |it: &mut MountSpec| matches!(it, MountSpec::Bind { source, .. } if ApiAccess::is_socket(source));
         let provided = all
@@ -362,86 +379,6 @@ impl Translation {
             .collect();
         self.is_local |= all.iter().any(|it| matches!(it, MountSpec::Bind { .. }));
         Ok((all, provided))
-    }
-
-    fn network(&mut self) -> Result<(), Refusal> {
-        let (mode, endpoints) =
-            (self.take("/HostConfig/NetworkMode"), self.take("/NetworkingConfig/EndpointsConfig"));
-        let mode =
-            if self.take("/NetworkDisabled") == true { "none" } else { network_name(text(&mode)) };
-        let (bindings, exposed) =
-            (self.take("/HostConfig/PortBindings"), self.take("/ExposedPorts"));
-        if ["host", "none"].contains(&mode) || mode.starts_with("container:") {
-            self.is_local |= mode == "host";
-            if mode == "none" && !is_unset(&self.take("/HostConfig/Links")) {
-                self.warnings.push("links have no effect without a network".to_owned());
-            }
-            self.warnings.extend(
-                (!is_unset(&bindings))
-                    .then(|| "published ports have no effect in this network mode".to_owned()),
-            );
-            self.fields.retain(|field, _| {
-                !["network_alias", "publish_not_ready", "publish_all"].contains(&field.as_str())
-            });
-            self.set("network", mode.into());
-            return Ok(());
-        }
-        let links = entries(&endpoints).flat_map(|it| words(&it.1["Links"]));
-        for given in links.chain(words(&self.take("/HostConfig/Links"))) {
-            let (name, alias) = link(&given);
-            self.links.insert(alias.to_owned(), name.to_owned());
-        }
-        let mut networks: BTreeSet<_> = entries(&endpoints).map(|it| network_name(it.0)).collect();
-        networks.extend((mode != "bridge" || networks.is_empty()).then_some(mode));
-        networks.into_iter().for_each(|it| self.push("network", it.to_owned()));
-        for (name, endpoint) in entries(&endpoints) {
-            words(&endpoint["Aliases"]).into_iter().for_each(|it| self.push("network_alias", it));
-            for field in set_fields(endpoint)
-                .into_iter()
-                .filter(|it| !["Aliases", "Links", "NetworkID", "DNSNames"].contains(&it.as_str()))
-            {
-                if field.starts_with("IP") {
-                    return Err(Refusal::unsupported(
-                        format!("{field} on the network {name}"),
-                        "addresses are assigned, and containers find each other by name",
-                    ));
-                }
-                self.warnings.push(format!(
-                    "{field} on the network {name} is not supported by Starling and has no effect"
-                ));
-            }
-        }
-        for (port, all) in entries(&bindings) {
-            let any = [json!({})];
-            for binding in
-                all.as_array().filter(|it| !it.is_empty()).map_or(&any[..], Vec::as_slice)
-            {
-                let address = match text(&binding["HostIp"]) {
-                    "" | "0.0.0.0" => String::new(),
-                    ip => {
-                        if ip.contains(':') {
-                            format!("[{ip}]:")
-                        } else {
-                            format!("{ip}:")
-                        }
-                    }
-                };
-                self.push(
-                    "publish",
-                    format!(
-                        "{address}{}:{port}",
-                        Some(text(&binding["HostPort"])).filter(|it| !it.is_empty()).unwrap_or("0")
-                    ),
-                );
-            }
-        }
-        if self.fields.contains_key("publish_all") {
-            entries(&exposed)
-                .filter(|it| bindings.get(it.0).is_none())
-                .for_each(|it| self.push("expose", it.0.clone()));
-        }
-        self.is_local |= !is_unset(&bindings) || self.fields.contains_key("publish_all");
-        Ok(())
     }
 }
 

@@ -1,17 +1,26 @@
 //! The volumes of the caller's namespace.
 
+use std::collections::BTreeMap;
+
 use axum::http::StatusCode;
+use gossip_core::spec::PROJECT_LABEL;
 use gossip_core::volume::mount_name;
 use serde_json::{Value, json};
+use starling_api::access::Role;
+use starling_api::file::volume_options;
+use starling_api::frameworks::docker::Record;
 use starling_api::times::timestamp;
 use starling_api::volumes::{CreateVolume, RemoveVolumeQuery, VolumesQuery};
 
 use super::objects::Labels;
 use super::translate::is_unset;
-use super::{Call, Refusal, Reply, created, id_of, no_content, ok, text};
+use super::{Call, Refusal, Reply, created, entries, id_of, no_content, ok, text};
 
 /// Docker's label for a volume that was created without a name.
 const ANONYMOUS_LABEL: &str = "com.docker.volume.anonymous";
+
+/// A volume with driver options has no storage. It is only these labels of a kind of their own.
+const OPTIONS: &str = "volume-options";
 
 pub(super) async fn dispatch(call: &Call, method: &str, path: &[&str]) -> Option<Reply> {
     Some(match (method, path) {
@@ -56,7 +65,59 @@ pub(super) async fn all(call: &Call, sizes: bool) -> Result<Vec<Value>, Refusal>
             },
         })
     });
-    Ok(described.collect())
+    let mut described: Vec<_> = described.collect();
+    let names: Vec<_> = labels.names(OPTIONS).collect();
+    let containers = if names.is_empty() { Vec::new() } else { call.containers().await? };
+    for name in names {
+        let records = containers.iter().filter_map(|container| container.record.as_ref());
+        let users = records.filter(|record| record.inherited.volume_options.contains_key(name));
+        described.push(json!({
+            "Name": name,
+            "Driver": "local",
+            "Scope": "local",
+            "Options": labels.of(OPTIONS, name),
+            "Labels": labels.of("volume", name),
+            "Mountpoint": "",
+            "UsageData": { "Size": -1, "RefCount": users.count() },
+        }));
+    }
+    Ok(described)
+}
+
+/// Copies the driver options of its volumes into a new container's record.
+pub(super) async fn inherit_options(call: &Call, record: &mut Record) -> Result<(), Refusal> {
+    if record.mount_sources().any(|source| !source.starts_with('/')) {
+        let labels = Labels::read(call).await?;
+        let used = labels
+            .names(OPTIONS)
+            .filter(|name| record.mount_sources().any(|source| source == *name));
+        record.inherited.volume_options =
+            used.map(|name| (name.to_owned(), texts(&labels.of(OPTIONS, name)))).collect();
+    }
+    Ok(())
+}
+
+fn texts(object: &Value) -> BTreeMap<String, String> {
+    entries(object).map(|(key, value)| (key.clone(), text(value).to_owned())).collect()
+}
+
+async fn provide(call: &Call, name: &str, body: &Value) -> Result<(), Refusal> {
+    if is_unset(&body["DriverOpts"]) {
+        let home = call
+            .service
+            .project_home(&call.principal, text(&body["Labels"][PROJECT_LABEL]))
+            .await?;
+        let request = CreateVolume {
+            name: format!("{}/{name}", call.namespace()),
+            node: Some(home.to_string()),
+            cache: false,
+        };
+        return Ok(call.service.create_volume(&call.principal, request).await.map(drop)?);
+    }
+    call.principal.authorize(Role::Admin, "create_volume_with_options")?;
+    gossip_core::object_ref::check_object_name(name).map_err(Refusal::bad)?;
+    volume_options::mount(&texts(&body["DriverOpts"]), "/data", false).map_err(Refusal::bad)?;
+    Labels::write(call, OPTIONS, name, &body["DriverOpts"]).await
 }
 
 async fn find(call: &Call, name: &str) -> Result<Value, Refusal> {
@@ -81,28 +142,17 @@ async fn list(call: &Call) -> Reply {
     }))
 }
 
-/// As under Docker, it is on the host that gets the request, and creating it again changes nothing.
+/// It is on its project's home or the host that gets the request, and creating it again changes nothing.
 async fn create(call: &Call) -> Reply {
     let body = call.json()?;
     if !["", "local"].contains(&text(&body["Driver"])) {
         return Err(Refusal::missing("volume driver", text(&body["Driver"])));
     }
-    if !is_unset(&body["DriverOpts"]) {
-        return Err(Refusal::unsupported(
-            "options of volume drivers",
-            "mount the storage on the nodes and bind it",
-        ));
-    }
     let name = Some(text(&body["Name"]).to_owned())
         .filter(|it| !it.is_empty())
         .unwrap_or_else(|| id_of(&rand::random::<u128>().to_string()));
     if find(call, &name).await.is_err() {
-        let request = CreateVolume {
-            name: format!("{}/{name}", call.namespace()),
-            node: Some(call.service.node().to_string()),
-            cache: false,
-        };
-        call.service.create_volume(&call.principal, request).await?;
+        provide(call, &name, &body).await?;
         let mut labels = body["Labels"].as_object().cloned().unwrap_or_default();
         if is_unset(&body["Name"]) {
             labels.insert(ANONYMOUS_LABEL.to_owned(), "".into());
@@ -118,13 +168,18 @@ async fn remove(call: &Call, name: &str) -> Result<(), Refusal> {
     if volume["UsageData"]["RefCount"] != 0 {
         return Err(Refusal::conflict(format!("remove {name}: volume is in use")));
     }
-    call.service
-        .remove_volume(
-            &call.principal,
-            text(&volume["Status"]["Volume"]),
-            RemoveVolumeQuery::default(),
-        )
-        .await?;
+    match volume["Status"]["Volume"].as_str() {
+        Some(stored) => {
+            _ = call
+                .service
+                .remove_volume(&call.principal, stored, RemoveVolumeQuery::default())
+                .await?
+        }
+        None => {
+            call.principal.authorize(Role::Admin, "remove_volume_with_options")?;
+            Labels::write(call, OPTIONS, name, &Value::Null).await?;
+        }
+    }
     call.engine.events.other("volume", "destroy", name, name);
     Labels::write(call, "volume", name, &Value::Null).await
 }

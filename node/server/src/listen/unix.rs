@@ -73,6 +73,15 @@ fn is_a_task(stream: &tokio::net::UnixStream) -> bool {
     space("self").is_some_and(|own| peer.and_then(|pid| space(&pid.to_string())) != Some(own))
 }
 
+/// Whether the caller may have reached the socket through a container's mount. One without a process
+/// id is outside the agent's own PID namespace, where no task is.
+fn is_in_container(stream: &tokio::net::UnixStream) -> bool {
+    let namespaces =
+        |of: &str| ["pid", "user"].map(|kind| fs::read_link(format!("/proc/{of}/ns/{kind}")).ok());
+    let peer = stream.peer_cred().ok().and_then(|peer| peer.pid());
+    peer.is_none_or(|pid| pid != 0 && namespaces(&pid.to_string()) != namespaces("self"))
+}
+
 /// Serves the local door until the agent goes down.
 pub(crate) async fn unix(listener: UnixListener, routes: Routes) {
     let service = routes.service.clone();
@@ -99,6 +108,7 @@ pub(crate) async fn accept<F: Future<Output = ()> + Send + 'static>(
             Ok((stream, _)) if !admits_tasks && is_a_task(&stream) => drop((stream, permit)),
             Ok((stream, _)) => {
                 let caller = Principal::local(stream.peer_cred().ok().map(|peer| peer.uid()));
+                let caller = if is_in_container(&stream) { caller.relayed() } else { caller };
                 let served = serve(stream, caller);
                 service.tracker().spawn(async move {
                     served.await;

@@ -102,7 +102,12 @@ pub(crate) async fn run(
     match command {
         NetworkCommand::Create { name, internal, label, ack } => {
             client.wait_for_disks(ack);
-            let request = CreateNetwork { name, internal, labels: label.into_iter().collect() };
+            let request = CreateNetwork {
+                name,
+                internal,
+                subnets: Vec::new(),
+                labels: label.into_iter().collect(),
+            };
             done(client.post("/v1/networks", &request, Patience::Ordinary).await?, &request.name)?;
         }
         NetworkCommand::Ls => {

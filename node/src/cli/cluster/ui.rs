@@ -142,6 +142,7 @@ async fn forward(
     if !is_same(presented(request.headers()).as_deref(), &proxy.token) {
         return Err(unauthenticated());
     }
+    request.headers_mut().insert(starling_api::access::RELAYED_HEADER, 1.into());
     let near = hyper::upgrade::on(&mut request);
     let door = proxy.door.lock().await.clone();
     let exchange = async {

@@ -3,13 +3,15 @@
 
 use std::io;
 use std::os::fd::OwnedFd;
+use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 
 use futures::{StreamExt as _, stream};
 use gossip_core::container::{Provided, SHIPPED_NAME};
+use gossip_core::object_ref::FileAccess;
 use gossip_core::spec::Program;
 use starling_agent::images::build::Store as _;
-use starling_api::file::compose::{LocalUse, StackJob};
+use starling_api::file::compose::{LocalPath, LocalUse, StackJob};
 use starling_api::text::segment;
 use tokio_util::io::ReaderStream;
 
@@ -19,6 +21,41 @@ use crate::cli::image::ensure::ensure;
 use crate::cli::job::upload::send_paths;
 use crate::cli::output::{Format, Output};
 use crate::client::{Client, Patience};
+
+/// A larger read-only path is mounted in place, and keeps its service on the home node.
+const SHIPPED_BYTES_MAX: u64 = 64 << 20;
+const SHIPPED_FILES_MAX: usize = 10_000;
+
+pub(super) fn inspect(path: &Path) -> Option<LocalPath> {
+    let found = path.metadata().ok()?;
+    let mode = u16::try_from(found.mode() & 0o777).ok()?;
+    let access = match (found.uid().try_into(), found.gid().try_into()) {
+        (Ok(uid), Ok(gid)) => FileAccess { uid, gid, mode },
+        // A container has no such user.
+        _ => FileAccess { mode: mode | 0o444, ..FileAccess::default() },
+    };
+    Some(LocalPath { is_file: found.is_file(), access })
+}
+
+pub(super) fn can_ship(path: &Path) -> bool {
+    let (mut left, mut bytes, mut files) = (Vec::from_iter(path.canonicalize()), 0, 0);
+    while let Some(path) = left.pop() {
+        let Ok(found) = path.symlink_metadata() else { return false };
+        if found.is_dir()
+            && let Ok(entries) = path.read_dir()
+        {
+            left.extend(entries.flatten().take(SHIPPED_FILES_MAX).map(|entry| entry.path()));
+        } else if !(found.is_symlink() || (found.is_file() && std::fs::File::open(&path).is_ok())) {
+            return false;
+        }
+        (bytes, files) = (found.len().saturating_add(bytes), files + 1);
+        if bytes > SHIPPED_BYTES_MAX || files + left.len() > SHIPPED_FILES_MAX {
+            return false;
+        }
+    }
+    // An empty directory is there to be filled, and may have been created by the last `up`.
+    files > 1 || path.is_file()
+}
 
 /// Which images with a `build` are built.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -47,7 +84,9 @@ pub(super) async fn prepare(
     }
     for job in jobs.iter_mut() {
         ensure(&mut job.spec, client, out).await?;
-        for mount in job.local.iter().filter(|it| it.how == LocalUse::Shipped) {
+        for mount in
+            job.local.iter().filter(|it| matches!(it.how, LocalUse::Shipped | LocalUse::Live))
+        {
             let paths = vec![(mount.source.clone(), SHIPPED_NAME.into())];
             let (id, bytes) = send_paths(paths, client, Output { format: Format::Quiet }).await?;
             for task in job.spec.tasks_mut() {
@@ -72,7 +111,10 @@ pub(super) async fn prepare(
                 // Without the directory there is nothing to copy, and the first task creates the
                 // volume.
                 Err(failed)
-                    if failed.code() == Some("no_such_volume") && !mount.source.exists() => {}
+                    if failed.code() == Some("no_such_volume") && !mount.source.exists() =>
+                {
+                    out.note(&format!("{}: {}", job.service, mount.describe()))
+                }
                 Err(failed) if failed.code() == Some("no_such_volume") => {
                     out.note(&format!("{}: {}", job.service, mount.describe()));
                     seed(&route, mount.source.join(""), client).await?;

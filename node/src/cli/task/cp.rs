@@ -87,6 +87,19 @@ fn is_task(text: &str) -> bool {
     check_name(namespace).is_ok() && !task.contains('/') && has_index(task)
 }
 
+impl CpArgs {
+    pub(crate) fn is_from_path(&self) -> bool {
+        matches!(self.from, End::Here(_))
+    }
+
+    /// The name before the colon.
+    pub(crate) fn task_mut(&mut self) -> Option<&mut String> {
+        [&mut self.from, &mut self.to]
+            .into_iter()
+            .find_map(|end| if let End::Task { task, .. } = end { Some(task) } else { None })
+    }
+}
+
 /// `starling cp`.
 pub(crate) async fn run(args: CpArgs, client: &mut Client, out: Output) -> Result<u8, Failed> {
     let mut progress = Progress::new(out);

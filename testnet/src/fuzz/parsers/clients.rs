@@ -1,6 +1,5 @@
 //! Fuzz targets for what other systems' clients send: Compose, Kubernetes, Mesos and Marathon.
 
-use std::collections::BTreeSet;
 use std::path::Path;
 
 use gossip_core::moment::WallTime;
@@ -96,16 +95,12 @@ pub(crate) fn compose(text: &str) -> Result<Fate, String> {
         let marked = load(&format!("\u{feff}{main}")).map(|it| it.config());
         ensure(marked == Ok(project.config()), "a byte order mark changes the project")?;
     }
-    let volumes = BTreeSet::new();
-    let site = compose::Site {
-        namespace: "default",
-        node: "n",
-        can_bind: &|_| true,
-        is_file: &|_| false,
-        deployed: &|_| None,
-        volumes: &volumes,
-        check,
+    let home = starling_api::file::project::Home {
+        node: gossip_core::id::NodeId::new([1; 32]),
+        directory: Some("/srv/app".into()),
+        files: Vec::new(),
     };
+    let site = compose::Site::new("default", &home, check);
     let Ok(stack) = project.translate(&site) else { return Ok(Fate::Refused) };
     ensure(stack.jobs.len() == project.services().count(), "a service has no job")
         .map(|()| Fate::Taken)

@@ -29,6 +29,7 @@ pub(super) fn seeds() -> Vec<Input> {
 
 pub(crate) fn dns(bytes: &[u8]) -> Result<Fate, String> {
     let web = Service {
+        alias_networks: Default::default(),
         name: "web".to_owned(),
         namespace: "default".to_owned(),
         address: Ipv4Addr::new(10, 76, 0, 1),

@@ -32,6 +32,7 @@ use runtime::{
     Network, Place, Process, Protocol, Publish, Rlimit, Root, SHM_BYTES, Seccomp, Sharing,
     SystemPaths, TaskId,
 };
+use starling_api::job::resources::CPU_SHARES;
 use starling_api::types::Complaint;
 use starling_core::effect::Launch;
 use starling_core::ledger::AllocationId;
@@ -233,9 +234,20 @@ fn environment(
     env
 }
 
+/// The limits of a task on this host.
+pub(crate) async fn host_limits(task: &TaskSpec) -> Result<Limits, Flaw> {
+    let mut all = limits(task);
+    here::limits(&mut all, task).await.map(|()| all)
+}
+
 /// What was set aside is its share under contention; only what the job calls a limit is one.
 fn limits(task: &TaskSpec) -> Limits {
-    let weight = (task.resources.cpu_milli * WEIGHT_PER_CORE / 1000).clamp(1, 10_000);
+    let reserved = task.resources.cpu_milli * WEIGHT_PER_CORE / 1000;
+    let weight = task
+        .limits
+        .cpu_shares
+        .map_or(reserved, |shares| u64::from(shares) * WEIGHT_PER_CORE / CPU_SHARES)
+        .clamp(1, 10_000);
     Limits {
         cpu_weight: u16::try_from(weight).ok(),
         cpu_quota_milli: task
@@ -411,6 +423,7 @@ fn mount_options(mount: &MountSpec) -> Option<(PathBuf, MountOptions)> {
         no_copy: it.no_copy,
         owner: (it.uid, it.gid),
         devices: false,
+        is_staged: false,
     };
     Some((mount.target().into(), options))
 }

@@ -50,6 +50,10 @@ impl Storage {
         // A global job's slots are renumbered when a node leaves.
         let is_global = state.spec_of(&slot.job).is_some_and(|(_, spec)| spec.global);
         let index = if is_global { 0 } else { slot.index };
+        let is_at_home = state.spec_of(&slot.job).is_some_and(|(_, spec)| {
+            spec.project().is_some()
+                && spec.groups.iter().all(|group| group.pinned_node().is_some())
+        });
         let elsewhere = state.claims(slot).any(|(node, _)| *node != me);
         Self {
             owner: launch.origin.to_string(),
@@ -59,7 +63,9 @@ impl Storage {
             revision: revision(launch),
             previous,
             is_continued: start > 0 || last_here.is_some_and(|it| it.slot.job != slot.job),
-            has_moved: !is_global && (elsewhere || last.is_some_and(|(node, _)| node != me)),
+            has_moved: !is_global
+                && !is_at_home
+                && (elsewhere || last.is_some_and(|(node, _)| node != me)),
         }
     }
 

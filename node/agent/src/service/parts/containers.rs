@@ -14,6 +14,17 @@ use crate::error::ServiceError;
 use crate::service::Service;
 
 impl Service {
+    pub async fn reconfigure_container(
+        &self,
+        principal: &Principal,
+        container: &Locked,
+        record: Record,
+        translate: Translate,
+    ) -> Result<Vec<String>, ServiceError> {
+        principal.authorize(Role::Deployer, "update_container")?;
+        self.parts.containers.reconfigure_container(principal, container, record, translate).await
+    }
+
     pub fn console_of(&self, container: &Container) -> Arc<Console> {
         self.parts.containers.console_of(container)
     }

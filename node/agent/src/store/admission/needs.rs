@@ -12,7 +12,7 @@ use gossip_core::limits::TaskLimits;
 use gossip_core::object::{Kind, ObjectName};
 use gossip_core::pool;
 use gossip_core::resource_set::Ports;
-use gossip_core::spec::{GroupSpec, JobSpec, PINS, Program, TaskSpec};
+use gossip_core::spec::{GroupSpec, JobSpec, OPTIONS, PINS, Program, TaskSpec};
 use gossip_core::volume::mount_name;
 use runtime::image::Reference;
 use serde::{Deserialize, Serialize};
@@ -154,6 +154,9 @@ pub(super) fn of_job(spec: &JobSpec) -> Vec<Need> {
         avoid: _,
         packs: _,
         rebalances: _,
+        prefers: _,
+        // Only admins may use host paths at all.
+        host_grant: _,
         unknown: _,
     } in groups
     {
@@ -236,11 +239,13 @@ impl Needs<'_> {
             cpuset_cpus: _,
             io_weight: _,
             io: _,
+            cpu_shares: _,
         } = limits;
         self.admin_if(
             oom_score_adj.is_some_and(|score| score < 0),
             "it is exempt from the out-of-memory killer",
         );
+        self.admin_if(unknown.contains_key(OPTIONS), "it has options in their stored form");
         self.admin_if(unknown.contains_key(PINS), "it overrides the content of its image");
         self.all.extend(object_refs.iter().map(|used| Need::Object(used.object(self.namespace))));
         if let Some(framework) = framework {
@@ -275,6 +280,8 @@ impl Needs<'_> {
             devices,
             networking,
             provided,
+            live_paths,
+            tmpfs_volumes,
             // `needs_trust` covers this.
             trust: _,
             // Its ports are in `ports` by the time of the commit.
@@ -301,6 +308,8 @@ impl Needs<'_> {
         } = container;
         self.all.extend(container.needs_trust().map(Need::Admin));
         self.admin_if(!devices.is_empty(), "it uses a device of its host");
+        self.admin_if(live_paths.is_some(), "it mounts a path of its host");
+        self.admin_if(!tmpfs_volumes.is_empty(), "it keeps a volume in its host's memory");
         match root {
             RootSpec::Path(_) => self.admin_if(true, "its root file system is a path of its host"),
             // Pinning verifies the ids against the name, and protects tags.
@@ -345,8 +354,16 @@ impl Needs<'_> {
                 Provided::DockerApi(ApiAccess::Viewer) | Provided::Scratch(_) => {}
             }
         }
-        let Networking { ingress, routes, networks: _, aliases: _, links: _, publish_not_ready: _ } =
-            networking;
+        let Networking {
+            ingress,
+            routes,
+            networks: _,
+            aliases: _,
+            links: _,
+            publish_not_ready: _,
+            alias_networks: _,
+            addresses: _,
+        } = networking;
         self.networks(networking);
         for &IngressPort { published, udp, target: _ } in ingress {
             self.all.extend(Need::ingress(published, udp));
@@ -374,6 +391,10 @@ impl Needs<'_> {
 
     /// Every job may join the default network of its own namespace.
     fn networks(&mut self, networking: &Networking) {
+        self.admin_if(
+            !networking.addresses.is_empty(),
+            "it has a fixed address, which could hide another host",
+        );
         let mut all = networking.networks_in(self.namespace);
         all.retain(|network| {
             network.namespace != self.namespace || network.name != DEFAULT_NETWORK

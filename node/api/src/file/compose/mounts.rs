@@ -1,19 +1,26 @@
-//! Translates a service's volumes, secrets and configs, and decides how each path of the caller's
-//! machine gets to the node.
+//! Translates a service's volumes, and decides how each path of the project gets to the node.
 //!
 //! Invariant: a writable path keeps the storage that it was first deployed with.
 
+use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
-use gossip_core::container::{ApiAccess, ImageSpec, MountSpec, Provided, ProvidedMount};
+use gossip_core::container::{
+    ApiAccess, ContainerSpec, ImageSpec, LivePaths, MountOptions, MountSpec, Provided,
+    ProvidedMount,
+};
 use gossip_core::id::ContentHash;
 use gossip_core::spec::JobSpec;
 use serde_json::Value;
 
 use super::canonical::LOCAL;
 use super::items;
-use super::service::Keys;
-use super::translate::Site;
+use super::keys::Keys;
+use super::placement::Spread;
+use super::service::Rules;
+use super::{Project, Site};
+use crate::file::project::ProjectJob;
+use crate::file::volume_options;
 use crate::job::mounts;
 use crate::types::Complaint;
 
@@ -29,6 +36,8 @@ pub struct LocalMount {
 pub enum LocalUse {
     /// Uploaded at each `up`, and mounted read-only on any node.
     Shipped,
+    /// Mounted as it is on the home node, and shipped for the others.
+    Live,
     /// Mounted as it is, so the service stays on the node that has it.
     Bound,
     /// Copied into this volume when that is created, and never again.
@@ -40,6 +49,9 @@ impl LocalMount {
     pub fn describe(&self) -> String {
         let how = match &self.how {
             LocalUse::Shipped => "is shipped by content and mounted read-only".to_owned(),
+            LocalUse::Live => {
+                "is mounted in place on the home node, and shipped for the others".to_owned()
+            }
             LocalUse::Bound => {
                 "is mounted in place, which keeps the service on that node".to_owned()
             }
@@ -51,174 +63,260 @@ impl LocalMount {
     }
 }
 
+/// Every node has these, so they do not keep replicas from spreading.
+const COMMON: [&str; 3] = ["/etc/localtime", "/etc/timezone", "/dev/null"];
+
 #[derive(Default)]
 pub(super) struct Mounts {
-    pub(super) mounts: Vec<MountSpec>,
-    pub(super) provided: Vec<ProvidedMount>,
+    mounts: Vec<MountSpec>,
+    provided: Vec<ProvidedMount>,
+    tmpfs_volumes: BTreeMap<String, String>,
+    live: Option<Box<LivePaths>>,
+    /// The shipped paths that the home node has too.
+    originals: Vec<Original>,
     pub(super) local: Vec<LocalMount>,
-    /// Whether it writes to a path of the node that the request goes to.
-    pub(super) is_pinned: bool,
-    /// The node whose paths an earlier deployment writes to.
-    pub(super) home: Option<String>,
 }
 
-pub(super) fn of(
-    keys: &mut Keys<'_>,
-    service: &str,
-    site: &Site<'_>,
-    docker_access: &Value,
-) -> Result<Mounts, Complaint> {
-    let (project, mut all) = (keys.project, Mounts::default());
-    for (list, field) in [("secrets", "secret"), ("configs", "config")] {
-        for grant in items(&keys.take(list)) {
-            let source = grant["source"].as_str().unwrap_or_default();
-            let target = grant["target"].as_str().unwrap_or(source);
-            keys.push(
-                list,
-                field,
-                format!("source={},target={target}", project.resource_name(list, source)),
+struct Original {
+    /// The index of its entry in `local`.
+    at: usize,
+    /// Its bind mount on the home node.
+    bind: MountSpec,
+    /// Whether a copy will not do: a service writes above or below it, or it was deployed in place.
+    is_needed: bool,
+}
+
+impl Mounts {
+    pub(super) fn of(
+        keys: &mut Keys<'_>,
+        (site, deployed): (&Site<'_>, Option<&ProjectJob>),
+        docker_access: &Value,
+    ) -> Result<Self, Complaint> {
+        let (project, mut all) = (keys.project, Self::default());
+        for mount in &declared(keys)? {
+            keys.warn_of_others(
+                "volumes",
+                mount,
+                "type source target read_only bind volume tmpfs consistency",
             );
-            keys.warn_of_others(list, grant, "source target");
+            keys.warn_of_others(
+                "volumes.bind",
+                &mount["bind"],
+                "propagation create_host_path selinux",
+            );
+            if mount["volume"].get("subpath").is_some() {
+                return Err(keys.fail("volumes", "volume subpaths are not supported"));
+            }
+            let spec = plain(keys, mount).map_err(|why| keys.fail("volumes", &why))?;
+            match &spec {
+                MountSpec::Bind { source, target, .. } if ApiAccess::is_socket(source) => {
+                    let access = docker_access.as_str().map_or(Ok(ApiAccess::Viewer), str::parse);
+                    all.provide(
+                        target,
+                        Provided::DockerApi(
+                            access.map_err(|why| keys.fail("x-starling.docker-socket", why))?,
+                        ),
+                    );
+                }
+                MountSpec::Bind { source, .. }
+                    if mount[LOCAL] == true
+                        || Path::new(source).starts_with(&project.directory) =>
+                {
+                    all.add_local(keys, (site, deployed), spec)
+                }
+                MountSpec::Tmpfs { target, .. } if mount["type"] == "volume" => {
+                    all.tmpfs_volumes.insert(
+                        target.clone(),
+                        project
+                            .resource_name("volumes", mount["source"].as_str().unwrap_or_default()),
+                    );
+                    all.mounts.push(spec);
+                }
+                _ => all.mounts.push(spec),
+            }
         }
+        Ok(all)
     }
+
+    fn provide(&mut self, target: &str, source: Provided) {
+        self.provided.push(ProvidedMount { target: target.to_owned(), read_only: true, source });
+    }
+
+    /// Adds the bind mount of a path of the project.
+    fn add_local(
+        &mut self,
+        keys: &mut Keys<'_>,
+        (site, deployed): (&Site<'_>, Option<&ProjectJob>),
+        spec: MountSpec,
+    ) {
+        let MountSpec::Bind { source, target, read_only, options } = spec else { return };
+        let (project, path) = (keys.project, PathBuf::from(source));
+        let volume = seed_volume(&project.name, &project.directory, &path);
+        let bound =
+            deployed.filter(|_| site.keeps_placement).and_then(|job| bound_at(&job.spec, &target));
+        // A released agent recorded no directory, and may have pinned each service to another node.
+        let kept = bound
+            .clone()
+            .filter(|(node, _)| site.home.directory.is_none() || *node != site.home.node);
+        let original = kept.map(|(_, source)| source).or_else(|| at_home(project, site, &path));
+        let bind = original.map(|source| MountSpec::Bind {
+            source,
+            target: target.clone(),
+            read_only,
+            options,
+        });
+        // Another service may write what this one reads, so both must get the same storage.
+        let is_written = !read_only || project.written.contains(&path);
+        let is_seeded = bound.is_none() && site.volumes.contains(&volume);
+        let how = match bind {
+            _ if is_written && is_seeded => LocalUse::Seeded(volume),
+            Some(bind) if is_written => {
+                self.mounts.push(bind);
+                LocalUse::Bound
+            }
+            Some(bind) => {
+                let is_needed = bound.is_some()
+                    || project
+                        .written
+                        .iter()
+                        .any(|written| written.starts_with(&path) || path.starts_with(written));
+                self.originals.push(Original { at: self.local.len(), bind, is_needed });
+                LocalUse::Shipped
+            }
+            None if !is_written => LocalUse::Shipped,
+            None if (site.inspect)(&path).is_some_and(|found| found.is_file) => {
+                keys.warn(
+                    "volumes",
+                    &format!(
+                        "{target} is read-only, because the node cannot write to {}; add :ro",
+                        path.display()
+                    ),
+                );
+                LocalUse::Shipped
+            }
+            None => LocalUse::Seeded(volume),
+        };
+        if let LocalUse::Seeded(name) = &how {
+            let options =
+                MountOptions { no_copy: true, must_exist: false, propagate: false, ..options };
+            self.mounts.push(MountSpec::Volume {
+                name: name.clone(),
+                target: target.clone(),
+                read_only,
+                options,
+            });
+        } else if how == LocalUse::Shipped {
+            let name: String = path
+                .file_name()
+                .unwrap_or_default()
+                .to_string_lossy()
+                .chars()
+                .filter(char::is_ascii_graphic)
+                .take(100)
+                .collect();
+            self.provide(&target, Provided::Files(ImageSpec::named(format!("./{name}"))));
+        }
+        self.local.push(LocalMount { source: path, target, how });
+    }
+
+    /// Returns whether the service stays on one node. It then needs no copies of that node's files.
+    pub(super) fn settle(
+        &mut self,
+        site: &Site<'_>,
+        rules: Rules,
+        spread: Spread,
+        uses_machine: bool,
+    ) -> bool {
+        let is_own = |source: &str| spread == Spread::No || !COMMON.contains(&source);
+        let has_host_path = self
+            .mounts
+            .iter()
+            .any(|mount| matches!(mount, MountSpec::Bind { source, .. } if is_own(source)));
+        let needs_original = |own: &Original| {
+            let path = &self.local[own.at].source;
+            own.is_needed
+                || (site.inspect)(path).is_none()
+                || (spread == Spread::No && !(site.can_ship)(path))
+        };
+        // Constraints choose among nodes that all have a host path, but only one has the project's files.
+        let is_bound = self.local.iter().any(|mount| mount.how == LocalUse::Bound)
+            || !self.tmpfs_volumes.is_empty();
+        let is_pinned = match spread {
+            Spread::Global => false,
+            Spread::Constrained => is_bound,
+            Spread::No | Spread::Replicas => {
+                is_bound
+                    || uses_machine
+                    || has_host_path
+                    || self.originals.iter().any(needs_original)
+            }
+        };
+        for Original { at, bind, .. } in
+            self.originals.drain(..).filter(|_| rules == Rules::Current)
+        {
+            self.local[at].how = if is_pinned { LocalUse::Bound } else { LocalUse::Live };
+            if is_pinned {
+                self.provided.retain(|copy| copy.target != bind.target());
+                self.mounts.push(bind);
+            } else if let MountSpec::Bind { source, target, .. } = bind {
+                let none = || LivePaths { node: site.home.node, sources: BTreeMap::new() }.into();
+                self.live.get_or_insert_with(none).sources.insert(target, source);
+            }
+        }
+        // Their order must not depend on what other services do.
+        if rules == Rules::Current {
+            self.mounts.sort_by(|a, b| a.target().cmp(b.target()));
+        }
+        is_pinned
+    }
+
+    pub(super) fn add_to(&mut self, container: &mut ContainerSpec) {
+        container.mounts.append(&mut self.mounts);
+        container.provided.append(&mut self.provided);
+        container.tmpfs_volumes.append(&mut self.tmpfs_volumes);
+        container.live_paths = self.live.take();
+    }
+}
+
+/// The service's own mounts, and those of `volumes_from`.
+fn declared(keys: &mut Keys<'_>) -> Result<Vec<Value>, Complaint> {
     let mut volumes: Vec<_> = items(&keys.take("volumes")).cloned().collect();
     for other in items(&keys.take("volumes_from")).filter_map(Value::as_str) {
         let (name, mode) = other.split_once(':').unwrap_or((other, ""));
-        let theirs = project
-            .services()
-            .find(|it| it.0 == name)
-            .into_iter()
-            .flat_map(|it| items(&it.1["volumes"]));
-        for mut mount in theirs.cloned() {
+        for mut mount in items(&keys.project.document.value["services"][name]["volumes"]).cloned() {
             if mount.get("source").is_none() {
                 return Err(keys
                     .fail("volumes_from", "an anonymous volume cannot be shared; give it a name"));
             }
             mount["read_only"] = (mode == "ro" || mount["read_only"] == true).into();
-            volumes
-                .extend(volumes.iter().all(|it| it["target"] != mount["target"]).then_some(mount));
+            volumes.extend(
+                volumes.iter().all(|own| own["target"] != mount["target"]).then_some(mount),
+            );
         }
     }
+    Ok(volumes)
+}
 
-    for mount in &volumes {
-        keys.warn_of_others(
-            "volumes",
-            mount,
-            "type source target read_only bind volume tmpfs consistency",
-        );
-        keys.warn_of_others("volumes.bind", &mount["bind"], "propagation create_host_path selinux");
-        if mount["volume"].get("subpath").is_some() {
-            return Err(keys.fail("volumes", "volume subpaths are not supported"));
-        }
-        let (source, target) = (
-            mount["source"].as_str().unwrap_or_default(),
-            mount["target"].as_str().unwrap_or_default(),
-        );
-        let mut spec = plain(keys, mount).map_err(|why| keys.fail("volumes", &why))?;
-        let MountSpec::Bind { read_only, options, .. } = spec else {
-            all.mounts.push(spec);
-            continue;
-        };
-        let provide = |source| ProvidedMount { target: target.to_owned(), read_only: true, source };
-        if ApiAccess::is_socket(source) {
-            let access = docker_access.as_str().map_or(Ok(ApiAccess::Viewer), str::parse);
-            all.provided.push(provide(Provided::DockerApi(
-                access.map_err(|why| keys.fail("x-starling.docker-socket", why))?,
-            )));
-            continue;
-        }
-        let (path, volume) =
-            (Path::new(source), seed_volume(&project.name, &project.directory, Path::new(source)));
-        let is_local = mount[LOCAL] == true || path.starts_with(&project.directory);
+/// The path in the home node's directory that corresponds to one of the caller's checkout.
+fn at_home(project: &Project, site: &Site<'_>, path: &Path) -> Option<String> {
+    let mut bases = project.directory.ancestors().zip(site.home.directory.as_ref()?.ancestors());
+    let moved = bases.find_map(|(own, home)| {
+        Some(home.join(path.strip_prefix(own).ok().filter(|_| own.parent().is_some())?))
+    });
+    Some(gossip_core::container::normalize_path(
+        &moved.as_deref().unwrap_or(path).to_string_lossy(),
+    ))
+}
 
-        // Another service may write what this one reads, so both must get the same storage.
-        let is_written = !read_only
-            || project
-                .services()
-                .flat_map(|it| items(&it.1["volumes"]))
-                .any(|it| it["source"] == source && it["read_only"] != true);
-        let sharing = project
-            .services()
-            .filter(|it| if is_local { is_written } else { !read_only && it.0 == service });
-        let home = sharing
-            .flat_map(|(name, it)| items(&it["volumes"]).map(move |it| (name, it)))
-            .filter(|(_, it)| it["source"] == source)
-            .find_map(|(name, it)| {
-                home_of(&(site.deployed)(&project.job_name(name))?, it["target"].as_str()?)
-            });
-        let how = match () {
-            () if !is_local => None,
-            () if !is_written => Some(LocalUse::Shipped),
-            () if home.is_some() => Some(LocalUse::Bound),
-            () if site.volumes.contains(&volume) => Some(LocalUse::Seeded(volume)),
-            () if (site.can_bind)(path) => Some(LocalUse::Bound),
-            () if (site.is_file)(path) => {
-                keys.warn(
-                    "volumes",
-                    &format!(
-                        "{service} gets {target} read-only, because the \
-                    node cannot write to {source}; add :ro"
-                    ),
-                );
-                Some(LocalUse::Shipped)
-            }
-            () => Some(LocalUse::Seeded(volume)),
-        };
-        match &how {
-            Some(LocalUse::Shipped) => {
-                let name: String = path
-                    .file_name()
-                    .unwrap_or_default()
-                    .to_string_lossy()
-                    .chars()
-                    .filter(char::is_ascii_graphic)
-                    .take(100)
-                    .collect();
-                all.provided.push(provide(Provided::Files(ImageSpec::named(format!("./{name}")))));
-            }
-            Some(LocalUse::Seeded(name)) => {
-                let options = gossip_core::container::MountOptions {
-                    no_copy: true,
-                    must_exist: false,
-                    propagate: false,
-                    ..options
-                };
-                spec = MountSpec::Volume {
-                    name: name.clone(),
-                    target: target.to_owned(),
-                    read_only,
-                    options,
-                };
-                all.mounts.push(spec);
-            }
-            Some(LocalUse::Bound) | None => {
-                all.is_pinned |= how.is_some() || !read_only;
-                if let Some((node, old)) = home {
-                    // The caller's checkout is not the one that holds the data.
-                    if is_local && old != source && (node != site.node || !(site.can_bind)(path)) {
-                        keys.warn(
-                            "volumes",
-                            &format!("{target} stays {old} of the node that runs {service}"),
-                        );
-                        spec = MountSpec::Bind {
-                            source: old,
-                            target: spec.target().to_owned(),
-                            read_only,
-                            options,
-                        };
-                    }
-                    all.home.get_or_insert(node);
-                }
-                all.mounts.push(spec);
-            }
+/// The node that a deployed job is pinned to, and the path of that node that it binds at `target`.
+fn bound_at(spec: &JobSpec, target: &str) -> Option<(gossip_core::id::NodeId, String)> {
+    let group = spec.groups.first()?;
+    group.pinned_node().zip(group.tasks.first()?.run.container()?.mounts.iter().find_map(|mount| {
+        match mount {
+            MountSpec::Bind { source, .. } if mount.target() == target => Some(source.clone()),
+            _ => None,
         }
-        all.local.extend(how.map(|how| LocalMount {
-            source: path.to_owned(),
-            target: target.to_owned(),
-            how,
-        }));
-    }
-    Ok(all)
+    }))
 }
 
 /// The mount as Docker would make it on the node.
@@ -228,10 +326,13 @@ fn plain(keys: &Keys<'_>, mount: &Value) -> Result<MountSpec, String> {
     let target = mounts::target(mount["target"].as_str().unwrap_or_default())?;
     let mut options = gossip_core::container::MountOptions::default();
     match mount["type"].as_str() {
+        Some("volume") if !keys.project.volume_options(source).is_empty() => {
+            volume_options::mount(&keys.project.volume_options(source), &target, read_only)
+        }
         Some("volume") => {
             options.no_copy = mount["volume"]["nocopy"] == true;
             Ok(MountSpec::Volume {
-                name: keys.project.resource_name("volumes", source).to_owned(),
+                name: keys.project.resource_name("volumes", source),
                 target,
                 read_only,
                 options,
@@ -258,22 +359,8 @@ fn plain(keys: &Keys<'_>, mount: &Value) -> Result<MountSpec, String> {
     }
 }
 
-/// The node that a deployed job is pinned to, and the path of that node that it binds at `target`.
-fn home_of(spec: &JobSpec, target: &str) -> Option<(String, String)> {
-    let group = spec.groups.first()?;
-    let mounts = &group.tasks.first()?.run.container()?.mounts;
-    let source = mounts.iter().find_map(|it| match it {
-        MountSpec::Bind { source, .. } if it.target() == target => Some(source),
-        _ => None,
-    })?;
-    group
-        .constraints
-        .iter()
-        .find_map(|it| Some((it.to_string().strip_prefix("node.id==")?.to_owned(), source.clone())))
-}
-
 /// Named after the path within the project, so that every checkout finds the same volume.
-pub(super) fn seed_volume(project: &str, directory: &Path, source: &Path) -> String {
+pub fn seed_volume(project: &str, directory: &Path, source: &Path) -> String {
     let within = source.strip_prefix(directory).unwrap_or(source).to_string_lossy();
     let plain: String =
         within.chars().map(|it| if it.is_ascii_alphanumeric() { it } else { '-' }).collect();
@@ -281,5 +368,15 @@ pub(super) fn seed_volume(project: &str, directory: &Path, source: &Path) -> Str
     format!(
         "{readable}-{}",
         &ContentHash::of(format!("{project}/{within}").as_bytes()).to_string()[..8]
+    )
+}
+
+/// How to replace a seeded volume by the directory that it stands for.
+pub fn unseed_steps(volume: &str, directory: &Path) -> String {
+    let directory = format!("'{}'", directory.to_string_lossy().replace('\'', r"'\''"));
+    format!(
+        "starling compose down && mkdir -p {directory} && mv -T {directory} {directory}.old && mkdir {directory} && \
+         starling volume export {volume} -o {directory}.tar && tar -xpf {directory}.tar --numeric-owner -C {directory} && \
+         starling volume rm {volume} && starling compose up -d"
     )
 }

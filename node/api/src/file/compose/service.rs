@@ -2,13 +2,17 @@
 
 use std::collections::BTreeMap;
 
+use gossip_core::container::ContainerSpec;
 use gossip_core::health::{HealthSpec, HealthTest};
-use gossip_core::spec::Program;
-use serde_json::{Map, Value, json};
+use gossip_core::spec::{JobKind, JobSpec, OnLoss, PROJECT_LABEL, Program, SERVICE_LABEL};
+use serde_json::{Value, json};
 
 use super::canonical::{milliseconds, text};
-use super::translate::{Condition, PROJECT_LABEL, SERVICE_LABEL, Site, StackJob};
-use super::{Project, entries, invalid, items, mounts};
+use super::keys::Keys;
+use super::mounts::Mounts;
+use super::placement::{self, Spread};
+use super::{Site, StackJob, entries, items, networks, objects};
+use crate::file::project::{Condition, DEPENDS_ON_LABEL, ProjectJob, inherited_volumes};
 use crate::frameworks::health_check::HealthCheck;
 use crate::job::{JobRequest, Outside};
 use crate::types::Complaint;
@@ -50,140 +54,27 @@ const SAME: [(&str, &str); 33] = [
     ("deploy.resources.reservations.memory", "reserve_memory"),
 ];
 
-/// The first parts of keys that the specification has. Those that are left over get a warning.
-const KNOWN: &str = "annotations attach blkio_config build cgroup cgroup_parent cpu_count \
-    cpu_percent cpu_period \
-    cpu_quota cpu_rt_period cpu_rt_runtime cpu_shares credential_spec deploy develop \
-    device_cgroup_rules domainname \
-    driver driver_opts enable_ipv4 enable_ipv6 external_links healthcheck ipam ipc isolation \
-    label_file logging \
-    mac_address mem_swappiness memswap_limit models networks oom_kill_disable post_start \
-    pre_stop provider \
-    pull_policy pull_refresh_after runtime stdin_open storage_opt template_driver tty \
-    use_api_socket";
-
-/// The keys of a service or resource that are still to be translated, and the fields made so far.
-pub(super) struct Keys<'a> {
-    pub(super) project: &'a Project,
-    path: String,
-    left: Value,
-    fields: Map<String, Value>,
-    /// The key that each field came from.
-    origins: BTreeMap<String, String>,
-    warnings: Vec<String>,
-}
-
-impl<'a> Keys<'a> {
-    pub(super) fn new(project: &'a Project, path: String, value: &Value) -> Self {
-        Self {
-            project,
-            path,
-            left: value.clone(),
-            fields: Map::new(),
-            origins: BTreeMap::new(),
-            warnings: Vec::new(),
-        }
-    }
-
-    /// Removes a value if it is acceptable; null otherwise.
-    pub(super) fn take_if(&mut self, key: &str, is_acceptable: impl Fn(&Value) -> bool) -> Value {
-        let value = self.left.pointer_mut(&format!("/{}", key.replace('.', "/")));
-        value.filter(|it| is_acceptable(it)).map(Value::take).unwrap_or_default()
-    }
-
-    pub(super) fn take(&mut self, key: &str) -> Value {
-        self.take_if(key, |_| true)
-    }
-
-    pub(super) fn text(&mut self, key: &str) -> Option<String> {
-        text(&self.take_if(key, |it| text(it).is_ok())).ok().filter(|it| !it.is_empty())
-    }
-
-    /// The entries of a mapping that have a value.
-    pub(super) fn texts(&mut self, key: &str) -> BTreeMap<String, String> {
-        entries(&self.take(key))
-            .filter_map(|(name, it)| Some((name.clone(), it.as_str()?.to_owned())))
-            .collect()
-    }
-
-    pub(super) fn set(&mut self, key: &str, field: &str, value: Value) {
-        if !value.is_null() && value != "" {
-            self.fields.insert(field.to_owned(), value);
-            self.origins.insert(field.to_owned(), key.to_owned());
-        }
-    }
-
-    pub(super) fn push(&mut self, key: &str, field: &str, item: String) {
-        let mut all = match self.fields.remove(field) {
-            Some(Value::Array(all)) => all,
-            other => Vec::from_iter(other),
-        };
-        all.push(item.into());
-        self.set(key, field, all.into());
-    }
-
-    fn copy(&mut self, key: &str, field: &str) {
-        let value = self.take(key);
-        self.set(key, field, value);
-    }
-
-    fn copy_duration(&mut self, key: &str, field: &str) {
-        let value = milliseconds(&self.take(key)).map(|it| format!("{it}ms"));
-        self.set(key, field, json!(value));
-    }
-
-    fn locate(&self, key: &str, message: &str) -> String {
-        self.project.document.locate(format!("{}.{key}", self.path).trim_end_matches('.'), message)
-    }
-
-    pub(super) fn warn(&mut self, key: &str, message: &str) {
-        self.warnings.push(self.locate(key, message));
-    }
-
-    pub(super) fn fail(&self, key: &str, message: &str) -> Complaint {
-        invalid(self.locate(key, message))
-    }
-
-    /// Warns of the keys of a list item that are not among `known`.
-    pub(super) fn warn_of_others(&mut self, key: &str, item: &Value, known: &str) {
-        let is_known = |name: &str| known.split(' ').any(|it| it == name) || name.starts_with("x-");
-        for (name, _) in entries(item).filter(|(name, _)| !is_known(name)) {
-            self.warn(&format!("{key}.{name}"), "this key is not supported, and has no effect");
-        }
-    }
-
-    /// Reports what was not translated. Returns all warnings.
-    pub(super) fn finish(mut self) -> Result<Vec<String>, Complaint> {
-        let left = self.left.take();
-        let mut pending: Vec<_> = entries(&left).map(|(key, it)| (key.clone(), it)).collect();
-        while let Some((key, value)) = pending.pop() {
-            let first = key.split('.').next().unwrap_or_default();
-            match value {
-                _ if value.is_null() || key.split('.').any(|it| it.starts_with("x-")) => {}
-                _ if !KNOWN.split_whitespace().any(|it| it == first) => {
-                    return Err(self.fail(&key, "unknown key, or a value of the wrong type"));
-                }
-                Value::Object(inner) => {
-                    pending.extend(inner.iter().map(|(name, it)| (format!("{key}.{name}"), it)))
-                }
-                _ => self.warn(&key, "this key or value is not supported, and has no effect"),
-            }
-        }
-        Ok(self.warnings)
-    }
+/// Whose defaults a translation has.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Rules {
+    Current,
+    /// Those of 16738fd4. They only serve to recognise a service whose file has not changed since.
+    Released,
 }
 
 pub(super) fn job(
     keys: &mut Keys<'_>,
     service: &str,
     site: &Site<'_>,
+    rules: Rules,
 ) -> Result<StackJob, Complaint> {
+    let (deployed, endpoints) =
+        (ProjectJob::current(site.deployed, service), keys.left["networks"].clone());
+    let is_swarm_job = keys.left["deploy"]["mode"] == "replicated-job";
     let (project, mut extension) = (keys.project, keys.take("x-starling"));
     let (name, is_process) = (project.job_name(service), extension["exec"] == true);
     let docker_access =
         extension.as_object_mut().and_then(|it| it.remove("docker-socket")).unwrap_or_default();
-    let is_constrained = items(&keys.left["deploy"]["placement"]["constraints"]).next().is_some()
-        || extension.get("constraint").is_some();
     // An empty search domain switches the node's domains off, which `.` does for the runtime.
     let domains = keys.left.get_mut("dns_search").and_then(Value::as_array_mut);
     domains.into_iter().flatten().filter(|it| **it == "").for_each(|it| *it = json!("."));
@@ -198,7 +89,7 @@ pub(super) fn job(
         .iter_mut()
         .for_each(|it| (it.always, it.platform) = (policy == "build", platform.clone()));
     let replicas = lifecycle(keys, extension.get("cron").is_some())?;
-    let mut is_pinned = false;
+    let mut uses_machine = false;
     if !is_process {
         keys.set("image", "image", json!(image));
         keys.set("platform", "platform", json!(platform));
@@ -207,25 +98,22 @@ pub(super) fn job(
             "pull",
             if build.is_some() || policy == "build" { Value::Null } else { policy },
         );
-        is_pinned = network(keys, service, replicas)?;
+        uses_machine = networks::translate(keys, service, replicas)?;
     }
     process(keys, service);
     let (entrypoint, health) = (keys.take("entrypoint"), health(keys)?);
-    let mounts = mounts::of(keys, service, site, &docker_access)?;
-    // Constraints choose among nodes that all have a host path, but only one has the caller's files.
-    let is_bound = mounts.local.iter().any(|it| it.how == mounts::LocalUse::Bound);
-    is_pinned = (is_bound || ((is_pinned || mounts.is_pinned) && !is_constrained))
-        && keys.fields.get("global").is_none();
+    objects::translate(keys, site, deployed);
+    let shares = keys.take_if("cpu_shares", Value::is_u64).as_u64();
     keys.set("", "name", json!(name));
     keys.set("", "namespace", json!(site.namespace));
     entries(&extension).for_each(|(field, value)| {
         keys.set(&format!("x-starling.{field}"), &field.replace('-', "_"), value.clone())
     });
 
-    if let Some(node) = mounts.home.as_deref().or(is_pinned.then_some(site.node)) {
-        keys.push("volumes", "constraint", format!("node.id=={node}"));
-    }
-
+    let spread = Spread::of(&keys.fields);
+    let mut mounts = Mounts::of(keys, (site, deployed), &docker_access)?;
+    let is_pinned =
+        mounts.settle(site, rules, spread, uses_machine || placement::uses_machine(&keys.fields));
     let request = JobRequest::from_fields(&keys.fields).map_err(|error| {
         keys.fail(keys.origins.get(&error.field).map_or("", String::as_str), &error.reason)
     })?;
@@ -233,6 +121,7 @@ pub(super) fn job(
         return Err(keys.fail("x-starling", &format!("{field} is not supported here")));
     }
     let of_service = |it: Complaint| keys.fail("", &it.one_line());
+    let resources = request.resources.clone();
     let mut spec = request.spec(&Outside::NONE, |_| Ok(())).map_err(of_service)?;
 
     for task in spec.tasks_mut().take(1) {
@@ -246,21 +135,75 @@ pub(super) fn job(
         });
         match &mut task.run {
             Program::Container(it) => {
-                (it.entrypoint, it.provided) = (words, mounts.provided.clone());
-                it.mounts.extend(mounts.mounts.iter().cloned());
+                it.entrypoint = words;
+                mounts.add_to(it);
+                networks::add_endpoints(keys, &endpoints, &mut it.networking)?;
+                if let Some(old) = deployed.filter(|_| replicas == 1) {
+                    inherit_volumes(&old.spec, it);
+                }
             }
             Program::Process { argv, .. } => _ = argv.splice(..0, words.unwrap_or_default()),
         }
     }
-    (site.check)(&spec).map_err(of_service)?;
-    Ok(StackJob {
+    let mut job = StackJob {
         service: service.to_owned(),
         spec,
         dependencies: dependencies(keys)?,
         build,
         local: mounts.local,
         is_pinned,
-    })
+    };
+    if let Some(old) = deployed.filter(|_| rules == Rules::Released) {
+        as_released(&mut job, &old.spec);
+    } else {
+        job.spec.tasks_mut().for_each(|task| resources.claim_as_docker(shares, task));
+        placement::place(&mut job, spread, site);
+        if !is_swarm_job
+            && !["on_loss", "rerun", "reschedule", "heal"]
+                .iter()
+                .any(|field| keys.fields.contains_key(*field))
+        {
+            run_once(&mut job.spec);
+        }
+        let order: Vec<_> = job
+            .dependencies
+            .iter()
+            .map(|(other, condition)| format!("{other}:{}:false", condition.as_compose()))
+            .collect();
+        job.spec
+            .labels
+            .extend((!order.is_empty()).then(|| (DEPENDS_ON_LABEL.to_owned(), order.join(","))));
+    }
+    (site.check)(&job.spec).map(|()| job).map_err(|complaint| keys.fail("", &complaint.one_line()))
+}
+
+/// As under Docker, a container without a restart policy does not start again after a power cut.
+fn run_once(spec: &mut JobSpec) {
+    if spec.kind == JobKind::Batch
+        && spec.schedule.is_none()
+        && spec.tasks_mut().all(|task| task.restart.is_none())
+    {
+        (spec.on_loss, spec.reruns) = (OnLoss::Wait, Some(0));
+    }
+}
+
+fn inherit_volumes(old: &JobSpec, new: &mut ContainerSpec) {
+    for volume in inherited_volumes(old) {
+        new.mounts.retain(|mount| !(mount.is_anonymous() && mount.target() == volume.target()));
+        if !new.has_mount_at(volume.target()) {
+            new.mounts.push(volume.clone());
+        }
+    }
+}
+
+fn as_released(job: &mut StackJob, old: &JobSpec) {
+    job.spec.tasks_mut().for_each(|task| task.clear_options());
+    job.spec.after.clone_from(&old.after);
+    (job.spec.update.anew, job.is_pinned) = (old.update.anew, false);
+    let pinned = |spec: &JobSpec| spec.groups.first()?.pinned_node();
+    if let Some(node) = pinned(old).filter(|_| pinned(&job.spec).is_none()) {
+        placement::pin(job, node);
+    }
 }
 
 /// Returns its number of replicas. Without `deploy` or `restart`, a container
@@ -335,71 +278,6 @@ fn lifecycle(keys: &mut Keys<'_>, is_scheduled: bool) -> Result<u64, Complaint> 
     keys.set("deploy.update_config.failure_action", "update_failure_action", action);
     keys.take_if("deploy.endpoint_mode", |it| it == "vip");
     Ok(replicas)
-}
-
-/// Whether it must run on the node of the request for its ports to answer there.
-fn network(keys: &mut Keys<'_>, service: &str, replicas: u64) -> Result<bool, Complaint> {
-    let project = keys.project;
-    let mode = keys.text("network_mode").filter(|it| it != "bridge" && it != "default");
-    if mode.is_some() && entries(&keys.left["networks"]).next().is_some() {
-        return Err(keys.fail("networks", "a service has either networks or a network_mode"));
-    }
-    let (container_name, ports) = (keys.text("container_name"), keys.take("ports"));
-    keys.take("expose");
-    keys.take("links");
-    if let Some(mode) = mode {
-        let shared =
-            mode.strip_prefix("service:").map(|it| format!("container:{}", project.job_name(it)));
-        if items(&ports).next().is_some() {
-            keys.warn("ports", "ports have no effect with this network_mode");
-        }
-        keys.set("network_mode", "network", json!(shared.as_ref().unwrap_or(&mode)));
-        return Ok(mode == "host");
-    }
-    let links = project
-        .services()
-        .flat_map(|(_, it)| items(&it["links"]))
-        .filter_map(|it| it.as_str()?.split_once(':'));
-    let linked = links.filter(|it| it.0 == service).map(|it| it.1.to_owned());
-    linked
-        .chain(container_name)
-        .chain([service.to_owned()])
-        .for_each(|it| keys.push("container_name", "network_alias", it));
-    for (name, settings) in entries(&keys.take("networks")) {
-        keys.push("networks", "network", project.resource_name("networks", name).to_owned());
-        items(&settings["aliases"])
-            .filter_map(|it| text(it).ok())
-            .for_each(|it| keys.push("networks", "network_alias", it));
-        keys.warn_of_others(&format!("networks.{name}"), settings, "aliases");
-    }
-    let is_single = replicas == 1 && keys.fields.get("global").is_none();
-    keys.set("", "publish_not_ready", json!(is_single));
-    let mut is_pinned = false;
-    for port in items(&ports) {
-        keys.warn_of_others(
-            "ports",
-            port,
-            "mode target published protocol host_ip name app_protocol",
-        );
-        let (target, protocol) = (&port["target"], port["protocol"].as_str().unwrap_or_default());
-        let address = port["host_ip"].as_str().filter(|it| !["", "0.0.0.0", "::"].contains(it));
-        let range = port["published"].as_str().filter(|it| !["", "0"].contains(it));
-        let published = range.map(|it| it.split('-').next().unwrap_or(it));
-        let value = match (address, published) {
-            (None, Some(published)) if port["mode"] != "host" => {
-                format!("published={published},target={target},protocol={protocol}")
-            }
-            (address, published) => {
-                is_pinned |= is_single;
-                let address = address.map_or(String::new(), |it| {
-                    if it.contains(':') { format!("[{it}]:") } else { format!("{it}:") }
-                });
-                format!("{address}{}:{target}/{protocol}", published.unwrap_or("0"))
-            }
-        };
-        keys.push("ports", "publish", value);
-    }
-    Ok(is_pinned)
 }
 
 fn process(keys: &mut Keys<'_>, service: &str) {
@@ -486,12 +364,9 @@ fn health(keys: &mut Keys<'_>) -> Result<Option<HealthSpec>, Complaint> {
 fn dependencies(keys: &mut Keys<'_>) -> Result<BTreeMap<String, Condition>, Complaint> {
     let mut all = BTreeMap::new();
     for (other, how) in entries(&keys.take("depends_on")) {
-        let condition = match how["condition"].as_str() {
-            Some("service_started") => Condition::Started,
-            Some("service_healthy") => Condition::Healthy,
-            Some("service_completed_successfully") => Condition::Completed,
-            _ => return Err(keys.fail(&format!("depends_on.{other}"), "unknown condition")),
-        };
+        let condition = how["condition"].as_str().and_then(Condition::of_compose);
+        let condition = condition
+            .ok_or_else(|| keys.fail(&format!("depends_on.{other}"), "unknown condition"))?;
         keys.warn_of_others(&format!("depends_on.{other}"), how, "condition required restart");
         // `links` and `network_mode` imply this key, and then no file has it.
         let key = format!("depends_on.{other}.restart");

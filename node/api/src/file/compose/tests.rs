@@ -1,9 +1,11 @@
 //! Loading and translating small projects from memory.
 
 use gossip_core::container::{MountSpec, Provided};
+use gossip_core::id::NodeId;
 use gossip_core::spec::JobKind;
 
 use super::*;
+use crate::file::project::Home;
 
 fn load(files: &[(&str, &str)]) -> Result<Project, Complaint> {
     let names = files.iter().map(|it| Path::new("/app").join(it.0));
@@ -20,14 +22,19 @@ fn load(files: &[(&str, &str)]) -> Result<Project, Complaint> {
 }
 
 fn translate(text: &str, can_bind: bool, volumes: &[&str]) -> Result<Stack, Complaint> {
+    let home = Home {
+        node: NodeId::new([0xab; 32]),
+        directory: can_bind.then(|| "/app".into()),
+        files: Vec::new(),
+    };
     let site = Site {
-        namespace: "default",
-        node: "abc",
-        can_bind: &|_| can_bind,
-        is_file: &|path| path.extension().is_some(),
-        deployed: &|_| None,
+        is_at_home: can_bind,
+        inspect: &|path| {
+            Some(LocalPath { is_file: path.extension().is_some(), access: Default::default() })
+        },
+        can_ship: &|_| true,
         volumes: &volumes.iter().map(|it| (*it).to_owned()).collect(),
-        check: |spec| spec.check().map_err(invalid),
+        ..Site::new("default", &home, |spec| spec.check().map_err(invalid))
     };
     load(&[("compose.yaml", text)])?.translate(&site)
 }
@@ -104,7 +111,7 @@ fn bad_files_are_refused_with_their_line() {
             "{text}: {error:?}"
         );
     }
-    let stack = translate("services:\n  a:\n    image: x\n    cpu_shares: 5\n", true, &[])
+    let stack = translate("services:\n  a:\n    image: x\n    cpu_count: 5\n", true, &[])
         .expect("translates");
     assert!(
         matches!(&stack.warnings[..], [only] if only.contains("compose.yaml:4")),
@@ -123,7 +130,7 @@ fn a_local_path_is_shipped_bound_or_seeded_and_keeps_its_volume() {
     let (local, remote) = (job(true, &[]), job(false, &[]));
     assert_eq!(
         (local.spec.kind, &local.local[0].how, &local.local[1].how),
-        (JobKind::Service, &LocalUse::Shipped, &LocalUse::Bound)
+        (JobKind::Service, &LocalUse::Bound, &LocalUse::Bound)
     );
     assert!(local.is_pinned && !remote.is_pinned);
     let LocalUse::Seeded(volume) = &remote.local[1].how else { panic!("not seeded") };
@@ -131,6 +138,7 @@ fn a_local_path_is_shipped_bound_or_seeded_and_keeps_its_volume() {
     let container = again.spec.groups[0].tasks[0].run.container().expect("a container");
     assert!(matches!(&container.mounts[..], [MountSpec::Volume { name, .. }] if name == volume));
     assert!(matches!(container.provided[0].source, Provided::Files(_)));
+    assert_eq!(container.live_paths.as_ref().expect("live").sources["/conf"], "/app/conf");
 }
 
 #[test]
@@ -141,7 +149,7 @@ fn volumes_that_services_connect_are_created_together() {
     let stack = translate(text, true, &[]).expect("translates");
     let sizes: Vec<_> =
         stack.volumes.iter().map(|it| it.beside.as_ref().map(BTreeSet::len)).collect();
-    assert_eq!(sizes, [Some(2), Some(2), None]);
+    assert_eq!(sizes, [Some(2), Some(2), Some(1)]);
 }
 
 #[test]

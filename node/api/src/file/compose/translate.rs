@@ -2,45 +2,39 @@
 //!
 //! A service becomes the job `PROJECT-SERVICE`, with its own name as a network alias.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
+use gossip_core::id::ContentHash;
 use gossip_core::object::Kind;
-use gossip_core::spec::{JobKind, JobSpec};
+use gossip_core::spec::{JobSpec, PROJECT_LABEL};
 use serde_json::Value;
 
-use super::mounts::LocalMount;
-use super::service::{self, Keys};
-use super::{Project, entries, invalid, items};
+use super::canonical::text;
+use super::keys::Keys;
+use super::mounts::{LocalMount, LocalUse};
+use super::placement::is_released;
+use super::service::{self, Rules};
+use super::{Project, Site, entries, invalid, items, networks};
+use crate::deploy::are_alike;
+use crate::file::project::{
+    Condition, Home, NETWORK_LABEL, ProjectJob, Replace, ServiceRequest, UpRequest, VOLUME_LABEL,
+    start_order,
+};
 use crate::file::resources::{NeededVolume, Prerequisites, ProfileNeeds};
-use crate::job::Check;
 use crate::network::CreateNetwork;
 use crate::objects::{Base64, CreateObject, check_size};
 use crate::types::Complaint;
 
-pub use gossip_core::spec::PROJECT_LABEL;
-pub const SERVICE_LABEL: &str = "com.docker.compose.service";
+const JOB_NAME_MAX: usize = 63;
+pub(super) const OBJECT_NAME_MAX: usize = 64;
 
-/// Where and by whom a project is brought up.
-pub struct Site<'a> {
-    pub namespace: &'a str,
-    /// The id of the node that the request goes to.
-    pub node: &'a str,
-    /// Whether a container on that node can write to this path of the caller.
-    pub can_bind: &'a dyn Fn(&Path) -> bool,
-    /// Whether this path of the caller is a regular file.
-    pub is_file: &'a dyn Fn(&Path) -> bool,
-    /// The present spec of the job with this name.
-    pub deployed: &'a dyn Fn(&str) -> Option<JobSpec>,
-    /// The names of the volumes that exist in the namespace.
-    pub volumes: &'a BTreeSet<String>,
-    pub check: Check,
-}
-
-impl std::fmt::Debug for Site<'_> {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("Site").field("node", &self.node).finish_non_exhaustive()
+/// A longer name ends in a hash of all of it.
+pub(super) fn shortened(name: &str, most: usize) -> String {
+    if name.len() <= most {
+        return name.to_owned();
     }
+    format!("{name:.*}-{:.8}", most - 9, ContentHash::of(name.as_bytes()).to_string())
 }
 
 /// A project in Starling's terms.
@@ -82,15 +76,8 @@ pub struct StackJob {
     pub dependencies: BTreeMap<String, Condition>,
     pub build: Option<Build>,
     pub local: Vec<LocalMount>,
-    /// Whether it must run on the node that the request goes to.
+    /// Whether it stays on one node.
     pub is_pinned: bool,
-}
-
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Condition {
-    Started,
-    Healthy,
-    Completed,
 }
 
 /// An image to build from a Dockerfile.
@@ -119,12 +106,51 @@ pub struct Build {
 impl Project {
     /// The name of a service's job.
     pub fn job_name(&self, service: &str) -> String {
-        format!("{}-{service}", self.name).replace('.', "-")
+        shortened(&format!("{}-{service}", self.name).replace('.', "-"), JOB_NAME_MAX)
     }
 
     /// The cluster's name for a network, volume, secret or config of the project.
-    pub(super) fn resource_name(&self, kind: &str, key: &str) -> &str {
-        self.document.value[kind][key]["name"].as_str().unwrap_or_default()
+    pub(super) fn resource_name(&self, kind: &str, key: &str) -> String {
+        shortened(
+            self.document.value[kind][key]["name"].as_str().unwrap_or_default(),
+            OBJECT_NAME_MAX,
+        )
+    }
+
+    pub(super) fn volume_options(&self, key: &str) -> BTreeMap<String, String> {
+        let given = entries(&self.document.value["volumes"][key]["driver_opts"]);
+        let mut all: BTreeMap<_, _> =
+            given.filter_map(|(name, value)| Some((name.clone(), text(value).ok()?))).collect();
+        if let Some(device) = all.get_mut("device").filter(|device| !device.is_empty()) {
+            *device = super::resolve(&self.directory, device).to_string_lossy().into_owned();
+        }
+        all
+    }
+
+    /// The job of a service, and its warnings.
+    fn service(
+        &self,
+        name: &str,
+        value: &Value,
+        site: &Site<'_>,
+    ) -> Result<(StackJob, Vec<String>), Complaint> {
+        let translate = |site, rules| {
+            let mut keys = Keys::new(self, format!("services.{name}"), value);
+            Ok((service::job(&mut keys, name, site, rules)?, keys.finish()?))
+        };
+        let old = ProjectJob::current(site.deployed, name)
+            .filter(|old| site.keeps_released && !old.is_removed && is_released(&old.spec));
+        // Where it could not bind a writable file, it shipped that as it did for a remote caller.
+        let remote = Site { home: &Home { directory: None, ..site.home.clone() }, ..*site };
+        let unchanged = old.and_then(|old| {
+            let is_bound = old.spec.groups.iter().any(|group| group.writes_host_paths());
+            let mut all = [site]
+                .into_iter()
+                .chain((!is_bound).then_some(&remote))
+                .flat_map(|site| translate(site, Rules::Released));
+            all.find(|(job, _): &(StackJob, _)| are_alike(&job.spec, &old.spec, true))
+        });
+        unchanged.map_or_else(|| translate(site, Rules::Current), Ok)
     }
 
     pub fn translate(&self, site: &Site<'_>) -> Result<Stack, Complaint> {
@@ -132,25 +158,16 @@ impl Project {
             ProfileNeeds { namespace: site.namespace.to_owned(), ..self.profile_needs.clone() };
         let mut stack = Stack { profiles, ..Stack::default() };
         self.resources(site, &mut stack)?;
-        let mut left = Vec::new();
+        let mut left = BTreeMap::new();
         for (name, value) in self.services() {
-            let mut keys = Keys::new(self, format!("services.{name}"), value);
-            left.push(service::job(&mut keys, name, site)?);
-            stack.warnings.extend(keys.finish()?);
+            let (job, warnings) = self.service(name, value, site)?;
+            left.insert(name, job);
+            stack.warnings.extend(warnings);
         }
-        while !left.is_empty() {
-            let waiting: BTreeSet<_> = left.iter().map(|it| it.service.clone()).collect();
-            stack.jobs.extend(
-                left.extract_if(.., |it| !it.dependencies.keys().any(|it| waiting.contains(it))),
-            );
-            if left.len() == waiting.len() {
-                let why = format!(
-                    "the dependencies of {} form a cycle",
-                    Vec::from_iter(waiting).join(", ")
-                );
-                return Err(invalid(self.document.locate("services", &why)));
-            }
-        }
+        let order = start_order(&self.dependencies())
+            .map_err(|why| invalid(self.document.locate("services", &why)))?;
+        stack.jobs.extend(order.iter().flatten().filter_map(|name| left.remove(name)));
+        stack.pin_network_owners();
         stack.group_volumes();
         Ok(stack)
     }
@@ -159,8 +176,9 @@ impl Project {
         for kind in super::RESOURCES {
             for (key, value) in entries(&self.document.value[kind]) {
                 let mut keys = Keys::new(self, format!("{kind}.{key}"), value);
+                keys.take("name");
                 let (name, is_external) =
-                    (keys.text("name").unwrap_or_default(), keys.take("external") == true);
+                    (self.resource_name(kind, key), keys.take("external") == true);
                 let mut labels = keys.texts("labels");
                 // These are the defaults of Docker and Swarm. The overlay is always encrypted.
                 keys.take_if("driver", |it| {
@@ -169,29 +187,39 @@ impl Project {
                 keys.take_if("driver_opts", |it| entries(it).all(|(key, _)| key == "encrypted"));
                 keys.take("attachable");
                 match kind {
-                    "volumes"
-                        if !keys.take("driver").is_null()
-                            || !keys.take("driver_opts").is_null() =>
-                    {
-                        return Err(keys.fail(
-                            "driver",
-                            "volume drivers and their options are not \
-                            supported; mount the storage on the nodes and bind it",
-                        ));
+                    "volumes" if !keys.take("driver").is_null() => {
+                        return Err(keys.fail("driver", "volume drivers are not supported; mount the storage on the nodes and bind it"));
                     }
-                    "volumes" => stack.volumes.push(NeededVolume {
-                        name: format!("{}/{name}", site.namespace),
-                        external: is_external,
-                        beside: None,
-                    }),
+                    "volumes" if !keys.take("driver_opts").is_null() => {
+                        crate::file::volume_options::mount(
+                            &self.volume_options(key),
+                            "/data",
+                            false,
+                        )
+                        .map_err(|why| keys.fail("driver_opts", &why))?;
+                    }
+                    "volumes" => {
+                        labels.extend([
+                            (PROJECT_LABEL.to_owned(), self.name.clone()),
+                            (VOLUME_LABEL.to_owned(), key.clone()),
+                        ]);
+                        stack.volumes.push(NeededVolume {
+                            name: format!("{}/{name}", site.namespace),
+                            external: is_external,
+                            beside: None,
+                            labels: std::mem::take(&mut labels),
+                        });
+                    }
                     _ if is_external => {}
                     "networks" => {
                         labels.insert(PROJECT_LABEL.to_owned(), self.name.clone());
+                        labels.insert(NETWORK_LABEL.to_owned(), key.clone());
                         let (name, internal) =
                             (format!("{}/{name}", site.namespace), keys.take("internal") == true);
                         stack.networks.push(CreateNetwork {
                             name,
                             internal,
+                            subnets: networks::subnets(&mut keys)?,
                             labels: std::mem::take(&mut labels),
                         });
                     }
@@ -216,7 +244,7 @@ impl Project {
                     }
                 }
                 if !labels.is_empty() {
-                    keys.warn("labels", "only networks and services keep labels");
+                    keys.warn("labels", "only networks, volumes and services keep labels");
                 }
                 stack.warnings.extend(keys.finish()?);
             }
@@ -262,40 +290,7 @@ impl Project {
     }
 }
 
-fn volumes_of(job: &StackJob) -> BTreeSet<String> {
-    job.spec.groups.iter().flat_map(|it| it.volumes()).map(|(name, _)| name.to_owned()).collect()
-}
-
 impl Stack {
-    /// Volumes that are connected through the services that share them must be on one node. With a
-    /// single volume the scheduler sees to that, unless one of those services is pinned.
-    fn group_volumes(&mut self) {
-        let mut groups: Vec<(BTreeSet<String>, Vec<&StackJob>)> = Vec::new();
-        for job in self.jobs.iter().filter(|it| !it.spec.global) {
-            let (mut volumes, mut jobs) = (volumes_of(job), vec![job]);
-            let own = volumes.clone();
-            for (more, others) in groups.extract_if(.., |it| !it.0.is_disjoint(&own)) {
-                volumes.extend(more);
-                jobs.extend(others);
-            }
-            groups.push((volumes, jobs));
-        }
-        for (volumes, jobs) in groups {
-            let is_constrained = |it: &&StackJob| {
-                !it.is_pinned && it.spec.groups.iter().any(|it| !it.constraints.is_empty())
-            };
-            let must_meet =
-                jobs.len() > 1 && (volumes.len() > 1 || jobs.iter().any(|it| it.is_pinned));
-            if must_meet && !jobs.iter().any(is_constrained) {
-                let members = self
-                    .volumes
-                    .iter_mut()
-                    .filter(|it| it.name.split_once('/').is_some_and(|it| volumes.contains(it.1)));
-                members.for_each(|it| it.beside = Some(volumes.clone()));
-            }
-        }
-    }
-
     /// `read` returns the content of a secret's or config's file.
     pub fn prerequisites(
         &self,
@@ -320,23 +315,41 @@ impl Stack {
         Ok(all)
     }
 
-    /// The specs, for a caller that cannot wait between them: dependencies become `after`, where
-    /// that means the same or is stricter.
-    pub fn into_specs(self) -> Vec<JobSpec> {
-        let kinds: BTreeMap<_, _> = self
-            .jobs
-            .iter()
-            .map(|it| (it.service.clone(), (it.spec.name.clone(), it.spec.kind)))
-            .collect();
-        let spec = |mut job: StackJob| {
-            let awaited = job.dependencies.iter().filter_map(|(other, condition)| {
-                let (name, kind) = kinds.get(other)?;
-                ((*kind == JobKind::Service) != (*condition == Condition::Completed))
-                    .then(|| name.clone())
-            });
-            job.spec.after = awaited.collect();
-            job.spec
+    /// Refuses what an agent cannot do for a file that it got as text.
+    pub fn check_self_contained(&self) -> Result<(), Complaint> {
+        let needs_files = |job: &&StackJob| {
+            job.build.is_some() || job.local.iter().any(|mount| mount.how != LocalUse::Bound)
         };
-        self.jobs.into_iter().map(spec).collect()
+        let Some(job) = self.jobs.iter().find(needs_files) else { return Ok(()) };
+        let why = format!(
+            "{} has a build or mounts a path of the project, and the agent cannot read the caller's files",
+            job.service
+        );
+        Err(invalid(why).hint("use `starling compose up`"))
+    }
+
+    /// The request that starts all of its jobs, and replaces those that have changed.
+    pub fn into_request(self, home: Home, prerequisites: Prerequisites) -> UpRequest {
+        let request = |job: StackJob| {
+            (
+                job.service,
+                ServiceRequest {
+                    spec: job.spec,
+                    dependencies: job.dependencies,
+                    replace: Replace::Changed,
+                    until: Condition::Started,
+                },
+            )
+        };
+        let services = self.jobs.into_iter().map(request).collect();
+        UpRequest {
+            home,
+            moves_home: false,
+            services,
+            prerequisites,
+            profiles: self.profiles,
+            wait_timeout_s: None,
+            stop_timeout_s: None,
+        }
     }
 }

@@ -83,7 +83,14 @@ fn keys(object: &Value) -> impl Iterator<Item = &String> {
 /// Gives a task one key of a ConfigMap or Secret, as a variable or a file.
 fn grant(object: &Value, key: &str, target: String, env: bool) -> ObjectRef {
     let kind = if object["kind"] == "Secret" { Kind::Secret } else { Kind::Config };
-    ObjectRef { version: None, kind, source: value_name(meta(object, "name"), key), target, env }
+    ObjectRef {
+        version: None,
+        access: None,
+        kind,
+        source: value_name(meta(object, "name"), key),
+        target,
+        env,
+    }
 }
 
 impl Container {

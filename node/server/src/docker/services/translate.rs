@@ -228,19 +228,12 @@ pub(super) async fn job(
         grants.iter().flat_map(|(field, name, all)| items(all).map(move |it| (field, name, it)))
     {
         let file = &grant["File"];
-        if !["", "0"].contains(&text(&file["UID"]))
-            || !["", "0"].contains(&text(&file["GID"]))
-            || file["Mode"].as_u64().is_some_and(|it| it != 0 && it != 0o444)
-        {
-            it.warnings.push(format!(
-                "the file of {} belongs to root and has mode 0444",
-                text(&grant[name])
-            ));
-        }
-        it.push(
+        let [uid, gid] = ["UID", "GID"].map(|id| file[id].as_str().filter(|id| !id.is_empty()).unwrap_or("0"));
+let mode = file["Mode"].as_u64().filter(|mode| *mode != 0).unwrap_or(0o444);
+it.push(
             field,
             format!(
-                "source={},target={}",
+                "source={},target={},uid={uid},gid={gid},mode={mode:o}",
                 text(&grant[name]),
                 file["Name"].as_str().unwrap_or(text(&grant[name]))
             ),

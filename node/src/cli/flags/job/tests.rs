@@ -95,7 +95,8 @@ fn the_first_word_is_the_image_and_the_rest_is_its_own() {
             |_, c| c.network == NetworkSpec::None && c.read_only && c.init
         }),
         ("--security-opt seccomp=unconfined alpine", "alpine", "alpine-abc23", |s, c| {
-            c.trust.contains(&Trust::AllCalls) && s.groups[0].needs_trust().is_some()
+            c.trust.contains(&Trust::AllCalls)
+                && s.groups[0].needs_trust(&gossip_core::id::NodeId::new([1; 32])).is_some()
         }),
         ("--security-opt no-new-privileges alpine", "alpine", "alpine-abc23", |_, c| {
             c.trust.is_empty()
@@ -195,14 +196,15 @@ fn words_become_jobs() {
             task(s).resources.gpus == 2 && task(s).gpus.which == named
         }),
         ("--exec -u web:web --ulimit nofile=10:20 x", |s| {
-            s.groups[0].needs_trust().is_some() && task(s).rlimits().eq([Some(("nofile", 10, 20))])
+            s.groups[0].needs_trust(&gossip_core::id::NodeId::new([1; 32])).is_some()
+                && task(s).rlimits().eq([Some(("nofile", 10, 20))])
         }),
         ("--rootfs /srv/r -v /srv/d:/d -p 80:80 --user 7 sh -c x", |s| {
             let Program::Container(container) = &task(s).run else { return false };
             container.argv == ["sh", "-c", "x"]
                 && container.user.as_deref() == Some("7")
                 && (container.mounts.len(), container.ports.len()) == (1, 1)
-                && s.groups[0].needs_trust().is_none()
+                && s.groups[0].needs_trust(&gossip_core::id::NodeId::new([1; 32])).is_none()
         }),
         ("--exec x", |s| task(s).resources == DEFAULT_ASK && task(s).stop_grace_ms == 10_000),
         ("--exec -e A=b=c -e HOME -e UNSET x", |s| {

@@ -19,6 +19,7 @@ use starling_core::effect::Launch;
 use starling_core::ledger::Ledger;
 
 use crate::host;
+use crate::host::grants::Grant;
 use crate::host::launch::naming;
 use crate::host::launch::words::{Fault, Word, word};
 
@@ -34,6 +35,8 @@ pub struct Here {
     session: Option<PathBuf>,
     /// Whether jobs may take the host over.
     trusts_jobs: bool,
+    /// What this node allows the job that is being launched.
+    grant: Option<Grant>,
     /// Its GPUs when the agent started.
     gpus: Arc<Gpus>,
     /// Where those are described.
@@ -50,12 +53,16 @@ impl Here {
         let session = session.unwrap_or_else(|| format!("/run/user/{}", user.as_raw()).into());
         let session = (!user.is_root()).then(|| real(&session));
         let (gpus, cdi) = (Arc::default(), Vec::new());
-        Self { name, data: real(data), session, trusts_jobs, gpus, cdi }
+        Self { name, data: real(data), session, trusts_jobs, grant: None, gpus, cdi }
     }
 
     /// With these GPUs, which are described there.
     pub fn with_gpus(self, gpus: Gpus, cdi: Vec<PathBuf>) -> Self {
         Self { gpus: Arc::new(gpus), cdi, ..self }
+    }
+
+    pub(crate) fn with_grant(self, grant: Option<Grant>) -> Self {
+        Self { grant, ..self }
     }
 
     /// Waits for GPUs that were missing when the agent started. False if none appear.
@@ -284,12 +291,15 @@ pub(super) fn authorize(
     let own = here.private().any(|dir| leads_to.starts_with(dir) || dir.starts_with(leads_to));
     // Whoever listens there takes orders from whoever may open it: Docker's, or this agent's.
     let guarded = leads_to.to_str().zip(how).is_none_or(|(text, how)| is_guarded(text, how));
-    if (own || guarded) && !here.trusts_jobs {
+    let is_granted = here.grant.as_ref().is_some_and(|grant| {
+        grant.allows(leads_to, how.unwrap_or(Use::Read)) && (grant.uid == 0 || !own)
+    });
+    if (own || guarded) && !here.trusts_jobs && !is_granted {
         return Err(if own {
             Flaw::guarded(field, path, "the agent's own data")
         } else {
             let what = format!("a system path of the node ({})", leads_to.display());
-            Flaw::guarded(field, path, &what)
+            Flaw::guarded(field, path, &what).hint("deploy the job on that node as root or as the path's owner, or start the node with --trust-jobs")
         });
     }
     Ok(())
@@ -329,7 +339,12 @@ async fn open_to_jobs(device: &Path, here: &Here) -> Result<PathBuf, Flaw> {
 }
 
 /// Finds disks by their paths, and looks whether the processors are there.
-async fn limits(limits: &mut cgroup::Limits, task: &TaskSpec) -> Result<(), Flaw> {
+pub(super) async fn limits(limits: &mut cgroup::Limits, task: &TaskSpec) -> Result<(), Flaw> {
+    // Newer kernels have no soft limit in cgroup v1. It is not needed where the scheduler reserves as much.
+    limits.memory_low.take_if(|low| {
+        *low == task.resources.memory_bytes
+            && !Path::new("/sys/fs/cgroup/cgroup.controllers").exists()
+    });
     for (wanted, limit) in task.limits.io.iter().zip(&mut limits.io) {
         let field = match wanted {
             IoSpec { read_bps: Some(_), .. } => "limits.io.read_bps",

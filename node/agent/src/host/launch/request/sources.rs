@@ -3,7 +3,7 @@
 //! Must never create a directory where the job would not be allowed to write.
 
 use std::io;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 
 use gossip_core::container::{MountSpec, Use};
 use gossip_core::spec::TaskSpec;
@@ -24,24 +24,14 @@ pub(crate) async fn create_sources(task: &TaskSpec, here: &Here) -> Result<(), F
             continue;
         }
         let failed = |error| Flaw::path(FIELD, source, &error);
-        let resolved = resolve(Path::new(source)).await.map_err(failed)?;
-        authorize((FIELD, source), &resolved, Some(Use::Write), here)?;
+        let resolved = crate::host::grants::resolve(source.as_ref());
+        // `None` passes only with a grant, which for a missing path comes from its parent's owner.
+        authorize((FIELD, source), &resolved, None, here)
+            .or_else(|_| authorize((FIELD, source), &resolved, Some(Use::Write), here))?;
         let created = tokio::task::spawn_blocking(move || create(&resolved)).await;
         created.map_err(io::Error::other).flatten().map_err(failed)?;
     }
     Ok(())
-}
-
-/// The path with the links of its existing part resolved.
-async fn resolve(path: &Path) -> io::Result<PathBuf> {
-    for above in path.ancestors() {
-        if let (Ok(real), Ok(rest)) =
-            (tokio::fs::canonicalize(above).await, path.strip_prefix(above))
-        {
-            return Ok(real.join(rest));
-        }
-    }
-    Err(io::ErrorKind::NotFound.into())
 }
 
 /// Creates a directory and its parents. A link that appeared since the check is not followed.

@@ -1,0 +1,344 @@
+//! Starts, stops and removes the existing containers of a project, in the order of their dependencies.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use futures::future::{join_all, try_join_all};
+use gossip_core::container::MountSpec;
+use gossip_core::id::JobId;
+use starling_api::Ack;
+use starling_api::file::project::{
+    Action, ActionReport, ActionRequest, Condition, DEPENDS_ON_LABEL, Dependencies,
+    inherited_volumes, start_order,
+};
+use starling_api::frameworks::inventory::Workload;
+use starling_api::types::Complaint;
+use starling_api::volumes::{RemoveVolumeQuery, VolumesQuery};
+
+use super::inventory::{Member, ProjectName};
+use super::{Projects, progress};
+use crate::access::Principal;
+use crate::agent::Agent;
+use crate::containers::{Containers, RemoveOptions, StopOptions, Translate};
+use crate::error::validation::bad;
+use crate::error::{ErrorKind, ServiceError};
+use crate::jobs::JobManager;
+
+/// Acts on single members for one caller.
+pub(super) struct Operator<'a> {
+    agent: &'a Agent,
+    jobs: &'a JobManager,
+    containers: &'a Containers,
+    pub(super) principal: &'a Principal,
+    translate: Translate,
+    timeout: Option<Duration>,
+}
+
+impl Operator<'_> {
+    pub(super) async fn wait(
+        &self,
+        job: JobId,
+        condition: Condition,
+    ) -> Result<Workload, ServiceError> {
+        progress::wait(self.agent, self.jobs, self.principal, job, condition).await
+    }
+
+    /// Returns the job that runs it.
+    pub(super) async fn start(&self, member: &Member) -> Result<Option<JobId>, ServiceError> {
+        if let Some(container) = member.docker() {
+            self.containers.start_container(self.principal, container, self.translate).await?;
+            return Ok(self
+                .containers
+                .find_container(self.principal, &container.id)
+                .await?
+                .job
+                .map(|job| job.view.id));
+        }
+        let Some(job) = &member.job else { return Ok(None) };
+        Ok(Some(
+            self.jobs
+                .start_job(self.principal, job.view.id.to_string(), Ack::default())
+                .await?
+                .1
+                .job,
+        ))
+    }
+
+    pub(super) async fn stop(&self, member: &Member) -> Result<(), ServiceError> {
+        let Some(job) = &member.job else { return Ok(()) };
+        if self.timeout.is_some() || member.docker().is_some() {
+            let options = StopOptions { signal: None, timeout: self.timeout };
+            try_join_all(member.containers.iter().map(|container| {
+                self.containers.stop_container(self.principal, container, options)
+            }))
+            .await?;
+        }
+        self.containers.end_job(self.principal, job.view.id).await
+    }
+
+    pub(super) async fn remove(&self, member: &Member, volumes: bool) -> Result<(), ServiceError> {
+        let removed = match (member.docker(), &member.job) {
+            (Some(container), _) => {
+                self.containers
+                    .remove_container(
+                        self.principal,
+                        container,
+                        RemoveOptions { force: true, volumes },
+                    )
+                    .await
+            }
+            (None, Some(job)) => {
+                self.containers.remove_replicas(self.principal, job, None, volumes).await
+            }
+            (None, None) => Ok(()),
+        };
+        // One with `--rm` goes as it stops.
+        removed
+            .or_else(|error| if error.kind() == ErrorKind::NotFound { Ok(()) } else { Err(error) })
+    }
+
+    /// Returns the job that runs the member afterwards, if the action started one.
+    async fn perform(
+        &self,
+        request: &ActionRequest,
+        member: &Member,
+    ) -> Result<Option<JobId>, ServiceError> {
+        let action = request.action;
+        if matches!(action, Action::Stop | Action::Restart | Action::Down) {
+            self.stop(member).await?;
+        }
+        match action {
+            Action::Stop => {}
+            Action::Start | Action::Restart => {
+                let Some(job) = self.start(member).await? else { return Ok(None) };
+                return self.wait(job, Condition::Started).await.map(|_| Some(job));
+            }
+            Action::Remove | Action::Down => {
+                self.remove(member, request.volumes_of.contains(member.service())).await?
+            }
+            Action::Kill => {
+                try_join_all(member.containers.iter().map(|container| {
+                    self.containers.kill_container(self.principal, container, request.signal)
+                }))
+                .await?;
+                if let Some(job) =
+                    member.job.as_ref().filter(|_| request.signal.is_none_or(|signal| signal == 9))
+                {
+                    self.containers.end_job(self.principal, job.view.id).await?;
+                }
+            }
+            Action::Pause | Action::Unpause => {
+                for container in member.containers.iter().filter(|container| container.is_active())
+                {
+                    self.containers
+                        .pause_container(self.principal, container, action == Action::Pause)
+                        .await?;
+                }
+            }
+        }
+        Ok(None)
+    }
+}
+
+fn applies(request: &ActionRequest, member: &Member) -> bool {
+    let exists = !member.is_removed;
+    match request.action {
+        Action::Down => exists || request.volumes_of.contains(member.service()),
+        _ if member.is_one_off() => false,
+        Action::Remove => exists && !member.is_live(),
+        Action::Start | Action::Restart => exists,
+        Action::Stop | Action::Kill | Action::Pause | Action::Unpause => member.is_live(),
+    }
+}
+
+/// The named services. As in Docker Compose, `start` adds their dependencies and `down` their dependents.
+fn selection(
+    request: &ActionRequest,
+    graph: &BTreeMap<String, Dependencies>,
+    order: &[Vec<String>],
+) -> BTreeSet<String> {
+    let mut selected = request.services.clone().unwrap_or_else(|| graph.keys().cloned().collect());
+    for name in order.iter().flatten().rev().filter(|_| request.action == Action::Start) {
+        if selected.contains(name) {
+            selected.extend(graph[name].keys().cloned());
+        }
+    }
+    for name in order.iter().flatten().filter(|_| request.action == Action::Down) {
+        if graph[name].keys().any(|other| selected.contains(other)) {
+            selected.insert(name.clone());
+        }
+    }
+    selected
+}
+
+/// Released agents left the earlier jobs of a service behind, and an interrupted change of client leaves both kinds.
+fn is_superseded(member: &Member, all: &[Member]) -> bool {
+    let rank =
+        |member: &Member| (member.is_live(), member.job.as_ref().map(|job| job.view.submitted));
+    all.iter().any(|other| {
+        other.service() == member.service()
+            && other.docker().and(member.docker()).is_none()
+            && rank(other) > rank(member)
+    })
+}
+
+impl Projects {
+    pub(super) fn operator<'a>(
+        &'a self,
+        principal: &'a Principal,
+        translate: Translate,
+        timeout_s: Option<u32>,
+    ) -> Operator<'a> {
+        let timeout = timeout_s.map(|seconds| Duration::from_secs(seconds.into()));
+        Operator {
+            agent: &self.agent,
+            jobs: &self.jobs,
+            containers: &self.containers,
+            principal,
+            translate,
+            timeout,
+        }
+    }
+
+    pub(crate) async fn project_action(
+        &self,
+        principal: &Principal,
+        name: &str,
+        request: ActionRequest,
+        translate: Translate,
+    ) -> Result<ActionReport, ServiceError> {
+        let (project, operator) = (
+            ProjectName::parse(principal, name)?,
+            self.operator(principal, translate, request.timeout_s),
+        );
+        let mut members = self.members(principal, &project, None).await?;
+        let dependencies = |member: &Member| {
+            let deployed =
+                || member.labels.get(DEPENDS_ON_LABEL).map(|label| Condition::of_label(label));
+            (
+                member.service().to_owned(),
+                request
+                    .dependencies
+                    .get(member.service())
+                    .cloned()
+                    .or_else(deployed)
+                    .unwrap_or_default(),
+            )
+        };
+        let graph: BTreeMap<_, _> = members.iter().map(dependencies).collect();
+        if graph.len() > starling_api::file::JOBS_MAX {
+            return Err(bad("the project has too many services; use `starling rm`".to_owned()));
+        }
+        // The labels of different versions may form a cycle.
+        let mut order =
+            start_order(&graph).unwrap_or_else(|_| vec![graph.keys().cloned().collect()]);
+        let (selected, starts) = (
+            selection(&request, &graph, &order),
+            matches!(request.action, Action::Start | Action::Restart),
+        );
+        members.retain(|member| selected.contains(member.service()) && applies(&request, member));
+        if request.action == Action::Start && members.is_empty() {
+            let complaint = Complaint::new(
+                "not_created",
+                format!("the project {} has no such container to start", project.name),
+            );
+            return Err(ServiceError::conflict(complaint.hint("use `starling compose up -d`")));
+        }
+        for job in members.iter().filter_map(|member| Some(member.job.as_ref()?.view.id)) {
+            self.agent.admission(principal, move |rules| rules.existing_job(&job)).await??;
+        }
+        // A project of a released agent would lose its home with its jobs.
+        if let Some(home) =
+            self.known_home(&project).await?.filter(|_| request.action == Action::Down)
+        {
+            self.record_home(principal, &project, &home).await?;
+        }
+        if !starts {
+            order.reverse();
+        }
+        let (mut report, mut started) = (ActionReport::default(), Vec::<(&str, JobId)>::new());
+        for round in order {
+            let due: Vec<_> = members
+                .iter()
+                .filter(|member| {
+                    round.iter().any(|name| name == member.service())
+                        && !(starts && is_superseded(member, &members))
+                })
+                .collect();
+            for (other, condition) in due
+                .iter()
+                .flat_map(|member| &graph[member.service()])
+                .filter(|_| request.action == Action::Start)
+                .collect::<Vec<_>>()
+            {
+                for (service, job) in &started {
+                    if service == other {
+                        operator.wait(*job, *condition).await?;
+                    }
+                }
+            }
+            let results =
+                join_all(due.iter().map(|member| Box::pin(operator.perform(&request, member))))
+                    .await;
+            for (member, result) in due.into_iter().zip(results) {
+                started.extend(result?.map(|job| (member.service(), job)));
+                report.changed.push(member.name());
+                let lost = member.job.iter().flat_map(|job| &job.tasks).filter(|task| {
+                    !task.view.ended && task.view.state == starling_core::view::TaskState::Lost
+                });
+                report.notices.extend(lost.map(|task| {
+                    format!(
+                        "node {} is unreachable, and {} may still run there",
+                        task.view.node_name, task.view.task
+                    )
+                }));
+            }
+        }
+        if starts {
+            self.network.closed_port(&[]).await?;
+        }
+        if matches!(request.action, Action::Remove | Action::Down) {
+            crate::tasks::tmpfs_volumes::collect(&self.agent).await;
+            members.retain(|member| request.volumes_of.contains(member.service()));
+            report.notices.extend(self.remove_inherited(principal, &project, &members).await?);
+        }
+        Ok(report)
+    }
+
+    /// Deletes the anonymous volumes that were passed on to these members. Returns why some stay.
+    async fn remove_inherited(
+        &self,
+        principal: &Principal,
+        project: &ProjectName,
+        members: &[Member],
+    ) -> Result<Vec<String>, ServiceError> {
+        let mounts = members
+            .iter()
+            .filter_map(|member| member.job.as_ref())
+            .flat_map(|job| inherited_volumes(&job.spec));
+        let names: BTreeSet<_> = mounts
+            .filter_map(|mount| {
+                if let MountSpec::Volume { name, .. } = mount { Some(name.clone()) } else { None }
+            })
+            .collect();
+        let mut notices = Vec::new();
+        for volume in self.volumes.list_volumes(principal, VolumesQuery::default()).await?.items {
+            if volume.anonymous
+                && volume.namespace == project.namespace
+                && names.contains(&gossip_core::volume::mount_name(&volume.name))
+            {
+                let removed = self
+                    .volumes
+                    .remove_volume(principal, &volume.reference(), RemoveVolumeQuery::default())
+                    .await;
+                notices.extend(
+                    removed
+                        .err()
+                        .filter(|error| error.kind() != ErrorKind::NotFound)
+                        .map(ServiceError::one_line),
+                );
+            }
+        }
+        Ok(notices)
+    }
+}

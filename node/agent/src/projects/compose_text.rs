@@ -1,0 +1,130 @@
+//! Applies a Compose file that arrives as text, as the dashboard sends it.
+
+use starling_api::deploy::{ApplyReport, ApplyRequest, JobReport};
+use starling_api::file::compose::{Project, Site, is_compose};
+use starling_api::file::project::{Home, Replace, UpEvent, UpRequest};
+use starling_api::file::resources::Recreate;
+use starling_core::effect::Ack;
+
+use super::Projects;
+use crate::access::Principal;
+use crate::containers::Translate;
+use crate::error::validation::bad;
+use crate::error::{Gone, ServiceError};
+use crate::host::launch::request::check_flags;
+
+/// The reply is sent when the services run. They go on starting if the client leaves.
+const WAIT_S: u32 = 3600;
+
+pub(super) struct ComposeText {
+    name: String,
+    request: UpRequest,
+    warnings: Vec<String>,
+}
+
+impl ComposeText {
+    /// Takes the Compose file out of a request that has one.
+    pub(super) async fn take(
+        projects: &Projects,
+        principal: &Principal,
+        from: &mut ApplyRequest,
+    ) -> Result<Option<Self>, ServiceError> {
+        let Some(text) = from.file.take_if(|text| is_compose(text)) else { return Ok(None) };
+        let project = Project::of_text(&text).map_err(ServiceError::invalid)?;
+        let view = projects.inspect_project(principal, &project.name).await?;
+        let home = view.summary.home.unwrap_or(Home {
+            node: projects.agent.facts.node,
+            directory: None,
+            files: Vec::new(),
+        });
+        let is_forced = from.recreate == Some(Recreate::Always);
+        let site = Site {
+            deployed: &view.jobs,
+            volumes: &view.volumes,
+            keeps_released: !is_forced,
+            ..Site::new(&view.summary.namespace, &home, check_flags)
+        };
+        let stack = project
+            .translate(&site)
+            .and_then(|stack| stack.check_self_contained().map(|()| stack))
+            .map_err(ServiceError::invalid)?;
+        let unreadable =
+            |_: &_| Err(std::io::Error::other("the agent cannot read the caller's files"));
+        let prerequisites = stack.prerequisites(&unreadable).map_err(ServiceError::invalid)?;
+        let warnings = [stack.warnings.clone(), project.warnings].concat();
+        let mut request =
+            UpRequest { wait_timeout_s: Some(WAIT_S), ..stack.into_request(home, prerequisites) };
+        request
+            .services
+            .values_mut()
+            .filter(|_| is_forced)
+            .for_each(|service| service.replace = Replace::Always);
+        Ok(Some(Self { name: project.name, request, warnings }))
+    }
+
+    /// Adds its jobs to a request that changes nothing, and returns its warnings.
+    pub(super) fn add_to(self, request: &mut ApplyRequest) -> Vec<String> {
+        request.recreate.get_or_insert(Recreate::AsNeeded);
+        let order = self.order();
+        let mut services = self.request.services;
+        request.specs.extend(
+            order.iter().filter_map(|(name, _)| services.remove(name)).map(|service| service.spec),
+        );
+        self.warnings
+    }
+
+    /// Each service with the name of its job, dependencies first.
+    fn order(&self) -> Vec<(String, String)> {
+        let order = self.request.start_order().unwrap_or_default().concat();
+        order
+            .into_iter()
+            .map(|name| (name.clone(), self.request.services[&name].spec.reference()))
+            .collect()
+    }
+
+    pub(super) async fn apply(
+        self,
+        projects: &Projects,
+        principal: &Principal,
+        ack: Ack,
+        translate: Translate,
+    ) -> Result<ApplyReport, ServiceError> {
+        let (services, names): (Vec<_>, Vec<_>) = self.order().into_iter().unzip();
+        let mut events =
+            projects.project_up(principal, &self.name, ack, self.request, translate).await?;
+        let items =
+            names.into_iter().map(|name| JobReport { name, ..JobReport::default() }).collect();
+        let mut all = ApplyReport { items, warnings: self.warnings };
+        let collect = async move {
+            loop {
+                match events.recv().await.ok_or(Gone)? {
+                    UpEvent::Warning { message } => all.warnings.push(message),
+                    UpEvent::Applied { report } => all
+                        .items
+                        .iter_mut()
+                        .filter(|item| item.name == report.name)
+                        .for_each(|item| item.clone_from(&report)),
+                    UpEvent::Reached { .. } => {}
+                    UpEvent::Done => return Ok(all),
+                    UpEvent::Failed { service, error } => {
+                        let at = services
+                            .iter()
+                            .position(|name| *name == service)
+                            .ok_or_else(|| bad(service))?;
+                        let failed = all.items[at].name.clone();
+                        all.items
+                            .iter_mut()
+                            .filter(|item| item.done.is_none())
+                            .for_each(|item| item.blocked_by = Some(failed.clone()));
+                        all.items[at] = JobReport {
+                            job: all.items[at].job,
+                            ..JobReport::failed(failed, error)
+                        };
+                        return Ok(all);
+                    }
+                }
+            }
+        };
+        projects.agent.tasks.spawn(collect).await.map_err(|_cancelled| Gone)?
+    }
+}

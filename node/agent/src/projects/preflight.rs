@@ -1,0 +1,140 @@
+//! Finds out what would keep a service from running, before its old version is touched.
+
+use gossip_core::spec::{GroupSpec, JobSpec, Program};
+use starling_api::file::project::ProjectJob;
+use starling_api::text::few;
+use starling_api::types::Complaint;
+use starling_core::Core;
+use starling_core::view::volume_views::VolumeView;
+
+use crate::error::ServiceError;
+use crate::jobs::{JobManager, host_paths};
+use crate::store::Reader;
+
+fn unschedulable(spec: &JobSpec, why: String, hint: impl Into<String>) -> ServiceError {
+    ServiceError::conflict(
+        Complaint::new("unschedulable", format!("no node can run {}", spec.reference()))
+            .because(why)
+            .hint(hint),
+    )
+}
+
+/// `a-b` and `c` give the same job name as `a` and `b-c`.
+pub(super) fn check_name(reader: Reader<'_>, spec: &JobSpec) -> Result<(), ServiceError> {
+    let mut others = reader
+        .named(&spec.namespace, &spec.name)
+        .into_iter()
+        .filter(|other| other.spec.run_of.is_none());
+    let Some(other) = others.find(|other| {
+        other.spec.project_service() != spec.project_service()
+            && (other.view.state.is_live() || other.spec.project().is_some())
+    }) else {
+        return Ok(());
+    };
+    let owner = other
+        .spec
+        .project_service()
+        .map_or("a job outside this project".to_owned(), |(project, service)| {
+            format!("the service {service} of the project {project}")
+        });
+    let complaint =
+        Complaint::new("name_conflict", format!("the name {} is taken", spec.reference()));
+    Err(ServiceError::conflict(
+        complaint
+            .because(format!("{owner} has it"))
+            .hint("rename the service, or the project with -p"),
+    ))
+}
+
+pub(super) fn check_nodes(core: &Core, spec: &JobSpec) -> Result<(), ServiceError> {
+    for group in spec.groups.iter().filter(|group| group.count > 0 && !spec.global) {
+        let eligible = core.state().nodes().filter(|(node, card)| group.may_be_on(node, card));
+        let obstacles = eligible.map(|(node, card)| {
+            let name = &card.name;
+            Some(match group.needs_trust(node).filter(|_| !card.trusts_jobs) {
+                Some(why) => (
+                    format!("{name}: {why}"),
+                    format!("restart the agent of {name} with --trust-jobs, or remove that option"),
+                ),
+                None if !card.capacity.fits(&group.ask()) => (
+                    format!("{name} has {}, and it reserves {}", card.capacity, group.ask()),
+                    "lower its reservations".to_owned(),
+                ),
+                None if core.is_lost(node) => (
+                    format!("{name} is unreachable"),
+                    format!("start {name}, or use `starling compose up --move-home`"),
+                ),
+                None => return None,
+            })
+        });
+        let Some((reasons, hints)) = obstacles.collect::<Option<(Vec<_>, Vec<_>)>>() else {
+            continue;
+        };
+        let constraints: Vec<_> = group.constraints.iter().map(ToString::to_string).collect();
+        return Err(match hints.first() {
+            Some(hint) => unschedulable(spec, few(reasons).join("; "), hint),
+            None => unschedulable(
+                spec,
+                format!("none matches {}", constraints.join(", ")),
+                "label a node with `starling node label`, or change the constraints",
+            ),
+        });
+    }
+    Ok(())
+}
+
+/// A pinned service cannot reach a volume of another node.
+pub(super) fn check_volumes(
+    core: &Core,
+    spec: &JobSpec,
+    old: Option<&ProjectJob>,
+    volumes: &[VolumeView],
+) -> Result<(), ServiceError> {
+    let Some(node) =
+        spec.groups.first().and_then(GroupSpec::pinned_node).filter(|_| !spec.abandons_volumes)
+    else {
+        return Ok(());
+    };
+    let origin = old.map(|old| old.spec.origin().unwrap_or(old.view.id).to_string());
+    let is_used = |volume: &&VolumeView| {
+        let is_named = spec
+            .groups
+            .iter()
+            .flat_map(GroupSpec::volumes)
+            .any(|(name, _)| name == gossip_core::volume::mount_name(&volume.name));
+        volume.namespace == spec.namespace
+            && (is_named
+                || (spec.has_anonymous_volumes()
+                    && origin.as_ref().is_some_and(|origin| volume.name.starts_with(origin))))
+    };
+    for volume in volumes.iter().filter(is_used).filter(|volume| {
+        !volume.cache && volume.copies.iter().all(|copy| copy.node_id != node || !copy.is_needed())
+    }) {
+        if let Some(copy) = volume.copies.iter().find(|copy| copy.is_needed()) {
+            let (name, volume) = (core.node_name(&node), volume.reference());
+            return Err(unschedulable(
+                spec,
+                format!("it needs the machine {name}, and its volume {volume} is on {}", copy.node),
+                format!("starling volume move {volume} {name}"),
+            ));
+        }
+    }
+    Ok(())
+}
+
+/// Another checkout may have files that the home node lacks. Their copies then serve there too.
+pub(super) async fn drop_missing_paths(jobs: &JobManager, spec: &mut JobSpec) -> Vec<String> {
+    let mut notices = Vec::new();
+    for task in spec.tasks_mut() {
+        let Program::Container(container) = &mut task.run else { continue };
+        let Some(live) = &mut container.live_paths else { continue };
+        while let Some(path) =
+            host_paths::lacking(jobs, live.node, &live.sources.values().cloned().collect()).await
+            && live.sources.extract_if(.., |_, source| *source == path).count() > 0
+        {
+            notices.push(format!("the home node has no {path}, and uses the shipped copy"));
+        }
+        container.live_paths.take_if(|live| live.sources.is_empty());
+    }
+    notices
+}

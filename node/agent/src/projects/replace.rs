@@ -1,0 +1,198 @@
+//! Puts one version of a Compose service in place of whatever runs that service.
+//!
+//! Invariant: the old containers have stopped before the new job is stored, and are removed only after.
+
+use gossip_core::id::JobId;
+use gossip_core::spec::{CONTAINER_LABEL, JobKind, JobSpec};
+use starling_api::deploy::{Done, JobReport, are_alike, runs_alike};
+use starling_api::file::project::{ProjectJob, Replace};
+use starling_api::types::{Change, Complaint, Submission};
+use starling_core::Core;
+use starling_core::effect::Ack;
+
+use super::Projects;
+use super::actions::Operator;
+use super::inventory::Member;
+use crate::error::ServiceError;
+use crate::jobs::Completion;
+use crate::peer::host_ports;
+use crate::store::admission::Port;
+
+pub(super) struct Replacement<'a> {
+    pub(super) projects: &'a Projects,
+    pub(super) operator: &'a Operator<'a>,
+    pub(super) ack: Ack,
+    /// What the service has now, without one-off containers.
+    pub(super) members: Vec<Member>,
+}
+
+impl Replacement<'_> {
+    /// Returns the report, and the jobs that now run the service.
+    pub(super) async fn apply(
+        &self,
+        mut spec: JobSpec,
+        replace: Replace,
+    ) -> Result<(JobReport, Vec<JobId>), ServiceError> {
+        let (jobs, principal, ack) = (&self.projects.jobs, self.operator.principal, self.ack);
+        let views: Vec<_> = self.members.iter().filter_map(Member::view).collect();
+        let old = views.first().and_then(|first| ProjectJob::current(&views, &first.service));
+        let mut report = JobReport {
+            name: spec.reference(),
+            job: old.map(|old| old.view.id),
+            done: Some(Done::Started),
+            ..JobReport::default()
+        };
+        let has_docker = self.members.iter().any(|member| member.docker().is_some());
+        if replace == Replace::Never && has_docker {
+            let mut started = Vec::new();
+            for member in self.members.iter().filter(|member| member.docker().is_some()) {
+                started.extend(self.operator.start(member).await?);
+            }
+            return Ok((report.written(None), started));
+        }
+        let own = old.filter(|old| {
+            !old.is_removed
+                && !old.spec.labels.contains_key(CONTAINER_LABEL)
+                && replace != Replace::Always
+        });
+        if let Some(own) = own.filter(|_| replace == Replace::Never) {
+            let count = spec.groups.first().map_or(1, |group| group.count);
+            spec = own.spec.as_asked();
+            spec.groups.iter_mut().for_each(|group| group.count = count);
+        }
+        // As under Docker, any change gives a new writable layer.
+        let keeps_layer = own.is_some_and(|own| {
+            own.spec.kind == spec.kind
+                && runs_alike(&spec, &own.spec)
+                && image_ids(&spec) == image_ids(&own.spec)
+        });
+        spec.update.anew =
+            old.map_or(0, |old| old.spec.update.anew.wrapping_add((!keeps_layer).into()));
+        self.check_ports(&spec).await?;
+        let live = own.filter(|own| {
+            own.view.state.is_live()
+                && self.members.iter().filter(|member| member.is_live()).count() == 1
+        });
+        let can_roll = |spec: &JobSpec| spec.kind == JobKind::Service || spec.schedule.is_some();
+        let written = match live {
+            Some(live)
+                if can_roll(&spec) && can_roll(&live.spec) && spec.kind == live.spec.kind =>
+            {
+                let job = self
+                    .members
+                    .iter()
+                    .filter_map(|member| member.job.as_ref())
+                    .find(|job| job.view.id == live.view.id);
+                let over = job.ok_or_else(|| ServiceError::no_such_job(&report.name))?.generation;
+                (spec.update.canaries, report.done) =
+                    (live.spec.update.canaries, Some(Done::Updated));
+                Some(
+                    jobs.update_job(
+                        principal,
+                        live.view.id.to_string(),
+                        ack,
+                        Change { spec, over },
+                    )
+                    .await?,
+                )
+            }
+            Some(live)
+                if are_alike(&spec, &live.spec, false)
+                    && (replace == Replace::Never || !self.has_newer_values(live).await?) =>
+            {
+                None
+            }
+            _ => {
+                crate::jobs::stage::check_references(jobs, &spec, &Default::default()).await?;
+                futures::future::try_join_all(
+                    self.members.iter().map(|member| self.operator.stop(member)),
+                )
+                .await?;
+                Some(match old.filter(|old| keeps_layer || old.spec.has_anonymous_volumes()) {
+                    Some(old) => {
+                        let id = old.view.id;
+                        let last = self
+                            .projects
+                            .agent
+                            .store
+                            .look(move |core, _| core.state().lineage(&id).pop())
+                            .await?;
+                        jobs.continue_job(
+                            principal,
+                            last.unwrap_or(id),
+                            JobSpec { owner: old.spec.owner.clone(), ..spec },
+                            ack,
+                        )
+                        .await?
+                    }
+                    None => jobs.submit_spec(principal, ack, Submission::new(spec, None)).await?,
+                })
+            }
+        };
+        let report = report.written(
+            written
+                .filter(|(completion, _)| *completion == Completion::Accepted)
+                .map(|(_, accepted)| accepted),
+        );
+        let running = Vec::from_iter(report.job);
+        Ok((report, running))
+    }
+
+    /// Whether a secret or config changed after the job was submitted.
+    async fn has_newer_values(&self, job: &ProjectJob) -> Result<bool, ServiceError> {
+        let (objects, since) = (job.spec.objects().collect(), job.view.submitted);
+        Ok(self
+            .projects
+            .agent
+            .store
+            .look(move |core, _| super::changed_since(core, objects, since))
+            .await?)
+    }
+
+    /// Refuses a new ingress port that something has on the service's own node.
+    async fn check_ports(&self, spec: &JobSpec) -> Result<(), ServiceError> {
+        let Some(group) = spec.groups.first() else { return Ok(()) };
+        let mut held = Vec::new();
+        for own in self
+            .members
+            .iter()
+            .filter(|member| member.is_live())
+            .filter_map(|member| member.job.as_ref()?.container())
+        {
+            held.extend(
+                own.ports
+                    .iter()
+                    .map(|port| (port.host, port.udp))
+                    .chain(own.networking.ingress.iter().map(|port| (port.published, port.udp))),
+            );
+        }
+        let ingress = group
+            .networking()
+            .into_iter()
+            .flat_map(|own| &own.ingress)
+            .filter(|port| !held.contains(&(port.published, port.udp)));
+        let ports: Vec<_> =
+            ingress.map(|port| Port { number: port.published, udp: port.udp }).collect();
+        let agent = &self.projects.agent;
+        let node = group.pinned_node().or(group.prefers).unwrap_or(agent.facts.node);
+        let Some(port) = host_ports::taken_on(agent, node, &ports).await else { return Ok(()) };
+        // If another job has it, this names that job.
+        crate::network::check_conflicts(&self.projects.network, spec).await?;
+        Err(port_taken(port, &agent.store.look(move |core: &Core, _| core.node_name(&node)).await?))
+    }
+}
+
+pub(super) fn port_taken(port: Port, node: &str) -> ServiceError {
+    let complaint = Complaint::new("port_taken", format!("{port} is in use on {node}"));
+    ServiceError::conflict(
+        complaint.hint("publish another port, or stop what listens there (`ss -lnp` names it)"),
+    )
+}
+
+fn image_ids(spec: &JobSpec) -> Vec<gossip_core::id::ContentHash> {
+    spec.groups
+        .iter()
+        .flat_map(|group| &group.tasks)
+        .filter_map(|task| task.run.image()?.id)
+        .collect()
+}

@@ -1,0 +1,309 @@
+//! `up` of a Compose project: checks all services, then applies each once its dependencies allow.
+//!
+//! Invariant: a failure or a client that leaves ends only waits. A replacement that has begun is completed.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures::future::join_all;
+use gossip_core::id::JobId;
+use gossip_core::spec::{JobSpec, OWNER_LABELS};
+use starling_api::deploy::Done;
+use starling_api::file::JOBS_MAX;
+use starling_api::file::project::{
+    Condition, ProjectJob, Replace, ServiceRequest, UpEvent, UpRequest,
+};
+use starling_api::frameworks::inventory::Workload;
+use starling_api::volumes::VolumesQuery;
+use starling_core::effect::Ack;
+use tokio::sync::{SetOnce, mpsc};
+use tokio::time::{Instant, timeout_at};
+use tokio_util::sync::CancellationToken;
+
+use super::actions::Operator;
+use super::inventory::{Member, ProjectName};
+use super::replace::{Replacement, port_taken};
+use super::{Projects, preflight, progress};
+use crate::access::Principal;
+use crate::containers::Translate;
+use crate::error::ServiceError;
+use crate::error::validation::{bad, check};
+use crate::images::manage;
+use crate::jobs::{grants, take};
+use crate::store::admission::Port;
+
+const WAIT_MAX: Duration = Duration::from_secs(24 * 3600);
+const EVENTS_WAITING: usize = 64;
+
+/// One run of `up`.
+struct Rollout<'a> {
+    projects: &'a Projects,
+    project: ProjectName,
+    operator: Operator<'a>,
+    ack: Ack,
+    deadline: Instant,
+    events: mpsc::Sender<UpEvent>,
+    /// Set at the first failure.
+    failed: CancellationToken,
+    applied: BTreeMap<String, SetOnce<Applied>>,
+}
+
+struct Applied {
+    name: String,
+    jobs: Vec<JobId>,
+    is_changed: bool,
+}
+
+impl Projects {
+    /// What can be refused without a change is refused by this call. The rest is reported as it happens.
+    pub(crate) async fn project_up(
+        &self,
+        principal: &Principal,
+        name: &str,
+        ack: Ack,
+        mut request: UpRequest,
+        translate: Translate,
+    ) -> Result<mpsc::Receiver<UpEvent>, ServiceError> {
+        let project = ProjectName::parse(principal, name)?;
+        check_request(&project, &request)?;
+        self.check_home(principal, &project, &request.home, request.moves_home).await?;
+        let warnings = self.prepare(principal, &project, &mut request).await?;
+        let UpRequest {
+            home,
+            services,
+            prerequisites,
+            mut profiles,
+            wait_timeout_s,
+            stop_timeout_s,
+            ..
+        } = request;
+        (profiles.namespace, profiles.project) = (project.namespace.clone(), project.name.clone());
+        self.record_profiles(principal, profiles).await?;
+        self.provide(principal, ack, prerequisites, (Some(project.name.clone()), home.node))
+            .await?;
+        self.record_home(principal, &project, &home).await?;
+        let limit = wait_timeout_s
+            .filter(|seconds| *seconds > 0)
+            .map_or(WAIT_MAX, |seconds| Duration::from_secs(seconds.into()).min(WAIT_MAX));
+        let ((events, receiver), projects, principal) =
+            (mpsc::channel(EVENTS_WAITING), self.clone(), principal.clone());
+        let run = async move {
+            let rollout = Rollout {
+                projects: &projects,
+                project,
+                operator: projects.operator(&principal, translate, stop_timeout_s),
+                ack,
+                deadline: Instant::now() + limit,
+                events,
+                failed: CancellationToken::new(),
+                applied: services.keys().map(|name| (name.clone(), SetOnce::new())).collect(),
+            };
+            for message in warnings {
+                rollout.tell(UpEvent::Warning { message }).await;
+            }
+            rollout.run(services).await;
+        };
+        self.agent.tasks.spawn(self.agent.stop.clone().run_until_cancelled_owned(run));
+        Ok(receiver)
+    }
+
+    /// Pins the images and settles the host paths of all services. Returns warnings.
+    async fn prepare(
+        &self,
+        principal: &Principal,
+        project: &ProjectName,
+        request: &mut UpRequest,
+    ) -> Result<Vec<String>, ServiceError> {
+        for service in request.services.values_mut() {
+            self.agent.check_job(principal, &mut service.spec).await?;
+            take(&mut service.spec, None);
+            check(&service.spec)?;
+        }
+        let deployed: Vec<_> =
+            self.members(principal, project, None).await?.iter().filter_map(Member::view).collect();
+        let volumes =
+            Arc::new(self.volumes.list_volumes(principal, VolumesQuery::default()).await?.items);
+        let mut warnings = Vec::new();
+        for (name, ServiceRequest { spec, replace, .. }) in &mut request.services {
+            let old = ProjectJob::current(&deployed, name).cloned();
+            if *replace == Replace::Never && old.as_ref().is_some_and(|old| !old.is_removed) {
+                continue;
+            }
+            warnings.extend(manage::pin(&self.images, principal, spec).await?);
+            manage::apply_config(&self.images, spec).await?;
+            warnings.extend(preflight::drop_missing_paths(&self.jobs, spec).await);
+            warnings.extend(
+                grants::settle(&self.agent, principal, old.as_ref().map(|old| old.view.id), spec)
+                    .await?,
+            );
+            let (spec, volumes) = (spec.clone(), Arc::clone(&volumes));
+            self.agent
+                .store
+                .read(move |reader| {
+                    preflight::check_name(reader, &spec)?;
+                    preflight::check_nodes(reader.core, &spec)?;
+                    preflight::check_volumes(reader.core, &spec, old.as_ref(), &volumes)
+                })
+                .await??;
+        }
+        Ok(warnings)
+    }
+}
+
+fn check_request(
+    project: &ProjectName,
+    request @ UpRequest { services, .. }: &UpRequest,
+) -> Result<(), ServiceError> {
+    if services.len() > JOBS_MAX {
+        return Err(bad(format!("a project has at most {JOBS_MAX} services")));
+    }
+    let mut names = BTreeMap::new();
+    for (name, ServiceRequest { spec, dependencies, .. }) in services {
+        if let Some(unknown) = starling_api::decode::unknown_in_spec(spec).into_iter().next() {
+            return Err(bad(unknown));
+        }
+        if spec.project_service() != Some((&project.name, name))
+            || spec.namespace != project.namespace
+            || spec.document_id().is_some()
+        {
+            return Err(bad(format!(
+                "{name:.100} needs the namespace and the labels of its project, and neither {}",
+                OWNER_LABELS.join(" nor ")
+            )));
+        }
+        if let Some(other) = dependencies.keys().find(|other| !services.contains_key(*other)) {
+            return Err(bad(format!(
+                "{name:.100} depends on {other:.100}, which is not in the request"
+            )));
+        }
+        if let Some(other) = names.insert(&spec.name, name) {
+            return Err(bad(format!(
+                "{name:.100} and {other:.100} give the same job name; rename one"
+            )));
+        }
+    }
+    request.start_order().map(drop).map_err(bad)
+}
+
+impl Rollout<'_> {
+    async fn tell(&self, event: UpEvent) {
+        let _client_left = self.events.send(event).await;
+    }
+
+    async fn run(&self, services: BTreeMap<String, ServiceRequest>) {
+        let one = async |(name, request): (String, ServiceRequest)| {
+            let error = Box::pin(self.service(&name, request)).await.err()?;
+            let is_first = !self.failed.is_cancelled();
+            self.failed.cancel();
+            is_first.then(|| UpEvent::Failed { service: name, error: error.complaint() })
+        };
+        let failure = join_all(services.into_iter().map(one)).await.into_iter().flatten().next();
+        self.tell(failure.unwrap_or(UpEvent::Done)).await;
+    }
+
+    async fn service(
+        &self,
+        name: &str,
+        ServiceRequest { spec, dependencies, mut replace, until }: ServiceRequest,
+    ) -> Result<(), ServiceError> {
+        for (other, condition) in &dependencies {
+            self.wait(other, *condition).await?;
+        }
+        // Its network namespace ends with that of the service whose network it shares.
+        let is_owner =
+            |other: &Applied| spec.groups.iter().any(|group| group.joins() == Some(&other.name));
+        if spec.runs_once()
+            && self
+                .applied
+                .values()
+                .filter_map(SetOnce::get)
+                .any(|other| other.is_changed && is_owner(other))
+        {
+            replace = Replace::Always;
+        }
+        let (job_name, ingress) = (spec.name.clone(), ingress_of(&spec));
+        let replacement = Replacement {
+            projects: self.projects,
+            operator: &self.operator,
+            ack: self.ack,
+            members: self.members(name).await?,
+        };
+        let (report, jobs) = replacement.apply(spec, replace).await?;
+        for old in self.members(name).await?.iter().filter(|old| {
+            !old.is_live() && old.job.as_ref().is_none_or(|job| !jobs.contains(&job.view.id))
+        }) {
+            self.operator.remove(old, false).await?;
+        }
+        let _first = self.applied[name].set(Applied {
+            name: job_name,
+            jobs,
+            is_changed: report.done != Some(Done::Unchanged),
+        });
+        self.tell(UpEvent::Applied { report: report.into() }).await;
+        let Some(job) = self.wait(name, until).await? else { return Ok(()) };
+        // This also makes the service's name resolve here before the client goes on.
+        let (closed, agent) =
+            (self.projects.network.closed_port(&ingress).await?, &self.projects.agent.facts);
+        if let Some(port) = closed.filter(|_| {
+            job.tasks.iter().any(|task| task.is_running() && task.view.node == Some(agent.node))
+        }) {
+            return Err(port_taken(Port { number: port.published, udp: port.udp }, &agent.name));
+        }
+        if job.view.updating.as_ref().is_some_and(|update| update.held) {
+            self.tell(UpEvent::Warning {
+                message: format!(
+                    "the update of {0} is paused; run `starling rollout resume {0}`",
+                    job.spec.reference()
+                ),
+            })
+            .await;
+        }
+        let state = match job.view.state {
+            state if !state.is_live() => "exited",
+            _ if until == Condition::Healthy => "ready",
+            state => state.as_str(),
+        };
+        self.tell(UpEvent::Reached { service: name.to_owned(), state: state.to_owned() }).await;
+        Ok(())
+    }
+
+    async fn members(&self, service: &str) -> Result<Vec<Member>, ServiceError> {
+        let mut all =
+            self.projects.members(self.operator.principal, &self.project, Some(service)).await?;
+        all.retain(|member| !member.is_one_off());
+        Ok(all)
+    }
+
+    /// Returns the last of the service's jobs.
+    async fn wait(
+        &self,
+        service: &str,
+        condition: Condition,
+    ) -> Result<Option<Workload>, ServiceError> {
+        let reached = async {
+            let mut last = None;
+            for job in &self.applied[service].wait().await.jobs {
+                last = Some(self.operator.wait(*job, condition).await?);
+            }
+            Ok(last)
+        };
+        let gave_up = |why: &str| {
+            let name = self.applied[service].get().map_or(service, |applied| &applied.name);
+            Err(progress::failure(name, why.to_owned()))
+        };
+        tokio::select! {
+            reached = timeout_at(self.deadline, reached) => reached.unwrap_or_else(|_| gave_up("the time to wait is over")),
+            () = self.failed.cancelled() => gave_up("another service failed"),
+            () = self.events.closed() => gave_up("the client left"),
+        }
+    }
+}
+
+fn ingress_of(spec: &JobSpec) -> Vec<gossip_core::container::IngressPort> {
+    spec.groups
+        .iter()
+        .filter_map(|group| group.networking())
+        .flat_map(|own| own.ingress.clone())
+        .collect()
+}

@@ -1,0 +1,60 @@
+//! What a translation knows of the cluster and of the caller's machine.
+
+use std::collections::BTreeSet;
+use std::path::Path;
+
+use gossip_core::object_ref::FileAccess;
+
+use crate::file::project::{Home, ProjectJob};
+use crate::job::Check;
+
+#[derive(Clone, Copy)]
+pub struct Site<'a> {
+    pub namespace: &'a str,
+    pub home: &'a Home,
+    /// Whether the caller's files are those of the home node.
+    pub is_at_home: bool,
+    /// Whether deployed services stay on their nodes, even if those are not the home.
+    pub keeps_placement: bool,
+    /// Whether a service that a released agent deployed stays as it is while its file is unchanged.
+    pub keeps_released: bool,
+    /// Looks at a path of the caller. `None` if it is missing.
+    pub inspect: &'a dyn Fn(&Path) -> Option<LocalPath>,
+    /// Whether a path of the caller is readable, and small enough to upload at each `up`.
+    pub can_ship: &'a dyn Fn(&Path) -> bool,
+    pub deployed: &'a [ProjectJob],
+    /// The names of the volumes that exist in the namespace.
+    pub volumes: &'a BTreeSet<String>,
+    pub check: Check,
+}
+
+#[derive(Clone, Copy, Debug)]
+pub struct LocalPath {
+    pub is_file: bool,
+    pub access: FileAccess,
+}
+
+impl<'a> Site<'a> {
+    /// A new project, for a caller without files.
+    pub fn new(namespace: &'a str, home: &'a Home, check: Check) -> Self {
+        static NO_VOLUMES: BTreeSet<String> = BTreeSet::new();
+        Self {
+            namespace,
+            home,
+            is_at_home: false,
+            keeps_placement: true,
+            keeps_released: true,
+            inspect: &|_| None,
+            can_ship: &|_| false,
+            deployed: &[],
+            volumes: &NO_VOLUMES,
+            check,
+        }
+    }
+}
+
+impl std::fmt::Debug for Site<'_> {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("Site").field("home", &self.home).finish_non_exhaustive()
+    }
+}

@@ -1,0 +1,342 @@
+//! Compose projects in the cluster: their stored record, their view, and the requests that change them.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::path::PathBuf;
+
+use gossip_core::container::MountSpec;
+use gossip_core::id::{JobId, NodeId};
+use gossip_core::spec::JobSpec;
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+use serde_json::{Map, Value};
+use starling_core::view::{JobView, TaskView};
+
+use super::resources::{Prerequisites, ProfileNeeds};
+use crate::deploy::JobReport;
+use crate::frameworks::document::{Collection, Name};
+use crate::types::Complaint;
+
+/// Each dependency as `SERVICE:CONDITION:RESTART`, separated by commas.
+pub const DEPENDS_ON_LABEL: &str = "com.docker.compose.depends_on";
+pub const NUMBER_LABEL: &str = "com.docker.compose.container-number";
+pub const DIRECTORY_LABEL: &str = "com.docker.compose.project.working_dir";
+pub const FILES_LABEL: &str = "com.docker.compose.project.config_files";
+pub const NETWORK_LABEL: &str = "com.docker.compose.network";
+pub const VOLUME_LABEL: &str = "com.docker.compose.volume";
+
+/// The machine that a project's file describes.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct Home {
+    #[schemars(with = "String")]
+    pub node: NodeId,
+    /// The project's directory on that node. Null until an `up` has run there.
+    pub directory: Option<PathBuf>,
+    #[serde(default)]
+    pub files: Vec<PathBuf>,
+}
+
+impl Home {
+    /// The home after an `up` by `caller`, which names a directory only if it is on its node.
+    pub fn after_up(known: Option<Self>, caller: Self) -> Self {
+        known
+            .filter(|known| known.node != caller.node || caller.directory.is_none())
+            .unwrap_or(caller)
+    }
+}
+
+/// The document of a project. It outlives `down`.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct ProjectRecord {
+    pub home: Option<Home>,
+    /// The replicas that were removed while their job stays, for its anonymous volumes.
+    pub removed: BTreeSet<(JobId, u32)>,
+}
+
+impl ProjectRecord {
+    pub fn name(namespace: &str, project: &str) -> Name {
+        Name::new(Collection::Projects, namespace, &format!("home/{project}"))
+    }
+}
+
+#[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
+pub struct ProjectSummary {
+    pub name: String,
+    pub namespace: String,
+    /// Null before the first `up`, and once that node has been removed.
+    pub home: Option<Home>,
+    pub home_name: Option<String>,
+    /// The number of its containers in each state.
+    pub states: BTreeMap<String, usize>,
+}
+
+#[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
+pub struct ProjectView {
+    #[serde(flatten)]
+    pub summary: ProjectSummary,
+    /// Oldest first, whichever client made them.
+    pub jobs: Vec<ProjectJob>,
+    /// The names of the volumes in its namespace.
+    pub volumes: BTreeSet<String>,
+}
+
+#[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
+pub struct ProjectJob {
+    pub service: String,
+    #[schemars(with = "Map<String, Value>")]
+    pub view: JobView,
+    #[schemars(with = "Map<String, Value>")]
+    pub spec: JobSpec,
+    /// The jobs that it continues, oldest first.
+    #[schemars(with = "Vec<String>")]
+    pub earlier: Vec<JobId>,
+    /// Where its first replica runs, or last ran.
+    #[schemars(with = "Option<String>")]
+    pub node: Option<NodeId>,
+    /// Whether it is kept only for its anonymous volumes.
+    pub is_removed: bool,
+    #[schemars(with = "Vec<Map<String, Value>>")]
+    pub tasks: Vec<ProjectTask>,
+}
+
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct ProjectTask {
+    #[serde(flatten)]
+    pub view: TaskView,
+    /// Its number among the replicas of its service.
+    pub number: u32,
+    /// The mounts that are copies instead of the live paths.
+    pub shipped: Vec<String>,
+}
+
+impl ProjectJob {
+    /// The job that the next version of a service replaces.
+    pub fn current<'a>(jobs: &'a [Self], service: &str) -> Option<&'a Self> {
+        let own = jobs
+            .iter()
+            .filter(|job| job.service == service && job.spec.project_service().is_some());
+        own.max_by_key(|job| (job.view.state.is_live(), !job.is_removed, job.view.submitted))
+    }
+}
+
+/// The anonymous volumes that Docker Compose has passed on by name.
+pub fn inherited_volumes(spec: &JobSpec) -> impl Iterator<Item = &MountSpec> {
+    let containers =
+        spec.groups.iter().flat_map(|group| &group.tasks).filter_map(|task| task.run.container());
+    let is_generated =
+        |name: &str| name.len() == 64 && name.bytes().all(|byte| byte.is_ascii_hexdigit());
+    containers
+        .flat_map(|own| &own.mounts)
+        .filter(move |mount| matches!(mount, MountSpec::Volume { name, .. } if is_generated(name)))
+}
+
+/// Whether only this job knows some volumes of its service.
+pub fn holds_volumes(spec: &JobSpec) -> bool {
+    spec.has_anonymous_volumes() || inherited_volumes(spec).next().is_some()
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "kebab-case")]
+pub enum Condition {
+    Started,
+    Healthy,
+    Completed,
+}
+
+/// By the name of the service that is waited for.
+pub type Dependencies = BTreeMap<String, Condition>;
+
+impl Condition {
+    pub fn as_compose(self) -> &'static str {
+        match self {
+            Self::Started => "service_started",
+            Self::Healthy => "service_healthy",
+            Self::Completed => "service_completed_successfully",
+        }
+    }
+
+    pub fn of_compose(text: &str) -> Option<Self> {
+        [Self::Started, Self::Healthy, Self::Completed]
+            .into_iter()
+            .find(|known| known.as_compose() == text)
+    }
+
+    /// Reads [`DEPENDS_ON_LABEL`].
+    pub fn of_label(label: &str) -> Dependencies {
+        let one = |text: &str| {
+            let mut parts = text.split(':');
+            Some((parts.next()?.to_owned(), Self::of_compose(parts.next()?)?))
+        };
+        label.split(',').filter_map(one).collect()
+    }
+}
+
+/// Groups services so that each comes after those that it depends on. `Err` names a cycle.
+pub fn start_order(services: &BTreeMap<String, Dependencies>) -> Result<Vec<Vec<String>>, String> {
+    let (mut left, mut rounds): (BTreeSet<_>, _) = (services.keys().cloned().collect(), Vec::new());
+    while !left.is_empty() {
+        let free: Vec<_> = left
+            .iter()
+            .filter(|name| !services[*name].keys().any(|other| left.contains(other)))
+            .cloned()
+            .collect();
+        if free.is_empty() {
+            return Err(format!(
+                "the dependencies of {} form a cycle",
+                Vec::from_iter(left).join(", ")
+            ));
+        }
+        left.retain(|name| !free.contains(name));
+        rounds.push(free);
+    }
+    Ok(rounds)
+}
+
+/// Which existing services `up` replaces.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "kebab-case")]
+pub enum Replace {
+    Never,
+    #[default]
+    Changed,
+    Always,
+}
+
+#[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub struct ServiceRequest {
+    #[schemars(with = "Map<String, Value>")]
+    pub spec: JobSpec,
+    #[serde(default)]
+    pub dependencies: Dependencies,
+    #[serde(default)]
+    pub replace: Replace,
+    /// What it must reach for the request to succeed.
+    pub until: Condition,
+}
+
+#[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub struct UpRequest {
+    /// The home that the specs were made for.
+    pub home: Home,
+    /// Whether it may differ from the recorded one.
+    #[serde(default)]
+    pub moves_home: bool,
+    pub services: BTreeMap<String, ServiceRequest>,
+    #[serde(default)]
+    pub prerequisites: Prerequisites,
+    #[serde(default)]
+    pub profiles: ProfileNeeds,
+    pub wait_timeout_s: Option<u32>,
+    /// Replaces the grace period of the containers that are stopped.
+    pub stop_timeout_s: Option<u32>,
+}
+
+impl UpRequest {
+    pub fn start_order(&self) -> Result<Vec<Vec<String>>, String> {
+        start_order(
+            &self
+                .services
+                .iter()
+                .map(|(name, service)| (name.clone(), service.dependencies.clone()))
+                .collect(),
+        )
+    }
+}
+
+/// A line of the reply to `up`. The last is `done` or `failed`.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case", tag = "event")]
+pub enum UpEvent {
+    Warning { message: String },
+    Applied { report: Box<JobReport> },
+    Reached { service: String, state: String },
+    Failed { service: String, error: Complaint },
+    Done,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "kebab-case")]
+pub enum Action {
+    Start,
+    Stop,
+    Restart,
+    Kill,
+    Pause,
+    Unpause,
+    /// Removes the containers that do not run.
+    Remove,
+    /// Stops and removes containers, also one-off ones.
+    Down,
+}
+
+#[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub struct ActionRequest {
+    pub action: Action,
+    /// Null for all.
+    pub services: Option<BTreeSet<String>>,
+    /// The file's dependencies, by service. They replace those that the jobs were deployed with.
+    #[serde(default)]
+    pub dependencies: BTreeMap<String, Dependencies>,
+    pub timeout_s: Option<u32>,
+    pub signal: Option<i32>,
+    /// The services whose anonymous volumes a removal deletes.
+    #[serde(default)]
+    pub volumes_of: BTreeSet<String>,
+}
+
+impl ActionRequest {
+    pub fn new(action: Action, services: Option<BTreeSet<String>>) -> Self {
+        Self {
+            action,
+            services,
+            dependencies: BTreeMap::new(),
+            timeout_s: None,
+            signal: None,
+            volumes_of: BTreeSet::new(),
+        }
+    }
+}
+
+#[derive(Clone, Debug, Default, Serialize, Deserialize, JsonSchema)]
+pub struct ActionReport {
+    /// The jobs and containers that changed, in order.
+    pub changed: Vec<String>,
+    pub notices: Vec<String>,
+}
+
+#[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
+pub struct ProjectList {
+    pub items: Vec<ProjectSummary>,
+}
+
+/// The labels of a replica, with those by which Docker Compose recognises its containers. No
+/// configuration has this hash, so its `up` recreates the replica.
+pub fn compose_labels(
+    spec: &JobSpec,
+    number: u32,
+    home: Option<&Home>,
+) -> BTreeMap<String, String> {
+    let text = |path: &PathBuf| path.to_string_lossy().into_owned();
+    let files: Vec<_> = home.iter().flat_map(|home| &home.files).map(text).collect();
+    let implied = [
+        ("com.docker.compose.config-hash", "starling".to_owned()),
+        (
+            gossip_core::spec::ONE_OFF_LABEL,
+            if spec.project_service().is_some() { "False" } else { "True" }.to_owned(),
+        ),
+        (NUMBER_LABEL, number.to_string()),
+        (
+            DIRECTORY_LABEL,
+            home.and_then(|home| home.directory.as_ref()).map(text).unwrap_or_default(),
+        ),
+        (FILES_LABEL, files.join(",")),
+    ];
+    implied
+        .into_iter()
+        .map(|(name, value)| (name.to_owned(), value))
+        .chain(spec.labels.clone())
+        .collect()
+}

@@ -1,0 +1,48 @@
+//! The options of Docker's `local` volume driver that stand for a bind mount or a tmpfs.
+
+use std::collections::BTreeMap;
+
+use gossip_core::container::{MountOptions, MountSpec, normalize_path};
+
+use crate::job::mounts;
+
+/// The mount for a volume with these `driver_opts`.
+pub fn mount(
+    options: &BTreeMap<String, String>,
+    target: &str,
+    read_only: bool,
+) -> Result<MountSpec, String> {
+    if let Some(key) = options.keys().find(|key| !["type", "device", "o"].contains(&key.as_str())) {
+        return Err(format!("unknown volume option {key}; use type, device and o"));
+    }
+    let [kind, device, flags] =
+        ["type", "device", "o"].map(|key| options.get(key).map_or("", String::as_str));
+    let has = |flag| flags.split(',').any(|given| given == flag);
+    if kind == "tmpfs" {
+        return match read_only {
+            true => Err("a tmpfs volume cannot be mounted read-only; remove ro".to_owned()),
+            false => mounts::tmpfs(&format!("{target}:{flags}")),
+        };
+    }
+    if !has("bind") && !has("rbind") {
+        return Err(
+            "only bind and tmpfs volumes are supported; mount the storage on the node and bind it"
+                .to_owned(),
+        );
+    }
+    let known = ["bind", "rbind", "ro", "rw", "noexec", "nosuid", "nodev", "defaults"];
+    if let Some(flag) = flags.split(',').find(|flag| !known.contains(flag)) {
+        return Err(format!("a bind volume has no option {flag:?}; remove it"));
+    }
+    if !device.starts_with('/') {
+        return Err("the device of a bind volume must be an absolute path".to_owned());
+    }
+    let options =
+        MountOptions { must_exist: true, no_exec: has("noexec"), ..MountOptions::default() };
+    Ok(MountSpec::Bind {
+        source: normalize_path(device),
+        target: target.to_owned(),
+        read_only: read_only || has("ro"),
+        options,
+    })
+}

@@ -1,0 +1,135 @@
+//! The commands that start, stop and remove the existing containers of a project.
+
+use std::collections::BTreeSet;
+use std::io::IsTerminal as _;
+
+use clap::{Args, Subcommand};
+use starling_api::file::project::{Action, ActionRequest};
+use starling_api::types::Complaint;
+
+use super::deployment::Deployment;
+use crate::cli::errors::Failed;
+use crate::cli::output::Output;
+use crate::client::Client;
+
+#[derive(Clone, Debug, Subcommand)]
+pub(super) enum LifecycleCommand {
+    /// Start stopped services
+    Start { services: Vec<String> },
+    /// Stop services
+    Stop(StopArgs),
+    /// Stop and start services, without applying changes of the file
+    Restart(StopArgs),
+    /// Send a signal to services
+    Kill {
+        /// The signal [default: SIGKILL]
+        #[arg(short, long, value_parser = |name: &str| starling_api::job::signal(name).ok_or("use a signal such as SIGHUP"))]
+        signal: Option<i32>,
+        services: Vec<String>,
+    },
+    /// Freeze the processes of services
+    Pause { services: Vec<String> },
+    /// Resume paused services
+    Unpause { services: Vec<String> },
+    /// Remove stopped services
+    Rm(RmArgs),
+}
+
+#[derive(Args, Clone, Debug)]
+pub(super) struct StopArgs {
+    /// Kill them after this many seconds [default: their stop_grace_period]
+    #[arg(short, long, value_name = "SECONDS")]
+    pub(super) timeout: Option<u32>,
+    pub(super) services: Vec<String>,
+}
+
+#[derive(Args, Clone, Debug)]
+pub(super) struct RmArgs {
+    /// Do not ask
+    #[arg(short, long)]
+    force: bool,
+    /// Stop them first
+    #[arg(short, long)]
+    stop: bool,
+    /// Also delete their anonymous volumes
+    #[arg(short, long)]
+    volumes: bool,
+    services: Vec<String>,
+}
+
+impl Deployment {
+    /// The named services, or else those of the file whose profiles are enabled.
+    pub(super) fn selected(&self, named: &[String]) -> Result<BTreeSet<String>, Complaint> {
+        self.jobs_of(named)?;
+        Ok(match &self.project {
+            _ if !named.is_empty() => named.iter().cloned().collect(),
+            Some(project) => project
+                .services()
+                .map(|(name, _)| name.clone())
+                .filter(|name| !self.disabled.contains(name))
+                .collect(),
+            None => self.view.jobs.iter().map(|job| job.service.clone()).collect(),
+        })
+    }
+}
+
+pub(super) async fn run(
+    command: LifecycleCommand,
+    deployment: &Deployment,
+    client: &Client,
+    out: Output,
+) -> Result<u8, Failed> {
+    let request = |action, named: &[String]| {
+        deployment.selected(named).map(|services| ActionRequest::new(action, Some(services)))
+    };
+    let (request, done) = match command {
+        LifecycleCommand::Start { services } => (request(Action::Start, &services)?, "started"),
+        LifecycleCommand::Stop(StopArgs { timeout, services }) => {
+            let mut request = request(Action::Stop, &services)?;
+            request.services.take_if(|_| services.is_empty());
+            (ActionRequest { timeout_s: timeout, ..request }, "stopped")
+        }
+        LifecycleCommand::Restart(StopArgs { timeout, services }) => (
+            ActionRequest { timeout_s: timeout, ..request(Action::Restart, &services)? },
+            "restarted",
+        ),
+        LifecycleCommand::Kill { signal, services } => {
+            (ActionRequest { signal, ..request(Action::Kill, &services)? }, "signalled")
+        }
+        LifecycleCommand::Pause { services } => (request(Action::Pause, &services)?, "paused"),
+        LifecycleCommand::Unpause { services } => {
+            (request(Action::Unpause, &services)?, "unpaused")
+        }
+        LifecycleCommand::Rm(RmArgs { force, stop, volumes, services }) => {
+            let selected = deployment.selected(&services)?;
+            if !force && !confirm(&selected, out)? {
+                return Ok(0);
+            }
+            if stop {
+                deployment.act(request(Action::Stop, &services)?, "stopped", client, out).await?;
+            }
+            (
+                ActionRequest {
+                    volumes_of: if volumes { selected } else { BTreeSet::new() },
+                    ..request(Action::Remove, &services)?
+                },
+                "removed",
+            )
+        }
+    };
+    deployment.act(request, done, client, out).await.map(|()| 0)
+}
+
+fn confirm(services: &BTreeSet<String>, out: Output) -> Result<bool, Failed> {
+    if !std::io::stdin().is_terminal() {
+        return Err(Complaint::new("usage", "there is no terminal to confirm the removal")
+            .hint("add --force")
+            .into());
+    }
+    out.warn(&format!(
+        "Remove the stopped containers of {}? [y/N]",
+        Vec::from_iter(services.clone()).join(", ")
+    ));
+    let answer = std::io::stdin().lines().next().transpose()?.unwrap_or_default();
+    Ok(matches!(answer.trim(), "y" | "Y" | "yes"))
+}

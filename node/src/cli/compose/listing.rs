@@ -1,0 +1,168 @@
+//! `compose ls`, `ps` and `port`.
+
+use std::collections::BTreeSet;
+
+use clap::Args;
+use gossip_core::spec::{PROJECT_LABEL, reference};
+use serde_json::json;
+use starling_api::file::project::{ProjectList, ProjectTask};
+use starling_api::text::segment;
+use starling_api::types::Complaint;
+use starling_core::view::{Listing, TaskView};
+
+use super::deployment::Deployment;
+use crate::cli::errors::Failed;
+use crate::cli::output::table::Table;
+use crate::cli::output::{Format, Output};
+use crate::client::Client;
+
+#[derive(Args, Clone, Debug)]
+pub(super) struct ListArgs {
+    /// Include those that have ended
+    #[arg(short, long)]
+    all: bool,
+    /// json is the same as --json
+    #[arg(long, value_parser = ["table", "json"])]
+    format: Option<String>,
+}
+
+impl ListArgs {
+    fn format(&self, out: Output) -> Format {
+        if self.format.as_deref() == Some("json") { Format::Json } else { out.format }
+    }
+}
+
+pub(super) async fn ls(args: &ListArgs, client: &mut Client, out: Output) -> Result<(), Failed> {
+    let mut list: ProjectList = client.get("/v1/projects").await?.parse()?;
+    list.items.retain(|project| {
+        args.all || project.states.keys().any(|state| state != "exited" && state != "created")
+    });
+    let mut table = Table::new(["NAME", "STATUS", "HOME", "DIRECTORY"]);
+    for project in &list.items {
+        let states: Vec<_> =
+            project.states.iter().map(|(state, count)| format!("{state}({count})")).collect();
+        let directory = project
+            .home
+            .as_ref()
+            .and_then(|home| Some(home.directory.as_ref()?.display().to_string()));
+        table.row([
+            reference(&project.namespace, &project.name),
+            states.join(", "),
+            project.home_name.clone().unwrap_or_default(),
+            directory.unwrap_or_default(),
+        ]);
+    }
+    match args.format(out) {
+        Format::Json => out.json(json!(list).to_string().as_bytes()),
+        Format::Quiet => list.items.iter().try_for_each(|project| out.line(&project.name)),
+        Format::Human => out.table(&table),
+    }
+}
+
+#[derive(Args, Clone, Debug)]
+pub(super) struct PsArgs {
+    #[command(flatten)]
+    list: ListArgs,
+    /// Print only the names of the services
+    #[arg(long = "services")]
+    only_names: bool,
+    /// Only tasks in this state
+    #[arg(long, value_parser = ["running", "paused", "restarting", "exited"])]
+    status: Vec<String>,
+    services: Vec<String>,
+}
+
+pub(super) async fn ps(
+    args: &PsArgs,
+    deployment: &Deployment,
+    client: &mut Client,
+    out: Output,
+) -> Result<(), Failed> {
+    let (jobs, labels) = (
+        deployment.jobs_of(&args.services)?,
+        segment(&format!("{PROJECT_LABEL}={}", deployment.view.summary.name)),
+    );
+    let route =
+        format!("/v1/tasks?all={}&labels={labels}", args.list.all || !args.status.is_empty());
+    let Listing::<TaskView> { items, as_of, view } = client.get(&route).await?.parse()?;
+    let row = |view: TaskView| {
+        let job = jobs.iter().find(|job| job.view.id == view.job)?;
+        let known = job
+            .tasks
+            .iter()
+            .find(|task| (task.view.tender, &task.view.slot) == (view.tender, &view.slot));
+        let status = if view.ended { "exited".to_owned() } else { view.state.to_string() };
+        let (number, shipped) =
+            known.map_or((view.slot.index, Vec::new()), |task| (task.number, task.shipped.clone()));
+        (args.status.is_empty() || (known.is_some() && args.status.contains(&status)))
+            .then_some((&job.service, ProjectTask { view, number, shipped }))
+    };
+    let (services, items): (Vec<_>, Vec<_>) = items.into_iter().filter_map(row).unzip();
+    match args.list.format(out) {
+        _ if args.only_names => {
+            BTreeSet::from_iter(services).into_iter().try_for_each(|name| out.line(name))
+        }
+        Format::Json => out.json(json!(Listing { items, as_of, view }).to_string().as_bytes()),
+        Format::Quiet => items.iter().try_for_each(|task| out.line(&task.view.task)),
+        Format::Human => {
+            let mut table = Table::new([
+                "TASK",
+                "SERVICE",
+                "NODE",
+                "STATE",
+                "HEALTH",
+                "SHIPPED COPIES",
+                "DETAIL",
+            ]);
+            for (service, ProjectTask { view, shipped, .. }) in services.into_iter().zip(items) {
+                let health = view.health.map_or("", |health| health.state.as_str()).to_owned();
+                table.row([
+                    view.task,
+                    service.clone(),
+                    view.node_name,
+                    view.state.to_string(),
+                    health,
+                    shipped.join(", "),
+                    view.detail,
+                ]);
+            }
+            out.table(
+                &table
+                    .without_empty("HEALTH")
+                    .without_empty("SHIPPED COPIES")
+                    .without_empty("DETAIL"),
+            )
+        }
+    }
+}
+
+#[derive(Args, Clone, Debug)]
+pub(super) struct PortArgs {
+    /// The replica [default: the first]
+    #[arg(long)]
+    index: Option<u32>,
+    /// The protocol of the port
+    #[arg(long, value_parser = ["tcp", "udp"], default_value = "tcp")]
+    protocol: String,
+    service: String,
+    port: u16,
+}
+
+pub(super) fn port(args: &PortArgs, deployment: &Deployment, out: Output) -> Result<(), Failed> {
+    let (job, task) = deployment.replica(&args.service, args.index)?;
+    let own =
+        task.view.ports.iter().map(|port| ((port.container, port.udp), port.host_ip, port.host));
+    let ingress =
+        job.spec.groups.iter().filter_map(|group| group.networking()).flat_map(|own| &own.ingress);
+    let mut all = own.chain(ingress.map(|port| ((port.target, port.udp), None, port.published)));
+    let Some((_, address, port)) =
+        all.find(|(target, ..)| *target == (args.port, args.protocol == "udp") && !task.view.ended)
+    else {
+        let complaint = Complaint::new(
+            "no_such_port",
+            format!("{} does not publish {}/{}", args.service, args.port, args.protocol),
+        );
+        return Err(complaint.hint("add it to `ports`, and run `starling compose up -d`").into());
+    };
+    out.line(&std::net::SocketAddr::new(address.unwrap_or([0; 4].into()), port).to_string())
+}
