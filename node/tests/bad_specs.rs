@@ -272,7 +272,7 @@ const WRONG: &[(&[&str], &str)] = &[
     (&["--stop-signal", "NONE"], "--stop-signal"),
     (&["--stop-timeout", "25h"], "--stop-timeout"),
     (&["-p", "80:80", "--network", "none"], "--publish"),
-    (&["-p", "80-100"], "--publish"),
+    (&["-p", "80-1000"], "--publish"),
     (&["--cpuset-cpus", "3-1"], "--cpuset-cpus"),
     (&["--memory-reservation", "2g", "-m", "1g"], "--memory-reservation"),
     (&["--memory-swap", "1g"], "--memory-swap"),

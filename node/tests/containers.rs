@@ -125,7 +125,7 @@ fn what_leads_to_the_node_itself_takes_trust_however_it_is_written() {
     symlink("/etc", &link).expect("a link");
     let volume = |source: &str| {
         let shown = format!("{source}:/shown:ro");
-        hosts[0].run(&[
+        hosts[0].run_without_grants(&[
             "run",
             "--timeout",
             "5s",

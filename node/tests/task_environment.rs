@@ -65,7 +65,8 @@ fn mounts_are_ordered_and_their_options_enforced() {
     let missing = host.line(&format!("run --mount type=bind,src={at}/absent,dst=/a box true"));
     assert_eq!((missing.code, dir.join("absent").exists()), (125, false));
     std::os::unix::fs::symlink(host.data(), dir.join("link")).expect("a link");
-    let guarded = host.line(&format!("run -v {at}/link/planted:/a box true"));
+    let guarded =
+        host.run_without_grants(&["run", "-v", &format!("{at}/link/planted:/a"), "box", "true"]);
     assert_eq!((guarded.code, host.data().join("planted").exists()), (125, false));
     assert_eq!(host.line(&format!("run -v {at}:/a:nocopy box true")).code, 125);
 }

@@ -98,6 +98,20 @@ impl Host {
         self.command(words).output().expect("the binary runs").into()
     }
 
+    /// The same as a caller that gets no grant of a system path: root runs it in another PID namespace.
+    pub(crate) fn run_without_grants(&self, words: &[&str]) -> Told {
+        if !rustix::process::geteuid().is_root() {
+            return self.run(words);
+        }
+        let mut command = Command::new("unshare");
+        command
+            .args(["--pid", "--fork", env!("CARGO_BIN_EXE_starling")])
+            .args(words)
+            .env("STARLING_DATA", self.data())
+            .env_remove("STARLING_SOCKET");
+        command.output().expect("the binary runs").into()
+    }
+
     /// Runs a command line whose words contain no spaces.
     pub(crate) fn line(&self, words: &str) -> Told {
         self.run(&words.split_whitespace().collect::<Vec<_>>())

@@ -249,6 +249,14 @@ struct Targets {
 
 fn check_mount(field: &str, mount: &Mount, targets: &mut Targets) -> Checked {
     match mount {
+        // The host's sysfs may replace the container's. Its sensitive paths are hidden afterwards.
+        Mount::Bind { source, target, .. }
+            if source == target
+                && target == Path::new("/sys")
+                && targets.taken.insert(target.clone()) =>
+        {
+            Ok(())
+        }
         Mount::Bind { source, target, .. } => {
             path(&format!("{field}.source"), source)?;
             check_target(&format!("{field}.target"), target, targets)
@@ -281,8 +289,11 @@ pub(crate) fn is_volume_name(name: &str) -> bool {
 fn check_target(field: &str, target: &Path, targets: &mut Targets) -> Checked {
     path(field, target)?;
     let target: PathBuf = target.components().collect();
-    let own: &[&str] =
-        if targets.is_privileged { &["/"] } else { &["/", "/dev", "/dev/pts", "/dev/console"] };
+    let own: &[&str] = if targets.is_privileged {
+        &["/"]
+    } else {
+        &["/", "/sys", "/dev", "/dev/pts", "/dev/console"]
+    };
     if target.starts_with("/proc") || own.iter().any(|own| target == Path::new(own)) {
         return flawed(field, Problem::Reserved { path: target });
     }

@@ -315,7 +315,9 @@ impl<'a> Chamber<'a> {
     fn attach(&self, tree: usize, target: &Path) -> Result<(), Failure> {
         let Some(Some(mount)) = self.trees.get(tree) else { return Ok(()) };
         let place = place::make(root_of(&self.root)?, target, place::kind(mount)?)?;
-        if !self.order.container().is_some_and(|it| it.shares.contains(&Sharing::Hardware)) {
+        if target != Path::new("/sys")
+            && !self.order.container().is_some_and(|it| it.shares.contains(&Sharing::Hardware))
+        {
             place::not_the_kernels(place.as_fd())?;
         }
         Ok(place::attach(mount.as_fd(), place.as_fd())?)

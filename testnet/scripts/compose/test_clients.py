@@ -128,13 +128,67 @@ def test_project_routes(cluster: Cluster) -> None:
 def test_replicas_keep_their_own_anonymous_volumes(cluster: Cluster) -> None:
     project = new_project(cluster, "pair")
     project.define({"a": service(image="stateful", restart="always", scale=2)})
-    for turn, client in enumerate(["docker", "starling", "docker"], start=1):
+    for turn, client in enumerate(["starling", "docker", "docker"], start=1):
+        if turn == 3:
+            expect("error", project.error("compose", "up", "-d")["code"], "other_client")
         project.through(client, "up", "-d")
         expect(f"replicas after {client}", len(project.nodes()["a"]), 2)
         for index in "12":
             append = ["sh", "-c", f"printf {index} >>/data/rows; cat /data/rows"]
             rows = project.through(client, "exec", "-T", "--index", index, "a", *append).stdout
             expect(f"rows after {client}", rows, index * turn)
+
+
+def test_first_replica_keeps_its_anonymous_volume(cluster: Cluster) -> None:
+    project = new_project(cluster, "first")
+    project.define({"a": service(image="stateful", restart="always")})
+    project.through("docker", "up", "-d", "--scale", "a=3")
+    project.sh("a", "echo row >/data/rows")
+    project.through("docker", "up", "-d", "--scale", "a=3", "--force-recreate")
+    project.up()
+    project.compose("run", "--rm", "a", "sh", "-c", "echo one-off >/data/rows")
+    expect("rows", project.sh("a", "cat /data/rows"), "row")
+
+
+def test_scaling_down_leaves_the_first_replica(cluster: Cluster) -> None:
+    project = new_project(cluster, "fewer")
+    project.define({"a": service(restart="always")})
+    project.up()
+    project.sh("a", "echo kept >/layer")
+    project.compose("up", "-d", "--scale", "a=2")
+    project.up()
+    project.through("docker", "rm", "-f")
+    expect("the layer", project.sh("a", "cat /layer"), "kept")
+    project.compose("up", "-d", "--scale", "a=2")
+    project.through("docker", "up", "-d", "--no-recreate")
+    expect("replicas", len(project.nodes()["a"]), 1)
+
+
+@pytest.mark.parametrize("client", CLIENTS)
+def test_cordoned_home_keeps_its_service(cluster: Cluster, client: str) -> None:
+    project = new_project(cluster, f"cordon-{client}")
+    project.define({"a": service(restart="always", volumes=["./data:/data"])})
+    project.through(next(other for other in CLIENTS if other != client), "up", "-d")
+    cluster.first.cli("node", "cordon", "n1")
+    try:
+        assert project.through(client, "up", "-d", check=False).returncode
+        expect("nodes", project.nodes(), {"a": ["n1"]})
+    finally:
+        cluster.first.cli("node", "uncordon", "n1")
+
+
+def test_up_fails_while_paused(cluster: Cluster) -> None:
+    project = new_project(cluster, "held")
+    project.define({"a": service(restart="always")})
+    project.up()
+    project.compose("pause")
+    failed = project.through("starling", "up", "--wait", check=False)
+    expect("exit code for a paused container", failed.returncode, 1)
+    project.compose("unpause")
+    cluster.first.cli("rollout", "pause", "held-a")
+    project.define({"a": service(restart="always", environment={"V": "2"})})
+    failed = project.through("starling", "up", "-d", check=False)
+    expect("exit code for a paused update", failed.returncode, 1)
 
 
 def test_simultaneous_up(cluster: Cluster) -> None:

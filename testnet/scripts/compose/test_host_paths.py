@@ -176,8 +176,18 @@ def test_operator_and_dashboard_get_no_grant(cluster: Cluster) -> None:
 def test_mounted_socket_gets_no_grant(cluster: Cluster) -> None:
     project = owned_project(cluster, "socket")
     admin = {"x-starling": {"docker-socket": "admin"}}
-    project.define({"a": service(volumes=[f"{DOCKER_SOCKET}:/engine.sock"], **admin)})
+    sockets = ["/var/run/docker.sock:/engine.sock", f"{DOCKER_SOCKET}:/real.sock"]
+    project.define({"a": service(volumes=sockets, **admin)})
     project.up()
     pid = cluster.first.items("top", project.tasks()["a"][0]["task"])[0]["pid"]
     assert not docker_mounts(project, Path(f"/proc/{pid}/root/engine.sock"))
+    # The agent's own socket tells a container's processes from the host's.
+    body = {
+        "Image": "busybox",
+        "Labels": {"com.docker.compose.project": "inner"},
+        "HostConfig": {"Binds": [mount_of(project)]},
+    }
+    curl = ["curl", "-so/dev/null", "-w%{http_code}", "--json", json.dumps(body)]
+    curl += ["--unix-socket", f"/proc/{pid}/root/real.sock", "http://localhost/containers/create"]
+    expect("status in the container", run("nsenter", "--pid", f"--target={pid}", *curl).stdout, "403")
     assert docker_mounts(project)

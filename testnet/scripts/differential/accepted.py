@@ -35,6 +35,13 @@ def docker_is_stuck(errors: str) -> bool:
     return bool(re.search(r"network [0-9a-f]{64} not found", errors))
 
 
+def starling_declines(step: Step, errors: str) -> bool:
+    """`starling compose` refuses two things that Docker does. This ends the round."""
+    stopped = step.verb == "cp" and "is not running" in errors
+    scaled = "--scale" in step.arguments and "was made by Docker Compose" in errors
+    return step.client is Client.NATIVE and (stopped or scaled)
+
+
 class Accepted:
     """The differences that depend on earlier steps."""
 
@@ -42,6 +49,8 @@ class Accepted:
         self._kept_volumes = False
         self._scaled = False
         self._shipped: set[str] = set()
+        self._copied: set[str] = set()
+        self._pinned: set[str] = set()
 
     def record(self, step: Step, project: Project, edited: list[str]) -> None:
         """`edited` names the host files that have changed during the round."""
@@ -51,6 +60,15 @@ class Accepted:
             if step.client is Client.NATIVE and step.verb in ("up", "run")
             if any(service.mounts_read_only(file) for file in edited)
         }
+        readers = {
+            name
+            for name, service in project.services.items()
+            if service.mounts_read_only("data/inner/file")
+        }
+        if not any("./data:/data" in each.mounts.values() for each in project.services.values()):
+            self._copied |= readers
+        elif step.client is Client.NATIVE and step.verb in ("up", "run"):
+            self._pinned |= readers & self._copied
         if step.client is Client.NATIVE:
             self._kept_volumes |= step.verb == "down" and "-v" not in step.arguments
             if "--scale" in step.arguments and SCALABLE in project.services:
@@ -65,6 +83,9 @@ class Accepted:
         # `starling compose up` restarts a service whose shipped files have changed.
         restarted = sorted(value.replace("kept", "restarted") for value in docker)
         if subject in self._shipped and key == "process" and starling == restarted:
+            return True
+        # A service is recreated when another begins to write the directory that it had a copy of.
+        if subject in self._pinned and key in ("process", "/layer"):
             return True
         # Scaling a service without `restart` recreates its replicas, which then keep no layer.
         return self._scaled and subject == SCALABLE and key in ("process", "/layer")

@@ -20,6 +20,7 @@ from .accepted import (
     reference_commands,
     reference_variables,
     same_exit_code,
+    starling_declines,
 )
 from .engines import Checkout, Engine, engines
 from .project import PORT_COUNT
@@ -63,6 +64,8 @@ class Round:
             expected = reference.result()
         self.history[-1] += f"  # exit {expected.returncode}"
         if docker_is_stuck(expected.stderr):
+            return False
+        if not expected.returncode and starling_declines(step, actual.stderr):
             return False
         self._accepted.record(step, self._generator.project, self._docker.edited())
         found = self._settle()

@@ -233,7 +233,7 @@ mod tests {
         ] {
             assert_eq!(ObjectRef::parse(kind, text).expect(text).target, target);
         }
-        for bad in ["", "a,b", "a/b", "target=x", "a,mode=0400", "a,type=x", "a,target=/proc/x"] {
+        for bad in ["", "a,b", "a/b", "target=x", "a,mode=0900", "a,type=x", "a,target=/proc/x"] {
             assert!(ObjectRef::parse(Kind::Secret, bad).is_err(), "{bad}");
         }
     }

@@ -7,7 +7,7 @@ use gossip_core::id::JobId;
 use gossip_core::moment::WallTime;
 use gossip_core::spec::{CONTAINER_LABEL, JobSpec, Streams, TaskSpec};
 use serde_json::{Value, json};
-use starling_api::file::project::{Home, compose_labels};
+use starling_api::file::project::{Home, compose_labels, is_scaled_away};
 use starling_api::frameworks::definitions::show_in_container;
 use starling_api::frameworks::docker::{Record, replica_id, user_labels};
 use starling_api::frameworks::document::{Collection, Document, Name};
@@ -104,6 +104,7 @@ impl Container {
         // `docker rm` without `-v` leaves a stopped job, only to keep its anonymous volumes.
         let is_hidden = |task: &Instance| {
             task.view.node.is_none()
+                || is_scaled_away(&job.spec, &task.view)
                 || project.removed.contains(&(job.view.id, task.view.slot.index))
                 || job.spec.is_held()
                 || (task.view.ended && job.label(CONTAINER_LABEL).is_some())
@@ -208,9 +209,11 @@ impl Container {
 
     pub fn exit_code(&self) -> i32 {
         let task = self.task.as_ref().map(|task| &task.view);
-let update = self.record.as_ref().and_then(|record| record.update.as_ref());
-let recorded = update.filter(|update| task.is_some_and(|task| task.job == update.job)).and_then(|update| update.exit_code);
-recorded.or(task.and_then(|task| task.exit_code)).unwrap_or(0)
+        let update = self.record.as_ref().and_then(|record| record.update.as_ref());
+        let recorded = update
+            .filter(|update| task.is_some_and(|task| task.job == update.job))
+            .and_then(|update| update.exit_code);
+        recorded.or(task.and_then(|task| task.exit_code)).unwrap_or(0)
     }
 
     pub fn has_terminal(&self) -> bool {

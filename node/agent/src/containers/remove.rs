@@ -1,7 +1,7 @@
 //! Removes a container: its document and its jobs, in one commit.
 
 use starling_api::Ack;
-use starling_api::file::project::holds_volumes;
+use starling_api::file::project::{ProjectRecord, holds_volumes};
 use starling_api::frameworks::inventory::Workload;
 use starling_api::query::RemoveQuery;
 use starling_core::effect::JobEdit;
@@ -56,14 +56,21 @@ impl Containers {
             (job.spec.namespace.clone(), job.spec.project().unwrap_or_default().to_owned()),
         );
         let count = job.spec.groups.first().map_or(1, |group| group.count.max(1));
-        self.end_job(principal, id).await?;
+        if only.is_none() {
+            self.end_job(principal, id).await?;
+        }
         let (_alone, key) = (self.hub.names.lock().await, project.clone());
         let read = move |reader: Reader<'_>| {
-            let mut removed = reader.project(&key.0, &key.1).removed;
+            let ProjectRecord { mut removed, home } = reader.project(&key.0, &key.1);
             removed.retain(|(job, _)| reader.get(job).is_some_and(|newest| newest.view.id == *job));
-            removed
+            (removed, home)
         };
-        let mut removed = self.agent.store.read(read).await?;
+        let (mut removed, home) = self.agent.store.read(read).await?;
+        // Only the job knows where a released agent bound its directories.
+        let holds_paths = job.spec.groups.first().zip(home).is_some_and(|(group, home)| {
+            group.writes_host_paths()
+                && group.pinned_node().is_some_and(|node| node != home.node || home.is_inferred())
+        });
         let ended = job.tasks.iter().map(|task| task.view.slot.index);
         removed.extend(
             only.map_or_else(|| (1..=count).chain(ended).collect(), |index| vec![index])
@@ -71,7 +78,7 @@ impl Containers {
                 .map(|index| (id, index)),
         );
         if (1..=count).all(|index| removed.contains(&(id, index)))
-            && (with_volumes || !holds_volumes(&job.spec))
+            && (with_volumes || !(holds_paths || holds_volumes(&job.spec)))
         {
             return self
                 .jobs
@@ -127,7 +134,12 @@ impl Containers {
             .zip(container.task.as_ref())
             .filter(|_| container.is_project_replica())
         {
+            if container.is_active() {
+                self.end_job(principal, job.view.id).await?;
+            }
             self.remove_replicas(principal, job, Some(task.view.slot.index), with_volumes).await?;
+            container.console.started.send_replace(None);
+            return Ok(());
         } else if let Some(job) = job {
             self.jobs
                 .remove_job(principal, job.to_string(), RemoveQuery { wait_s: 0 }, Ack::Local)

@@ -92,8 +92,7 @@ impl Containers {
     ) -> Result<JobId, ServiceError> {
         let Some((record, document)) = container.record.as_ref().zip(container.document.as_ref())
         else {
-            let job = container.own_job()?.map(|job| job.to_string()).unwrap_or_default();
-            return Ok(self.jobs.start_job(principal, job, Ack::Local).await?.1.job);
+            return self.start_replicas(principal, container).await;
         };
         let (mut spec, mut commit) =
             (self.next_spec(principal, container, record, translate).await?, Commit::default());
@@ -108,6 +107,45 @@ impl Containers {
             )?;
         }
         self.submit_next(principal, container, spec, commit).await
+    }
+
+    /// Starts the job of a replica. Docker Compose scales a service down by removing its last replicas.
+    async fn start_replicas(
+        &self,
+        principal: &Principal,
+        container: &Locked,
+    ) -> Result<JobId, ServiceError> {
+        let last = container.own_job()?;
+        if let Some((last, job)) = last
+            .zip(container.job.clone())
+            .filter(|(_, job)| container.is_project_replica() && !job.view.state.is_live())
+        {
+            let mut spec = job.spec.as_asked();
+            let highest = move |reader: crate::store::Reader<'_>| {
+                let (removed, count) = (
+                    reader.project(&job.spec.namespace, job.spec.project()?).removed,
+                    job.spec.groups.first()?.count,
+                );
+                (1..=count)
+                    .rfind(|index| !removed.contains(&(job.view.id, *index)))
+                    .filter(|left| *left < count)
+            };
+            if let Some(count) = self.agent.store.read(highest).await? {
+                spec.groups.iter_mut().for_each(|group| group.count = count);
+                return Ok(self
+                    .jobs
+                    .continue_job(&principal.relayed(), last, spec, Ack::Local)
+                    .await?
+                    .1
+                    .job);
+            }
+        }
+        Ok(self
+            .jobs
+            .start_job(principal, last.map(|job| job.to_string()).unwrap_or_default(), Ack::Local)
+            .await?
+            .1
+            .job)
     }
 
     /// The job that a start submits. It keeps what selects the writable layer.

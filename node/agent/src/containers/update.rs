@@ -18,8 +18,11 @@ pub(super) fn due(container: &Container) -> Option<&Update> {
     let has_exited = task.ended
         || task.state == TaskState::Restarting
         || (task.state == TaskState::Running && (task.tender, task.restarts) != update.run);
-    (has_exited && job.view.id == update.job && job.view.state != JobState::Stopped && (update.exit_code.is_none() || job.view.state.is_live()))
-        .then_some(update)
+    (has_exited
+        && job.view.id == update.job
+        && job.view.state != JobState::Stopped
+        && (update.exit_code.is_none() || job.view.state.is_live()))
+    .then_some(update)
 }
 
 impl Containers {
@@ -56,7 +59,8 @@ impl Containers {
                 run: (run.view.tender, run.view.restarts),
                 kind,
                 restart: new.restart,
-                limits: new.limits.clone(), exit_code: None,
+                limits: new.limits.clone(),
+                exit_code: None,
             });
         }
         self.update_container(principal, container, &record, None).await.map(|()| warnings)
@@ -86,9 +90,9 @@ impl Containers {
         let (is_service, commit) = (update.kind == JobKind::Service, with_update(container, None)?);
         if !(is_service || (update.restart.is_some() && has_failed)) {
             let ended = Update { exit_code: Some(container.exit_code()), ..update.clone() };
-self.agent.commit(agent, with_update(container, Some(ended))?, Ack::Local).await?;
-return self.end_job(agent, job.view.id).await;
-}
+            self.agent.commit(agent, with_update(container, Some(ended))?, Ack::Local).await?;
+            return self.end_job(agent, job.view.id).await;
+        }
         let is_stateless = is_service && !job.spec.groups.iter().any(|group| group.keeps_files());
         let on_loss = if is_stateless { OnLoss::Replace } else { OnLoss::Wait };
         let mut spec = JobSpec { kind: update.kind, on_loss, reruns: None, ..job.spec.as_asked() };
@@ -101,10 +105,7 @@ return self.end_job(agent, job.view.id).await;
 fn with_update(container: &Container, update: Option<Update>) -> Result<Commit, ServiceError> {
     let mut commit = Commit::default();
     if let Some((record, document)) = container.record.as_deref().zip(container.document.as_ref()) {
-        commit.replace(
-            document,
-            Some(&serde_json::json!(Record { update, ..record.clone() })),
-        )?;
+        commit.replace(document, Some(&serde_json::json!(Record { update, ..record.clone() })))?;
     }
     Ok(commit)
 }

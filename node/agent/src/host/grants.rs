@@ -168,11 +168,21 @@ impl Grants {
     fn is_owner(&self, uid: u32, path: &Path, how: Use) -> bool {
         let mut owners =
             path.ancestors().filter_map(|above| Some(above.symlink_metadata().ok()?.uid()));
+        // The agent creates the parents of a missing path as root.
+        let parent = path
+            .ancestors()
+            .find(|above| above.symlink_metadata().is_ok())
+            .filter(|above| *above != path);
+        let is_beside = |old: &Grant| {
+            old.uid == uid
+                && parent
+                    .is_some_and(|parent| old.paths.keys().any(|other| other.starts_with(parent)))
+        };
         let was_granted = || {
             self.list()
                 .iter()
                 .filter_map(|(_, name)| self.get(name))
-                .any(|old| old.allows(path, how))
+                .any(|old| old.allows(path, how) || is_beside(&old))
         };
         owners.next() == Some(uid) || (owners.any(|owner| owner == uid) && was_granted())
     }

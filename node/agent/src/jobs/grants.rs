@@ -68,6 +68,7 @@ pub(crate) async fn settle(
 ) -> Result<Vec<String>, ServiceError> {
     let (me, name, mut notices) = (agent.facts.node, spec.reference(), Vec::new());
     let (is_kept, is_held) = (spec.project_service().is_some(), spec.is_held());
+    let is_project = spec.project().is_some();
     for group in &mut spec.groups {
         group.host_grant = None;
         if paths(&me, group).is_empty() && live_node(group).is_none() {
@@ -87,6 +88,7 @@ pub(crate) async fn settle(
             || facts.trusting.is_empty()
             || (job.is_none()
                 && paths(&me, group).iter().all(|(path, _)| std::path::Path::new(path).exists()));
+        let mut refused = None;
         let mut why = "only root or the path's owner can allow that, on that node".to_owned();
         if let Some(uid) =
             principal.host_user.filter(|_| node == me && facts.may_run_here && is_meant)
@@ -97,7 +99,10 @@ pub(crate) async fn settle(
                     group.host_grant = is_needed.then_some(wanted);
                     continue;
                 }
-                Err(path) => why = format!("{} does not belong to the caller", path.display()),
+                Err(path) => {
+                    why = format!("{} does not belong to the caller", path.display());
+                    refused = Some(path);
+                }
             }
         }
         // A held job runs nothing, and only opens the files of the one that it continues.
@@ -109,6 +114,14 @@ pub(crate) async fn settle(
         group.host_grant = same.and_then(|old| old.host_grant);
         if same.is_none() && is_kept && is_recorded(agent, wanted).await {
             group.host_grant = Some(wanted);
+        }
+        // A link may lead elsewhere than when the path was granted.
+        if let Some(path) = &refused {
+            group.host_grant.take_if(|old| {
+                Grants::of(&agent.facts.data)
+                    .get(&old.fingerprint)
+                    .is_none_or(|record| !record.paths.contains_key(path))
+            });
         }
         // A path that looks open may lead to a guarded one, which only its node knows.
         let has_link = last.is_some_and(|(_, old)| !has_guarded_path(&node, old));
@@ -129,8 +142,9 @@ pub(crate) async fn settle(
             paths(&node, group).into_iter().find(|(path, how)| has_link || is_guarded(path, *how));
         // A new job may wait for a node with `--trust-jobs`. Nothing that works is given up for that.
         if let Some((path, _)) =
-            denied.filter(|_| facts.trusting.is_empty() && (last.is_some() || is_kept))
+            denied.filter(|_| facts.trusting.is_empty() && (last.is_some() || is_project))
         {
+            let path = refused.map_or(path, |path| path.display().to_string());
             return Err(denial(&name, &path, &node_name).because(why));
         }
     }

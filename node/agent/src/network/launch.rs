@@ -59,8 +59,10 @@ pub(crate) async fn provide(
             is_internal,
         }
     };
-    if !networking.is_default() { wait_for_job(manager, launch.id.slot.job).await; }
-let facts = manager.agent.store.look(look).await.map_err(|gone| gone.to_string())?;
+    if !networking.is_default() {
+        wait_for_job(manager, launch.id.slot.job).await;
+    }
+    let facts = manager.agent.store.look(look).await.map_err(|gone| gone.to_string())?;
     if !launch.is_batch || matches!(request.place, Place::Container(_)) {
         update(manager).await.map_err(|gone| gone.to_string())?;
     }
@@ -103,7 +105,9 @@ let facts = manager.agent.store.look(look).await.map_err(|gone| gone.to_string()
 async fn wait_for_job(manager: &NetworkManager, job: JobId) {
     let mut watch = manager.agent.store.watch(Interest::Job(job));
     let replicated = async {
-        while manager.agent.store.look(move |core, _| core.state().spec_of(&job).is_none()).await? { watch.next().await?; }
+        while manager.agent.store.look(move |core, _| core.state().spec_of(&job).is_none()).await? {
+            watch.next().await?;
+        }
         Ok::<_, Gone>(())
     };
     let _late = tokio::time::timeout(REPLICATED_WITHIN, replicated).await;

@@ -151,7 +151,7 @@ fn applies(request: &ActionRequest, member: &Member) -> bool {
     }
 }
 
-/// The named services. As in Docker Compose, `start` adds their dependencies and `down` their dependents.
+/// The named services. As in Docker Compose, `start` adds their dependencies.
 fn selection(
     request: &ActionRequest,
     graph: &BTreeMap<String, Dependencies>,
@@ -161,11 +161,6 @@ fn selection(
     for name in order.iter().flatten().rev().filter(|_| request.action == Action::Start) {
         if selected.contains(name) {
             selected.extend(graph[name].keys().cloned());
-        }
-    }
-    for name in order.iter().flatten().filter(|_| request.action == Action::Down) {
-        if graph[name].keys().any(|other| selected.contains(other)) {
-            selected.insert(name.clone());
         }
     }
     selected
@@ -225,7 +220,8 @@ impl Projects {
                     .unwrap_or_default(),
             )
         };
-        let graph: BTreeMap<_, _> = members.iter().map(dependencies).collect();
+        let graph: BTreeMap<_, _> =
+            members.iter().map(dependencies).chain(request.dependencies.clone()).collect();
         if graph.len() > starling_api::file::JOBS_MAX {
             return Err(bad("the project has too many services; use `starling rm`".to_owned()));
         }
@@ -236,11 +232,12 @@ impl Projects {
             selection(&request, &graph, &order),
             matches!(request.action, Action::Start | Action::Restart),
         );
+        let is_empty = members.iter().all(|member| member.is_removed);
         members.retain(|member| selected.contains(member.service()) && applies(&request, member));
-        if request.action == Action::Start && members.is_empty() {
+        if request.action == Action::Start && is_empty {
             let complaint = Complaint::new(
                 "not_created",
-                format!("the project {} has no such container to start", project.name),
+                format!("the project {} has no container to start", project.name),
             );
             return Err(ServiceError::conflict(complaint.hint("use `starling compose up -d`")));
         }

@@ -12,7 +12,7 @@ use starling_api::frameworks::docker::{Record, text};
 use starling_api::types::Complaint;
 
 use super::Projects;
-use super::inventory::ProjectName;
+use super::inventory::{Member, ProjectName};
 use crate::access::Principal;
 use crate::containers::{JobNames, Translate};
 use crate::error::ServiceError;
@@ -140,6 +140,19 @@ impl Projects {
             && let Some(node) = self.agent.store.look(distrusting).await?
         {
             return Err(denial(&record.name, &path, &node));
+        }
+        if let Some((_, service)) = spec.project_service() {
+            let members = self.members(principal, &project, Some(service)).await?;
+            if let Some(old) =
+                members.iter().filter(|member| member.is_live()).find_map(Member::view)
+            {
+                self.agent
+                    .store
+                    .look(move |core, now| {
+                        super::preflight::check_available(core, now.moment, &spec, old.node)
+                    })
+                    .await??;
+            }
         }
         self.record_home(principal, &project, &home).await
     }

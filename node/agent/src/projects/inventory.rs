@@ -4,7 +4,9 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use gossip_core::container::Provided;
 use gossip_core::spec::{CONTAINER_LABEL, ONE_OFF_LABEL, PROJECT_LABEL, SERVICE_LABEL};
-use starling_api::file::project::{Home, NUMBER_LABEL, ProjectJob, ProjectSummary, ProjectTask};
+use starling_api::file::project::{
+    Home, NUMBER_LABEL, ProjectJob, ProjectSummary, ProjectTask, is_scaled_away,
+};
 use starling_api::frameworks::document::Collection;
 use starling_api::frameworks::inventory::{Instance, Workload};
 use starling_core::view::Ended;
@@ -194,7 +196,12 @@ impl Member {
             earlier: job.lineage.iter().copied().filter(|id| *id != job.view.id).collect(),
             node: running.or(job.home),
             is_removed: self.is_removed,
-            tasks: job.tasks.iter().map(task).collect(),
+            tasks: job
+                .tasks
+                .iter()
+                .filter(|task| !is_scaled_away(&job.spec, &task.view))
+                .map(task)
+                .collect(),
         })
     }
 }

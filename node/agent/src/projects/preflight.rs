@@ -1,11 +1,13 @@
 //! Finds out what would keep a service from running, before its old version is touched.
 
+use gossip_core::id::NodeId;
+use gossip_core::moment::Moment;
 use gossip_core::spec::{GroupSpec, JobSpec, Program};
-use starling_api::file::project::ProjectJob;
+use starling_api::file::project::{ProjectJob, holds_volumes, inherited_volumes};
 use starling_api::text::few;
 use starling_api::types::Complaint;
 use starling_core::Core;
-use starling_core::view::volume_views::VolumeView;
+use starling_core::view::volume_views::{CopyRole, VolumeView};
 
 use crate::error::ServiceError;
 use crate::jobs::{JobManager, host_paths};
@@ -81,6 +83,77 @@ pub(super) fn check_nodes(core: &Core, spec: &JobSpec) -> Result<(), ServiceErro
         });
     }
     Ok(())
+}
+
+/// Refuses to give up a running container while no node would start its successor. `holder` has its volumes.
+pub(super) fn check_available(
+    core: &Core,
+    now: Moment,
+    spec: &JobSpec,
+    holder: Option<NodeId>,
+) -> Result<(), ServiceError> {
+    let Some(group) = spec.groups.first().filter(|group| group.count > 0 && !spec.global) else {
+        return Ok(());
+    };
+    let only = group.pinned_node().or(holder.filter(|_| group.keeps_files()));
+    let nodes =
+        core.node_views(now).into_iter().filter(|view| only.is_none_or(|node| node == view.id));
+    let reasons = nodes.map(|view| match () {
+        () if core.is_lost(&view.id) => Some(format!("{} is unreachable", view.name)),
+        () if view.declines || view.cordoned => {
+            Some(format!("{} is cordoned, stopping or out of disk space", view.name))
+        }
+        () => None,
+    });
+    reasons.collect::<Option<Vec<_>>>().map_or(Ok(()), |reasons| {
+        Err(unschedulable(
+            spec,
+            few(reasons).join("; "),
+            "the service is unchanged; see `starling status`",
+        ))
+    })
+}
+
+pub(super) fn other_client(spec: &JobSpec, why: &str, remedy: &str) -> ServiceError {
+    let complaint =
+        Complaint::new("other_client", format!("{} was made by Docker Compose", spec.reference()));
+    ServiceError::conflict(
+        complaint.because(why).hint(format!("use `docker compose up`, or {remedy}")),
+    )
+}
+
+/// A job continues one job, and its replicas share their mounts. So only one can inherit anonymous volumes.
+pub(super) fn check_inheritance(
+    spec: &JobSpec,
+    service: &str,
+    deployed: &[ProjectJob],
+) -> Result<(), ServiceError> {
+    let count = spec.groups.first().map_or(1, |group| group.count);
+    let inherits = |spec: &JobSpec| inherited_volumes(spec).next().is_some();
+    let mut own = deployed.iter().filter(|job| {
+        job.service == service && job.spec.project_service().is_some() && !job.is_removed
+    });
+    if count > 1
+        && (inherits(spec)
+            || own.any(|job| inherits(&job.spec) || (job.number() > 1 && holds_volumes(&job.spec))))
+    {
+        return Err(other_client(
+            spec,
+            "several replicas cannot take over its anonymous volumes",
+            &format!("delete their data with `starling compose rm -sv {service}`"),
+        ));
+    }
+    Ok(())
+}
+
+/// Names the volumes of a service that were written on both sides of a partition.
+pub(super) fn diverged_volumes(spec: &JobSpec, volumes: &[VolumeView]) -> Vec<String> {
+    let is_used = |volume: &&VolumeView| {
+        volume.namespace == spec.namespace
+            && spec.groups.iter().flat_map(GroupSpec::volumes).any(|(name, _)| name == volume.name)
+    };
+    volumes.iter().filter(is_used).filter(|volume| volume.split || volume.copies.iter().any(|copy| copy.state == CopyRole::Diverged))
+.map(|volume| format!("the volume {} has copies with different data, and only one is used; see `starling volume ls`", volume.reference())).collect()
 }
 
 /// A pinned service cannot reach a volume of another node.

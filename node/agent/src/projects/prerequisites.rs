@@ -23,7 +23,10 @@ impl Projects {
         all: Prerequisites,
         (project, home): (Option<String>, NodeId),
     ) -> Result<(), ServiceError> {
-        for volume in &all.volumes {
+        // A missing external volume must fail the request before its neighbours are placed.
+        let (external, own): (Vec<_>, Vec<_>) =
+            all.volumes.iter().partition(|volume| volume.external);
+        for volume in external.into_iter().chain(own) {
             self.provide_volume(principal, volume, home).await?;
         }
         for network in all.networks {
@@ -133,6 +136,14 @@ impl Projects {
             .unwrap_or(project_home);
         let request =
             CreateVolume { name: wanted.name.clone(), node: Some(node.to_string()), cache: false };
-        self.volumes.create_volume(principal, request).await.map(drop)
+        let Err(error) = self.volumes.create_volume(principal, request).await else {
+            return Ok(());
+        };
+        // A concurrent `up` may have created it.
+        let now = self.volumes.list_volumes(principal, VolumesQuery::default()).await?.items;
+        now.iter()
+            .any(|it| it.name == name && owner.namespace.as_ref() == Some(&it.namespace))
+            .then_some(())
+            .ok_or(error)
     }
 }

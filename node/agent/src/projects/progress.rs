@@ -6,6 +6,7 @@ use std::time::Duration;
 use gossip_core::health::HealthState;
 use gossip_core::id::JobId;
 use gossip_core::spec::{JobKind, OnLoss};
+use starling_api::deploy::runs_alike;
 use starling_api::file::project::Condition;
 use starling_api::frameworks::inventory::{Instance, Workload};
 use starling_api::text::few;
@@ -60,6 +61,25 @@ fn progress(job: &Workload, condition: Condition) -> Progress {
         wants_health && !task.view.older && health(task) == Some(HealthState::Unhealthy)
     }) {
         return Progress::Failed(format!("{} is unhealthy: {}", task.view.task, task.view.detail));
+    }
+    let has_check = job.main_task().is_some_and(|task| task.health.is_some());
+    for task in live().filter(|task| !task.view.older) {
+        match task.view.state {
+            TaskState::Paused => {
+                return Progress::Failed("it is paused; run `starling compose unpause`".to_owned());
+            }
+            TaskState::Restarting
+                if wants_health
+                    && task.view.restarts > 1
+                    && (has_check || health(task).is_some()) =>
+            {
+                return Progress::Failed(format!(
+                    "{} keeps exiting: {}",
+                    task.view.task, task.view.detail
+                ));
+            }
+            _ => {}
+        }
     }
     let is_held = view.updating.as_ref().is_some_and(|update| update.held);
     let is_there = |task: &&Instance| {
@@ -136,10 +156,12 @@ pub(super) async fn wait(
             .await?
             .ok_or_else(|| ServiceError::no_such_job(&id.short()))?;
         let failed = |why| Err(failure(&job.spec.reference(), why));
-        if *first.get_or_insert(job.generation) != job.generation
-            && job.spec.update.went_back.is_some()
-        {
+        let (generation, spec) = first.get_or_insert_with(|| (job.generation, job.spec.clone()));
+        if *generation != job.generation && job.spec.update.went_back.is_some() {
             return failed("its update failed and was rolled back".to_owned());
+        }
+        if *generation != job.generation && !runs_alike(spec, &job.spec) {
+            return failed("another change has replaced this one".to_owned());
         }
         let has_exited = job
             .tasks

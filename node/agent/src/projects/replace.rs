@@ -5,14 +5,14 @@
 use gossip_core::id::JobId;
 use gossip_core::spec::{CONTAINER_LABEL, JobKind, JobSpec};
 use starling_api::deploy::{Done, JobReport, are_alike, runs_alike};
-use starling_api::file::project::{ProjectJob, Replace};
+use starling_api::file::project::{DEPENDS_ON_LABEL, ProjectJob, Replace, container_number};
 use starling_api::types::{Change, Complaint, Submission};
 use starling_core::Core;
 use starling_core::effect::Ack;
 
-use super::Projects;
 use super::actions::Operator;
 use super::inventory::Member;
+use super::{Projects, preflight};
 use crate::error::ServiceError;
 use crate::jobs::Completion;
 use crate::peer::host_ports;
@@ -43,11 +43,9 @@ impl Replacement<'_> {
             ..JobReport::default()
         };
         let has_docker = self.members.iter().any(|member| member.docker().is_some());
+        let count = spec.groups.first().map_or(1, |group| group.count);
         if replace == Replace::Never && has_docker {
-            let mut started = Vec::new();
-            for member in self.members.iter().filter(|member| member.docker().is_some()) {
-                started.extend(self.operator.start(member).await?);
-            }
+            let started = self.keep_containers(&spec, count).await?;
             return Ok((report.written(None), started));
         }
         let own = old.filter(|old| {
@@ -56,13 +54,13 @@ impl Replacement<'_> {
                 && replace != Replace::Always
         });
         if let Some(own) = own.filter(|_| replace == Replace::Never) {
-            let count = spec.groups.first().map_or(1, |group| group.count);
             spec = own.spec.as_asked();
             spec.groups.iter_mut().for_each(|group| group.count = count);
         }
         // As under Docker, any change gives a new writable layer.
         let keeps_layer = own.is_some_and(|own| {
             own.spec.kind == spec.kind
+                && !changes_home(&spec, &own.spec)
                 && runs_alike(&spec, &own.spec)
                 && image_ids(&spec) == image_ids(&own.spec)
         });
@@ -97,13 +95,23 @@ impl Replacement<'_> {
                 )
             }
             Some(live)
-                if are_alike(&spec, &live.spec, false)
+                if are_alike(&without_order(&spec), &without_order(&live.spec), false)
                     && (replace == Replace::Never || !self.has_newer_values(live).await?) =>
             {
                 None
             }
             _ => {
                 crate::jobs::stage::check_references(jobs, &spec, &Default::default()).await?;
+                if let Some(old) = old.filter(|old| old.view.state.is_live()) {
+                    let (spec, node) = (spec.clone(), old.node);
+                    self.projects
+                        .agent
+                        .store
+                        .look(move |core, now| {
+                            preflight::check_available(core, now.moment, &spec, node)
+                        })
+                        .await??;
+                }
                 futures::future::try_join_all(
                     self.members.iter().map(|member| self.operator.stop(member)),
                 )
@@ -136,6 +144,32 @@ impl Replacement<'_> {
         );
         let running = Vec::from_iter(report.job);
         Ok((report, running))
+    }
+
+    /// Starts the first `count` containers of Docker Compose, and stops the others.
+    async fn keep_containers(
+        &self,
+        spec: &JobSpec,
+        count: u32,
+    ) -> Result<Vec<JobId>, ServiceError> {
+        let mut all: Vec<_> =
+            self.members.iter().filter(|member| member.docker().is_some()).collect();
+        all.sort_by_key(|member| container_number(&member.labels));
+        let (kept, surplus) = all.split_at_checked(count as usize).ok_or_else(|| {
+            preflight::other_client(
+                spec,
+                "its containers must be recreated to add replicas",
+                "omit --no-recreate",
+            )
+        })?;
+        for member in surplus {
+            self.operator.stop(member).await?;
+        }
+        let mut started = Vec::new();
+        for member in kept {
+            started.extend(self.operator.start(member).await?);
+        }
+        Ok(started)
     }
 
     /// Whether a secret or config changed after the job was submitted.
@@ -195,4 +229,18 @@ fn image_ids(spec: &JobSpec) -> Vec<gossip_core::id::ContentHash> {
         .flat_map(|group| &group.tasks)
         .filter_map(|task| task.run.image()?.id)
         .collect()
+}
+
+fn changes_home(new: &JobSpec, old: &JobSpec) -> bool {
+    new.groups
+        .iter()
+        .zip(&old.groups)
+        .filter_map(|(new, old)| new.prefers.zip(old.prefers))
+        .any(|(new, old)| new != old)
+}
+
+fn without_order(spec: &JobSpec) -> JobSpec {
+    let mut spec = spec.clone();
+    spec.labels.remove(DEPENDS_ON_LABEL);
+    spec
 }

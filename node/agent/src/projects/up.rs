@@ -15,6 +15,7 @@ use starling_api::file::project::{
     Condition, ProjectJob, Replace, ServiceRequest, UpEvent, UpRequest,
 };
 use starling_api::frameworks::inventory::Workload;
+use starling_api::types::Complaint;
 use starling_api::volumes::VolumesQuery;
 use starling_core::effect::Ack;
 use tokio::sync::{SetOnce, mpsc};
@@ -130,6 +131,8 @@ impl Projects {
             if *replace == Replace::Never && old.as_ref().is_some_and(|old| !old.is_removed) {
                 continue;
             }
+            preflight::check_inheritance(spec, name, &deployed)?;
+            warnings.extend(preflight::diverged_volumes(spec, &volumes));
             warnings.extend(manage::pin(&self.images, principal, spec).await?);
             manage::apply_config(&self.images, spec).await?;
             warnings.extend(preflight::drop_missing_paths(&self.jobs, spec).await);
@@ -251,13 +254,13 @@ impl Rollout<'_> {
             return Err(port_taken(Port { number: port.published, udp: port.udp }, &agent.name));
         }
         if job.view.updating.as_ref().is_some_and(|update| update.held) {
-            self.tell(UpEvent::Warning {
-                message: format!(
-                    "the update of {0} is paused; run `starling rollout resume {0}`",
-                    job.spec.reference()
-                ),
-            })
-            .await;
+            let complaint = Complaint::new(
+                "update_paused",
+                format!("the update of {} is stored, but paused", job.spec.reference()),
+            );
+            return Err(ServiceError::conflict(
+                complaint.hint(format!("run `starling rollout resume {}`", job.spec.reference())),
+            ));
         }
         let state = match job.view.state {
             state if !state.is_live() => "exited",

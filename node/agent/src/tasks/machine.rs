@@ -75,8 +75,13 @@ pub(crate) async fn launch(
         let end = not_started(125, "invalid task id".to_owned());
         return Input::Ended { id, end };
     };
-    if sidecar.is_none() && start > 0 && let Some(end) = end_before_update(&launcher, &id).await { return Input::Ended { id, end }; }
-under_way.stop.run_until_cancelled(forget_old_start(&runtime, &id, sidecar, start)).await;
+    if sidecar.is_none()
+        && start > 0
+        && let Some(end) = end_before_update(&launcher, &id).await
+    {
+        return Input::Ended { id, end };
+    }
+    under_way.stop.run_until_cancelled(forget_old_start(&runtime, &id, sidecar, start)).await;
     let brought = tokio::select! {
         brought = bring(&launcher, &launch) => brought,
         () = under_way.stop.cancelled() => {
@@ -214,7 +219,15 @@ async fn end_before_update(launcher: &Launcher, id: &AllocationId) -> Option<Tas
     let (job, tender) = (id.slot.job, id.epoch.tender);
     let read = move |reader: crate::store::Reader<'_>| {
         let owner = reader.documents.owner_of(reader.core.state().spec_of(&job)?.1)?;
-        Some(owner.record()?.update.as_ref().filter(|update| update.job == job && update.run.0 == tender)?.run.1)
+        Some(
+            owner
+                .record()?
+                .update
+                .as_ref()
+                .filter(|update| update.job == job && update.run.0 == tender)?
+                .run
+                .1,
+        )
     };
     let run = naming::task_id(id, launcher.agent.store.read(read).await.ok()??)?;
     Some(naming::task_end(&launcher.agent.runtime.end(&run).await.ok()??))

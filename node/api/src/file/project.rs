@@ -36,6 +36,11 @@ pub struct Home {
 }
 
 impl Home {
+    /// Whether it is known only from the jobs of a released agent, which recorded no directory.
+    pub fn is_inferred(&self) -> bool {
+        self.directory.is_none() && self.files.is_empty()
+    }
+
     /// The home after an `up` by `caller`, which names a directory only if it is on its node.
     pub fn after_up(known: Option<Self>, caller: Self) -> Self {
         known
@@ -115,8 +120,35 @@ impl ProjectJob {
         let own = jobs
             .iter()
             .filter(|job| job.service == service && job.spec.project_service().is_some());
-        own.max_by_key(|job| (job.view.state.is_live(), !job.is_removed, job.view.submitted))
+        // Docker Compose, through a released agent, may have started a second copy beside the native job.
+        own.max_by_key(|job| {
+            let is_live = job.view.state.is_live();
+            (
+                !job.is_removed,
+                std::cmp::Reverse(job.number()),
+                is_live,
+                is_live && job.spec.document_id().is_none(),
+                job.view.submitted,
+            )
+        })
     }
+
+    /// The number of its first replica. Docker Compose makes a job of each.
+    pub fn number(&self) -> u32 {
+        container_number(&self.spec.labels)
+    }
+}
+
+pub fn container_number(labels: &BTreeMap<String, String>) -> u32 {
+    labels.get(NUMBER_LABEL).and_then(|number| number.parse().ok()).unwrap_or(1)
+}
+
+/// Whether a replica of a Compose service has ended because the service was scaled down.
+pub fn is_scaled_away(spec: &JobSpec, task: &TaskView) -> bool {
+    task.ended
+        && !spec.global
+        && spec.project_service().is_some()
+        && spec.groups.iter().all(|group| task.slot.index > group.count)
 }
 
 /// The anonymous volumes that Docker Compose has passed on by name.

@@ -69,8 +69,8 @@ pub struct Update {
     pub kind: JobKind,
     pub restart: Option<Restart>,
     pub limits: TaskLimits,
-/// Set if the program has exited and the new policy does not restart it.
-pub exit_code: Option<i32>,
+    /// Set if the program has exited and the new policy does not restart it.
+    pub exit_code: Option<i32>,
 }
 
 impl Record {

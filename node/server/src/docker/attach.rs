@@ -146,7 +146,8 @@ pub(super) fn attach(call: &Call, it: Container, upgrade: Option<OnUpgrade>) -> 
     let keys = DetachKeys::parse(call.value("detachKeys").unwrap_or_default(), it.has_terminal())?;
     let (console, own) = (call.service.console_of(&it), call.clone());
     // This must happen before the reply, which lets the client start the container.
-    let mut started = console.started.subscribe(); let is_upgraded = call.headers.contains_key(header::UPGRADE);
+    let mut started = console.started.subscribe();
+    let is_upgraded = call.headers.contains_key(header::UPGRADE);
     Ok(hijack(call, upgrade, it.has_terminal(), async move |from, mut to| {
         let (placed, task) = watch::channel(it.running_task().ok());
         let (call, mut from) = (own, from);
@@ -162,11 +163,11 @@ pub(super) fn attach(call: &Call, it: Container, upgrade: Option<OnUpgrade>) -> 
             () = input => {}
         }
         if !is_upgraded {
- // The output still has to pass the response's body, and a wait must not overtake it.
- let _closed = to.shutdown().await;
- tokio::time::sleep(std::time::Duration::from_millis(100)).await;
-}
-drop(started);
+            // The output still has to pass the response's body, and a wait must not overtake it.
+            let _closed = to.shutdown().await;
+            tokio::time::sleep(std::time::Duration::from_millis(100)).await;
+        }
+        drop(started);
         session::leave(from, to).await;
     }))
 }

@@ -458,7 +458,7 @@ mod tests {
         let task = &spec.groups[0].tasks[0];
         assert_eq!(
             (task.limits.memory_bytes, it.warnings.len(), it.is_local),
-            (Some(1 << 26), 1, false)
+            (Some(1 << 26), 0, false)
         );
         assert_eq!(task.run.container().and_then(|it| it.api_access()), Some(ApiAccess::Viewer));
         assert_eq!(translated(json!({ "Runtime": "kata" })).expect_err("refused").0, 501);

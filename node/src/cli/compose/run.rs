@@ -8,6 +8,7 @@ use gossip_core::container::MountSpec;
 use gossip_core::health::{HealthSpec, HealthTest};
 use gossip_core::id::NodeId;
 use gossip_core::spec::{JobKind, JobSpec, ONE_OFF_LABEL, Program, Streams};
+use starling_api::file::project::inherited_volumes;
 use starling_api::job::ports::{Ports, ports};
 use starling_api::job::{Keyboard, job_name, mounts, variables};
 
@@ -112,8 +113,9 @@ pub(super) async fn run(
     .await
 }
 
-/// One task of the service, without its ports, names, health check and restart policy.
+/// One task of the service, without its ports, names, anonymous data, health check and restart policy.
 fn one_off(mut spec: JobSpec, args: &RunArgs) -> JobSpec {
+    let inherited: Vec<_> = inherited_volumes(&spec).cloned().collect();
     let start: String = spec.name.chars().take(50).collect();
     spec.name =
         args.name.clone().unwrap_or_else(|| format!("{start}-run-{:08x}", rand::random::<u32>()));
@@ -136,6 +138,11 @@ fn one_off(mut spec: JobSpec, args: &RunArgs) -> JobSpec {
         let (argv, user, directory) = match &mut task.run {
             Program::Process { argv, user, directory, .. } => (argv, user, directory),
             Program::Container(it) => {
+                for mount in it.mounts.iter_mut().filter(|mount| inherited.contains(mount)) {
+                    if let MountSpec::Volume { name, .. } = mount {
+                        name.clear();
+                    }
+                }
                 let old = std::mem::take(&mut it.networking);
                 it.networking.networks = old.networks;
                 if args.service_ports {

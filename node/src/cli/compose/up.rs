@@ -154,11 +154,6 @@ impl UpArgs {
             job.spec.groups.iter_mut().for_each(|it| {
                 (it.count, it.prefers) = (*count, it.prefers.filter(|_| *count <= 1))
             });
-            for task in job.spec.tasks_mut().filter(|_| *count > 1) {
-                if let gossip_core::spec::Program::Container(it) = &mut task.run {
-                    it.networking.publish_not_ready = false;
-                }
-            }
         }
         let pull = self.pull.as_deref().map(|it| match it {
             "always" => Pull::Always,
@@ -239,7 +234,7 @@ pub(super) fn warn(
     stack.warnings.iter().for_each(|warning| out.warn(&format!("warning: {warning}")));
     let note = |mount: &LocalMount| match &mount.how {
         LocalUse::Seeded(volume) if *is_at_home => Some(format!(
-            "the data of {} is in the volume {volume}. To move it into the directory, run as root:\n  {}",
+            "the data of {} is in the volume {volume}. To move it into the directory, run as root: {}",
             mount.source.display(),
             unseed_steps(
                 &gossip_core::spec::reference(&deployment.view.summary.namespace, volume),

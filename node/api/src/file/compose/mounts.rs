@@ -135,6 +135,17 @@ impl Mounts {
                 _ => all.mounts.push(spec),
             }
         }
+        let is_new_seed = |mount: &LocalMount| matches!(&mount.how, LocalUse::Seeded(name) if !site.volumes.contains(name));
+        if site.home.is_inferred()
+            && (site.inspect)(&project.directory).is_some()
+            && deployed.is_none()
+            && all.local.iter().any(is_new_seed)
+        {
+            return Err(keys.fail(
+                "volumes",
+                "the project's directory on its home node is unknown; run `up` there once",
+            ));
+        }
         Ok(all)
     }
 
@@ -377,6 +388,6 @@ pub fn unseed_steps(volume: &str, directory: &Path) -> String {
     format!(
         "starling compose down && mkdir -p {directory} && mv -T {directory} {directory}.old && mkdir {directory} && \
          starling volume export {volume} -o {directory}.tar && tar -xpf {directory}.tar --numeric-owner -C {directory} && \
-         starling volume rm {volume} && starling compose up -d"
+         starling volume rm --force {volume} && starling compose up -d"
     )
 }

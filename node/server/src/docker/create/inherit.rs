@@ -102,7 +102,11 @@ async fn mounts(call: &Call, given: &str) -> Result<Vec<MountSpec>, Refusal> {
             "mount a named volume in both containers",
         ));
     }
-    let node = other.record.as_ref().map(|it| it.node.clone());
+    let node = other
+        .record
+        .as_ref()
+        .map(|it| it.node.clone())
+        .or_else(|| Some(other.task.as_ref()?.view.node?.to_string()));
     let mut all = own.mounts.clone();
     all.retain(|it| !matches!(it, MountSpec::Tmpfs { .. }));
     for mount in &mut all {

@@ -19,7 +19,9 @@ pub(in crate::docker) async fn check_builder(call: &Call, image: &str) -> Result
     }
     let node = call.service.inspect_node(&call.principal, call.service.node().to_string()).await;
     // The implied builder would leave its result in its cache. A user who creates one knows that.
-if node.is_ok_and(|node| node.trusts_jobs) && call.value("name") != Some("buildx_buildkit_default") {
+    if node.is_ok_and(|node| node.trusts_jobs)
+        && call.value("name") != Some("buildx_buildkit_default")
+    {
         return Ok(());
     }
     Err(Refusal::unsupported(

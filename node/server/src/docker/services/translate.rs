@@ -228,9 +228,10 @@ pub(super) async fn job(
         grants.iter().flat_map(|(field, name, all)| items(all).map(move |it| (field, name, it)))
     {
         let file = &grant["File"];
-        let [uid, gid] = ["UID", "GID"].map(|id| file[id].as_str().filter(|id| !id.is_empty()).unwrap_or("0"));
-let mode = file["Mode"].as_u64().filter(|mode| *mode != 0).unwrap_or(0o444);
-it.push(
+        let [uid, gid] =
+            ["UID", "GID"].map(|id| file[id].as_str().filter(|id| !id.is_empty()).unwrap_or("0"));
+        let mode = file["Mode"].as_u64().filter(|mode| *mode != 0).unwrap_or(0o444);
+        it.push(
             field,
             format!(
                 "source={},target={},uid={uid},gid={gid},mode={mode:o}",
