@@ -189,5 +189,6 @@ def test_mounted_socket_gets_no_grant(cluster: Cluster) -> None:
     }
     curl = ["curl", "-so/dev/null", "-w%{http_code}", "--json", json.dumps(body)]
     curl += ["--unix-socket", f"/proc/{pid}/root/real.sock", "http://localhost/containers/create"]
-    expect("status in the container", run("nsenter", "--pid", f"--target={pid}", *curl).stdout, "403")
+    inside = run(*cluster.first.prefix, "nsenter", "--pid", f"--target={pid}", *curl)
+    expect("status in the container", inside.stdout, "403")
     assert docker_mounts(project)

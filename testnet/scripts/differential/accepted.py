@@ -48,6 +48,7 @@ class Accepted:
     def __init__(self) -> None:
         self._kept_volumes = False
         self._scaled = False
+        self._empty_job = False
         self._shipped: set[str] = set()
         self._copied: set[str] = set()
         self._pinned: set[str] = set()
@@ -71,8 +72,13 @@ class Accepted:
             self._pinned |= readers & self._copied
         if step.client is Client.NATIVE:
             self._kept_volumes |= step.verb == "down" and "-v" not in step.arguments
+            self._empty_job |= f"{SCALABLE}=0" in step.arguments
             if "--scale" in step.arguments and SCALABLE in project.services:
                 self._scaled |= project.services[SCALABLE].restart == "no"
+
+    def blocks_down(self, step: Step) -> bool:
+        """Docker Compose does not see a job without replicas. Its `down` ends the round."""
+        return self._empty_job and step.client is Client.DOCKER and step.verb == "down"
 
     def covers(self, subject: str, key: str, docker: list[str], starling: list[str]) -> bool:
         if len(docker) != len(starling):

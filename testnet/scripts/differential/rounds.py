@@ -63,7 +63,7 @@ class Round:
             on_return = self._starling.containers()
             expected = reference.result()
         self.history[-1] += f"  # exit {expected.returncode}"
-        if docker_is_stuck(expected.stderr):
+        if docker_is_stuck(expected.stderr) or self._accepted.blocks_down(step):
             return False
         if not expected.returncode and starling_declines(step, actual.stderr):
             return False

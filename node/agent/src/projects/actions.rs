@@ -166,6 +166,28 @@ fn selection(
     selected
 }
 
+/// A service cannot wait for the health or the completion of one without a container.
+fn check_created(
+    name: &str,
+    dependencies: &Dependencies,
+    members: &[Member],
+) -> Result<(), ServiceError> {
+    let mut awaited =
+        dependencies.iter().filter(|(_, condition)| **condition != Condition::Started);
+    match awaited.find(|(other, _)| members.iter().all(|member| member.service() != *other)) {
+        Some((other, _)) => {
+            Err(not_created(format!("{name:.100} depends on {other:.100}, which has no container")))
+        }
+        None => Ok(()),
+    }
+}
+
+fn not_created(message: String) -> ServiceError {
+    ServiceError::conflict(
+        Complaint::new("not_created", message).hint("use `starling compose up -d`"),
+    )
+}
+
 /// Released agents left the earlier jobs of a service behind, and an interrupted change of client leaves both kinds.
 fn is_superseded(member: &Member, all: &[Member]) -> bool {
     let rank =
@@ -235,11 +257,10 @@ impl Projects {
         let is_empty = members.iter().all(|member| member.is_removed);
         members.retain(|member| selected.contains(member.service()) && applies(&request, member));
         if request.action == Action::Start && is_empty {
-            let complaint = Complaint::new(
-                "not_created",
-                format!("the project {} has no container to start", project.name),
-            );
-            return Err(ServiceError::conflict(complaint.hint("use `starling compose up -d`")));
+            return Err(not_created(format!(
+                "the project {} has no container to start",
+                project.name
+            )));
         }
         for job in members.iter().filter_map(|member| Some(member.job.as_ref()?.view.id)) {
             self.agent.admission(principal, move |rules| rules.existing_job(&job)).await??;
@@ -255,6 +276,12 @@ impl Projects {
         }
         let (mut report, mut started) = (ActionReport::default(), Vec::<(&str, JobId)>::new());
         for round in order {
+            for name in round
+                .iter()
+                .filter(|name| request.action == Action::Start && selected.contains(*name))
+            {
+                check_created(name, &graph[name], &members)?;
+            }
             let due: Vec<_> = members
                 .iter()
                 .filter(|member| {
