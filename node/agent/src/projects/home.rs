@@ -146,12 +146,7 @@ impl Projects {
             if let Some(old) =
                 members.iter().filter(|member| member.is_live()).find_map(Member::view)
             {
-                self.agent
-                    .store
-                    .look(move |core, now| {
-                        super::preflight::check_available(core, now.moment, &spec, old.node)
-                    })
-                    .await??;
+                super::preflight::check_successor(&self.agent, spec, &old).await?;
             }
         }
         self.record_home(principal, &project, &home).await

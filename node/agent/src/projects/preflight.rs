@@ -9,9 +9,12 @@ use starling_api::types::Complaint;
 use starling_core::Core;
 use starling_core::view::volume_views::{CopyRole, VolumeView};
 
+use crate::agent::Agent;
 use crate::error::ServiceError;
 use crate::jobs::{JobManager, host_paths};
 use crate::store::Reader;
+
+const FREE_BYTES_MIN: u64 = 1 << 20;
 
 fn unschedulable(spec: &JobSpec, why: String, hint: impl Into<String>) -> ServiceError {
     ServiceError::conflict(
@@ -85,17 +88,43 @@ pub(super) fn check_nodes(core: &Core, spec: &JobSpec) -> Result<(), ServiceErro
     Ok(())
 }
 
-/// Refuses to give up a running container while no node would start its successor. `holder` has its volumes.
-pub(super) fn check_available(
+/// Refuses to give up a running container while its successor could not be stored or started.
+pub(super) async fn check_successor(
+    agent: &Agent,
+    spec: JobSpec,
+    old: &ProjectJob,
+) -> Result<(), ServiceError> {
+    let Some(holder) =
+        old.tasks.iter().filter(|task| !task.view.ended).find_map(|task| task.view.node)
+    else {
+        return Ok(());
+    };
+    // The core learns of a full disk only from the first write that fails.
+    if rustix::fs::statvfs(&*agent.facts.data)
+        .is_ok_and(|disk| disk.f_bavail.saturating_mul(disk.f_frsize) < FREE_BYTES_MIN)
+    {
+        return Err(unschedulable(
+            &spec,
+            format!("the disk of {} is full", agent.facts.name),
+            "the service is unchanged; free disk space",
+        ));
+    }
+    agent.store.look(move |core, now| check_available(core, now.moment, &spec, holder)).await?
+}
+
+/// `holder` has the service's volumes.
+fn check_available(
     core: &Core,
     now: Moment,
     spec: &JobSpec,
-    holder: Option<NodeId>,
+    holder: NodeId,
 ) -> Result<(), ServiceError> {
     let Some(group) = spec.groups.first().filter(|group| group.count > 0 && !spec.global) else {
         return Ok(());
     };
-    let only = group.pinned_node().or(holder.filter(|_| group.keeps_files()));
+    let only = group
+        .pinned_node()
+        .or((group.volumes().next().is_some() || spec.has_anonymous_volumes()).then_some(holder));
     let nodes =
         core.node_views(now).into_iter().filter(|view| only.is_none_or(|node| node == view.id));
     let reasons = nodes.map(|view| match () {

@@ -102,15 +102,8 @@ impl Replacement<'_> {
             }
             _ => {
                 crate::jobs::stage::check_references(jobs, &spec, &Default::default()).await?;
-                if let Some(old) = old.filter(|old| old.view.state.is_live()) {
-                    let (spec, node) = (spec.clone(), old.node);
-                    self.projects
-                        .agent
-                        .store
-                        .look(move |core, now| {
-                            preflight::check_available(core, now.moment, &spec, node)
-                        })
-                        .await??;
+                if let Some(old) = old {
+                    preflight::check_successor(&self.projects.agent, spec.clone(), old).await?;
                 }
                 futures::future::try_join_all(
                     self.members.iter().map(|member| self.operator.stop(member)),
