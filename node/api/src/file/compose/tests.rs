@@ -25,7 +25,7 @@ fn translate(text: &str, can_bind: bool, volumes: &[&str]) -> Result<Stack, Comp
     let home = Home {
         node: NodeId::new([0xab; 32]),
         directory: can_bind.then(|| "/app".into()),
-        files: Vec::new(),
+        files: vec!["/app/compose.yaml".into()],
     };
     let site = Site {
         is_at_home: can_bind,
