@@ -20,6 +20,7 @@ CALLERS = ["no token", *sorted(VIEWERS)]
 # No image can have this name, so no registry is contacted.
 NO_IMAGE = "?name=NOT%20VALID"
 NO_JOBS: Json = {"specs": []}
+NO_SERVICES: Json = {"home": {"node": "00" * 32}, "services": {}}
 DATA = {"data": "eA=="}
 SESSION = {"Connection": "upgrade", "Upgrade": "starling-session/1"}
 UPGRADES = {
@@ -104,6 +105,10 @@ ROUTES = {
     "POST /v1/apply": Route(DEPLOYERS, NO_JOBS),
     "POST /v1/diff": Route(VIEWERS, NO_JOBS),
     "POST /v1/plan": Route(VIEWERS, _proposal),
+    "GET /v1/projects": Route(VIEWERS),
+    "GET /v1/projects/{project}": Route(VIEWERS),
+    "POST /v1/projects/{project}/actions": Route(DEPLOYERS, {"action": "stop"}),
+    "POST /v1/projects/{project}/up": Route(DEPLOYERS, NO_SERVICES),
     "GET /v1/jobs/{job}": Route(VIEWERS),
     "GET /v1/jobs/{job}/follow": Route(VIEWERS),
     "GET /v1/jobs/{job}/launch": Route(VIEWERS),
@@ -166,6 +171,7 @@ LOCAL_ROUTES = [
     "GET /v1/local/frameworks/link",
     "GET /v1/local/frameworks/offers",
     "POST /v1/local/frameworks/sandboxes/missing",
+    "POST /v1/local/host-grant",
     "GET /v1/local/images",
     "GET /v1/local/logs/0/1",
     "GET /v1/local/node",
