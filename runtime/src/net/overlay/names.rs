@@ -195,13 +195,16 @@ impl Names {
         };
         let on_network = || {
             let Client::Task(own) = client else { return None };
-            own.networks.iter().find_map(|network| {
-                let name = name
-                    .strip_suffix(&network.rsplit('/').next()?.to_ascii_lowercase())?
-                    .strip_suffix('.')?;
-                let narrowed = Replica { networks: [network.clone()].into(), ..own.clone() };
-                self.find(Client::Task(&narrowed), name, None, query)
-            })
+            // `.default` means the namespace of that name.
+            own.networks.iter().filter(|network| !network.ends_with("/default")).find_map(
+                |network| {
+                    let name = name
+                        .strip_suffix(&network.rsplit('/').next()?.to_ascii_lowercase())?
+                        .strip_suffix('.')?;
+                    let narrowed = Replica { networks: [network.clone()].into(), ..own.clone() };
+                    self.find(Client::Task(&narrowed), name, None, query)
+                },
+            )
         };
         short().or_else(in_namespace).or_else(on_network)
     }
