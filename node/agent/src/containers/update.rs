@@ -11,7 +11,7 @@ use crate::access::{Principal, forbidden};
 use crate::error::ServiceError;
 use crate::store::Commit;
 
-/// The update of a container whose program has exited since, and whose job was not stopped.
+/// The update of a container whose program has exited since, and whose job was not stopped or changed.
 pub(super) fn due(container: &Container) -> Option<&Update> {
     let (update, job) = (container.record.as_ref()?.update.as_ref()?, container.job.as_ref()?);
     let task = &container.task.as_ref()?.view;
@@ -20,6 +20,7 @@ pub(super) fn due(container: &Container) -> Option<&Update> {
         || (task.state == TaskState::Running && (task.tender, task.restarts) != update.run);
     (has_exited
         && job.view.id == update.job
+        && job.generation.counter == update.generation
         && job.view.state != JobState::Stopped
         && (update.exit_code.is_none() || job.view.state.is_live()))
     .then_some(update)
@@ -50,12 +51,18 @@ impl Containers {
                         .to_owned(),
                 ));
             }
-            let applied = record.update.as_ref().map_or(&old.limits, |update| &update.limits);
+            let generation = container.job.as_ref().map_or(0, |job| job.generation.counter);
+            let applied = record
+                .update
+                .as_ref()
+                .filter(|update| update.generation == generation)
+                .map_or(&old.limits, |update| &update.limits);
             if run.is_running() && new.limits != *applied {
                 self.jobs.set_limits(principal, &run.reference(), new).await?;
             }
             record.update = Some(Update {
                 job: run.view.job,
+                generation,
                 run: (run.view.tender, run.view.restarts),
                 kind,
                 restart: new.restart,

@@ -63,6 +63,8 @@ pub struct Record {
 /// so one with these settings takes over when the program exits.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct Update {
+    /// The version of the job that it was applied to.
+    pub generation: u64,
     pub job: JobId,
     /// The tender and the restart count of the run that was changed.
     pub run: (u64, u32),
