@@ -28,7 +28,7 @@ from .common.hosts import CAPACITY
 from .docker.client import Client, install_tools
 from .docker.steps import BUSYBOX, daemon
 
-MAX_RATIO = 0.3
+MAX_RATIO = 0.2
 SERVICES = 10
 RUN = "docker run --rm"
 COMPOSE = f"docker compose up -d with {SERVICES} services"
