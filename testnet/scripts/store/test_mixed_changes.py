@@ -35,6 +35,16 @@ def test_containers(cluster):
     assert (task["limits"]["memory-bytes"], task["env"]["OTHER"]) == (200 << 20, "1")
 
 
+def test_updated_container_restarts_after_a_native_change(cluster):
+    docker = cluster.docker()
+    docker.cli("run", "-d", "--restart=always", "-m", "100m", *V1.run_args("again"))
+    docker.cli("update", "-m", "200m", "again")
+    cluster.first.cli("rollout", "pause", "again")
+    cluster.first.cli("kill", "--signal=KILL", "again.1")
+    state = partial(docker.output, "inspect", "-f", "{{.State.Status}} {{.RestartCount}}", "again")
+    eventually("its restart", state, "running 1")
+
+
 def test_stopped_workloads(cluster):
     host, kubectl = cluster.first, cluster.kubectl()
     daemons = {**deployment("daemons"), "kind": "DaemonSet"}

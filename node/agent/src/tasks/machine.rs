@@ -218,13 +218,18 @@ pub(crate) async fn launch(
 async fn end_before_update(launcher: &Launcher, id: &AllocationId) -> Option<TaskEnd> {
     let (job, tender) = (id.slot.job, id.epoch.tender);
     let read = move |reader: crate::store::Reader<'_>| {
-        let owner = reader.documents.owner_of(reader.core.state().spec_of(&job)?.1)?;
+        let (generation, spec) = reader.core.state().spec_of(&job)?;
+        let owner = reader.documents.owner_of(spec)?;
         Some(
             owner
                 .record()?
                 .update
                 .as_ref()
-                .filter(|update| update.job == job && update.run.0 == tender)?
+                .filter(|update| {
+                    update.job == job
+                        && update.generation == generation.counter
+                        && update.run.0 == tender
+                })?
                 .run
                 .1,
         )
