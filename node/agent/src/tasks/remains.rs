@@ -20,6 +20,8 @@ const KEPT_MAX: usize = LATEST + COUNT_MAX as usize;
 
 /// A disk runs short where less than this part of it is free.
 const FREE_PART: u64 = 5;
+/// A disk of any size has room while this much is free.
+const FREE_BYTES: u64 = 4 << 30;
 
 /// Between two looks at the disk.
 const LOOK_EVERY: Duration = Duration::from_millis(100);
@@ -40,7 +42,8 @@ fn has_room(data: &Path) -> bool {
     rustix::fs::statvfs(data).is_ok_and(|disk| {
         // What is reserved for others is neither used nor free.
         let ours = disk.f_blocks.saturating_sub(disk.f_bfree).saturating_add(disk.f_bavail);
-        disk.f_bavail >= ours / FREE_PART && disk.f_favail >= disk.f_files / FREE_PART
+        disk.f_bavail >= (ours / FREE_PART).min(FREE_BYTES / disk.f_frsize.max(1))
+            && disk.f_favail >= disk.f_files / FREE_PART
     })
 }
 
