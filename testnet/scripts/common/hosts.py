@@ -97,14 +97,7 @@ class Host(Agent):
             return
         # The link goes first, so that no peer sees the agent react to disk errors.
         run("ip", "link", "set", self.name, "down", check=False)
-        disk = os.open(self.path(self.disk), os.O_RDONLY | os.O_DIRECTORY)
-        try:
-            device = os.fstat(disk).st_dev
-            if os.major(device) != LOOP_MAJOR or device == self._image.stat().st_dev:
-                raise Failure(f"{self.disk} is not the disk of {self.name}")
-            fcntl.ioctl(disk, EXT4_IOC_SHUTDOWN, struct.pack("I", EXT4_GOING_FLAGS_NOLOGFLUSH))
-        finally:
-            os.close(disk)
+        self.fail_disk()
         run("ip", "link", "delete", self.name, check=False)
         self._init.communicate(timeout=60)
         self._init = None
@@ -113,6 +106,17 @@ class Host(Agent):
             lambda: not run("losetup", "--associated", self._image).stdout,
             interval=0.05,
         )
+
+    def fail_disk(self) -> None:
+        """Drop unsynced data, and fail all disk I/O until the next boot."""
+        disk = os.open(self.path(self.disk), os.O_RDONLY | os.O_DIRECTORY)
+        try:
+            device = os.fstat(disk).st_dev
+            if os.major(device) != LOOP_MAJOR or device == self._image.stat().st_dev:
+                raise Failure(f"{self.disk} is not the disk of {self.name}")
+            fcntl.ioctl(disk, EXT4_IOC_SHUTDOWN, struct.pack("I", EXT4_GOING_FLAGS_NOLOGFLUSH))
+        finally:
+            os.close(disk)
 
     def boot(self) -> None:
         self.power_on()
@@ -192,6 +196,15 @@ def _shut_down(host: Host) -> None:
         host.power_off()
 
 
+def power_off_together(hosts: Sequence[Host]) -> None:
+    """Cut the power so that no host has time to react to the loss of another."""
+    run("ip", "-batch", "-", stdin="".join(f"link set {host.name} down\n" for host in hosts))
+    for host in hosts:
+        host.fail_disk()
+    for host in hosts:
+        host.power_off()
+
+
 def wait_for_members(hosts: Sequence[Host]) -> None:
     """Wait until each of the hosts reports all of them as ready."""
 
@@ -206,14 +219,17 @@ def wait_for_members(hosts: Sequence[Host]) -> None:
 
 
 @contextmanager
-def partitioned(host: Agent) -> Iterator[None]:
-    """Drop all traffic between this host and the others. The client still reaches every host."""
+def partitioned(
+    host: Agent, *, inbound: bool = True, outbound: bool = True, peer: Agent | None = None
+) -> Iterator[None]:
+    """Drop traffic between this host and `peer` or all others. The client reaches every host."""
+    others = peer.name if peer else f"!= {host.name}"
     table = f"table bridge partition_{host.name}"
     rules = f"""{table} {{
         chain forward {{
             type filter hook forward priority 0
-            iifname {host.name} drop
-            oifname {host.name} drop
+            iifname {host.name} oifname {others} {"drop" if outbound else "accept"}
+            oifname {host.name} iifname {others} {"drop" if inbound else "accept"}
         }}
     }}
     """
