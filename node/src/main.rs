@@ -1,6 +1,6 @@
 //! The binary `starling`: who is being started, decided before anything else.
 //!
-//! Four programs share it: the keeper and the network daemon, which fork and so
+//! Five programs share it: the keeper and the two daemons, which fork and so
 //! are recognised here by hand before clap, a thread or tokio exists; the agent,
 //! which runs on many threads; and the client, which runs on one.
 //!
@@ -20,6 +20,7 @@ fn main() -> ExitCode {
     let helper = match args.next() {
         Some(word) if word == "keeper" => runtime::keeper_main,
         Some(word) if word == "network-daemon" => runtime::net::overlay::daemon_main,
+        Some(word) if word == "mirror-daemon" => mirror::daemon_main,
         _ => return cli::main(),
     };
     let Some(dir) = args.next() else {

@@ -116,6 +116,7 @@ impl Runtime {
             next_spare,
             loans,
             overlay: Default::default(),
+            pauses: Mutex::default(),
         };
         let shared = Arc::new(shared);
         let mut work = JoinSet::new();
@@ -298,6 +299,10 @@ impl Runtime {
     /// Takes hold of the standard input of a task whose [`Streams`](crate::Streams) have one.
     pub async fn attach(&self, id: &TaskId) -> Result<Attached, ControlError> {
         attach::tell(&self.0.shared, id, &Command::Attach).await.map(Attached::new)
+    }
+
+    pub fn directory(&self) -> &Path {
+        self.0.shared.caller.path()
     }
 
     /// The images of this machine.

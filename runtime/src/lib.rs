@@ -5,7 +5,7 @@
 //!                keeper ──forks a few that wait──▶ supervisor ──clone──▶ task
 //!              (one, small,                        ▲ (one per task)        │
 //!               no threads)                        │   ◀── pipes, exit ────┘
-//! agent ──launch, over keeper-5.sock───────────────┘
+//! agent ──launch, over keeper-6.sock───────────────┘
 //!   ▲ ◀──started, ended───────────────────────────┘│
 //!   └── when it was away: files of the task directory
 //! ```
@@ -34,6 +34,7 @@ mod capability;
 pub mod cgroup;
 mod container;
 mod control;
+mod daemon;
 pub mod doctor;
 mod exact;
 mod frame;
@@ -52,6 +53,7 @@ mod names;
 pub mod net;
 mod order;
 mod overlay;
+mod pause;
 mod plan;
 mod proc;
 mod record;
@@ -83,6 +85,7 @@ pub use container::{
     OverlayPort, Protocol, Publish, Root, SHM_BYTES, Seccomp, Sharing, SystemPaths,
 };
 pub use control::{Config, Opened, Runtime};
+pub use daemon::daemonize;
 pub use exact::{
     Depth, Exact, FirstHold, Mounted, NamespaceKind, Node, NodeKind, PlainMount, PlainUser, Powers,
     Privileges, Propagation, Share,

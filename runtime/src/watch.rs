@@ -63,6 +63,7 @@ const TRIES: usize = 5;
 /// What all watchers share.
 #[derive(Debug)]
 pub(crate) struct Shared {
+    pub(crate) pauses: crate::pause::Pauses,
     pub(crate) tasks: OwnedFd,
     pub(crate) tasks_path: PathBuf,
     pub(crate) host: Host,

@@ -12,7 +12,10 @@ use std::path::{Path, PathBuf};
 const LINES_MAX: usize = 600;
 
 /// What each package may depend on, of our own.
-const GRAPH: [(&str, &str, &[&str]); 9] = [
+const GRAPH: [(&str, &str, &[&str]); 12] = [
+    ("node/mirror/core", "mirror-core", &[]),
+    ("node/mirror", "mirror", &["gossip-core", "mirror-core", "runtime"]),
+    ("testnet/mirror", "mirror-model", &["mirror-core"]),
     ("gossip/core", "gossip-core", &[]),
     ("gossip", "gossip", &["gossip-core"]),
     ("node/core", "starling-core", &["gossip-core"]),
@@ -20,7 +23,7 @@ const GRAPH: [(&str, &str, &[&str]); 9] = [
     (
         "node/agent",
         "starling-agent",
-        &["gossip", "gossip-core", "runtime", "starling-api", "starling-core"],
+        &["gossip", "gossip-core", "mirror", "runtime", "starling-api", "starling-core"],
     ),
     ("node/server", "starling-server", &["gossip-core", "starling-agent", "starling-api"]),
     (
@@ -29,6 +32,7 @@ const GRAPH: [(&str, &str, &[&str]); 9] = [
         &[
             "gossip",
             "gossip-core",
+            "mirror",
             "runtime",
             "starling-agent",
             "starling-api",
@@ -37,7 +41,19 @@ const GRAPH: [(&str, &str, &[&str]); 9] = [
         ],
     ),
     ("runtime", "runtime", &[]),
-    ("testnet", "testnet", &["gossip", "gossip-core", "runtime", "starling-api", "starling-core"]),
+    (
+        "testnet",
+        "testnet",
+        &[
+            "gossip",
+            "gossip-core",
+            "mirror",
+            "mirror-model",
+            "runtime",
+            "starling-api",
+            "starling-core",
+        ],
+    ),
 ];
 
 /// What a core must not even know.
@@ -220,7 +236,7 @@ const AGENT_LAYERS: [&[&str]; 15] = [
     &["network", "volumes"],
     &["jobs", "tasks"],
     &["containers", "frameworks", "kubernetes"],
-    &["projects"],
+    &["backups", "projects"],
     &["service"],
     &["event_loop", "lib"],
 ];

@@ -27,6 +27,6 @@ pub use job::{
 pub use membership::{description, duplicate_key as twin, grant, invite, removal, watch};
 pub use protocol::{advert, bulletin, indices, lease, market, wire, witnesses as panel};
 pub use replica::{
-    bid_round as round, checkpoint, disk_space as room, fact, intent, log, object,
+    bid_round as round, checkpoint, disk_space as room, fact, intent, log, mirror, object,
     outcomes as endings, overlay, state, volume,
 };

@@ -8,6 +8,7 @@ pub mod fact;
 pub(crate) mod index;
 pub mod intent;
 pub mod log;
+pub mod mirror;
 pub mod object;
 pub mod outcomes;
 pub mod overlay;

@@ -69,6 +69,8 @@ pub(crate) struct Facts {
     pub(crate) listeners: BTreeMap<String, std::net::SocketAddr>,
     /// The PEM certificate chain of the HTTPS listeners.
     pub(crate) certificate: Option<String>,
+    /// Where its mirror daemon listens, or why it cannot run one.
+    pub(crate) mirror_listener: Result<std::net::SocketAddr, String>,
     /// When it started.
     pub(crate) started: WallTime,
     /// What the host cannot do.

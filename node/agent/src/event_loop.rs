@@ -254,7 +254,9 @@ async fn start_behind(
                 .hint("check the owner and permissions of DATA/run/volumes")
         })?;
     let network = crate::network::Hub::new(&options.listen, &runtime.runtime);
+    let mirror_listener = crate::volumes::mirrors::listener(&options.listen, &gossip.addresses);
     let card = NodeCard {
+        mirror_port: mirror_listener.as_ref().ok().map(|address| address.port()),
         overlay: network.card(&key),
         volumes,
         listeners: tcp.addresses.clone(),
@@ -320,6 +322,7 @@ async fn start_behind(
         network,
     };
     let facts = Facts {
+        mirror_listener,
         commit: options.commit,
         node,
         key,

@@ -220,6 +220,18 @@ impl Kubernetes {
             return Ok(Written { object, done, warnings });
         }
         let (name, mut commit) = (meta(&object, "name").to_owned(), Commit::default());
+        if resource == Resource::Claim
+            && let Some(replication) = admission::claim_replication(&object["spec"])?
+        {
+            self.volumes
+                .declare_replication(
+                    principal,
+                    &format!("{namespace}/{name}"),
+                    replication,
+                    self.agent.facts.node,
+                )
+                .await?;
+        }
         let is_changed =
             done != Done::Unchanged || stored.as_ref().is_some_and(|stored| stored.has_conflict);
         if let Some((kind, values)) = values {

@@ -38,7 +38,7 @@ pub(crate) use self::commands::{check_conflicts, check_entrances};
 use self::cache::Cache;
 use self::directory::Directory;
 pub(crate) use self::launch::provide;
-pub(crate) use self::plan::host;
+
 pub(crate) use self::subnets::check_addresses;
 pub(crate) use self::withdrawal::{Leaving, withdraw};
 use crate::agent::Agent;

@@ -223,6 +223,11 @@ impl Projects {
         if let Some(needs) = request.profiles.take() {
             self.record_profiles(principal, needs).await?;
         }
+        if let Some(text) = &request.file {
+            let volumes = file::volumes(text, &sorted_jobs(request.clone())?)
+                .map_err(ServiceError::invalid)?;
+            request.prerequisites.volumes.extend(volumes);
+        }
         if !request.prerequisites.is_empty() {
             let has_jobs =
                 !request.specs.is_empty() || !request.jobs.is_empty() || request.file.is_some();

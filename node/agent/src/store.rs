@@ -21,7 +21,7 @@ use starling_core::effect::{Ack, Ask, Now, Reply};
 use starling_core::worker::frameworks::protocol::FrameworkInput;
 use tokio::sync::{mpsc, oneshot, watch};
 
-pub(crate) use self::addresses::{Addresses, node_ip};
+pub(crate) use self::addresses::{Addresses, host, node_ip};
 pub(crate) use self::commit::{Commit, Retries};
 pub(crate) use self::documents::Documents;
 pub use self::history::{Step, Subject, Transition, Transitions};

@@ -8,6 +8,7 @@ pub(crate) mod machine;
 pub(crate) mod provided;
 pub(crate) mod remains;
 pub(crate) mod sandbox;
+pub(crate) mod shares;
 pub(crate) mod tmpfs_volumes;
 
 use std::net::SocketAddr;

@@ -6,9 +6,12 @@
 
 mod commands;
 pub(crate) mod directories;
+pub(crate) mod fill;
 mod holder;
 mod housekeeping;
 mod identity;
+mod lookup;
+pub(crate) mod mirrors;
 pub(crate) mod problems;
 pub(crate) mod removal;
 mod transfer;
@@ -38,11 +41,26 @@ pub(crate) struct VolumeManager {
     agent: Agent,
     images: ImageManager,
     busy_copies: BusyCopies,
+    mirrors: Arc<mirrors::Mirrors>,
 }
+
+/// A namespace and a name.
+pub(crate) type Name = (String, String);
 
 impl VolumeManager {
     pub(crate) fn new(agent: &Agent, images: &ImageManager) -> Self {
-        Self { agent: agent.clone(), images: images.clone(), busy_copies: BusyCopies::default() }
+        Self {
+            agent: agent.clone(),
+            images: images.clone(),
+            busy_copies: BusyCopies::default(),
+            mirrors: mirrors::Mirrors::new(agent).into(),
+        }
+    }
+
+    fn lock_copy(&self, id: u64) -> Result<CopyLock, ServiceError> {
+        self.busy_copies.lock(id).ok_or_else(|| {
+            disk_error(self, &io::Error::other("an import or a conversion is using it"))
+        })
     }
 }
 
@@ -51,6 +69,10 @@ pub(crate) fn start(manager: &VolumeManager) {
     manager.agent.tasks.spawn(directories::run(manager.clone()));
     manager.agent.tasks.spawn(housekeeping::run(manager.clone()));
     manager.agent.tasks.spawn(transfer::run(manager.clone()));
+    manager
+        .agent
+        .tasks
+        .spawn(manager.agent.stop.clone().run_until_cancelled_owned(mirrors::run(manager.clone())));
 }
 
 /// The volume directories on this host, for the core to adopt those that have no record.
@@ -59,7 +81,13 @@ pub(crate) async fn found(
     holder: identity::Holder,
 ) -> io::Result<Copies> {
     let store = runtime.volume_store();
-    blocking(move || identity::found(&store, holder)).await
+    blocking(move || {
+        if let Err(error) = store.clear_scratch() {
+            tracing::warn!(%error, "cannot delete a temporary copy of a volume");
+        }
+        identity::found(&store, holder)
+    })
+    .await
 }
 
 /// The ids of the copies that are being received or imported.
@@ -148,6 +176,13 @@ async fn blocking<T: Send + 'static>(
     work: impl FnOnce() -> io::Result<T> + Send + 'static,
 ) -> io::Result<T> {
     tokio::task::spawn_blocking(work).await?
+}
+
+async fn on_disk<T: Send + 'static>(
+    manager: &VolumeManager,
+    work: impl FnOnce() -> io::Result<T> + Send + 'static,
+) -> Result<T, ServiceError> {
+    blocking(work).await.map_err(|error| disk_error(manager, &error))
 }
 
 pub(crate) fn disk_error(manager: &VolumeManager, error: &io::Error) -> ServiceError {

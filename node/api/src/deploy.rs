@@ -86,7 +86,7 @@ fn as_format_20(mut spec: JobSpec) -> JobSpec {
             match mount {
                 MountSpec::Bind { options, .. } => options.must_exist = false,
                 MountSpec::Tmpfs { options, .. } => options.no_exec &= !runs_once,
-                MountSpec::Volume { .. } => {}
+                MountSpec::Share { .. } | MountSpec::Volume { .. } => {}
             }
         }
     }

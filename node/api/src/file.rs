@@ -9,16 +9,22 @@ pub mod resources;
 pub mod schema;
 pub mod volume_options;
 
+use std::collections::BTreeSet;
+
 use serde_json::{Map, Value, json};
 
 use crate::job::JobRequest;
 use crate::types::Complaint;
+use crate::volumes::replication::ReplicationRequest;
 
 /// The most jobs of one file: a mistake, if there are more.
 pub const JOBS_MAX: usize = 1000;
 
 /// The table of a job that holds one for each of its sidecars.
 pub const SIDECARS: &str = "sidecars";
+
+/// The table that holds one for each replicated volume.
+pub const VOLUMES: &str = "volumes";
 
 /// What a file says of one job.
 #[derive(Debug)]
@@ -31,7 +37,45 @@ pub struct Table {
 
 /// The jobs of a file, by name.
 pub fn jobs(text: &str) -> Result<Vec<Table>, Complaint> {
-    let all: Map<String, Value> = if text.trim_start().starts_with('{') {
+    tables(parse(text)?.0)
+}
+
+/// The volumes that a file declares. Each is in the namespaces of the jobs that mount it.
+pub fn volumes(text: &str, jobs: &[build::Job]) -> Result<Vec<resources::NeededVolume>, Complaint> {
+    let mut all = Vec::new();
+    for (name, table) in parse(text)?.1 {
+        let replication = Some(
+            ReplicationRequest::from_table(&table)
+                .map_err(|error| error.because(format!("in [{VOLUMES}.{name}]")))?,
+        );
+        let users = jobs.iter().filter(|job| {
+            job.spec
+                .groups
+                .iter()
+                .flat_map(|group| group.volumes())
+                .any(|(mounted, _)| mounted == name)
+        });
+        let names: BTreeSet<_> =
+            users.map(|job| format!("{}/{name}", job.spec.namespace)).collect();
+        if names.is_empty() {
+            return Err(bad(&format!("no job of the file mounts the volume {name}")));
+        }
+        all.extend(names.into_iter().map(|name| resources::NeededVolume {
+            name,
+            external: false,
+            beside: None,
+            labels: Default::default(),
+            replication,
+        }));
+    }
+    Ok(all)
+}
+
+type Tables = Map<String, Value>;
+
+/// The tables of the jobs and of the volumes.
+fn parse(text: &str) -> Result<(Tables, Tables), Complaint> {
+    let mut all: Map<String, Value> = if text.trim_start().starts_with('{') {
         crate::decode::check_unique_keys(text)
             .and_then(|()| serde_json::from_str(text))
             .map_err(|error| bad(&error))?
@@ -42,7 +86,14 @@ pub fn jobs(text: &str) -> Result<Vec<Table>, Complaint> {
             bad(&format!("line {line}: {}", error.message()))
         })?
     };
-    tables(all)
+    // A job may have this name too. It always has a key that is not a table.
+    let volumes = all
+        .get(VOLUMES)
+        .and_then(Value::as_object)
+        .filter(|tables| tables.values().all(Value::is_object))
+        .cloned();
+    all.retain(|name, _| name != VOLUMES || volumes.is_none());
+    Ok((all, volumes.unwrap_or_default()))
 }
 
 /// The service of a Marathon app definition. `None` if the text is something else.

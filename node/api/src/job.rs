@@ -110,6 +110,8 @@ options::options! {
         user: Option<String> = parsed,
         /// What asks it to end, like SIGINT [default: SIGTERM]
         stop_signal: Option<String> = parsed,
+        /// A shell command that runs in each task before a backup of its data
+        backup_command: Option<String> = parsed,
         /// Time between the stop signal and SIGKILL, like 10, 30s or 5m [default: 10s]
         stop_timeout: Option<Duration> = times::parse,
         /// Keep its standard input open; in the foreground, type into it
@@ -216,6 +218,7 @@ impl JobRequest {
                 (false, false) => Streams::Closed,
             },
             stop_signal: self.stop_signal,
+            backup_command: self.backup_command,
             stop_grace_ms: grace,
             log: self.log.over(None),
             object_refs: self.objects.over(Vec::new()),

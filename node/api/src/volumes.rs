@@ -1,9 +1,13 @@
 //! Requests and replies for volumes.
 
+pub mod backups;
+pub mod replication;
+
 use gossip_core::slot::check_name;
 use gossip_core::spec::DEFAULT_NAMESPACE;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
+pub use starling_core::view::mirror_views::{MirrorState, MirrorView};
 pub use starling_core::view::volume_views::{CopyRole, CopyView, VolumeView};
 
 use crate::types::Complaint;
@@ -22,6 +26,9 @@ pub struct CreateVolume {
     /// Lets tasks start with an empty copy on any node.
     #[serde(default)]
     pub cache: bool,
+    /// Makes it a replicated volume.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub replication: Option<replication::ReplicationRequest>,
 }
 
 /// Moves a volume, and the tasks that use it.
@@ -89,7 +96,12 @@ pub struct VolumeReport {
 /// The volumes whose data the removal of a node gives up.
 pub fn given_up_with(node: gossip_core::id::NodeId, all: &[VolumeView]) -> Vec<String> {
     let is_there = |copy: &CopyView| copy.node_id == node && copy.state != CopyRole::Moving;
-    let there = all.iter().filter(|volume| !volume.cache && volume.copies.iter().any(is_there));
+    let takes_over = |copy: &CopyView| {
+        copy.mirror.as_ref().is_some_and(|mirror| mirror.state == MirrorState::InSync)
+    };
+    let there = all.iter().filter(|volume| {
+        !volume.cache && volume.copies.iter().any(is_there) && !volume.copies.iter().any(takes_over)
+    });
     there.map(VolumeView::reference).collect()
 }
 

@@ -125,6 +125,8 @@ pub(super) struct Fate {
     /// We killed it.
     was_killed: bool,
     is_paused: bool,
+    /// The deadline of the pause for a snapshot, and whether the task stays paused after it.
+    snapshot: Option<(Instant, bool)>,
     /// It has lived for a while.
     is_settled: bool,
     /// It was held, and its program could not be run.
@@ -172,6 +174,9 @@ impl Running<'_> {
                 break status;
             }
             self.news.tell();
+            if self.fate.snapshot.is_some_and(|(until, _)| until <= Instant::now()) {
+                let _ = self.end_snapshot();
+            }
             if let Some((_, grace)) = self.fate.stop_at.filter(|(at, _)| *at <= Instant::now()) {
                 self.fate.is_timed_out = true;
                 self.stop(grace);
@@ -257,6 +262,7 @@ impl Running<'_> {
     fn wait(&mut self) -> Vec<Source> {
         let blocked = self.pump.apply_backpressure();
         let due = self.fate.kill_at.or(self.fate.stop_at.map(|(at, _)| at));
+        let due = due.into_iter().chain(self.fate.snapshot.map(|(until, _)| until)).min();
         let timeout = due.map(|at| at.saturating_duration_since(Instant::now()));
         let settles = (!self.fate.is_settled).then_some(SETTLED_AFTER);
         let timeout =
@@ -348,7 +354,15 @@ impl Running<'_> {
             Command::Pause => {
                 self.group.freeze(true).map_err(|error| error.to_string())?;
                 self.fate.is_paused = true;
+                self.fate.snapshot.iter_mut().for_each(|(_, stays)| *stays = true);
             }
+            Command::BeginSnapshot { limit_ms } => {
+                let stays = self.fate.snapshot.map_or(self.fate.is_paused, |(_, stays)| stays);
+                self.obey(Command::Pause)?;
+                self.fate.snapshot =
+                    Some((Instant::now() + Duration::from_millis(limit_ms).min(GRACE_MAX), stays));
+            }
+            Command::EndSnapshot => self.end_snapshot()?,
             Command::Resume => self.thaw()?,
             Command::Limit(limits) => self.group.change_limits(&limits)?,
             Command::Start => self.start()?,
@@ -401,7 +415,13 @@ impl Running<'_> {
         let _ = self.thaw();
     }
 
+    fn end_snapshot(&mut self) -> Result<(), String> {
+        let (_, stays) = self.fate.snapshot.take().ok_or("its pause has ended early")?;
+        if stays { Ok(()) } else { self.thaw() }
+    }
+
     fn thaw(&mut self) -> Result<(), String> {
+        self.fate.snapshot = None;
         if self.fate.is_paused {
             self.group.freeze(false).map_err(|error| error.to_string())?;
             self.fate.is_paused = false;

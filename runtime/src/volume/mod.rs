@@ -9,7 +9,15 @@ mod chunks;
 mod frames;
 mod receive;
 mod send;
+mod snapshot;
 mod store;
+/// Whether it names the files of a replicated volume, which exist only while that is mounted.
+pub(crate) fn is_mirror_name(name: &str) -> bool {
+    name.strip_prefix(".mirror-")
+        .and_then(|rest| rest.strip_suffix("/data"))
+        .is_some_and(crate::plan::is_volume_name)
+}
+
 #[cfg(test)]
 mod tests;
 pub(crate) mod tree;
@@ -19,7 +27,8 @@ pub use self::archive::{export, import};
 pub use self::frames::reencode_frame;
 pub use self::receive::receive;
 pub use self::send::Sender;
-pub use self::store::{Directory, Store};
+pub use self::snapshot::{RootMetadata, Snapshot, is_unchanged_since};
+pub use self::store::{Directory, Store, fingerprint};
 pub use self::tree::disk_usage;
 
 use std::collections::BTreeSet;

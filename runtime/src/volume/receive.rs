@@ -48,7 +48,7 @@ fn passes(root: BorrowedFd<'_>, input: &mut dyn Read, output: &mut dyn Write) ->
         if is_verified {
             return Ok(());
         }
-        let receiver = Receiver { root, directories: Vec::new(), file: None };
+        let receiver = Receiver::new(root);
         let expected = receiver.pass(input, &mut chunks)?;
         rustix::fs::syncfs(root)?;
         if let Some(expected) = expected {
@@ -62,7 +62,7 @@ fn passes(root: BorrowedFd<'_>, input: &mut dyn Read, output: &mut dyn Write) ->
     }
 }
 
-struct Receiver<'a> {
+pub(super) struct Receiver<'a> {
     root: BorrowedFd<'a>,
     directories: Vec<OwnedFd>,
     file: Option<OpenFile>,
@@ -75,7 +75,16 @@ struct OpenFile {
     has_old_content: bool,
 }
 
-impl Receiver<'_> {
+impl<'a> Receiver<'a> {
+    pub(super) fn new(root: BorrowedFd<'a>) -> Self {
+        Self { root, directories: Vec::new(), file: None }
+    }
+
+    /// The directory that the next entry is in.
+    pub(super) fn directory(&self) -> BorrowedFd<'_> {
+        self.directories.last().map_or(self.root, AsFd::as_fd)
+    }
+
     fn pass(mut self, input: &mut dyn Read, chunks: &mut ChunkReader) -> io::Result<Option<Hash>> {
         let zeros = vec![0; CHUNK_BYTES_MAX as usize];
         loop {
@@ -95,7 +104,7 @@ impl Receiver<'_> {
         }
     }
 
-    fn entry(&mut self, frame: Frame) -> io::Result<()> {
+    pub(super) fn entry(&mut self, frame: Frame) -> io::Result<()> {
         let Some(dir) = self.directories.last().map(AsFd::as_fd) else {
             return match frame {
                 Frame::Enter(_) => self.enter(tree::open_directory(self.root, b".")?),
@@ -217,7 +226,11 @@ fn expect_kind(dir: BorrowedFd<'_>, name: &[u8], kind: FileType) -> io::Result<(
 }
 
 /// The owner comes first: changing it clears set-id bits and capabilities.
-fn set_metadata(dir: BorrowedFd<'_>, name: &[u8], metadata: &Metadata) -> io::Result<()> {
+pub(super) fn set_metadata(
+    dir: BorrowedFd<'_>,
+    name: &[u8],
+    metadata: &Metadata,
+) -> io::Result<()> {
     expect_kind(dir, name, metadata.kind())?;
     if metadata.uid == u32::MAX || metadata.gid == u32::MAX {
         return Err(invalid("an owner is out of range"));

@@ -16,10 +16,10 @@ use super::tree::{self, Entry, Name};
 use crate::image::chunks::level_for;
 
 /// Change times this close to the start of a pass are not trusted: their clock is coarse.
-const STAMP_MARGIN_S: i64 = 1;
+pub(super) const STAMP_MARGIN_S: i64 = 1;
 
 /// From `<linux/magic.h>`. Writes through a mapping do not update times on tmpfs.
-const TMPFS_MAGIC: rustix::fs::FsWord = 0x0102_1994;
+pub(super) const TMPFS_MAGIC: rustix::fs::FsWord = 0x0102_1994;
 
 /// The sending side of one volume's transfer. Every method blocks.
 #[derive(Debug)]

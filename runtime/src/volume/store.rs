@@ -22,6 +22,7 @@ const LABEL_BYTES_MAX: usize = 4096;
 
 /// Starts the name of a directory that is being filled. No volume's name starts with a dot.
 const STAGED: &str = ".staged-";
+const SCRATCH: &str = ".scratch-";
 
 /// With less free space than this, or than a hundredth of the disk, scratch files are in memory.
 const SCRATCH_FREE_MIN: u64 = 256 << 20;
@@ -59,10 +60,8 @@ impl Store {
             Err(Errno::NOENT) => return Ok(None),
             stat => stat?,
         };
-        let born =
-            (stat.stx_btime.tv_sec.cast_unsigned() << 30) | u64::from(stat.stx_btime.tv_nsec);
         let found = Directory {
-            fingerprint: born ^ stat.stx_ino.reverse_bits(),
+            fingerprint: fingerprint(&stat),
             label: label(&root, name)?,
             is_mount_point: stat.stx_attributes.contains(rustix::fs::StatxAttributes::MOUNT_ROOT),
         };
@@ -85,7 +84,8 @@ impl Store {
 
     /// Opens a volume.
     pub fn open(&self, name: &str) -> io::Result<OwnedFd> {
-        tree::open_directory(self.root()?.as_fd(), checked(name)?.as_bytes())
+        let name = if super::is_mirror_name(name) { name } else { checked(name)? };
+        tree::open_directory(self.root()?.as_fd(), name.as_bytes())
     }
 
     /// Opens a volume, and creates it if it is missing. A launch never does.
@@ -162,9 +162,27 @@ impl Store {
         Ok(rustix::fs::fsync(self.root()?)?)
     }
 
+    /// An unused path on the volumes' disk. [`Self::clear_scratch`] deletes what a crash leaves there.
+    pub fn scratch_path(&self) -> std::path::PathBuf {
+        self.0.caller.path().join(VOLUMES).join(format!("{SCRATCH}{}", record::unix_ns()))
+    }
+
+    pub fn discard_scratch(&self, path: &std::path::Path) -> io::Result<()> {
+        storage::discard(&self.0.caller, path)
+    }
+
+    pub fn clear_scratch(&self) -> io::Result<()> {
+        let names = tree::names(self.root()?.as_fd())?
+            .into_iter()
+            .filter_map(|name| String::from_utf8(name).ok());
+        names.filter(|name| name.starts_with(SCRATCH)).try_for_each(|name| {
+            self.discard_scratch(&self.0.caller.path().join(VOLUMES).join(name))
+        })
+    }
+
     /// A file without a name, on the volumes' disk unless that is nearly full.
     pub fn scratch_file(&self) -> io::Result<File> {
-        let (root, name) = (self.root()?, format!(".scratch-{}", record::unix_ns()));
+        let (root, name) = (self.root()?, format!("{SCRATCH}{}", record::unix_ns()));
         let disk = rustix::fs::fstatvfs(&root)?;
         if disk.f_bavail < (disk.f_blocks / 100).max(SCRATCH_FREE_MIN / disk.f_frsize.max(1))
             || (disk.f_files > 0 && disk.f_favail < 16)
@@ -189,4 +207,10 @@ fn label(root: &OwnedFd, name: &str) -> io::Result<Option<Vec<u8>>> {
 fn checked(name: &str) -> io::Result<&str> {
     let invalid = || io::Error::new(io::ErrorKind::InvalidInput, "invalid volume name");
     plan::is_volume_name(name).then_some(name).ok_or_else(invalid)
+}
+
+/// See [`Directory::fingerprint`].
+pub fn fingerprint(stat: &rustix::fs::Statx) -> u64 {
+    let born = (stat.stx_btime.tv_sec.cast_unsigned() << 30) | u64::from(stat.stx_btime.tv_nsec);
+    born ^ stat.stx_ino.reverse_bits()
 }

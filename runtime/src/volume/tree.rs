@@ -51,7 +51,7 @@ pub(crate) enum Entry {
 }
 
 impl Metadata {
-    fn of(dir: BorrowedFd<'_>, name: &[u8], stat: &Stat) -> io::Result<Self> {
+    pub(super) fn of(dir: BorrowedFd<'_>, name: &[u8], stat: &Stat) -> io::Result<Self> {
         let kind = FileType::from_raw_mode(stat.st_mode);
         let target = match kind {
             FileType::Symlink => rustix::fs::readlinkat(dir, name, Vec::new())?.into_bytes(),

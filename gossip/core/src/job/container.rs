@@ -9,6 +9,7 @@ mod mount;
 mod networking;
 mod provided;
 mod root;
+mod share;
 mod trust;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -29,6 +30,7 @@ pub use provided::{ApiAccess, LivePaths, Provided, ProvidedMount, ReplicaField, 
 pub use root::{
     ImagePin, ImagePins, ImageSpec, Pull, RootSpec, architecture_of, local_architecture,
 };
+pub use share::{Share, ShareKind};
 pub use trust::{HostGrant, Trust, Use, is_guarded};
 
 /// The most mounts, ports, devices or sysctls of one container: far more than anybody has,

@@ -115,6 +115,9 @@ pub struct NodeCard {
     /// Its end of the cluster network, if it can have one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub overlay: Option<Box<crate::overlay::OverlayCard>>,
+    /// The TCP port of its mirror daemon, if it can keep replicated volumes.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub mirror_port: Option<u16>,
 }
 
 impl NodeCard {
@@ -142,6 +145,7 @@ impl NodeCard {
             reservations: ResourceSet::default(),
             listeners: BTreeMap::new(),
             overlay: None,
+            mirror_port: None,
         }
     }
 

@@ -66,6 +66,12 @@ pub enum Kind {
     Project,
     /// The [`Policy`](crate::namespace::Policy) of a namespace. Its name is empty.
     Namespace,
+    /// The [`Mirror`](crate::mirror::Mirror) of a replicated volume.
+    Mirror,
+    /// The encrypted repository, password and schedule of the backups.
+    Backup,
+    /// How the last backups ended.
+    BackupStatus,
 }
 
 impl Kind {
@@ -89,12 +95,15 @@ impl Kind {
             Self::Retained => "retained",
             Self::Project => "project",
             Self::Namespace => "namespace",
+            Self::Mirror => "mirror",
+            Self::Backup => "backup",
+            Self::BackupStatus => "backup-status",
         }
     }
 
     /// Whether the data of its bodies is ciphertext.
     pub fn is_encrypted(self) -> bool {
-        matches!(self, Self::Secret | Self::Registry | Self::Acme | Self::Retained)
+        matches!(self, Self::Secret | Self::Registry | Self::Acme | Self::Retained | Self::Backup)
     }
 }
 

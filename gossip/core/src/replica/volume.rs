@@ -64,6 +64,12 @@ pub struct VolumeCopy {
     /// The data stays until each has confirmed that it did not.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub unconfirmed: BTreeSet<NodeId>,
+    /// Set for a copy of a replicated volume. All of those have the mirror's id.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub mirror: Option<Box<crate::mirror::MirrorCopy>>,
+    /// No task may use it, because it is being converted to or from a replicated volume.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub converting: bool,
 }
 
 /// What is known of a copy's directory.
@@ -162,6 +168,8 @@ impl VolumeCopy {
             unwritten: false,
             inherited: false,
             unconfirmed: BTreeSet::new(),
+            mirror: None,
+            converting: false,
         }
     }
 
@@ -182,7 +190,10 @@ impl VolumeCopy {
 
     /// Whether a task may run in it.
     pub fn is_usable(&self) -> bool {
-        self.state.is_usable() && self.missing.is_none()
+        self.state.is_usable()
+            && self.missing.is_none()
+            && !self.converting
+            && self.mirror.as_ref().is_none_or(|mirror| mirror.is_mounted)
     }
 
     /// Takes the fingerprint of its directory, or why that failed its check. True if that is news.

@@ -546,6 +546,9 @@ impl Running {
         if let Some(shutdown) = shutdown {
             shutdown.run(&runtime, self.runtime_events).await;
         }
+        if !tasks_stay {
+            crate::volumes::mirrors::close(&parts.volumes).await;
+        }
         // It stays as long as a task does, and is started again when it is needed.
         crate::network::close(&parts.network, tasks_stay).await;
         runtime.stop_keeper();

@@ -29,6 +29,7 @@ pub(super) fn build(
 ) -> (Parts, frameworks::Effects, Listeners) {
     let ((connections, effects), (opened, listeners)) =
         (frameworks::Hub::new(), mpsc::unbounded_channel());
+    tasks::shares::clear(&agent.runtime);
     let objects = Objects::new(&agent);
     let images = ImageManager::new(&agent, shares);
     let volumes = VolumeManager::new(&agent, &images);

@@ -77,6 +77,9 @@ pub(crate) fn fingerprint(node: &NodeId, job: &str, group: &GroupSpec) -> Conten
             let names = &mut container.networking;
             (names.aliases, names.alias_networks, names.publish_not_ready) = Default::default();
         }
+        task.unknown.extend(
+            task.backup_command.map(|command| ("backup_command".to_owned(), command.into())),
+        );
         task.object_refs.iter_mut().for_each(|used| used.version = None);
         (
             task.run,

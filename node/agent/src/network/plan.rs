@@ -2,7 +2,7 @@
 //! which it reaches its peers, withdrawn replicas, and decrypted certificates.
 
 use std::collections::BTreeSet;
-use std::net::{IpAddr, SocketAddr};
+use std::net::SocketAddr;
 use std::sync::Arc;
 
 use gossip::Transport;
@@ -15,6 +15,7 @@ use runtime::{Protocol, Publish};
 use super::directory::{Directory, Entry, Member, Replica};
 use super::{Leaving, NetworkManager, acme, locked};
 use crate::objects::StoredValue;
+use crate::store::host;
 
 /// The values that the last plan decrypted.
 #[derive(Default)]
@@ -73,14 +74,6 @@ pub(super) fn of(
             .collect(),
         ingress: ingress(directory, certificates, &manager.agent.facts.key),
         has_tasks: directory.has_tasks,
-    }
-}
-
-/// The IP address of a multiaddr that leads to its node without a relay, or of `IP:PORT`.
-pub(crate) fn host(address: &str) -> Option<IpAddr> {
-    match address.split('/').collect::<Vec<_>>()[..] {
-        ["", "ip4" | "ip6", ip, ..] if !address.contains("/p2p-circuit") => ip.parse().ok(),
-        _ => address.parse().ok().map(|it: SocketAddr| it.ip()),
     }
 }
 

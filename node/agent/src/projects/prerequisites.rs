@@ -103,6 +103,11 @@ impl Projects {
             .map_err(ServiceError::invalid)?;
         let mut all = self.volumes.list_volumes(principal, VolumesQuery::default()).await?.items;
         all.retain(|it| it.namespace == namespace);
+        if let Some(replication) = wanted.replication {
+            self.volumes
+                .declare_replication(principal, &wanted.name, replication, project_home)
+                .await?;
+        }
         if all.iter().any(|it| it.name == name) {
             return Ok(());
         }
@@ -134,8 +139,12 @@ impl Projects {
             .filter(|it| beside.contains(&it.name))
             .find_map(home)
             .unwrap_or(project_home);
-        let request =
-            CreateVolume { name: wanted.name.clone(), node: Some(node.to_string()), cache: false };
+        let request = CreateVolume {
+            name: wanted.name.clone(),
+            node: Some(node.to_string()),
+            cache: false,
+            replication: None,
+        };
         let Err(error) = self.volumes.create_volume(principal, request).await else {
             return Ok(());
         };

@@ -137,7 +137,7 @@ fn staying(core: &Core, leaves_files: bool) -> Vec<String> {
         let slot = &it.claim.slot;
         let Some(spec) = core.state().spec(&it.generation.spec) else { continue };
         let name = format!("{}.{}", spec.reference(), slot.index);
-        if core.keeps_files(it) && !leaves_files {
+        if core.keeps_files(it) && !core.has_only_mirrors(spec, slot) && !leaves_files {
             keeping.push(name);
         } else if spec.kind == JobKind::Batch {
             batches.push(name);

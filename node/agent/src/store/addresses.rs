@@ -34,3 +34,11 @@ pub(crate) fn node_ip(card: &NodeCard) -> IpAddr {
     let all = listener.into_iter().chain(known).min_by_key(|it| (it.is_loopback(), it.is_ipv6()));
     all.unwrap_or(Ipv4Addr::LOCALHOST.into())
 }
+
+/// The IP address of a multiaddr that leads to its node without a relay, or of `IP:PORT`.
+pub(crate) fn host(address: &str) -> Option<IpAddr> {
+    match address.split('/').collect::<Vec<_>>()[..] {
+        ["", "ip4" | "ip6", ip, ..] if !address.contains("/p2p-circuit") => ip.parse().ok(),
+        _ => address.parse().ok().map(|it: std::net::SocketAddr| it.ip()),
+    }
+}

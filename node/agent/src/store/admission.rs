@@ -98,6 +98,7 @@ impl<'a> Admission<'a> {
             match edit {
                 JobEdit::Submit { spec, .. }
                 | JobEdit::SubmitOnce { spec, .. }
+                | JobEdit::SubmitStopped { spec, .. }
                 | JobEdit::Update { spec, .. } => {
                     if !self.is_admin() && spec.tasks_mut().any(|task| task.framework.is_some()) {
                         return Err(forbidden(
@@ -358,6 +359,9 @@ impl<'a> Admission<'a> {
                 | Kind::Role
                 | Kind::Overlay
                 | Kind::Acme
+                | Kind::Mirror
+                | Kind::Backup
+                | Kind::BackupStatus
                 | Kind::Namespace,
             )
             | Err(_) => self.caller.authorize(Role::Admin, "write_object"),

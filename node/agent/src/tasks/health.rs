@@ -82,8 +82,20 @@ fn of_image(said: &HealthCheck) -> HealthSpec {
     }
 }
 
-/// Runs a check once.
+/// Runs a check. A failure during the pause for a backup does not count.
 pub(crate) async fn ask(runtime: &Runtime, task: &TaskId, check: &Check) -> Answer {
+    loop {
+        let began = std::time::Instant::now();
+        match ask_once(runtime, task, check).await {
+            Answer::Badly { .. } if runtime.was_in_snapshot(task, began) => {
+                tokio::time::sleep(Duration::from_millis(250)).await
+            }
+            answer => return answer,
+        }
+    }
+}
+
+async fn ask_once(runtime: &Runtime, task: &TaskId, check: &Check) -> Answer {
     let mut said = Said::default();
     let limit = Duration::from_millis(check.timeout_ms);
     match tokio::time::timeout(limit, run(runtime, task, check, &mut said)).await {

@@ -150,7 +150,7 @@ pub(super) async fn provide(
 }
 
 fn node_address(launcher: &Launcher) -> Option<String> {
-    let all = launcher.agent.facts.addresses.iter().filter_map(|it| crate::network::host(it));
+    let all = launcher.agent.facts.addresses.iter().filter_map(|it| crate::store::host(it));
     all.min_by_key(|it| (it.is_loopback(), it.is_ipv6())).map(|it| it.to_string())
 }
 

@@ -1,10 +1,9 @@
 //! The operations on volumes. Any node accepts them and calls the node with the copy.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::time::Duration;
 
 use futures::future::join_all;
-use gossip_core::fact::{OBJECTS, RETENTION};
+use gossip_core::fact::RETENTION;
 use gossip_core::id::NodeId;
 use gossip_core::object::{Kind, ObjectName};
 use gossip_core::spec::reference;
@@ -12,11 +11,11 @@ use gossip_core::volume::VolumeSettings;
 use starling_api::access::Role;
 use starling_api::types::Complaint;
 use starling_api::volumes::{
-    self, CopyQuery, CopyRole, CopyView, CreateVolume, ExportVolumeQuery, ImportVolumeQuery,
-    MoveVolume, RemoveVolumeQuery, VolumeReport, VolumeView, VolumesQuery,
+    CopyQuery, CopyRole, CopyView, CreateVolume, ExportVolumeQuery, ImportVolumeQuery, MoveVolume,
+    RemoveVolumeQuery, VolumeReport, VolumeView, VolumesQuery,
 };
 use starling_core::Core;
-use starling_core::effect::{Ack, Now};
+use starling_core::effect::Ack;
 use starling_core::view::Listing;
 
 use super::holder::{self, Call};
@@ -27,13 +26,10 @@ use crate::error::{ErrorKind, ServiceError};
 use crate::host::clock::wall_now;
 use crate::objects::values;
 use crate::store::Reader;
-use crate::store::admission::Need;
 use crate::usage::{Ignoring, Item, Usage};
 
-/// How long a reply waits until this node has the holder's record of the change.
-const VISIBLE_WITHIN: Duration = Duration::from_secs(2);
-
-type Name = (String, String);
+use super::Name;
+use super::lookup::{no_such_volume, older_version, parse, views};
 
 impl VolumeManager {
     pub(crate) async fn list_volumes(
@@ -70,6 +66,25 @@ impl VolumeManager {
         request: CreateVolume,
     ) -> Result<VolumeReport, ServiceError> {
         let name = self.unused_name(principal, &request.name).await?;
+        let replication = request
+            .replication
+            .map_or(Ok(None), |wanted| wanted.over(None))
+            .map_err(ServiceError::invalid)?;
+        if let Some(wanted) = replication {
+            if request.cache {
+                return Err(ServiceError::invalid(
+                    Complaint::new("bad_replication", "a cache cannot be replicated")
+                        .hint("leave out --cache or --copies"),
+                ));
+            }
+            let node = match &request.node {
+                Some(node) => Some(self.holder_named(node).await?),
+                None => None,
+            };
+            let notices =
+                self.replicate(&name, wanted, (node, self.agent.facts.node), None).await?;
+            return Ok(VolumeReport { notices, ..self.changed(principal, "create_volume", &name) });
+        }
         if let Some(node) = &request.node {
             let call = Call::Create { namespace: name.0.clone(), name: name.1.clone() };
             holder::call(self, self.holder_named(node).await?, call).await?;
@@ -121,9 +136,14 @@ impl VolumeManager {
                 Ignoring::forced(query.force),
             )?;
         }
-        if is_needed && volume.copies.iter().any(|it| it.moving_to.is_some()) {
+        if is_needed
+            && volume.replication.is_none()
+            && volume.copies.iter().any(|it| it.moving_to.is_some())
+        {
             return Err(in_use(&volume, "it is being moved".into(), "wait for the move to end"));
         }
+        self.delete_mirrors(&name, &copies, &query).await?;
+        copies.retain(|copy| copy.mirror.is_none());
         self.delete(principal, &name, &copies, &query).await?;
         let notices = self.retired(&name).await?.into_iter().map(|copy| copy.notice).collect();
         Ok(VolumeReport { notices, ..self.changed(principal, "remove_volume", &name) })
@@ -138,7 +158,11 @@ impl VolumeManager {
         let mut report = VolumeReport::default();
         for volume in self.list_volumes(principal, VolumesQuery::default()).await?.items {
             let name = format!("{}/{}", volume.namespace, volume.name);
-            let is_plain = |it: &CopyView| it.state == CopyRole::Current && it.moving_to.is_none();
+            let is_plain = |it: &CopyView| {
+                (it.state == CopyRole::Current
+                    || (it.state == CopyRole::Moving && it.mirror.is_some()))
+                    && it.moving_to.is_none()
+            };
             if !volume.used_by.is_empty() {
                 continue;
             } else if !volume.copies.iter().all(is_plain) {
@@ -175,6 +199,11 @@ impl VolumeManager {
     ) -> Result<VolumeView, ServiceError> {
         let name = self.changeable(principal, name).await?;
         let (volume, to) = (self.volume(&name).await?, self.holder_named(&request.node).await?);
+        if let Some(mirror) = self.mirror(&name).await? {
+            self.move_mirror(&volume, mirror, to).await?;
+            self.changed(principal, "move_volume", &name);
+            return self.volume(&name).await;
+        }
         let copy = self.one_copy(&volume, request.from.as_deref(), "--from").await?;
         if copy.node_id != to {
             self.check_copy(&copy).await?;
@@ -204,6 +233,12 @@ impl VolumeManager {
     ) -> Result<VolumeReport, ServiceError> {
         let name = self.changeable(principal, name).await?;
         let mut volume = self.volume(&name).await?;
+        if volume.replication.is_some() {
+            let complaint = Complaint::new("volume", "a replicated volume cannot be abandoned");
+            return Err(ServiceError::conflict(
+                complaint.hint("promote another copy, or stop its jobs and restore or remove it"),
+            ));
+        }
         let is_awaited = |copy: &CopyView| {
             copy.state == CopyRole::Missing || (!copy.reachable && copy.state != CopyRole::Diverged)
         };
@@ -273,6 +308,19 @@ impl VolumeManager {
         };
         let mut notices = Vec::new();
         match existing {
+            Some(volume) if query.replace && volume.replication.is_some() => {
+                let id = self.mirror(&name).await?.ok_or_else(super::no_copy)?.id;
+                holder::refill(
+                    self,
+                    self.refill_node(&volume, query.node.as_deref()).await?,
+                    (id, true),
+                    archive,
+                )
+                .await?;
+                self.await_volume(&name, |now| now.copies.iter().all(|copy| copy.key() != id))
+                    .await;
+                notices = self.await_healthy(&name, false).await?;
+            }
             Some(mut volume) if volume.copies.iter().any(is_fillable) => {
                 volume.copies.retain(is_fillable);
                 notices = self.refill(&volume, query, archive).await?;
@@ -332,94 +380,6 @@ impl VolumeManager {
         Ok(all.into_iter().filter(|copy| copy.name == *name).collect())
     }
 
-    async fn find_volume(
-        &self,
-        (namespace, name): &Name,
-    ) -> Result<Option<VolumeView>, ServiceError> {
-        let mut all = self.agent.store.read(views).await?.into_iter();
-        Ok(all.find(|it| it.namespace == *namespace && it.name == *name))
-    }
-
-    async fn volume(&self, name: &Name) -> Result<VolumeView, ServiceError> {
-        self.find_volume(name).await?.ok_or_else(|| {
-            no_such_volume(format!("there is no volume {}", reference(&name.0, &name.1)))
-        })
-    }
-
-    /// Nodes change their volumes without a commit, so this applies the rules of admission.
-    async fn changeable(&self, principal: &Principal, text: &str) -> Result<Name, ServiceError> {
-        let name = parse(principal, text)?;
-        let volume = Need::volume(&name.0, &name.1);
-        self.agent.admission(principal, |rules| rules.change(volume)).await?.map(|()| name)
-    }
-
-    async fn unused_name(&self, principal: &Principal, text: &str) -> Result<Name, ServiceError> {
-        let name = self.changeable(principal, text).await?;
-        if name.1.len() > volumes::NAME_BYTES_MAX {
-            return Err(ServiceError::invalid(volumes::invalid_name()));
-        }
-        let Some(volume) = self.find_volume(&name).await? else { return Ok(name) };
-        let complaint =
-            Complaint::new("name_taken", format!("volume {} exists", volume.reference()))
-                .hint("choose another name, or overwrite its data with `volume import --replace`");
-        Err(ServiceError::conflict(complaint))
-    }
-
-    async fn node_named(&self, text: &str) -> Result<(NodeId, u32), ServiceError> {
-        let text = text.to_owned();
-        let find = move |core: &Core, now: Now| {
-            let id = crate::peer::members::find(core, now.moment, &text)?.id;
-            Ok((id, core.state().node(&id).map_or(0, |card| card.level)))
-        };
-        self.agent.store.look(find).await?
-    }
-
-    async fn holder_named(&self, text: &str) -> Result<NodeId, ServiceError> {
-        let (node, level) = self.node_named(text).await?;
-        (level >= OBJECTS).then_some(node).ok_or_else(|| older_version(text))
-    }
-
-    /// The copies on a node, or all.
-    async fn copies_on(
-        &self,
-        volume: &VolumeView,
-        node: Option<&str>,
-    ) -> Result<Vec<CopyView>, ServiceError> {
-        let Some(text) = node else { return Ok(volume.copies.clone()) };
-        let (node, _) = self.node_named(text).await?;
-        let copies: Vec<_> =
-            volume.copies.iter().filter(|it| it.node_id == node).cloned().collect();
-        let missing = || no_such_volume(format!("{text} has no copy of {}", volume.reference()));
-        Some(copies).filter(|it| !it.is_empty()).ok_or_else(missing)
-    }
-
-    /// The only copy that fits, or the only one that tasks follow.
-    async fn one_copy(
-        &self,
-        volume: &VolumeView,
-        node: Option<&str>,
-        flag: &str,
-    ) -> Result<CopyView, ServiceError> {
-        let mut copies = self.copies_on(volume, node).await?;
-        if copies.iter().any(CopyView::is_needed) {
-            copies.retain(CopyView::is_needed);
-        }
-        if copies.iter().any(|copy| !copy.per_node) {
-            copies.retain(|copy| !copy.per_node);
-        }
-        if copies.len() > 1 {
-            let nodes = Vec::from_iter(copies.iter().map(|it| it.node.as_str())).join(", ");
-            let complaint =
-                Complaint::new("ambiguous", format!("{} has several copies", volume.reference()))
-                    .because(format!("they are on {nodes}"))
-                    .hint(format!("choose one with {flag} NODE"));
-            return Err(ServiceError::conflict(complaint));
-        }
-        copies
-            .pop()
-            .ok_or_else(|| no_such_volume(format!("{} has no data yet", volume.reference())))
-    }
-
     async fn delete(
         &self,
         principal: &Principal,
@@ -457,7 +417,7 @@ impl VolumeManager {
         Ok(())
     }
 
-    async fn edit_settings(
+    pub(crate) async fn edit_settings(
         &self,
         principal: &Principal,
         name: &Name,
@@ -474,24 +434,13 @@ impl VolumeManager {
         values::update(&self.agent, principal, object(name), Ack::Replicated, next).await.map(drop)
     }
 
-    async fn await_volume(&self, name: &Name, is_visible: impl Fn(&VolumeView) -> bool) {
-        let mut changes = self.agent.store.changes();
-        let (namespace, name) = name;
-        let visible = async {
-            while let Ok(all) = self.agent.store.look(|core, _| core.volume_views()).await {
-                let found =
-                    all.into_iter().find(|it| it.namespace == *namespace && it.name == *name);
-                if is_visible(&found.unwrap_or_default()) || changes.changed().await.is_err() {
-                    return;
-                }
-            }
-        };
-        let _late = tokio::time::timeout(VISIBLE_WITHIN, visible).await;
-    }
-
     async fn measure(&self, volumes: &mut [VolumeView]) {
         let mut wanted = BTreeMap::<NodeId, Vec<u64>>::new();
-        for copy in volumes.iter().flat_map(|it| &it.copies).filter(|it| it.reachable) {
+        for copy in volumes
+            .iter()
+            .flat_map(|it| &it.copies)
+            .filter(|it| it.reachable && it.mirror.as_ref().is_none_or(|mirror| mirror.mounted))
+        {
             wanted.entry(copy.node_id).or_default().push(copy.key());
         }
         let ask = |(node, ids)| async move {
@@ -503,39 +452,24 @@ impl VolumeManager {
         }
     }
 
-    fn changed(&self, principal: &Principal, operation: &str, name: &Name) -> VolumeReport {
+    pub(super) fn changed(
+        &self,
+        principal: &Principal,
+        operation: &str,
+        name: &Name,
+    ) -> VolumeReport {
         let reference = reference(&name.0, &name.1);
         self.agent.audit(principal, operation, &reference);
         VolumeReport { volumes: vec![reference], notices: Vec::new() }
     }
 }
 
-fn parse(principal: &Principal, text: &str) -> Result<Name, ServiceError> {
-    let name = volumes::parse_name(&principal.qualify(text)).map_err(ServiceError::invalid)?;
-    principal.check_namespace(&name.0).map(|()| name)
-}
-
 fn object((namespace, name): &Name) -> ObjectName {
     ObjectName::new(Kind::Volume, namespace, name)
 }
 
-/// All volumes with their users.
-fn views(reader: Reader<'_>) -> Vec<VolumeView> {
-    let (mut all, usage) =
-        (reader.core.volume_views(), std::cell::LazyCell::new(|| Usage::of(reader)));
-    for volume in &mut all {
-        volume.used_by = usage.names(&Item::volume(&volume.namespace, &volume.name));
-    }
-    all
-}
-
 fn has_current_copy(volume: &VolumeView) -> bool {
     volume.copies.iter().any(|it| it.state == CopyRole::Current)
-}
-
-fn older_version(node: &str) -> ServiceError {
-    let complaint = Complaint::new("volume", format!("{node} runs an older version"));
-    ServiceError::conflict(complaint.hint("upgrade it"))
 }
 
 fn unreachable(copy: &CopyView, hint: &str) -> ServiceError {
@@ -544,12 +478,6 @@ fn unreachable(copy: &CopyView, hint: &str) -> ServiceError {
         ErrorKind::Upstream,
         complaint.because("it has a copy of the volume").hint(hint),
     )
-}
-
-fn no_such_volume(message: String) -> ServiceError {
-    let complaint =
-        Complaint::new("no_such_volume", message).hint("`starling volume ls` lists them");
-    ServiceError::new(ErrorKind::NotFound, complaint)
 }
 
 fn in_use(volume: &VolumeView, why: String, hint: &str) -> ServiceError {

@@ -4,8 +4,8 @@
 //! Its identity is on disk before anything uses it. Any other copy without its directory is missing.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::io::{self, Read};
-use std::os::fd::{AsFd, OwnedFd};
+use std::io::{self};
+use std::os::fd::OwnedFd;
 use std::time::Duration;
 
 use gossip_core::volume::{CopyState, Missing, OnDisk, VolumeCopy, anonymous_owner};
@@ -17,7 +17,7 @@ use starling_core::effect::VolumeChange;
 use starling_core::ledger::AllocationId;
 
 use super::identity::{self, Holder, Label, Verdict};
-use super::{VolumeManager, bad_archive, blocking, change, disk_error, no_copy, summary};
+use super::{VolumeManager, blocking, change, disk_error, no_copy, summary};
 use crate::error::ServiceError;
 
 /// How often all directories are checked, so that `status` is true and waiting tasks recover.
@@ -86,6 +86,7 @@ async fn check_all(
     let select = move |core: &Core, _| -> Vec<Checked> {
         let selected = core.volume_copies().iter().filter(|(_, copy)| match copy.state {
             CopyState::Deleting => false,
+            _ if copy.mirror.is_some() => false,
             _ if !is_survey => ids.contains(&copy.id),
             // Its task or transfer creates it, and may yet be called off.
             CopyState::Provisional | CopyState::Incoming(_) => copy.on_disk != OnDisk::Planned,
@@ -151,10 +152,38 @@ pub(super) async fn check(manager: &VolumeManager, id: u64) -> Result<Checked, S
     check_all(manager, BTreeSet::from([id])).await?.remove(&id).ok_or_else(no_copy)
 }
 
+/// The directory of a replicated volume. If this fails, the card has withdrawn its tasks.
+async fn mounted(manager: &VolumeManager, id: u64) -> Result<String, ServiceError> {
+    manager
+        .agent
+        .store
+        .look(move |core, _| core.state().mirror(id).map(drop))
+        .await?
+        .ok_or_else(no_copy)?;
+    if !manager.mirrors.is_mounted(id) {
+        manager.mirrors.refresh().await;
+    }
+    let complaint = Complaint::new(
+        "volume",
+        format!("the volume is not mounted on {}", manager.agent.facts.name),
+    )
+    .hint(format!(
+        "to read this copy, copy DATA/run/mirrors/{id:016x}/image and use `mount -o loop`"
+    ));
+    manager
+        .mirrors
+        .is_mounted(id)
+        .then(|| gossip_core::mirror::directory(id))
+        .ok_or_else(|| ServiceError::conflict(complaint))
+}
+
 /// Opens a copy that passes its check.
-pub(super) async fn open(manager: &VolumeManager, id: u64) -> Result<OwnedFd, ServiceError> {
-    let (directory, store) =
-        (check(manager, id).await?.present(manager)?, manager.agent.runtime.volume_store());
+pub(crate) async fn open(manager: &VolumeManager, id: u64) -> Result<OwnedFd, ServiceError> {
+    let directory = match check_all(manager, [id].into()).await?.get(&id) {
+        Some(checked) => checked.present(manager)?,
+        None => mounted(manager, id).await?,
+    };
+    let store = manager.agent.runtime.volume_store();
     blocking(move || store.open(&directory)).await.map_err(|error| disk_error(manager, &error))
 }
 
@@ -180,7 +209,12 @@ pub(crate) async fn provide(
     let checked = if ids.is_empty() { BTreeMap::new() } else { check_all(manager, ids).await? };
     for name in names {
         match recorded.get(name) {
-            Some(id) => *name = checked.get(id).ok_or_else(no_copy)?.present(manager)?,
+            Some(id) => {
+                *name = match checked.get(id) {
+                    Some(checked) => checked.present(manager)?,
+                    None => mounted(manager, *id).await?,
+                }
+            }
             None => {
                 let created = create_unlisted(manager, name.clone()).await;
                 created.map_err(|error| disk_error(manager, &error))?;
@@ -201,15 +235,14 @@ pub(crate) async fn create_unlisted(manager: &VolumeManager, name: String) -> io
     .await
 }
 
-/// Replaces a copy's data with an archive's, all at once and only if the archive is complete.
+/// Replaces a copy's data all at once, and only if the new data is complete.
 /// Without `replace`, only missing data is replaced. Returns the notices for the user.
 pub(super) async fn refill(
     manager: &VolumeManager,
     (id, replace): (u64, bool),
-    archive: impl Read + Send + 'static,
+    files: super::fill::Fill,
 ) -> Result<Vec<String>, ServiceError> {
-    let busy = || disk_error(manager, &io::Error::other("another import is writing it"));
-    let _lock = manager.busy_copies.lock(id).ok_or_else(busy)?;
+    let _lock = manager.lock_copy(id)?;
     let Checked { directory, copy, .. } = check(manager, id).await?;
     if manager.agent.store.look(move |core, _| core.mounts_any(&BTreeSet::from([id]))).await? {
         let complaint = Complaint::new("in_use", format!("a task is using volume {}", copy.name));
@@ -219,11 +252,11 @@ pub(super) async fn refill(
     let label = Label::encode(holder(manager), &directory, &copy);
     let staged = blocking(move || store.stage(&name, &label)).await;
     let staged = staged.map_err(|error| disk_error(manager, &error))?;
-    let unpack = move || runtime::volume::import(staged.as_fd(), archive);
-    let result = match blocking(unpack).await {
-        Ok(()) => swap(manager, (id, replace)).await,
-        Err(error) => Err(bad_archive(&error)),
-    };
+    let result = async {
+        super::fill::run(files, staged).await?;
+        swap(manager, (id, replace)).await
+    }
+    .await;
     discard_staged(manager, directory).await;
     result
 }

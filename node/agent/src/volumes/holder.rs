@@ -22,7 +22,7 @@ use tokio::sync::mpsc;
 use tokio_util::io::{StreamReader, SyncIoBridge};
 
 use super::{
-    VolumeManager, bad_archive, blocking, change, directories, no_copy, removal, transfer,
+    VolumeManager, bad_archive, blocking, change, directories, fill, no_copy, removal, transfer,
 };
 use crate::agent::stream::ByteStream;
 use crate::error::{ErrorKind, ServiceError};
@@ -59,6 +59,7 @@ pub(super) type Sizes = BTreeMap<u64, u64>;
 pub(crate) fn routes() -> Router<VolumeManager> {
     Router::new()
         .route("/v1/local/volumes", post(called))
+        .route(super::mirrors::PATH, post(super::mirrors::called))
         .route(transfer::RECEIVE_PATH, get(receiving))
         .route("/v1/local/volumes/export/{id}", get(exporting))
         .route("/v1/local/volumes/import/{namespace}/{name}", post(importing))
@@ -257,7 +258,7 @@ async fn importing(
     import(&manager, manager.agent.facts.node, name, archive).await.map(Json)
 }
 
-/// Runs [`directories::refill`] on the copy's node.
+/// Replaces the data on the copy's node.
 pub(super) async fn refill(
     manager: &VolumeManager,
     node: NodeId,
@@ -266,7 +267,12 @@ pub(super) async fn refill(
 ) -> Result<Vec<String>, ServiceError> {
     if node == manager.agent.facts.node {
         let archive = SyncIoBridge::new(StreamReader::new(archive));
-        return directories::refill(manager, (id, replace), archive).await;
+        return fill::fill(
+            manager,
+            fill::Target::Existing { id, replace },
+            fill::from_archive(archive),
+        )
+        .await;
     }
     let path = format!("/v1/local/volumes/refill/{id}/{replace}");
     let reply = peer::upload(&manager.agent, node, &path, archive, Duration::MAX).await;

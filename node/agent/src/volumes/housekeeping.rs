@@ -49,6 +49,12 @@ fn chore(core: &Core, directory: &str, copy: &VolumeCopy) -> Option<Chore> {
             let fail = VolumeChange::Fail { ids, error, retry: false };
             core.state().is_out(to).then_some(Chore::Change(fail))
         }
+        // It was converted, and the result has been mounted.
+        CopyState::Current => {
+            let mirror = core.state().mirrors().find(|mirror| mirror.replaces == Some(copy.id))?;
+            let mut all = core.state().nodes().flat_map(|(_, card)| card.volumes.values());
+            all.any(|other| other.id == mirror.id && other.is_usable()).then_some(remove)
+        }
         _ => None,
     }
 }

@@ -40,6 +40,7 @@ pub(crate) fn warnings(core: &Core, caller: &Principal) -> Vec<String> {
     for volume in volumes.iter().filter(|volume| caller.sees(&volume.namespace)) {
         let missing = volume.copies.iter().filter(|copy| copy.state == CopyRole::Missing);
         all.extend(missing.filter_map(|copy| copy.error.clone()));
+        all.extend(volume.replication.iter().flat_map(|replication| replication.problems.clone()));
         if volume.split {
             let needed = volume.copies.iter().filter(|copy| copy.is_needed());
             let nodes: Vec<_> = needed.map(|copy| copy.node.as_str()).collect();

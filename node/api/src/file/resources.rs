@@ -33,6 +33,9 @@ pub struct NeededVolume {
     /// What Docker's clients see.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub labels: BTreeMap<String, String>,
+    /// An existing volume is converted or grown to match.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub replication: Option<crate::volumes::replication::ReplicationRequest>,
 }
 
 /// What the services with a profile refer to. It stays in use while their project has any job,

@@ -37,6 +37,17 @@ pub fn schema() -> Value {
         "type": "object",
         "minProperties": 1,
         "maxProperties": file::JOBS_MAX,
+        "properties": { file::VOLUMES: { "anyOf": [{ "$ref": "#/$defs/job" }, {
+            "type": "object",
+            "description": "Replicated volumes, by name",
+            "additionalProperties": {
+                "type": "object",
+                "required": ["copies"],
+                "additionalProperties": false,
+                "properties": { "size": { "type": ["string", "integer"] } },
+                "patternProperties": { "^(min[-_])?copies$": { "enum": [1, 2, 3] } },
+            },
+        }]}},
         "additionalProperties": { "$ref": "#/$defs/job" },
         "$defs": { "job": {
             "type": "object",

@@ -1,8 +1,8 @@
-//! The options of Docker's `local` volume driver that stand for a bind mount or a tmpfs.
+//! The options of Docker's `local` volume driver that stand for a bind mount, a tmpfs or a share.
 
 use std::collections::BTreeMap;
 
-use gossip_core::container::{MountOptions, MountSpec, normalize_path};
+use gossip_core::container::{MountOptions, MountSpec, Share, ShareKind, normalize_path};
 
 use crate::job::mounts;
 
@@ -18,6 +18,17 @@ pub fn mount(
     let [kind, device, flags] =
         ["type", "device", "o"].map(|key| options.get(key).map_or("", String::as_str));
     let has = |flag| flags.split(',').any(|given| given == flag);
+    if let Some(kind) = ShareKind::named(kind) {
+        let share = Share { kind, device: device.to_owned(), options: flags.to_owned() };
+        share.server()?;
+        let options = MountOptions { no_exec: has("noexec"), ..MountOptions::default() };
+        return Ok(MountSpec::Share {
+            share,
+            target: target.to_owned(),
+            read_only: read_only || has("ro"),
+            options,
+        });
+    }
     if kind == "tmpfs" {
         return match read_only {
             true => Err("a tmpfs volume cannot be mounted read-only; remove ro".to_owned()),
@@ -26,7 +37,7 @@ pub fn mount(
     }
     if !has("bind") && !has("rbind") {
         return Err(
-            "only bind and tmpfs volumes are supported; mount the storage on the node and bind it"
+            "only bind, tmpfs, nfs and cifs volumes are supported; mount the storage on the node and bind it"
                 .to_owned(),
         );
     }

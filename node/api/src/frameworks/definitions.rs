@@ -142,6 +142,7 @@ fn swarm_mount(mount: &MountSpec) -> Value {
     let (kind, source, read_only) = match mount {
         MountSpec::Bind { source, read_only, .. } => ("bind", source.as_str(), *read_only),
         MountSpec::Volume { name, read_only, .. } => ("volume", name.as_str(), *read_only),
+        MountSpec::Share { share, read_only, .. } => ("volume", share.device.as_str(), *read_only),
         MountSpec::Tmpfs { .. } => ("tmpfs", "", false),
     };
     json!({ "Type": kind, "Source": source, "Target": mount.target(), "ReadOnly": read_only })

@@ -91,7 +91,7 @@ impl Record {
         let long = items(&host["Mounts"]).filter_map(|mount| mount["Source"].as_str());
         let inherited = self.inherited.mounts.iter().filter_map(|mount| match mount {
             MountSpec::Volume { name, .. } => Some(name.as_str()),
-            MountSpec::Bind { .. } | MountSpec::Tmpfs { .. } => None,
+            MountSpec::Share { .. } | MountSpec::Bind { .. } | MountSpec::Tmpfs { .. } => None,
         });
         short.chain(long).chain(inherited)
     }

@@ -50,6 +50,8 @@ pub struct JobChange {
     pub workdir: Option<String>,
     pub user: Option<String>,
     pub stop_signal: Option<String>,
+    /// An empty one removes it.
+    pub backup_command: Option<String>,
     pub stop_timeout: Option<Duration>,
     pub publish_rm: Vec<(u16, bool)>,
     pub mount_rm: Vec<String>,
@@ -106,6 +108,10 @@ impl JobChange {
         task.object_refs = self.objects.over(std::mem::take(&mut task.object_refs));
         // The agent finds this out again.
         task.has_image_volumes = false;
+        task.backup_command = self
+            .backup_command
+            .or(task.backup_command.take())
+            .filter(|command| !command.is_empty());
         if let Some(signal) = self.stop_signal {
             task.stop_signal = Some(signal);
         }

@@ -12,6 +12,7 @@ use gossip_core::state::Touched;
 use super::Core;
 use crate::effect::{Effect, Now};
 use crate::event::What;
+use crate::policy::volumes::mirrors;
 
 impl Core {
     pub(super) fn learn_all(&mut self, now: Now, updates: Vec<(LogId, Update)>) {
@@ -68,6 +69,16 @@ impl Core {
         if matches!(&update, Update::Card(card) if card.emptied != drain()) {
             // A drain changes which of two replicas stays.
             self.mark_jobs_on(now, &log.node);
+        }
+        if let Update::Card(card) = &update {
+            // The primary of a replicated volume may have changed.
+            let mirrors =
+                card.volumes.values().filter_map(|copy| self.cluster.state().mirror(copy.id));
+            let users: BTreeSet<_> = mirrors
+                .flat_map(|mirror| mirrors::users(&self.cluster, mirror))
+                .map(|(job, ..)| job)
+                .collect();
+            self.mark(now, users);
         }
         self.changed.add_steps(self.cluster.state(), log.node, &update);
         let touched = self.cluster.apply(log, update);

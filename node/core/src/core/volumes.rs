@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use gossip_core::fact::{Entry, NodeCard, Record};
 use gossip_core::id::NodeId;
 use gossip_core::log::LogId;
+use gossip_core::mirror::Mirror;
 use gossip_core::slot::SlotId;
 use gossip_core::spec::JobSpec;
 use gossip_core::volume::Copies;
@@ -13,7 +14,7 @@ use super::Core;
 use crate::effect::Now;
 use crate::policy::volumes::copies::Volume;
 use crate::policy::volumes::records::{self, TaskEvent, VolumeChange};
-use crate::policy::volumes::{has_volumes, moves, recovery};
+use crate::policy::volumes::{has_volumes, mirrors, moves, recovery};
 use crate::view::volume_views::VolumeView;
 use crate::worker::ledger::AllocationId;
 
@@ -43,6 +44,29 @@ impl Core {
     /// The copies that a drain still has to move, each with a node that can take it.
     pub fn volumes_to_evacuate(&self) -> Vec<(u64, Option<NodeId>)> {
         moves::for_drain(self.view())
+    }
+
+    /// `None` unless this node is the volume's primary.
+    pub fn mirror_placement(
+        &self,
+        mirror: &Mirror,
+        failing: &BTreeSet<NodeId>,
+    ) -> Option<mirrors::MirrorPlacement> {
+        mirrors::placement(self.view(), mirror, failing)
+    }
+
+    /// Why the jobs of a replicated volume could not run on a node.
+    pub fn mirror_obstacle(&self, mirror: &Mirror, node: &NodeId) -> Option<String> {
+        let is_closed = self.cluster.is_lost(node) || self.cluster.declines(node);
+        mirrors::Companions::of(&self.cluster, mirror).obstacle(node).or_else(|| {
+            is_closed.then(|| format!("{} is unreachable or accepts no work", self.node_name(node)))
+        })
+    }
+
+    /// Whether the slot has volumes, and all are replicated.
+    pub fn has_only_mirrors(&self, spec: &JobSpec, slot: &SlotId) -> bool {
+        let volumes = Volume::of_slot(&self.cluster, spec, slot);
+        !volumes.is_empty() && volumes.iter().all(|volume| volume.mirror.is_some())
     }
 
     /// Applies a requested change. Returns the records to append.

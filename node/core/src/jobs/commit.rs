@@ -49,9 +49,25 @@ pub struct SealedKeys {
 /// Each does what the [`Ask`](crate::effect::Ask) of its name does.
 #[derive(Clone, Debug, PartialEq)]
 pub enum JobEdit {
-    Submit { job: JobId, spec: Box<JobSpec> },
-    SubmitOnce { job: JobId, spec: Box<JobSpec>, nowhere_else: bool },
-    Update { job: JobId, spec: Box<JobSpec>, over: Generation },
+    Submit {
+        job: JobId,
+        spec: Box<JobSpec>,
+    },
+    SubmitOnce {
+        job: JobId,
+        spec: Box<JobSpec>,
+        nowhere_else: bool,
+    },
+    Update {
+        job: JobId,
+        spec: Box<JobSpec>,
+        over: Generation,
+    },
+    /// Stores a new job as stopped. None of its tasks is placed.
+    SubmitStopped {
+        job: JobId,
+        spec: Box<JobSpec>,
+    },
     Stop(JobId),
     Remove(JobId),
 }
@@ -62,6 +78,7 @@ impl JobEdit {
             Self::Submit { job, .. }
             | Self::SubmitOnce { job, .. }
             | Self::Update { job, .. }
+            | Self::SubmitStopped { job, .. }
             | Self::Stop(job)
             | Self::Remove(job) => *job,
         }
@@ -138,7 +155,7 @@ impl Jobs {
                     values.apply(state, spec);
                     self.reserve(*job, &mut writes)?;
                 }
-                JobEdit::Stop(_) | JobEdit::Remove(_) => {}
+                JobEdit::SubmitStopped { .. } | JobEdit::Stop(_) | JobEdit::Remove(_) => {}
             }
             writes.ids.insert(edit.job());
             entries.extend(self.edit(view, now, edit, &mut staged)?);
@@ -190,6 +207,12 @@ impl Jobs {
                 if !nowhere_else {
                     out.request(Change::EndFastPath(now, job));
                 }
+                Ok(entries)
+            }
+            JobEdit::SubmitStopped { job, spec } => {
+                let mut entries =
+                    self.submission(view, now, job, &spec, &mut Outbox::new(view.cluster.me()))?;
+                entries.push(Entry::Edit { job, edit: Edit::Stop });
                 Ok(entries)
             }
             JobEdit::Update { job, spec, over } => {

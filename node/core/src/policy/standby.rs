@@ -36,5 +36,14 @@ pub(crate) fn missing_images(view: View<'_>) -> Vec<ImageSpec> {
             }
         }
     }
+    // A replica of a volume may have to run its jobs at any moment.
+    for mirror in cluster.card().volumes.values().filter_map(|copy| cluster.state().mirror(copy.id))
+    {
+        let needed =
+            super::volumes::mirrors::users(cluster, mirror).flat_map(|(_, spec, _)| spec.images());
+        images.extend(
+            needed.filter(|image| image.local_id().is_some_and(|id| !held.contains(&id))).cloned(),
+        );
+    }
     images
 }

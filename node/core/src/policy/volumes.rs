@@ -10,6 +10,7 @@
 
 pub(crate) mod copies;
 pub(crate) mod creation;
+pub(crate) mod mirrors;
 pub(crate) mod moves;
 pub(crate) mod records;
 pub(crate) mod recovery;
@@ -96,7 +97,9 @@ fn binding_copy<'a>(
                 && card.is_some_and(|(card, group)| group.may_be_on(&home, card))
         };
         let has_run_there = || last_placement(cluster, slot).is_some_and(|it| it.node == home);
-        !spec.abandons_volumes || (is_possible() && !(held.copy.is_usable() && has_run_there()))
+        volume.mirror.is_some()
+            || !spec.abandons_volumes
+            || (is_possible() && !(held.copy.is_usable() && has_run_there()))
     })
 }
 
@@ -113,7 +116,7 @@ fn unstated_home(
     let is_old = cluster.state().node(&last.node).is_some_and(|card| card.level < OBJECTS);
     let is_unstated = match data.peek() {
         None => group.has_anonymous_volumes(),
-        Some(_) => is_old || data.all(|it| it.copies.is_empty()),
+        Some(_) => is_old || data.all(|it| it.copies.is_empty() && it.mirror.is_none()),
     };
     if !is_unstated {
         return None;
@@ -216,6 +219,9 @@ pub(crate) fn obstacle(cluster: &Cluster, spec: &JobSpec, slot: &SlotId) -> Opti
         return Some("this node does not know the cluster's volumes yet".to_owned());
     }
     let (me, volumes) = (cluster.me(), Volume::of_slot(cluster, spec, slot));
+    if let Some(reason) = volumes.iter().find_map(|volume| mirrors::obstacle(cluster, volume)) {
+        return Some(reason);
+    }
     let unstated = unstated_home(cluster, slot, spec, &volumes);
     if let Some(home) = unstated.filter(|home| *home != me) {
         return Some(format!(
@@ -239,7 +245,7 @@ pub(crate) fn obstacle(cluster: &Cluster, spec: &JobSpec, slot: &SlotId) -> Opti
             (_, Some(own)) if own.copy.missing.is_some() => {
                 missing_reason(cluster, &spec.namespace, &own)
             }
-            (_, Some(own)) if own.copy.state.is_usable() => None,
+            (_, Some(own)) if own.copy.is_usable() => None,
             (Some(_), _) | (_, Some(_)) => {
                 Some(format!("volume {name} is being moved or imported"))
             }
@@ -255,7 +261,8 @@ pub(crate) fn is_withdrawn(cluster: &Cluster, it: &Allocation) -> bool {
     let spec = cluster.state().spec(&it.generation.spec).filter(|it| has_volumes(it));
     let volumes = spec.map(|spec| Volume::of_slot(cluster, spec, &it.id.slot)).unwrap_or_default();
     volumes.iter().any(|volume| match volume.local_copy() {
-        Some(own) if own.copy.missing.is_some() => true,
+        own if volume.mirror.is_some() => own.is_none_or(|own| !own.copy.is_usable()),
+        Some(own) if own.copy.missing.is_some() || own.copy.converting => true,
         Some(own) => matches!(own.copy.state, CopyState::Frozen(_) | CopyState::HandedOver(_)),
         None => volume.copies.iter().any(|it| it.holder == cluster.me()),
     })
@@ -281,6 +288,9 @@ pub(crate) fn missing_reason(
 pub(crate) fn unavailable(cluster: &Cluster, slot: &SlotId) -> Option<String> {
     let (_, spec) = cluster.state().spec_of(&slot.job).filter(|(_, spec)| has_volumes(spec))?;
     let (volumes, home) = (Volume::of_slot(cluster, spec, slot), required_home(cluster, slot)?);
+    if let Some(reason) = volumes.iter().find_map(|volume| mirrors::unavailable(cluster, volume)) {
+        return Some(reason);
+    }
     let mut held = volumes.iter().filter_map(|volume| binding_copy(cluster, volume, spec, slot));
     held.find_map(|held| {
         let volume = gossip_core::spec::reference(&spec.namespace, &held.copy.name);

@@ -10,6 +10,7 @@ use gossip_core::volume::{self, CopyState, VolumeSettings};
 use serde::{Deserialize, Serialize};
 
 use super::View;
+use super::mirror_views::{MirrorView, ReplicationView, add_replication};
 use crate::policy::volumes::copies::{self, Held, Volume};
 use crate::policy::volumes::missing_reason;
 
@@ -28,6 +29,8 @@ pub struct VolumeView {
     /// Everything that can run again and refers to it. The agent fills this in.
     pub used_by: BTreeSet<String>,
     pub copies: Vec<CopyView>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub replication: Option<ReplicationView>,
 }
 
 /// One copy of a volume.
@@ -51,6 +54,8 @@ pub struct CopyView {
     pub created: WallTime,
     /// Set on request, if the node answers.
     pub bytes: Option<u64>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub mirror: Option<MirrorView>,
 }
 
 /// What a copy is good for.
@@ -61,7 +66,7 @@ pub enum CopyRole {
     Current,
     /// It was replaced or abandoned. It stays until the user removes it.
     Diverged,
-    /// It is incomplete, or left over from a move.
+    /// It is incomplete, left over from a move, or a replica. Released clients know no other value.
     Moving,
     /// Tasks need it, but its data is not on the disk.
     Missing,
@@ -100,6 +105,9 @@ impl<'a> View<'a> {
         }
         let objects = state.values::<VolumeSettings>(Kind::Volume);
         names.extend(objects.map(|(it, _)| (it.namespace.as_str(), it.name.as_str())));
+        names.extend(
+            state.mirrors().map(|mirror| (mirror.namespace.as_str(), mirror.name.as_str())),
+        );
         names.into_iter().map(|name| self.volume_view(name)).collect()
     }
 
@@ -124,7 +132,7 @@ impl<'a> View<'a> {
         let listed = listed.filter(|it| it.copy.state != CopyState::Deleting);
         let copies: Vec<_> = listed.map(|held| self.copy_view(namespace, &volume, held)).collect();
         let object = state.object(&ObjectName::new(Kind::Volume, namespace, name).id());
-        VolumeView {
+        let mut view = VolumeView {
             namespace: namespace.to_owned(),
             name: name.to_owned(),
             cache: volume.is_cache(),
@@ -133,7 +141,10 @@ impl<'a> View<'a> {
             split: volume.is_shared() && copies.iter().filter(|it| it.is_needed()).count() > 1,
             used_by: BTreeSet::new(),
             copies,
-        }
+            replication: None,
+        };
+        add_replication(self.cluster, &volume, &mut view);
+        view
     }
 
     fn copy_view(self, namespace: &str, volume: &Volume<'_>, held: &Held<'_>) -> CopyView {
@@ -164,6 +175,7 @@ impl<'a> View<'a> {
             directory: (*directory).to_owned(),
             created: copy.created,
             bytes: None,
+            mirror: None,
         }
     }
 }

@@ -108,6 +108,15 @@ async fn mounts(call: &Call, it: &Container, own: Option<&ContainerSpec>) -> Vec
             "RW": !read_only,
             "Mode": "",
         })),
+        MountSpec::Share { share, target, read_only, .. } => Some(json!({
+            "Type": "volume",
+            "Name": "",
+            "Source": share.device,
+            "Destination": target,
+            "Driver": "local",
+            "RW": !read_only,
+            "Mode": "",
+        })),
         MountSpec::Tmpfs { .. } => None,
     };
     own.iter().flat_map(|it| &it.mounts).chain(&anonymous).filter_map(one).collect()

@@ -12,6 +12,7 @@ use gossip_core::container::{
 use gossip_core::health::{HealthSpec, HealthTest};
 use gossip_core::spec::{JobSpec, Program};
 use serde_json::{Map, Value, json};
+use starling_api::file::volume_options;
 use starling_api::frameworks::docker::{Inherited, SOCKET_LABEL};
 use starling_api::frameworks::health_check::HealthCheck;
 use starling_api::job::{JobRequest, Outside, mounts};
@@ -363,8 +364,8 @@ impl Translation {
         for mount in &mut all {
             let MountSpec::Volume { name, target, read_only, .. } = mount.clone() else { continue };
             let Some(options) = self.inherited.volume_options.get(&name) else { continue };
-            (*mount, self.is_local) =
-                (starling_api::file::volume_options::mount(options, &target, read_only)?, true);
+            *mount = volume_options::mount(options, &target, read_only)?;
+            self.is_local |= !matches!(mount, MountSpec::Share { .. });
             self.tmpfs_volumes
                 .extend(matches!(mount, MountSpec::Tmpfs { .. }).then_some((target, name)));
         }
@@ -395,10 +396,11 @@ fn long_mount(mount: &Value) -> Result<MountSpec, String> {
         "TmpfsOptions.SizeBytes",
         "TmpfsOptions.Mode",
     ];
-    if let Some(field) = set_fields(mount)
-        .into_iter()
-        .find(|it| !known.contains(&it.as_str()) && !it.starts_with("VolumeOptions.Labels."))
-    {
+    if let Some(field) = set_fields(mount).into_iter().find(|it| {
+        !known.contains(&it.as_str())
+            && !it.starts_with("VolumeOptions.Labels.")
+            && !it.starts_with("VolumeOptions.DriverConfig.")
+    }) {
         return Err(format!("the mount option {field} is not supported"));
     }
     let (source, target, read_only) = (
@@ -410,7 +412,21 @@ fn long_mount(mount: &Value) -> Result<MountSpec, String> {
         no_copy: mount["VolumeOptions"]["NoCopy"] == true,
         ..MountOptions::default()
     };
+    let driver = &mount["VolumeOptions"]["DriverConfig"];
     match text(&mount["Type"]) {
+        _ if !["", "local"].contains(&text(&driver["Name"])) => {
+            Err("only the local volume driver is supported".to_owned())
+        }
+        "volume" | "" if !is_unset(&driver["Options"]) => match volume_options::mount(
+            &super::volumes::texts(&driver["Options"]),
+            &target,
+            read_only,
+        )? {
+            MountSpec::Tmpfs { .. } => {
+                Err("create a tmpfs volume with `docker volume create`".to_owned())
+            }
+            other => Ok(other),
+        },
         "volume" | "" => {
             Ok(MountSpec::Volume { name: source.to_owned(), target, read_only, options })
         }

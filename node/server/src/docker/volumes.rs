@@ -10,6 +10,7 @@ use starling_api::access::Role;
 use starling_api::file::volume_options;
 use starling_api::frameworks::docker::Record;
 use starling_api::times::timestamp;
+use starling_api::volumes::replication::ReplicationRequest;
 use starling_api::volumes::{CreateVolume, RemoveVolumeQuery, VolumesQuery};
 
 use super::objects::Labels;
@@ -97,12 +98,16 @@ pub(super) async fn inherit_options(call: &Call, record: &mut Record) -> Result<
     Ok(())
 }
 
-fn texts(object: &Value) -> BTreeMap<String, String> {
+pub(super) fn texts(object: &Value) -> BTreeMap<String, String> {
     entries(object).map(|(key, value)| (key.clone(), text(value).to_owned())).collect()
 }
 
 async fn provide(call: &Call, name: &str, body: &Value) -> Result<(), Refusal> {
-    if is_unset(&body["DriverOpts"]) {
+    let replication = body["DriverOpts"]
+        .get("copies")
+        .map(|_| ReplicationRequest::from_table(&body["DriverOpts"]));
+    let replication = replication.transpose().map_err(|bad| Refusal::bad(bad.why.join("; ")))?;
+    if is_unset(&body["DriverOpts"]) || replication.is_some() {
         let home = call
             .service
             .project_home(&call.principal, text(&body["Labels"][PROJECT_LABEL]))
@@ -111,6 +116,7 @@ async fn provide(call: &Call, name: &str, body: &Value) -> Result<(), Refusal> {
             name: format!("{}/{name}", call.namespace()),
             node: Some(home.to_string()),
             cache: false,
+            replication,
         };
         return Ok(call.service.create_volume(&call.principal, request).await.map(drop)?);
     }

@@ -11,6 +11,7 @@ use starling_agent::peer::http::{Path, Query};
 use starling_agent::service::{Principal, Service};
 use starling_api::access::Role;
 use starling_api::query::{Page, PageQuery};
+use starling_api::volumes::replication::{PromoteQuery, ReplicationRequest};
 use starling_api::volumes::{
     CopyQuery, CreateVolume, ExportVolumeQuery, ImportVolumeQuery, MoveVolume, PruneVolumesQuery,
     RemoveVolumeQuery, VolumeReport, VolumeView, VolumesQuery,
@@ -35,6 +36,12 @@ pub(super) fn routes() -> Vec<Route> {
             .returns::<Value>()
             .uninterruptible(),
         change(Route::post("/v1/volumes/{name}/abandon", abandon_volume).query::<CopyQuery>()),
+        change(
+            Route::post("/v1/volumes/{name}/update", update_volume)
+                .body::<ReplicationRequest>(Role::Deployer),
+        ),
+        change(Route::post("/v1/volumes/{name}/promote", promote_volume).query::<PromoteQuery>()),
+        change(Route::post("/v1/volumes/{name}/verify", verify_volume)),
         Route::get("/v1/volumes/{name}/export", export_volume)
             .query::<ExportVolumeQuery>()
             .produces(TAR),
@@ -126,4 +133,31 @@ async fn import_volume(
 ) -> Result<Response, ServiceError> {
     let report = service.import_volume(&principal, &name, query, images::archive(body)).await?;
     Ok(Json(report).into_response())
+}
+
+async fn update_volume(
+    State(service): State<Service>,
+    Extension(principal): Extension<Principal>,
+    Path(name): Path<String>,
+    body: Result<Json<ReplicationRequest>, JsonRejection>,
+) -> Result<Json<VolumeReport>, ServiceError> {
+    let request = decode(body, ErrorKind::Invalid, "bad_request", "invalid replication settings")?;
+    service.update_volume(&principal, &name, request).await.map(Json)
+}
+
+async fn promote_volume(
+    State(service): State<Service>,
+    Extension(principal): Extension<Principal>,
+    Path(name): Path<String>,
+    Query(query): Query<PromoteQuery>,
+) -> Result<Json<VolumeReport>, ServiceError> {
+    service.promote_volume(&principal, &name, query).await.map(Json)
+}
+
+async fn verify_volume(
+    State(service): State<Service>,
+    Extension(principal): Extension<Principal>,
+    Path(name): Path<String>,
+) -> Result<Json<VolumeReport>, ServiceError> {
+    service.verify_volume(&principal, &name).await.map(Json)
 }

@@ -218,6 +218,7 @@ impl BundledJob {
                     paths.extend(container.mounts.iter().filter_map(|mount| match mount {
                         MountSpec::Bind { source, .. } => Some(source.clone()),
                         MountSpec::Volume { name, .. } => Some(format!("volume {name}")),
+                        MountSpec::Share { share, .. } => Some(format!("share {}", share.device)),
                         MountSpec::Tmpfs { .. } => None,
                     }));
                 }

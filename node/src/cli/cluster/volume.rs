@@ -9,7 +9,10 @@ use clap::{Args, Subcommand};
 use gossip_core::resources::show_bytes;
 use starling_api::text::segment;
 use starling_api::types::Complaint;
-use starling_api::volumes::{CopyRole, CreateVolume, MoveVolume, VolumeReport, VolumeView};
+use starling_api::volumes::replication::ReplicationRequest;
+use starling_api::volumes::{
+    CopyRole, CreateVolume, MirrorState, MoveVolume, VolumeReport, VolumeView,
+};
 use starling_core::view::Listing;
 use tokio::io::AsyncRead;
 use tokio_util::io::ReaderStream;
@@ -23,6 +26,7 @@ use crate::client::{Client, Patience};
 pub(crate) const ABOUT: &str = "A task that names a volume runs on the node that has it, or waits.\n\n\
     Examples:\n  \
     starling volume ls\n  \
+    starling volume create pgdata --copies 2 --size 20G\n  \
     starling volume move pgdata h2\n  \
     starling volume export pgdata -o pgdata.tar";
 
@@ -40,6 +44,28 @@ pub(crate) enum VolumeCommand {
         /// Let tasks start with an empty copy on any node
         #[arg(long)]
         cache: bool,
+        #[command(flatten)]
+        replication: ReplicationArgs,
+    },
+    /// Replicate a volume, grow it, or make it a plain one again
+    Update {
+        /// NAME or NAMESPACE/NAME
+        name: String,
+        #[command(flatten)]
+        replication: ReplicationArgs,
+    },
+    /// Make a copy of a replicated volume its primary
+    Promote {
+        #[command(flatten)]
+        copy: CopyArgs,
+        /// Accept that the copy may lack acknowledged writes
+        #[arg(short, long)]
+        force: bool,
+    },
+    /// Compare the copies of a replicated volume
+    Verify {
+        /// NAME or NAMESPACE/NAME
+        name: String,
     },
     /// List volumes and the nodes that have their data
     #[command(visible_alias = "list")]
@@ -122,6 +148,25 @@ pub(crate) struct CopyArgs {
     node: Option<String>,
 }
 
+#[derive(Args, Clone, Copy, Debug)]
+pub(crate) struct ReplicationArgs {
+    /// Mirror it on this many nodes: 2 or 3, or 1 for a plain volume
+    #[arg(long, value_name = "N")]
+    copies: Option<u8>,
+    /// The size of a replicated volume, such as 20G
+    #[arg(long, value_parser = gossip_core::resources::parse_bytes)]
+    size: Option<u64>,
+    /// Make writes wait while fewer copies are in sync [default: 1]
+    #[arg(long, value_name = "N")]
+    min_copies: Option<u8>,
+}
+
+impl ReplicationArgs {
+    fn request(self) -> ReplicationRequest {
+        ReplicationRequest { copies: self.copies, min_copies: self.min_copies, size: self.size }
+    }
+}
+
 fn path(name: &str, verb: &str, node: Option<&str>) -> String {
     let node = node.map(|node| format!("?node={}", segment(node))).unwrap_or_default();
     format!("/v1/volumes/{}{verb}{node}", segment(name))
@@ -137,8 +182,28 @@ pub(crate) async fn run(
     out: Output,
 ) -> Result<u8, Failed> {
     match command {
-        VolumeCommand::Create { name, node, cache } => {
-            let request = CreateVolume { name, node, cache };
+        VolumeCommand::Update { name, replication } => report(
+            client
+                .post(&path(&name, "/update", None), &replication.request(), Patience::Unlimited)
+                .await?
+                .bytes(),
+            "updated",
+            out,
+        )?,
+        VolumeCommand::Promote { copy, force } => {
+            let route =
+                with_flag(&path(&copy.name, "/promote", copy.node.as_deref()), "force", force);
+            report(client.post_slowly(&route).await?.bytes(), "promoted", out)?;
+        }
+        VolumeCommand::Verify { name } => report(
+            client.post_slowly(&path(&name, "/verify", None)).await?.bytes(),
+            "verified",
+            out,
+        )?,
+        VolumeCommand::Create { name, node, cache, replication } => {
+            let replication = Some(replication.request())
+                .filter(|request| *request != ReplicationRequest::default());
+            let request = CreateVolume { name, node, cache, replication };
             report(
                 client.post("/v1/volumes", &request, Patience::Unlimited).await?.bytes(),
                 "created",
@@ -259,6 +324,7 @@ async fn relocate(
         client.post(&path(name, "/move", None), &request, Patience::Unlimited).await?.parse()?;
     let moving = volume.copies.iter().filter(|it| it.moving_to.is_some());
     let moving: Vec<_> = moving.map(|it| (it.id.clone(), it.node_id)).collect();
+    let target = volume.copies.iter().find_map(|copy| copy.moving_to.clone());
     let mut last_error = None;
     loop {
         let mut copies =
@@ -266,14 +332,21 @@ async fn relocate(
         let Some(source) = copies.find(|it| moving.contains(&(it.id.clone(), it.node_id))) else {
             break;
         };
-        if detach {
+        // A replicated volume keeps a copy on its old node, and is briefly mounted nowhere.
+        let serving = volume
+            .copies
+            .iter()
+            .find(|copy| copy.mirror.as_ref().is_some_and(|mirror| mirror.mounted));
+        if detach || serving.is_some_and(|copy| Some(&copy.node) == target.as_ref()) {
             break;
         }
-        if source.moving_to.is_none() {
-            let complaint =
-                Complaint::new("move_failed", format!("{name} stays on {}", source.node))
-                    .because(source.error.as_deref().unwrap_or("the move was cancelled"))
-                    .hint("its data is unchanged; fix the cause and move it again");
+        if source.moving_to.is_none() && (source.mirror.is_none() || serving.is_some()) {
+            let complaint = Complaint::new(
+                "move_failed",
+                format!("{name} stays on {}", serving.unwrap_or(source).node),
+            )
+            .because(source.error.as_deref().unwrap_or("the move was cancelled"))
+            .hint("its data is unchanged; fix the cause and move it again");
             return Err(complaint.into());
         }
         if source.error != last_error {
@@ -301,7 +374,13 @@ fn table(list: &Listing<VolumeView>) -> Table {
     for volume in &list.items {
         let users = Vec::from_iter(volume.used_by.iter().map(String::as_str)).join(", ");
         if volume.copies.is_empty() {
-            let state = if volume.cache { "cache" } else { "empty" };
+            let state = if volume.cache {
+                "cache"
+            } else if volume.replication.is_some() {
+                "lost"
+            } else {
+                "empty"
+            };
             table.row([
                 volume.reference(),
                 String::new(),
@@ -320,9 +399,29 @@ fn table(list: &Listing<VolumeView>) -> Table {
                 (None, CopyRole::Diverged) => "diverged".to_owned(),
                 (None, CopyRole::Moving) => "incoming".to_owned(),
             };
+            let state =
+                copy.mirror.as_ref().filter(|_| copy.moving_to.is_none()).map_or(state, |mirror| {
+                    match mirror.state {
+                        MirrorState::Primary if mirror.mounted => "primary".to_owned(),
+                        MirrorState::Primary => "primary (not mounted)".to_owned(),
+                        MirrorState::InSync => "in sync".to_owned(),
+                        MirrorState::Syncing => format!("syncing {}%", mirror.percent.unwrap_or(0)),
+                        MirrorState::Stale => "stale".to_owned(),
+                        MirrorState::Diverged => "diverged".to_owned(),
+                    }
+                });
             let node =
                 format!("{}{}", copy.node, if copy.reachable { "" } else { " (unreachable)" });
             let size = copy.bytes.map(show_bytes).unwrap_or_default();
+            let size = match volume
+                .replication
+                .as_ref()
+                .map(|replication| show_bytes(replication.settings.size))
+            {
+                Some(total) if size.is_empty() => total,
+                Some(total) => format!("{size} of {total}"),
+                None => size,
+            };
             table.row([volume.reference(), node, state, size, users.clone()]);
         }
     }

@@ -94,6 +94,9 @@ pub(crate) struct ChangeArgs {
     /// Signal that stops the task, such as SIGINT
     #[arg(long, value_name = "SIGNAL", help_heading = "Process")]
     stop_signal: Option<String>,
+    /// Shell command to run in each task before a backup of its data
+    #[arg(long, value_name = "COMMAND", help_heading = "Process")]
+    backup_command: Option<String>,
     #[command(flatten)]
     log: LogArgs,
     #[command(flatten)]
@@ -157,6 +160,7 @@ impl From<ChangeArgs> for JobChange {
             workdir: args.workdir,
             user: args.user,
             stop_signal: args.stop_signal,
+            backup_command: args.backup_command,
             log: args.log.into(),
             objects: args.objects.into(),
             secret_rm: args.secret_rm,

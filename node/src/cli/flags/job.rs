@@ -116,6 +116,9 @@ pub(crate) struct JobArgs {
     /// Signal that stops the task, such as SIGINT [default: SIGTERM]
     #[arg(long, value_name = "SIGNAL", help_heading = "Process")]
     stop_signal: Option<String>,
+    /// Shell command to run in each task before a backup of its data
+    #[arg(long, value_name = "COMMAND", help_heading = "Process")]
+    backup_command: Option<String>,
     /// Time between the stop signal and SIGKILL, such as 10, 30s or 5m [default: 10s]
     #[arg(long, value_name = "TIME", value_parser = times::parse, help_heading = "Process")]
     stop_timeout: Option<Duration>,
@@ -189,6 +192,7 @@ impl From<JobArgs> for JobRequest {
             workdir: args.workdir,
             user: args.user,
             stop_signal: args.stop_signal,
+            backup_command: args.backup_command,
             stop_timeout: args.stop_timeout,
             interactive: args.interactive,
             tty: args.tty,

@@ -20,6 +20,7 @@ use starling_agent::host::launch::request::check_flags;
 use starling_api::actions::JobAction;
 use starling_api::deploy::{ApplyReport, ApplyRequest, Done};
 use starling_api::file::build::{Context, Job, with_sidecars};
+use starling_api::file::resources::{NeededVolume, Prerequisites};
 use starling_api::file::{self, order, schema};
 use starling_api::frameworks::kubernetes;
 use starling_api::job::{Outside, listed};
@@ -100,9 +101,10 @@ pub(crate) async fn run(args: DeployArgs, client: &mut Client, out: Output) -> R
         return show_report(report, out);
     }
     let jobs = read_jobs(&args.file, &text, client, out)?;
+    let volumes = file::volumes(&text, &jobs)?;
     let mut interrupts = Interrupts::catch()?;
     tokio::select! {
-        exit = deploy(jobs, client, out) => exit,
+        exit = deploy(jobs, volumes, client, out) => exit,
         left = interrupts.next() => Err(Failed::silently(left)),
     }
 }
@@ -155,7 +157,12 @@ async fn send_text(text: String, route: &str, client: &mut Client) -> Result<App
 }
 
 /// Uploads files and pulls images with a progress display, then has the agent apply the jobs.
-async fn deploy(jobs: Vec<Job>, client: &mut Client, out: Output) -> Result<u8, Failed> {
+async fn deploy(
+    jobs: Vec<Job>,
+    volumes: Vec<NeededVolume>,
+    client: &mut Client,
+    out: Output,
+) -> Result<u8, Failed> {
     let (mut exit, mut specs) = (0, Vec::new());
     for Job { mut spec, shipment } in jobs {
         if let Some(shipment) = shipment
@@ -180,6 +187,16 @@ async fn deploy(jobs: Vec<Job>, client: &mut Client, out: Output) -> Result<u8, 
     if exit != 0 {
         out.warn("no job was started or changed");
         return Ok(exit);
+    }
+    if !volumes.is_empty() {
+        let prerequisites = Prerequisites { volumes, ..Prerequisites::default() };
+        client
+            .post(
+                "/v1/apply",
+                &ApplyRequest { prerequisites, ..ApplyRequest::default() },
+                Patience::Unlimited,
+            )
+            .await?;
     }
     show_report(send_file(specs, FileMode::Apply, client).await?, out)
 }

@@ -8,7 +8,7 @@ mod network;
 
 use std::fs::File;
 use std::io::{self, Write as _};
-use std::os::fd::{AsFd as _, OwnedFd};
+use std::os::fd::OwnedFd;
 use std::path::Path;
 use std::process::ExitCode;
 use std::time::{Duration, Instant};
@@ -16,7 +16,6 @@ use std::time::{Duration, Instant};
 use netlink_sys::protocols::NETLINK_ROUTE;
 use rustix::fs::{AtFlags, Mode};
 use rustix::net::{AddressFamily, SocketFlags, SocketType};
-use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use rustix::thread::UnshareFlags;
 use tokio::io::{AsyncBufReadExt as _, AsyncWriteExt as _, BufReader, Lines};
 use tokio::net::{UnixListener, UnixStream};
@@ -27,10 +26,9 @@ use self::network::Network;
 use super::links::PROBE_EVERY;
 use super::plan::{Config, Request};
 use super::tunnel;
-use crate::cgroup::Tree;
 use crate::net::wire::Wire;
 use crate::order::{self, chain};
-use crate::sys::{self, Fork};
+use crate::sys::{self};
 
 /// The control socket, in the runtime's directory.
 pub(super) const SOCKET: &str = "network.sock";
@@ -52,25 +50,11 @@ pub fn daemon_main(dir: &Path) -> ExitCode {
 }
 
 fn start(path: &Path) -> Result<(), Failure> {
-    sys::close_all()?;
     let config: Config = serde_json::from_reader(io::stdin().lock())?;
-    let dir = order::open_directory(path)?;
-    if let Fork::Parent(_) = sys::fork()? {
+    if !crate::daemonize(path, c"starling-net")? {
         return Ok(());
     }
-    rustix::process::setsid()?;
-    rustix::thread::set_name(c"starling-net")?;
-    // Threads share all state. The agent starts a new daemon sooner than this one could recover.
-    std::panic::set_hook(Box::new(|panic| {
-        complain!("starling network: {panic}");
-        sys::exit_now(70);
-    }));
-    if let Some(Err(error)) = Tree::for_keeper(dir.as_fd()).as_ref().map(Tree::leave_systemd_unit) {
-        complain!("starling network: cannot leave the agent's cgroup: {}", chain(&error));
-    }
-    let files = getrlimit(Resource::Nofile).maximum;
-    let _ = setrlimit(Resource::Nofile, Rlimit { current: files, maximum: files });
-
+    let dir = order::open_directory(path)?;
     let (mut host_links, socket) = (Wire::open(NETLINK_ROUTE)?, tunnel::bind(config.listen)?);
     let host = Builder::new_multi_thread()
         .worker_threads(1)

@@ -6,6 +6,8 @@ use crate::job::dns::BadNames;
 /// Why a container cannot be.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum BadContainer {
+    #[error("container.mounts: {0}")]
+    Share(&'static str),
     /// A path that does not begin at a root.
     #[error("{field}: {path:?} is not an absolute path")]
     Path {

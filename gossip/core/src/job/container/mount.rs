@@ -34,6 +34,14 @@ pub enum MountSpec {
         #[serde(default, skip_serializing_if = "MountOptions::is_default")]
         options: MountOptions,
     },
+    /// A directory of a file server, which any node can mount.
+    Share {
+        share: super::Share,
+        target: String,
+        read_only: bool,
+        #[serde(default, skip_serializing_if = "MountOptions::is_default")]
+        options: MountOptions,
+    },
     /// Memory as files.
     Tmpfs {
         /// In the container.
@@ -108,6 +116,7 @@ impl MountSpec {
         match self {
             Self::Bind { target, .. }
             | Self::Volume { target, .. }
+            | Self::Share { target, .. }
             | Self::Tmpfs { target, .. } => target,
         }
     }
@@ -122,6 +131,7 @@ impl MountSpec {
         match self {
             Self::Bind { options, .. }
             | Self::Volume { options, .. }
+            | Self::Share { options, .. }
             | Self::Tmpfs { options, .. } => *options,
         }
     }
@@ -159,6 +169,9 @@ impl MountSpec {
                     return Err(BadContainer::Volume { name: name.clone() });
                 }
                 absolute("mounts", target)
+            }
+            Self::Share { share, target, .. } => {
+                share.server().map_err(BadContainer::Share).and_then(|_| absolute("mounts", target))
             }
             Self::Tmpfs { target, .. } => absolute("mounts", target),
         }

@@ -68,11 +68,26 @@ const OPEN: [&str; 5] = ["/dev/null", "/var/opt", "/var/tmp", "/var/www", "/var/
 impl ContainerSpec {
     /// Whether it requests this, directly or through something that includes it.
     pub fn has_trust(&self, wanted: Trust) -> bool {
-        self.trust.iter().any(|given| match (given, wanted) {
-            (Trust::Privileged, Trust::HostIds | Trust::AllCalls | Trust::SystemPaths)
-            | (Trust::HostPid | Trust::HostIpc, Trust::HostIds) => true,
-            _ => *given == wanted,
-        })
+        // The kernel cannot map the owners of a network file system.
+        (wanted == Trust::HostIds && self.has_share())
+            || self.trust.iter().any(|given| match (given, wanted) {
+                (Trust::Privileged, Trust::HostIds | Trust::AllCalls | Trust::SystemPaths)
+                | (Trust::HostPid | Trust::HostIpc, Trust::HostIds) => true,
+                _ => *given == wanted,
+            })
+    }
+
+    pub fn has_share(&self) -> bool {
+        self.mounts.iter().any(|mount| matches!(mount, MountSpec::Share { .. }))
+    }
+
+    /// Whether the host's user ids, which come with a share, would give it power over the host.
+    pub fn share_needs_trust(&self) -> bool {
+        self.has_share()
+            && (!self.cap_add.is_empty()
+                || !self.devices.is_empty()
+                || self.network == super::NetworkSpec::Host
+                || self.allows_setuid())
     }
 
     /// The added capabilities that the kernel honours only with the node's own user ids.
@@ -115,6 +130,9 @@ impl ContainerSpec {
                 Trust::HostUts => "it uses --uts host".to_owned(),
                 Trust::Privileged => "it uses --privileged".to_owned(),
             });
+        }
+        if self.share_needs_trust() {
+            return Some("it combines a share with added capabilities, devices, setuid programs or the host's network".to_owned());
         }
         if let RootSpec::Path(root) = &self.root
             && is_guarded(root, Use::Read)

@@ -58,12 +58,15 @@ struct Options {
     alias_networks: BTreeMap<String, BTreeSet<String>>,
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     addresses: BTreeMap<String, Ipv4Addr>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    backup_command: Option<String>,
 }
 
 impl Options {
     /// Puts these into the task, and returns those that it had.
     fn exchange(mut self, task: &mut TaskSpec) -> Self {
         swap(&mut self.cpu_shares, &mut task.limits.cpu_shares);
+        swap(&mut self.backup_command, &mut task.backup_command);
         for file in &mut task.object_refs {
             let old = replace(&mut file.access, self.access.remove(&file.target));
             self.access.extend(old.map(|old| (file.target.clone(), old)));

@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 use super::{
     BadSpec, CLOCKS_VERSION, CONSTRAINT_VERSION, COUNT_MAX, DOCKER_VERSION, FIRST_VERSION,
     GPU_VERSION, JOIN_VERSION, LEASE_VERSION, LIFE_VERSION, MANY_PORTS_VERSION, PORTS_VERSION,
-    Program, READY_VERSION, RERUN_VERSION, SIDECAR_VERSION, TaskSpec, Unknown,
+    Program, READY_VERSION, RERUN_VERSION, SHARE_VERSION, SIDECAR_VERSION, TaskSpec, Unknown,
 };
 use crate::id::NodeId;
 use crate::job::constraint::{CONSTRAINTS_MAX, Constraint, Place};
@@ -92,6 +92,9 @@ impl GroupSpec {
     pub(super) fn version(&self) -> u32 {
         let has_clocks = |it: &TaskSpec| matches!(&it.run, Program::Container(it) if it.own_clocks);
         match self {
+            _ if self.mounts().any(|mount| matches!(mount, MountSpec::Share { .. })) => {
+                SHARE_VERSION
+            }
             _ if self
                 .tasks
                 .iter()
@@ -166,7 +169,11 @@ impl GroupSpec {
             _ if task.oom_score_adj.is_some_and(|score| score < 0) => {
                 Some("it asks to be spared when the node runs out of memory".to_owned())
             }
-            Program::Container(container) if is_granted && container.trust.is_empty() => None,
+            Program::Container(container)
+                if is_granted && container.trust.is_empty() && !container.share_needs_trust() =>
+            {
+                None
+            }
             Program::Container(container) => container.needs_trust(),
             Program::Process { user, .. } => {
                 user.as_ref().map(|user| format!("it asks to run as the node's user {user}"))
@@ -201,7 +208,7 @@ impl GroupSpec {
         self.mounts().filter_map(|it| match it {
             MountSpec::Volume { name, .. } if name.is_empty() => None,
             MountSpec::Volume { name, read_only, .. } => Some((name.as_str(), !read_only)),
-            MountSpec::Bind { .. } | MountSpec::Tmpfs { .. } => None,
+            MountSpec::Share { .. } | MountSpec::Bind { .. } | MountSpec::Tmpfs { .. } => None,
         })
     }
 

@@ -81,6 +81,9 @@ pub struct TaskSpec {
     /// The secrets and configs that it receives.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub object_refs: Vec<ObjectRef>,
+    /// A shell command that runs in the task before a backup of its data. It is stored in `extension`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub backup_command: Option<String>,
     // The next two stay last and in this order: see `extension`.
     /// Whether a client reads all of its output. The task then blocks when that client is slow.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
@@ -151,6 +154,7 @@ impl TaskSpec {
             oom_score_adj: None,
             log: None,
             object_refs: Vec::new(),
+            backup_command: None,
             attached: false,
             has_image_volumes: false,
             framework: None,

@@ -7,6 +7,7 @@ use serde::de::DeserializeOwned;
 use super::{State, Touched};
 use crate::fact::{LEVEL, RETENTION};
 use crate::id::{JobId, NodeId};
+use crate::mirror::{self, Mirror};
 use crate::namespace::{self, Policy};
 use crate::object::{Body, Keyring, Kind, Object, ObjectId, ObjectName, ObjectUpdate};
 use crate::quota::Quota;
@@ -20,6 +21,7 @@ pub(super) struct Settings {
     quotas: BTreeMap<ObjectId, (String, Quota)>,
     volumes: BTreeMap<ObjectId, VolumeSettings>,
     policies: BTreeMap<ObjectId, (String, Policy)>,
+    mirrors: BTreeMap<ObjectId, Mirror>,
 }
 
 impl Settings {
@@ -36,6 +38,7 @@ impl Settings {
             (body.object.namespace.clone(), body.value().unwrap_or_else(Policy::restricted))
         });
         replace(&mut self.policies, id, policy)
+            | replace(&mut self.mirrors, id, bodies(Kind::Mirror).find_map(|body| body.value()))
             | replace(&mut self.quotas, id, quota)
             | replace(&mut self.volumes, id, volume)
     }
@@ -108,6 +111,31 @@ impl State {
     pub fn volume_settings(&self, namespace: &str, name: &str) -> Option<&VolumeSettings> {
         let volumes = Some(&self.settings.volumes).filter(|all| !all.is_empty())?;
         volumes.get(&ObjectName::new(Kind::Volume, namespace, name).id())
+    }
+
+    pub fn mirrors(&self) -> impl Iterator<Item = &Mirror> {
+        self.settings.mirrors.values()
+    }
+
+    pub fn mirror(&self, id: u64) -> Option<&Mirror> {
+        self.mirrors().find(|mirror| mirror.id == id)
+    }
+
+    /// Of two that were created concurrently, the older one is the volume.
+    pub fn mirror_named(&self, namespace: &str, name: &str) -> Option<&Mirror> {
+        self.mirrors()
+            .filter(|mirror| mirror.namespace == namespace && mirror.name == name)
+            .min_by_key(|mirror| mirror.created)
+    }
+
+    /// A mirror that is unknown here is not a deleted one.
+    pub fn is_mirror_deleted(&self, id: u64) -> bool {
+        self.mirror(id).is_none()
+            && self.object(&mirror::object(id).id()).is_some_and(|object| {
+                object.heads().next().is_some()
+                    && object.current().is_none()
+                    && !object.is_incomplete()
+            })
     }
 
     /// A namespace's quota, unless it has none or one without limits.

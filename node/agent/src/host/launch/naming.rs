@@ -57,6 +57,19 @@ pub(crate) fn parse(id: &TaskId) -> Option<(u64, u32, u32, Option<&str>)> {
     Some((tender, index, start, parts.next()))
 }
 
+/// The tasks of these allocations that the runtime has now, each with the name of its sidecar.
+pub(crate) fn running_parts(
+    runtime: &runtime::Runtime,
+    of: &[AllocationId],
+) -> Vec<(TaskId, AllocationId, Option<String>)> {
+    let part = |task: &TaskId| {
+        let (tender, index, _, sidecar) = parse(task)?;
+        let id = of.iter().find(|id| (id.epoch.tender, id.slot.index) == (tender, index))?;
+        Some((task.clone(), id.clone(), sidecar.map(str::to_owned)))
+    };
+    runtime.active_tasks().iter().filter_map(part).collect()
+}
+
 /// A claim, by the name of its task.
 pub(crate) fn known(claim: &Claim) -> ((u64, u32), AllocationId) {
     let id = AllocationId { slot: claim.slot.clone(), epoch: claim.epoch };

@@ -407,6 +407,12 @@ fn mount(mount: &MountSpec) -> Mount {
                 access: access(*read_only),
             }
         }
+        // It is mounted at launch.
+        MountSpec::Share { target, read_only, .. } => Mount::Bind {
+            source: "/nonexistent".into(),
+            target: target.into(),
+            access: access(*read_only),
+        },
         MountSpec::Tmpfs { target, bytes, mode, .. } => Mount::Tmpfs {
             target: target.into(),
             bytes: bytes.unwrap_or(TMPFS_BYTES),

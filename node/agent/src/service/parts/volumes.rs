@@ -1,6 +1,7 @@
 //! The roles that operations on volumes need.
 
 use starling_api::access::Role;
+use starling_api::volumes::replication::{PromoteQuery, ReplicationRequest};
 use starling_api::volumes::{
     CopyQuery, CreateVolume, ExportVolumeQuery, ImportVolumeQuery, MoveVolume, RemoveVolumeQuery,
     VolumeReport, VolumeView, VolumesQuery,
@@ -67,6 +68,35 @@ impl Service {
     ) -> Result<VolumeView, ServiceError> {
         principal.authorize(Role::Deployer, "move_volume")?;
         self.parts.volumes.move_volume(principal, name, request).await
+    }
+
+    pub async fn update_volume(
+        &self,
+        principal: &Principal,
+        name: &str,
+        request: ReplicationRequest,
+    ) -> Result<VolumeReport, ServiceError> {
+        principal.authorize(Role::Deployer, "update_volume")?;
+        self.parts.volumes.update_volume(principal, name, request).await
+    }
+
+    pub async fn promote_volume(
+        &self,
+        principal: &Principal,
+        name: &str,
+        query: PromoteQuery,
+    ) -> Result<VolumeReport, ServiceError> {
+        principal.authorize(Role::Deployer, "promote_volume")?;
+        self.parts.volumes.promote_volume(principal, name, query).await
+    }
+
+    pub async fn verify_volume(
+        &self,
+        principal: &Principal,
+        name: &str,
+    ) -> Result<VolumeReport, ServiceError> {
+        principal.authorize(Role::Deployer, "verify_volume")?;
+        self.parts.volumes.verify_volume(principal, name).await
     }
 
     pub async fn abandon_volume(

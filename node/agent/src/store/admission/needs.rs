@@ -220,6 +220,7 @@ impl Needs<'_> {
             ulimits: _,
             streams: _,
             stop_signal: _,
+            backup_command: _,
             stop_grace_ms: _,
             restart: _,
             health: _,
@@ -380,6 +381,9 @@ impl Needs<'_> {
             }
             MountSpec::Volume { name, target: _, read_only: _, options: _ } => {
                 self.all.extend(Need::volume(self.namespace, name).filter(|_| !name.is_empty()))
+            }
+            MountSpec::Share { share: _, target: _, read_only: _, options: _ } => {
+                self.admin_if(true, "its host mounts a network share for it")
             }
             MountSpec::Tmpfs { target: _, bytes: _, mode: _, options: _ } => {}
         }

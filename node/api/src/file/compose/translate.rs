@@ -25,6 +25,7 @@ use crate::file::resources::{NeededVolume, Prerequisites, ProfileNeeds};
 use crate::network::CreateNetwork;
 use crate::objects::{Base64, CreateObject, check_size};
 use crate::types::Complaint;
+use crate::volumes::replication::ReplicationRequest;
 
 const JOB_NAME_MAX: usize = 63;
 pub(super) const OBJECT_NAME_MAX: usize = 64;
@@ -121,7 +122,14 @@ impl Project {
         let given = entries(&self.document.value["volumes"][key]["driver_opts"]);
         let mut all: BTreeMap<_, _> =
             given.filter_map(|(name, value)| Some((name.clone(), text(value).ok()?))).collect();
-        if let Some(device) = all.get_mut("device").filter(|device| !device.is_empty()) {
+        if all.contains_key("copies") {
+            return BTreeMap::new();
+        }
+        let is_share = all
+            .get("type")
+            .is_some_and(|kind| gossip_core::container::ShareKind::named(kind).is_some());
+        if let Some(device) = all.get_mut("device").filter(|device| !device.is_empty() && !is_share)
+        {
             *device = super::resolve(&self.directory, device).to_string_lossy().into_owned();
         }
         all
@@ -190,7 +198,10 @@ impl Project {
                     "volumes" if !keys.take("driver").is_null() => {
                         return Err(keys.fail("driver", "volume drivers are not supported; mount the storage on the nodes and bind it"));
                     }
-                    "volumes" if !keys.take("driver_opts").is_null() => {
+                    "volumes"
+                        if !keys.take("driver_opts").is_null()
+                            && !self.volume_options(key).is_empty() =>
+                    {
                         crate::file::volume_options::mount(
                             &self.volume_options(key),
                             "/data",
@@ -203,7 +214,22 @@ impl Project {
                             (PROJECT_LABEL.to_owned(), self.name.clone()),
                             (VOLUME_LABEL.to_owned(), key.clone()),
                         ]);
+                        let table = [keys.take("x-starling"), value["driver_opts"].clone()]
+                            .into_iter()
+                            .find(|table| entries(table).any(|(key, _)| key != "encrypted"));
+                        let replication = table
+                            .as_ref()
+                            .map(ReplicationRequest::from_table)
+                            .transpose()
+                            .map_err(|bad| keys.fail("x-starling", &bad.why.join("; ")))?;
+                        if is_external && replication.is_some() {
+                            return Err(keys.fail(
+                                "x-starling",
+                                "change an external volume with `starling volume update`",
+                            ));
+                        }
                         stack.volumes.push(NeededVolume {
+                            replication,
                             name: format!("{}/{name}", site.namespace),
                             external: is_external,
                             beside: None,

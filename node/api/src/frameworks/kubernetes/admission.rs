@@ -10,6 +10,7 @@ use serde_json::{Value, json};
 use super::{Resource, entries, items, meta, services, uid_of, workloads};
 use crate::frameworks::json::{Bad, Field, without_nulls};
 use crate::times::timestamp;
+use crate::volumes::replication::{ReplicationRequest, SIZE_MIN, STORAGE_CLASS};
 
 /// Stands for each value of a stored Secret. Sending it back keeps that value.
 pub const REDACTED: &str = "PHJlZGFjdGVkPg==";
@@ -282,10 +283,30 @@ fn claim(spec: &Field<'_>, warnings: &mut Vec<String>) -> Result<(), Bad> {
                 .to_owned(),
         );
     }
+    if claim_replication(spec.value)?.is_some() {
+        return Ok(());
+    }
     warnings.push(
         "spec.resources: the claim is a volume on a node's disk; its size and class \
         are not enforced"
             .to_owned(),
     );
     Ok(())
+}
+
+/// What the spec of a claim asks for, if it has the replicated storage class.
+pub fn claim_replication(spec: &Value) -> Result<Option<ReplicationRequest>, Bad> {
+    if spec["storageClassName"] != STORAGE_CLASS {
+        return Ok(None);
+    }
+    let storage = &spec["resources"]["requests"]["storage"];
+    let size = storage
+        .as_str()
+        .and_then(super::container::quantity)
+        .or(storage.as_f64())
+        .map(|bytes| SIZE_MIN.max(bytes as u64));
+    let request = ReplicationRequest { copies: Some(2), min_copies: None, size };
+    request.over(None).map(|_| Some(request)).map_err(|bad| {
+        Bad::Invalid(format!("spec.resources.requests.storage: {}", bad.why.join("; ")))
+    })
 }

@@ -39,9 +39,13 @@ impl Held<'_> {
 pub(crate) fn all(cluster: &Cluster) -> impl Iterator<Item = Held<'_>> {
     let others = cluster.state().nodes().filter(|(node, _)| **node != cluster.me());
     let cards = others.map(|(node, card)| (*node, card)).chain([(cluster.me(), cluster.card())]);
-    cards.flat_map(|(holder, card)| {
-        card.volumes.iter().map(move |(directory, copy)| Held { holder, directory, copy })
-    })
+    cards
+        .flat_map(|(holder, card)| {
+            card.volumes.iter().map(move |(directory, copy)| Held { holder, directory, copy })
+        })
+        .filter(|held| {
+            held.copy.mirror.is_none() || !cluster.state().is_mirror_deleted(held.copy.id)
+        })
 }
 
 /// All copies of one volume, whatever their state.
@@ -53,6 +57,8 @@ pub(crate) struct Volume<'a> {
     pub(crate) copies: Vec<Held<'a>>,
     /// Adopted directories of the same name, which no task of this namespace uses.
     pub(crate) shadowed: Vec<Held<'a>>,
+    /// The id of its copies, if it is replicated. Any other copy has diverged.
+    pub(crate) mirror: Option<u64>,
 }
 
 impl<'a> Volume<'a> {
@@ -67,7 +73,12 @@ impl<'a> Volume<'a> {
         let has_own = copies.iter().any(|held| !held.copy.namespaces.is_empty());
         let shadowed =
             copies.extract_if(.., |held| has_own && held.copy.namespaces.is_empty()).collect();
-        Self { cluster, namespace, name, copies, shadowed }
+        // A node's card may arrive before the mirror's object.
+        let stated =
+            || copies.iter().find(|held| held.copy.mirror.is_some()).map(|held| held.copy.id);
+        let mirror =
+            cluster.state().mirror_named(namespace, name).map(|mirror| mirror.id).or_else(stated);
+        Self { cluster, namespace, name, copies, shadowed, mirror }
     }
 
     /// The volume that a copy belongs to.
@@ -90,6 +101,10 @@ impl<'a> Volume<'a> {
         names.into_iter().map(|name| Self::find(cluster, &spec.namespace, name)).collect()
     }
 
+    pub(crate) fn reference(&self) -> String {
+        gossip_core::spec::reference(self.namespace, self.name)
+    }
+
     pub(crate) fn name(&self) -> &'a str {
         self.name
     }
@@ -99,7 +114,12 @@ impl<'a> Volume<'a> {
     }
 
     pub(crate) fn is_cache(&self) -> bool {
-        self.cluster.state().volume_settings(self.namespace, self.name).is_some_and(|it| it.cache)
+        self.mirror.is_none()
+            && self
+                .cluster
+                .state()
+                .volume_settings(self.namespace, self.name)
+                .is_some_and(|it| it.cache)
     }
 
     /// Whether a command or a Kubernetes claim made it one volume for all tasks.
@@ -107,7 +127,8 @@ impl<'a> Volume<'a> {
         let state = self.cluster.state();
         let settings = state.volume_settings(self.namespace, self.name);
         !self.is_cache()
-            && (settings.is_some_and(|settings| settings.is_declared())
+            && (self.mirror.is_some()
+                || settings.is_some_and(|settings| settings.is_declared())
                 || state.version_of(&volume::claim_object(self.namespace, self.name)).is_some())
     }
 
@@ -132,9 +153,21 @@ impl<'a> Volume<'a> {
         settings.is_some_and(|it| it.abandoned.contains(&copy.id))
     }
 
+    /// The copy of a replicated volume that has its newest record, preferably the primary's.
+    pub(crate) fn leading(&self) -> Option<Held<'a>> {
+        self.copies
+            .iter()
+            .copied()
+            .filter(|held| Some(held.copy.id) == self.mirror)
+            .max_by_key(|held| (held.copy.epoch, held.holder))
+    }
+
     /// The copies that tasks follow. A moving copy counts once.
     pub(crate) fn live(&self) -> impl Iterator<Item = Held<'a>> {
         self.copies.iter().copied().filter(|it| {
+            if self.mirror.is_some() {
+                return self.leading().is_some_and(|leading| std::ptr::eq(leading.copy, it.copy));
+            }
             let mut twins = self
                 .copies
                 .iter()
@@ -242,6 +275,7 @@ impl<'a> Volume<'a> {
     pub(crate) fn local_copy(&self) -> Option<Held<'a>> {
         let own = self.copies.iter().filter(|it| {
             it.holder == self.cluster.me()
+                && self.mirror.is_none_or(|id| id == it.copy.id)
                 && it.copy.state != CopyState::Deleting
                 && !self.is_abandoned(it.copy)
                 && !self.is_orphaned(it.copy)

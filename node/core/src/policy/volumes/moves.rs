@@ -51,6 +51,10 @@ pub(crate) fn users(view: View<'_>) -> Vec<User<'_>> {
             all.push(User { spec, slot, is_stopped, copies });
         }
     }
+    // A replicated volume follows the others by itself.
+    for mirrored in cluster.card().volumes.values().filter(|copy| copy.mirror.is_some()) {
+        all.iter_mut().for_each(|user| _ = user.copies.remove(&mirrored.id));
+    }
     all.retain(|user| !user.copies.is_empty());
     all
 }
@@ -123,14 +127,21 @@ fn clash<'a>(cluster: &'a Cluster, ids: &BTreeSet<u64>, to: &NodeId) -> Option<&
     clashing.map(|copy| copy.name.as_str())
 }
 
-/// Whether a drain with `--move-volumes` has not moved all of the node's volumes yet.
+/// Whether a drain has yet to hand over a replicated volume, or with `--move-volumes` to move any.
 pub(crate) fn is_evacuating(cluster: &Cluster, node: &NodeId, card: &NodeCard) -> bool {
     let is_left = |copy: &VolumeCopy| {
         Volume::of_copy(cluster, copy)
             .binding()
             .any(|it| it.holder == *node && it.copy.id == copy.id)
     };
-    card.emptied.is_some_and(|it| it.moves_volumes) && card.volumes.values().any(is_left)
+    card.emptied.is_some_and(|drain| {
+        card.volumes.values().any(|copy| match &copy.mirror {
+            Some(mirror) => {
+                mirror.primary == Some(*node) || (drain.moves_volumes && !mirror.is_diverged)
+            }
+            None => drain.moves_volumes && is_left(copy),
+        })
+    })
 }
 
 /// The copies that a drain with `--move-volumes` still has to start moving, each with the node
@@ -141,7 +152,12 @@ pub(crate) fn for_drain(view: View<'_>) -> Vec<(u64, Option<NodeId>)> {
         return Vec::new();
     }
     let (users, mut all) = (users(view), Vec::new());
-    for copy in cluster.card().volumes.values().filter(|it| it.state == CopyState::Current) {
+    for copy in cluster
+        .card()
+        .volumes
+        .values()
+        .filter(|it| it.state == CopyState::Current && it.mirror.is_none())
+    {
         if Volume::of_copy(cluster, copy).binding().all(|it| it.copy.id != copy.id) {
             continue;
         }

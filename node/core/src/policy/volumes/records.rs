@@ -58,6 +58,10 @@ pub enum VolumeChange {
     Receive(Box<VolumeCopy>, NodeId),
     /// An incoming copy is complete and authoritative.
     Accept(u64),
+    /// Replaces all copies of replicated volumes.
+    Mirrors(Copies),
+    /// Stops the tasks of a copy for its conversion, or lets them run again.
+    Converting(u64, bool),
 }
 
 pub(crate) fn after_task(
@@ -69,7 +73,9 @@ pub(crate) fn after_task(
     let cluster = view.cluster;
     let mut all = cluster.card().volumes.clone();
     let Some(group) = spec.group(&slot.group) else { return all };
-    for volume in Volume::of_slot(cluster, spec, slot) {
+    for volume in
+        Volume::of_slot(cluster, spec, slot).into_iter().filter(|volume| volume.mirror.is_none())
+    {
         let index = volume.index(spec, slot);
         let is_writer = volume.is_anonymous() || copies::writes(group, volume.name());
         let creator = match volume.is_anonymous() {
@@ -160,7 +166,7 @@ pub(crate) fn after_change(
     match change {
         VolumeChange::Create { namespace, name, is_import } => {
             let volume = Volume::find(cluster, &namespace, &name);
-            if volume.live().next().is_some() {
+            if volume.live().next().is_some() || volume.mirror.is_some() {
                 return Err("the volume already exists".to_owned());
             }
             let mut copy =
@@ -213,11 +219,23 @@ pub(crate) fn after_change(
             if !replace && copy.missing.is_none() {
                 return Err("its data is not missing; use --replace to overwrite it".to_owned());
             }
-            if is_mounted(view, id) || copy.state != CopyState::Current {
+            if is_mounted(view, id) || copy.converting || copy.state != CopyState::Current {
                 return Err("a task or a move is using the volume".to_owned());
             }
             copy.unwritten = false;
         }
+        VolumeChange::Mirrors(mut mirrors) => {
+            for (directory, old) in all.extract_if(.., |_, copy| copy.mirror.is_some()) {
+                mirrors.entry(directory).and_modify(|copy| copy.converting = old.converting);
+            }
+            all.extend(mirrors);
+        }
+        VolumeChange::Converting(id, is_set) => match find(&mut all, id)? {
+            copy if is_set && (copy.state != CopyState::Current || !copy.is_usable()) => {
+                return Err("the volume is being moved or is unavailable".to_owned());
+            }
+            copy => copy.converting = is_set,
+        },
         VolumeChange::Forget(ids) => all.retain(|_, copy| !ids.contains(&copy.id)),
         VolumeChange::Move(id, to) => start_move(view, &mut all, id, to)?,
         VolumeChange::Freeze(ids) => {
@@ -269,6 +287,9 @@ fn retire(
     copy: &mut VolumeCopy,
     unconfirmed: BTreeSet<NodeId>,
 ) -> Result<(), &'static str> {
+    if copy.mirror.is_some() {
+        return Err("the volume is replicated; remove it through an upgraded node");
+    }
     if copy.state.is_usable() && is_mounted(view, copy.id) {
         return Err("a task is using the volume");
     }
@@ -315,6 +336,9 @@ fn start_move(view: View<'_>, all: &mut Copies, id: u64, to: NodeId) -> Result<(
         match copy.state {
             CopyState::Incoming(_) | CopyState::Deleting | CopyState::HandedOver(_) => {
                 return Err(format!("{} is not complete on this node", copy.name));
+            }
+            _ if copy.converting || copy.mirror.is_some() => {
+                return Err(format!("{} is replicated or being converted", copy.name));
             }
             state if state.target() == Some(to) => continue,
             _ if is_cancellation => copy.state = CopyState::Current,

@@ -31,6 +31,7 @@ fn ran_here_last(cluster: &Cluster, slot: &SlotId) -> bool {
 pub(crate) fn adopted(cluster: &Cluster, found: Copies) -> Copies {
     let (own, mut all) = (own_placements(cluster), cluster.card().volumes.clone());
     for (directory, copy) in &mut all {
+        copy.converting = false;
         if copy.on_disk == OnDisk::Unidentified && copy.missing.is_none() {
             upgrade(cluster, &own, copy, found.contains_key(directory));
         }

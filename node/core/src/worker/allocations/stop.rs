@@ -314,6 +314,10 @@ pub(super) fn better_claim(cluster: &Cluster, it: &Allocation) -> Option<ClaimRa
 
 /// Whether the first claim stays. Being the original is no advantage on a draining node.
 fn wins(cluster: &Cluster, one: (NodeId, &Claim), other: (NodeId, &Claim)) -> bool {
+    let primary = volumes::mirrors::primary(cluster, &one.1.slot).filter(|_| one.0 != other.0);
+    if let Some(primary) = primary.filter(|node| [one.0, other.0].contains(node)) {
+        return one.0 == primary;
+    }
     let leaves = |(node, claim): (NodeId, &Claim)| drain::is_to_leave(cluster, &node, claim);
     if one.1.generation == other.1.generation
         && leaves(one) != leaves(other)

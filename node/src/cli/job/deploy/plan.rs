@@ -32,8 +32,9 @@ pub(crate) async fn plan(args: PlanArgs, client: &mut Client, out: Output) -> Re
     let report = if starling_api::frameworks::kubernetes::is_manifest(&text) {
         send_text(text, "/v1/diff", client).await?
     } else {
-        let specs =
-            read_jobs(&args.file, &text, client, out)?.into_iter().map(|job| job.spec).collect();
+        let jobs = read_jobs(&args.file, &text, client, out)?;
+        starling_api::file::volumes(&text, &jobs)?;
+        let specs = jobs.into_iter().map(|job| job.spec).collect();
         send_file(specs, FileMode::Diff, client).await?
     };
     show_plan(report, &BTreeMap::new(), out)

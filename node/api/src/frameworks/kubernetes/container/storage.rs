@@ -1,6 +1,8 @@
 //! Translates a container's volume mounts.
 
-use gossip_core::container::{MountOptions, MountSpec, Provided, ProvidedMount, normalize_path};
+use gossip_core::container::{
+    MountOptions, MountSpec, Provided, ProvidedMount, Share, ShareKind, normalize_path,
+};
 use gossip_core::object_ref::ObjectRef;
 
 use super::{grant, keys, quantity};
@@ -40,6 +42,7 @@ impl Storage {
             "secret",
             "persistentVolumeClaim",
             "hostPath",
+            "nfs",
         ])?;
         let (read_only, options) = (mount.value["readOnly"] == true, MountOptions::default());
         let keyed = [
@@ -107,6 +110,26 @@ impl Storage {
                 name: claim.to_owned(),
                 target,
                 read_only,
+                options,
+            });
+        } else if volume.get("nfs")?.is_set() {
+            let nfs = volume.get("nfs")?;
+            nfs.allow(&["server", "path", "readOnly"])?;
+            let (server, path) =
+                (nfs.require("server")?.as_text()?, nfs.require("path")?.as_text()?);
+            let device = if server.parse::<std::net::Ipv6Addr>().is_ok() {
+                format!("[{server}]:{path}")
+            } else {
+                format!("{server}:{path}")
+            };
+            let share = Share { kind: ShareKind::Nfs, device, options: String::new() };
+            share
+                .server()
+                .map_err(|_docker_terms| nfs.invalid("it needs a server and an absolute path"))?;
+            self.mounts.push(MountSpec::Share {
+                share,
+                target,
+                read_only: read_only || nfs.value["readOnly"] == true,
                 options,
             });
         } else if let Some(path) = volume.get("hostPath")?.text("path")? {

@@ -1,0 +1,71 @@
+//! Replicated volumes: their settings, and what each node reports of its copy.
+//!
+//! Reports only guide placement. The mirrors' own record decides which copy may be written.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use serde::{Deserialize, Serialize};
+
+use crate::id::NodeId;
+use crate::moment::WallTime;
+use crate::object::{Kind, ObjectName};
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Replication {
+    pub copies: u8,
+    /// With fewer copies in sync, writes wait.
+    pub min_copies: u8,
+    pub size: u64,
+}
+
+/// The value of a mirror's object. Deleting the object deletes all copies.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Mirror {
+    /// Random, so a later volume of the same name is another mirror.
+    pub id: u64,
+    pub namespace: String,
+    pub name: String,
+    pub replication: Replication,
+    pub created: WallTime,
+    /// The plain copy that it was converted from.
+    pub replaces: Option<u64>,
+    /// The target of `volume move`. It lapses with that term, so a failover is not undone.
+    pub move_to: Option<(NodeId, u64)>,
+}
+
+impl Mirror {
+    pub fn object(&self) -> ObjectName {
+        object(self.id)
+    }
+}
+
+/// Only agents write these, so they belong to no namespace.
+pub fn object(id: u64) -> ObjectName {
+    ObjectName::new(Kind::Mirror, "", &format!("{id:016x}"))
+}
+
+/// Where its files are below `DATA/run/volumes`, while it is mounted.
+pub fn directory(id: u64) -> String {
+    format!(".mirror-{id:016x}/data")
+}
+
+/// A node's copy, and the newest record that it knows.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct MirrorCopy {
+    /// Rises with each new primary.
+    pub term: u64,
+    pub primary: Option<NodeId>,
+    pub in_sync: BTreeSet<NodeId>,
+    pub holders: BTreeSet<NodeId>,
+    pub voters: BTreeSet<NodeId>,
+    pub is_diverged: bool,
+    /// Whether tasks may use it.
+    pub is_mounted: bool,
+    /// The rest is set on the primary. This is the size of the file system.
+    pub size: u64,
+    /// The holders and voters that reply, and have all writes if they are holders.
+    pub connected: BTreeSet<NodeId>,
+    /// The progress of each resync, in percent.
+    pub syncing: BTreeMap<NodeId, u8>,
+}

@@ -1,0 +1,231 @@
+//! Keeps this node's mirror daemon, its mounts and its card in step with the replicated state.
+//!
+//! The daemon runs on every able node while the cluster has a replicated volume.
+
+mod calls;
+mod commands;
+pub(super) mod convert;
+mod local;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::io;
+use std::net::{Ipv6Addr, SocketAddr};
+use std::time::Duration;
+
+use gossip::Transport;
+use gossip_core::fact::NodeCard;
+use gossip_core::id::NodeId;
+use gossip_core::volume::Copies;
+use mirror::{Client, Config, Plan, Store, VolumePlan, VolumeStatus, mounts};
+use starling_core::Core;
+use starling_core::effect::VolumeChange;
+use tokio::sync::{Mutex, watch};
+
+pub(super) use self::calls::{PATH, called};
+use self::local::{Facts, Local};
+use super::{VolumeManager, blocking, change, summary};
+use crate::agent::Agent;
+use crate::error::Gone;
+use crate::store::host;
+
+/// The daemon's TCP port is the member port plus this.
+const PORT_OFFSET: u16 = 3;
+const INTERVAL: Duration = Duration::from_millis(250);
+/// How long a shutdown waits for each file system to be written back.
+const UNMOUNT_WITHIN: Duration = Duration::from_secs(20);
+
+#[derive(Debug)]
+pub(super) struct Mirrors {
+    /// An error says why this host cannot take part.
+    client: Result<Client, String>,
+    /// The result of the last pass.
+    status: watch::Sender<BTreeMap<u64, VolumeStatus>>,
+    /// Held during a pass. It is `None` once the agent shuts down.
+    locals: Mutex<Option<BTreeMap<u64, Local>>>,
+}
+
+/// Where the daemon listens, or why this host cannot run one. `addresses` are those on the card.
+pub(crate) fn listener(members: &[SocketAddr], addresses: &[String]) -> Result<SocketAddr, String> {
+    mounts::obstacle().map_or(Ok(()), Err)?;
+    let bound = addresses.iter().filter_map(|address| address.split('/').nth(4)?.parse().ok());
+    let port = members
+        .iter()
+        .map(SocketAddr::port)
+        .chain(bound)
+        .find(|port| *port != 0)
+        .and_then(|port| port.checked_add(PORT_OFFSET));
+    let ip = if let [only] = members { only.ip() } else { Ipv6Addr::UNSPECIFIED.into() };
+    port.map(|port| SocketAddr::new(ip, port))
+        .ok_or_else(|| "its member port is too high".to_owned())
+}
+
+impl Mirrors {
+    pub(super) fn new(agent: &Agent) -> Self {
+        let facts = &agent.facts;
+        let config = |listen| Config {
+            node: facts.node,
+            cluster: facts.cluster,
+            private_key: facts.key.x25519_private_key(),
+            listen,
+            commit: facts.commit.to_owned(),
+        };
+        let client = facts.mirror_listener.clone().map(|listen| Client {
+            store: Store::new(agent.runtime.directory()),
+            config: config(listen),
+        });
+        Self { client, status: watch::Sender::default(), locals: Some(BTreeMap::new()).into() }
+    }
+
+    /// Waits until the card shows what the daemon has reported after this call.
+    pub(super) async fn refresh(&self) {
+        let mut passes = self.status.subscribe();
+        for _ in 0..2 {
+            let _late = tokio::time::timeout(20 * INTERVAL, passes.changed()).await;
+        }
+    }
+
+    pub(super) fn is_mounted(&self, id: u64) -> bool {
+        self.status.borrow().get(&id).is_some_and(|status| status.is_exported)
+            && self.client.as_ref().is_ok_and(|client| mounts::is_mounted(&client.store, id))
+    }
+}
+
+/// Runs until the agent stops.
+pub(super) async fn run(manager: VolumeManager) -> Result<(), Gone> {
+    let Ok(client) = &manager.mirrors.client else {
+        let _nothing_stated = change(&manager, VolumeChange::Mirrors(Copies::new())).await;
+        return Ok(());
+    };
+    let mut changes = manager.agent.store.changes();
+    loop {
+        let is_active = match manager.mirrors.locals.lock().await.as_mut() {
+            Some(locals) => pass(&manager, client, locals).await?,
+            None => return Ok(()),
+        };
+        tokio::time::sleep(INTERVAL).await;
+        if !is_active {
+            changes.changed().await.map_err(|_closed| Gone)?;
+        }
+    }
+}
+
+fn endpoints(node: &NodeId, card: &NodeCard, connected: &[gossip::Peer]) -> Vec<SocketAddr> {
+    let direct =
+        connected.iter().filter(|peer| peer.node == *node && peer.transport != Transport::Relayed);
+    let mut seen = BTreeSet::new();
+    let hosts =
+        direct.map(|peer| &peer.address).chain(&card.addresses).filter_map(|address| host(address));
+    hosts
+        .filter(|ip| seen.insert(*ip))
+        .filter_map(|ip| Some(SocketAddr::new(ip, card.mirror_port?)))
+        .collect()
+}
+
+/// Returns whether the daemon is needed.
+async fn pass(
+    manager: &VolumeManager,
+    client: &Client,
+    locals: &mut BTreeMap<u64, Local>,
+) -> Result<bool, Gone> {
+    // An operation that ends later is not reflected in the status below.
+    locals.values_mut().for_each(Local::reap);
+    let failing: BTreeMap<_, _> = locals.iter().map(|(id, local)| (*id, local.failing())).collect();
+    let (on_disk, connected) = (client.store.ids(), manager.agent.gossip.peers());
+    let look = move |core: &Core, _| {
+        let state = core.state();
+        let facts = Vec::from_iter(state.mirrors().map(|mirror| {
+            Facts::of(core, mirror, failing.get(&mirror.id).unwrap_or(&BTreeSet::new()))
+        }));
+        let members = state
+            .nodes()
+            .take_while(|_| !facts.is_empty())
+            .map(|(node, card)| (*node, endpoints(node, card, &connected)))
+            .collect();
+        let plan = Plan {
+            members,
+            removed: state.former_nodes().map(|(node, _)| *node).collect(),
+            deleted: on_disk.into_iter().filter(|id| state.is_mirror_deleted(*id)).collect(),
+            volumes: BTreeMap::new(),
+        };
+        let stated = core.volume_copies().iter().filter(|(_, copy)| copy.mirror.is_some());
+        (
+            facts,
+            plan,
+            Copies::from_iter(stated.map(|(directory, copy)| (directory.clone(), copy.clone()))),
+        )
+    };
+    let (facts, mut plan, stated) = manager.agent.store.look(look).await?;
+    let unpublished = convert::settle_drafts(manager, &client.store).await?;
+    if facts.is_empty() && plan.deleted.is_empty() && stated.is_empty() && locals.is_empty() {
+        return Ok(false);
+    }
+    for Facts { mirror, .. } in facts.iter().filter(|facts| !unpublished.contains(&facts.mirror.id))
+    {
+        plan.volumes.insert(
+            mirror.id,
+            VolumePlan {
+                size: mirror.replication.size,
+                goal: locals.entry(mirror.id).or_default().goal(),
+            },
+        );
+    }
+    locals.retain(|id, _| plan.volumes.contains_key(id));
+    let (daemon, is_active) = (client.clone(), !facts.is_empty());
+    let apply = move || {
+        let deleted = plan.deleted.clone();
+        let status = daemon.apply(plan)?;
+        deleted.into_iter().for_each(|id| _ = mounts::unmount(&daemon.store, id));
+        if !is_active && status.volumes.is_empty() {
+            daemon.quit(false)?;
+        }
+        Ok(status.volumes)
+    };
+    let statuses = match blocking(apply).await {
+        Ok(statuses) => statuses,
+        // A daemon that is merely slow still serves its volumes.
+        Err(error) if error.kind() == io::ErrorKind::WouldBlock => return Ok(true),
+        Err(error) => locals
+            .keys()
+            .map(|id| {
+                (*id, VolumeStatus { error: Some(error.to_string()), ..VolumeStatus::default() })
+            })
+            .collect(),
+    };
+    let step = |facts: &Facts| {
+        let id = facts.mirror.id;
+        Some((
+            gossip_core::mirror::directory(id),
+            locals.get_mut(&id)?.step(&manager.agent, client, facts, statuses.get(&id)?)?,
+        ))
+    };
+    let copies: Copies = facts.iter().filter_map(step).collect();
+    if copies != stated
+        && let Err(error) = change(manager, VolumeChange::Mirrors(copies)).await
+    {
+        tracing::debug!(
+            error = summary(error),
+            "cannot record the state of the replicated volumes"
+        );
+    }
+    manager.mirrors.status.send_replace(statuses);
+    Ok(is_active)
+}
+
+/// Unmounts the volumes, hands them over and stops the daemon. The tasks must have stopped.
+pub(crate) async fn close(manager: &VolumeManager) {
+    let (Ok(client), Some(_)) =
+        (manager.mirrors.client.clone(), manager.mirrors.locals.lock().await.take())
+    else {
+        return;
+    };
+    for id in client.store.ids() {
+        let store = client.store.clone();
+        crate::host::systemd::extend_stop_timeout(3 * UNMOUNT_WITHIN);
+        let _ended_with_the_daemon =
+            tokio::time::timeout(UNMOUNT_WITHIN, blocking(move || mounts::unmount(&store, id)))
+                .await;
+    }
+    if let Err(error) = blocking(move || client.quit(true)).await {
+        tracing::warn!(%error, "cannot stop the mirror daemon");
+    }
+}

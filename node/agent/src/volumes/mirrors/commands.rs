@@ -1,0 +1,447 @@
+//! The users' operations on replicated volumes. Any node accepts them.
+
+use std::time::Duration;
+
+use futures::future::join_all;
+use gossip_core::fact::RETENTION;
+use gossip_core::id::NodeId;
+use gossip_core::mirror::{Mirror, Replication};
+use starling_api::types::Complaint;
+use starling_api::volumes::replication::{PromoteQuery, ReplicationRequest};
+use starling_api::volumes::{
+    CopyRole, CopyView, MirrorState, RemoveVolumeQuery, VolumeReport, VolumeView,
+};
+use starling_core::Core;
+
+use super::calls::{Call, call, cannot_replicate};
+use super::convert;
+use crate::access::Principal;
+use crate::error::ServiceError;
+use crate::usage::{Ignoring, Item, Usage, confirm};
+use crate::volumes::{Name, VolumeManager, summary};
+
+/// How long a command waits for the volume to become healthy. The work goes on afterwards.
+const HEALTHY_WITHIN: Duration = Duration::from_secs(30);
+/// Each has threads, a loop device and a ping per second.
+const MIRRORS_MAX: usize = 64;
+
+fn state_of(copy: &CopyView) -> Option<MirrorState> {
+    copy.mirror.as_ref().map(|mirror| mirror.state)
+}
+
+/// The primary, if it is reachable and has the volume mounted.
+fn serving(volume: &VolumeView) -> Option<NodeId> {
+    volume
+        .copies
+        .iter()
+        .find(|copy| copy.reachable && copy.mirror.as_ref().is_some_and(|mirror| mirror.mounted))
+        .map(|copy| copy.node_id)
+}
+
+fn refused(message: &str, why: impl std::fmt::Display) -> ServiceError {
+    ServiceError::conflict(
+        Complaint::new("volume", message)
+            .because(why)
+            .hint("`starling volume ls` shows its copies"),
+    )
+}
+
+fn primary(volume: &VolumeView) -> Result<NodeId, ServiceError> {
+    serving(volume).ok_or_else(|| refused("the volume is unavailable", problems(volume).join("; ")))
+}
+
+fn problems(volume: &VolumeView) -> Vec<String> {
+    volume.replication.iter().flat_map(|replication| replication.problems.clone()).collect()
+}
+
+impl VolumeManager {
+    pub(crate) async fn mirror(&self, name: &Name) -> Result<Option<Mirror>, ServiceError> {
+        let name = name.clone();
+        Ok(self
+            .agent
+            .store
+            .look(move |core, _| core.state().mirror_named(&name.0, &name.1).cloned())
+            .await?)
+    }
+
+    async fn replicated(
+        &self,
+        principal: &Principal,
+        text: &str,
+    ) -> Result<(Name, VolumeView, Mirror), ServiceError> {
+        let name = self.changeable(principal, text).await?;
+        let volume = self.volume(&name).await?;
+        let mirror = self.mirror(&name).await?.ok_or_else(|| {
+            refused("the volume is not replicated", "`starling volume update --copies` converts it")
+        })?;
+        Ok((name, volume, mirror))
+    }
+
+    async fn probe(&self, node: NodeId, bytes: u64) -> Result<(), ServiceError> {
+        let name = self.agent.store.look(move |core, _| core.node_name(&node)).await?;
+        call(self, node, Call::Probe(bytes))
+            .await
+            .map_err(|error| cannot_replicate(format!("{name}: {}", summary(error))))
+    }
+
+    /// The nodes that have a copy or space for one. Fails if they are too few.
+    async fn able_nodes(
+        &self,
+        wanted: Replication,
+        holders: &[NodeId],
+    ) -> Result<Vec<NodeId>, ServiceError> {
+        let look = |core: &Core, _| {
+            (
+                core.state().level(),
+                core.state().mirrors().count(),
+                Vec::from_iter(core.state().nodes().map(|(node, _)| *node)),
+            )
+        };
+        let (level, count, mut nodes) = self.agent.store.look(look).await?;
+        if level < RETENTION {
+            return Err(
+                cannot_replicate("a member runs an older version").hint("upgrade all nodes first")
+            );
+        } else if count >= MIRRORS_MAX && holders.is_empty() {
+            return Err(cannot_replicate(format!(
+                "a cluster has at most {MIRRORS_MAX} replicated volumes"
+            ))
+            .hint("remove one first"));
+        }
+        nodes.retain(|node| !holders.contains(node));
+        let (mut able, mut reasons) = (holders.to_vec(), Vec::new());
+        for (node, result) in nodes
+            .iter()
+            .zip(join_all(nodes.iter().map(|node| self.probe(*node, wanted.size))).await)
+        {
+            result.map_or_else(|error| reasons.push(summary(error)), |()| able.push(*node));
+        }
+        reasons.insert(
+            0,
+            format!("it needs {} nodes, and {} can keep a copy", wanted.copies, able.len()),
+        );
+        Some(able)
+            .filter(|able| able.len() >= wanted.copies.into())
+            .ok_or_else(|| cannot_replicate(reasons.join("; ")))
+    }
+
+    /// Creates a replicated volume, or converts a plain copy. Without a `node`, `preferred` gets it if it can.
+    pub(in crate::volumes) async fn replicate(
+        &self,
+        name: &Name,
+        wanted: Replication,
+        (node, preferred): (Option<NodeId>, NodeId),
+        from: Option<u64>,
+    ) -> Result<Vec<String>, ServiceError> {
+        let able = self.able_nodes(wanted, &[]).await?;
+        let node = node
+            .or(able.iter().copied().min_by_key(|node| *node != preferred))
+            .unwrap_or(preferred);
+        self.probe(node, wanted.size).await?;
+        call(self, node, Call::Create(name.clone(), wanted, from)).await?;
+        self.await_healthy(name, able.len() > 2).await
+    }
+
+    /// Returns the problems that remain.
+    pub(crate) async fn await_healthy(
+        &self,
+        name: &Name,
+        expects_failover: bool,
+    ) -> Result<Vec<String>, ServiceError> {
+        let is_ready = |volume: &VolumeView| {
+            volume
+                .replication
+                .as_ref()
+                .is_some_and(|now| now.healthy && (now.automatic_failover || !expects_failover))
+        };
+        self.await_volume_within(name, HEALTHY_WITHIN, is_ready).await;
+        Ok(problems(&self.volume(name).await?))
+    }
+
+    /// Makes a volume match a file. One that is larger already stays so.
+    pub(crate) async fn declare_replication(
+        &self,
+        principal: &Principal,
+        text: &str,
+        mut request: ReplicationRequest,
+        home: NodeId,
+    ) -> Result<(), ServiceError> {
+        let name = self.changeable(principal, text).await?;
+        if self.find_volume(&name).await?.is_some() {
+            let size = self.mirror(&name).await?.map(|mirror| mirror.replication.size);
+            request.size = request.size.and(request.size.max(size));
+            self.update_volume(principal, text, request).await?;
+        } else if let Some(wanted) = request.over(None).map_err(ServiceError::invalid)? {
+            self.replicate(&self.unused_name(principal, text).await?, wanted, (None, home), None)
+                .await?;
+            self.changed(principal, "create_volume", &name);
+        }
+        Ok(())
+    }
+
+    /// Converts a volume in either direction, grows it, or changes the number of its copies.
+    pub(crate) async fn update_volume(
+        &self,
+        principal: &Principal,
+        text: &str,
+        request: ReplicationRequest,
+    ) -> Result<VolumeReport, ServiceError> {
+        let name = self.changeable(principal, text).await?;
+        let (volume, mirror) = (self.volume(&name).await?, self.mirror(&name).await?);
+        let old = mirror.as_ref().map(|mirror| mirror.replication);
+        let notices = match (mirror, request.over(old).map_err(ServiceError::invalid)?) {
+            (None, Some(_))
+                if volume.cache
+                    || volume.anonymous
+                    || volume.copies.iter().filter(|copy| copy.is_needed()).count() > 1 =>
+            {
+                return Err(refused(
+                    "cannot replicate the volume",
+                    "it is a cache, is anonymous or has several independent copies; import one under a new name first",
+                ));
+            }
+            (None, Some(wanted)) => {
+                let has_data = volume.copies.iter().any(|copy| copy.state != CopyRole::Diverged);
+                let copy = if has_data {
+                    Some(self.one_copy(&volume, None, "--node").await?)
+                } else {
+                    None
+                };
+                self.replicate(
+                    &name,
+                    wanted,
+                    (copy.as_ref().map(|copy| copy.node_id), self.agent.facts.node),
+                    copy.as_ref().map(CopyView::key),
+                )
+                .await?
+            }
+            (Some(mirror), Some(wanted)) if mirror.replication != wanted => {
+                self.change_replication(&name, &volume, mirror, wanted).await?
+            }
+            (Some(mirror), None) => {
+                if volume.copies.iter().any(|copy| copy.state == CopyRole::Diverged) {
+                    return Err(refused(
+                        "cannot convert the volume",
+                        "it has a diverged copy; delete that first with `starling volume rm --node`",
+                    ));
+                }
+                self.edit_settings(principal, &name, |settings| settings.declared = true).await?;
+                call(self, primary(&volume)?, Call::Dissolve(mirror)).await?;
+                self.await_volume(&name, |volume| volume.replication.is_none()).await;
+                Vec::new()
+            }
+            _ => {
+                return Ok(VolumeReport { volumes: vec![volume.reference()], notices: Vec::new() });
+            }
+        };
+        Ok(VolumeReport { notices, ..self.changed(principal, "update_volume", &name) })
+    }
+
+    async fn change_replication(
+        &self,
+        name: &Name,
+        volume: &VolumeView,
+        mirror: Mirror,
+        wanted: Replication,
+    ) -> Result<Vec<String>, ServiceError> {
+        let holders =
+            volume.copies.iter().filter(|copy| copy.state != CopyRole::Diverged && copy.reachable);
+        let (holders, old) = (Vec::from_iter(holders.map(|copy| copy.node_id)), mirror.replication);
+        for node in holders.iter().filter(|_| wanted.size > old.size) {
+            self.probe(*node, wanted.size - old.size).await?;
+        }
+        if wanted.copies > old.copies {
+            self.able_nodes(wanted, &holders).await?;
+        }
+        convert::edit(self, mirror.id, move |_, mirror| {
+            mirror.replication =
+                Replication { size: wanted.size.max(mirror.replication.size), ..wanted }
+        })
+        .await?;
+        if wanted.size > old.size || wanted.copies > old.copies {
+            self.await_healthy(name, false).await
+        } else {
+            Ok(Vec::new())
+        }
+    }
+
+    pub(in crate::volumes) async fn move_mirror(
+        &self,
+        volume: &VolumeView,
+        mirror: Mirror,
+        to: NodeId,
+    ) -> Result<(), ServiceError> {
+        let (id, from) = (mirror.id, primary(volume)?);
+        if to != from {
+            match volume.copies.iter().find(|copy| copy.node_id == to && copy.key() == id) {
+                Some(copy) if copy.state == CopyRole::Diverged => {
+                    return Err(refused(
+                        "cannot move the volume",
+                        "the copy on that node has diverged",
+                    ));
+                }
+                Some(_) => {}
+                None => self.probe(to, mirror.replication.size).await?,
+            }
+            if let Some(why) =
+                self.agent.store.look(move |core, _| core.mirror_obstacle(&mirror, &to)).await?
+            {
+                return Err(refused("cannot move the volume", why));
+            }
+        }
+        let term = move |core: &Core| {
+            Some(
+                core.state()
+                    .node(&from)?
+                    .volumes
+                    .get(&gossip_core::mirror::directory(id))?
+                    .mirror
+                    .as_ref()?
+                    .term,
+            )
+        };
+        convert::edit(self, id, move |core, mirror| {
+            mirror.move_to = (to != from).then_some(to).zip(term(core))
+        })
+        .await
+    }
+
+    /// Makes a copy the primary. A primary that still serves hands over instead.
+    pub(crate) async fn promote_volume(
+        &self,
+        principal: &Principal,
+        text: &str,
+        query: PromoteQuery,
+    ) -> Result<VolumeReport, ServiceError> {
+        let (name, volume, mirror) = self.replicated(principal, text).await?;
+        let mut copies = self.copies_on(&volume, query.node.as_deref()).await?;
+        copies.retain(|copy| copy.key() == mirror.id && copy.reachable);
+        // The copies are sorted, so the first has the most data as far as this node knows.
+        let copy = copies
+            .first()
+            .ok_or_else(|| refused("no copy can be promoted", "none is reachable"))?;
+        let (node, is_forced) = (copy.node_id, query.force && copy.state == CopyRole::Diverged);
+        match serving(&volume) {
+            Some(from) if !is_forced && self.probe(from, 0).await.is_ok() => {
+                self.move_mirror(&volume, mirror, node).await?
+            }
+            // The primary has just died, and this node did not know.
+            Some(from) if from == node && query.node.is_none() && copies.len() > 1 => {
+                return Box::pin(self.promote_volume(
+                    principal,
+                    text,
+                    PromoteQuery { node: Some(copies[1].node_id.to_string()), ..query },
+                ))
+                .await;
+            }
+            _ => call(self, node, Call::Promote { id: mirror.id, force: query.force }).await?,
+        }
+        let is_done = |volume: &VolumeView| {
+            let must_wait =
+                volume.replication.as_ref().is_some_and(|now| now.settings.min_copies > 1);
+            serving(volume) == Some(node)
+                || (must_wait
+                    && volume.copies.iter().any(|copy| {
+                        copy.node_id == node && copy.is_needed() && copy.error.is_some()
+                    }))
+        };
+        self.await_volume_within(&name, HEALTHY_WITHIN, is_done).await;
+        Ok(VolumeReport {
+            notices: problems(&self.volume(&name).await?),
+            ..self.changed(principal, "promote_volume", &name)
+        })
+    }
+
+    /// Compares all blocks of the connected copies.
+    pub(crate) async fn verify_volume(
+        &self,
+        principal: &Principal,
+        text: &str,
+    ) -> Result<VolumeReport, ServiceError> {
+        let (name, before, mirror) = self.replicated(principal, text).await?;
+        let Err(error) = call(self, primary(&before)?, Call::Verify(mirror.id)).await else {
+            return Ok(VolumeReport {
+                notices: problems(&before),
+                ..self.changed(principal, "verify_volume", &name)
+            });
+        };
+        let diverged = |volume: &VolumeView| {
+            volume
+                .copies
+                .iter()
+                .filter(|copy| state_of(copy) == Some(MirrorState::Diverged))
+                .count()
+        };
+        self.await_volume(&name, |now| diverged(now) > diverged(&before)).await;
+        let now = self.volume(&name).await?;
+        let differ = Complaint::new("copies_differ", "the copies differ").because(problems(&now).join("; ")).hint("check both disks; if the primary's is the damaged one, run `starling volume promote --force --node` for the other");
+        Err(if diverged(&now) > diverged(&before) { ServiceError::conflict(differ) } else { error })
+    }
+
+    /// Deletes the mirrors of a volume, or with a node its diverged copy. Unreachable nodes follow later.
+    pub(in crate::volumes) async fn delete_mirrors(
+        &self,
+        name: &Name,
+        copies: &[CopyView],
+        query: &RemoveVolumeQuery,
+    ) -> Result<(), ServiceError> {
+        let Some(mirror) = self.mirror(name).await? else { return Ok(()) };
+        if query.node.is_none() {
+            let item = Item::volume(&name.0, &name.1);
+            if !query.force
+                && !confirm::ask(&self.agent, &vec![item.clone()], |_| true)
+                    .await?
+                    .unconfirmed(&item)
+                    .is_empty()
+            {
+                let complaint = Complaint::new(
+                    "in_use",
+                    "a member has not confirmed that the volume is unused",
+                );
+                return Err(ServiceError::conflict(
+                    complaint.hint("wait until all nodes are ready, or add --force"),
+                ));
+            }
+            while let Some(mirror) = self.mirror(name).await? {
+                convert::delete(self, mirror.id).await?;
+            }
+            return Ok(());
+        }
+        for copy in copies {
+            match state_of(copy) {
+                Some(MirrorState::Diverged) if copy.key() == mirror.id => {
+                    call(self, copy.node_id, Call::Discard(mirror.id)).await?
+                }
+                Some(MirrorState::Diverged) => convert::delete(self, copy.key()).await?,
+                Some(_) => {
+                    return Err(refused(
+                        "only a diverged copy of a replicated volume can be deleted",
+                        "use `volume update --copies`, or `node drain --move-volumes`",
+                    ));
+                }
+                None => {}
+            }
+        }
+        Ok(())
+    }
+
+    /// The node that builds a mirror's new content. Refuses while a job is using the old.
+    pub(crate) async fn refill_node(
+        &self,
+        volume: &VolumeView,
+        node: Option<&str>,
+    ) -> Result<NodeId, ServiceError> {
+        let usage = self.agent.store.read(Usage::of).await?;
+        usage
+            .check_removal(
+                &Item::volume(&volume.namespace, &volume.name),
+                &format!("volume {}", volume.reference()),
+                Ignoring::Inactive,
+            )
+            .map_err(|error| error.hint("stop its jobs first"))?;
+        match node {
+            Some(node) => self.holder_named(node).await,
+            None => Ok(serving(volume).unwrap_or(self.agent.facts.node)),
+        }
+    }
+}

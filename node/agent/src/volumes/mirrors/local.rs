@@ -1,0 +1,343 @@
+//! Mounts, grows and hands over one replicated volume on this node.
+//!
+//! Invariant: the mount changes only after the card has withdrawn it and its tasks have ended. No task
+//! therefore keeps a dead file system beside a new one.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::io;
+use std::thread::JoinHandle;
+use std::time::{Duration, Instant};
+
+use gossip_core::id::NodeId;
+use gossip_core::mirror::{Mirror, MirrorCopy, directory};
+use gossip_core::volume::{OnDisk, VolumeCopy};
+use mirror::{Client, Goal, Record, Term, VolumeStatus, mounts};
+use starling_core::Core;
+use starling_core::ledger::AllocationId;
+use starling_core::view::mirror_views::MirrorPlacement;
+
+use crate::agent::Agent;
+use crate::host::launch::naming;
+
+/// A copy or vote that has not worked for this long is rebuilt on another node.
+const REBUILD_AFTER: Duration = Duration::from_secs(30);
+/// How long such a node is passed over.
+const AVOIDED_FOR: Duration = Duration::from_secs(300);
+const RETRY_AFTER: Duration = Duration::from_secs(3);
+/// How long a mount waits for in-sync replicas to connect, and a handover for the last writes.
+const SETTLE_WITHIN: Duration = Duration::from_secs(5);
+/// A peer that has not replied for this many milliseconds is disconnected.
+const SILENT_MS: u64 = 4000;
+
+/// What the cluster's state says of the volume.
+pub(super) struct Facts {
+    pub(super) mirror: Mirror,
+    stated: Option<VolumeCopy>,
+    placement: Option<MirrorPlacement>,
+    users: Vec<AllocationId>,
+    /// Each member's name and port.
+    nodes: BTreeMap<NodeId, (String, u16)>,
+}
+
+impl Facts {
+    pub(super) fn of(core: &Core, mirror: &Mirror, failing: &BTreeSet<NodeId>) -> Self {
+        let names_it = |spec: &gossip_core::spec::JobSpec| {
+            spec.namespace == mirror.namespace
+                && spec
+                    .groups
+                    .iter()
+                    .flat_map(|group| group.volumes())
+                    .any(|(name, _)| name == mirror.name)
+        };
+        let is_named = core.state().mirror_named(&mirror.namespace, &mirror.name) == Some(mirror);
+        let users = core.allocations().values().filter(|own| {
+            is_named && core.state().spec(&own.claim.generation.spec).is_some_and(names_it)
+        });
+        Self {
+            mirror: mirror.clone(),
+            stated: core.volume_copies().get(&directory(mirror.id)).cloned(),
+            placement: core.mirror_placement(mirror, failing),
+            users: users.map(|own| own.id.clone()).collect(),
+            nodes: core
+                .state()
+                .nodes()
+                .filter_map(|(node, card)| Some((*node, (card.name.clone(), card.mirror_port?))))
+                .collect(),
+        }
+    }
+
+    fn report(&self) -> Option<&MirrorCopy> {
+        self.stated.as_ref()?.mirror.as_deref()
+    }
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Operation {
+    /// With the size to grow it to first.
+    Mount(Option<u64>),
+    Unmount,
+    GrowOnline(u64),
+}
+
+#[derive(Debug, Default)]
+pub(super) struct Local {
+    running: Option<(Operation, JoinHandle<io::Result<()>>)>,
+    /// When the last operation failed, and why.
+    failure: Option<(Instant, String)>,
+    /// The size that the file system has grown to, and the last attempt that failed.
+    grown: u64,
+    not_grown: Option<(u64, String)>,
+    unmounted_since: Option<Instant>,
+    /// When each node was first and last seen not to work.
+    faults: BTreeMap<NodeId, (Instant, Instant)>,
+    goal: Option<(Term, Goal)>,
+}
+
+impl Local {
+    pub(super) fn goal(&self) -> Option<(Term, Goal)> {
+        self.goal.clone()
+    }
+
+    pub(super) fn failing(&self) -> BTreeSet<NodeId> {
+        self.faults
+            .iter()
+            .filter(|(_, (first, last))| *last >= *first + REBUILD_AFTER)
+            .map(|(node, _)| *node)
+            .collect()
+    }
+
+    pub(super) fn reap(&mut self) {
+        let Some((operation, thread)) = self.running.take_if(|(_, thread)| thread.is_finished())
+        else {
+            return;
+        };
+        let error = thread.join().ok().and_then(Result::err).map(|error| error.to_string());
+        if let Some(error) = error.as_ref().filter(|_| self.failure.is_none()) {
+            tracing::warn!(?operation, error, "cannot change the mount of a replicated volume");
+        }
+        match (operation, error) {
+            (Operation::Mount(Some(size)) | Operation::GrowOnline(size), None) => {
+                (self.grown, self.not_grown, self.failure) = (size, None, None)
+            }
+            (Operation::Mount(Some(size)) | Operation::GrowOnline(size), Some(error)) => {
+                self.not_grown = Some((size, error))
+            }
+            (Operation::Unmount, None) => {}
+            (_, error) => self.failure = error.map(|error| (Instant::now(), error)),
+        }
+    }
+
+    /// The agent does not wait for this thread at its exit, because it may wait for a held flush.
+    fn start(&mut self, client: &Client, id: u64, operation: Operation) {
+        if self.running.is_some()
+            || self.failure.as_ref().is_some_and(|(at, _)| at.elapsed() < RETRY_AFTER)
+        {
+            return;
+        }
+        let client = client.clone();
+        self.running = Some((
+            operation,
+            std::thread::spawn(move || match operation {
+                Operation::Mount(size) => mounts::mount(&client, id, size.is_some()),
+                Operation::Unmount => mounts::unmount(&client.store, id),
+                Operation::GrowOnline(size) => mounts::grow_online(&client.store, id, size),
+            }),
+        ));
+    }
+
+    /// Starts what is due. Returns the copy for the card, if this node has one.
+    pub(super) fn step(
+        &mut self,
+        agent: &Agent,
+        client: &Client,
+        facts: &Facts,
+        status: &VolumeStatus,
+    ) -> Option<VolumeCopy> {
+        let (me, Mirror { id, replication, .. }) = (agent.facts.node, facts.mirror.clone());
+        let mut report = report(me, facts, status);
+        let placement = facts
+            .placement
+            .as_ref()
+            .filter(|_| facts.report().is_some_and(|stated| stated.term == report.term));
+        let successor = placement.map(|wanted| wanted.primary).filter(|node| {
+            *node != me && report.in_sync.contains(node) && report.connected.contains(node)
+        });
+        if status.may_serve {
+            report.size = mounts::file_system_bytes(&client.store, id).unwrap_or(0).max(self.grown);
+        }
+        let growth = status.size.filter(|size| {
+            *size > report.size && self.not_grown.as_ref().is_none_or(|(tried, _)| tried != size)
+        });
+        let offline_growth = growth.filter(|_| !mounts::can_grow_online());
+        let is_changing = self
+            .running
+            .as_ref()
+            .is_some_and(|(operation, _)| !matches!(operation, Operation::GrowOnline(_)));
+        let is_up = status.is_exported && !is_changing && mounts::is_mounted(&client.store, id);
+        report.is_mounted = is_up && successor.is_none() && offline_growth.is_none();
+
+        let is_withdrawn =
+            !report.is_mounted && facts.report().is_none_or(|stated| !stated.is_mounted);
+        let is_idle = is_withdrawn && facts.users.is_empty() && self.running.is_none();
+        let is_unmounted = is_idle && !mounts::has_mount_point(&client.store, id);
+        self.unmounted_since = (is_unmounted && status.may_serve)
+            .then(|| self.unmounted_since.unwrap_or_else(Instant::now));
+        let is_overdue = self.unmounted_since.is_some_and(|since| since.elapsed() >= SETTLE_WITHIN);
+        let mut primary = me;
+        if let Some(size) = growth.filter(|_| report.is_mounted) {
+            self.start(client, id, Operation::GrowOnline(size));
+        } else if is_withdrawn && !is_up && !facts.users.is_empty() {
+            kill(agent, &facts.users);
+        } else if is_idle && !is_unmounted {
+            self.start(client, id, Operation::Unmount);
+        } else if let Some(node) = successor {
+            primary = if is_unmounted && (!status.is_exported || is_overdue) { node } else { me };
+        } else if is_unmounted && status.may_serve && can_mount(facts, &report, is_overdue) {
+            self.start(client, id, Operation::Mount(offline_growth));
+        }
+        self.goal = status.record.as_ref().map(Record::term).zip(placement.cloned().map(
+            |MirrorPlacement { holders, voters, .. }| Goal {
+                primary,
+                holders,
+                voters,
+                min_copies: replication.min_copies,
+            },
+        ));
+        self.note_faults(placement, &report);
+        let has_copy = status.size.is_some() || (status.error.is_some() && facts.stated.is_some());
+        has_copy.then(|| card_entry(me, facts, self.problem(me, facts, status, &report), report))
+    }
+
+    fn note_faults(&mut self, placement: Option<&MirrorPlacement>, report: &MirrorCopy) {
+        let works =
+            |node: &NodeId| report.connected.contains(node) || report.syncing.contains_key(node);
+        let now = Instant::now();
+        for node in placement.into_iter().flat_map(|wanted| wanted.holders.union(&wanted.voters)) {
+            self.faults.entry(*node).or_insert((now, now)).1 = now;
+        }
+        // A node whose copy failed may still vote, and that does not clear it.
+        let has_recovered = |node: &NodeId, first: Instant, last: Instant| {
+            works(node)
+                && (report.holders.contains(node)
+                    || last < first + REBUILD_AFTER
+                    || first.elapsed() > AVOIDED_FOR)
+        };
+        self.faults.retain(|node, (first, last)| {
+            placement.is_some()
+                && last.elapsed() < AVOIDED_FOR
+                && !has_recovered(node, *first, *last)
+        });
+    }
+
+    fn problem(
+        &self,
+        me: NodeId,
+        facts: &Facts,
+        status: &VolumeStatus,
+        report: &MirrorCopy,
+    ) -> Option<String> {
+        if status.error.is_some() || report.primary != Some(me) {
+            return status.error.clone();
+        }
+        let name = gossip_core::spec::reference(&facts.mirror.namespace, &facts.mirror.name);
+        if !status.may_serve {
+            let cause = if status.is_in_sync {
+                "it is waiting for the volume's other nodes"
+            } else {
+                "its copy was restored or replaced"
+            };
+            return Some(format!(
+                "{cause}; if no other copy is left, see `starling volume promote {name}`"
+            ));
+        }
+        if !report.is_mounted && report.in_sync.len() < facts.mirror.replication.min_copies.into() {
+            return Some(format!(
+                "too few copies are in sync; to go on anyway, run `starling volume update {name} --min-copies 1`"
+            ));
+        }
+        let own = self
+            .failure
+            .as_ref()
+            .map(|(_, error)| error)
+            .or(self.not_grown.as_ref().map(|(_, error)| error));
+        own.cloned().or_else(|| {
+            let wanted = facts.placement.as_ref()?;
+            let node = wanted.holders.iter().chain(&wanted.voters).find(|node| self.faults.get(node).is_some_and(|(first, _)| first.elapsed() > RETRY_AFTER) && !report.connected.contains(node))?;
+            let (name, port) = facts.nodes.get(node)?;
+            Some(match status.links.get(node).and_then(|link| link.error.as_ref()).filter(|_| replies(status, node)) {
+                Some(error) => format!("{name}: {error}"),
+                None => format!("{name} does not reply; if it is up, allow TCP port {port} in both directions"),
+            })
+        })
+    }
+}
+
+fn replies(status: &VolumeStatus, node: &NodeId) -> bool {
+    status.silence.get(node).is_some_and(|silence| *silence < SILENT_MS)
+}
+
+/// The first flush would drop a replica that is not connected yet.
+fn can_mount(facts: &Facts, report: &MirrorCopy, is_overdue: bool) -> bool {
+    let (current, wanted) =
+        (report.in_sync.intersection(&report.connected).count(), facts.mirror.replication);
+    let expected = if report.term == 0 { wanted.copies.into() } else { report.in_sync.len() };
+    current >= wanted.min_copies.into() && (current >= expected || is_overdue)
+}
+
+/// They could go on serving stale data from their memory.
+fn kill(agent: &Agent, users: &[AllocationId]) {
+    let runtime = agent.runtime.clone();
+    for (task, ..) in naming::running_parts(&runtime, users) {
+        let runtime = runtime.clone();
+        agent.tasks.spawn(async move { runtime.stop(&task, Duration::ZERO).await });
+    }
+}
+
+fn report(me: NodeId, facts: &Facts, status: &VolumeStatus) -> MirrorCopy {
+    let Some(record) = &status.record else {
+        let stated = facts.report().cloned().unwrap_or_default();
+        return MirrorCopy {
+            is_diverged: status.is_diverged || stated.is_diverged,
+            connected: BTreeSet::new(),
+            ..stated
+        };
+    };
+    let is_connected = |node: &&NodeId| {
+        status.links.get(node).map_or_else(|| replies(status, node), |link| link.is_current)
+    };
+    let peers = status.silence.keys().filter(is_connected).chain([&me]);
+    MirrorCopy {
+        term: (u64::from(record.version.0.0) << 30) | u64::from(record.epoch),
+        primary: Some(record.primary),
+        in_sync: record
+            .in_sync
+            .keys()
+            .copied()
+            .filter(|node| *node != me || status.is_in_sync)
+            .collect(),
+        holders: record.holders.clone(),
+        voters: record.voters.keys().copied().collect(),
+        is_diverged: status.is_diverged,
+        connected: peers.copied().filter(|_| record.primary == me).collect(),
+        // Each step is a write to the journal.
+        syncing: status
+            .links
+            .iter()
+            .filter_map(|(node, link)| Some((*node, link.percent? / 5 * 5)))
+            .collect(),
+        ..MirrorCopy::default()
+    }
+}
+
+fn card_entry(me: NodeId, facts: &Facts, error: Option<String>, report: MirrorCopy) -> VolumeCopy {
+    VolumeCopy {
+        id: facts.mirror.id,
+        namespaces: [facts.mirror.namespace.clone()].into(),
+        epoch: 2 * report.term + u64::from(report.primary == Some(me)),
+        on_disk: OnDisk::Identified(0),
+        error: error.as_deref().map(naming::short),
+        converting: facts.stated.as_ref().is_some_and(|stated| stated.converting),
+        mirror: Some(report.into()),
+        ..VolumeCopy::new(&me, &facts.mirror.name, facts.mirror.created)
+    }
+}

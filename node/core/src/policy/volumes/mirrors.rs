@@ -1,0 +1,257 @@
+//! Where the copies and votes of a replicated volume should be. Its tasks run on its primary.
+//!
+//! Volumes that are used together follow the one with the lowest id.
+
+use std::collections::BTreeSet;
+
+use gossip_core::id::{JobId, NodeId};
+use gossip_core::mirror::{Mirror, MirrorCopy};
+use gossip_core::rendezvous;
+use gossip_core::slot::SlotId;
+use gossip_core::spec::{GroupSpec, JobSpec};
+
+use super::copies::{self, Volume};
+use crate::cluster::Cluster;
+use crate::policy::job_status;
+use crate::view::View;
+
+const VOTERS: usize = 3;
+
+/// What the primary should bring about.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct MirrorPlacement {
+    pub primary: NodeId,
+    pub holders: BTreeSet<NodeId>,
+    /// Empty if there are too few nodes.
+    pub voters: BTreeSet<NodeId>,
+}
+
+/// Why no task can use a replicated volume now.
+pub(crate) fn unavailable(cluster: &Cluster, volume: &Volume<'_>) -> Option<String> {
+    volume.mirror?;
+    let name = volume.reference();
+    let Some(leading) = volume.leading() else {
+        return Some(format!(
+            "volume {name} has no copy; restore it with `starling backup restore --volume {name} --replace`"
+        ));
+    };
+    let primary = leading.copy.mirror.as_ref()?.primary.unwrap_or(leading.holder);
+    let cause = match &leading.copy.error {
+        _ if cluster.is_lost(&primary) || cluster.state().is_out(&primary) => format!(
+            "is unreachable; if no other copy takes over, see `starling volume promote {name}`"
+        ),
+        _ if leading.copy.is_usable() => return None,
+        Some(error) => format!("has not mounted it: {error}"),
+        None => "has not mounted it yet".to_owned(),
+    };
+    Some(format!(
+        "volume {name} is unavailable: its primary {} {cause}",
+        cluster.node_name(&primary)
+    ))
+}
+
+/// Why no task of this node can use it.
+pub(super) fn obstacle(cluster: &Cluster, volume: &Volume<'_>) -> Option<String> {
+    unavailable(cluster, volume).or_else(|| {
+        let primary = Some(volume.leading()?.holder).filter(|node| *node != cluster.me())?;
+        Some(format!("volume {} is on {}", volume.name(), cluster.node_name(&primary)))
+    })
+}
+
+/// The node that has a slot's replicated volume.
+pub(crate) fn primary(cluster: &Cluster, slot: &SlotId) -> Option<NodeId> {
+    cluster.state().mirrors().next()?;
+    let (_, spec) = cluster.state().spec_of(&slot.job)?;
+    Some(Volume::of_slot(cluster, spec, slot).iter().find_map(Volume::leading)?.holder)
+}
+
+type User<'a> = (JobId, &'a JobSpec, &'a GroupSpec);
+
+/// The active jobs that mount it.
+pub(crate) fn users<'a>(cluster: &'a Cluster, mirror: &Mirror) -> impl Iterator<Item = User<'a>> {
+    let live = cluster.state().jobs().filter(|(_, intent)| intent.is_live());
+    let specs = live
+        .filter_map(|(job, _)| Some((*job, cluster.state().spec_of(job)?.1)))
+        .filter(|(_, spec)| spec.namespace == mirror.namespace);
+    let groups =
+        specs.flat_map(|(job, spec)| spec.groups.iter().map(move |group| (job, spec, group)));
+    groups.filter(|(job, _, group)| {
+        copies::names(group, &mirror.name) && !job_status::is_over(cluster, job)
+    })
+}
+
+/// The jobs and volumes that must be on the same node as a replicated volume.
+pub(crate) struct Companions<'a> {
+    cluster: &'a Cluster,
+    users: Vec<User<'a>>,
+    /// The volumes that are not replicated, with their nodes.
+    plain: Vec<(&'a str, NodeId)>,
+    /// In the order of their ids.
+    mirrors: Vec<&'a Mirror>,
+}
+
+impl<'a> Companions<'a> {
+    pub(crate) fn of(cluster: &'a Cluster, mirror: &'a Mirror) -> Self {
+        let (mut all, mut open) = (
+            Self { cluster, users: Vec::new(), plain: Vec::new(), mirrors: Vec::new() },
+            vec![mirror],
+        );
+        while let Some(next) = open.pop() {
+            if all.mirrors.contains(&next) {
+                continue;
+            }
+            all.mirrors.push(next);
+            for (job, spec, group) in users(cluster, next) {
+                all.users.push((job, spec, group));
+                let slot = SlotId { job, group: group.name.clone(), index: 1 };
+                for volume in Volume::of_slot(cluster, spec, &slot) {
+                    match volume.mirror {
+                        Some(id) => open.extend(cluster.state().mirror(id)),
+                        None if spec.abandons_volumes => {}
+                        None => all.plain.extend(
+                            volume.for_slot(spec, &slot).map(|held| (volume.name(), held.home())),
+                        ),
+                    }
+                }
+            }
+        }
+        all.mirrors.sort_by_key(|mirror| mirror.id);
+        all
+    }
+
+    /// Why the jobs could not run there.
+    pub(crate) fn obstacle(&self, node: &NodeId) -> Option<String> {
+        if let Some((name, _)) = self.plain.iter().find(|(_, home)| home != node) {
+            return Some(format!(
+                "it is used together with volume {name}, which is not replicated"
+            ));
+        }
+        let card = self.cluster.state().node(node)?;
+        let fits = |group: &GroupSpec| {
+            group.may_be_on(node, card)
+                && card.capacity.fits(&group.ask())
+                && (card.trusts_jobs || group.needs_trust(node).is_none())
+        };
+        let (_, spec, _) = self.users.iter().find(|(.., group)| !fits(group))?;
+        Some(format!(
+            "the constraints, host paths or resources of {} exclude {}",
+            spec.reference(),
+            card.name
+        ))
+    }
+
+    fn report(&self, mirror: &'a Mirror) -> Option<&'a MirrorCopy> {
+        Volume::find(self.cluster, &mirror.namespace, &mirror.name)
+            .leading()?
+            .copy
+            .mirror
+            .as_deref()
+    }
+
+    /// The target of a move that has not ended.
+    pub(crate) fn requested(&self) -> Option<NodeId> {
+        let target = |mirror: &&'a Mirror| {
+            mirror
+                .move_to
+                .filter(|(_, term)| self.report(mirror).is_some_and(|report| report.term == *term))
+        };
+        self.mirrors.iter().find_map(target).map(|(node, _)| node)
+    }
+}
+
+/// `None` unless this node is the primary. `failing` are the nodes that have not worked for a while.
+pub(crate) fn placement(
+    view: View<'_>,
+    mirror: &Mirror,
+    failing: &BTreeSet<NodeId>,
+) -> Option<MirrorPlacement> {
+    let (cluster, state, me) = (view.cluster, view.cluster.state(), view.cluster.me());
+    let directory = gossip_core::mirror::directory(mirror.id);
+    let own = cluster
+        .card()
+        .volumes
+        .get(&directory)?
+        .mirror
+        .as_deref()
+        .filter(|own| own.primary == Some(me))?;
+    let companions = Companions::of(cluster, mirror);
+    let leader = companions
+        .mirrors
+        .first()
+        .filter(|first| first.id != mirror.id)
+        .and_then(|first| companions.report(first));
+    let able = state
+        .nodes()
+        .filter(|(node, card)| card.mirror_port.is_some() && !cluster.is_lost(node))
+        .map(|(node, _)| node);
+    let pool: BTreeSet<_> = able
+        .chain(&own.holders)
+        .chain(&own.voters)
+        .copied()
+        .filter(|node| !state.is_out(node))
+        .collect();
+    let drain = |node: &NodeId| state.node(node).and_then(|card| card.emptied);
+    let has_diverged = |node: &NodeId| {
+        state
+            .node(node)
+            .and_then(|card| card.volumes.get(&directory)?.mirror.as_ref())
+            .is_some_and(|copy| copy.is_diverged)
+    };
+    let rank = |node: &NodeId| {
+        (*node != me, cluster.declines(node), rendezvous::rank(me.as_bytes(), node, &pool))
+    };
+
+    let mut candidates = Vec::from_iter(pool.iter().copied().filter(|node| {
+        !has_diverged(node) && (own.holders.contains(node) || !cluster.is_lost(node))
+    }));
+    candidates.sort_by_cached_key(|node| {
+        let is_leaving = drain(node).is_some_and(|drain| drain.moves_volumes || drain.leaves_files);
+        let is_apart = leader.is_some_and(|leader| !leader.holders.contains(node));
+        (
+            failing.contains(node),
+            is_leaving,
+            companions.obstacle(node).is_some(),
+            is_apart,
+            !own.in_sync.contains(node),
+            !own.holders.contains(node),
+            rank(node),
+        )
+    });
+    let is_content = companions.users.is_empty()
+        || companions.mirrors.iter().any(|used| super::records::is_mounted(view, used.id));
+    let is_reachable = |node: &NodeId| {
+        candidates.contains(node) && !cluster.is_lost(node) && !failing.contains(node)
+    };
+    let is_suitable = |node: &NodeId| {
+        is_reachable(node)
+            && drain(node).is_none()
+            && companions.obstacle(node).is_none()
+            && (!cluster.declines(node) || (*node == me && is_content))
+    };
+    let primary = match leader {
+        Some(leader) => leader.primary.filter(is_reachable),
+        None => companions
+            .requested()
+            .into_iter()
+            .chain([me])
+            .chain(candidates.iter().copied())
+            .find(is_suitable),
+    };
+    let primary = primary.unwrap_or(me);
+    let requested = companions.requested().filter(is_suitable);
+    candidates.sort_by_key(|node| (*node != primary, Some(*node) != requested));
+    let holders: BTreeSet<_> =
+        candidates.into_iter().take(mirror.replication.copies.into()).collect();
+
+    let mut voters = Vec::from_iter(pool.iter().copied().filter(|_| pool.len() >= VOTERS));
+    voters.sort_by_cached_key(|node| {
+        (
+            *node != me,
+            !holders.contains(node),
+            failing.contains(node),
+            !own.voters.contains(node),
+            rank(node),
+        )
+    });
+    Some(MirrorPlacement { primary, holders, voters: voters.into_iter().take(VOTERS).collect() })
+}

@@ -1,0 +1,125 @@
+//! The state of replicated volumes as users see it.
+
+use gossip_core::id::NodeId;
+use gossip_core::mirror::Replication;
+use serde::{Deserialize, Serialize};
+
+use super::volume_views::{CopyRole, VolumeView};
+use crate::cluster::Cluster;
+use crate::policy::volumes::copies::Volume;
+pub use crate::policy::volumes::mirrors::MirrorPlacement;
+use crate::policy::volumes::mirrors::{Companions, unavailable};
+
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct ReplicationView {
+    #[serde(flatten)]
+    pub settings: Replication,
+    /// It is mounted at its full size, and all its copies are in sync.
+    pub healthy: bool,
+    /// Another copy would take over if the primary were lost now.
+    pub automatic_failover: bool,
+    pub problems: Vec<String>,
+}
+
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct MirrorView {
+    pub state: MirrorState,
+    pub mounted: bool,
+    /// Set while it is syncing.
+    pub percent: Option<u8>,
+    /// Its ext4 image, below the node's data directory.
+    pub image: String,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum MirrorState {
+    Primary,
+    InSync,
+    Syncing,
+    Stale,
+    Diverged,
+}
+
+pub(super) fn add_replication(cluster: &Cluster, volume: &Volume<'_>, view: &mut VolumeView) {
+    let Some(mirror) = volume.mirror.and_then(|id| cluster.state().mirror(id)) else { return };
+    let report = volume.leading().and_then(|held| held.copy.mirror.clone()).unwrap_or_default();
+    let (name, companions) = (view.reference(), Companions::of(cluster, mirror));
+    let mut problems = Vec::from_iter(unavailable(cluster, volume));
+    let is_available = problems.is_empty();
+    for copy in &mut view.copies {
+        let held = volume
+            .copies
+            .iter()
+            .find(|held| held.holder == copy.node_id && held.copy.id == copy.key());
+        let Some(own) = held.and_then(|held| held.copy.mirror.as_ref()) else { continue };
+        let (node, percent) =
+            (copy.node_id, report.syncing.get(&copy.node_id).copied().filter(|_| is_available));
+        let is_in_sync = report.in_sync.contains(&node) && own.in_sync.contains(&node);
+        let (state, role) = match percent {
+            _ if own.is_diverged || copy.key() != mirror.id => {
+                (MirrorState::Diverged, CopyRole::Diverged)
+            }
+            _ if is_in_sync && report.primary == Some(node) => {
+                (MirrorState::Primary, CopyRole::Current)
+            }
+            Some(_) => (MirrorState::Syncing, CopyRole::Moving),
+            None if is_in_sync => (MirrorState::InSync, CopyRole::Moving),
+            None => (MirrorState::Stale, CopyRole::Moving),
+        };
+        let (image, is_primary) =
+            (format!("run/mirrors/{}/image", copy.id), state == MirrorState::Primary);
+        if state == MirrorState::Diverged {
+            problems.push(format!("the copy of volume {name} on {0} has diverged; rescue what you need from DATA/{image} there, then run `starling volume rm {name} --node {0}`", copy.node));
+        }
+        copy.moving_to = companions
+            .requested()
+            .filter(|to| is_primary && *to != node)
+            .map(|to| cluster.node_name(&to));
+        (copy.state, copy.mirror) = (
+            role,
+            Some(MirrorView { state, mounted: own.is_mounted && is_primary, percent, image }),
+        );
+    }
+    view.copies.sort_by_key(|copy| {
+        copy.mirror.as_ref().map_or(MirrorState::Diverged, |mirror| mirror.state)
+    });
+    let is_up = |node: &&NodeId| report.connected.contains(node) && !cluster.is_lost(node);
+    let in_sync = view.copies.iter().filter(|copy| {
+        copy.mirror.as_ref().is_some_and(|mirror| mirror.state == MirrorState::InSync)
+    });
+    let (replicas, settings) =
+        (Vec::from_iter(in_sync.map(|copy| &copy.node_id).filter(is_up)), mirror.replication);
+    let cause = volume
+        .leading()
+        .and_then(|held| held.copy.error.as_ref())
+        .map_or_else(|| "; see `starling volume ls`".to_owned(), |error| format!(": {error}"));
+    let (is_complete, has_size) =
+        (replicas.len() + 1 >= settings.copies.into(), report.size >= settings.size);
+    let automatic_failover = is_available
+        && !replicas.is_empty()
+        && report.voters.len() > 1
+        && report.voters.iter().all(|node| is_up(&node));
+    let problem = match replicas.iter().map(|node| companions.obstacle(node)).min().flatten() {
+        _ if replicas.len() + 1 < settings.min_copies.into() => Some(format!(
+            "has too few copies in sync, so writes wait until another is or `starling volume update {name} --min-copies 1`{cause}"
+        )),
+        _ if !is_complete => {
+            Some(format!("has {} of {} copies in sync{cause}", replicas.len() + 1, settings.copies))
+        }
+        _ if !has_size => Some(format!("has not grown yet{cause}")),
+        Some(obstacle) => {
+            Some(format!("is replicated, but its tasks cannot fail over: {obstacle}"))
+        }
+        None => (!automatic_failover && cluster.state().nodes().count() > 2)
+            .then(|| format!("cannot fail over without a third node that votes{cause}")),
+    };
+    problems
+        .extend(problem.filter(|_| is_available).map(|problem| format!("volume {name} {problem}")));
+    view.replication = Some(ReplicationView {
+        settings,
+        healthy: is_available && is_complete && has_size,
+        automatic_failover,
+        problems,
+    });
+}

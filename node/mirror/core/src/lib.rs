@@ -1,0 +1,32 @@
+//! The protocol of one replicated volume on one node. It has no disk, socket or clock.
+//!
+//! A [`Record`] names the primary and the copies that are in sync. Its voters change it by
+//! consensus. These invariants hold whatever the clocks do; the lease only limits stale reads.
+//!
+//! 1. A flush succeeds only when every recorded in-sync copy has all earlier writes on disk.
+//! 2. Only a committed record releases a flush from a replica. A timeout only proposes one.
+//! 3. A copy is recorded as in sync only after a resync, and once flushes wait for it.
+//! 4. Only an in-sync copy is promoted automatically. The last one is never dropped.
+//! 5. A replica accepts writes only from the primary of its newest record.
+//! 6. A primary that starts compares each replica with its own copy before that confirms anything.
+//! 7. So does every new connection. A copy on a replaced or restored disk is not in sync.
+//! 8. A diverged copy is never overwritten.
+
+mod consensus;
+mod machine;
+mod record;
+mod tenure;
+
+pub use self::consensus::{Acceptor, Ballot, Vote};
+pub use self::machine::{Body, Effect, Input, Machine, Message, Peer, Stored};
+pub use self::record::{Era, Incarnation, Node, Record, Term, Version};
+pub use self::tenure::{Goal, Progress, Tenure};
+
+/// Milliseconds of a clock that never goes back, and that runs while the host is suspended.
+pub type Millis = u64;
+
+/// How long a majority's replies let the primary serve.
+pub const LEASE: Millis = 8_000;
+/// How long a voter must miss the primary before it helps to replace it. The margin over the lease
+/// covers clock drift.
+pub const PROMOTE_AFTER: Millis = 10_000;

@@ -1,0 +1,428 @@
+//! One node's part in a volume: it votes, follows the newest record, and may be the primary.
+//!
+//! Messages may be lost, repeated and reordered. Each carries its sender's newest record.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use serde::{Deserialize, Serialize};
+
+use crate::consensus::{Outcome, Proposal};
+use crate::{
+    Acceptor, Ballot, Era, Goal, Incarnation, Millis, Node, PROMOTE_AFTER, Progress, Record,
+    Tenure, Term, Vote,
+};
+
+const PING_EVERY: Millis = 1_000;
+/// A peer that was heard this recently can get a copy or a vote.
+const RECENT: Millis = 3_000;
+const RETRY_AFTER: Millis = 500;
+
+/// What a node keeps on disk.
+#[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub struct Stored<N: Node> {
+    pub incarnation: Incarnation,
+    pub record: Option<Record<N>>,
+    pub acceptor: Acceptor<N>,
+    /// Its copy may hold acknowledged writes that the primary lacks.
+    pub is_diverged: bool,
+    /// Rises while its copy is written. A peer that has seen a greater one proves a restored disk.
+    stamp: u64,
+    stamps: BTreeMap<N, (Incarnation, u64)>,
+}
+
+impl<N: Node> Stored<N> {
+    pub fn new(incarnation: Incarnation, record: Option<Record<N>>) -> Self {
+        Self {
+            incarnation,
+            record,
+            acceptor: Acceptor::default(),
+            is_diverged: false,
+            stamp: 0,
+            stamps: BTreeMap::new(),
+        }
+    }
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub struct Message<N: Node> {
+    incarnation: Incarnation,
+    is_diverged: bool,
+    record: Record<N>,
+    stamp: u64,
+    your_stamp: Option<(Incarnation, u64)>,
+    pub body: Body<N>,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub enum Body<N: Node> {
+    /// With the sender's time, and the name of its process.
+    Ping(Millis, u64),
+    /// Without the time, it grants no lease.
+    Pong(Option<Millis>, u64),
+    /// Only the record matters.
+    Newer,
+    Vote(Vote<N>),
+}
+
+#[derive(Clone, Debug)]
+pub enum Input<N: Node> {
+    Tick,
+    Message(N, Box<Message<N>>),
+    Goal(Goal<N>),
+    Progress(Progress<N>),
+    /// The copy was written since the last such input.
+    Stamp,
+    /// A comparison found that this in-sync copy differs from the primary's.
+    Mismatch,
+    /// An operator makes this copy the primary, whatever it lacks. A later command has a greater number.
+    Force(u32),
+    /// This node has left the cluster for good.
+    Removed(N),
+}
+
+/// They are performed in order. If `Save` fails, the machine must be dropped.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Effect<N: Node> {
+    /// Write [`Machine::stored`] to disk, before acting on anything else that the machine reports.
+    Save,
+    Send(N, Box<Message<N>>),
+}
+
+/// The last message of another node.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+pub struct Peer {
+    pub heard: Millis,
+    pub incarnation: Incarnation,
+    pub is_diverged: bool,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+pub struct Machine<N: Node> {
+    me: N,
+    /// Random for each start.
+    nonce: u64,
+    stored: Stored<N>,
+    is_dirty: bool,
+    tenure: Option<Tenure<N>>,
+    /// A sole voter that restarts waits for the other holders, since one may have been promoted.
+    awaited: BTreeSet<N>,
+    peers: BTreeMap<N, Peer>,
+    primary_heard: Millis,
+    proposal: Option<Proposal<N>>,
+    highest_round: u64,
+    next_ping: Millis,
+    next_try: Millis,
+    outbox: Vec<(N, Body<N>)>,
+}
+
+impl<N: Node> Machine<N> {
+    pub fn start(me: N, now: Millis, nonce: u64, stored: Stored<N>) -> Self {
+        let own = stored
+            .record
+            .as_ref()
+            .filter(|record| record.is_primary(me, stored.incarnation) && !stored.is_diverged);
+        let holders = own
+            .filter(|record| record.voters.len() == 1)
+            .into_iter()
+            .flat_map(|record| &record.holders);
+        let (tenure, awaited) =
+            (own.map(|_| Tenure::new()), holders.copied().filter(|node| *node != me).collect());
+        Self {
+            me,
+            nonce,
+            stored,
+            is_dirty: false,
+            tenure,
+            awaited,
+            peers: BTreeMap::new(),
+            primary_heard: now,
+            proposal: None,
+            highest_round: 0,
+            next_ping: now,
+            next_try: now,
+            outbox: Vec::new(),
+        }
+    }
+
+    pub fn stored(&self) -> &Stored<N> {
+        &self.stored
+    }
+
+    pub fn record(&self) -> Option<&Record<N>> {
+        self.stored.record.as_ref()
+    }
+
+    /// Set on the primary. Another term has another tenure.
+    pub fn tenure(&self) -> Option<&Tenure<N>> {
+        self.tenure.as_ref()
+    }
+
+    pub fn peers(&self) -> &BTreeMap<N, Peer> {
+        &self.peers
+    }
+
+    /// Whether this node may read and write the volume, and connect to replicas.
+    pub fn may_serve(&self, now: Millis) -> bool {
+        self.tenure().is_some_and(|tenure| tenure.is_settled && tenure.has_lease(now))
+    }
+
+    /// Whether this copy may take writes from a connection. Ask again after every input.
+    pub fn accepts(&self, from: N, term: Term<N>) -> bool {
+        let is_primary = |record: &Record<N>| record.primary == from && record.term() == term;
+        self.record().is_some_and(is_primary) && !self.stored.is_diverged && !self.is_surplus()
+    }
+
+    /// Whether other copies have replaced this node's, so that it can be deleted.
+    pub fn is_surplus(&self) -> bool {
+        !self.stored.is_diverged
+            && self.record().is_some_and(|record| !record.holders.contains(&self.me))
+    }
+
+    pub fn is_in_sync(&self) -> bool {
+        !self.stored.is_diverged
+            && self
+                .record()
+                .is_some_and(|record| record.is_in_sync(self.me, self.stored.incarnation))
+    }
+
+    pub fn handle(&mut self, now: Millis, input: Input<N>, out: &mut Vec<Effect<N>>) {
+        let is_routine = matches!(input, Input::Progress(_));
+        match input {
+            Input::Tick => {}
+            Input::Message(from, message) => self.receive(now, from, *message),
+            Input::Goal(goal) => {
+                self.tenure.iter_mut().for_each(|tenure| tenure.goal = Some(goal.clone()))
+            }
+            Input::Progress(progress) => {
+                self.tenure.iter_mut().for_each(|tenure| tenure.note_progress(now, progress))
+            }
+            Input::Stamp => (self.stored.stamp, self.is_dirty) = (self.stored.stamp + 1, true),
+            Input::Mismatch => {
+                (self.stored.is_diverged, self.is_dirty) = (self.tenure.is_none(), true)
+            }
+            Input::Force(number) => self.force(now, number),
+            Input::Removed(node) => _ = self.awaited.remove(&node),
+        }
+        if !is_routine {
+            self.propose(now);
+            self.ping(now);
+        }
+        let Stored { incarnation, is_diverged, stamp, .. } = self.stored;
+        out.extend(std::mem::take(&mut self.is_dirty).then_some(Effect::Save));
+        let Some(record) = &self.stored.record else { return };
+        self.tenure.iter_mut().for_each(|tenure| tenure.release(now, record));
+        out.extend(self.outbox.drain(..).map(|(to, body)| {
+            let your_stamp = self.stored.stamps.get(&to).copied();
+            Effect::Send(
+                to,
+                Box::new(Message {
+                    incarnation,
+                    is_diverged,
+                    record: record.clone(),
+                    stamp,
+                    your_stamp,
+                    body,
+                }),
+            )
+        }));
+    }
+
+    fn receive(&mut self, now: Millis, from: N, message: Message<N>) {
+        let Message { incarnation, is_diverged, record, stamp, your_stamp, body } = message;
+        if your_stamp
+            .is_some_and(|(of, seen)| of == self.stored.incarnation && seen > self.stored.stamp)
+        {
+            (self.stored.incarnation, self.tenure, self.proposal, self.is_dirty) =
+                (self.nonce, None, None, true);
+        }
+        if self
+            .stored
+            .stamps
+            .get(&from)
+            .is_none_or(|(of, seen)| *of != incarnation || *seen < stamp)
+        {
+            self.stored.stamps.insert(from, (incarnation, stamp));
+            self.is_dirty = true;
+        }
+        self.peers.insert(from, Peer { heard: now, incarnation, is_diverged });
+        self.awaited.remove(&from);
+        match self.record().map(|own| own.version).cmp(&Some(record.version)) {
+            std::cmp::Ordering::Less => self.adopt(now, record),
+            std::cmp::Ordering::Equal => {}
+            std::cmp::Ordering::Greater => return self.outbox.push((from, Body::Newer)),
+        }
+        self.deliver(now, (from, incarnation), body);
+    }
+
+    fn send(&mut self, now: Millis, to: N, body: Body<N>) {
+        match to == self.me {
+            true => self.deliver(now, (to, self.stored.incarnation), body),
+            false => self.outbox.push((to, body)),
+        }
+    }
+
+    /// This node comes last, because its own reply may complete the phase.
+    fn broadcast(&mut self, now: Millis, to: BTreeSet<N>, body: Body<N>) {
+        self.outbox.extend(
+            to.into_iter().filter(|node| *node != self.me).map(|node| (node, body.clone())),
+        );
+        self.send(now, self.me, body);
+    }
+
+    /// Handles a message about this node's own record.
+    fn deliver(&mut self, now: Millis, (from, incarnation): (N, Incarnation), body: Body<N>) {
+        let Some(record) = &self.stored.record else { return };
+        let (is_primary, is_voter) =
+            (record.is_primary(from, incarnation), record.is_voter(from, incarnation));
+        match body {
+            Body::Ping(at, nonce) => {
+                let is_active = is_primary
+                    && self.peers.get(&from).is_none_or(|peer| !peer.is_diverged)
+                    && (from != self.me || self.tenure.is_some());
+                if is_active {
+                    self.primary_heard = now;
+                }
+                let grants = is_active && self.stored.acceptor.supports(from);
+                self.send(now, from, Body::Pong(grants.then_some(at), nonce));
+            }
+            Body::Pong(at, nonce) if is_voter && nonce == self.nonce => {
+                self.tenure.iter_mut().for_each(|tenure| tenure.note_grant(record, from, at));
+            }
+            Body::Vote(Vote::Prepare(_) | Vote::Accept(..))
+                if !is_primary && !self.misses_primary(now) => {}
+            Body::Vote(Vote::Prepare(ballot)) => self.vote(now, ballot, None),
+            Body::Vote(Vote::Accept(ballot, value)) => self.vote(now, ballot, Some(value)),
+            Body::Vote(Vote::Refused(higher)) => {
+                self.highest_round = self.highest_round.max(higher.0);
+                self.proposal.take_if(|proposal| proposal.is_outbid(higher));
+            }
+            Body::Vote(vote) if is_voter => {
+                match self
+                    .proposal
+                    .as_mut()
+                    .and_then(|proposal| proposal.count(from, vote, record.majority()))
+                {
+                    Some(Outcome::Prepared(ballot, value)) => {
+                        self.tenure
+                            .iter_mut()
+                            .for_each(|tenure| tenure.note_proposal(self.me, &value));
+                        let voters = record.voters.keys().copied().collect();
+                        self.broadcast(now, voters, Body::Vote(Vote::Accept(ballot, value)));
+                    }
+                    Some(Outcome::Chosen(value)) => {
+                        let former = self.contacts();
+                        self.adopt(now, value);
+                        self.broadcast(now, former, Body::Newer);
+                    }
+                    None => {}
+                }
+            }
+            Body::Pong(..) | Body::Newer | Body::Vote(_) => {}
+        }
+    }
+
+    /// A node without a vote answers too, so that it never proposes the same ballot twice.
+    fn vote(&mut self, now: Millis, ballot: Ballot<N>, value: Option<Record<N>>) {
+        let before = self.stored.acceptor.clone();
+        let reply = self.stored.acceptor.answer(ballot, value);
+        self.is_dirty |= self.stored.acceptor != before;
+        self.send(now, ballot.1, Body::Vote(reply));
+    }
+
+    fn misses_primary(&self, now: Millis) -> bool {
+        now >= self.primary_heard + PROMOTE_AFTER
+    }
+
+    fn adopt(&mut self, now: Millis, record: Record<N>) {
+        if let Some(old) = &self.stored.record {
+            self.stored.is_diverged |=
+                old.holders.contains(&self.me) && !record.continues(old.version);
+            self.tenure.take_if(|_| old.term() != record.term());
+        }
+        if record.is_primary(self.me, self.stored.incarnation) && !self.stored.is_diverged {
+            self.tenure.get_or_insert_with(Tenure::new).note_record(&record);
+        }
+        (self.stored.record, self.stored.acceptor, self.is_dirty) =
+            (Some(record), Acceptor::default(), true);
+        (self.proposal, self.highest_round) = (None, 0);
+        (self.primary_heard, self.next_ping, self.next_try) = (now, now, now);
+        self.awaited.clear();
+        // These are about the old record, and would be sent with the new one.
+        self.outbox.clear();
+    }
+
+    fn force(&mut self, now: Millis, number: u32) {
+        let mut record = Record::first(Era(number, self.me), self.stored.incarnation, 1);
+        let is_in_sync = self.is_in_sync();
+        if let Some(old) = self.stored.record.take() {
+            record.version.0.0 = number.max(old.version.0.0.saturating_add(1));
+            (record.min_copies, record.covers) =
+                (old.min_copies, is_in_sync.then_some(old.version));
+            record.holders.extend(old.holders);
+        }
+        (self.stored.is_diverged, self.tenure) = (false, None);
+        self.adopt(now, record);
+    }
+
+    fn contacts(&self) -> BTreeSet<N> {
+        let goal = self.tenure().and_then(|tenure| tenure.goal.as_ref());
+        let wanted = goal.into_iter().flat_map(|goal| goal.holders.union(&goal.voters));
+        let recorded = self
+            .record()
+            .into_iter()
+            .flat_map(|record| record.voters.keys().chain(&record.holders));
+        recorded.chain(wanted).copied().collect()
+    }
+
+    /// The primary renews its lease. A holder that does not hear it asks for a newer record.
+    fn ping(&mut self, now: Millis) {
+        let is_needed =
+            self.tenure.is_some() || (now >= self.primary_heard + RECENT && !self.is_surplus());
+        if is_needed && now >= self.next_ping {
+            self.next_ping = now + PING_EVERY;
+            self.broadcast(now, self.contacts(), Body::Ping(now, self.nonce));
+        }
+    }
+
+    fn next_record(&self, now: Millis) -> Option<Record<N>> {
+        let record = self.record()?;
+        if let Some(tenure) = self.tenure() {
+            let mut peers = self.peers.clone();
+            peers.retain(|_, peer| now < peer.heard + RECENT);
+            peers.insert(
+                self.me,
+                Peer { heard: now, incarnation: self.stored.incarnation, is_diverged: false },
+            );
+            return tenure.next_record(now, record, &peers).filter(|_| self.awaited.is_empty());
+        }
+        // Replicas take turns, so that they seldom compete.
+        let turn =
+            record.in_sync.range(..self.me).filter(|(node, _)| **node != record.primary).count()
+                as u64;
+        let is_due = self.misses_primary(now.saturating_sub(turn * PING_EVERY));
+        (is_due && self.is_in_sync() && record.voters.len() > 1).then(|| {
+            let mut next = record.clone();
+            next.in_sync.remove(&record.primary);
+            next.set_primary(self.me);
+            next
+        })
+    }
+
+    fn propose(&mut self, now: Millis) {
+        let Some(mut next) = (now >= self.next_try).then(|| self.next_record(now)).flatten() else {
+            return;
+        };
+        self.next_try = now + RETRY_AFTER + self.nonce % RETRY_AFTER;
+        let proposal = self.proposal.get_or_insert_with(|| {
+            next.version.1 += 1;
+            self.tenure.iter_mut().for_each(|tenure| tenure.note_proposal(self.me, &next));
+            let round =
+                self.stored.acceptor.promised.map_or(0, |ballot| ballot.0).max(self.highest_round);
+            Proposal::new(Ballot(round.saturating_add(1), self.me, self.stored.incarnation), next)
+        });
+        let request = Body::Vote(proposal.request());
+        let voters =
+            self.record().into_iter().flat_map(|record| record.voters.keys()).copied().collect();
+        self.broadcast(now, voters, request);
+    }
+}

@@ -1,0 +1,109 @@
+//! The agent's calls to the daemon. Every method blocks.
+
+use std::fs::File;
+use std::io::{self, Write as _};
+use std::os::unix::net::UnixStream;
+use std::os::unix::process::CommandExt as _;
+use std::path::PathBuf;
+use std::process::{Command, Stdio};
+use std::time::Duration;
+
+use crate::control::Request;
+use crate::frames::{encode, read_value, write_value};
+use crate::{Config, Plan, Status, Store};
+
+/// The daemon may be waiting for its disk.
+const REPLY_WITHIN: Duration = Duration::from_secs(30);
+/// A longer log is emptied when a daemon starts.
+const LOG_BYTES_MAX: u64 = 4 << 20;
+
+#[derive(Clone, Debug)]
+pub struct Client {
+    pub store: Store,
+    pub config: Config,
+}
+
+impl Client {
+    /// Starts the daemon if none runs, and replaces an outdated one that serves no volume.
+    pub fn apply(&self, plan: Plan) -> io::Result<Status> {
+        let request = Request::Apply(plan);
+        match self.call(&request) {
+            Ok(status) if self.is_outdated(&status) => self.quit(false)?,
+            Err(error) if is_absent(&error) => {}
+            result => return result,
+        }
+        self.start()?;
+        self.call(&request)
+    }
+
+    fn is_outdated(&self, status: &Status) -> bool {
+        let is_idle = status.volumes.values().all(|volume| !volume.is_exported);
+        status.node != self.config.node
+            || status.listen != self.config.listen
+            || (is_idle && status.commit != self.config.commit)
+    }
+
+    /// Returns the file that stands for the volume's blocks.
+    pub(crate) fn export(&self, id: u64) -> io::Result<PathBuf> {
+        // `mount` would reuse the loop device of a dead export with the same name.
+        let name = format!("{}{:08x}", crate::store::DEVICE, rand::random::<u32>());
+        self.call(&Request::Export(id, name.clone())).map(|_| self.store.directory(id).join(name))
+    }
+
+    pub fn promote(&self, id: u64) -> io::Result<Status> {
+        self.call(&Request::Promote(id))
+    }
+
+    pub fn discard(&self, id: u64) -> io::Result<Status> {
+        self.call(&Request::Discard(id))
+    }
+
+    pub fn verify(&self, id: u64) -> io::Result<Status> {
+        self.call(&Request::Verify(id))
+    }
+
+    pub fn quit(&self, hands_over: bool) -> io::Result<()> {
+        self.call(&Request::Quit { hands_over })
+            .err()
+            .filter(|error| !is_absent(error))
+            .map_or(Ok(()), Err)
+    }
+
+    fn call(&self, request: &Request) -> io::Result<Status> {
+        let mut stream = self.store.with_socket(UnixStream::connect)?;
+        stream.set_read_timeout(Some(REPLY_WITHIN))?;
+        stream.set_write_timeout(Some(REPLY_WITHIN))?;
+        write_value(&mut stream, request)?;
+        read_value::<Result<Status, String>>(&mut stream)?.map_err(io::Error::other)
+    }
+
+    fn start(&self) -> io::Result<()> {
+        self.store.create()?;
+        let log =
+            File::options().create(true).append(true).open(self.store.root().join("daemon.log"))?;
+        if log.metadata()?.len() > LOG_BYTES_MAX {
+            log.set_len(0)?;
+        }
+        let mut command = Command::new("/proc/self/exe");
+        command
+            .arg0("starling")
+            .arg("mirror-daemon")
+            .arg(self.store.runtime())
+            .env_clear()
+            .current_dir("/");
+        let mut child = command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(log).spawn()?;
+        child.stdin.take().map(|mut stdin| stdin.write_all(&encode(&self.config)?)).transpose()?;
+        match child.wait_with_output()?.stdout.as_slice() {
+            [] => Ok(()),
+            reason => Err(io::Error::other(String::from_utf8_lossy(reason))),
+        }
+    }
+}
+
+fn is_absent(error: &io::Error) -> bool {
+    use io::ErrorKind::{BrokenPipe, ConnectionRefused, ConnectionReset, NotFound, UnexpectedEof};
+    matches!(
+        error.kind(),
+        NotFound | ConnectionRefused | ConnectionReset | BrokenPipe | UnexpectedEof
+    )
+}

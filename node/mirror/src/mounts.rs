@@ -1,0 +1,202 @@
+//! Formats, mounts and grows file systems for the agent. Every function blocks.
+//!
+//! The system's own programs do it. One that waits for a held flush cannot keep the agent from exiting.
+
+use std::ffi::OsStr;
+use std::fs::{self, DirBuilder, File};
+use std::io;
+use std::os::unix::fs::{DirBuilderExt as _, FileExt as _, MetadataExt as _};
+use std::path::{Path, PathBuf};
+use std::process::{Command, Output, Stdio};
+use std::time::Duration;
+
+use rustix::mount::UnmountFlags;
+
+use crate::image::{BLOCK_BYTES, IMAGE, SUPERBLOCK};
+use crate::store::{DEVICE, or_absent};
+use crate::{Client, Store};
+
+const PROGRAMS: [(&str, &str); 6] = [
+    ("mke2fs", "e2fsprogs"),
+    ("e2fsck", "e2fsprogs"),
+    ("resize2fs", "e2fsprogs"),
+    ("losetup", "util-linux"),
+    ("mount", "util-linux"),
+    ("umount", "util-linux"),
+];
+/// `e2fsck` exits with less than this if the file system is now consistent.
+const UNCORRECTED: i32 = 4;
+
+fn find(program: &str) -> Option<PathBuf> {
+    let path = std::env::var_os("PATH").unwrap_or_default();
+    let directories = std::env::split_paths(&path)
+        .chain(["/usr/sbin", "/sbin", "/usr/bin", "/bin"].map(PathBuf::from));
+    directories.map(|directory| directory.join(program)).find(|path| path.is_file())
+}
+
+/// Why this host cannot keep a copy, with the remedy.
+pub fn obstacle() -> Option<String> {
+    if !rustix::process::geteuid().is_root() {
+        return Some("its agent does not run as root".to_owned());
+    }
+    for (device, module, minor) in [("/dev/fuse", "fuse", 229), ("/dev/loop-control", "loop", 237)]
+    {
+        let found =
+            File::options().read(true).write(true).open(device).and_then(|file| file.metadata());
+        if !found.is_ok_and(|found| found.rdev() == rustix::fs::makedev(10, minor)) {
+            return Some(format!(
+                "it cannot open {device}; run `modprobe {module}` and restart its agent"
+            ));
+        }
+    }
+    let (program, package) = PROGRAMS.into_iter().find(|(program, _)| find(program).is_none())?;
+    Some(format!("it lacks {program}; install {package} and restart its agent"))
+}
+
+fn output(program: &str, flags: &[&str], paths: &[&Path]) -> io::Result<Output> {
+    Command::new(find(program).unwrap_or_else(|| program.into()))
+        .args(flags)
+        .args(paths)
+        .stdin(Stdio::null())
+        .output()
+}
+
+fn failure(program: &str, output: &Output) -> io::Error {
+    let text = String::from_utf8_lossy(if output.stderr.is_empty() {
+        &output.stdout
+    } else {
+        &output.stderr
+    });
+    io::Error::other(format!(
+        "{program} failed: {}",
+        Vec::from_iter(text.split_whitespace()).join(" ")
+    ))
+}
+
+fn run(program: &str, flags: &[&str], paths: &[&Path]) -> io::Result<Vec<u8>> {
+    let output = output(program, flags, paths)?;
+    if output.status.success() { Ok(output.stdout) } else { Err(failure(program, &output)) }
+}
+
+/// The features are named, so that a host with an older kernel or e2fsprogs can take over.
+pub(crate) fn format(image: &Path) -> io::Result<()> {
+    let features = "none,has_journal,ext_attr,resize_inode,dir_index,filetype,extent,64bit,flex_bg,sparse_super,large_file,huge_file,dir_nlink,extra_isize,metadata_csum";
+    let on_zeros = "nodiscard,lazy_itable_init=1,lazy_journal_init=1";
+    let layout = ["-q", "-F", "-t", "ext4", "-b", "4096", "-I", "256", "-i", "16384", "-m", "0"];
+    run("mke2fs", &[&layout[..], &["-O", features, "-E", on_zeros]].concat(), &[image]).map(drop)
+}
+
+pub(crate) fn attach(file: &Path, point: &Path) -> io::Result<()> {
+    DirBuilder::new().recursive(true).mode(0o700).create(point)?;
+    run(
+        "mount",
+        &["-t", "ext4", "-o", "loop,nodev,noinit_itable,errors=remount-ro"],
+        &[file, point],
+    )
+    .map(drop)
+}
+
+/// Removing the mount point also detaches it from other mount namespaces.
+pub(crate) fn detach(point: &Path) -> io::Result<()> {
+    if or_absent(fs::remove_dir(point)).is_ok() {
+        return Ok(());
+    }
+    run("umount", &["--lazy"], &[point])?;
+    or_absent(fs::remove_dir(point))
+}
+
+pub(crate) fn await_release(image: &Path) -> io::Result<()> {
+    for _ in 0..100 {
+        if run("losetup", &["--associated"], &[image])?.is_empty() {
+            return Ok(());
+        }
+        std::thread::sleep(Duration::from_millis(100));
+    }
+    Err(io::Error::other("another program keeps the new file system open"))
+}
+
+fn loop_device(point: &Path) -> io::Result<PathBuf> {
+    let device = point.metadata()?.dev();
+    let link = fs::read_link(format!(
+        "/sys/dev/block/{}:{}",
+        rustix::fs::major(device),
+        rustix::fs::minor(device)
+    ))?;
+    let name = link.file_name().and_then(OsStr::to_str).filter(|name| name.starts_with("loop"));
+    Ok(Path::new("/dev").join(name.ok_or(io::ErrorKind::NotFound)?))
+}
+
+/// Whether the file system is mounted, and has not turned read-only after an error.
+pub fn is_mounted(store: &Store, id: u64) -> bool {
+    let point = store.mount_point(id);
+    let device = |path: &Path| path.metadata().ok().map(|found| found.dev());
+    device(&point).is_some_and(|own| Some(own) != point.parent().and_then(device))
+        && rustix::fs::statvfs(&point)
+            .is_ok_and(|found| !found.f_flag.contains(rustix::fs::StatVfsMountFlags::RDONLY))
+}
+
+pub fn has_mount_point(store: &Store, id: u64) -> bool {
+    store.mount_point(id).try_exists().unwrap_or(true)
+}
+
+/// The size in the image's superblock. It may lag behind an online resize.
+pub fn file_system_bytes(store: &Store, id: u64) -> io::Result<u64> {
+    let mut blocks = [0; 4];
+    File::open(store.directory(id).join(IMAGE))?.read_exact_at(&mut blocks, SUPERBLOCK + 4)?;
+    Ok(u64::from(u32::from_le_bytes(blocks)) * BLOCK_BYTES as u64)
+}
+
+/// Checks and mounts a volume of which this node is the primary. With `grows`, it is resized first.
+pub fn mount(client: &Client, id: u64, grows: bool) -> io::Result<()> {
+    unmount(&client.store, id)?;
+    let (device, point) = (client.export(id)?, client.store.mount_point(id));
+    let steps = || {
+        let check = output("e2fsck", &[if grows { "-fp" } else { "-p" }], &[&device])?;
+        if check.status.code().is_none_or(|code| code >= UNCORRECTED) {
+            return Err(failure("e2fsck", &check));
+        }
+        if grows {
+            run("resize2fs", &[], &[&device])?;
+        }
+        attach(&device, &point)
+    };
+    let result = steps();
+    // The loop device alone holds the export now, so the export ends with the file system.
+    remove_devices(&client.store, id);
+    result?;
+    if let Err(error) =
+        loop_device(&point).and_then(|device| run("losetup", &["--direct-io=on"], &[&device]))
+    {
+        tracing::warn!(%error, "a replicated volume uses buffered I/O, which is slower");
+    }
+    Ok(())
+}
+
+pub fn unmount(store: &Store, id: u64) -> io::Result<()> {
+    remove_devices(store, id);
+    detach(&store.mount_point(id))
+}
+
+fn remove_devices(store: &Store, id: u64) {
+    let entries = fs::read_dir(store.directory(id)).into_iter().flatten().flatten();
+    for entry in entries.filter(|entry| entry.file_name().to_string_lossy().starts_with(DEVICE)) {
+        let _not_mounted =
+            rustix::mount::unmount(entry.path(), UnmountFlags::DETACH | UnmountFlags::NOFOLLOW);
+        let _removed_later = fs::remove_file(entry.path());
+    }
+}
+
+/// The kernel resizes a mounted file system only with this capability.
+pub fn can_grow_online() -> bool {
+    rustix::thread::capabilities(None)
+        .is_ok_and(|sets| sets.effective.contains(rustix::thread::CapabilitySet::SYS_RESOURCE))
+}
+
+/// Extends a mounted file system to the size of its image.
+pub fn grow_online(store: &Store, id: u64, size: u64) -> io::Result<()> {
+    let device = loop_device(&store.mount_point(id))?;
+    // Reading its status makes the kernel ask for the file's size.
+    run("losetup", &[], &[&device])?;
+    run("losetup", &["--set-capacity"], &[&device])?;
+    run("resize2fs", &[], &[&device, format!("{}K", size >> 10).as_ref()]).map(drop)
+}

@@ -1,0 +1,167 @@
+//! The files of this node's replicated volumes. Every method blocks.
+//!
+//! ```text
+//! mirrors/ID/state       votes and the newest record
+//! mirrors/ID/image       the copy: an ext4 file system, with the volume's files in `data`
+//! mirrors/ID.new/        a volume that the cluster does not know yet
+//! volumes/.mirror-ID     where the primary mounts it
+//! ```
+
+use std::collections::BTreeSet;
+use std::fs::{self, DirBuilder, File};
+use std::io;
+use std::os::fd::AsRawFd as _;
+use std::os::unix::fs::{DirBuilderExt as _, PermissionsExt as _};
+use std::path::{Path, PathBuf};
+
+use gossip_core::id::NodeId;
+use mirror_core::{Era, Stored};
+
+use crate::image::{IMAGE, Image};
+use crate::state_file::StateFile;
+use crate::{Record, mounts};
+
+/// Starts the names of exported files.
+pub(crate) const DEVICE: &str = "device-";
+const DRAFT: &str = ".new";
+
+#[derive(Clone, Debug)]
+pub struct Store {
+    runtime: PathBuf,
+}
+
+impl Store {
+    pub fn new(runtime: &Path) -> Self {
+        Self { runtime: runtime.to_owned() }
+    }
+
+    pub(crate) fn runtime(&self) -> &Path {
+        &self.runtime
+    }
+
+    pub(crate) fn root(&self) -> PathBuf {
+        self.runtime.join("mirrors")
+    }
+
+    pub(crate) fn directory(&self, id: u64) -> PathBuf {
+        self.root().join(format!("{id:016x}"))
+    }
+
+    fn draft_directory(&self, id: u64) -> PathBuf {
+        self.root().join(format!("{id:016x}{DRAFT}"))
+    }
+
+    pub(crate) fn mount_point(&self, id: u64) -> PathBuf {
+        self.runtime.join(format!("volumes/.mirror-{id:016x}"))
+    }
+
+    pub(crate) fn create(&self) -> io::Result<()> {
+        create_directory(&self.root())
+    }
+
+    /// The socket's own path may be too long for an address.
+    pub(crate) fn with_socket<T>(
+        &self,
+        action: impl FnOnce(String) -> io::Result<T>,
+    ) -> io::Result<T> {
+        let root = File::open(self.root())?;
+        action(format!("/proc/self/fd/{}/daemon.sock", root.as_raw_fd()))
+    }
+
+    fn list(&self, suffix: &str) -> BTreeSet<u64> {
+        let entries = fs::read_dir(self.root()).into_iter().flatten().flatten();
+        entries
+            .filter_map(|entry| {
+                u64::from_str_radix(entry.file_name().to_str()?.strip_suffix(suffix)?, 16).ok()
+            })
+            .collect()
+    }
+
+    /// The volumes of which this node has a copy or votes.
+    pub fn ids(&self) -> BTreeSet<u64> {
+        self.list("")
+    }
+
+    pub fn drafts(&self) -> BTreeSet<u64> {
+        self.list(DRAFT)
+    }
+
+    /// Creates and mounts an empty file system.
+    pub fn draft(&self, id: u64, size: u64) -> io::Result<Draft> {
+        let draft = Draft { directory: self.draft_directory(id) };
+        self.create()?;
+        create_directory(&draft.directory)?;
+        Image::create(&draft.directory, size)?.acquire()?.commit()?;
+        mounts::format(&draft.directory.join(IMAGE))?;
+        mounts::attach(&draft.directory.join(IMAGE), &draft.root())?;
+        fs::create_dir(draft.data())?;
+        fs::set_permissions(draft.data(), fs::Permissions::from_mode(0o755))?;
+        Ok(draft)
+    }
+
+    /// Hands a finished draft to the daemon.
+    pub fn publish(&self, id: u64) -> io::Result<()> {
+        fs::rename(self.draft_directory(id), self.directory(id))?;
+        sync_directory(&self.root())
+    }
+
+    pub fn discard_draft(&self, id: u64) -> io::Result<()> {
+        let draft = Draft { directory: self.draft_directory(id) };
+        mounts::detach(&draft.root())?;
+        or_absent(fs::remove_dir_all(draft.directory))
+    }
+}
+
+/// The first copy of a new volume, mounted so that it can be filled.
+#[derive(Debug)]
+pub struct Draft {
+    directory: PathBuf,
+}
+
+impl Draft {
+    /// Tasks do not see what is beside [`Self::data`].
+    pub fn root(&self) -> PathBuf {
+        self.directory.join("mount")
+    }
+
+    pub fn data(&self) -> PathBuf {
+        self.root().join("data")
+    }
+
+    /// Unmounts it, and records this node as its primary.
+    pub fn finish(self, node: NodeId, min_copies: u8) -> io::Result<()> {
+        rustix::fs::syncfs(File::open(self.root())?)?;
+        mounts::detach(&self.root())?;
+        mounts::await_release(&self.directory.join(IMAGE))?;
+        let image = Image::open(&self.directory)?.ok_or(io::ErrorKind::NotFound)?;
+        // Formatting may have punched holes.
+        image.allocate(image.size())?;
+        let (mut file, _) = StateFile::open(&self.directory, Some(&image))?;
+        let incarnation = rand::random();
+        file.save(&Stored::new(
+            incarnation,
+            Some(Record::first(Era(0, node), incarnation, min_copies)),
+        ))
+    }
+}
+
+pub(crate) fn create_directory(path: &Path) -> io::Result<()> {
+    DirBuilder::new().recursive(true).mode(0o700).create(path)?;
+    path.parent().map_or(Ok(()), sync_directory)
+}
+
+pub(crate) fn sync_directory(path: &Path) -> io::Result<()> {
+    File::open(path)?.sync_all()
+}
+
+pub(crate) fn or_absent(result: io::Result<()>) -> io::Result<()> {
+    result.err().filter(|error| error.kind() != io::ErrorKind::NotFound).map_or(Ok(()), Err)
+}
+
+/// A file keeps it through a rename. A copy or a restored file has another.
+pub(crate) fn fingerprint(file: &File) -> io::Result<u64> {
+    use rustix::fs::{AtFlags, StatxFlags};
+    let stat =
+        rustix::fs::statx(file, "", AtFlags::EMPTY_PATH, StatxFlags::INO | StatxFlags::BTIME)?;
+    Ok(runtime::volume::fingerprint(&stat))
+}

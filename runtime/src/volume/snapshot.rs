@@ -1,0 +1,229 @@
+//! Copies a directory on one host, with as little work as possible while its tasks are paused.
+//!
+//! Contents go into a flat pool, where each file has its source's change time as its modification
+//! time. The pass during the pause copies only what changed, and lists the entries. The tree is built
+//! afterwards. On btrfs and XFS the copies share their blocks with the source.
+
+use std::fs::{self, File};
+use std::io::{self, BufReader, BufWriter, Read as _, Seek as _, Write as _};
+use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
+use std::os::unix::fs::{DirBuilderExt as _, MetadataExt as _};
+use std::path::PathBuf;
+use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
+
+use rustix::fs::{CWD, SeekFrom, Stat};
+use rustix::io::Errno;
+use serde::{Deserialize, Serialize};
+
+use super::frames::Frame;
+use super::receive::{Receiver, set_metadata};
+use super::send::{STAMP_MARGIN_S, TMPFS_MAGIC};
+use super::tree::{self, Entry, Metadata};
+
+/// The deadline is checked after each piece.
+const PIECE_BYTES: u64 = 16 << 20;
+const LIST: &str = "entries";
+
+/// Every method blocks. Dropping it deletes the pool.
+#[derive(Debug)]
+pub struct Snapshot {
+    source: OwnedFd,
+    pool: PathBuf,
+    /// The copy fails rather than leave less of the pool's disk free.
+    reserve_bytes: u64,
+}
+
+impl Snapshot {
+    /// `pool` is a new directory on the file system of the target.
+    pub fn new(source: OwnedFd, pool: PathBuf, reserve_bytes: u64) -> io::Result<Self> {
+        fs::DirBuilder::new().mode(0o700).create(&pool)?;
+        Ok(Self { source, pool, reserve_bytes })
+    }
+
+    /// Copies the files that are not being written just now.
+    pub fn prepare(&self) -> io::Result<()> {
+        let Some(settled) = settled_before(self.source.as_fd(), SystemTime::now())? else {
+            return Ok(());
+        };
+        // A write to a mapped page updates the file's times only if the page was clean.
+        rustix::fs::syncfs(&self.source)?;
+        tree::walk(self.source.as_fd(), &mut |entry| match entry {
+            Entry::File(_, _, file, stat) if stat.st_ctime < settled => {
+                self.copy(&file, &stat, None)
+            }
+            _ => Ok(()),
+        })
+    }
+
+    /// Nothing may write to the source meanwhile. Fails with `TimedOut` at the deadline.
+    pub fn capture(&self, deadline: Option<Instant>) -> io::Result<()> {
+        let mut list = BufWriter::new(File::create(self.pool.join(LIST))?);
+        tree::walk(self.source.as_fd(), &mut |entry| {
+            check(deadline)?;
+            let Entry::File(_, _, file, stat) = &entry else {
+                return Frame::of(&entry, None, false).write(&mut list);
+            };
+            self.copy(file, stat, deadline)?;
+            Frame::of(&entry, Some((stat.st_ino, stat.st_dev.cast_signed(), 0)), true)
+                .write(&mut list)
+        })?;
+        Frame::End(None).write(&mut list)?;
+        list.flush()
+    }
+
+    /// Fails if the source's file system has failed, which can hide files from a walk.
+    pub fn check_source(&self) -> io::Result<()> {
+        Ok(rustix::fs::syncfs(&self.source)?)
+    }
+
+    /// Builds what was captured in an empty directory. It is not synced.
+    pub fn finish(self, target: BorrowedFd<'_>) -> io::Result<()> {
+        let (mut list, mut receiver) =
+            (BufReader::new(File::open(self.pool.join(LIST))?), Receiver::new(target));
+        loop {
+            let frame = Frame::read(&mut list)?;
+            match &frame {
+                Frame::End(_) => return Ok(()),
+                Frame::File { name, stamp: Some((inode, device, _)), .. } => {
+                    rustix::fs::renameat(
+                        CWD,
+                        self.pooled(device.cast_unsigned(), *inode),
+                        receiver.directory(),
+                        &name[..],
+                    )?;
+                }
+                _ => {}
+            }
+            receiver.entry(frame)?;
+        }
+    }
+
+    fn pooled(&self, device: u64, inode: u64) -> PathBuf {
+        self.pool.join(format!("{device}-{inode}"))
+    }
+
+    fn copy(&self, mut source: &File, stat: &Stat, deadline: Option<Instant>) -> io::Result<()> {
+        let (path, size) = (self.pooled(stat.st_dev, stat.st_ino), stat.st_size.cast_unsigned());
+        let changed = UNIX_EPOCH
+            + Duration::new(
+                stat.st_ctime.try_into().unwrap_or(0),
+                stat.st_ctime_nsec.try_into().unwrap_or(0),
+            );
+        match path.metadata() {
+            Ok(old) if old.size() == size && old.modified()? == changed => return Ok(()),
+            // ext4 would flush a file that is truncated and written again.
+            Ok(_) => fs::remove_file(&path)?,
+            Err(_) => {}
+        }
+        let (mut target, mut offset) = (File::create_new(&path)?, 0);
+        if size > 0 && rustix::fs::ioctl_ficlone(&target, source).is_ok() {
+            offset = size;
+        }
+        while offset < size {
+            check(deadline)?;
+            let data = rustix::fs::seek(source, SeekFrom::Data(offset))
+                .and_then(|start| Ok((start, rustix::fs::seek(source, SeekFrom::Hole(start))?)));
+            let (start, end) = match data {
+                Err(Errno::NXIO) => break,
+                data => data?,
+            };
+            let (length, disk) =
+                ((end - start).clamp(1, PIECE_BYTES), rustix::fs::fstatvfs(&target)?);
+            if disk.f_bavail.saturating_mul(disk.f_frsize) < self.reserve_bytes + length {
+                return Err(io::Error::new(
+                    io::ErrorKind::StorageFull,
+                    "there is no space for a copy of the data",
+                ));
+            }
+            source.seek(io::SeekFrom::Start(start))?;
+            target.seek(io::SeekFrom::Start(start))?;
+            io::copy(&mut source.take(length), &mut target)?;
+            offset = start + length;
+        }
+        target.set_len(size)?;
+        target.set_modified(changed)
+    }
+}
+
+impl Drop for Snapshot {
+    fn drop(&mut self) {
+        let _removed_with_its_parent = fs::remove_dir_all(&self.pool);
+    }
+}
+
+fn check(deadline: Option<Instant>) -> io::Result<()> {
+    deadline
+        .filter(|deadline| *deadline <= Instant::now())
+        .map_or(Ok(()), |_| Err(io::ErrorKind::TimedOut.into()))
+}
+
+/// Change times before this second show that a file has not changed since `time`.
+fn settled_before(root: BorrowedFd<'_>, time: SystemTime) -> io::Result<Option<i64>> {
+    let seconds = time.duration_since(UNIX_EPOCH).unwrap_or_default().as_secs().cast_signed();
+    Ok((rustix::fs::fstatfs(root)?.f_type != TMPFS_MAGIC).then_some(seconds - STAMP_MARGIN_S))
+}
+
+/// Whether no file or directory has changed since then. No task may have had it mapped then. Blocks.
+pub fn is_unchanged_since(root: BorrowedFd<'_>, time: SystemTime) -> io::Result<bool> {
+    let mut latest = 0;
+    tree::walk(root, &mut |entry| {
+        latest = latest.max(match entry {
+            Entry::File(.., stat) => stat.st_ctime,
+            Entry::Enter(_, metadata) => metadata.modified.0,
+            _ => 0,
+        });
+        Ok(())
+    })?;
+    Ok(settled_before(root, time)?.is_some_and(|settled| latest < settled))
+}
+
+/// The owner, mode, time and attributes of a directory itself, which restic does not store.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct RootMetadata(Metadata);
+
+impl RootMetadata {
+    pub fn of(directory: BorrowedFd<'_>) -> io::Result<Self> {
+        Metadata::of(directory, b".", &rustix::fs::fstat(directory)?).map(Self)
+    }
+
+    pub fn apply(&self, directory: BorrowedFd<'_>) -> io::Result<()> {
+        set_metadata(directory, b".", &self.0)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::os::unix::fs::FileExt as _;
+
+    use super::*;
+
+    #[test]
+    fn the_copy_is_the_tree_at_the_capture() -> io::Result<()> {
+        let (source, scratch, target) =
+            (tempfile::tempdir()?, tempfile::tempdir()?, tempfile::tempdir()?);
+        let (path, root) = (|name: &str| source.path().join(name), File::open(source.path())?);
+        ["kept", "changed", "deleted"]
+            .into_iter()
+            .try_for_each(|name| fs::write(path(name), "old"))?;
+        File::create(path("sparse"))?.write_all_at(b"end", 8 << 20)?;
+        fs::hard_link(path("kept"), path("link"))?;
+        std::thread::sleep(Duration::from_secs(2));
+        let snapshot = Snapshot::new(root.try_clone()?.into(), scratch.path().join("pool"), 0)?;
+        snapshot.prepare()?;
+        fs::write(path("changed"), "new")?;
+        fs::remove_file(path("deleted"))?;
+        assert_eq!(
+            snapshot.capture(Some(Instant::now())).map_err(|error| error.kind()),
+            Err(io::ErrorKind::TimedOut)
+        );
+        snapshot.capture(None)?;
+        let (mut expected, mut found) = (Vec::new(), Vec::new());
+        crate::volume::export(root.as_fd(), &mut expected)?;
+        fs::write(path("kept"), "late")?;
+        snapshot.finish(File::open(target.path())?.as_fd())?;
+        crate::volume::export(File::open(target.path())?.as_fd(), &mut found)?;
+        assert!(found == expected);
+        assert!(target.path().join("sparse").metadata()?.blocks() < 100);
+        Ok(())
+    }
+}
