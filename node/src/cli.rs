@@ -35,6 +35,7 @@ use gossip_core::object::Kind;
 use starling_api::types::Complaint;
 
 use self::cluster::{events, invite, login, node, objects, quota, status, token};
+use self::host::backup::BackupArgs;
 use self::host::paths::{Places, Surroundings};
 use self::host::{backup, doctor, down, plan, service, up};
 use self::job::{conflicts, deploy, dispatch, inspect, ps, run, start, stop, update, wait, why};
@@ -169,12 +170,11 @@ fn dispatch(cli: Cli, out: Output) -> Result<u8, Failed> {
                     .hint("run this command there, without --peer")
                     .into())
             }
-            Command::Backup(_) | Command::Restore(_) => Err(Complaint::new(
-                "local_only",
-                "a host's key cannot be transferred over the network",
-            )
-            .hint("run this command there, without --peer")
-            .into()),
+            Command::Backup(BackupArgs { command: None, .. }) | Command::Restore(_) => Err(
+                Complaint::new("local_only", "a host's key cannot be transferred over the network")
+                    .hint("run this command there, without --peer")
+                    .into(),
+            ),
             Command::Doctor | Command::Runtime { .. } => {
                 Err(Complaint::new("local_only", "cannot check a host remotely")
                     .hint("run this command there, without --peer")
@@ -194,7 +194,9 @@ fn dispatch(cli: Cli, out: Output) -> Result<u8, Failed> {
         Command::AgentStart(args) => up::agent_start(args, &places),
         Command::Service(command) => service::run(command, &places, out),
         Command::Doctor => doctor::run(&places, out),
-        Command::Backup(args) => block_on(backup::back_up(&args, &places, out)),
+        Command::Backup(BackupArgs { file: Some(file), command: None }) => {
+            block_on(backup::back_up(&file, &places, out))
+        }
         Command::Restore(args) => backup::restore(&args, &places, out),
         Command::Runtime { command: plan::RuntimeCommand::Plan(args) } => {
             block_on(plan::run(*args, &places, out))
@@ -231,6 +233,14 @@ async fn ask(command: Command, client: &mut Client, out: Output) -> Result<u8, F
         Command::Namespace { command } => cluster::namespace::run(command, client, out).await,
         Command::Reservation { command } => cluster::reservation::run(command, client, out).await,
         Command::Quota { command } => quota::run(command, client, out).await,
+        Command::Backup(BackupArgs { file: None, command: Some(command) }) => {
+            cluster::backups::run(*command, client, out).await
+        }
+        Command::Backup(_) => {
+            Err(Complaint::new("usage", "backup takes a file or a command, not both")
+                .hint("see `starling backup --help`")
+                .into())
+        }
         Command::Volume { command } => cluster::volume::run(command, client, out).await,
         Command::Network { command } => cluster::network::run(command, client, out).await,
         Command::PortForward(args) => task::port_forward::run(args, client, out).await,
@@ -277,7 +287,6 @@ async fn ask(command: Command, client: &mut Client, out: Output) -> Result<u8, F
         | Command::Service(_)
         | Command::Manual(_)
         | Command::Login(_)
-        | Command::Backup(_)
         | Command::Restore(_)
         | Command::Doctor
         | Command::Runtime { .. }

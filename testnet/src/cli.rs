@@ -167,6 +167,21 @@ pub(crate) enum Command {
     /// Test volumes through node loss, moves and power cuts
     #[command(disable_help_flag = true, after_help = "Example:\n  testnet volumes partition")]
     Volumes(Script),
+    /// Test NFS and SMB volumes that cannot be mounted
+    #[command(disable_help_flag = true)]
+    Shares(Script),
+    /// Destroy the shop's database host, then all hosts, and count the orders
+    #[command(disable_help_flag = true)]
+    Survive(Script),
+    /// Test backups and restores with restic
+    #[command(disable_help_flag = true)]
+    Backups(Script),
+    /// Run PostgreSQL and SQLite on replicated volumes under seeded faults
+    #[command(disable_help_flag = true)]
+    ChaosMirror(Script),
+    /// Test replicated volumes on hosts that lose power
+    #[command(disable_help_flag = true)]
+    Replication(Script),
     /// Test that no command of any front end loses data
     #[command(disable_help_flag = true, after_help = "Example:\n  testnet data prune")]
     Data(Script),

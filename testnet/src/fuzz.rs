@@ -62,6 +62,8 @@ pub enum Kind {
     Dnsmasq,
     /// A frame of a volume transfer.
     VolumeFrame,
+    /// A frame between the mirrors of a replicated volume.
+    MirrorFrame,
     /// A JSON job request.
     JobRequest,
     /// A TOML or JSON job file.
@@ -143,6 +145,7 @@ impl Input {
             Kind::Xtables,
             Kind::Dnsmasq,
             Kind::VolumeFrame,
+            Kind::MirrorFrame,
             Kind::JobRequest,
             Kind::JobFile,
             Kind::Submission,
@@ -184,6 +187,7 @@ impl Kind {
             Self::Xtables => "xtables",
             Self::Dnsmasq => "dnsmasq",
             Self::VolumeFrame => "volume-frame",
+            Self::MirrorFrame => "mirror-frame",
             Self::JobRequest => "job-request",
             Self::JobFile => "job-file",
             Self::Submission => "submission",
@@ -234,7 +238,8 @@ pub fn attempt(input: &Input) -> Result<Fate, String> {
         Kind::Platform => parsers::platform(&String::from_utf8_lossy(bytes)),
         Kind::Cron => parsers::cron(&String::from_utf8_lossy(bytes)),
         Kind::Xtables => parsers::xtables(bytes),
-        Kind::VolumeFrame => parsers::volume_frame(bytes),
+        Kind::VolumeFrame => parsers::frame(bytes, runtime::volume::reencode_frame),
+        Kind::MirrorFrame => parsers::frame(bytes, mirror::reencode_frame),
         Kind::Dnsmasq => parsers::dnsmasq(&String::from_utf8_lossy(bytes)),
         Kind::JobRequest => parsers::jobs::request(bytes),
         Kind::JobFile => parsers::jobs::job_file(&String::from_utf8_lossy(bytes)),

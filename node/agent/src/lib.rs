@@ -4,6 +4,7 @@
 
 pub mod access;
 mod agent;
+mod backups;
 pub mod containers;
 pub mod error;
 pub mod event_loop;

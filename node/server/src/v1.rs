@@ -1,5 +1,6 @@
 //! The `/v1` API. Each handler decodes a request, calls the `Service` and encodes the result.
 
+mod backups;
 mod cluster;
 mod deploy;
 mod events;
@@ -50,6 +51,7 @@ fn routes() -> impl Iterator<Item = Route> {
         images::routes(),
         objects::routes(),
         volumes::routes(),
+        backups::routes(),
         networks::routes(),
         namespaces::routes(),
         tokens::routes(),

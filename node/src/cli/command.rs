@@ -332,7 +332,7 @@ pub(super) enum Command {
     Service(service::ServiceCommand),
     #[command(flatten)]
     Manual(manual::ManualCommand),
-    /// Back up this host's identity and state while the agent runs
+    /// Back up and restore the cluster, or save this host's identity
     #[command(after_help = backup::ABOUT)]
     Backup(backup::BackupArgs),
     /// Restore a host's identity and state from a backup

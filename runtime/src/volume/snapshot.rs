@@ -48,9 +48,9 @@ impl Snapshot {
         // A write to a mapped page updates the file's times only if the page was clean.
         rustix::fs::syncfs(&self.source)?;
         tree::walk(self.source.as_fd(), &mut |entry| match entry {
-            Entry::File(_, _, file, stat) if stat.st_ctime < settled => {
-                self.copy(&file, &stat, None)
-            }
+            Entry::File(_, _, file, stat) if stat.st_ctime < settled => self
+                .copy(&file, &stat, None)?
+                .map_or(Ok(()), |copy| copy.set_modified(changed(&stat))),
             _ => Ok(()),
         })
     }
@@ -71,13 +71,13 @@ impl Snapshot {
         list.flush()
     }
 
-    /// Fails if the source's file system has failed, which can hide files from a walk.
-    pub fn check_source(&self) -> io::Result<()> {
-        Ok(rustix::fs::syncfs(&self.source)?)
-    }
-
     /// Builds what was captured in an empty directory. It is not synced.
-    pub fn finish(self, target: BorrowedFd<'_>) -> io::Result<()> {
+    pub fn finish(&self, target: BorrowedFd<'_>) -> io::Result<()> {
+        // A file system that has failed can hide files from a walk.
+        match rustix::fs::fsync(&self.source) {
+            Err(Errno::INVAL) => {}
+            synced => synced?,
+        }
         let (mut list, mut receiver) =
             (BufReader::new(File::open(self.pool.join(LIST))?), Receiver::new(target));
         loop {
@@ -102,15 +102,16 @@ impl Snapshot {
         self.pool.join(format!("{device}-{inode}"))
     }
 
-    fn copy(&self, mut source: &File, stat: &Stat, deadline: Option<Instant>) -> io::Result<()> {
+    /// Returns the copy, unless [`Self::prepare`] has made one that is still current.
+    fn copy(
+        &self,
+        mut source: &File,
+        stat: &Stat,
+        deadline: Option<Instant>,
+    ) -> io::Result<Option<File>> {
         let (path, size) = (self.pooled(stat.st_dev, stat.st_ino), stat.st_size.cast_unsigned());
-        let changed = UNIX_EPOCH
-            + Duration::new(
-                stat.st_ctime.try_into().unwrap_or(0),
-                stat.st_ctime_nsec.try_into().unwrap_or(0),
-            );
         match path.metadata() {
-            Ok(old) if old.size() == size && old.modified()? == changed => return Ok(()),
+            Ok(old) if old.size() == size && old.modified()? == changed(stat) => return Ok(None),
             // ext4 would flush a file that is truncated and written again.
             Ok(_) => fs::remove_file(&path)?,
             Err(_) => {}
@@ -141,7 +142,7 @@ impl Snapshot {
             offset = start + length;
         }
         target.set_len(size)?;
-        target.set_modified(changed)
+        target.set_modified(UNIX_EPOCH).map(|()| Some(target))
     }
 }
 
@@ -149,6 +150,14 @@ impl Drop for Snapshot {
     fn drop(&mut self) {
         let _removed_with_its_parent = fs::remove_dir_all(&self.pool);
     }
+}
+
+fn changed(stat: &Stat) -> SystemTime {
+    UNIX_EPOCH
+        + Duration::new(
+            stat.st_ctime.try_into().unwrap_or(0),
+            stat.st_ctime_nsec.try_into().unwrap_or(0),
+        )
 }
 
 fn check(deadline: Option<Instant>) -> io::Result<()> {

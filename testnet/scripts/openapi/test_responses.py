@@ -32,6 +32,11 @@ EXCLUDED = (
     "update_node",
     # These would dial generated addresses.
     "seek_members",
+    "configure_backups",
+    "list_backups",
+    "inspect_backup",
+    "verify_backup",
+    "restore_backup",
     "pull_image",
     "push_image",
     "ensure_image",

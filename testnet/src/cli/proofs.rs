@@ -56,6 +56,12 @@ pub(crate) struct Sim {
     /// Only rings of 18 and more, where not all are connected
     #[arg(long, requires = "ring")]
     pub(crate) many: bool,
+    /// Simulate the protocol of replicated volumes instead, and check it with stateright
+    #[arg(long, conflicts_with_all = ["nodes", "mutant", "only", "calm", "job", "ring", "mixed", "trace"])]
+    pub(crate) mirror: bool,
+    /// How many reorderings and faults stateright adds to each critical moment
+    #[arg(long, value_name = "N", default_value_t = 2, requires = "mirror")]
+    pub(crate) deviations: u8,
 }
 
 #[derive(Debug, Args)]

@@ -36,6 +36,9 @@ pub(crate) enum ScriptedBench {
     /// Moving a volume, beside rsync
     #[command(disable_help_flag = true)]
     Volumes(Script),
+    /// Replicated volumes beside a directory, and backups beside restic
+    #[command(disable_help_flag = true)]
+    Storage(Script),
     /// Offers, task throughput and fairness
     #[command(disable_help_flag = true)]
     Frameworks(Script),
@@ -59,6 +62,7 @@ pub(crate) enum ScriptedBench {
 pub(crate) fn bench(which: &ScriptedBench) -> Result<Report, Complaint> {
     match which {
         ScriptedBench::Plan(script) => run("bench_plan", script),
+        ScriptedBench::Storage(script) => run("bench_storage", script),
         ScriptedBench::Volumes(script) => run("bench_volumes", script),
         ScriptedBench::Frameworks(script) => run("bench_frameworks", script),
         ScriptedBench::Network(script) => run("bench_network", script),

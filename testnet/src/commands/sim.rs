@@ -1,5 +1,6 @@
 //! `testnet sim`: seeds in, one table out, and how to repeat what failed.
 
+mod mirror;
 mod ring;
 mod trial;
 
@@ -21,6 +22,9 @@ const SHOWN_MAX: usize = 10;
 const SHRUNK_MAX: usize = 3;
 
 pub(crate) fn run(args: &Sim) -> Result<Report, Complaint> {
+    if args.mirror {
+        return Ok(mirror::run(args));
+    }
     if args.ring {
         return Ok(ring::run(args));
     }

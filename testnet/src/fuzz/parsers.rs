@@ -15,7 +15,6 @@ use gossip_core::container::{architecture_of, normalize_path};
 use gossip_core::moment::WallTime;
 use gossip_core::schedule::Schedule;
 use runtime::net::{dnsmasq_servers, xtables_matches};
-use runtime::volume::reencode_frame;
 
 use super::{Fate, Input, Kind};
 
@@ -61,6 +60,10 @@ pub(super) fn seeds() -> Vec<Input> {
     texts
         .chain(structures)
         .chain(VOLUME_FRAMES.map(|it| Input { kind: Kind::VolumeFrame, bytes: it.to_vec() }))
+        .chain([Input {
+            kind: Kind::MirrorFrame,
+            bytes: b"\x01\0\0\0\0\0\0\x10\0\0\0\0\x04data".to_vec(),
+        }])
         .chain(objects::seeds())
         .chain(access::seeds())
         .chain(projects::seeds())
@@ -105,7 +108,10 @@ pub(super) fn path(text: &str) -> Result<Fate, String> {
     Ok(Fate::Taken)
 }
 
-pub(super) fn volume_frame(bytes: &[u8]) -> Result<Fate, String> {
+pub(super) fn frame(
+    bytes: &[u8],
+    reencode_frame: fn(&[u8]) -> std::io::Result<Vec<u8>>,
+) -> Result<Fate, String> {
     let Ok(encoded) = reencode_frame(bytes) else { return Ok(Fate::Refused) };
     ensure(
         reencode_frame(&encoded).is_ok_and(|it| it == encoded),

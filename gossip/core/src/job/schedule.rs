@@ -92,7 +92,7 @@ impl Schedule {
     }
 
     /// Why it cannot be one.
-    pub(crate) fn check(&self) -> Result<(), String> {
+    pub fn check(&self) -> Result<(), String> {
         if self.is_never() {
             return Ok(());
         }

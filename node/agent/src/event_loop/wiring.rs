@@ -6,6 +6,7 @@ use tokio::sync::mpsc;
 use super::Frontend;
 use crate::agent::Agent;
 use crate::agent::flaws::Flaws;
+use crate::backups::{self, Backups};
 use crate::containers::{self, Containers};
 use crate::frameworks::{self, Frameworks};
 use crate::images::download::Shares;
@@ -39,6 +40,7 @@ pub(super) fn build(
     let containers = Containers::new(&agent, &images, &jobs);
     let kubernetes = Kubernetes::new(&agent, &jobs, &volumes, &network);
     let frameworks = Frameworks::new(&agent, &images, &jobs, &volumes, &launcher, connections);
+    let backups = Backups::new(&agent, &images, &volumes);
     let projects = Projects::new(
         &agent,
         &images,
@@ -62,6 +64,7 @@ pub(super) fn build(
             frameworks,
             projects,
             objects,
+            backups,
         },
         effects,
         listeners,
@@ -81,6 +84,13 @@ pub(super) fn start(parts: &Parts, stock: mpsc::Sender<Stock>) {
     tracker.spawn(tasks::provided::maintain(parts.launcher.clone()));
     tracker.spawn(containers::reap(parts.containers.clone()));
     kubernetes::start(&parts.kubernetes);
+    tracker.spawn(
+        parts
+            .agent
+            .stop
+            .clone()
+            .run_until_cancelled_owned(Box::pin(backups::status::schedule(parts.backups.clone()))),
+    );
 }
 
 /// Hands the sockets that are opened for tasks to their front ends.

@@ -54,6 +54,9 @@ impl Service {
                 warnings.extend(conflicts::conflict_warning(reader));
                 warnings.extend(crate::volumes::problems::warnings(core, &caller));
                 warnings.extend(crate::objects::commands::missing_warnings(core, &caller));
+                if caller.namespace.is_none() {
+                    warnings.extend(crate::backups::status::warnings(core, now.wall));
+                }
                 let is_member = |author: &NodeId| core.state().node(author).is_some();
                 let flaws = flaws.into_iter().filter(|(author, _)| is_member(author));
                 warnings

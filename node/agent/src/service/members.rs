@@ -76,7 +76,7 @@ fn member_router(service: Service) -> Router {
 }
 
 pub fn local_routes(service: &Service) -> Router<Service> {
-    let Parts { agent, images, volumes, network, jobs, frameworks, .. } = &*service.parts;
+    let Parts { agent, images, volumes, network, jobs, frameworks, backups, .. } = &*service.parts;
     Router::new()
         .route("/v1/local/opinion/{job}", get(local::opinion))
         .route("/v1/local/estimate", post(forecast::local).with_state(jobs.clone()))
@@ -103,6 +103,7 @@ pub fn local_routes(service: &Service) -> Router<Service> {
         .merge(chunks::local_routes().with_state(images.clone()))
         .merge(stretches::local_routes().with_state(images.clone()))
         .merge(crate::volumes::routes().with_state(volumes.clone()))
+        .merge(crate::backups::routes().with_state(backups.clone()))
         .merge(crate::frameworks::routes().with_state(frameworks.clone()))
         .merge(crate::network::routes().with_state(network.clone()))
         .route("/v1/local/network/forward/{tender}/{index}", get(forward::local))

@@ -1,6 +1,7 @@
 //! The parts of the agent. In the modules here, `Service` checks the caller's role and calls the
 //! part's method of the same name, which checks namespaces and is documented there.
 
+mod backups;
 mod containers;
 mod frameworks;
 mod images;
@@ -13,6 +14,7 @@ mod volumes;
 
 use crate::agent::Agent;
 use crate::agent::flaws::Flaws;
+use crate::backups::Backups;
 use crate::containers::Containers;
 use crate::frameworks::Frameworks;
 use crate::images::ImageManager;
@@ -40,4 +42,5 @@ pub(crate) struct Parts {
     pub(crate) frameworks: Frameworks,
     pub(crate) projects: Projects,
     pub(crate) objects: Objects,
+    pub(crate) backups: Backups,
 }

@@ -305,7 +305,9 @@ pub(super) async fn run(manager: VolumeManager) {
     let forever = async {
         survey(&manager).await;
         let own = manager.agent.store.look(|core, _| core.volume_copies().clone()).await;
-        for (directory, copy) in own.unwrap_or_default() {
+        for (directory, copy) in
+            own.unwrap_or_default().into_iter().filter(|(_, copy)| copy.mirror.is_none())
+        {
             if let Some(_lock) = manager.busy_copies.lock(copy.id) {
                 discard_staged(&manager, directory).await;
             }

@@ -28,10 +28,12 @@ use crate::cli::output::{Format, Output};
 use crate::client::Client;
 use crate::client::door::Door;
 
-pub(crate) const ABOUT: &str = "A backup contains the host's key, so anyone who has it can \
-    impersonate the host. It omits images, volumes and task output; `starling bundle export` \
-    saves images.\n\n\
+pub(crate) const ABOUT: &str = "The commands back up the whole cluster with restic. FILE instead \
+    gets one host's key and journal, without images or volumes; anyone who has it can \
+    impersonate the host.\n\n\
     Examples:\n  \
+    starling backup configure sftp:backup@nas:/srv/starling --password-file password\n  \
+    starling backup run\n  \
     starling backup /mnt/backup/h1.tar\n  \
     starling backup - | ssh other-host 'cat > h1.tar'";
 
@@ -54,10 +56,13 @@ const FILE_BYTES_MAX: u64 = 1024 * 1024 * 1024;
 
 /// The words of `backup`.
 #[derive(Args, Clone, Debug)]
+#[command(subcommand_negates_reqs = true, disable_help_subcommand = true)]
 pub(crate) struct BackupArgs {
-    /// Output file; - is standard output
-    #[arg(value_name = "FILE")]
-    file: PathBuf,
+    /// Write this host's identity and state to a file; - is standard output
+    #[arg(value_name = "FILE", required = true)]
+    pub(crate) file: Option<PathBuf>,
+    #[command(subcommand)]
+    pub(crate) command: Option<Box<crate::cli::cluster::backups::BackupCommand>>,
 }
 
 /// The words of `restore`.
@@ -69,7 +74,7 @@ pub(crate) struct RestoreArgs {
 }
 
 /// `starling backup`.
-pub(crate) async fn back_up(args: &BackupArgs, places: &Places, out: Output) -> Result<u8, Failed> {
+pub(crate) async fn back_up(file: &Path, places: &Places, out: Output) -> Result<u8, Failed> {
     let mut client = Client::new(Door::Unix(places.socket_to_ask().to_owned()));
     let copy = JournalCopy(client.post_empty("/v1/backup").await?.parse::<Copied>()?.path);
     let data = copy.0.parent().unwrap_or(&places.data);
@@ -89,13 +94,13 @@ pub(crate) async fn back_up(args: &BackupArgs, places: &Places, out: Output) -> 
         archive.extend(entry::written(name, &content));
     }
     archive.extend(END);
-    let to_stdout = args.file == Path::new("-");
-    let mut target = Target::open((!to_stdout).then(|| args.file.clone()))?;
+    let to_stdout = file == Path::new("-");
+    let mut target = Target::open((!to_stdout).then(|| file.to_owned()))?;
     target.for_owner_only()?;
     target.write(&archive)?;
     target.finish()?;
     if !to_stdout {
-        let file = args.file.display().to_string();
+        let file = file.display().to_string();
         match out.format {
             Format::Json => {
                 let done = serde_json::json!({ "file": file, "bytes": archive.len() });

@@ -5,15 +5,21 @@ use gossip_core::moment::WallTime;
 use starling_api::file::project::Condition;
 use starling_api::file::volume_options;
 use starling_api::times::parse_moment;
+use starling_api::volumes::backups::{Backend, Repository};
+use starling_api::volumes::replication::ReplicationRequest;
 
 use super::ensure;
 use crate::fuzz::{Fate, Input, Kind};
 
-pub(super) fn seeds() -> [Input; 5] {
+pub(super) fn seeds() -> [Input; 9] {
     [
         "db:service_healthy:false,init:service_started:true",
         "2026-01-02T15:04:05+01:00",
         "1h30m",
+        "nfs :/export addr=[fd00::1],ro",
+        "cifs //nas/share username=a,password=b,,c",
+        "sftp://backup@nas:2222//srv",
+        "100Mi",
         "none /srv/../data bind,ro",
         "tmpfs tmpfs size=2m,uid=7",
     ]
@@ -42,9 +48,37 @@ pub(in crate::fuzz) fn text(text: &str) -> Result<Fate, String> {
             "the source is not a normal path",
         )?;
     }
-    Ok(if dependencies.is_empty() && later.is_none() && mount.is_none() {
-        Fate::Refused
-    } else {
-        Fate::Taken
-    })
+    if let Some(MountSpec::Share { share, .. }) = &mount {
+        ensure(share.server().is_ok_and(|server| text.contains(server)), "a share has no server")?;
+    }
+    let backend =
+        Repository { location: text.to_owned(), password: "x".to_owned(), ..Repository::default() }
+            .backend()
+            .ok();
+    if let Some(Backend::Sftp(host)) = &backend {
+        ensure(
+            !host.starts_with('-') && !host.contains([' ', '"', ',']),
+            "a location adds arguments for ssh",
+        )?;
+    }
+    let sized =
+        ReplicationRequest::from_table(&serde_json::json!({ "copies": 2, "size": text })).ok();
+    ensure(
+        sized.is_none_or(|asked| {
+            asked.over(None).is_ok_and(|got| got.map(|got| got.size) >= asked.size)
+        }),
+        "a volume is smaller than requested",
+    )?;
+    Ok(
+        if dependencies.is_empty()
+            && backend.is_none()
+            && sized.is_none()
+            && later.is_none()
+            && mount.is_none()
+        {
+            Fate::Refused
+        } else {
+            Fate::Taken
+        },
+    )
 }

@@ -133,8 +133,9 @@ async fn finish(
     }
     on_disk(manager, move || {
         snapshot.capture(None)?;
-        snapshot.check_source()?;
+
         snapshot.finish(target.as_fd())?;
+        drop(snapshot);
         Ok(rustix::fs::syncfs(target)?)
     })
     .await

@@ -1,0 +1,176 @@
+//! The JSON document that makes a set of snapshots a backup. Later versions must read it.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use gossip_core::id::{ContentHash, JobId, NodeId};
+use gossip_core::labels::Labels;
+use gossip_core::mirror::Replication;
+use gossip_core::object::ObjectName;
+use gossip_core::pool::Pools;
+use gossip_core::spec::{DEFAULT_NAMESPACE, JobSpec, reference};
+use gossip_core::volume::VolumeCopy;
+use runtime::image::{Digest, Reference};
+use runtime::volume::RootMetadata;
+use serde::{Deserialize, Serialize};
+use starling_api::volumes::backups::{BackupReport, BackupSettings, BackupSummary};
+
+use crate::volumes::Name;
+
+pub(super) const FORMAT: u32 = 1;
+/// The name of a single file in its snapshot.
+pub(super) const FILE: &str = "file";
+pub(super) const IMAGE_FILE: &str = "image.tar";
+
+#[derive(Default, Serialize, Deserialize)]
+pub(super) struct Manifest {
+    pub(super) format: u32,
+    /// Without the repository's credentials.
+    pub(super) settings: Option<BackupSettings>,
+    pub(super) nodes: BTreeMap<NodeId, Node>,
+    pub(super) jobs: Vec<Job>,
+    /// Each with its plaintext in base64. The repository's password protects it.
+    pub(super) objects: Vec<(ObjectName, String)>,
+    pub(super) items: Vec<Item>,
+    /// What failed or was left out, other than items.
+    pub(super) failures: Vec<String>,
+    pub(super) omitted: BTreeSet<String>,
+}
+
+#[derive(Serialize, Deserialize)]
+pub(super) struct Node {
+    pub(super) name: String,
+    pub(super) labels: Labels,
+    pub(super) pools: Pools,
+}
+
+#[derive(Serialize, Deserialize)]
+pub(super) struct Job {
+    /// The first and the last job of its lineage. Its anonymous volumes are named after the first.
+    pub(super) origin: JobId,
+    pub(super) last: JobId,
+    pub(super) is_over: bool,
+    pub(super) spec: JobSpec,
+    /// The nodes whose paths it mounts.
+    pub(super) nodes: BTreeSet<NodeId>,
+}
+
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(super) struct Item {
+    pub(super) node: NodeId,
+    pub(super) source: Source,
+    pub(super) outcome: Outcome,
+}
+
+#[derive(Clone, Debug, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub(super) enum Source {
+    Volume {
+        copy: Box<VolumeCopy>,
+        replication: Option<Replication>,
+    },
+    /// A directory or file of a project. `grant` names the node's permission for it.
+    Path {
+        path: String,
+        grant: Option<ContentHash>,
+    },
+    Image {
+        id: Digest,
+        names: Vec<Reference>,
+    },
+}
+
+#[derive(Clone, Debug, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub(super) enum Outcome {
+    Planned,
+    Saved(Content),
+    Omitted(String),
+    Failed(String),
+}
+
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+pub(super) struct Content {
+    /// An empty directory has none.
+    pub(super) snapshot: Option<String>,
+    /// Set for a directory.
+    pub(super) root: Option<RootMetadata>,
+    pub(super) pause_ms: u64,
+    /// Why it may be inconsistent for its application.
+    pub(super) defect: Option<String>,
+}
+
+pub(super) fn name_of(copy: &VolumeCopy) -> Name {
+    (
+        copy.namespaces.first().map_or(DEFAULT_NAMESPACE, String::as_str).to_owned(),
+        copy.name.clone(),
+    )
+}
+
+impl Source {
+    pub(super) fn name(&self) -> String {
+        match self {
+            Self::Volume { copy, .. } => reference(&name_of(copy).0, &copy.name),
+            Self::Path { path, .. } => path.clone(),
+            Self::Image { id, names } => {
+                names.first().map_or_else(|| id.to_string(), Reference::to_string)
+            }
+        }
+    }
+}
+
+impl std::fmt::Display for Source {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        match self {
+            Self::Volume { .. } => write!(f, "volume {}", self.name()),
+            Self::Path { path, .. } => f.write_str(path),
+            Self::Image { .. } => write!(f, "image {}", self.name()),
+        }
+    }
+}
+
+impl Item {
+    pub(super) fn content(&self) -> Option<&Content> {
+        if let Outcome::Saved(content) = &self.outcome { Some(content) } else { None }
+    }
+}
+
+impl Manifest {
+    pub(super) fn node_name(&self, node: &NodeId) -> &str {
+        self.nodes.get(node).map_or("a removed node", |node| &node.name)
+    }
+
+    pub(super) fn report(&self, summary: BackupSummary) -> BackupReport {
+        let (mut failures, mut omitted) =
+            (self.failures.clone(), Vec::from_iter(self.omitted.clone()));
+        let (mut volumes, mut directories) = (BTreeSet::new(), BTreeSet::new());
+        for Item { node, source, outcome } in &self.items {
+            let describe = |why: &str| format!("{source} on {}: {why}", self.node_name(node));
+            match outcome {
+                Outcome::Saved(content) => {
+                    failures.extend(content.defect.as_deref().map(describe));
+                    volumes.extend(matches!(source, Source::Volume { .. }).then(|| source.name()));
+                    directories
+                        .extend(matches!(source, Source::Path { .. }).then(|| source.name()));
+                }
+                Outcome::Omitted(why) => omitted.push(describe(why)),
+                Outcome::Failed(why) => failures.push(describe(why)),
+                Outcome::Planned => failures.push(describe("its node reported no result")),
+            }
+        }
+        let longest_pause_ms = self
+            .items
+            .iter()
+            .filter_map(Item::content)
+            .map(|content| content.pause_ms)
+            .max()
+            .unwrap_or(0);
+        BackupReport {
+            summary,
+            volumes: Vec::from_iter(volumes),
+            directories: Vec::from_iter(directories),
+            failures,
+            omitted,
+            longest_pause_ms,
+        }
+    }
+}

@@ -1,0 +1,250 @@
+//! Backs the cluster up into a restic repository, and restores it.
+//!
+//! ```text
+//! coordinator ─▶ each node: one snapshot per volume, directory and new image
+//!             └▶ last, the manifest: jobs, objects, and the ids of those snapshots
+//! ```
+//!
+//! Invariant: a backup exists only once its manifest does, and only that makes older ones expire.
+
+mod capture;
+mod catalog;
+mod inventory;
+mod manifest;
+mod node_map;
+mod operation;
+mod relay;
+mod restic;
+mod restore;
+mod restore_jobs;
+mod run;
+pub(crate) mod status;
+mod unpack;
+
+use std::sync::Arc;
+
+use axum::Router;
+use axum::routing::{get, post};
+use gossip_core::container::Use;
+use gossip_core::id::NodeId;
+use gossip_core::object::{Kind, ObjectName};
+use gossip_core::schedule::Schedule;
+use serde::{Deserialize, Serialize};
+use starling_api::types::{Accepted, Complaint};
+use starling_api::volumes::backups::{Backend, BackupSettings, Repository};
+use starling_core::effect::Ack;
+use tokio::sync::{Mutex, MutexGuard};
+
+use self::operation::{Call, Progress};
+use self::restic::{Restic, Site};
+use crate::access::Principal;
+use crate::agent::Agent;
+use crate::error::{Gone, ServiceError};
+use crate::host::grants::{Grants, resolve};
+use crate::images::ImageManager;
+use crate::objects::write::Write;
+use crate::store::Commit;
+use crate::volumes::VolumeManager;
+
+const PAUSES_MS: std::ops::RangeInclusive<u64> = 1..=3_600_000;
+const EXCLUDED_MAX: usize = 256;
+
+#[derive(Clone, Debug)]
+pub(crate) struct Backups {
+    agent: Agent,
+    images: ImageManager,
+    volumes: VolumeManager,
+    /// Held while this node coordinates a backup or a restore.
+    coordinating: Arc<Mutex<()>>,
+    /// Held while it saves its own data.
+    capturing: Arc<Mutex<()>>,
+}
+
+/// The value of the settings object, as JSON.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+struct Configured {
+    settings: BackupSettings,
+    /// The node whose path the repository is.
+    node: Option<NodeId>,
+}
+
+impl Configured {
+    fn site(&self) -> Site {
+        Site { repository: self.settings.repository.clone(), node: self.node }
+    }
+}
+
+pub(crate) fn routes() -> Router<Backups> {
+    Router::new()
+        .route(operation::PATH, post(operation::called))
+        .route(relay::PATH, get(relay::serve))
+}
+
+fn failed(why: impl ToString) -> ServiceError {
+    ServiceError::conflict(Complaint::new("backup_failed", "the operation failed")).because(why)
+}
+
+/// The cause of an error, for a list of failures.
+fn cause(error: ServiceError) -> String {
+    match error.code() {
+        "backup_failed" => error.complaint().why.join("; "),
+        _ => error.one_line(),
+    }
+}
+
+async fn blocking<T: Send + 'static>(
+    work: impl FnOnce() -> std::io::Result<T> + Send + 'static,
+) -> Result<T, ServiceError> {
+    tokio::task::spawn_blocking(work).await.map_err(|_cancelled| Gone)?.map_err(failed)
+}
+
+impl Backups {
+    pub(crate) fn new(agent: &Agent, images: &ImageManager, volumes: &VolumeManager) -> Self {
+        Self {
+            agent: agent.clone(),
+            images: images.clone(),
+            volumes: volumes.clone(),
+            coordinating: Arc::default(),
+            capturing: Arc::default(),
+        }
+    }
+
+    async fn turn(&self, progress: &Progress) -> MutexGuard<'_, ()> {
+        if self.coordinating.try_lock().is_err() {
+            progress.say("waiting for another backup or restore".to_owned());
+        }
+        self.coordinating.lock().await
+    }
+
+    async fn settings_object(&self) -> Result<Write, ServiceError> {
+        Write::of(&self.agent, Kind::Backup, ObjectName::new(Kind::Backup, "", "")).await
+    }
+
+    async fn configured(&self) -> Result<Configured, ServiceError> {
+        let complaint = Complaint::new("no_repository", "no backup repository is configured")
+            .hint("run `starling backup configure`, or name one with --repository");
+        serde_json::from_slice(
+            &self
+                .settings_object()
+                .await?
+                .value(&self.agent)
+                .ok_or_else(|| ServiceError::conflict(complaint))?,
+        )
+        .map_err(failed)
+    }
+
+    /// Whether this node would let a job of that user have the path.
+    async fn allows(&self, user: Option<u32>, path: &str, how: Use) -> Result<bool, Gone> {
+        let trusts_jobs = self
+            .agent
+            .store
+            .look(|core, _| core.state().node(&core.me()).is_some_and(|card| card.trusts_jobs))
+            .await?;
+        let is_own = user.is_some_and(|uid| uid == 0 || uid == rustix::process::geteuid().as_raw());
+        Ok(trusts_jobs
+            || is_own
+            || Grants::of(&self.agent.facts.data)
+                .review(u32::MAX, &[(path.to_owned(), how)])
+                .is_ok())
+    }
+
+    /// A path that the caller gives is one of this node.
+    async fn site(
+        &self,
+        principal: &Principal,
+        given: Option<Repository>,
+    ) -> Result<Site, ServiceError> {
+        let Some(mut repository) = given else { return Ok(self.configured().await?.site()) };
+        if repository.backend().map_err(ServiceError::invalid)? != Backend::Path {
+            return Ok(Site { repository, node: None });
+        }
+        repository.location = resolve(repository.location.as_ref()).to_string_lossy().into_owned();
+        if !self.allows(principal.host_user, &repository.location, Use::Write).await? {
+            return Err(crate::jobs::grants::denial(
+                "a backup",
+                &repository.location,
+                &self.agent.facts.name,
+            ));
+        }
+        Ok(Site { repository, node: Some(self.agent.facts.node) })
+    }
+
+    /// Creates the repository if there is none, and stores the settings for the whole cluster.
+    pub(crate) async fn configure(
+        &self,
+        principal: &Principal,
+        mut settings: BackupSettings,
+    ) -> Result<Accepted, ServiceError> {
+        let invalid = |why: String| {
+            ServiceError::invalid(
+                Complaint::new("bad_request", "invalid backup settings")
+                    .because(why)
+                    .hint("see `starling backup configure --help`"),
+            )
+        };
+        settings
+            .schedule
+            .clone()
+            .map_or(Ok(()), |cron| Schedule::new(cron, None).check())
+            .map_err(invalid)?;
+        if !PAUSES_MS.contains(&settings.max_pause_ms) || settings.exclude.len() > EXCLUDED_MAX {
+            return Err(invalid(format!(
+                "the pause is from 1 ms to 1 hour, and at most {EXCLUDED_MAX} names can be excluded"
+            )));
+        }
+        let site = self.site(principal, Some(settings.repository)).await?;
+        Restic::new(&self.agent, &site).await?.initialize().await?;
+        settings.repository = site.repository.clone();
+        let mut commit = Commit::default();
+        commit.notices.push(
+            "keep the repository's location and password outside the cluster; a restore needs both"
+                .to_owned(),
+        );
+        commit.notices.extend(site.node.map(|_| {
+            format!(
+                "the repository is a path of {}; it must be on storage that outlives that node",
+                self.agent.facts.name
+            )
+        }));
+        let others = self
+            .agent
+            .store
+            .look(|core, _| {
+                Vec::from_iter(
+                    core.state().nodes().map(|(node, _)| *node).filter(|node| *node != core.me()),
+                )
+            })
+            .await?;
+        let checks = others
+            .into_iter()
+            .map(|node| self.call::<()>(node, Call::Check(site.clone()), &Progress::NONE));
+        commit.notices.extend(
+            futures::future::join_all(checks)
+                .await
+                .into_iter()
+                .filter_map(Result::err)
+                .map(|error| format!("backups may be partial: {}", cause(error))),
+        );
+        self.stage_settings(Some(Configured { settings, node: site.node }), &mut commit).await?;
+        self.agent.commit(principal, commit, Ack::Replicated).await
+    }
+
+    /// Forgets the settings. The repository stays as it is.
+    pub(crate) async fn disable(&self, principal: &Principal) -> Result<Accepted, ServiceError> {
+        let mut commit = Commit::default();
+        self.configured().await?;
+        self.stage_settings(None, &mut commit).await?;
+        self.agent.commit(principal, commit, Ack::Replicated).await
+    }
+
+    async fn stage_settings(
+        &self,
+        configured: Option<Configured>,
+        commit: &mut Commit,
+    ) -> Result<(), ServiceError> {
+        status::stage(&self.agent, configured.as_ref(), commit).await?;
+        self.settings_object()
+            .await?
+            .stage(configured.as_ref().map(serde_json::to_vec).transpose().map_err(failed)?, commit)
+    }
+}

@@ -1,0 +1,154 @@
+//! Stages the jobs and objects of a backup for another cluster. They are stored in one commit.
+
+use std::path::Path;
+
+use data_encoding::BASE64;
+use gossip_core::codec;
+use gossip_core::constraint::Constraint;
+use gossip_core::spec::{JobSpec, Program};
+use gossip_core::volume::anonymous_owner;
+use starling_api::frameworks::document::KINDS;
+use starling_api::volumes::backups::RestoreReport;
+use starling_core::effect::JobEdit;
+
+use super::inventory::{binds, is_system, restorable_kind};
+use super::manifest::{Item, Job, Manifest, Source};
+use super::node_map::NodeMap;
+use super::{cause, failed};
+use crate::access::Principal;
+use crate::agent::Agent;
+use crate::error::ServiceError;
+use crate::objects::write::Write;
+use crate::store::Commit;
+
+/// Of the manifest's items, only those that were restored still have content.
+pub(super) async fn stage(
+    agent: &Agent,
+    principal: &Principal,
+    (manifest, nodes): (&Manifest, &NodeMap),
+    report: &mut RestoreReport,
+) -> Result<Commit, ServiceError> {
+    let mut commit = Commit::default();
+    // Documents refer to nodes and jobs by id.
+    let jobs = manifest
+        .jobs
+        .iter()
+        .filter(|job| job.last != job.origin)
+        .map(|job| (job.last.to_string(), job.origin.to_string()));
+    let ids = Vec::from_iter(
+        nodes.successors.iter().map(|(old, new)| (old.to_string(), new.to_string())).chain(jobs),
+    );
+    let rename = |text: String| ids.iter().fold(text, |text, (old, new)| text.replace(old, new));
+    for (mut name, value) in manifest.objects.iter().cloned() {
+        let kind = restorable_kind(&name)
+            .ok_or_else(|| failed(format!("this version cannot restore {name}")))?;
+        let mut value = BASE64.decode(value.as_bytes()).map_err(failed)?;
+        if let Some(text) = codec::from_cbor(&value).ok().filter(|_| KINDS.contains(&kind)) {
+            (name.name, value) =
+                (rename(name.name), codec::to_cbor(&rename(text)).map_err(failed)?);
+        }
+        Write::of(agent, kind, name).await?.stage(Some(value), &mut commit)?;
+    }
+    for job in &manifest.jobs {
+        let (mut spec, name) = (adapt(manifest, nodes, job), job.spec.reference());
+        let denial =
+            crate::jobs::grants::settle(agent, principal, None, &mut spec).await.err().map(cause);
+        let obstacle = missing_data(manifest, job)
+            .map(|data| format!("{data} was not restored"))
+            .or(denial)
+            .or_else(|| {
+                (spec.runs_once() && spec.schedule.is_none() && !job.is_over)
+                    .then(|| "it must not run twice".to_owned())
+            });
+        let is_stopped = job.is_over || obstacle.is_some();
+        report.notices.extend(obstacle.map(|why| {
+            format!("{name} is stopped, because {why}; resolve that before `starling start {name}`")
+        }));
+        if !is_stopped
+            && !nodes
+                .cards
+                .iter()
+                .any(|(node, card)| spec.groups.iter().all(|group| group.may_be_on(node, card)))
+        {
+            report.notices.push(format!("{name} waits, because no node meets its constraints"));
+        }
+        let (job, spec) = (job.origin, spec.into());
+        commit.edit(if is_stopped {
+            JobEdit::SubmitStopped { job, spec }
+        } else {
+            JobEdit::Submit { job, spec }
+        });
+        report.stopped.extend(is_stopped.then(|| name.clone()));
+        report.jobs.push(name);
+    }
+    Ok(commit)
+}
+
+fn adapt(manifest: &Manifest, nodes: &NodeMap, job: &Job) -> JobSpec {
+    let mut spec = job.spec.as_asked();
+    crate::jobs::take(&mut spec, None);
+    spec.set_versions(|_| None);
+    (spec.update.canaries, spec.update.went_back) = (None, None);
+    // A job that had ended is restored as stopped, and would be awaited for good.
+    spec.after.retain(|name| {
+        manifest.jobs.iter().any(|other| {
+            !other.is_over && other.spec.name == *name && other.spec.namespace == job.spec.namespace
+        })
+    });
+    for group in &mut spec.groups {
+        for constraint in &mut group.constraints {
+            *constraint =
+                nodes.constraint(manifest, constraint).unwrap_or_else(|| constraint.clone());
+        }
+        group.prefers = group.prefers.map(|old| nodes.get(&old));
+        // The new cluster has no history that would lead it to its directories.
+        if let [home] = Vec::from_iter(&job.nodes)[..]
+            && group.pinned_node().is_none()
+            && !spec.global
+            && binds(&job.spec).any(|(path, _)| covering(manifest, job, path).next().is_some())
+        {
+            group.constraints.push(Constraint::on(nodes.get(home)));
+        }
+    }
+    for task in spec.tasks_mut() {
+        task.attached = false;
+        if let Program::Container(container) = &mut task.run {
+            // Its shipped copies serve until the next `up`.
+            container.live_paths = None;
+        }
+    }
+    spec
+}
+
+fn covering<'a>(manifest: &'a Manifest, job: &Job, bound: &str) -> impl Iterator<Item = &'a Item> {
+    manifest.items.iter().filter(move |item| job.nodes.contains(&item.node) && matches!(&item.source, Source::Path { path, .. } if Path::new(bound).starts_with(path)))
+}
+
+fn missing_data(manifest: &Manifest, job: &Job) -> Option<String> {
+    let is_used = |item: &&Item| match &item.source {
+        Source::Volume { copy, .. } => {
+            anonymous_owner(&copy.name) == Some(job.origin)
+                || (copy.namespaces.contains(&job.spec.namespace)
+                    && job
+                        .spec
+                        .groups
+                        .iter()
+                        .flat_map(|group| group.volumes())
+                        .any(|(name, _)| copy.answers_to(name)))
+        }
+        _ => false,
+    };
+    let volume = manifest
+        .items
+        .iter()
+        .filter(is_used)
+        .find(|item| item.content().is_none())
+        .map(|item| item.source.to_string());
+    let is_missing = |path: &&str| {
+        covering(manifest, job, path)
+            .map(|item| item.content().is_none())
+            .max()
+            .unwrap_or_else(|| !is_system(path))
+    };
+    volume.or_else(|| binds(&job.spec).map(|(path, _)| path).find(is_missing).map(str::to_owned))
+}

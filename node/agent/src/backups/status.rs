@@ -1,0 +1,189 @@
+//! When backups are due, how the last one ended, and what `status` says about that.
+
+use std::time::Duration;
+
+use gossip_core::fact::RETENTION;
+use gossip_core::id::NodeId;
+use gossip_core::moment::WallTime;
+use gossip_core::object::{Kind, ObjectName};
+use gossip_core::schedule::Schedule;
+use serde::{Deserialize, Serialize};
+use starling_api::times::timestamp;
+use starling_core::Core;
+use starling_core::effect::Ack;
+
+use super::operation::Progress;
+use super::{Backups, Configured};
+use crate::agent::Agent;
+use crate::error::{Gone, ServiceError};
+use crate::host::clock::wall_now;
+use crate::objects::values;
+use crate::store::Commit;
+
+const CHECK_EVERY: Duration = Duration::from_secs(2);
+/// After a start, members and volumes need time to return.
+const FIRST_CHECK_AFTER: Duration = Duration::from_secs(20);
+const OVERDUE_AFTER_MS: u64 = 120_000;
+/// A scheduled backup that is not complete is repeated this often, this far apart.
+const RETRIES: u32 = 3;
+const RETRY_AFTER_MS: u64 = 3_600_000;
+
+/// The value of the status object. It exists while backups are configured.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+struct Status {
+    schedule: Option<String>,
+    /// The node whose path the repository is.
+    node: Option<NodeId>,
+    /// When the last backup started, or the settings changed.
+    since: u64,
+    running: Option<NodeId>,
+    last_complete: Option<WallTime>,
+    /// Completes the sentence "the last backup ...".
+    problem: Option<String>,
+    /// How many have started since the last complete one.
+    attempts: u32,
+}
+
+fn object() -> ObjectName {
+    ObjectName::new(Kind::BackupStatus, "", "")
+}
+
+impl Status {
+    /// Both sides of a partition may have written it.
+    fn of(core: &Core) -> Option<Self> {
+        core.state().version_of(&ObjectName::new(Kind::Backup, "", ""))?;
+        core.state()
+            .object(&object().id())?
+            .heads()
+            .filter_map(|(_, body)| body.value::<Self>())
+            .max_by_key(|status| status.since)
+    }
+
+    fn due(&self, now: WallTime) -> Option<u64> {
+        let next = Schedule::new(self.schedule.clone()?, None).next(WallTime(self.since))?.0;
+        Some(match self.attempts {
+            // A clock was far ahead, and must not suspend the schedule until then.
+            _ if self.since > now.0 + RETRY_AFTER_MS => now.0,
+            1..=RETRIES if self.running.is_none() => next.min(self.since + RETRY_AFTER_MS),
+            _ => next,
+        })
+    }
+}
+
+/// The node with the repository, or else the first reachable one.
+pub(super) fn coordinator(core: &Core) -> NodeId {
+    let Status { running, node: home, .. } = Status::of(core).unwrap_or_default();
+    let able =
+        core.state().nodes().filter(|(node, card)| card.level >= RETENTION && !core.is_lost(node));
+    able.map(|(node, _)| *node)
+        .min_by_key(|node| (Some(*node) != running, Some(*node) != home, *node))
+        .unwrap_or(core.me())
+}
+
+pub(crate) fn warnings(core: &Core, now: WallTime) -> Vec<String> {
+    let Some(status) = Status::of(core) else { return Vec::new() };
+    let last = status.last_complete.map_or_else(
+        || "there is no complete one".to_owned(),
+        |time| format!("the last complete one is from {}", timestamp(time)),
+    );
+    let stalled = status
+        .running
+        .filter(|node| core.is_lost(node) || core.state().is_out(node))
+        .map(|node| format!("has not ended, and {} is unreachable", core.node_name(&node)));
+    let overdue = status
+        .due(now)
+        .filter(|due| now.0 > due + OVERDUE_AFTER_MS)
+        .map(|due| format!("a backup is overdue since {}", timestamp(WallTime(due))));
+    let problem = stalled.or(status.problem).map(|problem| format!("the last backup {problem}"));
+    problem
+        .into_iter()
+        .chain(overdue)
+        .map(|text| format!("{text}; {last}; `starling backup run` tries again"))
+        .collect()
+}
+
+pub(super) async fn stage(
+    agent: &Agent,
+    configured: Option<&Configured>,
+    commit: &mut Commit,
+) -> Result<(), ServiceError> {
+    let (old, version) =
+        agent.store.look(|core, _| (Status::of(core), core.state().version_of(&object()))).await?;
+    let status = configured.map(|new| Status {
+        schedule: new.settings.schedule.clone(),
+        node: new.node,
+        since: wall_now().0,
+        ..old.unwrap_or_default()
+    });
+    commit.put(object(), version, status)
+}
+
+/// A backup goes on although the journal's disk is full. It then shows as overdue.
+async fn edit(agent: &Agent, edit: impl Fn(Status) -> Status + Clone + Send + 'static) {
+    if let Err(error) =
+        values::update(agent, &agent.own_principal(), object(), Ack::Replicated, move |core| {
+            Ok(Status::of(core).map(&edit))
+        })
+        .await
+    {
+        tracing::warn!(error = error.one_line(), "cannot record the state of the backups");
+    }
+}
+
+pub(super) async fn note_start(agent: &Agent) {
+    let running = Some(agent.facts.node);
+    edit(agent, move |old| Status {
+        since: wall_now().0,
+        running,
+        attempts: old.attempts.saturating_add(1),
+        ..old
+    })
+    .await;
+}
+
+pub(super) async fn note_end(agent: &Agent, complete: Option<WallTime>, problem: Option<String>) {
+    problem.iter().for_each(|problem| tracing::warn!("the backup {problem}"));
+    let problem = problem.as_deref().map(crate::host::launch::naming::short);
+    edit(agent, move |old| Status {
+        running: None,
+        last_complete: complete.or(old.last_complete),
+        problem: problem.clone(),
+        attempts: complete.map_or(old.attempts, |_| 0),
+        ..old
+    })
+    .await;
+}
+
+/// Starts the backups that are due, until the agent stops.
+pub(crate) async fn schedule(backups: Backups) -> Result<(), Gone> {
+    let (agent, began, mut own_start) = (&backups.agent, std::time::Instant::now(), 0);
+    let mut changes = agent.store.changes();
+    loop {
+        let idle = backups.coordinating.try_lock().ok();
+        let (status, coordinator) =
+            agent.store.look(|core, _| (Status::of(core), coordinator(core))).await?;
+        match status {
+            None => {
+                drop(idle);
+                changes.changed().await.map_err(|_closed| Gone)?;
+            }
+            Some(_) if idle.is_none() || coordinator != agent.facts.node => drop(idle),
+            Some(status) => {
+                if status.running.is_some() {
+                    note_end(agent, None, Some("was interrupted".to_owned())).await;
+                }
+                drop(idle);
+                let (now, status) =
+                    (wall_now(), Status { since: status.since.max(own_start), ..status });
+                if began.elapsed() >= FIRST_CHECK_AFTER
+                    && status.due(now).is_some_and(|due| due <= now.0)
+                {
+                    own_start = now.0;
+                    let _recorded = backups.coordinate(&Progress::NONE).await;
+                }
+            }
+        }
+        tokio::time::sleep(CHECK_EVERY).await;
+    }
+}

@@ -1,0 +1,180 @@
+//! Restores one snapshot on this node. Existing files are never overwritten in place.
+
+use std::fs::{self, File};
+use std::io;
+use std::os::fd::{AsFd as _, BorrowedFd};
+use std::os::unix::fs::MetadataExt as _;
+use std::path::{Path, PathBuf};
+
+use gossip_core::container::Use;
+use runtime::image::{Digest, LoadOptions, Reference};
+use rustix::fs::{Mode, OFlags, ResolveFlags};
+use serde::{Deserialize, Serialize};
+
+use super::manifest::{Content, FILE, IMAGE_FILE};
+use super::operation::Progress;
+use super::restic::{Restic, Site, path_of};
+use super::{Backups, blocking, failed};
+use crate::error::{Gone, ServiceError};
+use crate::host::clock::wall_now;
+use crate::host::grants::resolve;
+use crate::images::in_store;
+use crate::volumes::fill::{self, Fill, Target};
+
+#[derive(Debug, Serialize, Deserialize)]
+pub(super) enum Destination {
+    Volume(String, Target),
+    Path(String),
+    Image(Digest, Vec<Reference>),
+}
+
+/// Returns the notices. `user` is set if the request came from a user of this host.
+pub(super) async fn run(
+    backups: &Backups,
+    (site, content): (&Site, Content),
+    destination: Destination,
+    user: Option<u32>,
+    progress: &Progress,
+) -> Result<Vec<String>, ServiceError> {
+    let (restic, node) = (Restic::new(&backups.agent, site).await?, &backups.agent.facts.name);
+    match destination {
+        Destination::Volume(name, target) => {
+            Box::pin(fill::fill(
+                &backups.volumes,
+                target,
+                files(
+                    backups,
+                    restic,
+                    content,
+                    format!("restoring volume {name} on {node}"),
+                    progress,
+                ),
+            ))
+            .await
+        }
+        Destination::Path(path) => {
+            let (real, is_file) = (resolve(path.as_ref()), content.root.is_none());
+            if !backups.allows(user, &real.to_string_lossy(), Use::Write).await? {
+                return Err(crate::jobs::grants::denial("the restore", &path, node));
+            }
+            let files =
+                files(backups, restic, content, format!("restoring {path} on {node}"), progress);
+            let aside = blocking(move || place(&real, is_file, files))
+                .await
+                .map_err(|error| error.because(format!("while restoring {path} on {node}")))?;
+            Ok(Vec::from_iter(aside.map(|aside| {
+                format!("what was at {path} on {node} is now at {}", aside.display())
+            })))
+        }
+        Destination::Image(id, names) => load_image(
+            backups,
+            &restic,
+            &content.snapshot.unwrap_or_default(),
+            (id, names),
+            progress,
+        )
+        .await
+        .map(|()| Vec::new()),
+    }
+}
+
+fn files(
+    backups: &Backups,
+    restic: Restic,
+    content: Content,
+    label: String,
+    progress: &Progress,
+) -> Fill {
+    let (stop, progress) = (backups.agent.stop.clone(), progress.clone());
+    Box::new(move |root: BorrowedFd<'_>| {
+        if let Some(snapshot) = &content.snapshot {
+            tokio::runtime::Handle::current()
+                .block_on(
+                    stop.run_until_cancelled(restic.restore(snapshot, root, &label, &progress)),
+                )
+                .ok_or(Gone)??;
+        }
+        content.root.map_or(Ok(()), |metadata| metadata.apply(root)).map_err(failed)?;
+        rustix::fs::syncfs(root).map_err(failed)
+    })
+}
+
+fn open_directory(path: &Path) -> io::Result<File> {
+    Ok(rustix::fs::openat2(
+        rustix::fs::CWD,
+        path,
+        OFlags::CLOEXEC | OFlags::DIRECTORY,
+        Mode::empty(),
+        ResolveFlags::NO_SYMLINKS,
+    )?
+    .into())
+}
+
+/// Returns where it has moved what was there. Blocks.
+fn place(path: &Path, is_file: bool, files: Fill) -> io::Result<Option<PathBuf>> {
+    let (above, name) = path.parent().zip(path.file_name()).ok_or(io::ErrorKind::InvalidInput)?;
+    let fill = |path: &Path| {
+        files(open_directory(path)?.as_fd()).map_err(|error| io::Error::other(super::cause(error)))
+    };
+    fs::create_dir_all(above)?;
+    let parent = open_directory(above)?;
+    let within = PathBuf::from(path_of(parent.as_fd()));
+    let (target, device) = (within.join(name), parent.metadata()?.dev());
+    if target.symlink_metadata().is_ok_and(|found| found.is_dir() && found.dev() != device) {
+        if is_file
+            || fs::read_dir(&target)?.flatten().any(|entry| entry.file_name() != "lost+found")
+        {
+            return Err(io::Error::other("it is a mount point with files; empty it first"));
+        }
+        return fill(path).map(|()| None);
+    }
+    let staged = tempfile::Builder::new()
+        .prefix(".restore-")
+        .permissions(std::os::unix::fs::PermissionsExt::from_mode(0o700))
+        .tempdir_in(&within)?;
+    fill(&above.join(staged.path().file_name().unwrap_or_default()))?;
+    let is_taken =
+        fs::remove_dir(&target).is_err_and(|error| error.kind() != io::ErrorKind::NotFound);
+    let aside = is_taken.then(|| format!("{}.before-restore-{}", name.display(), wall_now().0));
+    aside.iter().try_for_each(|aside| fs::rename(&target, within.join(aside)))?;
+    fs::rename(if is_file { staged.path().join(FILE) } else { staged.path().to_owned() }, target)?;
+    parent.sync_all().map(|()| aside.map(|aside| above.join(aside)))
+}
+
+async fn load_image(
+    backups: &Backups,
+    restic: &Restic,
+    snapshot: &str,
+    (id, names): (Digest, Vec<Reference>),
+    progress: &Progress,
+) -> Result<(), ServiceError> {
+    let unusable = |error| failed(starling_api::text::chain(&error));
+    if backups.agent.runtime.images().get(&id).is_none() {
+        let ((mut input, output), mut command) = (
+            io::pipe().map_err(failed)?,
+            restic.command(&["dump", "--no-lock", "--", snapshot, IMAGE_FILE]),
+        );
+        command.stdout(output);
+        let load = in_store(&backups.images, move |images| {
+            let loaded =
+                runtime::image::load(images, &mut input, &LoadOptions::default(), &|_| true);
+            // restic would otherwise report a closed pipe instead of the cause.
+            let _ended = io::copy(&mut input, &mut io::sink());
+            loaded
+        });
+        let label = format!(
+            "restoring image {}",
+            names.first().map_or_else(|| id.to_string(), Reference::to_string)
+        );
+        let (dumped, loaded) = tokio::join!(restic.run(command, &label, progress), load);
+        dumped.and(loaded.map_err(unusable))?;
+    }
+    in_store(&backups.images, move |images| {
+        names
+            .iter()
+            .filter(|name| name.digest().is_none())
+            .try_for_each(|name| images.tag(&id, name))
+    })
+    .await
+    .map_err(unusable)
+}

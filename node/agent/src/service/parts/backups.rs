@@ -1,0 +1,69 @@
+//! Backups hold every secret and volume, so only admins of the whole cluster may use them.
+
+use starling_api::access::Role;
+use starling_api::types::Accepted;
+use starling_api::volumes::backups::{
+    BackupList, BackupQuery, BackupReport, BackupSettings, RestoreRequest,
+};
+
+use crate::access::Principal;
+use crate::agent::stream::ByteStream;
+use crate::error::ServiceError;
+use crate::service::Service;
+
+impl Service {
+    pub async fn configure_backups(
+        &self,
+        principal: &Principal,
+        request: BackupSettings,
+    ) -> Result<Accepted, ServiceError> {
+        principal.authorize_cluster(Role::Admin, "configure_backups")?;
+        self.parts.backups.configure(principal, request).await
+    }
+
+    pub async fn disable_backups(&self, principal: &Principal) -> Result<Accepted, ServiceError> {
+        principal.authorize_cluster(Role::Admin, "disable_backups")?;
+        self.parts.backups.disable(principal).await
+    }
+
+    pub async fn run_backup(&self, principal: &Principal) -> Result<ByteStream, ServiceError> {
+        principal.authorize_cluster(Role::Admin, "run_backup")?;
+        self.parts.backups.run(principal).await
+    }
+
+    pub async fn list_backups(
+        &self,
+        principal: &Principal,
+        request: BackupQuery,
+    ) -> Result<BackupList, ServiceError> {
+        principal.authorize_cluster(Role::Admin, "list_backups")?;
+        self.parts.backups.list(principal, request).await
+    }
+
+    pub async fn inspect_backup(
+        &self,
+        principal: &Principal,
+        request: BackupQuery,
+    ) -> Result<BackupReport, ServiceError> {
+        principal.authorize_cluster(Role::Admin, "inspect_backup")?;
+        self.parts.backups.inspect(principal, request).await
+    }
+
+    pub async fn verify_backup(
+        &self,
+        principal: &Principal,
+        request: BackupQuery,
+    ) -> Result<ByteStream, ServiceError> {
+        principal.authorize_cluster(Role::Admin, "verify_backup")?;
+        self.parts.backups.verify(principal, request).await
+    }
+
+    pub async fn restore_backup(
+        &self,
+        principal: &Principal,
+        request: RestoreRequest,
+    ) -> Result<ByteStream, ServiceError> {
+        principal.authorize_cluster(Role::Admin, "restore_backup")?;
+        self.parts.backups.restore(principal, request).await
+    }
+}
