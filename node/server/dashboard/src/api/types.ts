@@ -170,6 +170,7 @@ export interface VolumeCopy {
   id: string;
   node: string;
   state: "current" | "diverged" | "moving" | "missing";
+  mirror?: { state: "primary" | "in-sync" | "syncing" | "stale" | "diverged" };
   reachable: boolean;
   moving_to: string | null;
   bytes: number | null;

@@ -46,8 +46,8 @@ export function VolumesPage() {
                   Home: perCopy(({ node, moving_to }) =>
                     moving_to ? `${node} → ${moving_to}` : node,
                   ),
-                  State: perCopy((copy) => (
-                    <Badge state={copy.reachable ? copy.state : "unreachable"} />
+                  State: perCopy(({ reachable, mirror, state }) => (
+                    <Badge state={reachable ? (mirror?.state ?? state) : "unreachable"} />
                   )),
                   Size: perCopy(({ bytes }) => (bytes === null ? "unknown" : format.bytes(bytes))),
                   "Used by": (volume) => <JobLinks names={volume.used_by} />,
