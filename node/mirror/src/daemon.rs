@@ -31,6 +31,7 @@ const REOPEN_AFTER: Duration = Duration::from_secs(20);
 const HAND_OVER_WITHIN: Duration = Duration::from_secs(5);
 /// Connections that have not authenticated yet.
 const HANDSHAKES_MAX: usize = 128;
+const UNATTENDED_MS: u64 = 60_000;
 const PAUSE: Duration = Duration::from_millis(50);
 
 struct Daemon {
@@ -42,6 +43,8 @@ struct Daemon {
 #[derive(Default)]
 struct Volumes {
     planned: BTreeSet<u64>,
+    /// When the agent last sent a plan, or was last missed.
+    attended: mirror_core::Millis,
     /// An error says when and why it could not be opened.
     opened: BTreeMap<u64, Result<Arc<Volume>, (Instant, String)>>,
 }
@@ -92,6 +95,7 @@ fn run(directory: &Path) -> io::Result<()> {
         });
         while root.metadata().is_ok_and(|found| found.nlink() > 0) {
             std::thread::sleep(Duration::from_secs(1));
+            daemon.release_unattended();
         }
         std::process::exit(0)
     })
@@ -191,6 +195,7 @@ impl Daemon {
 
     fn apply(&self, plan: Plan) {
         self.peers.update(plan.members);
+        locked(&self.volumes).attended = crate::now();
         locked(&self.volumes).planned = plan.volumes.keys().copied().collect();
         for id in plan.deleted {
             locked(&self.volumes)
@@ -224,6 +229,20 @@ impl Daemon {
         });
         let Config { node, listen, commit, .. } = self.peers.config.clone();
         Status { node, listen, commit, volumes: volumes.collect() }
+    }
+
+    /// Without an agent nothing mounts a volume, so another copy should be its primary.
+    fn release_unattended(&self) {
+        let mut volumes = locked(&self.volumes);
+        if crate::now() < volumes.attended + UNATTENDED_MS {
+            return;
+        }
+        volumes.attended = crate::now();
+        let all: Vec<_> = volumes.opened.values().flatten().cloned().collect();
+        drop(volumes);
+        all.iter()
+            .filter(|volume| volume.status().is_ok_and(|status| !status.is_exported))
+            .for_each(|volume| _ = volume.step_down());
     }
 
     fn quit(&self, hands_over: bool) -> ! {

@@ -82,7 +82,7 @@ fn run(program: &str, flags: &[&str], paths: &[&Path]) -> io::Result<Vec<u8>> {
 pub(crate) fn format(image: &Path) -> io::Result<()> {
     let features = "none,has_journal,ext_attr,resize_inode,dir_index,filetype,extent,64bit,flex_bg,sparse_super,large_file,huge_file,dir_nlink,extra_isize,metadata_csum";
     let on_zeros = "nodiscard,lazy_itable_init=1,lazy_journal_init=1";
-    let layout = ["-q", "-F", "-t", "ext4", "-b", "4096", "-I", "256", "-i", "16384", "-m", "0"];
+    let layout = ["-q", "-F", "-t", "ext4", "-b", "4096", "-I", "256", "-i", "8192", "-m", "0"];
     run("mke2fs", &[&layout[..], &["-O", features, "-E", on_zeros]].concat(), &[image]).map(drop)
 }
 
@@ -101,6 +101,8 @@ pub(crate) fn detach(point: &Path) -> io::Result<()> {
     if or_absent(fs::remove_dir(point)).is_ok() {
         return Ok(());
     }
+    // A lazy unmount writes nothing back while an export or a backup has a file open.
+    let _has_failed = run("sync", &["-f"], &[point]);
     run("umount", &["--lazy"], &[point])?;
     or_absent(fs::remove_dir(point))
 }
@@ -170,6 +172,10 @@ pub fn mount(client: &Client, id: u64, grows: bool) -> io::Result<()> {
         tracing::warn!(%error, "a replicated volume uses buffered I/O, which is slower");
     }
     Ok(())
+}
+
+pub fn write_back(store: &Store, id: u64) -> io::Result<()> {
+    run("sync", &["-f"], &[&store.mount_point(id).join("data")]).map(drop)
 }
 
 pub fn unmount(store: &Store, id: u64) -> io::Result<()> {

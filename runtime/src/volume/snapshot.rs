@@ -40,6 +40,10 @@ impl Snapshot {
         Ok(Self { source, pool, reserve_bytes })
     }
 
+    pub fn source(&self) -> BorrowedFd<'_> {
+        self.source.as_fd()
+    }
+
     /// Copies the files that are not being written just now.
     pub fn prepare(&self) -> io::Result<()> {
         let Some(settled) = settled_before(self.source.as_fd(), SystemTime::now())? else {

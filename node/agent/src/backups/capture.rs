@@ -170,6 +170,7 @@ impl Capture<'_> {
         if is_quiet(&files, since).await? {
             let saved = self.save_all(sources, &files, &[]).await;
             if is_quiet(&files, since).await? {
+                self.check_sources(sources, &files).await?;
                 return saved.map(|all| finish(all, 0));
             }
         }
@@ -186,6 +187,7 @@ impl Capture<'_> {
                 paused.capture(deadline)
             })
             .await?;
+            self.check_sources(sources, &files).await?;
             // The copies have new inodes, which could look like those of an earlier backup.
             let mut all = self
                 .save_all(sources, &blocking(move || copies.finish()).await?, &["--force"])
@@ -198,6 +200,16 @@ impl Capture<'_> {
         .await;
         let _deleted = tokio::task::spawn_blocking(move || drop(staging)).await;
         saved
+    }
+
+    /// A volume may have been moved or replaced, and its directory deleted, while it was read.
+    async fn check_sources(&self, sources: &[Source], files: &[File]) -> Result<(), ServiceError> {
+        for (source, file) in sources.iter().zip(files) {
+            if let Source::Volume { copy, .. } = source {
+                directories::check_same(&self.backups.volumes, copy.id, file).await?;
+            }
+        }
+        Ok(())
     }
 
     async fn save_all(

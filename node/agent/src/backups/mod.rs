@@ -92,6 +92,24 @@ fn cause(error: ServiceError) -> String {
     }
 }
 
+/// The file that records that this node allows a path as a repository. No other member can create it.
+fn permit(agent: &Agent, path: &str) -> std::path::PathBuf {
+    agent
+        .facts
+        .data
+        .join(format!("backup-path-{}", gossip_core::id::ContentHash::of(path.as_bytes())))
+}
+
+fn check_permit(agent: &Agent, path: &str) -> Result<(), ServiceError> {
+    let refusal = || {
+        failed(format!(
+            "{} has not allowed {path} as a repository; run `starling backup configure` there",
+            agent.facts.name
+        ))
+    };
+    permit(agent, path).exists().then_some(()).ok_or_else(refusal)
+}
+
 async fn blocking<T: Send + 'static>(
     work: impl FnOnce() -> std::io::Result<T> + Send + 'static,
 ) -> Result<T, ServiceError> {
@@ -166,6 +184,12 @@ impl Backups {
                 &self.agent.facts.name,
             ));
         }
+        let (permit, data) =
+            (permit(&self.agent, &repository.location), self.agent.facts.data.clone());
+        blocking(move || {
+            std::fs::File::create(permit).and_then(|_| std::fs::File::open(data)?.sync_all())
+        })
+        .await?;
         Ok(Site { repository, node: Some(self.agent.facts.node) })
     }
 

@@ -96,6 +96,7 @@ pub(super) async fn serve(
     Query(served): Query<Served>,
     request: Request,
 ) -> Result<Response, ServiceError> {
+    super::check_permit(&backups.agent, &served.root.to_string_lossy())?;
     let (connection, stop) = (upgrade(request)?, backups.agent.stop.clone());
     let router =
         Router::new().fallback(async move |request| match answer(&served, request).await {

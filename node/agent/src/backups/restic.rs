@@ -86,6 +86,9 @@ impl Restic {
         let backend = repository.backend().map_err(ServiceError::invalid)?;
         let relay = match node.filter(|node| *node != agent.facts.node) {
             Some(node) => Some(Relay::open(agent, node, &repository.location).await?),
+            None if backend == Backend::Path => {
+                super::check_permit(agent, &repository.location).map(|()| None)?
+            }
             None => None,
         };
         let own = [

@@ -55,6 +55,41 @@ fn not_empty(why: String) -> ServiceError {
     )
 }
 
+/// Two clusters have written at the same time, as after a drill. The newest backup may then have old data.
+fn check_one_cluster(
+    all: &[BackupSummary],
+    chosen: &BackupSummary,
+    own: &str,
+) -> Result<(), ServiceError> {
+    let mut since_first = all.iter().skip_while(|backup| backup.cluster != chosen.cluster);
+    let Some(other) =
+        since_first.find(|backup| backup.cluster != chosen.cluster && backup.cluster != own)
+    else {
+        return Ok(());
+    };
+    let complaint = Complaint::new("ambiguous", "several clusters back up into this repository")
+        .because(format!("{:.12} and {:.12}", chosen.cluster, other.cluster));
+    Err(ServiceError::conflict(
+        complaint.hint("choose an id from `starling backup ls --repository`"),
+    ))
+}
+
+fn leave_out(manifest: &mut Manifest, name: &str) -> Result<(), ServiceError> {
+    let mut items = manifest.items.iter_mut().filter(|item| item.source.name() == name).peekable();
+    items.peek().ok_or_else(|| no_data(name))?;
+    items.for_each(|item| item.outcome = Outcome::Omitted(String::new()));
+    Ok(())
+}
+
+fn no_data(name: &str) -> ServiceError {
+    let complaint = Complaint::new("no_such_volume", format!("the backup has no data of {name}"));
+    ServiceError::new(
+        ErrorKind::NotFound,
+        complaint
+            .hint("an earlier one may; see `starling backup ls` and `starling backup inspect ID`"),
+    )
+}
+
 fn available(core: &Core) -> BTreeMap<NodeId, NodeCard> {
     let nodes = core.state().nodes().filter(|(node, card)| {
         **node == core.me() || (card.level >= RETENTION && !card.cordoned && !core.is_lost(node))
@@ -66,7 +101,7 @@ impl Backups {
     pub(crate) async fn restore(
         &self,
         principal: &Principal,
-        RestoreRequest { backup: query, volume }: RestoreRequest,
+        RestoreRequest { backup: query, volume, exclude }: RestoreRequest,
     ) -> Result<ByteStream, ServiceError> {
         let (site, principal) = (self.site(principal, query.repository).await?, principal.clone());
         Ok(self.stream(|backups, progress| async move {
@@ -89,8 +124,12 @@ impl Backups {
             let is_eligible = |backup: &BackupSummary| {
                 backup.state == BackupState::Complete && (backup.cluster == own) == wants_own
             };
-            let (backup, manifest) =
+            let (backup, mut manifest) =
                 catalog.load(&restic, query.id.as_deref(), is_eligible).await?;
+            if query.id.is_none() && !wants_own {
+                check_one_cluster(&catalog.backups(), &backup, &own)?;
+            }
+            exclude.iter().try_for_each(|name| leave_out(&mut manifest, name))?;
             progress.say(format!(
                 "restoring from backup {} of {}",
                 backup.id,
@@ -203,7 +242,13 @@ impl Restore {
                 || placed.insert((nodes.get(&item.node), item.source.name()))
                 || matches!(item.source, Source::Image { .. })
             {
-                self.item(nodes.get(&item.node), &item).await?;
+                let hint = format!(
+                    "nothing was started; fix the cause and run this again, or add --exclude {}",
+                    item.source.name()
+                );
+                self.item(nodes.get(&item.node), &item).await.map_err(|error| {
+                    if error.code() == "no_restic" { error } else { error.hint(hint) }
+                })?;
             } else {
                 let (source, from) = (&item.source, manifest.node_name(&item.node));
                 self.report.notices.push(format!("{source} of {from} has no node of its own; `starling backup restore {} --volume {} --from {from} --as NAME` restores it", self.report.id, source.name()));
@@ -261,7 +306,7 @@ impl Restore {
                 .iter()
                 .map(VolumeView::reference)
                 .find(|name| volumes.contains(name))
-                .map(|name| format!("it has a volume {name}"));
+                .map(|name| format!("it has a volume {name}; if a failed restore left that, delete it with `starling volume rm`"));
             job.or(volume).or_else(|| {
                 secrets
                     .iter()
@@ -274,7 +319,7 @@ impl Restore {
 
     async fn item(&mut self, node: NodeId, item: &Item) -> Result<(), ServiceError> {
         let Some(content) = item.content().cloned() else {
-            self.report.notices.push(format!("{} is not in this backup", item.source));
+            self.report.notices.push(format!("{} was not restored", item.source));
             return Ok(());
         };
         match item.source.clone() {
@@ -317,11 +362,27 @@ impl Restore {
             }
             wanted => {
                 self.report.notices.extend(wanted.map(|_| format!("volume {reference} is no longer replicated, because its node cannot do that")));
-                Target::Plain(copy.into())
+                Target::Plain(copy.clone().into())
             }
         };
         if !volumes.find_volume(&name).await?.as_ref().is_some_and(is_there) {
-            self.unpack(node, content, Destination::Volume(reference.clone(), target)).await?;
+            let is_replicated = matches!(target, Target::Replicated(..));
+            match self
+                .unpack(node, content.clone(), Destination::Volume(reference.clone(), target))
+                .await
+            {
+                // The new disk may be too small for the image, and restic 0.14 fills the holes of sparse files.
+                Err(error) if is_replicated && error.code() == "no_space" => {
+                    self.unpack(
+                        node,
+                        content,
+                        Destination::Volume(reference.clone(), Target::Plain(copy.into())),
+                    )
+                    .await?;
+                    self.report.notices.push(format!("volume {reference} is no longer replicated; run `starling volume update --copies` with another size: {}", error.one_line()));
+                }
+                result => result?,
+            }
         }
         volumes.await_volume_within(&name, VISIBLE_WITHIN, is_there).await;
         self.report.volumes.push(reference);
@@ -444,10 +505,8 @@ fn select<'a>(
                 .hint("choose one with --from NODE"),
         ));
     }
-    let complaint = Complaint::new("no_such_volume", format!("the backup has no data of {name}"))
-        .hint("`starling backup inspect ID` lists what a backup has");
     found
         .first()
         .and_then(|item| Some((*item, item.content()?.clone())))
-        .ok_or_else(|| ServiceError::new(ErrorKind::NotFound, complaint))
+        .ok_or_else(|| no_data(name))
 }

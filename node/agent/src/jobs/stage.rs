@@ -4,6 +4,8 @@ use gossip_core::id::JobId;
 use gossip_core::limits::TaskLimits;
 use gossip_core::spec::{JobKind, JobSpec, OnLoss};
 use starling_api::access::Role;
+use starling_api::file::volume_options;
+use starling_api::frameworks::document::{Collection, Name};
 use starling_api::types::Change;
 use starling_core::Core;
 use starling_core::effect::{JobEdit, Reply};
@@ -210,7 +212,29 @@ pub(crate) async fn check_references(
     commit: &Commit,
 ) -> Result<(), ServiceError> {
     crate::network::check_conflicts(&manager.network, spec).await?;
+    check_volumes(manager, spec).await?;
     crate::objects::references::check_references(&manager.agent, spec, commit).await
+}
+
+/// Only Docker's containers resolve a volume with driver options. Another job would get an empty one.
+async fn check_volumes(manager: &JobManager, spec: &JobSpec) -> Result<(), ServiceError> {
+    for (volume, _) in spec.groups.iter().flat_map(|group| group.volumes()) {
+        let name = Name::new(
+            Collection::Labels,
+            &spec.namespace,
+            &format!("{}/{volume}", volume_options::LABELS_KIND),
+        );
+        if manager
+            .agent
+            .store
+            .read(move |reader| reader.documents.named(&name).next().is_some())
+            .await?
+        {
+            return Err(bad(format!("volume {volume} has driver options of Docker"))
+                .hint("mount it with `docker run`, or give its driver_opts in a Compose file"));
+        }
+    }
+    Ok(())
 }
 
 /// Names the eligible nodes that would run the job without its CPU, memory or process limit.

@@ -11,7 +11,10 @@ use std::time::Duration;
 use gossip_core::container::{MountSpec, Share, ShareKind};
 use runtime::{Mount, Place, Runtime};
 use rustix::mount::{MountFlags, UnmountFlags};
+use starling_core::Core;
 use starling_core::effect::Launch;
+
+use crate::agent::Agent;
 
 /// The kernel would retry an unreachable server for minutes.
 const CONNECT_WITHIN: Duration = Duration::from_secs(3);
@@ -63,6 +66,24 @@ pub(crate) fn clear(runtime: &Runtime) {
 
 /// The error is the reason that users see.
 pub(super) async fn provide(
+    agent: &Agent,
+    launch: &Launch,
+    request: &mut runtime::Launch,
+) -> Result<Vec<MountPoint>, String> {
+    loop {
+        let (result, hash) =
+            (mount_all(&agent.runtime, launch, request).await, launch.generation.spec);
+        // A failed launch would use up one of its reruns.
+        let counts_losses = move |core: &Core, _| {
+            core.state().spec(&hash).is_some_and(|spec| spec.reruns.is_some())
+        };
+        if result.is_ok() || !agent.store.look(counts_losses).await.unwrap_or(false) {
+            return result;
+        }
+    }
+}
+
+async fn mount_all(
     runtime: &Runtime,
     launch: &Launch,
     request: &mut runtime::Launch,

@@ -187,6 +187,20 @@ pub(crate) async fn open(manager: &VolumeManager, id: u64) -> Result<OwnedFd, Se
     blocking(move || store.open(&directory)).await.map_err(|error| disk_error(manager, &error))
 }
 
+/// Fails if a directory from [`open`] is no longer the copy. A walk of it may then have missed data.
+pub(crate) async fn check_same(
+    manager: &VolumeManager,
+    id: u64,
+    opened: impl std::os::fd::AsFd,
+) -> Result<(), ServiceError> {
+    let identity = |found: rustix::fs::Stat| (found.st_dev, found.st_ino);
+    let now = rustix::fs::fstat(open(manager, id).await?).map(identity);
+    let is_same = now.is_ok() && now == rustix::fs::fstat(opened).map(identity);
+    is_same.then_some(()).ok_or_else(|| {
+        disk_error(manager, &io::Error::other("it was replaced or mounted again meanwhile"))
+    })
+}
+
 /// Replaces the name of each volume of a launch by that of its checked directory.
 pub(crate) async fn provide(
     manager: &VolumeManager,

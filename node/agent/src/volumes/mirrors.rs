@@ -6,6 +6,7 @@ mod calls;
 mod commands;
 pub(super) mod convert;
 mod local;
+mod write_back;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;

@@ -6,6 +6,9 @@ use gossip_core::container::{MountOptions, MountSpec, Share, ShareKind, normaliz
 
 use crate::job::mounts;
 
+/// A volume with driver options has no storage. It is only Docker labels of this kind.
+pub const LABELS_KIND: &str = "volume-options";
+
 /// The mount for a volume with these `driver_opts`.
 pub fn mount(
     options: &BTreeMap<String, String>,
@@ -13,7 +16,9 @@ pub fn mount(
     read_only: bool,
 ) -> Result<MountSpec, String> {
     if let Some(key) = options.keys().find(|key| !["type", "device", "o"].contains(&key.as_str())) {
-        return Err(format!("unknown volume option {key}; use type, device and o"));
+        return Err(format!(
+            "unknown volume option {key}; use type, device and o, or create a volume with copies and size first"
+        ));
     }
     let [kind, device, flags] =
         ["type", "device", "o"].map(|key| options.get(key).map_or("", String::as_str));

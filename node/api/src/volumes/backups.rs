@@ -147,6 +147,9 @@ pub struct RestoreRequest {
     pub backup: BackupQuery,
     /// Without it, the whole cluster is restored.
     pub volume: Option<VolumeRestore>,
+    /// The volumes, paths and images that a whole restore leaves out. Jobs without their data are stopped.
+    #[serde(default)]
+    pub exclude: Vec<String>,
 }
 
 #[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]

@@ -87,7 +87,8 @@ impl Promise {
             };
             return format!(
                 "if a node is lost, tasks with volumes on it wait until it is back or removed \
-                 (`--on-loss replace` starts them elsewhere with empty volumes); {twice}"
+                 (`--on-loss replace` starts them elsewhere with empty volumes), unless all \
+                 their volumes are replicated; {twice}"
             );
         }
         let seconds = |ms: u64| ms.div_ceil(1000);

@@ -95,7 +95,7 @@ pub(super) fn add_replication(cluster: &Cluster, volume: &Volume<'_>, view: &mut
         .and_then(|held| held.copy.error.as_ref())
         .map_or_else(|| "; see `starling volume ls`".to_owned(), |error| format!(": {error}"));
     let (is_complete, has_size) =
-        (replicas.len() + 1 >= settings.copies.into(), report.size >= settings.size);
+        (replicas.len() + 1 >= settings.copies.max(2).into(), report.size >= settings.size);
     let automatic_failover = is_available
         && !replicas.is_empty()
         && report.voters.len() > 1
@@ -103,6 +103,9 @@ pub(super) fn add_replication(cluster: &Cluster, volume: &Volume<'_>, view: &mut
     let problem = match replicas.iter().map(|node| companions.obstacle(node)).min().flatten() {
         _ if replicas.len() + 1 < settings.min_copies.into() => Some(format!(
             "has too few copies in sync, so writes wait until another is or `starling volume update {name} --min-copies 1`{cause}"
+        )),
+        _ if settings.copies == 1 => Some(format!(
+            "has not finished its conversion; run `starling volume update {name} --copies 1` or `--copies 2`"
         )),
         _ if !is_complete => {
             Some(format!("has {} of {} copies in sync{cause}", replicas.len() + 1, settings.copies))

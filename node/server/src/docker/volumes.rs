@@ -7,7 +7,7 @@ use gossip_core::spec::PROJECT_LABEL;
 use gossip_core::volume::mount_name;
 use serde_json::{Value, json};
 use starling_api::access::Role;
-use starling_api::file::volume_options;
+use starling_api::file::volume_options::{self, LABELS_KIND as OPTIONS};
 use starling_api::frameworks::docker::Record;
 use starling_api::times::timestamp;
 use starling_api::volumes::replication::ReplicationRequest;
@@ -19,9 +19,6 @@ use super::{Call, Refusal, Reply, created, entries, id_of, no_content, ok, text}
 
 /// Docker's label for a volume that was created without a name.
 const ANONYMOUS_LABEL: &str = "com.docker.volume.anonymous";
-
-/// A volume with driver options has no storage. It is only these labels of a kind of their own.
-const OPTIONS: &str = "volume-options";
 
 pub(super) async fn dispatch(call: &Call, method: &str, path: &[&str]) -> Option<Reply> {
     Some(match (method, path) {
@@ -43,6 +40,10 @@ pub(super) async fn all(call: &Call, sizes: bool) -> Result<Vec<Value>, Refusal>
     let all = call.service.list_volumes(&call.principal, VolumesQuery { sizes }).await?.items;
     let described = all.iter().filter(|it| it.namespace == call.namespace()).map(|it| {
         let copy = it.copies.iter().find(|copy| copy.is_needed()).or(it.copies.first());
+        let options = it.replication.as_ref().map(|replication| {
+            let settings = replication.settings;
+            json!({ "copies": settings.copies.to_string(), "size": settings.size.to_string() })
+        });
         let labels = match it.anonymous {
             true => json!({ ANONYMOUS_LABEL: "" }),
             false => labels.of("volume", &it.name),
@@ -51,7 +52,7 @@ pub(super) async fn all(call: &Call, sizes: bool) -> Result<Vec<Value>, Refusal>
             "Name": mount_name(&it.name),
             "Driver": "local",
             "Scope": "local",
-            "Options": null,
+            "Options": options,
             "Labels": labels,
             "Mountpoint": copy.map_or("", |it| &it.directory),
             "CreatedAt": copy.map(|it| timestamp(it.created)),
@@ -157,7 +158,15 @@ async fn create(call: &Call) -> Reply {
     let name = Some(text(&body["Name"]).to_owned())
         .filter(|it| !it.is_empty())
         .unwrap_or_else(|| id_of(&rand::random::<u128>().to_string()));
-    if find(call, &name).await.is_err() {
+    let existing = find(call, &name).await;
+    if body["DriverOpts"].get("copies").is_some()
+        && existing.as_ref().is_ok_and(|volume| volume["Options"].get("copies").is_none())
+    {
+        return Err(Refusal::conflict(format!(
+            "volume {name} exists and is not replicated; convert it with `starling volume update`"
+        )));
+    }
+    if existing.is_err() {
         provide(call, &name, &body).await?;
         let mut labels = body["Labels"].as_object().cloned().unwrap_or_default();
         if is_unset(&body["Name"]) {

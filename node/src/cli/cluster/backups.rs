@@ -108,6 +108,9 @@ pub(crate) struct RestoreArgs {
     /// Restore only this volume, or this directory of a project into a volume
     #[arg(long, value_name = "NAME")]
     volume: Option<String>,
+    /// Restore the cluster without this volume, path or image
+    #[arg(long, value_name = "NAME", conflicts_with = "volume")]
+    exclude: Vec<String>,
     /// Give the volume another name
     #[arg(long = "as", value_name = "NAME", requires = "volume")]
     new_name: Option<String>,
@@ -226,9 +229,18 @@ pub(crate) async fn run(
                 out,
             )?
         }
-        BackupCommand::Restore(RestoreArgs { backup, volume, new_name, replace, node, from }) => {
+        BackupCommand::Restore(RestoreArgs {
+            backup,
+            volume,
+            exclude,
+            new_name,
+            replace,
+            node,
+            from,
+        }) => {
             let request = RestoreRequest {
                 backup: backup.query()?,
+                exclude,
                 volume: volume.map(|name| VolumeRestore { name, new_name, replace, node, from }),
             };
             let done: RestoreReport =

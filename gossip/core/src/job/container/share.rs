@@ -70,7 +70,12 @@ impl Share {
                 .ok_or("write the device of an NFS share as :/PATH or SERVER:/PATH")?,
         };
         Some(self.option("addr").unwrap_or(named).trim_matches(['[', ']']))
-            .filter(|server| !server.is_empty())
-            .ok_or("the share has no server; add the option addr=SERVER")
+            .filter(|server| {
+                !server.is_empty()
+                    && server
+                        .bytes()
+                        .all(|byte| byte.is_ascii_alphanumeric() || b"._-:".contains(&byte))
+            })
+            .ok_or("the share has no valid server; add the option addr=SERVER")
     }
 }

@@ -86,7 +86,7 @@ impl ContainerSpec {
         self.has_share()
             && (!self.cap_add.is_empty()
                 || !self.devices.is_empty()
-                || self.network == super::NetworkSpec::Host
+                || matches!(self.network, super::NetworkSpec::Host | super::NetworkSpec::Job(_))
                 || self.allows_setuid())
     }
 
@@ -132,7 +132,7 @@ impl ContainerSpec {
             });
         }
         if self.share_needs_trust() {
-            return Some("it combines a share with added capabilities, devices, setuid programs or the host's network".to_owned());
+            return Some("it combines a share with added capabilities, devices, setuid programs or a shared network".to_owned());
         }
         if let RootSpec::Path(root) = &self.root
             && is_guarded(root, Use::Read)

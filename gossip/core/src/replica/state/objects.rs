@@ -38,10 +38,21 @@ impl Settings {
             (body.object.namespace.clone(), body.value().unwrap_or_else(Policy::restricted))
         });
         replace(&mut self.policies, id, policy)
-            | replace(&mut self.mirrors, id, bodies(Kind::Mirror).find_map(|body| body.value()))
+            | replace(
+                &mut self.mirrors,
+                id,
+                bodies(Kind::Mirror)
+                    .find_map(|body| body.value())
+                    .filter(|_| !has_deletion(object)),
+            )
             | replace(&mut self.quotas, id, quota)
             | replace(&mut self.volumes, id, volume)
     }
+}
+
+/// A mirror's id is never reused, and its copies may be gone. So its deletion beats a concurrent change.
+fn has_deletion(object: &Object) -> bool {
+    object.heads().any(|(_, body)| body.data.is_none())
 }
 
 fn replace<T: PartialEq>(all: &mut BTreeMap<ObjectId, T>, id: ObjectId, new: Option<T>) -> bool {
@@ -130,12 +141,7 @@ impl State {
 
     /// A mirror that is unknown here is not a deleted one.
     pub fn is_mirror_deleted(&self, id: u64) -> bool {
-        self.mirror(id).is_none()
-            && self.object(&mirror::object(id).id()).is_some_and(|object| {
-                object.heads().next().is_some()
-                    && object.current().is_none()
-                    && !object.is_incomplete()
-            })
+        self.mirror(id).is_none() && self.object(&mirror::object(id).id()).is_some_and(has_deletion)
     }
 
     /// A namespace's quota, unless it has none or one without limits.

@@ -50,6 +50,21 @@ fn primary(volume: &VolumeView) -> Result<NodeId, ServiceError> {
     serving(volume).ok_or_else(|| refused("the volume is unavailable", problems(volume).join("; ")))
 }
 
+/// Deleting a mirror deletes all its copies.
+fn check_none_diverged(volume: &VolumeView) -> Result<(), ServiceError> {
+    let diverged = volume.copies.iter().find(|copy| copy.state == CopyRole::Diverged);
+    diverged.map_or(Ok(()), |copy| {
+        Err(refused(
+            "the volume has a diverged copy",
+            format!(
+                "delete that first, with `starling volume rm {} --node {}`",
+                volume.reference(),
+                copy.node
+            ),
+        ))
+    })
+}
+
 fn problems(volume: &VolumeView) -> Vec<String> {
     volume.replication.iter().flat_map(|replication| replication.problems.clone()).collect()
 }
@@ -169,6 +184,7 @@ impl VolumeManager {
         let name = self.changeable(principal, text).await?;
         if self.find_volume(&name).await?.is_some() {
             let size = self.mirror(&name).await?.map(|mirror| mirror.replication.size);
+            request.min_copies.get_or_insert(1);
             request.size = request.size.and(request.size.max(size));
             self.update_volume(principal, text, request).await?;
         } else if let Some(wanted) = request.over(None).map_err(ServiceError::invalid)? {
@@ -219,12 +235,7 @@ impl VolumeManager {
                 self.change_replication(&name, &volume, mirror, wanted).await?
             }
             (Some(mirror), None) => {
-                if volume.copies.iter().any(|copy| copy.state == CopyRole::Diverged) {
-                    return Err(refused(
-                        "cannot convert the volume",
-                        "it has a diverged copy; delete that first with `starling volume rm --node`",
-                    ));
-                }
+                check_none_diverged(&volume)?;
                 self.edit_settings(principal, &name, |settings| settings.declared = true).await?;
                 call(self, primary(&volume)?, Call::Dissolve(mirror)).await?;
                 self.await_volume(&name, |volume| volume.replication.is_none()).await;
@@ -431,6 +442,7 @@ impl VolumeManager {
         volume: &VolumeView,
         node: Option<&str>,
     ) -> Result<NodeId, ServiceError> {
+        check_none_diverged(volume)?;
         let usage = self.agent.store.read(Usage::of).await?;
         usage
             .check_removal(
@@ -439,9 +451,17 @@ impl VolumeManager {
                 Ignoring::Inactive,
             )
             .map_err(|error| error.hint("stop its jobs first"))?;
+        let primary = primary(volume).map_err(|error| {
+            error.hint(format!(
+                "to give up its data, run `starling volume rm --force {}` first",
+                volume.reference()
+            ))
+        })?;
         match node {
-            Some(node) => self.holder_named(node).await,
-            None => Ok(serving(volume).unwrap_or(self.agent.facts.node)),
+            Some(node) if self.holder_named(node).await? != primary => {
+                Err(refused("only its primary can replace the volume's data", "leave out --node"))
+            }
+            _ => Ok(primary),
         }
     }
 }

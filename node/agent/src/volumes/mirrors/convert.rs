@@ -23,7 +23,7 @@ use crate::host::clock::wall_now;
 use crate::objects::values;
 use crate::store::Commit;
 use crate::volumes::fill::{self, Fill, RESERVE_BYTES};
-use crate::volumes::{Name, VolumeManager, change, directories, on_disk};
+use crate::volumes::{Name, VolumeManager, blocking, change, directories, disk_error, on_disk};
 
 const POLL_EVERY: Duration = Duration::from_millis(50);
 /// How long the mirrors may take to drop the replicas.
@@ -49,14 +49,38 @@ pub(in crate::volumes) async fn build(
     let replaced = if let Content::Replacing(old, _) = content { Some(old) } else { None };
     let mirror =
         Mirror { id, namespace, name, replication, created: wall_now(), replaces, move_to: None };
-    let (draft_lock, _source) =
-        (manager.busy_copies.lock(id), replaces.map(|copy| manager.lock_copy(copy)).transpose()?);
+    let (draft_lock, _source) = (
+        manager.busy_copies.lock(id),
+        replaces.or(replaced).map(|copy| manager.lock_copy(copy)).transpose()?,
+    );
     let (drafts, mut commit) = (store.clone(), Commit::default());
     let prepared = async {
-        let draft = on_disk(manager, move || drafts.draft(id, replication.size)).await?;
-        write(manager, &draft, content).await?;
+        let draft = blocking(move || drafts.draft(id, replication.size)).await.map_err(
+            |error| match error.kind() {
+                std::io::ErrorKind::StorageFull => no_space(error),
+                _ => disk_error(manager, &error),
+            },
+        )?;
+        let is_full = || {
+            rustix::fs::statvfs(draft.root())
+                .is_ok_and(|disk| disk.f_bavail < disk.f_blocks / 20 || disk.f_favail == 0)
+        };
+        write(manager, &draft, content).await.map_err(|error| {
+            if is_full() { no_space("the files need a larger size") } else { error }
+        })?;
         on_disk(manager, move || draft.finish(me, replication.min_copies)).await?;
         commit.put(object(id), None, Some(&mirror))?;
+        if let Some(old) = replaced {
+            drop_replicas(manager, old).await?;
+            change(manager, VolumeChange::Converting(old, true)).await?;
+            // A job may have started meanwhile.
+            manager
+                .refill_node(
+                    &manager.volume(&(mirror.namespace.clone(), mirror.name.clone())).await?,
+                    None,
+                )
+                .await?;
+        }
         let look = move |core: &Core, _| {
             core.state()
                 .mirror_named(&mirror.namespace, &mirror.name)
@@ -75,7 +99,10 @@ pub(in crate::volumes) async fn build(
     };
     if let Err(error) = prepared.await {
         let _discarded_later = on_disk(manager, move || store.discard_draft(id)).await;
-        if let Some(copy) = replaces {
+        if let Some(old) = replaced {
+            edit(manager, old, move |_, own| own.replication = replication).await?;
+        }
+        if let Some(copy) = replaces.or(replaced) {
             change(manager, VolumeChange::Converting(copy, false)).await?;
         }
         return Err(error);
@@ -87,6 +114,14 @@ pub(in crate::volumes) async fn build(
         std::mem::forget(draft_lock);
         error.hint("free disk space on that node, and restart its agent")
     })
+}
+
+fn no_space(why: impl ToString) -> ServiceError {
+    ServiceError::conflict(
+        Complaint::new("no_space", "the replicated volume does not fit")
+            .hint("choose another size, or free disk space"),
+    )
+    .because(why)
 }
 
 async fn write(
@@ -131,9 +166,9 @@ async fn finish(
     while manager.agent.store.look(move |core, _| core.mounts_any(&[id].into())).await? {
         tokio::time::sleep(POLL_EVERY).await;
     }
+    let snapshot = on_disk(manager, move || snapshot.capture(None).map(|()| snapshot)).await?;
+    directories::check_same(manager, id, snapshot.source()).await?;
     on_disk(manager, move || {
-        snapshot.capture(None)?;
-
         snapshot.finish(target.as_fd())?;
         drop(snapshot);
         Ok(rustix::fs::syncfs(target)?)
@@ -197,6 +232,32 @@ pub(super) async fn delete(manager: &VolumeManager, id: u64) -> Result<(), Servi
     .map(drop)
 }
 
+/// Precedes the deletion of a mirror whose volume lives on. A replica could otherwise take over behind
+/// a partition, and its writes would be deleted. This needs the voters' majority.
+async fn drop_replicas(manager: &VolumeManager, id: u64) -> Result<(), ServiceError> {
+    edit(manager, id, |_, mirror| {
+        (mirror.replication.copies, mirror.replication.min_copies, mirror.move_to) = (1, 1, None)
+    })
+    .await?;
+    await_sole_copy(manager, id).await
+}
+
+async fn await_sole_copy(manager: &VolumeManager, id: u64) -> Result<(), ServiceError> {
+    let mut status = manager.mirrors.status.subscribe();
+    let alone = status.wait_for(|all| {
+        all.get(&id)
+            .and_then(|status| status.record.as_ref())
+            .is_some_and(|record| record.holders.iter().eq([&manager.agent.facts.node]))
+    });
+    let complaint =
+        Complaint::new("volume", "the volume is changing its primary, or that has no majority")
+            .hint("try again when `starling status` shows no warning for it");
+    tokio::time::timeout(SHRINK_WITHIN, alone)
+        .await
+        .map(drop)
+        .map_err(|_late| ServiceError::conflict(complaint))
+}
+
 /// Makes it a plain volume of this node, which must be its primary.
 pub(super) async fn dissolve(manager: &VolumeManager, mirror: Mirror) -> Result<(), ServiceError> {
     let (id, me, _source) = (mirror.id, manager.agent.facts.node, manager.lock_copy(mirror.id)?);
@@ -205,31 +266,10 @@ pub(super) async fn dissolve(manager: &VolumeManager, mirror: Mirror) -> Result<
     let snapshot =
         prepare(manager, id, manager.agent.runtime.volume_store().scratch_path(), RESERVE_BYTES)
             .await?;
-    let is_alone = |all: &std::collections::BTreeMap<u64, mirror::VolumeStatus>| {
-        all.get(&id)
-            .and_then(|status| status.record.as_ref())
-            .is_some_and(|record| record.holders.iter().eq([&me]))
-    };
     let copied = async {
-        // Otherwise a replica could take over meanwhile, and its writes would be deleted.
-        edit(manager, id, |_, mirror| {
-            (mirror.replication.copies, mirror.replication.min_copies, mirror.move_to) =
-                (1, 1, None)
-        })
-        .await?;
-        let _checked_below = tokio::time::timeout(
-            SHRINK_WITHIN,
-            manager.mirrors.status.subscribe().wait_for(is_alone),
-        )
-        .await
-        .is_ok();
+        drop_replicas(manager, id).await?;
         finish(manager, id, snapshot, target).await?;
-        if !is_alone(&manager.mirrors.status.borrow()) {
-            return Err(ServiceError::conflict(
-                Complaint::new("volume", "the volume is changing its primary")
-                    .hint("try again when `starling status` shows no warning for it"),
-            ));
-        }
+        await_sole_copy(manager, id).await?;
         change(manager, VolumeChange::Accept(plain_id)).await
     };
     let Err(error) = copied.await else { return delete(manager, id).await };

@@ -24,6 +24,8 @@ const REBUILD_AFTER: Duration = Duration::from_secs(30);
 /// How long such a node is passed over.
 const AVOIDED_FOR: Duration = Duration::from_secs(300);
 const RETRY_AFTER: Duration = Duration::from_secs(3);
+/// An attempt may restart the tasks.
+const GROW_AGAIN_AFTER: Duration = Duration::from_secs(600);
 /// How long a mount waits for in-sync replicas to connect, and a handover for the last writes.
 const SETTLE_WITHIN: Duration = Duration::from_secs(5);
 /// A peer that has not replied for this many milliseconds is disconnected.
@@ -86,11 +88,12 @@ pub(super) struct Local {
     failure: Option<(Instant, String)>,
     /// The size that the file system has grown to, and the last attempt that failed.
     grown: u64,
-    not_grown: Option<(u64, String)>,
+    not_grown: Option<(Instant, String)>,
     unmounted_since: Option<Instant>,
     /// When each node was first and last seen not to work.
     faults: BTreeMap<NodeId, (Instant, Instant)>,
     goal: Option<(Term, Goal)>,
+    write_back: super::write_back::WriteBack,
 }
 
 impl Local {
@@ -119,8 +122,8 @@ impl Local {
             (Operation::Mount(Some(size)) | Operation::GrowOnline(size), None) => {
                 (self.grown, self.not_grown, self.failure) = (size, None, None)
             }
-            (Operation::Mount(Some(size)) | Operation::GrowOnline(size), Some(error)) => {
-                self.not_grown = Some((size, error))
+            (Operation::Mount(Some(_)) | Operation::GrowOnline(_), Some(error)) => {
+                self.not_grown = Some((Instant::now(), error))
             }
             (Operation::Unmount, None) => {}
             (_, error) => self.failure = error.map(|error| (Instant::now(), error)),
@@ -162,11 +165,16 @@ impl Local {
         let successor = placement.map(|wanted| wanted.primary).filter(|node| {
             *node != me && report.in_sync.contains(node) && report.connected.contains(node)
         });
+        self.failure.take_if(|(at, _)| report.primary != Some(me) && at.elapsed() > RETRY_AFTER);
         if status.may_serve {
             report.size = mounts::file_system_bytes(&client.store, id).unwrap_or(0).max(self.grown);
         }
         let growth = status.size.filter(|size| {
-            *size > report.size && self.not_grown.as_ref().is_none_or(|(tried, _)| tried != size)
+            *size > report.size
+                && self
+                    .not_grown
+                    .as_ref()
+                    .is_none_or(|(tried, _)| tried.elapsed() > GROW_AGAIN_AFTER)
         });
         let offline_growth = growth.filter(|_| !mounts::can_grow_online());
         let is_changing = self
@@ -175,6 +183,13 @@ impl Local {
             .is_some_and(|(operation, _)| !matches!(operation, Operation::GrowOnline(_)));
         let is_up = status.is_exported && !is_changing && mounts::is_mounted(&client.store, id);
         report.is_mounted = is_up && successor.is_none() && offline_growth.is_none();
+
+        if report.is_mounted {
+            let tasks = naming::running_parts(&agent.runtime, &facts.users)
+                .into_iter()
+                .map(|(task, ..)| task);
+            self.write_back.step(&client.store, id, tasks.collect());
+        }
 
         let is_withdrawn =
             !report.is_mounted && facts.report().is_none_or(|stated| !stated.is_mounted);
@@ -209,8 +224,10 @@ impl Local {
     }
 
     fn note_faults(&mut self, placement: Option<&MirrorPlacement>, report: &MirrorCopy) {
-        let works =
-            |node: &NodeId| report.connected.contains(node) || report.syncing.contains_key(node);
+        let works = |node: &NodeId| match report.primary == Some(*node) {
+            true => self.failure.is_none(),
+            false => report.connected.contains(node) || report.syncing.contains_key(node),
+        };
         let now = Instant::now();
         for node in placement.into_iter().flat_map(|wanted| wanted.holders.union(&wanted.voters)) {
             self.faults.entry(*node).or_insert((now, now)).1 = now;

@@ -32,7 +32,7 @@ pub(crate) fn unavailable(cluster: &Cluster, volume: &Volume<'_>) -> Option<Stri
     let name = volume.reference();
     let Some(leading) = volume.leading() else {
         return Some(format!(
-            "volume {name} has no copy; restore it with `starling backup restore --volume {name} --replace`"
+            "volume {name} has no copy; stop its jobs, then run `starling volume rm --force {name}` and `starling backup restore --volume {name}`"
         ));
     };
     let primary = leading.copy.mirror.as_ref()?.primary.unwrap_or(leading.holder);
@@ -228,12 +228,19 @@ pub(crate) fn placement(
             && companions.obstacle(node).is_none()
             && (!cluster.declines(node) || (*node == me && is_content))
     };
+    let has_all = |node: &NodeId| {
+        companions
+            .mirrors
+            .iter()
+            .all(|used| companions.report(used).is_some_and(|report| report.in_sync.contains(node)))
+    };
     let primary = match leader {
         Some(leader) => leader.primary.filter(is_reachable),
         None => companions
             .requested()
             .into_iter()
             .chain([me])
+            .chain(candidates.iter().copied().filter(has_all))
             .chain(candidates.iter().copied())
             .find(is_suitable),
     };
@@ -253,5 +260,7 @@ pub(crate) fn placement(
             rank(node),
         )
     });
+    // The tasks keep running until all their volumes are there.
+    let primary = if leader.is_some() || has_all(&primary) { primary } else { me };
     Some(MirrorPlacement { primary, holders, voters: voters.into_iter().take(VOTERS).collect() })
 }

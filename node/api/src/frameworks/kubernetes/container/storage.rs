@@ -116,7 +116,7 @@ impl Storage {
             let nfs = volume.get("nfs")?;
             nfs.allow(&["server", "path", "readOnly"])?;
             let (server, path) =
-                (nfs.require("server")?.as_text()?, nfs.require("path")?.as_text()?);
+                (nfs.text("server")?.unwrap_or_default(), nfs.text("path")?.unwrap_or_default());
             let device = if server.parse::<std::net::Ipv6Addr>().is_ok() {
                 format!("[{server}]:{path}")
             } else {
