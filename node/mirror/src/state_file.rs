@@ -25,6 +25,7 @@ const HASH_BYTES: usize = 32;
 pub(crate) struct Header {
     format: u32,
     sequence: u64,
+    node: NodeId,
     /// The fingerprints of this file and of the image.
     own: u64,
     pub(crate) image: Option<u64>,
@@ -40,7 +41,11 @@ pub(crate) struct StateFile {
 
 impl StateFile {
     /// The state has a new incarnation unless both files are the ones that it was written with.
-    pub(crate) fn open(directory: &Path, image: Option<&Image>) -> io::Result<(Self, Stored)> {
+    pub(crate) fn open(
+        directory: &Path,
+        node: NodeId,
+        image: Option<&Image>,
+    ) -> io::Result<(Self, Stored)> {
         let file = File::options()
             .read(true)
             .write(true)
@@ -64,6 +69,7 @@ impl StateFile {
         let mut header = Header {
             format: FORMAT,
             sequence: 0,
+            node,
             own: fingerprint(&file)?,
             image: image.map(Image::fingerprint),
             verified: crate::unix_seconds(),
@@ -72,6 +78,10 @@ impl StateFile {
         match found.into_iter().max_by_key(|(header, _)| header.sequence) {
             Some((old, _)) if old.format > FORMAT => {
                 return Err(io::Error::other("a newer version wrote its state; upgrade this node"));
+            }
+            // The host was removed and has joined again. No record names it, yet it may have the last copy.
+            Some((old, _)) if old.node != node => {
+                (header.sequence, stored.is_diverged) = (old.sequence, true)
             }
             Some((old, kept)) => {
                 let is_same =
@@ -107,13 +117,25 @@ impl StateFile {
 mod tests {
     use super::*;
 
+    const NODE: NodeId = NodeId::new([1; 32]);
+
+    #[test]
+    fn the_copy_of_a_former_identity_has_diverged() -> io::Result<()> {
+        let directory = tempfile::tempdir()?;
+        let (path, image) = (directory.path(), Image::create(directory.path(), 1 << 20)?);
+        StateFile::open(path, NODE, Some(&image))?.0.save(&Stored::new(7, None))?;
+        assert!(!StateFile::open(path, NODE, Some(&image))?.1.is_diverged);
+        assert!(StateFile::open(path, NodeId::new([2; 32]), Some(&image))?.1.is_diverged);
+        Ok(())
+    }
+
     #[test]
     fn a_torn_write_leaves_the_previous_state() -> io::Result<()> {
         let directory = tempfile::tempdir()?;
-        let (mut file, first) = StateFile::open(directory.path(), None)?;
+        let (mut file, first) = StateFile::open(directory.path(), NODE, None)?;
         file.save(&Stored::new(7, None))?;
         file.file.write_all_at(b"torn", 40)?;
-        assert_eq!(StateFile::open(directory.path(), None)?.1, first);
+        assert_eq!(StateFile::open(directory.path(), NODE, None)?.1, first);
         Ok(())
     }
 
@@ -121,7 +143,7 @@ mod tests {
     fn a_missing_or_restored_file_means_a_new_incarnation() -> io::Result<()> {
         let directory = tempfile::tempdir()?;
         let (path, image) = (directory.path(), Image::create(directory.path(), 1 << 20)?);
-        let open = |image| StateFile::open(path, image).map(|(_, stored)| stored.incarnation);
+        let open = |image| StateFile::open(path, NODE, image).map(|(_, stored)| stored.incarnation);
         let first = open(Some(&image))?;
         assert_eq!(open(Some(&image))?, first);
         std::fs::copy(path.join("state"), path.join("copy"))?;

@@ -136,7 +136,7 @@ impl Draft {
         let image = Image::open(&self.directory)?.ok_or(io::ErrorKind::NotFound)?;
         // Formatting may have punched holes.
         image.allocate(image.size())?;
-        let (mut file, _) = StateFile::open(&self.directory, Some(&image))?;
+        let (mut file, _) = StateFile::open(&self.directory, node, Some(&image))?;
         let incarnation = rand::random();
         file.save(&Stored::new(
             incarnation,

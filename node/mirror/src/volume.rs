@@ -75,7 +75,7 @@ impl Volume {
     pub(crate) fn open(id: u64, directory: PathBuf, peers: &Arc<Peers>) -> io::Result<Arc<Self>> {
         crate::store::create_directory(&directory)?;
         let image = Image::open(&directory)?;
-        let (file, stored) = StateFile::open(&directory, image.as_deref())?;
+        let (file, stored) = StateFile::open(&directory, peers.config.node, image.as_deref())?;
         let machine = Machine::start(peers.config.node, now(), rand::random(), stored);
         let state =
             State { machine, file, image, source: None, links: BTreeMap::new(), export: None }

@@ -50,6 +50,11 @@ impl Relay {
         node: NodeId,
         root: &str,
     ) -> Result<Self, ServiceError> {
+        if agent.store.look(move |core, _| core.state().is_out(&node)).await? {
+            return Err(failed(
+                "the node with the repository was removed; run `starling backup configure` again",
+            ));
+        }
         let token = format!("{:032x}", rand::random::<u128>());
         let path = format!("{PATH}?root={}&token={token}", segment(root));
         lasting::while_reachable(agent, node, peer::upgrade(agent, node, &path))

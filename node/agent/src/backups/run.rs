@@ -29,7 +29,15 @@ impl Backups {
         let node = self.agent.store.look(|core, _| status::coordinator(core)).await?;
         self.agent.audit(principal, "run_backup", "");
         Ok(self.stream(move |backups, progress| async move {
-            backups.call::<BackupReport>(node, Call::Coordinate, &progress).await
+            match backups.call::<BackupReport>(node, Call::Coordinate, &progress).await {
+                // It has died, and this node did not know yet.
+                Err(error)
+                    if error.code() == "unreachable_node" && node != backups.agent.facts.node =>
+                {
+                    backups.coordinate(&progress).await
+                }
+                result => result,
+            }
         }))
     }
 

@@ -20,7 +20,8 @@ use gossip_core::volume::Copies;
 use mirror::{Client, Config, Plan, Store, VolumePlan, VolumeStatus, mounts};
 use starling_core::Core;
 use starling_core::effect::VolumeChange;
-use tokio::sync::{Mutex, watch};
+use tokio::sync::watch;
+use tokio_util::sync::CancellationToken;
 
 pub(super) use self::calls::{PATH, called};
 use self::local::{Facts, Local};
@@ -41,8 +42,8 @@ pub(super) struct Mirrors {
     client: Result<Client, String>,
     /// The result of the last pass.
     status: watch::Sender<BTreeMap<u64, VolumeStatus>>,
-    /// Held during a pass. It is `None` once the agent shuts down.
-    locals: Mutex<Option<BTreeMap<u64, Local>>>,
+    /// Ends the passes, which may be waiting for an event loop that has stopped.
+    closing: CancellationToken,
 }
 
 /// Where the daemon listens, or why this host cannot run one. `addresses` are those on the card.
@@ -74,7 +75,7 @@ impl Mirrors {
             store: Store::new(agent.runtime.directory()),
             config: config(listen),
         });
-        Self { client, status: watch::Sender::default(), locals: Some(BTreeMap::new()).into() }
+        Self { client, status: watch::Sender::default(), closing: agent.stop.child_token() }
     }
 
     /// Waits until the card shows what the daemon has reported after this call.
@@ -94,15 +95,25 @@ impl Mirrors {
 /// Runs until the agent stops.
 pub(super) async fn run(manager: VolumeManager) -> Result<(), Gone> {
     let Ok(client) = &manager.mirrors.client else {
-        let _nothing_stated = change(&manager, VolumeChange::Mirrors(Copies::new())).await;
+        if manager
+            .agent
+            .store
+            .look(|core, _| core.volume_copies().values().any(|copy| copy.mirror.is_some()))
+            .await?
+        {
+            let _stated_at_next_start =
+                change(&manager, VolumeChange::Mirrors(Copies::new())).await;
+        }
         return Ok(());
     };
-    let mut changes = manager.agent.store.changes();
+    let (mut changes, mut locals) = (manager.agent.store.changes(), BTreeMap::new());
     loop {
-        let is_active = match manager.mirrors.locals.lock().await.as_mut() {
-            Some(locals) => pass(&manager, client, locals).await?,
-            None => return Ok(()),
-        };
+        let is_active = manager
+            .mirrors
+            .closing
+            .run_until_cancelled(pass(&manager, client, &mut locals))
+            .await
+            .ok_or(Gone)??;
         tokio::time::sleep(INTERVAL).await;
         if !is_active {
             changes.changed().await.map_err(|_closed| Gone)?;
@@ -148,16 +159,16 @@ async fn pass(
             deleted: on_disk.into_iter().filter(|id| state.is_mirror_deleted(*id)).collect(),
             volumes: BTreeMap::new(),
         };
-        let stated = core.volume_copies().iter().filter(|(_, copy)| copy.mirror.is_some());
-        (
-            facts,
-            plan,
-            Copies::from_iter(stated.map(|(directory, copy)| (directory.clone(), copy.clone()))),
-        )
+        let has_copies = core
+            .volume_copies()
+            .iter()
+            .chain(super::durable_copies(core))
+            .any(|(_, copy)| copy.mirror.is_some());
+        (facts, plan, has_copies)
     };
-    let (facts, mut plan, stated) = manager.agent.store.look(look).await?;
+    let (facts, mut plan, has_copies) = manager.agent.store.look(look).await?;
     let unpublished = convert::settle_drafts(manager, &client.store).await?;
-    if facts.is_empty() && plan.deleted.is_empty() && stated.is_empty() && locals.is_empty() {
+    if facts.is_empty() && plan.deleted.is_empty() && !has_copies && locals.is_empty() {
         return Ok(false);
     }
     for Facts { mirror, .. } in facts.iter().filter(|facts| !unpublished.contains(&facts.mirror.id))
@@ -200,9 +211,7 @@ async fn pass(
         ))
     };
     let copies: Copies = facts.iter().filter_map(step).collect();
-    if copies != stated
-        && let Err(error) = change(manager, VolumeChange::Mirrors(copies)).await
-    {
+    if let Err(error) = change(manager, VolumeChange::Mirrors(copies)).await {
         tracing::debug!(
             error = summary(error),
             "cannot record the state of the replicated volumes"
@@ -214,11 +223,8 @@ async fn pass(
 
 /// Unmounts the volumes, hands them over and stops the daemon. The tasks must have stopped.
 pub(crate) async fn close(manager: &VolumeManager) {
-    let (Ok(client), Some(_)) =
-        (manager.mirrors.client.clone(), manager.mirrors.locals.lock().await.take())
-    else {
-        return;
-    };
+    manager.mirrors.closing.cancel();
+    let Ok(client) = manager.mirrors.client.clone() else { return };
     for id in client.store.ids() {
         let store = client.store.clone();
         crate::host::systemd::extend_stop_timeout(3 * UNMOUNT_WITHIN);

@@ -5,13 +5,17 @@ use gossip_core::fact::{Entry, Record};
 use gossip_core::room::Room;
 
 use super::Core;
-use crate::effect::{Ack, Ask, Description, Effect, Fate, JobEdit, Now, Reply};
+use crate::effect::{Ack, Ask, Description, Effect, Fate, JobEdit, Now, Reply, VolumeChange};
 use crate::jobs::requests::About;
 
 impl Core {
     pub(super) fn asked(&mut self, now: Now, (request, ack): (u64, Ack), ask: Ask) {
         if self.jobs.is_busy() || self.cluster.is_rescued() {
             return self.outbox.push(Effect::Reply { request, reply: Reply::Busy });
+        }
+        if let Ask::Volumes(VolumeChange::Mirrors(copies)) = ask {
+            let edited = self.note_mirrors(now, copies);
+            return self.reply_to_card_edit(now, request, edited);
         }
         if self.cluster.is_outcast() {
             return self.outbox.push(Effect::Reply { request, reply: Reply::Outcast });

@@ -6,6 +6,7 @@ use gossip_core::fact::{Entry, NodeCard, Record};
 use gossip_core::id::NodeId;
 use gossip_core::log::LogId;
 use gossip_core::mirror::Mirror;
+use gossip_core::room::Room;
 use gossip_core::slot::SlotId;
 use gossip_core::spec::JobSpec;
 use gossip_core::volume::Copies;
@@ -81,6 +82,18 @@ impl Core {
             self.mark_own(now);
         }
         Ok(entries)
+    }
+
+    /// This takes effect even if it cannot be written, so that the node still stops tasks and hands over.
+    pub(super) fn note_mirrors(&mut self, now: Now, copies: Copies) -> Result<Vec<Entry>, String> {
+        self.change_volumes(now, VolumeChange::Mirrors(copies))?;
+        let can_write = !self.cluster.is_outcast() && self.cluster.room() != Room::Nothing;
+        let is_written =
+            self.state().node(&self.me()).is_some_and(|card| card.volumes == *self.volume_copies());
+        Ok(Vec::from_iter(
+            (can_write && !is_written)
+                .then(|| Entry::Fact(Record::Card(self.cluster.card().clone()))),
+        ))
     }
 
     pub(super) fn note_volume_use(

@@ -349,7 +349,8 @@ async fn relocate(
             .hint("its data is unchanged; fix the cause and move it again");
             return Err(complaint.into());
         }
-        if source.error != last_error {
+        if source.error != last_error && source.mirror.as_ref().is_none_or(|mirror| mirror.mounted)
+        {
             last_error.clone_from(&source.error);
             source.error.iter().for_each(|error| out.note(&format!("retrying: {error}")));
         }

@@ -170,7 +170,11 @@ impl VolumeManager {
                 .is_some_and(|now| now.healthy && (now.automatic_failover || !expects_failover))
         };
         self.await_volume_within(name, HEALTHY_WITHIN, is_ready).await;
-        Ok(problems(&self.volume(name).await?))
+        let volume = self.volume(name).await?;
+        match volume.copies.iter().any(|copy| copy.is_needed() && copy.reachable) {
+            true => Ok(problems(&volume)),
+            false => primary(&volume).map(|_| Vec::new()),
+        }
     }
 
     /// Makes a volume match a file. One that is larger already stays so.

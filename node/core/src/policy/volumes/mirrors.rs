@@ -38,7 +38,7 @@ pub(crate) fn unavailable(cluster: &Cluster, volume: &Volume<'_>) -> Option<Stri
     let primary = leading.copy.mirror.as_ref()?.primary.unwrap_or(leading.holder);
     let cause = match &leading.copy.error {
         _ if cluster.is_lost(&primary) || cluster.state().is_out(&primary) => format!(
-            "is unreachable; if no other copy takes over, see `starling volume promote {name}`"
+            "is unreachable or removed; if no other copy takes over, see `starling volume promote {name}`"
         ),
         _ if leading.copy.is_usable() => return None,
         Some(error) => format!("has not mounted it: {error}"),

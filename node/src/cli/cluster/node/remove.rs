@@ -57,8 +57,8 @@ pub(super) async fn run(args: RmArgs, client: &mut Client, out: Output) -> Resul
     }
     if !removed.volumes.is_empty() {
         out.warn(&format!(
-            "warning: the data of these volumes was given up, and their tasks start without it: \
-             {}; if {} rejoins, `starling volume export --node` can save it",
+            "warning: the data of these volumes was given up, and their tasks start without it \
+             unless the volume is replicated: {}; if {} rejoins, `starling volume export --node` can save it",
             removed.volumes.join(", "),
             removed.name
         ));
