@@ -1,0 +1,105 @@
+"""Job files, Compose, Docker and Kubernetes each create a volume that its task follows."""
+
+import json
+
+from ..kubernetes.kubectl import IDLE, manifest, template, workload
+from ..volumes.steps import BUSYBOX, eventually, record
+from .steps import MIB, Service, Volume
+
+COMMAND = json.dumps(["sh", "-c", IDLE])
+JOB_FILE = f"""
+[volumes.data]
+copies = 2
+size = "64M"
+
+[db]
+image = "{BUSYBOX}"
+pull = "never"
+replicas = 1
+volume = ["data:/data"]
+command = {COMMAND}
+"""
+COMPOSE_FILE = f"""
+services:
+  db:
+    image: {BUSYBOX}
+    restart: always
+    volumes: [data:/data]
+    command: {COMMAND}
+volumes:
+  data:
+    x-starling: {{copies: 2, size: 64M, min_copies: 1}}
+"""
+
+
+def _declared(volume):
+    roles = volume.wait_healthy()
+    replication = volume.view()["replication"]
+    assert (replication["copies"], replication["size"]) == (2, 64 * MIB)
+    return roles
+
+
+def _deploy_move_and_redeploy(volume, *deploy):
+    client = volume.cluster.first
+    client.cli(*deploy)
+    roles = _declared(volume)
+    (job,) = client.items("jobs")
+    service = Service(job["name"])
+    service.expect_on(roles.primary)
+    client.cli("volume", "move", volume.name, roles.replica.name)
+    service.expect_on(roles.replica)
+    client.cli(*deploy)
+    service.expect_on(roles.replica)
+
+
+def test_job_file(cluster):
+    file = cluster.write("jobs", {"db.toml": JOB_FILE}) / "db.toml"
+    cluster.first.cli("plan", file)
+    assert cluster.volumes() == {}
+    _deploy_move_and_redeploy(Volume(cluster), "deploy", file)
+
+
+def test_compose(cluster):
+    file = cluster.write("shop", {"compose.yaml": COMPOSE_FILE}) / "compose.yaml"
+    _deploy_move_and_redeploy(Volume(cluster, "shop_data"), "compose", "-f", file, "up", "-d")
+    cluster.first.cli("compose", "-f", file, "down", "-v")
+    eventually("the volumes", cluster.volumes, {})
+
+
+def test_docker_volume_create(cluster):
+    docker = cluster.docker()
+    docker.cli("volume", "create", "-o", "copies=2", "-o", "size=64M", "data")
+    roles = _declared(Volume(cluster))
+    shell = ["run", "--rm", "-v", "data:/data", BUSYBOX, "sh", "-ec"]
+    docker.cli(*shell, record("rows", "kept"))
+    cluster.first.cli("volume", "move", "data", roles.replica.name)
+    assert docker.output(*shell, "cat /data/rows") == "kept"
+    assert docker.column("Name", "volume", "ls") == ["data"]
+    docker.cli("volume", "rm", "data")
+    eventually("the volumes", cluster.volumes, {})
+
+
+def test_kubernetes_claim(cluster):
+    kubectl = cluster.kubectl()
+    claim = {
+        "storageClassName": "replicated",
+        "accessModes": ["ReadWriteOnce"],
+        "resources": {"requests": {"storage": "64Mi"}},
+    }
+    mount = {"volumeMounts": [{"name": "data", "mountPath": "/data"}]}
+    volumes = [{"name": "data", "persistentVolumeClaim": {"claimName": "data"}}]
+    kubectl.apply(
+        manifest("PersistentVolumeClaim", "data", spec=claim),
+        workload("Deployment", template("db", IDLE, mount, volumes=volumes)),
+    )
+    roles = _declared(Volume(cluster))
+
+    def node():
+        return kubectl.ready_pods("db", 1)[0]["spec"]["nodeName"]
+
+    assert node() == roles.primary.name
+    assert kubectl.get("pvc", "data")["status"]["phase"] == "Bound"
+    kubectl("exec", "deployment/db", "--", "sh", "-ec", record("rows", "kept"))
+    cluster.first.cli("volume", "move", "data", roles.replica.name)
+    eventually("the pod's node", node, roles.replica.name)
+    assert kubectl("exec", "deployment/db", "--", "cat", "/data/rows") == "kept\n"

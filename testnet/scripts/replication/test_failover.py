@@ -1,0 +1,207 @@
+"""Three hosts lose a node, an agent or a mirror."""
+
+import time
+
+import pytest
+
+from ..common import run, wait_until
+from ..common.hosts import partitioned
+from ..volumes.steps import eventually, expect_error, expect_waiting, record, start_service
+from .faults import PROMOTION_DELAY, disk_filled
+from .steps import TIMEOUT, Volume, mirror_pids, serve, signal_mirror
+
+
+def test_failover_and_return(cluster):
+    volume = Volume(cluster, "orders")
+    roles = volume.create(cluster.hosts[1])
+    service = serve(volume, roles.primary)
+
+    def warns():
+        return volume.name in str(roles.spare.json("status").get("warnings"))
+
+    assert not warns()
+    roles.primary.power_off()
+    service.expect_on(roles.replica)
+    eventually("a warning", warns, True)
+
+    roles.primary.boot()
+    volume.wait_healthy(roles.replica)
+    service.expect_on(roles.replica)
+    roles.spare.cli("volume", "verify", volume.name)
+    eventually("the warning to end", warns, False)
+
+
+@pytest.mark.slow
+def test_partitioned_primary_is_fenced(cluster):
+    volume = Volume(cluster)
+    roles = volume.create(cluster.first)
+    service = serve(volume, roles.primary)
+    with partitioned(roles.primary):
+        write = roles.primary.cli("exec", "db", "sh", "-ec", record("rows"), check=False)
+        assert write.returncode != 0
+        service.expect_on(roles.replica)
+        assert not roles.primary.processes("sleep", "1d")
+    service.expect_on(volume.wait_healthy().primary)
+
+
+@pytest.mark.slow
+def test_lost_copy_is_rebuilt(cluster):
+    volume = Volume(cluster)
+    roles = volume.create(cluster.first)
+    service = serve(volume, roles.primary)
+    task = service.task(roles.primary)
+    roles.replica.power_off()
+    service.commit(roles.primary)
+    assert volume.wait_healthy(roles.primary).replica == roles.spare
+    assert service.task(roles.primary) == task
+
+    roles.replica.boot()
+    assert volume.wait_healthy(roles.primary).replica == roles.spare
+    eventually("the surplus image to be deleted", lambda: roles.replica.find("image"), [])
+    roles.primary.power_off()
+    service.expect_on(roles.spare)
+
+
+@pytest.mark.slow
+def test_three_copies_keep_min_copies_after_failover(cluster):
+    volume = Volume(cluster)
+    roles = volume.create(cluster.first, "--min-copies", "2", copies=3)
+    service = serve(volume, roles.primary)
+    roles.primary.power_off()
+
+    def promoted():
+        return [host for host in roles.replicas if volume.states(host)[host.name] == "primary"]
+
+    (primary,) = wait_until("a promotion", promoted, TIMEOUT)
+    service.expect_on(primary)
+
+
+@pytest.mark.slow
+def test_two_volumes_of_a_job_fail_over_together(cluster):
+    n1, n2, n3 = cluster.hosts
+    data, wal = Volume(cluster), Volume(cluster, "wal")
+    with cluster.cordoned(n3):
+        data.create(n1)
+    with cluster.cordoned(n2):
+        wal.create(n1)
+    service = serve(data, n1, "-v", "wal:/wal")
+    service.shell(n1, "echo kept >/wal/file; sync /wal/file /wal")
+    data.wait_healthy()
+    wal.wait_healthy()
+    n1.power_off()
+    (host,) = wait_until(
+        "the task to move",
+        lambda: [host for host in (n2, n3) if host.name in host.running_on("db")],
+        TIMEOUT,
+    )
+    service.expect_on(host)
+    assert service.shell(host, "cat /wal/file") == "kept\n"
+
+
+@pytest.mark.slow
+def test_primary_with_full_disk_hands_over(cluster):
+    volume = Volume(cluster)
+    roles = volume.create(cluster.first)
+    service = serve(volume, roles.primary)
+    roles.primary.power_off()
+    roles.primary.power_on()
+    # Without its reserve, the agent cannot free any space.
+    for reserve in roles.primary.find("journal.reserve"):
+        reserve.unlink()
+    run("sync", roles.primary.path(roles.primary.disk))
+    with disk_filled(roles.primary):
+        roles.primary.up()
+        service.expect_on(roles.replica)
+
+
+def _lose_last_in_sync_copy(volume, *flags):
+    roles = volume.create(volume.cluster.hosts[2])
+    service = serve(volume, roles.primary, *flags)
+    with partitioned(roles.replica):
+        service.commit(roles.primary)
+        roles.primary.power_off()
+    return roles, service
+
+
+def _expect_no_task(cluster):
+    deadline = time.monotonic() + PROMOTION_DELAY + 5
+    while time.monotonic() < deadline:
+        for host in cluster.powered:
+            assert host.name not in host.running_on("db")
+        time.sleep(1)
+    expect_waiting(cluster, "db", "data")
+
+
+def test_task_waits_without_in_sync_copy(cluster):
+    volume = Volume(cluster)
+    roles, service = _lose_last_in_sync_copy(volume, "--on-loss", "replace")
+    _expect_no_task(cluster)
+    expect_error(roles.replica, "needs_force", "volume", "promote", "data")
+    roles.primary.boot()
+    service.expect_on(roles.primary)
+
+
+@pytest.mark.slow
+@pytest.mark.destroys_cluster
+def test_task_waits_after_node_rm(cluster):
+    roles, service = _lose_last_in_sync_copy(Volume(cluster))
+    _expect_no_task(cluster)
+    roles.spare.cli("node", "rm", "--force", roles.primary.name)
+    _expect_no_task(cluster)
+    promote = ["volume", "promote", "data", "--node", roles.replica.name]
+    expect_error(roles.spare, "needs_force", *promote)
+    roles.spare.cli(*promote, "--force")
+    service.rows.pop()
+    service.expect_on(roles.replica)
+
+
+@pytest.mark.slow
+@pytest.mark.destroys_cluster
+def test_node_rm_after_failover(cluster):
+    volume = Volume(cluster)
+    roles = volume.create(cluster.hosts[2])
+    service = serve(volume, roles.primary)
+    roles.primary.power_off()
+    service.expect_on(roles.replica)
+    roles.spare.cli("node", "rm", "--force", roles.primary.name)
+    volume.wait_healthy(roles.replica)
+    service.expect_on(roles.replica)
+
+
+def test_mirror_outlives_agent(cluster):
+    volume = Volume(cluster)
+    roles = volume.create(cluster.first)
+    service = serve(volume, roles.primary)
+    loop = f"while sleep 0.1; do {record('ticks')}; done"
+    start_service(cluster, "clock", "-v", "data:/data", on_start=loop)
+    (ticks, *_) = wait_until("the first tick", lambda: roles.primary.find("ticks"))
+    holders = [roles.primary, roles.replica]
+    before = service.task(roles.primary), [mirror_pids(host) for host in holders]
+
+    for host in holders:
+        host.cli("down")
+    # Long enough for the lease to expire, if renewing it took an agent.
+    time.sleep(PROMOTION_DELAY + 2)
+    count = len(ticks.read_text().split())
+    wait_until("synced writes", lambda: len(ticks.read_text().split()) > count + 2)
+    for host in holders:
+        host.up()
+    volume.wait_healthy(roles.primary)
+    service.expect_on(roles.primary)
+    assert (service.task(roles.primary), [mirror_pids(host) for host in holders]) == before
+
+
+def test_killed_mirror(cluster):
+    volume = Volume(cluster)
+    roles = volume.create(cluster.first)
+    service = serve(volume, roles.primary)
+    task = service.task(roles.primary)
+    signal_mirror(roles.replica, "KILL")
+    service.commit(roles.primary)
+    volume.wait_healthy(roles.primary)
+    assert service.task(roles.primary) == task
+
+    signal_mirror(roles.primary, "KILL")
+    wait_until("the task to restart", lambda: service.task(roles.primary) != task, TIMEOUT)
+    service.expect_on(volume.wait_healthy().primary)
+    roles.spare.cli("volume", "verify", "data")
