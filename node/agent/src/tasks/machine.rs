@@ -163,7 +163,7 @@ pub(crate) async fn launch(
     }
     let _shares = match under_way
         .stop
-        .run_until_cancelled(super::shares::provide(&launcher.agent, &launch, &mut request))
+        .run_until_cancelled(super::shares::provide(&launcher, &launch, &mut request))
         .await
     {
         Some(Ok(mounted)) => mounted,

@@ -6,6 +6,7 @@ use std::io;
 use std::net::{IpAddr, TcpStream, ToSocketAddrs as _};
 use std::os::unix::fs::DirBuilderExt as _;
 use std::path::PathBuf;
+use std::sync::{Arc, Mutex, PoisonError, Weak};
 use std::time::Duration;
 
 use gossip_core::container::{MountSpec, Share, ShareKind};
@@ -14,7 +15,7 @@ use rustix::mount::{MountFlags, UnmountFlags};
 use starling_core::Core;
 use starling_core::effect::Launch;
 
-use crate::agent::Agent;
+use super::Launcher;
 
 /// The kernel would retry an unreachable server for minutes.
 const CONNECT_WITHIN: Duration = Duration::from_secs(3);
@@ -64,21 +65,47 @@ pub(crate) fn clear(runtime: &Runtime) {
         .for_each(|entry| drop(MountPoint(entry.path())));
 }
 
+/// Why launches are waiting for a share, for `status`.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Waiting(Arc<Mutex<Vec<Weak<String>>>>);
+
+impl Waiting {
+    pub(crate) fn warnings(&self) -> Vec<String> {
+        self.0
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner)
+            .iter()
+            .filter_map(Weak::upgrade)
+            .map(|reason| String::clone(&reason))
+            .collect()
+    }
+
+    /// It is listed until the result is dropped.
+    fn add(&self, reason: String) -> Arc<String> {
+        let (reason, mut all) =
+            (Arc::new(reason), self.0.lock().unwrap_or_else(PoisonError::into_inner));
+        all.retain(|other| other.strong_count() > 0);
+        all.push(Arc::downgrade(&reason));
+        reason
+    }
+}
+
 /// The error is the reason that users see.
 pub(super) async fn provide(
-    agent: &Agent,
+    launcher: &Launcher,
     launch: &Launch,
     request: &mut runtime::Launch,
 ) -> Result<Vec<MountPoint>, String> {
+    let (hash, mut _listed) = (launch.generation.spec, None);
+    // A failed launch would use up one of its reruns.
+    let counts_losses =
+        move |core: &Core, _| core.state().spec(&hash).is_some_and(|spec| spec.reruns.is_some());
     loop {
-        let (result, hash) =
-            (mount_all(&agent.runtime, launch, request).await, launch.generation.spec);
-        // A failed launch would use up one of its reruns.
-        let counts_losses = move |core: &Core, _| {
-            core.state().spec(&hash).is_some_and(|spec| spec.reruns.is_some())
-        };
-        if result.is_ok() || !agent.store.look(counts_losses).await.unwrap_or(false) {
-            return result;
+        match mount_all(&launcher.agent.runtime, launch, request).await {
+            Err(reason) if launcher.agent.store.look(counts_losses).await.unwrap_or(false) => {
+                _listed = Some(launcher.shares.add(format!("{} is {reason}", launch.job_name)))
+            }
+            result => return result,
         }
     }
 }

@@ -186,10 +186,15 @@ impl VolumeManager {
         home: NodeId,
     ) -> Result<(), ServiceError> {
         let name = self.changeable(principal, text).await?;
-        if self.find_volume(&name).await?.is_some() {
-            let size = self.mirror(&name).await?.map(|mirror| mirror.replication.size);
-            request.min_copies.get_or_insert(1);
-            request.size = request.size.and(request.size.max(size));
+        if let Some(volume) = self.find_volume(&name).await? {
+            let min_copies = *request.min_copies.get_or_insert(1);
+            if let Some(now) = volume.replication {
+                request.size = request.size.map(|size| size.max(now.settings.size));
+                // A restore or an operator has lowered it, so that a degraded volume accepts writes.
+                request
+                    .min_copies
+                    .take_if(|_| !now.healthy && min_copies > now.settings.min_copies);
+            }
             self.update_volume(principal, text, request).await?;
         } else if let Some(wanted) = request.over(None).map_err(ServiceError::invalid)? {
             self.replicate(&self.unused_name(principal, text).await?, wanted, (None, home), None)
@@ -276,7 +281,7 @@ impl VolumeManager {
         if wanted.size > old.size || wanted.copies > old.copies {
             self.await_healthy(name, false).await
         } else {
-            Ok(Vec::new())
+            Ok(problems(&self.volume(name).await?))
         }
     }
 

@@ -126,6 +126,20 @@ impl<'a> Companions<'a> {
                 "it is used together with volume {name}, which is not replicated"
             ));
         }
+        let runs_elsewhere = |(job, spec, group): &&User<'_>| {
+            spec.runs_once()
+                && self
+                    .cluster
+                    .state()
+                    .claims_in(*job, &group.name)
+                    .any(|(at, _)| at != node && !self.cluster.is_lost(at))
+        };
+        if let Some((_, spec, _)) = self.users.iter().find(runs_elsewhere) {
+            return Some(format!(
+                "{} is never started again; give it a restart policy",
+                spec.reference()
+            ));
+        }
         let card = self.cluster.state().node(node)?;
         let fits = |group: &GroupSpec| {
             group.may_be_on(node, card)
