@@ -4,6 +4,7 @@ import json
 import shutil
 import urllib.parse
 import urllib.request
+from http.client import HTTPException
 from pathlib import Path
 from typing import Any
 
@@ -56,10 +57,14 @@ def copy_shop(parent: Path) -> Path:
 def use_shop(address: str, item: str, port: int = PORT) -> list[dict[str, str]]:
     """Place an order, which passes through all five services. Return all stored orders."""
     wait_until("the shop to answer", lambda: [list_orders(address, port)])
-    order = _request(address, port, urllib.parse.urlencode({"item": item}).encode())
+    order = place_order(address, item, port)
     expect("the ordered item", order["item"], item)
     wait_until("the worker to store the order", lambda: order in list_orders(address, port), 30)
     return list_orders(address, port)
+
+
+def place_order(address: str, item: str, port: int = PORT) -> dict[str, str]:
+    return dict(_request(address, port, urllib.parse.urlencode({"item": item}).encode()))
 
 
 def list_orders(address: str, port: int = PORT) -> list[dict[str, str]]:
@@ -72,5 +77,5 @@ def _request(address: str, port: int, form: bytes | None = None) -> Any:
         with urllib.request.urlopen(url, form, timeout=10) as response:
             expect("the header from the proxy's config file", response.headers["X-Proxy"], "shop")
             return json.load(response)
-    except OSError as error:
+    except (OSError, HTTPException) as error:
         raise Failure(f"{url}: {error}") from error

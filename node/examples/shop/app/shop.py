@@ -1,9 +1,13 @@
-"""`shop.py web` takes orders and lists them. `shop.py worker` stores the queued orders."""
+"""`shop.py web` takes orders and lists them. `shop.py worker` stores the queued orders.
+
+An order is acknowledged only after the worker has committed it.
+"""
 
 import json
 import os
 import signal
 import sys
+import time
 import uuid
 from contextlib import closing
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
@@ -13,12 +17,15 @@ from urllib.parse import parse_qs
 import psycopg2
 import redis
 
-queue = redis.Redis(host="redis")
+WAIT_SECONDS = 8
+# A machine that loses power closes no connections, so every request needs a timeout.
+DATABASE = "host=db user=postgres connect_timeout=5 keepalives_idle=2 keepalives_interval=1"
+queue = redis.Redis(host="redis", socket_connect_timeout=5, socket_timeout=WAIT_SECONDS + 2)
 
 
 def query(statement, parameters=None):
     password = Path("/run/secrets/db_password").read_text().strip()
-    connection = psycopg2.connect(host="db", user="postgres", password=password)
+    connection = psycopg2.connect(DATABASE, password=password)
     with closing(connection), connection, connection.cursor() as cursor:
         cursor.execute(statement, parameters)
         return cursor.fetchall() if cursor.description else None
@@ -39,7 +46,9 @@ class Handler(BaseHTTPRequestHandler):
             return self.send_error(400, "item is required")
         order = {"id": uuid.uuid4().hex, "item": form["item"][0], "currency": os.environ["CURRENCY"]}
         queue.rpush("orders", json.dumps(order))
-        self.reply(202, order)
+        if not queue.blpop([f"stored:{order['id']}"], timeout=WAIT_SECONDS):
+            return self.send_error(504, "the order is not confirmed")
+        self.reply(201, order)
 
     def reply(self, status, value):
         body = f"{json.dumps(value)}\n".encode()
@@ -56,10 +65,19 @@ def web():
 
 def worker():
     while True:
-        if entry := queue.blpop(["orders"], timeout=5):
-            order = json.loads(entry[1])
-            query("INSERT INTO orders VALUES (%(id)s, %(item)s, %(currency)s)", order)
-            print("stored", order["id"])
+        try:
+            if entry := queue.blpop(["orders"], timeout=WAIT_SECONDS):
+                store(json.loads(entry[1]))
+        except (psycopg2.OperationalError, redis.RedisError) as error:
+            print(error, file=sys.stderr)
+            time.sleep(1)
+
+
+def store(order):
+    query("INSERT INTO orders VALUES (%(id)s, %(item)s, %(currency)s)", order)
+    print("stored", order["id"])
+    receipt = f"stored:{order['id']}"
+    queue.pipeline().rpush(receipt, 1).expire(receipt, WAIT_SECONDS).execute()
 
 
 if __name__ == "__main__":
