@@ -1,0 +1,61 @@
+"""Destroys and replaces hosts, and changes what is installed on them."""
+
+import os
+import stat
+import tempfile
+from collections.abc import Iterator
+from contextlib import contextmanager
+from pathlib import Path
+
+from ..cluster import Cluster, Setup
+from ..common import run
+from ..common.hosts import Host, power_off_together, wait_for_members
+
+
+def destroy(host: Host) -> None:
+    """Cut the power and delete the disk."""
+    host.power_off()
+    (host.directory / "disk.ext4").unlink(missing_ok=True)
+
+
+def replace_hosts(cluster: Cluster, count: int) -> None:
+    """Destroy all hosts, and form a new, empty cluster of hosts with other names and addresses."""
+    power_off_together(cluster.powered)
+    for host in cluster.hosts:
+        destroy(host)
+    last = cluster.hosts[-1]
+    numbers = range(last.number + 1, last.number + 1 + count)
+    hosts = [type(last)(last.binary, cluster.scratch, it, Setup.disk_bytes) for it in numbers]
+    cluster.hosts, cluster.first, cluster.names = hosts, hosts[0], {host.name for host in hosts}
+    for host in hosts:
+        host.flags = last.flags
+        host.power_on()
+        cluster.cleanup.callback(host.power_off)
+        cluster.cleanup.callback(_stop_agent, host)
+    cluster.first.up()
+    for host in hosts[1:]:
+        token = cluster.first.cli("invite", "-q").stdout.strip()
+        host.cli("join", token, "--name", host.name, "--mdns=false", *host.flags)
+    wait_for_members(hosts)
+
+
+def _stop_agent(host: Host) -> None:
+    if host.powered:
+        host.cli("down", "--stop-tasks", check=False)
+
+
+@contextmanager
+def restic_replaced(host: Host, program: Path | None) -> Iterator[None]:
+    """Give this host another restic, or none."""
+    layer = Path(tempfile.mkdtemp(dir=host.directory))
+    layer.chmod(0o755)
+    if program:
+        (layer / "restic").symlink_to(program)
+    else:
+        # overlayfs takes device 0:0 for a deleted file.
+        os.mknod(layer / "restic", stat.S_IFCHR)
+    run(*host.prefix, "mount", "-t", "overlay", f"-olowerdir={layer}:/usr/bin", "bin", "/usr/bin")
+    try:
+        yield
+    finally:
+        run(*host.prefix, "umount", "--lazy", "/usr/bin")

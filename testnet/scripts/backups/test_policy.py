@@ -1,0 +1,118 @@
+"""Schedules and retention."""
+
+import os
+import time
+from datetime import UTC, datetime, timedelta
+
+import pytest
+
+from ..common import wait_until
+from ..common.hosts import power_off_together
+from ..compose.steps import cut_power
+from ..volumes.tree import MIB
+from .repositories import path_repository, s3_repository
+from .steps import (
+    TIMEOUT,
+    back_up,
+    backup_ids,
+    configure,
+    expect_warning,
+    new_volume,
+    restore_copy,
+    start_db,
+    warns,
+)
+
+EVERY_MINUTE = "* * * * *"
+OVERDUE_AFTER = timedelta(minutes=2)
+
+
+def test_retention_frees_space_and_kept_backups_restore(cluster):
+    n1 = cluster.first
+    repository = path_repository(n1)
+    configure(n1, repository, "--keep-last=2")
+    files = new_volume(cluster, n1)
+    (files / "large").write_bytes(os.urandom(16 * MIB))
+    back_up(n1)
+    (files / "large").unlink()
+    kept = {}
+    for rows in ("two", "six"):
+        (files / "rows").write_text(rows)
+        # Neither the size nor the modification time shows the change.
+        os.utime(files / "rows", (0, 0))
+        kept[back_up(n1)["id"]] = rows
+
+    assert backup_ids(n1) == list(kept)
+    for backup, rows in kept.items():
+        assert (restore_copy(cluster, "ledger", backup) / "rows").read_text() == rows
+    assert repository.stored_bytes() < 16 * MIB
+
+
+@pytest.mark.parametrize(
+    "rule", ["--keep-last=1", pytest.param("--keep-daily=1", marks=pytest.mark.slow)]
+)
+def test_partial_backups_do_not_displace_a_complete_one(cluster, rule):
+    n1 = cluster.first
+    configure(n1, path_repository(n1), rule)
+    files = new_volume(cluster, n1)
+    start_db(cluster, n1, "--backup-command", "grep -q old /data/rows")
+    good = back_up(n1)["id"]
+
+    (files / "rows").write_text("bad")
+    assert "db" in str(back_up(n1, "partial")["failures"])
+    expect_warning(cluster, shown=True)
+    assert (restore_copy(cluster, "ledger", good) / "rows").read_text() == "old"
+
+    (files / "rows").write_text("old")
+    newest = back_up(n1)["id"]
+    assert backup_ids(n1) == [newest]
+    expect_warning(cluster, shown=False)
+
+
+def wait_for_backups(host, count):
+    wait_until(f"{count} backups", lambda: len(backup_ids(host)) >= count, TIMEOUT, interval=5)
+
+
+@pytest.mark.slow
+def test_schedule_runs_once_and_without_any_one_node(cluster):
+    n1, n2 = cluster.hosts
+    with s3_repository(cluster.scratch) as repository:
+        configure(n1, repository, "--keep-last=10", schedule=EVERY_MINUTE)
+        wait_for_backups(n1, 1)
+        for lost, survivor in ((n1, n2), (n2, n1)):
+            cut_power(lost)
+            wait_for_backups(survivor, len(backup_ids(survivor)) + 1)
+            cluster.recover()
+        backups = n1.items("backup", "ls")
+        n1.cli("backup", "disable")
+    assert {backup["state"] for backup in backups} == {"complete"}
+    minutes = [backup["time"] // 60_000 for backup in backups]
+    assert minutes == sorted(set(minutes))
+
+
+@pytest.mark.slow
+def test_overdue_backup_warns_and_is_made_up(cluster):
+    n1 = cluster.first
+    repository = path_repository(n1)
+    configure(n1, repository)
+    due = (datetime.now(UTC) + timedelta(seconds=75)).replace(second=0)
+    configure(n1, repository, schedule=f"{due.minute} {due.hour} * * *")
+    assert not warns(n1)
+    power_off_together(cluster.hosts)
+    time.sleep((due + OVERDUE_AFTER - datetime.now(UTC)).total_seconds())
+
+    cluster.recover()
+    expect_warning(cluster, shown=True)
+    wait_for_backups(n1, 1)
+    expect_warning(cluster, shown=False)
+
+
+@pytest.mark.slow
+def test_schedule_warns_while_the_repositorys_node_is_down(cluster):
+    n1, n2 = cluster.hosts
+    configure(n1, path_repository(n1), schedule=EVERY_MINUTE)
+    cut_power(n1)
+    wait_until("a warning", lambda: warns(n2), TIMEOUT, interval=2)
+    cluster.recover()
+    wait_for_backups(n2, 1)
+    expect_warning(cluster, shown=False)

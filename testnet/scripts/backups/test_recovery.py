@@ -1,0 +1,78 @@
+"""Restoring a cluster onto one host from a partial backup, or after a failed attempt."""
+
+import os
+import shutil
+from concurrent.futures import ThreadPoolExecutor
+from dataclasses import replace
+
+import pytest
+
+from ..common import wait_until
+from ..data.steps import expect_rows, start_database
+from ..volumes.steps import record
+from ..volumes.tree import MIB
+from .machines import destroy, replace_hosts
+from .repositories import path_repository, s3_repository, sftp_repository
+from .steps import back_up, configure, new_volume, restore_cluster, start_db
+
+pytestmark = [pytest.mark.slow, pytest.mark.destroys_cluster]
+
+
+def test_partial_backup_starts_no_job_without_its_data(cluster):
+    # The node with the lowest id coordinates backups.
+    lost, survivor = sorted(cluster.hosts, key=lambda host: host.json("status")["node"])
+    repository = cluster.cleanup.enter_context(sftp_repository(cluster.scratch))
+    configure(survivor, repository)
+    start_database(cluster, survivor)
+    start_database(cluster, lost, name="distant", volume="lost")
+    complete = back_up(survivor)["id"]
+    survivor.cli("exec", "db", "sh", "-ec", record("rows", "new"))
+    destroy(lost)
+    partial = back_up(survivor, "partial")["id"]
+
+    replace_hosts(cluster, 1)
+    assert "distant" in str(restore_cluster(cluster.first, repository, partial)["stopped"])
+    expect_rows(cluster, "old new")
+    assert cluster.first.running_on("distant") == []
+    cluster.first.cli("backup", "restore", complete, "--volume=lost", *repository.flags)
+    cluster.first.cli("start", "distant")
+    expect_rows(cluster, task="distant")
+
+
+def test_replicated_volume_from_a_disk_at_another_path(cluster, repository):
+    n1, n2 = cluster.hosts
+    n1.cli("volume", "create", "ledger", "--node", n2.name, "--copies=2", "--size=128M")
+    start_db(cluster, n2)
+    n1.cli("exec", "db", "sh", "-ec", record("rows", "old"))
+    back_up(n1)
+    disk = shutil.copytree(repository.files, cluster.scratch / "external-disk")
+    replace_hosts(cluster, 1)
+    restore_cluster(cluster.first, replace(repository, url=str(disk)))
+    expect_rows(cluster)
+
+
+def test_restore_can_be_repeated_after_a_wrong_password_and_a_power_cut(cluster):
+    n1, n2 = cluster.hosts
+    repository = cluster.cleanup.enter_context(s3_repository(cluster.scratch))
+    configure(n1, repository)
+    for host, volume in ((n1, "other"), (n2, "ledger")):
+        (new_volume(cluster, host, volume) / "large").write_bytes(os.urandom(16 * MIB))
+    start_db(cluster, n2)
+    back_up(n1)
+    replace_hosts(cluster, 1)
+    host = cluster.first
+
+    wrong = replace(repository, password_file=path_repository(host).password_file)
+    assert host.cli("backup", "restore", *wrong.flags, check=False).returncode != 0
+
+    host.limit_download("32mbit")
+    with ThreadPoolExecutor(1) as pool:
+        pool.submit(restore_cluster, host, repository)
+        wait_until("the second volume", lambda: host.received_bytes() > 24 * MIB)
+        host.power_off()
+    host.boot()
+    assert host.items("ps", "-a") == []
+
+    restore_cluster(host, repository)
+    expect_rows(cluster)
+    assert [file.stat().st_size for file in host.find("large")] == [16 * MIB] * 2

@@ -1,0 +1,84 @@
+"""The shop example loses the host of its database, and then all hosts."""
+
+from dataclasses import replace
+
+import pytest
+
+from ..backups.machines import destroy, replace_hosts
+from ..backups.repositories import install_rclone, s3_repository
+from ..backups.steps import back_up, configure, restore_cluster, wait_for_copies
+from ..common import apt_install, run
+from ..compose.shop import REPLICAS, copy_shop, shop_images
+from ..compose.steps import SETUP, eventually, home_project
+from .customers import expect_orders, ordering
+
+FILES = ["-f", "compose.yaml", "-f", "compose.replicated.yaml"]
+VOLUME = "shop_orders"
+
+
+def install():
+    apt_install("buildah", "restic", "runc")
+    install_rclone()
+    shop_images()
+
+
+def load_images(cluster):
+    """Stands in for a registry. The hosts that replace these have only the backup."""
+    for host in cluster.hosts:
+        host.cli("image", "load", "-i", shop_images())
+
+
+def wait_for_standby(project, others):
+    """The shipped files and the built images reach a second node a few seconds after `up`."""
+
+    def copied(file):
+        original = project.files / file
+        same = ["-size", f"{original.stat().st_size}c", "-exec", "cmp", "-s", original, "{}", ";"]
+        stores = [host.path(host.data) for host in others]
+        return run("find", *stores, "-xdev", "-type", "f", *same, "-print", check=False).stdout
+
+    files = ["app/shop.py", "db/schema.sql", "proxy/default.conf"]
+    eventually("standby copies", lambda: list(filter(copied, files)), files)
+
+
+@pytest.fixture
+def cluster_setup():
+    return replace(SETUP, install=install, prepare=load_images)
+
+
+@pytest.mark.fresh_cluster
+def test_loss_of_one_host_and_of_all(cluster):
+    repository = cluster.cleanup.enter_context(s3_repository(cluster.scratch))
+    project = home_project(cluster, "shop")
+    project.files.rmdir()
+    copy_shop(project.files.parent)
+    project.compose(*FILES, "up", "--wait", "--wait-timeout=120")
+    configure(cluster.first, repository)
+
+    with ordering(cluster.hosts) as customers:
+        wait_for_copies(cluster, VOLUME)
+        wait_for_standby(project, cluster.hosts[1:])
+        customers.wait_for_orders()
+        [home] = [host for host in cluster.hosts if host.name in host.running_on("shop-db")]
+        destroy(home)
+        customers.wait_for_orders()
+        survivor = cluster.powered[0]
+        expect_orders(survivor, customers.acknowledged())
+
+        before_backup = customers.acknowledged()
+        assert VOLUME in back_up(survivor)["volumes"]
+        customers.wait_for_orders()
+        expect_orders(survivor, customers.acknowledged())
+        replace_hosts(cluster, 2)
+
+    assert restore_cluster(cluster.first, repository)["stopped"] == []
+    expect_orders(cluster.first, before_backup)
+    with ordering(cluster.hosts) as customers:
+        customers.wait_for_orders()
+    expect_orders(cluster.hosts[1], [*before_backup, *customers.acknowledged()])
+    wait_for_copies(cluster, VOLUME)
+    eventually(
+        "all replicas",
+        lambda: {name: len(cluster.first.running_on(f"shop-{name}")) for name in REPLICAS},
+        REPLICAS,
+    )
