@@ -1,0 +1,316 @@
+"""Measure replicated volumes and backups, each beside its baseline. Use a release build.
+
+Each part gets a new cluster of three hosts. The hosts share this machine's cores and disk, so two
+copies compete for one disk, and the link has no latency.
+"""
+
+import os
+import random
+import re
+import statistics
+import threading
+import time
+from argparse import Namespace
+from collections.abc import Callable, Iterator
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import contextmanager, suppress
+from itertools import pairwise
+from pathlib import Path
+from typing import TypeVar
+
+from .backups.repositories import path_repository
+from .backups.steps import back_up, configure, files_of, new_volume, start_db, wait_for_copies
+from .bench_volumes import MIB, TIMEOUT, at_most, fill
+from .cluster import Cluster, Setup, load_busybox, start_cluster
+from .common import (
+    Failure,
+    Report,
+    apt_install,
+    argument_parser,
+    expect,
+    image_archive,
+    image_name,
+    run,
+    run_main,
+    wait_until,
+)
+from .common.hosts import Host
+from .volumes.steps import RUN, expect_running, start_service
+
+T = TypeVar("T")
+
+MAX_FAILOVER_SECONDS = 20
+MAX_STALL_SECONDS = 5
+MIN_PGBENCH_RATIO = 0.6
+MAX_RESYNC_RATIO = 2
+MAX_COPY_MEBIBYTES = 16
+MAX_RESTIC_RATIO = 1.5
+
+ROUNDS = 3
+PGBENCH_SECONDS = 4
+# With fewer branches than clients, pgbench measures lock waits.
+PGBENCH_SCALE = 8
+SMALL_MEBIBYTES = 128
+CHANGED_BYTES = 16 * MIB
+PAGE_BYTES = 8192
+
+
+def main() -> int:
+    parts = {part.__name__: part for part in (failover, stall, pgbench, resync, memory, backup)}
+    parser = argument_parser("bench storage", __doc__)
+    parser.add_argument("parts", nargs="*", metavar="PART", help=f"any of {', '.join(parts)}")
+    parser.add_argument(
+        "--size", type=int, default=1024, metavar="MIB", help="data to back up (default: 1024)"
+    )
+    args = parser.parse_args()
+    if unknown := [name for name in args.parts if name not in parts]:
+        parser.error(f"no part {unknown[0]!r}; choose from {', '.join(parts)}")
+    if args.size < 1:
+        parser.error("--size must be at least 1")
+    apt_install("restic")
+    image_archive("postgres")
+
+    report = Report()
+    setup = Setup(disk_bytes=(4 * args.size + 4096) * MIB, prepare=load_busybox)
+    for name in args.parts or parts:
+        with start_cluster(args.starling, setup) as cluster:
+            parts[name](cluster, report, args)
+    return report.finish()
+
+
+def failover(cluster: Cluster, report: Report, _: Namespace) -> None:
+    """Cut the primary's power. The baseline is a service without data on the same host."""
+    n1, n2, n3 = cluster.hosts
+    for host in (n1, n2):
+        host.load("postgres")
+    create_replicated(cluster, "db", 512)
+    start_postgres(cluster, "db")
+    sql(n1, "db", "create table rows as select generate_series(1, 100000) id")
+    with cluster.cordoned(n2, n3):
+        start_service(cluster, "stateless")
+        expect_running(cluster, "stateless", n1)
+    wait_for_copies(cluster, "db")
+
+    def replaced(job: str) -> bool:
+        return bool(set(n2.running_on(job)) - {n1.name})
+
+    def writable() -> bool:
+        return replaced("db") and bool(sql(n2, "db", "insert into rows values (0)"))
+
+    with ThreadPoolExecutor(2) as pool:
+        database = pool.submit(timed, lambda: wait_until("a commit", writable, 120))
+        baseline = pool.submit(timed, lambda: wait_until("a task", lambda: replaced("stateless")))
+        n1.power_off()
+    seconds = database.result()
+    expect("rows", sql(n2, "db", "select count(*) from rows where id > 0"), "100000")
+    n1.boot()
+    print(f"a service without data runs again after {baseline.result():.1f} s")
+    with report.test(f"PostgreSQL is writable {seconds:.1f} s after its node dies"):
+        at_most(seconds, MAX_FAILOVER_SECONDS)
+
+
+def stall(cluster: Cluster, report: Report, _: Namespace) -> None:
+    """Cut the replica's power. The baseline writes to a plain volume at the same time."""
+    n1, n2 = cluster.hosts[:2]
+    replicated, plain = mount_replicated(cluster, SMALL_MEBIBYTES), new_volume(cluster, n1, "plain")
+
+    def commit(directory: Path) -> float:
+        overwrite(directory / "page", [0])
+        return time.monotonic()
+
+    with sampling(lambda: commit(replicated)) as times, sampling(lambda: commit(plain)) as baseline:
+        time.sleep(1)
+        n2.power_off()
+        count = len(times)
+        wait_until("more writes", lambda: len(times) > count + 100)
+    n2.boot()
+    print(f"a plain volume stalls for {longest_gap(baseline):.2f} s")
+    with report.test(f"a lost replica stalls writes for {longest_gap(times):.2f} s"):
+        at_most(longest_gap(times), MAX_STALL_SECONDS)
+
+
+def pgbench(cluster: Cluster, report: Report, _: Namespace) -> None:
+    """Alternate between two databases on one host, and compare their median rates."""
+    n1 = cluster.first
+    for host in cluster.hosts:
+        host.load("postgres")
+    n1.cli("volume", "create", "plain", "--node", n1.name)
+    create_replicated(cluster, "replicated", 1024)
+    names = ("plain", "replicated")
+
+    def bench(name: str, *flags: str) -> str:
+        return n1.cli("exec", "-u", "postgres", name, "pgbench", *flags, timeout=TIMEOUT).stdout
+
+    def rate(name: str, clients: int) -> float:
+        output = bench(name, f"--client={clients}", f"--time={PGBENCH_SECONDS}", "--no-vacuum")
+        # A dropped replica would flatter the result.
+        expect("copies in sync", cluster.volumes()["replicated"]["replication"]["healthy"], True)
+        return float(re.findall(r"tps = ([\d.]+)", output)[0])
+
+    for name in names:
+        start_postgres(cluster, name)
+        bench(name, "--initialize", f"--scale={PGBENCH_SCALE}")
+        sql(n1, name, "checkpoint")
+    for clients in (1, 8):
+        rounds = [[rate(name, clients) for name in names] for _round in range(ROUNDS)]
+        plain, replicated = map(statistics.median, zip(*rounds, strict=True))
+        print(f"pgbench -c {clients}: plain {plain:.0f} tps, replicated {replicated:.0f} tps")
+        with report.test(f"pgbench -c {clients} reaches {replicated / plain:.2f} of a directory"):
+            if replicated / plain < MIN_PGBENCH_RATIO:
+                raise Failure(f"the target is at least {MIN_PGBENCH_RATIO}")
+
+
+def resync(cluster: Cluster, report: Report, _: Namespace) -> None:
+    """Change part of a file while the replica is off, and count all bytes that it then receives."""
+    n2, n3 = cluster.hosts[1:]
+    file = mount_replicated(cluster, 2 * SMALL_MEBIBYTES) / "table"
+    pages = list(range(SMALL_MEBIBYTES * MIB // PAGE_BYTES))
+    overwrite(file, pages)
+    count = CHANGED_BYTES // PAGE_BYTES
+    patterns = {"adjacent": pages[:count], "scattered": random.Random(0).sample(pages, count)}
+    n3.cli("node", "cordon", n3.name)
+    for pattern, changed in patterns.items():
+        n2.power_off()
+        overwrite(file, changed)
+        wait_until(
+            "a stale copy", lambda: not cluster.volumes()["ledger"]["replication"]["healthy"]
+        )
+        # The new link counts from zero.
+        n2.boot()
+        wait_for_copies(cluster, "ledger")
+        sent = n2.received_bytes()
+        cluster.first.cli("volume", "verify", "ledger")
+        print(f"{pattern} pages: changed {CHANGED_BYTES / MIB:.0f} MiB, sent {sent / MIB:.1f} MiB")
+        with report.test(f"a resync sends {sent / CHANGED_BYTES:.2f} times the {pattern} changes"):
+            at_most(sent / CHANGED_BYTES, MAX_RESYNC_RATIO)
+
+
+def memory(cluster: Cluster, report: Report, _: Namespace) -> None:
+    """Sample the mirror processes, with one copy each, through creation, writes and comparison."""
+    n1, n2 = cluster.hosts[:2]
+    for size in (SMALL_MEBIBYTES, 10 * SMALL_MEBIBYTES):
+        with sampling(lambda: (mirror_memory(n1), mirror_memory(n2))) as samples:
+            file = mount_replicated(cluster, size) / "table"
+            overwrite(file, list(range(size // 2 * MIB // PAGE_BYTES)))
+            n1.cli("volume", "verify", "ledger", timeout=TIMEOUT)
+        primary, replica = (max(column) / MIB for column in zip(*samples, strict=True))
+        expect("both mirror processes were found", bool(primary and replica), True)
+        print(
+            f"{size} MiB: peak memory of the primary {primary:.1f} MiB, replica {replica:.1f} MiB"
+        )
+        with report.test(f"a copy of {size} MiB takes {max(primary, replica):.1f} MiB of memory"):
+            at_most(max(primary, replica), MAX_COPY_MEBIBYTES)
+        cluster.reset()
+
+
+def backup(cluster: Cluster, report: Report, args: Namespace) -> None:
+    """Back up a running task's volume into an empty local repository, with a warm page cache."""
+    n1 = cluster.first
+    files = new_volume(cluster, n1)
+    fill(files, args.size)
+    start_db(cluster, n1)
+    ours, theirs = path_repository(n1), path_repository(n1)
+    configure(n1, ours)
+    restic = [
+        *n1.prefix,
+        "restic",
+        f"--cache-dir={n1.disk}/cache",
+        "-r",
+        theirs.url,
+        *theirs.access,
+    ]
+    run(*restic, "init")
+    inside = n1.disk / files.relative_to(n1.path(n1.disk))
+
+    run("sync", "--file-system", files, timeout=TIMEOUT)
+    baseline = timed(lambda: run(*restic, "backup", inside, timeout=TIMEOUT))
+    run("sync", "--file-system", files, timeout=TIMEOUT)
+    seconds = timed(lambda: back_up(n1))
+    expect("all data is stored", ours.stored_bytes() > args.size * MIB, True)
+    pause = n1.json("backup", "inspect")["longest_pause_ms"]
+    print(f"{args.size} MiB: restic {baseline:.1f} s, backup {seconds:.1f} s, pause {pause} ms")
+    with report.test(f"a backup takes {seconds / baseline:.2f} times as long as restic"):
+        at_most(seconds / baseline, MAX_RESTIC_RATIO)
+
+
+def create_replicated(cluster: Cluster, name: str, mebibytes: int) -> None:
+    """The first host gets the primary, and the second the replica."""
+    n1, n2, n3 = cluster.hosts
+    n1.cli("node", "cordon", n3.name)
+    n1.cli("volume", "create", name, "--copies=2", f"--size={mebibytes}M", "--node", n1.name)
+    n1.cli("node", "uncordon", n3.name)
+    wait_for_copies(cluster, name)
+    nodes = {copy["node"] for copy in cluster.volumes()[name]["copies"]}
+    expect("nodes with a copy", nodes, {n1.name, n2.name})
+
+
+def mount_replicated(cluster: Cluster, mebibytes: int) -> Path:
+    """Start an idle task with the replicated volume `ledger`, and return the volume's directory."""
+    create_replicated(cluster, "ledger", mebibytes)
+    start_db(cluster, cluster.first)
+    return files_of(cluster, cluster.first, "ledger")
+
+
+def start_postgres(cluster: Cluster, name: str) -> None:
+    """Start a database on the volume of the same name."""
+    flags = ["-v", f"{name}:/var/lib/postgresql/data", "-e", "POSTGRES_PASSWORD=secret"]
+    cluster.first.cli(*RUN, "-d", "--name", name, "--replicas=1", *flags, image_name("postgres"))
+    wait_until(f"{name} to answer", lambda: sql(cluster.first, name, "select 1"))
+
+
+def sql(host: Host, job: str, statement: str) -> str:
+    # The server that initializes the database does not listen on TCP.
+    psql = ["psql", "-h", "127.0.0.1", "-U", "postgres", "-tAc", statement]
+    return host.cli("exec", job, *psql).stdout.strip()
+
+
+def overwrite(file: Path, pages: list[int]) -> None:
+    """Write random data to these pages, and sync the file."""
+    file.touch()
+    with file.open("r+b") as opened:
+        for page in pages:
+            os.pwrite(opened.fileno(), os.urandom(PAGE_BYTES), page * PAGE_BYTES)
+        os.fsync(opened)
+
+
+def mirror_memory(host: Host) -> int:
+    """Return the anonymous resident bytes of the host's mirror process, or 0 without one."""
+    for pid in filter(str.isdigit, os.listdir(host.path(Path("/proc")))):
+        with suppress(FileNotFoundError, ProcessLookupError):
+            status = host.path(Path("/proc", pid, "status")).read_text()
+            if found := re.match(r"Name:\tstarling-mirror\n.*RssAnon:\s+(\d+)", status, re.DOTALL):
+                return int(found[1]) << 10
+    return 0
+
+
+def timed(action: Callable[[], object]) -> float:
+    started = time.monotonic()
+    action()
+    return time.monotonic() - started
+
+
+def longest_gap(times: list[float]) -> float:
+    return max(later - earlier for earlier, later in pairwise(times))
+
+
+@contextmanager
+def sampling(sample: Callable[[], T]) -> Iterator[list[T]]:
+    """Call a function repeatedly in a thread, and collect its results."""
+    samples: list[T] = []
+    done = threading.Event()
+
+    def repeat() -> None:
+        while not done.wait(0.02):
+            samples.append(sample())
+
+    with ThreadPoolExecutor(1) as pool:
+        sampler = pool.submit(repeat)
+        try:
+            yield samples
+        finally:
+            done.set()
+        sampler.result()
+
+
+if __name__ == "__main__":
+    run_main(main)
