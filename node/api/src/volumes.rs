@@ -95,10 +95,12 @@ pub struct VolumeReport {
 
 /// The volumes whose data the removal of a node gives up.
 pub fn given_up_with(node: gossip_core::id::NodeId, all: &[VolumeView]) -> Vec<String> {
-    let is_there = |copy: &CopyView| copy.node_id == node && copy.state != CopyRole::Moving;
-    let takes_over = |copy: &CopyView| {
-        copy.mirror.as_ref().is_some_and(|mirror| mirror.state == MirrorState::InSync)
+    let has_all = |copy: &CopyView| {
+        copy.mirror.as_ref().is_some_and(|mirror| mirror.state <= MirrorState::InSync)
     };
+    let is_there =
+        |copy: &CopyView| copy.node_id == node && (copy.state != CopyRole::Moving || has_all(copy));
+    let takes_over = |copy: &CopyView| copy.node_id != node && has_all(copy);
     let there = all.iter().filter(|volume| {
         !volume.cache && volume.copies.iter().any(is_there) && !volume.copies.iter().any(takes_over)
     });

@@ -45,6 +45,7 @@ pub(super) enum Call {
     Capture(capture::Request),
     Unpack(Site, Box<Content>, unpack::Destination),
     Describe(Description),
+    RecordMissing(Box<gossip_core::volume::VolumeCopy>),
 }
 
 pub(super) async fn called(State(backups): State<Backups>, Json(call): Json<Call>) -> Body {
@@ -97,6 +98,9 @@ impl Backups {
                 Call::Capture(request) => json!(capture::run(self, request, progress).await?),
                 Call::Unpack(site, content, destination) => {
                     json!(unpack::run(self, (&site, *content), destination, None, progress).await?)
+                }
+                Call::RecordMissing(copy) => {
+                    json!(crate::volumes::fill::record_missing(&self.volumes, *copy).await?)
                 }
                 Call::Describe(description) => {
                     match self.agent.store.ask(Ask::Describe(description), Ack::Local).await? {

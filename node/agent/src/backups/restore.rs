@@ -260,6 +260,7 @@ impl Restore {
             }
             manifest.items.push(item);
         }
+        self.settle_volumes(&manifest, &nodes).await?;
         self.progress.say("restoring jobs, secrets and settings".to_owned());
         let mut commit =
             restore_jobs::stage(&agent, &self.principal, (&manifest, &nodes), &mut self.report)
@@ -278,6 +279,36 @@ impl Restore {
         }
         self.report.volumes = Vec::from_iter(BTreeSet::from_iter(self.report.volumes.drain(..)));
         blocking(move || fs::remove_file(marker)).await
+    }
+
+    /// Marks the volumes that were not restored as missing, and waits until the replicated ones are mounted.
+    async fn settle_volumes(
+        &self,
+        manifest: &Manifest,
+        nodes: &NodeMap,
+    ) -> Result<(), ServiceError> {
+        for item in &manifest.items {
+            let Source::Volume { copy, .. } = &item.source else { continue };
+            let (name, node, volumes) =
+                (name_of(copy), nodes.get(&item.node), &self.backups.volumes);
+            let is_recorded =
+                |volume: &VolumeView| volume.copies.iter().any(|copy| copy.node_id == node);
+            if item.content().is_none()
+                && !volumes.find_volume(&name).await?.as_ref().is_some_and(is_recorded)
+            {
+                self.backups
+                    .call::<()>(node, Call::RecordMissing(copy.clone()), &self.progress)
+                    .await?;
+            }
+            let is_settled = |volume: &VolumeView| {
+                volume
+                    .copies
+                    .iter()
+                    .any(|copy| copy.mirror.as_ref().is_none_or(|mirror| mirror.mounted))
+            };
+            volumes.await_volume_within(&name, VISIBLE_WITHIN, is_settled).await;
+        }
+        Ok(())
     }
 
     async fn check_empty(&self, manifest: &Manifest, resumes: bool) -> Result<(), ServiceError> {

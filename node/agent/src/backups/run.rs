@@ -55,7 +55,7 @@ impl Backups {
             Ok((report, not_expired)) => (
                 Ok(report),
                 not_expired
-                    .map(|why| format!("is complete, but expired ones were not deleted: {why}")),
+                    .map(|why| format!("is complete, but expired ones were not deleted (a stale lock expires after 30 minutes): {why}")),
             ),
             Err(error) => {
                 let complaint = error.complaint();

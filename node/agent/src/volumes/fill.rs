@@ -84,3 +84,16 @@ pub(crate) async fn fill(
     }
     Ok(Vec::new())
 }
+
+/// Records a copy whose data is missing, so that its tasks wait instead of starting empty.
+pub(crate) async fn record_missing(
+    manager: &VolumeManager,
+    copy: VolumeCopy,
+) -> Result<(), ServiceError> {
+    let (id, _incoming) = (copy.id, begin(manager, copy).await?);
+    let (directory, store) =
+        (directories::check(manager, id).await?.directory, manager.agent.runtime.volume_store());
+    super::on_disk(manager, move || store.remove(&directory)).await?;
+    directories::check(manager, id).await?;
+    change(manager, VolumeChange::Accept(id)).await
+}

@@ -283,7 +283,7 @@ impl Allocation {
                 TaskEnd::Lost { reason: "rebalanced to a node with fewer replicas".to_owned() }
             }
             (Some(Cause::VolumeWithdrawn), _) => TaskEnd::Lost {
-                reason: "its volume was moved or abandoned, or is missing".to_owned(),
+                reason: "its volume was moved, remounted or abandoned, or is missing".to_owned(),
             },
             (None, end) => end,
         }

@@ -8,6 +8,7 @@ use std::io;
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
+use gossip_core::fact::ClaimState;
 use gossip_core::id::NodeId;
 use gossip_core::mirror::{Mirror, MirrorCopy, directory};
 use gossip_core::volume::{OnDisk, VolumeCopy};
@@ -30,6 +31,8 @@ const GROW_AGAIN_AFTER: Duration = Duration::from_secs(600);
 const SETTLE_WITHIN: Duration = Duration::from_secs(5);
 /// A peer that has not replied for this many milliseconds is disconnected.
 const SILENT_MS: u64 = 4000;
+/// With fewer free bytes, the disk is probably why tasks do not start.
+const FULL_BELOW: u64 = 16 << 20;
 
 /// What the cluster's state says of the volume.
 pub(super) struct Facts {
@@ -37,6 +40,10 @@ pub(super) struct Facts {
     stated: Option<VolumeCopy>,
     placement: Option<MirrorPlacement>,
     users: Vec<AllocationId>,
+    /// Whether a task is using it that would not start again.
+    has_last_run: bool,
+    /// Whether it has tasks, and none of them is running.
+    is_stalled: bool,
     /// Each member's name and port.
     nodes: BTreeMap<NodeId, (String, u16)>,
 }
@@ -59,6 +66,11 @@ impl Facts {
             mirror: mirror.clone(),
             stated: core.volume_copies().get(&directory(mirror.id)).cloned(),
             placement: core.mirror_placement(mirror, failing),
+            has_last_run: users.clone().any(|own| {
+                core.state().spec(&own.claim.generation.spec).is_some_and(|spec| spec.runs_once())
+            }),
+            is_stalled: users.clone().map(|own| own.claim.state == ClaimState::Running).max()
+                == Some(false),
             users: users.map(|own| own.id.clone()).collect(),
             nodes: core
                 .state()
@@ -176,7 +188,7 @@ impl Local {
                     .as_ref()
                     .is_none_or(|(tried, _)| tried.elapsed() > GROW_AGAIN_AFTER)
         });
-        let offline_growth = growth.filter(|_| !mounts::can_grow_online());
+        let offline_growth = growth.filter(|_| !mounts::can_grow_online() && !facts.has_last_run);
         let is_changing = self
             .running
             .as_ref()
@@ -199,7 +211,7 @@ impl Local {
             .then(|| self.unmounted_since.unwrap_or_else(Instant::now));
         let is_overdue = self.unmounted_since.is_some_and(|since| since.elapsed() >= SETTLE_WITHIN);
         let mut primary = me;
-        if let Some(size) = growth.filter(|_| report.is_mounted) {
+        if let Some(size) = growth.filter(|_| report.is_mounted && mounts::can_grow_online()) {
             self.start(client, id, Operation::GrowOnline(size));
         } else if is_withdrawn && !is_up && !facts.users.is_empty() {
             kill(agent, &facts.users);
@@ -218,14 +230,27 @@ impl Local {
                 min_copies: replication.min_copies,
             },
         ));
-        self.note_faults(placement, &report);
+        let is_full = || {
+            rustix::fs::statvfs(agent.runtime.directory())
+                .is_ok_and(|disk| disk.f_bavail.saturating_mul(disk.f_frsize) < FULL_BELOW)
+        };
+        self.note_faults(
+            placement,
+            &report,
+            self.failure.is_none() && !(facts.is_stalled && is_full()),
+        );
         let has_copy = status.size.is_some() || (status.error.is_some() && facts.stated.is_some());
         has_copy.then(|| card_entry(me, facts, self.problem(me, facts, status, &report), report))
     }
 
-    fn note_faults(&mut self, placement: Option<&MirrorPlacement>, report: &MirrorCopy) {
+    fn note_faults(
+        &mut self,
+        placement: Option<&MirrorPlacement>,
+        report: &MirrorCopy,
+        is_working: bool,
+    ) {
         let works = |node: &NodeId| match report.primary == Some(*node) {
-            true => self.failure.is_none(),
+            true => is_working,
             false => report.connected.contains(node) || report.syncing.contains_key(node),
         };
         let now = Instant::now();
@@ -271,6 +296,12 @@ impl Local {
             return Some(format!(
                 "too few copies are in sync; to go on anyway, run `starling volume update {name} --min-copies 1`"
             ));
+        }
+        if facts.has_last_run && status.size > Some(report.size) && !mounts::can_grow_online() {
+            return Some(
+                "this host must unmount it to grow it; stop its tasks that have no restart policy"
+                    .to_owned(),
+            );
         }
         let own = self
             .failure

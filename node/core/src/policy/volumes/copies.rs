@@ -150,7 +150,8 @@ impl<'a> Volume<'a> {
 
     pub(crate) fn is_abandoned(&self, copy: &VolumeCopy) -> bool {
         let settings = self.cluster.state().volume_settings(self.namespace, &copy.name);
-        settings.is_some_and(|it| it.abandoned.contains(&copy.id))
+        // A released agent does not know that a replicated volume cannot be abandoned.
+        copy.mirror.is_none() && settings.is_some_and(|it| it.abandoned.contains(&copy.id))
     }
 
     /// The copy of a replicated volume that has its newest record, preferably the primary's.

@@ -4,6 +4,7 @@
 
 use std::collections::BTreeSet;
 
+use gossip_core::fact::ClaimState;
 use gossip_core::id::{JobId, NodeId};
 use gossip_core::mirror::{Mirror, MirrorCopy};
 use gossip_core::rendezvous;
@@ -232,7 +233,10 @@ pub(crate) fn placement(
         )
     });
     let is_content = companions.users.is_empty()
-        || companions.mirrors.iter().any(|used| super::records::is_mounted(view, used.id));
+        || companions.mirrors.iter().any(|used| {
+            super::records::mounters(view, used.id)
+                .any(|(own, _)| own.claim.state == ClaimState::Running)
+        });
     let is_reachable = |node: &NodeId| {
         candidates.contains(node) && !cluster.is_lost(node) && !failing.contains(node)
     };

@@ -13,6 +13,7 @@ use gossip_core::volume::{COPIES_MAX, Copies, CopyState, Creator, Missing, OnDis
 use super::copies::{self, Volume};
 use super::moves;
 use crate::view::View;
+use crate::worker::allocation::Allocation;
 
 /// What happened to a task that has volumes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -148,11 +149,19 @@ pub(crate) fn after_task(
 
 /// Whether an allocation of this node has the copy.
 pub(crate) fn is_mounted(view: View<'_>, id: u64) -> bool {
-    view.allocations.all().values().any(|it| {
-        let spec = view.cluster.state().spec(&it.generation.spec);
-        let volumes = spec.map(|spec| Volume::of_slot(view.cluster, spec, &it.id.slot));
-        let own = |it: &Volume<'_>| it.local_copy().is_some_and(|it| it.copy.id == id);
-        volumes.is_some_and(|all| all.iter().any(own))
+    mounters(view, id).next().is_some()
+}
+
+pub(crate) fn mounters(view: View<'_>, id: u64) -> impl Iterator<Item = (&Allocation, &JobSpec)> {
+    let all = view
+        .allocations
+        .all()
+        .values()
+        .filter_map(move |own| Some((own, view.cluster.state().spec(&own.generation.spec)?)));
+    all.filter(move |(own, spec)| {
+        Volume::of_slot(view.cluster, spec, &own.id.slot)
+            .iter()
+            .any(|volume| volume.local_copy().is_some_and(|held| held.copy.id == id))
     })
 }
 
@@ -234,7 +243,17 @@ pub(crate) fn after_change(
             copy if is_set && (copy.state != CopyState::Current || !copy.is_usable()) => {
                 return Err("the volume is being moved or is unavailable".to_owned());
             }
-            copy => copy.converting = is_set,
+            copy => {
+                if let Some((_, spec)) =
+                    mounters(view, id).find(|(_, spec)| is_set && spec.runs_once())
+                {
+                    return Err(format!(
+                        "{} has no restart policy; stop it first, and start it afterwards",
+                        spec.reference()
+                    ));
+                }
+                copy.converting = is_set;
+            }
         },
         VolumeChange::Forget(ids) => all.retain(|_, copy| !ids.contains(&copy.id)),
         VolumeChange::Move(id, to) => start_move(view, &mut all, id, to)?,
