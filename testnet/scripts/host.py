@@ -1,18 +1,19 @@
 """Tests the .deb on a freshly booted Debian with systemd, cgroup v2 and Docker, in QEMU.
 
-nginx and PostgreSQL must survive a restart of the unit and return after a reboot. Their clients
-run outside the guest.
+Each scenario gets a new guest. In `applications`, nginx and PostgreSQL must survive a restart of
+the unit and return after a reboot; their clients run outside the guest. `mirror` tests a
+replicated volume, and `shares` tests NFS and SMB volumes.
 """
 
 import argparse
 import json
 import platform
 import subprocess
-from collections.abc import Callable
 from dataclasses import dataclass
 from functools import partial
 from pathlib import Path
 
+from . import host_mirror, host_shares
 from .common import (
     Failure,
     Report,
@@ -28,19 +29,18 @@ from .common import (
 )
 from .deb import package
 from .host_guest import OUTSIDE_PAGE, OUTSIDE_SERVER, Guest
+from .host_unit import BUSYBOX, RUN, START_TIMEOUT, UNIT, Scenario, Step, agent_pid, restart_agent
 
-UNIT = "starling.service"
-IMAGES = ["busybox", "nginx", "postgres"]
+SCENARIOS = ["applications", "mirror", "shares"]
+IMAGES = ["nginx", "postgres"]
 NGINX_PORT = 8080
 POSTGRES_PORT = 5432
 # A server of the guest itself listens here. A working firewall blocks it.
 CONTROL_PORT = 8081
 PASSWORD = "example"
 ROW = "written before the reboot"
-RUN = "starling run --pull never"
-BUSYBOX = image_name("busybox")
+DIAGNOSTICS = [f"journalctl -n 40 -u {UNIT}", "dmesg | tail", "starling status", "starling ps -a"]
 # Seconds.
-START_TIMEOUT = 400
 FIREWALL_TIMEOUT = 120
 KEEP_TIMEOUT = 1800
 
@@ -67,22 +67,29 @@ def main() -> int:
     args = parse_arguments()
     if platform.machine() != "x86_64":
         raise Failure("the guest and its images are amd64; run this test on an x86_64 machine")
-    if not args.boot_only:
-        apt_install("curl", "postgresql-client")
-        args.deb = args.deb or package(args.starling)
-        for image in IMAGES:
-            image_archive(image)
-    print("booting the guest", flush=True)
     ports = [NGINX_PORT, POSTGRES_PORT, CONTROL_PORT]
-    with scratch_dir() as directory, Guest(directory, ports) as guest:
-        code = 0 if args.boot_only else run_tests(guest, args.deb, args.firewall)
-        if args.keep or args.boot_only:
+    if args.boot_only:
+        print("booting the guest", flush=True)
+        with scratch_dir() as directory, Guest(directory, ports) as guest:
             keep(guest)
-    return code
+        return 0
+    deb = args.deb or package(args.starling)
+    report = Report()
+    for name in args.scenarios:
+        scenario = prepare(name, args.firewall)
+        print(f"booting the guest for {name}", flush=True)
+        with scratch_dir() as directory, Guest(directory, ports) as guest:
+            run_scenario(guest, deb, scenario, report)
+            if args.keep:
+                keep(guest)
+    return report.finish()
 
 
 def parse_arguments() -> argparse.Namespace:
     parser = argument_parser("host", __doc__)
+    parser.add_argument(
+        "scenarios", nargs="*", metavar="SCENARIO", help=f"{', '.join(SCENARIOS)} (default: all)"
+    )
     parser.add_argument(
         "--deb", type=Path, metavar="FILE", help="install this package instead of packaging BINARY"
     )
@@ -102,8 +109,14 @@ def parse_arguments() -> argparse.Namespace:
         "--boot-only", action="store_true", help="boot and keep a guest without Starling"
     )
     args = parser.parse_args()
-    if args.boot_only and (args.deb or args.firewall):
-        parser.error("--boot-only runs no tests; omit --deb and --firewall")
+    if args.boot_only and (args.scenarios or args.deb or args.firewall):
+        parser.error("--boot-only runs no tests; omit the scenarios, --deb and --firewall")
+    args.scenarios = args.scenarios or SCENARIOS
+    for name in args.scenarios:
+        if name not in SCENARIOS:
+            parser.error(f"no scenario {name!r}; choose from {', '.join(SCENARIOS)}")
+    if args.firewall and "applications" not in args.scenarios:
+        parser.error("--firewall needs the scenario `applications`")
     if args.deb:
         args.deb = args.deb.resolve()
         if not args.deb.is_file():
@@ -111,14 +124,41 @@ def parse_arguments() -> argparse.Namespace:
     return args
 
 
-def run_tests(guest: Guest, deb: Path, firewalls: list[str]) -> int:
-    setup: dict[str, Callable[[Guest], None]] = {
+def prepare(name: str, firewalls: list[str]) -> Scenario:
+    """Install what the scenario needs on this machine, and return it."""
+    if name == "mirror":
+        return host_mirror.scenario()
+    if name == "shares":
+        return host_shares.scenario()
+    return applications(firewalls)
+
+
+def run_scenario(guest: Guest, deb: Path, scenario: Scenario, report: Report) -> None:
+    setup: dict[str, Step] = {
         "the guest has cgroup v2 and Docker's firewall rules": check_guest,
         "the package installs and `up` starts the unit": partial(install, deb=deb),
-        "images load": load_images,
+        "busybox loads": partial(load_images, images=["busybox"]),
+        **scenario.setup,
+    }
+    for name, step in {**setup, **scenario.tests}.items():
+        failed = report.failed
+        with report.test(name):
+            step(guest)
+        if report.failed > failed:
+            print_diagnostics(guest, scenario)
+            if name in setup:
+                break
+
+
+def applications(firewalls: list[str]) -> Scenario:
+    apt_install("curl", "postgresql-client")
+    for image in IMAGES:
+        image_archive(image)
+    setup: dict[str, Step] = {
+        "images load": partial(load_images, images=IMAGES),
         "nginx and PostgreSQL answer from outside": start_applications,
     }
-    tests: dict[str, Callable[[Guest], None]] = {
+    tests: dict[str, Step] = {
         "a container reaches an outside server": check_outbound,
         "two nodes connect with the kernel's WireGuard": partial(check_tunnel, kind="kernel"),
         "the kernel's WireGuard connects to boringtun": partial(check_tunnel, kind="userspace"),
@@ -129,15 +169,7 @@ def run_tests(guest: Guest, deb: Path, firewalls: list[str]) -> int:
     }
     for name in firewalls:
         tests[f"traffic passes with {name}"] = partial(check_firewall, firewall=FIREWALLS[name])
-    report = Report()
-    for name, step in (setup | tests).items():
-        with report.test(name):
-            step(guest)
-        if report.failed and name in setup:
-            break
-    if report.failed:
-        print_diagnostics(guest)
-    return report.finish()
+    return Scenario(setup, tests, [f"starling logs --tail 20 {job}" for job in ("web", "db")])
 
 
 def check_guest(guest: Guest) -> None:
@@ -154,8 +186,8 @@ def install(guest: Guest, deb: Path) -> None:
     agent_pid(guest)
 
 
-def load_images(guest: Guest) -> None:
-    for image in IMAGES:
+def load_images(guest: Guest, images: list[str]) -> None:
+    for image in images:
         guest.upload(image_archive(image), "/tmp/image.tar")
         guest.run("starling image load -i /tmp/image.tar; rm /tmp/image.tar")
 
@@ -174,9 +206,8 @@ def start_applications(guest: Guest) -> None:
 
 
 def restart_unit(guest: Guest) -> None:
-    agent, tasks = agent_pid(guest), task_pids(guest)
-    guest.run(f"systemctl restart {UNIT}")
-    wait_until("a new agent", lambda: agent_pid(guest) != agent, START_TIMEOUT, interval=2)
+    tasks = task_pids(guest)
+    restart_agent(guest)
     for job in ("web", "db", "process"):
         guest.run(f"starling exec {job}.1 true")
     expect("task pids", task_pids(guest), tasks)
@@ -283,13 +314,6 @@ def check_applications(guest: Guest) -> None:
     expect("rows", query(guest, "SELECT body FROM notes"), ROW)
 
 
-def agent_pid(guest: Guest) -> str:
-    """Return the agent's pid, which must be the main process of the unit."""
-    pid = guest.output("starling status --json | jq .pid")
-    expect("main pid of the unit", guest.output(f"systemctl show -P MainPID {UNIT}"), pid)
-    return pid
-
-
 def task_pids(guest: Guest) -> list[str]:
     """Return each service's main pid according to the kernel. Fails if one is not running."""
     return guest.output("pgrep -ox nginx; pgrep -ox postgres; pgrep -xf 'sleep 1d'").split()
@@ -306,11 +330,10 @@ def query(guest: Guest, sql: str) -> str:
     return run("psql", "-XAtc", sql, f"{url}?connect_timeout=30").stdout.strip()
 
 
-def print_diagnostics(guest: Guest) -> None:
-    logs = [f"starling logs --tail 20 {job}" for job in ("web", "db")]
-    for command in (f"journalctl -n 40 -u {UNIT}", "starling status", "starling ps -a", *logs):
+def print_diagnostics(guest: Guest, scenario: Scenario) -> None:
+    for command in (*DIAGNOSTICS, *scenario.diagnostics):
         result = guest.run(command, check=False)
-        print(f"$ {command}\n{result.stdout}{result.stderr}")
+        print(f"$ {command}\n{result.stdout}{result.stderr}", flush=True)
 
 
 def keep(guest: Guest) -> None:

@@ -23,6 +23,7 @@ PACKAGES = [
     "dbus",
     "dbus-user-session",
     "docker.io",
+    "e2fsprogs",
     "firewalld",
     "initramfs-tools",
     "iproute2",
@@ -31,9 +32,11 @@ PACKAGES = [
     "kmod",
     "libpam-systemd",
     "linux-image-cloud-amd64",
+    "nfs-kernel-server",
     "nftables",
     "openssh-server",
     "procps",
+    "samba",
     "systemd-sysv",
     "udev",
     "ufw",
@@ -52,7 +55,7 @@ FILES = {
     "etc/systemd/system.conf.d/slow.conf": "[Manager]\nDefaultTimeoutStartSec=600\n",
 }
 
-# Runs in the chroot afterwards. Both firewalls stay off until a test enables one.
+# Runs in the chroot afterwards. Firewalls and file servers stay off until a test enables one.
 CONFIGURE = """
 echo guest >/etc/hostname
 printf '127.0.0.1 localhost\\n127.0.1.1 guest\\n::1 localhost\\n' >/etc/hosts
@@ -60,7 +63,8 @@ echo 'nameserver 127.0.0.1' >/etc/resolv.conf
 echo '/dev/vda / ext4 defaults 0 0' >/etc/fstab
 useradd --create-home --shell /bin/bash user
 systemctl enable systemd-networkd
-systemctl disable firewalld
+systemctl disable firewalld nfs-server nfs-client.target nfs-blkmap rpcbind rpcbind.socket
+systemctl disable smbd nmbd samba-ad-dc
 systemctl mask apt-daily.timer apt-daily-upgrade.timer e2scrub_reap.service serial-getty@ttyS0
 mkdir -m 700 -p /root/.ssh
 """

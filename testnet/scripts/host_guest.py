@@ -75,10 +75,13 @@ class Guest:
     def upload(self, source: Path, target: str) -> None:
         run("scp", "-F", self.ssh_config, source, f"guest:{target}", timeout=COMMAND_TIMEOUT)
 
-    def reboot(self) -> None:
+    def write(self, path: str, text: str) -> None:
+        self.run(f"mkdir -p {Path(path).parent}; printf %s {shlex.quote(text)} >{path}")
+
+    def reboot(self, command: str = "systemctl reboot") -> None:
         previous = self._boot_id()
         # The shutdown may close the connection before the command returns.
-        self.run("systemctl reboot", check=False)
+        self.run(command, check=False)
         run("ssh", "-F", self.ssh_config, "-O", "exit", "guest", check=False)
         self._wait_for_boot(previous)
 

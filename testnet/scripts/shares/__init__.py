@@ -1,0 +1,1 @@
+"""Tests of NFS and SMB volumes that need no server. `host shares` has the others."""
