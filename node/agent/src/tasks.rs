@@ -26,7 +26,6 @@ use crate::volumes::VolumeManager;
 /// Starts a task with what it needs.
 #[derive(Clone, Debug)]
 pub(crate) struct Launcher {
-    pub(crate) shares: shares::Waiting,
     agent: Agent,
     images: ImageManager,
     volumes: VolumeManager,
@@ -49,7 +48,6 @@ impl Launcher {
     ) -> Self {
         Self {
             agent: agent.clone(),
-            shares: shares::Waiting::default(),
             images: images.clone(),
             volumes: volumes.clone(),
             network: network.clone(),

@@ -155,7 +155,9 @@ impl Host {
     pub(crate) fn crash_agent(&self) {
         let pid = self.agent();
         kill(pid, "KILL");
-        until("the agent is gone", || !is_alive(pid));
+        // Its first thread can be a zombie while another still holds its socket open.
+        let threads = || fs::read_dir(format!("/proc/{pid}/task")).map_or(0, Iterator::count);
+        until("the agent is gone", || !is_alive(pid) && threads() <= 1);
     }
 
     /// Kills everything of this host, as a power cut would.

@@ -30,7 +30,6 @@ impl Service {
         let paths = super::nodes::paths(&self.parts.agent.gossip.peers());
         let network =
             [self.parts.agent.runtime.network_warnings(), self.parts.network.warnings()].concat();
-        let shares = self.parts.launcher.shares.warnings();
         let status = self
             .parts
             .agent
@@ -56,7 +55,6 @@ impl Service {
                 warnings.extend(crate::volumes::problems::warnings(core, &caller));
                 warnings.extend(crate::objects::commands::missing_warnings(core, &caller));
                 if caller.namespace.is_none() {
-                    warnings.extend(shares);
                     warnings.extend(crate::backups::status::warnings(core, now.wall));
                 }
                 let is_member = |author: &NodeId| core.state().node(author).is_some();

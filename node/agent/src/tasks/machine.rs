@@ -163,15 +163,14 @@ pub(crate) async fn launch(
     }
     let _shares = match under_way
         .stop
-        .run_until_cancelled(super::shares::provide(&launcher, &launch, &mut request))
+        .run_until_cancelled(super::shares::provide(&runtime, &launch, &mut request))
         .await
     {
         Some(Ok(mounted)) => mounted,
-        failed => {
-            let reason = failed
-                .and_then(Result::err)
-                .unwrap_or_else(|| "it was stopped before its shares were mounted".to_owned());
-            return Input::Ended { id, end: TaskEnd::Lost { reason: naming::short(&reason) } };
+        Some(Err(end)) => return Input::Ended { id, end },
+        None => {
+            let reason = "it was stopped before its shares were mounted".to_owned();
+            return Input::Ended { id, end: TaskEnd::Lost { reason } };
         }
     };
     // Last, so that a task which fails earlier leaves no new volume on this node.

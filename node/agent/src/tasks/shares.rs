@@ -6,21 +6,16 @@ use std::io;
 use std::net::{IpAddr, TcpStream, ToSocketAddrs as _};
 use std::os::unix::fs::DirBuilderExt as _;
 use std::path::PathBuf;
-use std::sync::{Arc, Mutex, PoisonError, Weak};
 use std::time::Duration;
 
 use gossip_core::container::{MountSpec, Share, ShareKind};
+use gossip_core::fact::TaskEnd;
 use runtime::{Mount, Place, Runtime};
 use rustix::mount::{MountFlags, UnmountFlags};
-use starling_core::Core;
 use starling_core::effect::Launch;
-
-use super::Launcher;
 
 /// The kernel would retry an unreachable server for minutes.
 const CONNECT_WITHIN: Duration = Duration::from_secs(3);
-/// The pause after a failure.
-const RETRY_AFTER: Duration = Duration::from_secs(2);
 /// The options that `mount` takes itself, instead of passing them to the file system.
 const FLAGS: [(&str, MountFlags); 15] = [
     ("", MountFlags::empty()),
@@ -65,56 +60,11 @@ pub(crate) fn clear(runtime: &Runtime) {
         .for_each(|entry| drop(MountPoint(entry.path())));
 }
 
-/// Why launches are waiting for a share, for `status`.
-#[derive(Clone, Debug, Default)]
-pub(crate) struct Waiting(Arc<Mutex<Vec<Weak<String>>>>);
-
-impl Waiting {
-    pub(crate) fn warnings(&self) -> Vec<String> {
-        self.0
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner)
-            .iter()
-            .filter_map(Weak::upgrade)
-            .map(|reason| String::clone(&reason))
-            .collect()
-    }
-
-    /// It is listed until the result is dropped.
-    fn add(&self, reason: String) -> Arc<String> {
-        let (reason, mut all) =
-            (Arc::new(reason), self.0.lock().unwrap_or_else(PoisonError::into_inner));
-        all.retain(|other| other.strong_count() > 0);
-        all.push(Arc::downgrade(&reason));
-        reason
-    }
-}
-
-/// The error is the reason that users see.
 pub(super) async fn provide(
-    launcher: &Launcher,
-    launch: &Launch,
-    request: &mut runtime::Launch,
-) -> Result<Vec<MountPoint>, String> {
-    let (hash, mut _listed) = (launch.generation.spec, None);
-    // A failed launch would use up one of its reruns.
-    let counts_losses =
-        move |core: &Core, _| core.state().spec(&hash).is_some_and(|spec| spec.reruns.is_some());
-    loop {
-        match mount_all(&launcher.agent.runtime, launch, request).await {
-            Err(reason) if launcher.agent.store.look(counts_losses).await.unwrap_or(false) => {
-                _listed = Some(launcher.shares.add(format!("{} is {reason}", launch.job_name)))
-            }
-            result => return result,
-        }
-    }
-}
-
-async fn mount_all(
     runtime: &Runtime,
     launch: &Launch,
     request: &mut runtime::Launch,
-) -> Result<Vec<MountPoint>, String> {
+) -> Result<Vec<MountPoint>, TaskEnd> {
     let (Some(spec), Place::Container(container)) =
         (launch.task.run.container(), &mut request.place)
     else {
@@ -133,17 +83,8 @@ async fn mount_all(
             (MountPoint(source.clone()), share.clone(), tokio::sync::oneshot::channel());
         // The agent's exit must not wait for a server that hangs.
         std::thread::spawn(move || done.send(attach(&wanted, point)));
-        match result.await.map_err(io::Error::other).flatten() {
-            Ok(point) => all.push(point),
-            Err(error) => {
-                tokio::time::sleep(RETRY_AFTER).await;
-                return Err(format!(
-                    "waiting for the {} share {}, which cannot be mounted: {error}",
-                    share.kind.as_str(),
-                    share.device
-                ));
-            }
-        }
+        let mounted = result.await.map_err(io::Error::other).flatten();
+        all.push(mounted.map_err(|error| TaskEnd::of_share(&share.device, &error.to_string()))?);
     }
     Ok(all)
 }

@@ -25,7 +25,6 @@ use crate::client::{Client, Patience};
 
 pub(crate) const ABOUT: &str = "A task that names a volume runs on the node that has it, or waits.\n\n\
     Examples:\n  \
-    starling volume ls\n  \
     starling volume create pgdata --copies 2 --size 20G\n  \
     starling volume move pgdata h2\n  \
     starling volume export pgdata -o pgdata.tar";

@@ -2,6 +2,8 @@
 
 use serde::{Deserialize, Serialize};
 
+const AWAITS_SHARE: &str = "waiting for the share ";
+
 /// How a task ended.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
@@ -68,6 +70,18 @@ impl TaskEnd {
     pub fn failed_init_container(&self) -> Option<&str> {
         let Self::NotStarted { reason, .. } = self else { return None };
         Some(reason.strip_prefix("the init container ")?.split_once(" exited")?.0)
+    }
+
+    /// Of a task that was not started because its share cannot be mounted.
+    pub fn of_share(device: &str, cause: &str) -> Self {
+        Self::Lost {
+            reason: format!("{AWAITS_SHARE}{device:.150}, which cannot be mounted: {cause:.200}"),
+        }
+    }
+
+    /// Such an end uses up no rerun.
+    pub fn awaits_share(&self) -> bool {
+        matches!(self, Self::Lost { reason } if reason.starts_with(AWAITS_SHARE))
     }
 
     /// Whether its node took the task and did not start it.

@@ -311,7 +311,7 @@ impl Allocations {
         let excuse = it.excuse(kind, &end);
         let is_to_blame = excuse.is_none();
         let end = excuse.unwrap_or(end);
-        let is_counted = counts && matches!(end, TaskEnd::Lost { .. });
+        let is_counted = counts && matches!(end, TaskEnd::Lost { .. }) && !end.awaits_share();
         let is_last = it.stop.is_some() || is_counted || !it.starts_again(kind, &end);
         let over = Over { end, is_to_blame, is_last, stop: it.stop };
         if it.sidecars.values().any(Sidecar::has_task) {
