@@ -168,19 +168,22 @@ pub(crate) enum Command {
     #[command(disable_help_flag = true, after_help = "Example:\n  testnet volumes partition")]
     Volumes(Script),
     /// Test NFS and SMB volumes that cannot be mounted
-    #[command(disable_help_flag = true)]
+    #[command(disable_help_flag = true, after_help = "Example:\n  testnet shares")]
     Shares(Script),
     /// Destroy the shop's database host, then all hosts, and count the orders
-    #[command(disable_help_flag = true)]
+    #[command(disable_help_flag = true, after_help = "Example:\n  testnet survive")]
     Survive(Script),
     /// Test backups and restores with restic
-    #[command(disable_help_flag = true)]
+    #[command(disable_help_flag = true, after_help = "Example:\n  testnet backups recovery")]
     Backups(Script),
     /// Run PostgreSQL and SQLite on replicated volumes under seeded faults
-    #[command(disable_help_flag = true)]
+    #[command(
+        disable_help_flag = true,
+        after_help = "Example:\n  testnet chaos-mirror --faults 300 --seed 1"
+    )]
     ChaosMirror(Script),
     /// Test replicated volumes on hosts that lose power
-    #[command(disable_help_flag = true)]
+    #[command(disable_help_flag = true, after_help = "Example:\n  testnet replication failover")]
     Replication(Script),
     /// Test that no command of any front end loses data
     #[command(disable_help_flag = true, after_help = "Example:\n  testnet data prune")]
