@@ -45,9 +45,19 @@ impl Client {
 
     /// Returns the file that stands for the volume's blocks.
     pub(crate) fn export(&self, id: u64) -> io::Result<PathBuf> {
-        // `mount` would reuse the loop device of a dead export with the same name.
-        let name = format!("{}{:08x}", crate::store::DEVICE, rand::random::<u32>());
+        let name = device_name();
         self.call(&Request::Export(id, name.clone())).map(|_| self.store.directory(id).join(name))
+    }
+
+    /// Returns the file that stands for the volume's present blocks.
+    pub(crate) fn snapshot(&self, id: u64) -> io::Result<PathBuf> {
+        let name = device_name();
+        self.call(&Request::Snapshot(id, name.clone()))?;
+        Ok(self.store.snapshot_directory(id).join(name))
+    }
+
+    pub(crate) fn check_snapshot(&self, id: u64) -> io::Result<()> {
+        self.call(&Request::CheckSnapshot(id)).map(drop)
     }
 
     pub fn promote(&self, id: u64) -> io::Result<Status> {
@@ -98,6 +108,11 @@ impl Client {
             reason => Err(io::Error::other(String::from_utf8_lossy(reason))),
         }
     }
+}
+
+/// `mount` would reuse the loop device of a dead export with the same name.
+fn device_name() -> String {
+    format!("{}{:08x}", crate::store::DEVICE, rand::random::<u32>())
 }
 
 fn is_absent(error: &io::Error) -> bool {

@@ -49,6 +49,10 @@ pub(crate) enum Request {
     Apply(Plan),
     /// Serves the volume at this file of its directory. Any earlier export fails from then on.
     Export(u64, String),
+    /// Serves the volume's present blocks at this file of its snapshot's directory.
+    Snapshot(u64, String),
+    /// Fails unless that snapshot is intact.
+    CheckSnapshot(u64),
     Promote(u64),
     /// Deletes a diverged copy.
     Discard(u64),

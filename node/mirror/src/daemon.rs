@@ -182,6 +182,11 @@ impl Daemon {
             Request::Export(id, name) => {
                 device::export(&self.volume(id)?, &self.store.directory(id).join(name))?
             }
+            Request::Snapshot(id, name) => device::serve(
+                self.volume(id)?.begin_snapshot()?,
+                &self.store.snapshot_directory(id).join(name),
+            )?,
+            Request::CheckSnapshot(id) => self.volume(id)?.snapshot()?.check()?,
             Request::Promote(id) => self.volume(id)?.promote()?,
             Request::Verify(id) => self.volume(id)?.verify()?,
             Request::Discard(id) => {

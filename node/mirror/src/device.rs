@@ -1,4 +1,4 @@
-//! Serves the primary's copy as one FUSE file, on which the agent puts a loop device.
+//! Serves the primary's copy, or a snapshot of it, as one FUSE file, on which the agent puts a loop device.
 //!
 //! Invariant: an export that has failed once fails for good. Its file system has lost a write.
 
@@ -17,6 +17,7 @@ use fuser::{
 };
 use rustix::mount::MountFlags;
 
+use crate::snapshot::Snapshot;
 use crate::source::Source;
 use crate::volume::Volume;
 
@@ -24,15 +25,90 @@ use crate::volume::Volume;
 const THREADS: usize = 3;
 const WRITE_BYTES_MAX: u32 = 512 << 10;
 
-struct Device {
-    volume: Arc<Volume>,
-    source: Arc<Source>,
-    export: u64,
+/// What a FUSE file stands for.
+pub(crate) trait Blocks: Send + Sync + 'static {
+    fn size(&self) -> u64;
+    fn read(&self, offset: u64, buffer: &mut [u8]) -> io::Result<()>;
+    fn write(&self, offset: u64, bytes: &[u8]) -> io::Result<()>;
+    fn flush(&self) -> io::Result<()>;
+    /// Makes every later operation fail.
+    fn fail(&self, cause: &io::Error);
 }
 
+struct Export {
+    volume: Arc<Volume>,
+    source: Arc<Source>,
+    number: u64,
+}
+
+impl Export {
+    fn check(&self) -> io::Result<()> {
+        self.volume.check_export(self.number)
+    }
+}
+
+impl Drop for Export {
+    fn drop(&mut self) {
+        self.volume.end_export(self.number);
+    }
+}
+
+impl Blocks for Export {
+    fn size(&self) -> u64 {
+        self.source.image().size()
+    }
+
+    fn read(&self, offset: u64, buffer: &mut [u8]) -> io::Result<()> {
+        self.volume.check(self.source.image().read(offset, buffer))?;
+        self.check()
+    }
+
+    fn write(&self, offset: u64, bytes: &[u8]) -> io::Result<()> {
+        self.volume.note_write();
+        self.volume.check(self.source.write(offset, bytes, || self.check()))
+    }
+
+    fn flush(&self) -> io::Result<()> {
+        self.check()?;
+        self.volume.await_flush(self.number, self.volume.begin_flush(&self.source)?)
+    }
+
+    fn fail(&self, _: &io::Error) {
+        self.volume.end_export(self.number);
+    }
+}
+
+impl Blocks for Snapshot {
+    fn size(&self) -> u64 {
+        self.size()
+    }
+
+    fn read(&self, offset: u64, buffer: &mut [u8]) -> io::Result<()> {
+        self.read(offset, buffer)
+    }
+
+    fn write(&self, offset: u64, bytes: &[u8]) -> io::Result<()> {
+        self.write(offset, bytes)
+    }
+
+    /// A snapshot does not outlive the daemon.
+    fn flush(&self) -> io::Result<()> {
+        Ok(())
+    }
+
+    fn fail(&self, cause: &io::Error) {
+        self.fail(cause);
+    }
+}
+
+struct Device(Arc<dyn Blocks>);
+
 pub(crate) fn export(volume: &Arc<Volume>, path: &Path) -> io::Result<()> {
-    let (source, export) = volume.begin_export()?;
-    let device = Device { volume: Arc::clone(volume), source, export };
+    let (source, number) = volume.begin_export()?;
+    serve(Arc::new(Export { volume: Arc::clone(volume), source, number }), path)
+}
+
+pub(crate) fn serve(blocks: Arc<dyn Blocks>, path: &Path) -> io::Result<()> {
     let fuse = File::options().read(true).write(true).open("/dev/fuse")?;
     File::create_new(path)?;
     let options = CString::new(format!(
@@ -48,26 +124,16 @@ pub(crate) fn export(volume: &Arc<Volume>, path: &Path) -> io::Result<()> {
     )?;
     let mut config = fuser::Config::default();
     config.n_threads = Some(THREADS);
-    let session = Session::from_fd(device, fuse.into(), SessionACL::All, config)?;
+    let session = Session::from_fd(Device(blocks), fuse.into(), SessionACL::All, config)?;
     std::thread::spawn(move || {
         session.run().inspect_err(|error| tracing::debug!(%error, "an export has ended"))
     });
     Ok(())
 }
 
-impl Drop for Device {
-    fn drop(&mut self) {
-        self.volume.end_export(self.export);
-    }
-}
-
 impl Device {
-    fn check(&self) -> io::Result<()> {
-        self.volume.check_export(self.export)
-    }
-
-    fn fail(&self) -> Errno {
-        self.volume.end_export(self.export);
+    fn fail(&self, cause: &io::Error) -> Errno {
+        self.0.fail(cause);
         Errno::EIO
     }
 }
@@ -79,7 +145,7 @@ impl Filesystem for Device {
     }
 
     fn getattr(&self, _: &Request, ino: INodeNo, _: Option<FileHandle>, reply: ReplyAttr) {
-        let (size, time) = (self.source.image().size(), UNIX_EPOCH);
+        let (size, time) = (self.0.size(), UNIX_EPOCH);
         reply.attr(
             &Duration::ZERO,
             &FileAttr {
@@ -117,11 +183,10 @@ impl Filesystem for Device {
         _: Option<LockOwner>,
         reply: ReplyData,
     ) {
-        let image = self.source.image();
-        let mut bytes = vec![0; image.size().saturating_sub(offset).min(size.into()) as usize];
-        match self.volume.check(image.read(offset, &mut bytes)).and_then(|()| self.check()) {
+        let mut bytes = vec![0; self.0.size().saturating_sub(offset).min(size.into()) as usize];
+        match self.0.read(offset, &mut bytes) {
             Ok(()) => reply.data(&bytes),
-            Err(_) => reply.error(self.fail()),
+            Err(error) => reply.error(self.fail(&error)),
         }
     }
 
@@ -137,18 +202,16 @@ impl Filesystem for Device {
         _: Option<LockOwner>,
         reply: ReplyWrite,
     ) {
-        self.volume.note_write();
-        match self.volume.check(self.source.write(offset, bytes, || self.check())) {
+        match self.0.write(offset, bytes) {
             Ok(()) => reply.written(bytes.len().try_into().unwrap_or(0)),
-            Err(_) => reply.error(self.fail()),
+            Err(error) => reply.error(self.fail(&error)),
         }
     }
 
     fn fsync(&self, _: &Request, _: INodeNo, _: FileHandle, _: bool, reply: ReplyEmpty) {
-        let flush = self.check().and_then(|()| self.volume.begin_flush(&self.source));
-        match flush.and_then(|flush| self.volume.await_flush(self.export, flush)) {
+        match self.0.flush() {
             Ok(()) => reply.ok(),
-            Err(_) => reply.error(self.fail()),
+            Err(error) => reply.error(self.fail(&error)),
         }
     }
 }

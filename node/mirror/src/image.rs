@@ -9,7 +9,7 @@ use std::ops::Range;
 use std::os::unix::fs::{FileExt as _, MetadataExt as _};
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard};
+use std::sync::{Arc, Mutex, MutexGuard, Weak};
 
 use aws_lc_rs::digest::{SHA256, digest};
 use rustix::fs::{Advice, FallocateFlags, SeekFrom};
@@ -17,6 +17,7 @@ use rustix::io::Errno;
 
 use crate::frames::{Frame, Kind};
 use crate::locked;
+use crate::snapshot::Snapshot;
 use crate::store::{fingerprint, or_absent, sync_directory};
 
 pub(crate) const IMAGE: &str = "image";
@@ -57,6 +58,7 @@ struct Access {
     log: Option<(File, u64)>,
     /// Known to be unwritten.
     hole: Range<u64>,
+    snapshot: Weak<Snapshot>,
 }
 
 impl Image {
@@ -118,7 +120,7 @@ impl Image {
         Ok(())
     }
 
-    fn free_bytes(&self) -> io::Result<u64> {
+    pub(crate) fn free_bytes(&self) -> io::Result<u64> {
         let disk = rustix::fs::fstatvfs(&self.file)?;
         Ok(disk.f_bavail.saturating_mul(disk.f_frsize).saturating_sub(RESERVE_BYTES))
     }
@@ -224,6 +226,17 @@ impl Image {
         Ok(Writer { image: Arc::clone(self), number: access.writer })
     }
 
+    /// Ends any earlier snapshot.
+    pub(crate) fn snapshot(self: &Arc<Self>) -> io::Result<Arc<Snapshot>> {
+        let copies = tempfile::tempfile_in(&self.directory)?;
+        let snapshot = Arc::new(Snapshot::new(Arc::clone(self), copies));
+        let old = std::mem::replace(&mut locked(&self.access).snapshot, Arc::downgrade(&snapshot));
+        if let Some(old) = old.upgrade() {
+            old.fail("a newer snapshot has replaced it");
+        }
+        Ok(snapshot)
+    }
+
     pub(crate) fn fence(&self) {
         locked(&self.access).writer += 1;
     }
@@ -233,6 +246,9 @@ impl Image {
             self.remove(SEAL)?;
         }
         (access.is_sealed, access.hole) = (false, 0..0);
+        if let Some(snapshot) = access.snapshot.upgrade() {
+            snapshot.preserve(offset, bytes.len());
+        }
         self.file.write_all_at(bytes, offset)
     }
 

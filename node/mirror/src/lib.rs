@@ -10,6 +10,7 @@
 //!
 //! Invariant: the daemon never touches a file system that it serves. Killed there, it could not exit.
 
+mod backup;
 mod channel;
 mod client;
 mod control;
@@ -22,6 +23,7 @@ mod link;
 pub mod mounts;
 mod peers;
 mod replica;
+mod snapshot;
 mod source;
 mod state_file;
 mod store;
@@ -31,6 +33,7 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use gossip_core::id::NodeId;
 
+pub use self::backup::{Snapshot, discard_snapshots};
 pub use self::client::Client;
 pub use self::control::{Config, LinkStatus, Plan, Status, VolumePlan, VolumeStatus};
 pub use self::daemon::daemon_main;

@@ -164,14 +164,16 @@ pub fn mount(client: &Client, id: u64, grows: bool) -> io::Result<()> {
     };
     let result = steps();
     // The loop device alone holds the export now, so the export ends with the file system.
-    remove_devices(&client.store, id);
-    result?;
+    remove_devices(&client.store.directory(id));
+    result.map(|()| use_direct_io(&point))
+}
+
+pub(crate) fn use_direct_io(point: &Path) {
     if let Err(error) =
-        loop_device(&point).and_then(|device| run("losetup", &["--direct-io=on"], &[&device]))
+        loop_device(point).and_then(|device| run("losetup", &["--direct-io=on"], &[&device]))
     {
         tracing::warn!(%error, "a replicated volume uses buffered I/O, which is slower");
     }
-    Ok(())
 }
 
 pub fn write_back(store: &Store, id: u64) -> io::Result<()> {
@@ -179,12 +181,12 @@ pub fn write_back(store: &Store, id: u64) -> io::Result<()> {
 }
 
 pub fn unmount(store: &Store, id: u64) -> io::Result<()> {
-    remove_devices(store, id);
+    remove_devices(&store.directory(id));
     detach(&store.mount_point(id))
 }
 
-fn remove_devices(store: &Store, id: u64) {
-    let entries = fs::read_dir(store.directory(id)).into_iter().flatten().flatten();
+pub(crate) fn remove_devices(directory: &Path) {
+    let entries = fs::read_dir(directory).into_iter().flatten().flatten();
     for entry in entries.filter(|entry| entry.file_name().to_string_lossy().starts_with(DEVICE)) {
         let _not_mounted =
             rustix::mount::unmount(entry.path(), UnmountFlags::DETACH | UnmountFlags::NOFOLLOW);

@@ -4,6 +4,7 @@
 //! mirrors/ID/state       votes and the newest record
 //! mirrors/ID/image       the copy: an ext4 file system, with the volume's files in `data`
 //! mirrors/ID.new/        a volume that the cluster does not know yet
+//! mirrors/ID.snapshot/   a mounted snapshot, while a backup reads it
 //! volumes/.mirror-ID     where the primary mounts it
 //! ```
 
@@ -24,6 +25,7 @@ use crate::{Record, mounts};
 /// Starts the names of exported files.
 pub(crate) const DEVICE: &str = "device-";
 const DRAFT: &str = ".new";
+const SNAPSHOT: &str = ".snapshot";
 
 #[derive(Clone, Debug)]
 pub struct Store {
@@ -49,6 +51,10 @@ impl Store {
 
     fn draft_directory(&self, id: u64) -> PathBuf {
         self.root().join(format!("{id:016x}{DRAFT}"))
+    }
+
+    pub(crate) fn snapshot_directory(&self, id: u64) -> PathBuf {
+        self.root().join(format!("{id:016x}{SNAPSHOT}"))
     }
 
     pub(crate) fn mount_point(&self, id: u64) -> PathBuf {
@@ -84,6 +90,10 @@ impl Store {
 
     pub fn drafts(&self) -> BTreeSet<u64> {
         self.list(DRAFT)
+    }
+
+    pub(crate) fn snapshots(&self) -> BTreeSet<u64> {
+        self.list(SNAPSHOT)
     }
 
     /// Creates and mounts an empty file system.

@@ -16,6 +16,7 @@ use crate::frames::Welcome;
 use crate::image::{Image, Writer, fenced};
 use crate::link::{Handle, Link};
 use crate::peers::Peers;
+use crate::snapshot::Snapshot;
 use crate::source::Source;
 use crate::state_file::StateFile;
 use crate::{Goal, Term, VolumePlan, VolumeStatus, locked, now, unix_seconds};
@@ -44,6 +45,7 @@ struct State {
     source: Option<Arc<Source>>,
     links: BTreeMap<NodeId, Arc<Handle>>,
     export: Option<u64>,
+    snapshot: Weak<Snapshot>,
 }
 
 impl State {
@@ -77,9 +79,16 @@ impl Volume {
         let image = Image::open(&directory)?;
         let (file, stored) = StateFile::open(&directory, peers.config.node, image.as_deref())?;
         let machine = Machine::start(peers.config.node, now(), rand::random(), stored);
-        let state =
-            State { machine, file, image, source: None, links: BTreeMap::new(), export: None }
-                .into();
+        let state = State {
+            machine,
+            file,
+            image,
+            source: None,
+            links: BTreeMap::new(),
+            export: None,
+            snapshot: Weak::new(),
+        }
+        .into();
         let volume = Arc::new_cyclic(|this| Self {
             id,
             directory,
@@ -112,6 +121,10 @@ impl Volume {
             tracing::warn!(volume = self.name(), reason, "closed a volume");
             state.end_term();
             state.image = None;
+            // It would not see the writes to the image once that is opened again.
+            if let Some(snapshot) = state.snapshot.upgrade() {
+                snapshot.fail(reason);
+            }
             self.changed.notify_all();
         }
     }
@@ -295,6 +308,21 @@ impl Volume {
     pub(crate) fn end_export(&self, export: u64) {
         locked(&self.state).export.take_if(|own| *own == export);
         self.changed.notify_all();
+    }
+
+    /// Only a serving primary is known to have every acknowledged write. The snapshot outlives its term.
+    pub(crate) fn begin_snapshot(&self) -> io::Result<Arc<Snapshot>> {
+        let mut state = self.state()?;
+        let image = state.image.as_ref().filter(|_| state.machine.may_serve(now()));
+        let snapshot = image
+            .ok_or_else(|| io::Error::other("this node is not its active primary"))?
+            .snapshot()?;
+        state.snapshot = Arc::downgrade(&snapshot);
+        Ok(snapshot)
+    }
+
+    pub(crate) fn snapshot(&self) -> io::Result<Arc<Snapshot>> {
+        self.state()?.snapshot.upgrade().ok_or_else(|| io::Error::other("its snapshot was lost"))
     }
 
     pub(crate) fn check_primary(&self, (node, term): (NodeId, Term)) -> io::Result<()> {

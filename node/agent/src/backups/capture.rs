@@ -2,6 +2,7 @@
 //!
 //! What one task writes is captured at one moment. It is copied, the writers are paused for the last
 //! changes, and restic reads the copy. Data that has been quiet is read in place, and checked afterwards.
+//! A replicated volume needs no copy: restic reads a snapshot of its blocks.
 
 mod staging;
 mod writers;
@@ -19,7 +20,7 @@ use runtime::volume::{RootMetadata, is_unchanged_since};
 use rustix::fs::{Mode, OFlags, ResolveFlags};
 use serde::{Deserialize, Serialize};
 
-use self::staging::Staging;
+use self::staging::{Original, Staging};
 use super::inventory::overlap;
 use super::manifest::{Content, IMAGE_FILE, Outcome, Source};
 use super::operation::Progress;
@@ -27,7 +28,7 @@ use super::restic::{Restic, Site, path_of};
 use super::{Backups, blocking, cause, failed};
 use crate::error::ServiceError;
 use crate::host::grants::{Grants, resolve};
-use crate::volumes::directories;
+use crate::volumes::{directories, mirrors};
 
 /// Data that has not changed for this long will probably not change while it is read.
 const QUIET_FOR: Duration = Duration::from_secs(600);
@@ -45,6 +46,31 @@ struct Capture<'a> {
     request: &'a Request,
     restic: Restic,
     progress: &'a Progress,
+}
+
+/// The sources of a group that are not replicated, and their open files.
+struct Plain {
+    sources: Vec<Source>,
+    files: Arc<[File]>,
+}
+
+impl Plain {
+    fn of(all: &[Source], originals: &[Original]) -> Result<Self, ServiceError> {
+        let (mut sources, mut files) = (Vec::new(), Vec::new());
+        for (source, original) in all.iter().zip(originals) {
+            if let Original::Plain(file) = original {
+                sources.push(source.clone());
+                files.push(file.try_clone().map_err(failed)?);
+            }
+        }
+        Ok(Self { sources, files: files.into() })
+    }
+
+    fn is_file(&self, source: &Source) -> bool {
+        self.sources.iter().zip(self.files.iter()).any(|(own, file)| {
+            own.name() == source.name() && file.metadata().is_ok_and(|found| found.is_file())
+        })
+    }
 }
 
 /// Returns an outcome for each source.
@@ -69,20 +95,20 @@ pub(super) async fn run(
 
 impl Capture<'_> {
     async fn group(&self, group: BTreeSet<usize>, outcomes: &mut [Outcome]) {
-        let (mut indices, mut sources, mut files) = (Vec::new(), Vec::new(), Vec::new());
+        let (mut indices, mut sources, mut originals) = (Vec::new(), Vec::new(), Vec::new());
         for (index, source) in group.into_iter().map(|index| (index, &self.request.sources[index]))
         {
             match self.open(source).await {
-                Ok(Ok(file)) => {
+                Ok(Ok(original)) => {
                     indices.push(index);
                     sources.push(source.clone());
-                    files.push(file);
+                    originals.push(original);
                 }
                 Ok(Err(outcome)) => outcomes[index] = outcome,
                 Err(error) => outcomes[index] = Outcome::Failed(cause(error)),
             }
         }
-        match self.save_together(&sources, files.into()).await.map_err(cause) {
+        match self.save_together(&sources, originals).await.map_err(cause) {
             Ok(contents) => indices
                 .into_iter()
                 .zip(contents)
@@ -94,13 +120,17 @@ impl Capture<'_> {
     }
 
     /// The inner error is the outcome of a source that needs no snapshot.
-    async fn open(&self, source: &Source) -> Result<Result<File, Outcome>, ServiceError> {
+    async fn open(&self, source: &Source) -> Result<Result<Original, Outcome>, ServiceError> {
         let (path, grant, data) = match source {
             Source::Image { id, .. } => {
                 return Ok(Err(Outcome::Saved(self.save_image(source, *id).await?)));
             }
             Source::Volume { copy, .. } => {
-                return Ok(Ok(directories::open(&self.backups.volumes, copy.id).await?.into()));
+                let volumes = &self.backups.volumes;
+                return Ok(Ok(match mirrors::replicated(volumes, copy.id).await? {
+                    Some(volume) => Original::Replicated(volume),
+                    None => Original::Plain(directories::open(volumes, copy.id).await?.into()),
+                }));
             }
             Source::Path { path, grant } => {
                 (resolve(path.as_ref()), grant, &self.backups.agent.facts.data)
@@ -130,7 +160,7 @@ impl Capture<'_> {
             Mode::empty(),
             ResolveFlags::NO_SYMLINKS,
         );
-        Ok(Ok(opened.map_err(failed)?.into()))
+        Ok(Ok(Original::Plain(opened.map_err(failed)?.into())))
     }
 
     async fn save_image(&self, source: &Source, id: Digest) -> Result<Content, ServiceError> {
@@ -155,56 +185,88 @@ impl Capture<'_> {
     async fn save_together(
         &self,
         sources: &[Source],
-        files: Arc<[File]>,
+        originals: Vec<Original>,
     ) -> Result<Vec<Content>, ServiceError> {
-        let (agent, names) =
-            (&self.backups.agent, Vec::from_iter(sources.iter().map(Source::to_string)).join(", "));
+        let agent = &self.backups.agent;
         let tasks = writers::tasks(agent, sources).await?;
-        let defect = writers::run_commands(agent, &tasks, self.progress).await;
-        let finish = |all: Vec<Content>, pause_ms| {
-            all.into_iter()
-                .map(|content| Content { pause_ms, defect: defect.clone(), ..content })
-                .collect()
-        };
-        let since = SystemTime::now() - if tasks.is_empty() { Duration::ZERO } else { QUIET_FOR };
-        if is_quiet(&files, since).await? {
-            let saved = self.save_all(sources, &files, &[]).await;
-            if is_quiet(&files, since).await? {
-                self.check_sources(sources, &files).await?;
-                return saved.map(|all| finish(all, 0));
+        let is_held = originals.iter().any(Original::is_held);
+        let defect = match is_held {
+            true if sources.len() > 1 => {
+                return Err(failed("its tasks are waiting for a replica, and cannot be paused"));
             }
+            true => writers::skipped_command(&tasks),
+            false => writers::run_commands(agent, &tasks, self.progress).await,
+        };
+        let plain = Plain::of(sources, &originals)?;
+        let quiet_for = if tasks.is_empty() { Duration::ZERO } else { QUIET_FOR };
+        let in_place = match plain.files.len() == sources.len() {
+            true => self.save_in_place(&plain, SystemTime::now() - quiet_for).await?,
+            false => None,
+        };
+        let all = match in_place {
+            Some(all) => all,
+            None => {
+                let names = Vec::from_iter(sources.iter().map(Source::to_string));
+                self.progress.say(format!("copying {}", names.join(", ")));
+                let store = agent.runtime.volume_store();
+                let staging = Arc::new(blocking(|| Staging::prepare(store, originals)).await?);
+                let saved = self.save_copies(sources, &plain, &staging, is_held).await;
+                let _deleted = tokio::task::spawn_blocking(move || drop(staging)).await;
+                saved?
+            }
+        };
+        Ok(all.into_iter().map(|content| Content { defect: defect.clone(), ..content }).collect())
+    }
+
+    /// Returns `None` if the data has changed since then.
+    async fn save_in_place(
+        &self,
+        plain: &Plain,
+        since: SystemTime,
+    ) -> Result<Option<Vec<Content>>, ServiceError> {
+        if !is_quiet(&plain.files, since).await? {
+            return Ok(None);
         }
-        self.progress.say(format!("copying {names}"));
-        let (store, originals) = (agent.runtime.volume_store(), Arc::clone(&files));
-        let staging = Arc::new(blocking(move || Staging::prepare(store, &originals)).await?);
-        let saved = async {
-            let (limit, paused, copies) = (
-                Duration::from_millis(self.request.max_pause_ms),
-                Arc::clone(&staging),
-                Arc::clone(&staging),
-            );
-            let pause = writers::while_paused(agent, sources, limit, move |deadline| {
-                paused.capture(deadline)
-            })
-            .await?;
-            self.check_sources(sources, &files).await?;
-            // The copies have new inodes, which could look like those of an earlier backup.
-            let mut all = self
-                .save_all(sources, &blocking(move || copies.finish()).await?, &["--force"])
-                .await?;
-            all.iter_mut().zip(files.iter()).for_each(|(content, file)| {
-                _ = content.root.take_if(|_| file.metadata().is_ok_and(|found| found.is_file()))
-            });
-            Ok(finish(all, pause.as_micros().div_ceil(1000).try_into().unwrap_or(u64::MAX)))
+        let saved = self.save_all(&plain.sources, &plain.files, &[]).await;
+        if !is_quiet(&plain.files, since).await? {
+            return Ok(None);
         }
-        .await;
-        let _deleted = tokio::task::spawn_blocking(move || drop(staging)).await;
-        saved
+        self.check_sources(plain).await?;
+        saved.map(Some)
+    }
+
+    /// With `is_held`, the only source is a replicated volume. Its snapshot is consistent without a pause.
+    async fn save_copies(
+        &self,
+        sources: &[Source],
+        plain: &Plain,
+        staging: &Arc<Staging>,
+        is_held: bool,
+    ) -> Result<Vec<Content>, ServiceError> {
+        let [paused, finished, read] = [staging; 3].map(Arc::clone);
+        let capture = move |deadline| paused.capture(deadline);
+        let pause = if is_held {
+            blocking(move || capture(None)).await.map(|()| Duration::ZERO)?
+        } else {
+            let limit = Duration::from_millis(self.request.max_pause_ms);
+            writers::while_paused(&self.backups.agent, sources, limit, capture).await?
+        };
+        self.check_sources(plain).await?;
+        let copies = blocking(move || finished.finish()).await?;
+        // The copies have new inodes, which could look like those of an earlier backup.
+        let saved = self.save_all(sources, &copies, &["--force"]).await;
+        blocking(move || read.check()).await?;
+        let mut all = saved?;
+        for (content, source) in all.iter_mut().zip(sources) {
+            content.pause_ms = pause.as_micros().div_ceil(1000).try_into().unwrap_or(u64::MAX);
+            content.root.take_if(|_| plain.is_file(source));
+        }
+        Ok(all)
     }
 
     /// A volume may have been moved or replaced, and its directory deleted, while it was read.
-    async fn check_sources(&self, sources: &[Source], files: &[File]) -> Result<(), ServiceError> {
-        for (source, file) in sources.iter().zip(files) {
+    async fn check_sources(&self, plain: &Plain) -> Result<(), ServiceError> {
+        for (source, file) in plain.sources.iter().zip(plain.files.iter()) {
             if let Source::Volume { copy, .. } = source {
                 directories::check_same(&self.backups.volumes, copy.id, file).await?;
             }

@@ -17,7 +17,7 @@ use gossip::Transport;
 use gossip_core::fact::NodeCard;
 use gossip_core::id::NodeId;
 use gossip_core::volume::Copies;
-use mirror::{Client, Config, Plan, Store, VolumePlan, VolumeStatus, mounts};
+use mirror::{Client, Config, Plan, Snapshot, Store, VolumePlan, VolumeStatus, mounts};
 use starling_core::Core;
 use starling_core::effect::VolumeChange;
 use tokio::sync::watch;
@@ -27,7 +27,7 @@ pub(super) use self::calls::{PATH, called};
 use self::local::{Facts, Local};
 use super::{VolumeManager, blocking, change, summary};
 use crate::agent::Agent;
-use crate::error::Gone;
+use crate::error::{Gone, ServiceError};
 use crate::store::host;
 
 /// The daemon's TCP port is the member port plus this.
@@ -92,6 +92,36 @@ impl Mirrors {
     }
 }
 
+/// A replicated volume, for a backup.
+#[derive(Debug)]
+pub(crate) struct Replicated {
+    pub(crate) snapshot: Snapshot,
+    /// Its flushes wait for a replica, so its tasks can be neither paused nor synced.
+    pub(crate) is_held: bool,
+}
+
+/// `None` if the id is that of a plain copy.
+pub(crate) async fn replicated(
+    manager: &VolumeManager,
+    id: u64,
+) -> Result<Option<Replicated>, ServiceError> {
+    if manager.agent.store.look(move |core, _| core.state().mirror(id).is_none()).await? {
+        return Ok(None);
+    }
+    let is_held = manager.mirrors.status.borrow().get(&id).is_some_and(|status| {
+        let copies = 1 + status.links.values().filter(|link| link.is_current).count();
+        status.record.as_ref().is_some_and(|record| copies < record.min_copies.into())
+    });
+    Ok(Some(Replicated { snapshot: Snapshot::new(calls::client(manager)?, id), is_held }))
+}
+
+async fn discard_snapshots(store: Store) {
+    let discarded = blocking(move || mirror::discard_snapshots(&store));
+    if let Ok(Err(error)) = tokio::time::timeout(UNMOUNT_WITHIN, discarded).await {
+        tracing::warn!(%error, "cannot discard the snapshot of an interrupted backup");
+    }
+}
+
 /// Runs until the agent stops.
 pub(super) async fn run(manager: VolumeManager) -> Result<(), Gone> {
     let Ok(client) = &manager.mirrors.client else {
@@ -106,6 +136,7 @@ pub(super) async fn run(manager: VolumeManager) -> Result<(), Gone> {
         }
         return Ok(());
     };
+    discard_snapshots(client.store.clone()).await;
     let (mut changes, mut locals) = (manager.agent.store.changes(), BTreeMap::new());
     loop {
         let is_active = manager
@@ -225,6 +256,7 @@ async fn pass(
 pub(crate) async fn close(manager: &VolumeManager) {
     manager.mirrors.closing.cancel();
     let Ok(client) = manager.mirrors.client.clone() else { return };
+    discard_snapshots(client.store.clone()).await;
     for id in client.store.ids() {
         let store = client.store.clone();
         crate::host::systemd::extend_stop_timeout(3 * UNMOUNT_WITHIN);

@@ -1,70 +1,113 @@
-//! The temporary copies of the directories and files that are captured together. Every method blocks.
+//! The temporary copies of the data that is captured together. Every method blocks.
 
 use std::fs::{self, File};
 use std::io::{self, Seek as _};
 use std::os::fd::AsFd as _;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::PathBuf;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use runtime::volume::{Snapshot, Store};
 
 use crate::backups::manifest::FILE;
 use crate::volumes::fill::RESERVE_BYTES;
+use crate::volumes::mirrors::Replicated;
+
+/// How long a replicated volume may take to store what its tasks have in memory.
+const WRITE_BACK_WITHIN: Duration = Duration::from_secs(600);
+
+/// Data that its tasks may be changing.
+pub(super) enum Original {
+    /// A directory or a file.
+    Plain(File),
+    Replicated(Replicated),
+}
+
+impl Original {
+    pub(super) fn is_held(&self) -> bool {
+        matches!(self, Self::Replicated(volume) if volume.is_held)
+    }
+}
 
 /// Dropping it deletes the copies.
 pub(super) struct Staging {
     store: Store,
     root: PathBuf,
-    /// Each with the directory of its copy.
-    parts: Vec<(Part, PathBuf)>,
+    parts: Vec<Part>,
 }
 
+/// A path is the directory of the copy.
 enum Part {
-    Directory(Snapshot),
-    File(File),
+    Directory(Snapshot, PathBuf),
+    File(File, PathBuf),
+    Blocks(Replicated),
 }
 
 impl Staging {
-    pub(super) fn prepare(store: Store, sources: &[File]) -> io::Result<Self> {
+    pub(super) fn prepare(store: Store, originals: Vec<Original>) -> io::Result<Self> {
         let mut staging = Self { root: store.scratch_path(), store, parts: Vec::new() };
-        for (index, source) in sources.iter().enumerate() {
-            let (source, target) = (source.try_clone()?, staging.root.join(index.to_string()));
-            fs::create_dir_all(&target)?;
-            let part = match source.metadata()?.is_dir() {
-                true => Part::Directory(Snapshot::new(
-                    source.into(),
-                    target.with_extension("pool"),
-                    RESERVE_BYTES,
-                )?),
-                false => Part::File(source),
-            };
-            if let Part::Directory(snapshot) = &part {
-                snapshot.prepare()?;
-            }
-            staging.parts.push((part, target));
+        for (index, original) in originals.into_iter().enumerate() {
+            staging.parts.push(Part::prepare(original, staging.root.join(index.to_string()))?);
         }
         Ok(staging)
     }
 
     pub(super) fn capture(&self, deadline: Option<Instant>) -> io::Result<()> {
-        self.parts.iter().try_for_each(|(part, target)| match part {
-            Part::Directory(snapshot) => snapshot.capture(deadline),
-            Part::File(file) => copy(file, File::create(target.join(FILE))?),
+        self.parts.iter().try_for_each(|part| match part {
+            Part::Directory(snapshot, _) => snapshot.capture(deadline),
+            Part::File(file, target) => copy(file, File::create(target.join(FILE))?),
+            Part::Blocks(volume) => {
+                write_back(volume, deadline)?;
+                volume.snapshot.take()
+            }
         })
     }
 
     /// Returns the directories of the copies.
     pub(super) fn finish(&self) -> io::Result<Vec<File>> {
-        let finish = |(part, target): &(Part, PathBuf)| {
-            let target = File::open(target)?;
-            if let Part::Directory(snapshot) = part {
-                snapshot.finish(target.as_fd())?;
+        let finish = |part: &Part| match part {
+            Part::Directory(snapshot, target) => {
+                let target = File::open(target)?;
+                snapshot.finish(target.as_fd()).map(|()| target)
             }
-            Ok(target)
+            Part::File(_, target) => File::open(target),
+            Part::Blocks(volume) => volume.snapshot.mount(),
         };
         self.parts.iter().map(finish).collect()
     }
+
+    /// Fails if a copy was lost while it was read.
+    pub(super) fn check(&self) -> io::Result<()> {
+        self.parts.iter().try_for_each(|part| match part {
+            Part::Blocks(volume) => volume.snapshot.check(),
+            Part::Directory(..) | Part::File(..) => Ok(()),
+        })
+    }
+}
+
+impl Part {
+    /// Does all that needs no pause.
+    fn prepare(original: Original, target: PathBuf) -> io::Result<Self> {
+        let source = match original {
+            Original::Plain(source) => source,
+            Original::Replicated(volume) => {
+                return write_back(&volume, None).map(|()| Self::Blocks(volume));
+            }
+        };
+        fs::create_dir_all(&target)?;
+        if !source.metadata()?.is_dir() {
+            return Ok(Self::File(source, target));
+        }
+        let snapshot = Snapshot::new(source.into(), target.with_extension("pool"), RESERVE_BYTES)?;
+        snapshot.prepare().map(|()| Self::Directory(snapshot, target))
+    }
+}
+
+fn write_back(volume: &Replicated, deadline: Option<Instant>) -> io::Result<()> {
+    if volume.is_held {
+        return Ok(());
+    }
+    volume.snapshot.write_back(deadline.unwrap_or_else(|| Instant::now() + WRITE_BACK_WITHIN))
 }
 
 impl Drop for Staging {

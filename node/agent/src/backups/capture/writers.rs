@@ -109,6 +109,13 @@ pub(super) async fn tasks(agent: &Agent, sources: &[Source]) -> Result<Vec<Task>
     Ok(all)
 }
 
+pub(super) fn skipped_command(tasks: &[Task]) -> Option<String> {
+    let Task { job, .. } = tasks.iter().find(|task| task.command.is_some())?;
+    Some(format!(
+        "the backup command of {job} was not run, because writes are waiting for a replica"
+    ))
+}
+
 /// Returns the first failure.
 pub(super) async fn run_commands(
     agent: &Agent,
