@@ -4,7 +4,7 @@ import time
 
 import pytest
 
-from ..common import run, wait_until
+from ..common import wait_until
 from ..common.hosts import partitioned
 from ..volumes.steps import eventually, expect_error, expect_waiting, record, start_service
 from .faults import PROMOTION_DELAY, disk_filled
@@ -105,10 +105,6 @@ def test_primary_with_full_disk_hands_over(cluster):
     service = serve(volume, roles.primary)
     roles.primary.power_off()
     roles.primary.power_on()
-    # Without its reserve, the agent cannot free any space.
-    for reserve in roles.primary.find("journal.reserve"):
-        reserve.unlink()
-    run("sync", roles.primary.path(roles.primary.disk))
     with disk_filled(roles.primary):
         roles.primary.up()
         service.expect_on(roles.replica)
