@@ -2,6 +2,7 @@
 
 mod actions;
 mod compose_text;
+pub(crate) mod duplicates;
 mod home;
 mod inventory;
 mod preflight;
@@ -55,6 +56,8 @@ pub(crate) struct Projects {
     jobs: JobManager,
     kubernetes: Kubernetes,
     containers: Containers,
+    /// Held while a project's home is recorded.
+    recording: std::sync::Arc<tokio::sync::Mutex<()>>,
 }
 
 impl Projects {
@@ -76,6 +79,7 @@ impl Projects {
             jobs: jobs.clone(),
             kubernetes: kubernetes.clone(),
             containers: containers.clone(),
+            recording: std::sync::Arc::default(),
         }
     }
 
@@ -118,6 +122,7 @@ impl Projects {
                     summary: project.summary(reader, &members),
                     jobs: members.iter().filter_map(Member::view).collect(),
                     volumes,
+                    paths: project.paths(reader),
                 }
             })
             .await?)

@@ -6,10 +6,13 @@ from itertools import permutations
 import pytest
 
 from ..cluster import Cluster
-from ..common import expect
+from ..common import expect, wait_until
+from ..common.hosts import partitioned
+from ..volumes.steps import archives
 from .shop import shop_images
 from .steps import (
     CLIENTS,
+    Project,
     eventually,
     home_project,
     job_names,
@@ -212,3 +215,81 @@ def test_docker_compose_does_not_hide_seeded_data(cluster: Cluster) -> None:
     expect("the file after the refusal", local.sh("a", "cat /data/file"), "seed")
     local.up()
     expect("the file after a local up", local.sh("a", "cat /data/file"), "seed")
+
+
+def test_simultaneous_up_on_two_nodes(cluster: Cluster) -> None:
+    projects = [new_project(cluster, "twice", host) for host in cluster.hosts[:2]]
+    beat = (
+        "read id </proc/sys/kernel/random/uuid; while sleep 0.02; do echo $id; done >>/data/log &:"
+    )
+    for project in projects:
+        db = service(beat, volumes=["data:/data"], restart="always")
+        project.define({"db": db}, volumes={"data": {}})
+    projects[0].up()
+    projects[0].compose("down")
+    eventually("no jobs", lambda: cluster.hosts[1].items("jobs"), [])
+
+    with ThreadPoolExecutor(2) as pool:
+        results = list(pool.map(lambda own: own.compose("up", "-d", check=False), projects))
+    assert 0 in [result.returncode for result in results]
+    eventually(
+        "one job", lambda: [job["state"] for job in cluster.first.items("jobs")], ["running"]
+    )
+    writers = wait_until("the log", lambda: projects[0].sh("db", "uniq /data/log").split())
+    expect("tasks that wrote in turn", len(writers), len(set(writers)))
+
+
+def test_up_on_both_sides_of_a_partition(cluster: Cluster) -> None:
+    projects = [new_project(cluster, "split", host) for host in cluster.hosts[:2]]
+    for project in projects:
+        project.client.cli("image", "load", "-i", archives()["busybox"])
+    with partitioned(cluster.hosts[1]):
+        for project in projects:
+            project.define({"web": service(restart="always", hostname=project.client.name)})
+            # The isolated node reports that no other has confirmed.
+            project.compose("up", "-d", check=project is projects[0])
+
+    def processes() -> list[int]:
+        return [len(host.processes("sleep", "1d")) for host in cluster.hosts[:2]]
+
+    eventually("only the later service to run", processes, [0, 1])
+    eventually("its task", lambda: projects[0].sh("web", "hostname"), cluster.hosts[1].name)
+
+
+@pytest.mark.parametrize("client", CLIENTS)
+def test_path_beside_another_checkout_means_that_of_the_home(cluster: Cluster, client: str) -> None:
+    home = Project(cluster.first, cluster.first.disk / "one" / f"beside-{client}")
+    other = Project(cluster.hosts[1], cluster.hosts[1].disk / "two" / home.name)
+    for project in (home, other):
+        db = service(volumes=["../data:/data"], restart="always", hostname=project.client.name)
+        project.define({"db": db})
+    home.up()
+    home.sh("db", "echo kept >/data/rows")
+    other.through(client, "up", "-d")
+    eventually("the rows", lambda: home.sh("db", "hostname; cat /data/rows"), "n2\nkept")
+
+
+@pytest.mark.parametrize("client", CLIENTS)
+def test_absolute_path_inside_another_checkout_stays(cluster: Cluster, client: str) -> None:
+    home = new_project(cluster, f"absolute-{client}")
+    other = Project(cluster.hosts[1], cluster.scratch / "store" / home.name)
+    for project in (home, other):
+        project.define({"db": service(volumes=[f"{other.directory}/db:/data"], restart="always")})
+    home.up()
+    home.sh("db", "echo kept >/data/rows")
+    home.compose("down")
+    eventually("no jobs", lambda: other.client.items("jobs"), [])
+    other.through(client, "up", "-d")
+    eventually("the rows", lambda: home.sh("db", "cat /data/rows"), "kept")
+
+
+def test_start_refuses_a_port_that_was_taken_meanwhile(cluster: Cluster) -> None:
+    first, second = new_project(cluster, "first"), new_project(cluster, "second")
+    for project in (first, second):
+        project.define({"web": service(ports=["8001:80"], restart="always")})
+    first.up()
+    first.compose("stop")
+    second.up()
+    expect("error", first.error("compose", "start")["code"], "port_taken")
+    second.compose("down")
+    first.compose("start")

@@ -483,6 +483,22 @@ impl JobSpec {
         self.groups.iter_mut().flat_map(|group| &mut group.tasks)
     }
 
+    /// The host paths that it mounts, each with whether it is writable.
+    pub fn binds(&self) -> impl Iterator<Item = (&str, bool)> {
+        self.groups.iter().flat_map(GroupSpec::binds)
+    }
+
+    /// The paths that a node mounts in place of their shipped copies.
+    pub fn live_paths(&self) -> impl Iterator<Item = (NodeId, &str)> {
+        let tasks = self.groups.iter().flat_map(|group| &group.tasks);
+        let all = tasks.filter_map(|task| task.run.container()?.live_paths.as_ref());
+        all.flat_map(|live| live.sources.values().map(|path| (live.node, path.as_str())))
+    }
+
+    pub fn written_paths(&self) -> impl Iterator<Item = &str> {
+        self.binds().filter_map(|(path, is_written)| is_written.then_some(path))
+    }
+
     /// The id of the Docker container or Kubernetes object that it belongs to.
     pub fn document_id(&self) -> Option<&str> {
         OWNER_LABELS.iter().find_map(|label| self.labels.get(*label)).map(String::as_str)

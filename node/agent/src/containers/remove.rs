@@ -61,7 +61,7 @@ impl Containers {
         }
         let (_alone, key) = (self.hub.names.lock().await, project.clone());
         let read = move |reader: Reader<'_>| {
-            let ProjectRecord { mut removed, home } = reader.project(&key.0, &key.1);
+            let ProjectRecord { mut removed, home, .. } = reader.project(&key.0, &key.1);
             removed.retain(|(job, _)| reader.get(job).is_some_and(|newest| newest.view.id == *job));
             (removed, home)
         };

@@ -83,6 +83,13 @@ pub(super) fn start(parts: &Parts, stock: mpsc::Sender<Stock>) {
     tracker.spawn(tasks::collector::run(parts.launcher.clone()));
     tracker.spawn(tasks::provided::maintain(parts.launcher.clone()));
     tracker.spawn(containers::reap(parts.containers.clone()));
+    tracker.spawn(
+        parts
+            .agent
+            .stop
+            .clone()
+            .run_until_cancelled_owned(crate::projects::duplicates::run(parts.agent.clone())),
+    );
     kubernetes::start(&parts.kubernetes);
     tracker.spawn(
         parts

@@ -265,11 +265,17 @@ impl Projects {
         for job in members.iter().filter_map(|member| Some(member.job.as_ref()?.view.id)) {
             self.agent.admission(principal, move |rules| rules.existing_job(&job)).await??;
         }
+        let stopped = members.iter().filter(|member| starts && !member.is_live());
+        for member in stopped.filter(|member| !is_superseded(member, &members)) {
+            if let Some(job) = &member.job {
+                super::replace::check_ports(self, &members, &job.spec).await?;
+            }
+        }
         // A project of a released agent would lose its home with its jobs.
         if let Some(home) =
             self.known_home(&project).await?.filter(|_| request.action == Action::Down)
         {
-            self.record_home(principal, &project, &home).await?;
+            self.record_home(principal, &project, &home, &BTreeSet::new()).await?;
         }
         if !starts {
             order.reverse();

@@ -41,6 +41,7 @@ impl ComposeText {
         let site = Site {
             deployed: &view.jobs,
             volumes: &view.volumes,
+            paths: &view.paths,
             keeps_released: !is_forced,
             ..Site::new(&view.summary.namespace, &home, check_flags)
         };

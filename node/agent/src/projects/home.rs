@@ -1,5 +1,6 @@
 //! Records the home of a project, and puts the containers of Docker Compose there.
 
+use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 
 use gossip_core::container::is_guarded;
@@ -26,6 +27,11 @@ impl Projects {
     ) -> Result<Option<Home>, ServiceError> {
         let project = project.clone();
         Ok(self.agent.store.read(move |reader| project.home(reader)).await?)
+    }
+
+    async fn known_paths(&self, project: &ProjectName) -> Result<BTreeSet<String>, ServiceError> {
+        let project = project.clone();
+        Ok(self.agent.store.read(move |reader| project.paths(reader)).await?)
     }
 
     /// The node that gets the volumes of this project.
@@ -72,10 +78,13 @@ impl Projects {
         principal: &Principal,
         project: &ProjectName,
         home: &Home,
+        data_paths: &BTreeSet<String>,
     ) -> Result<(), ServiceError> {
+        // Docker Compose creates its containers in parallel.
+        let _alone = self.recording.lock().await;
         self.agent
             .change_project(principal, (&project.namespace, &project.name), |record| {
-                record.home = Some(home.clone())
+                record.note_up(home, data_paths)
             })
             .await
     }
@@ -105,14 +114,17 @@ impl Projects {
             checkout.filter(|_| record.mount_sources().any(|source| source.starts_with('/')))
         {
             self.check_seeds(principal, &project, record, &checkout).await?;
-            let moved = |source: &str| {
-                Some(home.directory.as_ref()?.join(Path::new(source).strip_prefix(&checkout).ok()?))
+            // Docker Compose makes `../data` absolute. It is recognised by what the project has mounted.
+            let known = match home.directory.as_ref() == Some(&checkout) {
+                true => BTreeSet::new(),
+                false => self.known_paths(&project).await?,
             };
             record.change_binds(|source| {
-                moved(source)
-                    .filter(|path| path != Path::new(source))?
-                    .to_str()
-                    .map(gossip_core::container::normalize_path)
+                home.path_for(&checkout, source.as_ref(), &known).filter(|moved| {
+                    let is_relative = Path::new(source).starts_with(&checkout)
+                        || (known.contains(moved) && !known.contains(source));
+                    is_relative && Path::new(moved) != Path::new(source)
+                })
             });
         }
         (record.node, record.prefers_node) = (home.node.to_string(), true);
@@ -141,6 +153,7 @@ impl Projects {
         {
             return Err(denial(&record.name, &path, &node));
         }
+        let data_paths = spec.written_paths().map(str::to_owned).collect();
         if let Some((_, service)) = spec.project_service() {
             let members = self.members(principal, &project, Some(service)).await?;
             if let Some(old) =
@@ -149,7 +162,7 @@ impl Projects {
                 super::preflight::check_successor(&self.agent, spec, &old).await?;
             }
         }
-        self.record_home(principal, &project, &home).await
+        self.record_home(principal, &project, &home, &data_paths).await
     }
 
     /// The directory would silently stand in for the volume that has the data.

@@ -85,6 +85,15 @@ impl ProjectName {
             .filter(|home| !reader.core.state().is_out(&home.node))
     }
 
+    /// The host paths that its jobs mount, or have written.
+    pub(super) fn paths(&self, reader: Reader<'_>) -> BTreeSet<String> {
+        let mut all = reader.project(&self.namespace, &self.name).data_paths;
+        for job in self.jobs(reader, None) {
+            all.extend(job.spec.binds().map(|(path, _)| path.to_owned()));
+        }
+        all
+    }
+
     /// Those of one service, or of all. The jobs come oldest first.
     pub(super) fn members(
         &self,

@@ -94,11 +94,11 @@ pub(super) async fn check_successor(
     spec: JobSpec,
     old: &ProjectJob,
 ) -> Result<(), ServiceError> {
-    let Some(holder) =
-        old.tasks.iter().filter(|task| !task.view.ended).find_map(|task| task.view.node)
-    else {
+    let active = old.tasks.iter().filter(|task| !task.view.ended);
+    let holders = Vec::from_iter(active.filter_map(|task| task.view.node));
+    if holders.is_empty() {
         return Ok(());
-    };
+    }
     // The core learns of a full disk only from the first write that fails.
     if rustix::fs::statvfs(&*agent.facts.data)
         .is_ok_and(|disk| disk.f_bavail.saturating_mul(disk.f_frsize) < FREE_BYTES_MIN)
@@ -109,22 +109,22 @@ pub(super) async fn check_successor(
             "the service is unchanged; free disk space",
         ));
     }
-    agent.store.look(move |core, now| check_available(core, now.moment, &spec, holder)).await?
+    agent.store.look(move |core, now| check_available(core, now.moment, &spec, &holders)).await?
 }
 
-/// `holder` has the service's volumes.
+/// One of `holders` has the service's volumes. After a failover, a lost node is still among them.
 fn check_available(
     core: &Core,
     now: Moment,
     spec: &JobSpec,
-    holder: NodeId,
+    holders: &[NodeId],
 ) -> Result<(), ServiceError> {
     let Some(group) = spec.groups.first().filter(|group| group.count > 0 && !spec.global) else {
         return Ok(());
     };
-    let only = group
-        .pinned_node()
-        .or((group.volumes().next().is_some() || spec.has_anonymous_volumes()).then_some(holder));
+    let holder = holders.iter().copied().min_by_key(|node| core.is_lost(node));
+    let has_volumes = group.volumes().next().is_some() || spec.has_anonymous_volumes();
+    let only = group.pinned_node().or(holder.filter(|_| has_volumes));
     let nodes =
         core.node_views(now).into_iter().filter(|view| only.is_none_or(|node| node == view.id));
     let reasons = nodes.map(|view| match () {

@@ -66,7 +66,7 @@ impl Replacement<'_> {
         });
         spec.update.anew =
             old.map_or(0, |old| old.spec.update.anew.wrapping_add((!keeps_layer).into()));
-        self.check_ports(&spec).await?;
+        check_ports(self.projects, &self.members, &spec).await?;
         let live = own.filter(|own| {
             own.view.state.is_live()
                 && self.members.iter().filter(|member| member.is_live()).count() == 1
@@ -175,38 +175,41 @@ impl Replacement<'_> {
             .look(move |core, _| super::changed_since(core, objects, since))
             .await?)
     }
+}
 
-    /// Refuses a new ingress port that something has on the service's own node.
-    async fn check_ports(&self, spec: &JobSpec) -> Result<(), ServiceError> {
-        let Some(group) = spec.groups.first() else { return Ok(()) };
-        let mut held = Vec::new();
-        for own in self
-            .members
-            .iter()
-            .filter(|member| member.is_live())
-            .filter_map(|member| member.job.as_ref()?.container())
-        {
-            held.extend(
-                own.ports
-                    .iter()
-                    .map(|port| (port.host, port.udp))
-                    .chain(own.networking.ingress.iter().map(|port| (port.published, port.udp))),
-            );
-        }
-        let ingress = group
-            .networking()
-            .into_iter()
-            .flat_map(|own| &own.ingress)
-            .filter(|port| !held.contains(&(port.published, port.udp)));
-        let ports: Vec<_> =
-            ingress.map(|port| Port { number: port.published, udp: port.udp }).collect();
-        let agent = &self.projects.agent;
-        let node = group.pinned_node().or(group.prefers).unwrap_or(agent.facts.node);
-        let Some(port) = host_ports::taken_on(agent, node, &ports).await else { return Ok(()) };
-        // If another job has it, this names that job.
-        crate::network::check_conflicts(&self.projects.network, spec).await?;
-        Err(port_taken(port, &agent.store.look(move |core: &Core, _| core.node_name(&node)).await?))
+/// Refuses a new ingress port that something has on the service's own node.
+pub(super) async fn check_ports(
+    projects: &Projects,
+    members: &[Member],
+    spec: &JobSpec,
+) -> Result<(), ServiceError> {
+    let Some(group) = spec.groups.first() else { return Ok(()) };
+    let mut held = Vec::new();
+    for own in members
+        .iter()
+        .filter(|member| member.is_live())
+        .filter_map(|member| member.job.as_ref()?.container())
+    {
+        held.extend(
+            own.ports
+                .iter()
+                .map(|port| (port.host, port.udp))
+                .chain(own.networking.ingress.iter().map(|port| (port.published, port.udp))),
+        );
     }
+    let ingress = group
+        .networking()
+        .into_iter()
+        .flat_map(|own| &own.ingress)
+        .filter(|port| !held.contains(&(port.published, port.udp)));
+    let ports: Vec<_> =
+        ingress.map(|port| Port { number: port.published, udp: port.udp }).collect();
+    let agent = &projects.agent;
+    let node = group.pinned_node().or(group.prefers).unwrap_or(agent.facts.node);
+    let Some(port) = host_ports::taken_on(agent, node, &ports).await else { return Ok(()) };
+    // If another job has it, this names that job.
+    crate::network::check_conflicts(&projects.network, spec).await?;
+    Err(port_taken(port, &agent.store.look(move |core: &Core, _| core.node_name(&node)).await?))
 }
 
 pub(super) fn port_taken(port: Port, node: &str) -> ServiceError {

@@ -83,7 +83,9 @@ impl Projects {
         self.record_profiles(principal, profiles).await?;
         self.provide(principal, ack, prerequisites, (Some(project.name.clone()), home.node))
             .await?;
-        self.record_home(principal, &project, &home).await?;
+        let data_paths = services.values().flat_map(|service| service.spec.written_paths());
+        self.record_home(principal, &project, &home, &data_paths.map(str::to_owned).collect())
+            .await?;
         let limit = wait_timeout_s
             .filter(|seconds| *seconds > 0)
             .map_or(WAIT_MAX, |seconds| Duration::from_secs(seconds.into()).min(WAIT_MAX));

@@ -26,7 +26,7 @@ use serde_json::{Map, Value, json};
 
 pub use self::interpolate::{Variables, dotenv, interpolate};
 pub use self::mounts::{LocalMount, LocalUse, seed_volume, unseed_steps};
-pub use self::placement::uses_machine;
+pub use self::placement::{is_released, uses_machine};
 pub use self::site::{LocalPath, Site};
 pub use self::translate::{Build, Content, Stack, StackJob, StackObject};
 pub use self::yaml::{Document, documents};

@@ -1,7 +1,7 @@
 //! Compose projects in the cluster: their stored record, their view, and the requests that change them.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use gossip_core::container::MountSpec;
 use gossip_core::id::{JobId, NodeId};
@@ -41,6 +41,23 @@ impl Home {
         self.directory.is_none() && self.files.is_empty()
     }
 
+    /// The path on this node that corresponds to one in or beside another checkout. One that the project
+    /// is `known` to mount as it is was absolute in the file, and stays.
+    pub fn path_for(
+        &self,
+        checkout: &Path,
+        path: &Path,
+        known: &BTreeSet<String>,
+    ) -> Option<String> {
+        let text = |path: &Path| gossip_core::container::normalize_path(&path.to_string_lossy());
+        let mut bases = checkout.ancestors().zip(self.directory.as_ref()?.ancestors());
+        let moved = bases.find_map(|(own, home)| {
+            Some(text(&home.join(path.strip_prefix(own).ok().filter(|_| own.parent().is_some())?)))
+        });
+        let is_meant = |moved: &String| known.contains(moved) || !known.contains(&text(path));
+        Some(moved.filter(is_meant).unwrap_or_else(|| text(path)))
+    }
+
     /// The home after an `up` by `caller`, which names a directory only if it is on its node.
     pub fn after_up(known: Option<Self>, caller: Self) -> Self {
         known
@@ -56,9 +73,24 @@ pub struct ProjectRecord {
     pub home: Option<Home>,
     /// The replicas that were removed while their job stays, for its anonymous volumes.
     pub removed: BTreeSet<(JobId, u32)>,
+    /// The paths of the home node that its services have written. Backups include them after `down` too.
+    pub data_paths: BTreeSet<String>,
 }
 
 impl ProjectRecord {
+    const DATA_PATHS_MAX: usize = 256;
+
+    /// Records an `up` of services that write these paths. Above the limit, earlier paths are forgotten.
+    pub fn note_up(&mut self, home: &Home, paths: &BTreeSet<String>) {
+        if self.home.as_ref().is_some_and(|old| old.node != home.node)
+            || self.data_paths.union(paths).count() > Self::DATA_PATHS_MAX
+        {
+            self.data_paths.clear();
+        }
+        self.data_paths.extend(paths.iter().take(Self::DATA_PATHS_MAX).cloned());
+        self.home = Some(home.clone());
+    }
+
     pub fn name(namespace: &str, project: &str) -> Name {
         Name::new(Collection::Projects, namespace, &format!("home/{project}"))
     }
@@ -83,6 +115,9 @@ pub struct ProjectView {
     pub jobs: Vec<ProjectJob>,
     /// The names of the volumes in its namespace.
     pub volumes: BTreeSet<String>,
+    /// The host paths that its services mount, or have written.
+    #[serde(default)]
+    pub paths: BTreeSet<String>,
 }
 
 #[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]

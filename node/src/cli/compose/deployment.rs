@@ -193,6 +193,7 @@ impl Deployment {
             can_ship: &local::can_ship,
             deployed: &self.view.jobs,
             volumes: &self.view.volumes,
+            paths: &self.view.paths,
             check: check_flags,
         };
         let mut stack = project.translate(&site)?;

@@ -192,9 +192,17 @@ impl GroupSpec {
             || self.tasks.iter().any(|it| it.has_image_volumes)
     }
 
+    /// The host paths that it mounts, each with whether it is writable.
+    pub fn binds(&self) -> impl Iterator<Item = (&str, bool)> {
+        self.mounts().filter_map(|mount| match mount {
+            MountSpec::Bind { source, read_only, .. } => Some((source.as_str(), !read_only)),
+            _ => None,
+        })
+    }
+
     /// Whether it has a writable bind mount.
     pub fn writes_host_paths(&self) -> bool {
-        self.mounts().any(|it| matches!(it, MountSpec::Bind { read_only: false, .. }))
+        self.binds().any(|(_, is_written)| is_written)
     }
 
     /// Whether it has volumes that are deleted with its job: its images' or unnamed ones.

@@ -13,12 +13,12 @@ use gossip_core::id::ContentHash;
 use gossip_core::spec::JobSpec;
 use serde_json::Value;
 
+use super::Site;
 use super::canonical::LOCAL;
 use super::items;
 use super::keys::Keys;
 use super::placement::Spread;
 use super::service::Rules;
-use super::{Project, Site};
 use crate::file::project::ProjectJob;
 use crate::file::volume_options;
 use crate::job::mounts;
@@ -169,7 +169,9 @@ impl Mounts {
         let kept = bound
             .clone()
             .filter(|(node, _)| site.home.directory.is_none() || *node != site.home.node);
-        let original = kept.map(|(_, source)| source).or_else(|| at_home(project, site, &path));
+        let original = kept
+            .map(|(_, source)| source)
+            .or_else(|| site.home.path_for(&project.directory, &path, site.paths));
         let bind = original.map(|source| MountSpec::Bind {
             source,
             target: target.clone(),
@@ -306,17 +308,6 @@ fn declared(keys: &mut Keys<'_>) -> Result<Vec<Value>, Complaint> {
         }
     }
     Ok(volumes)
-}
-
-/// The path in the home node's directory that corresponds to one of the caller's checkout.
-fn at_home(project: &Project, site: &Site<'_>, path: &Path) -> Option<String> {
-    let mut bases = project.directory.ancestors().zip(site.home.directory.as_ref()?.ancestors());
-    let moved = bases.find_map(|(own, home)| {
-        Some(home.join(path.strip_prefix(own).ok().filter(|_| own.parent().is_some())?))
-    });
-    Some(gossip_core::container::normalize_path(
-        &moved.as_deref().unwrap_or(path).to_string_lossy(),
-    ))
 }
 
 /// The node that a deployed job is pinned to, and the path of that node that it binds at `target`.

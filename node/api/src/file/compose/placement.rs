@@ -64,7 +64,7 @@ pub fn uses_machine(fields: &Map<String, Value>) -> bool {
 }
 
 /// Whether a released `starling compose` made this job. Later ones always set CPU shares.
-pub(super) fn is_released(spec: &JobSpec) -> bool {
+pub fn is_released(spec: &JobSpec) -> bool {
     !spec.labels.contains_key(CONTAINER_LABEL)
         && spec
             .groups

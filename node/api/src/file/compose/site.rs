@@ -25,6 +25,8 @@ pub struct Site<'a> {
     pub deployed: &'a [ProjectJob],
     /// The names of the volumes that exist in the namespace.
     pub volumes: &'a BTreeSet<String>,
+    /// The host paths that the project mounts, or has written.
+    pub paths: &'a BTreeSet<String>,
     pub check: Check,
 }
 
@@ -37,7 +39,7 @@ pub struct LocalPath {
 impl<'a> Site<'a> {
     /// A new project, for a caller without files.
     pub fn new(namespace: &'a str, home: &'a Home, check: Check) -> Self {
-        static NO_VOLUMES: BTreeSet<String> = BTreeSet::new();
+        static NONE: BTreeSet<String> = BTreeSet::new();
         Self {
             namespace,
             home,
@@ -47,7 +49,8 @@ impl<'a> Site<'a> {
             inspect: &|_| None,
             can_ship: &|_| false,
             deployed: &[],
-            volumes: &NO_VOLUMES,
+            volumes: &NONE,
+            paths: &NONE,
             check,
         }
     }

@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use gossip_core::fact::{Claim, ClaimState, Entry, Outcome, Record, TaskEnd};
 use gossip_core::health::{Health, HealthSpec};
-use gossip_core::id::NodeId;
+use gossip_core::id::{JobId, NodeId};
 use gossip_core::market::{DrawId, Message};
 use gossip_core::slot::{Epoch, Generation, SlotId};
 use gossip_core::spec::{JobKind, JobSpec, TaskSpec};
@@ -37,6 +37,15 @@ use crate::policy::volumes::records::TaskEvent;
 type Won = (AllocationId, Claim, Option<TaskSpec>);
 
 impl Allocations {
+    /// Whether another job runs the same Compose service here. Two nodes may have accepted it at once,
+    /// and its volumes are on one.
+    pub(crate) fn runs_duplicate(&self, cluster: &Cluster, job: JobId, spec: &JobSpec) -> bool {
+        let others = self.by_id.values().filter(|other| other.id.slot.job != job);
+        let mut specs =
+            others.filter_map(|other| cluster.state().spec(&other.claim.generation.spec));
+        spec.project().is_some() && specs.any(|other| spec.duplicates_service(other))
+    }
+
     pub(crate) fn awarded(
         &mut self,
         cx: &mut AllocationsContext<'_>,
@@ -87,6 +96,7 @@ impl Allocations {
                 |it: &AllocationId| it.slot.job == slot.job && it.slot.group == slot.group;
             let risks_data = volumes::required_home(cx.cluster, &slot)
                 .is_some_and(|home| home != me)
+                || self.runs_duplicate(cx.cluster, hold.job, &spec)
                 || volumes::obstacle(cx.cluster, &spec, &slot).is_some()
                 || (volumes::needs_unused_volume(cx.cluster, &slot, &me)
                     && (!claims.is_empty() || self.by_id.keys().any(is_sibling)));

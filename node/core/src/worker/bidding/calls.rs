@@ -81,11 +81,7 @@ impl Bidding {
                 reason: "only its framework can launch this task".to_owned(),
             });
         }
-        // Both sides of a partition may have accepted the service, and its volumes are on one node.
-        let others = view.allocations.all().values().filter(|other| other.id.slot.job != call.job);
-        let mut others =
-            others.filter_map(|other| view.cluster.state().spec(&other.claim.generation.spec));
-        if spec.project().is_some() && others.any(|other| spec.duplicates_service(other)) {
+        if view.allocations.runs_duplicate(view.cluster, call.job, &spec) {
             return not_bidding("another job runs this Compose service here");
         }
         if stopping.len() + held.len() >= call.indices.len() {
