@@ -192,15 +192,28 @@ pub fn is_unchanged_since(root: BorrowedFd<'_>, time: SystemTime) -> io::Result<
 
 /// The owner, mode, time and attributes of a directory itself, which restic does not store.
 #[derive(Clone, Debug, Serialize, Deserialize)]
-pub struct RootMetadata(Metadata);
+pub struct RootMetadata {
+    mode: u32,
+    uid: u32,
+    gid: u32,
+    modified: (i64, u32),
+    /// A map would need text as its keys in JSON.
+    xattrs: Vec<(Vec<u8>, Vec<u8>)>,
+}
 
 impl RootMetadata {
     pub fn of(directory: BorrowedFd<'_>) -> io::Result<Self> {
-        Metadata::of(directory, b".", &rustix::fs::fstat(directory)?).map(Self)
+        let Metadata { mode, uid, gid, modified, xattrs, .. } =
+            Metadata::of(directory, b".", &rustix::fs::fstat(directory)?)?;
+        Ok(Self { mode, uid, gid, modified, xattrs: xattrs.into_iter().collect() })
     }
 
     pub fn apply(&self, directory: BorrowedFd<'_>) -> io::Result<()> {
-        set_metadata(directory, b".", &self.0)
+        let Self { mode, uid, gid, modified, xattrs } = self.clone();
+        let xattrs = xattrs.into_iter().collect();
+        let metadata =
+            Metadata { mode, uid, gid, modified, xattrs, size: 0, device: 0, target: Vec::new() };
+        set_metadata(directory, b".", &metadata)
     }
 }
 

@@ -1,14 +1,15 @@
 """Destroys and replaces hosts, and changes what is installed on them."""
 
 import os
+import shutil
 import stat
 import tempfile
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from pathlib import Path
 
 from ..cluster import Cluster, Setup
-from ..common import run
+from ..common import run, wait_until
 from ..common.hosts import Host, power_off_together, wait_for_members
 
 
@@ -59,3 +60,23 @@ def restic_replaced(host: Host, program: Path | None) -> Iterator[None]:
         yield
     finally:
         run(*host.prefix, "umount", "--lazy", "/usr/bin")
+
+
+@contextmanager
+def restic_delayed(host: Host, word: str) -> Iterator[Callable[[], object]]:
+    """Make restic wait for the end of the block if its arguments contain the word.
+
+    Yields a function that returns once it does.
+    """
+    directory = Path(tempfile.mkdtemp(dir=host.directory))
+    gate, arrived, script = (directory / name for name in ("gate", "arrived", "script"))
+    restic = shutil.copy("/usr/bin/restic", directory)
+    wait = f"touch {arrived}; while [ -e {gate} ]; do sleep 0.05; done"
+    script.write_text(f'#!/bin/sh\ncase "$*" in *{word}*) {wait};; esac\nexec {restic} "$@"\n')
+    script.chmod(0o755)
+    gate.touch()
+    with restic_replaced(host, script):
+        try:
+            yield lambda: wait_until("restic", arrived.exists, 120, interval=0.05)
+        finally:
+            gate.unlink()

@@ -1,16 +1,18 @@
 """Three hosts with every kind of workload are destroyed, and restored onto two new ones."""
 
 import json
+import os
+import stat
 from dataclasses import replace
 from types import SimpleNamespace
 
 import pytest
 
 from ..cluster import ALL_CLIENTS, install_clients, start_cluster
-from ..common import Failure
+from ..common import Failure, run
 from ..compose.steps import Workstation, home_project, service
 from ..data.steps import claim, expect_output, expect_rows, start_database, workload
-from ..kubernetes.kubectl import manifest
+from ..kubernetes.kubectl import IMAGE, manifest
 from ..volumes.steps import (
     BUSYBOX,
     RUN,
@@ -28,6 +30,7 @@ from .machines import replace_hosts
 from .repositories import s3_repository
 from .steps import SETUP, back_up, backup_ids, configure, install, new_volume, restore_cluster
 
+OWNER = 1234
 THREE_HOSTS = replace(
     SETUP,
     flags=ALL_CLIENTS.flags,
@@ -109,6 +112,8 @@ def start_kubernetes(cluster):
         manifest("Service", "api", spec={"selector": {"app": "api"}, "ports": [{"port": 80}]}),
         deployment,
     )
+    kubectl("create", "job", "migrate", f"--image={IMAGE}", "--", "true")
+    kubectl("wait", "--for=condition=complete", "job/migrate")
     kubectl("rollout", "status", "deployment/api")
     kubectl("exec", "deployment/api", "--", "sh", "-c", "echo claimed >/data/rows")
 
@@ -121,7 +126,34 @@ def start_project(cluster):
     project.define({"web": service(volumes=mounts, restart="always")}, volumes={"posts": {}})
     project.up()
     write_rows(cluster, "blog-web", "posted")
+    os.chown(project.files, OWNER, OWNER)
+    project.files.chmod(0o700)
     return project
+
+
+def start_project_outside_the_backup(cluster):
+    n3 = cluster.hosts[2]
+    run(*n3.prefix, "mount", "-t", "tmpfs", "tmpfs", "/usr/local/share")
+    project = home_project(cluster, "system", n3)
+    project.define({"web": service(volumes=["/usr/local/share/app:/data"], restart="always")})
+    project.up()
+
+
+def start_project_that_only_reads(cluster):
+    project = home_project(cluster, "site", cluster.hosts[2])
+    project.write({"pages/rows": "shipped\n"})
+    project.define({"web": service(volumes=["./pages:/data:ro"], restart="always")})
+    project.up()
+    project.write({"pages/rows": "edited\n"})
+
+
+def leave_project_down(cluster):
+    project = home_project(cluster, "wiki", cluster.hosts[2])
+    project.define({"web": service(volumes=["./pages:/data", "./cache:/cache"])})
+    project.up()
+    write_rows(cluster, "wiki-web", "page")
+    project.compose("down")
+    (project.files / "cache").rmdir()
 
 
 @pytest.fixture(scope="module")
@@ -136,6 +168,9 @@ def restored(starling):
             start_containers(cluster)
             start_kubernetes(cluster)
             project = start_project(cluster)
+            start_project_outside_the_backup(cluster)
+            leave_project_down(cluster)
+            start_project_that_only_reads(cluster)
             uploads = snapshot(project.files / "uploads")
             configure(cluster.first, repository)
             backup = back_up(cluster.first)
@@ -230,6 +265,7 @@ def test_kubernetes_objects(restored):
     output = kubectl("exec", "deployment/api", "--", "sh", "-c", "echo $COLOUR $WORD; cat /data/*")
     assert output.split() == ["green", "hidden", "claimed"]
     assert kubectl.get("pvc/claimed")["status"]["phase"] == "Bound"
+    kubectl("wait", "--for=condition=complete", "job/migrate")
     assert kubectl.get("service/api")["spec"]["selector"] == {"app": "api"}
 
 
@@ -241,6 +277,25 @@ def test_compose_directories(restored):
     expect_same("uploads", snapshot(project.files / "uploads"), without_holes(restored.uploads))
     restored.host.cli("exec", "blog-web", "touch", "/uploads/later")
     assert (project.files / "uploads/later").exists()
+    found = project.files.stat()
+    assert (found.st_uid, stat.S_IMODE(found.st_mode)) == (OWNER, 0o700)
+
+
+def test_service_whose_system_path_was_left_out_is_stopped(restored):
+    assert "/usr/local/share/app" in str(restored.backup["omitted"])
+    assert "system-web" in restored.report["stopped"]
+
+
+def test_read_only_directory_has_its_latest_files(restored):
+    expect_rows(restored.cluster, "edited", "site-web")
+    home_project(restored.cluster, "site").write({"pages/rows": "live\n"})
+    expect_rows(restored.cluster, "live", "site-web")
+
+
+def test_directories_of_a_project_that_is_down(restored):
+    project = home_project(restored.cluster, "wiki")
+    assert (project.files / "pages/rows").read_text() == "page\n"
+    assert str(project.directory / "cache") in str(restored.backup["omitted"])
 
 
 def test_second_restore_is_refused(restored):

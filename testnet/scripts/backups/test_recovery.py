@@ -8,8 +8,8 @@ from dataclasses import replace
 import pytest
 
 from ..common import wait_until
-from ..data.steps import expect_rows, start_database
-from ..volumes.steps import record
+from ..data.steps import expect_output, expect_rows, start_database
+from ..volumes.steps import eventually, record, start_service
 from ..volumes.tree import MIB
 from .machines import destroy, replace_hosts
 from .repositories import path_repository, s3_repository, sftp_repository
@@ -37,6 +37,19 @@ def test_partial_backup_starts_no_job_without_its_data(cluster):
     cluster.first.cli("backup", "restore", complete, "--volume=lost", *repository.flags)
     cluster.first.cli("start", "distant")
     expect_rows(cluster, task="distant")
+
+
+def test_stuck_update_returns_as_the_version_that_served(cluster, repository):
+    flags = ["-e", "VERSION=good", "--health-cmd=[ $VERSION = good ]", "--health-interval=200ms"]
+    start_service(cluster, "web", *flags, "--health-retries=1", replicas=2)
+    eventually("two replicas", lambda: len(cluster.first.running_on("web")), 2)
+    cluster.first.cli("update", "-d", "web", "-e", "VERSION=broken")
+    wait_until("a stuck update", lambda: cluster.first.items("jobs")[0]["updating"].get("stuck"))
+    assert "web" in str(back_up(cluster.first)["omitted"])
+    disk = shutil.copytree(repository.files, cluster.scratch / "external-disk")
+    replace_hosts(cluster, 1)
+    restore_cluster(cluster.first, replace(repository, url=str(disk)))
+    expect_output(cluster.first, "web.1", "echo $VERSION", "good")
 
 
 def test_replicated_volume_from_a_disk_at_another_path(cluster, repository):

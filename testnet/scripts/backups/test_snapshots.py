@@ -12,23 +12,23 @@ from ..replication.faults import disk_filled
 from ..replication.steps import signal_mirror
 from ..volumes.steps import eventually
 from ..volumes.tree import MIB
+from .machines import restic_delayed
 from .steps import back_up, files_of, restore_copy, start_db, wait_for_copies
 
-# restic reads ahead of its uploads by less than this.
-TABLE_BYTES = 96 * MIB
+TABLE_BYTES = 4 * MIB
 
 
-def start_with_table(cluster, host, *flags, size=TABLE_BYTES):
-    options = ["--copies=2", "--size=192M", "--node", host.name, *flags]
+def start_with_table(cluster, host, *flags):
+    options = ["--copies=2", "--size=64M", "--node", host.name, *flags]
     host.cli("volume", "create", "ledger", *options)
     table = files_of(cluster, host, "ledger") / "table"
     table.touch()
     start_db(cluster, host)
-    return table, overwrite(table, size)
+    return table, overwrite(table)
 
 
-def overwrite(file, size=TABLE_BYTES):
-    content = os.urandom(size)
+def overwrite(file):
+    content = os.urandom(TABLE_BYTES)
     with file.open("r+b") as opened:
         opened.write(content)
         opened.flush()
@@ -43,29 +43,19 @@ def snapshot_mounts(host):
 
 @contextmanager
 def slow_backup(cluster):
-    """Run the block while the second host reads its snapshot. Yields the command's future."""
+    """Run the block once the second host has its snapshot. Yields the command's future."""
     n1, n2 = cluster.hosts
-    n1.limit_download("16mbit")
-    with ThreadPoolExecutor(1) as pool:
+    with ThreadPoolExecutor(1) as pool, restic_delayed(n2, "source=ledger") as wait_for_restic:
         backup = pool.submit(n1.cli, "backup", "run", check=False, timeout=300)
-        wait_until("the snapshot", lambda: "ext4" in snapshot_mounts(n2), interval=0.05)
-        n1.limit_download(None)
-        restic = wait_until("restic", lambda: reading_restic(n2), interval=0.05)
-        run(*n2.prefix, "kill", "-s", "STOP", *restic)
-        try:
-            yield backup
-        finally:
-            run(*n2.prefix, "kill", "-s", "CONT", *restic, check=False)
-
-
-def reading_restic(host):
-    return run(*host.prefix, "pgrep", "--full", "^restic backup", check=False).stdout.split()
+        wait_for_restic()
+        yield backup
 
 
 def test_later_writes_do_not_reach_the_backup(cluster, repository):
     n2 = cluster.hosts[1]
     table, old = start_with_table(cluster, n2)
     with slow_backup(cluster) as backup:
+        assert "ext4" in snapshot_mounts(n2)
         new = overwrite(table)
     assert backup.result().returncode == 0
     assert snapshot_mounts(n2) == []
@@ -110,7 +100,7 @@ def test_interrupted_backup_leaves_no_snapshot(cluster, repository, victim):
 
 def test_last_copy_is_backed_up_while_writes_wait_for_the_replica(cluster, repository):
     n1, n2 = cluster.hosts
-    _, content = start_with_table(cluster, n1, "--min-copies=2", size=MIB)
+    _, content = start_with_table(cluster, n1, "--min-copies=2")
     cut_power(n2)
     wait_until("a lost copy", lambda: not cluster.volumes()["ledger"]["replication"]["healthy"])
     with ThreadPoolExecutor(1) as pool:

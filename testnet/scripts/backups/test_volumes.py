@@ -1,7 +1,11 @@
 """Restoring one volume."""
 
+import os
+import subprocess
+
 import pytest
 
+from ..common import run, wait_until
 from ..data.steps import expect_rows
 from ..volumes.steps import (
     directory_of,
@@ -13,7 +17,7 @@ from ..volumes.steps import (
     start_service,
 )
 from ..volumes.tree import expect_same, populate, snapshot, without_holes
-from .machines import restic_replaced
+from .machines import restic_delayed, restic_replaced
 from .repositories import install_recent_restic, path_repository
 from .steps import back_up, configure, new_volume, restore_copy, start_db, wait_for_copies
 
@@ -24,6 +28,7 @@ def test_removed_volume_returns_with_its_metadata(cluster, repository):
     n1, n2 = cluster.hosts
     files = new_volume(cluster, n2)
     populate(files)
+    os.setxattr(files, "user.top", b"\xff")
     expected = snapshot(files)
     back_up(n1)
     expect_same("the original", snapshot(files), expected)
@@ -35,6 +40,7 @@ def test_removed_volume_returns_with_its_metadata(cluster, repository):
     expect_copies(cluster, "ledger", ["n1 current"])
     # restic restores holes from version 0.15, and Debian 12 has 0.14.
     expect_same("the volume", snapshot(directory_of(cluster, n1, "rows")), without_holes(expected))
+    assert os.getxattr(directory_of(cluster, n1, "rows"), "user.top") == b"\xff"
     with restic_replaced(n2, install_recent_restic()):
         n2.cli(*RESTORE, "--as=sparse", "--node", n2.name)
     expect_same("the volume", snapshot(directory_of(cluster, n2, "rows")), expected)
@@ -71,6 +77,29 @@ def test_replacing_needs_the_flag_and_stopped_tasks(cluster, repository, flags):
     if flags:
         wait_for_copies(cluster, "ledger")
         n1.cli("volume", "verify", "ledger")
+
+
+@pytest.mark.parametrize(
+    "client", [0, pytest.param(1, marks=pytest.mark.slow)], ids=["other_node", "same_node"]
+)
+def test_interrupted_replacement_keeps_the_data(cluster, repository, client):
+    n2, client = cluster.hosts[1], cluster.hosts[client]
+    rows = new_volume(cluster, n2) / "rows"
+    back_up(client)
+    rows.write_text("new")
+
+    def find(host, pattern):
+        return run(*host.prefix, "pgrep", "--full", pattern, check=False).stdout.split()
+
+    with restic_delayed(n2, "--target") as wait_for_restic:
+        argv = [*client.prefix, client.binary, *RESTORE, "--replace"]
+        with subprocess.Popen(argv, env={**os.environ, **client.env}):
+            wait_for_restic()
+            run(*client.prefix, "kill", "-s", "TERM", *find(client, "backup restore"))
+        wait_until("the restore to stop", lambda: not find(n2, "restore --json"))
+    expect_file(cluster, "rows", {n2.name: "new"})
+    client.cli(*RESTORE, "--replace")
+    expect_file(cluster, "rows", {n2.name: "old"})
 
 
 @pytest.mark.slow

@@ -11,6 +11,7 @@ use std::collections::BTreeSet;
 use std::fs::File;
 use std::io::{self, Write as _};
 use std::os::fd::AsFd as _;
+use std::path::Path;
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
@@ -121,35 +122,36 @@ impl Capture<'_> {
 
     /// The inner error is the outcome of a source that needs no snapshot.
     async fn open(&self, source: &Source) -> Result<Result<Original, Outcome>, ServiceError> {
-        let (path, grant, data) = match source {
+        let (path, is_required, data) = match source {
             Source::Image { id, .. } => {
                 return Ok(Err(Outcome::Saved(self.save_image(source, *id).await?)));
             }
             Source::Volume { copy, .. } => {
                 let volumes = &self.backups.volumes;
                 return Ok(Ok(match mirrors::replicated(volumes, copy.id).await? {
-                    Some(volume) => Original::Replicated(volume),
+                    Some(volume) => Original::Replicated(volume.into()),
                     None => Original::Plain(directories::open(volumes, copy.id).await?.into()),
                 }));
             }
-            Source::Path { path, grant } => {
-                (resolve(path.as_ref()), grant, &self.backups.agent.facts.data)
+            Source::Path { path, is_required } => {
+                (resolve(path.as_ref()), *is_required, &self.backups.agent.facts.data)
             }
         };
         let Site { repository, node } = &self.request.site;
         let omitted = |why: &str| Ok(Err(Outcome::Omitted(why.to_owned())));
-        let is_granted = grant
-            .and_then(|name| Grants::of(data).get(&name))
-            .is_some_and(|grant| grant.allows(&path, Use::Read));
+        let is_allowed = Grants::of(data).has_allowed(&path, Use::Read)
+            || self.backups.allows(None, &path.to_string_lossy(), Use::Read).await?;
         if overlap(&path, resolve(data))
             || (*node == Some(self.backups.agent.facts.node)
                 && overlap(&path, &repository.location))
         {
             return omitted("it overlaps the repository or the agent's own directory");
-        } else if !is_granted
-            && !self.backups.allows(None, &path.to_string_lossy(), Use::Read).await?
-        {
+        } else if !is_allowed && is_required {
             return Err(failed("the node no longer allows this path to its job"));
+        } else if !is_allowed {
+            return omitted("the node has not allowed it; run `compose up` there");
+        } else if !is_required && !path.try_exists().map_err(failed)? {
+            return omitted("it no longer exists");
         } else if !path.metadata().map(|found| found.is_dir() || found.is_file()).map_err(failed)? {
             return omitted("it is neither a directory nor a file");
         }
@@ -284,6 +286,7 @@ impl Capture<'_> {
         for (source, directory) in sources.iter().zip(directories) {
             let mut content = Content {
                 root: Some(RootMetadata::of(directory.as_fd()).map_err(failed)?),
+                ancestors: ancestors(source),
                 ..Content::default()
             };
             if std::fs::read_dir(path_of(directory.as_fd())).map_err(failed)?.next().is_some() {
@@ -301,6 +304,12 @@ impl Capture<'_> {
         }
         Ok(all)
     }
+}
+
+fn ancestors(source: &Source) -> Vec<Option<RootMetadata>> {
+    let Source::Path { path, .. } = source else { return Vec::new() };
+    let metadata = |above: &Path| RootMetadata::of(File::open(above).ok()?.as_fd()).ok();
+    Path::new(path).ancestors().skip(1).map(metadata).collect()
 }
 
 async fn is_quiet(files: &Arc<[File]>, since: SystemTime) -> Result<bool, ServiceError> {

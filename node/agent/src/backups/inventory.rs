@@ -11,30 +11,38 @@ use gossip_core::volume::VolumeCopy;
 use runtime::image::Digest;
 use serde::Deserialize as _;
 use serde::de::value::{Error, StrDeserializer};
+use starling_api::file::project::ProjectRecord;
+use starling_api::frameworks::document::Collection;
+use starling_api::frameworks::inventory::Workload;
 use starling_api::image_types::ImageList;
 use starling_api::volumes::CopyRole;
 use starling_core::Core;
-use starling_core::view::Ended;
+use starling_core::view::{Ended, JobState};
 
 use super::manifest::{Content, FORMAT, Item, Job, Manifest, Node, Outcome, Source};
 use crate::objects::StoredValue;
 use crate::store::Reader;
 
 const ALWAYS_OMITTED: &str = "logs, writable layers, earlier versions of jobs, project files that no service mounts, and the nodes' keys and settings";
-/// These belong to the host, and hold no data of an application.
-const SYSTEM: [&str; 11] = [
+/// Every host has its own, and no application keeps data there.
+const PROVIDED: [&str; 14] = [
     "/boot",
     "/dev",
-    "/etc",
-    "/lib",
+    "/etc/hosts",
+    "/etc/localtime",
+    "/etc/machine-id",
+    "/etc/resolv.conf",
+    "/etc/timezone",
+    "/lib/modules",
     "/proc",
     "/run",
     "/sys",
-    "/usr",
     "/var/lib/docker",
     "/var/log",
     "/var/run",
 ];
+/// Restoring anything into these could break the host.
+const SYSTEM: [&str; 3] = ["/etc", "/lib", "/usr"];
 
 /// `None` for the kinds that a restore derives or cannot use.
 pub(super) fn restorable_kind(name: &ObjectName) -> Option<Kind> {
@@ -52,16 +60,28 @@ fn mounts(group: &GroupSpec) -> impl Iterator<Item = &MountSpec> {
         .flat_map(|container| &container.mounts)
 }
 
-/// The host paths of a job, each with whether it is writable.
-pub(super) fn binds(spec: &JobSpec) -> impl Iterator<Item = (&str, bool)> {
-    spec.groups.iter().flat_map(mounts).filter_map(|mount| match mount {
-        MountSpec::Bind { source, read_only, .. } => Some((source.as_str(), !read_only)),
-        _ => None,
-    })
+fn is_system(path: &str) -> bool {
+    path == "/tmp" || PROVIDED.iter().chain(&SYSTEM).any(|system| overlap(path, system))
 }
 
-pub(super) fn is_system(path: &str) -> bool {
-    path == "/tmp" || SYSTEM.iter().any(|system| overlap(path, system))
+/// Whether a task misses nothing if it gets this path of another host.
+pub(super) fn is_replaceable(path: &str, is_written: bool) -> bool {
+    let is_provided = path == "/tmp" || PROVIDED.iter().any(|own| Path::new(path).starts_with(own));
+    is_provided || (!is_written && is_system(path))
+}
+
+/// Whether it has anonymous volumes that no backup includes.
+pub(super) fn has_unrecorded_volumes(spec: &JobSpec) -> bool {
+    let is_array = spec.is_array() && spec.groups.iter().any(|group| group.count > 1);
+    spec.has_anonymous_volumes() && (spec.global || is_array)
+}
+
+/// The version that still serves while an update is stuck, if no replica of the new one does.
+fn serving_version(workload: &Workload) -> Option<JobSpec> {
+    workload.view.updating.as_ref().filter(|update| update.stuck)?;
+    let ready = workload.tasks.iter().filter(|task| task.is_ready);
+    let mut versions: Vec<_> = ready.map(|task| task.older.as_deref()).collect::<Option<_>>()?;
+    versions.pop().cloned()
 }
 
 pub(super) fn overlap(one: impl AsRef<Path>, other: impl AsRef<Path>) -> bool {
@@ -88,7 +108,14 @@ pub(super) fn take(reader: Reader<'_>, excluded: &[String]) -> (Manifest, Vec<St
         ..Manifest::default()
     };
     for workload in reader.list(Ended::Shown, |spec| spec.run_of.is_none()) {
-        let (last, spec) = (workload.last, workload.spec);
+        let serving = serving_version(&workload);
+        if serving.is_some() {
+            let name = workload.spec.reference();
+            manifest
+                .omitted
+                .insert(format!("the stuck update of {name}; the version that runs is included"));
+        }
+        let (last, spec) = (workload.last, serving.unwrap_or(workload.spec));
         let is_over = core.is_over(&last) || workload.view.id != last;
         if reader.can_run_again(&last, &spec) {
             let nodes = workload
@@ -105,7 +132,10 @@ pub(super) fn take(reader: Reader<'_>, excluded: &[String]) -> (Manifest, Vec<St
                     })
                 })
                 .collect();
-            manifest.jobs.push(Job { origin: state.origin(&last), last, is_over, spec, nodes });
+            let origin = state.origin(&last);
+            let completions =
+                (workload.view.state == JobState::Succeeded).then_some(workload.view.succeeded);
+            manifest.jobs.push(Job { origin, last, is_over, completions, spec, nodes });
         } else if !is_over {
             manifest.omitted.insert(
                 if spec.remove {
@@ -210,27 +240,31 @@ fn add_volumes(core: &Core, manifest: &mut Manifest) {
 }
 
 fn add_paths(reader: Reader<'_>, manifest: &mut Manifest) {
-    let mut paths = BTreeMap::<(NodeId, &str), _>::new();
+    let (mut paths, mut optional) = (BTreeSet::new(), recorded_paths(reader));
     for Job { spec, nodes, .. } in &manifest.jobs {
         let (name, directory) = (
             spec.reference(),
             spec.project()
                 .and_then(|project| reader.project(&spec.namespace, project).home?.directory),
         );
-        let grant = spec.groups.iter().find_map(|group| Some(group.host_grant?.fingerprint));
-        for (path, is_written) in binds(spec) {
+        for (path, is_written) in spec.binds() {
             let is_inside = directory.as_ref().is_some_and(|directory| {
                 directory.parent().is_some() && Path::new(path).starts_with(directory)
             });
-            if is_inside || (is_written && spec.project().is_some() && !is_system(path)) {
-                nodes.iter().for_each(|node| {
-                    _ = paths
-                        .entry((*node, path))
-                        .and_modify(|known: &mut Option<_>| *known = known.or(grant))
-                        .or_insert(grant)
-                });
+            let is_data = is_inside || (is_written && spec.project().is_some() && !is_system(path));
+            if is_data && !nodes.is_empty() {
+                paths.extend(nodes.iter().map(|node| (*node, path.to_owned())));
             } else {
                 manifest.omitted.insert(format!("the host path {path} of {name}"));
+            }
+        }
+        for (node, path) in spec.live_paths() {
+            if reader.core.is_lost(&node) || reader.core.state().is_out(&node) {
+                manifest.omitted.insert(format!(
+                    "the changes to {path} since the last `up`: its node is unreachable"
+                ));
+            } else {
+                optional.insert((node, path.to_owned()));
             }
         }
         for mount in spec.groups.iter().flat_map(mounts) {
@@ -238,9 +272,7 @@ fn add_paths(reader: Reader<'_>, manifest: &mut Manifest) {
                 manifest.omitted.insert(format!("the share {} of {name}", share.device));
             }
         }
-        let is_unrecorded = spec.has_anonymous_volumes()
-            && (spec.global
-                || (spec.is_array() && spec.groups.iter().any(|group| group.count > 1)));
+        let is_unrecorded = has_unrecorded_volumes(spec);
         manifest.omitted.extend(is_unrecorded.then(|| format!("the anonymous volumes of {name}")));
         for task in spec
             .groups
@@ -258,11 +290,36 @@ fn add_paths(reader: Reader<'_>, manifest: &mut Manifest) {
             ));
         }
     }
-    manifest.items.extend(paths.into_iter().map(|((node, path), grant)| Item {
-        node,
-        source: Source::Path { path: path.to_owned(), grant },
-        outcome: Outcome::Planned,
-    }));
+    optional.retain(|(home, path)| {
+        !paths.iter().any(|(node, mounted)| node == home && overlap(path, mounted))
+    });
+    for (all, is_required) in [(paths, true), (optional, false)] {
+        manifest.items.extend(all.into_iter().map(|(node, path)| Item {
+            node,
+            source: Source::Path { path, is_required },
+            outcome: Outcome::Planned,
+        }));
+    }
+}
+
+/// A project's data outlives `down`, as its volumes do.
+fn recorded_paths(reader: Reader<'_>) -> BTreeSet<(NodeId, String)> {
+    let (state, mut all) = (reader.core.state(), BTreeSet::new());
+    for document in reader.documents.list(Collection::Projects, None) {
+        if let Ok(ProjectRecord { home: Some(home), data_paths, .. }) =
+            ProjectRecord::deserialize(&document.value)
+            && state.node(&home.node).is_some()
+            && !state.is_out(&home.node)
+        {
+            all.extend(
+                data_paths
+                    .into_iter()
+                    .filter(|path| !is_system(path))
+                    .map(|path| (home.node, path)),
+            );
+        }
+    }
+    all
 }
 
 /// Adds the images that have a name or a job. `stored` has the snapshots of earlier backups.

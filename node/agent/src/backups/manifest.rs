@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use gossip_core::id::{ContentHash, JobId, NodeId};
+use gossip_core::id::{JobId, NodeId};
 use gossip_core::labels::Labels;
 use gossip_core::mirror::Replication;
 use gossip_core::object::ObjectName;
@@ -49,6 +49,8 @@ pub(super) struct Job {
     pub(super) origin: JobId,
     pub(super) last: JobId,
     pub(super) is_over: bool,
+    /// Set if it had succeeded.
+    pub(super) completions: Option<u32>,
     pub(super) spec: JobSpec,
     /// The nodes whose paths it mounts.
     pub(super) nodes: BTreeSet<NodeId>,
@@ -68,10 +70,10 @@ pub(super) enum Source {
         copy: Box<VolumeCopy>,
         replication: Option<Replication>,
     },
-    /// A directory or file of a project. `grant` names the node's permission for it.
+    /// A directory or file of a project. A job can do without one that is not required.
     Path {
         path: String,
-        grant: Option<ContentHash>,
+        is_required: bool,
     },
     Image {
         id: Digest,
@@ -94,6 +96,8 @@ pub(super) struct Content {
     pub(super) snapshot: Option<String>,
     /// Set for a directory.
     pub(super) root: Option<RootMetadata>,
+    /// The directories above a path, from its parent up. Null where the agent cannot read one.
+    pub(super) ancestors: Vec<Option<RootMetadata>>,
     pub(super) pause_ms: u64,
     /// Why it may be inconsistent for its application.
     pub(super) defect: Option<String>,

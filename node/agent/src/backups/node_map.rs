@@ -8,7 +8,6 @@ use gossip_core::fact::NodeCard;
 use gossip_core::id::NodeId;
 use starling_core::effect::Description;
 
-use super::inventory::binds;
 use super::manifest::{Manifest, Source};
 
 pub(super) struct NodeMap {
@@ -18,24 +17,36 @@ pub(super) struct NodeMap {
 }
 
 impl NodeMap {
-    /// A node of the same name is preferred. Guarded paths go to `me`, where the caller can allow them.
+    /// Guarded paths go to `me`, where the caller can allow them. Otherwise a free node of the same name
+    /// is preferred.
     pub(super) fn new(manifest: &Manifest, me: NodeId, cards: BTreeMap<NodeId, NodeCard>) -> Self {
         let granted = manifest.jobs.iter().filter(|job| {
-            binds(&job.spec)
+            job.spec
+                .binds()
                 .any(|(path, writes)| is_guarded(path, if writes { Use::Write } else { Use::Read }))
         });
-        let guarded: BTreeSet<_> =
-            granted.filter(|job| !job.spec.global).flat_map(|job| &job.nodes).collect();
+        let saved = manifest.items.iter().filter(|item| {
+            matches!(&item.source, Source::Path { path, .. } if is_guarded(path, Use::Write))
+                && item.content().is_some()
+        });
+        let guarded: BTreeSet<_> = granted
+            .filter(|job| !job.spec.global)
+            .flat_map(|job| &job.nodes)
+            .chain(saved.map(|item| &item.node))
+            .collect();
+        let namesake =
+            |old: &NodeId| cards.iter().find(|(_, card)| card.name == manifest.node_name(old));
         let mut successors = BTreeMap::new();
-        for (old, node) in &manifest.nodes {
-            let same = cards.iter().find(|(_, card)| {
-                card.name == node.name && (card.trusts_jobs || !guarded.contains(old))
-            });
-            successors.extend(
-                same.map(|(new, _)| *new)
-                    .or(guarded.contains(old).then_some(me))
-                    .map(|new| (*old, new)),
-            );
+        for old in guarded {
+            let trusting = namesake(old).filter(|(_, card)| card.trusts_jobs);
+            successors.insert(*old, trusting.map_or(me, |(new, _)| *new));
+        }
+        for old in manifest.nodes.keys() {
+            if let Some((new, _)) = namesake(old)
+                && !successors.values().any(|taken| taken == new)
+            {
+                successors.entry(*old).or_insert(*new);
+            }
         }
         let weight = |old: &NodeId| {
             manifest
@@ -75,13 +86,17 @@ impl NodeMap {
         new: &NodeId,
         card: &NodeCard,
     ) -> Description {
-        let former =
-            manifest.nodes.iter().filter(|(old, _)| self.get(old) == *new).map(|(_, node)| node);
+        let mut former = Vec::from_iter(
+            manifest.nodes.iter().filter(|(old, _)| self.get(old) == *new).map(|(_, node)| node),
+        );
+        // The last value of a name wins.
+        former.sort_by_key(|node| node.name == card.name);
         let labels = former
-            .clone()
+            .iter()
             .flat_map(|node| node.labels.clone())
             .filter(|(name, _)| !card.labels.contains_key(name));
         let pools = former
+            .iter()
             .flat_map(|node| node.pools.clone())
             .filter(|(name, _)| !card.pools.contains_key(name));
         Description {
@@ -89,6 +104,23 @@ impl NodeMap {
             pools: pools.map(|(name, pool)| (name, Some(pool))).collect(),
             ..Description::default()
         }
+    }
+
+    /// Notices of the old nodes' labels that their successors lack.
+    pub(super) fn lost_labels(&self, manifest: &Manifest) -> Vec<String> {
+        let mut notices = Vec::new();
+        for (old, node) in &manifest.nodes {
+            let Some(card) = self.cards.get(&self.get(old)) else { continue };
+            let lost =
+                node.labels.iter().filter(|(name, value)| card.labels.get(*name) != Some(value));
+            notices.extend(lost.map(|(name, value)| {
+                format!(
+                    "the label {name}={value} of {} was not restored, because {} has another value",
+                    node.name, card.name
+                )
+            }));
+        }
+        notices
     }
 
     /// The new form of a constraint that names one old node.

@@ -1,4 +1,6 @@
-//! Long operations, on this node or another. They report progress, and go on if their caller leaves.
+//! Long operations, on this node or another. They report progress.
+//!
+//! A backup goes on if its caller leaves. A restore stops, because it may be about to replace data.
 
 use axum::Json;
 use axum::body::Body;
@@ -8,7 +10,7 @@ use futures::{StreamExt as _, TryStreamExt as _};
 use gossip_core::id::NodeId;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
-use serde_json::{Value, json};
+use serde_json::Value;
 use starling_api::volumes::backups::BackupEvent;
 use starling_core::effect::{Ack, Ask, Description, Reply};
 use tokio_util::codec::{FramedRead, LinesCodec};
@@ -35,6 +37,19 @@ impl Progress {
             .iter()
             .for_each(|lines| lines.item_if_room(&BackupEvent::<()>::Progress(text.clone())));
     }
+
+    /// Drops `work` and fails if the caller leaves.
+    pub(super) async fn while_attended<T>(
+        &self,
+        work: impl Future<Output = Result<T, ServiceError>>,
+    ) -> Result<T, ServiceError> {
+        let Some(lines) = &self.0 else { return work.await };
+        tokio::select! {
+            biased;
+            () = lines.left() => Err(failed("its command was interrupted")),
+            result = work => result,
+        }
+    }
 }
 
 #[derive(Debug, Serialize, Deserialize)]
@@ -52,6 +67,10 @@ pub(super) async fn called(State(backups): State<Backups>, Json(call): Json<Call
     Body::from_stream(
         backups.stream(|backups, progress| async move { backups.perform(call, &progress).await }),
     )
+}
+
+fn value(reply: impl Serialize) -> Result<Value, ServiceError> {
+    serde_json::to_value(reply).map_err(failed)
 }
 
 impl Backups {
@@ -90,25 +109,25 @@ impl Backups {
         progress: &'a Progress,
     ) -> BoxFuture<'a, Result<Value, ServiceError>> {
         Box::pin(async move {
-            Ok(match call {
+            match call {
                 Call::Check(site) => {
-                    json!(Restic::new(&self.agent, &site).await?.check_access().await?)
+                    value(Restic::new(&self.agent, &site).await?.check_access().await?)
                 }
-                Call::Coordinate => json!(self.coordinate(progress).await?),
-                Call::Capture(request) => json!(capture::run(self, request, progress).await?),
+                Call::Coordinate => value(self.coordinate(progress).await?),
+                Call::Capture(request) => value(capture::run(self, request, progress).await?),
                 Call::Unpack(site, content, destination) => {
-                    json!(unpack::run(self, (&site, *content), destination, None, progress).await?)
+                    value(unpack::run(self, (&site, *content), destination, None, progress).await?)
                 }
                 Call::RecordMissing(copy) => {
-                    json!(crate::volumes::fill::record_missing(&self.volumes, *copy).await?)
+                    value(crate::volumes::fill::record_missing(&self.volumes, *copy).await?)
                 }
                 Call::Describe(description) => {
                     match self.agent.store.ask(Ask::Describe(description), Ack::Local).await? {
-                        Reply::Described => Value::Null,
-                        other => return Err(refusal(&other)),
+                        Reply::Described => Ok(Value::Null),
+                        other => Err(refusal(&other)),
                     }
                 }
-            })
+            }
         })
     }
 

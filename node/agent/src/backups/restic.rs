@@ -225,7 +225,7 @@ impl Restic {
             None => errors.push_front(format!("no result after {} s", limit.as_secs())),
         }
         Err(failed(format!("restic on {}: {}", self.node, Vec::from(errors).join(" ")))
-            .hint("check the repository's location, credentials and free space"))
+            .hint("check the repository's location and credentials, and the free space there and on the node"))
     }
 
     pub(super) async fn check_access(&self) -> Result<(), ServiceError> {

@@ -5,6 +5,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{self, File};
+use std::path::Path;
 use std::time::Duration;
 
 use gossip_core::fact::{NodeCard, RETENTION};
@@ -191,13 +192,8 @@ impl Restore {
                 .await?
             }
             false => {
-                self.backups
-                    .call(
-                        node,
-                        Call::Unpack(self.site.clone(), content.into(), destination),
-                        &self.progress,
-                    )
-                    .await?
+                let call = Call::Unpack(self.site.clone(), content.into(), destination);
+                self.progress.while_attended(self.backups.call(node, call, &self.progress)).await?
             }
         });
         Ok(())
@@ -233,6 +229,7 @@ impl Restore {
                 self.backups.call::<()>(*node, Call::Describe(description), &self.progress).await?;
             }
         }
+        self.report.notices.extend(nodes.lost_labels(&manifest));
         let mut items = std::mem::take(&mut manifest.items);
         // Where two old nodes become one, a node keeps its own data.
         items.sort_by_key(|item| (matches!(&item.source, Source::Volume { copy, .. } if copy.creator == Creator::EachNode), nodes.name(&item.node) != manifest.node_name(&item.node)));
@@ -260,7 +257,7 @@ impl Restore {
             }
             manifest.items.push(item);
         }
-        self.settle_volumes(&manifest, &nodes).await?;
+        self.progress.while_attended(self.settle_volumes(&manifest, &nodes)).await?;
         self.progress.say("restoring jobs, secrets and settings".to_owned());
         let mut commit =
             restore_jobs::stage(&agent, &self.principal, (&manifest, &nodes), &mut self.report)
@@ -524,7 +521,7 @@ fn select<'a>(
     let name = wanted.name.strip_prefix("default/").unwrap_or(&wanted.name);
     let is_meant = |item: &&Item| {
         !matches!(item.source, Source::Image { .. })
-            && item.source.name() == name
+            && Path::new(&item.source.name()) == Path::new(name)
             && wanted.from.as_ref().is_none_or(|from| from == manifest.node_name(&item.node))
     };
     let found = Vec::from_iter(manifest.items.iter().filter(is_meant));

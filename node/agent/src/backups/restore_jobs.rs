@@ -5,13 +5,15 @@ use std::path::Path;
 use data_encoding::BASE64;
 use gossip_core::codec;
 use gossip_core::constraint::Constraint;
+use gossip_core::id::NodeId;
 use gossip_core::spec::{JobSpec, Program};
 use gossip_core::volume::anonymous_owner;
 use starling_api::frameworks::document::KINDS;
+use starling_api::frameworks::kubernetes::COMPLETIONS_ANNOTATION;
 use starling_api::volumes::backups::RestoreReport;
 use starling_core::effect::JobEdit;
 
-use super::inventory::{binds, is_system, restorable_kind};
+use super::inventory::{has_unrecorded_volumes, is_replaceable, restorable_kind};
 use super::manifest::{Item, Job, Manifest, Source};
 use super::node_map::NodeMap;
 use super::{cause, failed};
@@ -44,8 +46,8 @@ pub(super) async fn stage(
             .ok_or_else(|| failed(format!("this version cannot restore {name}")))?;
         let mut value = BASE64.decode(value.as_bytes()).map_err(failed)?;
         if let Some(text) = codec::from_cbor(&value).ok().filter(|_| KINDS.contains(&kind)) {
-            (name.name, value) =
-                (rename(name.name), codec::to_cbor(&rename(text)).map_err(failed)?);
+            name.name = rename(name.name);
+            value = codec::to_cbor(&rename(with_outcome(manifest, text))).map_err(failed)?;
         }
         Write::of(agent, kind, name).await?.stage(Some(value), &mut commit)?;
     }
@@ -84,6 +86,19 @@ pub(super) async fn stage(
     Ok(commit)
 }
 
+/// A job that had succeeded is restored as stopped, which Kubernetes would report as a failure.
+fn with_outcome(manifest: &Manifest, document: String) -> String {
+    let marked = || {
+        let mut object: serde_json::Value = serde_json::from_str(&document).ok()?;
+        let uid = object["metadata"]["uid"].as_str().filter(|_| object["kind"] == "Job")?;
+        let job = manifest.jobs.iter().find(|job| job.spec.document_id() == Some(uid))?;
+        object["metadata"]["annotations"][COMPLETIONS_ANNOTATION] =
+            job.completions?.to_string().into();
+        Some(object.to_string())
+    };
+    marked().unwrap_or(document)
+}
+
 fn adapt(manifest: &Manifest, nodes: &NodeMap, job: &Job) -> JobSpec {
     let mut spec = job.spec.as_asked();
     crate::jobs::take(&mut spec, None);
@@ -105,7 +120,7 @@ fn adapt(manifest: &Manifest, nodes: &NodeMap, job: &Job) -> JobSpec {
         if let [home] = Vec::from_iter(&job.nodes)[..]
             && group.pinned_node().is_none()
             && !spec.global
-            && binds(&job.spec).any(|(path, _)| covering(manifest, job, path).next().is_some())
+            && job.spec.binds().any(|(path, _)| covering(manifest, job, path).next().is_some())
         {
             group.constraints.push(Constraint::on(nodes.get(home)));
         }
@@ -113,11 +128,21 @@ fn adapt(manifest: &Manifest, nodes: &NodeMap, job: &Job) -> JobSpec {
     for task in spec.tasks_mut() {
         task.attached = false;
         if let Program::Container(container) = &mut task.run {
-            // Its shipped copies serve until the next `up`.
-            container.live_paths = None;
+            // Where a path was not restored, its shipped copy serves until the next `up`.
+            if let Some(live) = &mut container.live_paths {
+                live.sources.retain(|_, path| is_restored(manifest, live.node, path));
+                live.node = nodes.get(&live.node);
+            }
+            container.live_paths.take_if(|live| live.sources.is_empty());
         }
     }
     spec
+}
+
+fn is_restored(manifest: &Manifest, node: NodeId, wanted: &str) -> bool {
+    let mut restored =
+        manifest.items.iter().filter(|item| item.node == node && item.content().is_some());
+    restored.any(|item| matches!(&item.source, Source::Path { path, .. } if Path::new(wanted).starts_with(path)))
 }
 
 fn covering<'a>(manifest: &'a Manifest, job: &Job, bound: &str) -> impl Iterator<Item = &'a Item> {
@@ -143,12 +168,13 @@ fn missing_data(manifest: &Manifest, job: &Job) -> Option<String> {
         .iter()
         .filter(is_used)
         .find(|item| item.content().is_none())
-        .map(|item| item.source.to_string());
-    let is_missing = |path: &&str| {
+        .map(|item| item.source.to_string())
+        .or_else(|| has_unrecorded_volumes(&job.spec).then(|| "an anonymous volume".to_owned()));
+    let is_missing = |(path, is_written): &(&str, bool)| {
         covering(manifest, job, path)
             .map(|item| item.content().is_none())
             .max()
-            .unwrap_or_else(|| !is_system(path))
+            .unwrap_or_else(|| !is_replaceable(path, *is_written))
     };
-    volume.or_else(|| binds(&job.spec).map(|(path, _)| path).find(is_missing).map(str::to_owned))
+    volume.or_else(|| job.spec.binds().find(is_missing).map(|(path, _)| path.to_owned()))
 }

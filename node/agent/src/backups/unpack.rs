@@ -8,6 +8,7 @@ use std::path::{Path, PathBuf};
 
 use gossip_core::container::Use;
 use runtime::image::{Digest, LoadOptions, Reference};
+use runtime::volume::RootMetadata;
 use rustix::fs::{Mode, OFlags, ResolveFlags};
 use serde::{Deserialize, Serialize};
 
@@ -57,9 +58,10 @@ pub(super) async fn run(
             if !backups.allows(user, &real.to_string_lossy(), Use::Write).await? {
                 return Err(crate::jobs::grants::denial("the restore", &path, node));
             }
+            let ancestors = content.ancestors.clone();
             let files =
                 files(backups, restic, content, format!("restoring {path} on {node}"), progress);
-            let aside = blocking(move || place(&real, is_file, files))
+            let aside = blocking(move || place(&real, is_file, &ancestors, files))
                 .await
                 .map_err(|error| error.because(format!("while restoring {path} on {node}")))?;
             Ok(Vec::from_iter(aside.map(|aside| {
@@ -87,13 +89,15 @@ fn files(
 ) -> Fill {
     let (stop, progress) = (backups.agent.stop.clone(), progress.clone());
     Box::new(move |root: BorrowedFd<'_>| {
-        if let Some(snapshot) = &content.snapshot {
-            tokio::runtime::Handle::current()
-                .block_on(
-                    stop.run_until_cancelled(restic.restore(snapshot, root, &label, &progress)),
-                )
-                .ok_or(Gone)??;
-        }
+        let restored = progress.while_attended(async {
+            match &content.snapshot {
+                Some(snapshot) => restic.restore(snapshot, root, &label, &progress).await,
+                None => Ok(()),
+            }
+        });
+        tokio::runtime::Handle::current()
+            .block_on(stop.run_until_cancelled(restored))
+            .ok_or(Gone)??;
         content.root.map_or(Ok(()), |metadata| metadata.apply(root)).map_err(failed)?;
         rustix::fs::syncfs(root).map_err(failed)
     })
@@ -110,14 +114,35 @@ fn open_directory(path: &Path) -> io::Result<File> {
     .into())
 }
 
+/// Opens a directory. If it is missing, it is created with the first metadata, and its parents with the rest.
+fn ensure_directory(path: &Path, metadata: &[Option<RootMetadata>]) -> io::Result<File> {
+    match open_directory(path) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => {}
+        found => return found,
+    }
+    let (above, name) = path.parent().zip(path.file_name()).ok_or(io::ErrorKind::InvalidInput)?;
+    let parent = ensure_directory(above, metadata.get(1..).unwrap_or_default())?;
+    rustix::fs::mkdirat(&parent, name, Mode::from_raw_mode(0o755))?;
+    let created = open_directory(path)?;
+    // Only root can give a directory away.
+    if let Some(Some(own)) = metadata.first().filter(|_| rustix::process::geteuid().is_root()) {
+        own.apply(created.as_fd())?;
+    }
+    Ok(created)
+}
+
 /// Returns where it has moved what was there. Blocks.
-fn place(path: &Path, is_file: bool, files: Fill) -> io::Result<Option<PathBuf>> {
+fn place(
+    path: &Path,
+    is_file: bool,
+    ancestors: &[Option<RootMetadata>],
+    files: Fill,
+) -> io::Result<Option<PathBuf>> {
     let (above, name) = path.parent().zip(path.file_name()).ok_or(io::ErrorKind::InvalidInput)?;
     let fill = |path: &Path| {
         files(open_directory(path)?.as_fd()).map_err(|error| io::Error::other(super::cause(error)))
     };
-    fs::create_dir_all(above)?;
-    let parent = open_directory(above)?;
+    let parent = ensure_directory(above, ancestors)?;
     let within = PathBuf::from(path_of(parent.as_fd()));
     let (target, device) = (within.join(name), parent.metadata()?.dev());
     if target.symlink_metadata().is_ok_and(|found| found.is_dir() && found.dev() != device) {

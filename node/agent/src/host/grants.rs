@@ -129,6 +129,14 @@ impl Grants {
         serde_json::from_slice(&fs::read(self.file(fingerprint)).ok()?).ok()
     }
 
+    /// Whether any record allows the path.
+    pub(crate) fn has_allowed(&self, path: &Path, how: Use) -> bool {
+        self.list()
+            .iter()
+            .filter_map(|(_, name)| self.get(name))
+            .any(|grant| grant.allows(path, how))
+    }
+
     /// The newest comes first.
     fn list(&self) -> Vec<(SystemTime, ContentHash)> {
         let entries = fs::read_dir(self.directory()).into_iter().flatten().flatten();

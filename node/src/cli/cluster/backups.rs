@@ -30,6 +30,7 @@ pub(crate) enum BackupCommand {
     /// Back up the cluster now
     Run,
     /// List the backups of a repository
+    #[command(visible_alias = "list")]
     Ls(RepositoryArgs),
     /// Print what a backup contains and leaves out, as JSON
     Inspect(Selection),

@@ -20,7 +20,7 @@ const WRITE_BACK_WITHIN: Duration = Duration::from_secs(600);
 pub(super) enum Original {
     /// A directory or a file.
     Plain(File),
-    Replicated(Replicated),
+    Replicated(Box<Replicated>),
 }
 
 impl Original {
@@ -40,7 +40,7 @@ pub(super) struct Staging {
 enum Part {
     Directory(Snapshot, PathBuf),
     File(File, PathBuf),
-    Blocks(Replicated),
+    Blocks(Box<Replicated>),
 }
 
 impl Staging {

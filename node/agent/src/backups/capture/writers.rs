@@ -14,7 +14,7 @@ use starling_core::health::Answer;
 use starling_core::ledger::AllocationId;
 
 use crate::agent::Agent;
-use crate::backups::inventory::{binds, overlap};
+use crate::backups::inventory::overlap;
 use crate::backups::manifest::Source;
 use crate::backups::operation::Progress;
 use crate::backups::{blocking, failed};
@@ -62,7 +62,7 @@ async fn writers(
             Source::Volume { copy, .. } => copies
                 .as_ref()
                 .is_none_or(|all| all.iter().any(|(name, id)| *id == copy.id && !only_reads(name))),
-            Source::Path { path, .. } => binds(&spec).any(|(bound, writes)| {
+            Source::Path { path, .. } => spec.binds().any(|(bound, writes)| {
                 writes && overlap(resolve(bound.as_ref()), resolve(path.as_ref()))
             }),
             Source::Image { .. } => false,

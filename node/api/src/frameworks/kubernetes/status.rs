@@ -10,7 +10,10 @@ use starling_core::view::volume_views::VolumeView;
 use starling_core::view::{EndCause, JobState, NodeView, TaskState, TaskView};
 
 use super::workloads::{JOB_NAME_LABEL, template, translate};
-use super::{Resource, TASK_ANNOTATION, applied, entries, items, meta, services, uid_of};
+use super::{
+    COMPLETIONS_ANNOTATION, Resource, TASK_ANNOTATION, applied, entries, items, meta, services,
+    uid_of,
+};
 use crate::frameworks::document::Document;
 use crate::frameworks::inventory::{Instance, Workload};
 use crate::network::ServiceView;
@@ -222,7 +225,9 @@ impl Snapshot {
                 }
                 status
             }
-            (Resource::Job, Some(job)) => job_status(job),
+            (Resource::Job, Some(job)) => {
+                restored_status(&object, job).unwrap_or_else(|| job_status(job))
+            }
             (Resource::CronJob, Some(_)) => {
                 json!({
                     "lastScheduleTime": self.jobs_of(&object)
@@ -523,6 +528,13 @@ fn rollout(object: &Value, job: &Workload) -> Value {
         "unavailableReplicas": (job.view.wanted as usize).saturating_sub(ready),
         "conditions": [condition("Available", ready >= job.view.wanted as usize), progressing],
     })
+}
+
+fn restored_status(object: &Value, job: &Workload) -> Option<Value> {
+    let completions = object["metadata"]["annotations"][COMPLETIONS_ANNOTATION].as_str()?;
+    let succeeded: u32 =
+        completions.parse().ok().filter(|_| job.view.state == JobState::Stopped)?;
+    Some(json!({ "succeeded": succeeded, "conditions": [condition("Complete", true)] }))
 }
 
 fn job_status(job: &Workload) -> Value {
