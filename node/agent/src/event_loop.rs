@@ -359,8 +359,8 @@ fn not_anew(error: &dyn std::error::Error) -> Complaint {
     Complaint::new("not_anew", "cannot create a new identity for this host")
         .because(chain(error))
         .hint(
-            "remove the host first with `starling node rm` on another member, or use a new --data \
-         directory",
+            "remove the host with `starling node rm` on another member, and if it was off, run `starling up` \
+         and `starling down` here; or use a new --data directory",
         )
 }
 

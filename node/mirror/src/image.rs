@@ -33,7 +33,8 @@ pub(crate) const BLOCK_BYTES: usize = 4096;
 pub(crate) const REGION_BYTES: u64 = 64 * BLOCK_BYTES as u64;
 pub(crate) const HASH_BYTES: usize = 16;
 /// The offset of ext4's superblock.
-pub(crate) const SUPERBLOCK: u64 = 1024;
+const SUPERBLOCK: u64 = 1024;
+const EXT4_MAGIC: [u8; 2] = [0x53, 0xef];
 /// Writes wait while the log is applied.
 const STAGED_BYTES_MAX: u64 = 256 << 20;
 /// An image leaves this much of its disk to the agent.
@@ -141,6 +142,14 @@ impl Image {
     pub(crate) fn is_damaged(&self) -> io::Result<bool> {
         let (size, found) = (self.size(), self.file.metadata()?);
         Ok(found.nlink() == 0 || found.len() < size)
+    }
+
+    /// Whether it has a superblock, and all the blocks that this counts.
+    pub(crate) fn has_file_system(&self) -> io::Result<bool> {
+        if self.size() < BLOCK_BYTES as u64 {
+            return Ok(false);
+        }
+        Ok(file_system_bytes(&self.file)?.is_some_and(|bytes| bytes <= self.size()))
     }
 
     pub(crate) fn seal(&self) -> Option<u64> {
@@ -338,6 +347,14 @@ impl Writer {
             fs::write(image.directory.join(SEAL), format!("{}{seal}", image.modified()?));
         Ok(())
     }
+}
+
+/// The size in an image's superblock, if it has one.
+pub(crate) fn file_system_bytes(image: &File) -> io::Result<Option<u64>> {
+    let (mut blocks, mut magic) = ([0; 4], [0; 2]);
+    image.read_exact_at(&mut blocks, SUPERBLOCK + 4)?;
+    image.read_exact_at(&mut magic, SUPERBLOCK + 0x38)?;
+    Ok((magic == EXT4_MAGIC).then(|| u64::from(u32::from_le_bytes(blocks)) * BLOCK_BYTES as u64))
 }
 
 pub(crate) fn fenced() -> io::Error {

@@ -5,14 +5,14 @@
 use std::ffi::OsStr;
 use std::fs::{self, DirBuilder, File};
 use std::io;
-use std::os::unix::fs::{DirBuilderExt as _, FileExt as _, MetadataExt as _};
+use std::os::unix::fs::{DirBuilderExt as _, MetadataExt as _};
 use std::path::{Path, PathBuf};
 use std::process::{Command, Output, Stdio};
 use std::time::Duration;
 
 use rustix::mount::UnmountFlags;
 
-use crate::image::{BLOCK_BYTES, IMAGE, SUPERBLOCK};
+use crate::image::IMAGE;
 use crate::store::{DEVICE, or_absent};
 use crate::{Client, Store};
 
@@ -143,9 +143,8 @@ pub fn has_mount_point(store: &Store, id: u64) -> bool {
 
 /// The size in the image's superblock. It may lag behind an online resize.
 pub fn file_system_bytes(store: &Store, id: u64) -> io::Result<u64> {
-    let mut blocks = [0; 4];
-    File::open(store.directory(id).join(IMAGE))?.read_exact_at(&mut blocks, SUPERBLOCK + 4)?;
-    Ok(u64::from(u32::from_le_bytes(blocks)) * BLOCK_BYTES as u64)
+    let image = File::open(store.directory(id).join(IMAGE))?;
+    Ok(crate::image::file_system_bytes(&image)?.unwrap_or(0))
 }
 
 /// Checks and mounts a volume of which this node is the primary. With `grows`, it is resized first.

@@ -40,7 +40,8 @@ pub(crate) struct StateFile {
 }
 
 impl StateFile {
-    /// The state has a new incarnation unless both files are the ones that it was written with.
+    /// The state has a new incarnation unless both files are the ones that it was written with, and an
+    /// in-sync image is whole. A damaged primary would otherwise overwrite its replicas.
     pub(crate) fn open(
         directory: &Path,
         node: NodeId,
@@ -84,8 +85,14 @@ impl StateFile {
                 (header.sequence, stored.is_diverged) = (old.sequence, true)
             }
             Some((old, kept)) => {
-                let is_same =
-                    old.own == header.own && (old.image.is_none() || old.image == header.image);
+                let is_in_sync = kept
+                    .record
+                    .as_ref()
+                    .is_some_and(|record| record.is_in_sync(node, kept.incarnation));
+                let is_whole = image.map_or(Ok(false), Image::has_file_system)?;
+                let is_same = old.own == header.own
+                    && (old.image.is_none() || old.image == header.image)
+                    && (is_whole || !is_in_sync);
                 let incarnation = if is_same { kept.incarnation } else { stored.incarnation };
                 (header.sequence, header.verified, stored) = (old.sequence, old.verified, kept);
                 stored.incarnation = incarnation;

@@ -66,6 +66,15 @@ def test_compose(cluster):
     eventually("the volumes", cluster.volumes, {})
 
 
+def test_plan_names_a_conversion(cluster):
+    file = cluster.write("jobs", {"db.toml": JOB_FILE}) / "db.toml"
+    cluster.first.cli("volume", "create", "data")
+    assert "volume data" in cluster.first.cli("plan", file).stderr
+    assert not cluster.volumes()["data"].get("replication")
+    assert "volume data" in cluster.first.cli("deploy", file).stderr
+    assert "volume data" not in cluster.first.cli("plan", file).stderr
+
+
 def test_docker_volume_create(cluster):
     docker = cluster.docker()
     docker.cli("volume", "create", "-o", "copies=2", "-o", "size=64M", "data")
@@ -77,6 +86,23 @@ def test_docker_volume_create(cluster):
     assert docker.column("Name", "volume", "ls") == ["data"]
     docker.cli("volume", "rm", "data")
     eventually("the volumes", cluster.volumes, {})
+
+
+def test_docker_compose_service_with_a_port_fails_over(cluster):
+    text = COMPOSE_FILE.replace("x-starling", "driver_opts")
+    text = text.replace("    restart:", '    ports: ["5433:5432"]\n    restart:')
+    file = cluster.write("ported", {"compose.yaml": text}) / "compose.yaml"
+    cluster.docker().cli("compose", "-f", file, "up", "-d")
+    roles = _declared(Volume(cluster, "ported_data"))
+    service = Service("ported-db-1")
+    service.expect_on(roles.primary)
+    roles.primary.power_off()
+    service.expect_on(roles.replica)
+
+    docker = cluster.docker(roles.spare)
+    docker.cli("compose", "-f", file, "up", "-d", "--force-recreate")
+    rows = docker.cli("compose", "-f", file, "exec", "-T", "db", "cat", "/data/rows").stdout
+    assert rows.split() == service.rows
 
 
 def test_kubernetes_claim(cluster):

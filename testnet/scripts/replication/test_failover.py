@@ -5,10 +5,17 @@ import time
 import pytest
 
 from ..common import wait_until
-from ..common.hosts import partitioned
-from ..volumes.steps import eventually, expect_error, expect_waiting, record, start_service
+from ..common.hosts import partitioned, power_off_together
+from ..volumes.steps import (
+    eventually,
+    expect_error,
+    expect_running,
+    expect_waiting,
+    record,
+    start_service,
+)
 from .faults import PROMOTION_DELAY, disk_filled
-from .steps import TIMEOUT, Volume, mirror_pids, serve, signal_mirror
+from .steps import MIB, TIMEOUT, Volume, mirror_pids, serve, signal_mirror
 
 
 def test_failover_and_return(cluster):
@@ -108,6 +115,42 @@ def test_primary_with_full_disk_hands_over(cluster):
     with disk_filled(roles.primary):
         roles.primary.up()
         service.expect_on(roles.replica)
+
+
+@pytest.mark.slow
+def test_primary_without_capacity_hands_over(cluster):
+    volume = Volume(cluster)
+    roles = volume.create(cluster.first)
+    service = serve(volume, roles.primary, "--cpus=4")
+    crowded = f"--constraint=node.hostname=={roles.replica.name}"
+    start_service(cluster, "other", "--cpus=5", crowded)
+    expect_running(cluster, "other", roles.replica)
+    roles.primary.power_off()
+    service.expect_on(roles.spare)
+
+
+@pytest.mark.parametrize("damage", ["truncated", pytest.param("zeroed", marks=pytest.mark.slow)])
+def test_damaged_primary_does_not_overwrite_its_replica(cluster, damage):
+    volume = Volume(cluster)
+    roles = volume.create(cluster.first)
+    service, image = serve(volume, roles.primary), volume.image(roles.primary)
+    power_off_together(cluster.hosts)
+    roles.primary.power_on()
+    with roles.primary.path(image).open("r+b") as file:
+        if damage == "truncated":
+            file.truncate(MIB)
+        else:
+            file.write(bytes(MIB))
+    cluster.recover()
+    service.expect_on(roles.replica)
+    volume.wait_healthy(roles.replica)
+    roles.spare.cli("volume", "verify", volume.name)
+
+
+def test_warning_for_a_job_that_waits_for_its_node(cluster):
+    volume = Volume(cluster)
+    serve(volume, volume.create(cluster.first).primary, "--on-loss=wait")
+    eventually("a problem", lambda: "db" in str(volume.view()["replication"]["problems"]), True)
 
 
 def _lose_last_in_sync_copy(volume, *flags):

@@ -128,6 +128,9 @@ pub struct Inherited {
     /// The driver options of its volumes, by name.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub volume_options: BTreeMap<String, BTreeMap<String, String>>,
+    /// Whether it mounts a replicated volume. Its ports then follow that to another node.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_replicated: bool,
 }
 
 impl Inherited {

@@ -68,6 +68,24 @@ impl ReplicationRequest {
         request.over(None).map(|_| request)
     }
 
+    /// What declaring this does to a volume that exists, as the end of a sentence.
+    pub fn effect_on(self, old: Option<Replication>) -> Option<String> {
+        let size = self.size.map(|size| size.max(old.map_or(0, |old| old.size)));
+        Some(match (old, Self { size, ..self }.over(old).ok()?) {
+            (None, Some(_)) => {
+                "is converted to a replicated one, which restarts its tasks".to_owned()
+            }
+            (Some(_), None) => {
+                "is converted to a plain one, which restarts its tasks and deletes its replicas"
+                    .to_owned()
+            }
+            (Some(old), Some(new)) if (old.copies, old.size) != (new.copies, new.size) => {
+                format!("gets {} copies of {}", new.copies, show_bytes(new.size))
+            }
+            _ => return None,
+        })
+    }
+
     /// The new settings. `None` stands for a plain volume.
     pub fn over(self, old: Option<Replication>) -> Result<Option<Replication>, Complaint> {
         let copies = self

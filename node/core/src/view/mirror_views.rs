@@ -100,7 +100,9 @@ pub(super) fn add_replication(cluster: &Cluster, volume: &Volume<'_>, view: &mut
         && !replicas.is_empty()
         && report.voters.len() > 1
         && report.voters.iter().all(|node| is_up(&node));
-    let problem = match replicas.iter().map(|node| companions.obstacle(node)).min().flatten() {
+    let obstacle = replicas.iter().map(|node| companions.obstacle(node)).min().flatten();
+    let problem = match obstacle.or_else(|| companions.waiting_job().filter(|_| automatic_failover))
+    {
         _ if replicas.len() + 1 < settings.min_copies.into() => Some(format!(
             "has too few copies in sync, so writes wait until another is or `starling volume update {name} --min-copies 1`{cause}"
         )),

@@ -336,6 +336,11 @@ impl Ledger {
         holds.map(|hold| u64::from(hold.count)).sum::<u64>() + self.copies(job, group)
     }
 
+    /// What is free once the holds have lapsed.
+    pub fn unclaimed(&self) -> Resources {
+        self.claims.values().fold(self.capacity(), |left, claim| left.saturating_sub(&claim.it))
+    }
+
     /// Claimed plus held, for judges.
     pub fn used(&self) -> Resources {
         let holds = self.holds.values().map(|hold| hold.it.each.times(hold.it.count));

@@ -95,6 +95,12 @@ pub(super) async fn inherit_options(call: &Call, record: &mut Record) -> Result<
             .filter(|name| record.mount_sources().any(|source| source == *name));
         record.inherited.volume_options =
             used.map(|name| (name.to_owned(), texts(&labels.of(OPTIONS, name)))).collect();
+        let all = call.service.list_volumes(&call.principal, VolumesQuery::default()).await?.items;
+        record.inherited.is_replicated = all.iter().any(|volume| {
+            volume.replication.is_some()
+                && volume.namespace == call.namespace()
+                && record.mount_sources().any(|source| source == volume.name)
+        });
     }
     Ok(())
 }
@@ -106,6 +112,7 @@ pub(super) fn texts(object: &Value) -> BTreeMap<String, String> {
 async fn provide(call: &Call, name: &str, body: &Value) -> Result<(), Refusal> {
     let replication = body["DriverOpts"]
         .get("copies")
+        .or(body["DriverOpts"].get("size"))
         .map(|_| ReplicationRequest::from_table(&body["DriverOpts"]));
     let replication = replication.transpose().map_err(|bad| Refusal::bad(bad.why.join("; ")))?;
     if is_unset(&body["DriverOpts"]) || replication.is_some() {

@@ -47,6 +47,7 @@ pub(crate) enum VolumeCommand {
         replication: ReplicationArgs,
     },
     /// Replicate a volume, grow it, or make it a plain one again
+    #[command(group = clap::ArgGroup::new("change").required(true).multiple(true).args(["copies", "size", "min_copies"]))]
     Update {
         /// NAME or NAMESPACE/NAME
         name: String,

@@ -20,7 +20,7 @@ use super::local::{self, Builds};
 use super::services;
 use crate::cli::errors::Failed;
 use crate::cli::interrupt::{Interrupts, or_interrupt};
-use crate::cli::job::deploy::{say, show_plan};
+use crate::cli::job::deploy::{say, show_plan, warn_of_conversions};
 use crate::cli::job::run::{bounded_file, warn_if_alone};
 use crate::cli::output::Output;
 use crate::client::{Client, Patience, parse};
@@ -193,6 +193,7 @@ pub(super) async fn up(
     let mut translated = deployment.translate(args.renew(), client).await?;
     args.adjust(&mut translated.stack)?;
     warn(&translated, &deployment, out);
+    warn_of_conversions(&translated.stack.volumes, client, out).await?;
     if args.dry_run {
         return plan(
             translated.stack,

@@ -35,7 +35,7 @@ use crate::cli::output::{Format, Output};
 use crate::client::jobs::{FileMode, act, job_path, send_file};
 use crate::client::{AckArgs, Client, Patience};
 
-pub(crate) use self::plan::{PlanArgs, plan, show_plan};
+pub(crate) use self::plan::{PlanArgs, plan, show_plan, warn_of_conversions};
 
 pub(crate) const EXAMPLES: &str = "The file has a table for each job, whose keys are the flags \
     of `starling run`:\n\n  \
@@ -189,6 +189,7 @@ async fn deploy(
         return Ok(exit);
     }
     if !volumes.is_empty() {
+        warn_of_conversions(&volumes, client, out).await?;
         let prerequisites = Prerequisites { volumes, ..Prerequisites::default() };
         client
             .post(

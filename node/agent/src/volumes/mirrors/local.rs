@@ -286,7 +286,7 @@ impl Local {
             let cause = if status.is_in_sync {
                 "it is waiting for the volume's other nodes"
             } else {
-                "its copy was restored or replaced"
+                "its copy is damaged, or was restored or replaced"
             };
             return Some(format!(
                 "{cause}; if no other copy is left, see `starling volume promote {name}`"

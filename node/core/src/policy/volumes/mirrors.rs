@@ -2,18 +2,19 @@
 //!
 //! Volumes that are used together follow the one with the lowest id.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use gossip_core::fact::ClaimState;
 use gossip_core::id::{JobId, NodeId};
 use gossip_core::mirror::{Mirror, MirrorCopy};
 use gossip_core::rendezvous;
+use gossip_core::resources::Resources;
 use gossip_core::slot::SlotId;
-use gossip_core::spec::{GroupSpec, JobSpec};
+use gossip_core::spec::{GroupSpec, JobKind, JobSpec, OnLoss};
 
 use super::copies::{self, Volume};
 use crate::cluster::Cluster;
-use crate::policy::job_status;
+use crate::policy::{feasibility, job_status};
 use crate::view::View;
 
 const VOTERS: usize = 3;
@@ -149,9 +150,38 @@ impl<'a> Companions<'a> {
         };
         let (_, spec, _) = self.users.iter().find(|(.., group)| !fits(group))?;
         Some(format!(
-            "the constraints, host paths or resources of {} exclude {}",
+            "{} cannot run on {}, because of its constraints or resources, or a path, device or address of its host",
             spec.reference(),
             card.name
+        ))
+    }
+
+    /// Whether a node has free capacity for the replicas of the services that it does not run yet.
+    fn fit(&self, view: View<'_>, node: &NodeId) -> bool {
+        let services =
+            self.users.iter().filter(|(_, spec, _)| spec.kind == JobKind::Service && !spec.global);
+        // A job is listed once for each of its volumes.
+        let groups =
+            BTreeMap::from_iter(services.map(|(job, _, group)| ((*job, &group.name), *group)));
+        let needed = groups.into_iter().fold(Resources::default(), |sum, ((job, name), group)| {
+            let placed =
+                self.cluster.state().claims_in(job, name).filter(|(at, _)| *at == node).count();
+            let open = group.count.saturating_sub(placed.try_into().unwrap_or(u32::MAX));
+            sum.saturating_add(&group.ask().times(open))
+        });
+        let free = match *node == self.cluster.me() {
+            true => view.bidding.bidder().ledger.unclaimed(),
+            false => feasibility::free(view, node),
+        };
+        free.fits(&needed)
+    }
+
+    /// A job that stays with its lost node although the volume fails over.
+    pub(crate) fn waiting_job(&self) -> Option<String> {
+        let (_, spec, _) = self.users.iter().find(|(_, spec, _)| spec.on_loss == OnLoss::Wait)?;
+        Some(format!(
+            "{} waits for a lost node; give it another --on-loss or restart policy",
+            spec.reference()
         ))
     }
 
@@ -229,6 +259,7 @@ pub(crate) fn placement(
             is_apart,
             !own.in_sync.contains(node),
             !own.holders.contains(node),
+            !companions.fit(view, node),
             rank(node),
         )
     });
@@ -254,13 +285,12 @@ pub(crate) fn placement(
     };
     let primary = match leader {
         Some(leader) => leader.primary.filter(is_reachable),
-        None => companions
-            .requested()
-            .into_iter()
-            .chain([me])
-            .chain(candidates.iter().copied().filter(has_all))
-            .chain(candidates.iter().copied())
-            .find(is_suitable),
+        None => {
+            let in_sync = candidates.iter().copied().filter(has_all);
+            let order = [me].into_iter().chain(in_sync).chain(candidates.iter().copied());
+            let with_capacity = order.clone().filter(|node| companions.fit(view, node));
+            companions.requested().into_iter().chain(with_capacity).chain(order).find(is_suitable)
+        }
     };
     let primary = primary.unwrap_or(me);
     let requested = companions.requested().filter(is_suitable);

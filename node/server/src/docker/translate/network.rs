@@ -121,6 +121,7 @@ impl Endpoints {
                         }
                     }
                 };
+                config.is_local |= !address.is_empty();
                 config.push(
                     "publish",
                     format!(
@@ -135,7 +136,8 @@ impl Endpoints {
                 .filter(|it| bindings.get(it.0).is_none())
                 .for_each(|it| config.push("expose", it.0.clone()));
         }
-        config.is_local |= !is_unset(&bindings) || config.fields.contains_key("publish_all");
+        let publishes = !is_unset(&bindings) || config.fields.contains_key("publish_all");
+        config.is_local |= publishes && !config.inherited.is_replicated;
         Ok(own)
     }
 }

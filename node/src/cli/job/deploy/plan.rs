@@ -7,7 +7,10 @@ use std::path::PathBuf;
 use clap::Args;
 use starling_api::deploy::{ApplyReport, JobReport};
 use starling_api::file::difference::Difference;
+use starling_api::file::resources::NeededVolume;
 use starling_api::types::Complaint;
+use starling_core::view::Listing;
+use starling_core::view::volume_views::VolumeView;
 
 use crate::cli::errors::Failed;
 use crate::cli::job::deploy::{read, read_jobs, send_text};
@@ -23,6 +26,27 @@ pub(crate) struct PlanArgs {
     pub(super) file: PathBuf,
 }
 
+/// Names the existing volumes whose replication a file changes.
+pub(crate) async fn warn_of_conversions(
+    needed: &[NeededVolume],
+    client: &mut Client,
+    out: Output,
+) -> Result<(), Failed> {
+    if needed.iter().all(|volume| volume.replication.is_none()) {
+        return Ok(());
+    }
+    let existing: Listing<VolumeView> = client.get("/v1/volumes").await?.parse()?;
+    for volume in existing.items {
+        let name = format!("{}/{}", volume.namespace, volume.name);
+        let wanted = needed.iter().find(|own| own.name == name).and_then(|own| own.replication);
+        let old = volume.replication.as_ref().map(|replication| replication.settings);
+        if let Some(effect) = wanted.and_then(|wanted| wanted.effect_on(old)) {
+            out.warn(&format!("warning: volume {} {effect}", volume.reference()));
+        }
+    }
+    Ok(())
+}
+
 /// `starling plan`.
 pub(crate) async fn plan(args: PlanArgs, client: &mut Client, out: Output) -> Result<u8, Failed> {
     let text = read(&args.file)?;
@@ -33,7 +57,7 @@ pub(crate) async fn plan(args: PlanArgs, client: &mut Client, out: Output) -> Re
         send_text(text, "/v1/diff", client).await?
     } else {
         let jobs = read_jobs(&args.file, &text, client, out)?;
-        starling_api::file::volumes(&text, &jobs)?;
+        warn_of_conversions(&starling_api::file::volumes(&text, &jobs)?, client, out).await?;
         let specs = jobs.into_iter().map(|job| job.spec).collect();
         send_file(specs, FileMode::Diff, client).await?
     };
