@@ -8,7 +8,7 @@ use std::time::Duration;
 use gossip_core::id::JobId;
 use gossip_core::spec::{CONTAINER_LABEL, JobSpec};
 use starling_api::file::compose::is_released;
-use starling_api::file::project::NUMBER_LABEL;
+use starling_api::file::project::{NUMBER_LABEL, container_number};
 use starling_core::effect::{Ack, JobEdit};
 
 use crate::agent::Agent;
@@ -49,6 +49,13 @@ fn is_container(spec: &JobSpec) -> bool {
     spec.labels.contains_key(CONTAINER_LABEL)
 }
 
+/// Docker Compose may add containers beyond the replicas of `starling compose`.
+fn shares_a_replica(loser: &JobSpec, winner: &JobSpec) -> bool {
+    let is_covered = is_container(loser) == is_container(winner)
+        || winner.groups.iter().any(|group| container_number(&loser.labels) <= group.count);
+    is_covered && loser.duplicates_service(winner)
+}
+
 /// As in `ps`, a job of `starling compose` wins over a container, and a newer one over an older.
 fn repair(reader: Reader<'_>, changes: &Changes) -> Commit {
     let (state, mut commit) = (reader.core.state(), Commit::default());
@@ -73,7 +80,7 @@ fn repair(reader: Reader<'_>, changes: &Changes) -> Commit {
         if service.replace(own) != Some(own) {
             kept.clear();
         }
-        if !kept.iter().any(|other| spec.duplicates_service(other)) {
+        if !kept.iter().any(|other| shares_a_replica(spec, other)) {
             kept.push(spec);
         } else if reader.leads(&spec.name) {
             commit.edit(JobEdit::Stop(job));
