@@ -12,10 +12,15 @@ from .steps import Client, Step
 
 
 def reference_commands(step: Step, project: str) -> list[list[str]]:
-    """Without names, Starling's `stop` and `down` include orphans and disabled profiles."""
-    whole = not any(word.isalpha() for word in step.arguments)
-    if step.client is Client.NATIVE and step.verb in ("stop", "down") and whole:
+    """Without names, Starling's `stop` and `down` include orphans and disabled profiles.
+
+    With names, its `down` leaves the services that are between those in the dependency order.
+    """
+    names = [word for word in step.arguments if word.isalpha()]
+    if step.client is Client.NATIVE and step.verb in ("stop", "down") and not names:
         return [["-p", project, step.verb], step.argv]
+    if step.client is Client.NATIVE and step.verb == "down":
+        return [[*step.argv[: -len(names)], name] for name in names]
     return [step.argv]
 
 
@@ -71,7 +76,7 @@ class Accepted:
         elif step.client is Client.NATIVE and step.verb in ("up", "run"):
             self._pinned |= readers & self._copied
         if step.client is Client.NATIVE:
-            self._kept_volumes |= step.verb == "down" and "-v" not in step.arguments
+            self._kept_volumes |= step.verb in ("down", "rm") and "-v" not in step.arguments
             self._empty_job |= f"{SCALABLE}=0" in step.arguments
             if "--scale" in step.arguments and SCALABLE in project.services:
                 self._scaled |= project.services[SCALABLE].restart == "no"
@@ -83,7 +88,7 @@ class Accepted:
     def covers(self, subject: str, key: str, docker: list[str], starling: list[str]) -> bool:
         if len(docker) != len(starling):
             return False
-        # `starling compose down` keeps anonymous volumes for the next `up`.
+        # `starling compose down` and `rm` keep anonymous volumes for the next `up`.
         if self._kept_volumes and key == "/anonymous":
             return all(value in (ABSENT, *starling) for value in docker)
         # `starling compose up` restarts a service whose shipped files have changed.

@@ -60,6 +60,7 @@ impl Replacement<'_> {
         // As under Docker, any change gives a new writable layer.
         let keeps_layer = own.is_some_and(|own| {
             own.spec.kind == spec.kind
+                && (count == 0 || own.spec.groups.iter().any(|group| group.count > 0))
                 && !changes_home(&spec, &own.spec)
                 && runs_alike(&spec, &own.spec)
                 && image_ids(&spec) == image_ids(&own.spec)
