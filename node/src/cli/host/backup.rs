@@ -34,7 +34,6 @@ pub(crate) const ABOUT: &str = "The commands back up the whole cluster with rest
     Examples:\n  \
     starling backup configure sftp:backup@nas:/srv/starling --password-file password\n  \
     starling backup run\n  \
-    starling backup /mnt/backup/h1.tar\n  \
     starling backup - | ssh other-host 'cat > h1.tar'";
 
 pub(crate) const ABOUT_RESTORE: &str = "The target host must have no agent or data. The \
