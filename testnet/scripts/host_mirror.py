@@ -17,6 +17,7 @@ from .host_unit import BUSYBOX, RUN, START_TIMEOUT, Scenario, eventually, restar
 DATA = "/var/lib/starling"
 PEER_DATA = "/var/lib/peer"
 PEER = f"nsenter --net=/run/netns/peer starling --data {PEER_DATA}"
+STILL_STARTING = 75
 ON_VOLUME = "--constraint node.hostname==guest -v ledger:/data"
 # MiB. BULK exceeds both the task's limit and the memory that the guest has left.
 SIZE, GROWN_SIZE = 256, 384
@@ -93,7 +94,10 @@ def join_peer(guest: Guest) -> None:
     guest.write("/etc/peer-network", PEER_NETWORK)
     guest.write("/etc/systemd/system/peer.service", PEER_UNIT)
     guest.run("sh -e /etc/peer-network; systemctl enable peer")
-    guest.run(f"starling invite -q | {PEER} join - --no-service --mdns=false --name peer")
+    # On an emulated CPU, `join` may stop waiting for the agent that it has started.
+    join = f"{PEER} join - --no-service --mdns=false --name peer"
+    guest.run(f"starling invite -q | {join} || [ $? = {STILL_STARTING} ]")
+    wait_until("the second agent", lambda: guest.run(f"{PEER} status"), START_TIMEOUT, interval=2)
     guest.run(f"{PEER} down; ip link delete to-peer; ip netns delete peer; systemctl start peer")
     states = "starling node ls --json | jq -r .items[].state"
     eventually("both nodes", lambda: guest.output(states).split(), ["ready", "ready"])
