@@ -5,6 +5,7 @@ mod compose_text;
 pub(crate) mod duplicates;
 mod home;
 mod inventory;
+mod parser;
 mod preflight;
 mod prerequisites;
 mod progress;
@@ -31,6 +32,7 @@ use starling_core::view::JobState;
 
 use self::compose_text::ComposeText;
 use self::inventory::{Member, ProjectName};
+use self::parser::Parser;
 use crate::access::Principal;
 use crate::agent::Agent;
 use crate::containers::{Containers, Translate};
@@ -56,6 +58,7 @@ pub(crate) struct Projects {
     jobs: JobManager,
     kubernetes: Kubernetes,
     containers: Containers,
+    parser: Parser,
     /// Held while a project's home is recorded.
     recording: std::sync::Arc<tokio::sync::Mutex<()>>,
 }
@@ -79,6 +82,7 @@ impl Projects {
             jobs: jobs.clone(),
             kubernetes: kubernetes.clone(),
             containers: containers.clone(),
+            parser: Parser::default(),
             recording: std::sync::Arc::default(),
         }
     }
@@ -165,7 +169,7 @@ impl Projects {
         mut request: ApplyRequest,
     ) -> Result<ApplyReport, ServiceError> {
         let (mut items, mut reserved) = (Vec::new(), Reserved::default());
-        if let Some(objects) = manifests(&request)? {
+        if let Some(objects) = self.manifests(&mut request).await? {
             return self.kubernetes.apply_manifests(principal, objects, true).await;
         }
         let compose = ComposeText::take(self, principal, &mut request).await?;
@@ -190,7 +194,7 @@ impl Projects {
         principal: &Principal,
         mut request: ApplyRequest,
     ) -> Result<ApplyReport, ServiceError> {
-        if let Some(objects) = manifests(&request)? {
+        if let Some(objects) = self.manifests(&mut request).await? {
             return self.kubernetes.apply_manifests(principal, objects, true).await;
         }
         let compose = ComposeText::take(self, principal, &mut request).await?;
@@ -213,7 +217,7 @@ impl Projects {
         mut request: ApplyRequest,
         translate: Translate,
     ) -> Result<ApplyReport, ServiceError> {
-        if let Some(objects) = manifests(&request)? {
+        if let Some(objects) = self.manifests(&mut request).await? {
             // `kube-node` sends the pods of another control plane this way.
             return self.kubernetes.apply_manifests(&principal.relayed(), objects, false).await;
         }
@@ -228,16 +232,16 @@ impl Projects {
         if let Some(needs) = request.profiles.take() {
             self.record_profiles(principal, needs).await?;
         }
-        if let Some(text) = &request.file {
-            let volumes = file::volumes(text, &sorted_jobs(request.clone())?)
-                .map_err(ServiceError::invalid)?;
-            request.prerequisites.volumes.extend(volumes);
+        if let Some(text) = request.file.clone() {
+            let jobs = self.jobs_of(request.clone()).await?;
+            let volumes = move || file::volumes(&text, &jobs).map_err(ServiceError::invalid);
+            request.prerequisites.volumes.extend(self.parser.run(volumes).await?);
         }
         if !request.prerequisites.is_empty() {
             let has_jobs =
                 !request.specs.is_empty() || !request.jobs.is_empty() || request.file.is_some();
             if has_jobs {
-                for mut job in sorted_jobs(request.clone())? {
+                for mut job in self.jobs_of(request.clone()).await? {
                     self.agent.check_job(principal, &mut job.spec).await?;
                 }
             }
@@ -351,7 +355,7 @@ impl Projects {
         let deadline = tokio::time::Instant::now()
             + if recreate.is_some() { Duration::ZERO } else { find::UNHEARD_FOR };
         let mut steps = Vec::new();
-        for Job { mut spec, .. } in sorted_jobs(request)? {
+        for Job { mut spec, .. } in self.jobs_of(request).await? {
             self.agent.check_job(principal, &mut spec).await?;
             let reference = format!("{}/{}", spec.namespace, spec.name);
             let mut known = match find::job_until(&self.jobs, &reference, deadline).await {
@@ -378,6 +382,27 @@ impl Projects {
         }
         Ok(steps)
     }
+
+    async fn jobs_of(&self, request: ApplyRequest) -> Result<Vec<Job>, ServiceError> {
+        self.parser.run(move || sorted_jobs(request)).await
+    }
+
+    /// Takes the request's file, if that is a Kubernetes manifest, and returns its objects.
+    async fn manifests(
+        &self,
+        request: &mut ApplyRequest,
+    ) -> Result<Option<Vec<serde_json::Value>>, ServiceError> {
+        let Some(text) = request.file.take_if(|it| kubernetes::is_manifest(it)) else {
+            return Ok(None);
+        };
+        if !request.jobs.is_empty()
+            || !request.specs.is_empty()
+            || !request.prerequisites.is_empty()
+        {
+            return Err(bad("send a Kubernetes manifest in a request of its own".to_owned()));
+        }
+        self.parser.run(move || kubernetes::manifests(&text).map(Some).map_err(bad)).await
+    }
 }
 
 fn changed_since(core: &Core, objects: Vec<ObjectName>, since: WallTime) -> bool {
@@ -385,17 +410,6 @@ fn changed_since(core: &Core, objects: Vec<ObjectName>, since: WallTime) -> bool
         .iter()
         .filter_map(|name| core.state().object(&name.id())?.current())
         .any(|(_, body)| body.at > since)
-}
-
-/// The objects of the request's file, if that is a Kubernetes manifest.
-fn manifests(request: &ApplyRequest) -> Result<Option<Vec<serde_json::Value>>, ServiceError> {
-    let Some(text) = request.file.as_deref().filter(|it| kubernetes::is_manifest(it)) else {
-        return Ok(None);
-    };
-    if !request.jobs.is_empty() || !request.specs.is_empty() || !request.prerequisites.is_empty() {
-        return Err(bad("send a Kubernetes manifest in a request of its own".to_owned()));
-    }
-    kubernetes::manifests(text).map(Some).map_err(bad)
 }
 
 fn sorted_jobs(

@@ -1,8 +1,9 @@
 //! Applies a Compose file that arrives as text, as the dashboard sends it.
 
+use gossip_core::id::NodeId;
 use starling_api::deploy::{ApplyReport, ApplyRequest, JobReport};
 use starling_api::file::compose::{Project, Site, is_compose};
-use starling_api::file::project::{Home, Replace, UpEvent, UpRequest};
+use starling_api::file::project::{Home, ProjectView, Replace, UpEvent, UpRequest};
 use starling_api::file::resources::Recreate;
 use starling_core::effect::Ack;
 
@@ -30,14 +31,22 @@ impl ComposeText {
         from: &mut ApplyRequest,
     ) -> Result<Option<Self>, ServiceError> {
         let Some(text) = from.file.take_if(|text| is_compose(text)) else { return Ok(None) };
-        let project = Project::of_text(&text).map_err(ServiceError::invalid)?;
+        let parse = move || Project::of_text(&text).map_err(ServiceError::invalid);
+        let project = projects.parser.run(parse).await?;
         let view = projects.inspect_project(principal, &project.name).await?;
-        let home = view.summary.home.unwrap_or(Home {
-            node: projects.agent.facts.node,
-            directory: None,
-            files: Vec::new(),
-        });
-        let is_forced = from.recreate == Some(Recreate::Always);
+        let (node, is_forced) =
+            (projects.agent.facts.node, from.recreate == Some(Recreate::Always));
+        projects.parser.run(move || Self::new(project, view, node, is_forced)).await.map(Some)
+    }
+
+    /// `node` becomes the home of a project that has none.
+    fn new(
+        project: Project,
+        view: ProjectView,
+        node: NodeId,
+        is_forced: bool,
+    ) -> Result<Self, ServiceError> {
+        let home = view.summary.home.unwrap_or(Home { node, directory: None, files: Vec::new() });
         let site = Site {
             deployed: &view.jobs,
             volumes: &view.volumes,
@@ -60,7 +69,7 @@ impl ComposeText {
             .values_mut()
             .filter(|_| is_forced)
             .for_each(|service| service.replace = Replace::Always);
-        Ok(Some(Self { name: project.name, request, warnings }))
+        Ok(Self { name: project.name, request, warnings })
     }
 
     /// Adds its jobs to a request that changes nothing, and returns its warnings.

@@ -44,7 +44,7 @@ impl Document {
     pub(super) fn bytes(&self) -> usize {
         let paths: usize = self.lines.keys().map(|path| path.len() + VALUE_BYTES).sum();
         crate::decode::value_count::of_value(&self.value) * VALUE_BYTES
-            + self.value.to_string().len()
+            + text_bytes(&self.value)
             + paths
     }
 
@@ -58,8 +58,8 @@ impl Document {
             value: json!({ "services": { new_name: service } }),
             lines: self
                 .lines
-                .iter()
-                .filter_map(|(path, line)| Some((renamed(path)?, line.clone())))
+                .range(prefix.clone()..)
+                .map_while(|(path, line)| Some((renamed(path)?, line.clone())))
                 .collect(),
             replaced: self.replaced.iter().filter_map(renamed).collect(),
         })
@@ -211,6 +211,13 @@ impl<'text> Reader<'_, 'text> {
         inherited.extend(all);
         Ok(inherited.into())
     }
+}
+
+/// The length of all keys and strings.
+fn text_bytes(value: &Value) -> usize {
+    let fields = super::entries(value).map(|(key, field)| key.len() + text_bytes(field));
+    let children: usize = super::items(value).map(text_bytes).chain(fields).sum();
+    children + value.as_str().map_or(0, str::len)
 }
 
 fn height(value: &Value) -> usize {
