@@ -227,6 +227,9 @@ pub struct TaskView {
     /// The ports of its node that lead into it.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub ports: Vec<PortSpec>,
+    /// Whether it is restarted only because its share cannot be mounted.
+    #[serde(skip)]
+    pub awaits_share: bool,
 }
 
 /// One node.
@@ -435,6 +438,7 @@ impl View<'_> {
             ClaimState::Waiting { last } => {
                 view.exit_code = Some(last.exit_code());
                 view.cause = Some(last.into());
+                view.awaits_share = last.awaits_share();
                 (TaskState::Restarting, last.to_string())
             }
             ClaimState::Stopping => (TaskState::Stopping, String::new()),
@@ -488,6 +492,7 @@ impl View<'_> {
             gpus: Vec::new(),
             items: Items::new(),
             ports: Vec::new(),
+            awaits_share: false,
         }
     }
 }

@@ -163,6 +163,11 @@ impl Container {
             None | Some((false, TaskState::Pending | TaskState::Starting)) => "created",
             Some((true, _)) => "exited",
             Some((_, TaskState::Paused)) => "paused",
+            Some((_, TaskState::Restarting))
+                if self.task.as_ref().is_some_and(|it| it.view.awaits_share) =>
+            {
+                "created"
+            }
             Some((_, TaskState::Restarting)) => "restarting",
             Some((_, TaskState::Lost)) => "dead",
             Some(_) => "running",

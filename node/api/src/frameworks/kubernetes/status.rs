@@ -402,6 +402,9 @@ fn pod(mut object: Value, placed: Option<(&Workload, &Instance)>, why: &str) -> 
                 ),
                 (TaskState::Pending, _) => ("Pending", waiting("Pending", &view.detail)),
                 (TaskState::Starting, _) => ("Pending", waiting("ContainerCreating", &view.detail)),
+                (TaskState::Restarting, _) if view.awaits_share => {
+                    ("Pending", waiting("ContainerCreating", &view.detail))
+                }
                 (TaskState::Restarting, _) => {
                     ("Running", waiting("CrashLoopBackOff", &view.detail))
                 }
