@@ -229,16 +229,18 @@ pub(super) fn outgrows(view: View<'_>, job: &JobId, spec: &JobSpec) -> Option<St
     })
 }
 
-/// The namespace's usage with `unlisted` added, if it has a quota.
+/// The namespace's usage with `unlisted` added and without the `ended` jobs, if it has a quota.
 pub(crate) fn usage_with(
     view: View<'_>,
     namespace: &str,
     unlisted: Usage,
+    ended: &BTreeSet<JobId>,
 ) -> Option<(Quota, Usage)> {
     let quota = *view.cluster.state().quota(namespace)?;
     let resources =
         idle_usage(view.cluster, namespace).resources.saturating_add(&unlisted.resources);
-    let taken = taken(view, |it| it.namespace == namespace);
+    let mut taken = taken(view, |it| it.namespace == namespace);
+    taken.retain(|slot, _| !ended.contains(&slot.job));
     let used =
         taken.values().fold(Usage { resources, ..unlisted }, |used, (_, ask)| used.with(ask, 1));
     Some((

@@ -143,8 +143,20 @@ impl Frameworks {
                 1,
             )
         });
-        let (quota, mut used) =
-            quota::usage_with(step.cx.view(step.allocations), namespace, unlisted)?;
+        // A scheduler learns that a task has ended before the journal has removed its claim.
+        let own = cluster.state().all_claims().filter(|(node, claim)| {
+            let spec = cluster.state().spec(&claim.generation.spec);
+            **node == cluster.me() && spec.is_some_and(|spec| spec.framework_task().is_some())
+        });
+        let ended = own
+            .map(|(_, claim)| claim.slot.job)
+            .filter(|job| self.streams.get(job).is_none_or(|it| it.latest.is_terminal()));
+        let (quota, mut used) = quota::usage_with(
+            step.cx.view(step.allocations),
+            namespace,
+            unlisted,
+            &ended.collect(),
+        )?;
         used.resources = used
             .resources
             .saturating_add(&self.reservations.reserved_by(namespace))
