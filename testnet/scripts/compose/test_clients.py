@@ -232,9 +232,12 @@ def test_simultaneous_up_on_two_nodes(cluster: Cluster) -> None:
     with ThreadPoolExecutor(2) as pool:
         results = list(pool.map(lambda own: own.compose("up", "-d", check=False), projects))
     assert 0 in [result.returncode for result in results]
-    eventually(
-        "one job", lambda: [job["state"] for job in cluster.first.items("jobs")], ["running"]
-    )
+
+    def live_jobs() -> list[str]:
+        """If both nodes have stored a job, the older one stays listed as stopped."""
+        return [job["state"] for job in cluster.first.items("jobs") if job["state"] != "stopped"]
+
+    eventually("one job", live_jobs, ["running"])
     writers = wait_until("the log", lambda: projects[0].sh("db", "uniq /data/log").split())
     expect("tasks that wrote in turn", len(writers), len(set(writers)))
 

@@ -180,10 +180,10 @@ def test_ingress(target: Target) -> None:
 def test_refusals(target: Target) -> None:
     kubectl = target.kubectl
     base = f"/api/v1/namespaces/{kubectl.namespace}"
-    nfs = [{"name": "share", "nfs": {"server": "nfs.test", "path": "/"}}]
+    iscsi = [{"name": "share", "iscsi": {"targetPortal": "san.test", "iqn": "iqn.test", "lun": 0}}]
     mount = {"volumeMounts": [{"name": "share", "mountPath": "/share"}]}
     for field, refused in {
-        "nfs": pod("refused", IDLE, mount, volumes=nfs),
+        "iscsi": pod("refused", IDLE, mount, volumes=iscsi),
         "runtimeClassName": pod("refused", IDLE, runtimeClassName="gvisor"),
         "lifecycle": pod("refused", IDLE, {"lifecycle": {"postStart": {"sleep": {"seconds": 1}}}}),
         "grpc": pod("refused", IDLE, {"readinessProbe": {"grpc": {"port": 80}}}),

@@ -175,6 +175,9 @@ def test_slow_clients(cluster: Cluster) -> None:
                 client.settimeout(TIMEOUT)
                 client.connect((cluster.first.address, 80))
                 client.sendall(REQUEST + b"\r\n" * (number % 2))
+            # Until they are answered, these requests take turns of the round robin too.
+            for client in clients[1::2]:
+                client.recv(1, socket.MSG_PEEK)
             served = nodes(run(*CURL, f"http://{WEB_HOST}/[1-6]").stdout)
             expect("nodes that serve other clients", served, cluster.names)
             for client in clients[::2]:
