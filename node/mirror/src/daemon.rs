@@ -70,6 +70,8 @@ fn run(directory: &Path) -> io::Result<()> {
         .with(tracing_subscriber::filter::Targets::new().with_target("mirror", Level::INFO))
         .init();
     runtime::share_heaps();
+    // Each FUSE thread has a buffer of 16 MiB, of which it uses 512 KiB.
+    runtime::map_large_allocations(4 << 20);
     rustix::process::umask(rustix::fs::Mode::RWXG | rustix::fs::Mode::RWXO);
     // Reclaim must not wait for the writes that this process carries out. Both need CAP_SYS_RESOURCE.
     let _not_permitted = rustix::process::configure_io_flusher_behavior(true);

@@ -98,6 +98,20 @@ pub fn share_heaps() {
     }
 }
 
+/// Gives each allocation of at least `bytes` a mapping of its own, so that only the pages in use are
+/// resident. Otherwise glibc takes such blocks from the heap once one was freed, and zeroes them whole.
+pub fn map_large_allocations(bytes: i32) {
+    #[cfg(target_env = "gnu")]
+    // SAFETY: takes two numbers; what is in use is not touched.
+    unsafe {
+        libc::mallopt(libc::M_MMAP_THRESHOLD, bytes);
+        // The first call also ends the adjustment of this one, whose default is too low.
+        libc::mallopt(libc::M_TRIM_THRESHOLD, bytes);
+    }
+    #[cfg(not(target_env = "gnu"))]
+    let _ = bytes;
+}
+
 /// Gives back the pages below the ones that this process's stack is in now: it was deeper.
 fn give_depth_back() {
     /// Deeper than any call of ours, and less than the kernel keeps free below a stack.
