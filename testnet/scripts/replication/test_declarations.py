@@ -129,3 +129,11 @@ def test_kubernetes_claim(cluster):
     cluster.first.cli("volume", "move", "data", roles.replica.name)
     eventually("the pod's node", node, roles.replica.name)
     assert kubectl("exec", "deployment/db", "--", "cat", "/data/rows") == "kept\n"
+
+    larger = claim | {"resources": {"requests": {"storage": "96Mi"}}}
+    kubectl.apply(manifest("PersistentVolumeClaim", "data", spec=larger))
+    path = f"/api/v1/namespaces/{kubectl.namespace}/persistentvolumeclaims/data"
+    for refused in (claim, larger | {"storageClassName": "standard"}):
+        changed = manifest("PersistentVolumeClaim", "data", spec=refused)
+        assert kubectl.status("PUT", path, changed)["code"] == 422
+    assert kubectl.get("pvc", "data")["spec"]["resources"] == larger["resources"]

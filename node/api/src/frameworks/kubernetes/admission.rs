@@ -51,7 +51,7 @@ pub fn admit(
     };
     match resource {
         Resource::ConfigMap | Resource::Secret => values(&mut object, old)?,
-        Resource::Claim => claim(&Field::root(&object).require("spec")?, &mut warnings)?,
+        Resource::Claim => claim(&Field::root(&object).require("spec")?, old, &mut warnings)?,
         Resource::Service => services::complete(&mut object, old)?,
         Resource::Ingress => _ = services::routes(&object)?,
         Resource::NetworkPolicy => warnings.push(
@@ -272,7 +272,7 @@ pub fn redact(secret: &mut Value) {
     }
 }
 
-fn claim(spec: &Field<'_>, warnings: &mut Vec<String>) -> Result<(), Bad> {
+fn claim(spec: &Field<'_>, old: Option<&Value>, warnings: &mut Vec<String>) -> Result<(), Bad> {
     spec.allow(&["accessModes", "resources", "storageClassName", "volumeMode"])?;
     if spec.text("volumeMode")?.is_some_and(|it| it != "Filesystem") {
         return Err(spec.get("volumeMode")?.invalid("only Filesystem is supported"));
@@ -283,8 +283,21 @@ fn claim(spec: &Field<'_>, warnings: &mut Vec<String>) -> Result<(), Bad> {
                 .to_owned(),
         );
     }
-    if claim_replication(spec.value)?.is_some() {
-        return Ok(());
+    let before = old.and_then(|old| claim_replication(&old["spec"]).ok().flatten());
+    match (before, claim_replication(spec.value)?) {
+        (Some(before), Some(now)) if now.size < before.size => {
+            return Err(spec
+                .get("resources")?
+                .invalid("a replicated claim cannot shrink; copy its files into a smaller claim"));
+        }
+        (Some(_), None) => {
+            return Err(spec.invalid(
+                "the storageClassName of a replicated claim is immutable; \
+                copy its files into a claim of the other class",
+            ));
+        }
+        (_, Some(_)) => return Ok(()),
+        (None, None) => {}
     }
     warnings.push(
         "spec.resources: the claim is a volume on a node's disk; its size and class \
