@@ -222,14 +222,20 @@ impl Local {
         } else if is_unmounted && status.may_serve && can_mount(facts, &report, is_overdue) {
             self.start(client, id, Operation::Mount(offline_growth));
         }
-        self.goal = status.record.as_ref().map(Record::term).zip(placement.cloned().map(
-            |MirrorPlacement { holders, voters, .. }| Goal {
+        // The placement rests on the previous report. If the copies have changed since, following it
+        // would undo that change, and a replica could alternate between two nodes without end.
+        let is_outdated = facts.report().is_some_and(|stated| {
+            stated.holders != report.holders || stated.in_sync != report.in_sync
+        });
+        let term = status.record.as_ref().map(Record::term);
+        let kept = self.goal.take().filter(|(earlier, _)| is_outdated && Some(*earlier) == term);
+        self.goal =
+            term.zip(placement.cloned().map(|MirrorPlacement { holders, voters, .. }| Goal {
                 primary,
-                holders,
+                holders: kept.map_or(holders, |(_, goal)| goal.holders),
                 voters,
                 min_copies: replication.min_copies,
-            },
-        ));
+            }));
         let is_full = || {
             rustix::fs::statvfs(agent.runtime.directory())
                 .is_ok_and(|disk| disk.f_bavail.saturating_mul(disk.f_frsize) < FULL_BELOW)
