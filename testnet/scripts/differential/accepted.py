@@ -41,10 +41,11 @@ def docker_is_stuck(errors: str) -> bool:
 
 
 def starling_declines(step: Step, errors: str) -> bool:
-    """`starling compose` refuses two things that Docker does. This ends the round."""
+    """`starling compose` refuses three things that Docker does. This ends the round."""
     stopped = step.verb == "cp" and "is not running" in errors
     scaled = "--scale" in step.arguments and "was made by Docker Compose" in errors
-    return step.client is Client.NATIVE and (stopped or scaled)
+    spread = "--scale" in step.arguments and "hint: starling volume move" in errors
+    return step.client is Client.NATIVE and (stopped or scaled or spread)
 
 
 class Accepted:
