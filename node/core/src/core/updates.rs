@@ -113,6 +113,12 @@ impl Core {
                     self.poke(now);
                 }
                 self.mark(now, jobs);
+                let state = self.cluster.state();
+                if state.node(&node).is_some_and(|card| card.emptied.is_some()) {
+                    let held: BTreeSet<_> =
+                        state.held_by(&node).map(|claim| claim.slot.job).collect();
+                    self.mark(now, held);
+                }
                 self.mark_panels(now, &node);
             }
             Touched::Job(job) => self.mark(now, [job]),

@@ -30,9 +30,13 @@ pub(crate) fn is_to_make_way(view: View<'_>, holder: &NodeId, claim: &Claim, rol
 /// Whether a copy goes on until its successor is ready. One that is not ready has nothing to
 /// lose, and others in its network could not follow.
 pub(crate) fn serves_on(cluster: &Cluster, claim: &Claim) -> bool {
-    let asks =
-        |spec: &JobSpec| spec.update.starts_first && cluster.state().joining(spec).next().is_none();
-    cluster.state().spec_of(&claim.slot.job).is_some_and(|(_, spec)| asks(spec))
+    let spec = cluster.state().spec_of(&claim.slot.job);
+    spec.is_some_and(|(_, spec)| spec.update.starts_first && may_overlap(cluster, spec, claim))
+}
+
+/// Whether it may run beside its replacement. `newest` is its job's spec.
+pub(crate) fn may_overlap(cluster: &Cluster, newest: &JobSpec, claim: &Claim) -> bool {
+    cluster.state().joining(newest).next().is_none()
         && cluster.state().spec(&claim.generation.spec).is_some_and(JobSpec::may_run_twice)
         && !placer::waits_for_lost(cluster, &claim.slot.job)
         && claim.is_ready()
@@ -51,10 +55,14 @@ pub(crate) fn awaits_successor(view: View<'_>, slot: &SlotId, next: &Generation)
     )
 }
 
-/// A copy runs: how long it is watched, if it came with an update.
-pub(crate) fn trial_of(cluster: &Cluster, generation: &Generation) -> Option<std::time::Duration> {
+/// A copy runs: how long it is watched, if it came with an update or replaces one that still serves.
+pub(crate) fn trial_of(
+    cluster: &Cluster,
+    generation: &Generation,
+    is_replacing: bool,
+) -> Option<std::time::Duration> {
     let spec = cluster.state().spec(&generation.spec)?;
-    let is_watched = spec.kind == JobKind::Service && generation.counter > 1;
+    let is_watched = spec.kind == JobKind::Service && (generation.counter > 1 || is_replacing);
     let ms = Some(spec.update.monitor_ms).filter(|ms| is_watched && *ms > 0)?;
     Some(std::time::Duration::from_millis(ms))
 }

@@ -4,7 +4,7 @@
 //! lost. A slot is open when it is wanted, no living node claims it at the
 //! wanted generation, and no award for it is still unanswered. One that serves
 //! an older generation in an update is open once its holder made way, or at its
-//! turn where the successor is to start first.
+//! turn where the successor is to start first. So is that of a sole replica on a draining node.
 
 use std::cmp::Reverse;
 use std::collections::BTreeSet;
@@ -26,7 +26,7 @@ use crate::effect::{Dice, Effect, Now};
 use crate::outbox::Outbox;
 use crate::policy::{dependencies, feasibility, job_status, network, placer, replacement};
 use crate::view::View;
-use crate::worker::allocations::shared_network;
+use crate::worker::allocations::{drain, shared_network};
 use crate::worker::footprint::Footprint;
 
 impl Scheduler {
@@ -225,12 +225,19 @@ impl Scheduler {
             cx.cluster.state().spec_of(job).is_some_and(|(_, it)| it.update.starts_first)
                 && !waits
                 && !is_leased;
+        let is_drained = |slot: &SlotId| is_any && drain::awaits_replacement(cx.view(self), slot);
+        let mut lacks_capacity = false;
         let is_open = |slot: &SlotId| {
             pending.is_none_or(|pending| !pending.contains_key(slot))
                 && (!cx.allocations.is_claimed(cx.cluster, slot, only, counts)
                     || (starts_first
                         && !roll.goes_first(slot)
-                        && replacement::awaits_successor(cx.view(self), slot, &runs(slot))))
+                        && replacement::awaits_successor(cx.view(self), slot, &runs(slot)))
+                    || (is_drained(slot) && {
+                        let fits = drain::can_be_replaced(cx.view(self), slot);
+                        lacks_capacity |= !fits;
+                        fits
+                    }))
         };
         // There are very many slots in some arrays, and few of them can run at once.
         let most = self.at_once(cx.cluster, job);
@@ -250,6 +257,9 @@ impl Scheduler {
         };
         let open = wanted.filter(is_open).take_while(has_place);
         let mut open: Vec<_> = open.map(|slot| (slot.clone(), runs(&slot))).collect();
+        if lacks_capacity {
+            out.look_again(*job, now.moment + feasibility::LOOK_EVERY);
+        }
         let all = open.len();
         open.retain(|(slot, generation)| {
             network::partner_home(cx.cluster, slot, generation) != Some(None)

@@ -2,6 +2,7 @@
 //!
 //! ```text
 //! copies of services ──▶ stop in their turn, once another node has room; at the deadline all do
+//! a sole replica ─────▶ is replaced first, if it may run twice, and yields once that one is ready
 //! tasks of batches ────▶ end by themselves, or at the deadline and run anew elsewhere
 //! what keeps files here stays, unless those may be left behind
 //! ```
@@ -13,7 +14,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use gossip_core::fact::{Claim, ClaimState, Emptied};
+use gossip_core::fact::{Claim, ClaimState, Emptied, RETENTION};
 use gossip_core::id::NodeId;
 use gossip_core::moment::Moment;
 use gossip_core::resources::Resources;
@@ -62,6 +63,9 @@ impl Allocations {
             let Some((spec, group)) = service_of(cx.cluster, slot) else { return false };
             if spec.global {
                 return is_last;
+            }
+            if is_replaced_first(cx.cluster, &cx.cluster.me(), &it.claim) {
+                return false;
             }
             let turns = turns.entry((slot.job, slot.group.clone()));
             let turns = turns.or_insert_with(|| turns_to_leave(cx.view(self), slot, spec, group));
@@ -170,6 +174,45 @@ pub(crate) fn is_to_leave(cluster: &Cluster, node: &NodeId, claim: &Claim) -> bo
             || service_of(cluster, &claim.slot).is_some_and(is_held)
     };
     emptied.is_some_and(|it| it.leaves_files || !has_files())
+}
+
+/// Whether a replica on a draining node serves until its replacement is ready. An older member would
+/// not place that replacement.
+pub(crate) fn is_replaced_first(cluster: &Cluster, node: &NodeId, claim: &Claim) -> bool {
+    is_to_leave(cluster, node, claim)
+        && service_of(cluster, &claim.slot).is_some_and(|(spec, group)| {
+            group.count == 1
+                && spec.may_run_twice()
+                && replacement::may_overlap(cluster, spec, claim)
+        })
+        && cluster.state().level() >= RETENTION
+}
+
+/// The replicas of a slot on reachable nodes.
+fn replicas<'a>(
+    cluster: &'a Cluster,
+    slot: &SlotId,
+) -> impl Iterator<Item = (&'a NodeId, &'a Claim)> {
+    cluster.state().claims(slot).filter(|(node, _)| !cluster.is_lost(node))
+}
+
+/// Whether a slot has only replicas that wait for their replacement.
+pub(crate) fn awaits_replacement(view: View<'_>, slot: &SlotId) -> bool {
+    let me = view.cluster.me();
+    let own = view.allocations.of_slot(slot).map(|it| (&me, &it.claim));
+    replicas(view.cluster, slot)
+        .chain(own)
+        .all(|(node, claim)| is_replaced_first(view.cluster, node, claim))
+}
+
+pub(crate) fn can_be_replaced(view: View<'_>, slot: &SlotId) -> bool {
+    next_in(view.cluster, slot)
+        .is_some_and(|group| has_taker(view, slot, group, &Resources::default()))
+}
+
+/// Whether a replica of this slot that starts now replaces one that still serves.
+pub(super) fn is_replacing(cluster: &Cluster, slot: &SlotId) -> bool {
+    replicas(cluster, slot).any(|(node, claim)| is_replaced_first(cluster, node, claim))
 }
 
 fn service_of<'a>(cluster: &'a Cluster, slot: &SlotId) -> Option<(&'a JobSpec, &'a GroupSpec)> {

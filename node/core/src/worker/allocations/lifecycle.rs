@@ -257,8 +257,11 @@ impl Allocations {
         id: &AllocationId,
         out: &mut Outbox,
     ) {
-        let trial =
-            self.by_id.get(id).and_then(|it| replacement::trial_of(cx.cluster, &it.generation));
+        let is_replacing = super::drain::is_replacing(cx.cluster, &id.slot);
+        let trial = self
+            .by_id
+            .get(id)
+            .and_then(|it| replacement::trial_of(cx.cluster, &it.generation, is_replacing));
         let Some(it) = self.by_id.get_mut(id).filter(|it| it.phase == Phase::Starting) else {
             return;
         };

@@ -13,7 +13,7 @@ use gossip_core::moment::Moment;
 use gossip_core::spec::{JobSpec, STOP_GRACE_MS};
 
 use super::lease_renewal::lease_left;
-use super::{Allocations, AllocationsContext, health_checks, stop};
+use super::{Allocations, AllocationsContext, drain, health_checks, stop};
 use crate::cluster::Cluster;
 use crate::core::{Finds, Found};
 use crate::effect::{Effect, Now};
@@ -75,8 +75,12 @@ impl Allocations {
             claim.readiness =
                 claim.readiness.or_else(unasked).filter(|_| claim.state == ClaimState::Running);
             // For how long it was watched already is not known.
-            let trial =
-                replacement::trial_of(cx.cluster, &claim.generation).filter(|_| claim.on_trial);
+            let trial = replacement::trial_of(
+                cx.cluster,
+                &claim.generation,
+                drain::is_replacing(cx.cluster, &claim.slot),
+            )
+            .filter(|_| claim.on_trial);
             claim.on_trial = trial.is_some();
             // What was to be done about it may not have been done: it is found out anew.
             if claim.health.as_ref().is_some_and(|it| it.state == HealthState::Unhealthy) {

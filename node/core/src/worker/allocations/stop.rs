@@ -116,7 +116,11 @@ impl Allocations {
         };
         let others = self.by_id.get(id).filter(may_lag).into_iter().flat_map(|it| {
             let claims = cluster.state().claims(&id.slot);
-            claims.filter(|(_, other)| other.generation == it.generation && other.is_ready())
+            claims.filter(|(node, other)| {
+                other.generation == it.generation
+                    && other.is_ready()
+                    && !drain::is_replaced_first(cluster, node, other)
+            })
         });
         let others = others.filter(|(node, _)| **node != cluster.me() && !cluster.is_lost(node));
         let silence = others.filter_map(|(node, _)| cluster.silence(node, now.moment)).min();
@@ -144,7 +148,8 @@ impl Allocations {
     ) {
         let me = cx.cluster.me();
         let is_planned = |it: &Allocation| {
-            it.generation < better.generation && replacement::serves_on(cx.cluster, &it.claim)
+            (it.generation < better.generation && replacement::serves_on(cx.cluster, &it.claim))
+                || drain::is_replaced_first(cx.cluster, &me, &it.claim)
         };
         let is_planned = self.by_id.get(id).is_some_and(is_planned);
         let Some(it) = self.by_id.get_mut(id) else { return };
@@ -193,7 +198,9 @@ impl Allocations {
             let is_awaited = prober.map_or(is_service, |other| {
                 let is_older =
                     other.generation < it.generation && replacement::serves_on(cluster, other);
-                is_older || (other.generation == it.generation && is_service && other.is_ready())
+                is_older
+                    || drain::is_replaced_first(cluster, &from, other)
+                    || (other.generation == it.generation && is_service && other.is_ready())
             });
             let is_good = is_good && (it.claim.is_ready() || !is_awaited);
             let is_yielded_to = |better: ClaimRank| {

@@ -17,6 +17,7 @@ use crate::effect::Now;
 use crate::outbox::Outbox;
 use crate::policy::{job_status, network, placer, priority, quota, volumes};
 use crate::view::View;
+use crate::worker::allocations::drain;
 
 /// What is known here of the slots of a call.
 #[derive(Debug, Default)]
@@ -218,6 +219,9 @@ fn had_of(view: View<'_>, call: &Call, spec: Option<&JobSpec>) -> Had {
     for index in indices {
         let slot = SlotId { job: call.job, group: call.group.clone(), index };
         let rank = match view.allocations.of_slot(&slot).last() {
+            Some(it) if drain::is_replaced_first(view.cluster, &view.cluster.me(), &it.claim) => {
+                None
+            }
             Some(it) if it.stop.is_none() || lingers => Some(it.claim.rank(view.cluster.me())),
             Some(_) => {
                 had.stopping.insert(index);

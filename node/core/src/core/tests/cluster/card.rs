@@ -327,3 +327,28 @@ fn a_node_is_listed_as_draining_until_its_last_task_has_left() {
     cluster.run(5000);
     assert!(draining(&cluster).is_empty(), "the deadline has passed");
 }
+
+#[test]
+fn a_sole_replica_serves_until_its_replacement_is_ready_unless_it_must_not_run_twice() {
+    use gossip_core::spec::OnLoss;
+    for (on_loss, overlaps) in [(OnLoss::Replace, true), (OnLoss::Wait, false)] {
+        let mut cluster = Cluster::new(&[1000, 1000]);
+        cluster.tells_adverts = true;
+        cluster.ask(0, cordon(true));
+        let mut sole = spec(100);
+        (sole.groups[0].count, sole.on_loss) = (1, on_loss);
+        cluster.ask(0, Ask::Submit { job: job(), spec: Box::new(sole) });
+        cluster.ask(0, cordon(false));
+        cluster.run(2000);
+        cluster.starts_wait = true;
+        cluster.ask(1, drain(600_000, false));
+        cluster.run(60_000);
+        assert_eq!((on(&cluster, 0), on(&cluster, 1)), (1, overlaps.into()), "a slow start");
+        cluster.mail.extend(cluster.late.drain(..));
+        cluster.run(1000);
+        assert_eq!(on(&cluster, 1), overlaps.into(), "it has no check, and may not listen yet");
+        cluster.run(6000);
+        assert_eq!((on(&cluster, 0), on(&cluster, 1)), (1, 0));
+        assert!(cluster.cores.iter().all(|core| core.ran_twice().is_zero()));
+    }
+}
